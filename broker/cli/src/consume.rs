@@ -16,13 +16,16 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 use vltava_client::waiting::Wait;
 use vltava_client::{Client, ClientError, ClusterTopic, ConsumedRecord, StartOffset};
+use vltava_node::access::schema_decoder::Side;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex};
 use vltava_streams::{KeyError, Keys};
 
 use super::progress::Progress;
-use super::{ClientArgs, CommandError};
-use format::Format;
+use super::schema::decode::RecordDecoder;
+use super::schema::registry::UsedSchema;
+use super::{ClientArgs, CommandError, output};
+use format::{Format, Shown};
 
 /// How long a Fetch waits for records; at most half of the request timeout.
 const FETCH_WAIT_MAX: Duration = Duration::from_millis(500);
@@ -30,7 +33,8 @@ const FETCH_WAIT_MAX: Duration = Duration::from_millis(500);
 /// `vltava consume`.
 #[derive(Debug, Args)]
 #[command(after_help = "Formats: %k key, %v value, %o offset, %p partition, %t timestamp in ms,
-%h headers, %% a percent sign, \\n and \\t as usual. A missing \\n at the end is added.
+%h headers, %s the schema of the value, %% a percent sign, \\n and \\t as usual. A missing \\n at the
+end is added. Keys and values that have a schema in a subject of the topic are printed as JSON.
 
 A group member continues at the committed offsets; --from-beginning and --offset apply only to
 partitions without one. It commits what it has printed, and leaves when it is interrupted.
@@ -58,6 +62,12 @@ pub struct ConsumeArgs {
     /// Output format of a record (see below), or json.
     #[arg(long, value_name = "FORMAT", default_value = "%v")]
     format: Format,
+    /// Print the bytes of keys and values, even if they have a schema.
+    #[arg(long)]
+    raw: bool,
+    /// Also decode with the schemas of this subject, as for a copy of another topic. Can be repeated.
+    #[arg(long = "subject", value_name = "NAME", conflicts_with = "raw")]
+    subjects: Vec<String>,
     /// Decrypt values that were encrypted by pipelines or over HTTP, with the keys in this file (lines
     /// id=key).
     #[arg(long, value_name = "FILE", env = "VLTAVA_KEYS", value_parser = keys)]
@@ -116,7 +126,7 @@ async fn consume(args: ConsumeArgs) -> Result<(), CommandError> {
             topic = client.topic(&args.topic, false).await?;
         }
         printer.note_blocked(&topic, &consumed.blocked);
-        printer.print(consumed.records)?;
+        printer.print(&mut client, consumed.records).await?;
     }
     Ok(())
 }
@@ -132,6 +142,10 @@ fn out_of_range(topic: &ClusterTopic, partition: PartitionIndex, offset: Offset)
 /// Prints records until there were enough, or none for too long.
 struct Printer {
     format: Format,
+    /// `None` with --raw.
+    decoder: Option<RecordDecoder>,
+    /// The schemas that were named on the terminal; `None` without one.
+    named: Option<Vec<UsedSchema>>,
     keys: Option<Keys>,
     left: u64,
     idle_max: Option<Duration>,
@@ -148,6 +162,8 @@ impl Printer {
         let total = args.max_messages.filter(|_| is_counted);
         Self {
             format: if args.client.json { Format::Json } else { args.format.clone() },
+            decoder: (!args.raw).then(|| RecordDecoder::new(&args.topic, args.subjects.clone())),
+            named: std::io::stdout().is_terminal().then(Vec::new),
             keys: args.keys.clone(),
             left: args.max_messages.unwrap_or(u64::MAX),
             idle_max: args.timeout.map(Duration::from_millis),
@@ -184,9 +200,33 @@ impl Printer {
         self.last_record_at = Instant::now();
     }
 
-    /// Prints records, and returns those that exceed --max-messages.
-    fn print(
+    async fn decode(
         &mut self,
+        client: &mut Client,
+        mut record: ConsumedRecord,
+    ) -> Result<Shown, CommandError> {
+        let Some(decoder) = &mut self.decoder else { return Ok(record.into()) };
+        let advise = |error| match error {
+            CommandError::Registry(error) => {
+                CommandError::Failed(format!("cannot decode the records (--raw prints their bytes): {error}"))
+            }
+            other => other,
+        };
+        let key_schema = decoder.decode(client, &mut record, Side::Key).await.map_err(advise)?;
+        let value_schema = decoder.decode(client, &mut record, Side::Value).await.map_err(advise)?;
+        if let (Some(named), Some(schema)) = (&mut self.named, &value_schema)
+            && !named.contains(schema)
+        {
+            output::warn(&format!("schema {schema}"));
+            named.push(schema.clone());
+        }
+        Ok(Shown { record, key_schema, value_schema })
+    }
+
+    /// Prints records, and returns those that exceed --max-messages. If it is canceled, it has printed none.
+    async fn print(
+        &mut self,
+        client: &mut Client,
         mut records: Vec<ConsumedRecord>,
     ) -> Result<Vec<ConsumedRecord>, CommandError> {
         if records.is_empty() {
@@ -194,9 +234,13 @@ impl Printer {
         }
         let wanted = usize::try_from(self.left).unwrap_or(usize::MAX).min(records.len());
         let rest = records.split_off(wanted);
+        let mut shown = Vec::with_capacity(wanted);
+        for record in records {
+            shown.push(self.decode(client, record).await?);
+        }
         self.left -= wanted as u64;
         if let Some(keys) = &self.keys {
-            let values = records.iter_mut().flat_map(|record| {
+            let values = shown.iter_mut().flat_map(|Shown { record, .. }| {
                 record.headers.iter_mut().map(|(_, value)| value).chain([&mut record.value])
             });
             for value in values.flatten() {
@@ -205,7 +249,7 @@ impl Printer {
                 }
             }
         }
-        format::print(&records, &self.format).map_err(CommandError::output)?;
+        format::print(&shown, &self.format).map_err(CommandError::output)?;
         self.progress.add(wanted as u64);
         // Only now: a slow reader of the output does not make the topic idle.
         self.reset_idle_timer();

@@ -22,7 +22,7 @@ const VALUE_BYTES: usize = 4_096;
 #[derive(Debug, Args)]
 #[command(
     after_help = "The newest records are printed first. The search ignores case, except in a \
-regular expression, which is written between slashes.
+regular expression, which is written between slashes. Records with a schema are searched and shown as JSON.
 
 Examples:
   vltava find order-132278
@@ -67,6 +67,8 @@ struct Found {
     reached_ms: Option<i64>,
     ended: Ended,
     leaderless: u64,
+    #[serde(default)]
+    lacks_schemas: bool,
 }
 
 /// Why the search of one request ended.
@@ -106,13 +108,14 @@ pub async fn run(args: FindArgs) -> Result<(), CommandError> {
     });
     let query = format!("budget={BUDGET_MS}&bytes={VALUE_BYTES}{}", given.collect::<String>());
     let (mut printed, mut searched) = (0, 0);
-    let mut to = String::new();
+    let (mut to, mut lacks_schemas) = (String::new(), false);
     let mut seen = std::collections::HashSet::new();
     loop {
         let path = format!("/console/api/search?{query}{to}&limit={}", args.limit);
         let answer = get(&args.admin, &path, TIMEOUT).await?;
         let found = read::<Found>(&args.admin, &answer)?;
         searched += found.scanned_records;
+        lacks_schemas |= found.lacks_schemas;
         for json in found.matches {
             let record = Match::deserialize(&json).map_err(CommandError::failed)?;
             // The next request overlaps with what this one has searched.
@@ -146,6 +149,10 @@ pub async fn run(args: FindArgs) -> Result<(), CommandError> {
             }
             _ => break,
         }
+    }
+    if lacks_schemas {
+        let reason = "some records were only searched as bytes: the schema registry does not answer";
+        return Err(CommandError::failed(reason));
     }
     if printed == 0 {
         return Err(CommandError::Failed(format!("no match in {}", plural(searched, "record"))));

@@ -24,6 +24,7 @@ pub mod output;
 pub mod pipeline;
 pub mod produce;
 pub mod progress;
+pub mod schema;
 pub mod serve;
 pub mod settings;
 pub mod sql;
@@ -41,6 +42,7 @@ use std::time::Duration;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use vltava_client::security::ClientSecurity;
 use vltava_client::{Client, ClientError, waiting};
+use vltava_node::access::schemas::RegistryError;
 
 /// The broker that clients try first when none is given.
 pub const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:9092";
@@ -91,6 +93,9 @@ enum Command {
     /// List, describe and abort the transactions of producers.
     #[command(subcommand)]
     Txn(txn::TxnCommand),
+    /// List, show, check, register, delete and import the schemas of records.
+    #[command(subcommand)]
+    Schema(schema::SchemaCommand),
     /// Copy topics from a running Kafka cluster, with their offsets and the positions of its groups.
     Mirror(mirror::MirrorArgs),
     /// Query topics and create pipelines with SQL.
@@ -196,6 +201,8 @@ fn read_security(path: &Path) -> Result<ClientSecurity, CommandError> {
 pub enum CommandError {
     #[error(transparent)]
     Client(#[from] ClientError),
+    #[error(transparent)]
+    Registry(#[from] RegistryError),
     #[error("{what}: {error}")]
     Io {
         /// The file or stream.
@@ -292,6 +299,7 @@ pub fn main_with(test: serve::TestSetup) -> ExitCode {
         Command::Worker(command) => run(worker::run(command)),
         Command::Sql(args) => run(sql::run(args)),
         Command::Txn(command) => run(txn::run(command)),
+        Command::Schema(command) => run(schema::run(command)),
         Command::Mirror(args) => run(mirror::run(args)),
         Command::User(command) => run(user::run(command)),
         Command::Acl(command) => run(acl::run(command)),
@@ -395,9 +403,17 @@ mod tests {
             "vltava sql a.sql b.sql --yes --json --admin 127.0.0.1:1",
             "vltava sql try a.sql --last 5 --expect a.jsonl --admin 127.0.0.1:1",
             "vltava settings retention --scope topic --json",
+            "vltava schema show --id 17",
+            "vltava schema check s a.proto --version 1 --reference b.proto=b@2",
+            "vltava schema compatibility s --set full_transitive",
+            "vltava schema mode --set import --force",
         ] {
             Cli::try_parse_from(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"));
         }
+    }
+
+    #[test]
+    fn invalid_arguments_are_refused() {
         for line in [
             "vltava",
             "vltava serve --peers a:1",
@@ -431,6 +447,10 @@ mod tests {
             "vltava sql a.sql -c x",
             "vltava sql try a.sql --yes",
             "vltava sql a.sql --expect a.jsonl",
+            "vltava schema show",
+            "vltava schema delete s --yes",
+            "vltava schema compatibility s --set full --unset",
+            "vltava produce t --raw --subject s",
         ] {
             assert!(Cli::try_parse_from(line.split(' ')).is_err(), "{line}");
         }

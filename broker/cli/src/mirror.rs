@@ -28,7 +28,7 @@ use environment::Client;
 use groups::GroupStatus;
 use monitor::Monitor;
 use renumber::Tables;
-use selection::Selection;
+pub(crate) use selection::Selection;
 #[cfg(test)]
 use tests::environment;
 use work::Work;

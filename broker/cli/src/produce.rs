@@ -1,8 +1,8 @@
 //! `vltava produce`: writes lines, rows of CSV or JSON lines as records.
 //!
 //! ```text
-//! input ─> lines ─> rows (csv) ─> rounds ── bounded channel ──> limits ─> Producer
-//!          └──────── a thread of their own ────────┘
+//! input ─> lines ─> rows (csv, encode) ─> rounds ── bounded channel ──> limits ─> Producer
+//!          └──────────── a thread of their own ────────────┘
 //! ```
 //!
 //! Rows that arrive together are sent together, as one batch per partition, and acknowledged before the next
@@ -10,6 +10,7 @@
 //! bad row, all rows before it are written, and none after it.
 
 mod csv;
+mod encode;
 mod limits;
 mod lines;
 mod rounds;
@@ -32,16 +33,20 @@ use vltava_node::clock::Clock;
 use vltava_protocol::ids::PartitionIndex;
 use vltava_protocol::record::compression::Codec;
 
+use self::encode::{Encoder, SchemaArgs};
 use self::limits::TopicLimits;
 use self::rounds::{Round, Rounds};
 use self::rows::{FormatArgs, Row, RowError, Rows};
 use super::progress::Progress;
+use super::schema::registry::UsedSchema;
 use super::topic::pair;
 use super::{ClientArgs, CommandError, output};
 
 /// `vltava produce`.
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:
+#[command(after_help = "If the topic has a schema, each value is JSON or a row of CSV, and is encoded with that schema.
+
+Examples:
   echo 'hello' | vltava produce rivers
   vltava produce rivers --key-separator : --header source=sensor < measurements.txt
   vltava produce flights --file flights.csv --key-field carrier --timestamp-field time_hour
@@ -54,6 +59,8 @@ pub struct ProduceArgs {
     file: Option<PathBuf>,
     #[command(flatten)]
     format: FormatArgs,
+    #[command(flatten)]
+    schema: SchemaArgs,
     /// Report and count bad rows, and continue. By default, the first one ends the command.
     #[arg(long)]
     skip_bad_rows: bool,
@@ -107,13 +114,15 @@ pub async fn run(args: ProduceArgs) -> Result<(), CommandError> {
     };
     let mut producer = Producer::start(&mut client, &args.topic, options).await?;
     let limits = TopicLimits::fetch(producer.client(), &args.topic, options.codec).await;
+    let encoder = Encoder::fetch(producer.client(), &args.topic, &args.schema).await?;
+    let [key_schema, value_schema] = encoder.used();
     let progress = match input.bytes {
         Some(bytes) => Progress::bytes(bytes),
         // A progress bar would mix with typed lines.
         None if std::io::stdin().is_terminal() => Progress::none(),
         None => Progress::stream(),
     };
-    let rows = Rows::new(input.source, format, args.format.clone());
+    let rows = Rows::new(input.source, format, args.format.clone()).encoded_with(encoder);
     let mut rounds = Rounds::new(rows, &args.headers, limits.batch_bytes_max()).spawn();
     let mut load = Load {
         args: &args,
@@ -133,9 +142,12 @@ pub async fn run(args: ProduceArgs) -> Result<(), CommandError> {
     let Load { records, skipped, progress, .. } = load;
     drop(progress);
     if args.client.json {
-        return output::json(&ProducedJson { topic: &args.topic, records, skipped });
+        let topic = &args.topic;
+        return output::json(&ProducedJson { topic, records, skipped, key_schema, value_schema });
     }
-    output::line(&summary(&args.topic, records, skipped))
+    let used: Vec<_> = key_schema.iter().chain(&value_schema).map(ToString::to_string).collect();
+    let used = if used.is_empty() { String::new() } else { format!(" (schema {})", used.join(", ")) };
+    output::line(&(summary(&args.topic, records, skipped) + &used))
 }
 
 /// The JSON of `vltava produce`.
@@ -145,6 +157,10 @@ struct ProducedJson<'a> {
     records: usize,
     /// Bad rows.
     skipped: usize,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_schema: Option<UsedSchema>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_schema: Option<UsedSchema>,
 }
 
 /// A running command.

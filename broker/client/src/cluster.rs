@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{METADATA_TOPIC, NodeId, Offset, PartitionIndex};
 use vltava_protocol::messages::describe_quorum_request::{PartitionData, TopicData};
 use vltava_protocol::messages::describe_quorum_response::ReplicaState;
 use vltava_protocol::messages::elect_leaders_request::TopicPartitions;
+use vltava_protocol::messages::extensions::REGISTRY_TAG;
 use vltava_protocol::messages::{
     DescribeClusterRequest, DescribeLogDirsRequest, DescribeQuorumRequest, ElectLeadersRequest,
     ListPartitionReassignmentsRequest, MetadataRequest, UnregisterBrokerRequest,
@@ -105,6 +107,18 @@ impl Client {
             response => response?.cluster_authorized_operations,
         };
         Ok(operations & DESCRIBE != 0)
+    }
+
+    /// Sends a call to the cluster's schema registry, and returns its answer. Both are JSON. With other
+    /// brokers than Vltava, the error is `Unsupported`.
+    pub async fn call_registry(&mut self, call: Bytes) -> Result<Bytes, ClientError> {
+        let request = DescribeClusterRequest::default().with_unknown_tagged_field(REGISTRY_TAG, call);
+        let mut response = self.ask(Versions::of(0, 1), |_| request).await?;
+        let what = || "the schema registry".to_owned();
+        ClientError::check(what, response.error_code, response.error_message.as_ref())?;
+        response.unknown_tagged_fields.remove(&REGISTRY_TAG).ok_or_else(|| {
+            ClientError::Unsupported { address: self.bootstrap.clone(), api: "a schema registry" }
+        })
     }
 
     /// Returns the partitions that are being moved to other nodes.

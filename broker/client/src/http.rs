@@ -1,9 +1,14 @@
 //! Requests to the admin listener of a broker, with HTTP/1.0: the broker closes the
-//! connection after its response.
+//! connection after its response. [`get_url`] is for other servers.
 
 use std::io;
 use std::time::Duration;
 
+use bytes::Bytes;
+use http_body_util::{BodyExt, Empty, Limited};
+use hyper::client::conn::http1;
+use hyper::{Request, Uri, header};
+use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
@@ -87,6 +92,68 @@ impl StreamingResponse {
     }
 }
 
+/// Sends a GET request to any server, with HTTP/1.1, because some proxies refuse 1.0. `url` must be
+/// percent-encoded.
+pub async fn get_url(
+    url: &str,
+    limit: Duration,
+    security: &ClientSecurity,
+) -> Result<HttpResponse, ClientError> {
+    let invalid = || refusal(url, "this is not a valid URL");
+    let uri: Uri = url.parse().map_err(|_| invalid())?;
+    let (scheme, authority) = uri.scheme_str().zip(uri.authority()).ok_or_else(invalid)?;
+    let port = authority.port_u16().unwrap_or(if scheme == "https" { 443 } else { 80 });
+    let address = format!("{scheme}://{}:{port}", authority.host());
+    let (address, stream) = connect(&address, limit, security).await?;
+    let mut request = Request::get(uri.path_and_query().map_or("/", |it| it.as_str()))
+        .header(header::HOST, authority.as_str())
+        .header(header::USER_AGENT, "vltava");
+    if let Some(basic) = security.basic() {
+        request = request.header(header::AUTHORIZATION, basic);
+    }
+    let request = request.body(Empty::<Bytes>::new()).map_err(|_| invalid())?;
+    let exchange = async {
+        let handshake = http1::handshake(TokioIo::new(stream)).await;
+        let (mut sender, connection) = handshake.map_err(io::Error::other)?;
+        // The connection ends once the sender and the body are dropped. The request gets its errors.
+        let response = async move {
+            let (head, body) = sender.send_request(request).await.map_err(io::Error::other)?.into_parts();
+            let body = Limited::new(body, RESPONSE_BYTES_MAX as usize).collect().await;
+            let body = body.map_err(io::Error::other)?.to_bytes().to_vec();
+            Ok(HttpResponse { status: head.status.as_u16(), body })
+        };
+        tokio::join!(response, connection).0
+    };
+    step(address, &format!("GET {}", uri.path()), limit, exchange).await
+}
+
+fn refusal(address: &str, reason: &'static str) -> ClientError {
+    ClientError::Connect { address: address.to_owned(), error: io::Error::other(reason) }
+}
+
+/// Opens a connection on which the login of `security` may be sent. Also returns the address without its
+/// scheme.
+async fn connect<'a>(
+    address: &'a str,
+    limit: Duration,
+    security: &ClientSecurity,
+) -> Result<(&'a str, Stream), ClientError> {
+    let (address, is_encrypted) = match address.strip_prefix("https://") {
+        Some(address) => (address, true),
+        None => (address.strip_prefix("http://").unwrap_or(address), false),
+    };
+    let address = address.trim_end_matches('/');
+    let tls = security.tls.as_ref().filter(|_| is_encrypted);
+    if is_encrypted && tls.is_none() {
+        return Err(refusal(address, "https:// needs security.protocol=SSL or SASL_SSL"));
+    }
+    let stream = dial(address, limit, tls).await?;
+    if security.login.is_some() && !is_encrypted && !stream.is_local() {
+        return Err(refusal(address, "a password needs TLS: write https:// before the address"));
+    }
+    Ok((address, stream))
+}
+
 async fn send(
     method: &str,
     address: &str,
@@ -95,24 +162,8 @@ async fn send(
     limit: Duration,
     security: &ClientSecurity,
 ) -> Result<StreamingResponse, ClientError> {
-    let (address, is_encrypted) = match address.strip_prefix("https://") {
-        Some(address) => (address, true),
-        None => (address.strip_prefix("http://").unwrap_or(address), false),
-    };
-    let address = address.trim_end_matches('/');
-    let refuse = |reason| {
-        let error = io::Error::other(reason);
-        ClientError::Connect { address: address.to_owned(), error }
-    };
-    let tls = security.tls.as_ref().filter(|_| is_encrypted);
-    if is_encrypted && tls.is_none() {
-        return Err(refuse("https:// needs security.protocol=SSL or SASL_SSL"));
-    }
-    let stream = dial(address, limit, tls).await?;
+    let (address, stream) = connect(address, limit, security).await?;
     let authorization = security.basic().map(|basic| format!("authorization: {basic}\r\n"));
-    if authorization.is_some() && !is_encrypted && !stream.is_local() {
-        return Err(refuse("a password needs TLS: write https:// before the address"));
-    }
     let authorization = authorization.unwrap_or_default();
     let request = format!(
         "{method} {path} HTTP/1.0\r\nhost: {address}\r\n{authorization}\
@@ -130,7 +181,7 @@ async fn send(
     let what = format!("{method} {}", path.split('?').next().unwrap_or(path));
     step(address, &what, limit, exchange).await?;
     if head.starts_with(&TLS_ALERT) {
-        return Err(refuse("this port uses TLS: write https:// before the address"));
+        return Err(refusal(address, "this port uses TLS: write https:// before the address"));
     }
     let status = status_of(&head).ok_or_else(|| ClientError::Malformed {
         address: address.to_owned(),

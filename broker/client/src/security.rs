@@ -102,6 +102,25 @@ impl ClientSecurity {
         Ok(Self { tls, login, ignored: settings.into_ignored() })
     }
 
+    /// Reads the settings with which Confluent's clients reach a schema registry: `basic.auth.user.info`, and
+    /// if `is_encrypted` the `ssl.*` keys. Each may have `schema.registry.` in front.
+    pub fn for_registry(text: &str, is_encrypted: bool) -> Result<Self, SecurityError> {
+        const LOGIN: &str = "basic.auth.user.info";
+        let refuse = |key, reason: String| SecurityError { key, reason };
+        let mut settings =
+            Properties::parse(text).map_err(|reason| refuse("properties", reason))?;
+        settings.strip_prefix("schema.registry.");
+        let login = settings.take(LOGIN).map(|login| {
+            let wrong = || refuse(LOGIN, "expected USER:PASSWORD".to_owned());
+            let (user, password) = login.split_once(':').ok_or_else(wrong)?;
+            let (user, password) = (user.to_owned(), password.to_owned());
+            Ok(ClientLogin { mechanism: LoginMechanism::Plain, user, password })
+        });
+        let tls = is_encrypted.then(|| tls::config(&mut settings)).transpose()?;
+        let tls = tls.map(|config| Arc::new(config).into());
+        Ok(Self { tls, login: login.transpose()?, ignored: settings.into_ignored() })
+    }
+
     /// The keys that begin with `security.`, `sasl.` or `ssl.` and have no effect.
     pub fn ignored(&self) -> &[String] {
         &self.ignored
@@ -213,6 +232,15 @@ mod tests {
         ] {
             assert_eq!(ClientSecurity::from_properties(text).unwrap_err().key, key, "{text}");
         }
+    }
+
+    #[test]
+    fn login_of_a_registry_is_read_with_and_without_its_prefix() {
+        for text in ["basic.auth.user.info=ada:a:b", "schema.registry.basic.auth.user.info=ada:a:b"] {
+            let security = ClientSecurity::for_registry(text, true).unwrap();
+            assert_eq!((security.user(), security.tls.is_some()), (Some(("ada", "a:b")), true));
+        }
+        assert!(ClientSecurity::for_registry("basic.auth.user.info=ada", false).is_err());
     }
 
     #[test]

@@ -222,7 +222,8 @@ pub static HANDLERS: &[Handler] = &[
     exclusive!(get_telemetry_subscriptions),
     exclusive!(push_telemetry).up_to(NAMES_BYTES_MAX),
     exclusive!(describe_client_quotas),
-    exclusive!(describe_cluster),
+    // It may carry a schema, in which each byte can need an escape.
+    exclusive!(describe_cluster).up_to(NAMES_BYTES_MAX),
     exclusive!(describe_topic_partitions).up_to(LIST_BYTES_MAX),
     exclusive!(describe_log_dirs, decode_partitions).up_to(LIST_BYTES_MAX),
     exclusive!(describe_producers, decode_partitions).up_to(LIST_BYTES_MAX),

@@ -43,6 +43,7 @@ pub mod lag;
 mod metadata;
 mod pipelines;
 pub mod read;
+pub mod schema_calls;
 pub mod schema_decoder;
 pub mod schemas;
 pub mod share;

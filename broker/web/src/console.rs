@@ -31,6 +31,7 @@ mod context;
 mod error;
 mod history;
 mod record;
+mod schemas;
 mod search;
 mod sql;
 

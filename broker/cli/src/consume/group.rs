@@ -237,7 +237,7 @@ impl GroupConsumer {
             self.topic = self.client.topic(&self.topic.name, false).await?;
         }
         self.printer.note_blocked(&self.topic, &consumed.blocked);
-        let rest = self.printer.print(consumed.records)?;
+        let rest = self.printer.print(&mut self.client, consumed.records).await?;
         rewind(&mut positions, &rest);
         self.positions = positions;
         self.reset_positions(&consumed.out_of_range).await

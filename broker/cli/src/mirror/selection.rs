@@ -1,4 +1,4 @@
-//! Selects topics and groups by their names.
+//! Selects topics, groups and subjects by their names.
 
 use vltava_client::{ClientError, ClusterTopic};
 
@@ -6,13 +6,13 @@ use super::environment::Client;
 
 /// Names, each of which may end with `*`.
 #[derive(Clone, Debug)]
-pub(super) struct Selection {
+pub(crate) struct Selection {
     names: Vec<String>,
     except: Vec<String>,
 }
 
 impl Selection {
-    pub(super) fn new(names: &[String], except: &[String]) -> Self {
+    pub(crate) fn new(names: &[String], except: &[String]) -> Self {
         let trimmed = |names: &[String]| {
             let names = names.iter().map(|name| name.trim().to_owned());
             names.filter(|name| !name.is_empty()).collect()
@@ -20,7 +20,7 @@ impl Selection {
         Self { names: trimmed(names), except: trimmed(except) }
     }
 
-    pub(super) fn contains(&self, name: &str) -> bool {
+    pub(crate) fn contains(&self, name: &str) -> bool {
         let matches = |pattern: &String| match pattern.strip_suffix('*') {
             Some(prefix) => name.starts_with(prefix),
             None => name == pattern,
@@ -29,7 +29,7 @@ impl Selection {
     }
 
     /// The selected names that are given in full.
-    pub(super) fn named(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn named(&self) -> impl Iterator<Item = &String> {
         self.names.iter().filter(|name| !name.ends_with('*') && self.contains(name))
     }
 

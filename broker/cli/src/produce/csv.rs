@@ -6,7 +6,9 @@
 use std::io::Read;
 
 use csv_core::{ReadRecordResult, Reader, ReaderBuilder};
+use serde::de::IgnoredAny;
 use vltava_findings::text::{list, name, plural};
+use vltava_schemas::Type;
 
 use super::lines::{Lines, content};
 use super::rows::{FormatArgs, RowError};
@@ -111,12 +113,36 @@ pub(super) struct Columns {
 struct Column {
     /// `"name":`
     label: String,
-    is_text: bool,
+    kind: Kind,
+}
+
+/// What the cells of a column become in JSON, unless they are null.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// Numbers if they look like numbers, and otherwise strings.
+    Unknown,
+    Text,
+    /// Strings, also the empty cells: the schema allows no null.
+    RequiredText,
+    /// The cells themselves if they are JSON, and otherwise strings.
+    Json,
+}
+
+impl Kind {
+    fn of(field: &vltava_schemas::Column) -> Self {
+        match field.ty {
+            Type::Text | Type::Bytes if field.nullable => Self::Text,
+            Type::Text | Type::Bytes => Self::RequiredText,
+            Type::Any => Self::Unknown,
+            _ => Self::Json,
+        }
+    }
 }
 
 impl Columns {
-    /// Fails if a name occurs twice, or if an option names a column that is not there.
-    pub(super) fn new(header: &[&str], args: &FormatArgs) -> Result<Self, String> {
+    /// `fields` are those of the topic's schema. Fails if a name occurs twice, or if an option names a column
+    /// that is not there.
+    pub(super) fn new(header: &[&str], args: &FormatArgs, fields: &[vltava_schemas::Column]) -> Result<Self, String> {
         let mut sorted = header.to_vec();
         sorted.sort_unstable();
         if let Some(pair) = sorted.windows(2).find(|pair| pair[0] == pair[1]) {
@@ -136,7 +162,11 @@ impl Columns {
         let texts = args.texts.iter().map(index).collect::<Result<Vec<_>, _>>()?;
         let column = |(index, name): (usize, &&str)| Column {
             label: format!("{}:", serde_json::Value::from(*name)),
-            is_text: texts.contains(&index),
+            kind: match fields.iter().find(|field| field.name == *name).map(Kind::of) {
+                Some(Kind::RequiredText) => Kind::RequiredText,
+                _ if texts.contains(&index) => Kind::Text,
+                kind => kind.unwrap_or(Kind::Unknown),
+            },
         };
         Ok(Self {
             all: header.iter().enumerate().map(column).collect(),
@@ -160,9 +190,14 @@ impl Columns {
         for (column, cell) in self.all.iter().zip(cells) {
             json.push(if json.is_empty() { b'{' } else { b',' });
             json.extend_from_slice(column.label.as_bytes());
-            if self.is_null(cell) {
+            let is_json = || match column.kind {
+                Kind::Unknown => is_number(cell),
+                Kind::Json => serde_json::from_str::<IgnoredAny>(cell).is_ok(),
+                Kind::Text | Kind::RequiredText => false,
+            };
+            if self.is_null(cell) && !(cell.is_empty() && column.kind == Kind::RequiredText) {
                 json.extend_from_slice(b"null");
-            } else if !column.is_text && is_number(cell) {
+            } else if is_json() {
                 json.extend_from_slice(cell.as_bytes());
             } else {
                 serde_json::to_writer(&mut json, cell).expect("writing to memory cannot fail");

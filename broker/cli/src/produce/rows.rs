@@ -12,6 +12,7 @@ use vltava_metadata::time;
 use vltava_protocol::ids::Timestamp;
 
 use super::csv::{Columns, Parser};
+use super::encode::Encoder;
 use super::lines::{Lines, content};
 use crate::CommandError;
 
@@ -133,6 +134,7 @@ pub(super) struct Rows<R> {
     pub(super) lines: Lines<R>,
     args: FormatArgs,
     decoder: Decoder,
+    encoder: Encoder,
     /// The lines of the current row.
     raw: Vec<u8>,
     has_ended: bool,
@@ -155,7 +157,12 @@ impl<R: Read> Rows<R> {
             Format::Csv => csv(b','),
             Format::Tsv => csv(b'\t'),
         };
-        Self { lines: Lines::new(source), args, decoder, raw: Vec::new(), has_ended: false }
+        let (lines, encoder) = (Lines::new(source), Encoder::default());
+        Self { lines, args, decoder, encoder, raw: Vec::new(), has_ended: false }
+    }
+
+    pub(super) fn encoded_with(self, encoder: Encoder) -> Self {
+        Self { encoder, ..self }
     }
 
     fn read(&mut self) -> Result<Option<Row>, RowError> {
@@ -177,7 +184,7 @@ impl<R: Read> Rows<R> {
                 Decoder::Csv(parser, columns @ None) => {
                     let header = parser.parse(&mut self.raw, &mut self.lines);
                     let header = header.map_err(|error| RowError::fatal(line, error.reason))?;
-                    let found = Columns::new(&header, &self.args);
+                    let found = Columns::new(&header, &self.args, self.encoder.columns());
                     *columns = Some(found.map_err(|reason| RowError::fatal(line, reason))?);
                     continue;
                 }
@@ -189,6 +196,7 @@ impl<R: Read> Rows<R> {
                 Decoder::JsonLines => json_row(line, content(&self.raw), &self.args),
                 Decoder::Lines => Ok(text_row(line, content(&self.raw), &self.args)),
             };
+            let row = row.and_then(|row| self.encoder.encode(row));
             return row.map(Some).map_err(|reason| RowError::bad(line, reason));
         }
     }

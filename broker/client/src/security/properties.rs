@@ -16,6 +16,15 @@ impl Properties {
         Ok(Self(properties::parse(text)?.into_iter().map(trimmed).collect()))
     }
 
+    /// Removes `prefix` from the keys that have it. They replace those without it.
+    pub(super) fn strip_prefix(&mut self, prefix: &str) {
+        let stripped = |(key, value): (&String, &String)| {
+            Some((key.strip_prefix(prefix)?.to_owned(), value.clone()))
+        };
+        let preferred: Vec<_> = self.0.iter().filter_map(stripped).collect();
+        self.0.extend(preferred);
+    }
+
     /// Takes a value, unless it is empty.
     pub(super) fn take(&mut self, key: &str) -> Option<String> {
         self.take_even_empty(key).filter(|value| !value.is_empty())

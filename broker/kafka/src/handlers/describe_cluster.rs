@@ -4,13 +4,17 @@
 //! Kafka, and an unknown type is `UNSUPPORTED_ENDPOINT_TYPE`.
 //!
 //! Version 2 can include fenced brokers (KIP-1073). Here, these are the nodes that this one does not reach.
+//!
+//! With a tagged field of our own, it instead carries a call of the command line to the schema registry
+//! ([`schema_calls`]). Other brokers ignore that field, and the request has no effect there.
 
 use vltava_metadata::security::Resource;
-use vltava_node::access::Endpoint;
+use vltava_node::access::{Endpoint, schema_calls};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::ids::NodeId;
 use vltava_protocol::messages::describe_cluster_response::DescribeClusterBroker;
+use vltava_protocol::messages::extensions::REGISTRY_TAG;
 use vltava_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse, StrBytes};
 
 use super::metadata::controller;
@@ -28,11 +32,20 @@ pub async fn handle(
     cx: &RequestContext,
     request: DescribeClusterRequest,
 ) -> DescribeClusterResponse {
-    if let Some((code, message)) = refusal(request.endpoint_type) {
+    let refuse = |code: ErrorCode, message| {
         cx.count(code);
-        return DescribeClusterResponse::default()
+        DescribeClusterResponse::default()
             .with_error_code(code.code())
-            .with_error_message(Some(StrBytes::from_static_str(message)));
+            .with_error_message(Some(StrBytes::from_static_str(message)))
+    };
+    if let Some((code, message)) = refusal(request.endpoint_type) {
+        return refuse(code, message);
+    }
+    if let Some(call) = request.unknown_tagged_fields.get(&REGISTRY_TAG) {
+        let Ok(answer) = schema_calls::answer(&cx.schemas(), call).await else {
+            return refuse(ErrorCode::InvalidRequest, "this broker does not know the call");
+        };
+        return DescribeClusterResponse::default().with_unknown_tagged_field(REGISTRY_TAG, answer.into());
     }
     let metadata = if request.include_fenced_brokers { cx.metadata() } else { cx.live_metadata() };
     let broker = |&id: &NodeId| {

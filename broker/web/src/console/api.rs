@@ -29,12 +29,12 @@ use vltava_protocol::error_code::ErrorCode;
 
 use super::actions::{act, drain_action};
 use super::assets::add_security_headers;
-use super::cleanup;
 use super::context::{ConsoleState, RequestContext, log_in};
 use super::error::ApiError;
 use super::history::{History, day_around};
 use super::record::{RecordQuery, trace};
 use super::search::{BUDGET_MS_MAX, Ended, MATCHES_MAX, Pattern, Search, SearchResult};
+use super::{cleanup, schemas};
 use crate::collect::history::{HISTORY_MS, HistoryPart};
 use crate::collect::queries;
 use crate::collect::topics::{self, TOPICS_MAX, TopicRow};
@@ -194,6 +194,7 @@ async fn topics(cx: RequestContext, Query(params): Query<ListParams>) -> Respons
 async fn topic(cx: RequestContext, Path(name): Path<String>) -> Result<Response, ApiError> {
     let config = cx.access().topic(Operation::Describe, name.as_str()).and_then(|it| it.config());
     let config = config.map_err(|_| ApiError::missing("topic", &name))?;
+    let schemas = schemas::of_topic(cx.access(), &name).await;
     let rows = cx.collector.query_all(queries::TopicsNamed { names: vec![name.clone()] });
     let row = topics::merge(rows.await.parts).into_iter().next();
     let query = queries::Topic { name: name.clone() };
@@ -246,6 +247,7 @@ async fn topic(cx: RequestContext, Path(name): Path<String>) -> Result<Response,
         "cleanup": cleanup,
         "deletion_effect": cleanup::explain_deletion(&partitions, &groups),
         "mirror": mirror,
+        "schemas": schemas,
         "groups": groups,
         "made_by": made_by.collect::<Vec<_>>(),
         "read_by": read_by.collect::<Vec<_>>(),

@@ -12,7 +12,7 @@ use vltava_streams::{InputRecord, ORIGIN_HEADER, Outcome};
 pub use self::effects::OutputQuery;
 use self::effects::{PipelineTrace, WORK_MAX, follow};
 use super::error::ApiError;
-use super::search::{RecordView, Search, SearchResult, record_at};
+use super::search::{Decoding, RecordView, Search, SearchResult};
 use crate::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT, queries};
 
 mod effects;
@@ -93,9 +93,10 @@ impl ClusterQuery for RecordQuery {
             .metadata()
             .may(Operation::Read, Resource::Topic(self.topic.as_str().into()));
         let pipelines = collector.pipeline_offsets(&self.topic, partition).into_iter();
+        let mut decoding = Decoding::new(collector.access());
         RecordPart {
             is_leader: led.is_some(),
-            record: led.and_then(|partition| record_at(&partition, offset, VALUE_BYTES_MAX)),
+            record: led.and_then(|partition| decoding.record_at(&partition, offset, VALUE_BYTES_MAX)),
             readers: readers.collect(),
             pipelines: pipelines.filter(|_| may_read).map(outcome).collect(),
         }

@@ -2,14 +2,16 @@
 //! records first.
 //!
 //! Each step searches the last [`STEP_BYTES`] of the partition whose unsearched part has the newest
-//! records. A batch is searched as a whole, and only parsed if it contains the text. Searching a terabyte
-//! takes many short requests, and each response says how far back it reached. For a key, the partitions where
-//! producers send it are searched first.
+//! records. A batch is searched as a whole, and only parsed if it contains the text, or records with a
+//! schema. These are also searched as JSON, because their numbers and symbols are no texts in the log.
+//! Searching a terabyte takes many short requests, and each response says how far back it reached. For a key,
+//! the partitions where producers send it are searched first.
 //!
 //! Limits: [`BUDGET_MS_MAX`] and half a core per search, a few searches at a time; a step of the log and an
 //! uncompressed batch in memory; [`MATCHES_MAX`] records, each truncated.
 
 mod pattern;
+mod view;
 
 use std::collections::BinaryHeap;
 use std::sync::Arc;
@@ -28,10 +30,12 @@ use vltava_node::peers::request::{PeerApi, PeerRequest};
 use vltava_protocol::ids::{Offset, ProducerId, Timestamp};
 use vltava_protocol::record::batch::{BatchHeader, split_batches};
 use vltava_protocol::record::partitioner::partition_of_key;
-use vltava_protocol::record::{Codec, Record, Records};
+use vltava_protocol::record::{Record, Records};
 use vltava_storage::read_view::ReadView;
 
 pub(super) use self::pattern::Pattern;
+use self::view::time_of;
+pub(super) use self::view::{Decoding, RecordView};
 use crate::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
 
 /// The longest duration of a search.
@@ -42,11 +46,6 @@ pub(super) const MATCHES_MAX: usize = 500;
 const STEP_BYTES: u64 = 4 << 20;
 /// A larger buffer is freed after use.
 const KEPT_BYTES_MAX: usize = 4 << 20;
-/// The most bytes of a key or a header that are shown.
-const SHORT_BYTES_MAX: usize = 1 << 10;
-/// The most headers that are shown, and the most bytes of all of them.
-const HEADERS_MAX: usize = 50;
-const HEADERS_BYTES_MAX: usize = 8 << 10;
 /// How long a step may continue after the budget is used up. Highly compressed batches would take minutes.
 const OVERRUN_MAX: Duration = Duration::from_secs(2);
 /// How far timestamps in a partition may be out of order.
@@ -87,6 +86,8 @@ pub struct SearchResult {
     pub(super) ended: Ended,
     /// Partitions that were not searched, because they have no leader that responds.
     pub(super) leaderless: u64,
+    /// Whether records were searched only as bytes, because the registry did not answer.
+    pub(super) lacks_schemas: bool,
 }
 
 /// Why a search ended.
@@ -102,26 +103,6 @@ pub(super) enum Ended {
     Time,
     /// Matching the text has reached its limit. The result is incomplete, and is not returned to the user.
     TooCostly,
-}
-
-/// A record for display.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct RecordView {
-    pub(super) topic: String,
-    pub(super) partition: i32,
-    pub(super) offset: i64,
-    pub(super) time_ms: i64,
-    pub(super) key: Option<String>,
-    /// If truncated, the part around the match. Invalid UTF-8 is replaced.
-    pub(super) value: Option<String>,
-    /// The length of the whole value.
-    pub(super) value_bytes: usize,
-    pub(super) headers: Vec<(String, String)>,
-    pub(super) codec: String,
-    /// `aborted` or `undecided`, if that keeps the record from consumers with `read_committed`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) transaction: Option<String>,
 }
 
 /// The part of a partition that was not searched yet.
@@ -168,12 +149,15 @@ struct Searcher<'a> {
     search: &'a Search,
     text: Option<Pattern>,
     key: Option<Finder<'a>>,
+    /// The key as a string in JSON, which is how a decoded one looks.
+    quoted_key: String,
     header: Option<WantedHeader<'a>>,
     from_ms: i64,
     to_ms: i64,
     /// When an unfinished step is abandoned.
     abort_at: Instant,
     inflated: Vec<u8>,
+    decoding: Decoding,
     found: SearchResult,
 }
 
@@ -209,6 +193,7 @@ fn search(access: &Access, search: &Search, cancellation: &Cancellation) -> Sear
     let limit = search.limit.clamp(1, MATCHES_MAX);
     // The node that started the search has validated the text.
     let Ok(mut searcher) = Searcher::new(search) else { return SearchResult::default() };
+    searcher.decoding = Decoding::new(access);
     let is_likely = |cursor: &SearchCursor| {
         search.key.as_ref().is_some_and(|key| is_partition_of_key(access, cursor, key))
     };
@@ -245,11 +230,13 @@ impl<'a> Searcher<'a> {
             search,
             text: text.map(Pattern::new).transpose()?,
             key: search.key.as_deref().map(Finder::new),
+            quoted_key: serde_json::Value::from(search.key.as_deref()).to_string(),
             header,
             from_ms: search.from_ms.unwrap_or(i64::MIN),
             to_ms: search.to_ms.unwrap_or(i64::MAX),
             abort_at: Instant::now() + search.budget() + OVERRUN_MAX,
             inflated: Vec::new(),
+            decoding: Decoding::default(),
             found: SearchResult::default(),
         })
     }
@@ -339,16 +326,16 @@ impl<'a> Searcher<'a> {
             for slice in slices {
                 let Ok(bytes) = slice.read_once() else { return false };
                 for (header, batch) in split_batches(&bytes).flatten() {
+                    at = header.end_offset();
+                    if !header.attributes.is_control() {
+                        let transaction = hidden(&header, &aborted, &cursor.open);
+                        self.search_batch(cursor, from, &header, &batch, transaction);
+                    }
                     if cancellation.is_cancelled()
                         || Instant::now() >= self.abort_at
                         || self.is_too_costly()
                     {
                         return true;
-                    }
-                    at = header.end_offset();
-                    if !header.attributes.is_control() {
-                        let transaction = hidden(&header, &aborted, &cursor.open);
-                        self.search_batch(cursor, from, &header, &batch, transaction);
                     }
                 }
             }
@@ -376,7 +363,7 @@ impl<'a> Searcher<'a> {
         if let Ok(payload) = header.payload(batch, &mut inflated) {
             self.found.scanned_records += u64::from(header.record_count.unsigned_abs());
             self.found.scanned_bytes += payload.len() as u64;
-            if self.may_match(payload) {
+            if self.may_match(payload) || self.decoding.may_decode(header, payload) {
                 self.search_records(cursor, from, header, payload, transaction);
             }
         }
@@ -404,26 +391,38 @@ impl<'a> Searcher<'a> {
         payload: &[u8],
         transaction: Option<&'static str>,
     ) {
+        let (mut decoding, mut json) = (std::mem::take(&mut self.decoding), Default::default());
         for record in Records::new(payload, header.record_count).flatten() {
             let offset = header.offset_of(record.offset_delta);
             let time_ms = time_of(header, &record);
             let is_in_step = (from..cursor.end).contains(&offset);
             let is_in_time = (self.from_ms..=self.to_ms).contains(&time_ms);
-            if !is_in_step || !is_in_time || !self.is_wanted(&record) {
+            if !is_in_step || !is_in_time {
                 continue;
             }
-            let shown = view_of(&cursor.partition, header, &record, |value| self.excerpt(value));
+            // Decoding one batch can take long.
+            if decoding.has_begun() && Instant::now() >= self.abort_at {
+                break;
+            }
+            let topic = &cursor.partition.tp().topic;
+            if !self.is_wanted(&record)
+                && !decoding.decoded(topic, &record, &mut json).is_some_and(|it| self.is_wanted(&it))
+            {
+                continue;
+            }
+            let shown = decoding.view(&cursor.partition, header, &record, |it| self.excerpt(it));
             let transaction = transaction.map(str::to_owned);
             self.found.matches.push(RecordView { transaction, ..shown });
             if self.found.matches.len() >= 2 * MATCHES_MAX {
                 self.found.keep_newest(MATCHES_MAX);
             }
         }
+        self.decoding = decoding;
     }
 
     fn is_wanted(&self, record: &Record<'_>) -> bool {
         let has_key = || match &self.search.key {
-            Some(key) => record.key == Some(key.as_bytes()),
+            Some(key) => [key, &self.quoted_key].iter().any(|it| record.key == Some(it.as_bytes())),
             None => true,
         };
         let has_header = || match &self.header {
@@ -471,6 +470,7 @@ impl<'a> Searcher<'a> {
         if self.is_too_costly() {
             self.found.ended = Ended::TooCostly;
         }
+        self.found.lacks_schemas = self.decoding.is_unavailable;
         self.found.keep_newest(limit);
         self.found.took_us = u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.found
@@ -501,6 +501,7 @@ impl SearchResult {
             // All nodes have searched only what is newer.
             all.reached_ms = all.reached_ms.max(part.reached_ms);
             all.ended = all.ended.max(part.ended);
+            all.lacks_schemas |= part.lacks_schemas;
         }
         if all.matches.len() > limit {
             all.ended = all.ended.max(Ended::Limit);
@@ -510,67 +511,9 @@ impl SearchResult {
     }
 }
 
-/// The record at an offset, with all of its value up to `value_bytes`.
-pub(super) fn record_at(
-    partition: &Partition,
-    offset: Offset,
-    value_bytes: usize,
-) -> Option<RecordView> {
-    let view = partition.view();
-    let slices = view.read(offset, view.high_watermark, 1, true).ok()?;
-    let bytes = slices.first()?.read_once().ok()?;
-    let (header, batch) = split_batches(&bytes).next()?.ok()?;
-    if header.attributes.is_control() {
-        return None;
-    }
-    let transaction =
-        hidden(&header, &view.aborted(offset, &slices), &open_transactions(partition, &view));
-    let mut inflated = Vec::new();
-    let mut records = header.records(&batch, &mut inflated).ok()?.flatten();
-    let record = records.find(|it| header.offset_of(it.offset_delta) == offset)?;
-    let shown =
-        view_of(partition, &header, &record, |value| &value[..value.len().min(value_bytes)]);
-    Some(RecordView { transaction: transaction.map(str::to_owned), ..shown })
-}
-
-fn time_of(header: &BatchHeader, record: &Record<'_>) -> i64 {
-    use vltava_protocol::record::TimestampType::LogAppendTime;
-    if header.attributes.timestamp_type() == LogAppendTime {
-        return header.max_timestamp.0;
-    }
-    header.timestamp_of(record.timestamp_delta).0
-}
-
-fn view_of<'r>(
-    partition: &Partition,
-    header: &BatchHeader,
-    record: &Record<'r>,
-    excerpt: impl Fn(&'r [u8]) -> &'r [u8],
-) -> RecordView {
-    let start = |bytes: &[u8], most: usize| text(&bytes[..bytes.len().min(most)]);
-    let headers = record.headers.iter().take(HEADERS_MAX);
-    let share = HEADERS_BYTES_MAX / (2 * record.headers.len().clamp(1, HEADERS_MAX));
-    let short = |bytes: &[u8]| start(bytes, share.min(SHORT_BYTES_MAX));
-    RecordView {
-        topic: partition.tp().topic.to_string(),
-        partition: partition.tp().partition.0,
-        offset: header.offset_of(record.offset_delta).0,
-        time_ms: time_of(header, record),
-        key: record.key.map(|key| start(key, SHORT_BYTES_MAX)),
-        value: record.value.map(|value| text(excerpt(value))),
-        value_bytes: record.value.map_or(0, <[u8]>::len),
-        headers: headers.map(|it| (short(it.key), short(it.value.unwrap_or_default()))).collect(),
-        codec: header.attributes.codec().map_or("", Codec::name).to_owned(),
-        transaction: None,
-    }
-}
-
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
-}
-
 #[cfg(test)]
 mod tests {
+    use super::view::text;
     use super::*;
 
     #[test]

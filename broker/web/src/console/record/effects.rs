@@ -17,7 +17,7 @@ use vltava_streams::{Effect, EffectKind, InputRecord, Outcome, OutputRecord, Rec
 use super::OUTPUT_BYTES_MAX;
 use crate::collect::visible::sees_pipeline_topic;
 use crate::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
-use crate::console::search::{RecordView, record_at};
+use crate::console::search::{Decoding, RecordView};
 
 /// The most outputs of one record that are followed, in all pipelines.
 const FOLLOWED_MAX: usize = 64;
@@ -69,6 +69,7 @@ type Found = (usize, Effect, Option<Followed>);
 impl ClusterQuery for OutputQuery {
     fn run(&self, collector: &Collector, _: &Cancellation) -> Vec<Option<Followed>> {
         let deadline = Instant::now() + WORK_MAX;
+        let mut decoding = Decoding::new(collector.access());
         let follow = |(pipeline, effect): &(String, Effect)| {
             let OutputRecord { topic, partition, id } = effect.output.as_ref()?;
             let (partition, id) = (PartitionIndex(*partition), (*id)?);
@@ -91,7 +92,7 @@ impl ClusterQuery for OutputQuery {
                 access.topic(Operation::Read, topic.as_str()).ok()?.partition(partition).ok()?;
             let offset = local.leadership().is_leader.then(|| offset_of(&local, id))??;
             Some(Followed {
-                record: record_at(&local, offset, OUTPUT_BYTES_MAX),
+                record: decoding.record_at(&local, offset, OUTPUT_BYTES_MAX),
                 effects: Vec::new(),
             })
         };

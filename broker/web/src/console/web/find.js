@@ -55,12 +55,13 @@ function summary(found, q) {
   };
   const searched = `Searched ${plural(found.scanned_records, "record")} (${bytes(found.scanned_bytes)}) in ${duration(Math.max(1, found.took_us / 1000))}.`;
   const unread = found.leaderless ? ` Skipped ${plural(found.leaderless, "partition")} without a leader.` : "";
+  const undecoded = found.lacks_schemas ? " Some records were only searched as bytes: the schema registry does not answer." : "";
   const further = `#/find?${new URLSearchParams({ ...q, before: found.reached_ms ?? "" })}`;
   const more = `#/find?${new URLSearchParams({ ...q, limit: 4 * (q.limit ?? SHOWN) })}`;
   return h(
     "p",
     { class: "soft", role: "status" },
-    `${plural(found.matches.length, "match", "matches")}. ${searched} ${ends[found.ended]}${unread} `,
+    `${plural(found.matches.length, "match", "matches")}. ${searched} ${ends[found.ended]}${unread}${undecoded} `,
     found.ended === "time" && h("a", { href: further }, "Search further back"),
     found.ended === "limit" && (q.limit ?? SHOWN) < 500 && h("a", { href: more }, "Show more"),
   );
@@ -127,7 +128,7 @@ function lines(value, indent = "", taken = indent.length) {
 }
 
 /** Formats a value, unless it has numbers that a browser would round. */
-function shape(text) {
+export function shape(text) {
   const outside = text.replace(/"(\\.|[^"\\])*"/g, "");
   if (/\d{16}|\d\.\d{15}/.test(outside)) return text;
   try {
@@ -199,7 +200,8 @@ async function record(where, query) {
   }
   const it = trace.record;
   const shown = it.value == null ? "(no value: the key is deleted)" : shape(it.value);
-  const isCut = it.value != null && it.value_bytes > new Blob([it.value]).size;
+  const schema = (side, used) =>
+    used && h("p", { class: "soft" }, `${side} decoded with the schema ${used.subject} v${used.version} (id ${used.id}).`);
   return h(
     "section",
     { class: "sheet record", "aria-label": "Record", id: `record-${where}` },
@@ -214,7 +216,10 @@ async function record(where, query) {
     ),
     h("pre", { tabindex: 0 }, shown),
     it.transaction && h("p", { class: "soft" }, TRANSACTIONS[it.transaction]),
-    isCut && h("p", { class: "soft" }, `Truncated. The whole value has ${bytes(it.value_bytes)}.`),
+    schema("Key", it.key_schema),
+    schema("Value", it.value_schema),
+    it.not_decoded && h("p", { class: "soft" }, it.not_decoded),
+    it.is_truncated && h("p", { class: "soft" }, `Truncated. The whole value has ${bytes(it.value_bytes)}.`),
     it.headers.length > 0 && [
       h("h3", null, "Headers"),
       h(

@@ -1,6 +1,7 @@
 // Topics: readers, writers, and what retention deletes next.
 import { api } from "./api.js";
 import { h } from "./dom.js";
+import { shape } from "./find.js";
 import { bytes, count, duration, encode, few, list, plural, rate } from "./format.js";
 import { findings, lagChart, link, note, sign, table } from "./parts.js";
 
@@ -69,6 +70,20 @@ function deletions(t) {
   return table(["When", ">Records", "~>Size", "Unread by"], t.deletions.map(row));
 }
 
+/** The latest schemas of the values and keys. Null if they are not known. */
+function schemas(all) {
+  const schema = (it) =>
+    h(
+      "details",
+      { class: "sheet record", id: `schema-${it.side}` },
+      h("summary", null, `The ${it.side}s are ${it.format}: ${it.subject} v${it.version} (id ${it.id})`),
+      h("pre", { tabindex: 0 }, shape(it.text)),
+      it.is_truncated && h("p", { class: "soft" }, "Truncated. `vltava schema show` prints all of it."),
+    );
+  if (all?.length === 0) return null;
+  return [h("h2", null, "Schemas"), all ? all.map(schema) : note("The schema registry does not answer.")];
+}
+
 export async function topic(_, name) {
   const t = await api(`topics/${encode(name)}`);
   const edge = t.row.retention_ms >= 0 ? t.row.retention_ms : null;
@@ -100,6 +115,7 @@ export async function topic(_, name) {
     h("h2", null, "Consumer groups"),
     t.groups.length ? lagChart(t.groups, edge) : note("No groups. A group appears once it commits an offset."),
     t.read_by.length > 0 && h("p", { class: "soft" }, `Also read by the pipeline${t.read_by.length === 1 ? "" : "s"} `, pipelines(t.read_by), "."),
+    schemas(t.schemas),
     h("h2", null, "Retention and compaction"),
     [...t.cleanup, t.deletion_effect].map((text) => h("p", { class: "soft" }, text)),
     t.deletions.length > 0 && deletions(t),
