@@ -4,10 +4,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+use vltava_node::access::schema_decoder::{Decoder, Encoded};
+use vltava_node::access::schemas::Listed;
+use vltava_schemas::SchemaType;
 
 use super::error::RestError;
 
-/// The representation of bytes in JSON (`EmbeddedFormat`). Formats with schemas are not supported.
+/// The representation of bytes in JSON (`EmbeddedFormat`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub(super) enum Format {
@@ -17,29 +20,66 @@ pub(super) enum Format {
     Json,
     /// A string, stored as its characters.
     String,
+    /// A value of a schema, stored in the schema's encoding after its id. So are the next two.
+    Avro,
+    JsonSchema,
+    Protobuf,
 }
 
 impl Format {
-    /// Converts `data` to bytes; null means none.
-    pub(super) fn read(self, data: Option<&RawValue>) -> Result<Option<Vec<u8>>, RestError> {
-        let Some(data) = data.map(RawValue::get).filter(|data| *data != "null") else {
-            return Ok(None);
-        };
+    /// The type of the schema that this format needs.
+    pub(super) fn schema_type(self) -> Option<SchemaType> {
+        SchemaType::ALL.into_iter().find(|it| Self::from(*it) == self)
+    }
+
+    /// Converts the JSON text `data` to bytes, without a schema.
+    pub(super) fn read(self, data: &str) -> Result<Vec<u8>, RestError> {
         let text = || serde_json::from_str::<String>(data).map_err(RestError::conversion);
-        Ok(Some(match self {
-            Self::Json => compact(data),
-            Self::String => text()?.into_bytes(),
-            Self::Binary => STANDARD.decode(text()?).map_err(RestError::conversion)?,
-        }))
+        match self {
+            Self::Json => Ok(compact(data)),
+            Self::String => Ok(text()?.into_bytes()),
+            Self::Binary => STANDARD.decode(text()?).map_err(RestError::conversion),
+            Self::Avro | Self::JsonSchema | Self::Protobuf => {
+                Err(RestError::conversion("the format needs a schema"))
+            }
+        }
     }
 }
 
-/// Bytes in a response: as JSON if they are valid, otherwise as text if they are UTF-8, otherwise in base64.
+impl From<SchemaType> for Format {
+    fn from(schema_type: SchemaType) -> Self {
+        match schema_type {
+            SchemaType::Avro => Self::Avro,
+            SchemaType::Json => Self::JsonSchema,
+            SchemaType::Protobuf => Self::Protobuf,
+        }
+    }
+}
+
+/// Bytes in a response: decoded if they have a schema, as JSON if they are valid, otherwise as text if they
+/// are UTF-8, otherwise in base64.
 #[derive(Debug, Serialize)]
 pub(super) struct Shown<'a> {
     #[serde(rename = "type")]
     format: Format,
+    #[serde(flatten)]
+    schema: Option<Described>,
     data: Data<'a>,
+}
+
+/// The schema of bytes.
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+enum Described {
+    Version {
+        subject: String,
+        schema_version: i32,
+        schema_id: u32,
+    },
+    /// Why bytes that seem to have one are not decoded.
+    Error {
+        schema_error: String,
+    },
 }
 
 #[derive(Debug, Serialize)]
@@ -55,10 +95,36 @@ impl<'a> Shown<'a> {
         let text = std::str::from_utf8(bytes).ok();
         // A null would mean no value.
         let json = text.and_then(|text| serde_json::from_str::<&RawValue>(text).ok());
-        match (json.filter(|json| json.get() != "null"), text) {
-            (Some(json), _) => Self { format: Format::Json, data: Data::Json(json) },
-            (None, Some(text)) => Self { format: Format::String, data: Data::Text(text) },
-            (None, None) => Self { format: Format::Binary, data: Data::Base64(base64(bytes)) },
+        let (format, data) = match (json.filter(|json| json.get() != "null"), text) {
+            (Some(json), _) => (Format::Json, Data::Json(json)),
+            (None, Some(text)) => (Format::String, Data::Text(text)),
+            (None, None) => (Format::Binary, Data::Base64(base64(bytes))),
+        };
+        Self { format, schema: None, data }
+    }
+
+    /// Shows `bytes`, which name a schema. `json` is an empty buffer.
+    pub(super) fn decoded(
+        bytes: &'a [u8],
+        encoded: &Encoded<'_>,
+        decoder: &mut Decoder,
+        json: &'a mut Vec<u8>,
+    ) -> Self {
+        let decoded = decoder.decode(encoded, json).map_err(|error| error.to_string());
+        let json: &[u8] = json;
+        let decoded = decoded.and_then(|listed| {
+            Ok((listed, serde_json::from_slice(json).map_err(|error| error.to_string())?))
+        });
+        match decoded {
+            Ok((Listed { subject, version, id, schema_type, .. }, json)) => {
+                let (subject, schema_version, schema_id) = (subject.clone(), *version, *id);
+                let schema = Some(Described::Version { subject, schema_version, schema_id });
+                Self { format: (*schema_type).into(), schema, data: Data::Json(json) }
+            }
+            Err(_) if encoded.may_be_number() => Self::of(bytes),
+            Err(schema_error) => {
+                Self { schema: Some(Described::Error { schema_error }), ..Self::of(bytes) }
+            }
         }
     }
 }
@@ -105,10 +171,6 @@ fn string_length(json: &str) -> usize {
 mod tests {
     use super::*;
 
-    fn raw(json: &str) -> Box<RawValue> {
-        RawValue::from_string(json.to_owned()).unwrap()
-    }
-
     #[test]
     fn each_format_converts_its_data_to_bytes() {
         for (format, data, expected) in [
@@ -120,15 +182,13 @@ mod tests {
             (Format::String, r#""a \"b\"""#, r#"a "b""#),
             (Format::Binary, r#""dmx0YXZh""#, "vltava"),
         ] {
-            let read = format.read(Some(&raw(data))).unwrap().unwrap();
+            let read = format.read(data).unwrap();
             assert_eq!(String::from_utf8(read).unwrap(), expected, "{data}");
         }
-        assert_eq!(Format::Json.read(Some(&raw("null"))), Ok(None));
-        assert_eq!(Format::Binary.read(None), Ok(None));
         for (format, data) in
             [(Format::Binary, r#""a b""#), (Format::Binary, "7"), (Format::String, "{}")]
         {
-            assert_eq!(format.read(Some(&raw(data))).unwrap_err().code, 42_203, "{data}");
+            assert_eq!(format.read(data).unwrap_err().code, 42_203, "{data}");
         }
     }
 
@@ -148,7 +208,7 @@ mod tests {
     #[test]
     fn deep_nesting_does_not_overflow_the_stack() {
         let deep = "[".repeat(100_000) + &"]".repeat(100_000);
-        assert_eq!(Format::Json.read(Some(&raw(&deep))).unwrap().unwrap(), deep.as_bytes());
+        assert_eq!(Format::Json.read(&deep).unwrap(), deep.as_bytes());
         assert!(serde_json::to_string(&Shown::of(deep.as_bytes())).unwrap().contains(&deep));
     }
 }
