@@ -207,13 +207,14 @@ impl Printer {
     ) -> Result<Shown, CommandError> {
         let Some(decoder) = &mut self.decoder else { return Ok(record.into()) };
         let advise = |error| match error {
-            CommandError::Registry(error) => {
-                CommandError::Failed(format!("cannot decode the records (--raw prints their bytes): {error}"))
-            }
+            CommandError::Registry(error) => CommandError::Failed(format!(
+                "cannot decode the records (--raw prints their bytes): {error}"
+            )),
             other => other,
         };
         let key_schema = decoder.decode(client, &mut record, Side::Key).await.map_err(advise)?;
-        let value_schema = decoder.decode(client, &mut record, Side::Value).await.map_err(advise)?;
+        let value_schema =
+            decoder.decode(client, &mut record, Side::Value).await.map_err(advise)?;
         if let (Some(named), Some(schema)) = (&mut self.named, &value_schema)
             && !named.contains(schema)
         {

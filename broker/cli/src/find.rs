@@ -151,7 +151,8 @@ pub async fn run(args: FindArgs) -> Result<(), CommandError> {
         }
     }
     if lacks_schemas {
-        let reason = "some records were only searched as bytes: the schema registry does not answer";
+        let reason =
+            "some records were only searched as bytes: the schema registry does not answer";
         return Err(CommandError::failed(reason));
     }
     if printed == 0 {

@@ -69,6 +69,9 @@ Records keep their offsets, timestamps and headers. Records of aborted transacti
 A topic that exists here is only filled if it is empty or a copy. Its settings are never changed.
 A group that has committed offsets on this cluster keeps them. Delete it to copy them again.
 
+If the source has the topic _schemas of a schema registry, that is copied too. Run
+`vltava schema follow` before step 1, and `vltava schema lead` when the producers are stopped.
+
 To migrate away, copy with --to, and take the same steps. The other cluster assigns its own
 offsets, so the positions of groups are translated.
 

@@ -44,13 +44,15 @@ use super::{ClientArgs, CommandError, output};
 
 /// `vltava produce`.
 #[derive(Debug, Args)]
-#[command(after_help = "If the topic has a schema, each value is JSON or a row of CSV, and is encoded with that schema.
+#[command(
+    after_help = "If the topic has a schema, each value is JSON or a row of CSV, and is encoded with that schema.
 
 Examples:
   echo 'hello' | vltava produce rivers
   vltava produce rivers --key-separator : --header source=sensor < measurements.txt
   vltava produce flights --file flights.csv --key-field carrier --timestamp-field time_hour
-  zcat orders.jsonl.gz | vltava produce orders --format jsonl --key-field id --skip-bad-rows")]
+  zcat orders.jsonl.gz | vltava produce orders --format jsonl --key-field id --skip-bad-rows"
+)]
 pub struct ProduceArgs {
     /// Name of the topic. It is created if missing, unless the broker forbids that.
     topic: String,
@@ -146,7 +148,8 @@ pub async fn run(args: ProduceArgs) -> Result<(), CommandError> {
         return output::json(&ProducedJson { topic, records, skipped, key_schema, value_schema });
     }
     let used: Vec<_> = key_schema.iter().chain(&value_schema).map(ToString::to_string).collect();
-    let used = if used.is_empty() { String::new() } else { format!(" (schema {})", used.join(", ")) };
+    let used =
+        if used.is_empty() { String::new() } else { format!(" (schema {})", used.join(", ")) };
     output::line(&(summary(&args.topic, records, skipped) + &used))
 }
 

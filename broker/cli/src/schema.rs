@@ -49,13 +49,15 @@ Examples:
   vltava schema delete orders-value --permanent     names the topics that may need the schemas")]
     Delete(delete::DeleteArgs),
     /// Show or change the compatibility level of a subject, or of the whole registry.
-    #[command(after_help = "backward: a new version reads the records of the latest one. forward: the reverse. full: both.
+    #[command(
+        after_help = "backward: a new version reads the records of the latest one. forward: the reverse. full: both.
 With _transitive, all earlier versions count.
 
 Examples:
   vltava schema compatibility
   vltava schema compatibility orders-value --set full_transitive
-  vltava schema compatibility orders-value --unset")]
+  vltava schema compatibility orders-value --unset"
+    )]
     Compatibility(settings::CompatibilityArgs),
     /// Show or change the mode of a subject, or of the whole registry.
     #[command(after_help = "Examples:
@@ -63,23 +65,27 @@ Examples:
   vltava schema mode orders-value --unset")]
     Mode(settings::ModeArgs),
     /// Copy the subjects of another registry over HTTP, with their ids, versions, levels and modes.
-    #[command(after_help = "Nothing is written if an id or a version has another schema here. Run it again to add what is new.
+    #[command(
+        after_help = "Nothing is written if an id or a version has another schema here. Run it again to add what is new.
 The mode of the whole registry is not copied, so the other one can be read-only meanwhile.
 
 Examples:
   vltava schema import http://registry:8081 --dry-run
   vltava schema import https://registry.example --other-config registry.properties
-  vltava schema import http://registry:8081 --subjects 'orders-*,payments-value'")]
+  vltava schema import http://registry:8081 --subjects 'orders-*,payments-value'"
+    )]
     Import(import::ImportArgs),
     /// Make the registry read-only, and let a mirror or another registry write the topic _schemas.
     #[command(after_help = "Example:
   vltava schema follow")]
     Follow(ClientArgs),
     /// Let the registry accept changes again, and refuse all other writers of the topic _schemas.
-    #[command(after_help = "Stop the other registry first, or make it read-only. Otherwise, both give the same ids.
+    #[command(
+        after_help = "Stop the other registry first, or make it read-only. Otherwise, both give the same ids.
 
 Example:
-  vltava schema lead")]
+  vltava schema lead"
+    )]
     Lead(role::LeadArgs),
 }
 

@@ -112,7 +112,8 @@ impl Client {
     /// Sends a call to the cluster's schema registry, and returns its answer. Both are JSON. With other
     /// brokers than Vltava, the error is `Unsupported`.
     pub async fn call_registry(&mut self, call: Bytes) -> Result<Bytes, ClientError> {
-        let request = DescribeClusterRequest::default().with_unknown_tagged_field(REGISTRY_TAG, call);
+        let request =
+            DescribeClusterRequest::default().with_unknown_tagged_field(REGISTRY_TAG, call);
         let mut response = self.ask(Versions::of(0, 1), |_| request).await?;
         let what = || "the schema registry".to_owned();
         ClientError::check(what, response.error_code, response.error_message.as_ref())?;

@@ -117,7 +117,8 @@ pub async fn get_url(
         let (mut sender, connection) = handshake.map_err(io::Error::other)?;
         // The connection ends once the sender and the body are dropped. The request gets its errors.
         let response = async move {
-            let (head, body) = sender.send_request(request).await.map_err(io::Error::other)?.into_parts();
+            let (head, body) =
+                sender.send_request(request).await.map_err(io::Error::other)?.into_parts();
             let body = Limited::new(body, RESPONSE_BYTES_MAX as usize).collect().await;
             let body = body.map_err(io::Error::other)?.to_bytes().to_vec();
             Ok(HttpResponse { status: head.status.as_u16(), body })

@@ -236,7 +236,8 @@ mod tests {
 
     #[test]
     fn login_of_a_registry_is_read_with_and_without_its_prefix() {
-        for text in ["basic.auth.user.info=ada:a:b", "schema.registry.basic.auth.user.info=ada:a:b"] {
+        for text in ["basic.auth.user.info=ada:a:b", "schema.registry.basic.auth.user.info=ada:a:b"]
+        {
             let security = ClientSecurity::for_registry(text, true).unwrap();
             assert_eq!((security.user(), security.tls.is_some()), (Some(("ada", "a:b")), true));
         }

@@ -274,7 +274,8 @@ mod tests {
         let record = ConsumedRecord { value: Some(value.into()), headers: Vec::new(), ..record() };
         let value_schema = Some(UsedSchema { id: 4, subject: "s".to_owned(), version: 3 });
         let text = RecordJson::of(&Shown { value_schema, ..record.into() }).text();
-        let end = format!(r#""value":{value},"value_schema":{{"id":4,"subject":"s","version":3}}}}"#);
+        let end =
+            format!(r#""value":{value},"value_schema":{{"id":4,"subject":"s","version":3}}}}"#);
         assert!(text.ends_with(&end) && text.contains(r#""key":"k","offset""#), "{text}");
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use vltava_findings::text::plural;
+use vltava_metadata::image::SCHEMAS_TOPIC;
 use vltava_protocol::ids::{Offset, PartitionIndex};
 
 /// When a refused topic is checked again, unless one of the two topics changes before.
@@ -52,6 +53,10 @@ impl Refusal {
              copy it again"
         );
         match self {
+            Self::Foreign if name == SCHEMAS_TOPIC => format!(
+                "{name} is not copied: the registry in {to} has schemas of its own. Merge the two with \
+                 `vltava schema import`, and leave the topic out with --except {name}"
+            ),
             Self::Foreign => format!(
                 "{name} is not copied: it has records in {to} that are not known to be from {from}. Leave \
                  it out with --except or, if nobody needs them, delete the topic in {to}"

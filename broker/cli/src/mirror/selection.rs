@@ -1,6 +1,7 @@
 //! Selects topics, groups and subjects by their names.
 
 use vltava_client::{ClientError, ClusterTopic};
+use vltava_metadata::image::SCHEMAS_TOPIC;
 
 use super::environment::Client;
 
@@ -21,11 +22,7 @@ impl Selection {
     }
 
     pub(crate) fn contains(&self, name: &str) -> bool {
-        let matches = |pattern: &String| match pattern.strip_suffix('*') {
-            Some(prefix) => name.starts_with(prefix),
-            None => name == pattern,
-        };
-        self.names.iter().any(matches) && !self.except.iter().any(matches)
+        matches(&self.names, name) && !matches(&self.except, name)
     }
 
     /// The selected names that are given in full.
@@ -33,13 +30,15 @@ impl Selection {
         self.names.iter().filter(|name| !name.ends_with('*') && self.contains(name))
     }
 
-    /// The selected topics that the source has.
+    /// The selected topics that the source has, and its schemas, without which records cannot be read.
     pub(super) async fn topics(
         &self,
         source: &mut Client,
     ) -> Result<Vec<ClusterTopic>, ClientError> {
         let mut topics = source.cluster(None, false).await?.topics;
-        topics.retain(|topic| !topic.internal && self.contains(&topic.name));
+        let has_schemas = !matches(&self.except, SCHEMAS_TOPIC);
+        let is_wanted = |name: &str| self.contains(name) || (has_schemas && name == SCHEMAS_TOPIC);
+        topics.retain(|topic| !topic.internal && is_wanted(&topic.name));
         Ok(topics)
     }
 
@@ -50,7 +49,15 @@ impl Selection {
                 Some(format!("{name} is not copied: each cluster has its own internal topics"))
             }
             Some(name) => Some(format!("{source} has no topic {name}")),
-            None => topics.is_empty().then(|| format!("{source} has no such topics")),
+            None if topics.iter().any(|topic| self.contains(&topic.name)) => None,
+            None => Some(format!("{source} has no such topics")),
         }
     }
+}
+
+fn matches(patterns: &[String], name: &str) -> bool {
+    patterns.iter().any(|pattern| match pattern.strip_suffix('*') {
+        Some(prefix) => name.starts_with(prefix),
+        None => name == pattern,
+    })
 }

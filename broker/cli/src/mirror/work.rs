@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use vltava_client::{ClientError, ClusterTopic};
+use vltava_metadata::image::SCHEMAS_TOPIC;
 
 use super::checkpoint::Checkpoints;
 use super::progress::{Problem, Progress};
@@ -188,7 +189,14 @@ impl Work {
         let backoff_max = if is_transient { BACKOFF_TRANSIENT_MAX } else { BACKOFF_MAX };
         job.due = Instant::now() + backoff.min(backoff_max);
         job.failures += 1;
-        let problem = Problem { reason: error.to_string(), is_transient };
+        let reason = if job.name == SCHEMAS_TOPIC && !is_transient {
+            format!(
+                "the schemas are not copied (--except {SCHEMAS_TOPIC} leaves them out): {error}"
+            )
+        } else {
+            error.to_string()
+        };
+        let problem = Problem { reason, is_transient };
         self.progress.change(&job.name, |topic| topic.problem = Some(problem));
     }
 }

@@ -142,7 +142,11 @@ impl Kind {
 impl Columns {
     /// `fields` are those of the topic's schema. Fails if a name occurs twice, or if an option names a column
     /// that is not there.
-    pub(super) fn new(header: &[&str], args: &FormatArgs, fields: &[vltava_schemas::Column]) -> Result<Self, String> {
+    pub(super) fn new(
+        header: &[&str],
+        args: &FormatArgs,
+        fields: &[vltava_schemas::Column],
+    ) -> Result<Self, String> {
         let mut sorted = header.to_vec();
         sorted.sort_unstable();
         if let Some(pair) = sorted.windows(2).find(|pair| pair[0] == pair[1]) {

@@ -109,7 +109,8 @@ impl Writer {
         version: Version,
         message: Option<&str>,
     ) -> Result<Self, CommandError> {
-        let complete: Complete = registry::call(client, &Call::ForWriting { subject, version }).await?;
+        let complete: Complete =
+            registry::call(client, &Call::ForWriting { subject, version }).await?;
         let (schema, it) = (registry::parse(&complete)?, complete.stored.version);
         let used = UsedSchema { id: it.id, subject: it.subject, version: it.version };
         let find = |name| {
@@ -123,7 +124,9 @@ impl Writer {
     /// `text` is JSON. For a schema such as `"string"`, it needs no quotes.
     fn encode(&self, side: Side, text: &[u8]) -> Result<Bytes, String> {
         let mut out = wire::prefix(self.used.id).to_vec();
-        let Err(error) = self.schema.encode(self.message, text, &mut out) else { return Ok(out.into()) };
+        let Err(error) = self.schema.encode(self.message, text, &mut out) else {
+            return Ok(out.into());
+        };
         if let (None, Ok(text)) = (&self.columns, std::str::from_utf8(text)) {
             let quoted = serde_json::Value::from(text).to_string();
             if self.schema.encode(self.message, quoted.as_bytes(), &mut out).is_ok() {

@@ -63,7 +63,8 @@ impl RecordDecoder {
         let mut json = Vec::new();
         let reason = match decoder.decode(&encoded, &mut json) {
             Ok(it) => {
-                let used = UsedSchema { id: it.id, subject: it.subject.clone(), version: it.version };
+                let used =
+                    UsedSchema { id: it.id, subject: it.subject.clone(), version: it.version };
                 *data = Some(json);
                 return Ok(Some(used));
             }

@@ -101,7 +101,9 @@ async fn topics_at_risk(client: &mut Client, subject: &str) -> Result<String, Cl
     let mut topics = client.cluster(None, false).await?.topics;
     topics.retain(|topic| is_named_after(subject, &topic.name));
     if topics.is_empty() {
-        return Ok("The subject is named after no topic, so any topic may have such records".to_owned());
+        return Ok(
+            "The subject is named after no topic, so any topic may have such records".to_owned()
+        );
     }
     let mut names = Vec::new();
     for topic in &topics {
@@ -111,7 +113,10 @@ async fn topics_at_risk(client: &mut Client, subject: &str) -> Result<String, Cl
         let is_empty = matches!((starts, ends), (Ok(starts), Ok(ends)) if starts == ends);
         names.push(format!("{}{}", topic.name, if is_empty { " (empty now)" } else { "" }));
     }
-    Ok(format!("Such records may be in {}, and wherever records were copied from there", list(&names)))
+    Ok(format!(
+        "Such records may be in {}, and wherever records were copied from there",
+        list(&names)
+    ))
 }
 
 /// Whether a subject name strategy can give `subject` for this topic. The name of a type has no hyphen.

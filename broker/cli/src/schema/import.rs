@@ -123,7 +123,8 @@ async fn read(source: &Source, args: &ImportArgs) -> Result<Subjects, CommandErr
     while let Some(name) = pending.pop_first() {
         let subject = source.subject(&name).await?;
         let referred = subject.versions.values().flat_map(|it| references(&name, it));
-        pending.extend(referred.map(|it| it.0).filter(|it| *it != name && !subjects.contains_key(it)));
+        pending
+            .extend(referred.map(|it| it.0).filter(|it| *it != name && !subjects.contains_key(it)));
         subjects.insert(name, subject);
         progress.add(1);
     }
@@ -136,7 +137,10 @@ fn context_of(subject: &str) -> &str {
 }
 
 /// The subjects and numbers of the versions that a version of `subject` refers to.
-fn references<'a>(subject: &'a str, version: &'a Version) -> impl Iterator<Item = (String, i32)> + 'a {
+fn references<'a>(
+    subject: &'a str,
+    version: &'a Version,
+) -> impl Iterator<Item = (String, i32)> + 'a {
     version.definition.references.iter().map(move |it| {
         let context = match context_of(&it.subject) {
             "" => context_of(subject),
@@ -183,7 +187,8 @@ impl<'a> Plan<'a> {
         for entry @ (name, number, version) in in_order(subjects) {
             let (listed, id) = (here.get(&(name, number)), version.id);
             if let Some(Listed { id: other, .. }) = listed.filter(|it| it.id != id) {
-                plan.conflicts.push(format!("{name} v{number} has the id {id} there, but {other} here"));
+                plan.conflicts
+                    .push(format!("{name} v{number} has the id {id} there, but {other} here"));
             } else if let Some(other) = other_schema(client, name, version).await? {
                 plan.conflicts.push(format!(
                     "{name} v{number} has the id {id}, which here is another schema: {} v{}",
@@ -204,7 +209,8 @@ impl<'a> Plan<'a> {
         let names: BTreeSet<_> = self.register.iter().chain(&self.delete).map(|it| it.0).collect();
         for name in names {
             let scope = Some(name.to_owned());
-            call::<()>(client, &Call::SetMode { scope, mode: Mode::Import, is_forced: true }).await?;
+            call::<()>(client, &Call::SetMode { scope, mode: Mode::Import, is_forced: true })
+                .await?;
         }
         let failed = |(name, number, _): Entry<'_>, error: &dyn std::fmt::Display| {
             CommandError::Failed(format!("the import has stopped at {name} v{number}: {error}"))
@@ -212,11 +218,16 @@ impl<'a> Plan<'a> {
         let mut progress = Progress::items(self.register.len() as u64, "versions");
         for &entry @ (name, number, version) in &self.register {
             let (id, definition) = (version.id, version.definition.clone());
-            let schema = NewSchema { definition, id: Some(id), version: Some(number), normalize: false };
-            let registered = call(client, &Call::Register { subject: name.to_owned(), schema }).await;
+            let schema =
+                NewSchema { definition, id: Some(id), version: Some(number), normalize: false };
+            let registered =
+                call(client, &Call::Register { subject: name.to_owned(), schema }).await;
             let it: SubjectVersion = registered.map_err(|error| failed(entry, &error))?;
             if (it.id, it.version) != (id, number) {
-                return Err(failed(entry, &format_args!("it has become v{}, with id {}", it.version, it.id)));
+                return Err(failed(
+                    entry,
+                    &format_args!("it has become v{}, with id {}", it.version, it.id),
+                ));
             }
             progress.add(1);
         }
@@ -238,7 +249,8 @@ async fn other_schema(
 ) -> Result<Option<SubjectVersion>, CommandError> {
     let by_id = Call::Schema { key: SchemaKey::Id(version.id), subject: subject.to_owned() };
     let Some(Stored { version: found, .. }) = find(client, &by_id).await? else { return Ok(None) };
-    if context_of(&found.subject) != context_of(subject) || *found.definition == version.definition {
+    if context_of(&found.subject) != context_of(subject) || *found.definition == version.definition
+    {
         return Ok(None);
     }
     // The other registry may print the same schema differently.
@@ -272,7 +284,8 @@ async fn scopes(
             let read = Call::Config { scope: scope.map(str::to_owned), is_inherited: true };
             let here = call::<Config>(client, &read).await?.compatibility_level.unwrap_or_default();
             if here != there {
-                let (scope, here, there) = (scope.unwrap_or("the registry"), here.name(), there.name());
+                let (scope, here, there) =
+                    (scope.unwrap_or("the registry"), here.name(), there.name());
                 output::warn(&format!(
                     "the compatibility of {scope} is {there} there, but stays {here} here, because \
                      it has other subjects too"
@@ -309,8 +322,10 @@ async fn configure_one(
 ) -> Result<(), CommandError> {
     let scope = || scope.clone();
     let set_mode = |mode| Call::SetMode { scope: scope(), mode, is_forced: true };
-    let old: Option<Mode> = find(client, &Call::Mode { scope: scope(), is_inherited: false }).await?;
-    let config: Option<Config> = find(client, &Call::Config { scope: scope(), is_inherited: false }).await?;
+    let old: Option<Mode> =
+        find(client, &Call::Mode { scope: scope(), is_inherited: false }).await?;
+    let config: Option<Config> =
+        find(client, &Call::Config { scope: scope(), is_inherited: false }).await?;
     let mut mode = old;
     if let Some(wanted) = &wanted.config
         && config.is_none_or(|config| wanted.clone().over(&config) != config)
@@ -345,7 +360,8 @@ mod tests {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
         for _ in 0..200 {
             let names = ["a", "b", ":.eu:a", ":.eu:c"];
-            let mut all: Vec<_> = names.iter().flat_map(|name| [1, 2, 5].map(|it| (*name, it))).collect();
+            let mut all: Vec<_> =
+                names.iter().flat_map(|name| [1, 2, 5].map(|it| (*name, it))).collect();
             all.shuffle(&mut rng);
             let (mut subjects, mut edges) = (Subjects::new(), Vec::new());
             for (at, &(name, number)) in all.iter().enumerate() {

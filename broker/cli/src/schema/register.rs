@@ -52,7 +52,8 @@ fn schema_type(text: &str) -> Result<SchemaType, &'static str> {
 
 fn reference(text: &str) -> Result<Reference, &'static str> {
     let (name, target) = text.split_once('=').ok_or("expected NAME=SUBJECT[@VERSION]")?;
-    let numbered = target.rsplit_once('@').and_then(|(subject, it)| Some((subject, it.parse().ok()?)));
+    let numbered =
+        target.rsplit_once('@').and_then(|(subject, it)| Some((subject, it.parse().ok()?)));
     let (subject, version) = match numbered {
         Some((subject, Version::Number(number))) => (subject, number),
         Some((subject, Version::Latest)) => (subject, -1),
@@ -64,12 +65,17 @@ fn reference(text: &str) -> Result<Reference, &'static str> {
 impl RegisterArgs {
     fn read(&self) -> Result<NewSchema, CommandError> {
         let what = self.file.display().to_string();
-        let schema_type = match (self.schema_type, self.file.extension().and_then(|it| it.to_str())) {
+        let schema_type = match (self.schema_type, self.file.extension().and_then(|it| it.to_str()))
+        {
             (Some(schema_type), _) => schema_type,
             (None, Some("avsc")) => SchemaType::Avro,
             (None, Some("json")) => SchemaType::Json,
             (None, Some("proto")) => SchemaType::Protobuf,
-            _ => return Err(CommandError::Usage(format!("{what} needs --type: avro, json or protobuf"))),
+            _ => {
+                return Err(CommandError::Usage(format!(
+                    "{what} needs --type: avro, json or protobuf"
+                )));
+            }
         };
         let text = read_text(&self.file).map_err(|error| CommandError::Io { what, error })?;
         let references = self.references.clone();
@@ -94,14 +100,18 @@ fn read_text(path: &Path) -> std::io::Result<String> {
     Ok(text)
 }
 
-pub(super) async fn check(CheckArgs { version, schema: args }: CheckArgs) -> Result<(), CommandError> {
+pub(super) async fn check(
+    CheckArgs { version, schema: args }: CheckArgs,
+) -> Result<(), CommandError> {
     let (subject, schema) = (args.subject.clone(), args.read()?);
     let mut client = args.client.connect().await?;
     let call = Call::Check { subject, schema, with: version };
     let Compatibility { problems, warnings } = registry::call(&mut client, &call).await?;
     if args.client.json {
         let is_compatible = problems.is_empty();
-        output::json(&json!({ "compatible": is_compatible, "problems": problems, "warnings": warnings }))?;
+        output::json(
+            &json!({ "compatible": is_compatible, "problems": problems, "warnings": warnings }),
+        )?;
         return if is_compatible { Ok(()) } else { Err(CommandError::Reported) };
     }
     warn_of(&warnings);
@@ -152,9 +162,12 @@ mod tests {
 
     #[test]
     fn reference_without_a_version_is_to_the_latest() {
-        for (text, subject, version) in
-            [("a=s@2", "s", 2), ("a=:.eu:s", ":.eu:s", -1), ("a=s@x", "s@x", -1), ("a=s@latest", "s", -1)]
-        {
+        for (text, subject, version) in [
+            ("a=s@2", "s", 2),
+            ("a=:.eu:s", ":.eu:s", -1),
+            ("a=s@x", "s@x", -1),
+            ("a=s@latest", "s", -1),
+        ] {
             let found = reference(text).unwrap();
             assert_eq!((&*found.name, &*found.subject, found.version), ("a", subject, version));
         }

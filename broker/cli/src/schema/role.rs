@@ -36,7 +36,8 @@ pub(super) async fn lead(args: LeadArgs) -> Result<(), CommandError> {
         && let Some(MirrorState { from, behind, .. }) = mirror_state(&mut client).await?
         && behind != Some(0)
     {
-        let missing = behind.map_or("an unknown number of records".to_owned(), |it| plural(it, "record"));
+        let missing =
+            behind.map_or("an unknown number of records".to_owned(), |it| plural(it, "record"));
         return Err(CommandError::Failed(format!(
             "the mirror has last reported that {SCHEMAS_TOPIC} lacks {missing} of {from}, so ids could \
              be given twice. Run it until it is in sync, or add --force"

@@ -89,7 +89,9 @@ impl ScopeArgs {
         let is_inherited = is_inherited && self.subject.is_some();
         if self.client.json {
             let subject = &self.subject;
-            return output::json(&json!({ "subject": subject, setting: value, "inherited": is_inherited }));
+            return output::json(
+                &json!({ "subject": subject, setting: value, "inherited": is_inherited }),
+            );
         }
         let scope = self.subject.as_deref().unwrap_or("the registry");
         let note = if is_inherited { " (inherited)" } else { "" };

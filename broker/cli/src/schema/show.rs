@@ -4,7 +4,9 @@ use clap::Args;
 use serde_json::json;
 use vltava_metadata::time;
 use vltava_node::access::schema_calls::Call;
-use vltava_node::access::schemas::{Deleted, Reference, SchemaKey, Stored, SubjectVersion, Version};
+use vltava_node::access::schemas::{
+    Deleted, Reference, SchemaKey, Stored, SubjectVersion, Version,
+};
 use vltava_protocol::ids::Timestamp;
 use vltava_schemas::SchemaType;
 
@@ -155,7 +157,8 @@ mod tests {
         assert_eq!(indented(r#"{"b":[1.50,{}],"a":"\\"}"#), r#"{"b": [1.50, {}], "a": "\\"}"#);
         let doc = r#"{, \"]: "#.repeat(12);
         let json = format!(r#"{{"doc":"{doc}","fields":[{{"name":"a"}}]}}"#);
-        let expected = format!("{{\n  \"doc\": \"{doc}\",\n  \"fields\": [{{\"name\": \"a\"}}]\n}}");
+        let expected =
+            format!("{{\n  \"doc\": \"{doc}\",\n  \"fields\": [{{\"name\": \"a\"}}]\n}}");
         assert_eq!(indented(&json), expected);
     }
 }

@@ -12,6 +12,7 @@ use serde_json::json;
 use serde_json::value::RawValue;
 use vltava_client::ConsumedRecord;
 use vltava_findings::text::{duration, plural};
+use vltava_node::access::schema_decoder::Side;
 use vltava_node::workers::DirectWorker;
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::record::record::{Header, Headers};
@@ -23,6 +24,7 @@ use vltava_streams::log_access::calls::CallRequest;
 
 use super::{newest, timeout_ms};
 use crate::output::{self, Data};
+use crate::schema::decode::RecordDecoder;
 use crate::{ClientArgs, CommandError};
 
 /// The names of the pipeline and of the step in a call.
@@ -131,9 +133,15 @@ pub(super) async fn run(args: TryArgs) -> Result<(), CommandError> {
     let worker = DirectWorker::new(&args.url, secrets, truststore, timeout);
     let worker = worker.map_err(CommandError::Failed)?;
     let mut client = args.client.connect().await?;
-    let records = newest::records(&mut client, &args.topic, args.last.into()).await?;
+    let mut records = newest::records(&mut client, &args.topic, args.last.into()).await?;
     if records.is_empty() {
         return Err(CommandError::Failed(format!("{} has no records", args.topic)));
+    }
+    let mut decoder = RecordDecoder::new(&args.topic, Vec::new());
+    for (side, format) in [(Side::Key, args.formats.0), (Side::Value, args.formats.1)] {
+        for record in records.iter_mut().filter(|_| format == Encoding::Json) {
+            decoder.decode(&mut client, record, side).await?;
+        }
     }
     let mut trial = Trial::new(&args, records).map_err(CommandError::Failed)?;
     let (mut calls, mut slowest) = (0, Duration::ZERO);

@@ -45,7 +45,8 @@ pub async fn handle(
         let Ok(answer) = schema_calls::answer(&cx.schemas(), call).await else {
             return refuse(ErrorCode::InvalidRequest, "this broker does not know the call");
         };
-        return DescribeClusterResponse::default().with_unknown_tagged_field(REGISTRY_TAG, answer.into());
+        return DescribeClusterResponse::default()
+            .with_unknown_tagged_field(REGISTRY_TAG, answer.into());
     }
     let metadata = if request.include_fenced_brokers { cx.metadata() } else { cx.live_metadata() };
     let broker = |&id: &NodeId| {

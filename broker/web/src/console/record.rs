@@ -96,7 +96,8 @@ impl ClusterQuery for RecordQuery {
         let mut decoding = Decoding::new(collector.access());
         RecordPart {
             is_leader: led.is_some(),
-            record: led.and_then(|partition| decoding.record_at(&partition, offset, VALUE_BYTES_MAX)),
+            record: led
+                .and_then(|partition| decoding.record_at(&partition, offset, VALUE_BYTES_MAX)),
             readers: readers.collect(),
             pipelines: pipelines.filter(|_| may_read).map(outcome).collect(),
         }

@@ -406,7 +406,9 @@ impl<'a> Searcher<'a> {
             }
             let topic = &cursor.partition.tp().topic;
             if !self.is_wanted(&record)
-                && !decoding.decoded(topic, &record, &mut json).is_some_and(|it| self.is_wanted(&it))
+                && !decoding
+                    .decoded(topic, &record, &mut json)
+                    .is_some_and(|it| self.is_wanted(&it))
             {
                 continue;
             }

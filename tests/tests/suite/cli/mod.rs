@@ -7,6 +7,7 @@ mod groups;
 mod load;
 mod mirror;
 mod pipelines;
+mod schemas;
 pub(super) mod sql;
 mod terminal;
 mod workers;
@@ -53,6 +54,7 @@ pub(super) fn add(suite: &mut Suite) {
         ("groups", groups::TESTS, false),
         ("load", load::TESTS, false),
         ("pipelines", pipelines::TESTS, false),
+        ("schemas", schemas::TESTS, false),
         ("sql", sql::TESTS, false),
         ("terminal", terminal::TESTS, false),
         ("workers", workers::TESTS, false),
@@ -63,6 +65,9 @@ pub(super) fn add(suite: &mut Suite) {
     }
     for (name, test) in mirror::TESTS {
         suite.add(&format!("mirror::{name}"), test).system().takes(8, 40);
+    }
+    for (name, test) in schemas::SYSTEM {
+        suite.add(&format!("schemas::{name}"), test).system().takes(5, 40);
     }
     suite
         .add("load::killed_node_loses_and_repeats_no_row", load::killed_node)

@@ -85,6 +85,45 @@ pub(crate) fn mirror(source: &Broker) -> Tested {
     Ok(())
 }
 
+/// Who may read a topic can decode its records, even with a schema that refers to other subjects.
+pub(crate) fn schemas(broker: &Broker) -> Tested {
+    let [user, topic, other] = ["ada", "orders", "money"].map(requests::unique);
+    let scratch = paths::fresh("schemas")?;
+    let file = |name: &str, text: &str| -> Tested<String> {
+        let path = scratch.path().join(name);
+        #[allow(clippy::disallowed_methods, reason = "a user's file")]
+        std::fs::write(&path, text)?;
+        Ok(path.display().to_string())
+    };
+    let money = file("money.avsc", r#"{"type":"enum","name":"Money","symbols":["CZK"]}"#)?;
+    let order = file("order.avsc", r#"{"type":"array","items":"Money"}"#)?;
+    let as_admin = |arguments: &str| run_as_admin(broker, arguments);
+    as_admin(&format!("schema register {other} {money}"))?;
+    as_admin(&format!("schema register {topic}-value {order} --reference Money={other}"))?;
+    as_admin(&format!("produce {topic} --file {}", file("input", r#"["CZK"]"#)?))?;
+    as_admin(&format!("user add {user}"))?;
+    as_admin(&format!("acl allow User:{user} read --topic {topic}"))?;
+
+    let settings = file("user.properties", &settings_of(broker, &user, PASSWORD)?)?;
+    let as_user = |arguments: &str| run_as(broker, &settings, arguments);
+    let consumed = as_user(&format!("consume {topic} --from-beginning --max 1"))?;
+    assert_eq!(consumed.stdout, "[\"CZK\"]\n", "{}", consumed.stderr);
+    let listed = as_user("schema list")?.stdout;
+    assert!(listed.contains(&topic) && !listed.contains(&other), "{listed}");
+    for forbidden in [
+        format!("show {other}"),
+        format!("register {topic}-value {money}"),
+        format!("delete {topic}-value"),
+        format!("compatibility {topic}-value --set none"),
+        "mode --set readonly".to_owned(),
+        "follow".to_owned(),
+    ] {
+        let refused = as_user(&format!("schema {forbidden}"))?.stderr;
+        assert!(refused.to_lowercase().contains("authoriz"), "{forbidden}: {refused}");
+    }
+    Ok(())
+}
+
 pub(crate) fn users_and_rules(broker: &Broker) -> Tested {
     let (user, topic) = (requests::unique("ada"), requests::unique("orders"));
     let as_admin = |arguments: &str| run_as_admin(broker, arguments);

@@ -44,6 +44,7 @@ const TESTS: &[BrokerTest] = &[
     ("console_action_needs_its_right", pages::action),
     ("token_replaces_the_password", pages::token),
     ("commands_manage_users_and_acls", commands::users_and_rules),
+    ("schema_commands_need_rights_on_subjects", commands::schemas),
     ("secrets_are_in_no_output", commands::secrets),
 ];
 

@@ -46,19 +46,26 @@ struct ErrorBody {
 
 impl Source {
     /// `config` is a properties file with the login and the certificates.
-    pub(super) fn new(url: &str, config: Option<&Path>, timeout: Duration) -> Result<Self, CommandError> {
+    pub(super) fn new(
+        url: &str,
+        config: Option<&Path>,
+        timeout: Duration,
+    ) -> Result<Self, CommandError> {
         let wrong = |reason: &str| Err(CommandError::Usage(reason.to_owned()));
         let Some((scheme @ ("http" | "https"), rest)) = url.split_once("://") else {
             return wrong("the URL of the registry must begin with http:// or https://");
         };
         if rest.contains('@') {
-            return wrong("put the login into --other-config, as basic.auth.user.info=USER:PASSWORD");
+            return wrong(
+                "put the login into --other-config, as basic.auth.user.info=USER:PASSWORD",
+            );
         }
         let what = config.map_or_else(String::new, |path| path.display().to_string());
         let text = config.map(std::fs::read_to_string).transpose();
         let text = text.map_err(|error| CommandError::Io { what: what.clone(), error })?;
         let security = ClientSecurity::for_registry(&text.unwrap_or_default(), scheme == "https");
-        let security = security.map_err(|error| CommandError::Failed(format!("{what}: {error}")))?;
+        let security =
+            security.map_err(|error| CommandError::Failed(format!("{what}: {error}")))?;
         Ok(Self { url: url.trim_end_matches('/').to_owned(), security, timeout })
     }
 
@@ -66,7 +73,8 @@ impl Source {
     pub(super) async fn subjects(&self) -> Result<BTreeSet<String>, CommandError> {
         let mut subjects: BTreeSet<String> = self.get("/subjects?deleted=true").await?;
         // A registry without contexts finds nothing with this prefix, or ignores it.
-        let path = format!("/subjects?deleted=true&subjectPrefix={}", percent_encoded(ALL_CONTEXTS));
+        let path =
+            format!("/subjects?deleted=true&subjectPrefix={}", percent_encoded(ALL_CONTEXTS));
         subjects.extend(self.find::<Vec<String>>(&path).await?.into_iter().flatten());
         Ok(subjects)
     }
@@ -80,9 +88,14 @@ impl Source {
         for number in all {
             let VersionBody { id, definition } =
                 self.get(&format!("{path}/{number}?deleted=true")).await?;
-            versions.insert(number, Version { id, definition, is_deleted: !live.contains(&number) });
+            versions
+                .insert(number, Version { id, definition, is_deleted: !live.contains(&number) });
         }
-        Ok(Subject { versions, config: self.config(Some(subject)).await?, mode: self.mode(subject).await? })
+        Ok(Subject {
+            versions,
+            config: self.config(Some(subject)).await?,
+            mode: self.mode(subject).await?,
+        })
     }
 
     /// The own configuration of a subject, a context or the registry.
@@ -94,7 +107,8 @@ impl Source {
 
     /// The own mode of a subject or a context. `IMPORT` is left out: there, it belongs to a replication.
     pub(super) async fn mode(&self, scope: &str) -> Result<Option<Mode>, CommandError> {
-        let body: Option<ModeBody> = self.find(&format!("/mode/{}", percent_encoded(scope))).await?;
+        let body: Option<ModeBody> =
+            self.find(&format!("/mode/{}", percent_encoded(scope))).await?;
         Ok(body.and_then(|body| body.mode.parse().ok()).filter(|mode| *mode != Mode::Import))
     }
 
@@ -120,14 +134,22 @@ impl Source {
         }
     }
 
-    fn read<T: DeserializeOwned>(&self, path: &str, response: &HttpResponse) -> Result<T, CommandError> {
+    fn read<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        response: &HttpResponse,
+    ) -> Result<T, CommandError> {
         let HttpResponse { status, body } = response;
         let reason = match (status, serde_json::from_slice::<ErrorBody>(body)) {
             (200, _) => match serde_json::from_slice(body) {
                 Ok(value) => return Ok(value),
-                Err(error) => format!("not the answer of a schema registry: {}", name(&error.to_string())),
+                Err(error) => {
+                    format!("not the answer of a schema registry: {}", name(&error.to_string()))
+                }
             },
-            (401, _) => "status 401: it needs a valid basic.auth.user.info in --other-config".to_owned(),
+            (401, _) => {
+                "status 401: it needs a valid basic.auth.user.info in --other-config".to_owned()
+            }
             (_, Ok(ErrorBody { message })) => format!("status {status}: {message}"),
             (_, Err(_)) => format!("status {status}"),
         };

@@ -85,7 +85,8 @@ impl Decoding {
         let names_schema = |record: Record<'_>| {
             [Side::Key, Side::Value].into_iter().any(|side| encoded(&record, side).is_some())
         };
-        self.registry.is_some() && Records::new(payload, header.record_count).flatten().any(names_schema)
+        self.registry.is_some()
+            && Records::new(payload, header.record_count).flatten().any(names_schema)
     }
 
     /// The record with its key and value as JSON, which is written to `buffers`. `None` if neither of them is
@@ -137,11 +138,13 @@ impl Decoding {
         let mut decode = |side: Side| {
             let (encoded, mut json) = (encoded(record, side)?, Vec::new());
             match self.decode(topic, &encoded, &mut json)? {
-                Ok(Listed { subject, version, id, .. }) => {
-                    Some((json, SchemaView { subject: subject.clone(), version: *version, id: *id }))
-                }
+                Ok(Listed { subject, version, id, .. }) => Some((
+                    json,
+                    SchemaView { subject: subject.clone(), version: *version, id: *id },
+                )),
                 Err(reason) => {
-                    problem = problem.take().or((!encoded.may_be_number()).then_some((side, reason)));
+                    problem =
+                        problem.take().or((!encoded.may_be_number()).then_some((side, reason)));
                     None
                 }
             }
@@ -172,7 +175,9 @@ impl Decoding {
             key_schema,
             value_schema,
             not_decoded,
-            headers: headers.map(|it| (short(it.key), short(it.value.unwrap_or_default()))).collect(),
+            headers: headers
+                .map(|it| (short(it.key), short(it.value.unwrap_or_default())))
+                .collect(),
             codec: header.attributes.codec().map_or("", Codec::name).to_owned(),
             transaction: None,
         }

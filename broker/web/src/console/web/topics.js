@@ -75,7 +75,7 @@ function schemas(all) {
   const schema = (it) =>
     h(
       "details",
-      { class: "sheet record", id: `schema-${it.side}` },
+      { class: "sheet schema", id: `schema-${it.side}` },
       h("summary", null, `The ${it.side}s are ${it.format}: ${it.subject} v${it.version} (id ${it.id})`),
       h("pre", { tabindex: 0 }, shape(it.text)),
       it.is_truncated && h("p", { class: "soft" }, "Truncated. `vltava schema show` prints all of it."),
