@@ -18,6 +18,8 @@ const IMPORT_DEPTH_MAX: usize = 64;
 /// A subject is busy with this many versions in this time.
 const BUSY_VERSIONS: usize = 10;
 const BUSY_MS: i64 = 3_600_000;
+/// The warning of a version is reported for this long: the change may be intended.
+const WARNING_MS: i64 = 86_400_000;
 
 /// A request that changes nothing. Names have the spelling of [`names`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -173,7 +175,8 @@ impl Registry {
             if recent >= BUSY_VERSIONS {
                 summary.busy_subjects.push((subject.clone(), recent));
             }
-            if let Some(warning) = &latest.warning {
+            let is_new = latest.version.timestamp >= Some(now.0.saturating_sub(WARNING_MS));
+            if let Some(warning) = latest.warning.as_ref().filter(|_| is_new) {
                 summary.warnings.push((subject.clone(), latest.version.version, warning.clone()));
             }
         }

@@ -139,7 +139,7 @@ rules! {
          finding stays until that ends or the pipeline restarts, for at most a day.",
     SchemaMeaningChanged [Warning]:
         "A new version of a subject has changed a unit or a scale, which compatibility levels accept. \
-         Consumers may misread values.",
+         Consumers may misread values. The finding stays for a day, or until the next version.",
     PipelineRejects [Info]:
         "A pipeline rejects records, or fails to process them.",
     PipelineRecordsLate [Info]:

@@ -304,7 +304,7 @@ async fn ask(
                 return Err(unavailable(&format!("is not available: {cause}")));
             }
             Ok(Err(_)) => None,
-            Err(_) => return Err(unavailable("does not respond")),
+            Err(_) => return Err(unavailable("has not answered in time")),
         };
         let is_invalid = answer.is_none();
         answers.insert(question, answer);

@@ -113,7 +113,7 @@ fn resolve(schemas: &[Arc<Schema>], registry: &Registry, key: SchemaKey) -> Opti
     let version =
         SubjectVersion { subject, version, id, guid: guid(id), is_deleted, timestamp, definition };
     let schema = Ok(Arc::clone(&schemas[id as usize - 1]));
-    Some(Arc::new(Resolved { stored: Stored { version, usages }, schema }))
+    Some(Arc::new(Resolved { stored: Stored { version, usages }, schema, bytes: 0 }))
 }
 
 fn pass(mut check: SchemaCheck<'_>, records: &[[Data; 2]]) -> Result<(), Objection> {
