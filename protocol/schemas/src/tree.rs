@@ -31,7 +31,7 @@ pub(crate) struct SyntaxError {
     reason: &'static str,
 }
 
-const TOO_DEEP: &str = "nested too deeply";
+pub(crate) const TOO_DEEP: &str = "nested too deeply";
 
 impl fmt::Display for SyntaxError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -54,15 +54,12 @@ impl From<SyntaxError> for crate::DataError {
 impl<'a> Json<'a> {
     /// Parses one value, as RFC 8259 defines it.
     pub(crate) fn parse(text: &'a [u8]) -> Result<Self, SyntaxError> {
-        match str::from_utf8(text) {
-            Ok(text) => Parser { text, at: 0, comments: false }.document(),
-            Err(error) => Err(syntax_error(&text[..error.valid_up_to()], "not UTF-8")),
-        }
+        Parser::new(text)?.whole(|parser| parser.value(0))
     }
 
     /// Also allows `/* */` and `//` comments, as Avro's Java library does in schemas.
     pub(crate) fn parse_with_comments(text: &'a str) -> Result<Self, SyntaxError> {
-        Parser { text, at: 0, comments: true }.document()
+        Parser { text, at: 0, comments: true }.whole(|parser| parser.value(0))
     }
 
     /// The last value of `key`, if this is an object. Takes time linear in its size.
@@ -122,17 +119,29 @@ fn syntax_error(before: &[u8], reason: &'static str) -> SyntaxError {
     SyntaxError { line: lines.count() + 1, column, reason }
 }
 
-struct Parser<'a> {
-    text: &'a str,
-    at: usize,
+/// Reads the tokens of a text.
+pub(crate) struct Parser<'a> {
+    pub(crate) text: &'a str,
+    pub(crate) at: usize,
     comments: bool,
 }
 
-type Parsed<T> = Result<T, &'static str>;
+pub(crate) type Parsed<T> = Result<T, &'static str>;
 
 impl<'a> Parser<'a> {
-    fn document(mut self) -> Result<Json<'a>, SyntaxError> {
-        let value = self.value(0).and_then(|value| match self.peek() {
+    pub(crate) fn new(text: &'a [u8]) -> Result<Self, SyntaxError> {
+        match str::from_utf8(text) {
+            Ok(text) => Ok(Self { text, at: 0, comments: false }),
+            Err(error) => Err(syntax_error(&text[..error.valid_up_to()], "not UTF-8")),
+        }
+    }
+
+    /// Reads one value with `read`, and checks that nothing follows it.
+    pub(crate) fn whole<T>(
+        mut self,
+        read: impl FnOnce(&mut Self) -> Parsed<T>,
+    ) -> Result<T, SyntaxError> {
+        let value = read(&mut self).and_then(|value| match self.peek() {
             None => Ok(value),
             Some(_) => Err("expected the end"),
         });
@@ -144,7 +153,7 @@ impl<'a> Parser<'a> {
     }
 
     /// The next byte that is neither white space nor in a comment.
-    fn peek(&mut self) -> Option<u8> {
+    pub(crate) fn peek(&mut self) -> Option<u8> {
         loop {
             self.at += match self.rest() {
                 [b' ' | b'\t' | b'\n' | b'\r', ..] => 1,
@@ -162,13 +171,13 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn take(&mut self, byte: u8) -> bool {
+    pub(crate) fn take(&mut self, byte: u8) -> bool {
         let found = self.peek() == Some(byte);
         self.at += usize::from(found);
         found
     }
 
-    fn value(&mut self, depth: usize) -> Parsed<Json<'a>> {
+    pub(crate) fn value(&mut self, depth: usize) -> Parsed<Json<'a>> {
         match self.peek() {
             Some(b'[' | b'{') if depth == MAX_JSON_DEPTH => Err(TOO_DEEP),
             Some(b'[') => self.array(depth + 1),
@@ -220,7 +229,8 @@ impl<'a> Parser<'a> {
         Ok(Json::Object(entries))
     }
 
-    fn string(&mut self) -> Parsed<Cow<'a, str>> {
+    /// The next string with its quotes, and whether it has escapes. Those are not checked yet.
+    pub(crate) fn quoted(&mut self) -> Parsed<(&'a str, bool)> {
         let (rest, mut len, mut escaped) = (self.rest(), 1, false);
         loop {
             match rest.get(len) {
@@ -232,13 +242,17 @@ impl<'a> Parser<'a> {
             }
         }
         let quoted = &self.text[self.at..=self.at + len];
-        let text = if escaped {
+        self.at += quoted.len();
+        Ok((quoted, escaped))
+    }
+
+    fn string(&mut self) -> Parsed<Cow<'a, str>> {
+        let (quoted, escaped) = self.quoted()?;
+        Ok(if escaped {
             Cow::Owned(serde_json::from_str(quoted).map_err(|_| "a string has an invalid escape")?)
         } else {
-            Cow::Borrowed(&quoted[1..len])
-        };
-        self.at += quoted.len();
-        Ok(text)
+            Cow::Borrowed(&quoted[1..quoted.len() - 1])
+        })
     }
 
     fn number(&mut self) -> Parsed<Json<'a>> {

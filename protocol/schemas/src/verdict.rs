@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// A verdict lists at most this many problems, and as many warnings.
-const MAX_DIFFERENCES: usize = 50;
+pub(crate) const MAX_DIFFERENCES: usize = 50;
 
 /// Whether one schema, the *reader*, can read all that another one, the *writer*, describes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
