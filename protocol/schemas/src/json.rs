@@ -23,8 +23,8 @@ mod validate;
 use std::cell::Cell;
 use std::sync::OnceLock;
 
-pub(crate) use self::columns::define;
 use self::columns::Row;
+pub(crate) use self::columns::define;
 use self::document::{Document, Element};
 use self::graph::Graph;
 use crate::limits::MAX_DEPTH;

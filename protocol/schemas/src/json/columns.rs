@@ -37,7 +37,8 @@ impl Row {
         let columns = typer.columns(&subschemas);
         let has_objects = root.possible.without(Types::NULL) == Types::OBJECT;
         // Schemas often leave out `"type": "object"`.
-        ((has_objects || root.possible == Types::ALL) && !columns.is_empty()).then_some(Self { columns })
+        ((has_objects || root.possible == Types::ALL) && !columns.is_empty())
+            .then_some(Self { columns })
     }
 
     pub(super) fn read(
@@ -61,7 +62,11 @@ impl Row {
 }
 
 /// A number that neither `i64` nor `f64` holds exactly stays JSON.
-fn value<'a>(ty: &Type, json: Element<'a>, scratch: &'a mut Vec<u8>) -> Result<Value<'a>, DataError> {
+fn value<'a>(
+    ty: &Type,
+    json: Element<'a>,
+    scratch: &'a mut Vec<u8>,
+) -> Result<Value<'a>, DataError> {
     let text = json.text();
     let digits = Value::Json(text.as_bytes());
     let value = match (json.kind(), ty) {
@@ -106,7 +111,8 @@ fn value<'a>(ty: &Type, json: Element<'a>, scratch: &'a mut Vec<u8>) -> Result<V
 
 /// The double that prints as the same number.
 fn double(text: &str, scratch: &mut Vec<u8>) -> Option<f64> {
-    let (number, double) = (Number::new(text), text.parse::<f64>().ok().filter(|it| it.is_finite())?);
+    let (number, double) =
+        (Number::new(text), text.parse::<f64>().ok().filter(|it| it.is_finite())?);
     if double.is_normal() && number.precision() <= DOUBLE_DIGITS {
         return Some(double);
     }
@@ -118,7 +124,8 @@ fn double(text: &str, scratch: &mut Vec<u8>) -> Option<f64> {
 fn timestamp(text: &str) -> Option<i128> {
     let pieces = Pieces::parse(text).ok()?;
     let local = pieces.date().to_datetime(pieces.time().unwrap_or(Time::midnight()));
-    let offset = pieces.offset().as_ref().map_or(0, |it| PiecesOffset::to_numeric_offset(it).seconds());
+    let offset =
+        pieces.offset().as_ref().map_or(0, |it| PiecesOffset::to_numeric_offset(it).seconds());
     Some(local.duration_since(print::EPOCH).as_nanos() - i128::from(offset) * 1_000_000_000)
 }
 
@@ -203,7 +210,8 @@ impl<'a> Typer<'a> {
             Types::INTEGER => Type::Long,
             numbers if numbers != Types::NONE && numbers & Types::NUMBER == numbers => Type::Double,
             Types::STRING => {
-                let certain = self.subschemas(schemas).unwrap_or_default().into_iter().filter(|it| it.1);
+                let certain =
+                    self.subschemas(schemas).unwrap_or_default().into_iter().filter(|it| it.1);
                 let mut types = certain.filter_map(|(node, _)| string_type(self.graph.json(node)));
                 types.next().unwrap_or(Type::Text)
             }
@@ -230,13 +238,17 @@ impl<'a> Typer<'a> {
         }
         for rules in subschemas.iter().filter_map(|(node, _)| node.object.as_ref()) {
             self.budget.spend(rules.required.len())?;
-            rules.properties.iter().try_for_each(|it| self.budget.spend(COLUMN_STEPS + it.0.len()))?;
+            rules
+                .properties
+                .iter()
+                .try_for_each(|it| self.budget.spend(COLUMN_STEPS + it.0.len()))?;
         }
         let columns = self.columns(subschemas);
         if !columns.is_empty() {
             return Ok(Type::Record(columns));
         }
-        let uniform = certain.filter_map(|it| it.object.as_ref()).filter(|it| it.patterns.is_empty());
+        let uniform =
+            certain.filter_map(|it| it.object.as_ref()).filter(|it| it.patterns.is_empty());
         let values: Vec<_> = uniform.filter_map(|rules| rules.additional).collect();
         Ok(Type::Map(self.type_of(&values)?.into()))
     }
@@ -262,12 +274,19 @@ pub(crate) fn define(name: &str, columns: &[Column]) -> Result<String, SchemaErr
     Ok(String::from_utf8_lossy(&out).into_owned())
 }
 
-fn write_properties(columns: &[Column], depth: usize, out: &mut Vec<u8>) -> Result<(), SchemaError> {
+fn write_properties(
+    columns: &[Column],
+    depth: usize,
+    out: &mut Vec<u8>,
+) -> Result<(), SchemaError> {
     let mut names = HashSet::new();
     out.extend(br#","properties":{"#);
     for Column { name, ty, nullable } in columns {
         if !names.insert(name) {
-            return Err(SchemaError::invalid(format!("two columns are named \"{}\"", excerpt(name))));
+            return Err(SchemaError::invalid(format!(
+                "two columns are named \"{}\"",
+                excerpt(name)
+            )));
         }
         print::string(name, out);
         out.push(b':');
@@ -285,7 +304,12 @@ fn write_properties(columns: &[Column], depth: usize, out: &mut Vec<u8>) -> Resu
     Ok(())
 }
 
-fn write_type(ty: &Type, nullable: bool, depth: usize, out: &mut Vec<u8>) -> Result<(), SchemaError> {
+fn write_type(
+    ty: &Type,
+    nullable: bool,
+    depth: usize,
+    out: &mut Vec<u8>,
+) -> Result<(), SchemaError> {
     if depth > MAX_DEPTH {
         return Err(SchemaError::TooDeep);
     }

@@ -159,7 +159,8 @@ impl<'a> Comparison<'a> {
             verdict.add_problem(Difference {
                 kind: "COMBINED_TYPE_SUBSCHEMAS_CHANGED",
                 path: "#".to_owned(),
-                sentence: "an alternative of the writer has no counterpart in the reader".to_owned(),
+                sentence: "an alternative of the writer has no counterpart in the reader"
+                    .to_owned(),
                 remedy: "keep each alternative".to_owned(),
             });
         } else {
@@ -193,9 +194,15 @@ impl<'a> Comparison<'a> {
         self.note(Grade::Doubtful, note);
     }
 
-    fn note(&mut self, grade: Grade, Note { kind, at: (shape, steps), sentence, remedy }: Note<'_>) {
+    fn note(
+        &mut self,
+        grade: Grade,
+        Note { kind, at: (shape, steps), sentence, remedy }: Note<'_>,
+    ) {
         self.worst = self.worst.max(grade);
-        let Some(report) = self.report.as_mut().filter(|report| report.grade == grade) else { return };
+        let Some(report) = self.report.as_mut().filter(|report| report.grade == grade) else {
+            return;
+        };
         let mut path = shape.node.place.pointer(&shape.graph.sources);
         path.extend(steps.iter().map(|step| format!("/{}", pointer_step(step))));
         let (sentence, remedy) = (sentence.to_string(), remedy.to_owned());

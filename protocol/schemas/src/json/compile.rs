@@ -116,7 +116,8 @@ impl<'a> Compiler<'a> {
         }
         let all = if node.literal == Some(false) { Types::NONE } else { Types::ALL };
         let type_of = |index: &u32| Types::of(schema.document.at(*index));
-        let listed = node.values.iter().map(|it| it.iter().map(type_of).fold(Types::NONE, |a, b| a | b));
+        let listed =
+            node.values.iter().map(|it| it.iter().map(type_of).fold(Types::NONE, |a, b| a | b));
         let limits = listed.chain(node.constant.as_ref().map(type_of)).chain(node.types);
         node.possible = limits.fold(all, |a, b| a & b);
         Ok(node)
@@ -206,7 +207,8 @@ impl<'a> Compiler<'a> {
         if let Some(value) = self.get("multipleOf") {
             let divisor = value.as_number().filter(|it| it.is_positive());
             if divisor.is_none_or(|it| it.precision() > MAX_DIVISOR_DIGITS) {
-                let reason = format!("expected a number above 0 of at most {MAX_DIVISOR_DIGITS} digits");
+                let reason =
+                    format!("expected a number above 0 of at most {MAX_DIVISOR_DIGITS} digits");
                 return Err(self.error(value, reason));
             }
             rules.multiple_of = Some(value.index);
@@ -224,7 +226,10 @@ impl<'a> Compiler<'a> {
 
     fn array(&mut self, is_named: bool) -> Compiled<Option<Box<ArrayRules>>> {
         let items = ["items", "prefixItems", "additionalItems", "unevaluatedItems", "contains"];
-        if !is_named && !self.has_any(&items) && !self.has_any(&["minItems", "maxItems", "uniqueItems"]) {
+        if !is_named
+            && !self.has_any(&items)
+            && !self.has_any(&["minItems", "maxItems", "uniqueItems"])
+        {
             return Ok(None);
         }
         let mut rules = ArrayRules {
@@ -259,7 +264,8 @@ impl<'a> Compiler<'a> {
 
     fn object(&mut self, is_named: bool) -> Compiled<Option<Box<ObjectRules>>> {
         const DEPENDENCIES: [&str; 3] = ["dependencies", "dependentRequired", "dependentSchemas"];
-        let values = ["properties", "patternProperties", "additionalProperties", "unevaluatedProperties"];
+        let values =
+            ["properties", "patternProperties", "additionalProperties", "unevaluatedProperties"];
         let names = ["required", "propertyNames", "minProperties", "maxProperties"];
         if !is_named && ![&values[..], &names, &DEPENDENCIES].iter().any(|it| self.has_any(it)) {
             return Ok(None);
@@ -334,7 +340,11 @@ impl<'a> Compiler<'a> {
     fn bounds(&self, min: &str, max: &str) -> Compiled<Bounds> {
         let count = |keyword| {
             let Some(value) = self.get(keyword) else { return Ok(None) };
-            match value.as_number().filter(|it| it.is_integer()).map(|it| (it.is_positive(), it.to_i64())) {
+            match value
+                .as_number()
+                .filter(|it| it.is_integer())
+                .map(|it| (it.is_positive(), it.to_i64()))
+            {
                 Some((true, None)) => Ok(Some(usize::MAX)),
                 Some((_, Some(count @ 0..))) => Ok(Some(count as usize)),
                 _ => Err(self.error(value, "expected an integer of 0 or more")),
@@ -392,8 +402,11 @@ impl<'a> Compiler<'a> {
         let since = match keyword {
             "const" | "contains" | "propertyNames" => Draft::V6,
             "if" | "then" | "else" => Draft::V7,
-            "dependentRequired" | "dependentSchemas" | "unevaluatedItems"
-            | "unevaluatedProperties" | "$recursiveRef" => Draft::V2019,
+            "dependentRequired"
+            | "dependentSchemas"
+            | "unevaluatedItems"
+            | "unevaluatedProperties"
+            | "$recursiveRef" => Draft::V2019,
             "prefixItems" | "$dynamicRef" => Draft::V2020,
             _ => Draft::V4,
         };

@@ -333,8 +333,11 @@ impl<'a> Element<'a> {
         let (mut steps, mut parent) = (Vec::new(), self.document.root());
         while parent.index < self.index {
             let begin = |child: &Child| child.value - u32::from(parent.kind() == Kind::Object);
-            let before = parent.children().iter().enumerate().filter(|it| begin(it.1) <= self.index);
-            let Some((position, child)) = before.max_by_key(|(_, child)| child.value) else { break };
+            let before =
+                parent.children().iter().enumerate().filter(|it| begin(it.1) <= self.index);
+            let Some((position, child)) = before.max_by_key(|(_, child)| child.value) else {
+                break;
+            };
             steps.push(match parent.kind() {
                 Kind::Object => Step::Member(self.document.at(child.name).text()),
                 _ => Step::Item(position),

@@ -69,7 +69,8 @@ impl<'a> Number<'a> {
         };
         let divisor = divisor.digits().fold(0, |sum, digit| sum * 10 + u128::from(digit));
         // More zeros than the divisor has bits add no factor that it needs.
-        let digits = self.digits().chain(std::iter::repeat_n(0, zeros.min(divisor.ilog2() as usize)));
+        let digits =
+            self.digits().chain(std::iter::repeat_n(0, zeros.min(divisor.ilog2() as usize)));
         digits.fold(0, |rest, digit| (rest * 10 + u128::from(digit)) % divisor) == 0
     }
 }
@@ -109,7 +110,8 @@ mod tests {
     #[test]
     fn numbers_in_all_spellings_behave_like_integers_of_thousandths() {
         let mut numbers = Vec::new();
-        for value in [0_i64, 1, 5, 10, 16, 250, 1000, 1001, 8000, 19_990, 100_000, -5, -1000, -1500] {
+        for value in [0_i64, 1, 5, 10, 16, 250, 1000, 1001, 8000, 19_990, 100_000, -5, -1000, -1500]
+        {
             let (sign, size) = (if value < 0 { "-" } else { "" }, value.abs());
             numbers.push((value, format!("{sign}{}.{:03}", size / 1000, size % 1000)));
             numbers.push((value, format!("{value}e-3")));
@@ -122,7 +124,10 @@ mod tests {
             for (b, b_text) in &numbers {
                 let other = Number::new(b_text);
                 assert_eq!(number.cmp(&other), a.cmp(b), "{a_text} {b_text}");
-                assert!(*b == 0 || number.is_multiple_of(other) == (a % b == 0), "{a_text} {b_text}");
+                assert!(
+                    *b == 0 || number.is_multiple_of(other) == (a % b == 0),
+                    "{a_text} {b_text}"
+                );
             }
         }
     }

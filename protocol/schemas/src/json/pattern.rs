@@ -120,7 +120,9 @@ impl Program {
         match expression {
             Expression::Character(set) => _ = self.push(Instruction::Character(set)),
             Expression::Anchor(anchor) => _ = self.push(Instruction::Anchor(anchor)),
-            Expression::Backreference(group) => _ = self.push(Instruction::Backreference(2 * group)),
+            Expression::Backreference(group) => {
+                _ = self.push(Instruction::Backreference(2 * group))
+            }
             Expression::Sequence(mut parts) => {
                 if backward {
                     parts.reverse();
@@ -200,10 +202,20 @@ pub(super) struct Memory {
 
 /// What to do when a match fails.
 enum Frame {
-    Retry { next: usize, at: usize },
+    Retry {
+        next: usize,
+        at: usize,
+    },
     /// Retry one character closer to `shortest`.
-    Shorten { next: usize, at: usize, shortest: usize },
-    Restore { slot: usize, value: usize },
+    Shorten {
+        next: usize,
+        at: usize,
+        shortest: usize,
+    },
+    Restore {
+        slot: usize,
+        value: usize,
+    },
 }
 
 struct Matcher<'a> {

@@ -126,11 +126,21 @@ impl<'a> Resources<'a> {
             let has_several = match keyword.text() {
                 "properties" | "patternProperties" | "dependencies" | "dependentSchemas"
                 | "definitions" | "$defs" => true,
-                "allOf" | "anyOf" | "oneOf" | "not" | "if" | "then" | "else" | "items"
-                | "prefixItems" | "additionalItems" | "unevaluatedItems" | "contains"
-                | "additionalProperties" | "unevaluatedProperties" | "propertyNames" => {
-                    value.kind() == Kind::Array
-                }
+                "allOf"
+                | "anyOf"
+                | "oneOf"
+                | "not"
+                | "if"
+                | "then"
+                | "else"
+                | "items"
+                | "prefixItems"
+                | "additionalItems"
+                | "unevaluatedItems"
+                | "contains"
+                | "additionalProperties"
+                | "unevaluatedProperties"
+                | "propertyNames" => value.kind() == Kind::Array,
                 _ => continue,
             };
             if has_several {
@@ -181,7 +191,8 @@ impl<'a> Resources<'a> {
         // Generators give each subschema an `$id`, and still point from the top of the file.
         let from_top = || self.follow(self.enter(Place { index: 0, ..root.place }, found), pointer);
         // Confluent's registry also finds the entries of `definitions` under `$defs`.
-        let renamed = || self.follow(root, &format!("definitions/{}", pointer.strip_prefix("$defs/")?));
+        let renamed =
+            || self.follow(root, &format!("definitions/{}", pointer.strip_prefix("$defs/")?));
         self.follow(root, pointer).or_else(from_top).or_else(renamed)
     }
 

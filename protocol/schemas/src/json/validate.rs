@@ -178,9 +178,12 @@ impl<'a> Validator<'a, '_> {
         collects: bool,
     ) -> Outcome<'a, Option<Failure<'a>>> {
         match self.apply(id, value, collects) {
-            Err(failure @ Failure { rule: Rule::Unsupported(..) | Rule::TooDeep | Rule::Exhausted, .. }) => {
-                Err(failure)
-            }
+            Err(
+                failure @ Failure {
+                    rule: Rule::Unsupported(..) | Rule::TooDeep | Rule::Exhausted,
+                    ..
+                },
+            ) => Err(failure),
             outcome => Ok(outcome.err()),
         }
     }
@@ -189,7 +192,8 @@ impl<'a> Validator<'a, '_> {
         self.scalars(node, value)?;
         let array = node.array.as_deref().filter(|_| value.kind() == Kind::Array);
         let object = node.object.as_deref().filter(|_| value.kind() == Kind::Object);
-        let unevaluated = array.and_then(|it| it.unevaluated).or(object.and_then(|it| it.unevaluated));
+        let unevaluated =
+            array.and_then(|it| it.unevaluated).or(object.and_then(|it| it.unevaluated));
         let (collects, first) = (collects || unevaluated.is_some(), self.stacks.evaluated.len());
         if let Some(rules) = array {
             self.array(rules, value, collects)?;
@@ -299,16 +303,23 @@ impl<'a> Validator<'a, '_> {
 
     fn unique(&mut self, array: Element<'_>) -> Outcome<'a> {
         let (sorted, mut work) = (&mut self.stacks.sorted, 0);
-        let mut order = |a: u32, b: u32| array.document.at(a).order(array.document.at(b), &mut work);
+        let mut order =
+            |a: u32, b: u32| array.document.at(a).order(array.document.at(b), &mut work);
         sorted.clear();
         sorted.extend(array.items().map(|item| item.index));
         sorted.sort_unstable_by(|a, b| order(*a, *b));
         let equal = sorted.windows(2).find(|pair| order(pair[0], pair[1]).is_eq());
         self.budget.spend(work)?;
-        equal.map_or(Ok(()), |pair| Err(Failure { value: pair[0].max(pair[1]), rule: Rule::Unique }))
+        equal
+            .map_or(Ok(()), |pair| Err(Failure { value: pair[0].max(pair[1]), rule: Rule::Unique }))
     }
 
-    fn object(&mut self, rules: &'a ObjectRules, object: Element<'_>, collects: bool) -> Outcome<'a> {
+    fn object(
+        &mut self,
+        rules: &'a ObjectRules,
+        object: Element<'_>,
+        collects: bool,
+    ) -> Outcome<'a> {
         count(&rules.count, object.len(), "fields", object)?;
         for (name, value) in object.members() {
             self.budget.spend(1 + name.text().len() / BYTES_PER_STEP)?;
@@ -371,7 +382,9 @@ impl<'a> Validator<'a, '_> {
     }
 
     fn require(&mut self, names: &'a [String], object: Element<'_>) -> Outcome<'a> {
-        names.iter().try_for_each(|name| Rule::Missing(name).unless(self.has(object, name)?, object))
+        names
+            .iter()
+            .try_for_each(|name| Rule::Missing(name).unless(self.has(object, name)?, object))
     }
 
     fn has(&mut self, object: Element<'_>, name: &str) -> Outcome<'a, bool> {
@@ -431,7 +444,9 @@ impl<'a> Validator<'a, '_> {
             if matches < enough && self.graph[*branch].possible.intersects(types) {
                 match self.attempt(*branch, value, collects)? {
                     None => matches += 1,
-                    Some(failure) => reason = Some(if reason.is_none() { failure } else { unknown }),
+                    Some(failure) => {
+                        reason = Some(if reason.is_none() { failure } else { unknown })
+                    }
                 }
             }
         }

@@ -124,7 +124,9 @@ impl<'a> Comparison<'a> {
             sentence: format_args!("the reader may exclude more values than the writer"),
             remedy: "exclude the same values, or fewer",
         };
-        match self.grade(reader.child_or_any(reader.node.not), writer.child_or_any(writer.node.not))? {
+        match self
+            .grade(reader.child_or_any(reader.node.not), writer.child_or_any(writer.node.not))?
+        {
             Grade::Compatible => {}
             Grade::Doubtful => self.warn(Note { kind: "UNCHECKED_NOT", ..note }),
             Grade::Incompatible => self.refuse(note),
@@ -133,13 +135,16 @@ impl<'a> Comparison<'a> {
     }
 
     pub(super) fn numbers(&mut self, writer: Shape<'a>, reader: Shape<'a>) -> Compared {
-        let (Some(ours), Some(theirs)) = (&writer.node.number, &reader.node.number) else { return Ok(()) };
+        let (Some(ours), Some(theirs)) = (&writer.node.number, &reader.node.number) else {
+            return Ok(());
+        };
         for (position, limit) in NUMBERS.into_iter().enumerate() {
             let Some(new) = theirs.limits[position].map(|it| reader.value(it)) else { continue };
             let mut work = 0;
             let order = ours.limits[position].map(|old| new.order(writer.value(old), &mut work));
             self.budget.spend(work)?;
-            let is_stricter = order.map(|it| if position % 2 == 0 { it.is_gt() } else { it.is_lt() });
+            let is_stricter =
+                order.map(|it| if position % 2 == 0 { it.is_gt() } else { it.is_lt() });
             self.limit(reader, limit, is_stricter);
             if order.is_some_and(std::cmp::Ordering::is_eq)
                 && theirs.is_exclusive.get(position) > ours.is_exclusive.get(position)
@@ -150,13 +155,19 @@ impl<'a> Comparison<'a> {
         if let Some(new) = theirs.multiple_of.map(|it| reader.value(it).text()) {
             let old = ours.multiple_of.map(|it| writer.value(it).text());
             self.budget.spend(new.len() + old.map_or(0, str::len))?;
-            self.limit(reader, MULTIPLE, old.map(|it| !Number::new(it).is_multiple_of(Number::new(new))));
+            self.limit(
+                reader,
+                MULTIPLE,
+                old.map(|it| !Number::new(it).is_multiple_of(Number::new(new))),
+            );
         }
         Ok(())
     }
 
     pub(super) fn strings(&mut self, writer: Shape<'a>, reader: Shape<'a>) -> Compared {
-        let (Some(ours), Some(theirs)) = (&writer.node.string, &reader.node.string) else { return Ok(()) };
+        let (Some(ours), Some(theirs)) = (&writer.node.string, &reader.node.string) else {
+            return Ok(());
+        };
         self.bounds(reader, LENGTH, ours.length, theirs.length);
         if let Some(new) = &theirs.pattern {
             self.budget.spend(new.text.len() / 64)?;
@@ -175,13 +186,27 @@ impl<'a> Comparison<'a> {
     }
 
     /// For a keyword that the reader has. `is_stricter` is `None` if the writer lacks it.
-    fn limit(&mut self, reader: Shape<'a>, (keyword, added, changed): Limit, is_stricter: Option<bool>) {
+    fn limit(
+        &mut self,
+        reader: Shape<'a>,
+        (keyword, added, changed): Limit,
+        is_stricter: Option<bool>,
+    ) {
         let (kind, sentence, remedy) = match is_stricter {
             None => (added, "only the reader has this constraint", "remove it"),
-            Some(true) => (changed, "the reader may refuse values that the writer allows", "keep the writer's value"),
+            Some(true) => (
+                changed,
+                "the reader may refuse values that the writer allows",
+                "keep the writer's value",
+            ),
             Some(false) => return,
         };
-        self.refuse(Note { kind, at: (reader, &[keyword]), sentence: format_args!("{sentence}"), remedy });
+        self.refuse(Note {
+            kind,
+            at: (reader, &[keyword]),
+            sentence: format_args!("{sentence}"),
+            remedy,
+        });
     }
 
     fn remainder(
@@ -192,7 +217,9 @@ impl<'a> Comparison<'a> {
     ) -> Compared {
         let (kind, verb) = match (Content::of(writer, ours), Content::of(reader, theirs)) {
             (Content::Closed, _) | (_, Content::Open) => return Ok(()),
-            (Content::Partial(ours), Content::Partial(theirs)) => return self.include(ours, theirs),
+            (Content::Partial(ours), Content::Partial(theirs)) => {
+                return self.include(ours, theirs);
+            }
             (_, Content::Closed) => (removed, "forbids"),
             (Content::Open, Content::Partial(_)) => (narrowed, "constrains"),
         };
@@ -206,7 +233,9 @@ impl<'a> Comparison<'a> {
     }
 
     pub(super) fn arrays(&mut self, writer: Shape<'a>, reader: Shape<'a>) -> Compared {
-        let (Some(ours), Some(theirs)) = (&writer.node.array, &reader.node.array) else { return Ok(()) };
+        let (Some(ours), Some(theirs)) = (&writer.node.array, &reader.node.array) else {
+            return Ok(());
+        };
         match (ours.items, theirs.items) {
             (Some(old), Some(new)) => self.include(writer.child(old), reader.child(new))?,
             (None, Some(_)) => self.limit(reader, ("items", "SCHEMA_ADDED", "SCHEMA_ADDED"), None),
@@ -214,7 +243,11 @@ impl<'a> Comparison<'a> {
         }
         self.tuples((writer, ours), (reader, theirs))?;
         self.remainder(ADDITIONAL_ITEMS, (writer, ours.additional), (reader, theirs.additional))?;
-        self.remainder(UNEVALUATED_ITEMS, (writer, ours.unevaluated), (reader, theirs.unevaluated))?;
+        self.remainder(
+            UNEVALUATED_ITEMS,
+            (writer, ours.unevaluated),
+            (reader, theirs.unevaluated),
+        )?;
         self.bounds(reader, ITEMS, ours.count, theirs.count);
         self.bounds(reader, CONTAINS, ours.contained, theirs.contained);
         if theirs.is_unique && !ours.is_unique {
@@ -255,7 +288,9 @@ impl<'a> Comparison<'a> {
     }
 
     pub(super) fn objects(&mut self, writer: Shape<'a>, reader: Shape<'a>) -> Compared {
-        let (Some(ours), Some(theirs)) = (&writer.node.object, &reader.node.object) else { return Ok(()) };
+        let (Some(ours), Some(theirs)) = (&writer.node.object, &reader.node.object) else {
+            return Ok(());
+        };
         for (name, old) in &ours.properties {
             self.spend_on(name)?;
             if theirs.property(name).is_none() {
@@ -271,8 +306,16 @@ impl<'a> Comparison<'a> {
         }
         self.required((writer, ours), (reader, theirs))?;
         self.dependencies((writer, ours), (reader, theirs))?;
-        self.remainder(ADDITIONAL_PROPERTIES, (writer, ours.additional), (reader, theirs.additional))?;
-        self.remainder(UNEVALUATED_PROPERTIES, (writer, ours.unevaluated), (reader, theirs.unevaluated))?;
+        self.remainder(
+            ADDITIONAL_PROPERTIES,
+            (writer, ours.additional),
+            (reader, theirs.additional),
+        )?;
+        self.remainder(
+            UNEVALUATED_PROPERTIES,
+            (writer, ours.unevaluated),
+            (reader, theirs.unevaluated),
+        )?;
         self.bounds(reader, PROPERTIES, ours.count, theirs.count);
         self.unchecked_properties((writer, ours), (reader, theirs))
     }
@@ -291,23 +334,39 @@ impl<'a> Comparison<'a> {
     }
 
     /// For a name that `properties` lacks. An object with patterns never counts as open.
-    fn content(&mut self, name: &str, parent: Shape<'a>, rules: &ObjectRules) -> Compared<Content<'a>> {
+    fn content(
+        &mut self,
+        name: &str,
+        parent: Shape<'a>,
+        rules: &ObjectRules,
+    ) -> Compared<Content<'a>> {
         for (pattern, schema) in &rules.patterns {
             if self.is_match(pattern, name)? == Some(true) {
                 return Ok(Content::Partial(parent.child(*schema)));
             }
         }
         let content = Content::of_both(parent, rules.additional, rules.unevaluated);
-        Ok(if content == Content::Open && !rules.patterns.is_empty() { Content::Closed } else { content })
+        Ok(if content == Content::Open && !rules.patterns.is_empty() {
+            Content::Closed
+        } else {
+            content
+        })
     }
 
-    fn removed(&mut self, name: &str, old: Shape<'a>, (reader, theirs): (Shape<'a>, &ObjectRules)) -> Compared {
+    fn removed(
+        &mut self,
+        name: &str,
+        old: Shape<'a>,
+        (reader, theirs): (Shape<'a>, &ObjectRules),
+    ) -> Compared {
         match self.content(name, reader, theirs)? {
             Content::Partial(new) => self.include(old, new)?,
             Content::Closed if old.part != Part::Never => self.refuse(Note {
                 kind: "PROPERTY_REMOVED_FROM_CLOSED_CONTENT_MODEL",
                 at: (reader, &["properties", name]),
-                sentence: format_args!("the writer has \"{name:.100}\", and the reader's closed object does not"),
+                sentence: format_args!(
+                    "the writer has \"{name:.100}\", and the reader's closed object does not"
+                ),
                 remedy: "keep the property, and make it optional",
             }),
             Content::Open | Content::Closed => {}
@@ -355,7 +414,9 @@ impl<'a> Comparison<'a> {
             let note = Note {
                 kind: kind.unwrap_or("UNCHECKED_REQUIRED"),
                 at: (reader, &["required"]),
-                sentence: format_args!("the reader requires \"{name:.100}\", and the writer may omit it"),
+                sentence: format_args!(
+                    "the reader requires \"{name:.100}\", and the writer may omit it"
+                ),
                 remedy: match kind {
                     Some(_) => "make it optional, or give it a default",
                     None => "make it optional, unless all consumers fill in a default",
@@ -374,11 +435,19 @@ impl<'a> Comparison<'a> {
         for (name, names) in &theirs.dependent_required {
             names.iter().chain([name]).try_for_each(|name| self.spend_on(name))?;
             let old = find(&ours.dependent_required, name);
-            if let Some(new) = names.iter().find(|it| old.is_none_or(|old| old.binary_search(it).is_err())) {
+            if let Some(new) =
+                names.iter().find(|it| old.is_none_or(|old| old.binary_search(it).is_err()))
+            {
                 self.refuse(Note {
-                    kind: if old.is_some() { "DEPENDENCY_ARRAY_EXTENDED" } else { "DEPENDENCY_ARRAY_ADDED" },
+                    kind: if old.is_some() {
+                        "DEPENDENCY_ARRAY_EXTENDED"
+                    } else {
+                        "DEPENDENCY_ARRAY_ADDED"
+                    },
                     at: (reader, &[]),
-                    sentence: format_args!("only the reader requires \"{new:.100}\" together with \"{name:.100}\""),
+                    sentence: format_args!(
+                        "only the reader requires \"{new:.100}\" together with \"{name:.100}\""
+                    ),
                     remedy: "remove the dependency",
                 });
             }
@@ -390,7 +459,9 @@ impl<'a> Comparison<'a> {
                 None => self.refuse(Note {
                     kind: "DEPENDENCY_SCHEMA_ADDED",
                     at: (reader, &[]),
-                    sentence: format_args!("only the reader has a schema that depends on \"{name:.100}\""),
+                    sentence: format_args!(
+                        "only the reader has a schema that depends on \"{name:.100}\""
+                    ),
                     remedy: "remove the dependency",
                 }),
             }

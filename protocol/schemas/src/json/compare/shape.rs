@@ -116,7 +116,9 @@ impl<'a> Shape<'a> {
     /// Whether both are the same kind of constraint.
     pub(super) fn is_like(self, other: Self) -> bool {
         match (self.part, other.part) {
-            (Part::Typed(a) | Part::Untyped(a), Part::Typed(b) | Part::Untyped(b)) => a.intersects(b),
+            (Part::Typed(a) | Part::Untyped(a), Part::Typed(b) | Part::Untyped(b)) => {
+                a.intersects(b)
+            }
             (a, b) => a == b || self.combinator().and(other.combinator()).is_some(),
         }
     }
@@ -124,13 +126,15 @@ impl<'a> Shape<'a> {
 
 fn parts(node: &Node) -> impl Iterator<Item = Part> {
     let named = node.types.unwrap_or_default();
-    let untyped = |exists: bool, types| (exists && !named.intersects(types)).then_some(Part::Untyped(types));
+    let untyped =
+        |exists: bool, types| (exists && !named.intersects(types)).then_some(Part::Untyped(types));
     let has_no_branch = node.unions().any(<[NodeId]>::is_empty) || node.types == Some(Types::NONE);
     let is_never = node.literal == Some(false) || has_no_branch;
     let parts = [
         node.values.as_ref().map(|_| Part::Enum),
         node.constant.map(|_| Part::Const),
-        node.types.map(|types| if node.has_type_list { Part::TypeList } else { Part::Typed(types) }),
+        node.types
+            .map(|types| if node.has_type_list { Part::TypeList } else { Part::Typed(types) }),
         untyped(node.number.is_some(), Types::NUMBER),
         untyped(node.string.is_some(), Types::STRING),
         untyped(node.array.is_some(), Types::ARRAY),
@@ -168,7 +172,8 @@ impl fmt::Display for Shape<'_> {
             Part::TypeList => return self.node.types.unwrap_or_default().fmt(f),
             Part::Untyped(types) => return write!(f, "keywords for {types}"),
             Part::Whole => {
-                let mut parts: Vec<_> = parts(self.node).map(|part| Self { part, ..*self }.to_string()).collect();
+                let mut parts: Vec<_> =
+                    parts(self.node).map(|part| Self { part, ..*self }.to_string()).collect();
                 parts.extend(self.node.references.first().map(|_| "\"$ref\"".to_owned()));
                 return f.write_str(&parts.join(" with "));
             }

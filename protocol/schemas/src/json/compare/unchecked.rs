@@ -61,12 +61,15 @@ impl<'a> Comparison<'a> {
         let (ours, theirs) = (writer.node.condition, reader.node.condition);
         let Some(new) = theirs[0].map(|id| reader.child(id)) else { return Ok(()) };
         let old = writer.child_or_any(ours[0]);
-        if ours[0].is_none() || self.grade(old, new)?.max(self.grade(new, old)?) != Grade::Compatible {
+        if ours[0].is_none()
+            || self.grade(old, new)?.max(self.grade(new, old)?) != Grade::Compatible
+        {
             self.unchecked(reader, "if");
             return Ok(());
         }
         for (position, keyword) in [(1, "then"), (2, "else")] {
-            let (old, new) = (writer.child_or_any(ours[position]), reader.child_or_any(theirs[position]));
+            let (old, new) =
+                (writer.child_or_any(ours[position]), reader.child_or_any(theirs[position]));
             self.implies(&[old], new, (reader, keyword))?;
         }
         Ok(())
@@ -87,12 +90,18 @@ impl<'a> Comparison<'a> {
             let applies = hidden.is_empty() || (hides_the_same && new.is_none());
             let old = writer.child_or_any(old.or(ours.unevaluated.filter(|_| applies)));
             let keyword = if new.is_some() { "items" } else { "unevaluatedItems" };
-            self.implies(&[old], reader.child_or_any(new.or(theirs.unevaluated)), (reader, keyword))?;
+            self.implies(
+                &[old],
+                reader.child_or_any(new.or(theirs.unevaluated)),
+                (reader, keyword),
+            )?;
         }
         if let Some(new) = theirs.contains.map(|id| reader.child(id)) {
             let old = writer.child_or_any(ours.contains);
-            let least = |rules: &ArrayRules| rules.contains.map_or(0, |_| rules.contained.min.unwrap_or(1));
-            let may_find_more = theirs.contained.max.is_some() && self.grade(new, old)? != Grade::Compatible;
+            let least =
+                |rules: &ArrayRules| rules.contains.map_or(0, |_| rules.contained.min.unwrap_or(1));
+            let may_find_more =
+                theirs.contained.max.is_some() && self.grade(new, old)? != Grade::Compatible;
             if may_find_more || least(theirs) > least(ours) {
                 self.unchecked(reader, "contains");
             } else {
@@ -111,16 +120,27 @@ impl<'a> Comparison<'a> {
             return Ok(());
         }
         if let Some(new) = theirs.names {
-            self.implies(&[writer.child_or_any(ours.names)], reader.child(new), (reader, "propertyNames"))?;
+            self.implies(
+                &[writer.child_or_any(ours.names)],
+                reader.child(new),
+                (reader, "propertyNames"),
+            )?;
         }
         let hidden = self.hidden(writer, ours.unevaluated)?;
-        let rest = |applies: bool| writer.child_or_any(ours.additional.or(ours.unevaluated.filter(|_| applies)));
+        let rest = |applies: bool| {
+            writer.child_or_any(ours.additional.or(ours.unevaluated.filter(|_| applies)))
+        };
         let new_rest = reader.child_or_any(theirs.additional.or(theirs.unevaluated));
-        let keyword = if theirs.additional.is_some() { "additionalProperties" } else { "unevaluatedProperties" };
+        let keyword = if theirs.additional.is_some() {
+            "additionalProperties"
+        } else {
+            "unevaluatedProperties"
+        };
         let new_names = theirs.properties.iter().filter(|(name, _)| ours.property(name).is_none());
         for (name, _) in ours.properties.iter().chain(new_names) {
             self.budget.spend(hidden.len())?;
-            let is_visible = hidden.iter().all(|it| matches!(it, Evaluates::Property(other) if other != name));
+            let is_visible =
+                hidden.iter().all(|it| matches!(it, Evaluates::Property(other) if other != name));
             let mut old = self.declared(name, (writer, ours), false)?;
             old.extend(old.is_empty().then(|| rest(is_visible)));
             let new = self.declared(name, (reader, theirs), true)?;
@@ -129,20 +149,27 @@ impl<'a> Comparison<'a> {
             }
             let is_named = theirs.property(name).is_some();
             for (position, shape) in new.into_iter().enumerate() {
-                let keyword = if position == 0 && is_named { "properties" } else { "patternProperties" };
+                let keyword =
+                    if position == 0 && is_named { "properties" } else { "patternProperties" };
                 self.implies(&old, shape, (reader, keyword))?;
             }
         }
         // The names that neither declares. Only patterns with the same text match the same names.
         let same = |rules: &ObjectRules, text: &str| {
-            let position = rules.patterns.binary_search_by(|it| it.0.text.as_str().cmp(text)).ok()?;
+            let position =
+                rules.patterns.binary_search_by(|it| it.0.text.as_str().cmp(text)).ok()?;
             Some(rules.patterns[position].1)
         };
         for (pattern, new) in &theirs.patterns {
             self.spend_on(&pattern.text)?;
             let candidates = match same(ours, &pattern.text) {
                 Some(old) => vec![writer.child(old)],
-                None => ours.patterns.iter().map(|it| writer.child(it.1)).chain([rest(hidden.is_empty())]).collect(),
+                None => ours
+                    .patterns
+                    .iter()
+                    .map(|it| writer.child(it.1))
+                    .chain([rest(hidden.is_empty())])
+                    .collect(),
             };
             for old in candidates {
                 self.implies(&[old], reader.child(*new), (reader, "patternProperties"))?;
@@ -154,7 +181,8 @@ impl<'a> Comparison<'a> {
                 self.implies(&[writer.child(*old)], new_rest, (reader, keyword))?;
             }
         }
-        let hides_the_same = theirs.additional.is_none() && hidden == self.hidden(reader, theirs.unevaluated)?;
+        let hides_the_same =
+            theirs.additional.is_none() && hidden == self.hidden(reader, theirs.unevaluated)?;
         self.implies(&[rest(hidden.is_empty() || hides_the_same)], new_rest, (reader, keyword))
     }
 
@@ -176,17 +204,32 @@ impl<'a> Comparison<'a> {
     }
 
     /// What the subschemas of `parent` hide from its keyword `unevaluated`.
-    fn hidden(&mut self, parent: Shape<'a>, unevaluated: Option<NodeId>) -> Compared<Vec<Evaluates<'a>>> {
+    fn hidden(
+        &mut self,
+        parent: Shape<'a>,
+        unevaluated: Option<NodeId>,
+    ) -> Compared<Vec<Evaluates<'a>>> {
         let (mut found, mut seen) = (Vec::new(), HashSet::new());
         let mut stack = Vec::from_iter(unevaluated.map(|_| (parent.node, false)));
-        let is_array = matches!(parent.part, Part::Typed(Types::ARRAY) | Part::Untyped(Types::ARRAY));
+        let is_array =
+            matches!(parent.part, Part::Typed(Types::ARRAY) | Part::Untyped(Types::ARRAY));
         while let Some((node, is_inner)) = stack.pop() {
             let before = found.len();
             if let Some(rules) = node.array.as_ref().filter(|_| is_array) {
-                found.extend(rules.contains.filter(|_| rules.contains_evaluates).map(|_| Evaluates::Contained));
+                found.extend(
+                    rules
+                        .contains
+                        .filter(|_| rules.contains_evaluates)
+                        .map(|_| Evaluates::Contained),
+                );
                 if is_inner {
                     found.push(Evaluates::Prefix(rules.prefix.len()));
-                    found.extend(rules.schema_at(usize::MAX).or(rules.unevaluated).map(|_| Evaluates::Remainder));
+                    found.extend(
+                        rules
+                            .schema_at(usize::MAX)
+                            .or(rules.unevaluated)
+                            .map(|_| Evaluates::Remainder),
+                    );
                 }
             }
             if let Some(rules) = node.object.as_ref().filter(|_| is_inner && !is_array) {
@@ -195,7 +238,9 @@ impl<'a> Comparison<'a> {
                 found.extend(rules.additional.or(rules.unevaluated).map(|_| Evaluates::Remainder));
             }
             self.budget.spend(found.len() - before)?;
-            for id in node.conjuncts().chain(node.unions().flatten().copied()).chain(node.conditionals()) {
+            for id in
+                node.conjuncts().chain(node.unions().flatten().copied()).chain(node.conditionals())
+            {
                 self.budget.spend(1)?;
                 stack.extend(seen.insert(id).then(|| (&parent.graph[id], true)));
             }
@@ -205,10 +250,17 @@ impl<'a> Comparison<'a> {
 
     /// A value must match exactly one of the reader's alternatives, so a new or wider one can make it
     /// invalid.
-    pub(super) fn overlaps(&mut self, writer: Shape<'a>, reader: Shape<'a>, matching: &Matching<'a>) -> Compared {
+    pub(super) fn overlaps(
+        &mut self,
+        writer: Shape<'a>,
+        reader: Shape<'a>,
+        matching: &Matching<'a>,
+    ) -> Compared {
         let Matching { writers, readers, partners } = matching;
         let is_exclusive = writer.combinator() == Some(Combinator::One);
-        let repeats = |shape: Shape<'_>| shape.node.one_of.as_ref().is_some_and(|it| it.distinct < it.all.len());
+        let repeats = |shape: Shape<'_>| {
+            shape.node.one_of.as_ref().is_some_and(|it| it.distinct < it.all.len())
+        };
         let mut overlaps = repeats(reader);
         for (branch, partner) in readers.iter().zip(partners) {
             if overlaps || readers.len() == 1 {
@@ -218,7 +270,8 @@ impl<'a> Comparison<'a> {
             {
                 continue;
             }
-            let mut others = writers.iter().enumerate().filter(|(position, _)| Some(*position) != *partner);
+            let mut others =
+                writers.iter().enumerate().filter(|(position, _)| Some(*position) != *partner);
             overlaps = others.any(|(_, other)| {
                 let types = match other.part {
                     Part::Any => return true,
@@ -249,14 +302,21 @@ impl<'a> Comparison<'a> {
     }
 
     /// Whether a keyword of `a` contradicts `b`.
-    fn refutes(&mut self, (graph, a): Subschema<'a>, b: Subschema<'a>, types: Types, depth: usize) -> bool {
+    fn refutes(
+        &mut self,
+        (graph, a): Subschema<'a>,
+        b: Subschema<'a>,
+        types: Types,
+        depth: usize,
+    ) -> bool {
         let values = a.constant.as_ref().map(std::slice::from_ref).or(a.values.as_deref());
         if let Some(values) = values.filter(|_| b.1.constant.is_some() || b.1.values.is_some()) {
             let mut work = 0;
-            let is_shared = values.iter().map(|it| graph.value(a, *it)).any(|value| match b.1.constant {
-                Some(index) => b.0.value(b.1, index).order(value, &mut work).is_eq(),
-                None => b.0.enumerates(b.1, value, &mut work),
-            });
+            let is_shared =
+                values.iter().map(|it| graph.value(a, *it)).any(|value| match b.1.constant {
+                    Some(index) => b.0.value(b.1, index).order(value, &mut work).is_eq(),
+                    None => b.0.enumerates(b.1, value, &mut work),
+                });
             return self.overlap_budget.spend(work).is_ok() && !is_shared;
         }
         if let (Types::OBJECT, Some(ours), Some(theirs)) = (types, &a.object, &b.1.object) {
@@ -264,7 +324,9 @@ impl<'a> Comparison<'a> {
                 if self.overlap_budget.spend(1 + name.len() / 32).is_err() {
                     return false;
                 }
-                let other = theirs.property(name).or(theirs.additional.filter(|_| theirs.patterns.is_empty()));
+                let other = theirs
+                    .property(name)
+                    .or(theirs.additional.filter(|_| theirs.patterns.is_empty()));
                 let Some(other) = other.map(|id| (b.0, &b.0[id])) else { continue };
                 let own = ours.property(name).map(|id| (graph, &graph[id]));
                 if other.1.possible == Types::NONE
@@ -279,6 +341,7 @@ impl<'a> Comparison<'a> {
             return false;
         }
         let mut excludes = |id: NodeId| self.exclude((graph, &graph[id]), b, types, depth + 1);
-        a.conjuncts().any(&mut excludes) || a.unions().any(|ids| ids.iter().copied().all(&mut excludes))
+        a.conjuncts().any(&mut excludes)
+            || a.unions().any(|ids| ids.iter().copied().all(&mut excludes))
     }
 }

@@ -42,17 +42,16 @@ impl<'a> Comparison<'a> {
                 "the reader has more constraints",
                 "remove the additional ones",
             ),
-            (Some(Combinator::Any | Combinator::One), _) if from > to => (
-                "SUM_TYPE_NARROWED",
-                "the reader has fewer alternatives",
-                "keep each alternative",
-            ),
+            (Some(Combinator::Any | Combinator::One), _) if from > to => {
+                ("SUM_TYPE_NARROWED", "the reader has fewer alternatives", "keep each alternative")
+            }
             _ => {
                 let matching = Matching { writers, readers, partners: vec![None; to] };
                 return self.branches(writer, reader, matching);
             }
         };
-        let sentence = format_args!("{sentence}: the writer has {writer}, and the reader has {reader}");
+        let sentence =
+            format_args!("{sentence}: the writer has {writer}, and the reader has {reader}");
         self.refuse(Note { kind, at: (reader, &[]), sentence, remedy });
         Ok(true)
     }
@@ -96,7 +95,9 @@ impl<'a> Comparison<'a> {
             self.refuse(Note {
                 kind: "COMBINED_TYPE_SUBSCHEMAS_CHANGED",
                 at: (reader, &[]),
-                sentence: format_args!("the writer has {ours}, which has no counterpart in the reader"),
+                sentence: format_args!(
+                    "the writer has {ours}, which has no counterpart in the reader"
+                ),
                 remedy: "keep each alternative and constraint, or widen it",
             });
         }
@@ -112,7 +113,9 @@ impl<'a> Comparison<'a> {
         'writers: for (ours, branch) in writers.iter().enumerate() {
             for theirs in (next..readers.len()).chain(0..next) {
                 self.budget.spend(1)?;
-                if partners[theirs].is_none() && self.grade(*branch, readers[theirs])? == Grade::Compatible {
+                if partners[theirs].is_none()
+                    && self.grade(*branch, readers[theirs])? == Grade::Compatible
+                {
                     (partners[theirs], next) = (Some(ours), theirs + 1);
                     continue 'writers;
                 }
@@ -132,7 +135,9 @@ impl<'a> Comparison<'a> {
         while let Some((ours, released)) = queue.pop_front() {
             self.budget.spend(readers.len())?;
             for (theirs, branch) in readers.iter().enumerate() {
-                if wanted_by[theirs].is_some() || self.grade(writers[ours], *branch)? == Grade::Incompatible {
+                if wanted_by[theirs].is_some()
+                    || self.grade(writers[ours], *branch)? == Grade::Incompatible
+                {
                     continue;
                 }
                 wanted_by[theirs] = Some((ours, released));
@@ -141,7 +146,9 @@ impl<'a> Comparison<'a> {
                     continue;
                 }
                 let mut free = Some(theirs);
-                while let Some((taken, (taker, released))) = free.and_then(|it| Some((it, wanted_by[it]?))) {
+                while let Some((taken, (taker, released))) =
+                    free.and_then(|it| Some((it, wanted_by[it]?)))
+                {
                     (partners[taken], free) = (Some(taker), released);
                 }
                 return Ok(true);

@@ -84,7 +84,8 @@ pub(super) enum Anchor {
 impl Anchor {
     pub(super) fn holds(self, text: &str, at: usize) -> bool {
         let (before, after) = (text.as_bytes()[..at].last(), text.as_bytes().get(at));
-        let is_word = |it: Option<&u8>| it.is_some_and(|it| it.is_ascii_alphanumeric() || *it == b'_');
+        let is_word =
+            |it: Option<&u8>| it.is_some_and(|it| it.is_ascii_alphanumeric() || *it == b'_');
         match self {
             Self::Start => before.is_none(),
             Self::End => after.is_none(),
@@ -137,7 +138,9 @@ impl Set {
 
     /// With both cases of its ASCII letters, which is what `(?i)` means in Java.
     fn folded(mut self) -> Self {
-        for letter in ('a'..='z').chain('A'..='Z').filter(|it| self.contains(*it)).collect::<Vec<_>>() {
+        for letter in
+            ('a'..='z').chain('A'..='Z').filter(|it| self.contains(*it)).collect::<Vec<_>>()
+        {
             let other = u32::from(letter) ^ 0x20;
             self.0.push((other, other));
         }
@@ -212,7 +215,8 @@ impl<'a> Parser<'a> {
 
     fn decimal(&mut self) -> Option<usize> {
         let digits;
-        (digits, self.rest) = self.rest.split_at(self.rest.bytes().take_while(u8::is_ascii_digit).count());
+        (digits, self.rest) =
+            self.rest.split_at(self.rest.bytes().take_while(u8::is_ascii_digit).count());
         (!digits.is_empty()).then(|| digits.parse().unwrap_or(usize::MAX))
     }
 
@@ -373,12 +377,16 @@ impl<'a> Parser<'a> {
                 continue;
             }
             match (first, self.class_item()?) {
-                (Item::Point(first), Item::Point(last)) if first <= last => ranges.push((first, last)),
+                (Item::Point(first), Item::Point(last)) if first <= last => {
+                    ranges.push((first, last))
+                }
                 (Item::Point(_), Item::Point(_)) => {
                     return Err(Invalid("the ends of a range are in the wrong order"));
                 }
                 (first, last) => {
-                    ranges.extend([first, Item::Point('-'.into()), last].into_iter().flat_map(Item::ranges));
+                    ranges.extend(
+                        [first, Item::Point('-'.into()), last].into_iter().flat_map(Item::ranges),
+                    );
                 }
             }
         }
