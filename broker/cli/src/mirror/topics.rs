@@ -209,7 +209,7 @@ pub(super) async fn find(
     }
 }
 
-fn has_code(error: &ClientError, codes: &[ErrorCode]) -> bool {
+pub(super) fn has_code(error: &ClientError, codes: &[ErrorCode]) -> bool {
     matches!(error, ClientError::Refused { code, .. } if codes.iter().any(|it| it.code() == *code))
 }
 

@@ -11,10 +11,11 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use vltava_client::{ClientError, ClusterTopic};
 use vltava_metadata::image::SCHEMAS_TOPIC;
+use vltava_protocol::ErrorCode;
 
 use super::checkpoint::Checkpoints;
 use super::progress::{Problem, Progress};
-use super::topics::TopicCopy;
+use super::topics::{TopicCopy, has_code};
 use super::{Clients, Clusters, copy, resume};
 use crate::CommandError;
 
@@ -189,12 +190,18 @@ impl Work {
         let backoff_max = if is_transient { BACKOFF_TRANSIENT_MAX } else { BACKOFF_MAX };
         job.due = Instant::now() + backoff.min(backoff_max);
         job.failures += 1;
-        let reason = if job.name == SCHEMAS_TOPIC && !is_transient {
-            format!(
+        let reason = match error {
+            _ if job.name != SCHEMAS_TOPIC || is_transient => error.to_string(),
+            CommandError::Client(error) if has_code(error, &[ErrorCode::InvalidTopicException]) => {
+                format!(
+                    "the schemas are not copied: the registry in {} leads. Run `vltava schema follow` \
+                     there, or leave them out with --except {SCHEMAS_TOPIC}",
+                    self.clusters.target_name()
+                )
+            }
+            _ => format!(
                 "the schemas are not copied (--except {SCHEMAS_TOPIC} leaves them out): {error}"
-            )
-        } else {
-            error.to_string()
+            ),
         };
         let problem = Problem { reason, is_transient };
         self.progress.change(&job.name, |topic| topic.problem = Some(problem));

@@ -10,8 +10,9 @@ use serde_json::json;
 use vltava_client::{Client, ClientError, EARLIEST, LATEST};
 use vltava_findings::text::list;
 use vltava_node::access::schema_calls::Call;
-use vltava_node::access::schema_decoder::without_context;
-use vltava_node::access::schemas::{Deleted, Listed, RegistryError, SchemaKey, Stored, Version};
+use vltava_node::access::schemas::{
+    Deleted, Listed, RegistryError, SchemaKey, Stored, Version, names,
+};
 
 use super::{numbered, registry};
 use crate::{ClientArgs, CommandError, output};
@@ -105,21 +106,21 @@ async fn topics_at_risk(client: &mut Client, subject: &str) -> Result<String, Cl
             "The subject is named after no topic, so any topic may have such records".to_owned()
         );
     }
-    let mut names = Vec::new();
+    let mut named = Vec::new();
     for topic in &topics {
         let partitions: Vec<_> = topic.partitions.iter().map(|it| it.index).collect();
         let starts = client.list_offsets(topic, &partitions, EARLIEST).await;
         let ends = client.list_offsets(topic, &partitions, LATEST).await;
         let is_empty = matches!((starts, ends), (Ok(starts), Ok(ends)) if starts == ends);
-        names.push(format!("{}{}", topic.name, if is_empty { " (empty now)" } else { "" }));
+        named.push(format!("{}{}", topic.name, if is_empty { " (empty now)" } else { "" }));
     }
     Ok(format!(
         "Such records may be in {}, and wherever records were copied from there",
-        list(&names)
+        list(&named)
     ))
 }
 
 /// Whether a subject name strategy can give `subject` for this topic. The name of a type has no hyphen.
 fn is_named_after(subject: &str, topic: &str) -> bool {
-    without_context(subject).rsplit_once('-').is_some_and(|(name, _)| name == topic)
+    names::unqualified(subject).rsplit_once('-').is_some_and(|(name, _)| name == topic)
 }

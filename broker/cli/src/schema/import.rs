@@ -19,9 +19,9 @@ use serde_json::json;
 use vltava_client::Client;
 use vltava_findings::text::plural;
 use vltava_node::access::schema_calls::Call;
-use vltava_node::access::schema_decoder::without_context;
 use vltava_node::access::schemas::{
     self, Config, Definition, Deleted, Listed, Mode, NewSchema, SchemaKey, Stored, SubjectVersion,
+    names,
 };
 
 use self::source::Source;
@@ -30,6 +30,9 @@ use super::registry::{self, call, find};
 use crate::mirror::Selection;
 use crate::progress::Progress;
 use crate::{ClientArgs, CommandError, output};
+
+/// The scope from which all contexts inherit.
+const GLOBAL: &str = ":.__GLOBAL:";
 
 /// `vltava schema import`.
 #[derive(Debug, Args)]
@@ -131,24 +134,13 @@ async fn read(source: &Source, args: &ImportArgs) -> Result<Subjects, CommandErr
     Ok(subjects)
 }
 
-/// `:.eu:` for `:.eu:orders-value`, and nothing in the default context.
-fn context_of(subject: &str) -> &str {
-    &subject[..subject.len() - without_context(subject).len()]
-}
-
 /// The subjects and numbers of the versions that a version of `subject` refers to.
 fn references<'a>(
     subject: &'a str,
     version: &'a Version,
 ) -> impl Iterator<Item = (String, i32)> + 'a {
-    version.definition.references.iter().map(move |it| {
-        let context = match context_of(&it.subject) {
-            "" => context_of(subject),
-            ":.:" => "",
-            context => context,
-        };
-        (format!("{context}{}", without_context(&it.subject)), it.version)
-    })
+    let references = version.definition.references.iter();
+    references.map(|it| (names::referenced(subject, &it.subject), it.version))
 }
 
 /// All versions, each after those that it refers to. A missing one is left for the registry to report.
@@ -206,8 +198,9 @@ impl<'a> Plan<'a> {
     }
 
     async fn write(&self, client: &mut Client) -> Result<(), CommandError> {
-        let names: BTreeSet<_> = self.register.iter().chain(&self.delete).map(|it| it.0).collect();
-        for name in names {
+        let subjects: BTreeSet<_> =
+            self.register.iter().chain(&self.delete).map(|it| it.0).collect();
+        for name in subjects {
             let scope = Some(name.to_owned());
             call::<()>(client, &Call::SetMode { scope, mode: Mode::Import, is_forced: true })
                 .await?;
@@ -249,7 +242,8 @@ async fn other_schema(
 ) -> Result<Option<SubjectVersion>, CommandError> {
     let by_id = Call::Schema { key: SchemaKey::Id(version.id), subject: subject.to_owned() };
     let Some(Stored { version: found, .. }) = find(client, &by_id).await? else { return Ok(None) };
-    if context_of(&found.subject) != context_of(subject) || *found.definition == version.definition
+    if names::context(&found.subject) != names::context(subject)
+        || *found.definition == version.definition
     {
         return Ok(None);
     }
@@ -263,7 +257,7 @@ async fn other_schema(
     Ok((!is_same).then_some(found))
 }
 
-/// The settings of the contexts, and of the whole registry under an empty name. They are left out where they
+/// The settings of the contexts, that of the default one under an empty name. They are left out where they
 /// would also apply to subjects that are not imported.
 async fn scopes(
     client: &mut Client,
@@ -272,14 +266,21 @@ async fn scopes(
 ) -> Result<Subjects, CommandError> {
     let mut own = registry::subjects(client, Deleted::Exclude).await?;
     own.retain(|it| !subjects.contains_key(&it.subject));
-    let contexts: BTreeSet<_> = subjects.keys().map(|it| context_of(it)).chain([""]).collect();
+    let scope_of = |subject: &str| names::scope_of(names::context(subject));
+    let contexts = subjects.keys().map(|it| scope_of(it)).chain([Some(GLOBAL.to_owned())]);
     let mut scopes = Subjects::new();
-    for context in contexts {
-        let scope = Some(context).filter(|it| !it.is_empty());
+    for context in contexts.collect::<BTreeSet<_>>() {
+        let (scope, is_global) = (context.as_deref(), context.as_deref() == Some(GLOBAL));
         let config = source.config(scope).await?;
-        if !own.iter().any(|it| it.subject.starts_with(context)) {
-            let mode = if scope.is_some() { source.mode(context).await? } else { None };
-            scopes.insert(context.to_owned(), Subject { config, mode, ..Subject::default() });
+        if !own.iter().any(|it| is_global || scope_of(&it.subject) == context) {
+            let mode = match scope {
+                Some(scope) if !is_global => source.mode(scope).await?,
+                _ => None,
+            };
+            scopes.insert(
+                context.unwrap_or_default(),
+                Subject { config, mode, ..Subject::default() },
+            );
         } else if let Some(there) = config.and_then(|it| it.compatibility_level) {
             let read = Call::Config { scope: scope.map(str::to_owned), is_inherited: true };
             let here = call::<Config>(client, &read).await?.compatibility_level.unwrap_or_default();
@@ -331,7 +332,7 @@ async fn configure_one(
         && config.is_none_or(|config| wanted.clone().over(&config) != config)
     {
         // A read-only subject refuses a new level.
-        if scope().is_some() && old != Some(Mode::Import) {
+        if scope().is_some() && old == Some(Mode::ReadOnly) {
             call::<()>(client, &set_mode(Mode::Import)).await?;
             mode = Some(Mode::Import);
         }

@@ -12,7 +12,7 @@ use vltava_schemas::wire::{self, KEY_HEADER, VALUE_HEADER};
 use vltava_schemas::{DataError, Schema};
 use vltava_streams::ORIGIN_HEADER;
 
-use super::schemas::{Listed, RegistryError, SchemaKey, Schemas};
+use super::schemas::{Listed, RegistryError, SchemaKey, Schemas, names};
 
 /// The most schemas that a decoder keeps.
 const SCHEMAS_MAX: usize = 1_000;
@@ -209,14 +209,9 @@ impl Decoder {
 /// Whether one of the three subject name strategies gives `subject`, in any context. `name` is that of the
 /// record's type.
 fn is_subject_of(subject: &str, topic: &str, side: Side, name: Option<&str>) -> bool {
-    let subject = without_context(subject);
+    let subject = names::unqualified(subject);
     let suffix = subject.strip_prefix(topic).and_then(|rest| rest.strip_prefix('-'));
     name == Some(subject) || suffix.is_some_and(|it| it == side.name() || name == Some(it))
-}
-
-/// `orders-value` for `:.eu:orders-value`.
-pub fn without_context(subject: &str) -> &str {
-    subject.strip_prefix(":.").and_then(|rest| rest.split_once(':')).map_or(subject, |it| it.1)
 }
 
 #[cfg(test)]

@@ -112,7 +112,7 @@ pub(super) fn mirror() -> Tested {
     ok(source, "produce bills", bill)?;
     let read = "consume bills --from-beginning --max 1";
     let mirror = format!("mirror --from {} --topics bills --until-in-sync", source.bootstrap());
-    fails(target, &mirror, "", "the schemas are not copied")?;
+    fails(target, &mirror, "", "leads. Run `vltava schema follow`")?;
     ok(target, "schema follow", "")?;
     fails(target, "schema lead", "", "ids could be given twice")?;
     ok(target, &mirror, "")?;
