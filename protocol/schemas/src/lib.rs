@@ -26,13 +26,13 @@
 mod avro;
 mod column;
 mod error;
-#[cfg(test)]
-mod fuzz;
 mod json;
 pub mod limits;
 mod print;
 mod protobuf;
 mod schema;
+#[cfg(test)]
+mod tests;
 mod tree;
 mod verdict;
 pub mod wire;

@@ -164,3 +164,36 @@ fn hash_value(value: &Value, hash: &mut Md5) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn prefix_or_header_names_the_schema() {
+        let by_guid = [&[1][..], &[7; 16], &[2, 4]].concat();
+        let guid = SchemaKey::Guid(Guid::from_bytes([7; 16]));
+        let check = |data: &[u8], header, expected: Result<(SchemaKey, &[u8]), WireError>| {
+            assert_eq!(split(data, header, &mut vec![9]), expected);
+        };
+        check(&[0, 0, 0, 1, 2, 3], None, Ok((SchemaKey::Id(258), &[3])));
+        check(&[3], Some(&[0, 0, 0, 1, 2]), Ok((SchemaKey::Id(258), &[3])));
+        check(&[3], Some(&by_guid[..17]), Ok((guid, &[3])));
+        check(&[3], Some(&by_guid), Ok((guid, &[2, 4, 3])));
+        check(&[3], Some(&by_guid[..16]), Err(WireError::Header));
+        check(&[0, 0], None, Err(WireError::Short(2)));
+        check(b"{}", None, Err(WireError::Magic(b'{')));
+        assert_eq!(split_prefix(&prefix(258)), Ok((258, &[][..])));
+    }
+
+    #[test]
+    fn guid_covers_references_metadata_and_rules() {
+        let metadata = json!({"properties": {"k": "v"}, "tags": {"a": ["y", "x"]}});
+        let rule = json!({"name": "r", "kind": "CONDITION", "mode": "WRITE", "disabled": true});
+        let rules = json!({"domainRules": [rule]});
+        let guid = guid("\"int\"", &[("n", "s", 2)], Some(&metadata), Some(&rules));
+        assert_eq!(guid.to_string(), "746107c4-cea2-da60-d1e1-af115fd7562c");
+    }
+}

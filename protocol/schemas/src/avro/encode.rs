@@ -20,6 +20,9 @@ use crate::tree::Json;
 /// What making an error costs, in steps of the budget.
 const FAILURE_STEPS: usize = 16;
 
+/// The rank of a tag that is the second choice.
+const TAG_RANK: u8 = 10;
+
 type Encoded<T = ()> = Result<T, DataError>;
 
 /// The ways to write a value in JSON.
@@ -234,8 +237,8 @@ impl Encoder<'_> {
             let attempts = branches.iter().enumerate().flat_map(|(position, &branch)| {
                 let node = &self.nodes[branch];
                 let plain = self.rank(node, json).map(|rank| ((rank, position), json));
-                let rank = if self.dialect == Dialect::Standard { 0 } else { u8::MAX };
-                plain.into_iter().chain(self.untagged(node, json).map(|inner| ((rank, position), inner)))
+                let tagged = self.untagged(node, json).map(|(rank, inner)| ((rank, position), inner));
+                plain.into_iter().chain(tagged)
             });
             let next = attempts.filter(|(order, _)| Some(*order) > previous).min_by_key(|it| it.0);
             let Some((order @ (_, position), inner)) = next else { break };
@@ -245,7 +248,7 @@ impl Encoder<'_> {
             self.budget.spend(FAILURE_STEPS)?;
             self.out.truncate(start);
             // An error in the value of a tag says more than one about the tag as a field.
-            if first_error.is_none() || order.0 == u8::MAX {
+            if first_error.is_none() || order.0 >= TAG_RANK {
                 first_error = Some(error);
             }
             previous = Some(order);
@@ -258,13 +261,17 @@ impl Encoder<'_> {
         }))
     }
 
-    /// The value inside `json`, if that is tagged with the name of `branch`.
-    fn untagged<'j, 't>(&self, branch: &Node, json: &'j Json<'t>) -> Option<&'j Json<'t>> {
+    /// The rank and the value inside `json`, if that is tagged with the name of `branch`.
+    fn untagged<'j, 't>(&self, branch: &Node, json: &'j Json<'t>) -> Option<(u8, &'j Json<'t>)> {
         let Json::Object(entries) = json else { return None };
         let [(tag, inner)] = &entries[..] else { return None };
         let namespace = branch.full_name().strip_suffix(&**tag)?;
-        let is_name = namespace.is_empty() || namespace.ends_with('.');
-        (is_name && self.dialect != Dialect::Default).then_some(inner)
+        match (self.dialect, namespace) {
+            (Dialect::Standard, "") => Some((0, inner)),
+            (Dialect::Plain, "") => Some((TAG_RANK, inner)),
+            (Dialect::Default, _) => None,
+            _ => namespace.ends_with('.').then_some((TAG_RANK + 1, inner)),
+        }
     }
 
     /// When to try `branch` for `json`, lowest first. `None` if it has another kind of JSON.

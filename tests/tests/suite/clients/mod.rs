@@ -10,6 +10,7 @@
 //! KIP-848. `NAME_transactions` commits and aborts transactions.
 //! Two tests run a node of Apache Kafka, too, and move clients and topics between both.
 
+mod avro;
 mod group;
 
 mod library;
@@ -62,6 +63,7 @@ pub(super) fn add(suite: &mut Suite) {
         .add_with(&broker, "mirror_maker_copies_both_ways", migration::mirror_maker)
         .needs(&[Need::JAVA, Need::Maven("connect")])
         .takes(40, 100);
+    suite.add("avro_equals_java", avro::equals_java).needs(&[Need::Maven("avro")]).takes(8, 100);
     suite
         .add("serializers_read_each_other_on_three_secured_nodes", schemas::exchange)
         .needs(&[Need::Python, Need::Node, Need::Go, Need::JAVA, Need::Program("curl", "curl")])

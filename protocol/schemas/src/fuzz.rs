@@ -1,1 +1,0 @@
-//! Mutated schemas and payloads of all formats.
