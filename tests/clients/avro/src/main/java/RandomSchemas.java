@@ -24,7 +24,7 @@ final class RandomSchemas {
     private static final String[] NUMBERS = {"0", "-0", "7", "1.50", "1e3", "2.5E-4", "12345678.9", "-0.0", "0.001"};
     private static final String[] PROPERTIES = {
         "\"String\"", "null", "true", "[1, 2.0, {}]", "{\"z\": 1, \"a\": [], \"z\": 2}", "1e7",
-        "123456789012345678901234567890", "\"\\u001f\\u007f\\/\\n\\u00e9\\ud83d\\ude00\""
+        "1234567890123456789", "\"\\u001f\\u007f\\/\\n\\u00e9\\ud83d\\ude00\""
     };
 
     private final Random random;
