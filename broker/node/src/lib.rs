@@ -22,6 +22,7 @@ use crate::coordinator::runtime::CoordinatorRuntime;
 use crate::partitions::Partitions;
 use crate::peers::Peers;
 use crate::pipelines::Pipelines;
+use crate::registry::RegistryRuntime;
 use crate::telemetry::metrics::Metrics;
 use crate::workers::Workers;
 
@@ -36,6 +37,7 @@ pub mod partition;
 pub mod partitions;
 pub mod peers;
 pub mod pipelines;
+pub mod registry;
 pub mod security;
 pub mod statements;
 pub mod stream_port;
@@ -60,6 +62,7 @@ pub struct Node {
     pub groups: Arc<CoordinatorRuntime<GroupShard>>,
     pub transactions: Arc<CoordinatorRuntime<TransactionShard>>,
     pub markers: Arc<MarkerWriter>,
+    pub registry: RegistryRuntime,
     pub pipelines: Arc<Pipelines>,
     pub workers: Arc<Workers>,
     pub validator: Validator,
