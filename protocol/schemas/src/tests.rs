@@ -184,7 +184,8 @@ impl Fuzzer {
 
 fn check_schema(schema: &Schema, original: &Schema) {
     let parse = |text: &str| {
-        Schema::parse(schema.schema_type(), text, &[]).unwrap_or_else(|error| panic!("{error}: {text}"))
+        Schema::parse(schema.schema_type(), text, &[])
+            .unwrap_or_else(|error| panic!("{error}: {text}"))
     };
     let again = parse(schema.text());
     assert_eq!(again.text(), schema.text());
@@ -206,10 +207,16 @@ fn fuzz(sample: &Sample) {
     let mut payload = Vec::new();
     original.encode(MessageId::FIRST, sample.value.as_bytes(), &mut payload).unwrap();
     let random = ChaCha8Rng::seed_from_u64(1);
-    let mut fuzzer = Fuzzer { random, schema_text: String::new(), input: Vec::new(), accepted: [0; 3] };
+    let mut fuzzer =
+        Fuzzer { random, schema_text: String::new(), input: Vec::new(), accepted: [0; 3] };
     for round in 0..rounds {
         let result = catch_unwind(AssertUnwindSafe(|| fuzzer.round(sample, &original, &payload)));
-        assert!(result.is_ok(), "round {round}\n{}\n{}", fuzzer.schema_text, fuzzer.input.escape_ascii());
+        assert!(
+            result.is_ok(),
+            "round {round}\n{}\n{}",
+            fuzzer.schema_text,
+            fuzzer.input.escape_ascii()
+        );
         // Schemas also arrive as descriptors in base64, whose letters are mutated here.
         if let Some(serialized) = original.serialized() {
             let mutated = fuzzer.mutate_bytes(serialized.as_bytes());

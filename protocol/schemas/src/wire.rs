@@ -148,7 +148,11 @@ pub fn guid(
         hash.update([1]);
         let lists = ["migrationRules", "domainRules", "encodingRules"].map(|key| &rule_set[key]);
         for rule in lists.into_iter().filter_map(Value::as_array).flatten() {
-            hash_members(rule, &["name", "doc", "kind", "mode", "type", "tags", "params"], &mut hash);
+            hash_members(
+                rule,
+                &["name", "doc", "kind", "mode", "type", "tags", "params"],
+                &mut hash,
+            );
             hash_members(rule, &["expr", "onSuccess", "onFailure", "disabled"], &mut hash);
         }
         hash_members(rule_set, &["enableAt"], &mut hash);

@@ -78,7 +78,9 @@ impl Expansion<'_> {
             Kind::Array(item) => Some(Type::Array(Box::new(self.nullable(*item).0))),
             Kind::Map(value) => Some(Type::Map(Box::new(self.nullable(*value).0))),
             Kind::Record(record) => {
-                self.budget.spend(record.fields.iter().map(|it| 1 + it.name.len() / 64).sum()).ok()?;
+                self.budget
+                    .spend(record.fields.iter().map(|it| 1 + it.name.len() / 64).sum())
+                    .ok()?;
                 Some(Type::Record(self.columns(record)))
             }
             _ => None,
@@ -123,8 +125,12 @@ fn schema_of(ty: &Type, parent: &str, column: &str) -> Result<Json, SchemaError>
         Type::Date => json!({"type": "int", "logicalType": "date"}),
         Type::Time => json!({"type": "long", "logicalType": "time-micros"}),
         Type::Timestamp => json!({"type": "long", "logicalType": "timestamp-micros"}),
-        Type::Array(item) => json!({"type": "array", "items": ["null", schema_of(item, parent, column)?]}),
-        Type::Map(value) => json!({"type": "map", "values": ["null", schema_of(value, parent, column)?]}),
+        Type::Array(item) => {
+            json!({"type": "array", "items": ["null", schema_of(item, parent, column)?]})
+        }
+        Type::Map(value) => {
+            json!({"type": "map", "values": ["null", schema_of(value, parent, column)?]})
+        }
         Type::Record(columns) => record(&format!("{parent}.{column}"), columns)?,
         Type::Any => {
             let sentence = format!("Avro needs a type for the column {column}; cast it to one");

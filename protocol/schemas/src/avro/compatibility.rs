@@ -126,7 +126,9 @@ impl<'a> Comparison<'a> {
         for &branch in branches {
             match self.matches(&self.readers[branch], writer)? {
                 Some(Match::Exact) => return self.add(branch, writer_id, ""),
-                Some(found) if best.is_none_or(|(best, _)| found < best) => best = Some((found, branch)),
+                Some(found) if best.is_none_or(|(best, _)| found < best) => {
+                    best = Some((found, branch));
+                }
                 _ => {}
             }
         }
@@ -142,11 +144,17 @@ impl<'a> Comparison<'a> {
         let (read, written) = (excerpt(reader.full_name()), excerpt(writer.full_name()));
         if discriminant(&reader.kind) == discriminant(&writer.kind) {
             let sentence = format!("the reader's type is named {read}, and the writer's {written}");
-            let remedy = format!("keep the name, or give the reader's type the alias \"{written}\"");
+            let remedy =
+                format!("keep the name, or give the reader's type the alias \"{written}\"");
             return self.problem("NAME_MISMATCH", "", sentence, &remedy);
         }
         let sentence = format!("the writer's {written} cannot be read as the reader's {read}");
-        self.problem("TYPE_MISMATCH", "", sentence, "keep the type, and add a field for the new one")
+        self.problem(
+            "TYPE_MISMATCH",
+            "",
+            sentence,
+            "keep the type, and add a field for the new one",
+        )
     }
 
     fn records(&mut self, reader: &'a Record, writer: &Record) -> Result<(), Exhausted> {
@@ -158,15 +166,18 @@ impl<'a> Comparison<'a> {
             }
             let Some(source) = sources.first() else {
                 if field.default.is_none() {
-                    let sentence = "the writer lacks this field, and the reader has no default for it";
-                    let (kind, remedy) = ("READER_FIELD_MISSING_DEFAULT_VALUE", "give the field a default");
+                    let sentence =
+                        "the writer lacks this field, and the reader has no default for it";
+                    let (kind, remedy) =
+                        ("READER_FIELD_MISSING_DEFAULT_VALUE", "give the field a default");
                     self.problem(kind, &field.name, sentence.to_owned(), remedy)?;
                 }
                 continue;
             };
             if let Some(other) = sources.iter().find(|other| other.name != source.name) {
                 let (first, second) = (excerpt(&source.name), excerpt(&other.name));
-                let sentence = format!("the reader's field matches both {first} and {second} of the writer");
+                let sentence =
+                    format!("the reader's field matches both {first} and {second} of the writer");
                 self.problem("NAME_MISMATCH", &field.name, sentence, "remove the alias")?;
             }
             self.add(field.node, source.node, &field.name)?;
@@ -200,7 +211,8 @@ impl<'a> Comparison<'a> {
         if read != written {
             let read = read.unwrap_or_else(|| format!("plain {}", reader.kind.keyword()));
             let written = written.unwrap_or_else(|| format!("plain {}", writer.kind.keyword()));
-            let sentence = format!("what is written as {written} is read as {read}, without conversion");
+            let sentence =
+                format!("what is written as {written} is read as {read}, without conversion");
             let remedy = "keep the logical type, and add a field for the new one";
             let warning = self.difference("LOGICAL_TYPE_CHANGED", "", sentence, remedy)?;
             self.verdict.add_warning(warning);
@@ -228,8 +240,9 @@ impl<'a> Comparison<'a> {
         sentence: String,
         remedy: &str,
     ) -> Result<Difference, Exhausted> {
-        let ancestors =
-            std::iter::successors(Some(self.current), |&at| (at > 0).then(|| self.pairs[at].parent));
+        let ancestors = std::iter::successors(Some(self.current), |&at| {
+            (at > 0).then(|| self.pairs[at].parent)
+        });
         let steps = std::iter::once(step).chain(ancestors.map(|at| self.pairs[at].step));
         let steps: Vec<&str> = steps.filter(|step| !step.is_empty()).take(PATH_STEPS).collect();
         let mut path = String::new();

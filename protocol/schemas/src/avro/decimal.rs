@@ -79,7 +79,8 @@ pub(super) fn print(bytes: &[u8], scale: u32, out: &mut Vec<u8>) {
         let zeros = magnitude.iter().take_while(|byte| **byte == 0).count();
         magnitude = &mut magnitude[zeros..];
     }
-    let digits = str::from_utf8(&digits[start..]).expect("digits are ASCII").trim_start_matches('0');
+    let digits =
+        str::from_utf8(&digits[start..]).expect("digits are ASCII").trim_start_matches('0');
     let sign = if is_negative(bytes) { "-" } else { "" };
     print::decimal(&format_args!("{sign}{digits}"), scale, out);
 }

@@ -163,7 +163,8 @@ impl<'a> Decoder<'a> {
                 for field in &record.fields {
                     self.budget.spend(1 + field.key.len() / 8)?;
                     out.extend_from_slice(&field.key);
-                    self.json(field.node, depth, out).map_err(|error| error.in_field(&field.name))?;
+                    self.json(field.node, depth, out)
+                        .map_err(|error| error.in_field(&field.name))?;
                     out.push(b',');
                 }
                 print::close(b'}', out);
@@ -210,7 +211,9 @@ impl<'a> Decoder<'a> {
                 (_, count) => Value::Timestamp(temporal.nanos(count)),
             },
             (Kind::Int | Kind::Long, _) => Value::Integer(self.integer(node)?),
-            (Kind::Float, _) => Value::Float(print::widen(f32::from_le_bytes(self.array()?), scratch)),
+            (Kind::Float, _) => {
+                Value::Float(print::widen(f32::from_le_bytes(self.array()?), scratch))
+            }
             (Kind::Double, _) => Value::Float(f64::from_le_bytes(self.array()?)),
             (Kind::String, _) => Value::Text(self.string()?),
             (_, Some(Logical::Decimal { scale, .. })) => {
@@ -224,7 +227,9 @@ impl<'a> Decoder<'a> {
             }
             (_, Some(Logical::Uuid)) => {
                 scratch.resize(uuid::fmt::Hyphenated::LENGTH, 0);
-                Value::Text(uuid::Uuid::from_bytes(self.array()?).hyphenated().encode_lower(scratch))
+                Value::Text(
+                    uuid::Uuid::from_bytes(self.array()?).hyphenated().encode_lower(scratch),
+                )
             }
             (Kind::Bytes | Kind::Fixed(_), _) => Value::Bytes(self.binary(node)?),
             (Kind::Enum(values), _) => Value::Text(self.pick(&values.symbols, "enum")?),
@@ -250,7 +255,10 @@ impl<'a> Decoder<'a> {
         let index = self.long()?;
         let choice = usize::try_from(index).ok().and_then(|index| choices.get(index));
         choice.ok_or_else(|| {
-            DataError::new(format!("the {kind} has no index {index}: its size is {}", choices.len()))
+            DataError::new(format!(
+                "the {kind} has no index {index}: its size is {}",
+                choices.len()
+            ))
         })
     }
 
@@ -333,7 +341,9 @@ impl<'a> Decoder<'a> {
     fn length(&mut self) -> Decoded<usize> {
         let (len, left) = (self.long()?, self.rest.len());
         let fitting = usize::try_from(len).ok().filter(|len| *len <= left);
-        fitting.ok_or_else(|| DataError::new(format!("a length is {len}, and the payload has {left} left")))
+        fitting.ok_or_else(|| {
+            DataError::new(format!("a length is {len}, and the payload has {left} left"))
+        })
     }
 
     #[inline]
@@ -349,8 +359,13 @@ impl<'a> Decoder<'a> {
 
     /// A value of `bytes` or `fixed`. Of a decimal, only the significant bytes.
     fn binary(&mut self, node: &Node) -> Decoded<&'a [u8]> {
-        let bytes = if let Kind::Fixed(size) = node.kind { self.take(size)? } else { self.bytes()? };
-        if let Some(Logical::Decimal { .. }) = node.logical { decimal::significant(bytes) } else { Ok(bytes) }
+        let bytes =
+            if let Kind::Fixed(size) = node.kind { self.take(size)? } else { self.bytes()? };
+        if let Some(Logical::Decimal { .. }) = node.logical {
+            decimal::significant(bytes)
+        } else {
+            Ok(bytes)
+        }
     }
 }
 

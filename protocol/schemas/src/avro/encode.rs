@@ -39,7 +39,11 @@ pub(crate) enum Dialect {
 impl AvroSchema {
     pub(crate) fn encode(&self, json: &[u8], dialect: Dialect, out: &mut Vec<u8>) -> Encoded {
         let budget = Budget::for_payload(json.len() + self.source_len / 16);
-        Encoder { nodes: &self.nodes, dialect, budget, out }.value(self.root, &Json::parse(json)?, 0)
+        Encoder { nodes: &self.nodes, dialect, budget, out }.value(
+            self.root,
+            &Json::parse(json)?,
+            0,
+        )
     }
 }
 
@@ -52,7 +56,8 @@ struct Encoder<'a> {
 
 impl Encoder<'_> {
     fn logical(&self, node: &Node) -> Option<Logical> {
-        node.logical.filter(|logical| self.dialect != Dialect::Default && *logical != Logical::Other)
+        node.logical
+            .filter(|logical| self.dialect != Dialect::Default && *logical != Logical::Other)
     }
 
     fn value(&mut self, id: NodeId, json: &Json<'_>, depth: usize) -> Encoded {
@@ -64,7 +69,9 @@ impl Encoder<'_> {
         })?;
         match (&node.kind, json) {
             (Kind::Union(branches), _) => self.union(branches, json, depth),
-            (Kind::Record(record), Json::Object(entries)) => self.record(record, entries, deeper(depth)?),
+            (Kind::Record(record), Json::Object(entries)) => {
+                self.record(record, entries, deeper(depth)?)
+            }
             (Kind::Array(item), Json::Array(items)) => self.array(*item, items, deeper(depth)?),
             (Kind::Map(value), Json::Object(entries)) => self.map(*value, entries, deeper(depth)?),
             _ => self.scalar(node, json),
@@ -77,7 +84,8 @@ impl Encoder<'_> {
             (Kind::Null, _, Json::Null) => {}
             (Kind::Boolean, _, Json::Bool(value)) => self.out.push((*value).into()),
             (Kind::Int | Kind::Long, _, Json::Number(digits)) => {
-                let value = integer(digits).filter(|it| matches!(node.kind, Kind::Long) || i32::try_from(*it).is_ok());
+                let value = integer(digits)
+                    .filter(|it| matches!(node.kind, Kind::Long) || i32::try_from(*it).is_ok());
                 self.long(value.ok_or_else(|| self.unexpected(node, json))?);
             }
             (_, Some(Logical::Temporal(temporal)), Json::String(text)) => {
@@ -90,7 +98,9 @@ impl Encoder<'_> {
                     self.budget.spend(values.symbols.len().min(256))?;
                     let hint = suggestion(symbol, values.symbols.iter().map(String::as_str));
                     let (symbol, name) = (excerpt(symbol), excerpt(node.full_name()));
-                    return Err(DataError::new(format!("\"{symbol}\" is not a symbol of {name}{hint}")));
+                    return Err(DataError::new(format!(
+                        "\"{symbol}\" is not a symbol of {name}{hint}"
+                    )));
                 };
                 self.long(position as i64);
             }
@@ -112,7 +122,9 @@ impl Encoder<'_> {
                 };
                 match (&node.kind, bytes) {
                     (Kind::Bytes, Some(bytes)) => self.bytes(&bytes),
-                    (Kind::Fixed(size), Some(bytes)) if bytes.len() == *size => self.out.extend(bytes),
+                    (Kind::Fixed(size), Some(bytes)) if bytes.len() == *size => {
+                        self.out.extend(bytes);
+                    }
                     _ => return Err(self.unexpected(node, json)),
                 }
             }
@@ -124,7 +136,9 @@ impl Encoder<'_> {
     fn float(&mut self, node: &Node, json: &Json<'_>) -> Encoded {
         let (text, is_finite) = match json {
             Json::Number(digits) => (*digits, true),
-            Json::String(text) if matches!(&**text, "NaN" | "Infinity" | "-Infinity") => (&**text, false),
+            Json::String(text) if matches!(&**text, "NaN" | "Infinity" | "-Infinity") => {
+                (&**text, false)
+            }
             _ => return Err(self.unexpected(node, json)),
         };
         if let Kind::Float = node.kind {
@@ -169,7 +183,12 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    fn map(&mut self, value: NodeId, entries: &[(Cow<'_, str>, Json<'_>)], depth: usize) -> Encoded {
+    fn map(
+        &mut self,
+        value: NodeId,
+        entries: &[(Cow<'_, str>, Json<'_>)],
+        depth: usize,
+    ) -> Encoded {
         if !entries.is_empty() {
             self.long(entries.len() as i64);
         }
@@ -182,7 +201,12 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    fn record(&mut self, record: &Record, entries: &[(Cow<'_, str>, Json<'_>)], depth: usize) -> Encoded {
+    fn record(
+        &mut self,
+        record: &Record,
+        entries: &[(Cow<'_, str>, Json<'_>)],
+        depth: usize,
+    ) -> Encoded {
         self.budget.spend(record.fields.len())?;
         let in_order = entries.len() == record.fields.len()
             && entries.iter().zip(&record.fields).all(|((key, _), field)| *key == field.name);
@@ -224,7 +248,10 @@ impl Encoder<'_> {
         self.dialect = dialect;
         self.budget.spend(0)?;
         written.map_err(|error| match field.default {
-            Some(_) => DataError::new(format!("is missing, and its default is invalid: {}", error.reason())),
+            Some(_) => DataError::new(format!(
+                "is missing, and its default is invalid: {}",
+                error.reason()
+            )),
             None => DataError::new("is missing, and has no default"),
         })
     }
@@ -237,7 +264,8 @@ impl Encoder<'_> {
             let attempts = branches.iter().enumerate().flat_map(|(position, &branch)| {
                 let node = &self.nodes[branch];
                 let plain = self.rank(node, json).map(|rank| ((rank, position), json));
-                let tagged = self.untagged(node, json).map(|(rank, inner)| ((rank, position), inner));
+                let tagged =
+                    self.untagged(node, json).map(|(rank, inner)| ((rank, position), inner));
                 plain.into_iter().chain(tagged)
             });
             let next = attempts.filter(|(order, _)| Some(*order) > previous).min_by_key(|it| it.0);
@@ -315,9 +343,12 @@ impl Encoder<'_> {
     }
 
     fn expected(&self, node: &Node) -> String {
-        let bytes = if self.dialect == Dialect::Plain { "in base64" } else { "as characters up to U+00FF" };
+        let bytes =
+            if self.dialect == Dialect::Plain { "in base64" } else { "as characters up to U+00FF" };
         match (&node.kind, self.logical(node)) {
-            (_, Some(Logical::Temporal(temporal))) => format!("a {temporal} such as \"{}\"", temporal.example()),
+            (_, Some(Logical::Temporal(temporal))) => {
+                format!("a {temporal} such as \"{}\"", temporal.example())
+            }
             (_, Some(Logical::Decimal { .. })) => "a decimal".to_owned(),
             (_, Some(Logical::Uuid)) => "a UUID".to_owned(),
             (Kind::Null, _) => "null".to_owned(),

@@ -14,7 +14,10 @@ const NANOS_PER_DAY: i64 = 86_400_000_000_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Logical {
-    Decimal { precision: u32, scale: u32 },
+    Decimal {
+        precision: u32,
+        scale: u32,
+    },
     /// In 16 bytes.
     Uuid,
     Temporal(Temporal),
@@ -28,7 +31,9 @@ impl Logical {
         let temporal = match (json.get("logicalType")?.as_str()?, kind) {
             ("decimal", Kind::Bytes | Kind::Fixed(_)) => return Self::decimal(kind, json),
             ("uuid", Kind::Fixed(16)) => return Some(Self::Uuid),
-            ("uuid", Kind::String) | ("duration", Kind::Fixed(12)) | ("big-decimal", Kind::Bytes) => {
+            ("uuid", Kind::String)
+            | ("duration", Kind::Fixed(12))
+            | ("big-decimal", Kind::Bytes) => {
                 return Some(Self::Other);
             }
             ("date", Kind::Int) => Temporal::Date,
@@ -58,7 +63,8 @@ impl Logical {
             }
             _ => true,
         };
-        let logical = if scale > MAX_DIGITS { Self::Other } else { Self::Decimal { precision, scale } };
+        let logical =
+            if scale > MAX_DIGITS { Self::Other } else { Self::Decimal { precision, scale } };
         (precision > 0 && scale <= precision && fits).then_some(logical)
     }
 }

@@ -6,7 +6,9 @@
 use std::collections::{HashMap, HashSet};
 
 use super::text::{self, unique_entries};
-use super::{AvroSchema, Enum, Field, Kind, Logical, Name, Named, Node, NodeId, Properties, Record};
+use super::{
+    AvroSchema, Enum, Field, Kind, Logical, Name, Named, Node, NodeId, Properties, Record,
+};
 use crate::error::{excerpt, suggestion};
 use crate::limits::{Budget, MAX_DEPTH};
 use crate::tree::Json;
@@ -197,7 +199,13 @@ impl Parser {
         Ok(Kind::Enum(Box::new(Enum { symbols, positions, default })))
     }
 
-    fn record(&mut self, json: &Json<'_>, name: &Name, is_error: bool, depth: usize) -> Parsed<Kind> {
+    fn record(
+        &mut self,
+        json: &Json<'_>,
+        name: &Name,
+        is_error: bool,
+        depth: usize,
+    ) -> Parsed<Kind> {
         let in_record = |error| within(error, "record", &name.0);
         let Some(Json::Array(list)) = json.get("fields") else {
             return Err(in_record(SchemaError::invalid("\"fields\" must be an array")));
@@ -216,7 +224,13 @@ impl Parser {
         Ok(Kind::Record(Box::new(Record { fields, positions, is_error })))
     }
 
-    fn field(&mut self, name: &str, json: &Json<'_>, namespace: &str, depth: usize) -> Parsed<Field> {
+    fn field(
+        &mut self,
+        name: &str,
+        json: &Json<'_>,
+        namespace: &str,
+        depth: usize,
+    ) -> Parsed<Field> {
         self.check_name(name);
         let node = self.node(required(json, "type")?, namespace, depth)?;
         let order = json.get("order").map(|order| order.as_str().unwrap_or("").to_lowercase());
@@ -225,7 +239,9 @@ impl Parser {
             Some("descending") => Some("descending"),
             Some("ignore") => Some("ignore"),
             Some(_) => {
-                return Err(SchemaError::invalid("\"order\" must be ascending, descending or ignore"));
+                return Err(SchemaError::invalid(
+                    "\"order\" must be ascending, descending or ignore",
+                ));
             }
         };
         let default = match (json.get("default"), &self.nodes[node].kind) {
@@ -298,7 +314,8 @@ impl Parser {
                         Node { kind: Kind::Union(_), .. } => "any branch of the union".to_owned(),
                         other => format!("the type {}", excerpt(other.full_name())),
                     };
-                    let sentence = format!("the default {} does not match {expected}", excerpt(default));
+                    let sentence =
+                        format!("the default {} does not match {expected}", excerpt(default));
                     return Err(within(SchemaError::Invalid(sentence), "field", &field.name));
                 }
             }
@@ -330,7 +347,9 @@ fn is_default(
         }
         (Kind::Int, Json::Number(digits)) => return Ok(digits.parse::<i32>().is_ok()),
         (Kind::Long, Json::Number(digits)) => return Ok(digits.parse::<i64>().is_ok()),
-        (Kind::Array(item), Json::Array(items)) => members.extend(items.iter().map(|it| (*item, it))),
+        (Kind::Array(item), Json::Array(items)) => {
+            members.extend(items.iter().map(|it| (*item, it)));
+        }
         (Kind::Map(value), Json::Object(entries)) => {
             members.extend(entries.iter().map(|(_, it)| (*value, it)));
         }
@@ -380,7 +399,8 @@ fn within(error: SchemaError, kind: &str, name: &str) -> SchemaError {
 
 fn annotated(kind: Kind, json: &Json<'_>) -> Node {
     let is_enum = matches!(kind, Kind::Enum(_));
-    let properties = properties(json, |key| TYPE_KEYS.contains(&key) || is_enum && key == "default");
+    let properties =
+        properties(json, |key| TYPE_KEYS.contains(&key) || is_enum && key == "default");
     Node { logical: Logical::of(&kind, json), kind, named: None, properties }
 }
 
@@ -409,7 +429,8 @@ fn required<'j, 'a>(json: &'j Json<'a>, key: &str) -> Parsed<&'j Json<'a>> {
 
 fn required_text<'j>(json: &'j Json<'_>, key: &str) -> Parsed<&'j str> {
     let value = required(json, key)?;
-    let invalid = || SchemaError::invalid(format!("\"{key}\" must be a string, not {}", value.kind()));
+    let invalid =
+        || SchemaError::invalid(format!("\"{key}\" must be a string, not {}", value.kind()));
     value.as_str().ok_or_else(invalid)
 }
 

@@ -98,15 +98,28 @@ fn imported_type_is_only_named() {
 fn invalid_schema_gets_a_sentence() {
     let fixed = |size| format!("{{'type':'fixed','name':'F','size':{size}}}");
     for (text, expected) in [
-        ("{'type':'int',}".to_owned(), "invalid JSON at line 1, column 15: expected a key in double quotes"),
+        (
+            "{'type':'int',}".to_owned(),
+            "invalid JSON at line 1, column 15: expected a key in double quotes",
+        ),
         (with_field("'strng'"), "unknown type 'strng'; did you mean 'string'?"),
-        (with_field("'a.B'"), "unknown type 'a.B'; define it, or add a reference to the schema that does"),
+        (
+            with_field("'a.B'"),
+            "unknown type 'a.B'; define it, or add a reference to the schema that does",
+        ),
         (with_field("['int','int']"), "field a: a union has int twice"),
         (with_field("[['int']]"), "field a: a union cannot directly contain a union"),
         (with_field("{'type':'array'}"), "field a: 'items' is missing"),
         (record("{'name':'a','type':'int'},{'name':'a'}"), "record R: the field a appears twice"),
         (fixed(-1), "fixed F: 'size' must be a number of bytes"),
-        (record(&format!("{{'name':'a','type':{}}},{{'name':'b','type':{}}}", fixed(1), fixed(2))), "field b: F has two different definitions"),
+        (
+            record(&format!(
+                "{{'name':'a','type':{}}},{{'name':'b','type':{}}}",
+                fixed(1),
+                fixed(2)
+            )),
+            "field b: F has two different definitions",
+        ),
     ] {
         assert_eq!(try_parse(&text).unwrap_err().to_string(), quotes(expected));
     }
@@ -115,7 +128,10 @@ fn invalid_schema_gets_a_sentence() {
 #[test]
 fn invalid_name_or_default_is_read_but_not_valid_as_new() {
     for (text, expected) in [
-        (with_field("'string','default':null"), "field a: the default null does not match the type string"),
+        (
+            with_field("'string','default':null"),
+            "field a: the default null does not match the type string",
+        ),
         ("{'type':'fixed','name':'my-db.F','size':1}".to_owned(), "'my-db' is not a valid name"),
     ] {
         let error = parse(&text).validate_new().unwrap_err().to_string();
@@ -255,13 +271,25 @@ fn json_that_would_lose_something_is_refused() {
         (&amount, "{'amount':[2147483648]}", "field amount[0]: expected an int, found 2147483648"),
         (&amount, "{}", "field amount: is missing, and has no default"),
         (&amount, "{'amount':[],'amount':[]}", "field amount: appears twice"),
-        (&amount, "{'amout':[]}", "field amout: the schema has no such field; did you mean 'amount'?"),
+        (
+            &amount,
+            "{'amout':[]}",
+            "field amout: the schema has no such field; did you mean 'amount'?",
+        ),
         ("'long'", "1.5", "expected a long, found 1.5"),
         ("'float'", "1e39", "expected a float, found 1e39"),
         (&decimal(4, 2), "0.125", "0.125 has too many digits after the point for decimal(4, 2)"),
         (&decimal(4, 2), "1e999999999", "1e999999999 is too large for decimal(4, 2)"),
-        (DATE, "'2026-03-01T10:00Z'", "expected a date such as '2026-03-01', found '2026-03-01T10:00Z'"),
-        (TIME, "'10:00:00.0001'", "expected a time-millis such as '12:30:00.250', found '10:00:00.0001'"),
+        (
+            DATE,
+            "'2026-03-01T10:00Z'",
+            "expected a date such as '2026-03-01', found '2026-03-01T10:00Z'",
+        ),
+        (
+            TIME,
+            "'10:00:00.0001'",
+            "expected a time-millis such as '12:30:00.250', found '10:00:00.0001'",
+        ),
     ];
     for (text, json, expected) in cases {
         assert_eq!(encode(&parse(text), json).unwrap_err().to_string(), quotes(expected));
@@ -280,7 +308,11 @@ fn malformed_payload_gets_a_sentence() {
         ("'string'", &[2, 0xff], "a string is not UTF-8"),
         ("'bytes'", &longest, "a length is 9223372036854775807, and the payload has 0 left"),
         ("['null']", &[1], "the union has no index -1: its size is 1"),
-        ("{'type':'array','items':'int'}", &[1, 4, 0, 0], "a block does not have the size that it declares"),
+        (
+            "{'type':'array','items':'int'}",
+            &[1, 4, 0, 0],
+            "a block does not have the size that it declares",
+        ),
         ("{'type':'array','items':'null'}", &longest, "takes too much work for its size"),
         (&doubling(60), &[], "takes too much work for its size"),
         (LIST, &[2; 100], "is nested more than 64 levels deep"),
@@ -309,7 +341,10 @@ fn depth_of_64_works_and_more_is_refused() {
     assert!(schema.can_read(&parse(&schema.normalized())).unwrap().is_compatible());
     // Each of these is used before it is defined, so the canonical text would nest them.
     let chain = (0..100).map(|at| {
-        format!("{{'type':'record','name':'T{at}','fields':[{{'name':'a','type':'T{}'}}]}}", (at + 1) % 100)
+        format!(
+            "{{'type':'record','name':'T{at}','fields':[{{'name':'a','type':'T{}'}}]}}",
+            (at + 1) % 100
+        )
     });
     let chain = format!("[{}]", chain.collect::<Vec<_>>().join(","));
     for text in [nested(65), "[".repeat(10_000), chain] {

@@ -62,7 +62,9 @@ impl Printer<'_> {
             (Kind::Record(_) | Kind::Array(_) | Kind::Map(_), _) if depth == MAX_DEPTH => {
                 return Err(SchemaError::TooDeep);
             }
-            (Kind::Array(_) | Kind::Map(_), _) | (_, Some(_)) => self.object(id, namespace, depth)?,
+            (Kind::Array(_) | Kind::Map(_), _) | (_, Some(_)) => {
+                self.object(id, namespace, depth)?;
+            }
             (kind, None) if node.properties.is_empty() => string(kind.keyword(), &mut self.out),
             (_, None) => self.object(id, namespace, depth)?,
         }
@@ -74,7 +76,10 @@ impl Printer<'_> {
         self.known[id] = true;
         let is_error = matches!(&node.kind, Kind::Record(record) if record.is_error);
         self.out.push_str("{\"type\":");
-        string(if is_error && !self.normalize { "error" } else { node.kind.keyword() }, &mut self.out);
+        string(
+            if is_error && !self.normalize { "error" } else { node.kind.keyword() },
+            &mut self.out,
+        );
         let namespace = match &node.named {
             Some(named) => self.heading(named, namespace),
             None => namespace,

@@ -52,7 +52,9 @@ pub(super) fn equals_java() -> Tested {
             answers.push(answer.map_err(|error| format!("{error:?} in {line}"))?.to_string());
         }
         let counts: Value = serde_json::from_str(&run("verify", &answers.join("\n"))?)?;
-        for kind in ["invalid schemas", "compatible", "incompatible", "decoded", "accepted mutations"] {
+        for kind in
+            ["invalid schemas", "compatible", "incompatible", "decoded", "accepted mutations"]
+        {
             assert!(counts[kind].as_u64() > Some(CASES / 20), "too few are {kind}: {counts}");
         }
     }
