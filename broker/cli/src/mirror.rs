@@ -28,7 +28,7 @@ use environment::Client;
 use groups::GroupStatus;
 use monitor::Monitor;
 use renumber::Tables;
-use selection::Selection;
+pub(crate) use selection::Selection;
 #[cfg(test)]
 use tests::environment;
 use work::Work;
@@ -68,6 +68,9 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 Records keep their offsets, timestamps and headers. Records of aborted transactions are left out.
 A topic that exists here is only filled if it is empty or a copy. Its settings are never changed.
 A group that has committed offsets on this cluster keeps them. Delete it to copy them again.
+
+If the source has the topic _schemas of a schema registry, that is copied too. Run
+`vltava schema follow` before step 1, and `vltava schema lead` when the producers are stopped.
 
 To migrate away, copy with --to, and take the same steps. The other cluster assigns its own
 offsets, so the positions of groups are translated.
