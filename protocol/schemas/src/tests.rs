@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use crate::tree::Json;
-use crate::{DataError, MessageId, Schema, SchemaType, Value};
+use crate::{MessageId, Schema, SchemaType, Value};
 
 /// Where the mutations start.
 struct Sample {
@@ -176,7 +176,9 @@ impl Fuzzer {
         });
         let is_valid = schema.check(payload).is_ok();
         if is_valid {
-            assert_eq!([decoded, fields], [Ok::<(), DataError>(()), Ok(())]);
+            decoded.unwrap();
+            // In JSON Schema, `format` gives a column its type, but is not validated.
+            assert!(fields.is_ok() || schema.schema_type() == SchemaType::Json, "{fields:?}");
         }
         is_valid
     }

@@ -107,7 +107,9 @@ public final class AvroReference {
             ByteArrayOutputStream tagged = new ByteArrayOutputStream();
             Encoder encoder = ENCODERS.jsonEncoder(schemas[0], tagged);
             write(value, out -> encoder);
-            list.addObject().put("binary", binary).put("tagged", tagged.toString(StandardCharsets.UTF_8));
+            // Java writes nothing for a record without any value in it.
+            String text = tagged.size() > 0 ? tagged.toString(StandardCharsets.UTF_8) : value.toString();
+            list.addObject().put("binary", binary).put("tagged", text);
         }
         return question;
     }
