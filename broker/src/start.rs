@@ -31,8 +31,10 @@ use vltava_metadata::decide::ControlError;
 use vltava_metadata::image::{BrokerInfo, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use vltava_metadata::live_config::LiveConfig;
 use vltava_metadata::security::Policy;
+use vltava_node::access::validation::Validator;
 use vltava_node::background::cleaner::Cleaner;
 use vltava_node::background::leader_balance;
+use vltava_node::background::registry::RegistryKeeper;
 use vltava_node::background::scrubber::Scrubber;
 use vltava_node::background::threads::{Housekeeper, Threads};
 use vltava_node::clock::Clock;
@@ -47,6 +49,7 @@ use vltava_node::peers::Peers;
 use vltava_node::peers::listener::PeerListener;
 use vltava_node::peers::tls::NodeTlsError;
 use vltava_node::pipelines::Pipelines;
+use vltava_node::registry::RegistryRuntime;
 use vltava_node::security::tls::TlsError;
 use vltava_node::statements::StatementTasks;
 use vltava_node::telemetry::metrics::Metrics;
@@ -301,18 +304,21 @@ async fn start_node(
         groups: groups.clone(),
         clock: clock.clone(),
     });
+    let live_config = Arc::new(LiveConfig::new(config.clone()));
     let node = Arc::new(Node {
         #[cfg(feature = "otlp")]
         otlp: vltava_node::telemetry::otlp::Otlp::start(flags.node_id, &metrics, &clock),
         node_id: flags.node_id,
+        registry: RegistryRuntime::new(&controller, &partitions, &peers, &clock, &live_config),
         controller,
         groups,
         transactions: transactions(&config, &markers),
         markers,
         pipelines: Arc::new(Pipelines::new(&config)),
         workers,
+        validator: Validator::default(),
         policy,
-        live_config: Arc::new(LiveConfig::new(config.clone())),
+        live_config,
         cluster_id: cluster.id.clone(),
         clock,
         metrics,
@@ -345,7 +351,7 @@ async fn start_node(
 }
 
 /// The background tasks of a node. Dropping this stops them.
-type BackgroundTasks = (Housekeeper, Scrubber, Cleaner, Alerts, StatementTasks);
+type BackgroundTasks = (Housekeeper, Scrubber, Cleaner, Alerts, StatementTasks, RegistryKeeper);
 
 fn start_background_tasks(node: &Arc<Node>, collector: &Collector) -> BackgroundTasks {
     throttle(node);
@@ -355,6 +361,7 @@ fn start_background_tasks(node: &Arc<Node>, collector: &Collector) -> Background
         Cleaner::start(node),
         Alerts::start(collector),
         StatementTasks::start(node),
+        RegistryKeeper::start(node),
     )
 }
 

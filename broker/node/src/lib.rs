@@ -13,6 +13,7 @@ use vltava_metadata::live_config::LiveConfig;
 use vltava_metadata::security::Policy;
 use vltava_protocol::ids::NodeId;
 
+use crate::access::validation::Validator;
 use crate::clock::Clock;
 use crate::controller::Controller;
 use crate::controller::follower::Follower;
@@ -21,6 +22,7 @@ use crate::coordinator::runtime::CoordinatorRuntime;
 use crate::partitions::Partitions;
 use crate::peers::Peers;
 use crate::pipelines::Pipelines;
+use crate::registry::RegistryRuntime;
 use crate::telemetry::metrics::Metrics;
 use crate::workers::Workers;
 
@@ -35,6 +37,7 @@ pub mod partition;
 pub mod partitions;
 pub mod peers;
 pub mod pipelines;
+pub mod registry;
 pub mod security;
 pub mod statements;
 pub mod stream_port;
@@ -59,8 +62,10 @@ pub struct Node {
     pub groups: Arc<CoordinatorRuntime<GroupShard>>,
     pub transactions: Arc<CoordinatorRuntime<TransactionShard>>,
     pub markers: Arc<MarkerWriter>,
+    pub registry: RegistryRuntime,
     pub pipelines: Arc<Pipelines>,
     pub workers: Arc<Workers>,
+    pub validator: Validator,
     /// How this node authorizes callers.
     pub policy: Policy,
     pub cluster_id: String,
