@@ -112,10 +112,9 @@ impl Call {
         self.qualified(self.segment("subject").or(self.parameter("subject")).unwrap_or_default())
     }
 
-    /// The subject or the context that a configuration or a mode is for; none for the whole registry.
-    pub(super) fn scope(&self) -> Option<String> {
-        let scope = self.qualified(self.segment("subject").unwrap_or_default());
-        Some(scope).filter(|scope| !["", ":.:"].contains(&scope.as_str()))
+    /// The subject or the context that a configuration or a mode is for; empty for the whole registry.
+    pub(super) fn scope(&self) -> String {
+        self.qualified(self.segment("subject").unwrap_or_default())
     }
 
     /// The prefix of the subjects to list. `default` applies outside of a context.
@@ -165,15 +164,9 @@ impl Call {
 }
 
 /// Turns `eu`, `.eu` and `:.eu:` into the last form.
-pub(super) fn prefix_of_context(name: &str) -> String {
+fn prefix_of_context(name: &str) -> String {
     let name = name.trim_matches(':');
     format!(":.{}:", name.strip_prefix('.').unwrap_or(name))
-}
-
-/// The context of a subject, as its prefix; none for the default one.
-pub(super) fn context_of(subject: &str) -> Option<&str> {
-    let length = subject.strip_prefix(":.")?.find(':')?;
-    Some(&subject[..length + 3])
 }
 
 fn object(json: &[u8]) -> Result<Value, RestError> {
@@ -237,12 +230,10 @@ mod tests {
     }
 
     #[test]
-    fn contexts_are_normalized_and_found_in_subjects() {
+    fn names_of_contexts_become_prefixes() {
         for name in ["eu", ".eu", ":.eu:", ":.eu"] {
             assert_eq!(prefix_of_context(name), ":.eu:");
         }
         assert_eq!(prefix_of_context("."), ":.:");
-        let contexts = [":.eu:a:b", "a:b", ":.eu"].map(context_of);
-        assert_eq!(contexts, [Some(":.eu:"), None, None]);
     }
 }

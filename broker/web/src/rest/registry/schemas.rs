@@ -1,11 +1,11 @@
 //! `/schemas`: schemas by their ids and GUIDs.
 
 use serde_json::json;
-use vltava_node::access::schemas::{Deleted, Listed, RegistryError, SchemaKey, Stored};
+use vltava_node::access::schemas::{Deleted, Listed, RegistryError, SchemaKey, Stored, names};
 use vltava_schemas::SchemaType;
 
 use super::Answer;
-use super::call::{Call, context_of};
+use super::call::Call;
 use super::shown::{Shown, json, page};
 
 /// The versions of all subjects with a prefix.
@@ -76,8 +76,7 @@ pub(super) async fn versions(call: &Call) -> Answer {
 /// The id of a schema in each context.
 pub(super) async fn ids(call: &Call) -> Answer {
     let usages = usages(call, Deleted::Include).await?;
-    let context = |subject| context_of(subject).map_or(".", |prefix| prefix.trim_matches(':'));
-    let mut ids: Vec<_> = usages.iter().map(|usage| (context(&usage.subject), usage.id)).collect();
+    let mut ids: Vec<_> = usages.iter().map(|it| (names::context(&it.subject), it.id)).collect();
     ids.sort_unstable();
     ids.dedup();
     page(

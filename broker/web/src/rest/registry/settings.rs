@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use vltava_node::access::schemas::{Config, Mode, RegistryError};
 
 use super::Answer;
-use super::call::{Call, prefix_of_context};
+use super::call::Call;
 use super::shown::{json, page};
 use crate::rest::error::RestError;
 
@@ -45,13 +45,13 @@ pub(super) async fn version(_: &Call) -> Answer {
 }
 
 pub(super) async fn config(call: &Call) -> Answer {
-    json(&call.schemas.config(call.scope().as_deref(), call.flag("defaultToGlobal")).await?)
+    json(&call.schemas.config(Some(&call.scope()), call.flag("defaultToGlobal")).await?)
 }
 
 /// Sets the fields of the body, and repeats them.
 pub(super) async fn set_config(call: &Call) -> Answer {
     let (config, repeated) = parse_config(&call.object()?)?;
-    call.schemas.set_config(call.scope().as_deref(), config).await?;
+    call.schemas.set_config(Some(&call.scope()), config).await?;
     json(&repeated)
 }
 
@@ -76,7 +76,7 @@ fn parse_config(body: &Value) -> Result<(Config, Value), RestError> {
 
 /// Returns what was deleted.
 pub(super) async fn delete_config(call: &Call) -> Answer {
-    json(&call.schemas.delete_config(call.scope().as_deref()).await?)
+    json(&call.schemas.delete_config(Some(&call.scope())).await?)
 }
 
 fn with_mode(mode: Mode) -> Answer {
@@ -84,12 +84,12 @@ fn with_mode(mode: Mode) -> Answer {
 }
 
 pub(super) async fn mode(call: &Call) -> Answer {
-    with_mode(call.schemas.mode(call.scope().as_deref(), call.flag("defaultToGlobal")).await?)
+    with_mode(call.schemas.mode(Some(&call.scope()), call.flag("defaultToGlobal")).await?)
 }
 
 pub(super) async fn set_mode(call: &Call) -> Answer {
     let mode = call.object()?["mode"].as_str().ok_or(RegistryError::InvalidMode)?.parse()?;
-    call.schemas.set_mode(call.scope().as_deref(), mode, call.flag("force")).await?;
+    call.schemas.set_mode(Some(&call.scope()), mode, call.flag("force")).await?;
     with_mode(mode)
 }
 
@@ -99,7 +99,7 @@ pub(super) async fn delete_mode(call: &Call) -> Answer {
         let reason = "recursive=true is not supported: delete the mode of each subject";
         return Err(RegistryError::NotPermitted(reason.to_owned()).into());
     }
-    with_mode(call.schemas.delete_mode(call.scope().as_deref()).await?)
+    with_mode(call.schemas.delete_mode(Some(&call.scope())).await?)
 }
 
 pub(super) async fn contexts(call: &Call) -> Answer {
@@ -109,8 +109,7 @@ pub(super) async fn contexts(call: &Call) -> Answer {
 }
 
 pub(super) async fn delete_context(call: &Call) -> Answer {
-    let context = prefix_of_context(call.segment("context").unwrap_or_default());
-    call.schemas.delete_context(&context).await?;
+    call.schemas.delete_context(call.segment("context").unwrap_or_default()).await?;
     Ok(Vec::new())
 }
 

@@ -5,11 +5,11 @@ use std::borrow::Cow;
 use serde::Serialize;
 use serde_json::Value;
 use uuid::Uuid;
-use vltava_node::access::schemas::{Reference, RegistryError, SubjectVersion};
+use vltava_node::access::schemas::{Reference, RegistryError, SubjectVersion, names};
 use vltava_schemas::SchemaType;
 
 use super::Answer;
-use super::call::{Call, context_of};
+use super::call::Call;
 use crate::rest::error::RestError;
 
 /// A version of a subject. Only a [lenient](Call::is_lenient) client gets all fields.
@@ -74,11 +74,9 @@ impl<'a> Shown<'a> {
             }
             _ => {}
         }
-        let is_qualified = call.parameter("referenceFormat") == Some("qualified");
-        if let Some(context) = context_of(&of.subject).filter(|_| is_qualified) {
-            for reference in shown.references.iter_mut().filter(|it| !it.subject.starts_with(":."))
-            {
-                reference.subject.insert_str(0, context);
+        if call.parameter("referenceFormat") == Some("qualified") {
+            for reference in &mut shown.references {
+                reference.subject = names::referenced(&of.subject, &reference.subject);
             }
         }
         Ok(shown)
