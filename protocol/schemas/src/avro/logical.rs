@@ -28,6 +28,10 @@ pub(super) enum Logical {
 impl Logical {
     /// The logical type that `json` declares. An invalid one is ignored, as the specification says.
     pub(super) fn of(kind: &Kind, json: &Json<'_>) -> Option<Self> {
+        if json.get("avro.java.string").and_then(Json::as_str).is_some() {
+            // Java considers every logical type with this property invalid.
+            return None;
+        }
         let temporal = match (json.get("logicalType")?.as_str()?, kind) {
             ("decimal", Kind::Bytes | Kind::Fixed(_)) => return Self::decimal(kind, json),
             ("uuid", Kind::Fixed(16)) => return Some(Self::Uuid),

@@ -16,7 +16,6 @@ import java.util.List;
 import java.util.Map;
 import java.util.Random;
 import org.apache.avro.Conversions;
-import org.apache.avro.LogicalType;
 import org.apache.avro.LogicalTypes;
 import org.apache.avro.Schema;
 import org.apache.avro.generic.GenericData;
@@ -33,19 +32,14 @@ final class Values {
 
     private Values() {}
 
-    /** The parser forgets the logical type of some fixed types. */
-    private static LogicalType logicalType(Schema schema) {
-        return LogicalTypes.fromSchemaIgnoreInvalid(schema);
-    }
-
     private static String logical(Schema schema) {
-        return logicalType(schema) == null ? "" : logicalType(schema).getName();
+        return schema.getLogicalType() == null ? "" : schema.getLogicalType().getName();
     }
 
     static Object random(Schema schema, Random random, int depth) {
         long bits = random.nextLong() >> random.nextInt(64);
         int members = depth > 4 ? 0 : random.nextInt(4);
-        if (logicalType(schema) instanceof LogicalTypes.Decimal type) {
+        if (schema.getLogicalType() instanceof LogicalTypes.Decimal type) {
             BigInteger digits = new BigInteger(random.nextInt(4 * type.getPrecision()) + 1, random);
             BigDecimal value = new BigDecimal(digits.mod(BigInteger.TEN.pow(type.getPrecision())), type.getScale());
             value = random.nextBoolean() ? value : value.negate();
@@ -133,7 +127,7 @@ final class Values {
             case BYTES, FIXED: {
                 ByteBuffer buffer = value instanceof GenericFixed fixed ? ByteBuffer.wrap(fixed.bytes()) : (ByteBuffer) value;
                 if (logical.equals("decimal")) {
-                    return JSON.numberNode(DECIMALS.fromBytes(buffer, schema, logicalType(schema)));
+                    return JSON.numberNode(DECIMALS.fromBytes(buffer, schema, schema.getLogicalType()));
                 } else if (logical.equals("uuid")) {
                     return JSON.textNode(new java.util.UUID(buffer.getLong(0), buffer.getLong(8)).toString());
                 }
