@@ -121,7 +121,7 @@ impl Program {
             Expression::Character(set) => _ = self.push(Instruction::Character(set)),
             Expression::Anchor(anchor) => _ = self.push(Instruction::Anchor(anchor)),
             Expression::Backreference(group) => {
-                _ = self.push(Instruction::Backreference(2 * group))
+                _ = self.push(Instruction::Backreference(2 * group));
             }
             Expression::Sequence(mut parts) => {
                 if backward {

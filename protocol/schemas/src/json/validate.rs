@@ -17,8 +17,8 @@ use crate::error::{excerpt, suggestion};
 use crate::limits::{Budget, Exhausted, MAX_DEPTH};
 
 /// How many subschemas may be evaluated inside each other. A level of a value often takes several:
-/// the property, its `oneOf`, the branch's `$ref`.
-const MAX_NESTED_SCHEMAS: usize = 6 * MAX_DEPTH;
+/// the property, its `oneOf`, the branch's `$ref`. Each takes up to 3 KiB of stack in a debug build.
+const MAX_NESTED_SCHEMAS: usize = 4 * MAX_DEPTH;
 /// How many bytes of a text count as one step.
 const BYTES_PER_STEP: usize = 32;
 
@@ -445,7 +445,7 @@ impl<'a> Validator<'a, '_> {
                 match self.attempt(*branch, value, collects)? {
                     None => matches += 1,
                     Some(failure) => {
-                        reason = Some(if reason.is_none() { failure } else { unknown })
+                        reason = Some(if reason.is_none() { failure } else { unknown });
                     }
                 }
             }

@@ -7,6 +7,7 @@ use std::collections::HashSet;
 use super::shape::{Combinator, Part, Shape};
 use super::unions::Matching;
 use super::{Compared, Comparison, Grade, Note};
+use crate::json::document::Element;
 use crate::json::graph::{ArrayRules, Graph, Node, NodeId, ObjectRules, Types};
 
 /// How many references, branches and properties deep two alternatives are searched for a contradiction.
@@ -261,7 +262,8 @@ impl<'a> Comparison<'a> {
         let repeats = |shape: Shape<'_>| {
             shape.node.one_of.as_ref().is_some_and(|it| it.distinct < it.all.len())
         };
-        let mut overlaps = repeats(reader);
+        let text = |shape: Shape<'a>| shape.json().get("oneOf").map(Element::text);
+        let mut overlaps = repeats(reader) && !(is_exclusive && text(writer) == text(reader));
         for (branch, partner) in readers.iter().zip(partners) {
             if overlaps || readers.len() == 1 {
                 break;

@@ -378,7 +378,7 @@ impl<'a> Parser<'a> {
             }
             match (first, self.class_item()?) {
                 (Item::Point(first), Item::Point(last)) if first <= last => {
-                    ranges.push((first, last))
+                    ranges.push((first, last));
                 }
                 (Item::Point(_), Item::Point(_)) => {
                     return Err(Invalid("the ends of a range are in the wrong order"));

@@ -87,7 +87,7 @@ fn problem_inside_a_nullable_object_names_field_and_remedy() {
     let expected = "#/properties/payer/oneOf/1/properties/iban: only the reader declares \"iban\", \
         and the writer's open object may have any value there; close the object with \
         \"additionalProperties\": false in all versions, or set the compatibility level to NONE";
-    assert_eq!(Vec::from_iter(verdict.problems.iter().map(ToString::to_string)), [expected]);
+    assert_eq!(verdict.problems.iter().map(ToString::to_string).collect::<Vec<_>>(), [expected]);
 }
 
 #[test]

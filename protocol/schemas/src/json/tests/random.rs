@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 use crate::Verdict;
 use crate::json::JsonSchema;
 
-const SCHEMAS: usize = 250;
+const SCHEMAS: usize = 400;
 const CHANGES: usize = 6;
 const DOCUMENTS: usize = 60;
 
