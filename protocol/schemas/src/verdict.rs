@@ -10,7 +10,8 @@ pub(crate) const MAX_DIFFERENCES: usize = 50;
 pub struct Verdict {
     /// What the reader cannot read. Empty if it is compatible.
     pub problems: Vec<Difference>,
-    /// What it reads with another meaning, such as a timestamp in another unit.
+    /// What it reads with another meaning, such as a timestamp in another unit. In JSON Schema: what
+    /// it may refuse, although Confluent's registry calls it compatible.
     pub warnings: Vec<Difference>,
 }
 

@@ -258,6 +258,7 @@ impl Basis {
                     format!("{} under {}, between {roles}: {it}", it.kind, level.name())
                 };
                 result.problems.extend(verdict.problems.iter().map(sentence));
+                let is_strict = is_strict && self.has_logical_types();
                 let warnings = if is_strict { &mut result.problems } else { &mut result.warnings };
                 warnings.extend(verdict.warnings.iter().map(sentence));
                 result.warnings.truncate(SENTENCES_MAX);
@@ -299,7 +300,14 @@ impl Basis {
             _ if canonical.schema.len() > MAX_SCHEMA_BYTES => Err(SchemaError::TooLarge)?,
             _ => Arc::new(canonical),
         };
-        Ok(Prepared { definition, warning: warnings.into_iter().next() })
+        let warning = warnings.into_iter().next().filter(|_| self.has_logical_types());
+        Ok(Prepared { definition, warning })
+    }
+
+    /// Whether warnings are about a changed meaning. Those of JSON Schema are about documents that
+    /// may become invalid, and only a check shows them.
+    fn has_logical_types(&self) -> bool {
+        self.source.definition.schema_type != SchemaType::Json
     }
 
     fn canonical(&self, parsed: &Schema) -> Definition {
