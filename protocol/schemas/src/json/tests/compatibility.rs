@@ -96,7 +96,8 @@ fn problem_behind_a_cycle_is_not_hidden_by_an_alternative_that_assumed_none() {
     let version = |leaf: &str| {
         schema(&format!(
             "{{'anyOf':[{{'$ref':'#/definitions/a'}},{{'$ref':'#/definitions/b'}}{}],'definitions':{{
-                'a':{{'type':'object','properties':{{'b':{{'$ref':'#/definitions/b'}},'z':{{'type':'{leaf}'}}}}}},
+                'a':{{'type':'object','properties':{{
+                    'b':{{'$ref':'#/definitions/b'}},'z':{{'type':'{leaf}'}}}}}},
                 'b':{{'type':'array','items':{{'$ref':'#/definitions/a'}}}}}}}}",
             if leaf == "null" { ",{'type':'object'}" } else { "" }
         ))
