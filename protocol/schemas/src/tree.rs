@@ -5,7 +5,6 @@ use std::borrow::Cow;
 use std::fmt;
 
 use crate::limits::MAX_DEPTH;
-use crate::print;
 
 /// A level of a schema takes up to four levels of JSON: record, fields, field, union.
 const MAX_JSON_DEPTH: usize = 4 * MAX_DEPTH;
@@ -81,34 +80,6 @@ impl<'a> Json<'a> {
             Self::String(_) => "a string",
             Self::Array(_) => "an array",
             Self::Object(_) => "an object",
-        }
-    }
-
-    /// Appends the value without white space.
-    pub(crate) fn write(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Null => out.extend_from_slice(b"null"),
-            Self::Bool(value) => print::boolean(*value, out),
-            Self::Number(digits) => out.extend_from_slice(digits.as_bytes()),
-            Self::String(text) => print::string(text, out),
-            Self::Array(items) => {
-                out.push(b'[');
-                for item in items {
-                    item.write(out);
-                    out.push(b',');
-                }
-                print::close(b']', out);
-            }
-            Self::Object(entries) => {
-                out.push(b'{');
-                for (key, value) in entries {
-                    print::string(key, out);
-                    out.push(b':');
-                    value.write(out);
-                    out.push(b',');
-                }
-                print::close(b'}', out);
-            }
         }
     }
 }

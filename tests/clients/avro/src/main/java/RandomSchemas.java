@@ -32,12 +32,14 @@ final class RandomSchemas {
     private final List<String> defined = new ArrayList<>();
     private final List<String> open = new ArrayList<>();
     private int names;
+    private boolean mayBeInvalid;
 
     RandomSchemas(Random random) {
         this.random = random;
     }
 
-    JsonNode schema() {
+    JsonNode schema(boolean mayBeInvalid) {
+        this.mayBeInvalid = mayBeInvalid;
         return random.nextInt(5) == 0 ? type("", 1, true) : named("record", "", 0);
     }
 
@@ -151,7 +153,7 @@ final class RandomSchemas {
         ObjectNode field = JSON.objectNode().put("name", "f" + names++).set("type", type);
         String value = defaultFor(type.isArray() ? type.get(random.nextInt(type.size())) : type);
         if (value != null && random.nextBoolean()) {
-            field.putRawValue("default", new RawValue(random.nextInt(60) == 0 ? "true" : value));
+            field.putRawValue("default", new RawValue(mayBeInvalid && random.nextInt(60) == 0 ? "true" : value));
         }
         if (random.nextInt(8) == 0) {
             field.put("order", pick("ascending", "DESCENDING", "ignore"));
