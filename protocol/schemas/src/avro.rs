@@ -30,6 +30,8 @@ pub(crate) struct AvroSchema {
     /// With the types of all imports.
     nodes: Vec<Node>,
     root: NodeId,
+    /// The nodes before this one belong to the imports.
+    first_own: NodeId,
     /// The top-level types of the imports. The text only names them.
     imported: Vec<NodeId>,
     text: String,

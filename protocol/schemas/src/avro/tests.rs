@@ -95,6 +95,14 @@ fn imported_type_is_only_named() {
 }
 
 #[test]
+fn normalized_text_keeps_a_type_from_inside_an_import() {
+    let inner = record("{'name':'a','type':'float','default':0}");
+    let outer = quotes(&format!("{{'type':'array','items':{inner}}}"));
+    let schema = Schema::parse(SchemaType::Avro, "\"R\"", &[Import { name: "R", text: &outer }]);
+    assert_eq!(schema.unwrap().normalized(), quotes(&inner));
+}
+
+#[test]
 fn invalid_schema_gets_a_sentence() {
     let fixed = |size| format!("{{'type':'fixed','name':'F','size':{size}}}");
     for (text, expected) in [

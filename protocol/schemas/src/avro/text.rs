@@ -30,7 +30,13 @@ impl AvroSchema {
         for &id in &self.imported {
             known[id] = true;
         }
-        let mut printer = Printer { nodes: &self.nodes, known, normalize, out: String::new() };
+        let mut printer = Printer {
+            nodes: &self.nodes,
+            first_own: self.first_own,
+            known,
+            normalize,
+            out: String::new(),
+        };
         printer.node(self.root, "", 0)?;
         Ok(printer.out)
     }
@@ -38,6 +44,7 @@ impl AvroSchema {
 
 struct Printer<'a> {
     nodes: &'a [Node],
+    first_own: NodeId,
     /// The named types that need no definition any more.
     known: Vec<bool>,
     normalize: bool,
@@ -74,6 +81,9 @@ impl Printer<'_> {
     fn object(&mut self, id: NodeId, namespace: &str, depth: usize) -> Result<(), SchemaError> {
         let node = &self.nodes[id];
         self.known[id] = true;
+        // A type from inside an import is defined again, which is valid only in the same way.
+        let normalize = self.normalize;
+        self.normalize &= id >= self.first_own;
         let is_error = matches!(&node.kind, Kind::Record(record) if record.is_error);
         self.out.push_str("{\"type\":");
         string(
@@ -113,6 +123,7 @@ impl Printer<'_> {
             self.strings("aliases", aliases.iter().map(|it| relative(it, namespace)).collect());
         }
         self.out.push('}');
+        self.normalize = normalize;
         Ok(())
     }
 

@@ -144,9 +144,8 @@ public final class AvroReference {
                 expect("texts", text.equals(ours.get("text").asText()), text);
                 Schema normalized = parse(ours.get("normalized").asText());
                 expect("normalized texts", reads(normalized, schema) && reads(schema, normalized), text);
-                // Java prints a type from an import as it is written there.
                 text = normalized.toString(imported, false);
-                expect("normalized texts", !imports.isEmpty() || text.equals(ours.get("normalized").asText()), text);
+                expect("normalized texts", text.equals(ours.get("normalized").asText()), text);
             }
         }
         for (int reader = 0; reader < 2 && schemas[0] != null && schemas[1] != null; reader++) {

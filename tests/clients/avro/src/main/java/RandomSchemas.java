@@ -184,7 +184,10 @@ final class RandomSchemas {
             object.put("doc", pick("", "In \"cents\".\n", "Příliš\t\u000b"));
         }
         while (random.nextInt(6) == 0) {
-            object.putRawValue(pick("avro.java.string", "x", "Z"), new RawValue(pick(pick(PROPERTIES), pick(NUMBERS))));
+            object.putRawValue(pick("connect.name", "x", "Z"), new RawValue(pick(pick(PROPERTIES), pick(NUMBERS))));
+        }
+        if (random.nextInt(20) == 0) {
+            object.put("avro.java.string", "String");
         }
         List<String> keys = new ArrayList<>();
         object.fieldNames().forEachRemaining(keys::add);
