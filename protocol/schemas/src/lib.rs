@@ -25,12 +25,14 @@
 
 mod avro;
 mod column;
+mod decimal;
 mod error;
 mod json;
 pub mod limits;
 mod print;
 mod protobuf;
 mod schema;
+mod temporal;
 #[cfg(test)]
 mod tests;
 mod tree;

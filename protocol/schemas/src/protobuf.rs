@@ -52,6 +52,8 @@ pub(crate) struct ProtobufSchema {
     file: File,
     /// Its imports that are neither given nor built in. No type of them is used.
     missing_imports: HashSet<String>,
+    /// Why it may be read, but not registered as a new schema.
+    flaw: Option<SchemaError>,
     model: Model,
 }
 
@@ -59,8 +61,24 @@ impl ProtobufSchema {
     pub(crate) fn parse(text: &str, imports: &[Import<'_>]) -> Parsed<Self> {
         let file = read(text)?;
         let text = print::file(&file)?;
-        let alias = alias_target(&file).cloned();
-        let Loaded { mut files, names, missing } = load(file, imports)?;
+        let mut loaded = load(file, imports)?;
+        Self::link(&text, loaded.clone()).or_else(|error| {
+            if !matches!(error, SchemaError::Invalid(_)) {
+                return Err(error);
+            }
+            // Confluent's registry has accepted schemas that use a built-in type without its import.
+            for (_, text) in builtin::all() {
+                loaded.files.push(parse::file(text)?);
+            }
+            match Self::link(&text, loaded) {
+                Ok(schema) => Ok(Self { flaw: Some(error), ..schema }),
+                Err(_) => Err(error),
+            }
+        })
+    }
+
+    fn link(text: &str, Loaded { mut files, names, missing }: Loaded) -> Parsed<Self> {
+        let alias = alias_target(&files[0]).cloned();
         let mut resolver = Resolver::new(&files, missing.first().cloned())?;
         files.iter_mut().try_for_each(|file| resolver.qualify(file))?;
         let file = files[0].clone();
@@ -70,13 +88,13 @@ impl ProtobufSchema {
         if let Some(target) = names.iter().position(|name| Some(name) == alias.as_ref()) {
             files.swap(0, target + 1);
         }
+        let flaw = missing.first().map(|path| SchemaError::invalid(resolve::needs_reference(path)));
         let (model, missing_imports) = (Model::new(&files)?, missing.into_iter().collect());
-        Ok(Self { text, file, missing_imports, model })
+        Ok(Self { text: text.to_owned(), file, missing_imports, flaw, model })
     }
 
     pub(crate) fn validate_new(&self) -> Parsed<()> {
-        let missing = self.missing_imports.iter().min();
-        missing.map_or(Ok(()), |path| Err(SchemaError::invalid(resolve::needs_reference(path))))
+        self.flaw.clone().map_or(Ok(()), Err)
     }
 
     pub(crate) fn text(&self) -> &str {
@@ -170,6 +188,7 @@ fn alias_target(file: &File) -> Option<&String> {
     file.public_imports.first().filter(|_| is_empty && file.public_imports.len() == 1)
 }
 
+#[derive(Clone)]
 struct Loaded {
     /// The schema itself, then what it imports.
     files: Vec<File>,

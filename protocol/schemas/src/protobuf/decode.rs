@@ -168,7 +168,7 @@ impl<'a> Decoder<'a> {
         Ok(())
     }
 
-    fn logical(&self, logical: Logical, entries: Run) -> Option<Decoded> {
+    fn logical(&self, logical: Logical, entries: Run) -> Option<Decoded<'a>> {
         let mut items = [Item::ABSENT; 4];
         for entry in &self.stack[entries] {
             items[entry.index as usize] = entry.item;

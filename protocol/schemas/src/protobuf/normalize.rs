@@ -168,7 +168,14 @@ fn simplify(value: &mut Value) {
 
 /// A number in decimal notation without an exponent. Any other word stays as it is.
 pub(super) fn decimal(word: &str) -> String {
-    let float = || word.parse().ok().filter(|float: &f64| float.is_finite()).map(|f| f.to_string());
+    let float = || {
+        word.strip_suffix(['f', 'F'])
+            .unwrap_or(word)
+            .parse()
+            .ok()
+            .filter(|float: &f64| float.is_finite())
+            .map(|f| f.to_string())
+    };
     integer(word).map(|integer| integer.to_string()).or_else(float).unwrap_or_else(|| word.into())
 }
 

@@ -15,15 +15,15 @@ use std::borrow::Cow;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use ethnum::I256;
-use jiff::SignedDuration;
 use jiff::civil::{Date, DateTime, Time};
 
 use super::model::{Kind, Message, Model, Shape};
 use super::scalar::Scalar::{self, Bool, Bytes, Double, Int32, Int64, Uint32};
 use super::wire::Item;
+use crate::decimal::{self, MAX_DIGITS, Misfit};
 use crate::error::excerpt;
 use crate::print::{self, EPOCH};
+use crate::temporal::{Temporal, Unit};
 use crate::tree::Json;
 use crate::{DataError, Value};
 
@@ -32,8 +32,8 @@ const NANOS: i128 = 1_000_000_000;
 /// The 10,000 years that a `Duration` may have.
 const MAX_DURATION_SECONDS: u128 = 315_576_000_000;
 
-/// A decimal with a higher or a negative scale is printed with an exponent.
-const MAX_PLAIN_SCALE: u32 = 76;
+/// How far the scale of a decimal may be from 0, for it to be a number in JSON.
+const MAX_SCALE: u32 = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WellKnown {
@@ -89,17 +89,17 @@ fn is_value(model: &Model, message: &Message) -> bool {
 
 /// The value of a [`Logical`] message.
 #[derive(Clone, Copy)]
-pub(super) enum Decoded {
+pub(super) enum Decoded<'a> {
     Timestamp(DateTime),
     Duration { nanos: i128 },
     Date(Date),
     Time(Time),
-    Decimal { unscaled: I256, scale: i32 },
+    Decimal { unscaled: &'a [u8], scale: i32 },
 }
 
 impl Logical {
     /// `None` if the fields are out of range.
-    pub(super) fn decode(self, fields: &[Item; 4], payload: &[u8]) -> Option<Decoded> {
+    pub(super) fn decode<'a>(self, fields: &[Item; 4], payload: &'a [u8]) -> Option<Decoded<'a>> {
         let int = |index: usize| fields[index].bits as i32;
         let small = |index: usize| i8::try_from(int(index)).ok();
         let (seconds, nanos) = (i128::from(fields[0].bits as i64), i128::from(int(1)));
@@ -120,10 +120,9 @@ impl Logical {
                 Time::new(small(0)?, small(1)?, small(2)?, int(3)).ok().map(Decoded::Time)
             }
             Self::Decimal => {
-                let bytes = fields[0].bytes(payload);
-                let mut wide = [if bytes.first() >= Some(&0x80) { 0xff } else { 0 }; 32];
-                wide[32_usize.checked_sub(bytes.len())?..].copy_from_slice(bytes);
-                Some(Decoded::Decimal { unscaled: I256::from_be_bytes(wide), scale: int(2) })
+                let unscaled = decimal::significant(fields[0].bytes(payload)).ok()?;
+                (int(2).unsigned_abs() <= MAX_SCALE)
+                    .then_some(Decoded::Decimal { unscaled, scale: int(2) })
             }
         }
     }
@@ -134,7 +133,7 @@ impl Logical {
             Self::Duration => "a duration such as \"1.5s\"",
             Self::Date => "a date such as \"2026-03-01\"",
             Self::Time => "a time such as \"12:30:00\"",
-            Self::Decimal => "a number of at most 76 digits",
+            Self::Decimal => "a decimal number",
         }
     }
 
@@ -144,32 +143,33 @@ impl Logical {
         text: &str,
         declared: Option<(u32, u32)>,
     ) -> Result<Vec<Json<'static>>, DataError> {
+        let wrong =
+            || DataError::new(format!("expected {}, found \"{}\"", self.describe(), excerpt(text)));
+        let civil = |temporal: Temporal| temporal.parse_nanos(text).and_then(print::civil);
         let numbers: Option<Vec<i128>> = match self {
-            Self::Decimal => match parse_decimal(text) {
-                Some((unscaled, scale)) => return decimal_fields(unscaled, scale, declared),
-                None => None,
-            },
+            Self::Decimal => return decimal_fields(text, declared)?.ok_or_else(wrong),
             Self::Timestamp => {
-                parse_timestamp(text).map(|n| vec![n.div_euclid(NANOS), n.rem_euclid(NANOS)])
+                let nanos = Temporal::Timestamp(Unit::Nanos).parse_nanos(text);
+                nanos.map(|nanos| vec![nanos.div_euclid(NANOS), nanos.rem_euclid(NANOS)])
             }
             Self::Duration => {
                 let nanos = text.strip_suffix('s').and_then(|seconds| scaled(seconds, 9));
                 let fits = |nanos: &i128| (nanos / NANOS).unsigned_abs() <= MAX_DURATION_SECONDS;
                 nanos.filter(fits).map(|nanos| vec![nanos / NANOS, nanos % NANOS])
             }
-            Self::Date => (text.parse().ok().filter(|date: &Date| date.year() > 0))
+            Self::Date => civil(Temporal::Date)
+                .filter(|date| date.year() > 0)
                 .map(|date| vec![date.year().into(), date.month().into(), date.day().into()]),
-            Self::Time => text.parse().ok().map(|time: Time| {
+            Self::Time => civil(Temporal::Time(Unit::Nanos)).map(|time| {
                 let [hour, minute, second] = [time.hour(), time.minute(), time.second()];
                 vec![hour.into(), minute.into(), second.into(), time.subsec_nanosecond().into()]
             }),
         };
-        let wrong = || format!("expected {}, found \"{}\"", self.describe(), excerpt(text));
-        Ok(numbers.ok_or_else(|| DataError::new(wrong()))?.into_iter().map(number).collect())
+        Ok(numbers.ok_or_else(wrong)?.into_iter().map(number).collect())
     }
 }
 
-impl Decoded {
+impl Decoded<'_> {
     pub(super) fn print(self, out: &mut Vec<u8>) {
         match self {
             Self::Timestamp(utc) => print::timestamp(utc, out),
@@ -183,10 +183,10 @@ impl Decoded {
                 out.extend_from_slice(b"s\"");
             }
             Self::Decimal { unscaled, scale } => {
-                if let Ok(scale @ 0..=MAX_PLAIN_SCALE) = u32::try_from(scale) {
-                    print::decimal(&unscaled, scale, out);
+                if let Ok(scale) = u32::try_from(scale) {
+                    decimal::print(unscaled, scale, out);
                 } else {
-                    print::decimal(&unscaled, 0, out);
+                    decimal::print(unscaled, 0, out);
                     out.push(b'e');
                     print::integer(-i64::from(scale), out);
                 }
@@ -205,13 +205,15 @@ impl Decoded {
                 self.print(scratch);
                 Value::Text(str::from_utf8(&scratch[1..scratch.len() - 1]).unwrap_or_default())
             }
-            Self::Decimal { unscaled, scale } => match (unscaled.try_into(), scale.try_into()) {
-                (Ok(unscaled), Ok(scale @ 0..=38)) => Value::Decimal { unscaled, scale },
-                _ => {
-                    self.print(scratch);
-                    Value::Json(scratch)
+            Self::Decimal { unscaled, scale } => {
+                match (decimal::to_i128(unscaled), scale.try_into()) {
+                    (Some(unscaled), Ok(scale @ 0..=38)) => Value::Decimal { unscaled, scale },
+                    _ => {
+                        self.print(scratch);
+                        Value::Json(scratch)
+                    }
                 }
-            },
+            }
         }
     }
 }
@@ -220,64 +222,38 @@ fn number(value: i128) -> Json<'static> {
     Json::String(Cow::Owned(value.to_string()))
 }
 
-/// Nanoseconds since 1970. Without an offset, the time is in UTC.
-fn parse_timestamp(text: &str) -> Option<i128> {
-    let pieces = jiff::fmt::temporal::Pieces::parse(text).ok()?;
-    let civil = pieces.date().to_datetime(pieces.time().unwrap_or_default());
-    let offset = pieces.to_numeric_offset().map_or(0, jiff::tz::Offset::seconds);
-    let since = civil.duration_since(EPOCH) - SignedDuration::from_secs(offset.into());
-    Some(since.as_nanos())
-}
-
+/// `None` if `text` is not a number. Without a declared scale, the number keeps its own, and has no precision.
 fn decimal_fields(
-    mut unscaled: I256,
-    mut scale: i32,
+    text: &str,
     declared: Option<(u32, u32)>,
-) -> Result<Vec<Json<'static>>, DataError> {
-    let digits = |unscaled: I256| unscaled.unsigned_abs().to_string().len();
-    if let Some((precision, target)) = declared {
-        let rescaled = rescale(unscaled, scale, target);
-        unscaled =
-            rescaled.filter(|value| digits(*value) <= precision as usize).ok_or_else(|| {
-                DataError::new(format!(
-                    "does not fit into {precision} digits with a scale of {target}"
-                ))
-            })?;
-        scale = target as i32;
+) -> Result<Option<Vec<Json<'static>>>, DataError> {
+    let (precision, scale) = declared.unwrap_or_else(|| (MAX_DIGITS, scale_of(text)));
+    match decimal::parse(text, precision, scale) {
+        Ok(bytes) => {
+            let precision = number(declared.map_or(0, |_| precision.into()));
+            Ok(Some(vec![
+                Json::String(STANDARD.encode(bytes).into()),
+                precision,
+                number(scale.into()),
+            ]))
+        }
+        Err(Misfit::Syntax) => Ok(None),
+        Err(Misfit::Scale | Misfit::Precision) => Err(DataError::new(format!(
+            "{} does not fit into {precision} digits with a scale of {scale}",
+            excerpt(text)
+        ))),
     }
-    let wide = unscaled.to_be_bytes();
-    let redundant = |pair: &&[u8]| pair[0] == if pair[1] < 0x80 { 0 } else { 0xff };
-    let bytes = STANDARD.encode(&wide[wide.windows(2).take_while(redundant).count()..]);
-    Ok(vec![Json::String(bytes.into()), number(digits(unscaled) as i128), number(scale.into())])
 }
 
-/// A number in JSON as `unscaled / 10^scale`.
-fn parse_decimal(text: &str) -> Option<(I256, i32)> {
-    let (digits, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-    if !fraction.bytes().all(|byte| byte.is_ascii_digit()) {
-        return None;
-    }
-    let scale = i64::try_from(fraction.len()).ok()?.checked_sub(exponent.parse().ok()?)?;
-    Some((format!("{whole}{fraction}").parse().ok()?, scale.try_into().ok()?))
-}
-
-/// The digits for another scale, if none is lost.
-fn rescale(unscaled: I256, scale: i32, target: u32) -> Option<I256> {
-    let shift = i64::from(target) - i64::from(scale);
-    if unscaled == 0 {
-        return Some(unscaled);
-    }
-    let factor = I256::new(10).checked_pow(shift.unsigned_abs().try_into().ok()?)?;
-    if shift >= 0 {
-        unscaled.checked_mul(factor)
-    } else {
-        (unscaled % factor == 0).then(|| unscaled / factor)
-    }
+/// The digits behind the point, once the exponent is applied.
+fn scale_of(number: &str) -> u32 {
+    let (digits, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
+    let fraction = digits.split_once('.').map_or(0, |(_, fraction)| fraction.len());
+    let scale = fraction as i64 - i64::from(exponent.parse::<i32>().unwrap_or(0));
+    scale.clamp(0, MAX_SCALE.into()) as u32
 }
 
 /// The number in `text` times `10^scale`, if that is an integer.
 pub(super) fn scaled(text: &str, scale: u32) -> Option<i128> {
-    let (unscaled, from) = parse_decimal(text)?;
-    rescale(unscaled, from, scale)?.try_into().ok()
+    decimal::to_i128(&decimal::parse(text, 38, scale).ok()?)
 }

@@ -26,7 +26,9 @@ pub(in crate::protobuf) fn write(file: &File, model: &Model) -> Vec<u8> {
     let mut seen = HashSet::new();
     let public: HashSet<_> = file.public_imports.iter().collect();
     let imports: Vec<_> = file.all_imports().filter(|name| seen.insert(*name)).collect();
-    for name in &imports { writer.text(3, name); }
+    for name in &imports {
+        writer.text(3, name);
+    }
     writer.scope(&file.scope, [4, 5, 7]);
     file.services.iter().for_each(|service| writer.nested(6, &|w| w.service(service)));
     writer.options(8, FILE_OPTIONS, &file.options);
@@ -74,7 +76,9 @@ impl Writer<'_> {
             self.range(range, [5, 0], false);
         }
         self.options(7, MESSAGE_OPTIONS, &message.options);
-        for name in &oneofs { self.nested(8, &|writer| writer.text(1, name)); }
+        for name in &oneofs {
+            self.nested(8, &|writer| writer.text(1, name));
+        }
         message.reserved.iter().flatten().for_each(|range| self.range(range, [9, 10], false));
     }
 

@@ -35,7 +35,8 @@ impl FileResolver for Files {
 pub(super) fn compile(text: &str) -> DescriptorPool {
     let mut compiler = protox::Compiler::with_file_resolver(Files(text.to_owned()));
     compiler.open_file("default").unwrap_or_else(|error| panic!("{error:?}\n{text}"));
-    compiler.descriptor_pool()
+    // The compiler's own pool ignores `packed`, unless it is read from its bytes.
+    DescriptorPool::decode(&compiler.descriptor_pool().encode_to_vec()[..]).unwrap()
 }
 
 /// Without what `protoc` adds, and without the order of fields and nested messages.

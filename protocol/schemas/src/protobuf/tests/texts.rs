@@ -176,6 +176,13 @@ fn unused_import_without_a_reference_is_readable_but_not_new() {
 }
 
 #[test]
+fn built_in_type_without_its_import_is_readable_but_not_new() {
+    let old = schema(&proto3("message M { google.protobuf.Timestamp at = 1; }"));
+    assert_eq!(super::decode(&old, b"\0\x0a\0").unwrap(), r#"{"at":"1970-01-01T00:00:00Z"}"#);
+    assert!(old.validate_new().unwrap_err().to_string().contains("import its file"));
+}
+
+#[test]
 fn every_built_in_file_can_be_imported_and_replaced() {
     let mut text = String::new();
     builtin::all().for_each(|(path, _)| write!(text, "import '{path}';").unwrap());
