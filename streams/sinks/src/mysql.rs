@@ -107,7 +107,7 @@ impl Sink for Table<MySql> {
     }
 
     fn conflict_wait(&self) -> Duration {
-        self.mapping.patience
+        self.mapping.timeout
     }
 }
 

@@ -175,7 +175,7 @@ impl Sink for Table<Postgres> {
     }
 
     fn conflict_wait(&self) -> Duration {
-        self.mapping.patience
+        self.mapping.timeout
     }
 }
 

@@ -46,7 +46,7 @@ pub(crate) struct Mapping {
     pub(crate) key: String,
     pub(crate) columns: Vec<Column>,
     pub(crate) generation: i32,
-    pub(crate) patience: Duration,
+    pub(crate) timeout: Duration,
     /// A column of which the program has said something, and which it does not have.
     unknown: Option<String>,
 }
@@ -89,9 +89,9 @@ pub(crate) struct TypeNames {
 impl<D> Table<D> {
     pub(crate) fn new(database: D, table: &str, key: &str) -> Self {
         let (table, key) = (table.to_owned(), key.to_owned());
-        let patience = Duration::from_mins(2);
+        let timeout = Duration::from_mins(2);
         let columns = Vec::new();
-        let mapping = Mapping { table, key, columns, generation: 1, patience, unknown: None };
+        let mapping = Mapping { table, key, columns, generation: 1, timeout, unknown: None };
         Self { database, mapping: Arc::new(mapping) }
     }
 
@@ -149,8 +149,8 @@ impl<D> Table<D> {
     /// How long a record may wait that refers to a row of another partition, or whose unique value another
     /// row still has. Then it fails. Two minutes by default.
     #[must_use]
-    pub fn patience(mut self, patience: Duration) -> Self {
-        self.mapping().patience = patience;
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.mapping().timeout = timeout;
         self
     }
 

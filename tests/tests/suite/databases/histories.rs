@@ -249,8 +249,8 @@ pub(crate) fn foreign_key_violation_is_retried(case: &Case<'_>) -> Tested {
     let change = if case.server.kind == Kind::MariaDb { "MODIFY name" } else { "ALTER name TYPE" };
     case.run(&format!("ALTER TABLE people {change} {text}"));
     case.run("ALTER TABLE people ADD FOREIGN KEY (name) REFERENCES names (name)");
-    let patient = case.server.table(&case.database, "people", &COLUMNS, Duration::from_hours(1));
-    let pipeline = case.start(patient);
+    let table = case.server.table(&case.database, "people", &COLUMNS, Duration::from_hours(1));
+    let pipeline = case.start(table);
     case.write(&[("1", Some(&person("Eva", "e")))]);
     eventually("an error", || Ok(pipeline.status().tasks.iter().any(|task| task.error.is_some())))?;
     assert_eq!(pipeline.status().state, "running");

@@ -282,9 +282,9 @@ impl Server {
         database: &str,
         table: &str,
         columns: &[&str],
-        patience: Duration,
+        timeout: Duration,
     ) -> AnyTable {
-        self.table_at(&self.address(database), table, columns, patience)
+        self.table_at(&self.address(database), table, columns, timeout)
     }
 
     /// The same at an address with parameters.
@@ -293,17 +293,17 @@ impl Server {
         address: &str,
         table: &str,
         columns: &[&str],
-        patience: Duration,
+        timeout: Duration,
     ) -> AnyTable {
         let columns = columns.iter().copied();
         match self.kind {
             Kind::MariaDb => {
                 let table = MySql::at(address).unwrap().table(table, "id");
-                AnyTable::MySql(table.columns(columns).patience(patience))
+                AnyTable::MySql(table.columns(columns).timeout(timeout))
             }
             Kind::Postgres => {
                 let table = Postgres::at(address).unwrap().table(table, "id");
-                AnyTable::Postgres(Box::new(table.columns(columns).patience(patience)))
+                AnyTable::Postgres(Box::new(table.columns(columns).timeout(timeout)))
             }
         }
     }

@@ -31,7 +31,7 @@ pub(super) struct Cursor {
     id: TopicId,
     ranges: Vec<Range>,
     /// How long a partition may be unavailable.
-    patience: Duration,
+    timeout: Duration,
     /// Whether it has skipped older records.
     pub(super) is_sample: bool,
     /// The partitions whose ranges end at an open transaction.
@@ -68,14 +68,14 @@ impl Cursor {
         session: &Session,
         name: &str,
         last: Option<u64>,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Self, Stop> {
         let access = session.access();
         let image = access.topic(Operation::Read, name).and_then(|topic| topic.image());
         let image = image.map_err(|_| deleted(name))?;
         let (ranges, held) = (Vec::new(), Vec::new());
         let mut cursor =
-            Self { name: name.to_owned(), id: image.id, ranges, patience, is_sample: false, held };
+            Self { name: name.to_owned(), id: image.id, ranges, timeout, is_sample: false, held };
         for index in (0..image.partitions.len() as i32).map(PartitionIndex) {
             let FoundOffset { offset: end, high_watermark } =
                 cursor
@@ -187,7 +187,7 @@ impl Cursor {
                 Err(_) if session.access().metadata().topic(Operation::Read, self.id).is_err() => {
                     return Err(deleted(&self.name));
                 }
-                Err(code) if started.elapsed() >= self.patience => {
+                Err(code) if started.elapsed() >= self.timeout => {
                     let message = format!("cannot read {}-{index} ({code})", self.name);
                     return Err(Stop::failed(message, "see `vltava doctor`"));
                 }
