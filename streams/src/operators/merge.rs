@@ -18,14 +18,15 @@ impl<C: Chain> Stream<C> {
     where
         D: Chain<Key = C::Key, Value = C::Value>,
     {
-        self.unite("merge", other, (Merge, Merge))
+        self.unite("merge", other, (Pass, Pass))
     }
 }
 
+/// Emits each record unchanged.
 #[derive(Clone, Copy, Debug)]
-struct Merge;
+pub(super) struct Pass;
 
-impl<K: Format, V: Format> Operator<K, V> for Merge {
+impl<K: Format, V: Format> Operator<K, V> for Pass {
     type Key = K;
     type Value = V;
 

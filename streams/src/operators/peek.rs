@@ -1,5 +1,6 @@
 //! Operators that only observe records.
 
+use super::merge::Pass;
 use super::{Function, Next, Operator, Then};
 use crate::format::Format;
 use crate::record::Record;
@@ -51,28 +52,6 @@ where
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         (self.0)(record);
-        next.process(record, cx)
-    }
-}
-
-#[derive(Clone, Debug)]
-struct Pass;
-
-impl<K: Format, V: Format> Operator<K, V> for Pass {
-    type Key = K;
-    type Value = V;
-
-    fn formats(&self, input: (K, V)) -> (K, V) {
-        input
-    }
-
-    #[inline]
-    fn process<N: Processor<K, V>>(
-        &mut self,
-        record: Record<'_, K, V>,
-        next: &mut Next<'_, N>,
-        cx: &mut TaskContext<'_>,
-    ) -> Result<(), Fault> {
         next.process(record, cx)
     }
 }
