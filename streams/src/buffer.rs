@@ -71,6 +71,12 @@ impl Buffer {
         serde_json::to_writer(&mut self.bytes, value).expect("the type can be JSON");
     }
 
+    /// Adds a Protobuf message, for the format [`protobuf`](crate::protobuf()).
+    pub fn protobuf(&mut self, message: &impl prost::Message) {
+        self.is_present = true;
+        message.encode(&mut self.bytes).expect("a vector grows");
+    }
+
     /// Resets it to null.
     pub fn null(&mut self) {
         self.clear();

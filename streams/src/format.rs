@@ -6,10 +6,15 @@
 
 use std::fmt;
 
+use vltava_schemas::wire::split_prefix;
+
+use crate::format::decoded::Form;
 use crate::format::json::Json;
 
 pub(crate) mod any_format;
+pub(crate) mod decoded;
 pub(crate) mod json;
+pub(crate) mod protobuf;
 
 /// Bytes that do not fit their format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -43,6 +48,12 @@ pub trait Format: Copy + Send + Sync + fmt::Debug + 'static {
     /// built.
     fn check(self) -> Result<(), UnknownFormat> {
         Ok(())
+    }
+
+    /// What a source makes of the records that name a schema. With `None`, it leaves them as they are.
+    #[doc(hidden)]
+    fn decodes_to(self) -> Option<Form> {
+        None
     }
 
     /// The view of `bytes`; `None` is a null.
@@ -115,7 +126,8 @@ pub fn int64() -> Int64 {
     Int64
 }
 
-/// JSON. The whole text is validated before a closure sees it.
+/// JSON. The whole text is validated before a closure sees it. It may follow the prefix with the id of a JSON
+/// Schema, which is skipped.
 pub fn json() -> JsonFormat {
     JsonFormat { checked: true }
 }
@@ -239,6 +251,11 @@ impl Format for JsonFormat {
 
     fn view(self, bytes: Option<&[u8]>) -> Result<Json<'_>, Malformed> {
         let bytes = present(bytes, "json")?;
+        if let Ok((_, payload)) = split_prefix(bytes) {
+            // Also if it is lazy: Avro or Protobuf would look like JSON without fields.
+            let reason = "a schema id is followed by another format: read it with `decoded`";
+            return Json::checked(payload).map_err(|_| Malformed { expected: "json", reason });
+        }
         if self.checked { Json::checked(bytes) } else { Json::lazy(bytes) }
     }
 
@@ -260,6 +277,10 @@ impl<F: Format> Format for Nullable<F> {
 
     fn shape(self) -> String {
         self.0.shape()
+    }
+
+    fn decodes_to(self) -> Option<Form> {
+        self.0.decodes_to()
     }
 
     fn view(self, bytes: Option<&[u8]>) -> Result<Option<F::View<'_>>, Malformed> {

@@ -16,6 +16,7 @@
 //! log_access, crash_notes              the log as tasks see it; records at which processes have crashed
 //! format, typed, windows, record       what closures see
 //! buffer                               what they write
+//! schemas                              decodes and encodes records with the schemas of the registry
 //! contract                             what workers get and answer
 //! state                                the state of a task: store, timers, changelog, checkpoint
 //! repartition                          topics between tasks, and their watermarks
@@ -97,6 +98,7 @@ mod pattern;
 mod record;
 mod repartition;
 mod runtime;
+mod schemas;
 #[cfg(test)]
 mod simulation;
 mod state;
@@ -109,7 +111,9 @@ mod windows;
 pub use buffer::{Buffer, Emitter};
 pub use crash_notes::{CrashNote, CrashNotes, NOTE_BYTES};
 pub use format::any_format::{AnyFormat, AnyView, format};
+pub use format::decoded::{Decoded, decoded};
 pub use format::json::Json;
+pub use format::protobuf::{Message, Protobuf, protobuf};
 pub use format::{
     Blob, Borrowed, Format, Int32, Int64, JsonFormat, Malformed, Nullable, Raw, UnknownFormat,
     Utf8, bytes, int32, int64, json, lazy_json, nullable, raw, utf8,
@@ -137,6 +141,8 @@ pub use runtime::task_status::Restoring;
 pub use runtime::waits::{Wait, WaitReason};
 pub use runtime::worker_status::{FailingEvent, InboxStatus};
 pub use runtime::{Runtime, RuntimeConfig, TaskBudget};
+pub use schemas::Schemas;
+pub use schemas::encoder::{Encoder, Encoding};
 pub use state::output::{OutputBatch, producer_of};
 pub use task::StreamTask;
 pub use task::chain::Chain;
@@ -156,6 +162,7 @@ pub use topology::timing::Start;
 pub use topology::{Program, Topology};
 pub use typed::{Parsed, Typed, typed};
 pub use vltava_protocol::ids::Timestamp;
+pub use vltava_schemas::SchemaType;
 pub use windows::zone::{ZoneError, time_zone};
 pub use windows::{
     PARTIAL_HEADER, RecordWindows, SessionWindows, TimeWindows, WINDOW_HEADER, Window, hopping,

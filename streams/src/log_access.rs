@@ -19,10 +19,12 @@ use vltava_protocol::ids::{
 
 use self::calls::{CallRequest, CallTicket};
 use self::remote::{ReadError, RemoteRead};
+use self::schemas::{NoSchema, SchemaRequest, SchemaTicket};
 use crate::crash_notes::CrashNotes;
 
 pub mod calls;
 pub mod remote;
+pub mod schemas;
 pub(crate) mod truncation;
 
 /// The logs of one node.
@@ -94,6 +96,11 @@ pub trait LogAccess: Send + Sync {
         log: &TopicPartition,
         question: &str,
     ) -> Box<dyn Ticket<Result<String, ErrorCode>>>;
+
+    /// Asks the schema registry. By default there is none, so no schema exists.
+    fn schema(&self, _: SchemaRequest) -> SchemaTicket {
+        Box::new(NoSchema::Missing)
+    }
 
     /// Starts a call to a worker, if one is free. Only then it calls `request`, once. If that returns `None`,
     /// nothing is sent, and the call is free again.

@@ -40,6 +40,7 @@ mod table_join;
 mod time_windows;
 mod timed;
 mod to;
+mod to_encoded;
 mod top;
 mod top_items;
 mod try_map;

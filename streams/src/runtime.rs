@@ -47,6 +47,7 @@ mod purger;
 pub(crate) mod query;
 mod reader;
 pub(crate) mod report;
+mod schemas;
 mod shared;
 mod silence;
 mod sink;

@@ -22,6 +22,7 @@ use crate::crash_notes::TaskNotes;
 use crate::log_access::Position;
 use crate::record::RawRecord;
 use crate::repartition::{Idle, Progress, RepartitionInput, is_repartition};
+use crate::schemas::decoder::DecodedParts;
 use crate::state::checkpoint::CheckpointError;
 use crate::state::output::OutputBatch;
 use crate::state::store::StateStore;
@@ -71,6 +72,7 @@ pub(crate) struct Input {
     leader_epoch: LeaderEpoch,
     pub(crate) stages: Vec<Box<dyn Stage>>,
     time: InputTime,
+    decoded: DecodedParts,
     /// The rest of a partly processed batch, by its first offset.
     rest: Option<(Offset, Rest)>,
     /// A buffer for the decompressed records of one batch.
@@ -83,9 +85,19 @@ impl Input {
         position: Offset,
         stages: Vec<Box<dyn Stage>>,
         time: InputTime,
+        decoded: DecodedParts,
     ) -> Self {
         let leader_epoch = LeaderEpoch::NONE;
-        Self { source, position, leader_epoch, stages, time, rest: None, scratch: Vec::new() }
+        Self {
+            source,
+            position,
+            leader_epoch,
+            stages,
+            time,
+            decoded,
+            rest: None,
+            scratch: Vec::new(),
+        }
     }
 }
 
@@ -129,11 +141,13 @@ impl StreamTask {
         let input = &mut self.inputs[input];
         assert!(position >= input.position, "a task never goes back");
         (input.position, input.rest) = (position, None);
+        self.outputs.schemas.cancel();
     }
 
     /// Sets the position of a new task, or of one whose input was truncated below it.
     pub(crate) fn go_to(&mut self, input: usize, Position { offset, leader_epoch }: Position) {
         self.outputs.trace.clear();
+        self.outputs.schemas.cancel();
         let input = &mut self.inputs[input];
         (input.position, input.leader_epoch, input.rest) = (offset, leader_epoch, None);
     }
@@ -165,7 +179,7 @@ impl StreamTask {
     }
 
     /// Processes whole batches of an input as they are in the log. The first batch may start before the
-    /// input's position. Does nothing after the task has stopped.
+    /// input's position. Does nothing after the task has stopped, or while it waits for a schema.
     pub fn feed(&mut self, input: usize, batches: &Bytes) {
         self.feed_until(input, batches, Timestamp(i64::MAX));
     }
@@ -178,6 +192,9 @@ impl StreamTask {
         batches: &Bytes,
         until: Timestamp,
     ) -> Option<Timestamp> {
+        if self.outputs.schemas.wanted().is_some() {
+            return Some(Timestamp::NONE);
+        }
         for batch in split_batches(batches) {
             if self.stop.is_some() {
                 return None;
@@ -266,14 +283,14 @@ impl StreamTask {
         until: Timestamp,
     ) -> Option<Rest> {
         let Self { inputs, outputs, stop, step_bytes_max, notes } = self;
-        let Input { source, position, stages, time, .. } = &mut inputs[input];
+        let Input { source, position, stages, time, decoded, .. } = &mut inputs[input];
         let mut notes = notes.get_mut(input);
         let has_watermarks = outputs.repartition_inputs.iter().any(|input| input.source == *source);
         let mut run = |stage: &mut dyn Stage, batch: &InputBatch<'_>, from, is_first| {
             let mut run = Run::new(outputs, from);
             (run.until, run.bytes_max) = (until, *step_bytes_max);
             (run.has_watermarks, run.is_first) = (has_watermarks, is_first);
-            (run.input, run.time) = (input, *time);
+            (run.input, run.time, run.decoded) = (input, *time, *decoded);
             run.notes = notes.as_deref_mut();
             run_stage(stage, batch, &mut run);
             (run.rest, run.has_failed, run.stop)

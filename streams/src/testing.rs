@@ -44,6 +44,7 @@ use crate::task::processor::{Meter, Stop};
 use crate::task::time::InputTime;
 use crate::topology::Program;
 
+mod schemas;
 mod stepper;
 mod why;
 mod workers;
@@ -133,6 +134,7 @@ pub struct TestDriver {
     meters: Vec<Meter>,
     producers: why::Producers,
     workers: workers::Workers,
+    registry: schemas::Registry,
 }
 
 #[derive(Debug)]
@@ -162,6 +164,7 @@ impl TestDriver {
             meters,
             producers: why::Producers::default(),
             workers: workers::Workers::default(),
+            registry: schemas::Registry::default(),
         }
     }
 
@@ -453,6 +456,7 @@ impl TestDriver {
     /// Gives each task one turn. Returns whether there may be more to do.
     fn turn(&mut self) -> bool {
         let (mut outputs, mut unknown, mut is_any_full) = (Vec::new(), Vec::new(), false);
+        self.provide_schemas();
         self.update_idle();
         let (mut spent, mut has_called) = (0, false);
         for ((topic, partition), task) in &mut self.tasks {

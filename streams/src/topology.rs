@@ -8,9 +8,12 @@ use parking_lot::Mutex;
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicName, TopicPartition};
 
 use crate::buffer::Buffer;
-use crate::format::Format;
+use crate::format::decoded::Form;
+use crate::format::{Format, Raw};
 use crate::record::RawRecord;
 use crate::repartition::is_repartition;
+use crate::schemas::decoder::{DecodedParts, Decoder};
+use crate::schemas::encoder::OutputSchema;
 use crate::state::changelog;
 use crate::state::schema::{self, ExpectedStores, StoreSchemas};
 use crate::state::timers::Timer;
@@ -75,6 +78,7 @@ pub struct Program {
     nodes: Arc<[ProcessorNode]>,
     sources: Vec<Source>,
     pub(crate) sinks: Vec<SinkNode>,
+    pub(crate) output_schemas: Vec<Arc<OutputSchema>>,
     pub(crate) on_fault: OnFault,
     pub(crate) limits: Limits,
     pub(crate) inbox: InboxLimits,
@@ -100,6 +104,7 @@ pub struct Program {
 pub(crate) struct Source {
     node: ProcessorId,
     topic: String,
+    decoded: DecodedParts,
     /// Builds the chain after this source for a task.
     start: StageFactory,
 }
@@ -108,13 +113,14 @@ type StageFactory = Box<dyn Fn(&mut Outputs) -> Box<dyn Stage> + Send + Sync>;
 
 struct SourceStage<K, V> {
     entry: Entry<K, V>,
+    decoder: Decoder,
     chain: Running<K, V>,
     meter: Meter,
 }
 
 impl<K: Format, V: Format> Stage for SourceStage<K, V> {
     fn run(&mut self, batch: &InputBatch<'_>, run: &mut Run<'_>) {
-        self.chain.process_batch(self.entry, batch, run);
+        self.chain.process_batch(self.entry, &mut self.decoder, batch, run);
         run.taken.drain_to(&mut self.meter);
     }
 
@@ -217,6 +223,15 @@ impl Topology {
         read_topic(&self.plan, topic, Root { formats: (key, value), delay_ms: 0 })
     }
 
+    /// Reads a topic as plain bytes, for a closure of [`Stream::flat_map_counting`] that decodes the values
+    /// itself. A value that names a schema begins with its id, even if a header has named it, and the closure
+    /// gets that schema. With `decodes_keys`, the keys are those of `decoded(raw())`.
+    #[track_caller]
+    pub fn stream_prefixed(&self, topic: &str, decodes_keys: bool) -> Stream<Root<Raw, Raw>> {
+        let forms = (decodes_keys.then_some(Form::Text), Some(Form::Prefixed));
+        read_decoding(&self.plan, topic, Root { formats: (Raw, Raw), delay_ms: 0 }, forms)
+    }
+
     pub(crate) fn plan(&self) -> &Arc<Mutex<Plan>> {
         &self.plan
     }
@@ -273,6 +288,7 @@ impl Topology {
             nodes: std::mem::take(&mut plan.nodes).into(),
             sources: std::mem::take(&mut plan.sources),
             sinks: std::mem::take(&mut plan.sinks),
+            output_schemas: std::mem::take(&mut plan.output_schemas),
             on_fault: self.on_fault.clone(),
             limits: self.limits,
             inbox: InboxLimits::DEFAULT,
@@ -284,12 +300,26 @@ impl Topology {
     }
 }
 
-/// A stream of the records in a topic.
+/// A stream of the records in a topic. Those in an internal one are decoded already.
 #[track_caller]
 pub(crate) fn read_topic<K: Format, V: Format>(
     plan: &Arc<Mutex<Plan>>,
     topic: &str,
     root: Root<K, V>,
+) -> Stream<Root<K, V>> {
+    let (key, value) = root.formats;
+    let forms = (key.decodes_to(), value.decodes_to());
+    let is_own = is_repartition(&TopicName::new(topic));
+    read_decoding(plan, topic, root, if is_own { (None, None) } else { forms })
+}
+
+/// A stream of the records in a topic, with the forms to which its keys and values are decoded.
+#[track_caller]
+fn read_decoding<K: Format, V: Format>(
+    plan: &Arc<Mutex<Plan>>,
+    topic: &str,
+    root: Root<K, V>,
+    forms: (Option<Form>, Option<Form>),
 ) -> Stream<Root<K, V>> {
     let (key, value) = root.formats;
     let formats = Some((K::NAME, V::NAME));
@@ -300,10 +330,16 @@ pub(crate) fn read_topic<K: Format, V: Format>(
     let head = Head::default();
     let stream = node.stream(root, head.clone());
     let start: StageFactory = Box::new(move |outputs| {
-        let entry = Entry { node: id, key, value };
-        Box::new(SourceStage { entry, chain: head.start(outputs), meter: Meter::default() })
+        let (entry, decoder) = (Entry { node: id, key, value }, Decoder::new(forms.0, forms.1));
+        Box::new(SourceStage {
+            entry,
+            decoder,
+            chain: head.start(outputs),
+            meter: Meter::default(),
+        })
     });
-    plan.lock().sources.push(Source { node: id, topic: topic.to_owned(), start });
+    let decoded = DecodedParts { key: forms.0.is_some(), value: forms.1.is_some() };
+    plan.lock().sources.push(Source { node: id, topic: topic.to_owned(), decoded, start });
     stream
 }
 
@@ -475,7 +511,7 @@ impl Program {
         kept
     }
 
-    /// The tables that are filled from a topic without any operator in between.
+    /// The tables that are filled from a topic with its own keys, without any operator in between.
     pub(crate) fn tables_of(&self, topic: &TopicName) -> Vec<SourceTable> {
         let table = |store: &Store| {
             let node = &self.nodes[store.node.0];
@@ -487,7 +523,9 @@ impl Program {
                 _ => return None,
             };
             let is_direct = source.input.is_none() && source.topic.as_deref()? == topic.as_str();
-            is_direct.then(|| SourceTable { store: store.name.clone(), kind })
+            let has_other_keys = |it: &Source| Some(it.node) == node.input && it.decoded.key;
+            (is_direct && !self.sources.iter().any(has_other_keys))
+                .then(|| SourceTable { store: store.name.clone(), kind })
         };
         self.stores.iter().filter_map(table).collect()
     }
@@ -550,6 +588,8 @@ impl Program {
         let mut input = |(at, (topic, position)): (usize, &(TopicName, Offset))| {
             let (time, clocks) = (self.input_time(topic), outputs.clocks.count());
             let readers = self.sources.iter().filter(|source| source.topic == topic.as_str());
+            let key = readers.clone().any(|source| source.decoded.key);
+            let value = readers.clone().any(|source| source.decoded.value);
             let stages: Vec<_> = readers.map(|source| (source.start)(&mut outputs)).collect();
             assert!(!stages.is_empty(), "{topic} is not a source of {}", self.name);
             let source = TopicPartition::new(topic.clone(), partition);
@@ -561,7 +601,7 @@ impl Program {
                 InputTime::LookedUp => outputs.looked_up.push(source.clone()),
                 InputTime::Timestamps => {}
             }
-            Input::new(source, *position, stages, time)
+            Input::new(source, *position, stages, time, DecodedParts { key, value })
         };
         let inputs = inputs.iter().enumerate().map(&mut input).collect();
         StreamTask::new(inputs, outputs)

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use vltava_streams::log_access::schemas::Registered;
 use vltava_streams::{Keys, Sink};
 
 /// The part of a cluster that the author of a statement may see.
@@ -11,6 +12,18 @@ pub trait Catalog {
 
     /// The names of all visible topics, for suggestions.
     fn topic_names(&self) -> Vec<String>;
+
+    /// The latest schema of a subject, such as `orders-value`; `None` if it has none. The error says why that
+    /// is not known.
+    fn schema(&self, _subject: &str) -> Result<Option<Registered>, String> {
+        Ok(None)
+    }
+
+    /// Whether the statement was created earlier, and [`Catalog::schema`] gives its [schemas of that
+    /// time](crate::Plan::schemas), including the one that it has defined.
+    fn is_stored(&self) -> bool {
+        false
+    }
 
     /// The keys for sealed fields that are stored under this name, or why they cannot be used.
     fn keys(&self, secret: &str) -> Result<Keys, String>;

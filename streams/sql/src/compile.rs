@@ -1,9 +1,12 @@
 //! A statement that is ready to run: what it reads, writes and stores, and its topology.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
 use vltava_protocol::ids::RESULTS_PREFIX;
+use vltava_schemas::Schema;
+use vltava_streams::log_access::schemas::Registered;
 use vltava_streams::{BuildError, Site, Timestamp, Topology};
 
 use crate::ast::{CreatePipeline, Name, Query, Target};
@@ -34,6 +37,11 @@ pub struct Plan {
     pub origin: String,
     /// The secrets that it uses, by name.
     pub secrets: Vec<String>,
+    /// The subjects whose schemas it was bound with, and their ids.
+    pub schemas: BTreeMap<String, u32>,
+    /// A subject, and the schema that the statement defines for it. Such a plan can only be tried: register
+    /// the schema, and bind the statement again as a [stored](Catalog::is_stored) one.
+    pub new_schema: Option<(String, Arc<Schema>)>,
     /// The workers whose answers it needs, each once. For a push, see [`Writes::worker`].
     pub calls: Vec<Name>,
     /// Its stores, and its repartition topics.
@@ -117,6 +125,8 @@ impl Plan {
             expressions: slots.map(|slot| tree.columns[slot].text.clone()).collect(),
             origin: output.origin.clone(),
             secrets: tree.uses.secrets.clone(),
+            schemas: tree.uses.schemas.clone(),
+            new_schema: tree.uses.new_schema.clone(),
             calls: tree.uses.calls.clone(),
             stores: Vec::new(),
             is_sorted: !output.order.is_empty(),
@@ -141,6 +151,11 @@ impl Plan {
         self.writes.topic.clone().unwrap_or_else(|| format!("{RESULTS_PREFIX}{name}.rows"))
     }
 
+    /// The schema of the values that it writes, if they have one.
+    pub fn output_schema(&self) -> Option<&Registered> {
+        self.tree.output.value_encoder.as_ref().map(|encoder| encoder.registered())
+    }
+
     pub(crate) fn named_fields(&self) -> &NamedFields {
         &self.tree.fields
     }
@@ -152,9 +167,10 @@ impl Plan {
     }
 
     /// The topology for a run in memory. It pushes nothing: it writes those rows as it would for a database.
+    /// Rows are checked against their schemas, but stay JSON.
     pub(crate) fn dry_topology(&self) -> Topology {
         let mut tree = Tree::clone(&self.tree);
-        tree.uses.push = None;
+        (tree.uses.push, tree.output.is_dry) = (None, true);
         lower(&tree, "query", &self.target("query")).topology
     }
 
@@ -190,6 +206,10 @@ impl Plan {
             lines.push(format!("writes records that fail to {errors}"));
             lines.extend(late.iter().map(|late| format!("writes late records to {late}")));
         }
+        let new = self.new_schema.as_ref();
+        let used = self.schemas.iter().filter(|it| new.is_none_or(|new| new.0 != *it.0));
+        lines.extend(used.map(|(subject, id)| format!("uses the schema {id} of {subject}")));
+        lines.extend(new.map(|(subject, it)| format!("registers in {subject}: {}", it.text().trim())));
         for StoreShape { name, shape, aggregates, .. } in &self.stores {
             let colon = if aggregates.is_empty() { "" } else { ": " };
             lines.push(format!("keeps {name}: {shape}{colon}{}", aggregates.join(", ")));

@@ -27,6 +27,7 @@ use crate::value::{Arena, Failure, Fields, OwnedValue, Value, with_arena};
 use aggregate::AGGREGATES;
 pub(crate) use aggregate::{Accumulator, Aggregate};
 pub(crate) use canonical::{canonical, canonical_with, children, column_name};
+pub(crate) use cast::Type as CastType;
 pub(crate) use compile::{Binding, Scope, compile, constant};
 use functions::Param;
 

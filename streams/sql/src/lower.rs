@@ -9,6 +9,7 @@
 
 mod aggregate;
 mod bytes;
+mod encoded;
 mod join;
 mod keyed;
 mod output;
@@ -23,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use vltava_streams::{
-    BoxedStream, Emitter, OnFault, Raw, RawRecord, Reject, Timestamp, Topology, TypeCounts,
+    BoxedStream, Emitter, OnFault, Raw, RawRecord, Reject, Timestamp, Topology,
     fail_record, raw,
 };
 
@@ -34,6 +35,7 @@ use crate::plan::shorten;
 use crate::plan::tree::{Keyed, Node, Op, Reading, Slot, Slots, Source, Store, Tree};
 use crate::value::{Arena, Failure, Fields, Value, with_arena};
 use bytes::RowFormat;
+use encoded::{Context, Projections};
 use keyed::NullKeys;
 pub use output::SORT_HEADER;
 pub(crate) use output::constant_rows;
@@ -178,12 +180,13 @@ impl Lowering<'_> {
     fn scan(&mut self, topic: &str, reading: Reading, record: Slot, needed: &Slots) -> Branch {
         let (columns, is_table) = (&self.tree.columns, matches!(reading, Reading::Table { .. }));
         let parts = Parts::new(Some(topic), record, columns, needed);
-        let mut records = self.app.stream(topic, (raw(), raw()));
+        let decodes_keys = columns[record].decodes_keys;
+        let mut records = self.app.stream_prefixed(topic, decodes_keys);
         if is_table {
             records = records.from_beginning();
         }
         let is_trusted = columns[record].members.iter().any(|(_, it)| columns[*it].is_trusted);
-        if is_trusted || is_table && !self.tree.output.is_query {
+        if !decodes_keys && (is_trusted || is_table && !self.tree.output.is_query) {
             let name = format!("keys-of-{}", columns[record].text);
             records = records.check_keys().named(&name).boxed();
         }
@@ -282,10 +285,11 @@ impl Lowering<'_> {
     fn step(&self, branch: Branch, write: Write) -> Records {
         let Branch { records, reader, is_table, is_settled, .. } = branch;
         let (fields, reader) = (reader.fields(), Arc::new(reader));
+        let mut projections = Projections::new();
         let records =
-            records.flat_map_counting((raw(), raw()), fields, move |record, types, out| {
-                let record = record.raw();
-                match with_arena(|arena| run(&reader, is_table, &write, &record, types, arena, out))
+            records.flat_map_counting((raw(), raw()), fields, move |record, types, schemas, out| {
+                let (record, cx) = (record.raw(), Context { types, schemas, projections: &mut projections });
+                match with_arena(|arena| run(&reader, is_table, &write, &record, cx, arena, out))
                 {
                     Ok(()) => {}
                     Err(failure) if is_settled => {
@@ -364,7 +368,7 @@ fn run<'a>(
     is_table: bool,
     write: &Write,
     record: &RawRecord<'a>,
-    types: &mut [TypeCounts],
+    cx: Context<'_>,
     arena: &'a Arena,
     out: &mut Emitter,
 ) -> Result<(), Failure> {
@@ -373,7 +377,7 @@ fn run<'a>(
     }
     let mut has_row = false;
     if !is_table || record.value.is_some() {
-        reader.rows(record, types, arena, &mut |slots| {
+        reader.decoded_rows(record, cx, arena, &mut |slots| {
             has_row = true;
             // A row may repeat the key or the columns of its record, which takes no work to compute.
             if out.added_bytes() > EMITTED_BYTES_MAX {

@@ -13,16 +13,20 @@ mod join;
 pub(crate) mod options;
 mod output;
 mod pattern;
+mod schemas;
 mod scope;
 mod secrets;
 mod select;
 pub(crate) mod special;
 pub(crate) mod tree;
+pub(crate) mod types;
 mod workers;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
+use vltava_schemas::Type;
 use vltava_streams::Timestamp;
 
 use crate::ast::{CreatePipeline, Name, Query};
@@ -181,21 +185,32 @@ impl<'a> Binder<'a> {
         if let Some((_, slot)) = self.columns[of].members.iter().find(|(it, _)| it == member) {
             return *slot;
         }
-        let name = match member {
-            Member::Field(name) => name,
-            Member::Key => "_key",
-            Member::Value => "_value",
-            Member::Headers => "_headers",
-            Member::Topic => "_topic",
-            Member::Partition => "_partition",
-            Member::Offset => "_offset",
+        let (name, ty) = match member {
+            Member::Field(name) => {
+                let object = self.columns[of].ty.as_deref();
+                (name.as_str(), object.and_then(|it| types::field_of(it, name)).cloned())
+            }
+            Member::Key => ("_key", Some(Type::Text)),
+            Member::Value => ("_value", None),
+            Member::Headers => ("_headers", Some(Type::Map(Type::Text.into()))),
+            Member::Topic => ("_topic", Some(Type::Text)),
+            Member::Partition => ("_partition", Some(Type::Int)),
+            Member::Offset => ("_offset", Some(Type::Long)),
         };
         let slot = self.column(&format!("{}.{name}", self.columns[of].text));
         self.columns[of].members.push((member.clone(), slot));
         self.columns[slot].member_of = Some(of);
         let parts = self.columns[of].parts.clone();
         self.columns[slot].parts = parts.iter().map(|part| self.member(*part, member)).collect();
+        self.columns[slot].ty = ty.map(Arc::new).or_else(|| self.common_type(slot));
         slot
+    }
+
+    /// The type of a column of a union, if all its branches have one.
+    fn common_type(&self, slot: Slot) -> Option<Arc<Type>> {
+        let mut all = self.columns[slot].parts.iter().map(|part| self.columns[*part].ty.as_deref());
+        let first = all.next()??.clone();
+        all.try_fold(first, |one, other| types::unite(one, other?)).map(Arc::new)
     }
 
     /// The slot with the result of a program, which is added to `ops` unless it only reads a slot.
@@ -210,7 +225,7 @@ impl<'a> Binder<'a> {
     /// The rows of a new node with state, as a stream.
     fn after(&mut self, mut node: Node, origin: &str, filters: Vec<String>) -> Rows {
         let origin = shorten(origin, TEXT_BYTES_MAX);
-        let time = self.column(&format!("{origin}._time"));
+        let time = self.typed_column(&format!("{origin}._time"), Type::Timestamp);
         node.ops.push(Op::Time(time));
         Rows {
             node,

@@ -4,6 +4,7 @@
 //!
 //! ```text
 //! step ─Read─> the caller reads that partition ─> push, or end ─> step
+//!      ─Schema─> the caller asks the registry ─> provide_schema ─> step
 //!      ─Busy─> the caller yields ─> step
 //!      ─Idle─> finish; or, to follow the topics: wait ─> push or advance ─> step
 //!      ─Done─> finish
@@ -19,7 +20,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName};
+use vltava_schemas::wire::SchemaKey;
 use vltava_streams::Program;
+use vltava_streams::log_access::schemas::Registered;
 use vltava_streams::testing::{Stepper, TestRecord};
 
 use crate::catalog::Catalog;
@@ -106,6 +109,8 @@ pub enum Step {
         /// The partition.
         partition: i32,
     },
+    /// A record names this schema: call [`Run::provide_schema`].
+    Schema(SchemaKey),
     /// A bounded amount of work was done: yield, and step again.
     Busy,
     /// All partitions have ended, and all records are processed. Any partition may still get more.
@@ -192,6 +197,9 @@ impl Run {
         if self.results.is_full() {
             return Ok(Step::Done);
         }
+        if let Some(key) = self.stepper.as_ref().and_then(Stepper::wanted_schema) {
+            return Ok(Step::Schema(key));
+        }
         if !self.is_working {
             match (self.inputs.next()?, &mut self.stepper) {
                 (Next::Read { source, partition }, _) => {
@@ -220,6 +228,13 @@ impl Run {
     ) -> Result<(), RunError> {
         self.inputs.push(source, partition, from, batches)?;
         self.check_memory()
+    }
+
+    /// Takes the answer of the registry. `None` says that the schema does not exist, so its record fails.
+    pub fn provide_schema(&mut self, key: SchemaKey, found: Option<&Registered>) {
+        if let Some(stepper) = &mut self.stepper {
+            stepper.provide_schema(key, found);
+        }
     }
 
     /// Declares that a partition has no more records for now, so the others need not wait for it.

@@ -4,6 +4,7 @@ use super::{Function, Next, Operator, Then};
 use crate::buffer::Emitter;
 use crate::format::Format;
 use crate::record::Record;
+use crate::schemas::Schemas;
 use crate::task::chain::Chain;
 use crate::task::fields::{InputField, TypeCounts};
 use crate::task::processor::{Fault, Processor, TaskContext};
@@ -24,7 +25,8 @@ impl<C: Chain> Stream<C> {
 
     /// Like [`Stream::flat_map`], for a closure that reads these fields. It gets counters for each, in their
     /// order, and counts the types that it finds. They stay counted if the record fails. The status of the
-    /// pipeline shows them, and reports a [`Jump`](crate::Jump).
+    /// pipeline shows them, and reports a [`Jump`](crate::Jump). It also gets the schemas for
+    /// [`Topology::stream_prefixed`](crate::Topology::stream_prefixed).
     #[track_caller]
     pub fn flat_map_counting<K, V, F>(
         self,
@@ -35,7 +37,8 @@ impl<C: Chain> Stream<C> {
     where
         K: Format,
         V: Format,
-        F: for<'a> FnMut(Record<'a, C::Key, C::Value>, &mut [TypeCounts], &mut Emitter) + Function,
+        F: for<'a> FnMut(Record<'a, C::Key, C::Value>, &mut [TypeCounts], &Schemas, &mut Emitter)
+            + Function,
     {
         let flat_map = FlatMap { formats, write, emitter: Emitter::default() };
         let stream = self.then("flat_map", Counting { flat_map, field_count: fields.len() });
@@ -83,7 +86,7 @@ pub struct Counting<K, V, F> {
 
 impl<K: Format, V: Format, K2: Format, V2: Format, F> Operator<K, V> for Counting<K2, V2, F>
 where
-    F: for<'a> FnMut(Record<'a, K, V>, &mut [TypeCounts], &mut Emitter) + Function,
+    F: for<'a> FnMut(Record<'a, K, V>, &mut [TypeCounts], &Schemas, &mut Emitter) + Function,
 {
     type Key = K2;
     type Value = V2;
@@ -104,7 +107,7 @@ where
             next.meter.fields = vec![TypeCounts::default(); self.field_count];
         }
         emitter.clear();
-        write(record, &mut next.meter.fields, emitter);
+        write(record, &mut next.meter.fields, &cx.outputs.schemas, emitter);
         next.process_all(*formats, emitter, record.raw(), cx)
     }
 }

@@ -32,6 +32,7 @@ use crate::crash_notes::TaskNotes;
 use crate::log_access::truncation::{Continuity, epoch_of};
 use crate::log_access::{AppendError, Committed, PartitionAccess, Pending, Position, Role, Watch};
 use crate::runtime::output_topics::OutputTopics;
+use crate::runtime::schemas::SchemaFetcher;
 use crate::runtime::shared::Shared;
 use crate::runtime::stamp::Stamp;
 use crate::runtime::store_request::{PendingRequest, StoreReply, StoreRequest};
@@ -67,6 +68,7 @@ pub(crate) struct TaskExecutor {
     /// The last position in `in_flight`.
     queued: Position,
     topics: OutputTopics,
+    schemas: SchemaFetcher,
     /// The last change of the node's topics for which it has renewed its watch. After a change, there may be
     /// another replica here.
     watched: u64,
@@ -123,6 +125,7 @@ impl TaskExecutor {
             in_flight_bytes: 0,
             queued: from,
             topics: OutputTopics::default(),
+            schemas: SchemaFetcher::default(),
             watched: 0,
             leader_epoch,
             asked: None,
@@ -134,7 +137,7 @@ impl TaskExecutor {
     }
 
     /// Does what is possible now. Returns whether there may be more.
-    fn advance(&mut self, waker: &Waker) -> Result<bool, Pause> {
+    fn advance(&mut self, now: Instant, waker: &Waker) -> Result<bool, Pause> {
         self.check_leadership(waker)?;
         if let Some(position) = self.status.take_move() {
             self.notes.iter_mut().for_each(TaskNotes::allow_retry);
@@ -158,6 +161,7 @@ impl TaskExecutor {
             || self.rests_until.is_some()
             || self.status.is_stopped()
             || self.in_flight_bytes > self.budget.uncommitted_bytes
+            || !self.schemas.fetch(&self.pipeline, &mut self.task, now, waker)
         {
             return Err(Pause::Woken);
         }
@@ -416,6 +420,7 @@ impl TaskExecutor {
             self.task.unknown_topics().next().map(Cause::missing_output),
             is_unreadable.then(|| Cause::new(WaitReason::Unreadable, source, position.0)),
             self.rests_until.map(|_| Cause::new(WaitReason::CpuLimit, source, 0)),
+            self.schemas.cause(&self.task).filter(|_| !self.pipeline.is_paused()),
             Cause::transaction(source, &view, position).filter(|_| !self.pipeline.is_paused()),
         ];
         let is_active = !self.status.is_standby();
@@ -483,18 +488,15 @@ impl Job for TaskExecutor {
         }
         self.rests_until.take_if(|until| *until <= now);
         let begun = self.pipeline.cpu.begin().filter(|_| self.rests_until.is_none());
-        let advanced = self.advance(waker);
+        let advanced = self.advance(now, waker);
         self.rests_until = self.rests_until.or(self.pipeline.cpu.end(begun, now));
         if self.is_over() {
             return Turn::Done;
         }
         // No waker is called when the offset is committed.
         let handover = self.is_replaced.then(|| now + RETRY);
-        Turn::after(
-            advanced,
-            now,
-            self.report(now).into_iter().chain(handover).chain(self.rests_until).min(),
-        )
+        let dues = [self.report(now), handover, self.rests_until, self.schemas.due(now)];
+        Turn::after(advanced, now, dues.into_iter().flatten().min())
     }
 }
 

@@ -250,9 +250,12 @@ impl Inputs {
         }
     }
 
-    /// Feeds the task, oldest records first, until an input must be read again.
+    /// Feeds the task, oldest records first, until an input must be read again, or a schema fetched.
     pub(crate) fn feed(&mut self, task: &mut StreamTask) {
-        while task.stopped().is_none() && !task.is_full() {
+        while task.stopped().is_none()
+            && !task.is_full()
+            && task.outputs().schemas.wanted().is_none()
+        {
             let waiting = self.all.iter().enumerate().filter(|(_, input)| !input.ahead.is_empty());
             let place =
                 |(at, input): (usize, &Input)| (!input.is_first, input.next, input.rank, at);

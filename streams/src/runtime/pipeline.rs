@@ -14,6 +14,7 @@ use crate::runtime::backfill::commit_start;
 use crate::runtime::blocking::retry;
 use crate::runtime::committer::Committer;
 use crate::runtime::purger::Purger;
+use crate::runtime::schemas;
 use crate::runtime::shared::Shared;
 use crate::runtime::sink::SinkThreads;
 use crate::runtime::status::PipelineStatus;
@@ -94,6 +95,14 @@ pub enum RunError {
         /// The last response of a partition's leader, or of the group's coordinator.
         code: ErrorCode,
     },
+    /// The schema of an output is missing, invalid or incompatible, or the registry does not answer.
+    #[error("cannot write with a schema of the subject {subject}: {reason}")]
+    Schema {
+        /// The subject.
+        subject: String,
+        /// What the registry has said.
+        reason: String,
+    },
     /// The committed offsets cannot be read.
     #[error("cannot read the committed offsets of {application:?}: {code:?}")]
     CommittedOffsets {
@@ -156,6 +165,12 @@ impl Pipeline {
     fn new(mut program: Program, access: Arc<dyn LogAccess>) -> Result<Self, RunError> {
         program.adopt_changelogs(|log| access.topic(log).is_some());
         let (name, partitions) = (program.name(), source_partitions(&program, access.as_ref())?);
+        for output in &program.output_schemas {
+            let deadline = Instant::now() + RESPONSE_TIMEOUT;
+            let found = schemas::request(access.as_ref(), &output.request, deadline);
+            let set = found.map_err(|error| error.to_string()).and_then(|it| output.set(it));
+            set.map_err(|reason| RunError::Schema { subject: output.subject.clone(), reason })?;
+        }
         let mut committed = offsets(name, || access.committed(name, &partitions))?;
         let resets = offsets(name, || access.operator_offsets(name, &partitions))?;
         let read = partitions.iter().zip(&committed);

@@ -30,6 +30,7 @@ use crate::repartition::{WatermarkSchedule, is_repartition};
 use crate::runtime::delivery::{Delivery, DeliveryError};
 use crate::runtime::inputs::{Inputs, Unreadable};
 use crate::runtime::output_topics::OutputTopics;
+use crate::runtime::schemas::SchemaFetcher;
 use crate::runtime::shared::Shared;
 use crate::runtime::silence::{Silence, TICK};
 use crate::runtime::stamp::Stamp;
@@ -77,6 +78,7 @@ pub(crate) struct StatefulExecutor {
     /// Crash notes, by input.
     notes: Vec<TaskNotes>,
     topics: OutputTopics,
+    schemas: SchemaFetcher,
     log: Arc<dyn PartitionAccess>,
     producer: ProducerId,
     watch: Option<(Arc<Stamp>, Vec<Watch>)>,
@@ -157,6 +159,7 @@ impl StatefulExecutor {
             budget: threads.budget(),
             task,
             topics: OutputTopics::default(),
+            schemas: SchemaFetcher::default(),
             log,
             watch: None,
             watched: 0,
@@ -239,6 +242,8 @@ impl StatefulExecutor {
             waker.wake_by_ref();
         }
         let is_held = is_held || self.task.inboxes().is_full || self.is_stopped();
+        let is_held =
+            is_held || !self.schemas.fetch(&self.pipeline, &mut self.task, self.now, waker);
         let mut more = !is_held && self.read()?;
         let mut due = None;
         if !is_held && !more {
@@ -640,7 +645,8 @@ impl Job for StatefulExecutor {
             return Turn::Done;
         }
         let entry_due = self.progress.due().filter(|_| self.leadership.epoch().is_some());
-        let dues = [self.report(), entry_due, self.rests_until, self.calls_due()];
+        let dues =
+            [self.report(), entry_due, self.rests_until, self.calls_due(), self.schemas.due(now)];
         Turn::after(advanced, now, dues.into_iter().flatten().min())
     }
 

@@ -61,6 +61,10 @@ pub enum WaitReason {
     Checkpoint,
     /// The task reads it, and needs the coordinator of the pipeline's group to know where it starts.
     Coordinator,
+    /// The task reads it, and needs the schema of a record from a registry that does not answer.
+    Registry,
+    /// The task reads it, and the schema of a record is forbidden to the pipeline's owner, or invalid.
+    SchemaRefused,
     /// It is the changelog from which the task restores its state.
     Restore,
     /// The task reads it, and rests: see [`Limits::cpu_share`](crate::Limits::cpu_share).
@@ -75,7 +79,7 @@ pub enum WaitReason {
 
 impl WaitReason {
     /// All reasons.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 19] = [
         Self::NoLeader,
         Self::Unreachable,
         Self::Unreadable,
@@ -88,6 +92,8 @@ impl WaitReason {
         Self::Metadata,
         Self::Checkpoint,
         Self::Coordinator,
+        Self::Registry,
+        Self::SchemaRefused,
         Self::Restore,
         Self::CpuLimit,
         Self::Event,
@@ -110,6 +116,8 @@ impl WaitReason {
             Self::Metadata => "metadata",
             Self::Checkpoint => "checkpoint",
             Self::Coordinator => "coordinator",
+            Self::Registry => "registry",
+            Self::SchemaRefused => "schema_refused",
             Self::Restore => "restore",
             Self::CpuLimit => "cpu_limit",
             Self::Event => "event",
@@ -164,6 +172,15 @@ impl fmt::Display for Wait {
             }
             WaitReason::Coordinator => {
                 write!(f, "the coordinator with the offset of {tp} does not respond")
+            }
+            WaitReason::Registry => {
+                write!(f, "the schema registry does not answer for a record of {tp}")
+            }
+            WaitReason::SchemaRefused => {
+                write!(
+                    f,
+                    "a record of {tp} has a schema that is invalid, or that the owner may not read"
+                )
             }
             WaitReason::Restore => write!(f, "state is being restored from {tp}"),
             WaitReason::CpuLimit => {

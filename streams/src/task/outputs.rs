@@ -17,6 +17,7 @@ use vltava_protocol::record::record::{Header, Record as WireRecord, Records};
 use crate::buffer::Buffer;
 use crate::record::RawRecord;
 use crate::repartition::{InputWatermark, Progress, RepartitionInput, is_repartition, watermark};
+use crate::schemas::Schemas;
 use crate::state::output::OutputBatch;
 use crate::state::store::StateStore;
 use crate::task::clocks::{ClockId, Clocks, NEVER};
@@ -110,6 +111,7 @@ pub struct Outputs {
     pub(crate) trace: Trace,
     /// The index of the rows that wait for workers.
     pub(crate) inboxes: Inboxes,
+    pub(crate) schemas: Schemas,
 }
 
 #[derive(Debug)]
@@ -187,6 +189,7 @@ impl Outputs {
             placement: Placement::default(),
             trace: Trace::default(),
             inboxes: Inboxes::default(),
+            schemas: Schemas::default(),
         }
     }
 

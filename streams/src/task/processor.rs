@@ -18,6 +18,7 @@ use crate::crash_notes::TaskNotes;
 use crate::format::{Format, Malformed};
 use crate::record::{RawRecord, Record};
 use crate::repartition::{read_watermark, store_watermark};
+use crate::schemas::decoder::{DecodedParts, Decoder};
 use crate::state::timers::Timer;
 use crate::task::fields::{InputField, TypeCounts};
 use crate::task::outputs::Outputs;
@@ -293,7 +294,13 @@ pub trait Processor<K: Format, V: Format>: Send {
     fn report(&mut self, meters: &mut [Meter]);
 
     /// Processes a batch. Provided here so that the loop is compiled into the chain.
-    fn process_batch(&mut self, entry: Entry<K, V>, batch: &InputBatch<'_>, run: &mut Run<'_>) {
+    fn process_batch(
+        &mut self,
+        entry: Entry<K, V>,
+        decoder: &mut Decoder,
+        batch: &InputBatch<'_>,
+        run: &mut Run<'_>,
+    ) {
         let mut records = Records::new(batch.payload, batch.header.record_count);
         loop {
             let rest = records.rest();
@@ -312,7 +319,7 @@ pub trait Processor<K: Format, V: Format>: Send {
                 let moves_time = run.time == InputTime::Timestamps && !run.has_watermarks;
                 let now = run.outputs.time_with(moves_time.then_some(raw.timestamp));
                 // A record that is not processed yet must not advance time.
-                let is_early = raw.timestamp > run.until;
+                let is_early = raw.timestamp > run.until || !run.has_schemas(&raw, batch.header);
                 let is_due = !is_early && run.outputs.state.next_due.is_some_and(|due| due <= now);
                 let is_full = run.outputs.is_full(run.bytes_max);
                 if is_early || is_due || is_full {
@@ -351,11 +358,14 @@ pub trait Processor<K: Format, V: Format>: Send {
             run.taken.count(&raw);
             run.outputs.records += u64::from(run.is_first && run.time != InputTime::LookedUp);
             let is_admitted = run.notes.as_mut().is_none_or(|notes| notes.admit(raw.offset));
-            let record = if is_admitted {
-                Record::new(entry.key, entry.value, raw).map_err(FaultCause::from)
-            } else {
-                Err(FaultCause::Crashed)
+            let record = match (is_admitted, decoder.applies_to(&raw)) {
+                (false, _) => Err(FaultCause::Crashed),
+                (true, false) => Ok(raw),
+                (true, true) => decoder
+                    .decode(raw, &run.outputs.schemas)
+                    .map_err(|reason| run.outputs.failures.of_closure(entry.node, reason).cause),
             };
+            let record = record.and_then(|it| Ok(Record::new(entry.key, entry.value, it)?));
             let done = match record {
                 Ok(record) => {
                     self.process(record, &mut TaskContext { origin: raw, outputs: run.outputs })
@@ -517,6 +527,8 @@ pub struct Run<'r> {
     pub(crate) has_watermarks: bool,
     /// What the records mean for the task's time.
     pub(crate) time: InputTime,
+    /// What any chain decodes of the records of this input.
+    pub(crate) decoded: DecodedParts,
     /// This is the first chain that processes these records.
     pub(crate) is_first: bool,
     /// If the step has more bytes than this, the next record and all after it are left for another run.
@@ -557,6 +569,7 @@ impl<'r> Run<'r> {
             rest: None,
             has_watermarks: false,
             time: InputTime::Timestamps,
+            decoded: DecodedParts::default(),
             is_first: true,
             bytes_max: usize::MAX,
             has_failed: false,
@@ -565,6 +578,13 @@ impl<'r> Run<'r> {
             taken: Meter::default(),
             stop: None,
         }
+    }
+
+    /// Whether the task has the schemas that a record of this batch names. If not, it waits for them.
+    #[inline]
+    fn has_schemas(&mut self, record: &RawRecord<'_>, batch: &BatchHeader) -> bool {
+        !self.decoded.may_name_schema(record)
+            || self.decoded.are_ready(record, batch.base_offset, &mut self.outputs.schemas)
     }
 
     /// Rolls back what was written for the record, then applies the policy.

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName};
+use vltava_schemas::wire::SchemaKey;
 
 use super::workers::OpenCall;
 use super::{TestDriver, TestRecord, Topic};
 use crate::contract::InvalidAnswer;
 use crate::log_access::calls::CallRequest;
+use crate::log_access::schemas::Registered;
 use crate::record::split;
 use crate::state::changelog::store_prefix;
 use crate::task::processor::{Meter, Stop};
@@ -140,6 +142,21 @@ impl Stepper {
             Err(_) => task.inboxes_mut().0.put_back(call),
         }
         answered
+    }
+
+    /// The schema that a record names, and for which its task waits until [`Self::provide_schema`].
+    pub fn wanted_schema(&self) -> Option<SchemaKey> {
+        self.driver.tasks.values().find_map(|task| Some(task.outputs().schemas.wanted()?.0))
+    }
+
+    /// Takes the answer of the registry. `None` says that the schema does not exist, so the record fails.
+    pub fn provide_schema(&mut self, key: SchemaKey, found: Option<&Registered>) {
+        for task in self.driver.tasks.values_mut() {
+            let schemas = &mut task.outputs_mut().schemas;
+            if schemas.wanted().is_some_and(|(wanted, _)| wanted == key) {
+                schemas.answer(found.cloned());
+            }
+        }
     }
 
     /// Gives each task one turn, and passes each record that was written to `written`, with its topic and

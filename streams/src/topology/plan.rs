@@ -10,6 +10,7 @@ use vltava_protocol::ids::{InvalidTopicName, TopicName};
 use crate::format::{Format, UnknownFormat};
 use crate::pattern::PatternError;
 use crate::repartition::is_repartition;
+use crate::schemas::encoder::OutputSchema;
 use crate::state::changelog;
 use crate::state::schema::with_version;
 use crate::task::chain::{Head, Root};
@@ -186,6 +187,7 @@ pub(crate) struct Plan {
     pub(crate) nodes: Vec<ProcessorNode>,
     pub(crate) sources: Vec<Source>,
     pub(crate) sinks: Vec<SinkNode>,
+    pub(crate) output_schemas: Vec<Arc<OutputSchema>>,
     /// The last nodes of the streams without an end.
     open: Vec<ProcessorId>,
     unknown_formats: Vec<(ProcessorId, UnknownFormat)>,
@@ -213,6 +215,7 @@ impl Plan {
             nodes: Vec::new(),
             sources: Vec::new(),
             sinks: Vec::new(),
+            output_schemas: Vec::new(),
             open: Vec::new(),
             unknown_formats: Vec::new(),
             impossible_patterns: Vec::new(),

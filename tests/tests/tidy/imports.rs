@@ -39,6 +39,7 @@ const STREAMS_LAYERS: &[&str] = &[
     "windows",
     "record",
     "buffer",
+    "schemas",
     "contract",
     "state",
     "repartition",

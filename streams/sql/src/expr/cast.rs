@@ -9,7 +9,7 @@ use crate::value::time::{self, Written};
 use crate::value::{Arena, DIGITS_MAX, Decimal, Failure, Rounding, Value};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Type {
+pub(crate) enum Type {
     Bool,
     /// With this many bits.
     Integer(u32),
@@ -41,7 +41,7 @@ const TYPES: &[(Type, &[&str])] = &[
 ];
 
 impl Type {
-    pub(super) fn named(written: &TypeName) -> Result<Self, SqlError> {
+    pub(crate) fn named(written: &TypeName) -> Result<Self, SqlError> {
         let (name, span) = (&*written.name.text, written.name.span);
         let Some((found, names)) = TYPES.iter().find(|(_, names)| names.contains(&name)) else {
             let names = TYPES.iter().flat_map(|(_, names)| names.iter().copied());

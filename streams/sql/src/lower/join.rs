@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use vltava_streams::{
-    Borrowed, Buffer, Event, JoinWindow, Raw, Reject, Table, fail_record, json, nullable, raw,
+    Borrowed, Buffer, Event, JoinWindow, Raw, Reject, Table, decoded, fail_record, json, nullable, raw,
 };
 
 use super::bytes::{RowFormat, read_list, read_pair, write_pair, write_part};
@@ -50,7 +50,7 @@ impl Lowering<'_> {
         if let Some((topic, parts)) = self.whole_table(join, &needed[1]) {
             self.at(span);
             self.keep(&join.store, &[]);
-            let table = self.app.stream(topic, (raw(), nullable(json()))).into_table(name);
+            let table = self.app.stream(topic, (raw(), decoded(nullable(json())))).into_table(name);
             return (look_up(records, table, join, is_read_first), left, Matched::Json(parts));
         }
         let (mut rows, format) = self.rows(&join.right, &needed[1], NullKeys::Drop);

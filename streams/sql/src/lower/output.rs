@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicName, TopicPartition};
 use vltava_protocol::record::record::Headers;
-use vltava_streams::{Emitter, Event, RawRecord, Timestamp, raw};
+use vltava_schemas::SchemaType;
+use vltava_streams::{Emitter, Encoder, Event, RawRecord, Timestamp, raw};
 
 use super::bytes::{
     NULL_GROUP, binary, gather, read_pair, read_result, topic_key, write_pair, write_result,
@@ -174,7 +175,7 @@ impl Writer {
         let output = &self.output;
         let Some(slots) = slots else {
             // A row whose key cannot be written has never been there.
-            if let Ok(key) = self.table_key(record, arena) {
+            if let Ok(key) = self.table_key(record, arena).and_then(|key| self.encode_key(key, arena)) {
                 self.emit(key, None, record, out);
             }
             return Ok(());
@@ -183,7 +184,8 @@ impl Writer {
             Some(_) => self.table_key(record, arena)?,
             None => topic_key(&slots[output.key..=output.key], arena)?,
         };
-        let value = self.row.write(gather(&self.fields, slots, arena), arena)?.as_bytes();
+        let row = self.row.write(gather(&self.fields, slots, arena), arena)?;
+        let (key, value) = (self.encode_key(key, arena)?, self.encode_value(row, arena)?);
         let time = output.time.map(|slot| self.time(slots[slot], record)).transpose()?;
         let headers = output.headers.map(|slot| headers(slots[slot], arena)).transpose()?;
         match output.topic.map(|slot| topic(slots[slot])).transpose()? {
@@ -209,6 +211,26 @@ impl Writer {
             out.set_header(SORT_HEADER, Some(&rank));
         }
         Ok(())
+    }
+
+    fn encode_key<'a>(&self, key: Option<&'a [u8]>, arena: &'a Arena) -> Result<Option<&'a [u8]>, Failure> {
+        let (Some(encoder), Some(text)) = (&self.output.key_encoder, key) else { return Ok(key) };
+        let mut out = arena.buffer();
+        encoder.text(text, &mut arena.buffer(), &mut out).map_err(|error| {
+            Failure::new(format_args!("the key does not match the schema of its topic: {error}"))
+        })?;
+        Ok(Some(if self.output.is_dry { text } else { out.finish() }))
+    }
+
+    fn encode_value<'a>(&self, row: &'a str, arena: &'a Arena) -> Result<&'a [u8], Failure> {
+        let Some(encoder) = &self.output.value_encoder else { return Ok(row.as_bytes()) };
+        let mut out = arena.buffer();
+        if let Err(error) = encoder.json(row.as_bytes(), &mut out)
+            && !encode_without_nulls(encoder, row, &mut out, arena)?
+        {
+            return Err(Failure::new(format_args!("the row does not match the schema of its topic: {error}")));
+        }
+        Ok(if self.output.is_dry { row.as_bytes() } else { out.finish() })
     }
 
     fn emit(
@@ -261,6 +283,24 @@ impl Writer {
             time => Ok(Timestamp(time)),
         }
     }
+}
+
+/// In JSON Schema, an optional field that is missing may match where a null does not. SQL has only NULL.
+fn encode_without_nulls(encoder: &Encoder, row: &str, out: &mut Vec<u8>, arena: &Arena) -> Result<bool, Failure> {
+    if encoder.registered().schema.schema_type() != SchemaType::Json {
+        return Ok(false);
+    }
+    let mut json = arena.row_writer();
+    json.push('{');
+    for member in Value::Json(row).members('{', arena)? {
+        let member = member?;
+        if member.json != "null" {
+            member.write_name(&mut json);
+            json.push_str(member.json);
+        }
+    }
+    json.push('}');
+    Ok(encoder.json(json.finish()?.as_bytes(), out).is_ok())
 }
 
 fn topic(value: Value<'_>) -> Result<Option<&str>, Failure> {

@@ -1,5 +1,6 @@
 //! Reads a record into slots, and runs the steps without state that follow.
 
+use vltava_schemas::Type;
 use vltava_streams::{InputField, JsonType, RawRecord, Timestamp, TypeCounts};
 
 use super::aggregate::Groups;
@@ -46,10 +47,14 @@ pub(super) enum Layout {
 #[derive(Clone)]
 pub(super) struct Parts {
     /// `None` for the results of a worker, whose fields are not counted.
-    topic: Option<String>,
+    pub(super) topic: Option<String>,
     /// The slot of the whole object and its fields, if any of them is needed.
-    object: Option<(Slot, Fields)>,
-    others: Vec<(Member, Slot)>,
+    pub(super) object: Option<(Slot, Fields)>,
+    /// Whether the whole object is needed.
+    pub(super) is_whole: bool,
+    /// The fields that are dates (`true`) or instants by the topic's schema. JSON has them as texts.
+    times: Vec<(Slot, bool)>,
+    pub(super) others: Vec<(Member, Slot)>,
 }
 
 /// The result of a join operator: a left row and what it has matched.
@@ -70,7 +75,7 @@ pub(super) enum Matched {
 }
 
 /// Gets each row that a record has become.
-type Each<'e> = dyn FnMut(&[Value<'_>]) -> Result<(), Failure> + 'e;
+pub(super) type Each<'e> = dyn FnMut(&[Value<'_>]) -> Result<(), Failure> + 'e;
 
 impl Reader {
     /// The fields that it reads of a user's records.
@@ -161,7 +166,7 @@ impl Reader {
     }
 
     /// Runs the steps from an index on. It calls itself once for each `UNNEST`.
-    fn run<'a>(
+    pub(super) fn run<'a>(
         &'a self,
         from: usize,
         time: Timestamp,
@@ -250,8 +255,15 @@ impl Parts {
             needed.contains(slot) && !matches!(member, Member::Field(_))
         };
         let others = columns[record].members.iter().filter(is_other).cloned().collect();
+        let time = |(_, slot): (&str, Slot)| match columns[slot].ty.as_deref()? {
+            Type::Date => Some((slot, true)),
+            Type::Timestamp => Some((slot, false)),
+            _ => None,
+        };
         Self {
             topic: topic.map(str::to_owned),
+            is_whole: needed.contains(&record),
+            times: fields.iter().flat_map(Fields::iter).filter_map(time).collect(),
             object: fields.map(|fields| (record, fields)),
             others,
         }
@@ -271,9 +283,29 @@ impl Parts {
     ) -> Result<(), Failure> {
         if let (Some((slot, fields)), Some(value)) = (&self.object, record.value) {
             slots[*slot] = fields.read(value, slots, arena)?;
+        }
+        self.finish(record, types, slots, arena)
+    }
+
+    /// Does the rest, once the fields are in their slots.
+    pub(super) fn finish<'a>(
+        &self,
+        record: &RawRecord<'a>,
+        types: &mut [TypeCounts],
+        slots: &mut [Value<'a>],
+        arena: &'a Arena,
+    ) -> Result<(), Failure> {
+        if let (Some((_, fields)), Some(_)) = (&self.object, record.value) {
             for ((_, slot), counts) in fields.iter().zip(types) {
                 counts.count(json_type(slots[slot]));
             }
+        }
+        for &(slot, is_date) in &self.times {
+            slots[slot] = match (slots[slot].to_time(), is_date) {
+                (Some(date @ Value::Date(_)), true) => date,
+                (Some(Value::Instant(micros) | Value::Local(micros)), false) => Value::Instant(micros),
+                _ => slots[slot],
+            };
         }
         for (member, slot) in &self.others {
             slots[*slot] = match (member, record.value) {

@@ -1,5 +1,8 @@
 //! The items of `FROM`: topics, subqueries, and the functions for tables, time and windows.
 
+use std::sync::Arc;
+
+use vltava_schemas::Type;
 use vltava_streams::{hopping, tumbling};
 
 use super::options::{boolean, dotted, length, show, text};
@@ -169,12 +172,14 @@ impl<'a> Binder<'a> {
         self.columns[record].value_of =
             Some(ValueOf { topic: topic.to_owned(), added: Vec::new() });
         let node = Node::new(Source::Scan { topic: topic.to_owned(), reading, record }, span);
+        // Producers have chosen partitions by the encoded keys.
+        let is_misplaced = self.declare(topic, record, span)? || self.options.repartition;
         let key = self.member(record, &Member::Key);
         let own = Key { slots: vec![key], form: KeyForm::Topic };
         let placed = Placed { key: own.clone(), partitions: Some(info.partitions) };
         let mut rows = Rows {
             table: is_table.then_some(own),
-            placed: Some(placed).filter(|_| !self.options.repartition),
+            placed: Some(placed).filter(|_| !is_misplaced),
             has_state: false,
             ..self.after(node, topic, Vec::new())
         };
@@ -292,8 +297,8 @@ impl<'a> Binder<'a> {
         }
         let mut joined = self.timed_argument(input, time)?;
         let of = format!("{} {text}", joined.rows.origin);
-        let start = self.column(&format!("({of}).window_start"));
-        let end = self.column(&format!("({of}).window_end"));
+        let start = self.typed_column(&format!("({of}).window_start"), Type::Timestamp);
+        let end = self.typed_column(&format!("({of}).window_end"), Type::Timestamp);
         let items = &mut joined.relations[0].items;
         items.retain(|(name, _)| !matches!(name.as_deref(), Some("window_start" | "window_end")));
         items.push((Some("window_start".to_owned()), start));
@@ -370,6 +375,9 @@ impl<'a> Binder<'a> {
         };
         let (array, text) = left.names(self).program(value)?;
         let element = self.column(&format!("unnest({text})"));
+        if let Some(Type::Array(item)) = left.names(self).type_of(value, &|_| 0).as_deref() {
+            self.columns[element].ty = Some(Arc::new(Type::clone(item)));
+        }
         left.rows.node.ops.push(Op::Unnest { element, array, keeps_empty });
         let kind = if keeps_empty { " LEFT JOIN" } else { "," };
         left.rows.origin =

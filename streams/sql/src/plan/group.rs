@@ -1,5 +1,7 @@
 //! `GROUP BY`, and aggregates.
 
+use vltava_schemas::Type;
+
 use super::scope::Names;
 use super::tree::{AggregateCall, Aggregation, Node, Op, Slot, Source, Window};
 use super::{Binder, Rows, TEXT_BYTES_MAX, shorten};
@@ -56,8 +58,8 @@ impl Names<'_, '_> {
         }
         let slots: Vec<_> = keys.iter().map(|(_, slot)| *slot).collect();
         let text = format!("{} by {}", rows.origin, self.binder.texts(&slots));
-        let key = self.binder.column(&format!("({text})._key"));
-        let time = self.binder.column(&format!("({text})._time"));
+        let key = self.binder.typed_column(&format!("({text})._key"), Type::Text);
+        let time = self.binder.typed_column(&format!("({text})._time"), Type::Timestamp);
         let is_over_table = rows.table.is_some();
         self.group = Some(Group { keys, aggregates: Vec::new(), before, is_over_table, key, time });
         Ok(())
@@ -95,6 +97,7 @@ impl Names<'_, '_> {
         let (program, text) = (function.input(call, self)?, self.describe(expr));
         // The input has a slot of its own, so that a stored row says which aggregate each value is for.
         let (input, result) = (self.binder.column(&text), self.binder.column(&text));
+        self.binder.columns[result].ty = self.type_of(expr, &|_| 0);
         group.before.push(Op::Let(input, program));
         let is_distinct = call.is_distinct && function.can_subtract();
         group.aggregates.push((identity, AggregateCall { function, is_distinct, input, result }));

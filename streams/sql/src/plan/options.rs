@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use vltava_protocol::ids::TopicName;
+use vltava_schemas::SchemaType;
 use vltava_streams::{Limits, Start, Timestamp};
 
 use crate::ast::{Expr, ExprKind, Name, TypeName};
@@ -10,10 +11,11 @@ use crate::error::{Span, SqlError, closest};
 use crate::expr::constant;
 use crate::value::Value;
 
-const NAMES: [&str; 12] = [
+const NAMES: [&str; 13] = [
     "ahead",
     "cpu_limit",
     "errors",
+    "format",
     "grace",
     "idle",
     "keep",
@@ -47,6 +49,17 @@ pub(crate) struct Options {
     pub(crate) repartition: bool,
     pub(crate) matches_limit: Option<usize>,
     pub(crate) limits: Limits,
+    /// `None` for the schema that the target has, or else JSON.
+    pub(crate) format: Option<Format>,
+}
+
+/// The format of the values that a pipeline writes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Format {
+    /// Without a schema.
+    Json,
+    /// With a schema that the statement defines.
+    Schema(SchemaType),
 }
 
 impl Options {
@@ -82,12 +95,14 @@ impl Options {
             repartition: false,
             matches_limit: None,
             limits: Limits::default(),
+            format: None,
         }
     }
 
     fn set(&mut self, name: &Name, value: &Expr) -> Result<(), SqlError> {
         match name.text.to_ascii_lowercase().as_str() {
             "errors" => self.errors = topic(value)?,
+            "format" => self.format = Some(format(value)?),
             "late" => self.late = Some(topic(value)?),
             "grace" => self.grace = duration(value)?,
             "idle" => self.idle = Some(length(value)?),
@@ -200,6 +215,19 @@ pub(crate) fn show(duration: Duration) -> String {
     let whole = units.into_iter().find(|(unit, _)| millis >= *unit && millis.is_multiple_of(*unit));
     let (unit, name) = whole.unwrap_or((1, "ms"));
     format!("{}{name}", millis / unit)
+}
+
+fn format(expr: &Expr) -> Result<Format, SqlError> {
+    match text(expr)?.to_ascii_lowercase().as_str() {
+        "json" => Ok(Format::Json),
+        "avro" => Ok(Format::Schema(SchemaType::Avro)),
+        "protobuf" => Ok(Format::Schema(SchemaType::Protobuf)),
+        "json_schema" => Ok(Format::Schema(SchemaType::Json)),
+        _ => {
+            let help = "write 'avro', 'protobuf', 'json_schema' or 'json'";
+            Err(SqlError::new(expr.span, "this is no format", help))
+        }
+    }
 }
 
 fn start(expr: &Expr) -> Result<Start, SqlError> {

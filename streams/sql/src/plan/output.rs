@@ -34,7 +34,11 @@ impl Binder<'_> {
             topic: None,
             order,
             is_query: create.is_none(),
+            key_encoder: None,
+            value_encoder: None,
+            is_dry: false,
         };
+        let mut field_spans = Vec::new();
         for ((name, slot), span) in relation.items.into_iter().zip(spans) {
             match name.as_deref().filter(|_| create.is_some()) {
                 Some("_key") => set_key(&mut output, slot, span)?,
@@ -49,11 +53,15 @@ impl Binder<'_> {
                         "give the column another name, with AS",
                     ));
                 }
-                _ => output.fields.push((name, slot)),
+                _ => {
+ output.fields.push((name, slot));
+ field_spans.push(span);
+ }
             }
         }
         if let Some(create) = create {
             self.check_target(create, &output)?;
+            self.encode(create, &mut output, &field_spans)?;
             let is_filter = |op: &Op| matches!(op, Op::Filter(_));
             match &mut *rows.node.source {
                 Source::Nothing => return Err(needs_from(rows.node.span)),

@@ -60,6 +60,8 @@ impl<'a> Binder<'a> {
         let mut measures = Vec::new();
         for (expr, name) in &clause.measures {
             let slot = self.column(&format!("{origin}.{}", canonical(expr)));
+            let skip = |path: &[Name]| usize::from(path.len() > 1 && variables.contains_key(&path[0].text));
+            self.columns[slot].ty = Names::new(self, &relations, rows.time).type_of(expr, &skip);
             measures.push((slot, formula(self, expr, None)?));
             add_column(&mut items, &name.text, slot, name.span)?;
         }

@@ -12,6 +12,8 @@ use crate::expr::{Binding, Program, Scope, canonical_with, children, compile};
 use crate::value::{OwnedValue, Value};
 
 const DAY_MS: i64 = 86_400_000;
+/// The most columns that an error lists.
+const LISTED_MAX: usize = 30;
 
 /// The names that one clause of a `SELECT` can use.
 pub(super) struct Names<'s, 'a> {
@@ -44,10 +46,16 @@ impl<'s, 'a> Names<'s, 'a> {
         let (program, text) = self.program(expr)?;
         // Equal expressions share a slot, so a column is known to be the key that another clause computes.
         let identity = self.identify(expr);
-        Ok(*self
-            .computed
-            .entry(identity)
-            .or_insert_with(|| self.binder.assign(program, &text, ops)))
+        if let Some(slot) = self.computed.get(&identity) {
+            return Ok(*slot);
+        }
+        let is_new = program.as_slot().is_none();
+        let slot = self.binder.assign(program, &text, ops);
+        if is_new {
+            self.binder.columns[slot].ty = self.type_of(expr, &|_| 0);
+        }
+        self.computed.insert(identity, slot);
+        Ok(slot)
     }
 
     /// The text of an expression without aliases: `sum(orders.total)`.
@@ -78,6 +86,12 @@ impl<'s, 'a> Names<'s, 'a> {
 
     /// The column with which a path starts, and how many of its names that takes.
     pub(super) fn resolve(&mut self, path: &[Name]) -> Result<(Slot, usize), SqlError> {
+        let (slot, taken) = self.resolve_start(path)?;
+        self.binder.type_within(slot, &path[taken..])?;
+        Ok((slot, taken))
+    }
+
+    fn resolve_start(&mut self, path: &[Name]) -> Result<(Slot, usize), SqlError> {
         let (first, relations) = (&path[0], self.relations);
         let by_alias = relations.iter().find(|it| it.alias.as_ref() == Some(&first.text));
         match (by_alias, path.get(1)) {
@@ -86,7 +100,7 @@ impl<'s, 'a> Names<'s, 'a> {
             _ => {}
         }
         let named: Vec<_> = relations.iter().filter(|it| named(it, first).is_some()).collect();
-        let is_open = |it: &&Relation| !it.is_element && objects(it).next().is_some();
+        let is_open = |it: &&Relation| !it.is_element && self.objects_with(it, first).next().is_some();
         let candidates = match first.text.as_str() {
             _ if !named.is_empty() => named,
             "_time" if !relations.is_empty() => return Ok((self.time, 1)),
@@ -97,7 +111,7 @@ impl<'s, 'a> Names<'s, 'a> {
         };
         match candidates[..] {
             [relation] => Ok((self.column_of(relation, first)?, 1)),
-            [] => Err(unknown(first, relations)),
+            [] => Err(self.unknown(first, relations)),
             _ => {
                 let aliases = candidates.iter().map(|it| it.alias.as_deref().unwrap_or("alias"));
                 let all: Vec<_> = aliases.map(|alias| format!("{alias}.{}", first.text)).collect();
@@ -124,14 +138,30 @@ impl<'s, 'a> Names<'s, 'a> {
                 _ => {}
             }
         }
-        match objects(relation).collect::<Vec<_>>()[..] {
+        match self.objects_with(relation, name).collect::<Vec<_>>()[..] {
             [object] => Ok(self.binder.member(object, &Member::Field(name.text.clone()))),
-            [] => Err(unknown(name, std::slice::from_ref(relation))),
+            [] => Err(self.unknown(name, std::slice::from_ref(relation))),
             _ => {
                 let message = format!("{} could be in more than one * of the subquery", name.text);
                 Err(SqlError::new(name.span, message, "select it there by its name"))
             }
         }
+    }
+
+    /// The objects of a relation that may have a field.
+    fn objects_with(&self, relation: &Relation, name: &Name) -> impl Iterator<Item = Slot> {
+        objects(relation).filter(|object| {
+            let declared = self.binder.declared(*object);
+            declared.is_none_or(|columns| columns.iter().any(|it| it.name == name.text))
+        })
+    }
+
+    fn unknown(&self, name: &Name, relations: &[Relation]) -> SqlError {
+        let items = relations.iter().flat_map(|relation| &relation.items);
+        let objects = relations.iter().filter(|it| !it.is_element || relations.len() == 1).flat_map(objects);
+        let fields = objects.filter_map(|object| self.binder.declared(object)).flatten();
+        let named = items.filter_map(|(name, _)| name.as_deref());
+        unknown_among(name, named.chain(fields.map(|it| it.name.as_str())))
     }
 }
 
@@ -154,6 +184,7 @@ impl Scope for Names<'_, '_> {
             }
         }
         self.note_comparison(expr);
+        self.check_comparison(expr)?;
         match self.grouped(expr)? {
             Some(slot) => Ok(Some(Binding::Slot(slot))),
             None => Ok(self.worker_result(expr)?.map(Binding::Slot)),
@@ -201,14 +232,15 @@ fn objects(relation: &Relation) -> impl Iterator<Item = Slot> {
     relation.items.iter().filter(|(name, _)| name.is_none()).map(|(_, slot)| *slot)
 }
 
-fn unknown(name: &Name, relations: &[Relation]) -> SqlError {
-    let items = relations.iter().flat_map(|relation| &relation.items);
-    let names: Vec<_> = items.filter_map(|(name, _)| name.as_deref()).collect();
+/// The error for a name that is none of these columns.
+pub(super) fn unknown_among<'n>(name: &Name, names: impl Iterator<Item = &'n str>) -> SqlError {
+    let names: Vec<_> = names.collect();
     let same = names.iter().copied().find(|other| other.eq_ignore_ascii_case(&name.text));
     let help = match (same, crate::error::closest(&name.text, names.iter().copied())) {
         (Some(same), _) => format!("names keep their case: write {same}"),
         (_, Some(near)) => format!("write {near}"),
-        _ if relations.is_empty() => "add FROM, or write a text in single quotes".to_owned(),
+        _ if names.is_empty() => "add FROM, or write a text in single quotes".to_owned(),
+        _ if names.len() > LISTED_MAX => "DESCRIBE lists the columns of a topic".to_owned(),
         _ => format!("the columns are {}", names.join(", ")),
     };
     SqlError::new(name.span, format!("there is no column {}", name.text), help)

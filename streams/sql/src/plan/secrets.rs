@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use vltava_schemas::{Column, Type};
 use vltava_streams::{Buffer, Json, Keys};
 
 use super::Binder;
@@ -44,6 +45,19 @@ impl<'a> Binder<'a> {
             value.added.extend(names.iter().map(|name| format!("{name}_token")));
         }
         self.columns[element].value_of = value_of;
+        if let Some(columns) = self.declared(object) {
+            let mut columns = columns.to_vec();
+            for field in &all[2..] {
+                if let ExprKind::Path(path) = &field.kind {
+                    self.type_within(object, path)?;
+                }
+            }
+            for name in names.iter().filter(|_| seals).map(|name| format!("{name}_token")) {
+                columns.retain(|column| column.name != name);
+                columns.push(Column { name, ty: Type::Text, nullable: false });
+            }
+            self.columns[element].ty = Some(Arc::new(Type::Record(columns)));
+        }
         let run: Run = if seals {
             Arc::new(move |args, arena| seal(&keys, &names, args[0], arena))
         } else {

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use vltava_schemas::Type;
+
 use super::from::{Joined, needs_from};
 use super::group::has_aggregate;
 use super::options::count;
@@ -256,6 +258,7 @@ impl<'a> Binder<'a> {
             self.columns[slot].prefix =
                 common(parts.iter().map(|it| &self.columns[*it].prefix[..]));
             self.columns[slot].parts = parts;
+            self.columns[slot].ty = self.common_type(slot);
             slots.push(slot);
             Some(slot)
         };
@@ -400,7 +403,7 @@ impl Projection {
         let partition = over.partition_by.iter().map(|key| names.slot(key, &mut self.ops));
         let partition = partition.collect::<Result<_, _>>()?;
         let order = self.order(names, &over.order_by, false)?;
-        let place = names.binder.column("place");
+        let place = names.binder.typed_column("place", Type::Long);
         self.ranking = Some(Ranking { partition, order, place, span });
         Ok(place)
     }

@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use vltava_streams::{JoinWindow, Keys, Sink, TimeWindows};
+use vltava_schemas::{Schema, Type};
+use vltava_streams::{Encoder, JoinWindow, Keys, Sink, TimeWindows};
 
 use super::options::Options;
 use crate::ast::Name;
@@ -49,6 +50,10 @@ pub(crate) struct Uses {
     pub(crate) calls: Vec<Name>,
     /// The worker that gets the results, and their inbox.
     pub(crate) push: Option<(String, Store)>,
+    /// See [`Plan::schemas`](crate::Plan::schemas).
+    pub(crate) schemas: BTreeMap<String, u32>,
+    /// See [`Plan::new_schema`](crate::Plan::new_schema).
+    pub(crate) new_schema: Option<(String, Arc<Schema>)>,
 }
 
 impl Uses {
@@ -77,6 +82,10 @@ pub(crate) struct Column {
     pub(crate) prefix: String,
     /// Of a `_key`: whether an operator expects its producers to put equal ones into one partition.
     pub(crate) is_trusted: bool,
+    /// The type of its values, if schemas or casts determine it.
+    pub(crate) ty: Option<Arc<Type>>,
+    /// Of a record: whether the keys of its topic have a schema.
+    pub(crate) decodes_keys: bool,
 }
 
 /// The fields that a statement names, by their topics and their path. After `UNION ALL`, one of several
@@ -318,6 +327,10 @@ pub(crate) struct Output {
     pub(crate) topic: Option<Slot>,
     pub(crate) order: Vec<SortKey>,
     pub(crate) is_query: bool,
+    pub(crate) key_encoder: Option<Arc<Encoder>>,
+    pub(crate) value_encoder: Option<Arc<Encoder>>,
+    /// Whether the encoders only check.
+    pub(crate) is_dry: bool,
 }
 
 impl Node {

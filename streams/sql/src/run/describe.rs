@@ -1,13 +1,18 @@
-//! The fields that JSON records have: for `DESCRIBE`, and for the columns of a dry run.
+//! The fields that records have: for `DESCRIBE`, and for the columns of a dry run.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use vltava_protocol::ids::Offset;
 use vltava_protocol::record::batch::split_batches;
+use vltava_protocol::record::record::Record;
+use vltava_schemas::wire::{self, SchemaKey, VALUE_HEADER};
+use vltava_schemas::{Column, MessageId, Schema, Type};
 
 use super::error::RunError;
+use crate::plan::types::type_name;
 use crate::value::{Arena, Failure, Value, with_arena};
 
 /// The most fields that are described, and the longest name of one, in bytes.
@@ -18,6 +23,8 @@ const DEPTH_MAX: usize = 5;
 /// How many elements of each array are examined.
 const ELEMENTS_MAX: usize = 16;
 const EXAMPLE_CHARS_MAX: usize = 60;
+/// Records with further schemas count as no objects.
+const SCHEMAS_MAX: usize = 100;
 
 /// A field, and the values that it had.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +56,44 @@ pub struct Description {
     pub is_cut_off: bool,
 }
 
+impl Description {
+    /// Replaces the fields with the columns that a statement can name in a topic with this schema, and gives
+    /// them their declared types. Nulls and examples remain those of the records.
+    pub fn declare(&mut self, schema: &Schema) {
+        let Some(columns) = schema.columns(MessageId::FIRST).filter(|all| !all.is_empty()) else { return };
+        let seen = std::mem::take(&mut self.fields);
+        let objects = self.records - self.tombstones - self.not_objects;
+        let mut left: Vec<_> = named("", &columns).map(|it| (it, objects)).collect();
+        self.is_cut_off = false;
+        while let Some(((name, ty), missing)) = left.pop() {
+            if self.fields.len() == FIELDS_MAX {
+                self.is_cut_off = true;
+                break;
+            }
+            match ty {
+                Type::Record(columns) => left.extend(named(&format!("{name}."), columns).map(|it| (it, 0))),
+                Type::Array(item) => left.push(((format!("{name}[]"), item), 0)),
+                _ => {}
+            }
+            let seen = seen.iter().find(|field| field.name == name);
+            let count = seen.iter().flat_map(|it| &it.types).map(|(_, count)| count).sum();
+            let (nulls, example) = seen.map_or((missing, None), |it| (it.nulls, it.example.clone()));
+            self.fields.push(Field { name, types: vec![(type_name(ty), count)], nulls, example });
+        }
+    }
+}
+
+/// The paths and the types of some columns, the last one first.
+fn named<'c>(prefix: &str, columns: &'c [Column]) -> impl Iterator<Item = (String, &'c Type)> {
+    columns.iter().rev().map(move |column| (format!("{prefix}{}", column.name), &column.ty))
+}
+
+/// The schema that the value of a record names, and its payload.
+fn split_value<'a>(record: &Record<'a>, scratch: &'a mut Vec<u8>) -> Option<(SchemaKey, &'a [u8])> {
+    let header = record.headers.iter().filter(|it| it.key == VALUE_HEADER.as_bytes()).last();
+    wire::split(record.value?, header.and_then(|it| it.value), scratch).ok()
+}
+
 /// Collects a [`Description`] from records.
 #[derive(Debug, Default)]
 pub struct Describer {
@@ -56,15 +101,39 @@ pub struct Describer {
     indexes: HashMap<String, usize>,
     /// For each field: the index of the field that contains it, and how often it was an object.
     nesting: Vec<(Option<usize>, u64)>,
+    /// `None` for those that do not exist.
+    schemas: BTreeMap<SchemaKey, Option<Arc<Schema>>>,
 }
 
 impl Describer {
     /// Examines whole batches, as they are in the log, without the records before `from`.
     pub fn push(&mut self, from: Offset, batches: &Bytes) -> Result<(), RunError> {
-        each_record(from, batches, &mut |key, value| {
-            self.description.keyless += u64::from(key.is_none());
-            self.add(value);
+        let (mut scratch, mut json) = (Vec::new(), Vec::new());
+        each_record(from, batches, &mut |record| {
+            self.description.keyless += u64::from(record.key.is_none());
+            json.clear();
+            let is_decoded = split_value(record, &mut scratch).is_some_and(|(key, payload)| {
+                let schema = self.schemas.get(&key).and_then(Option::as_ref);
+                schema.is_some_and(|schema| schema.to_json(payload, &mut json).is_ok())
+            });
+            self.add(if is_decoded { Some(&json) } else { record.value });
         })
+    }
+
+    /// The schemas to [provide](Self::provide_schema) before these batches are pushed.
+    pub fn wanted_schemas(&self, from: Offset, batches: &Bytes) -> Result<BTreeSet<SchemaKey>, RunError> {
+        let (mut wanted, mut scratch) = (BTreeSet::new(), Vec::new());
+        each_record(from, batches, &mut |record| {
+            let key = split_value(record, &mut scratch).map(|(key, _)| key);
+            let has_room = self.schemas.len() + wanted.len() < SCHEMAS_MAX;
+            wanted.extend(key.filter(|key| has_room && !self.schemas.contains_key(key)));
+        })?;
+        Ok(wanted)
+    }
+
+    /// Takes the answer of the registry. `None` says that the schema does not exist.
+    pub fn provide_schema(&mut self, key: SchemaKey, schema: Option<Arc<Schema>>) {
+        self.schemas.insert(key, schema);
     }
 
     /// The description of all records so far.
@@ -154,8 +223,7 @@ impl Describer {
     }
 }
 
-/// Gets the key and the value of a record.
-type Each<'a> = dyn FnMut(Option<&[u8]>, Option<&[u8]>) + 'a;
+type Each<'a> = dyn FnMut(&Record<'_>) + 'a;
 
 /// Passes on each record of whole batches, from an offset on.
 pub(super) fn each_record(
@@ -172,7 +240,7 @@ pub(super) fn each_record(
         for record in header.records(&batch, &mut buffer).map_err(RunError::batch)? {
             let record = record.map_err(RunError::batch)?;
             if header.offset_of(record.offset_delta) >= from {
-                each(record.key, record.value);
+                each(&record);
             }
         }
     }

@@ -74,8 +74,8 @@ impl FieldCheck {
     pub fn push(&mut self, topic: &str, from: Offset, batches: &Bytes) -> Result<(), RunError> {
         let topic = self.topics.get_mut(topic).filter(|it| !it.root.is_complete());
         let Some(Topic { records, others, root }) = topic else { return Ok(()) };
-        each_record(from, batches, &mut |_, value| {
-            let Some(Ok(text)) = value.map(str::from_utf8) else { return };
+        each_record(from, batches, &mut |record| {
+            let Some(Ok(text)) = record.value.map(str::from_utf8) else { return };
             let object = Value::Json(text.trim_ascii());
             if object.is_object() && with_arena(|arena| root.add(object, others, arena).is_ok()) {
                 *records += 1;

@@ -98,7 +98,7 @@ impl Civil {
 }
 
 /// Writes `10:00:00` or `10:00:00.25`.
-pub(super) fn write_clock(micros: u64, out: &mut Writer<'_>) {
+pub(crate) fn write_clock(micros: u64, out: &mut Writer<'_>) {
     let (seconds, mut fraction) = (micros / SECOND as u64, micros % SECOND as u64);
     out.push_digits(seconds / 3600, 2);
     out.push(':');

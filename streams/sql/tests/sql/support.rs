@@ -9,9 +9,11 @@ use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_protocol::record::record::Header;
+use vltava_schemas::wire::SchemaKey;
 use vltava_sql::ast::Statement;
 use vltava_sql::run::{Answer, Limits, Mode, Run, RunError, Step};
 use vltava_sql::{Catalog, DatabaseTable, Plan, SqlError, TopicInfo};
+use vltava_streams::log_access::schemas::Registered;
 use vltava_streams::testing::TestRecord;
 use vltava_streams::{Keys, Sink, SinkConnection, SinkError, SinkSource};
 
@@ -26,6 +28,9 @@ pub(crate) const LIMITS: Limits = Limits { rows_max: 1000, bytes_max: 64 << 20 }
 pub(crate) struct Cluster {
     pub(crate) topics: BTreeMap<String, TopicInfo>,
     pub(crate) records: Vec<(String, TestRecord)>,
+    /// The versions of all subjects, the oldest first.
+    pub(crate) schemas: Vec<(String, Registered)>,
+    pub(crate) is_stored: bool,
 }
 
 /// A database to which nothing connects.
@@ -44,6 +49,14 @@ impl Catalog for Cluster {
 
     fn topic_names(&self) -> Vec<String> {
         self.topics.keys().cloned().collect()
+    }
+
+    fn schema(&self, subject: &str) -> Result<Option<Registered>, String> {
+        Ok(self.schemas.iter().rfind(|it| it.0 == subject).map(|it| it.1.clone()))
+    }
+
+    fn is_stored(&self) -> bool {
+        self.is_stored
     }
 
     fn keys(&self, _: &str) -> Result<Keys, String> {
@@ -101,6 +114,11 @@ impl Cluster {
             answer_call(&mut run)?;
             let wanted = match run.step()? {
                 Step::Busy => continue,
+                Step::Schema(key) => {
+                    let mut all = self.schemas.iter().map(|it| &it.1);
+                    run.provide_schema(key, all.find(|it| key == SchemaKey::Id(it.id)));
+                    continue;
+                }
                 Step::Read { source, partition } => Some((source, partition)),
                 Step::Idle if !batches.is_empty() => None,
                 Step::Idle | Step::Done => break,

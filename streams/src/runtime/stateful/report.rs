@@ -48,6 +48,7 @@ impl StatefulExecutor {
         self.report_inboxes(is_active, &mut workers);
         if is_reading {
             causes.append(&mut workers);
+            causes.extend(self.schemas.cause(&self.task));
             causes.extend(self.rests_until.map(|_| Cause::new(WaitReason::CpuLimit, &first.tp, 0)));
             causes.extend(self.slowest_writer());
         }

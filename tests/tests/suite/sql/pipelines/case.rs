@@ -341,6 +341,7 @@ impl Case {
                     }
                     run.end(source, partition);
                 }
+                Step::Schema(key) => run.provide_schema(key, None),
                 Step::Busy => {}
                 Step::Idle | Step::Done => break,
             }

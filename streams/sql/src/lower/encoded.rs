@@ -1,0 +1,165 @@
+//! Reads the records that name a schema.
+//!
+//! The fields of Avro and Protobuf go to their slots without JSON in between. The whole object, as for `*`,
+//! is made only for the records that pass the conditions before its first use.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use base64::display::Base64Display;
+use base64::prelude::BASE64_STANDARD;
+use vltava_schemas::wire::split_prefix;
+use vltava_schemas::{self as schemas, DataError, MessageId, Schema, SchemaType};
+use vltava_streams::{RawRecord, Schemas, TypeCounts};
+
+use super::reader::{Each, Layout, Parts, Reader};
+use crate::plan::tree::{Member, Op, Slot};
+use crate::value::{Arena, Decimal, Failure, Value, time};
+
+/// The most projections that a step keeps. With one more, it makes them again.
+const PROJECTIONS_MAX: usize = 1000;
+
+/// What a step has besides its record.
+pub(super) struct Context<'c> {
+    /// See [`Reader::rows`].
+    pub(super) types: &'c mut [TypeCounts],
+    pub(super) schemas: &'c Schemas,
+    pub(super) projections: &'c mut Projections,
+}
+
+/// By the id of a schema and its message. `None` if that is no record.
+pub(super) type Projections = BTreeMap<(u32, MessageId), Option<Projection>>;
+
+/// Where the fields of one schema go. Fields are matched by name, and one that the schema lacks is NULL.
+#[derive(Clone)]
+pub(super) struct Projection {
+    /// Both by the index of the column.
+    wanted: Vec<bool>,
+    slots: Vec<Slot>,
+    /// The number of steps at the start that do not need the whole object.
+    early_ops: usize,
+}
+
+impl Reader {
+    /// Like [`Reader::rows`], also for a record that names a schema.
+    pub(super) fn decoded_rows<'a>(
+        &'a self,
+        record: &RawRecord<'a>,
+        Context { types, schemas, projections }: Context<'_>,
+        arena: &'a Arena,
+        each: &mut Each<'_>,
+    ) -> Result<(), Failure> {
+        let (Layout::Json { parts, .. }, Some(Ok((id, payload)))) =
+            (&self.layout, record.value.map(split_prefix))
+        else {
+            return self.rows(record, types, arena, each);
+        };
+        let needs_value = parts.others.iter().any(|(member, _)| *member == Member::Value);
+        let is_read = parts.topic.is_some() && (needs_value || parts.object.is_some());
+        let Some(schema) = schemas.get(id).filter(|_| is_read) else {
+            return self.rows(record, types, arena, each);
+        };
+        if schema.schema_type() == SchemaType::Json {
+            return self.rows(&RawRecord { value: Some(payload), ..*record }, types, arena, each);
+        }
+        let mismatch = |error: DataError| {
+            Failure::new(format_args!("its value does not match the schema {id}: {error}"))
+        };
+        let to_json = || {
+            let mut json = arena.buffer();
+            schema.to_json(payload, &mut json).map_err(mismatch)?;
+            arena.charge(json.len()).map(|()| json.finish())
+        };
+        if projections.len() > PROJECTIONS_MAX {
+            projections.clear();
+        }
+        let message = schema.message_of(payload).map_err(mismatch)?;
+        let projection = match projections.entry((id, message)) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(self.projection(parts, schema, message)),
+        };
+        let (Some(projection), Some((object, fields)), false) = (projection, &parts.object, needs_value)
+        else {
+            return self.rows(&RawRecord { value: Some(to_json()?), ..*record }, types, arena, each);
+        };
+        let (slots, mut failure) = (arena.slots(self.slot_count), None);
+        if !projection.wanted.is_empty() || !parts.is_whole {
+            let mut visit = |at: usize, value: schemas::Value<'_>| match convert(value, arena) {
+                Ok(value) => slots[projection.slots[at]] = value,
+                Err(error) => failure = Some((projection.slots[at], error)),
+            };
+            let read = schema.read_fields(payload, &projection.wanted, &mut arena.buffer(), &mut visit);
+            read.map_err(mismatch)?;
+        }
+        if let Some((slot, failure)) = failure {
+            let name = fields.iter().find(|(_, own)| *own == slot).map_or("", |(name, _)| name);
+            return Err(failure.within(name));
+        }
+        parts.finish(record, types, slots, arena)?;
+        for (op, _) in &self.ops[..projection.early_ops] {
+            match op {
+                Op::Let(slot, program) => slots[*slot] = program.eval(slots, arena)?,
+                Op::Time(slot) => slots[*slot] = Value::from_millis(record.timestamp.0),
+                Op::Filter(condition) if !condition.is_true(slots, arena)? => return Ok(()),
+                _ => {}
+            }
+        }
+        if parts.is_whole {
+            slots[*object] = Value::Json(str::from_utf8(to_json()?).map_err(Failure::new)?);
+        }
+        self.run(projection.early_ops, record.timestamp, slots, arena, each)
+    }
+
+    fn projection(&self, parts: &Parts, schema: &Schema, message: MessageId) -> Option<Projection> {
+        let ((object, fields), columns) = (parts.object.as_ref()?, schema.columns(message)?);
+        let mut slots: Vec<_> = columns.iter().map(|column| fields.slot(&column.name)).collect();
+        slots.truncate(slots.iter().rposition(Option::is_some).map_or(0, |last| last + 1));
+        let is_early = |(op, _): &&(Op, _)| match op {
+            Op::Let(_, program) | Op::Filter(program) => program.slots().all(|slot| slot != *object),
+            Op::Time(_) => true,
+            Op::Key(..) | Op::Unnest { .. } => false,
+        };
+        Some(Projection {
+            wanted: slots.iter().map(Option::is_some).collect(),
+            slots: slots.into_iter().map(Option::unwrap_or_default).collect(),
+            early_ops: self.ops.iter().take_while(is_early).count(),
+        })
+    }
+}
+
+/// The value that the JSON of a field would give, except that instants and dates have their types.
+fn convert<'a>(value: schemas::Value<'_>, arena: &'a Arena) -> Result<Value<'a>, Failure> {
+    let number = |number: Option<Decimal>| number.map(Value::Number).ok_or_else(Failure::overflow);
+    let written = |text: std::fmt::Arguments<'_>| {
+        let mut out = arena.row_writer();
+        out.write_fmt(text);
+        out.finish()
+    };
+    Ok(match value {
+        schemas::Value::Null => Value::Null,
+        schemas::Value::Boolean(value) => Value::Bool(value),
+        schemas::Value::Integer(value) => Value::integer(value),
+        schemas::Value::Float(value) if value.is_nan() => Value::Text("NaN"),
+        schemas::Value::Float(value) if value.is_infinite() => {
+            Value::Text(if value > 0.0 { "Infinity" } else { "-Infinity" })
+        }
+        schemas::Value::Float(value) => number(Decimal::parse(written(format_args!("{value:e}"))?))?,
+        schemas::Value::Decimal { unscaled, scale } => {
+            number(i32::try_from(scale).ok().and_then(|scale| Decimal::new(unscaled, scale)))?
+        }
+        schemas::Value::Text(text) => Value::Text(arena.text(text)),
+        schemas::Value::Bytes(bytes) => {
+            Value::Text(written(format_args!("{}", Base64Display::new(bytes, &BASE64_STANDARD)))?)
+        }
+        schemas::Value::Date(days) => Value::date(time::checked(i64::from(days).checked_mul(time::DAY))?),
+        schemas::Value::Time(nanos) => {
+            let mut out = arena.writer();
+            time::write_clock(nanos.unsigned_abs() / 1000, &mut out);
+            Value::Text(out.finish()?)
+        }
+        schemas::Value::Timestamp(nanos) => {
+            Value::Instant(time::checked(i64::try_from(nanos.div_euclid(1000)).ok())?)
+        }
+        schemas::Value::Json(json) => Value::parse_json(arena.bytes(json), arena)?,
+    })
+}

@@ -1,0 +1,159 @@
+//! Decodes the keys and values of a source.
+
+use vltava_protocol::ids::Offset;
+use vltava_protocol::record::record::Headers;
+use vltava_schemas::wire::{self, KEY_HEADER, SchemaKey, VALUE_HEADER};
+
+use super::{Known, Schemas, header, without};
+use crate::format::decoded::Form;
+use crate::format::json::Json;
+use crate::record::RawRecord;
+
+/// The size to which a buffer shrinks after a larger record.
+const BYTES_KEPT_MAX: usize = 1 << 20;
+
+/// The buffers of one source in one task.
+#[derive(Debug)]
+pub struct Decoder {
+    key: Option<Part>,
+    value: Option<Part>,
+    headers: Vec<u8>,
+}
+
+/// Decodes the keys, or the values.
+#[derive(Debug)]
+struct Part {
+    name: &'static str,
+    header: &'static str,
+    form: Form,
+    payload: Vec<u8>,
+    json: Vec<u8>,
+    scalar: Vec<u8>,
+}
+
+impl Decoder {
+    /// A part without a form stays as it is.
+    pub(crate) fn new(key: Option<Form>, value: Option<Form>) -> Self {
+        let part = |name, header, form: Option<Form>| {
+            let (payload, json, scalar) = Default::default();
+            Some(Part { name, header, form: form?, payload, json, scalar })
+        };
+        let (key, value) = (part("key", KEY_HEADER, key), part("value", VALUE_HEADER, value));
+        Self { key, value, headers: Vec::new() }
+    }
+
+    /// Whether [`Self::decode`] may change a record.
+    #[inline]
+    pub(crate) fn applies_to(&self, record: &RawRecord<'_>) -> bool {
+        DecodedParts { key: self.key.is_some(), value: self.value.is_some() }
+            .may_name_schema(record)
+    }
+
+    /// The decoded record, or why it fails.
+    pub(crate) fn decode<'a>(
+        &'a mut self,
+        mut record: RawRecord<'a>,
+        schemas: &Schemas,
+    ) -> Result<RawRecord<'a>, String> {
+        let names = [&self.key, &self.value].map(|part| part.as_ref().map(|part| part.header));
+        for (part, data) in [(&mut self.key, &mut record.key), (&mut self.value, &mut record.value)]
+        {
+            if let (Some(part), Some(bytes)) = (part, *data) {
+                *data = part.decode(bytes, record.headers, schemas)?;
+            }
+        }
+        Ok(RawRecord { headers: without(record.headers, names, &mut self.headers), ..record })
+    }
+}
+
+/// Which parts of a record need their schemas.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct DecodedParts {
+    pub(crate) key: bool,
+    pub(crate) value: bool,
+}
+
+impl DecodedParts {
+    #[inline]
+    pub(crate) fn may_name_schema(self, record: &RawRecord<'_>) -> bool {
+        let may_name =
+            |data: Option<&[u8]>| matches!(data, Some([0, ..])) || !record.headers.is_empty();
+        self.value && may_name(record.value) || self.key && may_name(record.key)
+    }
+
+    /// Whether the registry has answered for the schemas of a record in the batch with this first offset. If
+    /// not, the task [waits](Schemas::wanted).
+    pub(crate) fn are_ready(
+        self,
+        record: &RawRecord<'_>,
+        batch: Offset,
+        schemas: &mut Schemas,
+    ) -> bool {
+        let key = record.key.filter(|_| self.key).map(|data| (data, KEY_HEADER));
+        let value = record.value.filter(|_| self.value).map(|data| (data, VALUE_HEADER));
+        let parts = key.into_iter().chain(value);
+        let mut named = parts.filter_map(|(data, name)| schema_named(data, record.headers, name));
+        named.all(|key| schemas.require(key, record.source, batch))
+    }
+}
+
+/// The schema that a key or a value names, in its prefix or in the header with this name.
+#[inline]
+fn schema_named(data: &[u8], headers: Headers<'_>, name: &str) -> Option<SchemaKey> {
+    match header(headers, name) {
+        Some(header) => wire::split_header(header).ok().map(|(key, _)| key),
+        None => wire::split_prefix(data).ok().map(|(id, _)| SchemaKey::Id(id)),
+    }
+}
+
+impl Part {
+    fn decode<'a>(
+        &'a mut self,
+        data: &'a [u8],
+        headers: Headers<'_>,
+        schemas: &Schemas,
+    ) -> Result<Option<&'a [u8]>, String> {
+        let (name, header) = (self.name, header(headers, self.header));
+        for buffer in [&mut self.payload, &mut self.json, &mut self.scalar] {
+            buffer.clear();
+            buffer.shrink_to(BYTES_KEPT_MAX);
+        }
+        let (key, payload) = match wire::split(data, header, &mut self.payload) {
+            Ok(named) => named,
+            Err(_) if header.is_none() => return Ok(Some(data)),
+            Err(error) => return Err(format!("its {name} {error}")),
+        };
+        let Some(Known { registered, only_field }) = schemas.known.get(&key) else {
+            return Err(format!("its {name} names the schema {key}, which does not exist"));
+        };
+        if self.form == Form::Prefixed {
+            if header.is_none() {
+                return Ok(Some(data));
+            }
+            self.scalar.extend(wire::prefix(registered.id));
+            self.scalar.extend_from_slice(payload);
+            return Ok(Some(&self.scalar));
+        }
+        let decoded = registered.schema.to_json(payload, &mut self.json);
+        decoded.map_err(|error| format!("its {name} does not match the schema {key}: {error}"))?;
+        if self.form == Form::Json {
+            return Ok(Some(&self.json));
+        }
+        let whole = Json::lazy(&self.json).map_err(|error| format!("its {name}: {error}"))?;
+        let value = only_field.as_ref().map_or(Some(whole), |field| whole.get(field));
+        let Some(value) = value.filter(|value| !value.is_null()) else { return Ok(None) };
+        let no_integer = || format!("its {name} is not an integer of the format's size");
+        match (self.form, value.as_str()) {
+            (Form::Int32, _) => {
+                let number = value.as_i64().and_then(|it| i32::try_from(it).ok());
+                self.scalar.extend(number.ok_or_else(no_integer)?.to_be_bytes());
+            }
+            (Form::Int64, _) => {
+                self.scalar.extend(value.as_i64().ok_or_else(no_integer)?.to_be_bytes());
+            }
+            (_, Some(text)) => self.scalar.extend_from_slice(text.as_bytes()),
+            (_, None) => self.scalar.extend_from_slice(value.text().as_bytes()),
+        }
+        Ok(Some(&self.scalar))
+    }
+}

@@ -1,0 +1,272 @@
+//! Encodes the keys and values of an output.
+
+use std::sync::{Arc, OnceLock};
+
+use vltava_schemas::wire::{self, KEY_HEADER, VALUE_HEADER};
+use vltava_schemas::{Column, DataError, MessageId, SchemaType, Type};
+
+use super::without;
+use crate::format::decoded::Form;
+use crate::format::json::Json;
+use crate::format::protobuf::{without_indexes, without_prefix};
+use crate::log_access::schemas::{Registered, SchemaRequest};
+use crate::record::RawRecord;
+
+/// The schema of the keys or the values that [`to_encoded`](crate::Stream::to_encoded) writes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Encoding {
+    choice: Choice,
+    message: Option<String>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Choice {
+    Unchanged,
+    Latest,
+    Own(SchemaType, String),
+}
+
+impl Encoding {
+    /// No schema: the bytes are written as they are.
+    pub fn unchanged() -> Self {
+        Self { choice: Choice::Unchanged, message: None }
+    }
+
+    /// The latest version of the subject when the pipeline starts.
+    pub fn latest() -> Self {
+        Self { choice: Choice::Latest, message: None }
+    }
+
+    /// This Avro schema, which is registered when the pipeline starts.
+    pub fn avro(text: &str) -> Self {
+        Self::own(SchemaType::Avro, text)
+    }
+
+    /// This `.proto` file, which is registered when the pipeline starts.
+    pub fn protobuf(text: &str) -> Self {
+        Self::own(SchemaType::Protobuf, text)
+    }
+
+    /// This JSON Schema, which is registered when the pipeline starts.
+    pub fn json_schema(text: &str) -> Self {
+        Self::own(SchemaType::Json, text)
+    }
+
+    /// Writes the Protobuf message with this full name, instead of the first one of the file.
+    #[must_use]
+    pub fn message(self, name: &str) -> Self {
+        Self { message: Some(name.to_owned()), ..self }
+    }
+
+    fn own(schema_type: SchemaType, text: &str) -> Self {
+        Self { choice: Choice::Own(schema_type, text.to_owned()), message: None }
+    }
+}
+
+/// The schema of an output. It is known before the first task runs.
+#[derive(Debug)]
+pub(crate) struct OutputSchema {
+    pub(crate) subject: String,
+    pub(crate) request: SchemaRequest,
+    message: Option<String>,
+    encoder: OnceLock<Encoder>,
+}
+
+impl OutputSchema {
+    pub(crate) fn new(subject: String, Encoding { choice, message }: Encoding) -> Option<Self> {
+        let request = match choice {
+            Choice::Unchanged => return None,
+            Choice::Latest => SchemaRequest::Latest(subject.clone()),
+            Choice::Own(schema_type, text) => {
+                SchemaRequest::Register { subject: subject.clone(), schema_type, text }
+            }
+        };
+        Some(Self { subject, request, message, encoder: OnceLock::new() })
+    }
+
+    pub(crate) fn is_known(&self) -> bool {
+        self.encoder.get().is_some()
+    }
+
+    /// Takes the result of its request.
+    pub(crate) fn set(&self, registered: Registered) -> Result<(), String> {
+        let message = match &self.message {
+            Some(name) => {
+                registered.schema.find_message(name).ok_or(format!("it has no message {name}"))?
+            }
+            None => MessageId::FIRST,
+        };
+        self.encoder.get_or_init(|| Encoder::new(registered, message));
+        Ok(())
+    }
+}
+
+/// Writes keys or values with a schema, as Confluent's serializers do. Each method appends to `out`.
+#[derive(Clone, Debug)]
+pub struct Encoder {
+    registered: Registered,
+    message: MessageId,
+    columns: Option<Vec<Column>>,
+    /// Whether a text is more likely a number than a string.
+    takes_numbers: bool,
+    /// What comes between the prefix and a Protobuf message.
+    indexes: Option<Vec<u8>>,
+}
+
+impl Encoder {
+    /// An encoder for one message of a schema.
+    pub fn new(registered: Registered, message: MessageId) -> Self {
+        let schema = &registered.schema;
+        let encoded = |json: &str| {
+            let mut out = Vec::new();
+            schema.encode(message, json.as_bytes(), &mut out).ok().map(|()| out)
+        };
+        let indexes = match schema.schema_type() {
+            SchemaType::Protobuf if message == MessageId::FIRST => Some(vec![0]),
+            SchemaType::Protobuf => {
+                encoded("{}").filter(|it| without_indexes(it).is_some_and(<[u8]>::is_empty))
+            }
+            SchemaType::Avro | SchemaType::Json => None,
+        };
+        let takes_numbers = encoded("1").is_some() && encoded("\"one\"").is_none();
+        Self { columns: schema.columns(message), takes_numbers, indexes, message, registered }
+    }
+
+    /// Its schema.
+    pub fn registered(&self) -> &Registered {
+        &self.registered
+    }
+
+    /// The fields of its schema, if that is a record.
+    pub fn columns(&self) -> Option<&[Column]> {
+        self.columns.as_deref()
+    }
+
+    /// Encodes a JSON value.
+    pub fn json(&self, json: &[u8], out: &mut Vec<u8>) -> Result<(), DataError> {
+        let start = out.len();
+        out.extend(wire::prefix(self.registered.id));
+        self.registered.schema.encode(self.message, json, out).inspect_err(|_| out.truncate(start))
+    }
+
+    /// Encodes a string without its quotes, or any other value as JSON. For a record, this may also be the
+    /// value of its only field, or an array with those of all fields. `scratch` is a buffer to reuse.
+    pub fn text(
+        &self,
+        text: &[u8],
+        scratch: &mut Vec<u8>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), DataError> {
+        let text = str::from_utf8(text).map_err(|_| DataError::new("is not UTF-8"))?;
+        scratch.clear();
+        let Some(columns) = &self.columns else {
+            write_string(text, scratch);
+            let (first, second) = if self.takes_numbers {
+                (text.as_bytes(), &scratch[..])
+            } else {
+                (&scratch[..], text.as_bytes())
+            };
+            return self
+                .json(first, out)
+                .or_else(|error| self.json(second, out).map_err(|_| error));
+        };
+        let write_name = |column: &Column, out: &mut Vec<u8>| {
+            out.push(if out.is_empty() { b'{' } else { b',' });
+            write_string(&column.name, out);
+            out.push(b':');
+        };
+        match &columns[..] {
+            [only] if is_string(&only.ty) => {
+                write_name(only, scratch);
+                write_string(text, scratch);
+            }
+            _ if text.starts_with('{') => return self.json(text.as_bytes(), out),
+            [only] => {
+                // Otherwise the text could add fields.
+                Json::checked(text.as_bytes())
+                    .map_err(|_| DataError::new("is a string").in_field(&only.name))?;
+                write_name(only, scratch);
+                scratch.extend_from_slice(text.as_bytes());
+            }
+            _ => {
+                let array = Json::checked(text.as_bytes()).ok();
+                let array = array.filter(|array| array.items().count() == columns.len());
+                let array = array.ok_or_else(|| DataError::new("needs a value for each field"))?;
+                for (column, item) in columns.iter().zip(array.items()) {
+                    write_name(column, scratch);
+                    scratch.extend_from_slice(item.text().as_bytes());
+                }
+            }
+        }
+        scratch.push(b'}');
+        self.json(scratch, out)
+    }
+
+    /// Puts the prefix before a Protobuf message, and checks it.
+    fn message(&self, message: &[u8], out: &mut Vec<u8>) -> Result<(), DataError> {
+        let (Some(indexes), Some(message)) = (&self.indexes, without_prefix(message)) else {
+            return Err(DataError::new("a Protobuf message cannot be written with this schema"));
+        };
+        out.extend(wire::prefix(self.registered.id));
+        let start = out.len();
+        out.extend_from_slice(indexes);
+        out.extend_from_slice(message);
+        self.registered.schema.check(&out[start..])
+    }
+}
+
+/// Whether the values of a type are strings in JSON.
+fn is_string(ty: &Type) -> bool {
+    matches!(ty, Type::Text | Type::Bytes | Type::Date | Type::Time | Type::Timestamp)
+}
+
+fn write_string(text: &str, out: &mut Vec<u8>) {
+    serde_json::to_writer(out, text).expect("a string is JSON");
+}
+
+/// Encodes the records of one output in one task.
+#[derive(Clone, Debug)]
+pub(crate) struct RecordEncoder {
+    /// For the key and the value: the schema, the form of the bytes, and a buffer.
+    parts: [Option<(Arc<OutputSchema>, Form, Vec<u8>)>; 2],
+    scratch: Vec<u8>,
+}
+
+impl RecordEncoder {
+    pub(crate) fn new(parts: [(Option<Arc<OutputSchema>>, Form); 2]) -> Self {
+        let parts = parts.map(|(schema, form)| Some((schema?, form, Vec::new())));
+        Self { parts, scratch: Vec::new() }
+    }
+
+    /// The encoded record, or why it fails. A null stays a null.
+    pub(crate) fn encode<'a>(
+        &'a mut self,
+        mut record: RawRecord<'a>,
+    ) -> Result<RawRecord<'a>, String> {
+        let Self { parts, scratch } = self;
+        let names =
+            [parts[0].as_ref().and(Some(KEY_HEADER)), parts[1].as_ref().and(Some(VALUE_HEADER))];
+        for (part, data) in parts.iter_mut().zip([&mut record.key, &mut record.value]) {
+            let (Some((schema, form, out)), Some(bytes)) = (part, *data) else { continue };
+            let subject = &schema.subject;
+            let encoder = schema.encoder.get().ok_or_else(|| format!("{subject} is not known"))?;
+            out.clear();
+            let encoded = match form {
+                Form::Json => {
+                    encoder.json(wire::split_prefix(bytes).map_or(bytes, |(_, json)| json), out)
+                }
+                Form::Protobuf => encoder.message(bytes, out),
+                Form::Text | Form::Prefixed => encoder.text(bytes, scratch, out),
+                Form::Int32 | Form::Int64 => {
+                    let sign = i64::from(bytes[0].cast_signed() >> 7);
+                    let number = bytes.iter().fold(sign, |sum, byte| sum << 8 | i64::from(*byte));
+                    encoder.text(itoa::Buffer::new().format(number).as_bytes(), scratch, out)
+                }
+            };
+            encoded
+                .map_err(|error| format!("it does not match the schema of {subject}: {error}"))?;
+            *data = Some(out);
+        }
+        Ok(RawRecord { headers: without(record.headers, names, scratch), ..record })
+    }
+}
