@@ -220,7 +220,8 @@ impl Topology {
         topic: &str,
         (key, value): (K, V),
     ) -> Stream<Root<K, V>> {
-        read_topic(&self.plan, topic, Root { formats: (key, value), delay_ms: 0 })
+        let forms = (key.decodes_to(), value.decodes_to());
+        read_decoding(&self.plan, topic, Root { formats: (key, value), delay_ms: 0 }, forms)
     }
 
     /// Reads a topic as plain bytes, for a closure of [`Stream::flat_map_counting`] that decodes the values
@@ -300,22 +301,19 @@ impl Topology {
     }
 }
 
-/// A stream of the records in a topic. Those in an internal one are decoded already.
+/// A stream of the records in an internal topic. They are decoded already.
 #[track_caller]
 pub(crate) fn read_topic<K: Format, V: Format>(
     plan: &Arc<Mutex<Plan>>,
     topic: &str,
     root: Root<K, V>,
 ) -> Stream<Root<K, V>> {
-    let (key, value) = root.formats;
-    let forms = (key.decodes_to(), value.decodes_to());
-    let is_own = is_repartition(&TopicName::new(topic));
-    read_decoding(plan, topic, root, if is_own { (None, None) } else { forms })
+    read_decoding(plan, topic, root, (None, None))
 }
 
 /// A stream of the records in a topic, with the forms to which its keys and values are decoded.
 #[track_caller]
-fn read_decoding<K: Format, V: Format>(
+pub(crate) fn read_decoding<K: Format, V: Format>(
     plan: &Arc<Mutex<Plan>>,
     topic: &str,
     root: Root<K, V>,

@@ -56,7 +56,7 @@ pub enum Phase {
     Dropping,
 }
 
-/// The topics, secrets and workers that a statement names.
+/// The topics, schemas, secrets and workers that a statement names.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Uses {
@@ -73,6 +73,10 @@ pub struct Uses {
     /// The workers that it calls. They need not exist.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub workers: BTreeSet<String>,
+    /// The subjects of its topics, with the ids of their schemas when it was created. Like `reads`, they do
+    /// not follow later versions.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub schemas: BTreeMap<String, u32>,
     /// The timestamps of its results may be arbitrarily old. So outputs are created without a retention time,
     /// which would delete them at once.
     pub has_old_timestamps: bool,

@@ -23,11 +23,13 @@ use vltava_protocol::ids::{
 };
 use vltava_streams::CrashNotes;
 use vltava_streams::log_access::calls::{CallRequest, CallTicket};
+use vltava_streams::log_access::schemas::{NoSchema, SchemaRequest, SchemaTicket};
 use vltava_streams::log_access::{
     Committed, LogAccess, PartitionAccess, Position, Ticket, Topic, TopicIdPartition,
 };
 
 use self::partition_access::ClusterPartition;
+use self::schemas::{SchemaTask, node_gone};
 use self::statement::Running;
 use crate::Node;
 use crate::access::Access;
@@ -37,6 +39,7 @@ pub mod offsets;
 pub mod partition_access;
 mod queries;
 pub mod remote;
+mod schemas;
 pub(crate) mod statement;
 
 /// The caller on whose behalf pipelines read and write.
@@ -264,6 +267,18 @@ impl LogAccess for NodeLogs {
         let (application, question) = (application.to_owned(), question.to_owned());
         let log = log.clone();
         self.spawn(|node| queries::ask(node, application, log, question))
+    }
+
+    fn schema(&self, request: SchemaRequest) -> SchemaTicket {
+        let Some(node) = self.node.upgrade() else { return Box::new(node_gone()) };
+        let (image, mut access) = (node.follower.image(), access(node));
+        if let Some(running) = &self.statement {
+            let Some(owner) = access.acting_as_owner(&image, &running.statement.owner) else {
+                return Box::new(NoSchema::Refused("the pipeline's owner no longer exists".to_owned()));
+            };
+            access = owner;
+        }
+        Box::new(SchemaTask(self.tasks.spawn(async move { access.request_schema(&request).await })))
     }
 
     fn call(

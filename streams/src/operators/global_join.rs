@@ -23,7 +23,7 @@ use crate::task::outputs::{OutputId, Outputs};
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
 use crate::topology::plan::{Plan, PlanNode};
 use crate::topology::stream::Stream;
-use crate::topology::{Topology, read_topic};
+use crate::topology::{Topology, read_decoding, read_topic};
 
 /// A table that can be looked up by any key: see [`Topology::global_table`].
 #[derive(Clone, Debug)]
@@ -94,7 +94,7 @@ impl<K: Format, V: Format> GlobalTable<K, V> {
         let (plan, (key, value)) = (&self.plan, self.formats);
         let topic = name_of(&plan.lock().name, store);
         let root = Root { formats: (key, raw()), delay_ms: 0 };
-        let records = read_topic(plan, &self.topic, root.clone());
+        let records = read_decoding(plan, &self.topic, root.clone(), (key.decodes_to(), value.decodes_to()));
         records.node.check_formats(key, value);
         // It has a store of its own. Otherwise a join that is added later would miss the rows that were read
         // before.

@@ -21,6 +21,7 @@ mod limits;
 mod memory_log;
 mod mining;
 mod patterns;
+mod schemas;
 mod tables;
 mod topics;
 mod workers;

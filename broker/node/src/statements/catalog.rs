@@ -6,13 +6,16 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use vltava_metadata::MetadataImage;
 use vltava_metadata::config::topic::{ROWS, ROWS_TABLE};
 use vltava_metadata::image::TopicImage;
 use vltava_metadata::security::Operation;
 use vltava_metadata::statements::{Statement, Uses};
+use vltava_schemas::wire::SchemaKey;
 use vltava_sinks::{MySql, Postgres};
 use vltava_sql::{Catalog, DatabaseTable, Plan, TopicInfo, ast};
+use vltava_streams::log_access::schemas::{NoSchema, Registered, SchemaRequest};
 use vltava_streams::{Keys, Program, Sink};
 
 use crate::access::Access;
@@ -25,17 +28,24 @@ const SECRET_BYTES_MAX: u64 = 64 << 10;
 
 /// The topics and secrets that a user may name. Internal topics are never among them. Secrets are read from
 /// files, so do not bind on an async worker.
+///
+/// Binding never waits for the registry. Repeat it until [`SqlCatalog::fetch_schemas`] has nothing to fetch.
 #[derive(Clone, Debug)]
 pub struct SqlCatalog {
     access: Access,
     /// See [`Uses::reads`].
     partitions: BTreeMap<String, i32>,
+    /// By subject. `None` if a statement has asked for it, and it is not fetched yet. Clones share them.
+    schemas: Arc<Mutex<BTreeMap<String, Option<Fetched>>>>,
+    is_stored: bool,
 }
+
+type Fetched = Result<Option<Registered>, String>;
 
 impl Access {
     /// What the caller's statements can name. Reading a topic needs its own check.
     pub fn sql_catalog(&self) -> SqlCatalog {
-        SqlCatalog { access: self.clone(), partitions: BTreeMap::new() }
+        SqlCatalog { access: self.clone(), partitions: BTreeMap::new(), schemas: Arc::default(), is_stored: false }
     }
 }
 
@@ -54,6 +64,18 @@ impl Catalog for SqlCatalog {
         let mut names: Vec<_> = topics.map(|topic| topic.name.to_string()).collect();
         names.sort_unstable();
         names
+    }
+
+    fn schema(&self, subject: &str) -> Fetched {
+        let mut schemas = self.schemas.lock();
+        if !self.is_stored && self.access.schemas().exists() {
+            schemas.entry(subject.to_owned()).or_default();
+        }
+        schemas.get(subject).cloned().flatten().unwrap_or(Ok(None))
+    }
+
+    fn is_stored(&self) -> bool {
+        self.is_stored
     }
 
     fn keys(&self, secret: &str) -> Result<Keys, String> {
@@ -79,6 +101,49 @@ impl Catalog for SqlCatalog {
 }
 
 impl SqlCatalog {
+    /// The catalog in which a statement was created.
+    pub(super) async fn of_stored(access: Access, statement: &Statement) -> Result<Self, NoSchema> {
+        let mut schemas = BTreeMap::new();
+        for (subject, id) in &statement.uses.schemas {
+            let found = match access.request_schema(&SchemaRequest::Named(SchemaKey::Id(*id))).await {
+                Err(NoSchema::Missing) => Err(NoSchema::Refused(format!(
+                    "the schema {id} of {subject} was deleted: replace the statement"
+                ))),
+                found => found,
+            };
+            schemas.insert(subject.clone(), Some(Ok(Some(found?))));
+        }
+        let (partitions, schemas) = (statement.uses.reads.clone(), Arc::new(Mutex::new(schemas)));
+        Ok(Self { access, partitions, schemas, is_stored: true })
+    }
+
+    /// Fetches the schemas that were asked for, and taken to be missing. Returns whether any of them is not.
+    /// Then the result of binding is void.
+    pub async fn fetch_schemas(&self) -> bool {
+        let (asked, mut has_news) = (self.schemas.lock().clone(), false);
+        let mut outage = None;
+        for (subject, _) in asked.into_iter().filter(|(_, fetched)| fetched.is_none()) {
+            let found = match outage.clone() {
+                // Each request could wait as long as the first.
+                Some(outage) => Err(outage),
+                None => self.access.request_schema(&SchemaRequest::Latest(subject.clone())).await,
+            };
+            outage = found.clone().err().filter(|it| matches!(it, NoSchema::Unavailable(_)));
+            let fetched = match found {
+                Err(NoSchema::Missing) => Ok(None),
+                found => found.map(Some).map_err(|error| error.to_string()),
+            };
+            has_news |= !matches!(fetched, Ok(None));
+            self.schemas.lock().insert(subject, Some(fetched));
+        }
+        has_news
+    }
+
+    /// Makes the next statement see the latest schemas.
+    pub fn forget_schemas(&self) {
+        self.schemas.lock().clear();
+    }
+
     /// The content of a secret. No error has any part of it.
     fn secret(&self, name: &str) -> Result<String, String> {
         if !self.access.metadata().may_use_secret(name) {
@@ -135,14 +200,15 @@ fn uses_of(plan: &Plan, partitions: impl Fn(&str) -> i32, has_old_timestamps: bo
         prefix: writes.prefix.clone(),
         secrets: plan.secrets.iter().cloned().collect(),
         workers: plan.workers().cloned().collect(),
+        schemas: plan.schemas.clone(),
         has_old_timestamps,
     }
 }
 
-/// Binds a stored statement as it was meant, or says why that is not possible.
-pub(super) fn bind_stored(access: Access, statement: &Statement) -> Result<Plan, String> {
+/// Binds a stored statement in [its catalog](SqlCatalog::of_stored), or says why that is not possible.
+pub(super) fn bind_stored(catalog: &SqlCatalog, statement: &Statement) -> Result<Plan, String> {
     if statement.dialect != DIALECT {
-        let (dialect, node) = (statement.dialect, access.node_id());
+        let (dialect, node) = (statement.dialect, catalog.access.node_id());
         return Err(format!("it is in version {dialect} of the language: upgrade node {node}"));
     }
     let invalid = |error| format!("its statement is no longer valid: {error}");
@@ -151,8 +217,7 @@ pub(super) fn bind_stored(access: Access, statement: &Statement) -> Result<Plan,
         return Err("its text is not one CREATE PIPELINE".to_owned());
     };
     let reads = &statement.uses.reads;
-    let catalog = SqlCatalog { access, partitions: reads.clone() };
-    let plan = Plan::of_pipeline(create, &catalog).map_err(invalid)?;
+    let plan = Plan::of_pipeline(create, catalog).map_err(invalid)?;
     // Rights and cycles were checked for the list in the record.
     let partitions = |topic: &str| reads.get(topic).copied().unwrap_or_default();
     if uses_of(&plan, partitions, statement.uses.has_old_timestamps) != statement.uses {

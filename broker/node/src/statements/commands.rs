@@ -2,7 +2,7 @@
 //!
 //! | to | the caller needs, on the group with the pipeline's name | and |
 //! | --- | --- | --- |
-//! | create | `ALTER_CONFIGS` | the rights of an owner; `CREATE` on each output that is missing |
+//! | create | `ALTER_CONFIGS` | the rights of an owner; `CREATE` on each output that is missing; `WRITE` on the subject of a schema that it defines |
 //! | replace | also `DELETE` | to continue with the old state, the rights to the old secrets |
 //! | drop | `DELETE` | |
 //!
@@ -23,8 +23,9 @@ use vltava_metadata::statements::{Fence, Statement, Uses, base_name};
 use vltava_protocol::record::batch::crc32c;
 use vltava_sql::ast::{CreatePipeline, Name, Target};
 use vltava_sql::{Plan, Span, SqlError};
+use vltava_streams::log_access::schemas::{NoSchema, SchemaRequest};
 
-use super::catalog::{DIALECT, bind_stored, is_table, uses_in};
+use super::catalog::{DIALECT, SqlCatalog, bind_stored, is_table, uses_in};
 use super::compare::compare;
 use super::requests::{ask, ask_coordinator};
 use super::system;
@@ -97,9 +98,7 @@ impl Access {
         check_name(&name.text).map_err(|refusal| refused(refusal.into(), name.span))?;
         self.require(Operation::AlterConfigs, name)?;
         let image = node.controller.newest_image().await.map_err(|it| refused(it, name.span))?;
-        let (catalog, tree) = (self.sql_catalog(), create.clone());
-        let plan = blocking(move || Plan::of_pipeline(&tree, &catalog)).await?;
-        let plan = plan.map_err(StatementError::Invalid)?;
+        let plan = self.bind(create).await?;
         let mut new = NewStatement {
             name: name.text.clone(),
             text: create.text.clone(),
@@ -148,6 +147,7 @@ impl Access {
                 kept.join(", ")
             )
         });
+        new.uses.schemas.extend(self.register_schema(create, &plan).await?);
         self.create_outputs(outputs, false, create, &plan).await?;
         let stored = node.controller.change_statement(&|image| define(image, &new)).await;
         let fence = stored.map_err(refusal)?;
@@ -180,6 +180,42 @@ impl Access {
             ))
         })?;
         Ok(true)
+    }
+
+    async fn bind(&self, create: &CreatePipeline) -> Result<Plan, StatementError> {
+        let catalog = self.sql_catalog();
+        loop {
+            let (shared, tree) = (catalog.clone(), create.clone());
+            let plan = blocking(move || Plan::of_pipeline(&tree, &shared)).await?;
+            if !catalog.fetch_schemas().await {
+                return plan.map_err(StatementError::Invalid);
+            }
+        }
+    }
+
+    /// Registers the schema that a statement defines, if it does. Returns its subject and its id.
+    async fn register_schema(
+        &self,
+        create: &CreatePipeline,
+        plan: &Plan,
+    ) -> Result<Option<(String, u32)>, StatementError> {
+        let Some((subject, schema)) = &plan.new_schema else { return Ok(None) };
+        let span = span_of(plan.writes.topic.as_deref().unwrap_or_default(), create, plan);
+        if self.metadata().check(Operation::Write, Resource::Subject(subject)).is_err() {
+            let right = MissingRight::new(Operation::Write, ResourceType::Subject, subject);
+            return Err(self.denied(&right, span));
+        }
+        let (schema_type, text) = (schema.schema_type(), schema.text().to_owned());
+        let request = SchemaRequest::Register { subject: subject.clone(), schema_type, text };
+        match self.request_schema(&request).await {
+            Ok(registered) => Ok(Some((subject.clone(), registered.id))),
+            Err(NoSchema::Unavailable(reason)) => Err(StatementError::Failed(reason)),
+            Err(error) => Err(StatementError::Invalid(SqlError::new(
+                span,
+                format!("cannot register the schema of the result: {error}"),
+                "remove the option format to write the schema that the topic has, or write to another topic",
+            ))),
+        }
     }
 
     fn require(&self, operation: Operation, name: &Name) -> Result<(), StatementError> {
@@ -230,12 +266,15 @@ impl Access {
         if let Some(right) = missing {
             return Err(self.denied(&right, *span));
         }
-        let (access, stored, new) = (system(self.node()), old.clone(), plan.clone());
+        let catalog = match SqlCatalog::of_stored(system(self.node()), old).await {
+            Err(NoSchema::Unavailable(reason)) => return Err(StatementError::Failed(reason)),
+            catalog => catalog.ok(),
+        };
+        let (stored, new) = (old.clone(), plan.clone());
         let compared = blocking(move || {
             // The cause may name a topic that the caller may not see.
-            let old =
-                bind_stored(access, &stored).map_err(|_| "the old statement is no longer valid")?;
-            compare(&old, &new)
+            let old = catalog.and_then(|catalog| bind_stored(&catalog, &stored).ok());
+            compare(&old.ok_or("the old statement is no longer valid")?, &new)
         });
         match compared.await? {
             Ok(notes) if notes.is_empty() => {

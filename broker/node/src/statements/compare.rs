@@ -25,7 +25,20 @@ pub(super) fn compare(old: &Plan, new: &Plan) -> Result<Vec<String>, String> {
     if old.writes.topic.is_some() != new.writes.topic.is_some() {
         return Err("one writes to a database, and the other to a topic".to_owned());
     }
+    let key_schema = |plan: &Plan, topic: &str| plan.schemas.get(&format!("{topic}-key")).copied();
+    let is_decoded_anew = |topic| key_schema(old, topic).is_some() != key_schema(new, topic).is_some();
+    if !old.stores.is_empty() && new.reads.iter().any(|input| is_decoded_anew(&input.topic)) {
+        return Err("the keys of an input have got or lost a schema".to_owned());
+    }
+    let table = new.writes.topic.as_ref().filter(|_| new.writes.is_table && old.writes.topic == new.writes.topic);
+    if table.is_some_and(|table| key_schema(old, table) != key_schema(new, table)) {
+        return Err("the keys of its table have another schema, and so other bytes".to_owned());
+    }
     let mut notes = compare_stores(&old.stores, &new.stores)?;
+    let text = |plan: &Plan| plan.output_schema().map(|it| it.schema.text().to_owned());
+    if table.is_some() && text(old) != text(new) {
+        notes.push("A row keeps its old schema until it changes.".to_owned());
+    }
     let topics = |plan: &Plan| plan.topology("old", None).build().map(|it| it.topics()).ok();
     if topics(old) != topics(new) {
         return Err("its tasks pass records to each other in another way".to_owned());

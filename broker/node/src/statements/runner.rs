@@ -13,11 +13,14 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, sleep_until};
 use vltava_metadata::statements::{Fence, Phase, Statement, Statements, Uses};
+use vltava_sql::Plan;
 use vltava_streams::log_access::LogAccess;
+use vltava_streams::log_access::schemas::NoSchema;
 use vltava_streams::{Host, Limits, Pipeline, Runtime, raw};
 
-use super::catalog::{bind_stored, is_table};
+use super::catalog::{SqlCatalog, bind_stored, is_table};
 use super::system;
+use crate::access::Access;
 use crate::pipelines::Pipelines;
 use crate::stream_port::NodeLogs;
 use crate::{Node, tasks};
@@ -27,6 +30,9 @@ const AT_ONCE_MAX: usize = 8;
 /// The pause before a failed start is repeated. Its cause may be outside the metadata, such as a missing
 /// file.
 const RETRY: Duration = Duration::from_secs(5);
+/// How long a start waits for the registry, which may be starting too, and the pause between its requests.
+const REGISTRY_WAIT: Duration = Duration::from_secs(15);
+const REGISTRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// All in the metadata on which the pipeline of a statement depends. If it changes, the pipeline restarts. So
 /// a node that was running it and a node that starts now come to the same state.
@@ -198,6 +204,7 @@ impl Runner {
             logs: logs.of_statement(fence.clone(), statement.clone()),
             statement: statement.clone(),
             fence,
+            tasks: Handle::current(),
         };
         let events = self.events.clone();
         let spawned = thread::Builder::new().name("statement-start".to_owned()).spawn(move || {
@@ -253,6 +260,7 @@ struct StatementHost {
     logs: NodeLogs,
     fence: Fence,
     statement: Arc<Statement>,
+    tasks: Handle,
 }
 
 impl StatementHost {
@@ -260,16 +268,32 @@ impl StatementHost {
         self.node.upgrade().ok_or_else(|| io::Error::other("the node is shutting down"))
     }
 
-    /// Binds the statement with the rights of its owner, and starts its tasks. Blocks.
+    fn owner(&self) -> Result<Access, String> {
+        let node = self.node().map_err(|error| error.to_string())?;
+        system(&node).authorize_statement(&self.fence.name, &self.statement)
+    }
+
+    /// Binds the statement with the rights of its owner. Blocks.
+    fn bind(&self) -> Result<Plan, String> {
+        let deadline = Instant::now() + REGISTRY_WAIT;
+        loop {
+            match self.tasks.block_on(SqlCatalog::of_stored(self.owner()?, &self.statement)) {
+                Ok(catalog) => return bind_stored(&catalog, &self.statement),
+                Err(NoSchema::Unavailable(_)) if Instant::now() < deadline => thread::sleep(REGISTRY_PAUSE),
+                Err(error) => return Err(format!("cannot get its schemas: {error}")),
+            }
+        }
+    }
+
+    /// Starts the tasks of the statement. Blocks.
     fn start(&self) -> Result<Pipeline, String> {
         let (name, statement) = (&self.fence.name, &*self.statement);
-        let owner = system(&self.node().map_err(|error| error.to_string())?)
-            .authorize_statement(name, statement)?;
+        let (plan, owner) = (self.bind()?, self.owner()?);
         let limits = Limits {
             task_state_bytes: usize::try_from(owner.config().sql_task_state_bytes).ok(),
             cpu_share: owner.config().sql_cpu_percent.map(|percent| f64::from(percent) / 100.0),
         };
-        let plan = bind_stored(owner, statement)?;
+        drop(owner);
         let rows = statement.rebuilt_rows();
         let topology = plan.topology(&statement.namespace, rows.as_deref());
         let has_switched = *name != statement.namespace;

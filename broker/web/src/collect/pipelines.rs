@@ -200,6 +200,7 @@ fn waits(tasks: &[TaskInfo]) -> Vec<PipelineWait> {
             | WaitReason::Unreachable
             | WaitReason::Unreadable
             | WaitReason::Coordinator
+            | WaitReason::Registry
             | WaitReason::Metadata
             | WaitReason::Changelog
             | WaitReason::Output => WaitKind::Partition,

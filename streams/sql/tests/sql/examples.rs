@@ -4,6 +4,7 @@
 //!
 //! ```text
 //! -- topic totals [partitions=3] [table]
+//! -- schema orders-value avro|protobuf|json TEXT            encodes the records after it
 //! -- in orders [key=c1] [time=2024-01-01T10:00:00Z] [partition=1] [header.x=y] {"id":1}
 //! SELECT …;
 //! -- out [topic] [key=…] [time=…] [header.x=y] {"id":1}     each row; of a table, the final ones
@@ -22,6 +23,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use vltava_protocol::ids::{PartitionIndex, Timestamp};
+use vltava_schemas::SchemaType;
 use vltava_sql::ast::Statement;
 use vltava_sql::run::{Answer, Mode, Row};
 use vltava_sql::{Plan, SqlError, parse};
@@ -113,8 +115,13 @@ fn load(cluster: &mut Cluster, text: &str) {
     }
     let records: Vec<_> = comments(text, "in").into_iter().map(|line| record(line, true)).collect();
     cluster.records.retain(|(old, _)| records.iter().all(|(new, _)| new != old));
-    for (topic, record) in records {
-        cluster.send(&topic, record);
+    for line in text.lines().map(str::trim) {
+        if let Some(line) = line.strip_prefix("-- in ") {
+            let (topic, record) = record(line, true);
+            cluster.send(&topic, cluster.encode(&topic, record));
+        } else if let ["--", "schema", subject, format, text] = line.splitn(5, ' ').collect::<Vec<_>>()[..] {
+            cluster.register(subject, SchemaType::from_name(format).unwrap(), text);
+        }
     }
 }
 

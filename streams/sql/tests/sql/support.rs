@@ -10,12 +10,13 @@ use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_protocol::record::record::Header;
 use vltava_schemas::wire::SchemaKey;
+use vltava_schemas::{MessageId, Schema, SchemaType};
 use vltava_sql::ast::Statement;
 use vltava_sql::run::{Answer, Limits, Mode, Run, RunError, Step};
 use vltava_sql::{Catalog, DatabaseTable, Plan, SqlError, TopicInfo};
 use vltava_streams::log_access::schemas::Registered;
 use vltava_streams::testing::TestRecord;
-use vltava_streams::{Keys, Sink, SinkConnection, SinkError, SinkSource};
+use vltava_streams::{Encoder, Keys, Sink, SinkConnection, SinkError, SinkSource};
 
 /// 2024-01-01T00:00:00Z, and the value of `now()`, at noon of that day.
 pub(crate) const START: Timestamp = Timestamp(1_704_067_200_000);
@@ -81,6 +82,30 @@ impl Cluster {
         self.records.push((topic.to_owned(), record));
     }
 
+    /// Adds a version to a subject. Equal schemas have the same id.
+    pub(crate) fn register(&mut self, subject: &str, schema_type: SchemaType, text: &str) {
+        let schema = Arc::new(Schema::parse(schema_type, text, &[]).unwrap());
+        let all = || self.schemas.iter().map(|it| &it.1);
+        let same = all().find(|it| it.schema.text() == schema.text()).map(|it| it.id);
+        let id = same.unwrap_or(all().map(|it| it.id).max().unwrap_or(0) + 1);
+        self.schemas.push((subject.to_owned(), Registered { id, schema }));
+    }
+
+    pub(crate) fn named(&self, key: SchemaKey) -> Option<&Registered> {
+        self.schemas.iter().map(|it| &it.1).find(|it| key == SchemaKey::Id(it.id))
+    }
+
+    /// Encodes a text key and a JSON value with the latest schemas of a topic, if it has any.
+    pub(crate) fn encode(&self, topic: &str, mut record: TestRecord) -> TestRecord {
+        for (part, data) in [("key", &mut record.key), ("value", &mut record.value)] {
+            if let (Some(schema), Some(data)) = (self.schema(&format!("{topic}-{part}")).unwrap(), data) {
+                let text = std::mem::take(data);
+                Encoder::new(schema, MessageId::FIRST).text(&text, &mut Vec::new(), data).unwrap();
+            }
+        }
+        record
+    }
+
     /// The plan of a statement, if it has one.
     pub(crate) fn plan(&self, statement: &Statement) -> Result<Option<Plan>, SqlError> {
         match statement {
@@ -115,8 +140,7 @@ impl Cluster {
             let wanted = match run.step()? {
                 Step::Busy => continue,
                 Step::Schema(key) => {
-                    let mut all = self.schemas.iter().map(|it| &it.1);
-                    run.provide_schema(key, all.find(|it| key == SchemaKey::Id(it.id)));
+                    run.provide_schema(key, self.named(key));
                     continue;
                 }
                 Step::Read { source, partition } => Some((source, partition)),

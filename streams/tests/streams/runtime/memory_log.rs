@@ -22,6 +22,7 @@ use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_protocol::record::record::Records;
 use vltava_streams::log_access::calls::{CallError, CallRequest, CallTicket};
+use vltava_streams::log_access::schemas::{NoSchema, Registered, SchemaRequest, SchemaTicket};
 use vltava_streams::log_access::{
     AppendError, Committed, LogAccess, PartitionAccess, Pending, Position, Role, Ticket, Topic,
     TopicIdPartition, View, Watch,
@@ -34,6 +35,7 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 type MemoryTopic = (TopicId, Vec<Arc<Partition>>);
 
 type Worker = fn(CallRequest) -> Result<Bytes, CallError>;
+type Registry = fn(&SchemaRequest) -> Result<Registered, NoSchema>;
 
 #[derive(Default)]
 pub(crate) struct MemoryLog {
@@ -56,6 +58,7 @@ pub(crate) struct MemoryLog {
     seed: Mutex<Option<u64>>,
     /// Answers the calls to all workers. Without it, they are down.
     pub(crate) worker: Mutex<Option<Worker>>,
+    pub(crate) registry: Mutex<Option<Registry>>,
 }
 
 struct Partition {
@@ -428,6 +431,10 @@ impl LogAccess for MemoryLog {
     ) -> Option<CallTicket> {
         let down: Worker = |_| Err(CallError::Outage("it is down".to_owned()));
         Some(known(self.worker.lock().unwrap_or(down)(request()?)))
+    }
+
+    fn schema(&self, request: SchemaRequest) -> SchemaTicket {
+        known(self.registry.lock().map_or(Err(NoSchema::Missing), |registry| registry(&request)))
     }
 
     fn now(&self) -> Timestamp {

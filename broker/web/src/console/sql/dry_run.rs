@@ -9,6 +9,7 @@ use vltava_protocol::ids::Timestamp;
 use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header};
 use vltava_sql::run::{Answer, Row};
 use vltava_sql::{Catalog, DatabaseTable, Plan, TopicInfo};
+use vltava_streams::log_access::schemas::Registered;
 use vltava_streams::{Keys, Sink};
 
 use super::session::Stop;
@@ -18,7 +19,7 @@ const BYTES_MAX: usize = 32 << 20;
 
 /// The topics of the cluster, with those of a dry run in front of them. Each of these has one partition.
 pub(super) struct Topics {
-    cluster: SqlCatalog,
+    pub(super) cluster: SqlCatalog,
     results: BTreeMap<String, Results>,
     bytes: usize,
 }
@@ -28,6 +29,8 @@ struct Results {
     /// In the order of their times.
     rows: Vec<Row>,
     is_table: bool,
+    /// The schema that the values would have. The rows are JSON.
+    schema: Option<Registered>,
     lacks_rows: bool,
 }
 
@@ -51,6 +54,7 @@ impl Topics {
         for (topic, row) in plan.writes.topic.iter().map(|topic| (topic, None)).chain(of_rows) {
             let results = self.results.entry(topic.clone()).or_default();
             results.is_table = plan.writes.is_table;
+            results.schema = plan.output_schema().cloned();
             results.lacks_rows |= lacks_rows;
             results.rows.extend(row.filter(|_| !lacks_rows).cloned());
         }
@@ -93,6 +97,11 @@ impl Catalog for Topics {
         names
             .extend(self.results.keys().filter(|name| self.cluster.topic(name).is_none()).cloned());
         names
+    }
+
+    fn schema(&self, subject: &str) -> Result<Option<Registered>, String> {
+        let own = subject.strip_suffix("-value").and_then(|topic| self.results.get(topic));
+        own.map_or_else(|| self.cluster.schema(subject), |results| Ok(results.schema.clone()))
     }
 
     fn keys(&self, secret: &str) -> Result<Keys, String> {

@@ -4,6 +4,7 @@
 //! the processor. It waits only in [`Session::wait`], which ends it when its connection closes or a right is
 //! removed. Only a change of a pipeline outlasts the connection.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
@@ -13,9 +14,11 @@ use tokio::sync::mpsc;
 use vltava_metadata::security::acl::{ResourceType, command};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_node::access::Access;
+use vltava_schemas::wire::SchemaKey;
 use vltava_sql::answer::Line;
 use vltava_sql::run::RunError;
 use vltava_sql::{Span, SqlError};
+use vltava_streams::log_access::schemas::{NoSchema, Registered, SchemaRequest};
 
 use super::capacity::{Activity, Capacity, Permit, Share};
 use crate::collect::Collector;
@@ -67,6 +70,8 @@ pub(super) struct Session {
     unsent: Vec<u8>,
     /// The topics that it has read.
     topics: Vec<String>,
+    /// The schemas of which it has warned.
+    refused_schemas: BTreeSet<SchemaKey>,
     /// The time of work for which it has not paused yet.
     worked: Duration,
 }
@@ -89,6 +94,7 @@ impl Session {
             sender,
             unsent: Vec::new(),
             topics: Vec::new(),
+            refused_schemas: BTreeSet::new(),
             worked,
         }
     }
@@ -205,6 +211,21 @@ impl Session {
                 )
             },
         )
+    }
+
+    /// The schema that a record names; `None` if it does not exist, or with a warning if it cannot be used.
+    pub(super) fn schema(&mut self, key: SchemaKey) -> Result<Option<Registered>, Stop> {
+        match self.wait(self.access().request_schema(&SchemaRequest::Named(key)))? {
+            Ok(registered) => Ok(Some(registered)),
+            Err(NoSchema::Refused(reason)) if self.refused_schemas.insert(key) => {
+                let warning = format!("the records with the schema {key} cannot be read: {reason}");
+                self.send(&Line::Warning(warning)).map(|()| None)
+            }
+            Err(NoSchema::Missing | NoSchema::Refused(_)) => Ok(None),
+            Err(NoSchema::Unavailable(reason)) => {
+                Err(Stop::failed(format!("cannot get the schema {key}: {reason}"), "try again"))
+            }
+        }
     }
 
     /// Sends a line, at the latest with the next [`Session::flush`].

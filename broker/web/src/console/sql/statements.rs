@@ -83,13 +83,24 @@ impl Runner<'_> {
         self.request.max_rows.unwrap_or(default).clamp(1, ROWS_MAX)
     }
 
+    /// Binds with the latest schemas. They are fetched in between, because computing must not wait.
+    fn bind<T>(&mut self, bind: &dyn Fn(&Topics) -> Result<T, SqlError>) -> Result<T, Stop> {
+        self.topics.cluster.forget_schemas();
+        loop {
+            let bound = self.session.prepare(|| bind(&self.topics))?;
+            if !self.session.wait(self.topics.cluster.fetch_schemas())? {
+                return Ok(bound?);
+            }
+        }
+    }
+
     fn bind_query(&mut self, query: &ast::Query, emit_changes: bool) -> Result<Plan, Stop> {
         let now = self.session.access().clock().now();
-        Ok(self.session.prepare(|| Plan::of_query(query, emit_changes, now, &self.topics))??)
+        self.bind(&|topics| Plan::of_query(query, emit_changes, now, topics))
     }
 
     fn bind_pipeline(&mut self, create: &CreatePipeline) -> Result<Plan, Stop> {
-        Ok(self.session.prepare(|| Plan::of_pipeline(create, &self.topics))??)
+        self.bind(&|topics| Plan::of_pipeline(create, topics))
     }
 
     /// A call may cost money or change something, so a run in memory makes none unless it is asked to.
@@ -176,12 +187,22 @@ impl Runner<'_> {
             let mut cursor = Cursor::open(self.session, &topic.text, Some(last))?;
             for partition in 0..cursor.partitions() {
                 while let Some(batches) = cursor.next(self.session, partition)? {
-                    self.session.work(|| describer.push(batches.from, &batches.bytes))??;
+                    let (from, bytes) = (batches.from, &batches.bytes);
+                    for key in self.session.work(|| describer.wanted_schemas(from, bytes))?? {
+                        describer.provide_schema(key, self.session.schema(key)?.map(|it| it.schema));
+                    }
+                    self.session.work(|| describer.push(from, bytes))??;
                 }
             }
             is_sample = cursor.is_sample;
         }
-        let found = describer.finish();
+        let (mut found, subject) = (describer.finish(), format!("{}-value", topic.text));
+        let failed = |reason| SqlError::new(topic.span, reason, "try again");
+        if let Some(declared) = self.bind(&|topics| topics.schema(&subject).map_err(failed))? {
+            self.session.prepare(|| found.declare(&declared.schema))?;
+            let format = declared.schema.schema_type();
+            self.say(format!("the columns are those of {subject}: {format}, id {}", declared.id))?;
+        }
         let rows = found.fields.iter().map(|field| {
             let example = field.example.as_deref();
             row(&Described {
