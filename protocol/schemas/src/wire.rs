@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use md5::{Digest, Md5};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 pub use uuid::Uuid as Guid;
 
@@ -23,12 +24,30 @@ const MAGIC_ID: u8 = 0;
 const MAGIC_GUID: u8 = 1;
 
 /// What a record calls its schema. It prints as the number or the GUID.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum SchemaKey {
     /// The id that one registry has given.
     Id(u32),
     /// The hash of the schema, which is the same in every registry: see [`guid`].
-    Guid(Guid),
+    Guid(#[serde(with = "guid_text")] Guid),
+}
+
+/// Serializes a [`Guid`] as its text, for `#[serde(with)]`.
+pub mod guid_text {
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    use super::Guid;
+
+    /// Writes the form with hyphens.
+    pub fn serialize<S: Serializer>(guid: &Guid, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(guid)
+    }
+
+    /// Fails if the text is not a GUID.
+    pub fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Guid, D::Error> {
+        String::deserialize(from)?.parse().map_err(D::Error::custom)
+    }
 }
 
 impl fmt::Display for SchemaKey {
@@ -129,7 +148,11 @@ pub fn guid(
         hash.update([1]);
         let lists = ["migrationRules", "domainRules", "encodingRules"].map(|key| &rule_set[key]);
         for rule in lists.into_iter().filter_map(Value::as_array).flatten() {
-            hash_members(rule, &["name", "doc", "kind", "mode", "type", "tags", "params"], &mut hash);
+            hash_members(
+                rule,
+                &["name", "doc", "kind", "mode", "type", "tags", "params"],
+                &mut hash,
+            );
             hash_members(rule, &["expr", "onSuccess", "onFailure", "disabled"], &mut hash);
         }
         hash_members(rule_set, &["enableAt"], &mut hash);
@@ -162,5 +185,38 @@ fn hash_value(value: &Value, hash: &mut Md5) {
                 hash_value(value, hash);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn prefix_or_header_names_the_schema() {
+        let by_guid = [&[1][..], &[7; 16], &[2, 4]].concat();
+        let guid = SchemaKey::Guid(Guid::from_bytes([7; 16]));
+        let check = |data: &[u8], header, expected: Result<(SchemaKey, &[u8]), WireError>| {
+            assert_eq!(split(data, header, &mut vec![9]), expected);
+        };
+        check(&[0, 0, 0, 1, 2, 3], None, Ok((SchemaKey::Id(258), &[3])));
+        check(&[3], Some(&[0, 0, 0, 1, 2]), Ok((SchemaKey::Id(258), &[3])));
+        check(&[3], Some(&by_guid[..17]), Ok((guid, &[3])));
+        check(&[3], Some(&by_guid), Ok((guid, &[2, 4, 3])));
+        check(&[3], Some(&by_guid[..16]), Err(WireError::Header));
+        check(&[0, 0], None, Err(WireError::Short(2)));
+        check(b"{}", None, Err(WireError::Magic(b'{')));
+        assert_eq!(split_prefix(&prefix(258)), Ok((258, &[][..])));
+    }
+
+    #[test]
+    fn guid_covers_references_metadata_and_rules() {
+        let metadata = json!({"properties": {"k": "v"}, "tags": {"a": ["y", "x"]}});
+        let rule = json!({"name": "r", "kind": "CONDITION", "mode": "WRITE", "disabled": true});
+        let rules = json!({"domainRules": [rule]});
+        let guid = guid("\"int\"", &[("n", "s", 2)], Some(&metadata), Some(&rules));
+        assert_eq!(guid.to_string(), "746107c4-cea2-da60-d1e1-af115fd7562c");
     }
 }

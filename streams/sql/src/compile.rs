@@ -209,7 +209,9 @@ impl Plan {
         let new = self.new_schema.as_ref();
         let used = self.schemas.iter().filter(|it| new.is_none_or(|new| new.0 != *it.0));
         lines.extend(used.map(|(subject, id)| format!("uses the schema {id} of {subject}")));
-        lines.extend(new.map(|(subject, it)| format!("registers in {subject}: {}", it.text().trim())));
+        lines.extend(
+            new.map(|(subject, it)| format!("registers in {subject}: {}", it.text().trim())),
+        );
         for StoreShape { name, shape, aggregates, .. } in &self.stores {
             let colon = if aggregates.is_empty() { "" } else { ": " };
             lines.push(format!("keeps {name}: {shape}{colon}{}", aggregates.join(", ")));

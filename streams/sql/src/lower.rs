@@ -24,8 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use vltava_streams::{
-    BoxedStream, Emitter, OnFault, Raw, RawRecord, Reject, Timestamp, Topology,
-    fail_record, raw,
+    BoxedStream, Emitter, OnFault, Raw, RawRecord, Reject, Timestamp, Topology, fail_record, raw,
 };
 
 use crate::error::Span;
@@ -286,11 +285,13 @@ impl Lowering<'_> {
         let Branch { records, reader, is_table, is_settled, .. } = branch;
         let (fields, reader) = (reader.fields(), Arc::new(reader));
         let mut projections = Projections::new();
-        let records =
-            records.flat_map_counting((raw(), raw()), fields, move |record, types, schemas, out| {
-                let (record, cx) = (record.raw(), Context { types, schemas, projections: &mut projections });
-                match with_arena(|arena| run(&reader, is_table, &write, &record, cx, arena, out))
-                {
+        let records = records.flat_map_counting(
+            (raw(), raw()),
+            fields,
+            move |record, types, schemas, out| {
+                let (record, cx) =
+                    (record.raw(), Context { types, schemas, projections: &mut projections });
+                match with_arena(|arena| run(&reader, is_table, &write, &record, cx, arena, out)) {
                     Ok(()) => {}
                     Err(failure) if is_settled => {
                         out.emit(record.key, None);
@@ -298,7 +299,8 @@ impl Lowering<'_> {
                     }
                     Err(failure) => fail_record(failure),
                 }
-            });
+            },
+        );
         if is_settled { self.reject_failed(records.boxed()) } else { records.boxed() }
     }
 

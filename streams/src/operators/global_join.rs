@@ -94,7 +94,8 @@ impl<K: Format, V: Format> GlobalTable<K, V> {
         let (plan, (key, value)) = (&self.plan, self.formats);
         let topic = name_of(&plan.lock().name, store);
         let root = Root { formats: (key, raw()), delay_ms: 0 };
-        let records = read_decoding(plan, &self.topic, root.clone(), (key.decodes_to(), value.decodes_to()));
+        let records =
+            read_decoding(plan, &self.topic, root.clone(), (key.decodes_to(), value.decodes_to()));
         records.node.check_formats(key, value);
         // It has a store of its own. Otherwise a join that is added later would miss the rows that were read
         // before.

@@ -1,18 +1,19 @@
 //! Records with schemas, in the test driver.
 
 use serde::Deserialize;
-use vltava_schemas::wire::{self, VALUE_HEADER};
 use vltava_schemas::Schema;
+use vltava_schemas::wire::{self, VALUE_HEADER};
 use vltava_streams::testing::{TestDriver, TestRecord};
 use vltava_streams::{
-    Encoding, OnFault, REASON_HEADER, SchemaType, Topology, decoded, int64, json, lazy_json, nullable,
-    protobuf, raw, typed, utf8,
+    Encoding, OnFault, REASON_HEADER, SchemaType, Topology, decoded, int64, json, lazy_json,
+    nullable, protobuf, raw, typed, utf8,
 };
 
 const AVRO: &str = r#"{"type":"record","name":"Order","fields":[
     {"name":"id","type":"string"},{"name":"cents","type":"int"}]}"#;
 const PROTOBUF: &str = r#"syntax = "proto3"; message Order { string id = 1; int32 cents = 2; }"#;
-const JSON: &str = r#"{"type":"object","properties":{"id":{"type":"string"},"cents":{"type":"integer"}}}"#;
+const JSON: &str =
+    r#"{"type":"object","properties":{"id":{"type":"string"},"cents":{"type":"integer"}}}"#;
 const ORDER: &str = r#"{"id":"o-1","cents":1200}"#;
 
 #[derive(Deserialize)]
@@ -40,13 +41,20 @@ fn values(driver: &mut TestDriver, topic: &str) -> Vec<String> {
 }
 
 fn reasons(driver: &mut TestDriver) -> Vec<String> {
-    driver.read("errors").iter().map(|it| it.header_text(REASON_HEADER).unwrap().to_owned()).collect()
+    driver
+        .read("errors")
+        .iter()
+        .map(|it| it.header_text(REASON_HEADER).unwrap().to_owned())
+        .collect()
 }
 
 #[test]
 fn each_format_is_read_and_written_as_each_other() {
-    let inputs = [(SchemaType::Avro, AVRO), (SchemaType::Protobuf, PROTOBUF), (SchemaType::Json, JSON)];
-    for encoding in [Encoding::avro(AVRO), Encoding::protobuf(PROTOBUF), Encoding::json_schema(JSON)] {
+    let inputs =
+        [(SchemaType::Avro, AVRO), (SchemaType::Protobuf, PROTOBUF), (SchemaType::Json, JSON)];
+    for encoding in
+        [Encoding::avro(AVRO), Encoding::protobuf(PROTOBUF), Encoding::json_schema(JSON)]
+    {
         let t = topology();
         t.stream("in", (utf8(), decoded(json())))
             .repartition("between")
@@ -76,7 +84,10 @@ fn keys_and_typed_values_are_decoded_for_state_and_encoded_again() {
     driver.register("in-value", SchemaType::Avro, AVRO);
     for (schema, key) in [(key, r#"{"customer":-7}"#), (r#""int""#, "-7")] {
         driver.register("in-key", SchemaType::Avro, schema);
-        driver.send("in", TestRecord::new(driver.encode("in-key", key), driver.encode("in-value", ORDER)));
+        driver.send(
+            "in",
+            TestRecord::new(driver.encode("in-key", key), driver.encode("in-value", ORDER)),
+        );
     }
     let last = driver.read("out").pop().unwrap();
     assert_eq!(driver.decode(&last.key.unwrap()), r#"{"customer":-7}"#);
@@ -88,9 +99,15 @@ fn tables_have_decoded_rows_and_deletions() {
     let t = topology();
     let orders = t.global_table("orders", "orders", (utf8(), decoded(json())));
     t.stream("in", (utf8(), utf8()))
-        .join_global(&orders, |it, key| key.text(it.key), json(), |_, order, out| out.text(order.text()))
+        .join_global(
+            &orders,
+            |it, key| key.text(it.key),
+            json(),
+            |_, order, out| out.text(order.text()),
+        )
         .to("out");
-    t.stream("orders", (utf8(), nullable(decoded(json())))).to_encoded("copy", (Encoding::unchanged(), Encoding::latest()));
+    t.stream("orders", (utf8(), nullable(decoded(json()))))
+        .to_encoded("copy", (Encoding::unchanged(), Encoding::latest()));
     let mut driver = TestDriver::new(t.build().unwrap());
     driver.register("copy-value", SchemaType::Avro, AVRO);
     for value in [Some(driver.encode("copy-value", ORDER)), None] {
@@ -108,9 +125,13 @@ fn header_names_the_schema_and_is_removed() {
     t.stream("in", (raw(), decoded(json()))).to("out");
     let mut driver = TestDriver::new(t.build().unwrap());
     driver.register("in-value", SchemaType::Avro, AVRO);
-    let guid = wire::guid(Schema::parse(SchemaType::Avro, AVRO, &[]).unwrap().text(), &[], None, None);
+    let guid =
+        wire::guid(Schema::parse(SchemaType::Avro, AVRO, &[]).unwrap().text(), &[], None, None);
     let record = TestRecord::keyless(&driver.encode("in-value", ORDER)[wire::PREFIX_LEN..]);
-    driver.send("in", record.header(VALUE_HEADER, [&[1], &guid.as_bytes()[..]].concat()).header("trace", "1"));
+    driver.send(
+        "in",
+        record.header(VALUE_HEADER, [&[1], &guid.as_bytes()[..]].concat()).header("trace", "1"),
+    );
     let out = driver.read("out").remove(0);
     assert_eq!((out.value_text(), out.headers.len()), (Some(ORDER), 1));
 }
@@ -118,7 +139,8 @@ fn header_names_the_schema_and_is_removed() {
 #[test]
 fn records_that_do_not_match_are_dead_letters_as_they_came() {
     let t = topology();
-    t.stream("in", (raw(), decoded(json()))).to_encoded("out", (Encoding::unchanged(), Encoding::latest()));
+    t.stream("in", (raw(), decoded(json())))
+        .to_encoded("out", (Encoding::unchanged(), Encoding::latest()));
     let mut driver = TestDriver::new(t.build().unwrap());
     driver.register("out-value", SchemaType::Avro, AVRO);
     let whole = driver.encode("out-value", ORDER);
@@ -134,7 +156,11 @@ fn records_that_do_not_match_are_dead_letters_as_they_came() {
     }
     // An id that did not exist may be imported later.
     for symbol in 2..=9 {
-        driver.register("in-value", SchemaType::Avro, &AVRO.replace("Order", &format!("Order{symbol}")));
+        driver.register(
+            "in-value",
+            SchemaType::Avro,
+            &AVRO.replace("Order", &format!("Order{symbol}")),
+        );
     }
     driver.send("in", TestRecord::keyless([0, 0, 0, 0, 10]));
     driver.register("in-value", SchemaType::Protobuf, PROTOBUF);
@@ -145,13 +171,18 @@ fn records_that_do_not_match_are_dead_letters_as_they_came() {
 #[test]
 fn json_skips_the_prefix_but_reads_no_other_format() {
     let t = topology();
-    t.stream("in", (raw(), lazy_json())).map_values(utf8(), |it, out| out.text(it.value.text())).to("out");
+    t.stream("in", (raw(), lazy_json()))
+        .map_values(utf8(), |it, out| out.text(it.value.text()))
+        .to("out");
     let mut driver = TestDriver::new(t.build().unwrap());
     for (schema_type, text) in [(SchemaType::Json, JSON), (SchemaType::Avro, AVRO)] {
         driver.register("in-value", schema_type, text);
         driver.send("in", TestRecord::keyless(driver.encode("in-value", ORDER)));
     }
-    assert_eq!(driver.read("out").iter().map(TestRecord::value_text).collect::<Vec<_>>(), [Some(ORDER)]);
+    assert_eq!(
+        driver.read("out").iter().map(TestRecord::value_text).collect::<Vec<_>>(),
+        [Some(ORDER)]
+    );
     assert!(reasons(&mut driver)[0].ends_with("read it with `decoded`"));
 }
 

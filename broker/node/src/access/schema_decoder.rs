@@ -12,7 +12,7 @@ use vltava_schemas::wire::{self, KEY_HEADER, VALUE_HEADER};
 use vltava_schemas::{DataError, Schema};
 use vltava_streams::ORIGIN_HEADER;
 
-use super::schemas::{Listed, RegistryError, SchemaKey, Schemas};
+use super::schemas::{Listed, RegistryError, SchemaKey, Schemas, names};
 
 /// The most schemas that a decoder keeps.
 const SCHEMAS_MAX: usize = 1_000;
@@ -33,6 +33,14 @@ impl Side {
         match self {
             Self::Key => "key",
             Self::Value => "value",
+        }
+    }
+
+    /// The header that may name its schema.
+    pub fn header(self) -> &'static str {
+        match self {
+            Self::Key => KEY_HEADER,
+            Self::Value => VALUE_HEADER,
         }
     }
 
@@ -60,7 +68,7 @@ impl<'a> Encoded<'a> {
         data: &'a [u8],
         headers: impl IntoIterator<Item = (&'a [u8], Option<&'a [u8]>)>,
     ) -> Option<Self> {
-        let own = if side == Side::Key { KEY_HEADER } else { VALUE_HEADER };
+        let own = side.header();
         let (mut header, mut origin) = (None, None);
         for (name, value) in headers {
             if name == own.as_bytes() {
@@ -74,6 +82,11 @@ impl<'a> Encoded<'a> {
             None => SchemaKey::Id(wire::split_prefix(data).ok()?.0),
         };
         Some(Self { side, key, data, header, origin })
+    }
+
+    /// The schema that it names.
+    pub fn key(&self) -> SchemaKey {
+        self.key
     }
 
     /// Whether it is as likely a number of 64 bits.
@@ -196,14 +209,9 @@ impl Decoder {
 /// Whether one of the three subject name strategies gives `subject`, in any context. `name` is that of the
 /// record's type.
 fn is_subject_of(subject: &str, topic: &str, side: Side, name: Option<&str>) -> bool {
-    let subject = without_context(subject);
+    let subject = names::unqualified(subject);
     let suffix = subject.strip_prefix(topic).and_then(|rest| rest.strip_prefix('-'));
     name == Some(subject) || suffix.is_some_and(|it| it == side.name() || name == Some(it))
-}
-
-/// `orders-value` for `:.eu:orders-value`.
-pub fn without_context(subject: &str) -> &str {
-    subject.strip_prefix(":.").and_then(|rest| rest.split_once(':')).map_or(subject, |it| it.1)
 }
 
 #[cfg(test)]

@@ -78,9 +78,15 @@ impl Reader {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => new.insert(self.projection(parts, schema, message)),
         };
-        let (Some(projection), Some((object, fields)), false) = (projection, &parts.object, needs_value)
+        let (Some(projection), Some((object, fields)), false) =
+            (projection, &parts.object, needs_value)
         else {
-            return self.rows(&RawRecord { value: Some(to_json()?), ..*record }, types, arena, each);
+            return self.rows(
+                &RawRecord { value: Some(to_json()?), ..*record },
+                types,
+                arena,
+                each,
+            );
         };
         let (slots, mut failure) = (arena.slots(self.slot_count), None);
         if !projection.wanted.is_empty() || !parts.is_whole {
@@ -88,7 +94,8 @@ impl Reader {
                 Ok(value) => slots[projection.slots[at]] = value,
                 Err(error) => failure = Some((projection.slots[at], error)),
             };
-            let read = schema.read_fields(payload, &projection.wanted, &mut arena.buffer(), &mut visit);
+            let read =
+                schema.read_fields(payload, &projection.wanted, &mut arena.buffer(), &mut visit);
             read.map_err(mismatch)?;
         }
         if let Some((slot, failure)) = failure {
@@ -115,7 +122,9 @@ impl Reader {
         let mut slots: Vec<_> = columns.iter().map(|column| fields.slot(&column.name)).collect();
         slots.truncate(slots.iter().rposition(Option::is_some).map_or(0, |last| last + 1));
         let is_early = |(op, _): &&(Op, _)| match op {
-            Op::Let(_, program) | Op::Filter(program) => program.slots().all(|slot| slot != *object),
+            Op::Let(_, program) | Op::Filter(program) => {
+                program.slots().all(|slot| slot != *object)
+            }
             Op::Time(_) => true,
             Op::Key(..) | Op::Unnest { .. } => false,
         };
@@ -143,7 +152,9 @@ fn convert<'a>(value: schemas::Value<'_>, arena: &'a Arena) -> Result<Value<'a>,
         schemas::Value::Float(value) if value.is_infinite() => {
             Value::Text(if value > 0.0 { "Infinity" } else { "-Infinity" })
         }
-        schemas::Value::Float(value) => number(Decimal::parse(written(format_args!("{value:e}"))?))?,
+        schemas::Value::Float(value) => {
+            number(Decimal::parse(written(format_args!("{value:e}"))?))?
+        }
         schemas::Value::Decimal { unscaled, scale } => {
             number(i32::try_from(scale).ok().and_then(|scale| Decimal::new(unscaled, scale)))?
         }
@@ -151,7 +162,9 @@ fn convert<'a>(value: schemas::Value<'_>, arena: &'a Arena) -> Result<Value<'a>,
         schemas::Value::Bytes(bytes) => {
             Value::Text(written(format_args!("{}", Base64Display::new(bytes, &BASE64_STANDARD)))?)
         }
-        schemas::Value::Date(days) => Value::date(time::checked(i64::from(days).checked_mul(time::DAY))?),
+        schemas::Value::Date(days) => {
+            Value::date(time::checked(i64::from(days).checked_mul(time::DAY))?)
+        }
         schemas::Value::Time(nanos) => {
             let mut out = arena.writer();
             time::write_clock(nanos.unsigned_abs() / 1000, &mut out);

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use vltava_streams::{
-    Borrowed, Buffer, Event, JoinWindow, Raw, Reject, Table, decoded, fail_record, json, nullable, raw,
+    Borrowed, Buffer, Event, JoinWindow, Raw, Reject, Table, decoded, fail_record, json, nullable,
+    raw,
 };
 
 use super::bytes::{RowFormat, read_list, read_pair, write_pair, write_part};

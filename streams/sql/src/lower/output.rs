@@ -175,7 +175,9 @@ impl Writer {
         let output = &self.output;
         let Some(slots) = slots else {
             // A row whose key cannot be written has never been there.
-            if let Ok(key) = self.table_key(record, arena).and_then(|key| self.encode_key(key, arena)) {
+            if let Ok(key) =
+                self.table_key(record, arena).and_then(|key| self.encode_key(key, arena))
+            {
                 self.emit(key, None, record, out);
             }
             return Ok(());
@@ -213,7 +215,11 @@ impl Writer {
         Ok(())
     }
 
-    fn encode_key<'a>(&self, key: Option<&'a [u8]>, arena: &'a Arena) -> Result<Option<&'a [u8]>, Failure> {
+    fn encode_key<'a>(
+        &self,
+        key: Option<&'a [u8]>,
+        arena: &'a Arena,
+    ) -> Result<Option<&'a [u8]>, Failure> {
         let (Some(encoder), Some(text)) = (&self.output.key_encoder, key) else { return Ok(key) };
         let mut out = arena.buffer();
         encoder.text(text, &mut arena.buffer(), &mut out).map_err(|error| {
@@ -228,7 +234,9 @@ impl Writer {
         if let Err(error) = encoder.json(row.as_bytes(), &mut out)
             && !encode_without_nulls(encoder, row, &mut out, arena)?
         {
-            return Err(Failure::new(format_args!("the row does not match the schema of its topic: {error}")));
+            return Err(Failure::new(format_args!(
+                "the row does not match the schema of its topic: {error}"
+            )));
         }
         Ok(if self.output.is_dry { row.as_bytes() } else { out.finish() })
     }
@@ -286,7 +294,12 @@ impl Writer {
 }
 
 /// In JSON Schema, an optional field that is missing may match where a null does not. SQL has only NULL.
-fn encode_without_nulls(encoder: &Encoder, row: &str, out: &mut Vec<u8>, arena: &Arena) -> Result<bool, Failure> {
+fn encode_without_nulls(
+    encoder: &Encoder,
+    row: &str,
+    out: &mut Vec<u8>,
+    arena: &Arena,
+) -> Result<bool, Failure> {
     if encoder.registered().schema.schema_type() != SchemaType::Json {
         return Ok(false);
     }

@@ -303,7 +303,9 @@ impl Parts {
         for &(slot, is_date) in &self.times {
             slots[slot] = match (slots[slot].to_time(), is_date) {
                 (Some(date @ Value::Date(_)), true) => date,
-                (Some(Value::Instant(micros) | Value::Local(micros)), false) => Value::Instant(micros),
+                (Some(Value::Instant(micros) | Value::Local(micros)), false) => {
+                    Value::Instant(micros)
+                }
                 _ => slots[slot],
             };
         }

@@ -54,9 +54,9 @@ impl Binder<'_> {
                     ));
                 }
                 _ => {
- output.fields.push((name, slot));
- field_spans.push(span);
- }
+                    output.fields.push((name, slot));
+                    field_spans.push(span);
+                }
             }
         }
         if let Some(create) = create {

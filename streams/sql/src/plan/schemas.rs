@@ -39,7 +39,12 @@ impl Binder<'_> {
     }
 
     /// Gives the record of a topic the columns of its schema. Returns whether its keys have a schema.
-    pub(super) fn declare(&mut self, topic: &str, record: Slot, span: Span) -> Result<bool, SqlError> {
+    pub(super) fn declare(
+        &mut self,
+        topic: &str,
+        record: Slot,
+        span: Span,
+    ) -> Result<bool, SqlError> {
         let value = self.schema(topic, "value", span)?;
         let columns = value.and_then(|it| it.schema.columns(MessageId::FIRST));
         self.columns[record].ty = columns.map(|all| Arc::new(Type::Record(all)));
@@ -79,16 +84,22 @@ impl Binder<'_> {
         output: &mut Output,
         spans: &[Span],
     ) -> Result<(), SqlError> {
-        let (Target::Topic(Name { text: topic, span }), format) = (&create.target, self.options.format)
+        let (Target::Topic(Name { text: topic, span }), format) =
+            (&create.target, self.options.format)
         else {
             return self.options.format.map_or(Ok(()), |_| {
-                Err(SqlError::new(create.name.span, "only a topic has a format", "remove the option"))
+                Err(SqlError::new(
+                    create.name.span,
+                    "only a topic has a format",
+                    "remove the option",
+                ))
             });
         };
         if format == Some(Format::Json) {
             return Ok(());
         }
-        let (key, mut value) = (self.schema(topic, "key", *span)?, self.schema(topic, "value", *span)?);
+        let (key, mut value) =
+            (self.schema(topic, "key", *span)?, self.schema(topic, "value", *span)?);
         let written = self.written(output, spans);
         let mut new = None;
         match (format, &value) {
@@ -104,7 +115,11 @@ impl Binder<'_> {
         }
         if output.topic.is_some() && (key.is_some() || value.is_some()) {
             let message = format!("the schema of {topic} is not that of the topics in _topic");
-            return Err(SqlError::new(*span, message, "add WITH (format = 'json'), or remove _topic"));
+            return Err(SqlError::new(
+                *span,
+                message,
+                "add WITH (format = 'json'), or remove _topic",
+            ));
         }
         self.uses.new_schema = new;
         [output.key_encoder, output.value_encoder] =
@@ -123,7 +138,9 @@ impl Binder<'_> {
                 }
                 (None, Some(columns)) => {
                     let kept = columns.iter().filter(|it| !is_named(&it.name));
-                    all.extend(kept.map(|it| Ok(Written { name: &it.name, ty: Some(&it.ty), span })));
+                    all.extend(
+                        kept.map(|it| Ok(Written { name: &it.name, ty: Some(&it.ty), span })),
+                    );
                 }
                 (None, None) => all.push(Err(span)),
             }
@@ -134,7 +151,11 @@ impl Binder<'_> {
 
 impl Names<'_, '_> {
     /// The type of an expression. `skip` gives the number of names at the start of a path that are no column.
-    pub(super) fn type_of(&mut self, expr: &Expr, skip: &dyn Fn(&[Name]) -> usize) -> Option<Arc<Type>> {
+    pub(super) fn type_of(
+        &mut self,
+        expr: &Expr,
+        skip: &dyn Fn(&[Name]) -> usize,
+    ) -> Option<Arc<Type>> {
         if self.binder.uses.schemas.is_empty() && self.binder.options.format.is_none() {
             return None;
         }
@@ -149,22 +170,33 @@ impl Names<'_, '_> {
     /// Refuses to compare a field of a schema with a constant of another type: every record would fail.
     pub(super) fn check_comparison(&mut self, expr: &Expr) -> Result<(), SqlError> {
         use BinaryOperator::{Equal, Greater, GreaterOrEqual, Less, LessOrEqual, NotEqual};
-        let ExprKind::Binary(left, Equal | NotEqual | Less | LessOrEqual | Greater | GreaterOrEqual, right) =
-            &expr.kind
+        let ExprKind::Binary(
+            left,
+            Equal | NotEqual | Less | LessOrEqual | Greater | GreaterOrEqual,
+            right,
+        ) = &expr.kind
         else {
             return Ok(());
         };
         for (field, constant) in [(left, right), (right, left)] {
-            if let (ExprKind::Path(path), ExprKind::Number(_) | ExprKind::Text(_)) = (&field.kind, &constant.kind)
+            if let (ExprKind::Path(path), ExprKind::Number(_) | ExprKind::Text(_)) =
+                (&field.kind, &constant.kind)
                 && let Ok((slot, taken)) = self.resolve(path)
-                && self.binder.columns[slot].member_of.is_some_and(|it| self.binder.declared(it).is_some())
-                && let Some(own) = self.binder.type_within(slot, &path[taken..])?.and_then(scalar_name)
+                && self.binder.columns[slot]
+                    .member_of
+                    .is_some_and(|it| self.binder.declared(it).is_some())
+                && let Some(own) =
+                    self.binder.type_within(slot, &path[taken..])?.and_then(scalar_name)
                 && let Some(other) = type_of(constant, &mut |_| None).as_ref().and_then(scalar_name)
                 && own != other
             {
                 let name = &path[path.len() - 1].text;
                 let message = format!("{name} is {own}, and cannot be compared with {other}");
-                return Err(SqlError::new(constant.span, message, format!("write {own}, or cast {name}")));
+                return Err(SqlError::new(
+                    constant.span,
+                    message,
+                    format!("write {own}, or cast {name}"),
+                ));
             }
         }
         Ok(())
@@ -189,7 +221,11 @@ fn define(
     let mut columns = Vec::new();
     for column in written {
         let Written { name, ty, span } = column.map_err(|span| {
-            SqlError::new(span, "no schema has the columns of this *", "list them, each with a cast")
+            SqlError::new(
+                span,
+                "no schema has the columns of this *",
+                "list them, each with a cast",
+            )
         })?;
         let ty = ty.cloned().or((schema_type == SchemaType::Json).then_some(Type::Any));
         let ty = ty.ok_or_else(|| {
@@ -228,7 +264,10 @@ fn check_fit(
         let Some(column) = columns.iter().find(|it| it.name == name) else {
             let name = Name { text: name.to_owned(), span };
             let message = format!("the schema of {topic} has no column {}", name.text);
-            return Err(SqlError { message, ..unknown_among(&name, columns.iter().map(|it| it.name.as_str())) });
+            return Err(SqlError {
+                message,
+                ..unknown_among(&name, columns.iter().map(|it| it.name.as_str()))
+            });
         };
         if let (Some(own), Some(wanted)) = (ty.and_then(scalar_name), scalar_name(&column.ty))
             && own != wanted

@@ -100,7 +100,8 @@ impl<'s, 'a> Names<'s, 'a> {
             _ => {}
         }
         let named: Vec<_> = relations.iter().filter(|it| named(it, first).is_some()).collect();
-        let is_open = |it: &&Relation| !it.is_element && self.objects_with(it, first).next().is_some();
+        let is_open =
+            |it: &&Relation| !it.is_element && self.objects_with(it, first).next().is_some();
         let candidates = match first.text.as_str() {
             _ if !named.is_empty() => named,
             "_time" if !relations.is_empty() => return Ok((self.time, 1)),
@@ -158,7 +159,8 @@ impl<'s, 'a> Names<'s, 'a> {
 
     fn unknown(&self, name: &Name, relations: &[Relation]) -> SqlError {
         let items = relations.iter().flat_map(|relation| &relation.items);
-        let objects = relations.iter().filter(|it| !it.is_element || relations.len() == 1).flat_map(objects);
+        let objects =
+            relations.iter().filter(|it| !it.is_element || relations.len() == 1).flat_map(objects);
         let fields = objects.filter_map(|object| self.binder.declared(object)).flatten();
         let named = items.filter_map(|(name, _)| name.as_deref());
         unknown_among(name, named.chain(fields.map(|it| it.name.as_str())))

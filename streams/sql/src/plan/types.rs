@@ -174,7 +174,9 @@ fn cast(to: &TypeName) -> Option<Type> {
         CastType::Instant => Type::Timestamp,
         CastType::Date => Type::Date,
         CastType::Text(_) => Type::Text,
-        CastType::Decimal(None) | CastType::Local | CastType::Interval | CastType::Json => return None,
+        CastType::Decimal(None) | CastType::Local | CastType::Interval | CastType::Json => {
+            return None;
+        }
     })
 }
 
@@ -185,7 +187,8 @@ fn binary(
     of_path: &mut OfPath<'_>,
 ) -> Option<Type> {
     use BinaryOperator as Op;
-    let is_interval = matches!(&right.kind, ExprKind::Cast { to, .. } if to.name.text == "interval");
+    let is_interval =
+        matches!(&right.kind, ExprKind::Cast { to, .. } if to.name.text == "interval");
     let mut both = || (type_of(left, of_path), type_of(right, of_path));
     match operator {
         Op::Add | Op::Subtract if is_interval => both().0.filter(|it| *it == Type::Timestamp),
@@ -210,7 +213,9 @@ fn binary(
 
 fn function(call: &Call, of_path: &mut OfPath<'_>) -> Option<Type> {
     let name = call.name.text.as_str();
-    if let Some((_, ty)) = FIXED.into_iter().find(|(names, _)| names.split(' ').any(|it| it == name)) {
+    if let Some((_, ty)) =
+        FIXED.into_iter().find(|(names, _)| names.split(' ').any(|it| it == name))
+    {
         return Some(ty);
     }
     let mut argument = |at: usize| type_of(call.args.get(at)?, of_path);
@@ -222,11 +227,13 @@ fn function(call: &Call, of_path: &mut OfPath<'_>) -> Option<Type> {
         "array_agg" => argument(0).map(|item| Type::Array(item.into())),
         "string_to_array" => Some(Type::Array(Type::Text.into())),
         "coalesce" | "greatest" | "least" => common(&call.args, of_path),
-        "round" | "trunc" | "floor" | "ceil" | "ceiling" => match call.args.get(1).map(|it| &it.kind) {
-            None => Some(decimal(0)),
-            Some(ExprKind::Number(scale)) => scale.parse().ok().map(decimal),
-            Some(_) => None,
-        },
+        "round" | "trunc" | "floor" | "ceil" | "ceiling" => {
+            match call.args.get(1).map(|it| &it.kind) {
+                None => Some(decimal(0)),
+                Some(ExprKind::Number(scale)) => scale.parse().ok().map(decimal),
+                Some(_) => None,
+            }
+        }
         _ => None,
     }
 }

@@ -60,7 +60,9 @@ impl Description {
     /// Replaces the fields with the columns that a statement can name in a topic with this schema, and gives
     /// them their declared types. Nulls and examples remain those of the records.
     pub fn declare(&mut self, schema: &Schema) {
-        let Some(columns) = schema.columns(MessageId::FIRST).filter(|all| !all.is_empty()) else { return };
+        let Some(columns) = schema.columns(MessageId::FIRST).filter(|all| !all.is_empty()) else {
+            return;
+        };
         let seen = std::mem::take(&mut self.fields);
         let objects = self.records - self.tombstones - self.not_objects;
         let mut left: Vec<_> = named("", &columns).map(|it| (it, objects)).collect();
@@ -71,13 +73,16 @@ impl Description {
                 break;
             }
             match ty {
-                Type::Record(columns) => left.extend(named(&format!("{name}."), columns).map(|it| (it, 0))),
+                Type::Record(columns) => {
+                    left.extend(named(&format!("{name}."), columns).map(|it| (it, 0)))
+                }
                 Type::Array(item) => left.push(((format!("{name}[]"), item), 0)),
                 _ => {}
             }
             let seen = seen.iter().find(|field| field.name == name);
             let count = seen.iter().flat_map(|it| &it.types).map(|(_, count)| count).sum();
-            let (nulls, example) = seen.map_or((missing, None), |it| (it.nulls, it.example.clone()));
+            let (nulls, example) =
+                seen.map_or((missing, None), |it| (it.nulls, it.example.clone()));
             self.fields.push(Field { name, types: vec![(type_name(ty), count)], nulls, example });
         }
     }
@@ -121,7 +126,11 @@ impl Describer {
     }
 
     /// The schemas to [provide](Self::provide_schema) before these batches are pushed.
-    pub fn wanted_schemas(&self, from: Offset, batches: &Bytes) -> Result<BTreeSet<SchemaKey>, RunError> {
+    pub fn wanted_schemas(
+        &self,
+        from: Offset,
+        batches: &Bytes,
+    ) -> Result<BTreeSet<SchemaKey>, RunError> {
         let (mut wanted, mut scratch) = (BTreeSet::new(), Vec::new());
         each_record(from, batches, &mut |record| {
             let key = split_value(record, &mut scratch).map(|(key, _)| key);

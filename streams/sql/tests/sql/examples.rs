@@ -119,7 +119,9 @@ fn load(cluster: &mut Cluster, text: &str) {
         if let Some(line) = line.strip_prefix("-- in ") {
             let (topic, record) = record(line, true);
             cluster.send(&topic, cluster.encode(&topic, record));
-        } else if let ["--", "schema", subject, format, text] = line.splitn(5, ' ').collect::<Vec<_>>()[..] {
+        } else if let ["--", "schema", subject, format, text] =
+            line.splitn(5, ' ').collect::<Vec<_>>()[..]
+        {
             cluster.register(subject, SchemaType::from_name(format).unwrap(), text);
         }
     }

@@ -6,8 +6,8 @@ use rand_chacha::ChaCha8Rng;
 use serde_json::{Value, json};
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName};
 use vltava_protocol::record::compression::Codec;
-use vltava_schemas::wire::{self, VALUE_HEADER};
 use vltava_schemas::SchemaType;
+use vltava_schemas::wire::{self, VALUE_HEADER};
 use vltava_sql::run::{Describer, Mode};
 use vltava_sql::{Catalog, Plan, parse};
 use vltava_streams::testing::{Stepper, TestDriver, TestRecord};
@@ -145,7 +145,11 @@ fn written(cluster: &Cluster, format: &str, query: &str) -> Vec<(Option<Vec<u8>>
     let row = |record: &TestRecord| {
         assert!(record.headers.iter().all(|(name, _)| name != VALUE_HEADER));
         let value = record.value.as_ref()?;
-        Some(normalized(&if format == "json" { record.value_text()?.to_owned() } else { driver.decode(value) }))
+        Some(normalized(&if format == "json" {
+            record.value_text()?.to_owned()
+        } else {
+            driver.decode(value)
+        }))
     };
     records.iter().map(|record| (record.key.clone(), row(record))).collect()
 }
@@ -154,8 +158,15 @@ fn written(cluster: &Cluster, format: &str, query: &str) -> Vec<(Option<Vec<u8>>
 fn pipelines_equal_those_over_json() {
     for (seed, schema) in (0..).zip(SCHEMAS) {
         let [plain, encoded] = clusters(seed, schema);
-        for (query, format) in QUERIES.iter().zip(["avro", "protobuf", "json_schema"].iter().cycle().skip(seed as usize)) {
-            assert_eq!(written(&plain, "json", query), written(&encoded, format, query), "{format}: {query}");
+        for (query, format) in QUERIES
+            .iter()
+            .zip(["avro", "protobuf", "json_schema"].iter().cycle().skip(seed as usize))
+        {
+            assert_eq!(
+                written(&plain, "json", query),
+                written(&encoded, format, query),
+                "{format}: {query}"
+            );
         }
     }
 }
@@ -164,7 +175,11 @@ fn pipelines_equal_those_over_json() {
 fn keys_of_a_table_get_the_schema_of_their_topic() {
     let [_, mut cluster] = clusters(1, SCHEMAS[0]);
     let fields = r#"[{"name":"who","type":"string"},{"name":"paid","type":"boolean"}]"#;
-    cluster.register("out-key", SchemaType::Avro, &format!(r#"{{"type":"record","name":"K","fields":{fields}}}"#));
+    cluster.register(
+        "out-key",
+        SchemaType::Avro,
+        &format!(r#"{{"type":"record","name":"K","fields":{fields}}}"#),
+    );
     let rows = written(&cluster, "avro", "SELECT who, paid FROM TABLE(a) GROUP BY who, paid");
     assert!(rows.iter().any(|(_, row)| row.is_none()), "a deletion");
     let schema = cluster.schema("out-key").unwrap().unwrap().schema;
@@ -186,7 +201,8 @@ fn description_has_the_declared_types() {
     describer.push(Offset::ZERO, &batch).unwrap();
     let mut found = describer.finish();
     found.declare(&cluster.schema("a-value").unwrap().unwrap().schema);
-    let fields: Vec<_> = found.fields.iter().map(|it| format!("{} {}", it.name, it.types_text())).collect();
+    let fields: Vec<_> =
+        found.fields.iter().map(|it| format!("{} {}", it.name, it.types_text())).collect();
     assert_eq!(
         fields.join(", "),
         "note text, id bigint, who text, price double precision, paid boolean, tags array, tags[] text, \
@@ -198,12 +214,19 @@ fn description_has_the_declared_types() {
 #[test]
 fn filter_over_avro_allocates_nothing_for_a_record() {
     let [_, cluster] = clusters(0, SCHEMAS[0]);
-    let text = "CREATE PIPELINE p AS INSERT INTO out SELECT * FROM a WHERE price > 100 OR who = 'nobody'";
-    let (plan, record) = (plan(&cluster, text), cluster.records.iter().find(|it| it.1.value.is_some()).unwrap());
+    let text =
+        "CREATE PIPELINE p AS INSERT INTO out SELECT * FROM a WHERE price > 100 OR who = 'nobody'";
+    let (plan, record) =
+        (plan(&cluster, text), cluster.records.iter().find(|it| it.1.value.is_some()).unwrap());
     let allocations = |count: usize| {
         let partitions = [("a".to_owned(), 1)].into();
-        let mut stepper = Stepper::new(plan.topology("p", None).build().unwrap(), &partitions, 1).unwrap();
-        stepper.feed(&TopicName::new("a"), PartitionIndex(0), batch(0, Codec::None, &vec![record.1.clone(); count]));
+        let mut stepper =
+            Stepper::new(plan.topology("p", None).build().unwrap(), &partitions, 1).unwrap();
+        stepper.feed(
+            &TopicName::new("a"),
+            PartitionIndex(0),
+            batch(0, Codec::None, &vec![record.1.clone(); count]),
+        );
         let measured = allocation_counter::measure(|| {
             while stepper.step(&mut |_, _, record| panic!("{record:?}")).unwrap() {
                 if let Some(key) = stepper.wanted_schema() {

@@ -98,7 +98,9 @@ impl Cluster {
     /// Encodes a text key and a JSON value with the latest schemas of a topic, if it has any.
     pub(crate) fn encode(&self, topic: &str, mut record: TestRecord) -> TestRecord {
         for (part, data) in [("key", &mut record.key), ("value", &mut record.value)] {
-            if let (Some(schema), Some(data)) = (self.schema(&format!("{topic}-{part}")).unwrap(), data) {
+            if let (Some(schema), Some(data)) =
+                (self.schema(&format!("{topic}-{part}")).unwrap(), data)
+            {
                 let text = std::mem::take(data);
                 Encoder::new(schema, MessageId::FIRST).text(&text, &mut Vec::new(), data).unwrap();
             }

@@ -34,7 +34,9 @@ fn task_waits_for_the_registry_and_fails_only_what_does_not_exist() {
         let pipeline = start(if is_at_least_once { t.at_least_once() } else { t }, &log, &threads);
         (log, pipeline)
     });
-    for ((log, pipeline), reason) in cases.iter().zip([WaitReason::Registry, WaitReason::SchemaRefused]) {
+    for ((log, pipeline), reason) in
+        cases.iter().zip([WaitReason::Registry, WaitReason::SchemaRefused])
+    {
         let waits = || pipeline.status().tasks[0].waits.as_ref().map(|wait| wait.reason);
         until("the wait", || waits() == Some(reason) && !log.values("out").is_empty());
         assert_eq!((log.values("out"), log.values("errors").len()), (vec!["plain".to_owned()], 0));
@@ -50,7 +52,11 @@ fn task_waits_for_the_registry_and_fails_only_what_does_not_exist() {
 fn refused_schema_of_an_output_ends_the_start() {
     let (log, t) = (MemoryLog::new(&[("in", 1)]), Topology::new("t"));
     *log.registry.lock() = Some(|_| Err(NoSchema::Refused("it is incompatible".to_owned())));
-    t.stream("in", (raw(), utf8())).to_encoded("out", (Encoding::unchanged(), Encoding::avro(r#""int""#)));
+    t.stream("in", (raw(), utf8()))
+        .to_encoded("out", (Encoding::unchanged(), Encoding::avro(r#""int""#)));
     let error = Pipeline::start(t.build().unwrap(), log, &runtime()).unwrap_err();
-    assert_eq!(error.to_string(), "cannot write with a schema of the subject out-value: it is incompatible");
+    assert_eq!(
+        error.to_string(),
+        "cannot write with a schema of the subject out-value: it is incompatible"
+    );
 }
