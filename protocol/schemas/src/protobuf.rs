@@ -189,8 +189,7 @@ fn load(file: File, imports: &[Import<'_>]) -> Parsed<Loaded> {
     }
     let mut next = 0;
     while let Some(file) = loaded.files.get(next) {
-        let new: Vec<_> =
-            file.all_imports().filter(|n| seen.insert((*n).clone())).cloned().collect();
+        let new: Vec<_> = file.all_imports().filter(|n| seen.insert((*n).clone())).cloned().collect();
         for name in new {
             if let Some(text) = builtin::text(&name) {
                 loaded.files.push(parse::file(text)?);

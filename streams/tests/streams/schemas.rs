@@ -97,7 +97,7 @@ fn keys_and_typed_values_are_decoded_for_state_and_encoded_again() {
 #[test]
 fn tables_have_decoded_rows_and_deletions() {
     let t = topology();
-    let orders = t.global_table("orders", "orders", (utf8(), decoded(json())));
+    let orders = t.global_table("orders", (utf8(), decoded(json())));
     t.stream("in", (utf8(), utf8()))
         .join_global(
             &orders,

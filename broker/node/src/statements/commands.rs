@@ -17,7 +17,7 @@ use vltava_metadata::decide::statements::{
     Mode, NAME_BYTES_MAX, NewStatement, Refusal, begin_drop, check_name, define,
 };
 use vltava_metadata::decide::{ControlError, NewTopic};
-use vltava_metadata::security::acl::ResourceType;
+use vltava_metadata::security::acl::{ResourceType, SUBJECT_PREFIX};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::statements::{Fence, Statement, Uses, base_name};
 use vltava_protocol::record::batch::crc32c;
@@ -202,7 +202,8 @@ impl Access {
         let Some((subject, schema)) = &plan.new_schema else { return Ok(None) };
         let span = span_of(plan.writes.topic.as_deref().unwrap_or_default(), create, plan);
         if self.metadata().check(Operation::Write, Resource::Subject(subject)).is_err() {
-            let right = MissingRight::new(Operation::Write, ResourceType::Subject, subject);
+            let name = format!("{SUBJECT_PREFIX}{subject}");
+            let right = MissingRight::new(Operation::Write, ResourceType::Topic, &name);
             return Err(self.denied(&right, span));
         }
         let (schema_type, text) = (schema.schema_type(), schema.text().to_owned());

@@ -11,6 +11,7 @@ pub(super) fn all() -> impl Iterator<Item = (&'static str, &'static str)> {
 }
 
 pub(super) fn text(path: &str) -> Option<&'static str> {
-    static BY_PATH: LazyLock<Vec<(&str, &str)>> = LazyLock::new(|| all().collect());
+    static BY_PATH: LazyLock<Vec<(&str, &str)>> =
+        LazyLock::new(|| all().collect());
     BY_PATH.iter().find(|(known, _)| *known == path).map(|(_, text)| *text)
 }

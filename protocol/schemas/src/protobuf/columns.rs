@@ -64,9 +64,9 @@ impl Expander<'_> {
             Some(WellKnown::Scalar(Logical::Duration)) => Type::Text,
             Some(WellKnown::Scalar(Logical::Date)) => Type::Date,
             Some(WellKnown::Scalar(Logical::Time)) => Type::Time,
-            Some(WellKnown::Scalar(Logical::Decimal)) => field
-                .decimal
-                .map_or(Type::Any, |(precision, scale)| Type::Decimal { precision, scale }),
+            Some(WellKnown::Scalar(Logical::Decimal)) => {
+                field.decimal.map_or(Type::Any, |(precision, scale)| Type::Decimal { precision, scale })
+            }
             Some(WellKnown::Wrapper) => match (message.fields[0].shape, message.fields[0].kind) {
                 (Shape::Implicit, Kind::Scalar(scalar)) => scalar_type(scalar),
                 (Shape::List { .. }, _) => Type::Array(Type::Any.into()),
@@ -77,8 +77,7 @@ impl Expander<'_> {
             None if self.bytes_left == 0 || self.path.len() >= MAX_DEPTH / 2 => Type::Any,
             None if self.path.contains(&index) => Type::Any,
             None => {
-                let sizes =
-                    message.fields.iter().map(|field| size_of::<Column>() + field.name.len());
+                let sizes = message.fields.iter().map(|field| size_of::<Column>() + field.name.len());
                 self.bytes_left = self.bytes_left.saturating_sub(sizes.sum());
                 Type::Record(self.columns(index))
             }
@@ -167,13 +166,7 @@ fn message(
             Type::Array(_) => (Some(Label::Repeated), FieldKind::Named(item)),
             _ => (is_optional.then_some(Label::Optional), FieldKind::Named(item)),
         };
-        result.fields.push(syntax::Field {
-            label,
-            kind,
-            name: column.name.clone(),
-            number,
-            options,
-        });
+        result.fields.push(syntax::Field { label, kind, name: column.name.clone(), number, options });
     }
     Ok(result)
 }
@@ -204,8 +197,7 @@ fn decimal_option(precision: u32, scale: u32) -> Assignment {
         let entries = [("value", value.to_string()), ("key", key.to_owned())];
         Value::Map(entries.map(|(name, text)| (name.to_owned(), Value::Text(text))).into())
     };
-    let parameters =
-        Value::List(vec![parameter("precision", precision), parameter("scale", scale)]);
+    let parameters = Value::List(vec![parameter("precision", precision), parameter("scale", scale)]);
     let value = Value::Map(vec![("params".to_owned(), parameters)]);
     Assignment { custom: true, ..Assignment::standard("confluent.field_meta", value) }
 }

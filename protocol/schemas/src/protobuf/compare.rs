@@ -170,13 +170,11 @@ impl Comparison<'_> {
                 describe(self.writer, written)
             );
             self.problem(kind, path, sentence, NEW_NUMBER);
-        } else if let (Class::Number, Some(reader), Some(writer)) =
-            (reader, read.label, written.label)
+        } else if let (Class::Number, Some(reader), Some(writer)) = (reader, read.label, written.label)
             && reader != writer
         {
             let [reader, writer] = [reader, writer].map(Label::name);
-            let sentence =
-                format!("this number is {reader} in the reader, and {writer} in the writer");
+            let sentence = format!("this number is {reader} in the reader, and {writer} in the writer");
             let remedy = "keep the label, or add a field with a new number";
             self.problem("FIELD_NUMERIC_LABEL_CHANGED", path, sentence, remedy);
         }

@@ -36,12 +36,7 @@ const META: OptionType = Message(&[
     (
         "rules",
         4,
-        Repeated(&Message(&[
-            ("name", 1, Text),
-            ("doc", 2, Text),
-            ("expr", 3, Text),
-            ("sql", 4, Text),
-        ])),
+        Repeated(&Message(&[("name", 1, Text), ("doc", 2, Text), ("expr", 3, Text), ("sql", 4, Text)])),
     ),
 ]);
 

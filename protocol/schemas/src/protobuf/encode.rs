@@ -134,8 +134,7 @@ impl Encoder<'_> {
                         (Kind::Scalar(Scalar::Bool), Ok(flag)) => Json::Bool(flag),
                         _ => Json::String(name.as_ref().into()),
                     };
-                    let written =
-                        self.value(key, &name_as_json).and_then(|()| self.value(value, json));
+                    let written = self.value(key, &name_as_json).and_then(|()| self.value(value, json));
                     insert_length(start, self.out);
                     written.map_err(|error| error.in_field(name))
                 })
@@ -225,9 +224,7 @@ fn number_bits(scalar: Scalar, text: &str) -> Option<u64> {
     // A number that is too large does not become infinite.
     let is_word = matches!(text, "NaN" | "Infinity" | "-Infinity");
     match scalar {
-        Scalar::Double => {
-            text.parse().ok().filter(|f: &f64| f.is_finite() || is_word).map(f64::to_bits)
-        }
+        Scalar::Double => text.parse().ok().filter(|f: &f64| f.is_finite() || is_word).map(f64::to_bits),
         Scalar::Float => {
             text.parse().ok().filter(|f: &f32| f.is_finite() || is_word).map(|f| f.to_bits().into())
         }

@@ -111,8 +111,7 @@ impl Model {
         let (mut model, mut declared) = (Self::default(), Declared::default());
         for (i, file) in files.iter().enumerate() {
             let mut types = HashMap::new();
-            let roots =
-                model.declare(file, &file.package, &file.scope, &mut types, &mut declared)?;
+            let roots = model.declare(file, &file.package, &file.scope, &mut types, &mut declared)?;
             if i == 0 {
                 model.assign_indexes(&roots, &mut Vec::new());
                 model.roots = roots;
@@ -155,8 +154,7 @@ impl Model {
             let local_start = file.package.len() + usize::from(!file.package.is_empty());
             self.messages.push(Message { name: name.clone(), local_start, ..Message::default() });
             declared.messages.push((message, file));
-            self.messages[index].nested =
-                self.declare(file, &name, &message.scope, types, declared)?;
+            self.messages[index].nested = self.declare(file, &name, &message.scope, types, declared)?;
             if !message.implied {
                 indexes.push(index);
             }
@@ -225,10 +223,7 @@ impl Model {
         }
         for (i, (field, _)) in declared.iter().enumerate() {
             let json_name = option(&field.options, "json_name").map(str::to_owned);
-            message
-                .by_name
-                .entry(json_name.unwrap_or_else(|| camel_case(&field.name)))
-                .or_insert(i);
+            message.by_name.entry(json_name.unwrap_or_else(|| camel_case(&field.name))).or_insert(i);
         }
         message.is_entry = source.is_map_entry() && is_key_and_value(&fields);
         message.oneofs = source.oneofs.iter().map(|oneof| oneof.name.clone()).collect();
@@ -324,9 +319,7 @@ impl Model {
         let mut reader = Reader::new(payload);
         match self.follow_indexes(&mut reader) {
             Some(message) => Ok((message, reader.rest())),
-            None => {
-                Err(DataError::new("does not begin with the indexes of a message of its schema"))
-            }
+            None => Err(DataError::new("does not begin with the indexes of a message of its schema")),
         }
     }
 

@@ -11,8 +11,8 @@ use super::syntax::{
     Assignment, Extend, Extensions, Field, FieldKind, File, Message, Range, Scope, Value,
     group_by_key, integer,
 };
-use crate::SchemaError;
 use crate::limits::Budget;
+use crate::SchemaError;
 
 /// `file` is qualified.
 pub(super) fn normalize(mut file: File, model: &Model) -> Result<File, SchemaError> {
@@ -70,8 +70,7 @@ impl Normalizer<'_> {
         message.oneofs.sort_by_key(|oneof| oneof.fields[0].number);
         for Extensions { ranges, mut options } in take(&mut message.extensions) {
             self.options(&mut options);
-            let single =
-                |range| Extensions { ranges: vec![shorten(range)], options: options.clone() };
+            let single = |range| Extensions { ranges: vec![shorten(range)], options: options.clone() };
             message.extensions.extend(ranges.into_iter().map(single));
         }
         message.extensions.sort_by(|a, b| a.ranges.cmp(&b.ranges));
@@ -120,8 +119,7 @@ impl Normalizer<'_> {
 
     /// The value of a field that is not repeated, and that is set to each of `values`.
     fn merge(&self, kind: Kind, mut values: Vec<Value>) -> Value {
-        let all_maps =
-            values.len() > 1 && values.iter().all(|value| matches!(value, Value::Map(_)));
+        let all_maps = values.len() > 1 && values.iter().all(|value| matches!(value, Value::Map(_)));
         let (Kind::Message(message), true) = (kind, all_maps) else {
             return values.pop().expect("a group has a value");
         };
@@ -174,8 +172,7 @@ pub(super) fn decimal(word: &str) -> String {
 
 /// One statement for each range or name, in order.
 fn reserved(statements: &mut Vec<Vec<Range>>) {
-    *statements =
-        take(statements).into_iter().flatten().map(|range| vec![shorten(range)]).collect();
+    *statements = take(statements).into_iter().flatten().map(|range| vec![shorten(range)]).collect();
     statements.sort_unstable();
 }
 

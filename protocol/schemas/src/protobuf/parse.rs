@@ -3,12 +3,12 @@
 //! The grammar is that of proto2 and proto3. Like Confluent's registry, the parser does not interpret options,
 //! so a file needs no definition of the custom options that it uses.
 
-use super::Parsed;
 use super::syntax::{
-    Assignment, Constant, Enum, Extend, Extensions, Field, FieldKind, File, Label,
-    MAX_FIELD_NUMBER, Message, Method, Oneof, Range, Scope, Service, Syntax, Value, group_by_key,
-    integer, is_identifier,
+    Assignment, Constant, Enum, Extend, Extensions, MAX_FIELD_NUMBER, Field, FieldKind, File,
+    Label, Message, Method, Oneof, Range, Scope, Service, Syntax, Value, group_by_key, integer,
+    is_identifier,
 };
+use super::Parsed;
 use crate::SchemaError;
 use crate::error::excerpt;
 use crate::limits::MAX_DEPTH;
@@ -220,11 +220,7 @@ impl<'a> Parser<'a> {
             let name = self.identifier()?;
             if self.eat(b'=') {
                 let number = self.number()?;
-                result.constants.push(Constant {
-                    name,
-                    number,
-                    options: self.bracketed_options()?,
-                });
+                result.constants.push(Constant { name, number, options: self.bracketed_options()? });
             } else if name == "option" {
                 result.options.push(self.assignment()?);
             } else if name == "reserved" {

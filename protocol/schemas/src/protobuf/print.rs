@@ -3,7 +3,7 @@
 
 use super::Parsed;
 use super::syntax::{
-    Assignment, Enum, Extend, Field, FieldKind, File, MAX_FIELD_NUMBER, Message, Oneof, Range,
+    Assignment, Enum, Extend, MAX_FIELD_NUMBER, Field, FieldKind, File, Message, Oneof, Range,
     Scope, Service, Value,
 };
 use crate::SchemaError;
@@ -48,8 +48,7 @@ impl Printer {
             self.put(&["package ", &file.package, ";\n"]);
         }
         self.section(file.all_imports().count());
-        for (start, names) in [("import ", &file.imports), ("import public ", &file.public_imports)]
-        {
+        for (start, names) in [("import ", &file.imports), ("import public ", &file.public_imports)] {
             for name in names {
                 self.put(&[start, &literal(name), ";\n"]);
             }

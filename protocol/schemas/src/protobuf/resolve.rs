@@ -28,8 +28,7 @@ pub(super) struct Resolver {
 impl Resolver {
     pub(super) fn new(files: &[File], missing_import: Option<String>) -> Parsed<Self> {
         let (types, extensions) = (HashSet::new(), HashSet::new());
-        let mut resolver =
-            Self { types, extensions, missing_import, budget: Budget::for_schemas() };
+        let mut resolver = Self { types, extensions, missing_import, budget: Budget::for_schemas() };
         for file in files {
             resolver.declare(&file.package, &file.scope)?;
         }
@@ -124,9 +123,7 @@ impl Resolver {
         for field in fields {
             self.options(at, &mut field.options)?;
             match &mut field.kind {
-                FieldKind::Named(name) | FieldKind::ExpandedGroup(name) => {
-                    self.type_name(at, name)?
-                }
+                FieldKind::Named(name) | FieldKind::ExpandedGroup(name) => self.type_name(at, name)?,
                 FieldKind::Map { key, value } => {
                     if !Scalar::named(key).is_some_and(Scalar::is_key) {
                         return Err(SchemaError::invalid(format!(

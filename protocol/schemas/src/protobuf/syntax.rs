@@ -101,10 +101,7 @@ pub(super) struct Field {
 pub(super) enum FieldKind {
     /// A scalar type, a message or an enum, as it is written.
     Named(String),
-    Map {
-        key: String,
-        value: String,
-    },
+    Map { key: String, value: String },
     Group(Vec<Field>),
     /// A group whose fields have become the message with this name.
     ExpandedGroup(String),

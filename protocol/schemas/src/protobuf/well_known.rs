@@ -116,9 +116,7 @@ impl Logical {
                 let year = i16::try_from(int(0)).ok().filter(|year| *year > 0)?;
                 Date::new(year, small(1)?, small(2)?).ok().map(Decoded::Date)
             }
-            Self::Time => {
-                Time::new(small(0)?, small(1)?, small(2)?, int(3)).ok().map(Decoded::Time)
-            }
+            Self::Time => Time::new(small(0)?, small(1)?, small(2)?, int(3)).ok().map(Decoded::Time),
             Self::Decimal => {
                 let bytes = fields[0].bytes(payload);
                 let mut wide = [if bytes.first() >= Some(&0x80) { 0xff } else { 0 }; 32];
@@ -237,12 +235,9 @@ fn decimal_fields(
     let digits = |unscaled: I256| unscaled.unsigned_abs().to_string().len();
     if let Some((precision, target)) = declared {
         let rescaled = rescale(unscaled, scale, target);
-        unscaled =
-            rescaled.filter(|value| digits(*value) <= precision as usize).ok_or_else(|| {
-                DataError::new(format!(
-                    "does not fit into {precision} digits with a scale of {target}"
-                ))
-            })?;
+        unscaled = rescaled.filter(|value| digits(*value) <= precision as usize).ok_or_else(|| {
+            DataError::new(format!("does not fit into {precision} digits with a scale of {target}"))
+        })?;
         scale = target as i32;
     }
     let wide = unscaled.to_be_bytes();

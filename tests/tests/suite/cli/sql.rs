@@ -16,6 +16,7 @@ use vltava_tests::harness::{
 use super::{COMMAND_DEADLINE, run, without_waits, write};
 use crate::suite::{BINARY, PlainTest};
 
+mod schemas;
 mod workers;
 
 pub(super) const TESTS: &[PlainTest] = &[
@@ -24,6 +25,7 @@ pub(super) const TESTS: &[PlainTest] = &[
     ("exit_status_shows_errors_and_incomplete_answers", failures),
     ("query_behind_an_open_transaction_warns", open_transaction),
     ("pipeline_is_created_queried_replaced_and_dropped", pipeline),
+    ("pipeline_reads_and_defines_schemas", schemas::pipeline),
     ("dry_run_chains_pipelines_and_changes_nothing", dry_run),
     ("query_calls_workers_only_if_asked_and_never_pushes", workers::calls),
     ("streams_are_limited_and_end_with_their_client_topic_or_node", streams),

@@ -29,8 +29,7 @@ pub(in crate::protobuf) fn read(bytes: &[u8]) -> Parsed<File> {
     }
     let public: HashSet<_> = raw.integers(10)?.into_iter().collect();
     for (index, name) in (0..).zip(raw.texts(3)?) {
-        let list =
-            if public.contains(&index) { &mut file.public_imports } else { &mut file.imports };
+        let list = if public.contains(&index) { &mut file.public_imports } else { &mut file.imports };
         list.push(name.to_owned());
     }
     file.scope = scope(&raw, [4, 5, 7], file.is_proto3(), 0)?;
@@ -173,8 +172,7 @@ impl<'a> Raw<'a> {
 
     /// Packed or not.
     fn integers(&self, number: u32) -> Parsed<Vec<u64>> {
-        let mut integers: Vec<_> =
-            self.all(number, WireType::Varint).map(|item| item.bits).collect();
+        let mut integers: Vec<_> = self.all(number, WireType::Varint).map(|item| item.bits).collect();
         for item in self.all(number, WireType::Bytes) {
             let mut packed = item.reader(self.data);
             while !packed.is_done() {
@@ -240,24 +238,14 @@ impl<'a> Raw<'a> {
     fn values(&self, number: u32, option_type: OptionType) -> Parsed<Vec<Value>> {
         Ok(match option_type {
             OptionType::Repeated(item) => self.values(number, *item)?,
-            OptionType::Message(table) => {
-                self.each(number, |raw| raw.entries(table).map(Value::Map))?
+            OptionType::Message(table) => self.each(number, |raw| raw.entries(table).map(Value::Map))?,
+            OptionType::Text => self.texts(number)?.into_iter().map(|t| Value::Text(t.into())).collect(),
+            OptionType::Flag => {
+                self.integers(number)?.into_iter().map(|n| Value::Word((n != 0).to_string())).collect()
             }
-            OptionType::Text => {
-                self.texts(number)?.into_iter().map(|t| Value::Text(t.into())).collect()
-            }
-            OptionType::Flag => self
-                .integers(number)?
-                .into_iter()
-                .map(|n| Value::Word((n != 0).to_string()))
-                .collect(),
             OptionType::Constant(names) => {
-                let known =
-                    self.integers(number)?.into_iter().filter_map(|n| names.get(n as usize));
-                known
-                    .filter(|name| !name.is_empty())
-                    .map(|name| Value::Word((*name).into()))
-                    .collect()
+                let known = self.integers(number)?.into_iter().filter_map(|n| names.get(n as usize));
+                known.filter(|name| !name.is_empty()).map(|name| Value::Word((*name).into())).collect()
             }
         })
     }

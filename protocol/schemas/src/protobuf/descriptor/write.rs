@@ -9,7 +9,7 @@ use super::{
 use crate::protobuf::model::{Kind, Model};
 use crate::protobuf::normalize::decimal;
 use crate::protobuf::syntax::{
-    Assignment, Enum, Field, FieldKind, File, Label, MAX_FIELD_NUMBER, Message, Range, Scope,
+    Assignment, Enum, MAX_FIELD_NUMBER, Field, FieldKind, File, Label, Message, Range, Scope,
     Service, Value, option,
 };
 use crate::protobuf::wire::{WireType, insert_length, put_bytes, put_tag, put_varint};
@@ -164,10 +164,8 @@ impl Writer<'_> {
     fn options(&mut self, number: u32, table: Options, options: &[Assignment]) {
         let mut inner = Writer { out: Vec::new(), ..*self };
         for &(name, number, option_type) in table {
-            let is_it =
-                |option: &&Assignment| option.name == name && option.custom == name.contains('.');
-            let values: Vec<_> =
-                options.iter().filter(is_it).map(Assignment::nested_value).collect();
+            let is_it = |option: &&Assignment| option.name == name && option.custom == name.contains('.');
+            let values: Vec<_> = options.iter().filter(is_it).map(Assignment::nested_value).collect();
             inner.values(number, option_type, &values.iter().collect::<Vec<_>>());
         }
         if !inner.out.is_empty() {
