@@ -274,7 +274,9 @@ impl LogAccess for NodeLogs {
         let (image, mut access) = (node.follower.image(), access(node));
         if let Some(running) = &self.statement {
             let Some(owner) = access.acting_as_owner(&image, &running.statement.owner) else {
-                return Box::new(NoSchema::Refused("the pipeline's owner no longer exists".to_owned()));
+                return Box::new(NoSchema::Refused(
+                    "the pipeline's owner no longer exists".to_owned(),
+                ));
             };
             access = owner;
         }

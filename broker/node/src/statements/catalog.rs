@@ -45,7 +45,12 @@ type Fetched = Result<Option<Registered>, String>;
 impl Access {
     /// What the caller's statements can name. Reading a topic needs its own check.
     pub fn sql_catalog(&self) -> SqlCatalog {
-        SqlCatalog { access: self.clone(), partitions: BTreeMap::new(), schemas: Arc::default(), is_stored: false }
+        SqlCatalog {
+            access: self.clone(),
+            partitions: BTreeMap::new(),
+            schemas: Arc::default(),
+            is_stored: false,
+        }
     }
 }
 
@@ -105,7 +110,8 @@ impl SqlCatalog {
     pub(super) async fn of_stored(access: Access, statement: &Statement) -> Result<Self, NoSchema> {
         let mut schemas = BTreeMap::new();
         for (subject, id) in &statement.uses.schemas {
-            let found = match access.request_schema(&SchemaRequest::Named(SchemaKey::Id(*id))).await {
+            let found = match access.request_schema(&SchemaRequest::Named(SchemaKey::Id(*id))).await
+            {
                 Err(NoSchema::Missing) => Err(NoSchema::Refused(format!(
                     "the schema {id} of {subject} was deleted: replace the statement"
                 ))),

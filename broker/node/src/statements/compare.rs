@@ -26,11 +26,16 @@ pub(super) fn compare(old: &Plan, new: &Plan) -> Result<Vec<String>, String> {
         return Err("one writes to a database, and the other to a topic".to_owned());
     }
     let key_schema = |plan: &Plan, topic: &str| plan.schemas.get(&format!("{topic}-key")).copied();
-    let is_decoded_anew = |topic| key_schema(old, topic).is_some() != key_schema(new, topic).is_some();
+    let is_decoded_anew =
+        |topic| key_schema(old, topic).is_some() != key_schema(new, topic).is_some();
     if !old.stores.is_empty() && new.reads.iter().any(|input| is_decoded_anew(&input.topic)) {
         return Err("the keys of an input have got or lost a schema".to_owned());
     }
-    let table = new.writes.topic.as_ref().filter(|_| new.writes.is_table && old.writes.topic == new.writes.topic);
+    let table = new
+        .writes
+        .topic
+        .as_ref()
+        .filter(|_| new.writes.is_table && old.writes.topic == new.writes.topic);
     if table.is_some_and(|table| key_schema(old, table) != key_schema(new, table)) {
         return Err("the keys of its table have another schema, and so other bytes".to_owned());
     }

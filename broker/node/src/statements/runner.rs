@@ -279,7 +279,9 @@ impl StatementHost {
         loop {
             match self.tasks.block_on(SqlCatalog::of_stored(self.owner()?, &self.statement)) {
                 Ok(catalog) => return bind_stored(&catalog, &self.statement),
-                Err(NoSchema::Unavailable(_)) if Instant::now() < deadline => thread::sleep(REGISTRY_PAUSE),
+                Err(NoSchema::Unavailable(_)) if Instant::now() < deadline => {
+                    thread::sleep(REGISTRY_PAUSE)
+                }
                 Err(error) => return Err(format!("cannot get its schemas: {error}")),
             }
         }

@@ -50,7 +50,8 @@ async fn respond(
             None => return Ok(None),
         },
         SchemaRequest::Register { subject, schema_type, text } => {
-            let version = schemas.register(subject, Definition::new(*schema_type, text).into()).await?;
+            let version =
+                schemas.register(subject, Definition::new(*schema_type, text).into()).await?;
             (version.id, schemas.parse(&version).await?)
         }
     };
