@@ -227,10 +227,13 @@ fn write_string(text: &str, out: &mut Vec<u8>) {
 /// Encodes the records of one output in one task.
 #[derive(Clone, Debug)]
 pub(crate) struct RecordEncoder {
-    /// For the key and the value: the schema, the form of the bytes, and a buffer.
-    parts: [Option<(Arc<OutputSchema>, Form, Vec<u8>)>; 2],
+    /// For the key and the value.
+    parts: [Option<Part>; 2],
     scratch: Vec<u8>,
 }
+
+/// The schema, the form of the bytes, and a buffer.
+type Part = (Arc<OutputSchema>, Form, Vec<u8>);
 
 impl RecordEncoder {
     pub(crate) fn new(parts: [(Option<Arc<OutputSchema>>, Form); 2]) -> Self {

@@ -100,10 +100,11 @@ fn tables_have_decoded_rows_and_deletions() {
     let orders = t.global_table("orders", (utf8(), decoded(json())));
     t.stream("in", (utf8(), utf8()))
         .join_global(
+            "orders",
             &orders,
             |it, key| key.text(it.key),
             json(),
-            |_, order, out| out.text(order.text()),
+            |_, order, out| order.into_iter().for_each(|it| out.text(it.text())),
         )
         .to("out");
     t.stream("orders", (utf8(), nullable(decoded(json()))))

@@ -74,7 +74,7 @@ impl Description {
             }
             match ty {
                 Type::Record(columns) => {
-                    left.extend(named(&format!("{name}."), columns).map(|it| (it, 0)))
+                    left.extend(named(&format!("{name}."), columns).map(|it| (it, 0)));
                 }
                 Type::Array(item) => left.push(((format!("{name}[]"), item), 0)),
                 _ => {}
