@@ -280,7 +280,7 @@ impl StatementHost {
             match self.tasks.block_on(SqlCatalog::of_stored(self.owner()?, &self.statement)) {
                 Ok(catalog) => return bind_stored(&catalog, &self.statement),
                 Err(NoSchema::Unavailable(_)) if Instant::now() < deadline => {
-                    thread::sleep(REGISTRY_PAUSE)
+                    thread::sleep(REGISTRY_PAUSE);
                 }
                 Err(error) => return Err(format!("cannot get its schemas: {error}")),
             }
