@@ -40,6 +40,7 @@ const STREAMS_LAYERS: &[&str] = &[
     "windows",
     "record",
     "buffer",
+    "schemas",
     "contract",
     "state",
     "repartition",

@@ -9,11 +9,14 @@ use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_protocol::record::record::Header;
+use vltava_schemas::wire::SchemaKey;
+use vltava_schemas::{MessageId, Schema, SchemaType};
 use vltava_sql::ast::Statement;
 use vltava_sql::run::{Answer, Limits, Mode, Run, RunError, Step};
 use vltava_sql::{Catalog, DatabaseTable, Plan, SqlError, TopicInfo};
+use vltava_streams::log_access::schemas::Registered;
 use vltava_streams::testing::TestRecord;
-use vltava_streams::{Keys, Sink, SinkConnection, SinkError, SinkSource};
+use vltava_streams::{Encoder, Keys, Sink, SinkConnection, SinkError, SinkSource};
 
 /// 2024-01-01T00:00:00Z, and the value of `now()`, at noon of that day.
 pub(crate) const START: Timestamp = Timestamp(1_704_067_200_000);
@@ -26,6 +29,9 @@ pub(crate) const LIMITS: Limits = Limits { rows_max: 1000, bytes_max: 64 << 20 }
 pub(crate) struct Cluster {
     pub(crate) topics: BTreeMap<String, TopicInfo>,
     pub(crate) records: Vec<(String, TestRecord)>,
+    /// The versions of all subjects, the oldest first.
+    pub(crate) schemas: Vec<(String, Registered)>,
+    pub(crate) is_stored: bool,
 }
 
 /// A database to which nothing connects.
@@ -44,6 +50,14 @@ impl Catalog for Cluster {
 
     fn topic_names(&self) -> Vec<String> {
         self.topics.keys().cloned().collect()
+    }
+
+    fn schema(&self, subject: &str) -> Result<Option<Registered>, String> {
+        Ok(self.schemas.iter().rfind(|it| it.0 == subject).map(|it| it.1.clone()))
+    }
+
+    fn is_stored(&self) -> bool {
+        self.is_stored
     }
 
     fn keys(&self, _: &str) -> Result<Keys, String> {
@@ -66,6 +80,32 @@ impl Cluster {
         self.create(topic);
         record.timestamp.get_or_insert(Timestamp(START.0 + self.records.len() as i64));
         self.records.push((topic.to_owned(), record));
+    }
+
+    /// Adds a version to a subject. Equal schemas have the same id.
+    pub(crate) fn register(&mut self, subject: &str, schema_type: SchemaType, text: &str) {
+        let schema = Arc::new(Schema::parse(schema_type, text, &[]).unwrap());
+        let all = || self.schemas.iter().map(|it| &it.1);
+        let same = all().find(|it| it.schema.text() == schema.text()).map(|it| it.id);
+        let id = same.unwrap_or(all().map(|it| it.id).max().unwrap_or(0) + 1);
+        self.schemas.push((subject.to_owned(), Registered { id, schema }));
+    }
+
+    pub(crate) fn named(&self, key: SchemaKey) -> Option<&Registered> {
+        self.schemas.iter().map(|it| &it.1).find(|it| key == SchemaKey::Id(it.id))
+    }
+
+    /// Encodes a text key and a JSON value with the latest schemas of a topic, if it has any.
+    pub(crate) fn encode(&self, topic: &str, mut record: TestRecord) -> TestRecord {
+        for (part, data) in [("key", &mut record.key), ("value", &mut record.value)] {
+            if let (Some(schema), Some(data)) =
+                (self.schema(&format!("{topic}-{part}")).unwrap(), data)
+            {
+                let text = std::mem::take(data);
+                Encoder::new(schema, MessageId::FIRST).text(&text, &mut Vec::new(), data).unwrap();
+            }
+        }
+        record
     }
 
     /// The plan of a statement, if it has one.
@@ -101,6 +141,10 @@ impl Cluster {
             answer_call(&mut run)?;
             let wanted = match run.step()? {
                 Step::Busy => continue,
+                Step::Schema(key) => {
+                    run.provide_schema(key, self.named(key));
+                    continue;
+                }
                 Step::Read { source, partition } => Some((source, partition)),
                 Step::Idle if !batches.is_empty() => None,
                 Step::Idle | Step::Done => break,
