@@ -4,7 +4,6 @@ use std::borrow::Cow;
 
 use serde::Serialize;
 use serde_json::Value;
-use uuid::Uuid;
 use vltava_node::access::schemas::{Reference, RegistryError, SubjectVersion, names};
 use vltava_schemas::SchemaType;
 
@@ -19,7 +18,7 @@ pub(super) struct Shown<'a> {
     #[serde(flatten)]
     pub(super) place: Option<Place<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    guid: Option<Uuid>,
+    guid: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     schema_type: Option<SchemaType>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -48,7 +47,7 @@ impl<'a> Shown<'a> {
         let (definition, schema_type) = (&*of.definition, of.definition.schema_type);
         Self {
             place: Some(Place { subject: &of.subject, version: of.version, id: of.id }),
-            guid: is_lenient.then_some(of.guid),
+            guid: is_lenient.then(|| of.guid.to_string()),
             schema_type: (is_lenient || schema_type != SchemaType::Avro).then_some(schema_type),
             references: definition.references.clone(),
             metadata: definition.metadata.as_ref(),
