@@ -139,7 +139,8 @@ pub(super) async fn register(args: RegisterArgs) -> Result<(), CommandError> {
     let SubjectVersion { subject, version, id, guid, .. } = registered;
     if args.client.json {
         return output::json(&json!({
-            "subject": subject, "version": version, "id": id, "guid": guid, "warnings": warnings,
+            "subject": subject, "version": version, "id": id, "guid": guid.to_string(),
+            "warnings": warnings,
         }));
     }
     warn_of(&warnings);

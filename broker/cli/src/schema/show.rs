@@ -53,7 +53,7 @@ pub(super) async fn run(args: ShowArgs) -> Result<(), CommandError> {
     let SubjectVersion { subject, version, id, guid, is_deleted, timestamp, definition } = version;
     if args.client.json {
         return output::json(&json!({
-            "subject": subject, "version": version, "id": id, "guid": guid,
+            "subject": subject, "version": version, "id": id, "guid": guid.to_string(),
             "type": definition.schema_type, "deleted": is_deleted, "timestamp": timestamp,
             "references": definition.references, "metadata": definition.metadata,
             "rule_set": definition.rule_set, "schema": definition.schema,
