@@ -308,7 +308,7 @@ mod tests {
         use crate::rest::produce::Stored;
 
         let written = || Ok(Stored { partition: PartitionIndex(0), offset: Offset(7) });
-        let failed = |code: ErrorCode| Err(RestError::of_batch(code.into()));
+        let failed = |code: ErrorCode| Err(RestError::of_batch(&code.into()));
         let timed_out = || failed(ErrorCode::RequestTimedOut);
         let invalid = || failed(ErrorCode::InvalidRecord);
         for (outcomes, status, retry_after) in [

@@ -18,9 +18,7 @@ const SCHEMAS: [(SchemaType, &str); 3] = [
     (SchemaType::Json, r#"{"type":"integer"}"#),
     (SchemaType::Protobuf, PROTOBUF),
 ];
-/// Payloads: the schema's id, the bytes, how many of them are message indexes, the name of their type, and
-/// whether they are valid.
-const PAYLOADS: [(u32, &[u8], usize, Option<&str>, bool); 8] = [
+const PAYLOADS: [Payload; 8] = [
     (1, b"\x02", 0, Some("A"), true),
     (1, b"\x02\x02", 0, Some("A"), false),
     (2, b"7", 0, None, true),
@@ -35,6 +33,10 @@ const VALIDATIONS: [SchemaValidation; 3] =
     [SchemaValidation::Off, SchemaValidation::Id, SchemaValidation::Full];
 const STRATEGIES: [SubjectNameStrategy; 3] =
     [SubjectNameStrategy::Topic, SubjectNameStrategy::Record, SubjectNameStrategy::TopicRecord];
+
+/// The schema's id, the bytes, how many of them are message indexes, the name of their type, and whether they
+/// are valid.
+type Payload = (u32, &'static [u8], usize, Option<&'static str>, bool);
 
 /// Pairs of an id and a subject that has it.
 type Registry = Vec<(u32, &'static str)>;
@@ -169,7 +171,7 @@ fn random_batches_get_the_verdict_of_a_plain_loop_whatever_is_cached() {
                         let answer = resolve(&schemas, &registry, it.key)
                             .filter(|found| it.is_satisfied_by(found));
                         (it, answer)
-                    }))
+                    }));
                 }
             }
             rounds += 1;
