@@ -6,8 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::schemas::{
-    Config, Deleted, Mode, NewSchema, RegistryError, SchemaKey, Schemas, Stored, SubjectVersion,
-    Version,
+    Config, Deleted, Mode, NewSchema, RegistryError, SchemaKey, Schemas, Stored, Version,
 };
 
 /// A request. Its answer is a `Result<T, RegistryError>`. Unless a variant names `T`, that is what the method
