@@ -1,18 +1,19 @@
-//! Selects topics and groups by their names.
+//! Selects topics, groups and subjects by their names.
 
 use vltava_client::{ClientError, ClusterTopic};
+use vltava_metadata::image::SCHEMAS_TOPIC;
 
 use super::environment::Client;
 
 /// Names, each of which may end with `*`.
 #[derive(Clone, Debug)]
-pub(super) struct Selection {
+pub(crate) struct Selection {
     names: Vec<String>,
     except: Vec<String>,
 }
 
 impl Selection {
-    pub(super) fn new(names: &[String], except: &[String]) -> Self {
+    pub(crate) fn new(names: &[String], except: &[String]) -> Self {
         let trimmed = |names: &[String]| {
             let names = names.iter().map(|name| name.trim().to_owned());
             names.filter(|name| !name.is_empty()).collect()
@@ -20,26 +21,24 @@ impl Selection {
         Self { names: trimmed(names), except: trimmed(except) }
     }
 
-    pub(super) fn contains(&self, name: &str) -> bool {
-        let matches = |pattern: &String| match pattern.strip_suffix('*') {
-            Some(prefix) => name.starts_with(prefix),
-            None => name == pattern,
-        };
-        self.names.iter().any(matches) && !self.except.iter().any(matches)
+    pub(crate) fn contains(&self, name: &str) -> bool {
+        matches(&self.names, name) && !matches(&self.except, name)
     }
 
     /// The selected names that are given in full.
-    pub(super) fn named(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn named(&self) -> impl Iterator<Item = &String> {
         self.names.iter().filter(|name| !name.ends_with('*') && self.contains(name))
     }
 
-    /// The selected topics that the source has.
+    /// The selected topics that the source has, and its schemas, without which records cannot be read.
     pub(super) async fn topics(
         &self,
         source: &mut Client,
     ) -> Result<Vec<ClusterTopic>, ClientError> {
         let mut topics = source.cluster(None, false).await?.topics;
-        topics.retain(|topic| !topic.internal && self.contains(&topic.name));
+        let has_schemas = !matches(&self.except, SCHEMAS_TOPIC);
+        let is_wanted = |name: &str| self.contains(name) || (has_schemas && name == SCHEMAS_TOPIC);
+        topics.retain(|topic| !topic.internal && is_wanted(&topic.name));
         Ok(topics)
     }
 
@@ -50,7 +49,15 @@ impl Selection {
                 Some(format!("{name} is not copied: each cluster has its own internal topics"))
             }
             Some(name) => Some(format!("{source} has no topic {name}")),
-            None => topics.is_empty().then(|| format!("{source} has no such topics")),
+            None if topics.iter().any(|topic| self.contains(&topic.name)) => None,
+            None => Some(format!("{source} has no such topics")),
         }
     }
+}
+
+fn matches(patterns: &[String], name: &str) -> bool {
+    patterns.iter().any(|pattern| match pattern.strip_suffix('*') {
+        Some(prefix) => name.starts_with(prefix),
+        None => name == pattern,
+    })
 }
