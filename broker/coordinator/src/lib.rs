@@ -10,6 +10,8 @@
 //! Everything that must survive is in the partition's records, in Kafka's format. So the state of a shard
 //! is the latest value of each key. [`timeline_map::TimelineMap`] keeps it in two parts: what is committed,
 //! and what this leader has appended since.
+//!
+//! The schema [`registry`] is a pure state machine too, but no shard: it shares its log with other writers.
 
 pub mod group;
 pub mod patterns;

@@ -258,7 +258,8 @@ impl Basis {
                     format!("{} under {}, between {roles}: {it}", it.kind, level.name())
                 };
                 result.problems.extend(verdict.problems.iter().map(sentence));
-                let warnings = if is_strict { &mut result.problems } else { &mut result.warnings };
+                let is_refused = is_strict && self.warns_of_units();
+                let warnings = if is_refused { &mut result.problems } else { &mut result.warnings };
                 warnings.extend(verdict.warnings.iter().map(sentence));
                 result.warnings.truncate(SENTENCES_MAX);
             }
@@ -299,7 +300,13 @@ impl Basis {
             _ if canonical.schema.len() > MAX_SCHEMA_BYTES => Err(SchemaError::TooLarge)?,
             _ => Arc::new(canonical),
         };
-        Ok(Prepared { definition, warning: warnings.into_iter().next() })
+        let warning = warnings.into_iter().next().filter(|_| self.warns_of_units());
+        Ok(Prepared { definition, warning })
+    }
+
+    /// The warnings of JSON Schema are about changes that the comparison does not cover.
+    fn warns_of_units(&self) -> bool {
+        self.source.definition.schema_type != SchemaType::Json
     }
 
     fn canonical(&self, parsed: &Schema) -> Definition {

@@ -414,12 +414,27 @@ fn internal_topics_get_partitions_only_from_their_pipeline() {
 }
 
 #[test]
+fn topic_of_the_registry_has_one_partition_and_stays_while_it_leads() {
+    let mut image = image(1);
+    let created = create(&mut image, &[counts(SCHEMAS_TOPIC, 2, 1)], &[]);
+    assert_eq!(created[0].as_ref().err(), Some(&ErrorCode::InvalidPartitions));
+    create(&mut image, &[counts(SCHEMAS_TOPIC, -1, 1)], &["num.partitions=3"]);
+    assert_eq!(image.topic(SCHEMAS_TOPIC).unwrap().partitions.len(), 1);
+    assert!(grow(&mut image, &[more(SCHEMAS_TOPIC, 2, None)])[0].is_err());
+    let delete = |role| {
+        delete_topics(&image, &[TopicRef::Name(SCHEMAS_TOPIC.to_owned())], &config(&[role])).remove(0)
+    };
+    assert_eq!(delete("schema.registry=lead"), Err(ControlError::RegistryLeads));
+    assert!(delete("schema.registry=follow").is_ok());
+}
+
+#[test]
 fn no_request_exposes_an_internal_topic_to_retention() {
     use configs::ConfigOperation::{Append, Delete, Set};
     let defaults = ["log.retention.ms=1", "log.retention.bytes=1", "log.durability=page-cache"];
     let broker = config(&defaults);
     let set = |key: &str, value: &str| (key.to_owned(), Set(value.to_owned()));
-    for name in INTERNAL {
+    for name in INTERNAL.into_iter().chain([SCHEMAS_TOPIC]) {
         let is_safe = |image: &MetadataImage| {
             let layers = image.layers(NodeId(1), &broker.settings);
             let config = TopicConfig::effective(&image.topic(name).unwrap().config, &layers);

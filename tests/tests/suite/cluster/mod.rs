@@ -30,6 +30,7 @@ mod offsets;
 mod own_client;
 mod racks;
 mod recovery;
+mod registry;
 mod reports;
 
 const NODES: usize = 3;
@@ -107,6 +108,10 @@ pub(super) fn add(suite: &mut Suite) {
         .add("compacted_topic_survives_sigkill_and_stays_small", compaction::a_table_survives)
         .system()
         .takes(20, 60);
+    suite
+        .add("schema_id_is_never_given_twice", registry::no_id_twice)
+        .system()
+        .takes(15, 80);
     suite.add("idle_topic_is_compacted_after_its_maximum_lag", compaction::idle_topic).takes(1, 30);
     suite
         .add("work_that_lacks_disk_space_is_a_finding", compaction::small_disk)
