@@ -321,11 +321,16 @@ mod shared {
 
     use super::Definition;
 
-    pub fn serialize<S: Serializer>(value: &Arc<Definition>, to: S) -> Result<S::Ok, S::Error> {
+    pub(super) fn serialize<S: Serializer>(
+        value: &Arc<Definition>,
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
         Definition::serialize(value, to)
     }
 
-    pub fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Arc<Definition>, D::Error> {
+    pub(super) fn deserialize<'a, D: Deserializer<'a>>(
+        from: D,
+    ) -> Result<Arc<Definition>, D::Error> {
         Definition::deserialize(from).map(Arc::new)
     }
 }

@@ -25,11 +25,16 @@ struct Scene {
 impl Scene {
     fn append(&mut self, key: &str, value: Option<&str>) {
         let bytes = |text: &str| Bytes::from(text.to_owned());
-        self.commit(Decision { records: vec![(bytes(key), value.map(bytes))], response: Response::Done });
+        self.commit(Decision {
+            records: vec![(bytes(key), value.map(bytes))],
+            response: Response::Done,
+        });
     }
 
     fn commit(&mut self, decision: Decision) -> Response {
-        for (key, value) in decision.records.into_iter().take(self.commits.take().unwrap_or(usize::MAX)) {
+        for (key, value) in
+            decision.records.into_iter().take(self.commits.take().unwrap_or(usize::MAX))
+        {
             self.registry.apply(Some(&key), value.as_deref());
             self.log.push((key, value));
         }
@@ -60,7 +65,11 @@ impl Scene {
         Ok((version.version, version.id))
     }
 
-    fn try_register(&mut self, subject: &str, new: &NewSchema) -> Result<SubjectVersion, RegistryError> {
+    fn try_register(
+        &mut self,
+        subject: &str,
+        new: &NewSchema,
+    ) -> Result<SubjectVersion, RegistryError> {
         let basis = self.registry.basis(subject, new, Purpose::Register)?;
         if let Some(existing) = basis.lookup(&Source::parse)? {
             return Ok(existing);
@@ -79,7 +88,12 @@ impl Scene {
         Ok(self.commit(decision))
     }
 
-    fn delete(&mut self, subject: &str, version: Option<i32>, is_permanent: bool) -> Result<Vec<i32>, u32> {
+    fn delete(
+        &mut self,
+        subject: &str,
+        version: Option<i32>,
+        is_permanent: bool,
+    ) -> Result<Vec<i32>, u32> {
         let (subject, version) = (subject.to_owned(), version.map(Version::Number));
         match self.change(&Change::Delete { subject, version, is_permanent })? {
             Response::Deleted(versions) => Ok(versions),
@@ -105,7 +119,8 @@ impl Scene {
 
     /// Subject, version, id, and whether it is deleted.
     fn all(&self) -> Vec<(String, i32, u32, bool)> {
-        let query = Query::List { prefix: ":*:".into(), deleted: Deleted::Include, is_latest_only: false };
+        let query =
+            Query::List { prefix: ":*:".into(), deleted: Deleted::Include, is_latest_only: false };
         let Ok(Response::Listed(listed)) = self.registry.answer(&query) else { panic!("no list") };
         listed.into_iter().map(|it| (it.subject, it.version, it.id, it.is_deleted)).collect()
     }
@@ -151,7 +166,10 @@ fn records_have_the_keys_and_values_of_confluents_registry() {
             json!({"subject": ":.eu:a", "version": 1, "id": 1, "schema": "\"int\"", "deleted": false, "ts": NOW.0}),
         ),
         (r#"{"keytype":"CONFIG","magic":0}"#, json!({"compatibilityLevel": "FULL"})),
-        (r#"{"keytype":"MODE","subject":"b","magic":0}"#, json!({"subject": "b", "mode": "READONLY"})),
+        (
+            r#"{"keytype":"MODE","subject":"b","magic":0}"#,
+            json!({"subject": "b", "mode": "READONLY"}),
+        ),
         (
             r#"{"keytype":"DELETE_SUBJECT","subject":":.eu:a","magic":0}"#,
             json!({"subject": ":.eu:a", "version": 1}),
@@ -166,7 +184,8 @@ fn records_have_the_keys_and_values_of_confluents_registry() {
 #[test]
 fn level_selects_the_direction_and_the_versions() {
     // Each is registered after {a} and {a, b?, c?}, or after {a, d} and {a}.
-    let (added, removed): (&[&[&str]], &[&[&str]]) = (&[&["a"], &["a", "b?", "c?"]], &[&["a", "d"], &["a"]]);
+    let (added, removed): (&[&[&str]], &[&[&str]]) =
+        (&[&["a"], &["a", "b?", "c?"]], &[&["a", "d"], &["a"]]);
     for (earlier, new, accepting) in [
         (added, &["a", "b"][..], "NONE BACKWARD FORWARD FORWARD_TRANSITIVE FULL"),
         (added, &["a", "e"], "NONE FORWARD FORWARD_TRANSITIVE"),
@@ -263,9 +282,13 @@ fn id_is_found_in_the_context_of_its_subject() {
     scene.set_mode(Some(names::GLOBAL), Mode::Import, false).unwrap();
     scene.register("a", imported(record(&["a"]), 1, 1)).unwrap();
     scene.register(":.eu:b", imported(record(&["b"]), 1, 1)).unwrap();
-    for (hint, expected) in
-        [("", Some("a")), ("x", Some("a")), ("b", Some(":.eu:b")), (":.eu:", Some(":.eu:b")), (":.us:a", None)]
-    {
+    for (hint, expected) in [
+        ("", Some("a")),
+        ("x", Some("a")),
+        ("b", Some(":.eu:b")),
+        (":.eu:", Some(":.eu:b")),
+        (":.us:a", None),
+    ] {
         assert_eq!(scene.find(1, hint).as_deref(), expected, "{hint}");
     }
     assert_eq!(scene.change(&Change::DeleteContext(".eu".into())), Err(42211));
@@ -290,7 +313,8 @@ fn subjects_have_one_spelling() {
 
 #[test]
 fn deleted_version_stays_deleted_in_every_form_of_its_key() {
-    let old = |subject| format!(r#"{{"subject":"{subject}","version":1,"magic":0,"keytype":"SCHEMA"}}"#);
+    let old =
+        |subject| format!(r#"{{"subject":"{subject}","version":1,"magic":0,"keytype":"SCHEMA"}}"#);
     let value = r#"{"version":1,"id":4,"schema":"\"int\"","deleted":false}"#;
     let mut scene = Scene::default();
     scene.append(&old("a"), Some(value));
@@ -305,7 +329,8 @@ fn deleted_version_stays_deleted_in_every_form_of_its_key() {
 
 #[test]
 fn invalid_records_are_skipped_and_counted() {
-    let key = |subject| format!(r#"{{"keytype":"SCHEMA","subject":"{subject}","version":1,"magic":1}}"#);
+    let key =
+        |subject| format!(r#"{{"keytype":"SCHEMA","subject":"{subject}","version":1,"magic":1}}"#);
     let mut scene = Scene::default();
     scene.append(r#"{"keytype":"NOOP","magic":0}"#, None);
     scene.append(&key("a"), Some(r#"{"id":1,"schema":"\"int\""}"#));

@@ -422,7 +422,8 @@ fn topic_of_the_registry_has_one_partition_and_stays_while_it_leads() {
     assert_eq!(image.topic(SCHEMAS_TOPIC).unwrap().partitions.len(), 1);
     assert!(grow(&mut image, &[more(SCHEMAS_TOPIC, 2, None)])[0].is_err());
     let delete = |role| {
-        delete_topics(&image, &[TopicRef::Name(SCHEMAS_TOPIC.to_owned())], &config(&[role])).remove(0)
+        delete_topics(&image, &[TopicRef::Name(SCHEMAS_TOPIC.to_owned())], &config(&[role]))
+            .remove(0)
     };
     assert_eq!(delete("schema.registry=lead"), Err(ControlError::RegistryLeads));
     assert!(delete("schema.registry=follow").is_ok());

@@ -173,7 +173,15 @@ impl Partition {
             },
             _ => SchemaRules::default(),
         };
-        Ok(Admission { writer, kind, rules, schemas, transaction: None, at: None, min_insync_replicas })
+        Ok(Admission {
+            writer,
+            kind,
+            rules,
+            schemas,
+            transaction: None,
+            at: None,
+            min_insync_replicas,
+        })
     }
 
     /// Appends a batch. When this returns, the batch has its place in the log; [`Appended::ack`] reports

@@ -100,7 +100,8 @@ impl Cache {
         let resolved = self.resolved.read();
         let answer = resolved.map.get(subject)?.get(&key)?;
         let age = answer.since.elapsed();
-        if (RENEW_AFTER..STALE_AFTER).contains(&age) && !answer.is_due.swap(true, Ordering::Relaxed) {
+        if (RENEW_AFTER..STALE_AFTER).contains(&age) && !answer.is_due.swap(true, Ordering::Relaxed)
+        {
             self.due.lock().push((key, subject.to_owned()));
             self.has_due.notify_one();
         }
@@ -128,7 +129,7 @@ impl Cache {
         if let Some(answer) = answer {
             let answers = resolved.reserve(size(&answer)).entry(subject.to_owned()).or_default();
             let (since, is_due) = (Instant::now(), AtomicBool::new(false));
-answers.insert(key, Answer { resolved: answer, since, is_due });
+            answers.insert(key, Answer { resolved: answer, since, is_due });
         }
     }
 

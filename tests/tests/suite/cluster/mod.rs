@@ -108,10 +108,7 @@ pub(super) fn add(suite: &mut Suite) {
         .add("compacted_topic_survives_sigkill_and_stays_small", compaction::a_table_survives)
         .system()
         .takes(20, 60);
-    suite
-        .add("schema_id_is_never_given_twice", registry::no_id_twice)
-        .system()
-        .takes(15, 80);
+    suite.add("schema_id_is_never_given_twice", registry::no_id_twice).system().takes(15, 80);
     suite.add("idle_topic_is_compacted_after_its_maximum_lag", compaction::idle_topic).takes(1, 30);
     suite
         .add("work_that_lacks_disk_space_is_a_finding", compaction::small_disk)

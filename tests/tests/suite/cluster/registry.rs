@@ -21,7 +21,8 @@ const COMPACTS_SOON: [(&str, &str); 2] =
 fn call(address: &str, line: &str, body: &Value) -> Tested<(u16, Value)> {
     let body = if body.is_null() { String::new() } else { body.to_string() };
     until(&format!("an answer to {line}"), || {
-        let response = http::request(address, line, &[("content-type", "application/json")], &body)?;
+        let response =
+            http::request(address, line, &[("content-type", "application/json")], &body)?;
         Ok(if response.status < 500 { Some((response.status, response.json()?)) } else { None })
     })
 }
@@ -31,7 +32,8 @@ fn schema(number: usize) -> Value {
 }
 
 fn register(address: &str, number: usize) -> Tested<u64> {
-    let (_, answer) = call(address, &format!("POST /subjects/s{number}/versions"), &schema(number))?;
+    let (_, answer) =
+        call(address, &format!("POST /subjects/s{number}/versions"), &schema(number))?;
     Ok(answer["id"].as_u64().ok_or_else(|| format!("no id in {answer}"))?)
 }
 
@@ -93,7 +95,8 @@ pub(super) fn no_id_twice() -> Tested {
     let (address, newest) = (cluster.node(1).http()?.to_owned(), REGISTRATIONS + 1);
     let deleted_id = register(&address, newest)?;
     for (query, repeated) in [("", 40404), ("?permanent=true", 40401)] {
-        let (_, answer) = call(&address, &format!("DELETE /subjects/s{newest}{query}"), &Value::Null)?;
+        let (_, answer) =
+            call(&address, &format!("DELETE /subjects/s{newest}{query}"), &Value::Null)?;
         assert!(answer == json!([1]) || answer["error_code"] == repeated, "{answer}");
     }
     let name = format!("S{newest}");
@@ -101,9 +104,11 @@ pub(super) fn no_id_twice() -> Tested {
         let bootstrap = cluster.node(node).bootstrap().to_owned();
         eventually("the compaction", || {
             // A node that has just started may refuse the read.
-            let records = load::read(&mut RawClient::connect(&bootstrap)?, TOPIC, 0).unwrap_or_default();
+            let records =
+                load::read(&mut RawClient::connect(&bootstrap)?, TOPIC, 0).unwrap_or_default();
             let mut values = records.iter().filter_map(|(_, record)| record.value.as_ref());
-            Ok(records.len() > REGISTRATIONS && !values.any(|it| String::from_utf8_lossy(it).contains(&name)))
+            Ok(records.len() > REGISTRATIONS
+                && !values.any(|it| String::from_utf8_lossy(it).contains(&name)))
         })?;
     }
     (1..=3).try_for_each(|node| cluster.node(node).kill9())?;

@@ -39,8 +39,14 @@ impl Model {
         (version, id)
     }
 
-    fn delete(&mut self, subject: &str, version: Option<i32>, is_permanent: bool) -> Result<Vec<i32>, u32> {
-        let is_meant = |it: &Row| it.subject == subject && version.is_none_or(|at| at == it.version);
+    fn delete(
+        &mut self,
+        subject: &str,
+        version: Option<i32>,
+        is_permanent: bool,
+    ) -> Result<Vec<i32>, u32> {
+        let is_meant =
+            |it: &Row| it.subject == subject && version.is_none_or(|at| at == it.version);
         let meant = |is_deleted| {
             let rows = self.rows.iter().filter(|it| is_meant(it) && it.is_deleted == is_deleted);
             rows.map(|it| it.version).collect::<Vec<_>>()
@@ -63,7 +69,8 @@ impl Model {
     }
 
     fn all(&self) -> Vec<(String, i32, u32, bool)> {
-        let rows = self.rows.iter().map(|it| (it.subject.to_owned(), it.version, it.id, it.is_deleted));
+        let rows =
+            self.rows.iter().map(|it| (it.subject.to_owned(), it.version, it.id, it.is_deleted));
         let mut rows: Vec<_> = rows.collect();
         rows.sort_unstable();
         rows
@@ -87,24 +94,41 @@ fn random_histories_equal_the_model_and_give_no_id_twice() {
                 0..3 => {
                     let schema = random.random_range(0..schemas.len());
                     let result = scene.register(subject, schemas[schema].clone());
-                    assert_eq!(result, Ok(model.register(subject, schema)), "seed {seed}, step {step}");
+                    assert_eq!(
+                        result,
+                        Ok(model.register(subject, schema)),
+                        "seed {seed}, step {step}"
+                    );
                 }
                 3..9 => {
-                    let (version, is_permanent) =
-                        (random.random::<bool>().then(|| random.random_range(1..4)), random.random());
+                    let (version, is_permanent) = (
+                        random.random::<bool>().then(|| random.random_range(1..4)),
+                        random.random(),
+                    );
                     let expected = model.delete(subject, version, is_permanent);
-                    assert_eq!(scene.delete(subject, version, is_permanent), expected, "seed {seed}, step {step}");
+                    assert_eq!(
+                        scene.delete(subject, version, is_permanent),
+                        expected,
+                        "seed {seed}, step {step}"
+                    );
                 }
                 _ => {
-                    scene.compact_and_restart(random.random_range(scene.log.len() * 3 / 4..=scene.log.len()));
+                    scene.compact_and_restart(
+                        random.random_range(scene.log.len() * 3 / 4..=scene.log.len()),
+                    );
                     removed_newest += usize::from(scene.registry.highest_id() < model.last_id);
                 }
             }
             model = before.unwrap_or(model);
             assert_eq!(scene.all(), model.all(), "seed {seed}, step {step}");
             for id in 1..=model.last_id {
-                let is_known = model.rows.iter().any(|it| it.id == id && !it.subject.starts_with(':'));
-                assert_eq!(scene.find(id, "").is_some(), is_known, "seed {seed}, step {step}, id {id}");
+                let is_known =
+                    model.rows.iter().any(|it| it.id == id && !it.subject.starts_with(':'));
+                assert_eq!(
+                    scene.find(id, "").is_some(),
+                    is_known,
+                    "seed {seed}, step {step}, id {id}"
+                );
             }
         }
     }
