@@ -111,7 +111,8 @@ impl Model {
         let (mut model, mut declared) = (Self::default(), Declared::default());
         for (i, file) in files.iter().enumerate() {
             let mut types = HashMap::new();
-            let roots = model.declare(file, &file.package, &file.scope, &mut types, &mut declared)?;
+            let roots =
+                model.declare(file, &file.package, &file.scope, &mut types, &mut declared)?;
             if i == 0 {
                 model.assign_indexes(&roots, &mut Vec::new());
                 model.roots = roots;
@@ -128,7 +129,7 @@ impl Model {
             model.link(index, message, file)?;
         }
         for index in 0..model.messages.len() {
-            model.find_maps(index);
+            model.find_maps(index)?;
         }
         for index in 0..model.messages.len() {
             model.messages[index].well_known = WellKnown::of(&model, &model.messages[index]);
@@ -154,7 +155,8 @@ impl Model {
             let local_start = file.package.len() + usize::from(!file.package.is_empty());
             self.messages.push(Message { name: name.clone(), local_start, ..Message::default() });
             declared.messages.push((message, file));
-            self.messages[index].nested = self.declare(file, &name, &message.scope, types, declared)?;
+            self.messages[index].nested =
+                self.declare(file, &name, &message.scope, types, declared)?;
             if !message.implied {
                 indexes.push(index);
             }
@@ -223,9 +225,17 @@ impl Model {
         }
         for (i, (field, _)) in declared.iter().enumerate() {
             let json_name = option(&field.options, "json_name").map(str::to_owned);
-            message.by_name.entry(json_name.unwrap_or_else(|| camel_case(&field.name))).or_insert(i);
+            message
+                .by_name
+                .entry(json_name.unwrap_or_else(|| camel_case(&field.name)))
+                .or_insert(i);
         }
-        message.is_entry = source.is_map_entry() && is_key_and_value(&fields);
+        message.is_entry = source.is_map_entry();
+        if message.is_entry && !is_key_and_value(&fields) {
+            let name = excerpt(&source.name);
+            let sentence = format!("the map entry {name} must have only a key = 1 and a value = 2");
+            return Err(SchemaError::invalid(sentence));
+        }
         message.oneofs = source.oneofs.iter().map(|oneof| oneof.name.clone()).collect();
         message.fields = fields;
         Ok(())
@@ -287,15 +297,21 @@ impl Model {
         }
     }
 
-    fn find_maps(&mut self, index: usize) {
+    fn find_maps(&mut self, index: usize) -> Parsed<()> {
         for i in 0..self.messages[index].fields.len() {
             let field = &self.messages[index].fields[i];
-            if let (Shape::List { .. }, Kind::Message(entry)) = (field.shape, field.kind)
+            if let Kind::Message(entry) = field.kind
                 && self.messages[entry].is_entry
             {
+                if !field.is_repeated() {
+                    let name = excerpt(&field.name);
+                    let sentence = format!("the field {name} is a map entry, and must be repeated");
+                    return Err(SchemaError::invalid(sentence));
+                }
                 self.messages[index].fields[i].shape = Shape::Map(entry);
             }
         }
+        Ok(())
     }
 
     /// The key and the value of a map's entry.
@@ -319,7 +335,9 @@ impl Model {
         let mut reader = Reader::new(payload);
         match self.follow_indexes(&mut reader) {
             Some(message) => Ok((message, reader.rest())),
-            None => Err(DataError::new("does not begin with the indexes of a message of its schema")),
+            None => {
+                Err(DataError::new("does not begin with the indexes of a message of its schema"))
+            }
         }
     }
 
@@ -380,7 +398,8 @@ fn is_key_and_value(fields: &[Field]) -> bool {
 
 fn precision_and_scale(field: &syntax::Field) -> Option<(u32, u32)> {
     let is_meta = |option: &&syntax::Assignment| option.name.ends_with("confluent.field_meta");
-    let metas: Vec<_> = field.options.iter().filter(is_meta).map(|o| o.nested_value()).collect();
+    let metas: Vec<_> =
+        field.options.iter().filter(is_meta).map(syntax::Assignment::nested_value).collect();
     let parameter = |key: &str| {
         let mut all = metas.iter().filter_map(|meta| meta.get("params")).flat_map(Value::items);
         let found = all.find(|pair| pair.get("key").and_then(Value::as_str) == Some(key))?;

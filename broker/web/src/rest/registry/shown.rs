@@ -4,12 +4,11 @@ use std::borrow::Cow;
 
 use serde::Serialize;
 use serde_json::Value;
-use uuid::Uuid;
-use vltava_node::access::schemas::{Reference, RegistryError, SubjectVersion};
+use vltava_node::access::schemas::{Reference, RegistryError, SubjectVersion, names};
 use vltava_schemas::SchemaType;
 
 use super::Answer;
-use super::call::{Call, context_of};
+use super::call::Call;
 use crate::rest::error::RestError;
 
 /// A version of a subject. Only a [lenient](Call::is_lenient) client gets all fields.
@@ -19,7 +18,7 @@ pub(super) struct Shown<'a> {
     #[serde(flatten)]
     pub(super) place: Option<Place<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    guid: Option<Uuid>,
+    guid: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     schema_type: Option<SchemaType>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -48,7 +47,7 @@ impl<'a> Shown<'a> {
         let (definition, schema_type) = (&*of.definition, of.definition.schema_type);
         Self {
             place: Some(Place { subject: &of.subject, version: of.version, id: of.id }),
-            guid: is_lenient.then_some(of.guid),
+            guid: is_lenient.then(|| of.guid.to_string()),
             schema_type: (is_lenient || schema_type != SchemaType::Avro).then_some(schema_type),
             references: definition.references.clone(),
             metadata: definition.metadata.as_ref(),
@@ -74,11 +73,9 @@ impl<'a> Shown<'a> {
             }
             _ => {}
         }
-        let is_qualified = call.parameter("referenceFormat") == Some("qualified");
-        if let Some(context) = context_of(&of.subject).filter(|_| is_qualified) {
-            for reference in shown.references.iter_mut().filter(|it| !it.subject.starts_with(":."))
-            {
-                reference.subject.insert_str(0, context);
+        if call.parameter("referenceFormat") == Some("qualified") {
+            for reference in &mut shown.references {
+                reference.subject = names::referenced(&of.subject, &reference.subject);
             }
         }
         Ok(shown)

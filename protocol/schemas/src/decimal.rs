@@ -3,7 +3,7 @@
 use crate::{DataError, print};
 
 /// As in PostgreSQL. The conversions take time quadratic in the number of digits.
-pub(super) const MAX_DIGITS: u32 = 1000;
+pub(crate) const MAX_DIGITS: u32 = 1000;
 
 /// Enough for [`MAX_DIGITS`] and a sign.
 const MAX_BYTES: usize = 416;
@@ -13,7 +13,7 @@ fn is_negative(bytes: &[u8]) -> bool {
 }
 
 /// The byte that extends the sign of `bytes`.
-pub(super) fn sign(bytes: &[u8]) -> u8 {
+pub(crate) fn sign(bytes: &[u8]) -> u8 {
     if is_negative(bytes) { 0xff } else { 0 }
 }
 
@@ -29,7 +29,7 @@ fn shortest(mut bytes: &[u8]) -> &[u8] {
 }
 
 /// The significant bytes of a decimal in a payload.
-pub(super) fn significant(bytes: &[u8]) -> Result<&[u8], DataError> {
+pub(crate) fn significant(bytes: &[u8]) -> Result<&[u8], DataError> {
     let bytes = shortest(bytes);
     if bytes.len() > MAX_BYTES {
         return Err(DataError::new(format!("the decimal has more than {MAX_DIGITS} digits")));
@@ -37,7 +37,7 @@ pub(super) fn significant(bytes: &[u8]) -> Result<&[u8], DataError> {
     Ok(bytes)
 }
 
-pub(super) fn to_i128(bytes: &[u8]) -> Option<i128> {
+pub(crate) fn to_i128(bytes: &[u8]) -> Option<i128> {
     let mut wide = [sign(bytes); 16];
     wide[16_usize.checked_sub(bytes.len())?..].copy_from_slice(bytes);
     Some(i128::from_be_bytes(wide))
@@ -51,7 +51,7 @@ fn negate(bytes: &mut [u8]) {
 }
 
 /// Appends [`significant`] bytes as a number.
-pub(super) fn print(bytes: &[u8], scale: u32, out: &mut Vec<u8>) {
+pub(crate) fn print(bytes: &[u8], scale: u32, out: &mut Vec<u8>) {
     const CHUNK_DIGITS: u32 = 16;
     if let Some(unscaled) = to_i128(bytes) {
         return print::decimal(&unscaled, scale, out);
@@ -87,7 +87,7 @@ pub(super) fn print(bytes: &[u8], scale: u32, out: &mut Vec<u8>) {
 
 /// Why a text is not a number of some precision and scale.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Misfit {
+pub(crate) enum Misfit {
     Syntax,
     /// It would have to be rounded.
     Scale,
@@ -95,7 +95,7 @@ pub(super) enum Misfit {
 }
 
 /// The shortest bytes of `number * 10^scale`. `number` may have a fraction and an exponent.
-pub(super) fn parse(number: &str, precision: u32, scale: u32) -> Result<Vec<u8>, Misfit> {
+pub(crate) fn parse(number: &str, precision: u32, scale: u32) -> Result<Vec<u8>, Misfit> {
     let unsigned = number.strip_prefix('-');
     let text = unsigned.unwrap_or(number);
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
