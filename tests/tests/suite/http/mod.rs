@@ -192,9 +192,10 @@ fn describes(broker: &Broker) -> Tested {
     let replicas = json!([{ "broker": 1, "leader": true, "in_sync": true }]);
     let partition = json!({ "partition": 1, "leader": 1, "replicas": replicas });
     assert_eq!(described["partitions"][1], partition);
-    // Each documented path exists, with exactly the documented methods.
+    // Each documented path exists, with exactly the documented methods. The registry has its own tests.
     let openapi = get(broker, "/openapi.json")?.json()?;
-    for (path, methods) in openapi["paths"].as_object().ok_or("no paths")? {
+    let paths = openapi["paths"].as_object().ok_or("no paths")?;
+    for (path, methods) in paths.iter().filter(|it| !it.1.to_string().contains(r#"["registry"]"#)) {
         let real = path.replace("{topic}", &topic).replace("{partition}", "0");
         let real = real.replace("{cluster}", &cluster(broker)?);
         for method in ["get", "post", "put", "delete"] {
@@ -426,7 +427,7 @@ fn foreign_origins(broker: &Broker) -> Tested {
         (&[JSON, ("host", "evil.example")], 403),
         (&[("content-type", "text/plain")], 415),
         (&[("content-type", "application/x-www-form-urlencoded")], 415),
-        (&[("content-type", "application/vnd.kafka.avro.v2+json")], 415),
+        (&[("content-type", "application/vnd.kafka.xml.v2+json")], 415),
         (&[], 415),
         (&[JSON, ("origin", &own)], 200),
         (&[("content-type", "application/json; charset=utf-8")], 200),
@@ -455,7 +456,7 @@ fn hostile(broker: &Broker) -> Tested {
         (&path, &many, 422, 422),
         (&path, r#"{"records":[]}"#, 422, 422),
         (&path, r#"{"records":{"value":1}}"#, 422, 422),
-        (&path, r#"{"records":[{"value":1}],"value_schema":"{}"}"#, 422, 422),
+        (&path, r#"{"records":[{"value":1}],"value_schema":"{}"}"#, 422, 42_205),
         ("/topics/no-such-topic", r#"{"records":[{"value":1}]}"#, 404, 40_401),
         ("/topics/__consumer_offsets", r#"{"records":[{"value":1}]}"#, 404, 40_401),
         ("/topics/%2e%2e%2fetc", r#"{"records":[{"value":1}]}"#, 404, 40_401),

@@ -292,7 +292,7 @@ fn every_route() -> Tested {
         (None, &[][..]),
         (Some((GROUP, group, DESCRIBE)), &[group.as_str()]),
         (Some((TOPIC, topic, READ)), &[topic, VALUE, TITLE]),
-        (Some((TOPIC, topic, WRITE)), &[topic]),
+        (Some((TOPIC, topic, WRITE)), &[topic, TITLE]),
         (Some((CLUSTER, &cluster, ALTER)), &[]),
     ] {
         rules.clear()?;
