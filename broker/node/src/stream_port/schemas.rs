@@ -15,36 +15,36 @@ impl Access {
     /// one: a pipeline would send its records to the dead letters, or write JSON to a topic with a schema.
     pub async fn request_schema(&self, request: &SchemaRequest) -> Result<Registered, NoSchema> {
         let schemas = self.schemas();
-        let error = match respond(&schemas, request).await {
-            Ok(found) => return found.ok_or(NoSchema::Missing),
-            Err(error) => error,
+        let found = match (respond(&schemas, request).await, request) {
+            (Err(RegistryError::Forbidden(_)), SchemaRequest::Named(key)) => {
+                let user = &self.caller().principal;
+                let reason =
+                    format!("not authorized: {user} may read no subject with the schema {key}");
+                return Err(NoSchema::Refused(reason));
+            }
+            // Who may only describe a topic can still name it, if it has no schema.
+            (Err(denied @ RegistryError::Forbidden(_)), SchemaRequest::Latest(subject)) => schemas
+                .as_system()
+                .latest(subject)
+                .await
+                .and_then(|it| it.map_or(Ok(None), |_| Err(denied))),
+            (found, _) => found,
         };
-        let is_hidden = error.is_not_found() || matches!(error, RegistryError::Forbidden(_));
-        if !is_hidden || matches!(request, SchemaRequest::Register { .. }) {
-            return Err(failure(&error));
-        }
-        match (respond(&schemas.as_system(), request).await, request) {
-            (Ok(None), _) => Err(NoSchema::Missing),
-            (Err(error), _) if error.is_not_found() => Err(NoSchema::Missing),
-            (Err(error), _) if error.is_retriable() => Err(failure(&error)),
-            (_, SchemaRequest::Named(key)) => Err(NoSchema::Refused(format!(
-                "not authorized: {} may read no subject with the schema {key}",
-                self.caller().principal
-            ))),
-            _ => Err(failure(&error)),
-        }
+        found.map_err(|error| failure(&error))?.ok_or(NoSchema::Missing)
     }
 }
 
+/// `None` only if the registry has said that the id or the subject does not exist.
 async fn respond(
     schemas: &Schemas,
     request: &SchemaRequest,
 ) -> Result<Option<Registered>, RegistryError> {
     let (id, schema) = match request {
-        SchemaRequest::Named(key) => {
-            let resolved = schemas.resolve(*key, "").await?;
-            (resolved.stored.version.id, resolved.schema.clone()?)
-        }
+        SchemaRequest::Named(key) => match schemas.resolve(*key, "").await {
+            Ok(resolved) => (resolved.stored.version.id, resolved.schema.clone()?),
+            Err(RegistryError::IdNotFound(_)) => return Ok(None),
+            Err(error) => return Err(error),
+        },
         SchemaRequest::Latest(subject) => match schemas.latest(subject).await? {
             Some((version, schema)) => (version.id, schema),
             None => return Ok(None),

@@ -102,7 +102,11 @@ impl Cluster {
                 (self.schema(&format!("{topic}-{part}")).unwrap(), data)
             {
                 let text = std::mem::take(data);
-                Encoder::new(schema, MessageId::FIRST).text(&text, &mut Vec::new(), data).unwrap();
+                let encoder = Encoder::new(schema, MessageId::FIRST);
+                match part {
+                    "key" => encoder.text(&text, &mut Vec::new(), data).unwrap(),
+                    _ => encoder.json(&text, data).unwrap(),
+                }
             }
         }
         record
