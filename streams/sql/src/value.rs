@@ -1,8 +1,8 @@
 //! Values: numbers, times and JSON, and rows and keys as bytes.
 //!
-//! A topic need not have a schema, so types belong to values and not to columns. A value borrows from the record, or
-//! from the [`Arena`] of that record. Nothing here converts between text and numbers on its own: what does
-//! not fit is a [`Failure`], which refuses the record.
+//! A topic need not have a schema, so types belong to values and not to columns. A value borrows from the
+//! record, or from the [`Arena`] of that record. Nothing here converts between text and numbers on its own:
+//! what does not fit is a [`Failure`], which refuses the record.
 
 mod arena;
 mod decimal;

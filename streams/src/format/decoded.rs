@@ -13,7 +13,7 @@ pub struct Decoded<F>(F);
 /// | `format` | gets |
 /// | --- | --- |
 /// | [`json`](crate::json()), [`typed`](crate::typed()) | the value as JSON, with the names of the schema |
-/// | [`utf8`](crate::utf8), [`raw`](crate::raw), [`bytes`](crate::bytes()) | a string as it is, other values as JSON |
+/// | [`utf8`](crate::utf8), [`raw`](crate::raw) | a string as it is, other values as JSON |
 /// | [`int32`](crate::int32), [`int64`](crate::int64) | an integer |
 ///
 /// Except for JSON, a record with one field counts as that field. Bytes without a schema id stay as they are.

@@ -78,7 +78,7 @@ impl TestDriver {
         String::from_utf8(json).expect("JSON is UTF-8")
     }
 
-    /// Gives the outputs and the waiting tasks their schemas. In a [`Stepper`](super::Stepper), its caller does.
+    /// Gives the outputs and the waiting tasks their schemas. In a `Stepper`, its caller does that.
     pub(super) fn provide_schemas(&mut self) {
         if self.step_bytes_max.is_some() {
             return;

@@ -2,11 +2,12 @@
 //!
 //! | to | the caller needs, on the group with the pipeline's name | and |
 //! | --- | --- | --- |
-//! | create | `ALTER_CONFIGS` | the rights of an owner; `CREATE` on each output that is missing; `WRITE` on the subject of a schema that it defines |
+//! | create | `ALTER_CONFIGS` | the rights of an owner; `CREATE` on each output that is missing |
 //! | replace | also `DELETE` | to continue with the old state, the rights to the old secrets |
 //! | drop | `DELETE` | |
 //!
-//! Whoever creates or replaces a statement becomes its owner.
+//! Whoever creates or replaces a statement becomes its owner. A schema that it defines needs `WRITE` on its
+//! subject.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -214,7 +215,7 @@ impl Access {
             Err(error) => Err(StatementError::Invalid(SqlError::new(
                 span,
                 format!("cannot register the schema of the result: {error}"),
-                "remove the option format to write the schema that the topic has, or write to another topic",
+                "remove the option format to use the topic's schema, or write to another topic",
             ))),
         }
     }

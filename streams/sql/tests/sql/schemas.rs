@@ -18,10 +18,12 @@ use crate::support::{Cluster, LIMITS, START, batch, values};
 const SCHEMAS: [(SchemaType, &str); 3] = [
     (
         SchemaType::Avro,
-        r#"{"type":"record","name":"Order","fields":[«{"name":"note","type":["null","string"],"default":null},»
+        r#"{"type":"record","name":"Order","fields":[
+        «{"name":"note","type":["null","string"],"default":null},»
         {"name":"id","type":"long"},{"name":"who","type":"string"},{"name":"price","type":"double"},
         {"name":"paid","type":"boolean"},{"name":"tags","type":{"type":"array","items":"string"}},
-        {"name":"place","type":{"type":"record","name":"Place","fields":[{"name":"city","type":"string"}]}}]}"#,
+        {"name":"place","type":
+        {"type":"record","name":"Place","fields":[{"name":"city","type":"string"}]}}]}"#,
     ),
     (
         SchemaType::Protobuf,
@@ -49,8 +51,10 @@ const QUERIES: [&str; 12] = [
     "SELECT count(*) AS n FROM TABLE(a) GROUP BY paid",
     "SELECT a.id, b.place.city, b.note FROM a LEFT JOIN TABLE(b) b ON a.who = b._key",
     "SELECT id, note FROM (SELECT * FROM a UNION ALL SELECT * FROM b) WHERE id > 0",
-    "SELECT count(*) AS n, sum(id) AS ids FROM TUMBLE(a, _time, INTERVAL '10 milliseconds') GROUP BY window_end",
-    "SELECT * FROM a MATCH_RECOGNIZE (MEASURES x.id AS low, y.id AS high PATTERN (x y) DEFINE y AS id > x.id)",
+    "SELECT count(*) AS n, sum(id) AS ids FROM TUMBLE(a, _time, INTERVAL '10 milliseconds') \
+     GROUP BY window_end",
+    "SELECT * FROM a MATCH_RECOGNIZE (MEASURES x.id AS low, y.id AS high PATTERN (x y) \
+     DEFINE y AS id > x.id)",
 ];
 
 /// The same random records in JSON, and with schemas: of two versions, some named by a header.
