@@ -5,7 +5,6 @@
 
 mod columns;
 mod compatibility;
-mod decimal;
 mod decode;
 mod encode;
 mod logical;

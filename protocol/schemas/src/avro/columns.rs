@@ -2,9 +2,9 @@
 
 use serde_json::{Value as Json, json};
 
-use super::logical::Temporal;
 use super::{AvroSchema, Kind, Logical, Node, NodeId, Record};
 use crate::limits::{Budget, MAX_DEPTH};
+use crate::temporal::Temporal;
 use crate::{Column, SchemaError, Type};
 
 impl AvroSchema {

@@ -3,9 +3,10 @@
 //! A payload can describe more than it holds: an array of nulls has any length in a few bytes, and
 //! each byte can stand for a long name in the JSON. Both are counted against its budget.
 
-use super::logical::Temporal;
-use super::{AvroSchema, Kind, Logical, Node, NodeId, decimal};
+use super::{AvroSchema, Kind, Logical, Node, NodeId};
+use crate::decimal;
 use crate::limits::{Budget, MAX_DEPTH, MAX_JSON_BYTES};
+use crate::temporal::Temporal;
 use crate::{DataError, Value, print};
 
 type Decoded<T = ()> = Result<T, DataError>;

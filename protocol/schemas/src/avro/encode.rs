@@ -9,10 +9,10 @@ use std::borrow::Cow;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use super::decimal::{self, Misfit};
 use super::decode::deeper;
 use super::{AvroSchema, Field, Kind, Logical, Node, NodeId, Record};
 use crate::DataError;
+use crate::decimal::{self, Misfit};
 use crate::error::{excerpt, suggestion};
 use crate::limits::Budget;
 use crate::tree::Json;

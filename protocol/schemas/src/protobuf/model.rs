@@ -129,7 +129,7 @@ impl Model {
             model.link(index, message, file)?;
         }
         for index in 0..model.messages.len() {
-            model.find_maps(index);
+            model.find_maps(index)?;
         }
         for index in 0..model.messages.len() {
             model.messages[index].well_known = WellKnown::of(&model, &model.messages[index]);
@@ -297,15 +297,21 @@ impl Model {
         }
     }
 
-    fn find_maps(&mut self, index: usize) {
+    fn find_maps(&mut self, index: usize) -> Parsed<()> {
         for i in 0..self.messages[index].fields.len() {
             let field = &self.messages[index].fields[i];
-            if let (Shape::List { .. }, Kind::Message(entry)) = (field.shape, field.kind)
+            if let Kind::Message(entry) = field.kind
                 && self.messages[entry].is_entry
             {
+                if !field.is_repeated() {
+                    let name = excerpt(&field.name);
+                    let sentence = format!("the field {name} is a map entry, and must be repeated");
+                    return Err(SchemaError::invalid(sentence));
+                }
                 self.messages[index].fields[i].shape = Shape::Map(entry);
             }
         }
+        Ok(())
     }
 
     /// The key and the value of a map's entry.
@@ -392,7 +398,8 @@ fn is_key_and_value(fields: &[Field]) -> bool {
 
 fn precision_and_scale(field: &syntax::Field) -> Option<(u32, u32)> {
     let is_meta = |option: &&syntax::Assignment| option.name.ends_with("confluent.field_meta");
-    let metas: Vec<_> = field.options.iter().filter(is_meta).map(|o| o.nested_value()).collect();
+    let metas: Vec<_> =
+        field.options.iter().filter(is_meta).map(syntax::Assignment::nested_value).collect();
     let parameter = |key: &str| {
         let mut all = metas.iter().filter_map(|meta| meta.get("params")).flat_map(Value::items);
         let found = all.find(|pair| pair.get("key").and_then(Value::as_str) == Some(key))?;
