@@ -49,6 +49,13 @@
       <groupId>org.springframework</groupId>
       <artifactId>spring-web</artifactId>
       <version>6.2.11</version>
+      <exclusions>
+        <!-- Kafka brings Commons Logging, which this would replace. -->
+        <exclusion>
+          <groupId>org.springframework</groupId>
+          <artifactId>spring-jcl</artifactId>
+        </exclusion>
+      </exclusions>
     </dependency>
     <dependency>
       <groupId>org.apache.avro</groupId>

@@ -130,7 +130,8 @@ fn check(reader: &str, printed: &str, order: &Value) -> Tested {
     let mut read = Vec::new();
     for line in printed.lines() {
         let (topic, json) = line.split_once(' ').ok_or_else(|| format!("{reader}: {line}"))?;
-        let mut value: Value = serde_json::from_str(json)?;
+        let mut value: Value =
+            serde_json::from_str(json).map_err(|_| format!("{reader}: {line}"))?;
         let writer = std::mem::replace(&mut value["id"], order["id"].clone());
         assert_eq!(&value, order, "{reader} reads {topic} of {writer}");
         read.push(format!("{topic} {}", writer.as_str().unwrap_or_default()));
