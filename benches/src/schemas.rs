@@ -167,7 +167,8 @@ fn batch(schema: Option<(SchemaType, u32)>, records: u32) -> Result<Bytes, Bench
     for number in 0..records {
         let texts = TEXTS.map(|name| (name, json!(format!("{name}-{number:012}"))));
         let numbers = NUMBERS.map(|name| (name, json!(10_000 + number)));
-        let mut value = Value::from_iter(texts.into_iter().chain(numbers)).to_string().into_bytes();
+        let order: Value = texts.into_iter().chain(numbers).collect();
+        let mut value = order.to_string().into_bytes();
         if let Some((schema, id)) = &schema {
             let json = std::mem::replace(&mut value, wire::prefix(*id).to_vec());
             schema.encode(MessageId::FIRST, &json, &mut value).map_err(foreign("encoding"))?;
