@@ -261,7 +261,10 @@ impl Load<'_> {
             (false, false) => String::new(),
         };
         let input = &self.input;
-        CommandError::Failed(format!("{input}, line {line}: {reason}. Before it: {before}{advice}"))
+        let stop = if reason.ends_with('?') { "" } else { "." };
+        CommandError::Failed(format!(
+            "{input}, line {line}: {reason}{stop} Before it: {before}{advice}"
+        ))
     }
 }
 

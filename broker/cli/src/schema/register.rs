@@ -8,7 +8,8 @@ use clap::Args;
 use serde_json::json;
 use vltava_node::access::schema_calls::Call;
 use vltava_node::access::schemas::{
-    Compatibility, Definition, NewSchema, Reference, RegistryError, SubjectVersion, Version,
+    Compatibility, Definition, Deleted, Listed, NewSchema, Reference, RegistryError,
+    SubjectVersion, Version,
 };
 use vltava_schemas::limits::MAX_SCHEMA_BYTES;
 use vltava_schemas::{SchemaError, SchemaType};
@@ -117,6 +118,14 @@ pub(super) async fn check(
     warn_of(&warnings);
     if !problems.is_empty() {
         return Err(incompatible(&args.subject, &problems));
+    }
+    // A misspelled subject must not look like a passed check.
+    let versions = Call::Versions { subject: args.subject.clone(), deleted: Deleted::Exclude };
+    if registry::find::<Vec<Listed>>(&mut client, &versions).await?.is_none() {
+        return output::line(&format!(
+            "the schema is valid; {} has no version to compare it with",
+            args.subject
+        ));
     }
     output::line(&format!("the schema is compatible with {}", args.subject))
 }

@@ -47,6 +47,13 @@ pub(super) async fn lead(args: LeadArgs) -> Result<(), CommandError> {
     set(&mut client, &args.client, "lead", effect).await
 }
 
+/// Whether the registry follows another one. False if the user may not read the cluster's settings.
+pub(super) async fn is_following(client: &mut Client) -> Result<bool, ClientError> {
+    let described = client.describe_configs(&[Resource::Cluster]).await?;
+    let mut entries = described.iter().flatten().flatten();
+    Ok(entries.any(|entry| entry.name == ROLE && entry.value.as_deref() == Some("follow")))
+}
+
 async fn set(
     client: &mut Client,
     args: &ClientArgs,

@@ -7,6 +7,7 @@ use vltava_node::access::schema_calls::Call;
 use vltava_node::access::schemas::{Config, Level, Mode};
 
 use super::registry::{call, find};
+use super::role;
 use crate::{ClientArgs, CommandError, output};
 
 /// What a setting belongs to.
@@ -81,6 +82,9 @@ pub(super) async fn mode(args: ModeArgs) -> Result<(), CommandError> {
     }
     let own = find::<Mode>(client, &read(false)).await?;
     let mode: Mode = call(client, &read(true)).await?;
+    if role::is_following(client).await? {
+        output::warn("the registry follows another one, so it is read-only in every mode");
+    }
     args.scope.print("mode", mode.name(), own != Some(mode))
 }
 

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use memchr::memmem::Finder;
 use serde::{Deserialize, Serialize};
 use vltava_coordinator::patterns::PatternError;
-use vltava_metadata::image::TopicKind;
+use vltava_metadata::image::{SCHEMAS_TOPIC, TopicKind};
 use vltava_metadata::security::Operation;
 use vltava_node::access::Access;
 use vltava_node::partition::Partition;
@@ -61,7 +61,7 @@ pub struct Search {
     pub(super) key: Option<String>,
     /// The name of a header, or `name=value`.
     pub(super) header: Option<String>,
-    /// All topics except internal ones if empty.
+    /// If empty, all topics except the internal ones and that of the schemas.
     pub(super) topics: Vec<String>,
     /// The range of timestamps, inclusive.
     pub(super) from_ms: Option<i64>,
@@ -280,7 +280,7 @@ impl<'a> Searcher<'a> {
         let wanted = |partition: &Arc<Partition>| {
             let topic = partition.tp().topic.as_str();
             let is_selected = match &self.search.topics[..] {
-                [] => !TopicKind::of(topic).is_internal(),
+                [] => topic != SCHEMAS_TOPIC && !TopicKind::of(topic).is_internal(),
                 topics => topics.iter().any(|selected| selected == topic),
             };
             is_selected && partition.leadership().is_leader

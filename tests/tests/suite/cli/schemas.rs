@@ -2,10 +2,12 @@
 
 mod migration;
 
+use kafka_protocol::messages::DescribeClusterRequest;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde_json::{Value, json};
-use vltava_tests::harness::{Broker, BrokerOptions, Tested, http};
+use vltava_protocol::messages::extensions::REGISTRY_TAG;
+use vltava_tests::harness::{Broker, BrokerOptions, RawClient, Tested, http};
 
 use super::commands::on;
 use super::run;
@@ -68,6 +70,7 @@ fn subject_is_registered_changed_and_deleted() -> Tested {
     let (register, check) =
         ("schema register t-value - --type avro", "schema check t-value - --type avro");
     let (first, incompatible) = (record("a", "int"), record("price", "int"));
+    assert!(ok(broker, check, &first)?.contains("t-value has no version"));
     assert_eq!(ok(broker, register, &first)?, "t-value v1 has the schema, with id 1\n");
     ok(broker, check, &record("a", "long"))?;
     fails(broker, check, &incompatible, "price")?;
@@ -79,6 +82,7 @@ fn subject_is_registered_changed_and_deleted() -> Tested {
     ok(broker, "schema mode --set readonly", "")?;
     fails(broker, "schema delete t-value", "", "read-only")?;
     ok(broker, "schema mode --unset", "")?;
+    malformed_calls_are_refused(broker)?;
     assert_eq!(json_of(broker, "schema show --id 1")?["schema"], first);
 
     ok(broker, "produce t --schema-version 1", r#"{"a":7}"#)?;
@@ -94,6 +98,19 @@ fn subject_is_registered_changed_and_deleted() -> Tested {
     let unreadable = run(&consume, "")?;
     assert_eq!(unreadable.stdout, "\0\0\0\0\x01\x0e\n");
     assert!(unreadable.stderr.contains("t-0:0 names the schema 1"), "{}", unreadable.stderr);
+    Ok(())
+}
+
+fn malformed_calls_are_refused(broker: &Broker) -> Tested {
+    let deep = format!(r#"{{"SetConfig":{{"config":{{"a":{}"#, "[".repeat(100_000));
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    for call in
+        ["", "null", r#"{"Drop":{}}"#, r#"{"Schema":{"key":{"Id":-1},"subject":""}}"#, &deep]
+    {
+        let request = DescribeClusterRequest::default()
+            .with_unknown_tagged_field(REGISTRY_TAG, call.to_owned().into());
+        assert_eq!(client.call(0, &request)?.error_code, 42, "{call:.50}");
+    }
     Ok(())
 }
 
