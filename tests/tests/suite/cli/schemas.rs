@@ -115,7 +115,8 @@ fn malformed_calls_are_refused(broker: &Broker) -> Tested {
 }
 
 fn records_are_encoded_and_decoded() -> Tested {
-    let broker = &Broker::start(BrokerOptions::new(BINARY))?;
+    let options = BrokerOptions::new(BINARY).set("group.initial.rebalance.delay.ms", "0");
+    let broker = &Broker::start(options)?;
     let order = json!({ "zip": "11000", "cents": 4711, "paid": true });
     for (format, schema) in FORMATS {
         ok(broker, &format!("schema register {format}-value - --type {format}"), schema)?;
