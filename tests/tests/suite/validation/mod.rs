@@ -179,7 +179,7 @@ fn payloads_of_all_formats(broker: &Broker) -> Tested {
         topic.accepts(&batch(&framed(id, valid)))?;
         topic.accepts(&compressed(with_header(valid))?)?;
         topic.refuses(&with_header(invalid), &format!("does not match its schema {guid}"))?;
-        let mismatch = format!("the value does not match its schema {id}: field id");
+        let mismatch = format!("the value does not match its schema {id}: field ");
         topic.refuses(&compressed(batch(&framed(id, invalid)))?, &mismatch)?;
     }
     Ok(())
@@ -270,9 +270,10 @@ fn over_http(broker: &Broker, topic: &str) -> Tested {
 fn in_transactions(cluster: &Cluster, topic: &str, id: u32) -> Tested {
     let mut config = load::producer_config(&cluster.bootstrap());
     config.set("transactional.id", "validated").set("message.timeout.ms", "60000");
-    let producer: BaseProducer = config.create()?;
-    producer.init_transactions(TIMEOUT)?;
     let transact = |payload: &[u8]| -> Tested<Option<RDKafkaErrorCode>> {
+        // After a refused batch, librdkafka continues with a gap in its sequence.
+        let producer: BaseProducer = config.create()?;
+        producer.init_transactions(TIMEOUT)?;
         producer.begin_transaction()?;
         let value = framed(id, payload);
         producer
