@@ -23,6 +23,8 @@ enum Command {
         listen: SocketAddr,
         #[arg(long)]
         admin: SocketAddr,
+        #[arg(long)]
+        http: Option<SocketAddr>,
         #[arg(long, default_value_t = 1)]
         node_id: i32,
         /// `N=HOST:PORT`, separated by commas.
@@ -62,6 +64,7 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
         data_dir,
         listen,
         admin,
+        http,
         node_id,
         peers,
         join,
@@ -76,6 +79,9 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
     } = Command::parse();
     let mut config = Config::new().data_dir(&data_dir).listen(listen).admin(admin).node_id(node_id);
     config = config.log_level("info");
+    if let Some(address) = http {
+        config = config.http(address);
+    }
     let peers = peers.iter().map(|peer| {
         let (node, address) = peer.split_once('=').ok_or("--peers takes N=HOST:PORT")?;
         Ok((node.parse()?, address.to_owned()))
