@@ -12,19 +12,19 @@ const ORDER: &str = r#"{"type":"record","name":"Order","fields":[{"name":"countr
 pub(super) fn pipeline() -> Tested {
     let broker = &Broker::start(BrokerOptions::new(BINARY))?;
     let refused = |text: &str, expected: &str| -> Tested {
-        let output = sql(broker, &["--yes", text], "")?;
+        let output = sql(broker, &["--yes"], text)?;
         assert!(!output.status.success() && output.stderr.contains(expected), "{}", output.stderr);
         Ok(())
     };
     let has = |query: &str, expected: &str| {
-        eventually(query, || Ok(sql(broker, &[query], "")?.stdout.contains(expected)))
+        eventually(query, || Ok(sql(broker, &[], query)?.stdout.contains(expected)))
     };
     // This record names a schema that does not exist.
     produce(broker, "orders", "\0\0\0\0\x63\n")?;
     on(broker, &["schema", "register", "orders-value", "-", "--type", "avro"], ORDER)?;
     produce(broker, "orders", r#"{"country":"CZ","total":10.25}"#)?;
     refused("SELECT totl FROM orders", "write total")?;
-    assert!(succeed(broker, &["DESCRIBE orders"], "")?.contains("decimal(9, 2)"));
+    assert!(succeed(broker, &[], "DESCRIBE orders")?.contains("decimal(9, 2)"));
 
     let create = |sum: &str| {
         format!(
@@ -32,7 +32,7 @@ pub(super) fn pipeline() -> Tested {
              SELECT country, {sum} AS total FROM orders GROUP BY country"
         )
     };
-    succeed(broker, &[&create("sum(total)")], "")?;
+    succeed(broker, &[], &create("sum(total)"))?;
     has("SELECT total FROM TABLE(sums)", "10.25")?;
     has(r#"SELECT _headers['vltava.reason'] AS why FROM "sums.errors""#, "names the schema 99")?;
     refused(&create("sum(total) > 0"), "cannot register the schema of the result")?;
