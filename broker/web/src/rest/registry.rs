@@ -122,7 +122,7 @@ async fn respond(api: &Api, request: Request, is_accepted: bool) -> Result<Respo
     let api = Api::from_request_parts(&mut parts, api).await?;
     let mut incoming = Incoming::new(body, &api.memory);
     let body = if has_body { incoming.whole().await? } else { Bytes::new() };
-    let call = Call::new(api, &parts, context, segments, body)?;
+    let call = Call::new(api, &parts, context.as_deref(), segments, body)?;
     let answer = handler(&call).await?;
     let status = if answer.is_empty() { StatusCode::NO_CONTENT } else { StatusCode::OK };
     Ok((status, call.api.reserve(answer.len()).await?.body(answer)).into_response())

@@ -13,7 +13,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use vltava_node::security::setup::Setup;
 use vltava_tests::harness::broker::Addresses;
-use vltava_tests::harness::{Cluster, RawClient, Tested, paths, process, requests, toolchain};
+use vltava_tests::harness::{
+    BrokerOptions, Cluster, RawClient, Tested, paths, process, requests, toolchain,
+};
 
 use super::library::{again, go, python};
 use crate::suite::{BINARY, vltava};
@@ -95,7 +97,7 @@ fn secured_cluster(keys: &Path) -> Tested<Cluster> {
         let options = options.set("group.initial.rebalance.delay.ms", "0");
         ["--http", "127.0.0.1:0", "--registry", "127.0.0.1:0"]
             .into_iter()
-            .fold(options, |options, argument| options.argument(argument))
+            .fold(options, BrokerOptions::argument)
     })?;
     let run = |bootstrap: &str, arguments: &str| {
         let mut command = vltava();

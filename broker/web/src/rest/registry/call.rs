@@ -60,7 +60,7 @@ impl Call {
     pub(super) fn new(
         api: Api,
         parts: &Parts,
-        context: Option<String>,
+        context: Option<&str>,
         segments: Vec<(&'static str, String)>,
         body: Bytes,
     ) -> Result<Self, RestError> {
@@ -71,7 +71,7 @@ impl Call {
             api,
             is_lenient: parts.headers.keys().any(|name| name.as_str().starts_with("confluent-")),
             permit: OnceLock::new(),
-            context: context.as_deref().map(prefix_of_context),
+            context: context.map(prefix_of_context),
             segments,
             query,
             body,

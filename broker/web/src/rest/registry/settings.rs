@@ -8,8 +8,10 @@ use super::call::Call;
 use super::shown::{json, page};
 use crate::rest::error::RestError;
 
+type HasType = fn(&Value) -> bool;
+
 /// The fields of a configuration besides its level, with their types. Clients fail on any other type.
-const FIELDS: [(&str, fn(&Value) -> bool); 12] = [
+const FIELDS: [(&str, HasType); 12] = [
     ("alias", Value::is_string),
     ("aliasForDeks", Value::is_string),
     ("compatibilityGroup", Value::is_string),
