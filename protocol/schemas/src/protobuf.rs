@@ -6,9 +6,9 @@
 //! base64 ─────────┘                                └─> model ─> compare, check, decode, encode, columns
 //! ```
 //!
-//! In JSON a field has its name from the `.proto` file. An absent field is left out if Protobuf can tell that it
-//! is absent, and otherwise has its zero value. Fields that the message does not declare, extensions among them,
-//! are valid and are skipped. [`well_known`] lists the messages that are not objects in JSON.
+//! In JSON a field has its name from the `.proto` file. An absent field is left out if Protobuf can tell that
+//! it is absent, and otherwise has its zero value. Fields that the message does not declare, extensions among
+//! them, are valid and are skipped. [`well_known`] lists the messages that are not objects in JSON.
 
 mod builtin;
 mod check;

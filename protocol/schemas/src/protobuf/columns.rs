@@ -13,7 +13,8 @@ use crate::error::excerpt;
 use crate::limits::MAX_DEPTH;
 use crate::{Column, SchemaError, Type};
 
-/// The bytes of nested columns that are spelled out. A message can use another one many times, at every level.
+/// The bytes of nested columns that are spelled out. A message can use another one many times, at every
+/// level.
 const MAX_NESTED_BYTES: usize = 1 << 20;
 
 /// Protobuf keeps the field numbers from 19,000 on for itself.
@@ -103,7 +104,8 @@ fn scalar_type(scalar: Scalar) -> Type {
 
 /// A proto3 file with one message, whose fields are numbered in the order of the columns.
 ///
-/// Protobuf has no null for a list or a map, nor inside of them: the first becomes empty, the second is refused.
+/// Protobuf has no null for a list or a map, nor inside of them: the first becomes empty, the second is
+/// refused.
 pub(crate) fn define(name: &str, columns: &[Column]) -> Parsed<String> {
     let mut imports = BTreeSet::new();
     let mut file = File { syntax: Some(Syntax::Proto3), ..File::default() };

@@ -1,7 +1,8 @@
 //! From a payload to JSON, or to the values of its top-level fields.
 //!
-//! Fields may come in any order and more than once: lists continue, the last scalar wins, and messages merge. So
-//! the items of a message are first gathered and sorted, on a stack that each thread keeps between payloads.
+//! Fields may come in any order and more than once: lists continue, the last scalar wins, and messages merge.
+//! So the items of a message are first gathered and sorted, on a stack that each thread keeps between
+//! payloads.
 
 use std::cell::Cell;
 use std::ops::Range;

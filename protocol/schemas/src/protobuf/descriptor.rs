@@ -1,5 +1,6 @@
-//! A file as a `FileDescriptorProto`, in which Confluent's clients for Python, JavaScript, Go and .NET register
-//! and fetch schemas. The numbers in this module are those of `descriptor.proto`, which `builtin.txt` has.
+//! A file as a `FileDescriptorProto`, in which Confluent's clients for Python, JavaScript, Go and .NET
+//! register and fetch schemas. The numbers in this module are those of `descriptor.proto`, which
+//! `builtin.txt` has.
 //!
 //! As in Confluent's registry, a descriptor keeps only the options below. Other custom options are lost.
 

@@ -1,5 +1,5 @@
-//! From JSON to a payload, with the bytes that Google's libraries write: fields in the order of their numbers,
-//! and no zero values that an absent field stands for.
+//! From JSON to a payload, with the bytes that Google's libraries write: fields in the order of their
+//! numbers, and no zero values that an absent field stands for.
 //!
 //! It also takes Protobuf's own JSON for fields and scalars: names in camel case, and numbers in strings.
 

@@ -1,7 +1,7 @@
 //! From the text of a `.proto` file to its syntax tree, in linear time and with bounded recursion.
 //!
-//! The grammar is that of proto2 and proto3. Like Confluent's registry, the parser does not interpret options,
-//! so a file needs no definition of the custom options that it uses.
+//! The grammar is that of proto2 and proto3. Like Confluent's registry, the parser does not interpret
+//! options, so a file needs no definition of the custom options that it uses.
 
 use super::Parsed;
 use super::syntax::{

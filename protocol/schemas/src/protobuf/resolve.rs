@@ -1,7 +1,7 @@
 //! Replaces the names of types and of custom options with full names, and spells out maps and groups.
 //!
-//! A name is looked up from the innermost scope outward, in the file and all that it imports. Full names can be
-//! far longer than the text, so each one that is built is counted against a budget.
+//! A name is looked up from the innermost scope outward, in the file and all that it imports. Full names can
+//! be far longer than the text, so each one that is built is counted against a budget.
 
 use std::collections::HashSet;
 

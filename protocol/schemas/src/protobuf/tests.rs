@@ -1,4 +1,5 @@
-//! Texts, descriptors, verdicts and payloads. `oracle` compares random ones with `protox` and `prost-reflect`.
+//! Texts, descriptors, verdicts and payloads. `oracle` compares random ones with `protox` and
+//! `prost-reflect`.
 
 mod compatibility;
 mod oracle;

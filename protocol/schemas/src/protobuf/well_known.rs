@@ -206,13 +206,13 @@ impl Decoded<'_> {
                 Value::Text(str::from_utf8(&scratch[1..scratch.len() - 1]).unwrap_or_default())
             }
             Self::Decimal { unscaled, scale } => {
-                match (decimal::to_i128(unscaled), scale.try_into()) {
-                    (Some(unscaled), Ok(scale @ 0..=38)) => Value::Decimal { unscaled, scale },
-                    _ => {
-                        self.print(scratch);
-                        Value::Json(scratch)
-                    }
+                if let (Some(unscaled), Ok(scale @ 0..=38)) =
+                    (decimal::to_i128(unscaled), scale.try_into())
+                {
+                    return Value::Decimal { unscaled, scale };
                 }
+                self.print(scratch);
+                Value::Json(scratch)
             }
         }
     }
@@ -222,7 +222,8 @@ fn number(value: i128) -> Json<'static> {
     Json::String(Cow::Owned(value.to_string()))
 }
 
-/// `None` if `text` is not a number. Without a declared scale, the number keeps its own, and has no precision.
+/// `None` if `text` is not a number. Without a declared scale, the number keeps its own, and has no
+/// precision.
 fn decimal_fields(
     text: &str,
     declared: Option<(u32, u32)>,
