@@ -257,8 +257,7 @@ async fn start_node(
     let policy = Policy::of(&config);
     let listeners = listeners::bind(&config, &policy)?;
     let tls = listeners::certificate(&config, &listeners)?;
-    let listen = |address: Option<SocketAddr>| address.map(listeners::listen).transpose();
-    let pages = [listen(flags.admin)?, listen(flags.http)?, listen(flags.registry)?];
+    let pages = Pages::bind(flags)?;
     let (peer_listener, own_address) = cluster::bind(&config, &policy)?;
     let (OpenedLogDir { log_dir, flusher }, lock) = open_directory(flags, faults.boot_id)?;
 
@@ -276,7 +275,6 @@ async fn start_node(
     ));
     let threads = Threads::start(flusher, &log_dir, &partitions, metrics.clone());
     let threads = threads.map_err(StartError::Thread)?;
-
     let (peer_listener, peer_handlers) =
         cluster::listen(peer_listener, &peers, &partitions, flags, &own_address);
     let (cluster, group_zero) =

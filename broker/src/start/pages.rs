@@ -1,8 +1,10 @@
 //! The HTTP listeners.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tokio::net::TcpListener;
+use vltava_metadata::config::broker::Flags;
 use vltava_node::Node;
 use vltava_node::access::Access;
 use vltava_node::security::tls::TlsFiles;
@@ -25,6 +27,12 @@ pub(super) struct Pages {
 }
 
 impl Pages {
+    /// The sockets for [`serve`](Self::serve).
+    pub(super) fn bind(flags: &Flags) -> Result<[Option<TcpListener>; 3], StartError> {
+        let listen = |address: Option<SocketAddr>| address.map(listeners::listen).transpose();
+        Ok([listen(flags.admin)?, listen(flags.http)?, listen(flags.registry)?])
+    }
+
     pub(super) fn serve(
         [admin, http, registry]: [Option<TcpListener>; 3],
         node: &Arc<Node>,
