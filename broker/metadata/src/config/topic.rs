@@ -81,19 +81,19 @@ config_table! {
         .between(-131_072, 22)
         .synonyms(&[same("compression.zstd.level")]);
     /// Like confluent.value.schema.validation, for keys. Not a key of Kafka's.
-    key_schema_validation: SchemaValidation =
+    confluent_key_schema_validation: SchemaValidation =
         key("confluent.key.schema.validation", "false").bound(Bound::OneOf(VALIDATIONS));
     /// Like confluent.value.subject.name.strategy, for keys. Not a key of Kafka's.
-    key_subject_name_strategy: SubjectNameStrategy =
+    confluent_key_subject_name_strategy: SubjectNameStrategy =
         key("confluent.key.subject.name.strategy", "TopicNameStrategy")
             .bound(Bound::OneOf(STRATEGIES));
     /// With true, a value is refused unless it names a schema that is registered under its subject. With
     /// full, it must also match that schema. Null is always accepted. Not a key of Kafka's.
-    value_schema_validation: SchemaValidation =
+    confluent_value_schema_validation: SchemaValidation =
         key("confluent.value.schema.validation", "false").bound(Bound::OneOf(VALIDATIONS));
     /// The subject that validation expects: `TOPIC-value`, the name of the record's type, or `TOPIC-` and
     /// that name. Not a key of Kafka's.
-    value_subject_name_strategy: SubjectNameStrategy =
+    confluent_value_subject_name_strategy: SubjectNameStrategy =
         key("confluent.value.subject.name.strategy", "TopicNameStrategy")
             .bound(Bound::OneOf(STRATEGIES));
     /// How long the cleaner keeps tombstones, after all replicas have compacted the records before them.

@@ -195,7 +195,8 @@ pub(crate) fn validate_without_waiting(
 
 /// Whether the settings of a topic make even the validation of an uncompressed batch slow.
 pub(crate) fn is_slow(config: &TopicConfig) -> bool {
-    let validations = [config.key_schema_validation, config.value_schema_validation];
+    let validations =
+        [config.confluent_key_schema_validation, config.confluent_value_schema_validation];
     config.recompression().is_some() || validations.contains(&SchemaValidation::Full)
 }
 

@@ -168,8 +168,14 @@ impl Partition {
         let rules = config.validation_rules(produce_version);
         let schemas = match kind {
             TopicKind::Data => SchemaRules {
-                key: (config.key_schema_validation, config.key_subject_name_strategy),
-                value: (config.value_schema_validation, config.value_subject_name_strategy),
+                key: (
+                    config.confluent_key_schema_validation,
+                    config.confluent_key_subject_name_strategy,
+                ),
+                value: (
+                    config.confluent_value_schema_validation,
+                    config.confluent_value_subject_name_strategy,
+                ),
             },
             _ => SchemaRules::default(),
         };
