@@ -84,6 +84,9 @@ pub struct RegistryRuntime {
     writing: Mutex<Option<(ReplicaId, LeaderEpoch)>>,
 }
 
+/// Decides on the state and the highest id that was ever given. It runs under the lock of the copy.
+type Decide<'a> = &'a (dyn Fn(&Registry, u32) -> Result<Option<Decision>, RegistryError> + Sync);
+
 /// The result of the slow part of a request with a schema.
 enum Evaluated {
     Done(Response),
@@ -185,7 +188,7 @@ impl RegistryRuntime {
         if leader.follows() {
             return Err(following().into());
         }
-        let decide = |registry: &Registry| registry.decide(change).map(Some);
+        let decide = |registry: &Registry, _| registry.decide(change).map(Some);
         let response = self.write(leader, change.removes_ids(), &decide).await?;
         Ok(response.expect("a change is always decided"))
     }
@@ -206,12 +209,11 @@ impl RegistryRuntime {
             Evaluated::Done(response) => return Ok(response),
             Evaluated::Pending(prepared) => prepared,
         };
-        let decide = |registry: &Registry| {
+        let decide = |registry: &Registry, highest_id| {
             if registry.basis(subject, schema, purpose)? != *basis {
                 return Ok(None);
             }
-            let stored = self.controller.image().highest_schema_id.max(self.copy.highest_id());
-            registry.register(&basis, prepared.clone(), stored, self.clock.now()).map(Some)
+            registry.register(&basis, prepared.clone(), highest_id, self.clock.now()).map(Some)
         };
         let response = self.write(leader, false, &decide).await?;
         response.ok_or_else(|| Failure::NotDone("the subject keeps changing".to_owned()))
@@ -255,7 +257,7 @@ impl RegistryRuntime {
         &self,
         leader: &Leader<'_>,
         removes_ids: bool,
-        decide: &(dyn Fn(&Registry) -> Result<Option<Decision>, RegistryError> + Sync),
+        decide: Decide<'_>,
     ) -> Result<Option<Response>, Failure> {
         let write = async {
             let mut synced = self.writing.lock().await;
@@ -268,7 +270,8 @@ impl RegistryRuntime {
                 *synced = Some(leader.term());
             }
             leader.settle().await?;
-            let (decision, at) = self.copy.read(|it, applied| (decide(it), applied));
+            let highest_id = self.controller.image().highest_schema_id.max(self.copy.highest_id());
+            let (decision, at) = self.copy.read(|it, applied| (decide(it, highest_id), applied));
             let Some(Decision { records, response }) = decision? else { return Ok(None) };
             if removes_ids {
                 self.store_highest_id().await?;
