@@ -38,7 +38,7 @@ struct Known {
 }
 
 impl Schemas {
-    /// The schema with this id. The task has that of the record that it is processing.
+    /// The schema with this id. The task has that of the record that it is processing, if it exists.
     pub fn get(&self, id: u32) -> Option<&Schema> {
         self.known.get(&SchemaKey::Id(id)).map(|known| &*known.registered.schema)
     }

@@ -123,13 +123,14 @@ impl Part {
             Err(_) if header.is_none() => return Ok(Some(data)),
             Err(error) => return Err(format!("its {name} {error}")),
         };
+        if self.form == Form::Prefixed && header.is_none() {
+            // Also if the schema does not exist: the closure may need only the headers, as of a dead letter.
+            return Ok(Some(data));
+        }
         let Some(Known { registered, only_field }) = schemas.known.get(&key) else {
             return Err(format!("its {name} names the schema {key}, which does not exist"));
         };
         if self.form == Form::Prefixed {
-            if header.is_none() {
-                return Ok(Some(data));
-            }
             self.scalar.extend(wire::prefix(registered.id));
             self.scalar.extend_from_slice(payload);
             return Ok(Some(&self.scalar));

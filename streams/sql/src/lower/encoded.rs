@@ -55,10 +55,12 @@ impl Reader {
             return self.rows(record, types, arena, each);
         };
         let needs_value = parts.others.iter().any(|(member, _)| *member == Member::Value);
-        let is_read = parts.topic.is_some() && (needs_value || parts.object.is_some());
-        let Some(schema) = schemas.get(id).filter(|_| is_read) else {
+        if parts.topic.is_none() || !needs_value && parts.object.is_none() {
             return self.rows(record, types, arena, each);
-        };
+        }
+        let schema = schemas.get(id).ok_or_else(|| {
+            Failure::new(format_args!("its value names the schema {id}, which does not exist"))
+        })?;
         if schema.schema_type() == SchemaType::Json {
             return self.rows(&RawRecord { value: Some(payload), ..*record }, types, arena, each);
         }

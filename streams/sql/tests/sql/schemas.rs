@@ -195,6 +195,16 @@ fn keys_of_a_table_get_the_schema_of_their_topic() {
 }
 
 #[test]
+fn record_of_a_missing_schema_fails_only_if_its_value_is_read() {
+    let mut cluster = Cluster::default();
+    cluster.send("t", TestRecord::keyless(wire::prefix(9)).header("why", "unknown"));
+    let run = |query| cluster.run(&plan(&cluster, query), Mode::Answer, LIMITS).unwrap();
+    assert_eq!(values(&run("SELECT _headers['why'] AS why FROM t")), [r#"{"why":"unknown"}"#]);
+    let rejected = run("SELECT * FROM t").rejected;
+    assert_eq!(rejected[0].reason, "its value names the schema 9, which does not exist");
+}
+
+#[test]
 fn description_has_the_declared_types() {
     let [_, cluster] = clusters(0, SCHEMAS[0]);
     let records: Vec<_> = cluster.records.iter().map(|(_, record)| record.clone()).collect();
