@@ -21,6 +21,7 @@ use crate::suite::BINARY;
 
 const VALUES: &str = "confluent.value.schema.validation";
 const STRATEGY: &str = "confluent.value.subject.name.strategy";
+const NOT_LEADER_OR_FOLLOWER: i16 = 6;
 const NOT_ENOUGH_REPLICAS: i16 = 19;
 const INVALID_RECORD: i16 = 87;
 const TIMEOUT: Duration = Duration::from_mins(1);
@@ -100,6 +101,7 @@ fn compressed(batch: RawBatch) -> Tested<RawBatch> {
 /// A topic with one partition, and a connection to its leader.
 struct Topic {
     name: String,
+    bootstrap: String,
     leader: RawClient,
 }
 
@@ -107,17 +109,25 @@ impl Topic {
     fn create(broker: &Broker, configs: &[(&str, &str)]) -> Tested<Self> {
         let mut client = RawClient::connect(broker.bootstrap())?;
         let name = requests::create_topic(&mut client, "orders", 1, configs)?;
-        Ok(Self { leader: requests::leader(broker.bootstrap(), &name, 0)?, name })
+        Self::connect(broker.bootstrap().to_owned(), name)
+    }
+
+    fn connect(bootstrap: String, name: String) -> Tested<Self> {
+        Ok(Self { leader: requests::leader(&bootstrap, &name, 0)?, name, bootstrap })
     }
 
     fn subject(&self) -> String {
         format!("{}-value", self.name)
     }
 
-    /// Retries as a producer does: on a slow machine, the registry may not answer in time.
+    /// Retries as a producer does: on a slow machine, the registry may answer late, or a leader change.
     fn produce(&mut self, batch: &RawBatch) -> Tested<PartitionProduceResponse> {
         until("a final response", || {
             let response = requests::produce(&mut self.leader, &self.name, batch.encode())?;
+            if response.error_code == NOT_LEADER_OR_FOLLOWER {
+                self.leader = requests::leader(&self.bootstrap, &self.name, 0)?;
+                return Ok(None);
+            }
             Ok(Some(response).filter(|it| it.error_code != NOT_ENOUGH_REPLICAS))
         })
     }
@@ -287,9 +297,14 @@ fn in_transactions(cluster: &Cluster, topic: &str, id: u32) -> Tested {
     };
     assert!(transact(b"\x04b")?.is_some());
     assert_eq!(transact(b"\x02b")?, None);
-    let records = reader::read_topic(&cluster.bootstrap(), topic, 1)?.concat();
-    let values: Vec<_> = records.into_iter().filter_map(|record| record.value).collect();
-    assert_eq!(values[3..], [framed(id, b"\x02b")]);
+    // The commit returns before its marker is written.
+    let values = until("the committed record", || {
+        let records = reader::read_topic(&cluster.bootstrap(), topic, 1)?.concat();
+        let values = records.into_iter().filter_map(|record| record.value);
+        let values: Vec<_> = values.filter(|value| value.ends_with(b"b")).collect();
+        Ok(Some(values).filter(|values| !values.is_empty()))
+    })?;
+    assert_eq!(values, [framed(id, b"\x02b")]);
     Ok(())
 }
 
@@ -321,8 +336,7 @@ fn without_registry(cluster: &mut Cluster) -> Tested {
     let mut request = requests::create_topic_request("alone", 1, &[(VALUES, "true")]);
     request.topics[0].replication_factor = 1;
     RawClient::connect(&cluster.bootstrap())?.call(7, &request)?;
-    let leader = requests::leader(&cluster.bootstrap(), "alone", 0)?;
-    let mut topic = Topic { name: "alone".to_owned(), leader };
+    let mut topic = Topic::connect(cluster.bootstrap(), "alone".to_owned())?;
     let survivor = cluster.leader("alone", 0)?;
     let known = register_avro(cluster.node(survivor), "alone-value", "known")?;
     topic.accepts(&batch(&framed(known, b"")))?;
