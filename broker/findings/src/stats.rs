@@ -48,7 +48,7 @@ pub struct NodeStats {
     /// Groups that are coordinated here; of many, those with the greatest lag.
     pub groups: Vec<GroupStats>,
     pub pipelines: Vec<PipelineStats>,
-    /// The clients with the most traffic.
+    /// The clients whose records are refused, and those with the most traffic.
     pub clients: Vec<ClientStats>,
     /// Topics in which one partition has far more than its share.
     pub uneven: Vec<UnevenTopic>,

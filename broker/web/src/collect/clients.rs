@@ -20,7 +20,8 @@ const CONNECTS_MS_MIN: i64 = 30_000;
 /// Clients that are listed.
 const CLIENTS_MAX: usize = 50;
 
-/// The clients that are connected to this node, or were in the last minute, the busiest first.
+/// The clients that are connected to this node, were in the last minute, or had records refused: those
+/// with refusals first, then the busiest.
 pub(super) fn stats(node: &Node, window: &Window, formats: &mut Formats) -> Vec<ClientStats> {
     let now = node.clock.steady();
     let increase = |client_id: &str, of: fn(&ClientCounts) -> u64| {
@@ -30,9 +31,13 @@ pub(super) fn stats(node: &Node, window: &Window, formats: &mut Formats) -> Vec<
     };
     let is_active = |id: &str, count| count > 0 || increase(id, |it| it.connections) > 0;
     let known = node.metrics.clients.known().into_iter();
-    let connected = known.filter(|(id, count, _)| is_active(id, *count));
+    let known = known.map(|(id, count, traffic)| (id, count, traffic.profile()));
+    // A producer often exits after a refusal, before any sample has seen it.
+    let is_refused = |profile: &ClientProfile| {
+        profile.refused.as_ref().is_some_and(|it| now.0 - it.last.0 < REFUSED_MS)
+    };
     let connected: Vec<_> =
-        connected.map(|(id, count, traffic)| (id, count, traffic.profile())).collect();
+        known.filter(|(id, count, profile)| is_active(id, *count) || is_refused(profile)).collect();
     formats.update(node, connected.iter().map(|(id, _, profile)| (&**id, profile)));
     let stats = |(client_id, connections, profile): (String, usize, ClientProfile)| {
         let recent = profile.writes.iter().filter(|it| now.0 - it.last.0 < WRITES_MS);
@@ -60,7 +65,10 @@ pub(super) fn stats(node: &Node, window: &Window, formats: &mut Formats) -> Vec<
     let mut clients: Vec<_> = connected.into_iter().map(stats).collect();
     clients.sort_unstable_by(|a, b| {
         let traffic = |it: &ClientStats| it.bytes_in_per_s + it.bytes_out_per_s;
-        traffic(b).total_cmp(&traffic(a)).then_with(|| a.client_id.cmp(&b.client_id))
+        let by_refusal = b.refused.is_some().cmp(&a.refused.is_some());
+        by_refusal
+            .then(traffic(b).total_cmp(&traffic(a)))
+            .then_with(|| a.client_id.cmp(&b.client_id))
     });
     clients.truncate(CLIENTS_MAX);
     clients
