@@ -51,8 +51,7 @@ pub struct ServeArgs {
     /// Set a key; overrides file and environment.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     sets: Vec<String>,
-    /// Use TLS and logins. Keys and the first user are created in DIR, by default `security` in the data
-    /// directory.
+    /// Use TLS and logins. Keys and the first user are created in DIR, by default DATA-DIR/security.
     #[arg(long, value_name = "DIR", env = "VLTAVA_SECURE")]
     #[allow(clippy::option_option, reason = "the option may come without a directory")]
     secure: Option<Option<String>>,
