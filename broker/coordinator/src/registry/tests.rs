@@ -163,7 +163,10 @@ fn records_have_the_keys_and_values_of_confluents_registry() {
         ),
         (
             r#"{"keytype":"SCHEMA","subject":":.eu:a","version":1,"magic":1}"#,
-            json!({"subject": ":.eu:a", "version": 1, "id": 1, "schema": "\"int\"", "deleted": false, "ts": NOW.0}),
+            json!({
+                "subject": ":.eu:a", "version": 1, "id": 1, "schema": "\"int\"", "deleted": false,
+                "ts": NOW.0,
+            }),
         ),
         (r#"{"keytype":"CONFIG","magic":0}"#, json!({"compatibilityLevel": "FULL"})),
         (

@@ -1,7 +1,7 @@
 //! What nobody may change in an internal topic, because its owner would lose state.
 //!
-//! Their logs are shortened by their owners or by compaction, so retention must never apply. And they find a key's partition
-//! by the number of partitions.
+//! Their logs are shortened by their owners or by compaction, so retention must never apply. And they find a
+//! key's partition by the number of partitions.
 
 use vltava_protocol::ids::RESULTS_PREFIX;
 

@@ -12,8 +12,8 @@ use vltava_coordinator::registry::{Listed, RegistryError, SchemaKey, Source, Sto
 use vltava_schemas::Schema;
 use vltava_schemas::wire::Guid;
 
-/// A schema never changes, but it can be deleted. So an answer that is used at the first age is renewed in the
-/// background, and from the second age on it is only used if the registry is not available.
+/// A schema never changes, but it can be deleted. So an answer that is used at the first age is renewed in
+/// the background, and from the second age on it is only used if the registry is not available.
 const RENEW_AFTER: Duration = Duration::from_secs(2);
 const STALE_AFTER: Duration = Duration::from_secs(10);
 /// The most bytes of texts in each of the two maps. A parsed schema takes a multiple of its text.

@@ -64,8 +64,8 @@ impl LocalCopy {
         self.partitions.get(SCHEMAS_TOPIC, PartitionIndex(0))
     }
 
-    /// Calls `read` with the state and the offset at which it ends. Holds a lock meanwhile, so `read` must not
-    /// use this copy: with a waiting writer, that would deadlock.
+    /// Calls `read` with the state and the offset at which it ends. Holds a lock meanwhile, so `read` must
+    /// not use this copy: with a waiting writer, that would deadlock.
     pub(crate) fn read<T>(&self, read: impl FnOnce(&Registry, Offset) -> T) -> T {
         let state = self.state.read();
         read(&state.registry, state.applied)

@@ -55,8 +55,8 @@ impl<'a> Leader<'a> {
         self.partition.leadership().check(self.epoch).map_err(|_| not_leader())
     }
 
-    /// Checks that no later leader has committed anything: it would be in the log of a majority, and so in one
-    /// of any half.
+    /// Checks that no later leader has committed anything: it would be in the log of a majority, and so in
+    /// one of any half.
     pub(super) async fn confirm(&self) -> Result<(), Failure> {
         let RegistryRuntime { peers, controller, .. } = self.runtime;
         let request = LogEnds { of: vec![(self.partition.topic_id(), PartitionIndex(0))] };

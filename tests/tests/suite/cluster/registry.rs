@@ -91,7 +91,6 @@ pub(super) fn no_id_twice() -> Tested {
     assert_eq!(ids.insert(1, 0), None);
     cluster.await_in_sync(TOPIC, 3)?;
 
-    // Deleted before the leader would store its id by itself.
     let (address, newest) = (cluster.node(1).http()?.to_owned(), REGISTRATIONS + 1);
     let deleted_id = register(&address, newest)?;
     for (query, repeated) in [("", 40404), ("?permanent=true", 40401)] {
