@@ -488,8 +488,9 @@ fn all_keys_of_a_topic(broker: &Broker) -> Tested {
     // The source depends on whether eligible leader replicas are enabled.
     let replicas = key(&mut client, TOPIC, &topic, "min.insync.replicas")?;
     assert_eq!((replicas.value.as_deref(), replicas.config_type), (Some("1"), 3));
-    let ours = usize::from(!broker.is_external());
-    assert_eq!(result.configs.len(), TOPIC_KEYS.len() + 1 + ours, "durability is our own");
+    // `durability`, and four keys for the validation of schemas.
+    let ours = if broker.is_external() { 0 } else { 5 };
+    assert_eq!(result.configs.len(), TOPIC_KEYS.len() + 1 + ours);
     Ok(())
 }
 
