@@ -36,6 +36,8 @@ pub(crate) struct AvroSchema {
     text: String,
     /// The bytes of all texts. Defaults make a value larger than its JSON by about that much.
     source_len: usize,
+    /// The steps that parsing took.
+    pub(crate) steps: usize,
     /// The first violation of the specification that does not keep records from being read.
     flaw: Option<SchemaError>,
 }

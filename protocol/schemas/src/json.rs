@@ -38,13 +38,15 @@ const MAX_RETAINED_PAYLOAD_BYTES: usize = 64 << 10;
 pub(crate) struct JsonSchema {
     text: String,
     graph: Graph,
+    /// The steps that compiling took.
+    pub(crate) steps: usize,
     row: OnceLock<Option<Row>>,
 }
 
 impl JsonSchema {
     pub(crate) fn parse(text: &str, imports: &[Import<'_>]) -> Result<Self, SchemaError> {
-        let graph = compile::compile(text, imports)?;
-        Ok(Self { text: canonical::text(graph.root_json()), graph, row: OnceLock::new() })
+        let (graph, steps) = compile::compile(text, imports)?;
+        Ok(Self { text: canonical::text(graph.root_json()), graph, steps, row: OnceLock::new() })
     }
 
     pub(crate) fn text(&self) -> &str {

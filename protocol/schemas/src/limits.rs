@@ -11,8 +11,9 @@ pub const MAX_IMPORTED_BYTES: usize = 8 << 20;
 /// How deep the types of a schema, and the values of a payload, may be nested.
 pub const MAX_DEPTH: usize = 64;
 
-/// The longest JSON of one value, in bytes. With long names it can be much longer than the payload.
-pub const MAX_JSON_BYTES: usize = 128 << 20;
+/// The longest JSON of one value, in bytes. With long names it can be much longer than the payload, and
+/// a buffer that grows to this size takes about three times as much memory.
+pub const MAX_JSON_BYTES: usize = 32 << 20;
 
 /// The steps that the comparison of two schemas may take.
 const COMPARISON_STEPS: usize = 4_000_000;
@@ -20,6 +21,8 @@ const COMPARISON_STEPS: usize = 4_000_000;
 /// The steps that any payload may take, and how many more each of its bytes allows.
 const PAYLOAD_STEPS: usize = 1 << 14;
 const STEPS_PER_BYTE: usize = 64;
+/// The steps of the largest payloads. Their size costs a producer nothing if they are compressed.
+const PAYLOAD_STEPS_MAX: usize = 1 << 28;
 
 /// Counts work that is not linear in the size of the input.
 #[derive(Debug)]
@@ -37,7 +40,13 @@ impl Budget {
 
     /// For a payload or a document of `len` bytes.
     pub(crate) fn for_payload(len: usize) -> Self {
-        Self(len.saturating_mul(STEPS_PER_BYTE).saturating_add(PAYLOAD_STEPS))
+        let steps = len.saturating_mul(STEPS_PER_BYTE).saturating_add(PAYLOAD_STEPS);
+        Self(steps.min(PAYLOAD_STEPS_MAX))
+    }
+
+    /// The steps that were taken from a budget [for schemas](Self::for_schemas).
+    pub(crate) fn spent(&self) -> usize {
+        COMPARISON_STEPS - self.0
     }
 
     /// Takes `steps` from the budget. After one failure, all later calls fail too.

@@ -55,6 +55,8 @@ pub(crate) struct ProtobufSchema {
     /// Why it may be read, but not registered as a new schema.
     flaw: Option<SchemaError>,
     model: Model,
+    /// The steps that resolving its names took.
+    pub(crate) steps: usize,
 }
 
 impl ProtobufSchema {
@@ -90,7 +92,8 @@ impl ProtobufSchema {
         }
         let flaw = missing.first().map(|path| SchemaError::invalid(resolve::needs_reference(path)));
         let (model, missing_imports) = (Model::new(&files)?, missing.into_iter().collect());
-        Ok(Self { text: text.to_owned(), file, missing_imports, flaw, model })
+        let steps = resolver.budget.spent();
+        Ok(Self { text: text.to_owned(), file, missing_imports, flaw, model, steps })
     }
 
     pub(crate) fn validate_new(&self) -> Parsed<()> {

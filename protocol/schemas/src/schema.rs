@@ -141,6 +141,12 @@ impl Schema {
         }
     }
 
+    /// What a cache must count for it, in addition to the bytes of its texts. Full names and regular
+    /// expressions can take a thousand times the memory of their text.
+    pub fn weight(&self) -> usize {
+        dispatch!(self, schema => schema.steps + schema.text().len())
+    }
+
     /// The format.
     pub fn schema_type(&self) -> SchemaType {
         match self.0 {

@@ -71,18 +71,26 @@ pub struct Prepared {
 impl Definition {
     /// Checks what a client has sent. Errors: `TooLarge`, `InvalidSchema`.
     pub fn check_limits(&self) -> Result<(), RegistryError> {
-        let extras = || self.metadata.iter().chain(&self.rule_set);
-        if !extras().all(|it| it.is_object() && is_shallow(it)) {
+        if !self.extras().all(|it| it.is_object() && is_shallow(it)) {
             return Err(RegistryError::InvalidSchema(format!(
                 "metadata and ruleSet must be objects, at most {JSON_DEPTH_MAX} levels deep"
             )));
         }
-        let names = self.references.iter().map(|it| it.name.len() + it.subject.len());
-        let others: usize = extras().map(|it| it.to_string().len()).chain(names).sum();
-        if self.schema.len() + others > MAX_SCHEMA_BYTES || self.references.len() > IMPORTS_MAX {
+        if self.bytes() > MAX_SCHEMA_BYTES || self.references.len() > IMPORTS_MAX {
             return Err(SchemaError::TooLarge.into());
         }
         Ok(())
+    }
+
+    /// The length of its text, its references, its metadata and its rules.
+    pub fn bytes(&self) -> usize {
+        let names = self.references.iter().map(|it| it.name.len() + it.subject.len());
+        let others: usize = self.extras().map(|it| it.to_string().len()).chain(names).sum();
+        self.schema.len() + others
+    }
+
+    fn extras(&self) -> impl Iterator<Item = &serde_json::Value> {
+        self.metadata.iter().chain(&self.rule_set)
     }
 }
 
@@ -95,10 +103,10 @@ impl Source {
         Ok(Arc::new(Schema::parse(*schema_type, schema, &imports.collect::<Vec<_>>())?))
     }
 
-    /// The length of all texts.
+    /// The length of all definitions.
     pub fn bytes(&self) -> usize {
-        let imported: usize = self.imports.iter().map(|it| it.definition.schema.len()).sum();
-        self.definition.schema.len() + imported
+        let imported: usize = self.imports.iter().map(|it| it.definition.bytes()).sum();
+        self.definition.bytes() + imported
     }
 }
 

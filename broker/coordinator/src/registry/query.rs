@@ -101,6 +101,15 @@ pub struct Summary {
     pub warnings: Vec<(String, i32, String)>,
 }
 
+/// The imports of a schema so far.
+#[derive(Default)]
+struct Collected<'a> {
+    names: HashSet<&'a str>,
+    /// Of whole definitions, once for each name: other nodes get them in that form.
+    bytes: usize,
+    imports: Vec<Imported>,
+}
+
 impl Registry {
     pub fn answer(&self, query: &Query) -> Result<Response, RegistryError> {
         Ok(match query {
@@ -119,8 +128,8 @@ impl Registry {
             Query::Fetch(places) => {
                 let entries = places.iter().filter_map(|(subject, at)| self.entry(subject, *at));
                 let versions: Vec<_> = entries.map(|entry| entry.version.clone()).collect();
-                let bytes: usize = versions.iter().map(|it| it.definition.schema.len()).sum();
-                if bytes > RESPONSE_BYTES_MAX {
+                let mut sizes = versions.iter().map(|it| it.definition.bytes());
+                if sizes.try_fold(RESPONSE_BYTES_MAX, usize::checked_sub).is_none() {
                     let text = "the response would exceed 64 MiB; use offset and limit";
                     return Err(RegistryError::TooLarge(text.to_owned()));
                 }
@@ -270,13 +279,9 @@ impl Registry {
         subject: &str,
         references: &[Reference],
     ) -> Result<Vec<Imported>, RegistryError> {
-        let mut imports = Vec::new();
-        self.collect(subject, references, 0, &mut HashSet::new(), &mut imports)?;
-        let bytes: usize = imports.iter().map(|it| it.definition.schema.len()).sum();
-        if bytes > vltava_schemas::limits::MAX_IMPORTED_BYTES {
-            return Err(vltava_schemas::SchemaError::TooLarge.into());
-        }
-        Ok(imports)
+        let mut found = Collected::default();
+        self.collect(subject, references, 0, &mut found)?;
+        Ok(found.imports)
     }
 
     fn collect<'a>(
@@ -284,14 +289,13 @@ impl Registry {
         parent: &str,
         references: &'a [Reference],
         depth: usize,
-        seen: &mut HashSet<&'a str>,
-        imports: &mut Vec<Imported>,
+        found: &mut Collected<'a>,
     ) -> Result<(), RegistryError> {
         for Reference { name, subject, version } in references {
-            if !seen.insert(name) {
+            if !found.names.insert(name) {
                 continue;
             }
-            if seen.len() > IMPORTS_MAX || depth >= IMPORT_DEPTH_MAX {
+            if found.names.len() > IMPORTS_MAX || depth >= IMPORT_DEPTH_MAX {
                 return Err(RegistryError::InvalidSchema(format!(
                     "it has more than {IMPORTS_MAX} references, or more than {IMPORT_DEPTH_MAX} in a chain"
                 )));
@@ -299,8 +303,12 @@ impl Registry {
             let subject = names::referenced(parent, subject);
             let target = self.entry(&subject, *version);
             let definition = &target.ok_or_else(|| missing(&subject, *version))?.version.definition;
-            self.collect(&subject, &definition.references, depth + 1, seen, imports)?;
-            imports.push(Imported { name: name.clone(), definition: definition.clone() });
+            found.bytes += definition.bytes();
+            if found.bytes > vltava_schemas::limits::MAX_IMPORTED_BYTES {
+                return Err(vltava_schemas::SchemaError::TooLarge.into());
+            }
+            self.collect(&subject, &definition.references, depth + 1, found)?;
+            found.imports.push(Imported { name: name.clone(), definition: definition.clone() });
         }
         Ok(())
     }

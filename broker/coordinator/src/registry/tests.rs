@@ -241,6 +241,20 @@ fn referenced_version_cannot_be_deleted() {
 }
 
 #[test]
+fn limit_on_imports_counts_whole_definitions() {
+    let with = |subject: &str, names: Vec<String>| {
+        let reference = |name| Reference { name, subject: subject.into(), version: 1 };
+        Definition { references: names.into_iter().map(reference).collect(), ..avro("\"int\"") }
+    };
+    let mut scene = Scene::default();
+    scene.register("a", avro("\"int\"")).unwrap();
+    scene.register("b", with("a", vec!["n".repeat(10_000)])).unwrap();
+    let names = |count: usize| (0..count).map(|it| it.to_string()).collect();
+    assert_eq!(scene.register("c", with("b", names(900))), Err(42209));
+    assert_eq!(scene.register("c", with("b", names(9))), Ok((1, 3)));
+}
+
+#[test]
 fn import_keeps_ids_and_is_idempotent() {
     let mut scene = Scene::default();
     scene.register("old", record(&["a"])).unwrap();

@@ -356,8 +356,9 @@ impl Schemas {
         }
         let (bytes, schema) = match self.source(&stored.version).await {
             Ok(source) => (source.bytes(), self.access.node.registry.parse(source).await),
-            Err(error) => (stored.version.definition.schema.len(), Err(error)),
+            Err(error) => (stored.version.definition.bytes(), Err(error)),
         };
+        let bytes = bytes + schema.as_ref().map_or(0, |it| it.weight());
         match schema {
             Err(error) if error.is_retriable() => Err(error),
             schema => Ok(Resolved { stored, schema, bytes }),

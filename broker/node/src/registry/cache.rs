@@ -16,8 +16,9 @@ use vltava_schemas::wire::Guid;
 /// the background, and from the second age on it is only used if the registry is not available.
 const RENEW_AFTER: Duration = Duration::from_secs(2);
 const STALE_AFTER: Duration = Duration::from_secs(10);
-/// The most bytes of texts in each of the two maps. A parsed schema takes a multiple of its text.
-const TEXT_BYTES_MAX: usize = 16 << 20;
+/// The most bytes of texts and [weights](Schema::weight) in each of the two maps. Their memory is a multiple
+/// of that.
+const TEXT_BYTES_MAX: usize = 32 << 20;
 /// What an entry, and each of its usages, counts in addition to its texts.
 const ENTRY_BYTES: usize = 256;
 
@@ -28,7 +29,7 @@ pub struct Resolved {
     pub stored: Stored,
     /// `InvalidSchema` if another registry has written a text that cannot be parsed here.
     pub schema: Result<Arc<Schema>, RegistryError>,
-    /// The size of its texts, with those of its references.
+    /// The size of its texts, with those of its references, and its weight.
     pub(crate) bytes: usize,
 }
 
@@ -91,7 +92,8 @@ impl Cache {
         }
         let schema = source.parse()?;
         let entry = (source.clone(), schema.clone());
-        self.parsed.write().reserve(source.bytes() + ENTRY_BYTES).insert(guid, entry);
+        let bytes = source.bytes() + schema.weight() + ENTRY_BYTES;
+        self.parsed.write().reserve(bytes).insert(guid, entry);
         Ok(schema)
     }
 

@@ -42,9 +42,8 @@ impl AvroSchema {
         let root = parser.document(text)?;
         let flaw = parser.flaw.take().or_else(|| parser.check_defaults(first_own).err());
         let source_len = text.len() + imports.iter().map(|it| it.text.len()).sum::<usize>();
-        let nodes = parser.nodes;
-        let mut schema =
-            Self { nodes, root, first_own, imported, text: String::new(), source_len, flaw };
+        let (nodes, steps, text) = (parser.nodes, parser.budget.spent(), String::new());
+        let mut schema = Self { nodes, root, first_own, imported, text, source_len, steps, flaw };
         schema.text = schema.canonical()?;
         Ok(schema)
     }

@@ -381,6 +381,22 @@ fn long_namespace_with_many_aliases_is_refused() {
 }
 
 #[test]
+fn weight_counts_the_full_names() {
+    let (namespace, aliases) = ("n".repeat(1000), ["'a'"; 100].join(","));
+    let text = format!("{{'type':'fixed','size':1,'name':'{namespace}.F','aliases':[{aliases}]}}");
+    assert!(parse(&text).weight() > 10 * text.len());
+}
+
+#[test]
+fn long_field_name_cannot_make_json_of_any_size() {
+    let item = record(&format!("{{'name':'{}','type':'null'}}", "x".repeat(20_000)));
+    let schema = parse(&format!("{{'type':'array','items':{item}}}"));
+    // 2,048 items. The bytes behind them raise the budget.
+    let payload = [&[0x80, 0x20][..], &vec![0; 100_000]].concat();
+    assert_eq!(decode(&schema, &payload).unwrap_err().reason(), "is larger than 32 MiB as JSON");
+}
+
+#[test]
 fn defined_schema_has_its_columns_and_is_read_without_allocation() {
     let column = |name: &str, ty, nullable| Column { name: name.to_owned(), ty, nullable };
     let inner = Type::Record(vec![column("x", Type::Record(Vec::new()), true)]);

@@ -26,7 +26,8 @@ const TYPE_ROUNDS: usize = 6;
 
 type Compiled<T> = Result<T, SchemaError>;
 
-pub(super) fn compile(text: &str, imports: &[Import<'_>]) -> Compiled<Graph> {
+/// Also returns the steps that it took.
+pub(super) fn compile(text: &str, imports: &[Import<'_>]) -> Compiled<(Graph, usize)> {
     let mut sources = vec![read("", text)?];
     for Import { name, text } in imports {
         sources.push(read(name, text).map_err(|error| match error {
@@ -55,9 +56,9 @@ pub(super) fn compile(text: &str, imports: &[Import<'_>]) -> Compiled<Graph> {
         compiler.at = next;
         nodes.push(compiler.node()?);
     }
-    let dynamic_anchors = compiler.dynamic_anchors;
+    let (dynamic_anchors, steps) = (compiler.dynamic_anchors, compiler.budget.spent());
     narrow_types(&mut nodes);
-    Ok(Graph { sources, nodes, dynamic_anchors })
+    Ok((Graph { sources, nodes, dynamic_anchors }, steps))
 }
 
 fn read(name: &str, text: &str) -> Compiled<Source> {

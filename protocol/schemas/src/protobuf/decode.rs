@@ -18,6 +18,9 @@ use crate::{DataError, Value, print};
 /// A thread keeps a stack of at most this many entries.
 const MAX_KEPT_ENTRIES: usize = 1 << 16;
 
+/// Bounds the memory of the stack: an entry takes 32 bytes, and its item may take 2.
+pub(super) const MAX_ENTRIES: usize = 1 << 20;
+
 /// Names and absent fields are output that the payload does not pay for. This many bytes are one step.
 const OUTPUT_BYTES_PER_STEP: usize = 32;
 
@@ -136,6 +139,9 @@ impl<'a> Decoder<'a> {
             while !reader.is_done() {
                 let item = reader.item()?;
                 if let Some(index) = message.position(item.number) {
+                    if self.stack.len() >= MAX_ENTRIES {
+                        return Err(DataError::new(format!("has more than {MAX_ENTRIES} fields")));
+                    }
                     let slot = message.fields[index].slot as u32;
                     self.stack.push(Entry { slot, index: index as u32, item });
                 }

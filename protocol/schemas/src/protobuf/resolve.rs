@@ -22,7 +22,7 @@ pub(super) struct Resolver {
     extensions: HashSet<String>,
     /// An import that is neither given nor built in: the likely cause of an unknown type.
     missing_import: Option<String>,
-    budget: Budget,
+    pub(super) budget: Budget,
 }
 
 impl Resolver {

@@ -25,8 +25,9 @@ use crate::partition::admission::SchemaRules;
 const SCHEMAS_MAX: usize = 1000;
 /// The most bytes of a sentence about a record. It may contain names from a schema or a payload.
 const SENTENCE_BYTES_MAX: usize = 500;
-/// The clock is read after this many records, if payloads are decoded.
+/// If payloads are decoded, the clock is read every so many records, and before each large one.
 const CLOCK_INTERVAL: i32 = 256;
+const LARGE_BYTES: usize = 4 << 10;
 
 /// Does the registry have this schema, and under this subject, if there is one?
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -131,7 +132,8 @@ impl<'a> SchemaCheck<'a> {
         if self.is_too_slow || self.errors.len() >= RECORD_ERRORS_MAX {
             return;
         }
-        if index % CLOCK_INTERVAL == CLOCK_INTERVAL - 1 {
+        let is_large = [record.key, record.value].iter().flatten().any(|it| it.len() > LARGE_BYTES);
+        if is_large || index % CLOCK_INTERVAL == CLOCK_INTERVAL - 1 {
             self.is_too_slow = self.deadline.is_some_and(|deadline| Instant::now() >= deadline);
         }
         for (part, data) in [(&mut self.key, record.key), (&mut self.value, record.value)] {

@@ -205,3 +205,10 @@ fn defined_schema_has_the_given_columns() {
         assert!(Schema::define(SchemaType::Protobuf, "Row", &columns).is_err());
     }
 }
+
+#[test]
+fn payload_with_too_many_fields_is_not_decoded() {
+    let payload = [&[0][..], &b"\x08\0".repeat(crate::protobuf::decode::MAX_ENTRIES)].concat();
+    let error = decode(&schema(&proto3("message M { int32 a = 1; }")), &payload).unwrap_err();
+    assert_eq!(error.reason(), "has more than 1048576 fields");
+}

@@ -198,6 +198,11 @@ fn work_for_a_hostile_batch_is_bounded() {
     };
     let slow = judge(&mut std::iter::repeat_n(1, CLOCK_INTERVAL as usize), Duration::ZERO);
     assert!(matches!(slow, Err(Objection::TooSlow)), "{slow:?}");
+    let large =
+        Data { bytes: Some([&wire::prefix(2)[..], &[0; LARGE_BYTES]].concat()), ..Data::default() };
+    let check = SchemaCheck::new("t", rules, (&cache, &answers), Duration::ZERO);
+    let slow = pass(check, &[[Data::default(), large]]);
+    assert!(matches!(slow, Err(Objection::TooSlow)), "{slow:?}");
     let Err(Objection::Invalid(rejected)) = judge(&mut (1..5_000), Duration::from_hours(1)) else {
         panic!("the batch is not refused");
     };
