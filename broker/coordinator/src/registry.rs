@@ -26,6 +26,7 @@ pub use self::model::{
     Reference, Stored, SubjectVersion, Version,
 };
 pub use self::query::{Query, Response, Summary};
+pub use self::records::tree_bytes;
 use self::records::{Content, Key};
 
 mod basis;
@@ -51,7 +52,7 @@ pub struct Registry {
     configs: BTreeMap<Option<String>, Config>,
     modes: BTreeMap<Option<String>, Mode>,
     contexts: BTreeSet<String>,
-    /// The byte forms of each key that have a value in the log, with the sizes of those records. Other
+    /// The byte forms of each key that have a value in the log, with their sizes in memory. Other
     /// registries have ordered the fields of a key differently, and compaction compares bytes.
     forms: BTreeMap<Key, Vec<(Bytes, usize)>>,
     /// The deleted keys that still have a form. They would return when their tombstones are compacted away.
@@ -89,7 +90,7 @@ impl Registry {
 
     fn try_apply(&mut self, form: &[u8], value: Option<&[u8]>) -> Result<(), String> {
         let Some(key) = Key::decode(form)? else { return Ok(()) };
-        self.note_form(&key, form, value.map(|value| form.len() + value.len()));
+        self.note_form(&key, form, value.map(|value| form.len() + value.len() + tree_bytes(value)));
         let Some(value) = value else {
             self.remove(key);
             return Ok(());

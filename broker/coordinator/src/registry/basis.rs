@@ -11,7 +11,7 @@ use vltava_schemas::{Import, Schema, SchemaError, SchemaType};
 use super::query::{IMPORTS_MAX, missing};
 use super::{
     Compatibility, Config, Definition, Deleted, Imported, Mode, NewSchema, Registry, RegistryError,
-    SubjectVersion, Version, names,
+    SubjectVersion, Version, names, tree_bytes,
 };
 
 /// The most problems and warnings in a result.
@@ -82,10 +82,12 @@ impl Definition {
         Ok(())
     }
 
-    /// The length of its text, its references, its metadata and its rules.
+    /// The memory for its text, its references, its metadata and its rules.
     pub fn bytes(&self) -> usize {
         let names = self.references.iter().map(|it| it.name.len() + it.subject.len());
-        let others: usize = self.extras().map(|it| it.to_string().len()).chain(names).sum();
+        let extras = self.extras().map(ToString::to_string);
+        let extras = extras.map(|it| it.len() + tree_bytes(it.as_bytes()));
+        let others: usize = extras.chain(names).sum();
         self.schema.len() + others
     }
 
@@ -103,7 +105,7 @@ impl Source {
         Ok(Arc::new(Schema::parse(*schema_type, schema, &imports.collect::<Vec<_>>())?))
     }
 
-    /// The length of all definitions.
+    /// The size of all definitions.
     pub fn bytes(&self) -> usize {
         let imported: usize = self.imports.iter().map(|it| it.definition.bytes()).sum();
         self.definition.bytes() + imported

@@ -172,6 +172,26 @@ pub(super) fn id_in(key: &Key, value: &[u8]) -> u32 {
     fields.flatten().and_then(|fields| fields.id).unwrap_or(0)
 }
 
+/// About how much memory a JSON text takes as a [`Value`], in addition to its strings. That can be a hundred
+/// times its length.
+pub fn tree_bytes(json: &[u8]) -> usize {
+    let (mut bytes, mut sum) = (json.iter(), 0);
+    while let Some(first) = bytes.next() {
+        match first {
+            b'{' => sum += 640,
+            b'[' => sum += 128,
+            b',' => sum += 32,
+            b'"' => {
+                while bytes.find(|it| matches!(it, b'"' | b'\\')) == Some(&b'\\') {
+                    bytes.next();
+                }
+            }
+            _ => {}
+        }
+    }
+    sum
+}
+
 fn parse<T: DeserializeOwned>(bytes: &[u8], what: &str) -> Result<T, String> {
     serde_json::from_slice(bytes).map_err(|error| format!("invalid {what}: {error}"))
 }

@@ -255,6 +255,19 @@ fn limit_on_imports_counts_whole_definitions() {
 }
 
 #[test]
+fn metadata_counts_with_its_size_in_memory() {
+    assert_eq!(tree_bytes(br#"{"a\"[{,":["\\",1]}"#), tree_bytes(b"{[,]}"));
+    let with = |count| {
+        let metadata = Some(json!({ "a": vec![json!({ "": 0 }); count] }));
+        Definition { metadata, ..avro("\"int\"") }
+    };
+    assert!(with(2000).check_limits().is_err());
+    let mut scene = Scene::default();
+    scene.register("s", with(100)).unwrap();
+    assert!(scene.registry.bytes > 64_000);
+}
+
+#[test]
 fn import_keeps_ids_and_is_idempotent() {
     let mut scene = Scene::default();
     scene.register("old", record(&["a"])).unwrap();

@@ -4,14 +4,15 @@
 //! login, works without an HTTP listener, and cannot take its schemas from another cluster than its records.
 
 use serde::{Deserialize, Serialize};
+use vltava_coordinator::registry::tree_bytes;
 
 use super::schemas::{
     Config, Deleted, Mode, NewSchema, RegistryError, SchemaKey, Schemas, Stored, Version,
 };
 
-/// The most bytes of a call outside its strings. Metadata and configurations are parsed before any right is
-/// checked, and each of these bytes can take a hundred then.
-const STRUCTURE_BYTES_MAX: usize = 128 << 10;
+/// The most memory that a call may take for its metadata, rules or configuration. They are parsed before any
+/// right is checked.
+const TREE_BYTES_MAX: usize = 16 << 20;
 
 /// A request. Its answer is a `Result<T, RegistryError>`. Unless a variant names `T`, that is what the method
 /// of [`Schemas`] with its name returns.
@@ -100,7 +101,7 @@ pub struct Complete {
 pub async fn answer(registry: &Schemas, call: &[u8]) -> Result<Vec<u8>, serde_json::Error> {
     use serde_json::to_vec;
 
-    if structure_bytes(call) > STRUCTURE_BYTES_MAX {
+    if tree_bytes(call) > TREE_BYTES_MAX {
         let reason = "metadata, rules or a configuration may have 64 KiB".to_owned();
         return to_vec(&Err::<(), _>(RegistryError::TooLarge(reason)));
     }
@@ -142,18 +143,6 @@ pub async fn answer(registry: &Schemas, call: &[u8]) -> Result<Vec<u8>, serde_js
     }
 }
 
-/// The length of a JSON text, if each of its strings is one byte.
-fn structure_bytes(json: &[u8]) -> usize {
-    let (mut bytes, mut count) = (json.iter(), 0);
-    while let Some(&first) = bytes.next() {
-        count += 1;
-        while first == b'"' && bytes.find(|it| matches!(it, b'"' | b'\\')) == Some(&b'\\') {
-            bytes.next();
-        }
-    }
-    count
-}
-
 async fn for_reading(
     registry: &Schemas,
     key: SchemaKey,
@@ -177,15 +166,4 @@ async fn for_writing(
     };
     let imports = registry.imports(&version).await?;
     Ok(Complete { stored: Stored { version, usages: Vec::new() }, imports })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn strings_count_as_one_byte_of_structure() {
-        assert_eq!(structure_bytes(br#"{"a\"[0,0]":["\\",10]}"#), "{s:[s,10]}".len());
-        assert_eq!(structure_bytes(br#"["unfinished\"#), 2);
-    }
 }

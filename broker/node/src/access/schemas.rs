@@ -403,6 +403,10 @@ impl Schemas {
         let registers = purpose == Purpose::Register;
         let subject =
             self.subject(if registers { Operation::Write } else { Operation::Read }, subject)?;
+        // An empty text stands for that of the latest version, which the response then has.
+        if schema.definition.schema.trim().is_empty() {
+            self.require(Operation::Read, Resource::Subject(&subject))?;
+        }
         // An id can use up all others, or be one that records of a deleted schema have.
         if registers && schema.id.is_some() {
             self.require(Operation::AlterConfigs, Resource::Cluster)?;
