@@ -28,8 +28,9 @@ use crate::harness::reader::{Records, read_topic};
 use crate::harness::{Tested, Worker, eventually, http, until};
 use crate::torment::site::{Change, PASSWORD, Site, Topic};
 
-/// After this time, a request is sent to the next node. The first one may still execute it.
-const REQUEST_MAX: Duration = Duration::from_secs(3);
+/// After this time, a request is sent to the next node. The first one may still execute it. The time grows
+/// by as much when all nodes were tried, because on a busy machine each of them needs seconds.
+const REQUEST_MAX: Duration = Duration::from_secs(4);
 /// The schemas that each audit reads, besides the new ones.
 const AUDITED_OLD: usize = 20;
 
@@ -48,6 +49,8 @@ struct Ledger {
     single: Vec<Registration>,
     /// The versions of the topic's subject.
     versions: Vec<Registration>,
+    /// The answered requests about them.
+    answers: u64,
     written: Counts,
     refused: u64,
 }
@@ -91,11 +94,14 @@ struct Registry {
 impl Registry {
     /// Repeats a request until a node answers it. Returns the body, or `None` for 404.
     fn request(&self, line: &str, body: &str) -> Tested<Option<Value>> {
+        let (first, mut attempts) = (self.next.fetch_add(1, Ordering::Relaxed), 0);
         let response = until(line, || {
-            let next = self.next.fetch_add(1, Ordering::Relaxed) % self.addresses.len();
+            let address = &self.addresses[(first + attempts) % self.addresses.len()];
+            let timeout = REQUEST_MAX * (1 + attempts / self.addresses.len()).min(3) as u32;
+            attempts += 1;
             // A node that has just started may not know the user yet.
             let is_final = |it: &http::Response| it.status < 500 && it.status != 401;
-            Ok(self.send(&self.addresses[next], line, body).ok().filter(is_final))
+            Ok(self.send(address, line, body, timeout).ok().filter(is_final))
         })?;
         match response.status {
             200 => response.json().map(Some),
@@ -104,11 +110,17 @@ impl Registry {
         }
     }
 
-    fn send(&self, address: &str, line: &str, body: &str) -> Tested<http::Response> {
+    fn send(
+        &self,
+        address: &str,
+        line: &str,
+        body: &str,
+        timeout: Duration,
+    ) -> Tested<http::Response> {
         let length = body.len().to_string();
         let headers = [("authorization", &*self.authorization), ("content-length", &length)];
         let mut stream = http::Stream::open(address, line, &headers)?;
-        stream.writer.set_read_timeout(Some(REQUEST_MAX))?;
+        stream.writer.set_read_timeout(Some(timeout))?;
         stream.writer.write_all(body.as_bytes())?;
         stream.response()
     }
@@ -155,15 +167,18 @@ fn register_and_delete(
         // A subject for each, so that a request that is executed late cannot affect a later schema.
         let subject = format!("{prefix}-{number}");
         let mut registration = registry.register(&subject, subject.clone())?;
+        ledger.lock().answers += 1;
         registry.verify(&registration)?;
+        ledger.lock().answers += 1;
         if !number.is_multiple_of(4) {
             for query in ["", "?permanent=true"] {
                 registry.request(&format!("DELETE /subjects/{subject}{query}"), "")?;
+                ledger.lock().answers += 1;
             }
             registration.is_deleted = true;
         }
         ledger.lock().single.push(registration);
-        sleep(2 * PAUSE);
+        sleep(4 * PAUSE);
     }
     Ok(())
 }
@@ -234,7 +249,7 @@ impl Workload for Schemas {
         self.workers.iter().try_for_each(Worker::check)?;
         let ledger = self.ledger.lock();
         let mut counters = by_partition("writes", self.topic.partitions(), &ledger.written);
-        counters.push(("registrations".to_owned(), ledger.single.len() as u64));
+        counters.push(("answers".to_owned(), ledger.answers));
         counters.push(("refusals".to_owned(), ledger.refused));
         Ok(counters)
     }
