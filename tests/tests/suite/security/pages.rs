@@ -85,6 +85,13 @@ pub(crate) fn every_page(broker: &Broker) -> Tested {
         rules.allow(resource, operation)?;
         check(status(&right), with, "with its right")?;
     }
+    // A registration without a text returns the latest schema, so it needs both rights.
+    rules.clear()?;
+    for (operation, status) in [(WRITE, 403), (READ, 422)] {
+        rules.allow(TOPIC, operation)?;
+        let line = format!("POST /subjects/{name}/versions");
+        assert_eq!(request_as(broker, Listener::Rest, &line, &right)?.status, status);
+    }
     // Of a search, one gets what one may read.
     let search = format!("GET /console/api/search?topic={name}&key=key-0");
     rules.clear()?;
