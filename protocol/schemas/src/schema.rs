@@ -118,7 +118,8 @@ impl Schema {
     }
 
     /// Fails if the schema may be read, but not registered as a new one: an Avro schema with an
-    /// invalid name or default, or a Protobuf import without a reference. Older registries have accepted these.
+    /// invalid name or default, or a Protobuf import without a reference. Older registries have accepted
+    /// these.
     pub fn validate_new(&self) -> Result<(), SchemaError> {
         match &self.0 {
             Format::Avro(schema) => schema.validate_new(),
