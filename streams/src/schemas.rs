@@ -10,7 +10,7 @@ use vltava_protocol::record::record::{Header, Headers};
 use vltava_schemas::wire::SchemaKey;
 use vltava_schemas::{MessageId, Schema};
 
-use crate::log_access::schemas::Registered;
+use crate::log_access::schemas::{NoSchema, Registered};
 
 pub(crate) mod decoder;
 pub(crate) mod encoder;
@@ -22,8 +22,8 @@ const KNOWN_MAX: usize = 1000;
 #[derive(Default, Debug)]
 pub struct Schemas {
     known: BTreeMap<SchemaKey, Known>,
-    /// What does not exist, as far as the records of one batch are concerned. An import may add it later.
-    missing: Vec<SchemaKey>,
+    /// What cannot be had, as far as the records of one batch are concerned. An import may add it later.
+    missing: BTreeMap<SchemaKey, NoSchema>,
     /// That batch, by its partition and its first offset.
     batch: Option<(TopicPartition, Offset)>,
     /// The schema that the next record of that batch needs.
@@ -43,6 +43,16 @@ impl Schemas {
         self.known.get(&SchemaKey::Id(id)).map(|known| &*known.registered.schema)
     }
 
+    /// Why a record fails whose `part`, the key or the value, names a schema that the task does not have.
+    pub fn absence(&self, part: &str, key: SchemaKey) -> String {
+        match self.missing.get(&key) {
+            Some(NoSchema::Missing) | None => {
+                format!("its {part} names the schema {key}, which does not exist")
+            }
+            Some(reason) => format!("cannot get the schema {key} of its {part}: {reason}"),
+        }
+    }
+
     /// The schema for which the task waits, and the input whose record has named it.
     pub(crate) fn wanted(&self) -> Option<(SchemaKey, &TopicPartition)> {
         self.wanted.zip(self.batch.as_ref().map(|(source, _)| source))
@@ -53,14 +63,17 @@ impl Schemas {
         self.wanted = None;
     }
 
-    /// Ends the wait with the answer of the registry. `None` says that the schema does not exist.
-    pub(crate) fn answer(&mut self, found: Option<Registered>) {
+    /// Ends the wait with the answer of the registry. After an error, the record fails.
+    pub(crate) fn answer(&mut self, found: Result<Registered, NoSchema>) {
         let Some(key) = self.wanted.take() else { return };
         if self.known.len() + self.missing.len() >= KNOWN_MAX {
             self.known.clear();
             self.missing.clear();
         }
-        let Some(registered) = found else { return self.missing.push(key) };
+        let registered = match found {
+            Ok(registered) => registered,
+            Err(reason) => return self.missing.extend([(key, reason)]),
+        };
         let columns = registered.schema.columns(MessageId::FIRST).filter(|all| all.len() == 1);
         let only_field = columns.map(|mut all| all.remove(0).name);
         let known = Known { registered, only_field };
@@ -77,7 +90,7 @@ impl Schemas {
             self.batch = Some((source.clone(), batch));
             self.missing.clear();
         }
-        self.wanted = Some(key).filter(|key| !self.missing.contains(key));
+        self.wanted = Some(key).filter(|key| !self.missing.contains_key(key));
         self.wanted.is_none()
     }
 }

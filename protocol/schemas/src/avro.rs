@@ -9,6 +9,7 @@ mod decode;
 mod encode;
 mod logical;
 mod parse;
+mod resolution;
 #[cfg(test)]
 mod tests;
 mod text;

@@ -1,5 +1,17 @@
 //! A record as a row: the types and values of its top-level fields, the same for all formats.
 
+use std::collections::BTreeMap;
+
+/// What makes a record of another version a record of the reader's.
+/// See [`Schema::resolve`](crate::Schema::resolve).
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Resolution {
+    /// The reader's names of the fields that the writer calls otherwise, by the writer's names.
+    pub renamed: BTreeMap<String, String>,
+    /// The fields that the writer lacks, each with its default in JSON. Null is not listed.
+    pub defaults: Vec<(String, String)>,
+}
+
 /// A field of a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Column {

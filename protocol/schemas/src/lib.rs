@@ -39,7 +39,7 @@ mod tree;
 mod verdict;
 pub mod wire;
 
-pub use column::{Column, Type, Value};
+pub use column::{Column, Resolution, Type, Value};
 pub use error::{DataError, SchemaError};
 pub use schema::{Import, MessageId, Schema, SchemaType};
 pub use verdict::{Difference, Verdict};

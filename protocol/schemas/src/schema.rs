@@ -8,7 +8,9 @@ use crate::avro::AvroSchema;
 use crate::json::JsonSchema;
 use crate::limits::{MAX_IMPORTED_BYTES, MAX_SCHEMA_BYTES};
 use crate::protobuf::ProtobufSchema;
-use crate::{Column, DataError, Difference, SchemaError, Value, Verdict, avro, json, protobuf};
+use crate::{
+    Column, DataError, Difference, Resolution, SchemaError, Value, Verdict, avro, json, protobuf,
+};
 
 /// The format of a schema. Serde uses the names of [`SchemaType::name`].
 #[derive(
@@ -225,6 +227,31 @@ impl Schema {
             Format::Json(schema) => schema.columns(),
             Format::Protobuf(schema) => schema.columns(message),
         }
+    }
+
+    /// The top-level fields without which the first message cannot be [encoded](Self::encode).
+    pub fn required(&self) -> Vec<String> {
+        match &self.0 {
+            Format::Avro(schema) => schema.required(),
+            Format::Protobuf(schema) => schema.required(),
+            Format::Json(schema) => {
+                let columns = schema.columns().into_iter().flatten();
+                columns.filter(|it| !it.nullable).map(|it| it.name).collect()
+            }
+        }
+    }
+
+    /// How the first message of this schema gets its top-level fields from `message` of `writer`: by name,
+    /// or else by an Avro alias or a Protobuf number, or else from an Avro default.
+    ///
+    /// `None` if names are enough, or if the two are not versions of one type.
+    pub fn resolve(&self, writer: &Self, message: MessageId) -> Option<Resolution> {
+        let resolution = match (&self.0, &writer.0) {
+            (Format::Avro(reader), Format::Avro(writer)) => reader.resolve(writer),
+            (Format::Protobuf(reader), Format::Protobuf(writer)) => reader.resolve(writer, message),
+            _ => None,
+        };
+        resolution.filter(|it| *it != Resolution::default())
     }
 
     /// Checks that `payload` is one value of this schema, to its last byte. Does not allocate.

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName};
 use vltava_schemas::wire::SchemaKey;
 use vltava_streams::Program;
-use vltava_streams::log_access::schemas::Registered;
+use vltava_streams::log_access::schemas::{NoSchema, Registered};
 use vltava_streams::testing::{Stepper, TestRecord};
 
 use crate::catalog::Catalog;
@@ -230,8 +230,8 @@ impl Run {
         self.check_memory()
     }
 
-    /// Takes the answer of the registry. `None` says that the schema does not exist, so its record fails.
-    pub fn provide_schema(&mut self, key: SchemaKey, found: Option<&Registered>) {
+    /// Takes the answer of the registry. After an error, the record fails with it.
+    pub fn provide_schema(&mut self, key: SchemaKey, found: &Result<Registered, NoSchema>) {
         if let Some(stepper) = &mut self.stepper {
             stepper.provide_schema(key, found);
         }

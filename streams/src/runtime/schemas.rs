@@ -51,7 +51,7 @@ impl SchemaFetcher {
         self.ticket = None;
         match result {
             Ok(_) | Err(NoSchema::Missing) => {
-                task.outputs_mut().schemas.answer(result.ok());
+                task.outputs_mut().schemas.answer(result);
                 *self = Self::default();
                 true
             }

@@ -128,7 +128,7 @@ impl Part {
             return Ok(Some(data));
         }
         let Some(Known { registered, only_field }) = schemas.known.get(&key) else {
-            return Err(format!("its {name} names the schema {key}, which does not exist"));
+            return Err(schemas.absence(name, key));
         };
         if self.form == Form::Prefixed {
             self.scalar.extend(wire::prefix(registered.id));

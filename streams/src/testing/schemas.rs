@@ -7,7 +7,7 @@ use vltava_schemas::wire::{self, SchemaKey};
 use vltava_schemas::{MessageId, Schema, SchemaType};
 
 use super::TestDriver;
-use crate::log_access::schemas::{Registered, SchemaRequest};
+use crate::log_access::schemas::{NoSchema, Registered, SchemaRequest};
 use crate::schemas::encoder::Encoder;
 
 #[derive(Default, Debug)]
@@ -97,7 +97,9 @@ impl TestDriver {
         }
         for task in self.tasks.values_mut() {
             if let Some((key, _)) = task.outputs().schemas.wanted() {
-                task.outputs_mut().schemas.answer(self.registry.named(key));
+                task.outputs_mut()
+                    .schemas
+                    .answer(self.registry.named(key).ok_or(NoSchema::Missing));
             }
         }
     }

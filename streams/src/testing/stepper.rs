@@ -11,7 +11,7 @@ use super::workers::OpenCall;
 use super::{TestDriver, TestRecord, Topic};
 use crate::contract::InvalidAnswer;
 use crate::log_access::calls::CallRequest;
-use crate::log_access::schemas::Registered;
+use crate::log_access::schemas::{NoSchema, Registered};
 use crate::record::split;
 use crate::state::changelog::store_prefix;
 use crate::task::processor::{Meter, Stop};
@@ -149,12 +149,12 @@ impl Stepper {
         self.driver.tasks.values().find_map(|task| Some(task.outputs().schemas.wanted()?.0))
     }
 
-    /// Takes the answer of the registry. `None` says that the schema does not exist, so the record fails.
-    pub fn provide_schema(&mut self, key: SchemaKey, found: Option<&Registered>) {
+    /// Takes the answer of the registry. After an error, the record fails with it.
+    pub fn provide_schema(&mut self, key: SchemaKey, found: &Result<Registered, NoSchema>) {
         for task in self.driver.tasks.values_mut() {
             let schemas = &mut task.outputs_mut().schemas;
             if schemas.wanted().is_some_and(|(wanted, _)| wanted == key) {
-                schemas.answer(found.cloned());
+                schemas.answer(found.clone());
             }
         }
     }

@@ -19,8 +19,12 @@ impl AvroSchema {
     }
 
     pub(crate) fn to_json(&self, payload: &[u8], out: &mut Vec<u8>) -> Decoded {
+        self.node_to_json(self.root, payload, out)
+    }
+
+    pub(super) fn node_to_json(&self, node: NodeId, payload: &[u8], out: &mut Vec<u8>) -> Decoded {
         let mut decoder = Decoder::new(self, payload, out.len());
-        decoder.json(self.root, 0, out)?;
+        decoder.json(node, 0, out)?;
         decoder.finish()
     }
 

@@ -45,6 +45,16 @@ impl AvroSchema {
             0,
         )
     }
+
+    /// The payload of a field that is absent.
+    pub(super) fn encode_default(&self, field: &Field, budget: &mut Budget) -> Encoded<Vec<u8>> {
+        let (mut out, dialect) = (Vec::new(), Dialect::Default);
+        let lent = std::mem::replace(budget, Budget::for_payload(0));
+        let mut encoder = Encoder { nodes: &self.nodes, dialect, budget: lent, out: &mut out };
+        let written = encoder.absent(field, 1);
+        *budget = encoder.budget;
+        written.map(|()| out)
+    }
 }
 
 struct Encoder<'a> {

@@ -1,6 +1,6 @@
 //! A message as the columns of a row, and a message for given columns.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use super::model::{Field, Kind, Model, Shape};
 use super::scalar::Scalar;
@@ -11,7 +11,7 @@ use super::well_known::{Logical, WellKnown};
 use super::{Parsed, ProtobufSchema, print};
 use crate::error::excerpt;
 use crate::limits::MAX_DEPTH;
-use crate::{Column, SchemaError, Type};
+use crate::{Column, MessageId, Resolution, SchemaError, Type};
 
 /// The bytes of nested columns that are spelled out. A message can use another one many times, at every
 /// level.
@@ -24,6 +24,31 @@ const MAX_DEFINED_FIELDS: usize = 18_999;
 pub(super) fn columns(model: &Model, message: usize) -> Option<Vec<Column>> {
     let mut expander = Expander { model, path: Vec::new(), bytes_left: MAX_NESTED_BYTES };
     model.messages[message].well_known.is_none().then(|| expander.columns(message))
+}
+
+impl ProtobufSchema {
+    fn fields(&self, message: MessageId) -> &[Field] {
+        self.index_of(message).map_or(&[], |index| &self.model.messages[index].fields)
+    }
+
+    pub(crate) fn required(&self) -> Vec<String> {
+        let required = self.fields(MessageId::FIRST).iter().filter(|it| it.required.is_some());
+        required.map(|it| it.name.clone()).collect()
+    }
+
+    pub(crate) fn resolve(&self, writer: &Self, message: MessageId) -> Option<Resolution> {
+        if self.name(MessageId::FIRST)? != writer.name(message)? {
+            return None;
+        }
+        let both = [self.fields(MessageId::FIRST), writer.fields(message)];
+        let [own, other] = both.map(|all| all.iter().map(|it| &it.name).collect::<HashSet<_>>());
+        let lacking = both[0].iter().filter(|it| !other.contains(&it.name));
+        let lacking: HashMap<_, _> = lacking.map(|it| (it.number, &it.name)).collect();
+        let spare = both[1].iter().filter(|it| !own.contains(&it.name));
+        let renamed =
+            spare.filter_map(|it| Some((it.name.clone(), (*lacking.get(&it.number)?).clone())));
+        Some(Resolution { renamed: renamed.collect(), defaults: Vec::new() })
+    }
 }
 
 struct Expander<'a> {

@@ -8,13 +8,13 @@ use std::collections::btree_map::Entry;
 
 use base64::display::Base64Display;
 use base64::prelude::BASE64_STANDARD;
-use vltava_schemas::wire::split_prefix;
-use vltava_schemas::{self as schemas, DataError, MessageId, Schema, SchemaType};
+use vltava_schemas::wire::{SchemaKey, split_prefix};
+use vltava_schemas::{self as schemas, DataError, MessageId, Resolution, Schema, SchemaType};
 use vltava_streams::{RawRecord, Schemas, TypeCounts};
 
 use super::reader::{Each, Layout, Parts, Reader};
 use crate::plan::tree::{Member, Op, Slot};
-use crate::value::{Arena, Decimal, Failure, Value, time};
+use crate::value::{Arena, Decimal, Failure, Value, time, write_string};
 
 /// The most projections that a step keeps. With one more, it makes them again.
 const PROJECTIONS_MAX: usize = 1000;
@@ -27,8 +27,8 @@ pub(super) struct Context<'c> {
     pub(super) projections: &'c mut Projections,
 }
 
-/// By the id of a schema and its message. `None` if that is no record.
-pub(super) type Projections = BTreeMap<(u32, MessageId), Option<Projection>>;
+/// By the id of a schema and its message. There is no projection if that is no record, or needs a resolution.
+pub(super) type Projections = BTreeMap<(u32, MessageId), (Option<Projection>, Option<Resolution>)>;
 
 /// Where the fields of one schema go. Fields are matched by name, and one that the schema lacks is NULL.
 #[derive(Clone)]
@@ -58,9 +58,9 @@ impl Reader {
         if parts.topic.is_none() || !needs_value && parts.object.is_none() {
             return self.rows(record, types, arena, each);
         }
-        let schema = schemas.get(id).ok_or_else(|| {
-            Failure::new(format_args!("its value names the schema {id}, which does not exist"))
-        })?;
+        let schema = schemas
+            .get(id)
+            .ok_or_else(|| Failure::new(schemas.absence("value", SchemaKey::Id(id))))?;
         if schema.schema_type() == SchemaType::Json {
             return self.rows(&RawRecord { value: Some(payload), ..*record }, types, arena, each);
         }
@@ -76,19 +76,23 @@ impl Reader {
             projections.clear();
         }
         let message = schema.message_of(payload).map_err(mismatch)?;
-        let projection = match projections.entry((id, message)) {
+        let (projection, resolution) = match projections.entry((id, message)) {
             Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new.insert(self.projection(parts, schema, message)),
+            Entry::Vacant(new) => new.insert(
+                match parts.schema.as_ref().and_then(|own| own.resolve(schema, message)) {
+                    None => (self.projection(parts, schema, message), None),
+                    resolution => (None, resolution),
+                },
+            ),
         };
         let (Some(projection), Some((object, fields)), false) =
             (projection, &parts.object, needs_value)
         else {
-            return self.rows(
-                &RawRecord { value: Some(to_json()?), ..*record },
-                types,
-                arena,
-                each,
-            );
+            let json = match resolution {
+                Some(resolution) => resolved(to_json()?, resolution, arena)?,
+                None => to_json()?,
+            };
+            return self.rows(&RawRecord { value: Some(json), ..*record }, types, arena, each);
         };
         let (slots, mut failure) = (arena.slots(self.slot_count), None);
         if !projection.wanted.is_empty() || !parts.is_whole {
@@ -136,6 +140,32 @@ impl Reader {
             early_ops: self.ops.iter().take_while(is_early).count(),
         })
     }
+}
+
+/// An object with the names and the defaults of the statement's version.
+fn resolved<'a>(
+    json: &'a [u8],
+    resolution: &Resolution,
+    arena: &'a Arena,
+) -> Result<&'a [u8], Failure> {
+    let mut out = arena.row_writer();
+    out.push('{');
+    let mut write = |name: &str, json: &str| {
+        out.separate();
+        write_string(name, &mut out);
+        out.push(':');
+        out.push_str(json);
+    };
+    for member in Value::Json(str::from_utf8(json).map_err(Failure::new)?).members('{', arena)? {
+        let member = member?;
+        let name = member.name(arena)?;
+        write(resolution.renamed.get(name).map_or(name, String::as_str), member.json);
+    }
+    for (name, json) in &resolution.defaults {
+        write(name, json);
+    }
+    out.push('}');
+    out.finish().map(str::as_bytes)
 }
 
 /// The value that the JSON of a field would give, except that instants and dates have their types.

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicName, TopicPartition};
 use vltava_protocol::record::record::Headers;
-use vltava_schemas::SchemaType;
-use vltava_streams::{Emitter, Encoder, Event, RawRecord, Timestamp, raw};
+use vltava_schemas::{SchemaType, Type};
+use vltava_streams::{Emitter, Event, RawRecord, Timestamp, raw};
 
 use super::bytes::{
     NULL_GROUP, binary, gather, read_pair, read_result, topic_key, write_pair, write_result,
@@ -231,13 +231,21 @@ impl Writer {
     fn encode_value<'a>(&self, row: &'a str, arena: &'a Arena) -> Result<&'a [u8], Failure> {
         let Some(encoder) = &self.output.value_encoder else { return Ok(row.as_bytes()) };
         let mut out = arena.buffer();
-        if let Err(error) = encoder.json(row.as_bytes(), &mut out)
-            && !encode_without_nulls(encoder, row, &mut out, arena)?
-        {
-            return Err(Failure::new(format_args!(
-                "the row does not match the schema of its topic: {error}"
-            )));
+        let (mut row, mut encoded) = (row, encoder.json(row.as_bytes(), &mut out));
+        let any_row = Type::Record(Vec::new());
+        let ty = self.output.row_type.as_deref().unwrap_or(&any_row);
+        if encoded.is_err() {
+            row = declared(row, ty, false, arena)?;
+            encoded = encoder.json(row.as_bytes(), &mut out);
         }
+        // In JSON Schema, an optional field that is missing may match where a null does not.
+        if encoded.is_err() && encoder.registered().schema.schema_type() == SchemaType::Json {
+            encoded =
+                encoder.json(declared(row, ty, true, arena)?.as_bytes(), &mut out).or(encoded);
+        }
+        encoded.map_err(|error| {
+            Failure::new(format_args!("the row does not match the schema of its topic: {error}"))
+        })?;
         Ok(if self.output.is_dry { row.as_bytes() } else { out.finish() })
     }
 
@@ -293,27 +301,57 @@ impl Writer {
     }
 }
 
-/// In JSON Schema, an optional field that is missing may match where a null does not. SQL has only NULL.
-fn encode_without_nulls(
-    encoder: &Encoder,
+/// See [`write_declared`].
+fn declared<'a>(
     row: &str,
-    out: &mut Vec<u8>,
+    ty: &Type,
+    skips_nulls: bool,
+    arena: &'a Arena,
+) -> Result<&'a str, Failure> {
+    let mut out = arena.row_writer();
+    write_declared(row, ty, skips_nulls, arena, &mut out)?;
+    out.finish()
+}
+
+/// Writes a value without the fields that its type does not declare: those of other versions of an input.
+/// With `skips_nulls`, also without its own null fields. It calls itself for each level of the type.
+fn write_declared(
+    json: &str,
+    ty: &Type,
+    skips_nulls: bool,
     arena: &Arena,
-) -> Result<bool, Failure> {
-    if encoder.registered().schema.schema_type() != SchemaType::Json {
-        return Ok(false);
-    }
-    let mut json = arena.row_writer();
-    json.push('{');
-    for member in Value::Json(row).members('{', arena)? {
-        let member = member?;
-        if member.json != "null" {
-            member.write_name(&mut json);
-            json.push_str(member.json);
+    out: &mut value::Writer<'_>,
+) -> Result<(), Failure> {
+    let (open, close) = match (ty, json.as_bytes().first()) {
+        (Type::Record(_) | Type::Map(_), Some(b'{')) => ('{', '}'),
+        (Type::Array(_), Some(b'[')) => ('[', ']'),
+        _ => {
+            out.push_str(json);
+            return Ok(());
         }
+    };
+    out.push(open);
+    for member in Value::Json(json).members(open, arena)? {
+        let member = member?;
+        let own = match ty {
+            Type::Record(columns) if !columns.is_empty() => {
+                let name = member.name(arena)?;
+                arena.charge(columns.len())?;
+                columns.iter().find(|it| it.name == name).map(|it| &it.ty)
+            }
+            Type::Map(item) | Type::Array(item) => Some(&**item),
+            _ => Some(&Type::Any),
+        };
+        let Some(own) = own.filter(|_| !skips_nulls || member.json != "null") else { continue };
+        if open == '{' {
+            member.write_name(out)
+        } else {
+            out.separate()
+        }
+        write_declared(member.json, own, false, arena, out)?;
     }
-    json.push('}');
-    Ok(encoder.json(json.finish()?.as_bytes(), out).is_ok())
+    out.push(close);
+    Ok(())
 }
 
 fn topic(value: Value<'_>) -> Result<Option<&str>, Failure> {

@@ -1,6 +1,8 @@
 //! Reads a record into slots, and runs the steps without state that follow.
 
-use vltava_schemas::Type;
+use std::sync::Arc;
+
+use vltava_schemas::{Schema, Type};
 use vltava_streams::{InputField, JsonType, RawRecord, Timestamp, TypeCounts};
 
 use super::aggregate::Groups;
@@ -50,6 +52,8 @@ pub(super) struct Parts {
     pub(super) topic: Option<String>,
     /// The slot of the whole object and its fields, if any of them is needed.
     pub(super) object: Option<(Slot, Fields)>,
+    /// See [`Column::schema`].
+    pub(super) schema: Option<Arc<Schema>>,
     /// Whether the whole object is needed.
     pub(super) is_whole: bool,
     /// The fields that are dates (`true`) or instants by the topic's schema. JSON has them as texts.
@@ -262,6 +266,7 @@ impl Parts {
         };
         Self {
             topic: topic.map(str::to_owned),
+            schema: columns[record].schema.clone(),
             is_whole: needed.contains(&record),
             times: fields.iter().flat_map(Fields::iter).filter_map(time).collect(),
             object: fields.map(|fields| (record, fields)),

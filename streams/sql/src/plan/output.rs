@@ -36,6 +36,7 @@ impl Binder<'_> {
             is_query: create.is_none(),
             key_encoder: None,
             value_encoder: None,
+            row_type: None,
             is_dry: false,
         };
         let mut field_spans = Vec::new();

@@ -45,8 +45,9 @@ impl Binder<'_> {
         record: Slot,
         span: Span,
     ) -> Result<bool, SqlError> {
-        let value = self.schema(topic, "value", span)?;
-        let columns = value.and_then(|it| it.schema.columns(MessageId::FIRST));
+        let value = self.schema(topic, "value", span)?.map(|it| it.schema);
+        let columns = value.as_ref().and_then(|it| it.columns(MessageId::FIRST));
+        self.columns[record].schema = value;
         self.columns[record].ty = columns.map(|all| Arc::new(Type::Record(all)));
         self.columns[record].decodes_keys = self.schema(topic, "key", span)?.is_some();
         Ok(self.columns[record].decodes_keys)
@@ -101,7 +102,7 @@ impl Binder<'_> {
         let (key, mut value) =
             (self.schema(topic, "key", *span)?, self.schema(topic, "value", *span)?);
         let written = self.written(output, spans);
-        let mut new = None;
+        let (mut new, row_type) = (None, row_type(&written));
         match (format, &value) {
             // It was registered when the statement was created, and that id is the one to write.
             (Some(Format::Schema(_)), Some(_)) if self.catalog.is_stored() => {}
@@ -110,7 +111,7 @@ impl Binder<'_> {
                 new = Some((format!("{topic}-value"), schema.clone()));
                 value = Some(Registered { id: 0, schema });
             }
-            (_, Some(value)) => check_fit(&value.schema, topic, *span, written)?,
+            (_, Some(value)) => check_fit(&value.schema, topic, *span, &written)?,
             (_, None) => {}
         }
         if output.topic.is_some() && (key.is_some() || value.is_some()) {
@@ -122,6 +123,7 @@ impl Binder<'_> {
             ));
         }
         self.uses.new_schema = new;
+        output.row_type = row_type.filter(|_| value.is_some()).map(Arc::new);
         [output.key_encoder, output.value_encoder] =
             [key, value].map(|schema| Some(Arc::new(Encoder::new(schema?, MessageId::FIRST))));
         Ok(())
@@ -211,6 +213,18 @@ fn declared(ty: &Type) -> Option<&[Column]> {
     }
 }
 
+fn row_type(written: &[Result<Written<'_>, Span>]) -> Option<Type> {
+    let columns = written.iter().map(|column| {
+        let Written { name, ty, .. } = column.as_ref().ok()?;
+        Some(Column {
+            name: (*name).to_owned(),
+            ty: ty.cloned().unwrap_or(Type::Any),
+            nullable: true,
+        })
+    });
+    columns.collect::<Option<_>>().map(Type::Record)
+}
+
 /// The schema of a result. All its fields can be NULL, so one that is added or removed is compatible.
 fn define(
     schema_type: SchemaType,
@@ -252,7 +266,7 @@ fn check_fit(
     schema: &Schema,
     topic: &str,
     span: Span,
-    written: Vec<Result<Written<'_>, Span>>,
+    written: &[Result<Written<'_>, Span>],
 ) -> Result<(), SqlError> {
     let columns = schema.columns(MessageId::FIRST);
     if columns.is_none() && schema.schema_type() != SchemaType::Json {
@@ -260,7 +274,7 @@ fn check_fit(
         return Err(SqlError::new(span, message, "write to another topic"));
     }
     let Some(columns) = columns.filter(|all| !all.is_empty()) else { return Ok(()) };
-    for Written { name, ty, span } in written.into_iter().flatten() {
+    for &Written { name, ty, span } in written.iter().flatten() {
         let Some(column) = columns.iter().find(|it| it.name == name) else {
             let name = Name { text: name.to_owned(), span };
             let message = format!("the schema of {topic} has no column {}", name.text);
@@ -276,5 +290,14 @@ fn check_fit(
             return Err(SqlError::new(span, message, "cast it"));
         }
     }
-    Ok(())
+    // A `*` without a schema may have any column.
+    let may_be = |column: &Result<Written<'_>, Span>, name: &str| {
+        column.as_ref().ok().is_none_or(|it| it.name == name)
+    };
+    let lacking =
+        schema.required().into_iter().find(|name| !written.iter().any(|it| may_be(it, name)));
+    lacking.map_or(Ok(()), |name| {
+        let message = format!("the schema of {topic} requires the column {name}");
+        Err(SqlError::new(span, message, format!("select it, or a value AS {name}")))
+    })
 }

@@ -84,6 +84,8 @@ pub(crate) struct Column {
     pub(crate) is_trusted: bool,
     /// The type of its values, if schemas or casts determine it.
     pub(crate) ty: Option<Arc<Type>>,
+    /// Of a record: the schema of its values, in the version of the statement.
+    pub(crate) schema: Option<Arc<Schema>>,
     /// Of a record: whether the keys of its topic have a schema.
     pub(crate) decodes_keys: bool,
 }
@@ -329,6 +331,8 @@ pub(crate) struct Output {
     pub(crate) is_query: bool,
     pub(crate) key_encoder: Option<Arc<Encoder>>,
     pub(crate) value_encoder: Option<Arc<Encoder>>,
+    /// With a `value_encoder`: the type of a row, if all its columns are known.
+    pub(crate) row_type: Option<Arc<Type>>,
     /// Whether the encoders only check.
     pub(crate) is_dry: bool,
 }

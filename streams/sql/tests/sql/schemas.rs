@@ -12,7 +12,7 @@ use vltava_sql::run::{Describer, Mode};
 use vltava_sql::{Catalog, Plan, parse};
 use vltava_streams::testing::{Stepper, TestDriver, TestRecord};
 
-use crate::support::{Cluster, LIMITS, START, batch, values};
+use crate::support::{Cluster, FORBIDDEN_SCHEMA, LIMITS, START, batch, values};
 
 /// The schema of both topics. An older version lacks what is between the `«»`.
 const SCHEMAS: [(SchemaType, &str); 3] = [
@@ -205,12 +205,20 @@ fn record_of_a_missing_schema_fails_only_if_its_value_is_read() {
 }
 
 #[test]
+fn record_of_a_forbidden_schema_fails_with_that_reason() {
+    let mut cluster = Cluster::default();
+    cluster.send("t", TestRecord::keyless(wire::prefix(FORBIDDEN_SCHEMA)));
+    let answer = cluster.run(&plan(&cluster, "SELECT * FROM t"), Mode::Answer, LIMITS).unwrap();
+    assert_eq!(answer.rejected[0].reason, "cannot get the schema 403 of its value: not authorized");
+}
+
+#[test]
 fn description_has_the_declared_types() {
     let [_, cluster] = clusters(0, SCHEMAS[0]);
     let records: Vec<_> = cluster.records.iter().map(|(_, record)| record.clone()).collect();
     let (batch, mut describer) = (batch(0, Codec::Lz4, &records), Describer::default());
     for key in describer.wanted_schemas(Offset::ZERO, &batch).unwrap() {
-        describer.provide_schema(key, cluster.named(key).map(|it| it.schema.clone()));
+        describer.provide_schema(key, cluster.named(key).ok().map(|it| it.schema));
     }
     describer.push(Offset::ZERO, &batch).unwrap();
     let mut found = describer.finish();
@@ -244,7 +252,7 @@ fn filter_over_avro_allocates_nothing_for_a_record() {
         let measured = allocation_counter::measure(|| {
             while stepper.step(&mut |_, _, record| panic!("{record:?}")).unwrap() {
                 if let Some(key) = stepper.wanted_schema() {
-                    stepper.provide_schema(key, cluster.named(key));
+                    stepper.provide_schema(key, &cluster.named(key));
                 }
             }
         });

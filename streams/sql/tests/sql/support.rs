@@ -14,7 +14,7 @@ use vltava_schemas::{MessageId, Schema, SchemaType};
 use vltava_sql::ast::Statement;
 use vltava_sql::run::{Answer, Limits, Mode, Run, RunError, Step};
 use vltava_sql::{Catalog, DatabaseTable, Plan, SqlError, TopicInfo};
-use vltava_streams::log_access::schemas::Registered;
+use vltava_streams::log_access::schemas::{NoSchema, Registered};
 use vltava_streams::testing::TestRecord;
 use vltava_streams::{Encoder, Keys, Sink, SinkConnection, SinkError, SinkSource};
 
@@ -22,6 +22,7 @@ use vltava_streams::{Encoder, Keys, Sink, SinkConnection, SinkError, SinkSource}
 pub(crate) const START: Timestamp = Timestamp(1_704_067_200_000);
 const NOW: Timestamp = Timestamp(START.0 + 12 * 3_600_000);
 
+pub(crate) const FORBIDDEN_SCHEMA: u32 = 403;
 pub(crate) const LIMITS: Limits = Limits { rows_max: 1000, bytes_max: 64 << 20 };
 
 /// Topics, and their records in the order in which they were written.
@@ -91,8 +92,12 @@ impl Cluster {
         self.schemas.push((subject.to_owned(), Registered { id, schema }));
     }
 
-    pub(crate) fn named(&self, key: SchemaKey) -> Option<&Registered> {
-        self.schemas.iter().map(|it| &it.1).find(|it| key == SchemaKey::Id(it.id))
+    pub(crate) fn named(&self, key: SchemaKey) -> Result<Registered, NoSchema> {
+        let found = self.schemas.iter().map(|it| &it.1).find(|it| key == SchemaKey::Id(it.id));
+        found.cloned().ok_or(match key {
+            SchemaKey::Id(FORBIDDEN_SCHEMA) => NoSchema::Refused("not authorized".to_owned()),
+            _ => NoSchema::Missing,
+        })
     }
 
     /// Encodes a text key and a JSON value with the latest schemas of a topic, if it has any.
@@ -146,7 +151,7 @@ impl Cluster {
             let wanted = match run.step()? {
                 Step::Busy => continue,
                 Step::Schema(key) => {
-                    run.provide_schema(key, self.named(key));
+                    run.provide_schema(key, &self.named(key));
                     continue;
                 }
                 Step::Read { source, partition } => Some((source, partition)),

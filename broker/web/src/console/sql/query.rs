@@ -97,7 +97,7 @@ impl Query {
             }
             match step {
                 Step::Read { source, partition } => self.read(session, source, partition)?,
-                Step::Schema(key) => self.run.provide_schema(key, session.schema(key)?.as_ref()),
+                Step::Schema(key) => self.run.provide_schema(key, &session.schema(key)?),
                 Step::Busy => {}
                 Step::Idle if self.is_stream && !self.inputs.is_empty() => self.poll(session)?,
                 Step::Idle | Step::Done => break,

@@ -213,15 +213,15 @@ impl Session {
         )
     }
 
-    /// The schema that a record names; `None` if it does not exist, or with a warning if it cannot be used.
-    pub(super) fn schema(&mut self, key: SchemaKey) -> Result<Option<Registered>, Stop> {
-        match self.wait(self.access().request_schema(&SchemaRequest::Named(key)))? {
-            Ok(registered) => Ok(Some(registered)),
+    /// The schema that a record names, or why there is none. One that cannot be used gives a warning.
+    pub(super) fn schema(&mut self, key: SchemaKey) -> Result<Result<Registered, NoSchema>, Stop> {
+        let found = self.wait(self.access().request_schema(&SchemaRequest::Named(key)))?;
+        match &found {
             Err(NoSchema::Refused(reason)) if self.refused_schemas.insert(key) => {
                 let warning = format!("the records with the schema {key} cannot be read: {reason}");
-                self.send(&Line::Warning(warning)).map(|()| None)
+                self.send(&Line::Warning(warning)).map(|()| found)
             }
-            Err(NoSchema::Missing | NoSchema::Refused(_)) => Ok(None),
+            Ok(_) | Err(NoSchema::Missing | NoSchema::Refused(_)) => Ok(found),
             Err(NoSchema::Unavailable(reason)) => {
                 Err(Stop::failed(format!("cannot get the schema {key}: {reason}"), "try again"))
             }

@@ -189,8 +189,10 @@ impl Runner<'_> {
                 while let Some(batches) = cursor.next(self.session, partition)? {
                     let (from, bytes) = (batches.from, &batches.bytes);
                     for key in self.session.work(|| describer.wanted_schemas(from, bytes))?? {
-                        describer
-                            .provide_schema(key, self.session.schema(key)?.map(|it| it.schema));
+                        describer.provide_schema(
+                            key,
+                            self.session.schema(key)?.ok().map(|it| it.schema),
+                        );
                     }
                     self.session.work(|| describer.push(from, bytes))??;
                 }

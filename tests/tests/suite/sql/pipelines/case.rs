@@ -13,6 +13,7 @@ use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_sql::ast::Statement;
 use vltava_sql::run::{Limits, Mode, Run, Step};
 use vltava_sql::{Catalog, Plan, TopicInfo, parse};
+use vltava_streams::log_access::schemas::NoSchema;
 use vltava_streams::testing::Stepper;
 use vltava_streams::{Keys, REASON_HEADER};
 
@@ -341,7 +342,7 @@ impl Case {
                     }
                     run.end(source, partition);
                 }
-                Step::Schema(key) => run.provide_schema(key, None),
+                Step::Schema(key) => run.provide_schema(key, &Err(NoSchema::Missing)),
                 Step::Busy => {}
                 Step::Idle | Step::Done => break,
             }
