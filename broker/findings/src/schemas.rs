@@ -20,6 +20,8 @@ pub struct SchemaStats {
     pub deferred: Vec<DeferredWrites>,
     /// For some partitions that are led here, one record whose schema does not exist.
     pub missing: Vec<MissingSchema>,
+    /// SQL pipelines that read such a partition, and were created before its keys had a schema.
+    pub undecoded_keys: Vec<String>,
 }
 
 /// How much the registry holds.

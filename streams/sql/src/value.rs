@@ -28,7 +28,6 @@ pub(crate) use encoding::{
 };
 pub(crate) use interval::{Interval, Unit};
 use json::Members;
-pub(crate) use json::write_string;
 pub(crate) use row::{Fields, RowWriter, check_unique};
 use time::{Civil, DAY, Written};
 

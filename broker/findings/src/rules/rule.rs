@@ -137,6 +137,9 @@ rules! {
     PipelineJoinDrops [Warning]:
         "A join with a table finds no row for far more of its records than before, and drops them. The \
          finding stays until that ends or the pipeline restarts, for at most a day.",
+    PipelineKeysNotDecoded [Warning]:
+        "The keys of an input have got a schema after a SQL pipeline was created, so it does not decode \
+         them. Each partition is checked about once a minute.",
     SchemaMeaningChanged [Warning]:
         "A new version of a subject has changed a unit or a scale, which compatibility levels accept. \
          Consumers may misread values. The finding stays for a day, or until the next version.",

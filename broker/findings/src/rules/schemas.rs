@@ -1,6 +1,7 @@
 //! Findings about the schema registry, and about records with schemas.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use vltava_metadata::image::SCHEMAS_TOPIC;
 
@@ -29,6 +30,8 @@ pub(super) fn all(nodes: &[NodeStats], commands: &Commands) -> Vec<Finding> {
     missing.sort_unstable_by_key(|it| (&it.record.topic, it.record.partition));
     missing.dedup_by_key(|it| &it.record.topic);
     found.extend(missing.into_iter().map(|it| without_schema(it, commands)));
+    let pipelines: BTreeSet<_> = nodes.iter().flat_map(|it| &it.schemas.undecoded_keys).collect();
+    found.extend(pipelines.into_iter().map(|it| undecoded_keys(it, commands)));
     found
 }
 
@@ -150,6 +153,23 @@ fn without_schema(missing: &MissingSchema, commands: &Commands) -> Finding {
     }
 }
 
+fn undecoded_keys(pipeline: &str, commands: &Commands) -> Finding {
+    Finding {
+        level: Level::Warning,
+        rule: Rule::PipelineKeysNotDecoded,
+        title: format!("{} does not decode the keys of an input", name(pipeline)),
+        cause: "Their schema was registered after the pipeline was created. So its _key is the encoded \
+                bytes, which equal no text or number in a join or a condition."
+            .to_owned(),
+        steps: vec![step(
+            "To decode them, replace the pipeline with the same statement. Keys that it passes on then \
+             change too. To see the statement:",
+            commands.about("pipeline describe", pipeline),
+        )],
+        about: About::Pipeline(pipeline.to_owned()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -182,6 +202,16 @@ mod tests {
                 "pay-value got 60 new versions within an hour | vltava schema show pay-value",
                 "Version 3 of my orders changes a unit or a scale | vltava schema show --version 3 'my orders'",
             ]
+        );
+    }
+
+    #[test]
+    fn pipeline_that_does_not_decode_keys_is_reported_once() {
+        let node =
+            SchemaStats { undecoded_keys: vec!["sums".to_owned()], ..SchemaStats::default() };
+        assert_eq!(
+            of_nodes(vec![node.clone(), node]),
+            ["sums does not decode the keys of an input | vltava pipeline describe sums"]
         );
     }
 

@@ -6,7 +6,7 @@
 //! Any bytes can look like the id of a schema, and producers may use a registry elsewhere. So an unknown id
 //! counts only if its topic has a subject here, or if this registry has given it and deleted it.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasher, RandomState};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use vltava_findings::schemas::{
 use vltava_findings::stats::RecordPosition;
 use vltava_metadata::image::TopicKind;
 use vltava_metadata::security::Caller;
+use vltava_metadata::statements::base_name;
 use vltava_node::access::Access;
 use vltava_node::access::schema_decoder::Side;
 use vltava_node::access::schemas::{Deleted, RegistryError, SchemaKey, Schemas};
@@ -50,6 +51,8 @@ struct Check {
     /// By the steady clock.
     at: Timestamp,
     missing: Option<MissingSchema>,
+    /// Whether keys name a schema, and the topic has a subject for them.
+    has_key_schema: bool,
 }
 
 /// The schemas that the keys or the values of some records name, each with the offset of one of them, and
@@ -69,8 +72,23 @@ impl SchemaAudit {
         stats.deferred = deferrals.into_iter().map(deferred).collect();
         if registry.exists() {
             stats.missing = self.advance(node, registry, partitions);
+            stats.undecoded_keys = self.undecoded_keys(node, partitions);
         }
         stats
+    }
+
+    /// The pipelines that were bound without the key schema that one of their inputs has now.
+    fn undecoded_keys(&self, node: &Node, partitions: &[Arc<Partition>]) -> Vec<String> {
+        let (image, checks) = (node.follower.image(), self.checks.lock());
+        let encoded = partitions
+            .iter()
+            .filter(|it| checks.get(&name_of(it)).is_some_and(|it| it.has_key_schema));
+        let topics: BTreeSet<_> = encoded.map(|it| it.tp().topic.to_string()).collect();
+        let stale = image.statements.iter().filter(|(_, statement)| {
+            let mut inputs = statement.uses.reads.keys().filter(|it| topics.contains(*it));
+            inputs.any(|topic| !statement.uses.schemas.contains_key(&Side::Key.subject(topic)))
+        });
+        stale.take(REPORTED_MAX).map(|(name, _)| base_name(name).to_owned()).collect()
     }
 
     /// Starts the checks that are due, unless earlier ones still run. Returns what is known so far.
@@ -155,8 +173,17 @@ async fn audit(
         let read = Arc::clone(&partition);
         let named = tasks::spawn_blocking(move || read_samples(&read, known.map(Offset))).await;
         let Ok(named) = named else { return };
+        let mut has_key_schema =
+            named.iter().any(|(side, named)| matches!(side, Side::Key) && !named.is_empty());
+        if has_key_schema {
+            let subject = Side::Key.subject(&partition.tp().topic);
+            let Ok(found) = exists(registry.versions(&subject, Deleted::Exclude).await) else {
+                return;
+            };
+            has_key_schema = found;
+        }
         let Ok(missing) = find_missing(&node, &registry, &partition, named).await else { return };
-        checks.lock().insert(name, Check { at: node.clock.steady(), missing });
+        checks.lock().insert(name, Check { at: node.clock.steady(), missing, has_key_schema });
     }
 }
 

@@ -14,7 +14,8 @@ use vltava_streams::{RawRecord, Schemas, TypeCounts};
 
 use super::reader::{Each, Layout, Parts, Reader};
 use crate::plan::tree::{Member, Op, Slot};
-use crate::value::{Arena, Decimal, Failure, Value, time, write_string};
+use crate::value::json::write_string;
+use crate::value::{Arena, Decimal, Failure, Value, time};
 
 /// The most projections that a step keeps. With one more, it makes them again.
 const PROJECTIONS_MAX: usize = 1000;

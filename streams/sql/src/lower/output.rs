@@ -344,9 +344,9 @@ fn write_declared(
         };
         let Some(own) = own.filter(|_| !skips_nulls || member.json != "null") else { continue };
         if open == '{' {
-            member.write_name(out)
+            member.write_name(out);
         } else {
-            out.separate()
+            out.separate();
         }
         write_declared(member.json, own, false, arena, out)?;
     }
