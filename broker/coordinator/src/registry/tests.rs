@@ -241,6 +241,33 @@ fn referenced_version_cannot_be_deleted() {
 }
 
 #[test]
+fn limit_on_imports_counts_whole_definitions() {
+    let with = |subject: &str, names: Vec<String>| {
+        let reference = |name| Reference { name, subject: subject.into(), version: 1 };
+        Definition { references: names.into_iter().map(reference).collect(), ..avro("\"int\"") }
+    };
+    let mut scene = Scene::default();
+    scene.register("a", avro("\"int\"")).unwrap();
+    scene.register("b", with("a", vec!["n".repeat(10_000)])).unwrap();
+    let names = |count: usize| (0..count).map(|it| it.to_string()).collect();
+    assert_eq!(scene.register("c", with("b", names(900))), Err(42209));
+    assert_eq!(scene.register("c", with("b", names(9))), Ok((1, 3)));
+}
+
+#[test]
+fn metadata_counts_with_its_size_in_memory() {
+    assert_eq!(tree_bytes(br#"{"a\"[{,":["\\",1]}"#), tree_bytes(b"{[,]}"));
+    let with = |count| {
+        let metadata = Some(json!({ "a": vec![json!({ "": 0 }); count] }));
+        Definition { metadata, ..avro("\"int\"") }
+    };
+    assert!(with(2000).check_limits().is_err());
+    let mut scene = Scene::default();
+    scene.register("s", with(100)).unwrap();
+    assert!(scene.registry.bytes > 64_000);
+}
+
+#[test]
 fn import_keeps_ids_and_is_idempotent() {
     let mut scene = Scene::default();
     scene.register("old", record(&["a"])).unwrap();

@@ -4,10 +4,15 @@
 //! login, works without an HTTP listener, and cannot take its schemas from another cluster than its records.
 
 use serde::{Deserialize, Serialize};
+use vltava_coordinator::registry::tree_bytes;
 
 use super::schemas::{
     Config, Deleted, Mode, NewSchema, RegistryError, SchemaKey, Schemas, Stored, Version,
 };
+
+/// The most memory that a call may take for its metadata, rules or configuration. They are parsed before any
+/// right is checked.
+const TREE_BYTES_MAX: usize = 16 << 20;
 
 /// A request. Its answer is a `Result<T, RegistryError>`. Unless a variant names `T`, that is what the method
 /// of [`Schemas`] with its name returns.
@@ -96,6 +101,10 @@ pub struct Complete {
 pub async fn answer(registry: &Schemas, call: &[u8]) -> Result<Vec<u8>, serde_json::Error> {
     use serde_json::to_vec;
 
+    if tree_bytes(call) > TREE_BYTES_MAX {
+        let reason = "metadata, rules or a configuration may have 64 KiB".to_owned();
+        return to_vec(&Err::<(), _>(RegistryError::TooLarge(reason)));
+    }
     match serde_json::from_slice(call)? {
         Call::Subjects { prefix, deleted } => to_vec(&registry.subjects(&prefix, deleted).await),
         Call::Versions { subject, deleted } => to_vec(&registry.versions(&subject, deleted).await),

@@ -356,8 +356,9 @@ impl Schemas {
         }
         let (bytes, schema) = match self.source(&stored.version).await {
             Ok(source) => (source.bytes(), self.access.node.registry.parse(source).await),
-            Err(error) => (stored.version.definition.schema.len(), Err(error)),
+            Err(error) => (stored.version.definition.bytes(), Err(error)),
         };
+        let bytes = bytes + schema.as_ref().map_or(0, |it| it.weight());
         match schema {
             Err(error) if error.is_retriable() => Err(error),
             schema => Ok(Resolved { stored, schema, bytes }),
@@ -402,6 +403,10 @@ impl Schemas {
         let registers = purpose == Purpose::Register;
         let subject =
             self.subject(if registers { Operation::Write } else { Operation::Read }, subject)?;
+        // An empty text stands for that of the latest version, which the response then has.
+        if schema.definition.schema.trim().is_empty() {
+            self.require(Operation::Read, Resource::Subject(&subject))?;
+        }
         // An id can use up all others, or be one that records of a deleted schema have.
         if registers && schema.id.is_some() {
             self.require(Operation::AlterConfigs, Resource::Cluster)?;
