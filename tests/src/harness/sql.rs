@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use super::{Tested, http};
+use super::{Tested, http, until};
 
 /// A user at the admin listener of one node.
 #[derive(Clone, Debug)]
@@ -41,10 +41,17 @@ impl Sql {
 
     /// Runs a statement that must succeed. Confirms a replacement, and returns the sentences of its preview.
     pub fn run(&self, text: &str) -> Tested<String> {
-        let (mut last, mut preview) = (self.send(text, &Value::Null)?, String::new());
+        // A statement reads the schemas of its topics, and the registry may be between two leaders.
+        let send = |confirmed: &Value| {
+            until("the schema registry is available", || {
+                let last = self.send(text, confirmed)?;
+                let error = last["error"].to_string();
+                Ok((!error.contains("The schema registry is not available")).then_some(last))
+            })
+        };
+        let (mut last, mut preview) = (send(&Value::Null)?, String::new());
         if let Some(confirm) = last.get("confirm").cloned() {
-            (last, preview) =
-                (self.send(text, &confirm["confirmed"])?, confirm["changes"].to_string());
+            (last, preview) = (send(&confirm["confirmed"])?, confirm["changes"].to_string());
         }
         last.get("end").map(|_| preview).ok_or_else(|| format!("{text}: {last}").into())
     }

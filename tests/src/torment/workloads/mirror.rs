@@ -82,8 +82,9 @@ fn start(
 
 fn command(site: &Site, topic: &Topic, source: &End, target: &End) -> Command {
     let (topic, from, to) = (&topic.name, &source.tls, &target.tls);
-    let mut command =
-        site.command(&format!("mirror --topics {topic} --from {from} --bootstrap {to}"));
+    let mut command = site.command(&format!(
+        "mirror --topics {topic} --except _schemas --from {from} --bootstrap {to}"
+    ));
     command.arg("--other-config").arg(&site.admin_settings);
     command
 }
