@@ -31,8 +31,8 @@ use crate::torment::site::{Change, PASSWORD, Site, Topic};
 /// After this time, a request is sent to the next node. The first one may still execute it. The time grows
 /// by as much when all nodes were tried, because on a busy machine each of them needs seconds.
 const REQUEST_MAX: Duration = Duration::from_secs(4);
-/// The schemas that each audit reads, besides the new ones.
-const AUDITED_OLD: usize = 20;
+/// The schemas that an audit reads, one request after the other. All of them are read at the end.
+const AUDITED: usize = 6;
 
 /// An acknowledged registration. Each has another schema, which its `name` identifies.
 #[derive(Clone, Debug)]
@@ -60,8 +60,6 @@ struct Schemas {
     registry: Arc<Registry>,
     ledger: Arc<Mutex<Ledger>>,
     workers: Vec<Worker>,
-    /// The highest id that the last audit has read.
-    audited: Mutex<u32>,
 }
 
 pub(super) fn start(site: &Site, name: &str) -> Started {
@@ -81,7 +79,7 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
         Worker::spawn(move |stop| register_and_delete(&one.0.name, &one.1, &one.2, stop)),
         Worker::spawn(move |stop| write(&config, &other.0, &other.1, &other.2, stop)),
     ];
-    Ok(Box::new(Schemas { topic, registry, ledger, workers, audited: Mutex::new(0) }))
+    Ok(Box::new(Schemas { topic, registry, ledger, workers }))
 }
 
 /// The HTTP listeners of all nodes, including those that do not run.
@@ -178,7 +176,7 @@ fn register_and_delete(
             registration.is_deleted = true;
         }
         ledger.lock().single.push(registration);
-        sleep(4 * PAUSE);
+        sleep(8 * PAUSE);
     }
     Ok(())
 }
@@ -233,7 +231,7 @@ fn write(
             Err(error) if load::is_transient(&error) => {}
             result => return Err(format!("the invalid value {invalid:?} gives {result:?}").into()),
         }
-        sleep(4 * PAUSE);
+        sleep(8 * PAUSE);
     }
     Ok(())
 }
@@ -260,11 +258,8 @@ impl Workload for Schemas {
             (ledger.registrations(), ledger.written.clone())
         };
         check_ids(&registrations)?;
-        let highest = registrations.iter().map(|it| it.id).max().unwrap_or_default();
-        let audited = std::mem::replace(&mut *self.audited.lock(), highest);
-        let (old, new): (Vec<_>, Vec<_>) = registrations.iter().partition(|it| it.id <= audited);
-        let some_old = old.iter().step_by(old.len() / AUDITED_OLD + 1);
-        some_old.chain(&new).try_for_each(|it| self.registry.verify(it))?;
+        let mut sample = registrations.iter().step_by(registrations.len() / AUDITED + 1);
+        sample.try_for_each(|it| self.registry.verify(it))?;
         let records = read_topic(&site.plain(), &self.topic.name, self.topic.partitions())?;
         let ids = self.ledger.lock().versions.iter().map(|it| it.id).collect();
         check_records(&records, &ids, &written)
@@ -272,10 +267,11 @@ impl Workload for Schemas {
 
     fn finish(mut self: Box<Self>, site: &Site) -> Tested<String> {
         Worker::finish_all(std::mem::take(&mut self.workers))?;
-        *self.audited.lock() = 0;
         self.audit(site)?;
+        let registrations = self.ledger.lock().registrations();
+        registrations.iter().try_for_each(|it| self.registry.verify(it))?;
         let ledger = self.ledger.lock();
-        let (ids, refused) = (ledger.registrations().len(), ledger.refused);
+        let (ids, refused) = (registrations.len(), ledger.refused);
         let deleted = ledger.single.iter().filter(|it| it.is_deleted).count();
         let records: u64 = ledger.written.values().sum();
         Ok(format!("{ids} ids, {deleted} deleted; {records} records accepted, {refused} refused"))
