@@ -25,7 +25,7 @@ const RECORD: &str = "VLTAVA_TEST_RECORD";
 
 /// Deliberate differences: the prefix of Kafka's line, and our whole line; `None` for a line that only one of
 /// the two has.
-const DIFFERENCES: [(Option<&str>, Option<&str>); 11] = [
+const DIFFERENCES: [(Option<&str>, Option<&str>); 15] = [
     // Topics have a setting for their durability.
     (
         None,
@@ -33,6 +33,17 @@ const DIFFERENCES: [(Option<&str>, Option<&str>); 11] = [
             "  durability=fsync DEFAULT_CONFIG STRING [ConfigSynonym(name=log.durability, \
              value=fsync, source=DEFAULT_CONFIG)]",
         ),
+    ),
+    // Topics have Confluent's settings for the validation of schemas.
+    (None, Some("  confluent.key.schema.validation=false DEFAULT_CONFIG STRING []")),
+    (None, Some("  confluent.value.schema.validation=false DEFAULT_CONFIG STRING []")),
+    (
+        None,
+        Some("  confluent.key.subject.name.strategy=TopicNameStrategy DEFAULT_CONFIG STRING []"),
+    ),
+    (
+        None,
+        Some("  confluent.value.subject.name.strategy=TopicNameStrategy DEFAULT_CONFIG STRING []"),
     ),
     // Kafka's feature for eligible leader replicas turns this into a dynamic default of the cluster.
     (
