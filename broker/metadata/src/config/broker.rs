@@ -5,15 +5,11 @@
 //! directory, node id) come from flags of `vltava serve`. They are also listed under Kafka's names,
 //! read-only, for tools that look for them.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{SocketAddr, ToSocketAddrs};
-use std::path::PathBuf;
-
-use vltava_protocol::ids::NodeId;
 use vltava_protocol::record::batch::TimestampType;
 use vltava_storage::log::Durability;
 
-use super::key::{Bound, ConfigError, ConfigKey, Synonym, Unit, key, unset};
+pub use self::flags::{ClusterFlags, Flags, HostPort, address};
+use super::key::{Bound, ConfigKey, Synonym, Unit, key, unset};
 use super::no_effect::{
     ALL_AT_ONCE, ALL_PROTOCOLS, BUFFERS, CLEANS, CORES, FIXED, GROWS, MAJORITY, NO_JITTER,
     NO_TIERS, ON_CHANGE, PEERS, PEM_ONLY, SENT, SYNCED, VERIFIED, VOTES, WITH_OFFSETS,
@@ -21,49 +17,8 @@ use super::no_effect::{
 use super::settings::Settings;
 use super::value::{CleanupPolicy, CompressionType, ConnectionsPerIp};
 
-/// The host and the port that clients connect to.
-pub type HostPort = (String, u16);
-
-/// Parses an address to listen on. Resolves a name.
-pub fn address(text: &str) -> Result<SocketAddr, String> {
-    let mut addresses = text.to_socket_addrs().map_err(|error| error.to_string())?;
-    addresses.next().ok_or_else(|| "the name does not resolve to an address".to_owned())
-}
-
-/// The values of the flags of `vltava serve`.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Flags {
-    /// This node's id, 0 or more.
-    pub node_id: NodeId,
-    /// The directory for all data of the node.
-    pub data_dir: PathBuf,
-    /// The address for Kafka clients; port 0 takes a free one.
-    pub listen: SocketAddr,
-    /// The address that clients get, if it is not the one that they already use.
-    pub advertise: Option<HostPort>,
-    /// The address that clients outside our networks get, if `advertise` is not set.
-    pub advertise_external: Option<HostPort>,
-    /// The address of the admin HTTP listener; `None` disables it.
-    pub admin: Option<SocketAddr>,
-    /// The address of the listener for records and schemas over HTTP; `None` disables it.
-    pub http: Option<SocketAddr>,
-    /// The address of a listener for the schema registry alone; `None` disables it.
-    pub registry: Option<SocketAddr>,
-    /// How the node finds the others of its cluster.
-    pub cluster: ClusterFlags,
-}
-
-/// How a node finds the others of its cluster. By default, it is the only one.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct ClusterFlags {
-    /// The nodes that found a cluster together, including this one, and their addresses for
-    /// each other (`HOST:PORT`).
-    pub peers: BTreeMap<NodeId, String>,
-    /// The addresses of nodes of the cluster that this node should join, separated by commas.
-    pub join: Option<String>,
-    /// The address to listen on for other nodes, if it differs from this node's address in `peers`.
-    pub listen_peers: Option<SocketAddr>,
-}
+mod checks;
+mod flags;
 
 const CODECS: &[&str] = &["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
 const POLICIES: &[&str] = &["compact", "delete"];
@@ -544,92 +499,6 @@ config_table! {
     /// A PEM file with the certificate authorities of workers; by default, those that browsers trust. Not a
     /// key of Kafka's.
     workers_truststore_location: Option<String> = unset("workers.truststore.location");
-}
-
-/// Pairs of keys. The first value must not be greater than the second one (`KafkaConfig.validateValues`).
-const ORDERED: [(&str, &str); 6] = [
-    ("log.cleaner.min.compaction.lag.ms", "log.cleaner.max.compaction.lag.ms"),
-    ("group.min.session.timeout.ms", "group.max.session.timeout.ms"),
-    ("group.consumer.min.session.timeout.ms", "group.consumer.session.timeout.ms"),
-    ("group.consumer.session.timeout.ms", "group.consumer.max.session.timeout.ms"),
-    ("group.consumer.min.heartbeat.interval.ms", "group.consumer.heartbeat.interval.ms"),
-    ("group.consumer.heartbeat.interval.ms", "group.consumer.max.heartbeat.interval.ms"),
-];
-
-impl BrokerConfig {
-    /// Creates the configuration at the start.
-    pub fn new(flags: Flags, mut settings: Settings) -> Result<Self, ConfigError> {
-        add_flags(&mut settings, &flags);
-        let lookup_from = settings.clone();
-        let config = Self::checked(flags, settings, |key| {
-            lookup_from.get(key.name).or(key.default).map(str::to_owned)
-        })?;
-        config.listeners()?;
-        config.super_user_names()?;
-        config.worker_allow_list()?;
-        Ok(config)
-    }
-
-    /// The nodes that must hold no partitions.
-    pub fn drained_nodes(&self) -> BTreeSet<NodeId> {
-        self.cluster_drain_nodes.iter().filter_map(|id| id.parse().ok()).map(NodeId).collect()
-    }
-
-    /// Checks the values against each other.
-    pub(super) fn checked(
-        flags: Flags,
-        settings: Settings,
-        lookup: impl Fn(&'static ConfigKey) -> Option<String>,
-    ) -> Result<Self, ConfigError> {
-        let number = |name| -> i64 {
-            let text = broker_key(name).and_then(&lookup).expect("it has a row and a default");
-            text.parse().expect("it is a number")
-        };
-        for (name, other) in ORDERED {
-            let (value, other_value) = (number(name), number(other));
-            if value > other_value {
-                let (value, other_value) = (value.to_string(), other_value.to_string());
-                return Err(ConfigError::Conflict {
-                    scope: "broker",
-                    name,
-                    value,
-                    other,
-                    other_value,
-                });
-            }
-        }
-        Ok(Self::read(flags, settings, lookup))
-    }
-
-    /// The names in `super.users`, which are separated by semicolons.
-    pub fn super_user_names(&self) -> Result<BTreeSet<String>, ConfigError> {
-        let users = self.super_users.split(';').map(str::trim).filter(|user| !user.is_empty());
-        let name = |user: &str| {
-            let name = user.strip_prefix("User:").filter(|name| !name.is_empty());
-            name.map(str::to_owned).ok_or_else(|| ConfigError::Value {
-                name: "super.users",
-                value: user.to_owned(),
-                rule: "expected User:NAME".to_owned(),
-            })
-        };
-        users.map(name).collect()
-    }
-}
-
-/// Adds the flags under Kafka's names for them.
-fn add_flags(settings: &mut Settings, flags: &Flags) {
-    let id = flags.node_id.0.to_string();
-    settings.insert("node.id", id.clone());
-    settings.insert("broker.id", id);
-    settings.insert("log.dirs", flags.data_dir.display().to_string());
-    if settings.get("listeners").is_none() {
-        settings.insert("listeners", format!("PLAINTEXT://{}", flags.listen));
-        if let Some((host, port)) = &flags.advertise
-            && settings.get("advertised.listeners").is_none()
-        {
-            settings.insert("advertised.listeners", format!("PLAINTEXT://{host}:{port}"));
-        }
-    }
 }
 
 /// The row of a broker's key.

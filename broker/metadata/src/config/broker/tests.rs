@@ -1,5 +1,7 @@
 //! The table of keys, and how settings become a configuration.
 
+use vltava_protocol::ids::NodeId;
+
 use super::*;
 
 fn config(sets: &[&str]) -> Result<BrokerConfig, String> {

@@ -1,0 +1,80 @@
+//! Creates a [`BrokerConfig`], and checks its values against each other.
+
+use std::collections::BTreeSet;
+
+use vltava_protocol::ids::NodeId;
+
+use super::flags::add_flags;
+use super::{BrokerConfig, Flags, broker_key};
+use crate::config::key::{ConfigError, ConfigKey};
+use crate::config::settings::Settings;
+
+/// Pairs of keys. The first value must not be greater than the second one (`KafkaConfig.validateValues`).
+const ORDERED: [(&str, &str); 6] = [
+    ("log.cleaner.min.compaction.lag.ms", "log.cleaner.max.compaction.lag.ms"),
+    ("group.min.session.timeout.ms", "group.max.session.timeout.ms"),
+    ("group.consumer.min.session.timeout.ms", "group.consumer.session.timeout.ms"),
+    ("group.consumer.session.timeout.ms", "group.consumer.max.session.timeout.ms"),
+    ("group.consumer.min.heartbeat.interval.ms", "group.consumer.heartbeat.interval.ms"),
+    ("group.consumer.heartbeat.interval.ms", "group.consumer.max.heartbeat.interval.ms"),
+];
+
+impl BrokerConfig {
+    /// Creates the configuration at the start.
+    pub fn new(flags: Flags, mut settings: Settings) -> Result<Self, ConfigError> {
+        add_flags(&mut settings, &flags);
+        let lookup_from = settings.clone();
+        let config = Self::checked(flags, settings, |key| {
+            lookup_from.get(key.name).or(key.default).map(str::to_owned)
+        })?;
+        config.listeners()?;
+        config.super_user_names()?;
+        config.worker_allow_list()?;
+        Ok(config)
+    }
+
+    /// The nodes that must hold no partitions.
+    pub fn drained_nodes(&self) -> BTreeSet<NodeId> {
+        self.cluster_drain_nodes.iter().filter_map(|id| id.parse().ok()).map(NodeId).collect()
+    }
+
+    /// Checks the values against each other.
+    pub(in crate::config) fn checked(
+        flags: Flags,
+        settings: Settings,
+        lookup: impl Fn(&'static ConfigKey) -> Option<String>,
+    ) -> Result<Self, ConfigError> {
+        let number = |name| -> i64 {
+            let text = broker_key(name).and_then(&lookup).expect("it has a row and a default");
+            text.parse().expect("it is a number")
+        };
+        for (name, other) in ORDERED {
+            let (value, other_value) = (number(name), number(other));
+            if value > other_value {
+                let (value, other_value) = (value.to_string(), other_value.to_string());
+                return Err(ConfigError::Conflict {
+                    scope: "broker",
+                    name,
+                    value,
+                    other,
+                    other_value,
+                });
+            }
+        }
+        Ok(Self::read(flags, settings, lookup))
+    }
+
+    /// The names in `super.users`, which are separated by semicolons.
+    pub fn super_user_names(&self) -> Result<BTreeSet<String>, ConfigError> {
+        let users = self.super_users.split(';').map(str::trim).filter(|user| !user.is_empty());
+        let name = |user: &str| {
+            let name = user.strip_prefix("User:").filter(|name| !name.is_empty());
+            name.map(str::to_owned).ok_or_else(|| ConfigError::Value {
+                name: "super.users",
+                value: user.to_owned(),
+                rule: "expected User:NAME".to_owned(),
+            })
+        };
+        users.map(name).collect()
+    }
+}
