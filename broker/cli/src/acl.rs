@@ -6,21 +6,16 @@ use std::sync::Arc;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use vltava_client::acls::{ANY, Acl};
 use vltava_client::admin::Resource;
-use vltava_client::{Client, ClientError, Versions, text};
+use vltava_client::{Client, ClientError};
 use vltava_metadata::security::acl::{
     AclBinding, AclRules, CLUSTER_NAME, PatternType, Permission, ResourceType, SUBJECT_PREFIX,
     Verdict, WILDCARD, command,
 };
 use vltava_metadata::security::{Caller, Operation, Principal};
-use vltava_protocol::messages::create_acls_request::AclCreation;
-use vltava_protocol::messages::delete_acls_request::DeleteAclsFilter;
-use vltava_protocol::messages::{CreateAclsRequest, DeleteAclsRequest, DescribeAclsRequest};
 
 use super::{ClientArgs, CommandError, output};
-
-/// `ResourceType.ANY`, and the same of patterns, operations and permissions.
-const ANY: i8 = 1;
 
 /// `vltava acl`.
 #[derive(Debug, Subcommand)]
@@ -160,50 +155,22 @@ pub async fn run(command: AclCommand) -> Result<(), CommandError> {
 async fn create(args: RuleArgs, permission: Permission) -> Result<(), CommandError> {
     let rules = args.rules(permission)?;
     let mut client = args.client.connect().await?;
-    let creation = |rule: &AclBinding| {
-        AclCreation::default()
-            .with_resource_type(rule.resource as i8)
-            .with_resource_name(text(&rule.name))
-            .with_resource_pattern_type(rule.pattern as i8)
-            .with_principal(text(&rule.principal))
-            .with_host(text(&rule.host))
-            .with_operation(rule.operation as i8)
-            .with_permission_type(rule.permission as i8)
-    };
-    let request = CreateAclsRequest::default().with_creations(rules.iter().map(creation).collect());
-    let response = client.ask(Versions::of(1, 3), |_| request).await?;
-    for (rule, result) in rules.iter().zip(&response.results) {
-        let what = || rule.to_string();
-        ClientError::check(what, result.error_code, result.error_message.as_ref())?;
+    let results = client.create_acls(&rules.iter().map(encode).collect::<Vec<_>>()).await?;
+    for (rule, result) in rules.iter().zip(results) {
+        if let Err(ClientError::Refused { code, message, .. }) = result {
+            return Err(ClientError::Refused { what: rule.to_string(), code, message }.into());
+        }
     }
     print(&rules, args.client.json)
 }
 
 async fn remove(args: RuleArgs) -> Result<(), CommandError> {
     let mut client = args.client.connect().await?;
-    let filter = |rule: &AclBinding| {
-        DeleteAclsFilter::default()
-            .with_resource_type_filter(rule.resource as i8)
-            .with_resource_name_filter(Some(text(&rule.name)))
-            .with_pattern_type_filter(rule.pattern as i8)
-            .with_principal_filter(Some(text(&rule.principal)))
-            .with_host_filter(Some(text(&rule.host)))
-            .with_operation(rule.operation as i8)
-            .with_permission_type(ANY)
-    };
-    let filters = args.rules(Permission::Allow)?.iter().map(filter).collect();
-    let request = DeleteAclsRequest::default().with_filters(filters);
-    let response = client.ask(Versions::of(1, 3), |_| request).await?;
+    let filter = |rule: &AclBinding| Acl { permission: ANY, ..encode(rule) };
+    let filters: Vec<_> = args.rules(Permission::Allow)?.iter().map(filter).collect();
     let mut removed = Vec::new();
-    for result in &response.filter_results {
-        let what = || "access rules".to_owned();
-        ClientError::check(what, result.error_code, result.error_message.as_ref())?;
-        for rule in &result.matching_acls {
-            let (name, principal) = (rule.resource_name.to_string(), rule.principal.to_string());
-            let codes =
-                [rule.resource_type, rule.pattern_type, rule.operation, rule.permission_type];
-            removed.extend(binding(codes, name, principal, rule.host.to_string()));
-        }
+    for result in client.delete_acls(&filters).await? {
+        removed.extend(result?.iter().filter_map(decode));
     }
     if removed.is_empty() {
         return Err(CommandError::Failed("there is no such rule".to_owned()));
@@ -227,47 +194,32 @@ fn invalid_principal(principal: &str) -> CommandError {
 
 /// All rules of the cluster.
 pub(crate) async fn rules(client: &mut Client) -> Result<Vec<AclBinding>, ClientError> {
-    let request = DescribeAclsRequest::default()
-        .with_resource_type_filter(ANY)
-        .with_resource_name_filter(None)
-        .with_pattern_type_filter(ANY)
-        .with_principal_filter(None)
-        .with_host_filter(None)
-        .with_operation(ANY)
-        .with_permission_type(ANY);
-    let response = client.ask(Versions::of(1, 3), |_| request).await?;
-    ClientError::check(
-        || "access rules".to_owned(),
-        response.error_code,
-        response.error_message.as_ref(),
-    )?;
-    let rules = response.resources.iter().flat_map(|resource| {
-        resource.acls.iter().filter_map(|acl| {
-            let codes =
-                [resource.resource_type, resource.pattern_type, acl.operation, acl.permission_type];
-            let (principal, host) = (acl.principal.to_string(), acl.host.to_string());
-            binding(codes, resource.resource_name.to_string(), principal, host)
-        })
-    });
-    Ok(rules.collect())
+    Ok(client.acls().await?.iter().filter_map(decode).collect())
 }
 
-/// A rule from its codes: resource type, pattern type, operation and permission type.
-fn binding(
-    [resource, pattern, operation, permission]: [i8; 4],
-    name: String,
-    principal: String,
-    host: String,
-) -> Option<AclBinding> {
+/// A rule from its codes, unless one of them is unknown.
+pub(crate) fn decode(rule: &Acl) -> Option<AclBinding> {
     Some(AclBinding {
-        resource: ResourceType::from_code(resource)?,
-        pattern: PatternType::from_code(pattern)?,
-        operation: Operation::from_code(operation)?,
-        permission: Permission::from_code(permission)?,
-        name,
-        principal,
-        host,
+        resource: ResourceType::from_code(rule.resource)?,
+        pattern: PatternType::from_code(rule.pattern)?,
+        operation: Operation::from_code(rule.operation)?,
+        permission: Permission::from_code(rule.permission)?,
+        name: rule.name.clone(),
+        principal: rule.principal.clone(),
+        host: rule.host.clone(),
     })
+}
+
+pub(crate) fn encode(rule: &AclBinding) -> Acl {
+    Acl {
+        resource: rule.resource as i8,
+        pattern: rule.pattern as i8,
+        name: rule.name.clone(),
+        principal: rule.principal.clone(),
+        host: rule.host.clone(),
+        operation: rule.operation as i8,
+        permission: rule.permission as i8,
+    }
 }
 
 fn print(rules: &[AclBinding], is_json: bool) -> Result<(), CommandError> {

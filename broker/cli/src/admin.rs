@@ -57,7 +57,7 @@ pub fn error_of(address: &str, response: &HttpResponse) -> CommandError {
     let message = match serde_json::from_slice::<ErrorBody>(&response.body) {
         Ok(body) => body.error,
         // The login check and the limits of the listener respond in plain text.
-        Err(_) if [401, 403, 408, 413, 503].contains(&response.status) => {
+        Err(_) if [401, 403, 408, 413, 429, 503].contains(&response.status) => {
             String::from_utf8(response.body.clone()).ok()
         }
         Err(_) => None,

@@ -328,7 +328,7 @@ fn fail(error: &CommandError) -> ExitCode {
 /// Runs a client command on a small runtime. The future is boxed, or tokio would be compiled again for each
 /// command.
 fn run(command: impl Future<Output = Result<(), CommandError>>) -> Result<(), CommandError> {
-    waiting::report_to(|reason| output::warn(&format!("still waiting: {reason}")));
+    waiting::report_to(output::warn);
     let command: Pin<Box<dyn Future<Output = _> + '_>> = Box::pin(command);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

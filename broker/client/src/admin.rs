@@ -27,6 +27,7 @@ use vltava_protocol::no_effect;
 
 use super::connection::Versions;
 use super::producer::by_leader;
+use super::throttle::Rounds;
 use super::{Client, ClientError, ClusterTopic, text};
 
 /// A topic to be created.
@@ -151,6 +152,18 @@ impl Client {
         topics: &[NewTopic],
         validate_only: bool,
     ) -> Result<Vec<Result<CreatedTopic, ClientError>>, ClientError> {
+        let mut rounds = Rounds::of(topics);
+        while let Some(topics) = rounds.next(self.timeout()).await {
+            rounds.record(self.create_topics_once(&topics, validate_only).await)?;
+        }
+        Ok(rounds.into_results())
+    }
+
+    async fn create_topics_once(
+        &mut self,
+        topics: &[NewTopic],
+        validate_only: bool,
+    ) -> Result<Vec<Result<CreatedTopic, ClientError>>, ClientError> {
         let config = |(key, value): &(String, String)| {
             CreatableTopicConfig::default().with_name(text(key)).with_value(Some(text(value)))
         };
@@ -182,6 +195,17 @@ impl Client {
 
     /// Deletes topics with all their records.
     pub async fn delete_topics(
+        &mut self,
+        names: &[String],
+    ) -> Result<Vec<Result<(), ClientError>>, ClientError> {
+        let mut rounds = Rounds::of(names);
+        while let Some(names) = rounds.next(self.timeout()).await {
+            rounds.record(self.delete_topics_once(&names).await)?;
+        }
+        Ok(rounds.into_results())
+    }
+
+    async fn delete_topics_once(
         &mut self,
         names: &[String],
     ) -> Result<Vec<Result<(), ClientError>>, ClientError> {
@@ -246,10 +270,15 @@ impl Client {
             .with_topics(vec![asked])
             .with_timeout_ms(self.timeout_ms())
             .with_validate_only(validate_only);
-        let response = self.ask(Versions::of(0, 3), |_| request).await?;
         let what = || format!("partitions of topic {topic}");
-        let answer = response.results.first().ok_or_else(|| self.silence(&what()))?;
-        ClientError::check(what, answer.error_code, answer.error_message.as_ref())
+        let mut rounds = Rounds::of(&[()]);
+        while rounds.next(self.timeout()).await.is_some() {
+            let response = self.ask(Versions::of(0, 3), |_| request.clone()).await?;
+            let answer = response.results.first().ok_or_else(|| self.silence(&what()))?;
+            let result = ClientError::check(what, answer.error_code, answer.error_message.as_ref());
+            rounds.record(Ok(vec![result]))?;
+        }
+        rounds.into_results().into_iter().collect()
     }
 
     /// Describes the configuration of resources, of which only one may be a broker.
@@ -307,7 +336,7 @@ impl Client {
 
     /// Sends a request about resources. The configuration of a broker must be requested
     /// from that broker itself.
-    async fn ask_about<R: Request>(
+    async fn ask_about<R: Request + 'static>(
         &mut self,
         resources: &[Resource],
         versions: Versions,

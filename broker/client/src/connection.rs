@@ -8,18 +8,22 @@ use bytes::{BufMut, Bytes, BytesMut};
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 use vltava_protocol::api::KnownApi;
 use vltava_protocol::frame::FrameDecoder;
 use vltava_protocol::messages::{
-    ApiVersionsRequest, Decodable, Encodable, HeaderVersion, Request, RequestHeader,
-    ResponseHeader, SaslAuthenticateRequest, SaslHandshakeRequest,
+    ApiVersionsRequest, Decodable, Encodable, HeaderVersion, Request, RequestHeader, ResponseHeader,
 };
 
+use super::security::ClientSecurity;
 use super::security::tls::{explain, explain_handshake};
-use super::security::{ClientLogin, ClientSecurity, LoginMechanism, ScramClient};
 use super::stream::{Stream, TLS_ALERT};
+use super::throttle::Throttle;
 use super::{ClientError, text, waiting};
+use login::{Proof, Session};
+
+mod login;
 
 /// Maximum size of a response.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
@@ -62,6 +66,8 @@ pub(super) struct Connection {
     correlation_id: i32,
     versions: BTreeMap<i16, (i16, i16)>,
     is_abandoned: bool,
+    session: Session,
+    throttle: Option<Throttle>,
 }
 
 impl Connection {
@@ -71,6 +77,8 @@ impl Connection {
         limit: Duration,
         security: &ClientSecurity,
     ) -> Result<Self, ClientError> {
+        // First, because a broker allows little time for a login.
+        let proof = Proof::of(security, limit).await?;
         let api_versions = ApiVersionsRequest::KEY;
         let mut connection = Self {
             address: address.to_owned(),
@@ -80,6 +88,8 @@ impl Connection {
             correlation_id: 0,
             versions: [(api_versions, (0, 3))].into(),
             is_abandoned: false,
+            session: Session::Unlimited,
+            throttle: None,
         };
         let request = |_| {
             ApiVersionsRequest::default()
@@ -95,7 +105,7 @@ impl Connection {
         let versions = response?.api_keys;
         connection.versions =
             versions.iter().map(|api| (api.api_key, (api.min_version, api.max_version))).collect();
-        connection.log_in(limit).await?;
+        connection.log_in(&proof, limit).await?;
         Ok(connection)
     }
 
@@ -104,49 +114,19 @@ impl Connection {
         self.is_abandoned
     }
 
-    /// Logs in, if a login is configured.
-    async fn log_in(&mut self, limit: Duration) -> Result<(), ClientError> {
-        let Some(login) = self.security.login.clone() else { return Ok(()) };
-        let name = login.mechanism.name();
-        let handshake = |_| SaslHandshakeRequest::default().with_mechanism(text(name));
-        let agreed = self.exchange(Versions::of(1, 1), limit, handshake).await?;
-        let offered = agreed.mechanisms.iter().map(ToString::to_string).collect::<Vec<_>>();
-        let offered = text(&format!("the broker offers {}", offered.join(", ")));
-        ClientError::check(|| format!("login with {name}"), agreed.error_code, Some(&offered))?;
-        match login.mechanism {
-            LoginMechanism::Plain => {
-                let token = format!("\0{}\0{}", login.user, login.password);
-                self.authenticate(limit, &login, token.into_bytes()).await?;
-            }
-            LoginMechanism::Scram(mechanism) => {
-                let scram = ScramClient::new(mechanism, &login);
-                let answer = self.authenticate(limit, &login, scram.first()).await?;
-                let untrusted = || ClientError::Untrusted { address: self.address.clone() };
-                let (last, expected) = scram.last(&answer).ok_or_else(untrusted)?;
-                let proof = self.authenticate(limit, &login, last).await?;
-                if !ScramClient::is_proven(&proof, &expected) {
-                    return Err(ClientError::Untrusted { address: self.address.clone() });
-                }
-            }
+    /// Waits while the broker throttles this connection, but at most for `limit`. Returns whether that has
+    /// ended.
+    pub(super) async fn await_throttle(&mut self, limit: Duration) -> bool {
+        if let Some(throttle) = &self.throttle
+            && throttle.wait(&self.address, limit).await
+        {
+            self.throttle = None;
         }
-        Ok(())
-    }
-
-    async fn authenticate(
-        &mut self,
-        limit: Duration,
-        login: &ClientLogin,
-        token: Vec<u8>,
-    ) -> Result<Bytes, ClientError> {
-        let request = |_| SaslAuthenticateRequest::default().with_auth_bytes(token.into());
-        let answer = self.exchange(Versions::of(0, 2), limit, request).await?;
-        let what = || format!("login as {}", login.user);
-        ClientError::check(what, answer.error_code, answer.error_message.as_ref())?;
-        Ok(answer.auth_bytes)
+        self.throttle.is_none()
     }
 
     /// Sends one request and waits for its response.
-    pub(super) async fn call<R: Request>(
+    pub(super) async fn call<R: Request + 'static>(
         &mut self,
         versions: Versions,
         limit: Duration,
@@ -157,7 +137,7 @@ impl Connection {
     }
 
     /// Sends one request and waits for its response, without reconnecting.
-    async fn exchange<R: Request>(
+    async fn exchange<R: Request + 'static>(
         &mut self,
         versions: Versions,
         limit: Duration,
@@ -179,7 +159,9 @@ impl Connection {
             .await?
             .map_err(|error| ClientError::Broken { address: address.clone(), error })?;
         self.is_abandoned = false;
-        self.decode(api, version, frame)
+        let response: R::Response = self.decode(api, version, frame)?;
+        self.throttle = Throttle::of(&response, api.name);
+        Ok(response)
     }
 
     /// Sends one request that has no response (Produce with acks=0).
@@ -193,8 +175,8 @@ impl Connection {
         let version = versions.agree(self.versions.get(&R::KEY)).ok_or_else(|| {
             ClientError::Unsupported { address: self.address.clone(), api: api.name }
         })?;
-        let frame = self.encode(api, version, &build(version))?;
         self.begin(limit).await?;
+        let frame = self.encode(api, version, &build(version))?;
         self.is_abandoned = true;
         let sent = async {
             self.stream.write_all(&frame).await?;
@@ -207,14 +189,29 @@ impl Connection {
         Ok(())
     }
 
-    /// Reconnects if the last exchange did not complete.
+    /// Prepares a request: waits while the connection is throttled, and logs in again if that is due.
     async fn begin(&mut self, limit: Duration) -> Result<(), ClientError> {
-        if self.is_abandoned {
-            self.stream = dial(&self.address, limit, self.security.tls.as_ref()).await?;
-            self.input.clear();
-            self.log_in(limit).await?;
+        self.await_throttle(Duration::MAX).await;
+        if self.is_abandoned || self.session.is_due(Instant::now()) {
+            // Boxed, or every request would have room for this rare step.
+            Box::pin(self.renew(limit)).await?;
         }
         Ok(())
+    }
+
+    /// Logs in again (KIP-368), on a new connection if this one cannot be used.
+    async fn renew(&mut self, limit: Duration) -> Result<(), ClientError> {
+        let proof = Proof::of(&self.security, limit).await?;
+        if !self.is_abandoned && self.session != Session::Incomplete {
+            match self.log_in(&proof, limit).await {
+                // A broker may close a connection that is idle when its session ends.
+                Err(ClientError::Broken { .. }) => {}
+                done => return done,
+            }
+        }
+        self.stream = dial(&self.address, limit, self.security.tls.as_ref()).await?;
+        self.input.clear();
+        self.log_in(&proof, limit).await
     }
 
     fn encode<R: Request>(

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex, ProducerId, Timestamp};
+use vltava_protocol::messages::Request;
 use vltava_protocol::messages::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
 use vltava_protocol::messages::fetch_response::PartitionData;
 use vltava_protocol::messages::list_offsets_request::{
@@ -25,6 +26,8 @@ use super::{Client, ClientError, ClusterTopic, text};
 
 /// Maximum bytes requested by one Fetch.
 const FETCH_BYTES_MAX: i32 = 16 << 20;
+/// How long a fetch that should not wait pauses while it is throttled.
+const THROTTLED_PAUSE_MIN: Duration = Duration::from_millis(50);
 /// The `ListOffsets` timestamp that stands for the first record.
 pub const EARLIEST: i64 = -2;
 /// The `ListOffsets` timestamp that stands for the end of the log.
@@ -252,8 +255,8 @@ impl Client {
         let wait = wait / u32::try_from(leaders.len()).unwrap_or(u32::MAX).max(1);
         for (leader, partitions) in leaders {
             let wanted = partitions.iter().map(|partition| (*partition, positions[partition]));
-            let build = |_| fetch_request(&topic.name, wanted, wait, FETCH_BYTES_MAX);
-            let response = self.ask_node(leader, FETCH, build).await?;
+            let request = fetch_request(&topic.name, wanted, wait, FETCH_BYTES_MAX);
+            let response = self.fetch_within_quota(leader, request).await?;
             let what = || format!("fetch from {}", topic.name);
             ClientError::check(what, response.error_code, None)?;
             for answer in response.responses.iter().flat_map(|topic| &topic.partitions) {
@@ -283,8 +286,8 @@ impl Client {
         };
         // The first batch is returned whole, however low the limit is.
         let wanted = [(partition, offset)].into_iter();
-        let build = |_| fetch_request(&topic.name, wanted, Duration::ZERO, 1);
-        let response = self.ask_node(leader, FETCH, build).await?;
+        let request = fetch_request(&topic.name, wanted, Duration::ZERO, 1);
+        let response = self.fetch_within_quota(leader, request).await?;
         ClientError::check(|| format!("fetch from {}", topic.name), response.error_code, None)?;
         let (mut position, mut records) = (offset, Vec::new());
         let mut answers = response.responses.iter().flat_map(|topic| &topic.partitions);
@@ -298,6 +301,22 @@ impl Client {
         Ok(records.first().map(|record| record.timestamp))
     }
 
+    /// Repeats a fetch until it is within its quota. A throttled one has no partitions (KIP-219), which the
+    /// caller would take for the end of the log.
+    async fn fetch_within_quota(
+        &mut self,
+        leader: NodeId,
+        request: FetchRequest,
+    ) -> Result<<FetchRequest as Request>::Response, ClientError> {
+        loop {
+            let response = self.ask_node(leader, FETCH, |_| request.clone()).await?;
+            let is_withheld = response.throttle_time_ms > 0 && response.responses.is_empty();
+            if !is_withheld || response.error_code != 0 {
+                return Ok(response);
+            }
+        }
+    }
+
     async fn fetch_from(
         &mut self,
         leader: NodeId,
@@ -307,6 +326,10 @@ impl Client {
         wait: Duration,
         consumed: &mut Consumed,
     ) -> Result<(), ClientError> {
+        // The caller may have to send heartbeats, and other leaders have their own quotas.
+        if !self.node(leader).await?.await_throttle(wait.max(THROTTLED_PAUSE_MIN)).await {
+            return Ok(());
+        }
         let wanted = partitions.iter().map(|partition| (*partition, positions[partition]));
         let build = |_| fetch_request(&topic.name, wanted, wait, FETCH_BYTES_MAX);
         let response = self.ask_node(leader, FETCH, build).await?;

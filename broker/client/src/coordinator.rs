@@ -56,7 +56,7 @@ impl Client {
 
     /// Sends a request to each coordinator of the internal `topic`. Waits until every partition of it has a
     /// leader, and starts again if one has changed meanwhile: a node silently omits what it does not lead.
-    pub(super) async fn list_from_coordinators<R: Request>(
+    pub(super) async fn list_from_coordinators<R: Request + 'static>(
         &mut self,
         topic: &str,
         versions: Versions,
@@ -140,7 +140,7 @@ impl Client {
 
     /// Sends a request to a coordinator. `code` returns the error code of a response; while that says
     /// that the coordinator has moved or is not ready, the request is repeated.
-    pub(super) async fn ask_coordinator<R: Request>(
+    pub(super) async fn ask_coordinator<R: Request + 'static>(
         &mut self,
         key: CoordinatorKey<'_>,
         versions: Versions,

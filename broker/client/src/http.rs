@@ -4,18 +4,27 @@
 use std::io;
 use std::time::Duration;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http_body_util::{BodyExt, Empty, Limited};
+use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1;
-use hyper::{Request, Uri, header};
+use hyper::{Method, Request, Uri, header};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::time::Instant;
+use tokio_rustls::TlsConnector;
 
 use super::connection::dial;
-use super::security::ClientSecurity;
+use super::security::tls::explain;
+use super::security::{ClientSecurity, Login};
 use super::stream::{Stream, TLS_ALERT};
+use super::throttle::Throttle;
 use super::{ClientError, waiting};
+pub(crate) use token::token;
+
+mod token;
 
 /// Maximum size of a response, or of one line of it, and of its headers.
 const RESPONSE_BYTES_MAX: u64 = 64 << 20;
@@ -99,19 +108,41 @@ pub async fn get_url(
     limit: Duration,
     security: &ClientSecurity,
 ) -> Result<HttpResponse, ClientError> {
+    let authorization = authorization(security, limit).await?;
+    request_url(url, None, authorization.as_deref(), limit, security.tls.as_ref()).await
+}
+
+/// Like [`get_url`]. With a `form`, it posts that.
+async fn request_url(
+    url: &str,
+    form: Option<&str>,
+    authorization: Option<&str>,
+    limit: Duration,
+    tls: Option<&TlsConnector>,
+) -> Result<HttpResponse, ClientError> {
     let invalid = || refusal(url, "this is not a valid URL");
     let uri: Uri = url.parse().map_err(|_| invalid())?;
     let (scheme, authority) = uri.scheme_str().zip(uri.authority()).ok_or_else(invalid)?;
     let port = authority.port_u16().unwrap_or(if scheme == "https" { 443 } else { 80 });
     let address = format!("{scheme}://{}:{port}", authority.host());
-    let (address, stream) = connect(&address, limit, security).await?;
-    let mut request = Request::get(uri.path_and_query().map_or("/", |it| it.as_str()))
+    let (address, stream) = connect(&address, limit, tls, authorization.is_some()).await?;
+    let method = if form.is_some() { Method::POST } else { Method::GET };
+    let what = format!("{method} {}", uri.path());
+    let mut request = Request::builder()
+        .method(method)
+        .uri(uri.path_and_query().map_or("/", |it| it.as_str()))
         .header(header::HOST, authority.as_str())
         .header(header::USER_AGENT, "vltava");
-    if let Some(basic) = security.basic() {
-        request = request.header(header::AUTHORIZATION, basic);
+    if let Some(authorization) = authorization {
+        request = request.header(header::AUTHORIZATION, authorization);
     }
-    let request = request.body(Empty::<Bytes>::new()).map_err(|_| invalid())?;
+    if form.is_some() {
+        request = request
+            .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
+            .header(header::ACCEPT, "application/json");
+    }
+    let body = Full::new(Bytes::from(form.unwrap_or_default().to_owned()));
+    let request = request.body(body).map_err(|_| invalid())?;
     let exchange = async {
         let handshake = http1::handshake(TokioIo::new(stream)).await;
         let (mut sender, connection) = handshake.map_err(io::Error::other)?;
@@ -125,36 +156,55 @@ pub async fn get_url(
         };
         tokio::join!(response, connection).0
     };
-    step(address, &format!("GET {}", uri.path()), limit, exchange).await
+    step(address, &what, limit, exchange).await
+}
+
+/// The value of the header `Authorization`, if there is a login.
+async fn authorization(
+    security: &ClientSecurity,
+    limit: Duration,
+) -> Result<Option<String>, ClientError> {
+    if let Some(Login::Token(login)) = &security.login {
+        return Ok(Some(format!("Bearer {}", token(login, limit).await?)));
+    }
+    let basic =
+        |(user, password)| format!("Basic {}", STANDARD.encode(format!("{user}:{password}")));
+    Ok(security.user().map(basic))
 }
 
 fn refusal(address: &str, reason: &'static str) -> ClientError {
     ClientError::Connect { address: address.to_owned(), error: io::Error::other(reason) }
 }
 
-/// Opens a connection on which the login of `security` may be sent. Also returns the address without its
+/// Opens a connection on which a secret may be sent, if `has_secret`. Also returns the address without its
 /// scheme.
 async fn connect<'a>(
     address: &'a str,
     limit: Duration,
-    security: &ClientSecurity,
+    tls: Option<&TlsConnector>,
+    has_secret: bool,
 ) -> Result<(&'a str, Stream), ClientError> {
     let (address, is_encrypted) = match address.strip_prefix("https://") {
         Some(address) => (address, true),
         None => (address.strip_prefix("http://").unwrap_or(address), false),
     };
     let address = address.trim_end_matches('/');
-    let tls = security.tls.as_ref().filter(|_| is_encrypted);
+    let tls = tls.filter(|_| is_encrypted);
     if is_encrypted && tls.is_none() {
         return Err(refusal(address, "https:// needs security.protocol=SSL or SASL_SSL"));
     }
     let stream = dial(address, limit, tls).await?;
-    if security.login.is_some() && !is_encrypted && !stream.is_local() {
-        return Err(refusal(address, "a password needs TLS: write https:// before the address"));
+    if has_secret && !is_encrypted && !stream.is_local() {
+        return Err(refusal(
+            address,
+            "a password or token needs TLS: write https:// before the address",
+        ));
     }
     Ok((address, stream))
 }
 
+/// A request that exceeds a quota was not executed. It is repeated when the broker says, unless that is more
+/// than `limit` after the first attempt.
 async fn send(
     method: &str,
     address: &str,
@@ -163,8 +213,35 @@ async fn send(
     limit: Duration,
     security: &ClientSecurity,
 ) -> Result<StreamingResponse, ClientError> {
-    let (address, stream) = connect(address, limit, security).await?;
-    let authorization = security.basic().map(|basic| format!("authorization: {basic}\r\n"));
+    let begun = Instant::now();
+    loop {
+        let (response, retry_after) =
+            send_once(method, address, path, json, limit, security).await?;
+        if let (401, Some(Login::Token(login))) = (response.status, &security.login) {
+            login.refused();
+        }
+        let left = limit.saturating_sub(begun.elapsed());
+        let Some(time) = retry_after.filter(|time| response.status == 429 && *time < left) else {
+            return Ok(response);
+        };
+        drop(response);
+        Throttle::new(time, "an HTTP request").wait(address, time).await;
+    }
+}
+
+/// Also returns the time in `Retry-After`.
+async fn send_once(
+    method: &str,
+    address: &str,
+    path: &str,
+    json: &str,
+    limit: Duration,
+    security: &ClientSecurity,
+) -> Result<(StreamingResponse, Option<Duration>), ClientError> {
+    let authorization = authorization(security, limit).await?;
+    let tls = security.tls.as_ref();
+    let (address, stream) = connect(address, limit, tls, authorization.is_some()).await?;
+    let authorization = authorization.map(|value| format!("authorization: {value}\r\n"));
     let authorization = authorization.unwrap_or_default();
     let request = format!(
         "{method} {path} HTTP/1.0\r\nhost: {address}\r\n{authorization}\
@@ -189,7 +266,8 @@ async fn send(
         api: "HTTP",
         reason: "no status line and headers".to_owned(),
     })?;
-    Ok(StreamingResponse { status, address: address.to_owned(), what, limit, body })
+    let address = address.to_owned();
+    Ok((StreamingResponse { status, address, what, limit, body }, retry_after(&head)))
 }
 
 async fn step<T>(
@@ -201,7 +279,14 @@ async fn step<T>(
     let done = waiting::for_step(address, what, limit, work).await.ok_or_else(|| {
         ClientError::Timeout { address: address.to_owned(), timeout_ms: limit.as_millis() }
     })?;
-    done.map_err(|error| ClientError::Broken { address: address.to_owned(), error })
+    done.map_err(|error| ClientError::Broken { address: address.to_owned(), error: explain(error) })
+}
+
+/// At least a second.
+fn retry_after(head: &[u8]) -> Option<Duration> {
+    let mut headers = std::str::from_utf8(head).ok()?.lines().filter_map(|it| it.split_once(':'));
+    let (_, seconds) = headers.find(|(name, _)| name.eq_ignore_ascii_case("retry-after"))?;
+    Some(Duration::from_secs(seconds.trim().parse::<u64>().ok()?.max(1)))
 }
 
 fn status_of(head: &[u8]) -> Option<u16> {
@@ -226,6 +311,16 @@ mod tests {
         for foreign in [&b""[..], b"HTTP/1.1 200 OK\r\n", b"\x00\x00\r\n\r\n", b"HTTP/1.1\r\n\r\n"]
         {
             assert_eq!(status_of(foreign), None, "{foreign:?}");
+        }
+    }
+
+    #[test]
+    fn retry_after_is_read_in_seconds() {
+        for (header, seconds) in
+            [("Retry-After: 3", Some(3)), ("retry-after:0", Some(1)), ("retry-after: soon", None)]
+        {
+            let head = format!("HTTP/1.0 429 Too Many Requests\r\n{header}\r\n\r\n");
+            assert_eq!(retry_after(head.as_bytes()), seconds.map(Duration::from_secs));
         }
     }
 

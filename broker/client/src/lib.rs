@@ -7,6 +7,7 @@
 //! repeats more. [`admin`] changes the cluster, [`group`] manages groups and joins them, and [`transaction`]
 //! shows and aborts transactions.
 
+pub mod acls;
 pub mod admin;
 pub mod cluster;
 mod connection;
@@ -19,6 +20,7 @@ pub mod http;
 mod producer;
 pub mod security;
 pub mod stream;
+mod throttle;
 pub mod transaction;
 pub mod waiting;
 
@@ -84,6 +86,16 @@ pub enum ClientError {
         /// The address.
         address: String,
     },
+    /// There is no token for a login.
+    #[error("cannot get a token from {from}: {reason}")]
+    Token {
+        /// The URL of the identity provider, or the file.
+        from: String,
+        /// What has failed.
+        reason: String,
+        /// Whether the provider may only be down.
+        is_transient: bool,
+    },
     /// The broker does not serve this API in a version that the client supports.
     #[error("{address} does not serve {api} in a version that this client understands")]
     Unsupported {
@@ -135,6 +147,7 @@ impl ClientError {
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Connect { .. } | Self::Broken { .. } | Self::Timeout { .. } => true,
+            Self::Token { is_transient, .. } => *is_transient,
             Self::Refused { code, .. } => {
                 ErrorCode::from_code(*code).is_some_and(ErrorCode::is_retriable)
             }
@@ -256,7 +269,7 @@ impl Client {
 
     /// Sends a request to the broker that answered first. `build` receives the version. If the last request
     /// to that broker has failed, another known one replaces it, because it may never return.
-    pub async fn ask<R: Request>(
+    pub async fn ask<R: Request + 'static>(
         &mut self,
         versions: Versions,
         build: impl FnOnce(i16) -> R,
@@ -268,7 +281,7 @@ impl Client {
     }
 
     /// Sends a request to a broker whose address is known from an earlier response.
-    pub async fn ask_node<R: Request>(
+    pub async fn ask_node<R: Request + 'static>(
         &mut self,
         node: NodeId,
         versions: Versions,

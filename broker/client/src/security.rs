@@ -21,16 +21,21 @@ use ring::rand::{SecureRandom, SystemRandom};
 use tokio_rustls::TlsConnector;
 use vltava_protocol::scram::{ScramMechanism, are_equal, xor};
 
-use properties::{Properties, jaas_option};
+use properties::{Properties, jaas_options};
+use token::TokenLogin;
 
 mod certificate;
 mod properties;
 pub(crate) mod tls;
+pub(crate) mod token;
 mod verifier;
 
 /// The SCRAM iterations that a broker may request. With fewer, the password would be easy to guess;
 /// more would take too long.
 const ITERATIONS: RangeInclusive<u32> = 4_096..=100_000;
+
+/// The SASL mechanism for tokens.
+pub(super) const OAUTHBEARER: &str = "OAUTHBEARER";
 
 /// Why the settings cannot be used. The message is a single line.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -44,8 +49,15 @@ pub struct SecurityError {
 #[derive(Clone, Default)]
 pub struct ClientSecurity {
     pub(super) tls: Option<TlsConnector>,
-    pub(super) login: Option<ClientLogin>,
+    pub(super) login: Option<Login>,
     ignored: Vec<String>,
+}
+
+/// How a client proves who it is, unless only by its certificate.
+#[derive(Clone)]
+pub(super) enum Login {
+    Password(ClientLogin),
+    Token(Arc<TokenLogin>),
 }
 
 /// A user, the password, and the mechanism for the login.
@@ -73,7 +85,7 @@ impl LoginMechanism {
 
 impl fmt::Debug for ClientSecurity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let user = self.login.as_ref().map(|login| &login.user);
+        let user = self.user().map(|(user, _)| user);
         let is_encrypted = self.tls.is_some();
         f.debug_struct("ClientSecurity")
             .field("is_encrypted", &is_encrypted)
@@ -96,7 +108,7 @@ impl ClientSecurity {
             "SASL_SSL" => (true, true),
             other => return Err(refuse("security.protocol", format!("unknown protocol {other}"))),
         };
-        let login = needs_login.then(|| ClientLogin::from_properties(&mut settings)).transpose()?;
+        let login = needs_login.then(|| Login::from_properties(&mut settings)).transpose()?;
         let tls = is_encrypted.then(|| tls::config(&mut settings)).transpose()?;
         let tls = tls.map(|config| Arc::new(config).into());
         Ok(Self { tls, login, ignored: settings.into_ignored() })
@@ -114,7 +126,7 @@ impl ClientSecurity {
             let wrong = || refuse(LOGIN, "expected USER:PASSWORD".to_owned());
             let (user, password) = login.split_once(':').ok_or_else(wrong)?;
             let (user, password) = (user.to_owned(), password.to_owned());
-            Ok(ClientLogin { mechanism: LoginMechanism::Plain, user, password })
+            Ok(Login::Password(ClientLogin { mechanism: LoginMechanism::Plain, user, password }))
         });
         let tls = is_encrypted.then(|| tls::config(&mut settings)).transpose()?;
         let tls = tls.map(|config| Arc::new(config).into());
@@ -126,34 +138,38 @@ impl ClientSecurity {
         &self.ignored
     }
 
-    /// The user and the password, if there is a login.
+    /// The user and the password, if there is a login with a password.
     pub fn user(&self) -> Option<(&str, &str)> {
-        self.login.as_ref().map(|login| (&*login.user, &*login.password))
-    }
-
-    /// The value of an `Authorization` header for HTTP, if there is a login.
-    pub fn basic(&self) -> Option<String> {
-        let ClientLogin { user, password, .. } = self.login.as_ref()?;
-        Some(format!("Basic {}", STANDARD.encode(format!("{user}:{password}"))))
+        match self.login.as_ref()? {
+            Login::Password(login) => Some((&login.user, &login.password)),
+            Login::Token(_) => None,
+        }
     }
 }
 
-impl ClientLogin {
+impl Login {
     fn from_properties(settings: &mut Properties) -> Result<Self, SecurityError> {
         let refuse = |key, reason: String| SecurityError { key, reason };
         let mechanism = match settings.take("sasl.mechanism").as_deref().unwrap_or("GSSAPI") {
+            OAUTHBEARER => return Ok(Self::Token(TokenLogin::from_properties(settings)?.into())),
             "PLAIN" => LoginMechanism::Plain,
             name => ScramMechanism::named(name).map(LoginMechanism::Scram).ok_or_else(|| {
-                let supported = "PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512";
+                let name = if name == "GSSAPI" { "GSSAPI (Kerberos)" } else { name };
+                let supported = "PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER";
                 refuse("sasl.mechanism", format!("{name} is not supported: use {supported}"))
             })?,
         };
-        let jaas = settings.take("sasl.jaas.config").unwrap_or_default();
-        let option = |name| {
+        let mut options = jaas_options(&settings.take("sasl.jaas.config").unwrap_or_default());
+        if options.get("tokenauth").is_some_and(|it| it.eq_ignore_ascii_case("true")) {
+            let reason = "delegation tokens (tokenauth) are not supported".to_owned();
+            return Err(refuse("sasl.jaas.config", reason));
+        }
+        let mut option = |name: &str| {
             let missing = || refuse("sasl.jaas.config", format!("{name} is missing"));
-            jaas_option(&jaas, name).ok_or_else(missing)
+            options.remove(name).ok_or_else(missing)
         };
-        Ok(Self { mechanism, user: option("username")?, password: option("password")? })
+        let (user, password) = (option("username")?, option("password")?);
+        Ok(Self::Password(ClientLogin { mechanism, user, password }))
     }
 }
 
@@ -219,7 +235,8 @@ mod tests {
         let text = "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=SCRAM-SHA-256\nretries=3\n\
                     sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required \\\n  \
                     username=\"ada\" password=\"a \\\\\"quoted\\\\\" one\";\n";
-        let login = ClientSecurity::from_properties(text).unwrap().login.unwrap();
+        let login = ClientSecurity::from_properties(text).unwrap().login;
+        let Some(Login::Password(login)) = login else { panic!("there is no password") };
         assert_eq!((&*login.user, &*login.password), ("ada", "a \"quoted\" one"));
         assert_eq!(login.mechanism.name(), "SCRAM-SHA-256");
         let plain = ClientSecurity::from_properties("a=b").unwrap();

@@ -1,7 +1,7 @@
 //! Reports what the client waits for, once a wait has lasted some seconds.
 //!
 //! **Invariant:** the client waits only through this module: for a broker in `for_step`, and between two
-//! attempts in [`Wait::retry`]. So no command hangs without a reason.
+//! attempts in [`Wait::retry`]; a `Throttle` reports here too. So no command hangs without a reason.
 
 use std::fmt::Display;
 use std::sync::OnceLock;
@@ -16,16 +16,20 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 static REPORTER: OnceLock<fn(&str)> = OnceLock::new();
 
-/// Reports the long waits of all clients of this process to `reporter`, each once, with its reason. Only the
-/// first call counts. Without it, nothing is reported.
+/// Reports the long waits of all clients of this process to `reporter`, each once, with its reason, and the
+/// failures that they work around. Only the first call counts. Without it, nothing is reported.
 pub fn report_to(reporter: fn(&str)) {
     REPORTER.get_or_init(|| reporter);
 }
 
-fn report(reason: &str) {
+pub(crate) fn report(line: &str) {
     if let Some(reporter) = REPORTER.get() {
-        reporter(reason);
+        reporter(line);
     }
+}
+
+pub(crate) fn report_wait(reason: &dyn Display) {
+    report(&format!("still waiting: {reason}"));
 }
 
 /// A wait that consists of several attempts. It begins when it is created.
@@ -44,7 +48,7 @@ impl Wait {
     pub fn note(&mut self, reason: &dyn Display) {
         if !self.is_reported && self.since.elapsed() >= REPORTED_AFTER {
             self.is_reported = true;
-            report(&reason.to_string());
+            report_wait(reason);
         }
     }
 
@@ -72,6 +76,6 @@ pub(crate) async fn for_step<F: Future>(
         return Some(done);
     }
     let rest = limit.checked_sub(REPORTED_AFTER).filter(|rest| !rest.is_zero())?;
-    report(&format!("{address} has not answered {what}"));
+    report_wait(&format!("{address} has not answered {what}"));
     tokio::time::timeout(rest, step).await.ok()
 }

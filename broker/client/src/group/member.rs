@@ -331,7 +331,7 @@ impl Member {
     }
 
     /// Sends a request to the coordinator, which is looked up if it is not known.
-    async fn call<R: Request>(
+    async fn call<R: Request + 'static>(
         &mut self,
         client: &mut Client,
         limit: Duration,

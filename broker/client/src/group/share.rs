@@ -209,7 +209,7 @@ impl Client {
 
     /// Sends a request to the coordinator of a share group. Fails with the code and the message that `error`
     /// finds in the response.
-    async fn change_share_group<R: Request + Clone>(
+    async fn change_share_group<R: Request + Clone + 'static>(
         &mut self,
         group: &str,
         request: &R,

@@ -30,6 +30,13 @@ impl Properties {
         self.take_even_empty(key).filter(|value| !value.is_empty())
     }
 
+    /// Takes a value only if it is `wanted`.
+    pub(super) fn take_if(&mut self, key: &str, wanted: impl FnOnce(&str) -> bool) {
+        if self.0.get(key).is_some_and(|value| wanted(value)) {
+            self.0.remove(key);
+        }
+    }
+
     pub(super) fn take_even_empty(&mut self, key: &str) -> Option<String> {
         self.0.remove(key)
     }
@@ -40,18 +47,25 @@ impl Properties {
     }
 }
 
-/// The value of an option of a login module: `name=value`, with or without blanks and quotes.
-pub(super) fn jaas_option(jaas: &str, name: &str) -> Option<String> {
-    let (mut rest, mut key) = (jaas.trim_start(), String::new());
-    while !rest.is_empty() {
+impl From<BTreeMap<String, String>> for Properties {
+    fn from(settings: BTreeMap<String, String>) -> Self {
+        Self(settings)
+    }
+}
+
+/// The options of a login module: `name=value`, with or without blanks and quotes.
+pub(super) fn jaas_options(jaas: &str) -> BTreeMap<String, String> {
+    let (mut rest, mut key, mut options) = (jaas.trim_start(), String::new(), BTreeMap::new());
+    loop {
         let value = rest.strip_prefix('=');
-        let (token, after) = jaas_token(value.unwrap_or(rest).trim_start())?;
-        if value.is_some() && key == name {
-            return Some(token);
+        let Some((token, after)) = jaas_token(value.unwrap_or(rest).trim_start()) else {
+            return options;
+        };
+        if value.is_some() {
+            options.entry(key).or_insert_with(|| token.clone());
         }
         (key, rest) = (token, after.trim_start());
     }
-    None
 }
 
 /// A word or a quoted text, and what follows it. `None` at the end of the options.
@@ -89,7 +103,8 @@ mod tests {
             ("username=\"ada", None),
             ("username=;", None),
         ] {
-            let found = jaas_option(&format!("a.LoginModule required {options}"), "username");
+            let found =
+                jaas_options(&format!("a.LoginModule required {options}")).remove("username");
             assert_eq!(found.as_deref(), expected, "{options}");
         }
     }

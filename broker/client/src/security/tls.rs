@@ -5,16 +5,20 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use parking_lot::Mutex;
+use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::crypto::{self, CryptoProvider};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{AlertDescription, CertificateError, ClientConfig, Error};
+use rustls::sign::CertifiedKey;
+use rustls::{AlertDescription, CertificateError, ClientConfig, Error, SignatureScheme};
 
 use super::SecurityError;
 use super::certificate::Certificate;
 use super::properties::Properties;
 use super::verifier::{Rejected, Verifier};
+use crate::waiting;
 
+const KEYSTORE: &str = "ssl.keystore.location";
 /// What the cryptography library implements.
 const SUPPORTED_KEYS: &str = "keys must be RSA with at least 2048 bits, P-256, P-384 or Ed25519; P-521 and DSA are not supported";
 
@@ -26,47 +30,90 @@ pub(super) fn config(settings: &mut Properties) -> Result<ClientConfig, Security
     let is_name_checked = algorithm.is_none_or(|algorithm| !algorithm.is_empty());
     let algorithms = provider.signature_verification_algorithms;
     let verifier = Verifier::new(truststore(settings)?, is_name_checked, algorithms);
-    let identity = keystore(settings, &provider)?;
+    let identity = Identity::of(settings, &provider)?;
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
-    Ok(match identity {
-        Some(key) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key))),
-        None => builder.with_no_client_auth(),
-    })
+    let Some(identity) = identity else { return Ok(builder.with_no_client_auth()) };
+    let mut config = builder.with_client_cert_resolver(Arc::new(identity));
+    // A resumed session would keep the certificate with which it began.
+    config.resumption = Resumption::disabled();
+    Ok(config)
+}
+
+/// The certificate of the client. A mirror may run for longer than one is valid, so its file is read at each
+/// handshake. While the file is unusable, as in the middle of its renewal, the last good one is sent.
+#[derive(Debug)]
+struct Identity {
+    file: Option<String>,
+    provider: Arc<CryptoProvider>,
+    last: Mutex<Arc<CertifiedKey>>,
+}
+
+impl Identity {
+    fn of(
+        settings: &mut Properties,
+        provider: &Arc<CryptoProvider>,
+    ) -> Result<Option<Self>, SecurityError> {
+        const CHAIN: &str = "ssl.keystore.certificate.chain";
+        settings.take("ssl.keystore.type");
+        let (file, key) = if let Some(key) = Pem::of_value(settings, "ssl.keystore.key") {
+            let chain = Pem::of_value(settings, CHAIN);
+            let chain = chain.ok_or_else(|| key.error(format!("{CHAIN} is missing")))?;
+            (None, certified_key(&chain, &key, provider)?)
+        } else {
+            let Some(file) = settings.take(KEYSTORE) else { return Ok(None) };
+            let key = keystore(&file, provider)?;
+            (Some(file), key)
+        };
+        Ok(Some(Self { file, provider: provider.clone(), last: Mutex::new(key.into()) }))
+    }
+}
+
+impl ResolvesClientCert for Identity {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        match self.file.as_ref().map(|file| keystore(file, &self.provider)) {
+            Some(Ok(key)) => *self.last.lock() = key.into(),
+            Some(Err(error)) => waiting::report(&format!("{error}; using the old certificate")),
+            None => {}
+        }
+        Some(self.last.lock().clone())
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
 }
 
 fn truststore(settings: &mut Properties) -> Result<Vec<CertificateDer<'static>>, SecurityError> {
+    const KEY: &str = "ssl.truststore.location";
     // The content shows the type.
     settings.take("ssl.truststore.type");
     let conversion = "keytool -list -rfc -keystore FILE > truststore.pem";
     let pem = match Pem::of_value(settings, "ssl.truststore.certificates") {
         Some(pem) => Some(pem),
-        None => Pem::of_file(settings, "ssl.truststore.location", conversion)?,
+        None => settings.take(KEY).map(|path| Pem::of_file(KEY, &path, conversion)).transpose()?,
     };
     pem.map_or(Ok(Vec::new()), |pem| pem.certificates())
 }
 
-/// The certificate of the client, with its key.
-fn keystore(
-    settings: &mut Properties,
+/// The certificate and the key in a file.
+fn keystore(path: &str, provider: &CryptoProvider) -> Result<CertifiedKey, SecurityError> {
+    let conversion = "keytool -importkeystore -srckeystore FILE -destkeystore client.p12 && \
+                      openssl pkcs12 -in client.p12 -nodes -out client.pem";
+    let file = Pem::of_file(KEYSTORE, path, conversion)?;
+    certified_key(&file, &file, provider)
+}
+
+/// The certificates in `chain`, with the key in `pem`.
+fn certified_key(
+    chain: &Pem,
+    pem: &Pem,
     provider: &CryptoProvider,
-) -> Result<Option<CertifiedKey>, SecurityError> {
-    const CHAIN: &str = "ssl.keystore.certificate.chain";
-    settings.take("ssl.keystore.type");
-    let (chain, pem) = if let Some(key) = Pem::of_value(settings, "ssl.keystore.key") {
-        let chain = Pem::of_value(settings, CHAIN);
-        (chain.ok_or_else(|| key.error(format!("{CHAIN} is missing")))?.certificates()?, key)
-    } else {
-        let conversion = "keytool -importkeystore -srckeystore FILE -destkeystore client.p12 && \
-                          openssl pkcs12 -in client.p12 -nodes -out client.pem";
-        let Some(file) = Pem::of_file(settings, "ssl.keystore.location", conversion)? else {
-            return Ok(None);
-        };
-        (file.certificates()?, file)
-    };
+) -> Result<CertifiedKey, SecurityError> {
+    let chain = chain.certificates()?;
     let key = provider.key_provider.load_private_key(pem.private_key()?);
     let key =
         key.map_err(|_| pem.error(format!("cannot use the private key: {SUPPORTED_KEYS}")))?;
@@ -75,7 +122,7 @@ fn keystore(
     if key.public_key().is_some_and(|public| Some(&*public) != certified.as_deref()) {
         return Err(pem.error("the private key does not belong to the first certificate"));
     }
-    Ok(Some(CertifiedKey::new(chain, key)))
+    Ok(CertifiedKey::new(chain, key))
 }
 
 /// The PEM text of a setting. Its line breaks are optional: a properties file removes them from a value.
@@ -90,21 +137,16 @@ impl Pem {
     }
 
     /// `conversion` is the command that converts a Java keystore.
-    fn of_file(
-        settings: &mut Properties,
-        key: &'static str,
-        conversion: &str,
-    ) -> Result<Option<Self>, SecurityError> {
-        let Some(path) = settings.take(key) else { return Ok(None) };
+    fn of_file(key: &'static str, path: &str, conversion: &str) -> Result<Self, SecurityError> {
         let refuse = |reason| SecurityError { key, reason };
-        let bytes = std::fs::read(&path).map_err(|error| refuse(format!("{path}: {error}")))?;
+        let bytes = std::fs::read(path).map_err(|error| refuse(format!("{path}: {error}")))?;
         let text = String::from_utf8_lossy(&bytes).into_owned();
         if !text.contains("-----BEGIN ") {
             return Err(refuse(format!(
                 "{path} is not a PEM file. To convert JKS or PKCS #12, run: {conversion}"
             )));
         }
-        Ok(Some(Self { key, text }))
+        Ok(Self { key, text })
     }
 
     fn error(&self, reason: impl Into<String>) -> SecurityError {
@@ -174,16 +216,18 @@ pub(crate) fn explain(error: io::Error) -> io::Error {
             return io::Error::new(error.kind(), other.0.to_string());
         }
         Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
-            "ssl.truststore.location lacks the certificate authority of this broker".to_owned()
+            "ssl.truststore.location lacks the certificate authority of this server".to_owned()
         }
         Error::AlertReceived(
             Alert::BadCertificate
-            | Alert::CertificateExpired
             | Alert::CertificateRequired
             | Alert::CertificateUnknown
             | Alert::UnknownCA,
         ) => "the broker requires a client certificate that it trusts: see ssl.keystore.location"
             .to_owned(),
+        Error::AlertReceived(Alert::CertificateExpired) => {
+            "the client certificate has expired: see ssl.keystore.location".to_owned()
+        }
         Error::AlertReceived(Alert::HandshakeFailure) => format!(
             "the broker requires a client certificate, or has no cipher suite with ECDHE, or has an \
              unsupported key: {SUPPORTED_KEYS}"

@@ -2,6 +2,7 @@
 
 use rustls::pki_types::ServerName;
 use rustls::server::WebPkiClientVerifier;
+use rustls::sign::SingleCertAndKey;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConnection, Connection, RootCertStore, ServerConfig, ServerConnection};
 
