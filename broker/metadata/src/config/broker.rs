@@ -12,7 +12,7 @@ pub use self::flags::{ClusterFlags, Flags, HostPort, address};
 use super::key::{Bound, ConfigKey, Synonym, Unit, key, unset};
 use super::no_effect::{
     ALL_AT_ONCE, ALL_PROTOCOLS, BUFFERS, CLEANS, CORES, FIXED, GROWS, MAJORITY, NO_JITTER,
-    NO_TIERS, ON_CHANGE, PEERS, PEM_ONLY, SENT, SYNCED, VERIFIED, VOTES, WITH_OFFSETS,
+    NO_TIERS, ON_CHANGE, ONLY_ACLS, PEERS, PEM_ONLY, SENT, SYNCED, VERIFIED, VOTES, WITH_OFFSETS,
 };
 use super::settings::Settings;
 use super::value::{CleanupPolicy, CompressionType, ConnectionsPerIp};
@@ -28,7 +28,7 @@ const PROTOCOLS: &[&str] = &["classic", "consumer", "share", "streams"];
 const MIGRATIONS: &[&str] = &["disabled", "downgrade", "upgrade", "bidirectional"];
 
 const AUTHORIZERS: &[&str] = &["", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"];
-const MECHANISMS: &[&str] = &["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN"];
+const MECHANISMS: &[&str] = &["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN", "OAUTHBEARER"];
 const PROTOCOL_MAP: &str =
     "SASL_SSL:SASL_SSL,PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT";
 
@@ -101,6 +101,9 @@ config_table! {
         key("connection.authentication.timeout.ms", "10000").at_least(1);
     /// A connection that sends nothing for this long is closed.
     connections_max_idle_ms: i64 = key("connections.max.idle.ms", "600000");
+    /// How long a SASL login lasts before the client must re-authenticate (KIP-368). With 0, a login with a
+    /// password has no limit, and one with a token lasts until the token expires, but at most an hour.
+    connections_max_reauth_ms: i64 = key("connections.max.reauth.ms", "0").at_least(0);
     /// Whether the console shows records even if other machines can reach the admin listener and nobody has
     /// to log in. Not a key of Kafka's.
     console_records_public: bool = key("console.records.public", "false");
@@ -397,11 +400,44 @@ config_table! {
     _: i64 = key("replica.lag.time.max.ms", "30000").no_effect(SENT);
     /// The timeout of requests between replicas.
     _: i32 = key("replica.socket.timeout.ms", "30000").no_effect(SENT);
-    /// How clients may log in, on listeners that require it. Unless this is set, PLAIN is offered only on
-    /// encrypted listeners and on those of this machine.
+    /// How clients may log in, on listeners that require it. Unless this is set, PLAIN and OAUTHBEARER are
+    /// offered only on encrypted listeners and on those of this machine. OAUTHBEARER needs
+    /// `sasl.oauthbearer.expected.issuer`.
     sasl_enabled_mechanisms: Vec<String> =
-        key("sasl.enabled.mechanisms", "SCRAM-SHA-256,SCRAM-SHA-512,PLAIN")
+        key("sasl.enabled.mechanisms", "SCRAM-SHA-256,SCRAM-SHA-512,PLAIN,OAUTHBEARER")
             .bound(Bound::Each(MECHANISMS));
+    /// How far the identity provider's clock may differ from this node's.
+    sasl_oauthbearer_clock_skew_seconds: i32 =
+        key("sasl.oauthbearer.clock.skew.seconds", "30").between(0, 3600);
+    /// The audiences of this cluster. The claim `aud` of a token must have one of them.
+    sasl_oauthbearer_expected_audience: Vec<String> = key("sasl.oauthbearer.expected.audience", "");
+    /// The identity provider, exactly as in the claim `iss` of its tokens. If this is set, clients can log in
+    /// with tokens.
+    sasl_oauthbearer_expected_issuer: Option<String> = unset("sasl.oauthbearer.expected.issuer");
+    /// How often the identity provider's keys are fetched. A token with an unknown key also causes a fetch.
+    sasl_oauthbearer_jwks_endpoint_refresh_ms: i64 =
+        key("sasl.oauthbearer.jwks.endpoint.refresh.ms", "3600000").at_least(100);
+    /// The longest pause between attempts to fetch the keys.
+    sasl_oauthbearer_jwks_endpoint_retry_backoff_max_ms: i64 =
+        key("sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms", "10000").at_least(1);
+    /// The pause after the first failed attempt to fetch the keys. It doubles with each further one.
+    sasl_oauthbearer_jwks_endpoint_retry_backoff_ms: i64 =
+        key("sasl.oauthbearer.jwks.endpoint.retry.backoff.ms", "100").at_least(1);
+    /// The identity provider's keys (JWKS): an `https:` or `file:` URL. By default, it is taken from the
+    /// issuer's OpenID Connect discovery document.
+    sasl_oauthbearer_jwks_endpoint_url: Option<String> = unset("sasl.oauthbearer.jwks.endpoint.url");
+    /// The claim with the scopes of a token.
+    _: String = key("sasl.oauthbearer.scope.claim.name", "scope").no_effect(ONLY_ACLS);
+    /// The shortest session of a Kafka client whose token is about to expire, so that it has time to get a
+    /// new one. Not a key of Kafka's.
+    sasl_oauthbearer_session_min_ms: i32 =
+        key("sasl.oauthbearer.session.min.ms", "60000").between(1000, 3_600_000);
+    /// The claim with the name of the user.
+    sasl_oauthbearer_sub_claim_name: String = key("sasl.oauthbearer.sub.claim.name", "sub");
+    /// A PEM file with the certificate authorities of the identity provider; by default, those that browsers
+    /// trust. Not a key of Kafka's.
+    sasl_oauthbearer_truststore_location: Option<String> =
+        unset("sasl.oauthbearer.truststore.location");
     /// What happens to a new version of a schema that changes the unit of a time or the scale of a decimal:
     /// with warn it is accepted and reported, with strict it is refused. Not a key of Kafka's.
     schema_logical_types: String =

@@ -22,6 +22,7 @@ pub(super) const NO_JITTER: &str = "segments are closed without jitter yet";
 pub(super) const NO_THROTTLE: &str = "all partitions that move are throttled alike";
 pub(super) const NO_TIERS: &str = "there is no tiered storage";
 pub(super) const ON_CHANGE: &str = "topics are matched again as soon as any are created or deleted";
+pub(super) const ONLY_ACLS: &str = "ACL rules decide what a user may do, not scopes";
 pub(super) const PEERS: &str = "nodes find each other through --peers or --join";
 pub(super) const PEM_ONLY: &str = "only PEM files are read";
 pub(super) const SENT: &str = "leaders send new records to the replicas at once";

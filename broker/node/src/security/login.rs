@@ -23,6 +23,8 @@ use vltava_metadata::security::scram::{ClientFirst, ScramError, ScramExchange};
 use vltava_protocol::api::ApiKey;
 use vltava_protocol::scram::ScramMechanism;
 
+pub use super::logged_in::{LoggedIn, Proof};
+
 /// How many ApiVersions requests a client may send before the login. It may repeat the request after an
 /// error; one more is allowed to be safe.
 const VERSIONS_MAX: u8 = 3;
@@ -66,23 +68,6 @@ pub enum LoginError {
     Password,
     #[error(transparent)]
     Scram(#[from] ScramError),
-}
-
-/// An authenticated user.
-#[derive(Clone, Debug)]
-pub struct LoggedIn {
-    pub name: Arc<str>,
-    /// The user at the time of the login. If the metadata has another value by now,
-    /// the password was changed.
-    pub user: Arc<User>,
-}
-
-impl LoggedIn {
-    /// Whether the user still exists and has the same password.
-    pub fn is_valid(&self, image: &MetadataImage) -> bool {
-        let known = image.users.get(&*self.name);
-        known.is_some_and(|known| Arc::ptr_eq(known, &self.user) || *known == self.user)
-    }
 }
 
 /// The state of one connection's SASL authentication.
@@ -145,7 +130,7 @@ impl PlainCheck {
     pub fn run(self) -> Option<LoggedIn> {
         let is_right = self.credential.is_of(self.mechanism, &self.password);
         let user = self.user.filter(|_| is_right)?;
-        Some(LoggedIn { name: self.name.into(), user })
+        Some(LoggedIn::with_password(&self.name, user))
     }
 }
 
@@ -246,7 +231,7 @@ impl Login {
             State::Scram { exchange, user, .. } => {
                 let (name, proof) = exchange.finish(token)?;
                 let user = user.expect("only a known user proves a password");
-                *state = State::Done(LoggedIn { name: name.into(), user });
+                *state = State::Done(LoggedIn::with_password(&name, user));
                 Ok(Step::Answer(proof.into_bytes()))
             }
             done @ State::Done(_) => {

@@ -21,7 +21,7 @@ use vltava_metadata::MetadataImage;
 use vltava_metadata::security::credentials::User;
 use vltava_metadata::security::{Caller, Principal};
 use vltava_node::access::Access;
-use vltava_node::security::login::{LoggedIn, check_of};
+use vltava_node::security::login::{LoggedIn, Proof, check_of};
 use vltava_node::tasks::spawn_blocking;
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::scram::are_equal;
@@ -121,7 +121,7 @@ impl HttpLogin {
                 let text = String::from_utf8(decoded).map_err(|_| Unauthorized)?;
                 let (name, password) = text.split_once(':').ok_or(Unauthorized)?;
                 let user = self.check(access, name, password).await?;
-                (LoggedIn { name: name.into(), user }, None)
+                (LoggedIn::with_password(name, user), None)
             }
             (scheme, token) if scheme.eq_ignore_ascii_case("bearer") => {
                 let read = read_token(token.trim(), &access.login_metadata(), access.clock().now());
@@ -159,7 +159,7 @@ impl HttpLogin {
             checked
         };
         let checked = spawn_blocking(work).await.ok().flatten();
-        let Some(logged_in) = checked else {
+        let Some(LoggedIn { proof: Proof::Password(user), .. }) = checked else {
             tracing::warn!("cannot authenticate an HTTP client: wrong user or password");
             tokio::time::sleep(FAILURE_DELAY).await;
             return Err(Unauthorized);
@@ -169,7 +169,7 @@ impl HttpLogin {
             cache.clear();
         }
         cache.extend(digest.map(|digest| (digest, Instant::now())));
-        Ok(logged_in.user)
+        Ok(user)
     }
 
     /// The digest covers the user's credentials, so that a new password invalidates the cached one.
@@ -214,5 +214,5 @@ fn read_token(token: &str, image: &MetadataImage, now: Timestamp) -> Option<(Log
     }
     let left_ms = end.parse::<i64>().ok()?.saturating_sub(now.0);
     let left = Duration::from_millis(left_ms.unsigned_abs());
-    (left_ms > 0).then(|| (LoggedIn { name: name.into(), user: user.clone() }, left))
+    (left_ms > 0).then(|| (LoggedIn::with_password(name, user.clone()), left))
 }
