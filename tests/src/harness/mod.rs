@@ -14,6 +14,7 @@ pub mod broker;
 pub mod cluster;
 pub mod good_client;
 pub mod http;
+pub mod issuer;
 pub mod load;
 pub mod members;
 pub mod need;

@@ -8,6 +8,7 @@ use vltava_protocol::properties;
 use super::broker::{BROKER_KEYS, broker_key};
 use super::key::{ConfigError, ConfigKey};
 use super::settings::Settings;
+use super::unsupported::missing_feature;
 
 /// The prefix of an environment variable that sets a key.
 pub const ENVIRONMENT_PREFIX: &str = "VLTAVA_";
@@ -106,6 +107,10 @@ impl Settings {
 
     fn set(&mut self, name: &str, value: &str, origin: &str) -> Result<(), SettingsError> {
         let refuse = |error| SettingsError::Key { origin: origin.to_owned(), error };
+        if let Some(text) = missing_feature(name) {
+            let reason = format!("{}: {text}", name.escape_debug());
+            return Err(SettingsError::Syntax { origin: origin.to_owned(), reason });
+        }
         let key: &'static ConfigKey = broker_key(name).ok_or_else(|| {
             refuse(ConfigError::Unknown { scope: "broker", name: name.escape_debug().to_string() })
         })?;
@@ -209,7 +214,8 @@ mod tests {
 
     #[test]
     fn each_error_names_its_source_and_key() {
-        let cases: [(Result<Collected, String>, &[&str]); 8] = [
+        let cases: [(Result<Collected, String>, &[&str]); 9] = [
+            (collect(None, &[], &["sasl.kerberos.x=1"]), &["--set", "Kerberos is not supported"]),
             (collect(None, &[], &["num.partition=1"]), &["--set", "num.partition"]),
             (collect(None, &[], &["num.partitions"]), &["--set num.partitions", "key=value"]),
             (collect(None, &[], &["num.partitions=x"]), &["--set", "num.partitions", "INT"]),

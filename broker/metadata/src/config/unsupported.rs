@@ -169,6 +169,16 @@ pub fn is_read_only(name: &str) -> bool {
     READ_ONLY_KEYS.binary_search(&name).is_ok()
 }
 
+/// The feature that a key belongs to, if this broker lacks that feature altogether.
+pub(super) fn missing_feature(name: &str) -> Option<&'static str> {
+    let features = [
+        ("sasl.kerberos.", "Kerberos is not supported"),
+        ("delegation.token.", "delegation tokens are not supported"),
+        ("group.streams.", "streams groups are not supported"),
+    ];
+    features.into_iter().find(|(prefix, _)| name.starts_with(prefix)).map(|(_, text)| text)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
