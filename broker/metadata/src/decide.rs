@@ -16,8 +16,8 @@ use crate::config::layers::Overrides;
 use crate::config::topic::PLACEMENT_FOLLOWS;
 use crate::config::{BrokerConfig, TopicConfig};
 use crate::image::{
-    BrokerInfo, MetadataImage, OFFSETS_TOPIC, SCHEMAS_TOPIC, TRANSACTIONS_TOPIC, TopicImage,
-    followed_in,
+    AUDIT_TOPIC, BrokerInfo, MetadataImage, OFFSETS_TOPIC, SCHEMAS_TOPIC, TRANSACTIONS_TOPIC,
+    TopicImage, followed_in,
 };
 use crate::records::MetadataRecord;
 
@@ -323,6 +323,12 @@ pub fn automatic(image: &MetadataImage, name: &str, config: &BrokerConfig) -> Ne
             let mut topic = internal(1, config.offsets_topic_replication_factor, 100 << 20);
             // In a record, a schema of 1 MiB is escaped as a JSON string.
             topic.configs.push(("max.message.bytes".to_owned(), Some((8 << 20).to_string())));
+            topic
+        }
+        AUDIT_TOPIC => {
+            let mut topic = internal(1, config.offsets_topic_replication_factor, 100 << 20);
+            let retention_ms = config.audit_retention_ms.to_string();
+            topic.configs.push(("retention.ms".to_owned(), Some(retention_ms)));
             topic
         }
         _ => NewTopic {

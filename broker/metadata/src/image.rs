@@ -19,6 +19,7 @@ use vltava_storage::state::{LogStart, Membership, ReplicaState, VoteState};
 use super::records::MetadataRecord;
 use super::sharded::ShardedMap;
 use super::version::ClusterVersion;
+use crate::audit::Outbox;
 use crate::config::broker::HostPort;
 use crate::config::layers::{Layers, Overrides};
 use crate::config::resource::{self, ResourceKind};
@@ -37,6 +38,7 @@ pub const SCHEMAS_TOPIC: &str = "_schemas";
 mod ids;
 mod placement;
 
+pub use crate::security::acl::AUDIT_TOPIC;
 pub use ids::{FIRST_REPLICA_ID, IDS_SKIPPED, keeps_metadata};
 pub(crate) use placement::followed_in;
 
@@ -57,6 +59,8 @@ pub enum TopicKind {
     Repartition,
     /// The state of a pipeline's tasks. The name starts with [`CHANGELOG_PREFIX`].
     Changelog,
+    /// [`AUDIT_TOPIC`].
+    Audit,
 }
 
 impl TopicKind {
@@ -66,6 +70,7 @@ impl TopicKind {
             OFFSETS_TOPIC => Self::Offsets,
             TRANSACTIONS_TOPIC => Self::Transactions,
             SCHEMAS_TOPIC => Self::Schemas,
+            AUDIT_TOPIC => Self::Audit,
             _ if name.starts_with(CHANGELOG_PREFIX) => Self::Changelog,
             _ if name.starts_with(REPARTITION_PREFIX) => Self::Repartition,
             _ if name.starts_with(RESULTS_PREFIX) => Self::Repartition,
@@ -314,6 +319,7 @@ pub struct MetadataImage {
     /// The SQL pipelines.
     pub statements: Arc<Statements>,
     pub workers: Arc<Workers>,
+    pub audit: Arc<Outbox>,
     /// The offset after the last record that was applied.
     pub applied: Offset,
     /// Replica ids that were skipped after a loss. It is unknown whether they were assigned.
@@ -346,6 +352,7 @@ impl Default for MetadataImage {
             acls: Arc::default(),
             statements: Arc::default(),
             workers: Arc::default(),
+            audit: Arc::default(),
             applied: Offset::ZERO,
             unknown_ids: Arc::default(),
             topics: ShardedMap::default(),
@@ -506,6 +513,8 @@ impl MetadataImage {
             MetadataRecord::Worker { name, state } => {
                 workers::apply(&mut self.workers, name, state);
             }
+            MetadataRecord::Audit { number, event } => self.outbox().insert(number, *event),
+            MetadataRecord::AuditCopied { through } => self.outbox().remove_through(through),
             // The follower looks for these records before it applies the log.
             MetadataRecord::SkippedRecord { .. } => {}
             MetadataRecord::SchemaIds { highest } => {
@@ -541,6 +550,10 @@ impl MetadataImage {
         self.partitions += topic.partitions.len() - had;
         self.topics.insert(topic.name.clone(), Arc::new(topic));
         Ok(())
+    }
+
+    fn outbox(&mut self) -> &mut Outbox {
+        Arc::make_mut(&mut self.audit)
     }
 
     fn change_acls(&mut self, removed: &[AclBinding], added: Vec<AclBinding>) {

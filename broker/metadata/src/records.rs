@@ -16,6 +16,7 @@ use vltava_storage::ids::ReplicaId;
 use vltava_storage::node::MetadataReplica;
 
 use super::version::ClusterVersion;
+use crate::audit::Event;
 use crate::config::broker::HostPort;
 use crate::config::resource::ResourceKind;
 use crate::security::acl::AclBinding;
@@ -131,6 +132,10 @@ pub enum MetadataRecord {
     Statement { name: String, state: Option<Box<Statement>> },
     /// The complete state of a worker. Without one, it is deleted.
     Worker { name: String, state: Option<Worker> },
+    /// An event for the audit log. It is in the same batch as the change before it.
+    Audit { number: u64, event: Box<Event> },
+    /// The audit topic has the events up to this number.
+    AuditCopied { through: u64 },
     /// An operator made all nodes skip the record at this offset, because they could not apply it.
     SkippedRecord { offset: i64 },
     /// All producer ids below `next` are allocated.

@@ -21,6 +21,7 @@ impl MetadataImage {
     /// The approximate number of records in [`MetadataImage::snapshot`].
     pub fn snapshot_len(&self) -> usize {
         let others = self.brokers.len() + self.resource_configs.len() + self.users.len();
+        let others = others + self.audit.len();
         self.topic_count() + self.statements.len() + self.workers.len() + others
     }
 
@@ -86,10 +87,14 @@ impl MetadataImage {
             name: name.clone(),
             state: Some(Box::new(Statement::clone(state))),
         });
+        let audit = self.audit.numbered().map(|(number, event)| MetadataRecord::Audit {
+            number,
+            event: Box::new(event.clone()),
+        });
         let highest = self.highest_schema_id;
         let schema_ids = (highest > 0).then_some(MetadataRecord::SchemaIds { highest });
         let last = topics.chain(configs).chain(resources).chain(access).chain(statements);
-        let last = schema_ids.into_iter().chain(last);
+        let last = schema_ids.into_iter().chain(last).chain(audit);
         first.into_iter().chain(brokers).chain([controllers]).chain(last)
     }
 

@@ -40,6 +40,7 @@ pub mod append;
 pub mod dead_letters;
 pub mod find_offset;
 pub mod lag;
+mod logins;
 mod metadata;
 mod pipelines;
 pub mod read;

@@ -57,6 +57,15 @@ config_table! {
     /// Whether everybody may use topics, groups and transactional ids for which there is no rule. The cluster
     /// itself needs rules in any case.
     allow_everyone_if_no_acl_found: bool = key("allow.everyone.if.no.acl.found", "false");
+    /// Whether this node writes changes, logins and counts of data access to the topic `__audit`. If this is
+    /// not set, it does so if it has an authorizer. Not a key of Kafka's.
+    audit_enable: Option<bool> = unset("audit.enable");
+    /// For how long data access and repeated events are counted, before the counts are written to the audit
+    /// log. Not a key of Kafka's.
+    audit_interval_ms: i32 = key("audit.interval.ms", "60000").between(100, 3_600_000);
+    /// How long the audit log keeps its events; -1 without a limit. Set the same value on all nodes: that of the
+    /// metadata leader applies. Not a key of Kafka's.
+    audit_retention_ms: i64 = key("audit.retention.ms", "7776000000").at_least(-1);
     /// Whether rules decide what clients may do (`vltava acl`): Kafka's `StandardAuthorizer`, or nothing.
     authorizer_class_name: String =
         key("authorizer.class.name", "").bound(Bound::OneOf(AUTHORIZERS));
@@ -99,6 +108,13 @@ config_table! {
     /// How long a Kafka client may take for the TLS handshake and the login. Not a key of Kafka's.
     connection_authentication_timeout_ms: i32 =
         key("connection.authentication.timeout.ms", "10000").at_least(1);
+    /// The delay of the response to a failed login, on all ports.
+    connection_failed_authentication_delay_ms: i32 =
+        key("connection.failed.authentication.delay.ms", "100").at_least(0);
+    /// Slows down the guessing of passwords: an address gets at most 10 wrong passwords checked in this time,
+    /// on all ports of a node together. 0 turns that off. Not a key of Kafka's.
+    connection_failed_authentication_window_ms: i32 =
+        key("connection.failed.authentication.window.ms", "2000").between(0, 600_000);
     /// A connection that sends nothing for this long is closed.
     connections_max_idle_ms: i64 = key("connections.max.idle.ms", "600000");
     /// How long a SASL login lasts before the client must re-authenticate (KIP-368). With 0, a login with a

@@ -15,7 +15,6 @@ pub static READ_ONLY_KEYS: &[&str] = &[
     "broker.heartbeat.interval.ms",
     "broker.session.timeout.ms",
     "client.quota.callback.class",
-    "connection.failed.authentication.delay.ms",
     "controlled.shutdown.enable",
     "controller.quorum.append.linger.ms",
     "controller.quorum.auto.join.enable",

@@ -35,8 +35,8 @@ pub struct Balance {
     pub drained: BTreeSet<NodeId>,
     /// Whether partitions may move only to balance the load.
     pub evens_out: bool,
-    /// The replication factor of `__consumer_offsets` and `_schemas`, which may have been created when there
-    /// were fewer nodes.
+    /// The replication factor of `__consumer_offsets`, `_schemas` and `__audit`, which may have been created
+    /// when there were fewer nodes.
     pub offsets_factor: usize,
 }
 
@@ -168,7 +168,8 @@ fn units<'a>(image: &'a MetadataImage, balance: &Balance, loads: &mut Loads) -> 
         for topic in image.placement_group(&member.name) {
             seen.insert(topic.id);
             by_index.resize_with(by_index.len().max(topic.partitions.len()), Vec::new);
-            let is_urgent = matches!(topic.kind(), TopicKind::Offsets | TopicKind::Schemas);
+            let is_urgent =
+                matches!(topic.kind(), TopicKind::Offsets | TopicKind::Schemas | TopicKind::Audit);
             for ((index, partition), unit) in (0..).zip(&topic.partitions).zip(&mut by_index) {
                 let (nodes, is_moving) = (partition.target_nodes(), partition.is_moving());
                 let mut factor = partition.replication_factor;

@@ -21,6 +21,13 @@ fn fixed_config(topic: &str) -> &'static [(&'static str, &'static str)] {
         TopicKind::Offsets | TopicKind::Transactions | TopicKind::Schemas => {
             &[("cleanup.policy", "compact"), ("durability", "fsync")]
         }
+        // Its retention is a setting of the nodes, and `access` lets no client change the topic.
+        TopicKind::Audit => &[
+            ("cleanup.policy", "delete"),
+            ("durability", "fsync"),
+            ("min.insync.replicas", "1"),
+            ("retention.bytes", "-1"),
+        ],
         TopicKind::Changelog | TopicKind::Repartition => &[
             ("cleanup.policy", "delete"),
             ("durability", "fsync"),

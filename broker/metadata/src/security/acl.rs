@@ -20,6 +20,8 @@ pub const SECRET_PREFIX: &str = "secret:";
 /// What comes before the name of a subject, in a rule for topics: Kafka's clients reject rules of a type that
 /// they do not know. Only such rules and those for all topics apply to subjects.
 pub const SUBJECT_PREFIX: &str = "subject:";
+/// The topic of the audit log. Only a rule with this exact name allows reading it.
+pub const AUDIT_TOPIC: &str = "__audit";
 /// The prefix of all principals in rules.
 const USER: &str = "User:";
 /// The name of a client that has not logged in.
@@ -353,9 +355,13 @@ impl AclRules {
         resource: ResourceType,
         name: &str,
     ) -> Verdict<'_> {
-        let mut verdict = Verdict::NoRule;
+        let is_audit =
+            (operation, resource, name) == (Operation::Read, ResourceType::Topic, AUDIT_TOPIC);
+        let mut verdict = if is_audit { Verdict::Unmatched } else { Verdict::NoRule };
         for rule in self.of(resource, name) {
-            let is_match = rule.is_of(caller) && rule.matches(operation);
+            let AclBinding { name: named, permission, .. } = &rule.binding;
+            let applies = !is_audit || *permission == Permission::Deny || named == name;
+            let is_match = applies && rule.is_of(caller) && rule.matches(operation);
             match (is_match, rule.binding.permission) {
                 (true, Permission::Deny) => return Verdict::Denied(&rule.binding),
                 (true, Permission::Allow) => verdict = Verdict::Allowed(&rule.binding),

@@ -113,6 +113,11 @@ pub struct ScramExchange {
 }
 
 impl ScramExchange {
+    /// The name that the client has given. It is not verified.
+    pub fn user(&self) -> &str {
+        &self.first.user
+    }
+
     /// Checks the client's last message. Returns the user, and the signature that proves that the server
     /// has the user's credential.
     pub fn finish(self, message: &[u8]) -> Result<(String, String), ScramError> {
