@@ -29,6 +29,7 @@ const MIGRATIONS: &[&str] = &["disabled", "downgrade", "upgrade", "bidirectional
 
 const AUTHORIZERS: &[&str] = &["", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"];
 const MECHANISMS: &[&str] = &["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN", "OAUTHBEARER"];
+const CLIENT_AUTH: Bound = Bound::OneOf(&["required", "requested", "none"]);
 const PROTOCOL_MAP: &str =
     "SASL_SSL:SASL_SSL,PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT";
 
@@ -218,6 +219,9 @@ config_table! {
     /// The session timeout of members of a share group.
     group_share_session_timeout_ms: i32 =
         key("group.share.session.timeout.ms", "45000").at_least(1);
+    /// Whether clients of the HTTPS ports log in with a certificate: `none`, `requested` or `required`. A
+    /// request with an `Authorization` header acts as the user of that header. Not a key of Kafka's.
+    http_ssl_client_auth: String = key("http.ssl.client.auth", "none").bound(CLIENT_AUTH);
     /// Whether the admin listener and the REST API use TLS, with the certificate of `ssl.keystore.location`.
     /// Not a key of Kafka's.
     http_ssl_enable: bool = key("http.ssl.enable", "false");
@@ -490,11 +494,22 @@ config_table! {
     /// The most state of one task of a SQL pipeline. Beyond that, a record that would add to it fails. Not a
     /// key of Kafka's.
     sql_task_state_bytes: i64 = key("sql.task.state.bytes", "4294967296").at_least(1);
+    /// Whether clients of SSL listeners log in with a certificate: `none`, `requested` or `required`.
+    /// `listener.name.NAME.ssl.client.auth` sets it for one listener; a `SASL_SSL` listener takes only that.
+    ssl_client_auth: String = key("ssl.client.auth", "none").bound(CLIENT_AUTH);
     /// PEM files with the certificate chain of this broker and its private key, in one file or several. They
     /// are read again when they change.
     ssl_keystore_location: Option<Vec<String>> = unset("ssl.keystore.location");
     /// The format of these files.
-    _: String = key("ssl.keystore.type", "PEM").bound(Bound::OneOf(&["PEM"])).no_effect(PEM_ONLY);
+    _: String = key("ssl.keystore.type", "PEM").no_effect(PEM_ONLY);
+    /// How the subject of a client's certificate becomes a user name: `RULE:pattern/replacement/[LU]` or
+    /// `DEFAULT`, separated by commas. The first rule that matches counts. Can be set for one listener.
+    ssl_principal_mapping_rules: String = key("ssl.principal.mapping.rules", "DEFAULT");
+    /// A PEM file with the authorities of client certificates. It is read again when it changes. Can be set
+    /// for one listener.
+    ssl_truststore_location: Option<String> = unset("ssl.truststore.location");
+    /// The format of this file.
+    _: String = key("ssl.truststore.type", "PEM").no_effect(PEM_ONLY);
     /// The share of a core that each pipeline thread may use, in percent, even if the core is otherwise
     /// idle. Not a key of Kafka's.
     streams_cpu_percent: i32 = key("streams.cpu.percent", "100").between(1, 100);

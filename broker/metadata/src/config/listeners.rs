@@ -15,9 +15,56 @@ pub struct Listener {
     pub advertise: Option<HostPort>,
     pub is_encrypted: bool,
     pub needs_login: bool,
+    /// Set if clients are asked for a certificate.
+    pub client_auth: Option<ClientAuth>,
+}
+
+/// How a listener authenticates clients by their certificates.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ClientAuth {
+    /// Whether a client without a certificate is refused.
+    pub is_required: bool,
+    /// `ssl.truststore.location`.
+    pub truststore: String,
+    /// `ssl.principal.mapping.rules`; none if the user is that of a SASL login.
+    pub mapping_rules: Option<String>,
+}
+
+impl Listener {
+    /// Whether a client can be `User:ANONYMOUS`.
+    pub fn admits_anonymous(&self) -> bool {
+        !self.needs_login && !self.client_auth.as_ref().is_some_and(|it| it.is_required)
+    }
 }
 
 impl BrokerConfig {
+    /// How the HTTPS ports authenticate clients by their certificates, if they do.
+    pub fn http_client_auth(&self) -> Result<Option<ClientAuth>, ConfigError> {
+        const KEY: &str = "http.ssl.client.auth";
+        let mode = self.http_ssl_client_auth.as_str();
+        if mode != "none" && !self.http_ssl_enable {
+            let rule = "it needs http.ssl.enable=true".to_owned();
+            return Err(ConfigError::Value { name: KEY, value: mode.to_owned(), rule });
+        }
+        let truststore = self.ssl_truststore_location.as_deref();
+        client_auth(KEY, mode, truststore, Some(&self.ssl_principal_mapping_rules))
+    }
+
+    /// For a listener with TLS. As in Kafka, one with SASL ignores `ssl.client.auth` without its prefix
+    /// (KIP-684).
+    fn client_auth_of(
+        &self,
+        name: &str,
+        has_sasl: bool,
+    ) -> Result<Option<ClientAuth>, ConfigError> {
+        const KEY: &str = "ssl.client.auth";
+        let own = |key| self.settings.of_listener(name, key);
+        let mode = own(KEY).unwrap_or(if has_sasl { "none" } else { &self.ssl_client_auth });
+        let truststore = own("ssl.truststore.location").or(self.ssl_truststore_location.as_deref());
+        let rules = own("ssl.principal.mapping.rules").unwrap_or(&self.ssl_principal_mapping_rules);
+        client_auth(KEY, mode, truststore, (!has_sasl).then_some(rules))
+    }
+
     /// All listeners, at least one.
     pub fn listeners(&self) -> Result<Vec<Listener>, ConfigError> {
         let refuse = |name, value: &str, rule: String| ConfigError::Value {
@@ -85,17 +132,54 @@ impl BrokerConfig {
                 name: name.to_owned(),
                 is_encrypted,
                 needs_login,
+                client_auth: if is_encrypted {
+                    self.client_auth_of(name, needs_login)?
+                } else {
+                    None
+                },
             });
         }
         if let Some(name) = advertised.keys().next() {
             let rule = "listeners has no listener of this name".to_owned();
             return Err(refuse("advertised.listeners", name, rule));
         }
+        // A misspelled name would leave a listener open.
+        for (name, key) in self.settings.listener_keys() {
+            let is_named = |other: &String| other.to_lowercase() == *name;
+            if !listeners.iter().any(|it| it.is_encrypted && is_named(&it.name))
+                && !self.controller_listener_names.iter().flatten().any(is_named)
+            {
+                let rule = "listeners has no listener of this name that uses TLS".to_owned();
+                return Err(refuse(key, &format!("listener.name.{name}"), rule));
+            }
+        }
         if listeners.is_empty() {
             return Err(refuse("listeners", "", "a broker needs a listener".to_owned()));
         }
         Ok(listeners)
     }
+}
+
+/// `mode` is the value of the key `name`.
+fn client_auth(
+    name: &'static str,
+    mode: &str,
+    truststore: Option<&str>,
+    mapping_rules: Option<&str>,
+) -> Result<Option<ClientAuth>, ConfigError> {
+    if mode == "none" {
+        return Ok(None);
+    }
+    // Kafka would trust the public authorities, from which anybody gets a certificate.
+    let truststore = truststore.filter(|path| !path.is_empty()).ok_or_else(|| {
+        let rule = "it needs ssl.truststore.location".to_owned();
+        ConfigError::Value { name, value: mode.to_owned(), rule }
+    })?;
+    Ok(Some(ClientAuth {
+        is_required: mode == "required",
+        truststore: truststore.to_owned(),
+        mapping_rules: mapping_rules.map(str::to_owned),
+    }))
 }
 
 /// The parts of `NAME://HOST:PORT`.
@@ -159,8 +243,45 @@ mod tests {
     }
 
     #[test]
+    fn listener_overrides_client_auth_and_sasl_needs_the_prefix() {
+        let all = listeners(&[
+            "listeners=SSL://:1,OUT://:2,SASL_SSL://:3,BOTH://:4,PLAINTEXT://:5",
+            "listener.security.protocol.map=SSL:SSL,OUT:SSL,SASL_SSL:SASL_SSL,BOTH:SASL_SSL,PLAINTEXT:PLAINTEXT",
+            "ssl.client.auth=required",
+            "ssl.truststore.location=all.pem",
+            "listener.name.out.ssl.client.auth=requested",
+            "listener.name.OUT.ssl.truststore.location=out.pem",
+            "listener.name.out.ssl.principal.mapping.rules=RULE:a/b/",
+            "listener.name.both.ssl.client.auth=required",
+        ]);
+        let auth = |is_required, truststore: &str, rules: Option<&str>| {
+            let (truststore, mapping_rules) = (truststore.to_owned(), rules.map(str::to_owned));
+            Some(ClientAuth { is_required, truststore, mapping_rules })
+        };
+        let expected = [
+            auth(true, "all.pem", Some("DEFAULT")),
+            auth(false, "out.pem", Some("RULE:a/b/")),
+            None,
+            auth(true, "all.pem", None),
+            None,
+        ];
+        assert_eq!(all.unwrap().into_iter().map(|it| it.client_auth).collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn environment_sets_a_key_for_one_listener() {
+        let variable = "VLTAVA_LISTENER_NAME_SASL_SSL_SSL_CLIENT_AUTH".to_owned();
+        let settings = Settings::collect(None, [(variable, "required".to_owned())], &[]).unwrap();
+        assert_eq!(settings.settings.of_listener("SASL_SSL", "ssl.client.auth"), Some("required"));
+    }
+
+    #[test]
     fn errors_name_their_key() {
         for (set, key) in [
+            ("listener.name.typo.ssl.client.auth=required", "listener.name.typo"),
+            ("listener.name.plaintext.ssl.client.auth=required", "uses TLS"),
+            ("listener.name.plaintext.num.partitions=1", "listener.name.plaintext.num.partitions"),
+            ("http.ssl.client.auth=required", "http.ssl.enable"),
             ("listeners=IN://127.0.0.1:9092", "listeners"),
             ("listeners=PLAINTEXT", "listeners"),
             ("listeners=PLAINTEXT://127.0.0.1:1,PLAINTEXT://127.0.0.1:2", "listeners"),

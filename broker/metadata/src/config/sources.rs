@@ -7,7 +7,7 @@ use vltava_protocol::properties;
 
 use super::broker::{BROKER_KEYS, broker_key};
 use super::key::{ConfigError, ConfigKey};
-use super::settings::Settings;
+use super::settings::{LISTENER_KEYS, Settings};
 use super::unsupported::missing_feature;
 
 /// The prefix of an environment variable that sets a key.
@@ -71,8 +71,8 @@ impl Settings {
             if !variable.starts_with(ENVIRONMENT_PREFIX) {
                 continue;
             }
-            match BROKER_KEYS.iter().find(|key| key.environment() == variable) {
-                Some(key) => settings.set(key.name, &value, &variable)?,
+            match key_of_variable(&variable) {
+                Some(name) => settings.set(&name, &value, &variable)?,
                 None => collected.ignored.push(variable),
             }
         }
@@ -111,6 +111,7 @@ impl Settings {
             let reason = format!("{}: {text}", name.escape_debug());
             return Err(SettingsError::Syntax { origin: origin.to_owned(), reason });
         }
+        let (listener, name) = split_listener(name);
         let key: &'static ConfigKey = broker_key(name).ok_or_else(|| {
             refuse(ConfigError::Unknown { scope: "broker", name: name.escape_debug().to_string() })
         })?;
@@ -118,9 +119,32 @@ impl Settings {
             return Err(refuse(ConfigError::NotSettable { name: key.name, reason }));
         }
         let value = key.normalize(value).map_err(refuse)?;
-        self.insert(key.name, value);
+        match listener {
+            Some(listener) => self.insert_for(listener, key.name, value),
+            None => self.insert(key.name, value),
+        }
         Ok(())
     }
+}
+
+/// Splits `listener.name.NAME.KEY` into the listener and the key, if that key can be set for one listener.
+fn split_listener(name: &str) -> (Option<&str>, &str) {
+    match name.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.')) {
+        Some((listener, key)) if LISTENER_KEYS.contains(&key) => (Some(listener), key),
+        _ => (None, name),
+    }
+}
+
+/// The key that an environment variable sets.
+fn key_of_variable(variable: &str) -> Option<String> {
+    if let Some(key) = BROKER_KEYS.iter().find(|key| key.environment() == variable) {
+        return Some(key.name.to_owned());
+    }
+    let rest = variable.strip_prefix(ENVIRONMENT_PREFIX)?.strip_prefix("LISTENER_NAME_")?;
+    LISTENER_KEYS.iter().find_map(|key| {
+        let listener = rest.strip_suffix(&key.to_uppercase().replace('.', "_"))?;
+        Some(format!("listener.name.{}.{key}", listener.strip_suffix('_')?))
+    })
 }
 
 /// The keys and values of a file.

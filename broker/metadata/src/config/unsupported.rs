@@ -158,7 +158,6 @@ pub static READ_ONLY_KEYS: &[&str] = &[
     "socket.connection.setup.timeout.ms",
     "ssl.allow.dn.changes",
     "ssl.allow.san.changes",
-    "ssl.principal.mapping.rules",
     "telemetry.max.bytes",
     "transaction.two.phase.commit.enable",
 ];

@@ -28,6 +28,7 @@ impl BrokerConfig {
             lookup_from.get(key.name).or(key.default).map(str::to_owned)
         })?;
         config.listeners()?;
+        config.http_client_auth()?;
         config.super_user_names()?;
         config.worker_allow_list()?;
         Ok(config)
