@@ -7,6 +7,7 @@ macro_rules! served_requests {
             $row;
             AddOffsetsToTxn: AddOffsetsToTxnRequest,
             AddPartitionsToTxn: AddPartitionsToTxnRequest,
+            AlterClientQuotas: AlterClientQuotasRequest,
             AlterConfigs: AlterConfigsRequest,
             AlterPartitionReassignments: AlterPartitionReassignmentsRequest,
             AlterShareGroupOffsets: AlterShareGroupOffsetsRequest,

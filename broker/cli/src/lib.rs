@@ -24,6 +24,7 @@ pub mod output;
 pub mod pipeline;
 pub mod produce;
 pub mod progress;
+pub mod quota;
 pub mod schema;
 pub mod serve;
 pub mod settings;
@@ -117,6 +118,9 @@ enum Command {
     /// Show and change what users may do.
     #[command(subcommand)]
     Acl(acl::AclCommand),
+    /// Set, delete, list and explain the quotas of users, client ids and addresses.
+    #[command(subcommand)]
+    Quota(quota::QuotaCommand),
     /// Check whether a broker is healthy.
     Health(health::HealthArgs),
     /// Inspect and repair the log files of a data directory.
@@ -301,6 +305,7 @@ pub fn main_with(test: serve::TestSetup) -> ExitCode {
         Command::Txn(command) => run(txn::run(command)),
         Command::Schema(command) => run(schema::run(command)),
         Command::Mirror(args) => run(mirror::run(args)),
+        Command::Quota(command) => run(quota::run(command)),
         Command::User(command) => run(user::run(command)),
         Command::Acl(command) => run(acl::run(command)),
         Command::Health(args) => run(health::run(args)),

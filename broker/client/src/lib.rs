@@ -18,6 +18,7 @@ mod error_text;
 pub mod group;
 pub mod http;
 mod producer;
+pub mod quotas;
 pub mod security;
 pub mod stream;
 mod throttle;

@@ -12,6 +12,7 @@ pub mod group_report;
 pub mod health;
 pub mod mirror;
 pub mod overview;
+pub mod quotas;
 pub mod rules;
 pub mod schemas;
 pub mod stats;

@@ -27,6 +27,7 @@ mod jumps;
 mod nodes;
 mod placement;
 mod queues;
+mod quotas;
 mod rejects;
 mod rule;
 mod schemas;
@@ -182,6 +183,7 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
         found.extend(workers::pipeline(pipeline, commands));
     }
     found.extend(all_clients(nodes).iter().flat_map(|it| clients::client(it, commands)));
+    found.extend(quotas::throttled(nodes, commands));
     found.extend(schemas::all(nodes, commands));
     found.extend(placement::apart_inputs(nodes, commands));
     found.extend(nodes::cluster(nodes, down, commands));

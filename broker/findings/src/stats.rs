@@ -10,6 +10,7 @@ use std::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 
 use crate::health::HealthProblem;
+use crate::quotas::ThrottledClient;
 use crate::schemas::SchemaStats;
 use crate::workers::{PipelineWorker, WorkerCalls};
 
@@ -50,6 +51,8 @@ pub struct NodeStats {
     pub pipelines: Vec<PipelineStats>,
     /// The clients whose records are refused, and those with the most traffic.
     pub clients: Vec<ClientStats>,
+    /// The clients that quotas have delayed most.
+    pub throttled: Vec<ThrottledClient>,
     /// Topics in which one partition has far more than its share.
     pub uneven: Vec<UnevenTopic>,
     /// Transactions that this node coordinates and that have been open for a long time, the oldest first.

@@ -23,6 +23,7 @@ use crate::context::{Answer, FallibleAnswer, RequestContext, Shared};
 mod acls;
 pub mod add_offsets_to_txn;
 pub mod add_partitions_to_txn;
+pub mod alter_client_quotas;
 pub mod alter_configs;
 pub mod alter_partition_reassignments;
 pub mod alter_share_group_offsets;
@@ -222,6 +223,7 @@ pub static HANDLERS: &[Handler] = &[
     exclusive!(get_telemetry_subscriptions),
     exclusive!(push_telemetry).up_to(NAMES_BYTES_MAX),
     exclusive!(describe_client_quotas),
+    exclusive!(alter_client_quotas),
     // It may carry a schema, in which each byte can need an escape.
     exclusive!(describe_cluster).up_to(NAMES_BYTES_MAX),
     exclusive!(describe_topic_partitions).up_to(LIST_BYTES_MAX),

@@ -29,6 +29,7 @@ pub mod follow;
 mod internal;
 mod partitions;
 pub mod placement;
+pub mod quotas;
 mod reassign;
 pub mod security;
 pub mod statements;

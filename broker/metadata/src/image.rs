@@ -24,6 +24,7 @@ use crate::config::broker::HostPort;
 use crate::config::layers::{Layers, Overrides};
 use crate::config::resource::{self, ResourceKind};
 use crate::config::settings::Settings;
+use crate::quotas::{QuotaEntity, QuotaValues, Quotas};
 use crate::security::acl::{AclBinding, AclRules};
 use crate::security::credentials::{Secret, User};
 use crate::statements::{self, Statements};
@@ -316,6 +317,7 @@ pub struct MetadataImage {
     /// The secret from which the salts of unknown users are derived; empty before the first user.
     pub login_secret: Secret,
     pub acls: Arc<AclRules>,
+    pub quotas: Arc<Quotas>,
     /// The SQL pipelines.
     pub statements: Arc<Statements>,
     pub workers: Arc<Workers>,
@@ -350,6 +352,7 @@ impl Default for MetadataImage {
             users: Arc::default(),
             login_secret: Secret::default(),
             acls: Arc::default(),
+            quotas: Arc::default(),
             statements: Arc::default(),
             workers: Arc::default(),
             audit: Arc::default(),
@@ -507,6 +510,7 @@ impl MetadataImage {
             MetadataRecord::User { name, credentials } => self.set_user(name, User { credentials }),
             MetadataRecord::LoginSecret(secret) => self.login_secret = secret,
             MetadataRecord::Acls { removed, added } => self.change_acls(&removed, added),
+            MetadataRecord::Quota { entity, values } => self.set_quotas(entity, values),
             MetadataRecord::Statement { name, state } => {
                 statements::apply(&mut self.statements, name, state.map(|state| *state));
             }
@@ -563,6 +567,12 @@ impl MetadataImage {
         }
         for rule in added {
             acls.insert(rule);
+        }
+    }
+
+    fn set_quotas(&mut self, entity: QuotaEntity, values: QuotaValues) {
+        if self.quotas.get(&entity) != Some(&values) {
+            Arc::make_mut(&mut self.quotas).set(entity, values);
         }
     }
 

@@ -13,6 +13,7 @@ pub mod config;
 pub mod decide;
 pub mod image;
 pub mod live_config;
+pub mod quotas;
 pub mod records;
 pub mod security;
 mod sharded;

@@ -19,6 +19,7 @@ use super::version::ClusterVersion;
 use crate::audit::Event;
 use crate::config::broker::HostPort;
 use crate::config::resource::ResourceKind;
+use crate::quotas::{QuotaEntity, QuotaValues};
 use crate::security::acl::AclBinding;
 use crate::security::credentials::{ScramCredential, Secret};
 use crate::statements::Statement;
@@ -128,6 +129,8 @@ pub enum MetadataRecord {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         added: Vec<AclBinding>,
     },
+    /// Replaces all quotas of a user, client id or address.
+    Quota { entity: QuotaEntity, values: QuotaValues },
     /// The complete state of a SQL pipeline. Without one, it is gone.
     Statement { name: String, state: Option<Box<Statement>> },
     /// The complete state of a worker. Without one, it is deleted.

@@ -21,7 +21,7 @@ impl MetadataImage {
     /// The approximate number of records in [`MetadataImage::snapshot`].
     pub fn snapshot_len(&self) -> usize {
         let others = self.brokers.len() + self.resource_configs.len() + self.users.len();
-        let others = others + self.audit.len();
+        let others = others + self.audit.len() + self.quotas.len();
         self.topic_count() + self.statements.len() + self.workers.len() + others
     }
 
@@ -81,7 +81,11 @@ impl MetadataImage {
             name: name.clone(),
             state: Some(Worker::clone(state)),
         });
-        let access = secret.chain(users).chain(acls).chain(workers);
+        let quotas = self.quotas.entries().map(|(entity, values)| MetadataRecord::Quota {
+            entity: entity.clone(),
+            values: values.clone(),
+        });
+        let access = secret.chain(users).chain(acls).chain(quotas).chain(workers);
         // After the rights and the pauses, so that a node that has only a part starts nothing too early.
         let statements = self.statements.iter().map(|(name, state)| MetadataRecord::Statement {
             name: name.clone(),

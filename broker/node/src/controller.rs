@@ -51,6 +51,7 @@ use crate::peers::request::PeerError;
 
 pub mod follower;
 pub mod producer_ids;
+mod quotas;
 mod reconcile;
 mod schemas;
 mod statements;

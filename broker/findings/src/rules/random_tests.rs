@@ -40,6 +40,7 @@ const HARMLESS: &[&str] = &[
     "vltava log repair ",
     "vltava pipeline describe ",
     "vltava pipeline resume ",
+    "vltava quota explain ",
     "vltava schema list",
     "vltava schema show ",
     "vltava topic alter --config placement.follows=",

@@ -166,6 +166,8 @@ rules! {
          last day.",
     GroupRebalancing [Info]:
         "One client joins and leaves a group repeatedly, and each time causes a rebalance.",
+    ClientThrottled [Info]:
+        "A quota has delayed a client within the last minute, by at least a second in total.",
     TimestampsWrong [Info]:
         "The timestamps of a producer are consistently wrong: too old, in the future, or in \
          seconds.",

@@ -130,6 +130,11 @@ config_table! {
     _: Vec<String> = key("controller.quorum.bootstrap.servers", "").no_effect(PEERS);
     /// The ids and the addresses of Kafka's controllers.
     _: Vec<String> = key("controller.quorum.voters", "").no_effect(PEERS);
+    /// How many windows of `controller_mutation_rate` a client may use at once.
+    controller_quota_window_num: i32 = key("controller.quota.window.num", "11").at_least(1);
+    /// The length of such a window.
+    controller_quota_window_size_seconds: i32 =
+        key("controller.quota.window.size.seconds", "1").at_least(1);
     /// Replicas per partition of new topics, unless their creation says otherwise. If this is not set, a
     /// cluster makes one per node, up to 3.
     default_replication_factor: i32 = key("default.replication.factor", "1").at_least(1);
@@ -345,6 +350,9 @@ config_table! {
         .at_least(0)
         .cluster_wide()
         .no_effect(ALL_AT_ONCE);
+    /// The most new connections of Kafka clients per second. Further ones wait.
+    max_connection_creation_rate: i32 =
+        key("max.connection.creation.rate", "2147483647").at_least(0).cluster_wide();
     /// The most connections. Further ones wait until others are closed.
     max_connections: i32 = key("max.connections", "2147483647").at_least(0).cluster_wide();
     /// The most connections from one address. Further ones are closed.
@@ -412,6 +420,10 @@ config_table! {
     queued_max_request_bytes: i64 = key("queued.max.request.bytes", "-1");
     /// How many requests may wait for threads.
     _: i32 = key("queued.max.requests", "500").no_effect(BUFFERS);
+    /// How many windows of an unused quota a client may save up, and use at once.
+    quota_window_num: i32 = key("quota.window.num", "11").at_least(1);
+    /// The length of such a window. A new client starts with one, and a Fetch response holds at most one.
+    quota_window_size_seconds: i32 = key("quota.window.size.seconds", "1").at_least(1);
     /// How much a replica fetches of a partition at once.
     _: i32 = key("replica.fetch.max.bytes", "1048576").no_effect(SENT);
     /// How long a replica waits for new records.

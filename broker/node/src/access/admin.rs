@@ -5,6 +5,7 @@ use std::ops::Range;
 use vltava_client::security::random;
 use vltava_metadata::config::resource::ResourceKind;
 use vltava_metadata::decide::configs::{ConfigChange, ConfigTarget};
+use vltava_metadata::decide::quotas::QuotaChange;
 use vltava_metadata::decide::security::{AclFilter, CredentialChanges};
 use vltava_metadata::decide::{
     ControlError, CreatedTopic, MorePartitions, NewTopic, Reassignment, TopicRef, workers,
@@ -198,6 +199,17 @@ impl Access {
         let (secret, super_users) =
             (Secret(random::<32>().to_vec()), &self.node.policy.super_users);
         let alter = |changes| self.controller().alter_users(changes, secret, super_users);
+        change_each(changes, may, alter).await
+    }
+
+    /// Changes the quotas of users, client ids and addresses, each on its own.
+    pub async fn alter_quotas(
+        self,
+        changes: Vec<QuotaChange>,
+        validate_only: bool,
+    ) -> Vec<Result<(), ControlError>> {
+        let may = |_: &QuotaChange| self.check(Operation::AlterConfigs, Resource::Cluster);
+        let alter = |changes| self.controller().alter_quotas(changes, validate_only);
         change_each(changes, may, alter).await
     }
 

@@ -1,5 +1,6 @@
 //! A valid request of every API, for a topic and a group of the same name.
 
+use kafka_protocol::messages::alter_client_quotas_request::{EntityData, EntryData};
 use kafka_protocol::messages::alter_user_scram_credentials_request::ScramCredentialDeletion;
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
@@ -22,10 +23,11 @@ use kafka_protocol::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
 use kafka_protocol::messages::{
-    AlterConfigsRequest, AlterPartitionReassignmentsRequest, AlterUserScramCredentialsRequest,
-    CreateAclsRequest, CreatePartitionsRequest, DeleteAclsRequest, DeleteGroupsRequest,
-    DeleteTopicsRequest, DescribeAclsRequest, DescribeClientQuotasRequest, DescribeConfigsRequest,
-    DescribeGroupsRequest, DescribeLogDirsRequest, DescribeProducersRequest, DescribeQuorumRequest,
+    AlterClientQuotasRequest, AlterConfigsRequest, AlterPartitionReassignmentsRequest,
+    AlterUserScramCredentialsRequest, CreateAclsRequest, CreatePartitionsRequest,
+    DeleteAclsRequest, DeleteGroupsRequest, DeleteTopicsRequest, DescribeAclsRequest,
+    DescribeClientQuotasRequest, DescribeConfigsRequest, DescribeGroupsRequest,
+    DescribeLogDirsRequest, DescribeProducersRequest, DescribeQuorumRequest,
     DescribeTopicPartitionsRequest, DescribeUserScramCredentialsRequest, ElectLeadersRequest,
     FindCoordinatorRequest, GroupId, HeartbeatRequest, IncrementalAlterConfigsRequest,
     InitProducerIdRequest, JoinGroupRequest, LeaveGroupRequest, ListConfigResourcesRequest,
@@ -98,6 +100,7 @@ pub(super) const ROWS: &[Row] = &[
     Row { key: 46, needs: &[DESCRIBE_CLUSTER], call: list_partition_reassignments },
     Row { key: 47, needs: &[DELETE_GROUP, READ_TOPIC], call: offset_delete },
     Row { key: 48, needs: &[(CLUSTER, DESCRIBE_CONFIGS, 31)], call: describe_client_quotas },
+    Row { key: 49, needs: &[(CLUSTER, ALTER_CONFIGS, 31)], call: alter_client_quotas },
     Row { key: 50, needs: &[DESCRIBE_CLUSTER], call: describe_user_scram_credentials },
     Row { key: 51, needs: &[ALTER_CLUSTER], call: alter_user_scram_credentials },
     Row { key: 55, needs: &[DESCRIBE_CLUSTER], call: describe_quorum },
@@ -398,6 +401,14 @@ fn offset_delete(client: &mut RawClient, name: &str) -> Tested<Vec<i16>> {
 
 fn describe_client_quotas(client: &mut RawClient, _: &str) -> Tested<Vec<i16>> {
     Ok(vec![client.call(1, &DescribeClientQuotasRequest::default())?.error_code])
+}
+
+fn alter_client_quotas(client: &mut RawClient, name: &str) -> Tested<Vec<i16>> {
+    let user = EntityData::default().with_entity_type(text("user"));
+    let entry = EntryData::default().with_entity(vec![user.with_entity_name(Some(text(name)))]);
+    let response =
+        client.call(1, &AlterClientQuotasRequest::default().with_entries(vec![entry]))?;
+    Ok(response.entries.iter().map(|entry| entry.error_code).collect())
 }
 
 fn describe_user_scram_credentials(client: &mut RawClient, _: &str) -> Tested<Vec<i16>> {

@@ -1,0 +1,21 @@
+//! Changes of client quotas.
+
+use vltava_metadata::decide::ControlError;
+use vltava_metadata::decide::quotas::{self, QuotaChange};
+
+use super::{Controller, answers_only};
+
+impl Controller {
+    /// Changes the quotas of entities, each on its own.
+    pub(crate) async fn alter_quotas(
+        &self,
+        changes: Vec<QuotaChange>,
+        validate_only: bool,
+    ) -> Vec<Result<(), ControlError>> {
+        if validate_only || changes.is_empty() {
+            return answers_only(quotas::alter(&self.image(), &changes));
+        }
+        let results = self.change(|image| quotas::alter(image, &changes)).await;
+        results.unwrap_or_else(|error| vec![Err(error); changes.len()])
+    }
+}
