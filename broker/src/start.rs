@@ -50,6 +50,7 @@ use vltava_node::peers::listener::PeerListener;
 use vltava_node::peers::tls::NodeTlsError;
 use vltava_node::pipelines::Pipelines;
 use vltava_node::registry::RegistryRuntime;
+use vltava_node::security::oauth::IdentityProvider;
 use vltava_node::security::tls::TlsError;
 use vltava_node::statements::StatementTasks;
 use vltava_node::telemetry::metrics::Metrics;
@@ -100,6 +101,8 @@ pub enum StartError {
     Lock(#[from] LockError),
     #[error("cannot use workers.truststore.location: {0}")]
     WorkerTruststore(String),
+    #[error("cannot accept tokens: {0}")]
+    Tokens(String),
     #[error("cannot use the data directory {}: {source}", dir.display())]
     Disk { dir: PathBuf, source: io::Error },
     #[error(transparent)]
@@ -316,6 +319,7 @@ async fn start_node(
         workers,
         validator: Validator::default(),
         policy,
+        identity_provider: IdentityProvider::start(&config).map_err(StartError::Tokens)?,
         live_config,
         cluster_id: cluster.id.clone(),
         clock,

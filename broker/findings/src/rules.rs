@@ -32,6 +32,7 @@ mod rejects;
 mod rule;
 mod schemas;
 mod space;
+mod tokens;
 mod waits;
 mod workers;
 
@@ -169,6 +170,7 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
         found.extend(node.problems.iter().filter_map(|problem| health(node, problem, commands)));
         found.extend(disks::filling(node.node, &node.disk, commands));
         found.extend(space::blocked(node));
+        found.extend(tokens::outage(node));
         found.extend(node.uneven.iter().map(|topic| uneven(topic, commands)));
         found.extend(node.transactions.iter().map(|it| transaction(it, commands)));
         let groups = node.groups.iter().filter(|group| group.kind != GroupKind::Pipeline);

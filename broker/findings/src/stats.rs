@@ -62,6 +62,20 @@ pub struct NodeStats {
     /// Its calls to workers, by name.
     pub workers: Vec<WorkerCalls>,
     pub schemas: SchemaStats,
+    pub provider_outage: Option<ProviderOutage>,
+}
+
+/// A node cannot fetch the identity provider's keys.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProviderOutage {
+    pub url: String,
+    /// Why the last attempt has failed.
+    pub reason: String,
+    /// The time since the first one has.
+    pub for_ms: i64,
+    /// The keys that the node has from before.
+    pub keys: u64,
 }
 
 /// The disk of a node.

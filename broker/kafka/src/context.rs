@@ -8,6 +8,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 #[cfg(feature = "otlp")]
 use std::sync::OnceLock;
+use std::time::Duration;
 
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -147,6 +148,8 @@ pub struct RequestContext {
     pub client: Arc<ClientConnection>,
     /// The connection's login, if its listener requires one.
     pub login: Option<Arc<Login>>,
+    /// When the login expires. The request must not return records that are written later.
+    pub session_end: Option<Instant>,
     /// The client's address.
     pub peer: SocketAddr,
     /// Completes when the server shuts down. For handlers that wait for a long time.
@@ -182,6 +185,11 @@ impl RequestContext {
     #[must_use]
     pub fn into_long(self) -> Self {
         Self { alarm: Arc::default(), is_long: true, ..self }
+    }
+
+    /// How long after its start the request may wait for records: `wanted`, but not beyond its session.
+    pub fn wait_max(&self, wanted: Duration) -> Duration {
+        self.session_end.map_or(wanted, |end| wanted.min(end.saturating_duration_since(self.begun)))
     }
 
     /// The counters of this API.

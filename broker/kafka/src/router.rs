@@ -1,7 +1,8 @@
 //! Routes the requests of one connection to their handlers.
 //!
 //! On a listener that requires a login, only the requests of the login pass until it is complete, one at a
-//! time. After it, each request checks that the user still exists with the same password.
+//! time. After it, each request checks that the login was not revoked, and that its session has not expired.
+//! An expired session may still re-authenticate (KIP-368).
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use vltava_metadata::config::listeners::Listener;
 use vltava_metadata::security::{Caller, Principal};
 use vltava_node::access::Access;
 use vltava_node::security::login::{
-    LoggedIn, Login, Mechanism, TOKEN_BYTES_MAX, UNAUTHENTICATED_BYTES_MAX,
+    LoggedIn, Login, Mechanism, Session, TOKEN_BYTES_MAX, UNAUTHENTICATED_BYTES_MAX,
 };
 use vltava_node::telemetry::metrics::clients::ClientTraffic;
 use vltava_protocol::api::ApiKey;
@@ -42,6 +43,8 @@ pub fn router(
         ),
         login: listener.needs_login.then(|| Arc::new(Login::new(mechanisms.clone()))),
         user: None,
+        is_logging_in: listener.needs_login,
+        session_end: None,
         shared: Arc::clone(&shared),
         peer,
         shutdown,
@@ -58,13 +61,19 @@ fn address_for(access: &Access, listener: &Listener, client: &ClientConnection) 
     listener.advertise.clone().unwrap_or_else(reached)
 }
 
-/// The mechanisms that a listener offers. PLAIN sends passwords in clear text, so except on loopback it needs
-/// TLS or an explicit setting.
+/// The mechanisms that a listener offers. PLAIN and OAUTHBEARER send secrets in clear text, so except on
+/// loopback they need TLS or an explicit setting.
 fn mechanisms(config: &BrokerConfig, listener: &Listener) -> Vec<Mechanism> {
     let is_private = listener.is_encrypted || listener.listen.ip().is_loopback();
-    let is_plain_allowed = is_private || config.settings.get("sasl.enabled.mechanisms").is_some();
+    let allows_clear_text = is_private || config.settings.get("sasl.enabled.mechanisms").is_some();
     let enabled = config.sasl_enabled_mechanisms.iter().filter_map(|name| Mechanism::named(name));
-    enabled.filter(|mechanism| is_plain_allowed || *mechanism != Mechanism::Plain).collect()
+    let has_issuer = config.sasl_oauthbearer_expected_issuer.is_some();
+    let is_offered = |mechanism: &Mechanism| match mechanism {
+        Mechanism::Scram(_) => true,
+        Mechanism::Plain => allows_clear_text,
+        Mechanism::OAuthBearer => allows_clear_text && has_issuer,
+    };
+    enabled.filter(is_offered).collect()
 }
 
 /// The service of one connection.
@@ -74,6 +83,9 @@ pub struct Router {
     login: Option<Arc<Login>>,
     /// Who has done it.
     user: Option<LoggedIn>,
+    /// Whether the login may have changed since `user` and `session_end` were taken from it.
+    is_logging_in: bool,
+    session_end: Option<Instant>,
     shared: Arc<Shared>,
     peer: Arc<ClientConnection>,
     shutdown: Shutdown,
@@ -96,7 +108,7 @@ enum Gate {
 
 impl Service for Router {
     fn request_bytes_max(&self, api_key: i16) -> usize {
-        if self.login.as_ref().is_some_and(|login| login.done().is_none()) {
+        if self.is_logging_in && self.login.as_ref().is_some_and(|it| it.session().is_none()) {
             let is_token = api_key == ApiKey::SaslAuthenticate as i16;
             return if is_token { TOKEN_BYTES_MAX } else { UNAUTHENTICATED_BYTES_MAX };
         }
@@ -160,20 +172,31 @@ impl Router {
         frame: &Bytes,
         idle: bool,
     ) -> Result<Gate, String> {
-        if self.user.is_none()
-            && let Some(logged_in) = login.done()
+        if self.is_logging_in
+            && let Some(Session { user, end }) = login.session()
         {
-            let principal = Principal::User(logged_in.name.clone());
-            let host = self.access.caller().host;
-            self.access = self.access.acting_as(Caller { principal, host });
-            self.traffic = None;
-            self.user = Some(logged_in);
+            (self.is_logging_in, self.session_end) = (false, end);
+            self.act_as(user);
         }
-        if let Some(user) = &self.user {
-            if user.is_valid(&self.access.login_metadata()) {
-                return Ok(Gate::Open);
+        let api_key = frame.first_chunk().map_or(-1, |key| i16::from_be_bytes(*key));
+        if let Some(user) = self.user.as_ref().filter(|_| !self.is_logging_in) {
+            if !user.is_valid(&self.access.login_metadata()) {
+                return Err(format!(
+                    "the {} of user {} is no longer valid",
+                    user.method(),
+                    user.name
+                ));
             }
-            return Err(format!("user {} was deleted, or its password has changed", user.name));
+            if api_key == ApiKey::SaslHandshake as i16 {
+                self.is_logging_in = true;
+            } else if self.session_end.is_some_and(|end| end <= Instant::now()) {
+                return Err(format!(
+                    "the session of user {} has expired with its token or connections.max.reauth.ms, \
+                     and the client has not re-authenticated",
+                    user.name
+                ));
+            }
+            return Ok(Gate::Open);
         }
         if !idle {
             // The requests of a login run one at a time.
@@ -191,12 +214,22 @@ impl Router {
             let context = self.context(handler, &head, traffic);
             return Ok(Gate::Token(Box::pin(sasl_authenticate::raw(context, frame.clone()))));
         }
-        let api_key = frame.first_chunk().map_or(-1, |key| i16::from_be_bytes(*key));
         if login.admits(api_key) {
             Ok(Gate::Open)
         } else {
             Err(format!("received a request with api key {api_key} before authentication"))
         }
+    }
+
+    /// Takes the user of a login. That of a re-authentication has the same name.
+    fn act_as(&mut self, logged_in: LoggedIn) {
+        if self.user.is_none() {
+            let principal = Principal::User(logged_in.name.clone());
+            let host = self.access.caller().host;
+            self.access = self.access.acting_as(Caller { principal, host });
+            self.traffic = None;
+        }
+        self.user = Some(logged_in);
     }
 
     /// The client's traffic counters. Unauthenticated clients count as `[other]`, so that they cannot fill
@@ -230,6 +263,7 @@ impl Router {
             connection: self.peer.connection,
             client: Arc::clone(&self.peer),
             login: self.login.clone(),
+            session_end: self.session_end,
             peer: self.peer.addr,
             shutdown: self.shutdown.clone(),
             session_turn: Arc::clone(&self.session_turn),

@@ -394,7 +394,7 @@ async fn login_expired(
         }
     }
     peer.revoked().await;
-    "the user was deleted, or its password has changed"
+    "the user was deleted, its password has changed, or the key of its token was withdrawn"
 }
 
 /// Configures an accepted socket, and returns its local address.

@@ -49,6 +49,7 @@ pub mod schema_decoder;
 pub mod schemas;
 pub mod share;
 pub mod statements;
+mod tokens;
 pub mod transaction;
 pub mod validation;
 mod workers;

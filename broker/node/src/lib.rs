@@ -23,6 +23,7 @@ use crate::partitions::Partitions;
 use crate::peers::Peers;
 use crate::pipelines::Pipelines;
 use crate::registry::RegistryRuntime;
+use crate::security::oauth::IdentityProvider;
 use crate::telemetry::metrics::Metrics;
 use crate::workers::Workers;
 
@@ -68,6 +69,8 @@ pub struct Node {
     pub validator: Validator,
     /// How this node authorizes callers.
     pub policy: Policy,
+    /// Verifies tokens, if clients may log in with them.
+    pub identity_provider: Option<IdentityProvider>,
     pub cluster_id: String,
     pub node_id: NodeId,
     #[cfg(feature = "otlp")]

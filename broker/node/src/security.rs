@@ -3,5 +3,6 @@
 
 mod logged_in;
 pub mod login;
+pub mod oauth;
 pub mod setup;
 pub mod tls;

@@ -5,14 +5,32 @@ use std::sync::Arc;
 
 use vltava_client::security::{ClientSecurity, random};
 use vltava_metadata::decide::security::CredentialChanges;
+use vltava_metadata::security::Principal;
 use vltava_metadata::security::credentials::{ITERATIONS, SALT_BYTES, ScramCredential, Secret};
 use vltava_node::Node;
 use vltava_protocol::scram::ScramMechanism;
 
 use super::StartError;
 
-/// Creates the user of `cluster.first.user.file`, if the cluster has no user.
+/// Creates the user of `cluster.first.user.file`, if the cluster has no user. Then warns about super users
+/// that only others can authenticate.
 pub(super) async fn create(node: &Arc<Node>) -> Result<(), StartError> {
+    create_if_missing(node).await?;
+    if node.identity_provider.is_some() && node.policy.is_enforced {
+        let (image, anonymous) = (node.follower.image(), Principal::Anonymous.name());
+        for user in &node.policy.super_users {
+            if user != anonymous && !image.users.contains_key(user) {
+                tracing::warn!(
+                    user,
+                    "a super user has no password: whoever gets a token with this name is a super user"
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn create_if_missing(node: &Arc<Node>) -> Result<(), StartError> {
     let has_users = !node.follower.image().users.is_empty();
     if has_users && !node.policy.is_enforced {
         tracing::warn!(

@@ -150,6 +150,10 @@ pub(super) fn serve(
             of_users.sessions.follow(image);
         }
     });
+    if let Some(provider) = &node.identity_provider {
+        let (shared, follower) = (shared.clone(), node.follower.clone());
+        provider.subscribe(move || shared.sessions.follow(&follower.image()));
+    }
     let limits = move |config: &BrokerConfig| Limits {
         connections_max: at_most(config.max_connections).min(descriptors),
         connections_per_ip_max: at_most(config.max_connections_per_ip),

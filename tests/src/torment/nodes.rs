@@ -16,9 +16,11 @@ use crate::harness::{BrokerOptions, Cluster, Failed, PeerProxy, Tested, paths};
 const OUTAGE: Duration = watchdog::STALL.saturating_add(Duration::from_secs(15));
 
 /// Mostly shorter times than the defaults, so that a lost member or a compaction takes less than a stall.
-const SETTINGS: [(&str, &str); 12] = [
+const SETTINGS: [(&str, &str); 13] = [
     // All nodes and clients share one machine, which may be busy.
     ("cluster.node.timeout.ms", "3000"),
+    // Clients re-authenticate under load, and during the faults.
+    ("connections.max.reauth.ms", "30000"),
     ("group.consumer.heartbeat.interval.ms", "1000"),
     ("group.consumer.min.heartbeat.interval.ms", "1000"),
     ("group.consumer.min.session.timeout.ms", "10000"),

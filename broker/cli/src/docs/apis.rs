@@ -35,7 +35,8 @@ last column includes versions that Kafka still marks as unstable.
 ## Not served
 
 Many of these are used only between Kafka's own brokers and controllers. The others belong to
-[features that are missing](../../README.md#what-works-and-what-is-missing).
+[features that are missing](../../README.md#what-works-and-what-is-missing). Delegation tokens and streams
+groups are [not supported](../develop/clients.md#not-supported), and neither is Kerberos.
 
 {missing}"
     );

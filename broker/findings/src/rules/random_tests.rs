@@ -22,6 +22,7 @@ const GROUPS: usize = 16;
 /// The beginnings of commands that lose nothing, unless they have one of [`LOSING_OPTIONS`]. Before you add
 /// one, imagine that somebody runs it from an alert, without reading the text around it.
 const HARMLESS: &[&str] = &[
+    "curl --verbose ",
     "df ",
     "dmesg ",
     "du ",

@@ -90,6 +90,9 @@ rules! {
         "Partitions have no leader, so clients cannot use them.",
     NodeProblem [Critical, Warning]:
         "A node reports a problem on `/health` that no other rule covers.",
+    IdentityProviderUnavailable [Critical, Warning]:
+        "A node cannot fetch the identity provider's keys. Tokens with a key that it does not have \
+         cannot be verified.",
     NodeCatchingUp [Info]:
         "A node is up, but some of its replicas are not in sync.",
     RegistryNotLoaded [Critical]:

@@ -64,7 +64,11 @@ pub async fn start(cx: RequestContext, body: Bytes) -> Stage {
     match begin(cx, body).await {
         Err(reply) => Stage::Done(reply),
         Ok(Begun { fetch, reads, is_enough }) => Stage::Ordered(Box::pin(async move {
-            let reads = if is_enough { reads } else { fetch.permitted(fetch.wait().await) };
+            let reads = if is_enough {
+                reads
+            } else {
+                fetch.permitted(fetch.wait_within_session(reads).await)
+            };
             let reads = warmed(reads).await;
             fetch.answer(reads)
         })),
@@ -175,7 +179,7 @@ impl Fetch {
                 .filter(|rack| cx.api_version >= RACK_FROM && !rack.is_empty()),
             max_bytes,
             min_bytes: size(request.min_bytes).min(max_bytes),
-            deadline: (wait > 0).then(|| cx.begun + Duration::from_millis(wait)),
+            deadline: (wait > 0).then(|| cx.begun + cx.wait_max(Duration::from_millis(wait))),
             _turn: turn,
             cx,
         })
@@ -223,6 +227,13 @@ impl Fetch {
                 _ => 0,
             })
             .sum()
+    }
+
+    /// Like [`Fetch::wait`], but falls back to the `first` reads if the login has expired. A client that
+    /// reads no responses can delay the wait at will.
+    async fn wait_within_session(&self, first: Vec<PartitionRead>) -> Vec<PartitionRead> {
+        let reads = self.wait().await;
+        if self.cx.session_end.is_some_and(|end| end <= Instant::now()) { first } else { reads }
     }
 
     /// Waits until there is enough data, the client's timeout expires or the server shuts down.

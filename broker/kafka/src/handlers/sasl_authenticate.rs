@@ -1,13 +1,20 @@
-//! `SaslAuthenticate` (key 36), versions 0-2: a token of the login (KIP-152).
+//! `SaslAuthenticate` (key 36), versions 0-2: a message of the login (KIP-152).
 //!
 //! A failed login is `SASL_AUTHENTICATION_FAILED`, and the connection closes after a delay that slows down
-//! password guessing. The reason is logged, but not sent to the client. Sessions do not expire, so their
-//! lifetime is 0.
+//! password guessing. The reason is logged, but not sent to the client. From version 1, the last response has
+//! the lifetime of the session (KIP-368), which is 0 if it does not expire.
+//!
+//! Unlike in Kafka, a token that cannot be verified because the identity provider is down closes the
+//! connection without a response: clients retry after that, but give up after an error.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use vltava_node::security::login::{LoginError, Step};
+use tokio::time::Instant;
+use vltava_node::security::login::{
+    Bearer, INVALID_TOKEN, LoggedIn, Login, LoginError, Session, Step,
+};
+use vltava_node::security::oauth::TokenError;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::messages::{
@@ -21,64 +28,105 @@ use crate::context::RequestContext;
 /// Key and versions.
 pub const API: Api = Api::new(ApiKey::SaslAuthenticate, 0..=2);
 
+/// First version with the lifetime of the session.
+const LIFETIME_FROM: i16 = 1;
 /// The delay of the response to a failed login (`connection.failed.authentication.delay.ms`).
 const FAILURE_DELAY: Duration = Duration::from_millis(200);
+
+/// The server's message, and the lifetime of the session that it starts.
+type Accepted = (Vec<u8>, Option<Duration>);
 
 pub async fn handle(
     cx: &RequestContext,
     request: SaslAuthenticateRequest,
-) -> SaslAuthenticateResponse {
-    match authenticate(cx, &request.auth_bytes).await {
-        Ok(answer) => SaslAuthenticateResponse::default().with_auth_bytes(answer.into()),
-        Err(LoginError::State) => refuse(
-            cx,
-            ErrorCode::IllegalSaslState,
-            "SaslAuthenticate must follow SaslHandshake, and a connection can authenticate \
-                 only once",
-        ),
-        Err(_) => {
-            let text = "Authentication failed: Invalid username or password";
-            refuse(cx, ErrorCode::SaslAuthenticationFailed, text)
+) -> Result<SaslAuthenticateResponse, CloseCause> {
+    let failed = ErrorCode::SaslAuthenticationFailed;
+    let (code, text) = match authenticate(cx, &request.auth_bytes).await {
+        Ok((answer, lifetime)) => {
+            let lifetime = lifetime.filter(|_| cx.api_version >= LIFETIME_FROM);
+            return Ok(SaslAuthenticateResponse::default()
+                .with_auth_bytes(answer.into())
+                .with_session_lifetime_ms(lifetime.map_or(0, |it| it.as_millis() as i64)));
         }
-    }
-}
-
-fn refuse(cx: &RequestContext, code: ErrorCode, text: &'static str) -> SaslAuthenticateResponse {
+        Err(error @ LoginError::Token(TokenError::Unavailable)) => {
+            return Err(CloseCause::Login(error.to_string()));
+        }
+        Err(LoginError::State) => {
+            (ErrorCode::IllegalSaslState, "SaslAuthenticate must follow SaslHandshake")
+        }
+        Err(LoginError::Refused | LoginError::Token(_)) => (failed, INVALID_TOKEN),
+        Err(LoginError::Bearer | LoginError::AnotherUser) => {
+            (failed, "Authentication failed: Invalid OAUTHBEARER client first message")
+        }
+        Err(LoginError::DelegationToken) => {
+            (failed, "Authentication failed: delegation tokens are not supported")
+        }
+        Err(LoginError::UserChanged(_)) => {
+            (failed, "Cannot change principals during re-authentication")
+        }
+        Err(LoginError::Plain | LoginError::Password | LoginError::Scram(_)) => {
+            (failed, "Authentication failed: Invalid username or password")
+        }
+    };
     cx.count(code);
-    SaslAuthenticateResponse::default()
+    Ok(SaslAuthenticateResponse::default()
         .with_error_code(code.code())
-        .with_error_message(Some(StrBytes::from_static_str(text)))
+        .with_error_message(Some(StrBytes::from_static_str(text))))
 }
 
 /// Processes a token without a header, as after `SaslHandshake` 0. A failure closes the connection without a
 /// response.
 pub async fn raw(cx: RequestContext, token: Bytes) -> Stage {
     Stage::Done(match authenticate(&cx, &token).await {
-        Ok(answer) => Reply::Frame(ResponseFrame::of_token(&answer).into_frame_of()),
+        Ok((answer, _)) => Reply::Frame(ResponseFrame::of_token(&answer).into_frame_of()),
         Err(error) => Reply::Close(CloseCause::Login(error.to_string())),
     })
 }
 
-async fn authenticate(cx: &RequestContext, token: &[u8]) -> Result<Vec<u8>, LoginError> {
+async fn authenticate(cx: &RequestContext, message: &[u8]) -> Result<Accepted, LoginError> {
     let login = cx.login.as_ref().ok_or(LoginError::State)?;
     // The listener closes a connection that takes too long to log in.
     cx.await_first_user().await;
-    let step = login.take(token, &cx.login_metadata());
-    let done = match step {
-        Ok(Step::Answer(answer)) => Ok(answer),
+    let step = login.take(message, &cx.login_metadata());
+    let proved = match step {
+        Ok(Step::Challenge(challenge)) => return Ok((challenge, None)),
+        Ok(Step::Proved(user, answer)) => Ok((user, answer)),
         Ok(Step::Check(check)) => {
             let checked = run_cpu_bound(&cx.shared.password_checks, move || check.run()).await;
-            login.finish_plain(checked).map(|()| Vec::new())
+            checked.map(|user| (user, Vec::new())).ok_or(LoginError::Password)
         }
+        Ok(Step::Verify(bearer)) => verify(cx, &bearer).await.map(|user| (user, Vec::new())),
+        // Neither is an attempt to log in.
+        Err(error @ (LoginError::State | LoginError::Refused)) => return Err(error),
         Err(error) => Err(error),
     };
-    if let Some(logged_in) = login.done().filter(|_| done.is_ok()) {
-        cx.client.log_in();
-        cx.shared.sessions.add(logged_in, &cx.client);
+    match proved.and_then(|(user, answer)| Ok((answer, start_session(cx, login, user)?))) {
+        Ok(accepted) => Ok(accepted),
+        Err(error) => {
+            tracing::warn!(peer = %cx.peer, %error, "authentication failed");
+            tokio::time::sleep(FAILURE_DELAY).await;
+            login.refuse(error).map(|challenge| (challenge, None))
+        }
     }
-    if let Err(error) = &done {
-        tracing::warn!(peer = %cx.peer, %error, "authentication failed");
-        tokio::time::sleep(FAILURE_DELAY).await;
+}
+
+async fn verify(cx: &RequestContext, bearer: &Bearer) -> Result<LoggedIn, LoginError> {
+    let user = cx.verify_token(&bearer.token).await?;
+    if bearer.is_for(&user.name) { Ok(user) } else { Err(LoginError::AnotherUser) }
+}
+
+/// Completes the login, and returns the lifetime of its session.
+fn start_session(
+    cx: &RequestContext,
+    login: &Login,
+    user: LoggedIn,
+) -> Result<Option<Duration>, LoginError> {
+    let lifetime = user.session_lifetime(cx.config(), cx.clock().now());
+    login.finish(Session { user: user.clone(), end: lifetime.map(|it| Instant::now() + it) })?;
+    if cx.session_end.is_some() {
+        tracing::debug!(user = %user.name, peer = %cx.peer, "re-authenticated");
     }
-    done
+    cx.client.log_in();
+    cx.shared.sessions.add(user, &cx.client);
+    Ok(lifetime)
 }

@@ -104,7 +104,7 @@ async fn serve(
     let mut targets = member.targets(&session, acknowledgements);
     // A long request does not wait. The next one of its session is short, and does.
     let max_wait_ms = if cx.is_long { 0 } else { request.max_wait_ms };
-    let max_wait = Duration::from_millis(u64::try_from(max_wait_ms).unwrap_or(0));
+    let max_wait = cx.wait_max(Duration::from_millis(u64::try_from(max_wait_ms).unwrap_or(0)));
     let fetch = Fetch { cx, member: &member, intent, max_wait, had_acks };
     let lock_ms = fetch.acquire(&mut session, &mut targets).await?;
     if has_records(&targets) {

@@ -1,10 +1,16 @@
 //! The result of a login on any port: who the client is, and how it has proved that.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use vltava_metadata::MetadataImage;
+use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::security::credentials::{NameError, User, check_name};
 use vltava_protocol::ids::Timestamp;
+
+/// The longest session of a Kafka client with a token, however long the token is valid.
+const TOKEN_SESSION_MS_MAX: i64 = 3_600_000;
 
 /// An authenticated user.
 #[derive(Clone, Debug)]
@@ -18,8 +24,8 @@ pub struct LoggedIn {
 pub enum Proof {
     /// The user at the time of the login. If the metadata has another value by now, the password was changed.
     Password(Arc<User>),
-    /// A token of the identity provider.
-    Token { expires: Timestamp },
+    /// A token of the identity provider. The flag is set when the provider withdraws the token's key.
+    Token { expires: Timestamp, is_withdrawn: Arc<AtomicBool> },
 }
 
 impl LoggedIn {
@@ -43,6 +49,26 @@ impl LoggedIn {
         }
     }
 
+    /// How long a SASL session lasts that starts at the wall clock time `now` (KIP-368); `None` is forever.
+    pub fn session_lifetime(&self, config: &BrokerConfig, now: Timestamp) -> Option<Duration> {
+        let configured = Some(config.connections_max_reauth_ms).filter(|ms| *ms > 0);
+        let of_token = self.token_expiry().map(|expires| {
+            let min_ms = config.sasl_oauthbearer_session_min_ms.into();
+            expires.0.saturating_sub(now.0).clamp(min_ms, TOKEN_SESSION_MS_MAX)
+        });
+        let ms = configured.into_iter().chain(of_token).min()?;
+        Some(Duration::from_millis(ms.unsigned_abs()))
+    }
+
+    /// When the token expires, if the proof is one.
+    pub(super) fn token_expiry(&self) -> Option<Timestamp> {
+        if let Proof::Token { expires, .. } = self.proof { Some(expires) } else { None }
+    }
+
+    pub(super) fn is_key_withdrawn(&self) -> bool {
+        matches!(&self.proof, Proof::Token { is_withdrawn, .. } if is_withdrawn.load(Ordering::Relaxed))
+    }
+
     /// Whether the proof was not revoked since the login.
     pub fn is_valid(&self, image: &MetadataImage) -> bool {
         match &self.proof {
@@ -50,7 +76,7 @@ impl LoggedIn {
                 let known = image.users.get(&*self.name);
                 known.is_some_and(|known| Arc::ptr_eq(known, user) || known == user)
             }
-            Proof::Token { .. } => true,
+            Proof::Token { .. } => !self.is_key_withdrawn(),
         }
     }
 }

@@ -3,17 +3,22 @@
 //!
 //! ```text
 //! ApiVersions, a few times ─> SaslHandshake ─> SaslAuthenticate, once or twice ─> everything
+//!                                    ^                                               │
+//!                                    └───────────── if the session expires ──────────┘
 //! ```
 //!
 //! A request out of order closes the connection. All users have SCRAM credentials, and PLAIN passwords are
-//! checked against them, too. No message reveals whether a user exists.
+//! checked against them, too. No message reveals whether a user exists, or what is wrong with a token. A
+//! re-authentication (KIP-368) must have the same mechanism and the same user.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 use vltava_client::security::random;
 use vltava_metadata::MetadataImage;
 use vltava_metadata::security::credentials::{
@@ -23,11 +28,18 @@ use vltava_metadata::security::scram::{ClientFirst, ScramError, ScramExchange};
 use vltava_protocol::api::ApiKey;
 use vltava_protocol::scram::ScramMechanism;
 
+pub use self::bearer::{Bearer, INVALID_TOKEN};
 pub use super::logged_in::{LoggedIn, Proof};
+use super::oauth::TokenError;
+
+mod bearer;
 
 /// How many ApiVersions requests a client may send before the login. It may repeat the request after an
 /// error; one more is allowed to be safe.
 const VERSIONS_MAX: u8 = 3;
+/// The shortest time between two re-authentications of a connection. Kafka refuses an earlier one; here it
+/// waits.
+const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Requests before the login: tokens are the longest.
 pub const TOKEN_BYTES_MAX: usize = 64 << 10;
 pub const UNAUTHENTICATED_BYTES_MAX: usize = 4 << 10;
@@ -37,16 +49,22 @@ pub const UNAUTHENTICATED_BYTES_MAX: usize = 4 << 10;
 pub enum Mechanism {
     Plain,
     Scram(ScramMechanism),
+    OAuthBearer,
 }
 
 impl Mechanism {
-    pub const ALL: [Self; 3] =
-        [Self::Plain, Self::Scram(ScramMechanism::Sha256), Self::Scram(ScramMechanism::Sha512)];
+    pub const ALL: [Self; 4] = [
+        Self::Plain,
+        Self::Scram(ScramMechanism::Sha256),
+        Self::Scram(ScramMechanism::Sha512),
+        Self::OAuthBearer,
+    ];
 
     pub fn name(self) -> &'static str {
         match self {
             Self::Plain => "PLAIN",
             Self::Scram(mechanism) => mechanism.name(),
+            Self::OAuthBearer => "OAUTHBEARER",
         }
     }
 
@@ -57,7 +75,7 @@ impl Mechanism {
 }
 
 /// Why a login fails.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LoginError {
     /// There was no handshake yet, or the login is already complete.
     #[error("unexpected SASL token")]
@@ -68,15 +86,52 @@ pub enum LoginError {
     Password,
     #[error(transparent)]
     Scram(#[from] ScramError),
+    #[error("delegation tokens are not supported")]
+    DelegationToken,
+    #[error("malformed OAUTHBEARER message")]
+    Bearer,
+    #[error("the authorization id does not match the token's user")]
+    AnotherUser,
+    #[error(transparent)]
+    Token(#[from] TokenError),
+    /// The client has acknowledged the refusal of its token, which was reported before.
+    #[error("the token was refused")]
+    Refused,
+    #[error("the connection of {0} cannot re-authenticate as another user")]
+    UserChanged(Arc<str>),
+}
+
+/// Why a handshake is refused.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum HandshakeError {
+    /// A login is in progress, or is complete and cannot be renewed.
+    State,
+    /// The listener does not offer the mechanism, or the first login had another one.
+    Mechanism,
+}
+
+/// A complete login.
+#[derive(Clone, Debug)]
+pub struct Session {
+    pub user: LoggedIn,
+    /// From then on, the client may only re-authenticate.
+    pub end: Option<Instant>,
 }
 
 /// The state of one connection's SASL authentication.
 #[derive(Debug)]
 pub struct Login {
-    /// The mechanisms that the listener offers.
-    mechanisms: Vec<Mechanism>,
-    state: Mutex<State>,
+    progress: Mutex<Progress>,
     has_failed: AtomicBool,
+}
+
+#[derive(Debug)]
+struct Progress {
+    state: State,
+    /// The mechanisms that the listener offers; after a handshake, the one that was chosen.
+    mechanisms: Vec<Mechanism>,
+    /// The user that has re-authenticated last, and when that began.
+    renewal: Option<(Arc<str>, Instant)>,
 }
 
 #[derive(Debug)]
@@ -96,17 +151,29 @@ enum State {
         user: Option<Arc<User>>,
         is_raw: bool,
     },
-    Done(LoggedIn),
+    /// The server checks a proof.
+    Checking {
+        is_raw: bool,
+    },
+    /// The server has refused a token, and waits for the client to acknowledge that.
+    Refused {
+        is_raw: bool,
+    },
+    Done(Session),
     Failed,
 }
 
-/// The result of processing a token.
+/// The result of processing a message. All but a challenge lead to [`Login::finish`] or [`Login::refuse`].
 #[derive(Debug)]
 pub enum Step {
-    /// The response. After it, another token follows, or the login is complete.
-    Answer(Vec<u8>),
-    /// A password must be checked, which takes milliseconds. Pass the result to [`Login::finish_plain`].
+    /// The response, after which another message follows.
+    Challenge(Vec<u8>),
+    /// The client has proved to be this user. The response proves the server.
+    Proved(LoggedIn, Vec<u8>),
+    /// A password must be checked, which takes milliseconds.
     Check(PlainCheck),
+    /// A token must be verified.
+    Verify(Bearer),
 }
 
 /// A pending check of a password.
@@ -136,14 +203,14 @@ impl PlainCheck {
 
 impl Login {
     pub fn new(mechanisms: Vec<Mechanism>) -> Self {
-        let state = Mutex::new(State::New { versions: 0 });
-        Self { mechanisms, state, has_failed: AtomicBool::new(false) }
+        let progress = Progress { state: State::New { versions: 0 }, mechanisms, renewal: None };
+        Self { progress: Mutex::new(progress), has_failed: AtomicBool::new(false) }
     }
 
-    /// The authenticated user, once the login is complete.
-    pub fn done(&self) -> Option<LoggedIn> {
-        match &*self.state.lock() {
-            State::Done(logged_in) => Some(logged_in.clone()),
+    /// The session, unless a login is in progress or has failed.
+    pub fn session(&self) -> Option<Session> {
+        match &self.progress.lock().state {
+            State::Done(session) => Some(session.clone()),
             _ => None,
         }
     }
@@ -156,100 +223,136 @@ impl Login {
     /// Whether the next frame is a token without a header.
     pub fn awaits_raw_token(&self) -> bool {
         matches!(
-            &*self.state.lock(),
-            State::Agreed { is_raw: true, .. } | State::Scram { is_raw: true, .. }
+            self.progress.lock().state,
+            State::Agreed { is_raw: true, .. }
+                | State::Scram { is_raw: true, .. }
+                | State::Refused { is_raw: true }
         )
     }
 
     /// Whether the client may send this request in the current state.
     pub fn admits(&self, api_key: i16) -> bool {
-        match &mut *self.state.lock() {
+        match &mut self.progress.lock().state {
             State::New { versions } if api_key == ApiKey::ApiVersions as i16 => {
                 *versions += 1;
                 *versions <= VERSIONS_MAX
             }
             State::New { .. } => api_key == ApiKey::SaslHandshake as i16,
-            State::Agreed { .. } | State::Scram { .. } => {
+            State::Agreed { .. } | State::Scram { .. } | State::Refused { .. } => {
                 [ApiKey::SaslAuthenticate as i16, ApiKey::SaslHandshake as i16].contains(&api_key)
             }
             State::Done(_) => true,
-            State::Failed => false,
+            State::Checking { .. } | State::Failed => false,
         }
     }
 
-    /// The names of the mechanisms that the listener offers.
-    pub fn mechanisms(&self) -> impl Iterator<Item = &'static str> {
-        self.mechanisms.iter().map(|mechanism| mechanism.name())
+    /// The names of the mechanisms that the next handshake may select.
+    pub fn mechanisms(&self) -> Vec<&'static str> {
+        self.progress.lock().mechanisms.iter().map(|mechanism| mechanism.name()).collect()
     }
 
-    /// Selects a mechanism. Returns false if the listener does not offer it, which fails the login.
-    pub fn agree(&self, name: &str, is_raw: bool) -> bool {
-        let mechanism = Mechanism::named(name).filter(|it| self.mechanisms.contains(it));
-        match mechanism {
-            Some(mechanism) => *self.state.lock() = State::Agreed { mechanism, is_raw },
-            None => self.fail(),
+    /// Starts a login or a re-authentication. Returns the earliest time for the response. An error fails the
+    /// login, except that a session without an end continues.
+    pub fn agree(&self, name: &str, is_raw: bool, now: Instant) -> Result<Instant, HandshakeError> {
+        let progress = &mut *self.progress.lock();
+        let mut start = now;
+        match &progress.state {
+            State::New { .. } => {}
+            State::Done(Session { end: None, .. }) => return Err(HandshakeError::State),
+            State::Done(Session { user, .. }) if !is_raw => {
+                if let Some((_, last)) = &progress.renewal {
+                    start = now.max(*last + RENEWAL_INTERVAL_MIN);
+                }
+                progress.renewal = Some((user.name.clone(), start));
+            }
+            _ => return Err(self.fail(progress, HandshakeError::State)),
         }
-        mechanism.is_some()
+        let mechanism = Mechanism::named(name).filter(|it| progress.mechanisms.contains(it));
+        let mechanism = mechanism.ok_or_else(|| self.fail(progress, HandshakeError::Mechanism))?;
+        progress.mechanisms.retain(|offered| *offered == mechanism);
+        progress.state = State::Agreed { mechanism, is_raw };
+        Ok(start)
     }
 
-    /// Whether there was no handshake yet. A second one is out of order.
-    pub fn is_new(&self) -> bool {
-        matches!(&*self.state.lock(), State::New { .. })
-    }
-
-    pub fn fail(&self) {
-        *self.state.lock() = State::Failed;
+    fn fail<E>(&self, progress: &mut Progress, error: E) -> E {
+        progress.state = State::Failed;
         self.has_failed.store(true, Ordering::Relaxed);
+        error
     }
 
-    /// Processes a token from the client.
-    pub fn take(&self, token: &[u8], image: &MetadataImage) -> Result<Step, LoginError> {
-        let step = self.advance(token, image);
-        // A client that is already authenticated stays so.
-        if step.is_err() && self.done().is_none() {
-            self.fail();
+    /// Processes a message from the client. An error fails the login, except that a session continues.
+    pub fn take(&self, message: &[u8], image: &MetadataImage) -> Result<Step, LoginError> {
+        let progress = &mut *self.progress.lock();
+        if matches!(progress.state, State::Done(_)) {
+            return Err(LoginError::State);
         }
-        step
+        let state = std::mem::replace(&mut progress.state, State::Failed);
+        let (state, step) = state.advance(message, image).map_err(|it| self.fail(progress, it))?;
+        progress.state = state;
+        Ok(step)
     }
 
-    fn advance(&self, token: &[u8], image: &MetadataImage) -> Result<Step, LoginError> {
-        let mut state = self.state.lock();
-        match std::mem::replace(&mut *state, State::Failed) {
-            State::Agreed { mechanism: Mechanism::Plain, is_raw } => {
-                *state = State::Agreed { mechanism: Mechanism::Plain, is_raw };
-                plain_check(token, image).map(Step::Check)
+    /// Completes the login with a proof that is valid.
+    pub fn finish(&self, session: Session) -> Result<(), LoginError> {
+        let progress = &mut *self.progress.lock();
+        assert!(matches!(progress.state, State::Checking { .. }), "a proof was taken");
+        let other = progress.renewal.as_ref().filter(|(name, _)| *name != session.user.name);
+        if let Some(error) = other.map(|(name, _)| LoginError::UserChanged(name.clone())) {
+            return Err(self.fail(progress, error));
+        }
+        progress.state = State::Done(session);
+        Ok(())
+    }
+
+    /// Ends the login after an error, unless it is complete. An invalid token first gets the challenge that
+    /// is returned, and the login fails with the client's next message (RFC 7628, section 3.2.3).
+    pub fn refuse(&self, error: LoginError) -> Result<Vec<u8>, LoginError> {
+        let progress = &mut *self.progress.lock();
+        let is_invalid_token =
+            matches!(&error, LoginError::Token(error) if *error != TokenError::Unavailable);
+        match progress.state {
+            State::Done(_) => Err(error),
+            State::Checking { is_raw } if is_invalid_token => {
+                progress.state = State::Refused { is_raw };
+                Ok(INVALID_TOKEN.into())
             }
-            State::Agreed { mechanism: Mechanism::Scram(mechanism), is_raw } => {
-                let first = ClientFirst::parse(token)?;
+            _ => Err(self.fail(progress, error)),
+        }
+    }
+}
+
+impl State {
+    fn advance(self, message: &[u8], image: &MetadataImage) -> Result<(Self, Step), LoginError> {
+        match self {
+            Self::Agreed { mechanism: Mechanism::Plain, is_raw } => {
+                Ok((Self::Checking { is_raw }, Step::Check(plain_check(message, image)?)))
+            }
+            Self::Agreed { mechanism: Mechanism::OAuthBearer, is_raw } => {
+                let bearer = Bearer::parse(message).ok_or(LoginError::Bearer)?;
+                Ok((Self::Checking { is_raw }, Step::Verify(bearer)))
+            }
+            Self::Agreed { mechanism: Mechanism::Scram(mechanism), is_raw } => {
+                let first = ClientFirst::parse(message)?;
+                if first.is_token {
+                    return Err(LoginError::DelegationToken);
+                }
                 let (credential, user) = credential_of(image, mechanism, &first.user);
-                let is_known = user.is_some() && !first.is_token;
                 let (answer, exchange) =
-                    first.answer(mechanism, credential, is_known, &random_nonce());
-                *state = State::Scram { exchange: Box::new(exchange), user, is_raw };
-                Ok(Step::Answer(answer.into_bytes()))
+                    first.answer(mechanism, credential, user.is_some(), &random_nonce());
+                let state = Self::Scram { exchange: Box::new(exchange), user, is_raw };
+                Ok((state, Step::Challenge(answer.into_bytes())))
             }
-            State::Scram { exchange, user, .. } => {
-                let (name, proof) = exchange.finish(token)?;
+            Self::Scram { exchange, user, is_raw } => {
+                let (name, proof) = exchange.finish(message)?;
                 let user = user.expect("only a known user proves a password");
-                *state = State::Done(LoggedIn::with_password(&name, user));
-                Ok(Step::Answer(proof.into_bytes()))
+                let user = LoggedIn::with_password(&name, user);
+                Ok((Self::Checking { is_raw }, Step::Proved(user, proof.into_bytes())))
             }
-            done @ State::Done(_) => {
-                *state = done;
+            Self::Refused { .. } => Err(LoginError::Refused),
+            Self::New { .. } | Self::Checking { .. } | Self::Done(_) | Self::Failed => {
                 Err(LoginError::State)
             }
-            State::New { .. } | State::Failed => Err(LoginError::State),
         }
-    }
-
-    /// Completes a check that [`Login::take`] has started.
-    pub fn finish_plain(&self, checked: Option<LoggedIn>) -> Result<(), LoginError> {
-        let Some(logged_in) = checked else {
-            self.fail();
-            return Err(LoginError::Password);
-        };
-        *self.state.lock() = State::Done(logged_in);
-        Ok(())
     }
 }
 
@@ -335,16 +438,33 @@ mod tests {
         image
     }
 
-    fn plain(token: &str) -> Option<String> {
+    fn agreed(mechanism: &str) -> Login {
         let login = Login::new(Mechanism::ALL.to_vec());
-        assert!(login.agree("PLAIN", false));
-        let checked = match login.take(token.as_bytes(), &image()) {
+        login.agree(mechanism, false, Instant::now()).unwrap();
+        login
+    }
+
+    fn plain(token: &str) -> Option<LoggedIn> {
+        match agreed("PLAIN").take(token.as_bytes(), &image()) {
             Ok(Step::Check(check)) => check.run(),
             _ => None,
-        };
-        let _ = login.finish_plain(checked);
-        assert_eq!(login.has_failed(), login.done().is_none());
-        login.done().map(|done| done.name.to_string())
+        }
+    }
+
+    #[test]
+    fn repeated_reauthentication_waits_for_a_second() {
+        let (login, now) = (agreed("PLAIN"), Instant::now());
+        for seconds in 0..3 {
+            let Ok(Step::Check(check)) = login.take(b"\0ada\0pencil", &image()) else { panic!() };
+            login.finish(Session { user: check.run().unwrap(), end: Some(now) }).unwrap();
+            assert_eq!(login.agree("PLAIN", false, now), Ok(now + Duration::from_secs(seconds)));
+        }
+    }
+
+    #[test]
+    fn delegation_token_is_refused_as_unsupported() {
+        let step = agreed("SCRAM-SHA-256").take(b"n,,n=ada,r=x,tokenauth=true", &image());
+        assert_eq!(step.unwrap_err(), LoginError::DelegationToken);
     }
 
     #[test]
@@ -366,10 +486,11 @@ mod tests {
     #[test]
     fn unknown_user_gets_a_normal_challenge() {
         let answer = |name: &str, mechanism: &str| {
-            let login = Login::new(Mechanism::ALL.to_vec());
-            assert!(login.agree(mechanism, false));
+            let login = agreed(mechanism);
             let first = format!("n,,n={name},r=x");
-            let Ok(Step::Answer(answer)) = login.take(first.as_bytes(), &image()) else { panic!() };
+            let Ok(Step::Challenge(answer)) = login.take(first.as_bytes(), &image()) else {
+                panic!()
+            };
             let answer = String::from_utf8(answer).unwrap();
             answer.split_once(',').unwrap().1.to_owned()
         };
@@ -393,11 +514,11 @@ mod tests {
         .map(|key| key as i16);
         assert!(!login.admits(metadata) && !login.admits(authenticate));
         assert!((0..VERSIONS_MAX).all(|_| login.admits(versions)) && !login.admits(versions));
-        assert!(login.admits(handshake) && login.agree("PLAIN", false));
+        assert!(login.admits(handshake) && login.agree("PLAIN", false, Instant::now()).is_ok());
         assert!(login.admits(authenticate) && !login.admits(versions) && !login.admits(metadata));
         assert!(login.take(b"\0\0", &image()).is_err());
         assert!(login.has_failed() && !login.admits(authenticate));
         let other = Login::new(vec![Mechanism::Plain]);
-        assert!(!other.agree("SCRAM-SHA-256", false) && other.has_failed());
+        assert!(other.agree("SCRAM-SHA-256", false, Instant::now()).is_err() && other.has_failed());
     }
 }

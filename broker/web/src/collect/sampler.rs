@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use vltava_findings::stats::ProviderOutage;
 use vltava_findings::stats::{GroupKind, GroupStats, NodeStats, UnevenTopic, rounded};
 use vltava_metadata::image::{PartitionImage, TopicImage, TopicKind};
 use vltava_node::Node;
@@ -147,9 +148,21 @@ impl Sampler {
             transactions: transactions::stats(node),
             apart_inputs: super::placement::apart_inputs(node),
             workers: super::workers::calls(&window),
+            provider_outage: provider_outage(node),
             schemas: state.schemas.stats(&self.node, &partitions),
         });
     }
+}
+
+fn provider_outage(node: &Node) -> Option<ProviderOutage> {
+    let status = node.identity_provider.as_ref()?.status();
+    let ((since, reason), keys) = (status.outage?, status.keys as u64);
+    Some(ProviderOutage {
+        url: status.url,
+        reason,
+        keys,
+        for_ms: since.elapsed().as_millis() as i64,
+    })
 }
 
 /// Sums over all partitions of this node.

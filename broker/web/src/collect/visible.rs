@@ -111,6 +111,7 @@ pub(crate) fn hide_names(stats: &mut NodeStats, metadata: &Metadata<'_>) {
     stats.clients.clear();
     stats.schemas = SchemaStats::default();
     stats.problems.clear();
+    stats.provider_outage = None;
     stats.disk = DiskStats::default();
 }
 

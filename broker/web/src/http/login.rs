@@ -3,7 +3,7 @@
 //! There are no cookies, because browsers would send them with requests from other sites, too.
 //!
 //! A token contains its user and its expiry time. All nodes can check it, and a new
-//! password invalidates it.
+//! password invalidates it. A token of the identity provider is accepted in its place.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -43,7 +43,9 @@ const FAILURE_DELAY: Duration = Duration::from_millis(200);
 
 /// The credentials of a request are malformed, wrong or expired.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("the login has failed: the user or the password is wrong, or the token has expired")]
+#[error(
+    "the login has failed: the user or the password is wrong, or the token is invalid or has expired"
+)]
 pub(crate) struct Unauthorized;
 
 /// Authenticates requests, and issues tokens. Clones share the cache of passwords.
@@ -82,7 +84,7 @@ impl HttpLogin {
         headers: &HeaderMap,
         from: &Requester,
     ) -> Result<Caller, Unauthorized> {
-        let login = self.login(access, headers).await?;
+        let login = self.login(access, headers, from).await?;
         from.activate();
         let Some(login) = login else { return Ok(Caller::anonymous(from.ip())) };
         let principal = Principal::User(login.user.name.clone());
@@ -99,7 +101,8 @@ impl HttpLogin {
         from: &Requester,
     ) -> Caller {
         from.activate();
-        let has_users = !access.login_metadata().users.is_empty();
+        let has_users =
+            !access.login_metadata().users.is_empty() || access.identity_provider().is_some();
         let known = match self.0.urgent.try_acquire() {
             Ok(_permit) if has_users => self.caller(access, headers, from).await.ok(),
             _ => None,
@@ -112,6 +115,7 @@ impl HttpLogin {
         &self,
         access: &Access,
         headers: &HeaderMap,
+        from: &Requester,
     ) -> Result<Option<Login>, Unauthorized> {
         let Some(credentials) = headers.get(header::AUTHORIZATION) else { return Ok(None) };
         let credentials = credentials.to_str().map_err(|_| Unauthorized)?;
@@ -122,6 +126,13 @@ impl HttpLogin {
                 let (name, password) = text.split_once(':').ok_or(Unauthorized)?;
                 let user = self.check(access, name, password).await?;
                 (LoggedIn::with_password(name, user), None)
+            }
+            // The console's tokens have two parts.
+            (scheme, token)
+                if scheme.eq_ignore_ascii_case("bearer") && token.split('.').count() > 2 =>
+            {
+                let (user, left) = verify_token(access, token.trim(), from).await?;
+                (user, Some(Instant::now() + left))
             }
             (scheme, token) if scheme.eq_ignore_ascii_case("bearer") => {
                 let read = read_token(token.trim(), &access.login_metadata(), access.clock().now());
@@ -190,6 +201,26 @@ impl HttpLogin {
         let payload = format!("{end} {name}");
         let signature = sign(&access.login_metadata(), &payload, &user);
         Ok([payload.as_bytes(), signature.as_ref()].map(|it| URL_SAFE_NO_PAD.encode(it)).join("."))
+    }
+}
+
+/// The user of a valid token of the identity provider, and the time until the token expires.
+async fn verify_token(
+    access: &Access,
+    token: &str,
+    from: &Requester,
+) -> Result<(LoggedIn, Duration), Unauthorized> {
+    match access.verify_token(token).await {
+        Ok(user) => {
+            let provider = access.identity_provider().expect("it has verified the token");
+            let left = provider.time_left(&user, access.clock().now());
+            Ok((user, left))
+        }
+        Err(error) => {
+            tracing::warn!(peer = %from.ip(), %error, "authentication failed");
+            tokio::time::sleep(FAILURE_DELAY).await;
+            Err(Unauthorized)
+        }
     }
 }
 

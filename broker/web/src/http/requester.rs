@@ -36,7 +36,8 @@ struct Inner {
 #[derive(Clone, Debug, Default)]
 pub(super) struct CurrentLogin(watch::Sender<Option<Login>>);
 
-/// A login, which ends when its user is deleted or gets another password, or when its token expires.
+/// A login, which ends when its user is deleted or gets another password, or when its token expires or its
+/// key is withdrawn.
 #[derive(Clone, Debug)]
 pub(super) struct Login {
     pub(super) access: Access,
@@ -96,8 +97,15 @@ impl Login {
         let Some(Self { access, user, expires }) = login else { return pending().await };
         let revoked = access.until(|| !user.is_valid(&access.login_metadata()));
         let Some(expires) = expires else { return revoked.await };
+        let withdrawn = async {
+            match access.identity_provider() {
+                Some(provider) => provider.withdrawn(&user).await,
+                None => pending().await,
+            }
+        };
         tokio::select! {
             () = revoked => {}
+            () = withdrawn => {}
             () = sleep_until(expires) => {}
         }
     }

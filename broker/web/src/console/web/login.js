@@ -25,6 +25,12 @@ export function loginPage(reason, next) {
     sessionStorage.setItem(KEY, body.token);
     next();
   }
+  // A token of the identity provider is used as it is. If it is invalid, this page appears again.
+  function submitToken(event) {
+    event.preventDefault();
+    sessionStorage.setItem(KEY, new FormData(event.target).get("token").replace(/^\s*Bearer |[^\w.-]/gi, ""));
+    next();
+  }
   return [
     h("h1", null, "Log in"),
     message,
@@ -34,6 +40,12 @@ export function loginPage(reason, next) {
       field("user", "User", "text", "username"),
       field("password", "Password", "password", "current-password"),
       h("button", { class: "main" }, "Log in"),
+    ),
+    h(
+      "form",
+      { class: "login", onsubmit: submitToken },
+      field("token", "Or a token of your identity provider", "password", "off"),
+      h("button", null, "Log in with the token"),
     ),
   ];
 }
