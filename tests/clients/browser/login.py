@@ -1,12 +1,12 @@
 """Logs in to the console of a secured broker, and out again.
 
-    login.py URL CHROMIUM USER PASSWORD
+    login.py URL CHROMIUM USER PASSWORD TOKEN
 """
 import sys
 
 from pages import DESK, PATIENCE_S, browser_at, expect, look, until
 
-URL, CHROMIUM, USER, PASSWORD = sys.argv[1:5]
+URL, CHROMIUM, USER, PASSWORD, TOKEN = sys.argv[1:6]
 
 
 def log_in(tab, password):
@@ -31,4 +31,10 @@ with browser_at(CHROMIUM) as browser:
     expect(not tab.is_visible("form.login"), "a reload ends the login")
     tab.click("#logout")
     tab.wait_for_selector("form.login")
+    tab.fill("input[name=token]", TOKEN + "A")
+    tab.keyboard.press("Enter")
+    until(tab, "document.querySelector('[role=alert].soft').textContent.includes('invalid')")
+    tab.fill("input[name=token]", f"Bearer {TOKEN} ")
+    tab.keyboard.press("Enter")
+    tab.wait_for_selector("form.login", state="detached")
     tab.close()

@@ -3,6 +3,7 @@
 //
 //	clients franz|sarama exchange BOOTSTRAP
 //	clients franz transactions BOOTSTRAP
+//	clients franz tokens BOOTSTRAP TOPIC RECORDS TOKEN_URL CLIENT_ID CLIENT_SECRET
 //	clients franz write|read BOOTSTRAP REGISTRY DIRECTORY
 //	clients franz|confluent copy BOOTSTRAP SOURCE TARGET INSTANCE
 //	clients franz|sarama member BOOTSTRAP GROUP TOPIC default|range old|new
@@ -50,6 +51,8 @@ func main() {
 		franzTransactions(bootstrap)
 	case (scene == "write" || scene == "read") && os.Args[1] == "franz" && len(rest) == 2:
 		franzSchemas(scene, bootstrap, rest[0], rest[1])
+	case scene == "tokens" && os.Args[1] == "franz" && len(rest) == 5:
+		franzTokens(bootstrap, rest[0], rest[1], rest[2], rest[3], rest[4])
 	case scene == "member" && len(rest) == 4:
 		lib.member(membership{bootstrap, rest[0], rest[1], rest[2] == "range", rest[2] == "consumer", rest[3] == "old"})
 	case scene == "describe" && len(rest) == 2:

@@ -13,6 +13,7 @@ pub(super) mod rights;
 mod sql;
 mod start;
 mod statements;
+mod tokens;
 mod tools;
 mod unauthenticated;
 mod workers;
@@ -66,6 +67,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite
         .add("worker_needs_an_allowed_url_and_is_called_only_for_its_users", workers::users)
         .takes(2, 40);
+    tokens::add(suite);
     for (name, test) in hostile_http::TESTS.iter().chain(start::TESTS) {
         suite.add(name, test).takes(1, 60);
     }

@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 use vltava_client::security::ClientSecurity;
 use vltava_tests::harness::http::{Response, request};
+use vltava_tests::harness::issuer::Issuer;
 use vltava_tests::harness::{
     Broker, BrokerOptions, RawBatch, RawClient, Tested, now_ms, paths, process, requests, toolchain,
 };
@@ -156,13 +157,14 @@ pub(crate) fn token(broker: &Broker) -> Tested {
 /// With the form of the console: `tests/clients/browser/login.py`.
 pub(crate) fn browser() -> Tested {
     let (browser, python) = toolchain::browser()?;
-    let broker = Broker::start(BrokerOptions::new(BINARY).argument("--secure"))?;
+    let issuer = Issuer::start(BROWSER_DEADLINE)?;
+    let broker = Broker::start(issuer.trusted_by(BrokerOptions::new(BINARY).argument("--secure")))?;
     let settings = std::fs::read_to_string(broker.client_settings())?;
     let security = ClientSecurity::from_properties(&settings)?;
     let (user, password) = security.user().ok_or("the first user has a login")?;
     let script = paths::tests_crate().join("clients/browser/login.py");
     let mut command = Command::new(python);
     command.arg(script).arg(format!("http://{}/", broker.admin())).args([browser, user, password]);
-    process::succeed(&mut command, b"", BROWSER_DEADLINE)?;
+    process::succeed(command.arg(issuer.token(user)), b"", BROWSER_DEADLINE)?;
     Ok(())
 }
