@@ -103,7 +103,7 @@ async fn authenticate(cx: &RequestContext, message: &[u8]) -> Result<Accepted, L
     match proved.and_then(|(user, answer)| Ok((answer, start_session(cx, login, user)?))) {
         Ok(accepted) => Ok(accepted),
         Err(error) => {
-            tracing::warn!(peer = %cx.peer, %error, "authentication failed");
+            cx.report_login(cx.peer.ip(), login.method(), error.user(), Err(&error));
             tokio::time::sleep(FAILURE_DELAY).await;
             login.refuse(error).map(|challenge| (challenge, None))
         }
@@ -123,6 +123,7 @@ fn start_session(
 ) -> Result<Option<Duration>, LoginError> {
     let lifetime = user.session_lifetime(cx.config(), cx.clock().now());
     login.finish(Session { user: user.clone(), end: lifetime.map(|it| Instant::now() + it) })?;
+    cx.report_login(cx.peer.ip(), login.method(), Some(&user.name), Ok(()));
     if cx.session_end.is_some() {
         tracing::debug!(user = %user.name, peer = %cx.peer, "re-authenticated");
     }

@@ -101,6 +101,17 @@ pub enum LoginError {
     UserChanged(Arc<str>),
 }
 
+impl LoginError {
+    /// The user whose login has failed, if that name is verified.
+    pub fn user(&self) -> Option<&str> {
+        match self {
+            Self::Token(error) => error.user(),
+            Self::UserChanged(user) => Some(user),
+            _ => None,
+        }
+    }
+}
+
 /// Why a handshake is refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HandshakeError {
@@ -249,6 +260,11 @@ impl Login {
     /// The names of the mechanisms that the next handshake may select.
     pub fn mechanisms(&self) -> Vec<&'static str> {
         self.progress.lock().mechanisms.iter().map(|mechanism| mechanism.name()).collect()
+    }
+
+    /// The name of the mechanism, once a handshake has selected it.
+    pub fn method(&self) -> &'static str {
+        self.progress.lock().mechanisms.first().map_or("SASL", |mechanism| mechanism.name())
     }
 
     /// Starts a login or a re-authentication. Returns the earliest time for the response. An error fails the

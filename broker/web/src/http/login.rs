@@ -212,12 +212,13 @@ async fn verify_token(
 ) -> Result<(LoggedIn, Duration), Unauthorized> {
     match access.verify_token(token).await {
         Ok(user) => {
+            access.report_login(from.ip(), "Bearer", Some(&user.name), Ok(()));
             let provider = access.identity_provider().expect("it has verified the token");
             let left = provider.time_left(&user, access.clock().now());
             Ok((user, left))
         }
         Err(error) => {
-            tracing::warn!(peer = %from.ip(), %error, "authentication failed");
+            access.report_login(from.ip(), "Bearer", error.user(), Err(&error));
             tokio::time::sleep(FAILURE_DELAY).await;
             Err(Unauthorized)
         }

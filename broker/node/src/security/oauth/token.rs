@@ -49,6 +49,16 @@ pub enum TokenError {
     Unavailable,
 }
 
+impl TokenError {
+    /// The token's user, if the provider has signed that name for this cluster.
+    pub fn user(&self) -> Option<&str> {
+        match self {
+            Self::Expired { user, .. } | Self::Early { user, .. } => Some(user),
+            _ => None,
+        }
+    }
+}
+
 /// What a token must say.
 #[derive(Debug)]
 pub(super) struct Expected {
