@@ -42,6 +42,7 @@ use vltava_node::controller::Controller;
 use vltava_node::controller::follower::{FollowError, Follower, Following};
 use vltava_node::coordinator::markers::MarkerWriter;
 use vltava_node::coordinator::runtime::CoordinatorRuntime;
+use vltava_node::limits::quotas::ClientQuotas;
 use vltava_node::log_dir::{LogDir, LogDirConfig, LogDirError, OpenError, OpenedLogDir};
 use vltava_node::partition::{Partition, Waiter};
 use vltava_node::partitions::Partitions;
@@ -318,6 +319,7 @@ async fn start_node(
         pipelines: Arc::new(Pipelines::new(&config)),
         workers,
         validator: Validator::default(),
+        quotas: Arc::new(ClientQuotas::new(&config)),
         policy,
         identity_provider: IdentityProvider::start(&config).map_err(StartError::Tokens)?,
         live_config,

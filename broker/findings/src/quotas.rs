@@ -20,7 +20,7 @@ pub struct ThrottledClient {
     pub user: String,
     pub client_id: String,
     pub address: String,
-    /// How often clients had to wait, for how long in total, and the time since the first one did.
+    /// How often clients had to wait, for how much of the time since the first one did, and that time.
     pub times: u64,
     pub delay_ms: i64,
     pub since_ms: i64,

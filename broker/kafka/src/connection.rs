@@ -14,6 +14,7 @@
 //! * Memory is bounded. Frames stay in the buffer until their requests may start, so the connection stops
 //!   reading from a client that does not read its responses. Large frames use memory that all connections
 //!   share ([`vltava_node::limits::request_memory`]).
+//! * While its service mutes it, no request starts, and it reads only what needs no shared memory.
 //! * A connection whose requests are always ready yields its worker after a time slice.
 //! * A request must arrive completely within a time limit after its first byte, or the connection closes.
 //!   The limit does not apply while the connection is not reading. A large request must arrive faster while
@@ -42,6 +43,7 @@ use vltava_node::telemetry::metrics::{ConnectionMetrics, Histogram};
 use vltava_protocol::messages::ResponseFrame;
 
 pub use self::alarm::Alarm;
+use self::alarm::Timer;
 use self::incoming::{Frame, Incoming, Read};
 use self::outgoing::{Next, Outgoing, Waiting};
 pub use self::outgoing::{OUTGOING_BYTES_MAX, Part};
@@ -80,6 +82,12 @@ pub trait Service: Send + 'static {
     /// The maximum size of a request with this API key, if it is lower than the connection's own limit.
     fn request_bytes_max(&self, _api_key: i16) -> usize {
         usize::MAX
+    }
+
+    /// If the next request may not start yet: when to ask again. `next` is what has arrived of its frame,
+    /// with the length.
+    fn muted_until(&mut self, _next: &[u8]) -> Option<tokio::time::Instant> {
+        None
     }
 
     /// Whether the latest request must be notified of a disconnect before its order is fixed. Otherwise
@@ -180,6 +188,9 @@ pub struct Connection<S, V> {
     incoming: Incoming,
     /// A complete frame whose request must wait until all earlier ones are complete.
     parked: Option<Frame>,
+    /// Set while the service holds back the next request: when to ask it again.
+    muted: Option<tokio::time::Instant>,
+    mute_timer: Timer,
     starting: Option<Starting>,
     waiting: VecDeque<Waiting>,
     /// Bytes of the responses in `waiting`.
@@ -223,6 +234,8 @@ where
             service,
             incoming: Incoming::new(config.request_bytes_max, config.memory.clone()),
             parked: None,
+            muted: None,
+            mute_timer: Timer::default(),
             starting: None,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
@@ -279,8 +292,18 @@ where
                 return Poll::Pending;
             }
         }
-        // There was no progress, so the buffer contains no frame whose request could start.
+        if let Some(until) = self.muted
+            && self.mute_timer.poll_until(cx, until).is_ready()
+        {
+            self.muted = None;
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        // There was no progress, so the buffer contains no frame whose request could start. One that is
+        // muted is still served: a producer without acks may have sent its last requests, and left.
+        let is_held_back = self.muted.is_some() && self.incoming.is_ready();
         if self.is_quiet()
+            && !is_held_back
             && let Some(ended) = self.ending.take()
         {
             return Poll::Ready(ended);
@@ -352,11 +375,18 @@ where
 
     /// The next frame, if it is complete.
     fn next_frame(&mut self) -> Option<Frame> {
+        self.muted = None;
         if !self.accepting {
             return None;
         }
         if let Some(frame) = self.parked.take() {
             return Some(frame);
+        }
+        if let Some(next) = self.incoming.deferrable() {
+            self.muted = self.service.muted_until(next);
+            if self.muted.is_some() {
+                return None;
+            }
         }
         let service = &self.service;
         match self.incoming.next(|api_key| service.request_bytes_max(api_key)) {
@@ -478,6 +508,7 @@ where
     /// start. Behind a request that watches the client, it keeps reading to detect a disconnect.
     fn poll_read(&mut self, cx: &mut Context<'_>) -> bool {
         let has_use = match self.starting {
+            None if self.muted.is_some() => self.incoming.is_uncounted(),
             None => !self.incoming.is_ready(),
             Some(_) => self.service.watches_client() && self.incoming.is_uncounted(),
         };
@@ -491,7 +522,8 @@ where
             return false;
         }
         let read = self.incoming.poll_read(&mut self.socket, cx);
-        self.timers.receiving(self.starting.is_none() && self.incoming.awaits_client());
+        let is_awaited = self.starting.is_none() && self.muted.is_none();
+        self.timers.receiving(is_awaited && self.incoming.awaits_client());
         if let Some(every) = self.incoming.check_interval() {
             self.timers.watch(every);
         }
@@ -518,7 +550,7 @@ where
     /// long as it asked.
     fn poll_timers(&mut self, cx: &mut Context<'_>) -> Poll<Ended> {
         let awaited = self.ending.is_none() && !self.waiting.is_empty();
-        let busy = self.starting.is_some() || awaited;
+        let busy = self.starting.is_some() || self.muted.is_some() || awaited;
         let incoming = &mut self.incoming;
         self.timers.poll(cx, busy, || incoming.is_too_slow()).map(|expired| match expired {
             Expired::Idle => Ended::Idle,

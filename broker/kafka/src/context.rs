@@ -42,6 +42,7 @@ use crate::server::{ClientConnection, Shutdown};
 use crate::sessions::fetch::FetchSessions;
 use crate::sessions::logins::Sessions;
 use crate::sessions::share::ShareSessions;
+use crate::throttle::Throttle;
 
 pub mod response_budget;
 pub mod response_cache;
@@ -161,6 +162,8 @@ pub struct RequestContext {
     pub alarm: Arc<Alarm>,
     /// The client's traffic metrics.
     pub traffic: Arc<ClientTraffic>,
+    /// The client's quotas.
+    pub throttle: Throttle,
     /// When processing of the request began.
     pub begun: Instant,
     /// Whether the handler holds one of the few permits in [`Shared::long_requests`]. Then it must not wait
@@ -249,6 +252,7 @@ impl RequestContext {
         self.note_answer();
         match frame {
             Ok(frame) => {
+                let frame = self.throttle.finish(self.api, self.api_version, frame);
                 self.traffic.sent(frame.bytes());
                 if self.login.as_ref().is_some_and(|login| login.has_failed()) {
                     return Reply::Last(
@@ -265,6 +269,8 @@ impl RequestContext {
     /// Returns the reply for a request that wants no response.
     pub fn silence(&self) -> Reply {
         self.note_answer();
+        // The client cannot be told, but it has to wait all the same.
+        self.throttle.time_ms();
         Reply::Silent
     }
 

@@ -13,3 +13,4 @@ pub mod handlers;
 pub mod router;
 pub mod server;
 pub mod sessions;
+pub mod throttle;

@@ -28,6 +28,7 @@ use crate::handlers::{
     self, Handler, api_versions, find, sasl_authenticate, share_fetch, unshared,
 };
 use crate::server::{ClientConnection, Shutdown};
+use crate::throttle::Throttle;
 
 /// Makes the service of each connection of a listener.
 pub fn router(
@@ -51,6 +52,7 @@ pub fn router(
         session_turn: Arc::new(Semaphore::new(1)),
         alarm: Arc::default(),
         traffic: None,
+        throttle: Throttle::default(),
         watches_client: false,
     }
 }
@@ -93,6 +95,7 @@ pub struct Router {
     alarm: Arc<Alarm>,
     /// Set by the first request.
     traffic: Option<Arc<ClientTraffic>>,
+    throttle: Throttle,
     /// Whether the handler of the last request watches for a disconnect.
     watches_client: bool,
 }
@@ -143,7 +146,15 @@ impl Service for Router {
         let traffic = self.traffic(head.client_id.as_deref().unwrap_or_default());
         traffic.received(frame.len());
         self.watches_client = handler.watches_client;
-        Some((handler.begin)(self.context(handler, &head, traffic), body))
+        let begin = || (handler.begin)(self.context(handler, &head, traffic), body);
+        Some(self.throttle.start(handler.api.key, frame.len(), begin))
+    }
+
+    fn muted_until(&mut self, next: &[u8]) -> Option<Instant> {
+        if !self.adopt_login() {
+            return None;
+        }
+        self.throttle.next_check(&self.access, next)
     }
 
     fn watches_client(&self) -> bool {
@@ -165,6 +176,18 @@ impl Drop for Router {
 }
 
 impl Router {
+    /// Acts as the user once a login is complete. Returns whether none is in progress.
+    fn adopt_login(&mut self) -> bool {
+        if self.is_logging_in
+            && let Some(Session { user, end }) =
+                self.login.as_ref().and_then(|login| login.session())
+        {
+            (self.is_logging_in, self.session_end) = (false, end);
+            self.act_as(user);
+        }
+        !self.is_logging_in
+    }
+
     /// Checks a request on a listener that requires a login. An error is the reason to close the connection.
     fn check_login(
         &mut self,
@@ -172,12 +195,7 @@ impl Router {
         frame: &Bytes,
         idle: bool,
     ) -> Result<Gate, String> {
-        if self.is_logging_in
-            && let Some(Session { user, end }) = login.session()
-        {
-            (self.is_logging_in, self.session_end) = (false, end);
-            self.act_as(user);
-        }
+        self.adopt_login();
         let api_key = frame.first_chunk().map_or(-1, |key| i16::from_be_bytes(*key));
         if let Some(user) = self.user.as_ref().filter(|_| !self.is_logging_in) {
             if !user.is_valid(&self.access.login_metadata()) {
@@ -269,6 +287,7 @@ impl Router {
             session_turn: Arc::clone(&self.session_turn),
             alarm: Arc::clone(&self.alarm),
             traffic,
+            throttle: self.throttle.clone(),
             begun: Instant::now(),
             is_long: false,
             #[cfg(feature = "otlp")]

@@ -16,6 +16,7 @@ use tokio::task::{Id, JoinHandle, JoinSet};
 use tracing::{debug, error, info, warn};
 use vltava_metadata::config::value::ConnectionsPerIp;
 use vltava_node::limits::connections::{ConnectionLimit, SlotGuard};
+use vltava_node::limits::quotas::ClientQuotas;
 use vltava_node::security::tls::TlsFiles;
 use vltava_node::tasks;
 use vltava_node::telemetry::metrics::ConnectionMetrics;
@@ -82,6 +83,8 @@ pub struct ListenerSecurity {
     pub needs_login: bool,
     /// How long a client may take for the TLS handshake and the login.
     pub login_timeout: Duration,
+    /// Limits the rate of new connections (KIP-612).
+    pub quotas: Option<Arc<ClientQuotas>>,
 }
 
 /// A running listener. Dropping it aborts its connections; [`Self::shutdown_within`] lets them finish.
@@ -265,7 +268,12 @@ impl Acceptor {
                 }
                 () = changed(&mut self.limits) => {}
                 accepted = listener.accept(), if has_capacity => match accepted {
-                    Ok((socket, addr)) => self.admit(socket, addr, &make),
+                    Ok((socket, addr)) => {
+                        if let Some((delay, pause)) = self.charge(addr) {
+                            self.admit(socket, addr, delay, &make);
+                            sleep_unless_zero(pause).await;
+                        }
+                    }
                     Err(error) => pause_after(&error).await,
                 },
             }
@@ -280,10 +288,22 @@ impl Acceptor {
         }
     }
 
+    /// Charges a new connection to the quotas. Returns how long it must wait, and how long the listener must,
+    /// each at most about a second; `None` if its address is too far over its rate.
+    fn charge(&self, addr: SocketAddr) -> Option<(Duration, Duration)> {
+        let Some(quotas) = &self.security.quotas else { return Some(Default::default()) };
+        let Some(delay) = quotas.admit_address(addr.ip()) else {
+            self.metrics.refused.inc();
+            return None;
+        };
+        Some((delay, quotas.admit_connection()))
+    }
+
     fn admit<V: Service>(
         &mut self,
         socket: TcpStream,
         addr: SocketAddr,
+        delay: Duration,
         make: &impl Fn(Arc<ClientConnection>, Shutdown) -> V,
     ) {
         let of_ip = self.per_ip.get(&addr.ip()).copied().unwrap_or(0);
@@ -320,6 +340,7 @@ impl Acceptor {
         let (metrics, login_timeout) = (self.metrics.clone(), self.security.login_timeout);
         let task = self.connections.spawn(async move {
             let serving = async {
+                sleep_unless_zero(delay).await;
                 let Some(tls) = tls else {
                     return Connection::new(socket, service, &config, signal).serve().await;
                 };
@@ -395,6 +416,13 @@ async fn login_expired(
     }
     peer.revoked().await;
     "the user was deleted, its password has changed, or the key of its token was withdrawn"
+}
+
+/// A timer would wait for the next millisecond.
+async fn sleep_unless_zero(time: Duration) {
+    if !time.is_zero() {
+        tokio::time::sleep(time).await;
+    }
 }
 
 /// Configures an accepted socket, and returns its local address.

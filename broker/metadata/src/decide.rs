@@ -126,7 +126,7 @@ pub fn create_topics(
 }
 
 /// The total number of requested partitions, ignoring invalid numbers.
-fn total_partitions(topics: &[NewTopic], config: &BrokerConfig) -> usize {
+pub fn total_partitions(topics: &[NewTopic], config: &BrokerConfig) -> usize {
     let partitions = |topic: &NewTopic| match topic.partitions {
         _ if !topic.assignments.is_empty() => topic.assignments.len(),
         DEFAULT => config.num_partitions.unsigned_abs() as usize,

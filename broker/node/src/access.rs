@@ -43,6 +43,7 @@ pub mod lag;
 mod logins;
 mod metadata;
 mod pipelines;
+mod quotas;
 pub mod read;
 pub mod schema_calls;
 pub mod schema_decoder;

@@ -19,6 +19,7 @@ use crate::controller::Controller;
 use crate::controller::follower::Follower;
 use crate::coordinator::markers::MarkerWriter;
 use crate::coordinator::runtime::CoordinatorRuntime;
+use crate::limits::quotas::ClientQuotas;
 use crate::partitions::Partitions;
 use crate::peers::Peers;
 use crate::pipelines::Pipelines;
@@ -67,6 +68,7 @@ pub struct Node {
     pub pipelines: Arc<Pipelines>,
     pub workers: Arc<Workers>,
     pub validator: Validator,
+    pub quotas: Arc<ClientQuotas>,
     /// How this node authorizes callers.
     pub policy: Policy,
     /// Verifies tokens, if clients may log in with them.

@@ -1,4 +1,5 @@
 //! Limits on what all connections of a node may use together.
 
 pub mod connections;
+pub mod quotas;
 pub mod request_memory;

@@ -4,13 +4,48 @@
 //! box erases the type, so that code exists once. It costs an allocation or two per task.
 
 use std::any::Any;
+use std::cell::RefCell;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::{JoinError, JoinHandle, JoinSet};
 
 type Output = Box<dyn Any + Send>;
+
+thread_local! {
+    /// Set while this thread runs [`WorkTime::measure`].
+    static MEASURING: RefCell<Option<WorkTime>> = const { RefCell::new(None) };
+}
+
+/// The time for which a request has used threads, in nanoseconds. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct WorkTime(Arc<AtomicU64>);
+
+impl WorkTime {
+    /// Runs `work`, and adds its duration, and that of all work that it passes to [`spawn_blocking`].
+    pub fn measure<T>(&self, work: impl FnOnce() -> T) -> T {
+        /// Restores the outer measurement, also after a panic.
+        struct Outer(Option<WorkTime>);
+        impl Drop for Outer {
+            fn drop(&mut self) {
+                MEASURING.set(self.0.take());
+            }
+        }
+        let (_outer, started) = (Outer(MEASURING.replace(Some(self.clone()))), Instant::now());
+        let done = work();
+        self.0.fetch_add(started.elapsed().as_nanos() as u64, Ordering::Relaxed);
+        done
+    }
+
+    /// The time that was added since the last call.
+    pub fn take(&self) -> Duration {
+        Duration::from_nanos(self.0.swap(0, Ordering::Relaxed))
+    }
+}
 
 /// Like [`tokio::spawn`].
 pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
@@ -74,7 +109,11 @@ fn spawn_boxed(runtime: &Handle, task: Pin<Box<dyn Future<Output = ()> + Send>>)
 }
 
 fn spawn_blocking_boxed(work: Box<dyn FnOnce() -> Output + Send>) -> JoinHandle<Output> {
-    tokio::task::spawn_blocking(work)
+    let measuring = MEASURING.with_borrow(Clone::clone);
+    tokio::task::spawn_blocking(move || match measuring {
+        Some(time) => time.measure(work),
+        None => work(),
+    })
 }
 
 #[cfg(test)]

@@ -168,17 +168,32 @@ pub(super) fn serve(
             is_new
         });
     });
+    follow_quotas(node);
     let access = Access::new(Arc::clone(node), anonymous_caller());
     let login_ms = settings.connection_authentication_timeout_ms.unsigned_abs();
     let login_timeout = Duration::from_millis(login_ms.into());
     let start = |(socket, listener): Bound| {
         let tls = tls.cloned().filter(|_| listener.is_encrypted);
-        let security = ListenerSecurity { tls, needs_login: listener.needs_login, login_timeout };
+        let security = ListenerSecurity {
+            tls,
+            needs_login: listener.needs_login,
+            login_timeout,
+            quotas: Some(node.quotas.clone()),
+        };
         let service = router(access.clone(), shared.clone(), listener.clone());
         let server = Server::start(socket, limited.clone(), connection.clone(), security, service)?;
         Ok((listener, server))
     };
     listeners.into_iter().map(start).collect()
+}
+
+/// Applies the quotas and `max.connection.creation.rate`, now and after each change.
+fn follow_quotas(node: &Node) {
+    let quotas = node.quotas.clone();
+    node.follower.subscribe(move |_, image| quotas.follow(&image.quotas));
+    let quotas = node.quotas.clone();
+    node.live_config
+        .subscribe(move |config| quotas.limit_connections(config.max_connection_creation_rate));
 }
 
 /// The caller before a client has connected.

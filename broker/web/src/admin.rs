@@ -36,6 +36,7 @@ mod guard;
 mod node_metrics;
 mod pipeline_metrics;
 mod pipelines;
+mod quota_metrics;
 mod token_metrics;
 mod worker_metrics;
 mod workers;
@@ -64,6 +65,7 @@ pub fn start(
     node_metrics::register(node);
     group_metrics::register(node);
     pipeline_metrics::register(node);
+    quota_metrics::register(node);
     token_metrics::register(node);
     worker_metrics::register(node);
     let (access, login) = (collector.access().clone(), HttpLogin::default());

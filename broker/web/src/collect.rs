@@ -48,6 +48,7 @@ mod placement;
 pub(crate) mod progress;
 pub mod queries;
 mod queues;
+mod quotas;
 mod sampler;
 mod samples;
 mod schemas;

@@ -30,6 +30,7 @@ mod cleanup;
 mod context;
 mod error;
 mod history;
+mod quota;
 mod record;
 mod schemas;
 mod search;

@@ -42,6 +42,7 @@ use self::socket::Socket;
 mod linger;
 pub(crate) mod login;
 mod origin_guard;
+pub(crate) mod quota;
 mod requester;
 mod response_memory;
 mod socket;

@@ -21,12 +21,14 @@ use axum::Router;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
+use axum::middleware::from_fn;
 use axum::response::IntoResponse;
 use axum::routing::{MethodRouter, get, post};
 use rustix::process::{Resource as Limit, getrlimit};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use vltava_metadata::image::TopicImage;
+use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::{Operation, Principal, Resource};
 use vltava_node::access::Access;
 use vltava_node::security::tls::TlsFiles;
@@ -35,6 +37,7 @@ use vltava_streams::Keys;
 
 use self::body::{BODY_BYTES_MAX, BodyMemory, announced};
 use self::error::RestError;
+use self::usage::Usage;
 use crate::http::login::HttpLogin;
 use crate::http::{
     HttpConfig, HttpServer, HttpShutdown, LINGER_TIMEOUT, Requester, Reservation, ResponseMemory,
@@ -50,6 +53,7 @@ mod objects;
 mod produce;
 mod registry;
 mod strict;
+mod usage;
 mod v2;
 mod v3;
 
@@ -81,6 +85,8 @@ struct Api {
     round_robin: Arc<AtomicU32>,
     shutdown: HttpShutdown,
     login: HttpLogin,
+    /// Of this request.
+    usage: Arc<Usage>,
 }
 
 /// The API on behalf of the sender of a request.
@@ -97,7 +103,10 @@ impl FromRequestParts<Self> for Api {
         if is_anonymous && !access.metadata().may(Operation::Describe, Resource::AnyTopic) {
             return Err(RestError::new(StatusCode::UNAUTHORIZED, "this API needs a login"));
         }
-        Ok(Self { access, ..api.clone() })
+        let usage: &Arc<Usage> =
+            parts.extensions.get().expect("the router adds it to every request");
+        usage.admit(&access, QuotaKey::RequestPercentage).await?;
+        Ok(Self { access, usage: usage.clone(), ..api.clone() })
     }
 }
 
@@ -150,6 +159,7 @@ pub fn start(
         round_robin: Arc::default(),
         shutdown: config.shutdown.clone(),
         login: HttpLogin::default(),
+        usage: Arc::default(),
         access,
     };
     HttpServer::start(listener, router(routes, api), config)
@@ -179,8 +189,9 @@ impl Api {
         done.await.expect("converting JSON does not panic")
     }
 
-    /// Refuses a request that would write, before its body is read, if there is no memory for it.
-    fn admit(&self, headers: &HeaderMap) -> Result<(), RestError> {
+    /// Refuses a request that would write, before its body is read, if there is no quota or memory for it.
+    async fn admit(&self, headers: &HeaderMap) -> Result<(), RestError> {
+        self.usage.admit(&self.access, QuotaKey::ProducerByteRate).await?;
         let bytes = announced(headers).unwrap_or(0).min(BODY_BYTES_MAX);
         let has_memory = self.memory.has(bytes) && self.access.has_append_capacity(bytes);
         if has_memory { Ok(()) } else { Err(RestError::busy()) }
@@ -210,7 +221,8 @@ fn router(routes: Vec<(&'static str, MethodRouter<Api>)>, api: Api) -> Router {
     let pages =
         routes.into_iter().fold(Router::new(), |pages, (path, page)| pages.route(path, page));
     let not_allowed = || async { RestError::method_not_allowed() };
-    pages.fallback(registry::serve).method_not_allowed_fallback(not_allowed).with_state(api)
+    let pages = pages.fallback(registry::serve).method_not_allowed_fallback(not_allowed);
+    pages.layer(from_fn(usage::measure)).with_state(api)
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ mod flexible;
 mod metered;
 pub mod produce;
 pub mod share;
+mod throttle;
 
 use std::borrow::Cow;
 

@@ -32,10 +32,10 @@ fn finding(node: i32, client: &ThrottledClient, commands: &Commands) -> Finding 
     let ThrottledClient { quota, rate, set_for, user, client_id, address, .. } = client;
     let rate = QuotaKey::named(quota).map_or_else(|| rate.to_string(), |key| rate_text(key, *rate));
     let measured = format!(
-        "On node {node}, it has caused {} of {} in total during the last {}.",
-        plural(client.times, "delay"),
+        "On node {node}, clients had to wait for {} of the last {} ({}).",
         duration(client.delay_ms),
-        duration(client.since_ms)
+        duration(client.since_ms),
+        plural(client.times, "delay")
     );
     let explain = |options: String| {
         let command = format!("{} {options}", commands.plain("quota explain"));
@@ -108,6 +108,6 @@ mod tests {
         let found = throttled(&[node(1, 2_000), node(2, 8_000)], &Commands::default());
         let [Finding { title, cause, .. }] = &found[..] else { panic!("{found:?}") };
         assert_eq!(title, "Client backfill of user ada is throttled by producer_byte_rate");
-        assert!(cause.contains("user=<default>. On node 2, it has caused 7 delays"), "{cause}");
+        assert!(cause.contains("user=<default>. On node 2, clients had to wait for 8"), "{cause}");
     }
 }

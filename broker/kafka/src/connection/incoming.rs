@@ -101,6 +101,13 @@ impl Incoming {
         self.decoder.missing(&self.buffer) == 0
     }
 
+    /// What has arrived of the next frame, unless it uses shared memory or waits for some. Such a frame is
+    /// not held back, because other connections need that memory.
+    pub(super) fn deferrable(&self) -> Option<&[u8]> {
+        let is_shared = self.growing.is_some() || self.held.bytes() > UNCOUNTED_BYTES;
+        (!is_shared && !self.buffer.is_empty()).then_some(&self.buffer)
+    }
+
     /// Whether more can be read without reserving memory.
     pub(super) fn is_uncounted(&self) -> bool {
         self.buffer.len() < UNCOUNTED_BYTES

@@ -24,6 +24,7 @@ struct Script {
     gates: Arc<Mutex<std::collections::HashMap<u8, oneshot::Receiver<()>>>>,
     changed: Arc<Notify>,
     answered: Arc<AtomicUsize>,
+    muted_until: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Script {
@@ -73,6 +74,10 @@ fn reply(id: u8, bytes: usize) -> Reply {
 impl Socket for DuplexStream {}
 
 impl Service for Script {
+    fn muted_until(&mut self, _: &[u8]) -> Option<Instant> {
+        self.muted_until.lock().filter(|until| *until > Instant::now())
+    }
+
     fn begin(&mut self, frame: &Bytes, idle: bool) -> Option<Boxed<Stage>> {
         let (kind, id) = (frame[0], frame[1]);
         if kind == b'x' && !idle {

@@ -67,7 +67,7 @@ pub async fn handle(cx: &RequestContext, asked: AnyApiVersions) -> ApiVersionsRe
     let apis = HANDLERS.iter().map(|handler| handler.api);
     let apis = apis.filter(|api| has_telemetry || !is_telemetry(api.key));
     let response = ApiVersionsResponse::default().with_api_keys(apis.map(advertised).collect());
-    with_features(response, cx.metadata().version())
+    with_features(response, cx.metadata().version()).with_throttle_time_ms(cx.throttle.time_ms())
 }
 
 fn check(cx: &RequestContext, asked: &AnyApiVersions) -> Result<(), ErrorCode> {

@@ -10,6 +10,7 @@
 use std::collections::HashSet;
 
 use vltava_metadata::decide::{ControlError, MorePartitions};
+use vltava_metadata::security::Operation;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::ids::NodeId;
 use vltava_protocol::messages::create_partitions_request::{
@@ -19,19 +20,29 @@ use vltava_protocol::messages::create_partitions_response::CreatePartitionsTopic
 use vltava_protocol::messages::{CreatePartitionsRequest, CreatePartitionsResponse};
 
 use super::control::{message, within};
+use super::mutations::{Mutations, existing_partitions};
 use crate::context::RequestContext;
 
 /// Key and versions.
 pub const API: Api = Api::new(ApiKey::CreatePartitions, 0..=3);
+
+/// First version with `THROTTLING_QUOTA_EXCEEDED`.
+const QUOTA_ERROR_FROM: i16 = 3;
 
 pub async fn handle(
     cx: &RequestContext,
     request: CreatePartitionsRequest,
 ) -> CreatePartitionsResponse {
     let topics: Vec<MorePartitions> = request.topics.iter().map(more_partitions).collect();
+    let added = |more: &MorePartitions| {
+        let has = existing_partitions(&cx.metadata(), Operation::Alter, more.topic.as_str().into());
+        let wanted = usize::try_from(more.count).unwrap_or(0);
+        has.filter(|_| !request.validate_only).map_or(0, |has| wanted.saturating_sub(has))
+    };
+    let (mutations, topics) = Mutations::admit(cx, QUOTA_ERROR_FROM, topics, added);
     let change = cx.access.clone().create_partitions(topics, request.validate_only);
     let late = || vec![Err(ControlError::TimedOut); request.topics.len()];
-    let results = within(request.timeout_ms, change).await.unwrap_or_else(late);
+    let results = mutations.settle(within(request.timeout_ms, change).await.unwrap_or_else(late));
     let mut answers = Vec::with_capacity(results.len());
     let mut others = Vec::with_capacity(results.len());
     let mut seen = HashSet::new();

@@ -12,7 +12,7 @@
 use std::collections::HashSet;
 
 use vltava_metadata::config::layers::Layers;
-use vltava_metadata::decide::{ControlError, CreatedTopic, NewTopic};
+use vltava_metadata::decide::{ControlError, CreatedTopic, NewTopic, total_partitions};
 use vltava_metadata::security::{Operation, Resource, TopicKey};
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
@@ -25,20 +25,26 @@ use vltava_protocol::messages::{CreateTopicsRequest, CreateTopicsResponse, StrBy
 
 use super::control::{message, within};
 use super::describe_configs::topic_entries;
+use super::mutations::{Mutations, existing_partitions, may_create};
 use crate::connection::CloseCause;
 use crate::context::RequestContext;
 
 /// Key and versions.
 pub const API: Api = Api::new(ApiKey::CreateTopics, 2..=7);
 
+/// First version with `THROTTLING_QUOTA_EXCEEDED`.
+const QUOTA_ERROR_FROM: i16 = 6;
+
 pub async fn handle(
     cx: &RequestContext,
     request: CreateTopicsRequest,
 ) -> Result<CreateTopicsResponse, CloseCause> {
     let topics: Vec<NewTopic> = request.topics.iter().map(new_topic).collect();
+    let cost = |topic: &NewTopic| if request.validate_only { 0 } else { partitions(cx, topic) };
+    let (mutations, topics) = Mutations::admit(cx, QUOTA_ERROR_FROM, topics, cost);
     let creation = cx.access.clone().create_topics(topics, request.validate_only);
     let late = || vec![Err(ControlError::TimedOut); request.topics.len()];
-    let results = within(request.timeout_ms, creation).await.unwrap_or_else(late);
+    let results = mutations.settle(within(request.timeout_ms, creation).await.unwrap_or_else(late));
     let metadata = cx.metadata();
     let layers = |name: &str| {
         let topic = Resource::Topic(TopicKey::Name(name));
@@ -63,6 +69,17 @@ pub async fn handle(
     }
     answers.append(&mut behind);
     Ok(CreateTopicsResponse::default().with_topics(answers))
+}
+
+/// How many partitions a topic would add to the cluster.
+fn partitions(cx: &RequestContext, topic: &NewTopic) -> usize {
+    let (metadata, name) = (cx.metadata(), topic.name.as_str());
+    if !may_create(&metadata, name)
+        || existing_partitions(&metadata, Operation::Describe, name.into()).is_some()
+    {
+        return 0;
+    }
+    total_partitions(std::slice::from_ref(topic), cx.config())
 }
 
 /// Converts a topic of the request for the controller. Everything is copied out of the frame.

@@ -8,6 +8,7 @@
 use std::collections::HashSet;
 
 use vltava_metadata::decide::{ControlError, TopicRef};
+use vltava_metadata::security::{Operation, TopicKey};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::ids::TopicId;
@@ -15,18 +16,31 @@ use vltava_protocol::messages::delete_topics_response::DeletableTopicResult;
 use vltava_protocol::messages::{DeleteTopicsRequest, DeleteTopicsResponse, StrBytes};
 
 use super::control::{message, within};
+use super::mutations::{Mutations, existing_partitions};
 use crate::context::RequestContext;
 
 /// Key and versions.
 pub const API: Api = Api::new(ApiKey::DeleteTopics, 1..=6);
 
+/// First version with `THROTTLING_QUOTA_EXCEEDED`.
+const QUOTA_ERROR_FROM: i16 = 5;
+
 pub async fn handle(cx: &RequestContext, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
     let asked = asked(&request);
     let named: Vec<TopicRef> = asked.iter().filter_map(|topic| topic.clone().ok()).collect();
+    let partitions = |topic: &TopicRef| {
+        let key = match topic {
+            TopicRef::Name(name) => TopicKey::Name(name),
+            TopicRef::Id(id) => TopicKey::Id(*id),
+        };
+        existing_partitions(&cx.metadata(), Operation::Delete, key).unwrap_or(0)
+    };
+    let (mutations, named) = Mutations::admit(cx, QUOTA_ERROR_FROM, named, partitions);
     let count = named.len();
     let deletion = cx.access.clone().delete_topics(named);
     let late = || vec![Err(ControlError::TimedOut); count];
-    let mut results = within(request.timeout_ms, deletion).await.unwrap_or_else(late).into_iter();
+    let results = within(request.timeout_ms, deletion).await.unwrap_or_else(late);
+    let mut results = mutations.settle(results).into_iter();
     let mut answers: Vec<DeletableTopicResult> = Vec::with_capacity(asked.len());
     let mut seen = HashSet::new();
     for topic in asked {

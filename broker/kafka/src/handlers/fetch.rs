@@ -19,6 +19,8 @@
 //! sends its rack is directed to a replica there (KIP-392). Replication does not use this API, so a request
 //! that claims to come from a replica is rejected like one without authorization in Kafka.
 //!
+//! **Quotas** can make a response smaller, or leave it without records: see [`crate::throttle`].
+//!
 //! **Versions.** Sessions ([`crate::sessions::fetch`]) exist from version 7, topic ids replace names from
 //! version 13.
 
@@ -132,7 +134,7 @@ struct Fetch {
     targets: Vec<Result<Arc<Partition>, ErrorCode>>,
     isolation: Isolation,
     rack: Option<String>,
-    max_bytes: usize,
+    budget: Budget,
     min_bytes: usize,
     deadline: Option<Instant>,
     /// Held by a session request until it is answered.
@@ -170,14 +172,19 @@ impl Fetch {
         let targets = context.partitions().iter().map(|fetch| find(&cx, &fetch.key)).collect();
         let size = |bytes: i32| usize::try_from(bytes).unwrap_or(0);
         let max_bytes = size(request.max_bytes.min(cx.config().fetch_max_bytes));
-        let wait = u64::try_from(request.max_wait_ms).unwrap_or(0);
+        let max_bytes = cx.throttle.limit_records(max_bytes);
+        let (budget, wait) = if cx.throttle.denies_records() {
+            (Budget::NONE, 0)
+        } else {
+            (Budget::new(max_bytes), u64::try_from(request.max_wait_ms).unwrap_or(0))
+        };
         Ok(Self {
             context,
             targets,
             isolation: Isolation::from_wire(request.isolation_level),
             rack: Some(request.rack_id.to_string())
                 .filter(|rack| cx.api_version >= RACK_FROM && !rack.is_empty()),
-            max_bytes,
+            budget,
             min_bytes: size(request.min_bytes).min(max_bytes),
             deadline: (wait > 0).then(|| cx.begun + cx.wait_max(Duration::from_millis(wait))),
             _turn: turn,
@@ -187,7 +194,7 @@ impl Fetch {
 
     /// Reads all partitions, within the size limit of the response.
     fn read(&self) -> Vec<PartitionRead> {
-        let mut budget = Budget::new(self.max_bytes);
+        let mut budget = self.budget;
         let reader = Reader {
             access: &self.cx,
             knows_followers: self.cx.api_version >= RACK_FROM,

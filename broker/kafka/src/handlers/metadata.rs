@@ -31,6 +31,7 @@ use vltava_protocol::messages::{
     MetadataRequest, MetadataResponse, ResponseFrame, StrBytes, encode_response,
 };
 
+use super::mutations::auto_create;
 use crate::connection::Reply;
 use crate::context::RequestContext;
 
@@ -76,11 +77,13 @@ pub async fn handle(cx: &RequestContext, request: MetadataRequest) -> Reply {
     let mut denied = BTreeSet::new();
     let may_create = request.allow_auto_topic_creation && cx.config().auto_create_topics_enable;
     if may_create && !missing.is_empty() {
-        let results = cx.auto_create_topics(missing.clone()).await;
+        let results = auto_create(cx, missing.clone()).await;
         for (name, result) in missing.into_iter().zip(results) {
             match result {
                 // For an invalid name, `describe` returns the right error.
                 Ok(()) | Err(ControlError::Name(..)) => {}
+                // The topic is reported as unknown, and the client asks again.
+                Err(error) if error.code() == ErrorCode::ThrottlingQuotaExceeded => {}
                 Err(ControlError::Denied(_)) => {
                     denied.insert(name);
                 }

@@ -94,7 +94,7 @@ async fn serve(
     let mut session = member.take_session(epoch)?;
     let intent = match epoch {
         EPOCH_FINAL => Intent::Close,
-        _ if *is_renewal => Intent::AcknowledgeOnly,
+        _ if *is_renewal || cx.throttle.denies_records() => Intent::AcknowledgeOnly,
         _ => Intent::Acquire(request.max_records.max(1) as u64),
     };
     if epoch != EPOCH_FINAL {
@@ -270,7 +270,7 @@ fn has_records(targets: &[Target]) -> bool {
 /// cannot be read, are no longer in the log, or the client has disconnected.
 async fn read_records(cx: &RequestContext, targets: &mut [Target]) {
     let unsent = |first, last| Acknowledgement::uniform(first, last, AcknowledgeType::Unsent);
-    let mut bytes_left = RECORD_BYTES_MAX;
+    let mut bytes_left = cx.throttle.limit_records(RECORD_BYTES_MAX);
     for target in targets.iter_mut().filter(|target| !target.acquired.is_empty()) {
         let Ok(partition) = target.partition.clone() else { continue };
         let acquired = target.acquired.clone();

@@ -71,7 +71,8 @@ pub fn entity(parts: &[(String, Option<String>)]) -> Result<QuotaEntity, String>
         }
     }
     if entity.ip.is_some() && parts.len() > 1 {
-        let message = "Invalid quota entity combination, IP entity should not be combined with \
+        // With Kafka's missing space.
+        let message = "Invalid quota entity combination, IP entity shouldnot be combined with \
                        User or ClientId";
         return Err(message.to_owned());
     }

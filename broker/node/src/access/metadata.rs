@@ -117,7 +117,7 @@ impl<'a> Metadata<'a> {
         &self.image.workers
     }
 
-    pub(super) fn caller(&self) -> &Caller {
+    pub fn caller(&self) -> &Caller {
         self.caller
     }
 

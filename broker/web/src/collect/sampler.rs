@@ -144,7 +144,7 @@ impl Sampler {
             groups,
             pipelines: pipelines::stats(node, statuses, &window, &survey.sizes),
             clients: clients::stats(node, &window, &mut state.formats),
-            throttled: Vec::new(),
+            throttled: super::quotas::throttled(node),
             transactions: transactions::stats(node),
             apart_inputs: super::placement::apart_inputs(node),
             workers: super::workers::calls(&window),

@@ -5,6 +5,7 @@
 //! | the name of a group, pipeline, topic or transactional id | to describe it, or the cluster |
 //! | the retention of a topic | to describe its configuration; in findings, the cluster is enough |
 //! | nodes, disks, clients and the schema registry | to describe the cluster |
+//! | a throttled client | to be its user, or to describe the cluster |
 //! | whatever may quote a record | to read its topic, and to use the secrets of its pipeline |
 //! | a statement, and why it has stopped | see [`Metadata::visible_statement`] |
 //! | a worker | see [`workers`] |
@@ -109,6 +110,7 @@ pub(crate) fn hide_names(stats: &mut NodeStats, metadata: &Metadata<'_>) {
     (stats.blocked_compactions, stats.blocked_replicas) = (None, None);
     stats.apart_inputs.clear();
     stats.clients.clear();
+    stats.throttled.retain(|client| client.user == metadata.caller().principal.name());
     stats.schemas = SchemaStats::default();
     stats.problems.clear();
     stats.provider_outage = None;

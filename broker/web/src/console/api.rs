@@ -32,6 +32,7 @@ use super::assets::add_security_headers;
 use super::context::{ConsoleState, RequestContext, log_in};
 use super::error::ApiError;
 use super::history::{History, day_around};
+use super::quota::{SearchCharge, charged};
 use super::record::{RecordQuery, trace};
 use super::search::{BUDGET_MS_MAX, Ended, MATCHES_MAX, Pattern, Search, SearchResult};
 use super::{cleanup, schemas};
@@ -412,7 +413,10 @@ async fn search(
         budget_ms: query.budget.unwrap_or(BUDGET_MS_DEFAULT).min(BUDGET_MS_MAX),
         value_bytes: query.bytes.unwrap_or(VALUE_BYTES_DEFAULT).min(VALUE_BYTES_MAX),
     };
+    let account = cx.admit_reading().await?;
+    let charge = SearchCharge::start(&account, cx.access().metadata().brokers().len());
     let responses = cx.collector.query_all(search).await;
+    charge.end(&responses.parts);
     let (missing, mut parts) = (responses.missing(), responses.parts);
     if parts.iter().any(|part| part.ended == Ended::TooCostly) {
         let error =
@@ -428,7 +432,8 @@ async fn search(
         .topics(Operation::Read)
         .filter(|it| topic.as_ref().is_none_or(|name| it.name == **name));
     let leaderless = searched.map(|topic| cx.collector.leaderless(topic, &missing)).sum();
-    Ok(Json(SearchResult { leaderless, ..SearchResult::merge(parts, limit) }).into_response())
+    let found = SearchResult { leaderless, ..SearchResult::merge(parts, limit) };
+    Ok(charged(&account, Json(found).into_response()))
 }
 
 async fn record(
@@ -436,7 +441,8 @@ async fn record(
     Query(query): Query<RecordQuery>,
 ) -> Result<Response, ApiError> {
     cx.check_records()?;
-    Ok(Json(trace(&cx.collector, query).await?).into_response())
+    let account = cx.admit_reading().await?;
+    Ok(charged(&account, Json(trace(&cx.collector, query).await?).into_response()))
 }
 
 /// Suggestions for the search field: `[[kind, name]]`.

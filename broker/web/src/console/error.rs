@@ -1,11 +1,13 @@
 //! The errors of `/console/api/…`.
 
 use axum::Json;
-use axum::http::StatusCode;
+use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
 use vltava_findings::text;
 use vltava_protocol::error_code::ErrorCode;
+
+use crate::http::quota::OverQuota;
 
 /// Why a request failed, as a sentence for the user. The response is `{"error": "…"}`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -21,6 +23,8 @@ pub(super) enum ApiError {
     NotFound(String),
     /// 409: a change was not applied.
     Conflict(String),
+    /// 429, with `Retry-After`.
+    OverQuota(OverQuota),
     /// 503: a retry may succeed.
     Unavailable(String),
 }
@@ -51,6 +55,11 @@ impl IntoResponse for ApiError {
             Self::Forbidden(error) => (StatusCode::FORBIDDEN, error.to_owned()),
             Self::NotFound(error) => (StatusCode::NOT_FOUND, error),
             Self::Conflict(error) => (StatusCode::CONFLICT, error),
+            Self::OverQuota(over) => {
+                let (retry, body) =
+                    ([(header::RETRY_AFTER, over.seconds)], json!({ "error": over.to_string() }));
+                return (StatusCode::TOO_MANY_REQUESTS, retry, Json(body)).into_response();
+            }
             Self::Unavailable(error) => (StatusCode::SERVICE_UNAVAILABLE, error),
         };
         (status, Json(json!({ "error": error }))).into_response()

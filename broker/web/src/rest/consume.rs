@@ -16,6 +16,7 @@ use axum::extract::{Path, RawQuery};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use vltava_client::StartOffset;
+use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::Operation;
 use vltava_node::access::read::RecordsRead;
 use vltava_node::access::schema_decoder::Decoder;
@@ -52,6 +53,7 @@ pub(super) async fn records(
     let index = partition.parse().map(PartitionIndex).ok();
     let index = index.filter(|index| topic.partition(*index).is_some());
     let index = index.ok_or_else(RestError::partition_not_found)?;
+    api.usage.admit(&api.access, QuotaKey::ConsumerByteRate).await?;
     let readable = api.access.topic(Operation::Read, topic.id).map_err(read_error)?;
     let found = tokio::select! {
         found = readable.read(index, query.from, query.wait) => found,
@@ -87,6 +89,7 @@ pub(super) async fn records(
     };
     // The last record may exceed the size of a page.
     let reservation = reservation.grow(written.len()).await.ok_or_else(RestError::busy)?;
+    api.usage.charge(QuotaKey::ConsumerByteRate, written.len());
     Ok(([(header::CONTENT_TYPE, "application/json")], reservation.body(written)).into_response())
 }
 

@@ -12,8 +12,10 @@ use vltava_node::access::append::NotCommitted;
 use vltava_node::access::schemas::RegistryError;
 use vltava_protocol::error_code::ErrorCode;
 
+use crate::http::quota::OverQuota;
+
 /// How long a refused producer should wait before it retries.
-const RETRY_AFTER_SECONDS: &str = "1";
+const RETRY_AFTER_SECONDS: u64 = 1;
 /// The most bytes of a message. The errors of a parser quote its input.
 const MESSAGE_BYTES_MAX: usize = 400;
 /// The same for the registry, which lists what is incompatible.
@@ -29,12 +31,14 @@ pub(super) struct RestError {
     pub(super) status: StatusCode,
     pub(super) code: u32,
     pub(super) message: Cow<'static, str>,
+    /// For `Retry-After`, if it is known.
+    pub(super) retry_seconds: Option<u64>,
 }
 
 impl RestError {
     pub(super) fn new(status: StatusCode, message: impl Into<Cow<'static, str>>) -> Self {
         let message = shortened(message.into(), MESSAGE_BYTES_MAX);
-        Self { status, code: status.as_u16().into(), message }
+        Self { status, code: status.as_u16().into(), message, retry_seconds: None }
     }
 
     pub(super) fn path_not_found() -> Self {
@@ -166,7 +170,7 @@ impl RestError {
             StatusCode::SERVICE_UNAVAILABLE => (KAFKA_RETRIABLE_ERROR, "Retriable Kafka error"),
             _ => (KAFKA_ERROR, "Kafka error"),
         };
-        Self { status, code, message: format!("{kind}: {text}").into() }
+        Self { status, code, message: format!("{kind}: {text}").into(), retry_seconds: None }
     }
 
     /// Whether a retry may succeed.
@@ -184,7 +188,7 @@ impl RestError {
     pub(super) fn mark(&self, response: &mut Response) {
         *response.status_mut() = self.status;
         if self.is_temporary() {
-            let seconds = HeaderValue::from_static(RETRY_AFTER_SECONDS);
+            let seconds = HeaderValue::from(self.retry_seconds.unwrap_or(RETRY_AFTER_SECONDS));
             response.headers_mut().insert(header::RETRY_AFTER, seconds);
         }
     }
@@ -195,13 +199,20 @@ impl RestError {
     }
 }
 
+impl From<OverQuota> for RestError {
+    fn from(over: OverQuota) -> Self {
+        let error = Self::new(StatusCode::TOO_MANY_REQUESTS, over.to_string());
+        Self { retry_seconds: Some(over.seconds), ..error }
+    }
+}
+
 impl From<RegistryError> for RestError {
     fn from(error: RegistryError) -> Self {
         let code = error.code();
         let status =
             StatusCode::from_u16((code / 100) as u16).expect("a code begins with a status");
         let message = shortened(error.to_string().into(), REGISTRY_MESSAGE_BYTES_MAX);
-        Self { status, code, message }
+        Self { status, code, message, retry_seconds: None }
     }
 }
 

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use vltava_metadata::image::TopicImage;
+use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::Operation;
 use vltava_node::access::Access;
 use vltava_node::access::append::NotCommitted;
@@ -106,7 +107,9 @@ pub(super) async fn produce(
     // Aborted if the client disconnects.
     let mut writing = JoinSet::new();
     for (partition, row) in rows {
-        writing.spawn(append(api.access.clone(), topic.id, partition, row.finish()));
+        let batches = row.finish();
+        api.usage.charge(QuotaKey::ProducerByteRate, batches.iter().map(|it| it.1.len()).sum());
+        writing.spawn(append(api.access.clone(), topic.id, partition, batches));
     }
     while let Some(written) = writing.join_next().await {
         for (position, outcome) in written.expect("appending does not panic") {

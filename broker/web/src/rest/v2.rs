@@ -163,7 +163,7 @@ async fn produce_all(
         return Err(RestError::partition_not_found());
     }
     let key = IdempotencyKey::of(headers, &api.access.caller().principal)?;
-    api.admit(headers)?;
+    api.admit(headers).await?;
     let mut incoming = Incoming::new(body, &api.memory);
     let body = incoming.whole().await?;
     let (choices, records) = parse(&body, format, partition)?;

@@ -91,7 +91,7 @@ pub(super) async fn records(
     }
     api.topic(Operation::Write, &topic)?;
     let key = IdempotencyKey::of(&headers, &api.access.caller().principal)?;
-    api.admit(&headers)?;
+    api.admit(&headers).await?;
     let is_whole = body.size_hint().exact().is_some();
     let incoming = Incoming::new(body, &api.memory);
     let mut stream = Stream {
@@ -167,7 +167,10 @@ struct Stream {
 
 impl Stream {
     fn into_next(mut self) -> Next {
-        Box::pin(async move { Some((self.next().await?, self)) })
+        Box::pin(async move {
+            let usage = self.api.usage.clone();
+            Some((usage.metered(self.next()).await?, self))
+        })
     }
 
     /// The lines for the next objects; none at the end.
@@ -182,6 +185,12 @@ impl Stream {
                     return Some(self.refuse(&error).into());
                 }
                 continue;
+            }
+            if self.has_written {
+                tokio::select! {
+                    () = self.api.usage.pace(&self.api.access) => {}
+                    () = self.api.shutdown.requested() => {}
+                }
             }
             let reservation = match self.api.reserve((objects.len() + 1) * LINE_BYTES).await {
                 Ok(reservation) => reservation,

@@ -42,13 +42,16 @@ impl Isolation {
 /// The byte budget of a response, spent in the order of its partitions (`ReplicaManager.readFromLog`). The
 /// first partition that has records returns at least one batch, whatever the limits. Later ones return only
 /// what fits.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct Budget {
     left: usize,
     at_least_one: bool,
 }
 
 impl Budget {
+    /// For a response without records.
+    pub(super) const NONE: Self = Self { left: 0, at_least_one: false };
+
     pub(super) fn new(max_bytes: usize) -> Self {
         Self { left: max_bytes, at_least_one: true }
     }

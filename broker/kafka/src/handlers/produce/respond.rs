@@ -44,7 +44,7 @@ pub(super) fn reply(cx: &RequestContext, topics: Topics) -> Reply {
         }
     });
     let response = ProduceResponse::default().with_responses(responses.collect());
-    cx.reply(&response.with_node_endpoints(endpoints))
+    cx.reply(&response.with_node_endpoints(endpoints).with_throttle_time_ms(cx.throttle.time_ms()))
 }
 
 fn partition_response(entry: &Entry, version: i16) -> PartitionProduceResponse {

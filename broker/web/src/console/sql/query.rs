@@ -135,6 +135,7 @@ impl Query {
         };
         match batches {
             Some(Batches { from, bytes }) => {
+                session.charge_read(bytes.len())?;
                 session.work(|| self.run.push(source, partition, from, &bytes))??;
             }
             None => self.run.end(source, partition),
@@ -152,6 +153,7 @@ impl Query {
             cursor.check_partitions(session, cursor.partitions())?;
             for partition in 0..cursor.partitions() {
                 if let Some(Batches { from, bytes }) = cursor.poll(session, partition)? {
+                    session.charge_read(bytes.len())?;
                     session.work(|| self.run.push(source, partition, from, &bytes))??;
                     has_records = true;
                 }

@@ -6,14 +6,17 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
+use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::acl::{ResourceType, command};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_node::access::Access;
+use vltava_node::limits::quotas::Account;
 use vltava_schemas::wire::SchemaKey;
 use vltava_sql::answer::Line;
 use vltava_sql::run::RunError;
@@ -23,13 +26,15 @@ use vltava_streams::log_access::schemas::{NoSchema, Registered, SchemaRequest};
 use super::capacity::{Activity, Capacity, Permit, Share};
 use crate::collect::Collector;
 use crate::collect::visible::{RECORDS_HIDDEN, shows_records};
-use crate::http::HttpShutdown;
+use crate::http::{HttpShutdown, quota};
 
 /// How long a further query waits, for example for one whose client has just left.
 const ADMISSION_WAIT: Duration = Duration::from_secs(2);
 /// Shorter pauses are added up, and longer ones are split.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// A longer wait for a quota is reported.
+const THROTTLE_REPORTED: Duration = Duration::from_millis(100);
 /// Lines are sent once they are this long together.
 const CHUNK_BYTES: usize = 64 << 10;
 
@@ -74,6 +79,8 @@ pub(super) struct Session {
     refused_schemas: BTreeSet<SchemaKey>,
     /// The time of work for which it has not paused yet.
     worked: Duration,
+    account: Arc<Account>,
+    has_reported_quota: bool,
 }
 
 impl Session {
@@ -87,6 +94,8 @@ impl Session {
         let share = capacity.share(access.refuses().then(|| access.caller().principal.to_string()));
         let (runtime, worked) = (Handle::current(), Duration::ZERO);
         Self {
+            account: quota::account(access),
+            has_reported_quota: false,
             collector,
             runtime,
             share,
@@ -157,10 +166,13 @@ impl Session {
 
     /// Pauses for as long as it has worked, so that a permit stands for half a core.
     fn compute<T>(&mut self, activity: Activity, work: impl FnOnce() -> T) -> Result<T, Stop> {
+        self.await_quota(QuotaKey::RequestPercentage)?;
         let _permit = self.wait(self.share.acquire(activity))?;
         let started = Instant::now();
         let done = work();
-        self.worked += started.elapsed();
+        let took = started.elapsed();
+        self.account.charge_time(took);
+        self.worked += took;
         if self.worked >= PAUSE_MIN {
             // Not in `wait`, or a client could avoid the pause by leaving.
             let pause = self.worked.min(PAUSE_MAX);
@@ -168,6 +180,26 @@ impl Session {
             self.worked -= pause;
         }
         Ok(done)
+    }
+
+    /// Charges records that were read, once the caller's quota admits more.
+    pub(super) fn charge_read(&mut self, bytes: usize) -> Result<(), Stop> {
+        self.await_quota(QuotaKey::ConsumerByteRate)?;
+        self.account.charge(QuotaKey::ConsumerByteRate, bytes as f64);
+        Ok(())
+    }
+
+    /// Waits while a quota is used up, and says so once.
+    fn await_quota(&mut self, key: QuotaKey) -> Result<(), Stop> {
+        let delay = self.account.throttle(key);
+        if delay.is_zero() {
+            return Ok(());
+        }
+        if delay >= THROTTLE_REPORTED && !std::mem::replace(&mut self.has_reported_quota, true) {
+            self.send(&Line::Warning(format!("the quota {} slows this down", key.name())))?;
+            self.flush()?;
+        }
+        self.wait(self.account.wait())
     }
 
     /// Reserves the place of a query, and so its memory.

@@ -1,0 +1,241 @@
+//! Applies quotas to the requests of a connection (KIP-219).
+//!
+//! A response is never delayed. It says in `throttle_time_ms` how long the client has to wait, and the
+//! connection starts no request for that long. So clients that ignore the field, use a version without it, or
+//! get no response (acks 0) are held to their quota, too.
+//!
+//! | quota | is charged |
+//! | --- | --- |
+//! | `producer_byte_rate` | with the request, when it starts |
+//! | `consumer_byte_rate` | with the response, when it is complete |
+//! | `request_percentage` | whenever a handler has run |
+//! | `controller_mutation_rate` | by the handlers: see `handlers/mutations.rs` |
+//!
+//! The client id is that of the connection's first request after its login. Logins are not charged.
+
+use std::sync::Arc;
+
+use tokio::time::Instant;
+use vltava_metadata::quotas::QuotaKey;
+use vltava_node::access::Access;
+use vltava_node::limits::quotas::Account;
+use vltava_protocol::api::ApiKey;
+use vltava_protocol::frame::FRAME_LENGTH_BYTES;
+use vltava_protocol::messages::ResponseFrame;
+
+use crate::connection::{Boxed, Part, Stage};
+
+/// The quotas of a connection. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct Throttle(Option<Arc<Account>>);
+
+impl Throttle {
+    /// If the request that begins with `next` has to wait: when to ask again. `access` is that of a client
+    /// that has logged in.
+    pub(crate) fn next_check(&mut self, access: &Access, next: &[u8]) -> Option<Instant> {
+        if !access.has_quotas() {
+            self.0 = None;
+            return None;
+        }
+        let (api_key, client_id) = peek(next)?;
+        let account =
+            self.0.get_or_insert_with(|| access.account(&String::from_utf8_lossy(client_id)));
+        if api_key == ApiKey::Produce as i16 {
+            account.join(QuotaKey::ProducerByteRate);
+        }
+        account.join(QuotaKey::RequestPercentage);
+        account.next_check()
+    }
+
+    /// `None` while the cluster has no quotas.
+    pub(crate) fn account(&self) -> Option<&Arc<Account>> {
+        self.0.as_ref()
+    }
+
+    /// Starts a request of this size with `begin`, and charges it.
+    pub(crate) fn start(
+        &self,
+        api: ApiKey,
+        bytes: usize,
+        begin: impl FnOnce() -> Boxed<Stage>,
+    ) -> Boxed<Stage> {
+        let Some(account) = &self.0 else { return begin() };
+        if api == ApiKey::Produce {
+            account.charge(QuotaKey::ProducerByteRate, (FRAME_LENGTH_BYTES + bytes) as f64);
+            account.throttle(QuotaKey::ProducerByteRate);
+        }
+        let stage = begin();
+        if account.window(QuotaKey::RequestPercentage).is_none() {
+            return stage;
+        }
+        let account = account.clone();
+        Box::pin(async move {
+            match account.metered(stage).await {
+                Stage::Ordered(rest) => {
+                    Stage::Ordered(Box::pin(async move { account.metered(rest).await }))
+                }
+                done @ Stage::Done(_) => done,
+            }
+        })
+    }
+
+    /// Whether a Fetch or ShareFetch must return at once and without records: it is the first one of its
+    /// connection, and the quota is used up. Later ones have waited for their turn before they start.
+    pub(crate) fn denies_records(&self) -> bool {
+        self.0.as_ref().is_some_and(|account| account.join(QuotaKey::ConsumerByteRate))
+    }
+
+    /// Lowers a limit on the records of a response, so that the wait after it is about one window.
+    pub(crate) fn limit_records(&self, bytes_max: usize) -> usize {
+        let window = self.0.as_ref().and_then(|account| account.window(QuotaKey::ConsumerByteRate));
+        window.map_or(bytes_max, |window| bytes_max.min(window as usize))
+    }
+
+    /// How long the client has to wait after the response that is being built.
+    pub(crate) fn time_ms(&self) -> i32 {
+        let Some(account) = &self.0 else { return 0 };
+        account.throttle(QuotaKey::RequestPercentage);
+        i32::try_from(account.remaining().as_nanos().div_ceil(1_000_000)).unwrap_or(i32::MAX)
+    }
+
+    /// Charges a response, and writes the wait into it. The handlers of Produce and ApiVersions do that
+    /// themselves, with [`Self::time_ms`].
+    pub(crate) fn finish(
+        &self,
+        api: ApiKey,
+        version: i16,
+        frame: ResponseFrame<Part>,
+    ) -> ResponseFrame<Part> {
+        let Some(account) = &self.0 else { return frame };
+        match api {
+            ApiKey::Produce | ApiKey::ApiVersions => return frame,
+            ApiKey::Fetch | ApiKey::ShareFetch => {
+                account.charge(QuotaKey::ConsumerByteRate, frame.bytes() as f64);
+                account.throttle(QuotaKey::ConsumerByteRate);
+            }
+            _ => {}
+        }
+        match self.time_ms() {
+            0 => frame,
+            time_ms => frame.throttled(api, version, time_ms),
+        }
+    }
+}
+
+/// The API key and the client id of a frame with its length, if so much of it has arrived.
+fn peek(frame: &[u8]) -> Option<(i16, &[u8])> {
+    let ([.., k0, k1, _, _, _, _, _, _, l0, l1], rest) =
+        frame.split_first_chunk::<{ FRAME_LENGTH_BYTES + 10 }>()?;
+    // A null id is the empty one.
+    let length = usize::try_from(i16::from_be_bytes([*l0, *l1])).unwrap_or(0);
+    Some((i16::from_be_bytes([*k0, *k1]), rest.get(..length)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_protocol::messages::{self as m, Message, encode_response, fetch_response};
+
+    use super::*;
+    use crate::handlers::HANDLERS;
+
+    #[test]
+    fn head_is_read_once_its_client_id_has_arrived() {
+        let frame = [0, 0, 1, 0, 0, 3, 0, 9, 0, 0, 0, 7, 0, 2, b'i', b'd', 0];
+        assert!((0..16).all(|end| peek(&frame[..end]).is_none()));
+        assert_eq!(peek(&frame), Some((3, &b"id"[..])));
+        assert_eq!(peek(&[&frame[..12], &[0xff, 0xff]].concat()), Some((3, &b""[..])));
+    }
+
+    /// Compares with the generated encoders, in each version that both have. Returns the APIs.
+    macro_rules! compare {
+        ($($api:ident: $response:ty,)*) => {
+            [$({
+                let api = HANDLERS.iter().find(|it| it.api.key == ApiKey::$api).unwrap().api;
+                for version in api.min..=api.max.min(<$response>::VERSIONS.max) {
+                    let encode = |ms| {
+                        let response = <$response>::default().with_throttle_time_ms(ms);
+                        encode_response(7, api.key, version, &response).unwrap()
+                    };
+                    for frame in [encode(0), encode(0).answering(7)] {
+                        let frame = frame.throttled(api.key, version, 0x0102_0304);
+                        let expected = encode(0x0102_0304).parts().concat();
+                        assert_eq!(frame.parts().concat(), expected, "{:?} {version}", api.key);
+                    }
+                }
+                api.key
+            },)*]
+        };
+    }
+
+    #[test]
+    fn throttle_time_is_written_where_each_response_has_it() {
+        let compared = compare! {
+            Fetch: fetch_response::FetchResponse,
+            AddOffsetsToTxn: m::AddOffsetsToTxnResponse,
+            AddPartitionsToTxn: m::AddPartitionsToTxnResponse,
+            AlterClientQuotas: m::AlterClientQuotasResponse,
+            AlterConfigs: m::AlterConfigsResponse,
+            AlterPartitionReassignments: m::AlterPartitionReassignmentsResponse,
+            AlterShareGroupOffsets: m::AlterShareGroupOffsetsResponse,
+            AlterUserScramCredentials: m::AlterUserScramCredentialsResponse,
+            ConsumerGroupDescribe: m::ConsumerGroupDescribeResponse,
+            ConsumerGroupHeartbeat: m::ConsumerGroupHeartbeatResponse,
+            CreateAcls: m::CreateAclsResponse,
+            CreatePartitions: m::CreatePartitionsResponse,
+            CreateTopics: m::CreateTopicsResponse,
+            DeleteAcls: m::DeleteAclsResponse,
+            DeleteGroups: m::DeleteGroupsResponse,
+            DeleteRecords: m::DeleteRecordsResponse,
+            DeleteShareGroupOffsets: m::DeleteShareGroupOffsetsResponse,
+            DeleteTopics: m::DeleteTopicsResponse,
+            DescribeAcls: m::DescribeAclsResponse,
+            DescribeClientQuotas: m::DescribeClientQuotasResponse,
+            DescribeCluster: m::DescribeClusterResponse,
+            DescribeConfigs: m::DescribeConfigsResponse,
+            DescribeGroups: m::DescribeGroupsResponse,
+            DescribeLogDirs: m::DescribeLogDirsResponse,
+            DescribeProducers: m::DescribeProducersResponse,
+            DescribeShareGroupOffsets: m::DescribeShareGroupOffsetsResponse,
+            DescribeTopicPartitions: m::DescribeTopicPartitionsResponse,
+            DescribeTransactions: m::DescribeTransactionsResponse,
+            DescribeUserScramCredentials: m::DescribeUserScramCredentialsResponse,
+            ElectLeaders: m::ElectLeadersResponse,
+            EndTxn: m::EndTxnResponse,
+            FindCoordinator: m::FindCoordinatorResponse,
+            GetTelemetrySubscriptions: m::GetTelemetrySubscriptionsResponse,
+            Heartbeat: m::HeartbeatResponse,
+            IncrementalAlterConfigs: m::IncrementalAlterConfigsResponse,
+            InitProducerId: m::InitProducerIdResponse,
+            JoinGroup: m::JoinGroupResponse,
+            LeaveGroup: m::LeaveGroupResponse,
+            ListConfigResources: m::ListConfigResourcesResponse,
+            ListGroups: m::ListGroupsResponse,
+            ListOffsets: m::ListOffsetsResponse,
+            ListPartitionReassignments: m::ListPartitionReassignmentsResponse,
+            ListTransactions: m::ListTransactionsResponse,
+            Metadata: m::MetadataResponse,
+            OffsetCommit: m::OffsetCommitResponse,
+            OffsetDelete: m::OffsetDeleteResponse,
+            OffsetFetch: m::OffsetFetchResponse,
+            OffsetForLeaderEpoch: m::OffsetForLeaderEpochResponse,
+            PushTelemetry: m::PushTelemetryResponse,
+            ShareAcknowledge: m::ShareAcknowledgeResponse,
+            ShareFetch: m::ShareFetchResponse,
+            ShareGroupDescribe: m::ShareGroupDescribeResponse,
+            ShareGroupHeartbeat: m::ShareGroupHeartbeatResponse,
+            SyncGroup: m::SyncGroupResponse,
+            TxnOffsetCommit: m::TxnOffsetCommitResponse,
+            UnregisterBroker: m::UnregisterBrokerResponse,
+        };
+        let by_handler = [ApiKey::Produce, ApiKey::ApiVersions];
+        let without = [
+            ApiKey::SaslHandshake,
+            ApiKey::SaslAuthenticate,
+            ApiKey::WriteTxnMarkers,
+            ApiKey::DescribeQuorum,
+        ];
+        let known = [&compared[..], &by_handler, &without].concat();
+        let unknown: Vec<_> = HANDLERS.iter().filter(|it| !known.contains(&it.api.key)).collect();
+        assert!(unknown.is_empty(), "{unknown:?}");
+    }
+}

@@ -1,0 +1,58 @@
+//! Quotas for the pages that read records. The other pages have none, so a throttled user can see why.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use axum::body::HttpBody;
+use axum::response::Response;
+use vltava_metadata::quotas::QuotaKey;
+use vltava_node::limits::quotas::Account;
+
+use super::context::RequestContext;
+use super::error::ApiError;
+use super::search::SearchResult;
+use crate::http::quota;
+
+impl RequestContext {
+    /// Waits until the user's quotas admit a request for records, unless that takes long.
+    pub(super) async fn admit_reading(&self) -> Result<Arc<Account>, ApiError> {
+        let account = quota::account(self.access());
+        for key in [QuotaKey::RequestPercentage, QuotaKey::ConsumerByteRate] {
+            quota::admit(&account, key).await.map_err(ApiError::OverQuota)?;
+        }
+        Ok(account)
+    }
+}
+
+/// Charges the body of a response with records.
+pub(super) fn charged(account: &Account, response: Response) -> Response {
+    account.charge(QuotaKey::ConsumerByteRate, response.body().size_hint().lower() as f64);
+    response
+}
+
+/// Charges the processing time of a search on all nodes when it is dropped, so also if its client leaves.
+pub(super) struct SearchCharge<'a> {
+    account: &'a Account,
+    started: Instant,
+    nodes: u32,
+    /// The sum of what the nodes have reported.
+    took: Option<Duration>,
+}
+
+impl<'a> SearchCharge<'a> {
+    pub(super) fn start(account: &'a Account, nodes: usize) -> Self {
+        Self { account, started: Instant::now(), nodes: nodes as u32, took: None }
+    }
+
+    pub(super) fn end(mut self, parts: &[SearchResult]) {
+        self.took = Some(parts.iter().map(|part| Duration::from_micros(part.took_us)).sum());
+    }
+}
+
+impl Drop for SearchCharge<'_> {
+    fn drop(&mut self) {
+        let took = self.took.unwrap_or_else(|| self.started.elapsed() * self.nodes);
+        // A search sleeps as long as it works.
+        self.account.charge_time(took / 2);
+    }
+}
