@@ -362,7 +362,7 @@ impl Config {
         let mut settings = Settings::collect(None, [], &self.sets)?.settings;
         if self.is_secure {
             let dir = self.security_dir.clone().unwrap_or_else(|| data_dir.join(setup::DIR));
-            let setup = Setup::prepare(&dir, &start::advertised_hosts(&flags));
+            let setup = Setup::prepare(&dir);
             let setup = setup.map_err(|error| BrokerError::Security { dir, error })?;
             let defaults = setup.defaults(flags.listen, &[flags.admin, flags.http]);
             settings.set_defaults(&defaults, "Config::secure")?;

@@ -51,6 +51,7 @@ use vltava_node::peers::listener::PeerListener;
 use vltava_node::peers::tls::NodeTlsError;
 use vltava_node::pipelines::Pipelines;
 use vltava_node::registry::RegistryRuntime;
+use vltava_node::security::issued::IssueError;
 use vltava_node::security::oauth::IdentityProvider;
 use vltava_node::security::tls::TlsError;
 use vltava_node::statements::StatementTasks;
@@ -66,11 +67,11 @@ use vltava_web::collect::Collector;
 use vltava_web::http::HttpServer;
 pub use vltava_web::rest::SealedTopics;
 
-pub use self::cluster::advertised_hosts;
 use self::founding::{Cluster, Exclusion};
 use self::obstacles::Obstacle;
 use self::pages::Pages;
 
+mod certificate;
 mod cluster;
 mod first_user;
 mod founding;
@@ -152,14 +153,14 @@ pub enum StartError {
         "authorizer.class.name protects nothing while every machine can join as a node: set cluster.secret.file"
     )]
     OpenLinks,
-    #[error("cluster.secret.file: {}: {source}", path.display())]
-    Secret { path: PathBuf, source: io::Error },
+    #[error("cannot issue this node's certificate: {0}")]
+    Issue(#[from] IssueError),
     #[error("cannot use the key of the data directory: {0}")]
     DirectoryKey(#[source] io::Error),
     #[error("cluster.first.user.file: {0}")]
     FirstUser(String),
-    #[error("cluster.secret.file: {0}")]
-    NodeTls(#[from] NodeTlsError),
+    #[error("cluster.secret.file: {path}: {source}")]
+    NodeTls { path: String, source: NodeTlsError },
     #[error("cannot start a thread: {0}")]
     Thread(#[source] io::Error),
     #[error(transparent)]
@@ -260,7 +261,8 @@ async fn start_node(
     let flags = &config.flags;
     let policy = Policy::of(&config);
     let listeners = listeners::bind(&config, &policy)?;
-    let tls = listeners::certificate(&config, &listeners)?;
+    let issued = certificate::issue(&config, &listeners)?;
+    let tls = listeners::certificate(&config, &listeners, issued.as_deref())?;
     let pages = Pages::bind(flags)?;
     let (peer_listener, own_address) = cluster::bind(&config, &policy)?;
     let (OpenedLogDir { log_dir, flusher }, lock) = open_directory(flags, faults.boot_id)?;
@@ -322,6 +324,7 @@ async fn start_node(
         quotas: Arc::new(ClientQuotas::new(&config)),
         policy,
         identity_provider: IdentityProvider::start(&config).map_err(StartError::Tokens)?,
+        issued,
         live_config,
         cluster_id: cluster.id.clone(),
         clock,

@@ -95,7 +95,7 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
         config = config.peers(peers);
     }
     if let Some(keys) = secure {
-        for (key, value) in Setup::prepare(&keys, &[])?.defaults(listen, &[]) {
+        for (key, value) in Setup::prepare(&keys)?.defaults(listen, &[]) {
             config = config.set(key, &value);
         }
     }

@@ -53,7 +53,7 @@ pub async fn run(args: DevClusterArgs) -> Result<(), CommandError> {
     if args.secure {
         // Before the brokers, which would each create their own.
         let dir = args.data_dir.join(setup::DIR);
-        let setup = Setup::prepare(&dir, &[]).map_err(io(dir.display().to_string()))?;
+        let setup = Setup::prepare(&dir).map_err(io(dir.display().to_string()))?;
         output::lines(&instructions(&setup, &format!("127.0.0.1:{}", args.port)))?;
     }
     for node in 1..=args.nodes {

@@ -26,6 +26,7 @@ pub mod produce;
 pub mod progress;
 pub mod quota;
 pub mod schema;
+pub mod security;
 pub mod serve;
 pub mod settings;
 pub mod sql;
@@ -121,6 +122,9 @@ enum Command {
     /// Set, delete, list and explain the quotas of users, client ids and addresses.
     #[command(subcommand)]
     Quota(quota::QuotaCommand),
+    /// Change the secret and the certificate authority of a cluster, and issue client certificates.
+    #[command(subcommand)]
+    Security(security::SecurityCommand),
     /// Check whether a broker is healthy.
     Health(health::HealthArgs),
     /// Inspect and repair the log files of a data directory.
@@ -308,6 +312,7 @@ pub fn main_with(test: serve::TestSetup) -> ExitCode {
         Command::Quota(command) => run(quota::run(command)),
         Command::User(command) => run(user::run(command)),
         Command::Acl(command) => run(acl::run(command)),
+        Command::Security(command) => run(security::run(command)),
         Command::Health(args) => run(health::run(args)),
         Command::Settings(args) => settings::run(&args),
         Command::Log(command) => log::run(&command),

@@ -241,7 +241,7 @@ fn secure(args: &ServeArgs) -> Result<Option<Setup>, CommandError> {
         Some(None | Some("" | "true" | "1")) => args.data_dir.join(setup::DIR),
         Some(Some(dir)) => dir.into(),
     };
-    let prepared = Setup::prepare(&dir, &start::advertised_hosts(&flags(args)));
+    let prepared = Setup::prepare(&dir);
     let what = dir.display().to_string();
     prepared.map(Some).map_err(|error| CommandError::Io { what, error })
 }

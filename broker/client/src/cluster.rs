@@ -9,7 +9,7 @@ use vltava_protocol::ids::{METADATA_TOPIC, NodeId, Offset, PartitionIndex};
 use vltava_protocol::messages::describe_quorum_request::{PartitionData, TopicData};
 use vltava_protocol::messages::describe_quorum_response::ReplicaState;
 use vltava_protocol::messages::elect_leaders_request::TopicPartitions;
-use vltava_protocol::messages::extensions::REGISTRY_TAG;
+use vltava_protocol::messages::extensions::{KEYS_TAG, REGISTRY_TAG};
 use vltava_protocol::messages::{
     DescribeClusterRequest, DescribeLogDirsRequest, DescribeQuorumRequest, ElectLeadersRequest,
     ListPartitionReassignmentsRequest, MetadataRequest, UnregisterBrokerRequest,
@@ -35,6 +35,8 @@ pub struct Quorum {
     pub observers: Vec<NodeId>,
     /// What the leader reports to the operator, one sentence or two each.
     pub remarks: Vec<String>,
+    /// The ids of the secrets and authorities of each node, as JSON, if the leader has any.
+    pub keys: Option<Bytes>,
 }
 
 /// A partition that is being moved.
@@ -86,6 +88,7 @@ impl Client {
             voters: nodes(&found.current_voters),
             observers: nodes(&found.observers),
             remarks: remarks.lines().map(str::to_owned).collect(),
+            keys: response.unknown_tagged_fields.get(&KEYS_TAG).cloned(),
         })
     }
 

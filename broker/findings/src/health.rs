@@ -36,6 +36,10 @@ pub enum ProblemKind {
     NearPartitionLimit,
     /// Some nodes do not use TLS for their links.
     LinksWithoutTls,
+    /// The secrets in use are not those of the file, or the node cannot issue its certificate.
+    SecurityFiles,
+    /// The certificate lacks a host that clients are given.
+    CertificateName,
     /// Reported by a newer node.
     #[serde(other)]
     Other,
@@ -45,6 +49,13 @@ impl ProblemKind {
     /// Whether the node still serves clients. A load balancer should keep using it, and a restart would not
     /// help.
     pub fn is_warning(self) -> bool {
-        matches!(self, Self::ProducersLost | Self::NearPartitionLimit | Self::LinksWithoutTls)
+        matches!(
+            self,
+            Self::ProducersLost
+                | Self::NearPartitionLimit
+                | Self::LinksWithoutTls
+                | Self::SecurityFiles
+                | Self::CertificateName
+        )
     }
 }

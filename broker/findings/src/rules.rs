@@ -276,6 +276,20 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
             "Some nodes do not use TLS".to_owned(),
             step("Restart them with the secret. To see which:", commands.plain("cluster status")),
         ),
+        ProblemKind::SecurityFiles => (
+            format!("Node {id} does not use its security files as they are"),
+            step(
+                "To see the secrets and authorities of the nodes:",
+                commands.plain("cluster status"),
+            ),
+        ),
+        ProblemKind::CertificateName => (
+            format!("The certificate of node {id} lacks its advertised host"),
+            step(
+                "Add the host to the certificate, or advertise one that it has. To see the addresses:",
+                commands.plain("cluster status"),
+            ),
+        ),
         ProblemKind::Other => {
             (format!("Node {id} has a problem"), step("For details, see its log:", log))
         }

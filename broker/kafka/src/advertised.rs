@@ -6,7 +6,9 @@
 //! 1. `--advertise`, for every client.
 //! 2. `--advertise-external`, for a client outside this machine's networks. A container's own address is
 //!    unreachable through a published port; the image sets `localhost:9092`.
-//! 3. The local address of the connection, which is correct for each of this machine's names and networks.
+//! 3. This node's host in `--peers`, for a listener on all addresses. The other nodes advertise that, too,
+//!    and a certificate may have no other name.
+//! 4. The local address of the connection, which is correct for each of this machine's names and networks.
 //!
 //! Traffic through a published port is external. Its source is a client behind the gateway, the gateway
 //! itself (a virtual machine's host), or this machine (rootless Podman). Other nodes are advertised with the
@@ -16,13 +18,20 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use vltava_metadata::config::broker::{Flags, HostPort};
 
-/// The address to advertise to the client at `peer`, which connected to `local`.
-pub fn advertised(flags: &Flags, peer: SocketAddr, local: SocketAddr) -> HostPort {
-    match (&flags.advertise, &flags.advertise_external) {
-        (Some(all), _) => all.clone(),
-        (None, Some(external)) if is_outside(peer.ip(), local.ip()) => external.clone(),
-        (None, _) => (local.ip().to_canonical().to_string(), local.port()),
+/// The address to advertise to the client at `peer`, which connected to `local` of a listener at `listen`.
+pub fn advertised(flags: &Flags, listen: IpAddr, peer: SocketAddr, local: SocketAddr) -> HostPort {
+    match (&flags.advertise, &flags.advertise_external, peer_host(flags)) {
+        (Some(all), ..) => all.clone(),
+        (_, Some(external), _) if is_outside(peer.ip(), local.ip()) => external.clone(),
+        (.., Some(host)) if listen.is_unspecified() => (host.to_owned(), local.port()),
+        _ => (local.ip().to_canonical().to_string(), local.port()),
     }
+}
+
+/// The host of this node in `--peers`.
+pub fn peer_host(flags: &Flags) -> Option<&str> {
+    let (host, _) = flags.cluster.peers.get(&flags.node_id)?.rsplit_once(':')?;
+    Some(host.trim_matches(['[', ']']))
 }
 
 fn is_outside(peer: IpAddr, local: IpAddr) -> bool {
@@ -152,15 +161,20 @@ fd000000000000000000000000000001 00000400 00000001 00000000 00000003     eth0
         // An address reserved for documentation is not in any machine's networks.
         let (near, far) = ("[::1]:5".parse().unwrap(), "203.0.113.7:5".parse().unwrap());
         let local = "[::ffff:172.18.0.2]:9092".parse().unwrap();
+        let any = flags.listen.ip();
         let own = ("172.18.0.2".to_owned(), 9092);
-        assert_eq!(advertised(&flags, far, local), own);
+        assert_eq!(advertised(&flags, any, far, local), own);
         flags.advertise_external = Some(("localhost".into(), 19092));
-        assert_eq!(advertised(&flags, far, local), ("localhost".into(), 19092));
-        assert_eq!(advertised(&flags, near, local), own);
+        assert_eq!(advertised(&flags, any, far, local), ("localhost".into(), 19092));
+        assert_eq!(advertised(&flags, any, near, local), own);
         let ourselves = "172.18.0.2:5".parse().unwrap();
-        assert_eq!(advertised(&flags, ourselves, local), ("localhost".into(), 19092));
+        assert_eq!(advertised(&flags, any, ourselves, local), ("localhost".into(), 19092));
+        flags.cluster.peers.insert(flags.node_id, "pod1.vltava:9093".to_owned());
+        assert_eq!(advertised(&flags, any, near, local), ("pod1.vltava".into(), 9092));
+        assert_eq!(advertised(&flags, local.ip(), near, local), own);
+        assert_eq!(advertised(&flags, any, far, local), ("localhost".into(), 19092));
         flags.advertise = Some(("broker.example".into(), 9092));
-        assert_eq!(advertised(&flags, near, local), ("broker.example".into(), 9092));
-        assert_eq!(advertised(&flags, far, local), ("broker.example".into(), 9092));
+        assert_eq!(advertised(&flags, any, near, local), ("broker.example".into(), 9092));
+        assert_eq!(advertised(&flags, any, far, local), ("broker.example".into(), 9092));
     }
 }

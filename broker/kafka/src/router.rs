@@ -59,7 +59,8 @@ pub fn router(
 
 /// The address to advertise to a client.
 fn address_for(access: &Access, listener: &Listener, client: &ClientConnection) -> HostPort {
-    let reached = || advertised(&access.config().flags, client.addr, client.local);
+    let reached =
+        || advertised(&access.config().flags, listener.listen.ip(), client.addr, client.local);
     listener.advertise.clone().unwrap_or_else(reached)
 }
 

@@ -30,6 +30,7 @@ use crate::clock::Clock;
 use crate::controller::Controller;
 use crate::coordinator::context::Response;
 use crate::partition::{Leadership, Partition};
+use crate::peers::keys::{KeyIds, MemberKeys};
 use crate::peers::messages::TransferLeadership;
 use crate::pipelines::moves_running_task;
 use crate::telemetry::metrics::Metrics;
@@ -559,6 +560,18 @@ impl<'a> Cluster<'a> {
     /// The nodes whose clocks differ from most others'.
     pub fn wrong_clocks(&self) -> Vec<NodeId> {
         self.node.peers.wrong_clocks()
+    }
+
+    /// The secrets and authorities of all members, as [`MemberKeys`] in JSON. `None` if this node has neither.
+    pub fn member_keys(&self) -> Option<Vec<u8>> {
+        let Node { peers, issued, node_id, follower, .. } = self.node;
+        let own = peers.own_keys(issued.as_deref());
+        let of =
+            |node| if node == node_id.0 { Some(own.clone()) } else { peers.keys_of(NodeId(node)) };
+        let image = follower.image();
+        let keys: MemberKeys =
+            image.controllers.members.iter().map(|it| (it.node, of(it.node))).collect();
+        (own != KeyIds::default()).then(|| serde_json::to_vec(&keys).expect("its keys are strings"))
     }
 
     /// Whether this node's disk is out of service.

@@ -24,6 +24,7 @@ use crate::partitions::Partitions;
 use crate::peers::Peers;
 use crate::pipelines::Pipelines;
 use crate::registry::RegistryRuntime;
+use crate::security::issued::IssuedCertificate;
 use crate::security::oauth::IdentityProvider;
 use crate::telemetry::metrics::Metrics;
 use crate::workers::Workers;
@@ -73,6 +74,8 @@ pub struct Node {
     pub policy: Policy,
     /// Verifies tokens, if clients may log in with them.
     pub identity_provider: Option<IdentityProvider>,
+    /// The certificate of the listeners, if this node issues it.
+    pub issued: Option<Arc<IssuedCertificate>>,
     pub cluster_id: String,
     pub node_id: NodeId,
     #[cfg(feature = "otlp")]

@@ -34,6 +34,7 @@ use vltava_streams::CrashNotes;
 use self::appends::Appends;
 use self::hello::{Hello, Purpose, Refusal};
 use self::identity::NodeIdentity;
+use self::keys::KeyIds;
 use self::liveness::{Heard, Pauses};
 use self::messages::{Heartbeat, HeartbeatResponse};
 use self::outbox::{Lane, Outbox};
@@ -49,6 +50,7 @@ pub mod hello;
 pub mod identity;
 pub mod indirect;
 mod intake;
+pub mod keys;
 mod link;
 pub mod listener;
 mod liveness;
@@ -117,6 +119,8 @@ struct Peer {
     refusal: Mutex<Option<String>>,
     /// How far its clock is ahead of this node's steady one.
     clock_ahead_ms: Mutex<Option<i64>>,
+    /// Its last report of its secrets and authorities.
+    keys: Mutex<Option<KeyIds>>,
     /// Permits for connections that carry requests, and for those that carry reads.
     requests: Arc<Semaphore>,
     reads: Arc<Semaphore>,
@@ -331,6 +335,7 @@ impl Peers {
             process: Mutex::default(),
             refusal: Mutex::default(),
             clock_ahead_ms: Mutex::default(),
+            keys: Mutex::default(),
             requests: Arc::new(Semaphore::new(listener::REQUESTS_MAX)),
             reads: Arc::new(Semaphore::new(listener::READS_MAX)),
         }
@@ -350,16 +355,21 @@ impl Peers {
         }
     }
 
-    /// Reports the current epoch of this node's directory to the others, and whether its disk is full.
+    /// Reports the current epoch of this node's directory to the others, its keys, and whether its disk is full.
     /// Returns whether the cluster has replaced this node's `replica` of the metadata.
-    pub async fn send_heartbeats(&self, directory_epoch: u64, replica: ReplicaId) -> bool {
+    pub async fn send_heartbeats(
+        &self,
+        directory_epoch: u64,
+        replica: ReplicaId,
+        keys: KeyIds,
+    ) -> bool {
         let directory_id = {
             let mut own = self.own.write();
             own.directory_epoch = directory_epoch;
             own.directory_id.clone()
         };
         let is_full = !self.has_space(self.own_id);
-        let heartbeat = Heartbeat { directory_id, directory_epoch, replica, is_full };
+        let heartbeat = Heartbeat { directory_id, directory_epoch, replica, is_full, keys };
         let others: Vec<_> = self.nodes.read().keys().copied().collect();
         for node in others.into_iter().filter(|node| self.is_alive(*node)) {
             match self.ask(node, &heartbeat).await {

@@ -11,7 +11,7 @@ pub(super) async fn handle(
     cx: PeerContext<'_>,
     request: Heartbeat,
 ) -> Result<HeartbeatResponse, PeerRefusal> {
-    let Heartbeat { directory_id, directory_epoch, replica, is_full } = request;
+    let Heartbeat { directory_id, directory_epoch, replica, is_full, keys } = request;
     if directory_id != cx.from.directory_id {
         let reason = "a node may only send heartbeats for itself";
         return Err(PeerRefusal::new(ErrorCode::InvalidRequest, reason));
@@ -22,6 +22,7 @@ pub(super) async fn handle(
     let (partitions, now) = (&cx.service.partitions, cx.service.peers.now());
     if let Some(member) = member {
         partitions.note_space(NodeId(member.node), is_full);
+        cx.service.peers.note_keys(NodeId(member.node), keys);
     }
     Ok(match member {
         _ if !partitions.log_dir().admit_epoch(&directory_id, directory_epoch, now) => {

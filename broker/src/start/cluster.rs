@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -64,7 +63,7 @@ pub(super) fn bind(
 }
 
 /// The address at which this node listens for other nodes, if it does.
-fn address(flags: &Flags) -> Result<Option<SocketAddr>, StartError> {
+pub(super) fn address(flags: &Flags) -> Result<Option<SocketAddr>, StartError> {
     let cluster = &flags.cluster;
     if cluster.listen_peers.is_some() || cluster.peers.is_empty() {
         return Ok(cluster.listen_peers);
@@ -99,19 +98,6 @@ pub(super) fn advertised(flags: &Flags, listened: SocketAddr, own_address: &str)
         Some((known, _)) if is_anywhere => (known.trim_matches(['[', ']']).to_owned(), port),
         _ => (host, port),
     }
-}
-
-/// The hosts that this node may advertise to clients. A generated certificate must be valid for all of them.
-pub fn advertised_hosts(flags: &Flags) -> Vec<String> {
-    let named = flags.advertise.iter().chain(&flags.advertise_external);
-    let named = named.map(|(host, _)| host.clone());
-    let own = flags.cluster.peers.get(&flags.node_id).and_then(|own| own.rsplit_once(':'));
-    let own = own.map(|(host, _)| host.trim_matches(['[', ']']).to_owned());
-    // If the peer address cannot be resolved, the start fails later.
-    let listened = address(flags).ok().flatten().into_iter().chain([flags.listen]);
-    let listened = listened.map(|address| address.ip());
-    let listened = listened.filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string());
-    named.chain(own).chain(listened).collect()
 }
 
 /// Prepares the connections to other nodes, with the identity of this one. None are open yet.
@@ -159,12 +145,10 @@ fn check_links(
 
 /// The settings for TLS between nodes, if there is a secret.
 fn node_tls(config: &BrokerConfig) -> Result<Option<NodeTls>, StartError> {
-    let Some(path) = config.cluster_secret_file.as_ref().map(PathBuf::from) else {
-        return Ok(None);
-    };
-    let secret = std::fs::read(&path).map_err(|source| StartError::Secret { path, source })?;
+    let Some(path) = config.cluster_secret_file.clone() else { return Ok(None) };
     let key = DirectoryKey::open(&config.flags.data_dir).map_err(StartError::DirectoryKey)?;
-    Ok(Some(NodeTls::new(secret.trim_ascii(), config.cluster_tls_optional, key)?))
+    let tls = NodeTls::open((&path).into(), config.cluster_tls_optional, key);
+    tls.map(Some).map_err(|source| StartError::NodeTls { path, source })
 }
 
 /// Finds the cluster, and opens this node's replica of group 0. If the replica is damaged, the node gets a
@@ -426,40 +410,5 @@ impl Registering {
         // The task only ends without a result if the node stops.
         let end = end.wait_for(Option::is_some).await.map(|end| end.clone());
         end.ok().flatten().unwrap_or(End::Registered)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use vltava_metadata::config::broker::ClusterFlags;
-
-    use super::*;
-
-    #[test]
-    fn advertised_hosts_include_the_peer_address() {
-        for (own, listen_peers, expected) in [
-            (Some("one:9093"), Some("0.0.0.0:9093"), &["one"][..]),
-            (Some("one:9093"), Some("10.0.0.1:9093"), &["one", "10.0.0.1"]),
-            (Some("[fd00:0::1]:9093"), None, &["fd00:0::1", "fd00::1"]),
-            (None, Some("10.0.0.1:9093"), &["10.0.0.1"]),
-            (None, None, &[]),
-        ] {
-            let flags = Flags {
-                node_id: NodeId(1),
-                data_dir: PathBuf::new(),
-                listen: "0.0.0.0:9092".parse().unwrap(),
-                advertise: None,
-                advertise_external: None,
-                admin: None,
-                http: None,
-                registry: None,
-                cluster: ClusterFlags {
-                    peers: own.map(|own| (NodeId(1), own.to_owned())).into_iter().collect(),
-                    join: None,
-                    listen_peers: listen_peers.map(|address| address.parse().unwrap()),
-                },
-            };
-            assert_eq!(advertised_hosts(&flags), expected);
-        }
     }
 }

@@ -24,6 +24,7 @@ use vltava_metadata::security::{Caller, Policy, Principal};
 use vltava_node::Node;
 use vltava_node::access::Access;
 use vltava_node::limits::request_memory::RequestMemory;
+use vltava_node::security::issued::IssuedCertificate;
 use vltava_node::security::tls::TlsFiles;
 
 use super::{StartError, cluster};
@@ -103,13 +104,14 @@ fn check_anonymous(
 pub(super) fn certificate(
     config: &BrokerConfig,
     listeners: &[Bound],
+    issued: Option<&IssuedCertificate>,
 ) -> Result<Option<Arc<TlsFiles>>, StartError> {
     let encrypted = listeners.iter().find(|(_, it)| it.is_encrypted).map(|(_, it)| &*it.name);
     let Some(encrypted) = encrypted.or_else(|| config.http_ssl_enable.then_some("for HTTP")) else {
         return Ok(None);
     };
-    let paths =
-        config.ssl_keystore_location.iter().flatten().map(PathBuf::from).collect::<Vec<_>>();
+    let paths = config.ssl_keystore_location.iter().flatten().map(PathBuf::from);
+    let paths: Vec<_> = paths.chain(issued.map(|it| it.path().to_owned())).collect();
     if paths.is_empty() {
         return Err(StartError::NoCertificate(encrypted.to_owned()));
     }

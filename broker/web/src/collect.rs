@@ -52,6 +52,7 @@ mod quotas;
 mod sampler;
 mod samples;
 mod schemas;
+mod security_files;
 mod space;
 mod stalls;
 mod time_lags;

@@ -13,3 +13,6 @@ pub const LAG_TAG: i32 = 10_002;
 
 /// In DescribeCluster: a call to the schema registry, and in the response its answer. Both are JSON.
 pub const REGISTRY_TAG: i32 = 10_002;
+
+/// In the response to `DescribeQuorum`: the ids of the secrets and authorities of each node, as JSON.
+pub const KEYS_TAG: i32 = 10_003;

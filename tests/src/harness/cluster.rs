@@ -297,6 +297,11 @@ impl LoadedCluster {
         self.load.count()
     }
 
+    /// The longest time that a record has waited for its acknowledgement, without the first `skipped` ones.
+    pub fn longest_delay_ms(&self, skipped: usize) -> i64 {
+        self.load.acknowledged().iter().skip(skipped).map(|it| it.delay_ms).max().unwrap_or(0)
+    }
+
     /// Waits until all replicas of both topics are in sync.
     pub fn await_in_sync(&self) -> Tested {
         let replicas = self.cluster.len().min(REPLICAS_MAX);

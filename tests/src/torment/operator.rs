@@ -45,9 +45,17 @@ impl Operator<'_> {
             Command::Configure { choice } => self.configure(&mut random(choice)),
             Command::RecreateTopics => self.each(Change::Recreate, Self::recreate),
             Command::BalanceLeaders => self.vltava("cluster balance"),
+            Command::ChangeSecret => self.change_secret(),
             Command::Drain { node } => self.vltava(&format!("cluster drain {node}")),
             Command::Undrain { node } => self.vltava(&format!("cluster undrain {node}")),
         }
+    }
+
+    /// All nodes read the same file.
+    fn change_secret(&self) -> Tested {
+        let file = self.site.secret_file();
+        self.site.run(&format!("security add-secret {}", file.display()))?;
+        self.vltava(&format!("security retire-secret {}", file.display()))
     }
 
     fn each(&self, change: Change, apply: fn(&Self, &Topic) -> Tested) -> Tested {

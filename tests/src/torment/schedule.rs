@@ -74,6 +74,8 @@ pub enum Command {
     },
     RecreateTopics,
     BalanceLeaders,
+    /// Adds a secret, and retires the old one.
+    ChangeSecret,
     Drain {
         node: usize,
     },
@@ -166,7 +168,7 @@ const SHORT_FAULTS: [fn(&mut Planner) -> Option<Fault>; 6] = [
     },
 ];
 
-const CARDS: [Card; 18] = [
+const CARDS: [Card; 19] = [
     |it| SHORT_FAULTS[0](it).map(Step::Fault),
     |it| SHORT_FAULTS[1](it).map(Step::Fault),
     |it| SHORT_FAULTS[2](it).map(Step::Fault),
@@ -182,6 +184,7 @@ const CARDS: [Card; 18] = [
     |it| Some(Step::Command(Command::RecreateTopics, it.fault())),
     |it| Some(Step::Command(Command::RecreateTopics, it.fault())),
     |it| (it.members.len() > 1).then(|| Step::Command(Command::BalanceLeaders, it.fault())),
+    |it| Some(Step::Command(Command::ChangeSecret, it.fault())),
     |_| Some(Step::RollingRestart),
     Planner::drain,
     Planner::drain,

@@ -77,7 +77,7 @@ impl Topic {
 impl Site {
     pub(super) fn new(binary: &str, nodes: usize) -> Tested<Self> {
         let keys = paths::fresh("keys")?;
-        let admin_settings = Setup::prepare(keys.path(), &[])?.client_settings();
+        let admin_settings = Setup::prepare(keys.path())?.client_settings();
         let addresses = (0..nodes).map(|_| Addresses::choose()).collect::<Tested<_>>()?;
         let (binary, topics) = (binary.to_owned(), Mutex::default());
         Ok(Self { binary, keys, admin_settings, addresses, topics })
@@ -91,6 +91,11 @@ impl Site {
     /// The options of a secured broker outside the cluster, which has the same first user.
     pub(super) fn other_broker(&self, addresses: &Addresses) -> BrokerOptions {
         self.secure(BrokerOptions::new(&self.binary), addresses)
+    }
+
+    /// The `cluster.secret.file` of all nodes.
+    pub(super) fn secret_file(&self) -> PathBuf {
+        self.keys.path().join("cluster.secret")
     }
 
     /// The addresses for audits.

@@ -9,6 +9,7 @@ use vltava_client::connectivity::Connectivity;
 use vltava_client::{Client, ClientError, ClusterPartition, ClusterTopic, ClusterView};
 use vltava_protocol::ids::NodeId;
 
+use crate::security::usage::remarks;
 use crate::{ClientArgs, CommandError, output};
 
 /// What `status` and `explain` know about the cluster.
@@ -168,6 +169,7 @@ impl Status {
     pub(super) fn findings(&self) -> Vec<String> {
         let mut findings = self.about_nodes();
         findings.extend(self.quorum.iter().flat_map(|quorum| quorum.remarks.clone()));
+        findings.extend(self.quorum.iter().flat_map(remarks));
         findings.extend(self.about_partitions());
         let votes = self.voters().iter().filter(|voter| self.is_up(**voter)).count();
         if self.quorum.is_err() {

@@ -4,7 +4,8 @@
 //! partition, or for more than this one, is `UNKNOWN_TOPIC_OR_PARTITION` for each partition
 //! (`KafkaRaftClient.handleDescribeQuorumRequest`). Voters are identified by their nodes. Version 2 includes
 //! the voters' addresses. These are the ones that clients connect to, since nodes have only one listener. If
-//! there is no error, the error message names the nodes whose clocks are wrong.
+//! there is no error, the error message names the nodes whose clocks are wrong. A secured
+//! cluster adds a tagged field with the ids of its secrets and authorities.
 
 use vltava_metadata::security::Operation;
 use vltava_node::access::{Cluster, Endpoint};
@@ -14,6 +15,7 @@ use vltava_protocol::ids::{METADATA_TOPIC, NodeId};
 use vltava_protocol::messages::describe_quorum_response::{
     Listener, Node, PartitionData, ReplicaState, TopicData,
 };
+use vltava_protocol::messages::extensions::KEYS_TAG;
 use vltava_protocol::messages::{
     BrokerId, DescribeQuorumRequest, DescribeQuorumResponse, StrBytes, describe_quorum_request,
 };
@@ -55,7 +57,10 @@ pub async fn handle(cx: &RequestContext, request: DescribeQuorumRequest) -> Desc
     let topic = TopicData::default()
         .with_topic_name(request.topics[0].topic_name.clone())
         .with_partitions(vec![partition]);
-    let response = DescribeQuorumResponse::default().with_topics(vec![topic]).with_nodes(nodes);
+    let mut response = DescribeQuorumResponse::default().with_topics(vec![topic]).with_nodes(nodes);
+    response
+        .unknown_tagged_fields
+        .extend(cluster.member_keys().map(|keys| (KEYS_TAG, keys.into())));
     if cx.api_version >= 2 {
         let without_secret = cluster.controllers().without_secret();
         let remarks = [wrong_clocks(&cluster.wrong_clocks()), open_links(&without_secret)];

@@ -91,8 +91,9 @@ config_table! {
     /// Raise it if nodes or their network pause for longer. A node whose process ends is noticed at once. Not
     /// a key of Kafka's.
     cluster_node_timeout_ms: i32 = key("cluster.node.timeout.ms", "1000").between(1000, 10_000);
-    /// A file with the secret of the cluster, at least 32 bytes and the same on all nodes. With it, nodes
-    /// prove themselves to each other and encrypt what they send. Not a key of Kafka's.
+    /// A file with the secrets of the cluster, one in each line, of at least 32 bytes. Nodes that have one in
+    /// common prove themselves to each other and encrypt what they send. It is read again when it changes.
+    /// Not a key of Kafka's.
     cluster_secret_file: Option<String> = unset("cluster.secret.file");
     /// Whether a node with a secret also talks to nodes without one: for the time in which the nodes of a
     /// running cluster get it. Not a key of Kafka's.
@@ -506,6 +507,9 @@ config_table! {
     /// The most state of one task of a SQL pipeline. Beyond that, a record that would add to it fails. Not a
     /// key of Kafka's.
     sql_task_state_bytes: i64 = key("sql.task.state.bytes", "4294967296").at_least(1);
+    /// A directory with the ca.pem and ca.key that --secure creates. Unless ssl.keystore.location is set, the
+    /// node issues its certificate from that authority, and renews it. Not a key of Kafka's.
+    ssl_authority_dir: Option<String> = unset("ssl.authority.dir");
     /// Whether clients of SSL listeners log in with a certificate: `none`, `requested` or `required`.
     /// `listener.name.NAME.ssl.client.auth` sets it for one listener; a `SASL_SSL` listener takes only that.
     ssl_client_auth: String = key("ssl.client.auth", "none").bound(CLIENT_AUTH);

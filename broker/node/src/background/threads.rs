@@ -406,7 +406,8 @@ async fn send_heartbeats(node: &Node) {
     let log_dir = node.partitions.log_dir();
     if node.controller.image().controllers.members.len() > 1 && !node.partitions.is_disk_failed() {
         let replica = node.controller.group_zero().replica_id();
-        if node.peers.send_heartbeats(log_dir.saved_epoch(), replica).await {
+        let keys = node.peers.own_keys(node.issued.as_deref());
+        if node.peers.send_heartbeats(log_dir.saved_epoch(), replica, keys).await {
             node.controller.lose_metadata();
         }
         log_dir.raise_epoch();

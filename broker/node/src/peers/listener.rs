@@ -220,16 +220,17 @@ async fn serve(
     let mut intake = Intake::new(shared.memory.clone()).with_timeout(shared.peers.timeout());
     let guard = shared.admit(Caller::Unauthenticated(from))?;
     let handshake = async {
-        let mut stream = tls::accept(stream, shared.peers.tls.as_ref()).await?;
+        let (mut stream, presented) = tls::accept(stream, shared.peers.tls.as_ref()).await?;
         let mut hello = hello::receive_hello(&mut stream, &mut intake).await?;
         hello.from.key = proven_key(&stream, Side::Dialer, hello.proof.take());
-        io::Result::Ok((stream, hello))
+        io::Result::Ok((stream, presented, hello))
     };
     let handshake = tokio::select! {
         handshake = tokio::time::timeout(HELLO_MAX, handshake) => handshake,
         () = guard.slot().evicted() => return Err(io::ErrorKind::ResourceBusy.into()),
     };
-    let (stream, hello) = handshake.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
+    let (stream, presented, hello) =
+        handshake.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
     let mut answer = hello.validate(&shared.peers.own());
     if let Answer::Welcome { proof, .. } = &mut answer {
         *proof = shared.peers.tls.as_ref().and_then(|tls| tls.prove(&stream, Side::Listener));
@@ -248,6 +249,9 @@ async fn serve(
     let served = tokio::select! {
         served = serve_connection(shared, stream, intake, &hello, answer, slot) => served,
         () = slot.evicted() => Err(io::ErrorKind::ResourceBusy.into()),
+        () = shared.peers.revoked(&hello.from, presented) => {
+            Err(io::ErrorKind::PermissionDenied.into())
+        }
     };
     // If the connection was replaced or refused, its end does not mean that the node is down.
     let is_last = is_welcome && !guard.is_evicted();

@@ -13,6 +13,7 @@ use vltava_storage::ids::ReplicaId;
 use vltava_storage::node::MetadataReplica;
 use vltava_streams::log_access::{Position, TopicIdPartition};
 
+use super::keys::KeyIds;
 use crate::peer_request;
 
 const SHORT: Duration = Duration::from_secs(3);
@@ -72,6 +73,8 @@ pub struct Heartbeat {
     pub replica: ReplicaId,
     /// Whether its disk is too full to accept records.
     pub is_full: bool,
+    #[serde(default)]
+    pub keys: KeyIds,
 }
 
 /// The response to a [`Heartbeat`].

@@ -9,13 +9,13 @@ use vltava_replication::codec::FRAME_VERSION;
 use vltava_streams::log_access::PartitionAccess;
 
 use super::appends::{Append, Appending, Refused};
-use super::directory_key::DirectoryKey;
 use super::hello::{Answer, receive_hello};
 use super::intake::Intake;
 use super::listener::{PeerListener, PeerService};
-use super::messages::DiscardMetadata;
+use super::messages::{DiscardMetadata, NodeDescription};
 use super::reads::Read;
-use super::request::PeerRefusal;
+use super::request::{PeerApi, PeerRefusal};
+use super::tls::tests::TestTls;
 use super::*;
 use crate::limits::request_memory::RequestMemory;
 
@@ -95,7 +95,7 @@ async fn delayed_hello_is_not_mistaken_for_an_outdated_copy() {
         let handshake = tokio::time::timeout(TIMEOUT, accept_hello(&listener)).await;
         let (mut stream, hello) = handshake.expect("it reconnects");
         assert_eq!(hello.from.directory_epoch, epoch);
-        peers.send_heartbeats(2, ReplicaId(1)).await;
+        peers.send_heartbeats(2, ReplicaId(1), KeyIds::default()).await;
         let refusal = Refusal { reason: String::new(), is_old_copy: true };
         hello::write(&mut stream, &Answer::Refused(refusal)).await.unwrap();
     }
@@ -118,6 +118,7 @@ async fn the_clock_of_a_node_that_is_gone_for_an_hour_does_not_count() {
 #[derive(Default)]
 struct Counting {
     gone: AtomicUsize,
+    described: tokio::sync::Notify,
 }
 
 impl PeerService for Counting {
@@ -129,7 +130,11 @@ impl PeerService for Counting {
         1 << 10
     }
 
-    async fn respond(&self, _: &NodeIdentity, _: u8, _: Bytes) -> Vec<u8> {
+    async fn respond(&self, _: &NodeIdentity, api: u8, _: Bytes) -> Vec<u8> {
+        if api == PeerApi::DescribeNode as u8 {
+            self.described.notify_one();
+            return serde_json::to_vec(&Ok::<_, PeerRefusal>(NodeDescription::default())).unwrap();
+        }
         serde_json::to_vec(&Ok::<(), PeerRefusal>(())).unwrap()
     }
 
@@ -186,8 +191,7 @@ async fn idle_unauthenticated_connections_do_not_block_nodes() {
 
 /// TLS of a node with the cluster's secret and a new data directory.
 fn new_tls() -> NodeTls {
-    let directory = tempfile::tempdir().unwrap();
-    NodeTls::new(&[7; 32], false, DirectoryKey::open(directory.path()).unwrap()).unwrap()
+    TestTls::new("a", false).tls
 }
 
 /// Another process has the secret, and knows the directory id of node 2.
@@ -228,6 +232,41 @@ async fn secret_alone_cannot_impersonate_a_node() {
     asking.set_addresses(&[(NodeId(1), address)].into());
     let refused = asking.ask(NodeId(1), &DiscardMetadata).await.unwrap_err().to_string();
     assert!(refused.contains("does not have the key of its data directory"), "{refused}");
+}
+
+/// Node 1 retires the secret with which a member and another process have connected.
+#[tokio::test]
+async fn retired_secret_ends_connections_unless_their_node_has_a_current_one() {
+    let [first, member, other] = [(); 3].map(|()| TestTls::new("a", false));
+    let (_listener, peers, address) = listen_with(&Arc::default(), Some(first.tls.clone())).await;
+    let (service, socket) = (Arc::<Counting>::default(), TcpListener::bind("127.0.0.1:0").await);
+    let (socket, tls) = (socket.unwrap(), Some(member.tls.clone()));
+    peers.set_addresses(&[(NodeId(2), socket.local_addr().unwrap().to_string())].into());
+    peers.add_member(&NodeIdentity { key: Some(member.tls.public_key()), ..identity(2) });
+    let second = Peers::new(identity(2), Arc::default(), Arc::default(), tls);
+    let _second = PeerListener::start(socket, second, service.clone());
+    let dial = async |node, tls: &TestTls| {
+        let hello = Hello::new(identity(node), Purpose::Requests);
+        hello::dial(&address, &hello, Some(&tls.tls)).await.unwrap().0
+    };
+    let is_served = async |stream: &mut Stream| {
+        hello::write_bytes(stream, b"anything").await.is_ok()
+            && hello::read::<Result<(), PeerRefusal>>(stream).await.is_ok()
+    };
+    let await_closed = async |stream: &mut Stream| while is_served(stream).await {};
+    let (mut of_member, mut of_other) = (dial(2, &member).await, dial(3, &other).await);
+    member.change("ab");
+    first.change("ab");
+    assert!(is_served(&mut of_other).await);
+    first.change("b");
+    tokio::time::timeout(TIMEOUT, await_closed(&mut of_other)).await.unwrap();
+    tokio::time::timeout(TIMEOUT, service.described.notified()).await.unwrap();
+    for _ in 0..10 {
+        assert!(is_served(&mut of_member).await);
+    }
+    first.change("bc");
+    first.change("c");
+    tokio::time::timeout(TIMEOUT, await_closed(&mut of_member)).await.unwrap();
 }
 
 #[tokio::test]

@@ -1,35 +1,43 @@
 //! Mutual TLS between nodes, based on a secret that all nodes of a cluster share.
 //!
-//! The private key of a certificate authority is derived from the secret. At each start, a node uses it to
-//! sign a new certificate for itself. So only nodes with the secret can connect: certificates of clients
-//! have another authority.
+//! The private key of a certificate authority is derived from each secret. A node signs its own certificate
+//! with an intermediate key, and that key with each of its authorities. So two nodes can connect exactly if
+//! they have a secret in common, and nobody else can: certificates of clients have another authority.
+//!
+//! The file with the secrets is read again when it changes. No resumed session outlasts that.
 //!
 //! A secret can be added to a running cluster without downtime. First, restart each node with the secret
 //! and `cluster.tls.optional=true`: it then uses TLS with nodes that support it, and plain TCP with the
 //! others. Then restart each node without that key.
 
-use std::fmt;
-use std::io;
-use std::sync::Arc;
+use std::future::pending;
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use std::{fmt, io};
 
+use parking_lot::Mutex;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
 };
-use ring::hkdf;
-use rustls::pki_types::{PrivatePkcs8KeyDer, ServerName};
+use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use vltava_client::stream::Stream;
 
 use super::directory_key::{DirectoryKey, KnownKeys, Proof, Side};
+use crate::security::secrets::{self, ClusterSecret, SECRETS_MAX, SecretError};
 use crate::security::tls::provider;
+use crate::tasks;
 
-/// The minimum length of the secret.
-pub const SECRET_BYTES_MIN: usize = 32;
-/// Distinguishes the authority's key from other keys that may be derived from the secret in the future.
+/// How often to check whether the secrets have changed.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Distinguishes the authority's key from other keys that are derived from a secret.
 const AUTHORITY: &[u8] = b"vltava node authority 1";
 /// The name in the certificate of every node. The certificate only proves that the peer is a node; its
 /// [`DirectoryKey`] proves which one.
@@ -43,10 +51,8 @@ const TLS_HANDSHAKE: u8 = 0x16;
 /// Why TLS between nodes cannot be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeTlsError {
-    #[error(
-        "the secret is too short: its length is {0}, and must be at least {SECRET_BYTES_MIN} bytes"
-    )]
-    Short(usize),
+    #[error(transparent)]
+    Secret(#[from] SecretError),
     #[error("cannot create a certificate for this node: {0}")]
     Certificate(#[from] rcgen::Error),
     #[error("cannot set up TLS between nodes: {0}")]
@@ -56,12 +62,36 @@ pub enum NodeTlsError {
 /// The TLS settings for connections in both directions.
 #[derive(Clone)]
 pub struct NodeTls {
-    connector: TlsConnector,
-    acceptor: TlsAcceptor,
+    file: Arc<SecretFile>,
     /// Whether to accept nodes that do not use TLS yet.
     is_optional: bool,
     key: Arc<DirectoryKey>,
     pub(super) known_keys: Arc<KnownKeys>,
+}
+
+/// `cluster.secret.file`, and what was made from it.
+struct SecretFile {
+    path: PathBuf,
+    credentials: watch::Sender<Arc<Credentials>>,
+    /// Why the credentials differ from the file.
+    problem: Mutex<Option<String>>,
+}
+
+/// Everything that is derived from a list of secrets.
+struct Credentials {
+    /// The secrets of the file.
+    listed: Vec<ClusterSecret>,
+    /// Secrets that stay in use although the file has lost them: see [`SecretFile::reload`].
+    kept: Vec<ClusterSecret>,
+    connector: TlsConnector,
+    acceptor: TlsAcceptor,
+    verifier: Arc<dyn ClientCertVerifier>,
+}
+
+/// The certificates with which another node has connected.
+pub(super) struct Presented {
+    chain: Vec<CertificateDer<'static>>,
+    credentials: watch::Receiver<Arc<Credentials>>,
 }
 
 impl fmt::Debug for NodeTls {
@@ -71,46 +101,22 @@ impl fmt::Debug for NodeTls {
 }
 
 impl NodeTls {
-    pub fn new(secret: &[u8], is_optional: bool, key: DirectoryKey) -> Result<Self, NodeTlsError> {
-        if secret.len() < SECRET_BYTES_MIN {
-            return Err(NodeTlsError::Short(secret.len()));
-        }
-        let authority_key = authority_key(secret)?;
-        let mut params = CertificateParams::new(Vec::new())?;
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.distinguished_name.push(DnType::CommonName, "Vltava nodes");
-        let authority = params.self_signed(&authority_key)?;
-        let issuer = Issuer::new(params, authority_key);
+    /// Reads the secrets in a file, and watches it. To be called on a tokio runtime.
+    pub fn open(path: PathBuf, is_optional: bool, key: DirectoryKey) -> Result<Self, NodeTlsError> {
+        let credentials = watch::Sender::new(Credentials::new(secrets::read(&path)?, Vec::new())?);
+        let file = Arc::new(SecretFile { path, credentials, problem: Mutex::default() });
+        tasks::spawn(watch(Arc::downgrade(&file)));
+        Ok(Self { file, is_optional, key: Arc::new(key), known_keys: Arc::default() })
+    }
 
-        let tls_key = KeyPair::generate()?;
-        let mut params = CertificateParams::new(vec![NODE_NAME.to_owned()])?;
-        params.distinguished_name.push(DnType::CommonName, NODE_NAME);
-        params.extended_key_usages =
-            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let chain = vec![params.signed_by(&tls_key, &issuer)?.der().clone()];
-        let tls_key = || PrivatePkcs8KeyDer::from(tls_key.serialize_der()).into();
+    /// The ids of the secrets in use, the newest last.
+    pub(super) fn secret_ids(&self) -> Vec<String> {
+        self.file.credentials.borrow().ids()
+    }
 
-        let mut roots = RootCertStore::empty();
-        roots.add(authority.der().clone())?;
-        let roots = Arc::new(roots);
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider());
-        let verifier =
-            verifier.build().map_err(|error| rustls::Error::General(error.to_string()))?;
-        let server = ServerConfig::builder_with_provider(provider())
-            .with_protocol_versions(&[&TLS13])?
-            .with_client_cert_verifier(verifier)
-            .with_single_cert(chain.clone(), tls_key())?;
-        let client = ClientConfig::builder_with_provider(provider())
-            .with_protocol_versions(&[&TLS13])?
-            .with_root_certificates(roots)
-            .with_client_auth_cert(chain, tls_key())?;
-        Ok(Self {
-            connector: Arc::new(client).into(),
-            acceptor: Arc::new(server).into(),
-            is_optional,
-            key: Arc::new(key),
-            known_keys: Arc::default(),
-        })
+    /// Why the secrets in use are not those of the file.
+    pub(super) fn problem(&self) -> Option<String> {
+        self.file.problem.lock().clone()
     }
 
     /// The public key of this node's data directory.
@@ -132,11 +138,12 @@ impl NodeTls {
     /// authenticate each other.
     pub(super) async fn connect(&self, stream: TcpStream) -> io::Result<Stream> {
         let name = ServerName::try_from(NODE_NAME).expect("it is a name");
-        let stream = self.connector.connect(name, stream).await.map_err(|error| {
+        let connector = self.file.credentials.borrow().connector.clone();
+        let stream = connector.connect(name, stream).await.map_err(|error| {
             let cause = error.get_ref().and_then(|it| it.downcast_ref::<rustls::Error>());
             match cause {
                 Some(rustls::Error::InvalidCertificate(_)) => {
-                    io::Error::other("that node has a different cluster.secret.file")
+                    io::Error::other("that node has none of the secrets in cluster.secret.file")
                 }
                 _ => error,
             }
@@ -145,79 +152,141 @@ impl NodeTls {
     }
 }
 
-/// Performs the TLS handshake on an accepted connection. Without a secret, the connection stays plain TCP.
-pub(super) async fn accept(stream: TcpStream, tls: Option<&NodeTls>) -> io::Result<Stream> {
-    let Some(tls) = tls else { return Ok(Stream::Plain(stream)) };
-    let mut first = [0];
-    if tls.is_optional && (stream.peek(&mut first).await? == 0 || first[0] != TLS_HANDSHAKE) {
-        return Ok(Stream::Plain(stream));
+impl SecretFile {
+    /// Reads the file again, and reports a new problem.
+    fn refresh(&self) {
+        let problem = self.reload().unwrap_or_else(|error| {
+            Some(format!(
+                "cannot use cluster.secret.file: {error}; the previous secrets stay in use"
+            ))
+        });
+        let mut known = self.problem.lock();
+        if let Some(problem) = problem.as_ref().filter(|_| problem != *known) {
+            tracing::warn!(problem, "the secrets in use differ from cluster.secret.file");
+        }
+        *known = problem;
     }
-    let stream = tls.acceptor.accept(stream).await?;
-    Ok(Stream::Tls(Box::new(stream.into())))
+
+    /// Returns a problem if secrets stay in use that the file does not have.
+    ///
+    /// A file that was replaced in one step would cut this node off from all that do not have it yet. So the
+    /// previous secrets stay in use beside it, until it changes again or the node restarts.
+    fn reload(&self) -> Result<Option<String>, NodeTlsError> {
+        let listed = secrets::read(&self.path)?;
+        let current = self.credentials.borrow().clone();
+        let mut kept = current.kept.clone();
+        if listed != current.listed {
+            let before = [&current.kept[..], &current.listed].concat();
+            let is_replaced = !listed.iter().any(|secret| before.contains(secret));
+            kept = if is_replaced { before } else { Vec::new() };
+            kept.truncate(SECRETS_MAX);
+            let new = Credentials::new(listed, kept.clone())?;
+            tracing::info!(ids = new.ids().join(", "), "reloaded the secrets of the cluster");
+            self.credentials.send_replace(new);
+        }
+        Ok((!kept.is_empty()).then(|| {
+            format!(
+                "cluster.secret.file was replaced in one step, so this node still accepts the previous \
+                 secret ({}): restart it once all nodes have the new file",
+                secrets::ids(&kept).join(", ")
+            )
+        }))
+    }
 }
 
-/// The private key of the certificate authority, which is the same on all nodes.
-fn authority_key(secret: &[u8]) -> Result<KeyPair, rcgen::Error> {
-    let key = hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(secret);
-    let mut seed = [0; 32];
-    let expanded = key.expand(&[AUTHORITY], hkdf::HKDF_SHA256);
-    expanded.and_then(|key| key.fill(&mut seed)).expect("32 bytes are not too many");
-    KeyPair::try_from([&ED25519_PKCS8[..], &seed].concat())
+/// Checks the file for changes, as long as it is in use.
+async fn watch(file: Weak<SecretFile>) {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let Some(file) = file.upgrade() else { return };
+        // The panic hook logs a panic.
+        let _ = tasks::spawn_blocking(move || file.refresh()).await;
+    }
+}
+
+impl Credentials {
+    fn new(
+        listed: Vec<ClusterSecret>,
+        kept: Vec<ClusterSecret>,
+    ) -> Result<Arc<Self>, NodeTlsError> {
+        let intermediate_key = KeyPair::generate()?;
+        let intermediate = authority_params("Vltava node", 0);
+        let tls_key = KeyPair::generate()?;
+        let mut params = CertificateParams::new(vec![NODE_NAME.to_owned()])?;
+        params.distinguished_name.push(DnType::CommonName, NODE_NAME);
+        params.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        let issuer = Issuer::from_params(&intermediate, &intermediate_key);
+        let mut chain = vec![params.signed_by(&tls_key, &issuer)?.der().clone()];
+        let tls_key = || PrivatePkcs8KeyDer::from(tls_key.serialize_der()).into();
+
+        let mut roots = RootCertStore::empty();
+        for secret in kept.iter().chain(&listed) {
+            let key = KeyPair::try_from([&ED25519_PKCS8[..], &secret.derive(AUTHORITY)].concat())?;
+            let authority = authority_params(&format!("Vltava nodes {}", secret.id()), 1);
+            roots.add(authority.self_signed(&key)?.der().clone())?;
+            let issuer = Issuer::new(authority, key);
+            chain.push(intermediate.signed_by(&intermediate_key, &issuer)?.der().clone());
+        }
+        let roots = Arc::new(roots);
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider());
+        let verifier =
+            verifier.build().map_err(|error| rustls::Error::General(error.to_string()))?;
+        let server = ServerConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[&TLS13])?
+            .with_client_cert_verifier(verifier.clone())
+            .with_single_cert(chain.clone(), tls_key())?;
+        let client = ClientConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[&TLS13])?
+            .with_root_certificates(roots)
+            .with_client_auth_cert(chain, tls_key())?;
+        let (connector, acceptor) = (Arc::new(client).into(), Arc::new(server).into());
+        Ok(Arc::new(Self { listed, kept, connector, acceptor, verifier }))
+    }
+
+    fn ids(&self) -> Vec<String> {
+        self.kept.iter().chain(&self.listed).map(ClusterSecret::id).collect()
+    }
+}
+
+fn authority_params(name: &str, levels_below: u8) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(levels_below));
+    params.distinguished_name.push(DnType::CommonName, name);
+    params
+}
+
+impl Presented {
+    /// Waits for a change of the secrets after which these certificates would be refused.
+    pub(super) async fn outdated(&mut self) {
+        while self.credentials.changed().await.is_ok() {
+            let verifier = self.credentials.borrow_and_update().verifier.clone();
+            let Some((own, others)) = self.chain.split_first() else { return };
+            if verifier.verify_client_cert(own, others, UnixTime::now()).is_err() {
+                return;
+            }
+        }
+        pending::<()>().await;
+    }
+}
+
+/// Performs the TLS handshake on an accepted connection. Without a secret, the connection stays plain TCP.
+pub(super) async fn accept(
+    stream: TcpStream,
+    tls: Option<&NodeTls>,
+) -> io::Result<(Stream, Option<Presented>)> {
+    let Some(tls) = tls else { return Ok((Stream::Plain(stream), None)) };
+    let mut first = [0];
+    if tls.is_optional && (stream.peek(&mut first).await? == 0 || first[0] != TLS_HANDSHAKE) {
+        return Ok((Stream::Plain(stream), None));
+    }
+    // Before the handshake, so that no change is missed.
+    let credentials = tls.file.credentials.subscribe();
+    let acceptor = credentials.borrow().acceptor.clone();
+    let stream = acceptor.accept(stream).await?;
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+    Ok((Stream::Tls(Box::new(stream.into())), Some(Presented { chain, credentials })))
 }
 
 #[cfg(test)]
-mod tests {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::TcpListener;
-
-    use super::*;
-
-    /// Whether data gets from a dialer to a listener with these secrets.
-    async fn reaches(dialer: Option<NodeTls>, listener: Option<NodeTls>) -> bool {
-        let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = socket.local_addr().unwrap();
-        let accepted = tokio::spawn(async move {
-            let (stream, _) = socket.accept().await.unwrap();
-            let mut word = [0; 4];
-            let mut stream = accept(stream, listener.as_ref()).await?;
-            stream.read_exact(&mut word).await?;
-            stream.write_all(&word).await?;
-            stream.flush().await
-        });
-        let dialed = async {
-            let stream = TcpStream::connect(address).await?;
-            let mut stream = match dialer {
-                Some(tls) => tls.connect(stream).await?,
-                None => Stream::Plain(stream),
-            };
-            stream.write_all(b"VLTV").await?;
-            stream.flush().await?;
-            stream.read_u32().await
-        };
-        let dialed = dialed.await;
-        accepted.await.unwrap().is_ok() && dialed.is_ok()
-    }
-
-    #[tokio::test]
-    async fn handshake_requires_the_same_secret() {
-        let directory = tempfile::tempdir().unwrap();
-        let key = || DirectoryKey::open(directory.path()).unwrap();
-        let tls = |byte, is_optional| Some(NodeTls::new(&[byte; 32], is_optional, key()).unwrap());
-        assert!(NodeTls::new(&[1; 31], false, key()).is_err());
-        for (dialer, listener, expected) in [
-            (None, None, true),
-            (tls(1, false), tls(1, false), true),
-            (tls(1, false), tls(1, true), true),
-            (None, tls(1, true), true),
-            (None, tls(1, false), false),
-            (tls(2, false), tls(1, false), false),
-            (tls(2, false), tls(1, true), false),
-            (tls(1, false), None, false),
-        ] {
-            let shown = format!("{dialer:?} {listener:?}");
-            let both = std::time::Duration::from_secs(10);
-            let reached = tokio::time::timeout(both, reaches(dialer, listener)).await;
-            assert_eq!(reached.unwrap_or(false), expected, "{shown}");
-        }
-    }
-}
+pub(super) mod tests;

@@ -1,35 +1,29 @@
-//! Secures a broker in one step: writes certificates, the cluster's secret, and the first user with a
-//! random password to one directory. Existing files stay unchanged.
+//! Secures a broker in one step: writes a certificate authority, the cluster's secret, and the first user
+//! with a random password to one directory. Existing files stay unchanged, so a complete directory may be
+//! read-only. Each node [issues](super::issued) its own certificate.
 //!
 //! | file | content |
 //! | --- | --- |
 //! | `ca.pem`, `ca.key` | the authority of this directory, for clients to trust |
-//! | `broker.pem` | certificate and key of the broker |
 //! | `cluster.secret` | the secret with which nodes authenticate each other |
 //! | `admin.properties` | client settings of the first user, for `vltava` and for Kafka's tools |
 
-use std::io::{self, Write};
-use std::net::{SocketAddr, UdpSocket};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, date_time_ymd,
-};
-use vltava_client::security::random;
+use super::authority::{Authority, CERTIFICATES};
+use super::files::replace_file;
+pub use super::files::{PRIVATE, write_file};
+use super::secrets::random_text;
+use crate::clock::Clock;
 
 /// The default directory, within the data directory.
 pub const DIR: &str = "security";
 /// The name of the first user.
 const ADMIN: &str = "admin";
-const BROKER: &str = "broker.pem";
 const SECRET: &str = "cluster.secret";
 const TRUSTSTORE: &str = "ssl.truststore.location=";
-/// The text before a generated certificate. PEM allows text before the first block.
-const HEADING: &str = "Vltava made this certificate for ";
 
 /// A directory with all these files.
 #[derive(Clone, Debug)]
@@ -38,29 +32,34 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// Creates the files that are missing. `hosts` are names and addresses at which clients reach the
-    /// broker, in addition to those of this machine.
-    pub fn prepare(dir: &Path, hosts: &[String]) -> io::Result<Self> {
+    /// Creates the files that are missing. `ca.key` is not missing if there is a `ca.pem`: it may be kept
+    /// elsewhere.
+    pub fn prepare(dir: &Path) -> io::Result<Self> {
         std::fs::create_dir_all(dir)?;
         let setup = Self { dir: std::path::absolute(dir)? };
-        let (authority, secret) = (setup.authority(), setup.path(SECRET));
-        write_certificate(&setup.path(BROKER), &issuer(&authority, &setup.path("ca.key"))?, hosts)?;
-        create(&secret, || Ok(format!("{}\n", random_text())))?;
-        create(&setup.client_settings(), || Ok(client_properties(&random_text(), &authority)))?;
+        Authority::create(&setup.dir, Clock::default().now()).map_err(io::Error::other)?;
+        create(&setup.path(SECRET), &format!("{}\n", random_text()))?;
+        create(&setup.client_settings(), &client_properties(&random_text(), &setup.authority()))?;
         setup.find_authority()?;
         Ok(setup)
     }
 
-    /// Corrects the path of the authority in client settings that were copied from another machine.
+    /// Corrects the path of the authority in client settings that were copied from another machine, unless
+    /// they are read-only. The broker only takes the login from them.
     fn find_authority(&self) -> io::Result<()> {
         let (path, authority) = (self.client_settings(), self.authority());
         let settings = std::fs::read_to_string(&path)?;
-        let Some(line) = settings.lines().find(|line| line.starts_with(TRUSTSTORE)) else {
+        let line = settings.lines().find(|line| line.starts_with(TRUSTSTORE));
+        let Some(line) = line.filter(|line| !Path::new(&line[TRUSTSTORE.len()..]).exists()) else {
             return Ok(());
         };
-        let is_there = Path::new(&line[TRUSTSTORE.len()..]).exists();
         let own = format!("{TRUSTSTORE}{}", authority.display());
-        if is_there { Ok(()) } else { write(&path, 0o600, &settings.replace(line, &own)) }
+        replace_file(&path, settings.replace(line, &own).as_bytes()).or_else(|error| {
+            match error.kind() {
+                ErrorKind::ReadOnlyFilesystem | ErrorKind::PermissionDenied => Ok(()),
+                _ => Err(error),
+            }
+        })
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -69,7 +68,7 @@ impl Setup {
 
     /// The certificate of the authority, which clients should trust.
     pub fn authority(&self) -> PathBuf {
-        self.path("ca.pem")
+        self.path(CERTIFICATES)
     }
 
     /// The client settings of the first user, for `--command-config`.
@@ -90,16 +89,12 @@ impl Setup {
             ("listeners", format!("SASL_SSL://{address}")),
             ("authorizer.class.name", vltava_metadata::security::AUTHORIZER.to_owned()),
             ("super.users", format!("User:{ADMIN}")),
-            ("ssl.keystore.location", path(BROKER)),
+            ("ssl.authority.dir", self.dir.display().to_string()),
             ("http.ssl.enable", pages.iter().flatten().any(is_remote).to_string()),
             ("cluster.secret.file", path(SECRET)),
             ("cluster.first.user.file", self.client_settings().display().to_string()),
         ]
     }
-}
-
-fn random_text() -> String {
-    URL_SAFE_NO_PAD.encode(random::<32>())
 }
 
 fn client_properties(password: &str, authority: &Path) -> String {
@@ -114,88 +109,14 @@ fn client_properties(password: &str, authority: &Path) -> String {
     )
 }
 
-fn params(names: Vec<String>, common_name: &str) -> Result<CertificateParams, rcgen::Error> {
-    let mut params = CertificateParams::new(names)?;
-    params.distinguished_name.push(DnType::CommonName, common_name);
-    (params.not_before, params.not_after) = (date_time_ymd(2026, 1, 1), date_time_ymd(2056, 1, 1));
-    Ok(params)
-}
-
-/// The authority of the directory. Its certificate file is only for clients: here, the name and the key are
-/// enough to sign others.
-fn issuer(certificate: &Path, key: &Path) -> io::Result<Issuer<'static, KeyPair>> {
-    create(key, || Ok(KeyPair::generate()?.serialize_pem()))?;
-    let key = KeyPair::from_pem(&std::fs::read_to_string(key)?).map_err(io::Error::other)?;
-    let mut params = params(Vec::new(), "Vltava").map_err(io::Error::other)?;
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    if !certificate.exists() {
-        write(certificate, 0o644, &params.self_signed(&key).map_err(io::Error::other)?.pem())?;
-    }
-    Ok(Issuer::new(params, key))
-}
-
-/// Writes the certificate and the key of the broker, unless the file has a certificate for the same names,
-/// or one that was not generated here.
-fn write_certificate(
-    path: &Path,
-    issuer: &Issuer<'static, KeyPair>,
-    hosts: &[String],
-) -> io::Result<()> {
-    let own = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
-    let mut names: Vec<String> =
-        own.into_iter().chain(names_of_machine()).chain(hosts.iter().cloned()).collect();
-    names.sort_unstable();
-    names.dedup();
-    let heading = format!("{HEADING}{}\n", names.join(", "));
-    let is_kept = |text: String| text.starts_with(&heading) || !text.starts_with(HEADING);
-    if std::fs::read_to_string(path).is_ok_and(is_kept) {
+/// Writes a file unless it exists.
+fn create(path: &Path, text: &str) -> io::Result<()> {
+    if path.exists() {
         return Ok(());
     }
-    let make = || {
-        let mut params = params(names, "Vltava broker")?;
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        // RFC 5280 requires it, and so do Python 3.13 and `openssl verify -x509_strict`.
-        params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate()?;
-        Ok::<_, rcgen::Error>(params.signed_by(&key, issuer)?.pem() + &key.serialize_pem())
-    };
-    write(path, 0o600, &(heading + &make().map_err(io::Error::other)?))
-}
-
-/// The host name, and the address at which most others reach this machine.
-fn names_of_machine() -> impl Iterator<Item = String> {
-    let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let is_valid = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
-    let name = Some(name).filter(|name| !name.is_empty() && is_valid);
-    // This sends nothing: connecting a datagram socket only selects a route.
-    let way = UdpSocket::bind("0.0.0.0:0").and_then(|socket| {
-        socket.connect("192.0.2.1:9")?;
-        socket.local_addr()
-    });
-    name.into_iter().chain(way.ok().map(|way| way.ip().to_string()))
-}
-
-/// Writes a file unless it exists.
-fn create(path: &Path, text: impl FnOnce() -> Result<String, rcgen::Error>) -> io::Result<()> {
-    if path.exists() { Ok(()) } else { write(path, 0o600, &text().map_err(io::Error::other)?) }
-}
-
-fn write(path: &Path, mode: u32, text: &str) -> io::Result<()> {
-    write_file(path, mode, text.as_bytes())
-}
-
-/// Writes a file durably and atomically.
-pub fn write_file(path: &Path, mode: u32, content: &[u8]) -> io::Result<()> {
-    let new = path.with_extension(format!("new-{}", std::process::id()));
-    let mut options = std::fs::OpenOptions::new();
-    let mut file = options.write(true).create(true).truncate(true).mode(mode).open(&new)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    std::fs::rename(new, path)?;
-    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    let directory = directory.unwrap_or(Path::new("."));
-    std::fs::OpenOptions::new().read(true).open(directory)?.sync_all()
+    let named =
+        |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+    write_file(path, PRIVATE, text.as_bytes()).map_err(named)
 }
 
 #[cfg(test)]
@@ -207,38 +128,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn certificate_identifies_the_key_of_its_authority() {
-        /// The object identifier 2.5.29.35 in DER.
-        const AUTHORITY_KEY_IDENTIFIER: [u8; 5] = [0x06, 0x03, 0x55, 0x1d, 0x23];
-        let dir = tempfile::tempdir().unwrap();
-        let setup = Setup::prepare(dir.path(), &[]).unwrap();
-        let pem = std::fs::read_to_string(setup.path(BROKER)).unwrap();
-        let base64 = pem.split("-----").nth(2).unwrap().replace('\n', "");
-        let der = base64::engine::general_purpose::STANDARD.decode(base64).unwrap();
-        assert!(der.windows(5).any(|bytes| bytes == AUTHORITY_KEY_IDENTIFIER));
-    }
-
-    #[test]
     fn setup_keeps_existing_files() {
         let dir = tempfile::tempdir().unwrap();
-        let first = Setup::prepare(dir.path(), &["broker.example".to_owned()]).unwrap();
-        let read = |path: &Path| std::fs::read_to_string(path).unwrap();
-        let (settings, authority) = (read(&first.client_settings()), read(&first.authority()));
-        let certificate = read(&first.path(BROKER));
-        let security = ClientSecurity::from_properties(&settings).unwrap();
-        assert_eq!(security.user().unwrap().0, ADMIN);
-        for name in ["ca.key", "broker.pem", "cluster.secret", "admin.properties"] {
+        let read = |name| std::fs::read_to_string(dir.path().join(name)).unwrap();
+        let names = ["ca.pem", "ca.key", "cluster.secret", "admin.properties"];
+        Setup::prepare(dir.path()).unwrap();
+        let before = names.map(read);
+        ClientSecurity::from_properties(&before[3]).unwrap();
+        for name in &names[1..] {
             let mode = dir.path().join(name).metadata().unwrap().permissions().mode();
             assert_eq!(mode & 0o777, 0o600, "{name}");
         }
-        let second = Setup::prepare(dir.path(), &[]).unwrap();
-        assert_eq!(
-            (read(&second.client_settings()), read(&second.authority())),
-            (settings, authority)
-        );
-        assert_ne!(read(&second.path(BROKER)), certificate, "it is for other names");
-        write(&second.path(BROKER), 0o600, "my own").unwrap();
-        Setup::prepare(dir.path(), &["another.example".to_owned()]).unwrap();
-        assert_eq!(read(&second.path(BROKER)), "my own");
+        Setup::prepare(dir.path()).unwrap();
+        assert_eq!(names.map(read), before);
     }
 }

@@ -83,6 +83,7 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
         let line = format!("{partitions} cannot be opened, first {tp}: {error}");
         add(ProblemKind::DiskFailed, line);
     }
+    problems.extend(super::security_files::problems(node));
     problems.extend(lost_producers(node));
     if let Some(line) = node.partitions.limit_warning() {
         problems.push(HealthProblem { kind: ProblemKind::NearPartitionLimit, line });

@@ -89,7 +89,7 @@ pub(super) fn exchange() -> Tested {
 /// Three nodes with TLS on all listeners of clients, the topics, and a user with only the rights it needs.
 fn secured_cluster(keys: &Path) -> Tested<Cluster> {
     // Before the nodes start at the same time.
-    Setup::prepare(keys, &[])?;
+    Setup::prepare(keys)?;
     let addresses = [Addresses::choose()?, Addresses::choose()?, Addresses::choose()?];
     let cluster = Cluster::start_with(BINARY, addresses.len(), |options, node| {
         let options = options.secured_at(&addresses[node - 1], keys).set("http.ssl.enable", "true");

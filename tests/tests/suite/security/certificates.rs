@@ -4,7 +4,7 @@ use std::io::Write;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use vltava_node::security::setup::Setup;
+use vltava_node::security::setup::write_file;
 use vltava_tests::harness::{Broker, BrokerOptions, RawClient, Tested, requests};
 
 use super::commands::run_as;
@@ -32,10 +32,8 @@ pub(crate) fn under_load() -> Tested {
         let seen = broker.stderr_tail().matches("reloaded the certificate").count();
         if written == 1 || seen > changes {
             changes = seen;
-            Setup::prepare(
-                &broker.data_dir().join("security"),
-                &[format!("host-{written}.example")],
-            )?;
+            // The broker issues it again.
+            write_file(&broker.data_dir().join("security/broker.pem"), 0o600, b"")?;
             let listed = run_as(&broker, &settings, "topic list")?;
             assert!(listed.stdout.contains(&topic), "{}", listed.stderr);
         }

@@ -10,6 +10,7 @@ mod pipelines;
 mod programs;
 mod revoked;
 pub(super) mod rights;
+mod rotation;
 mod sql;
 mod start;
 mod statements;
@@ -87,6 +88,7 @@ pub(super) fn add(suite: &mut Suite) {
         .add_with(&broker, "mirror_reports_groups_that_it_may_not_list", commands::mirror)
         .system()
         .takes(6, 40);
+    rotation::add(suite);
     suite.add("browser_logs_in", pages::browser).needs(&[Need::Browser]).takes(5, 100);
     suite
         .add("unauthenticated_flood_blocks_no_client", unauthenticated::in_thousands)

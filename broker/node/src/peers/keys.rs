@@ -1,0 +1,69 @@
+//! Which secrets and authorities the nodes have, and the end of connections whose secret was retired.
+
+use std::future::pending;
+
+use serde::{Deserialize, Serialize};
+use vltava_protocol::ids::NodeId;
+
+use super::Peers;
+use super::identity::NodeIdentity;
+use super::messages::DescribeNode;
+use super::tls::{NodeTls, Presented};
+use crate::security::issued::IssuedCertificate;
+
+/// The ids of what a node authenticates with, the newest last. They reveal no key.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct KeyIds {
+    /// The secrets of the cluster.
+    pub secrets: Vec<String>,
+    /// The generated authorities that vouch for its certificate.
+    pub authorities: Vec<String>,
+}
+
+/// The members of a cluster, each with its last report, if there is one.
+pub type MemberKeys = Vec<(i32, Option<KeyIds>)>;
+
+impl Peers {
+    /// What this node authenticates with.
+    pub fn own_keys(&self, issued: Option<&IssuedCertificate>) -> KeyIds {
+        KeyIds {
+            secrets: self.tls.as_ref().map(NodeTls::secret_ids).unwrap_or_default(),
+            authorities: issued.map(IssuedCertificate::authorities).unwrap_or_default(),
+        }
+    }
+
+    /// Why the secrets in use are not those of `cluster.secret.file`.
+    pub fn secret_problem(&self) -> Option<String> {
+        self.tls.as_ref()?.problem()
+    }
+
+    /// Notes what another node has reported.
+    pub fn note_keys(&self, node: NodeId, keys: KeyIds) {
+        if let Some(peer) = self.nodes.read().get(&node) {
+            *peer.keys.lock() = Some(keys);
+        }
+    }
+
+    /// What another node has last reported to this process.
+    pub fn keys_of(&self, node: NodeId) -> Option<KeyIds> {
+        self.nodes.read().get(&node)?.keys.lock().clone()
+    }
+
+    /// Completes when the node that has connected has no secret in common with this one any more.
+    ///
+    /// A link is older than the secrets that its node has got since. Closing it would look like a failure of
+    /// that node, and move its leaders. So a new handshake decides.
+    pub(super) async fn revoked(&self, from: &NodeIdentity, presented: Option<Presented>) {
+        let Some(mut presented) = presented else { return pending().await };
+        let node = from.node_id();
+        loop {
+            presented.outdated().await;
+            // Boxed, because every connection has this future, and almost none gets here.
+            if !self.is_member(from) || Box::pin(self.ask(node, &DescribeNode)).await.is_err() {
+                tracing::warn!(%node, "closing a connection that was made with a retired secret");
+                return;
+            }
+        }
+    }
+}
