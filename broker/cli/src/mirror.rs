@@ -11,7 +11,8 @@
 //!
 //! The mirror has no local state: its checkpoints are in the target, so it can be restarted at any time.
 //! Workers copy the records (`work`), one task copies the positions (`groups`) and reports to the target
-//! (`report`), and the main task polls the source and prints the progress (`monitor`).
+//! (`report`), one copies ACLs and quotas if asked (`access`), and the main task polls the source and prints
+//! the progress (`monitor`).
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use vltava_client::ClientError;
 use vltava_client::security::ClientSecurity;
 
 use super::{ClientArgs, CommandError, read_security};
+use access::{Access, AccessStatus};
 use environment::Client;
 use groups::GroupStatus;
 use monitor::Monitor;
@@ -33,6 +35,7 @@ pub(crate) use selection::Selection;
 use tests::environment;
 use work::Work;
 
+mod access;
 mod checkpoint;
 mod compare;
 mod copy;
@@ -69,6 +72,9 @@ Records keep their offsets, timestamps and headers. Records of aborted transacti
 A topic that exists here is only filled if it is empty or a copy. Its settings are never changed.
 A group that has committed offsets on this cluster keeps them. Delete it to copy them again.
 
+With --acls, a rule that is removed from the source is removed from the target too. Passwords
+cannot be copied: with --acls or --quotas, the mirror lists the users that need one.
+
 If the source has the topic _schemas of a schema registry, that is copied too. Run
 `vltava schema follow` before step 1, and `vltava schema lead` when the producers are stopped.
 
@@ -77,7 +83,7 @@ offsets, so the positions of groups are translated.
 
 Examples:
   vltava mirror --from kafka-1:9092 --topics orders,payments
-  vltava mirror --from kafka-1:9093 --other-config kafka.properties --topics '*'
+  vltava mirror --from kafka-1:9093 --other-config kafka.properties --topics '*' --acls --quotas
   vltava mirror --from kafka-1:9092 --topics 'shop-*' --except 'shop-test-*' --until-in-sync
   vltava mirror --to kafka-1:9092 --topics orders")]
 pub struct MirrorArgs {
@@ -99,6 +105,12 @@ pub struct MirrorArgs {
     /// Copy the positions of these groups only, instead of all. A name may end with *.
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     groups: Option<Vec<String>>,
+    /// Also copy the ACLs, except those that allow access to other topics.
+    #[arg(long)]
+    acls: bool,
+    /// Also copy the quotas of users, client ids and addresses.
+    #[arg(long)]
+    quotas: bool,
     /// Exit once all records that existed at the start are copied.
     #[arg(long)]
     until_in_sync: bool,
@@ -191,6 +203,11 @@ pub async fn run(args: MirrorArgs) -> Result<(), CommandError> {
     let group_status = Arc::new(Mutex::new(GroupStatus::default()));
     let mut groups = JoinSet::new();
     groups.spawn(report::run(work.clone(), group_status.clone()));
+    let source_id = from.as_deref().unwrap_or("unknown");
+    if let Some(access) = Access::new(args.acls, args.quotas, &selection, source_id) {
+        *work.access.lock() = Some(AccessStatus::default());
+        groups.spawn(access.run(work.clone()));
+    }
     let source = Some(source);
     let monitor = Monitor { selection, work: &work, source, group_status, missing: None };
     let done = tokio::select! {

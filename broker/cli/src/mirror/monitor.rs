@@ -11,6 +11,7 @@ use vltava_client::ClientError;
 use vltava_findings::text::duration;
 
 use super::POLL_INTERVAL;
+use super::access::AccessSummary;
 use super::environment::{Client, line};
 use super::groups::{GroupStatus, GroupSummary};
 use super::progress::{EndOffsets, Progress, Summary, SyncState};
@@ -59,7 +60,9 @@ impl Monitor<'_> {
             }
             initial_copy.update(progress);
             let groups = self.group_status.lock().clone();
-            let is_done = until_in_sync && initial_copy.is_done(progress, &groups);
+            let has_access = (self.work.access.lock().as_ref())
+                .is_none_or(|access| access.completed > initial_copy.reached_at);
+            let is_done = until_in_sync && initial_copy.is_done(progress, &groups) && has_access;
             let is_known = poll >= POLLS_BEFORE_FIRST_LINE_MAX || progress.is_known();
             let is_due = is_known && status.is_due(printed.as_ref(), poll);
             if is_due || (is_done && printed.as_ref() != Some(&status)) {
@@ -126,6 +129,12 @@ impl Monitor<'_> {
                 .chain(self.missing.clone())
                 .chain(groups.problems.iter().cloned()),
         );
+        let access = self.work.access.lock().clone();
+        let has_access = access.as_ref().is_none_or(|access| access.completed.is_some());
+        let access = access.unwrap_or_default();
+        let staleness = access.staleness();
+        topics.reasons.extend(access.problems);
+        topics.warnings.extend(access.warnings.into_iter().chain(staleness.clone()));
         // A cluster that is down is the problem of each topic.
         let mut seen = HashSet::new();
         topics.reasons.retain(|reason| seen.insert(reason.clone()));
@@ -134,6 +143,9 @@ impl Monitor<'_> {
             groups: groups.summary.clone(),
             has_all_groups: groups.completed > self.work.progress.known_since(),
             positions_age_ms: groups.excessive_age_ms(),
+            access: access.summary,
+            has_access,
+            is_access_stale: staleness.is_some(),
         }
     }
 }
@@ -175,6 +187,10 @@ struct Status {
     has_all_groups: bool,
     /// The age of the positions of groups, if they are not current.
     positions_age_ms: Option<i64>,
+    access: AccessSummary,
+    /// Whether ACLs and quotas were compared, if they are copied, and whether that is too long ago.
+    has_access: bool,
+    is_access_stale: bool,
 }
 
 /// The JSON of `vltava mirror`, one object per line.
@@ -189,6 +205,10 @@ struct StatusJson<'a> {
     in_sync: bool,
     /// Null while the positions are current.
     positions_age_ms: Option<i64>,
+    /// Null unless they were compared.
+    acls: Option<usize>,
+    quotas: Option<usize>,
+    users_without_password: &'a [String],
     problems: &'a [String],
     warnings: &'a [String],
 }
@@ -214,8 +234,11 @@ impl Status {
     fn state(&self) -> SyncState {
         let has_positions = self.has_all_groups && self.groups.waiting.is_empty();
         match self.topics.state {
-            _ if !has_positions || !self.topics.reasons.is_empty() => SyncState::Copying,
-            SyncState::InSync if self.positions_age_ms.is_some() => SyncState::Following,
+            _ if !has_positions || !self.has_access => SyncState::Copying,
+            _ if !self.topics.reasons.is_empty() => SyncState::Copying,
+            SyncState::InSync if self.positions_age_ms.is_some() || self.is_access_stale => {
+                SyncState::Following
+            }
             state => state,
         }
     }
@@ -228,6 +251,7 @@ impl Status {
     fn print(&self, as_json: bool) -> Result<(), CommandError> {
         let Summary { partitions, behind, reasons, warnings, .. } = &self.topics;
         let GroupSummary { all: groups, waiting, switched } = &self.groups;
+        let AccessSummary { acls, quotas, users_without_password } = &self.access;
         let state = match self.state() {
             SyncState::InSync => "in sync",
             SyncState::Following => "following",
@@ -243,16 +267,24 @@ impl Status {
                 groups_switched: switched.len(),
                 in_sync: self.state() == SyncState::InSync,
                 positions_age_ms: self.positions_age_ms,
+                acls: *acls,
+                quotas: *quotas,
+                users_without_password,
                 problems: reasons,
                 warnings,
             });
         }
         let age = self.positions_age_ms.map(|ms| format!("  positions {} old", duration(ms)));
+        let count = |what, count: &Option<usize>| {
+            count.map(|count| format!("  {what} {count}")).unwrap_or_default()
+        };
         line(&format!(
             "{state}  partitions {partitions}  records behind {behind}  groups {groups}  \
-             waiting {}  switched {}{}",
+             waiting {}  switched {}{}{}{}",
             count_and_names(waiting),
             count_and_names(switched),
+            count("acls", acls),
+            count("quotas", quotas),
             age.unwrap_or_default()
         ))?;
         self.remarks().try_for_each(|remark| line(&format!("  {remark}")))

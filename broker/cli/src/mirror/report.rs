@@ -63,9 +63,11 @@ impl Reporter {
         let groups = group_status.lock().clone();
         let has_all_groups = groups.completed > work.progress.known_since();
         let source_error = work.source_error.lock().clone();
+        let access = work.access.lock().as_ref().and_then(|it| it.problems.first().cloned());
         let reports = work.progress.all(|name, progress| {
             let problem = progress.problem.as_ref().map(|problem| &problem.reason);
-            let problem = source_error.as_ref().or(problem).or(groups.problems.first());
+            let problem =
+                source_error.as_ref().or(problem).or(groups.problems.first()).or(access.as_ref());
             let state = MirrorState {
                 from: work.clusters.other.clone(),
                 behind: progress.verified_behind().filter(|_| has_all_groups),

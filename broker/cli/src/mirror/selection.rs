@@ -25,6 +25,14 @@ impl Selection {
         matches(&self.names, name) && !matches(&self.except, name)
     }
 
+    /// Whether a name that begins like this may be selected.
+    pub(super) fn may_begin_with(&self, prefix: &str) -> bool {
+        let covers =
+            |name: &String| name.strip_suffix('*').is_some_and(|it| prefix.starts_with(it));
+        self.names.iter().any(|name| name.starts_with(prefix) || covers(name))
+            && !self.except.iter().any(covers)
+    }
+
     /// The selected names that are given in full.
     pub(crate) fn named(&self) -> impl Iterator<Item = &String> {
         self.names.iter().filter(|name| !name.ends_with('*') && self.contains(name))

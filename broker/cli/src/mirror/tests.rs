@@ -14,6 +14,7 @@ use log::{Kind, Log};
 use world::Side::{Source, Target};
 use world::World;
 
+mod access;
 mod checker;
 pub(super) mod environment;
 mod history;
@@ -25,6 +26,10 @@ const SEEDS: u64 = 2;
 const REGRESSION_SEEDS: [u64; 6] = [21, 57, 83, 145, 307, 342];
 const COMPACTED: [(&str, &str); 2] =
     [("cleanup.policy", "compact"), ("delete.retention.ms", "20000")];
+
+fn seeds() -> u64 {
+    std::env::var("VLTAVA_SIM_SEEDS").map_or(SEEDS, |seeds| seeds.parse().unwrap())
+}
 
 /// Runs a test once for each direction. It fails if the mirror has violated a rule.
 fn simulate(seed: u64, test: impl AsyncFn()) {
@@ -63,13 +68,16 @@ impl Mirror {
         });
         let bootstrap = if is_outbound { "source" } else { "target" }.to_owned();
         let groups = options.iter().find_map(|option| option.strip_prefix("--groups="));
+        let topics = options.iter().find_map(|option| option.strip_prefix("--topics="));
         Self(tokio::spawn(super::run(MirrorArgs {
             from: (!is_outbound).then(|| "source".to_owned()),
             to: is_outbound.then(|| "target".to_owned()),
             other_config: None,
-            topics: vec!["*".to_owned()],
+            topics: vec![topics.unwrap_or("*").to_owned()],
             except: Vec::new(),
             groups: groups.map(|groups| vec![groups.to_owned()]),
+            acls: options.contains(&"--acls"),
+            quotas: options.contains(&"--quotas"),
             until_in_sync: options.contains(&"--until-in-sync"),
             client: ClientArgs { bootstrap, request_timeout: 30_000, json: false },
         })))
@@ -163,9 +171,8 @@ fn copy() -> String {
 
 #[test]
 fn random_histories_keep_the_rules_and_make_progress() {
-    let seeds = std::env::var("VLTAVA_SIM_SEEDS").map_or(SEEDS, |seeds| seeds.parse().unwrap());
     let fails = |seed: &u64| std::panic::catch_unwind(|| simulate(*seed, history::run)).is_err();
-    let failed: Vec<_> = REGRESSION_SEEDS.into_iter().chain(0..seeds).filter(fails).collect();
+    let failed: Vec<_> = REGRESSION_SEEDS.into_iter().chain(0..seeds()).filter(fails).collect();
     assert!(failed.is_empty(), "failed seeds: {failed:?}");
 }
 

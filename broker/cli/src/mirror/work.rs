@@ -13,6 +13,7 @@ use vltava_client::{ClientError, ClusterTopic};
 use vltava_metadata::image::SCHEMAS_TOPIC;
 use vltava_protocol::ErrorCode;
 
+use super::access::AccessStatus;
 use super::checkpoint::Checkpoints;
 use super::progress::{Problem, Progress};
 use super::topics::{TopicCopy, has_code};
@@ -49,6 +50,8 @@ pub(super) struct Work {
     pub progress: Progress,
     /// Why the last poll of the source failed.
     pub source_error: Mutex<Option<String>>,
+    /// `None` unless ACLs or quotas are copied.
+    pub access: Mutex<Option<AccessStatus>>,
     /// The jobs that no worker has, and the names of all jobs.
     jobs: Mutex<VecDeque<Job>>,
     names: Mutex<HashSet<String>>,
@@ -61,6 +64,7 @@ impl Work {
             clusters,
             progress: Progress::default(),
             source_error: Mutex::default(),
+            access: Mutex::default(),
             jobs: Mutex::default(),
             names: Mutex::default(),
             is_ended: AtomicBool::new(false),

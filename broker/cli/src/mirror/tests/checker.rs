@@ -14,7 +14,7 @@ const RACE: i64 = 1_000;
 pub(super) const ANNOUNCEMENT_AGE: i64 = 1_000;
 pub(super) const STATUS_AGE: i64 = 7_000;
 
-fn require(world: &mut World, holds: bool, violation: &str) {
+pub(super) fn require(world: &mut World, holds: bool, violation: &str) {
     if !holds {
         world.note(&format!("VIOLATION: {violation}"));
         world.violations.push(violation.to_owned());

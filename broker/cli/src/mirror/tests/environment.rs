@@ -78,7 +78,10 @@ pub(crate) fn warn(text: &str) {
 pub(crate) struct Client(Side);
 
 impl Client {
-    async fn request<T>(&self, execute: impl FnOnce(&mut World, Side) -> Answer<T>) -> Answer<T> {
+    pub(super) async fn request<T>(
+        &self,
+        execute: impl FnOnce(&mut World, Side) -> Answer<T>,
+    ) -> Answer<T> {
         let transfer = || async {
             let (ms, fails) = world(|world| {
                 let ms = world.rng.random_range(1..=world.latency_ms_max);
@@ -446,7 +449,7 @@ fn describe(name: &str, topic: &Topic) -> ClusterTopic {
     ClusterTopic { name: name.to_owned(), id: topic.id, internal: false, error: 0, partitions }
 }
 
-fn refused(code: ErrorCode) -> ClientError {
+pub(super) fn refused(code: ErrorCode) -> ClientError {
     ClientError::Refused { what: "request".to_owned(), code: code.code(), message: None }
 }
 

@@ -251,7 +251,7 @@ impl History {
     }
 }
 
-fn pick<T: Copy>(world: &mut World, choices: &[T]) -> T {
+pub(super) fn pick<T: Copy>(world: &mut World, choices: &[T]) -> T {
     choices[world.rng.random_range(0..choices.len())]
 }
 

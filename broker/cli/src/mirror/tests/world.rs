@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use vltava_findings::mirror::is_of_mirror;
 use vltava_protocol::ids::{Offset, PartitionIndex, ProducerId, TopicId};
 
+use super::access::Rights;
 use super::log::{Kind, Log, Record};
 
 const DEFAULTS: [(&str, &str); 3] = [
@@ -59,6 +60,7 @@ pub(super) struct Cluster {
     pub hides_groups: bool,
     /// The topics to which it has no right.
     pub hidden_topics: BTreeSet<String>,
+    pub rights: Rights,
 }
 
 /// Where and when a record was written to the source.

@@ -1,0 +1,202 @@
+//! Copies ACL rules.
+//!
+//! **Invariant:** no change of the mirror lets the copied rules allow what the source's rules do not. So a pass
+//! adds denies, removes allows, adds allows and removes denies, in this order, and ends at the first request
+//! that fails. If the target refuses a deny, it gets none of the allows which that deny may restrict.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv6Addr;
+
+use vltava_client::acls::Acl;
+use vltava_findings::text::{list, plural};
+use vltava_metadata::security::Operation;
+use vltava_metadata::security::acl::{
+    AclBinding, AclError, PatternType, Permission, ResourceType, SECRET_PREFIX, SUBJECT_PREFIX,
+    WILDCARD,
+};
+
+use super::ledger::{Hash, Ledger};
+use super::{Failure, Pass, failure, first_lines, is_general};
+use crate::acl::{decode, encode};
+use crate::mirror::environment::warn;
+use crate::mirror::selection::Selection;
+
+/// How many rules one request changes. Vltava accepts 100 filters with any number of rules.
+const CHANGES_PER_REQUEST: usize = 100;
+
+/// The rules of a cluster: each in the form in which rules are compared, and as that cluster spells it.
+type Rules = BTreeMap<Acl, Acl>;
+/// Rules that are not copied, with the reasons.
+type Refused = BTreeMap<Acl, String>;
+
+/// Returns how many rules of the source the target has.
+pub(super) async fn copy(
+    pass: &mut Pass<'_>,
+    ledger: &mut Ledger,
+    topics: &Selection,
+) -> Result<usize, Failure> {
+    let (from, to) = (pass.from, pass.to);
+    let unreadable = |cluster| failure("read the ACLs of", cluster, "describe");
+    let source = normalized(pass.source.acls().await.map_err(unreadable(from))?);
+    let target = normalized(pass.target.acls().await.map_err(unreadable(to))?);
+    ledger.load(pass, &source.keys().chain(target.keys()).map(hash).collect()).await?;
+
+    let (wanted, mut refused) = select(pass, &source, topics);
+    let missing = wanted.iter().copied().filter(|rule| !target.contains_key(rule));
+    let (allows, denies): (Vec<&Acl>, Vec<&Acl>) = missing.partition(|rule| is_allow(rule));
+    ledger.save(pass, allows.iter().chain(&denies).map(|rule| hash(rule)).collect()).await?;
+    create(pass, &denies, &mut refused).await?;
+
+    let lacking: Vec<Acl> = refused.keys().filter(|rule| !is_allow(rule)).cloned().collect();
+    let restriction =
+        |rule: &Acl| lacking.iter().find(|deny| is_allow(rule) && may_restrict(deny, rule));
+    let (own, foreign): (Vec<&Acl>, Vec<&Acl>) =
+        target.keys().partition(|rule| ledger.contains(hash(rule)));
+    let obsolete = |allows: bool| -> Vec<&Acl> {
+        let own = own.iter().filter(|rule| is_allow(rule) == allows);
+        let own = own.filter(|rule| !source.contains_key(rule) || restriction(rule).is_some());
+        own.map(|rule| &target[*rule]).collect()
+    };
+    delete(pass, &obsolete(true)).await?;
+    let mut safe = Vec::new();
+    for rule in allows {
+        if let Some(deny) = restriction(rule) {
+            refused.insert(rule.clone(), format!("it may allow too much without {}", shown(deny)));
+        } else {
+            safe.push(rule);
+        }
+    }
+    create(pass, &safe, &mut refused).await?;
+    delete(pass, &obsolete(false)).await?;
+
+    // The denies come first: they are the cause of other lines.
+    let mut refused: Vec<_> = refused.into_iter().collect();
+    refused.sort_by_key(|(rule, _)| is_allow(rule));
+    let line = |(rule, reason): &(Acl, String)| format!("{} is not copied: {reason}", shown(rule));
+    pass.status.problems.extend(first_lines(refused.iter().map(line).collect(), "ACL"));
+    let foreign = foreign.into_iter().filter(|rule| !source.contains_key(rule));
+    let foreign: Vec<_> = foreign.map(shown).collect();
+    if !foreign.is_empty() {
+        let (count, rules) = (plural(foreign.len(), "ACL"), list(&foreign));
+        pass.status.warnings.push(format!("{to} keeps {count} that {from} does not have: {rules}"));
+    }
+    let users = wanted.iter().filter(|rule| is_allow(rule));
+    pass.named.extend(users.filter_map(|rule| Some(rule.principal.strip_prefix("User:")?.into())));
+    Ok(wanted.iter().filter(|rule| target.contains_key(rule)).count())
+}
+
+/// The rules to copy, and those that cannot be. Reports those that are left out on purpose.
+fn select<'a>(
+    pass: &mut Pass<'_>,
+    source: &'a Rules,
+    topics: &Selection,
+) -> (BTreeSet<&'a Acl>, Refused) {
+    let (mut wanted, mut refused) = (BTreeSet::new(), Refused::new());
+    let (mut unselected, mut ineffective) = (Vec::new(), Vec::new());
+    for rule in source.keys() {
+        match decode(rule).map(AclBinding::checked) {
+            _ if is_allow(rule) && !is_selected(rule, topics) => unselected.push(shown(rule)),
+            Some(Ok(_)) => _ = wanted.insert(rule),
+            Some(Err(AclError::Operation(..))) => ineffective.push(shown(rule)),
+            Some(Err(error)) => _ = refused.insert(rule.clone(), error.to_string()),
+            None => _ = refused.insert(rule.clone(), "it has an unknown code".to_owned()),
+        }
+    }
+    for (rules, why) in [
+        (unselected, "for topics that are not selected"),
+        (ineffective, "for operations that the resource does not have"),
+    ] {
+        let warning = format!("left out {} {why}: {}", plural(rules.len(), "ACL"), list(&rules));
+        pass.status.warnings.extend((!rules.is_empty()).then_some(warning));
+    }
+    (wanted, refused)
+}
+
+/// A topic that is not copied may be another one in the target. Internal topics and secrets always are.
+fn is_selected(rule: &Acl, topics: &Selection) -> bool {
+    let name = &*rule.name;
+    if rule.resource != ResourceType::Topic as i8 || name.starts_with(SUBJECT_PREFIX) {
+        true
+    } else if name.starts_with("__") || name.starts_with(SECRET_PREFIX) {
+        false
+    } else {
+        prefix(rule).map_or_else(|| topics.contains(name), |prefix| topics.may_begin_with(prefix))
+    }
+}
+
+/// With what the names begin that a rule is for; `None` if it is for one name.
+fn prefix(rule: &Acl) -> Option<&str> {
+    match PatternType::from_code(rule.pattern) {
+        Some(PatternType::Literal) if rule.name != WILDCARD => None,
+        Some(PatternType::Prefixed) => Some(&rule.name),
+        _ => Some(""),
+    }
+}
+
+/// Whether a request could match both rules. What we cannot evaluate, such as a host name or a group of
+/// users, may match anything.
+fn may_restrict(deny: &Acl, allow: &Acl) -> bool {
+    let covers = |a: &Acl, b: &Acl| prefix(a).map_or(a.name == b.name, |it| b.name.starts_with(it));
+    let is_one_user = |rule: &Acl| rule.principal.strip_prefix("User:").is_some_and(|it| it != "*");
+    let operations =
+        Operation::from_code(deny.operation).zip(Operation::from_code(allow.operation));
+    deny.resource == allow.resource
+        && (covers(deny, allow) || covers(allow, deny))
+        && (deny.principal == allow.principal || !is_one_user(deny) || !is_one_user(allow))
+        && operations.is_none_or(|(deny, allow)| deny == Operation::All || allow.implies(deny))
+}
+
+/// Adds the rules that the target refuses to `refused`.
+async fn create(pass: &mut Pass<'_>, rules: &[&Acl], refused: &mut Refused) -> Result<(), Failure> {
+    let failure = failure("create ACLs in", pass.to, "alter");
+    for rules in rules.chunks(CHANGES_PER_REQUEST) {
+        let sent: Vec<_> = rules.iter().map(|rule| as_kafka_compares(rule)).collect();
+        let results = pass.target.create_acls(&sent).await.map_err(&failure)?;
+        for (rule, result) in rules.iter().zip(results) {
+            match result {
+                Ok(()) => pass.has_changed = true,
+                Err(error) if is_general(&error) => return Err(failure(error)),
+                Err(error) => _ = refused.insert((*rule).clone(), error.to_string()),
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn delete(pass: &mut Pass<'_>, rules: &[&Acl]) -> Result<(), Failure> {
+    let failure = failure("remove ACLs from", pass.to, "alter");
+    for rules in rules.chunks(CHANGES_PER_REQUEST) {
+        let sent: Vec<Acl> = rules.iter().copied().cloned().collect();
+        for result in pass.target.delete_acls(&sent).await.map_err(&failure)? {
+            for rule in result.map_err(&failure)? {
+                warn(&format!("removed the copy of {} from {}", shown(&rule), pass.to));
+            }
+            pass.has_changed = true;
+        }
+    }
+    Ok(())
+}
+
+fn normalized(rules: Vec<Acl>) -> Rules {
+    let normal = |rule: &Acl| Some(encode(&decode(rule)?.checked().ok()?));
+    rules.into_iter().map(|rule| (normal(&rule).unwrap_or_else(|| rule.clone()), rule)).collect()
+}
+
+/// Kafka compares hosts as text, with addresses as Java prints them. A deny for `::1` would never match there.
+fn as_kafka_compares(rule: &Acl) -> Acl {
+    let Ok(host) = rule.host.parse::<Ipv6Addr>() else { return rule.clone() };
+    Acl { host: host.segments().map(|it| format!("{it:x}")).join(":"), ..rule.clone() }
+}
+
+fn is_allow(rule: &Acl) -> bool {
+    rule.permission == Permission::Allow as i8
+}
+
+fn hash(rule: &Acl) -> Hash {
+    let Acl { resource, pattern, name, principal, host, operation, permission } = rule;
+    Hash::of(&(resource, pattern, name, principal, host, operation, permission))
+}
+
+fn shown(rule: &Acl) -> String {
+    format!("[{}]", decode(rule).map_or_else(|| format!("{rule:?}"), |rule| rule.to_string()))
+}
