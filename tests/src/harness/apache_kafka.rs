@@ -14,11 +14,13 @@ use super::{Failed, RawClient, Tested, paths, process, requests, toolchain};
 /// Any cluster id is fine.
 const CLUSTER_ID: &str = "dGhlLXJpdmVyLXJ1bnM2Nw";
 const DEADLINE: Duration = Duration::from_mins(2);
-/// For one node with little memory.
+/// For one node with little memory. It stores ACLs, but none applies to its clients.
 const SETTINGS: &str = "process.roles=broker,controller\n\
     node.id=1\n\
     controller.listener.names=CONTROLLER\n\
     listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT\n\
+    authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
+    super.users=User:ANONYMOUS\n\
     offsets.topic.replication.factor=1\n\
     offsets.topic.num.partitions=1\n\
     transaction.state.log.replication.factor=1\n\

@@ -1,6 +1,6 @@
 //! Clients that move between Apache Kafka and this broker.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -126,11 +126,40 @@ fn write(bootstrap: &str, topic: &str, numbers: Range<usize>) -> Tested {
 fn mirror(broker: &Broker, way: [&str; 2], topic: &str) -> Command {
     let mut command = vltava();
     command.arg("mirror").args(way).args(["--topics", topic, "--bootstrap", broker.bootstrap()]);
+    command.args(["--acls", "--quotas"]);
     command
 }
 
+/// Runs the mirror until it is in sync. Returns what it has printed.
+fn finish(broker: &Broker, way: [&str; 2], topic: &str) -> Tested<String> {
+    Ok(process::succeed(mirror(broker, way, topic).arg("--until-in-sync"), b"", DEADLINE)?.stdout)
+}
+
+/// Runs a command on one of the clusters. Returns what it has printed.
+fn on(bootstrap: &str, line: &str) -> Tested<String> {
+    let mut command = vltava();
+    command.args(line.split(' ')).args(["--bootstrap", bootstrap]).env("VLTAVA_PASSWORD", "pencil");
+    Ok(process::succeed(&mut command, b"", DEADLINE)?.stdout)
+}
+
+/// Both clusters must have the same ACLs and quotas for a user.
+fn check_rights(source: &str, target: &str, user: &str) -> Tested {
+    for command in ["acl list", "quota list"] {
+        let lines = |bootstrap| -> Tested<BTreeSet<Vec<String>>> {
+            let printed = on(bootstrap, command)?.replace("0:0:0:0:0:0:0:", "::");
+            let own = printed.lines().filter(|line| line.contains(user));
+            Ok(own.map(|line| line.split_whitespace().map(str::to_owned).collect()).collect())
+        };
+        let expected = lines(source)?;
+        assert!(expected.len() >= 2, "{expected:?}");
+        assert_eq!(lines(target)?, expected);
+    }
+    Ok(())
+}
+
 /// Three libraries read a topic of Apache Kafka while a mirror copies it. They stop in the middle, continue
-/// here, stop again, and continue at Apache Kafka, where the records have other offsets.
+/// here, stop again, and continue at Apache Kafka, where the records have other offsets. The ACLs and
+/// quotas of a user, who is named like the topic, move along.
 pub(crate) fn there_and_back(broker: &Broker) -> Tested {
     let kafka = ApacheKafka::start()?;
     let mut programs = Vec::new();
@@ -142,6 +171,15 @@ pub(crate) fn there_and_back(broker: &Broker) -> Tested {
     let (processes, members) = (Processes::new()?, Vec::new());
     let mut consumers = Consumers { topic: topic.clone(), programs, processes, members };
 
+    for line in [
+        format!("user add {topic}"),
+        format!("acl allow User:{topic} read,write --topic {topic}"),
+        format!("acl deny User:{topic} all --group {topic}-private* --host 10.0.0.7"),
+        format!("quota set --user {topic} producer_byte_rate=1000"),
+        format!("quota set --user {topic} --default-client-id consumer_byte_rate=3000"),
+    ] {
+        on(kafka.bootstrap(), &line)?;
+    }
     write(kafka.bootstrap(), &topic, 0..200)?;
     consumers.start(kafka.bootstrap())?;
     consumers.await_reads(50)?;
@@ -150,7 +188,15 @@ pub(crate) fn there_and_back(broker: &Broker) -> Tested {
     write(kafka.bootstrap(), &topic, 200..800)?;
     consumers.stop()?;
     following.stop()?;
-    process::succeed(mirror(broker, from, &topic).arg("--until-in-sync"), b"", DEADLINE)?;
+    let printed = finish(broker, from, &topic)?;
+    check_rights(kafka.bootstrap(), broker.bootstrap(), &topic)?;
+    let users = format!("users that need a password in {}: {topic}\n", broker.bootstrap());
+    assert!(printed.contains(&users), "{printed}");
+    // The next run learns from the target what this one has created.
+    on(kafka.bootstrap(), &format!("acl remove User:{topic} write --topic {topic}"))?;
+    on(kafka.bootstrap(), &format!("quota set --user {topic} producer_byte_rate=2000"))?;
+    finish(broker, from, &topic)?;
+    check_rights(kafka.bootstrap(), broker.bootstrap(), &topic)?;
 
     consumers.start(broker.bootstrap())?;
     write(broker.bootstrap(), &topic, 800..1200)?;
@@ -158,7 +204,12 @@ pub(crate) fn there_and_back(broker: &Broker) -> Tested {
 
     requests::delete_topic(&mut client, &topic)?;
     let to = ["--to", kafka.bootstrap()];
-    process::succeed(mirror(broker, to, &topic).arg("--until-in-sync"), b"", DEADLINE)?;
+    on(broker.bootstrap(), &format!("acl deny User:{topic} write --topic {topic} --host ::2"))?;
+    on(broker.bootstrap(), &format!("quota set --user {topic} request_percentage=12.5"))?;
+    finish(broker, to, &topic)?;
+    check_rights(broker.bootstrap(), kafka.bootstrap(), &topic)?;
+    // Kafka would not match another spelling.
+    assert!(on(kafka.bootstrap(), "acl list")?.contains("from 0:0:0:0:0:0:0:2"));
     consumers.start(kafka.bootstrap())?;
     write(kafka.bootstrap(), &topic, 1200..1400)?;
     consumers.await_reads((0..1400).filter(|number| is_committed(*number)).count())?;

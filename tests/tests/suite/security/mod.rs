@@ -5,6 +5,7 @@ mod commands;
 mod hostile_http;
 mod indirect;
 mod login;
+mod own_client;
 mod pages;
 mod pipelines;
 mod programs;
@@ -69,6 +70,9 @@ pub(super) fn add(suite: &mut Suite) {
         .add("worker_needs_an_allowed_url_and_is_called_only_for_its_users", workers::users)
         .takes(2, 40);
     tokens::add(suite);
+    for (name, test) in own_client::TESTS {
+        suite.add(name, test).takes(3, 20);
+    }
     for (name, test) in hostile_http::TESTS.iter().chain(start::TESTS) {
         suite.add(name, test).takes(1, 60);
     }

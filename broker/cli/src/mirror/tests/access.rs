@@ -282,7 +282,7 @@ async fn history() {
         (world.failure_rate, world.source.rights.is_hidden) = (0.0, false);
         world.target.rights.is_read_only = false;
     });
-    let mirror = Mirror::start(&BOTH);
+    mirror = Mirror::start(&BOTH);
     wait(10).await;
     world(|world| {
         let denies = own.iter().filter(|rule| rule.permission == DENY);

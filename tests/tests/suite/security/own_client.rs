@@ -1,0 +1,158 @@
+//! `vltava` and its client with tokens, with sessions that end, and with quotas.
+
+use std::path::Path;
+use std::time::Duration;
+
+use serde_json::json;
+use vltava_client::security::ClientSecurity;
+use vltava_client::{Client, ClientError};
+use vltava_tests::harness::issuer::{CLIENT_SECRET, Health, Issuer};
+use vltava_tests::harness::{Broker, BrokerOptions, Tested, eventually, paths, process};
+
+use crate::suite::{BINARY, PlainTest, vltava};
+
+const DEADLINE: Duration = Duration::from_mins(1);
+
+pub(super) const TESTS: &[PlainTest] = &[
+    ("commands_and_mirror_log_in_with_tokens", tokens),
+    ("own_client_outlives_its_sessions_and_tokens", sessions),
+    ("commands_wait_for_quotas_and_say_so", quotas),
+];
+
+/// Runs a command with these client settings. The words of `line` are its arguments.
+fn run(settings: &str, line: &str, input: &str) -> Tested<process::Output> {
+    let scratch = paths::fresh("settings")?;
+    let path = scratch.path().join("client.properties");
+    write(&path, settings)?;
+    let line = line.replace("SETTINGS", &path.display().to_string());
+    let mut command = vltava();
+    command.args(line.split(' '));
+    if !line.contains("--other-config") {
+        command.arg("--command-config").arg(&path);
+    }
+    process::run(&mut command, input.as_bytes(), DEADLINE)
+}
+
+#[track_caller]
+fn succeed(settings: &str, line: &str, input: &str) -> Tested<process::Output> {
+    let output = run(settings, line, input)?;
+    assert!(output.status.success(), "{line}: {}{}", output.stdout, output.stderr);
+    Ok(output)
+}
+
+#[track_caller]
+fn fail(settings: &str, line: &str, expected: &str) -> Tested {
+    let output = run(settings, line, "")?;
+    assert!(!output.status.success() && output.stderr.contains(expected), "{}", output.stderr);
+    Ok(())
+}
+
+#[allow(clippy::disallowed_methods, reason = "a user's file")]
+fn write(path: &Path, text: &str) -> Tested {
+    Ok(std::fs::write(path, text)?)
+}
+
+/// The settings for tokens of `user` from `url`.
+fn with_tokens(url: &str, user: &str) -> String {
+    format!(
+        "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=OAUTHBEARER\n\
+         sasl.oauthbearer.token.endpoint.url={url}\n\
+         sasl.jaas.config=a.OAuthBearerLoginModule required clientId=\"{user}\" \
+         clientSecret=\"{CLIENT_SECRET}\" scope=\"kafka\" extension_pool=\"p\";\n"
+    )
+}
+
+fn tokens() -> Tested {
+    let issuer = Issuer::start(Duration::from_hours(1))?;
+    let broker = Broker::start(issuer.trusted_by(BrokerOptions::new(BINARY).secured()))?;
+    let (plain, login) = (broker.bootstrap(), broker.listener("SASL_PLAINTEXT")?);
+    succeed("", &format!("acl allow User:ada all --topic t --bootstrap {plain}"), "")?;
+    let ada = with_tokens(&issuer.token_url(), "ada");
+    succeed(&ada, &format!("topic create t --bootstrap {login}"), "")?;
+    succeed(&ada, &format!("produce t --bootstrap {login}"), "needle\n")?;
+    // The connections of a command share one token.
+    assert_eq!(issuer.grants("ada"), ["grant_type=client_credentials&scope=kafka"; 2]);
+    let find = format!("find needle --topic t --admin {}", broker.admin());
+    assert!(succeed(&ada, &find, "")?.stdout.contains("needle"));
+
+    let target = Broker::start(BrokerOptions::new(BINARY))?;
+    let mirror = format!(
+        "mirror --from {login} --other-config SETTINGS --topics t --groups= --until-in-sync --bootstrap {}",
+        target.bootstrap()
+    );
+    succeed(&ada, &mirror, "")?;
+    fail(&ada, &format!("{mirror} --acls"), "the mirror needs describe on that cluster")?;
+
+    let list = format!("topic list --bootstrap {login}");
+    fail(&ada.replace(CLIENT_SECRET, "wrong"), &list, "status 401: invalid_client")?;
+    let scratch = paths::fresh("token")?;
+    let file = scratch.path().join("token");
+    let from_file = with_tokens(&format!("file:{}", file.display()), "");
+    fail(&from_file, &list, "cannot get a token from")?;
+    write(&file, &issuer.token_with("ada", &json!({ "aud": "another" })))?;
+    fail(&from_file, &list, "has refused it")?;
+    write(&file, &(issuer.token("ada") + "\n"))?;
+    assert!(succeed(&from_file, &list, "")?.stdout.contains("\nt "));
+    Ok(())
+}
+
+/// The broker closes a connection that sends a request after the end of its session.
+fn sessions() -> Tested {
+    let issuer = Issuer::start(Duration::from_secs(2))?;
+    let options = BrokerOptions::new(BINARY).secured().set("connections.max.reauth.ms", "1500");
+    let broker = Broker::start(issuer.trusted_by(options))?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let connect = |listener, settings: &str| -> Tested<Client> {
+        let security = ClientSecurity::from_properties(settings)?;
+        Ok(runtime.block_on(Client::connect_with(
+            broker.listener(listener)?,
+            DEADLINE,
+            security,
+        ))?)
+    };
+    let mut with_password =
+        connect("SASL_SSL", &std::fs::read_to_string(broker.client_settings())?)?;
+    let mut with_token = connect("SASL_PLAINTEXT", &with_tokens(&issuer.token_url(), "ada"))?;
+    let ask = |client: &mut Client| runtime.block_on(client.cluster(Some(&[]), false));
+    eventually("the second token is in use", || {
+        ask(&mut with_password)?;
+        ask(&mut with_token)?;
+        Ok(issuer.grants("ada").len() >= 2)
+    })?;
+    issuer.set_health(Health::Failing);
+    eventually("the last token has expired", || {
+        ask(&mut with_password)?;
+        match ask(&mut with_token) {
+            Err(ClientError::Token { is_transient: true, .. }) => Ok(true),
+            answer => Ok(answer.map(|_| false)?),
+        }
+    })?;
+    issuer.set_health(Health::Up);
+    ask(&mut with_token)?;
+    Ok(())
+}
+
+fn quotas() -> Tested {
+    let options = BrokerOptions::new(BINARY)
+        .set("quota.window.num", "1")
+        .set("controller.quota.window.num", "1");
+    let broker = Broker::start(options)?;
+    let on = |line: &str, input: &str| {
+        succeed("", &format!("{line} --bootstrap {}", broker.bootstrap()), input)
+    };
+    on("quota set --client-id vltava controller_mutation_rate=20", "")?;
+    // The first topic uses more than the quota, so the broker refuses the second one at first.
+    let created = on("topic create a b --partitions 25", "")?;
+    assert!(created.stderr.contains("throttles this client"), "{}", created.stderr);
+    on("topic describe b", "")?;
+
+    let record = "x".repeat(50_000) + "\n";
+    for _ in 0..3 {
+        on("produce a --partition 0", &record)?;
+    }
+    on("quota set --client-id vltava consumer_byte_rate=100000", "")?;
+    let read = on("consume a --from-beginning --max-messages 3", "")?;
+    assert_eq!(read.stdout, record.repeat(3));
+    assert!(read.stderr.contains("after Fetch: it exceeds a quota"), "{}", read.stderr);
+    Ok(())
+}
