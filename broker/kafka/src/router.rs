@@ -67,9 +67,11 @@ fn address_for(access: &Access, listener: &Listener, client: &ClientConnection) 
 /// The mechanisms that a listener offers. PLAIN and OAUTHBEARER send secrets in clear text, so except on
 /// loopback they need TLS or an explicit setting.
 fn mechanisms(config: &BrokerConfig, listener: &Listener) -> Vec<Mechanism> {
+    let explicit = config.explicit_mechanisms(&listener.name);
     let is_private = listener.is_encrypted || listener.listen.ip().is_loopback();
-    let allows_clear_text = is_private || config.settings.get("sasl.enabled.mechanisms").is_some();
-    let enabled = config.sasl_enabled_mechanisms.iter().filter_map(|name| Mechanism::named(name));
+    let allows_clear_text = is_private || explicit.is_some();
+    let default = || config.sasl_enabled_mechanisms.iter().map(String::as_str).collect();
+    let enabled = explicit.unwrap_or_else(default).into_iter().filter_map(Mechanism::named);
     let has_issuer = config.sasl_oauthbearer_expected_issuer.is_some();
     let is_offered = |mechanism: &Mechanism| match mechanism {
         Mechanism::Scram(_) => true,

@@ -121,7 +121,7 @@ fn start_session(
     login: &Login,
     user: LoggedIn,
 ) -> Result<Option<Duration>, LoginError> {
-    let lifetime = user.session_lifetime(cx.config(), cx.clock().now());
+    let lifetime = cx.session_lifetime(&user);
     login.finish(Session { user: user.clone(), end: lifetime.map(|it| Instant::now() + it) })?;
     cx.report_login(cx.peer.ip(), login.method(), Some(&user.name), Ok(()));
     if cx.session_end.is_some() {

@@ -65,6 +65,20 @@ impl BrokerConfig {
         client_auth(KEY, mode, truststore, (!has_sasl).then_some(rules))
     }
 
+    /// The names in `sasl.enabled.mechanisms`, if that was set for this listener or for all.
+    pub fn explicit_mechanisms(&self, listener: &str) -> Option<Vec<&str>> {
+        const KEY: &str = "sasl.enabled.mechanisms";
+        let names = self.settings.of_listener(listener, KEY).or_else(|| self.settings.get(KEY))?;
+        Some(names.split(',').collect())
+    }
+
+    /// `connections.max.reauth.ms` of a listener, unless it is 0.
+    pub fn session_ms_max(&self, listener: &str) -> Option<i64> {
+        let own = self.settings.of_listener(listener, "connections.max.reauth.ms");
+        let own = own.map(|ms| ms.parse().expect("it was checked when it was set"));
+        Some(own.unwrap_or(self.connections_max_reauth_ms)).filter(|ms| *ms > 0)
+    }
+
     /// All listeners, at least one.
     pub fn listeners(&self) -> Result<Vec<Listener>, ConfigError> {
         let refuse = |name, value: &str, rule: String| ConfigError::Value {
@@ -146,10 +160,13 @@ impl BrokerConfig {
         // A misspelled name would leave a listener open.
         for (name, key) in self.settings.listener_keys() {
             let is_named = |other: &String| other.to_lowercase() == *name;
-            if !listeners.iter().any(|it| it.is_encrypted && is_named(&it.name))
+            let is_for_tls = key.starts_with("ssl.");
+            let fits = |it: &Listener| if is_for_tls { it.is_encrypted } else { it.needs_login };
+            if !listeners.iter().any(|it| fits(it) && is_named(&it.name))
                 && !self.controller_listener_names.iter().flatten().any(is_named)
             {
-                let rule = "listeners has no listener of this name that uses TLS".to_owned();
+                let protocol = if is_for_tls { "TLS" } else { "SASL" };
+                let rule = format!("listeners has no listener of this name that uses {protocol}");
                 return Err(refuse(key, &format!("listener.name.{name}"), rule));
             }
         }
@@ -280,6 +297,7 @@ mod tests {
         for (set, key) in [
             ("listener.name.typo.ssl.client.auth=required", "listener.name.typo"),
             ("listener.name.plaintext.ssl.client.auth=required", "uses TLS"),
+            ("listener.name.plaintext.sasl.enabled.mechanisms=PLAIN", "uses SASL"),
             ("listener.name.plaintext.num.partitions=1", "listener.name.plaintext.num.partitions"),
             ("http.ssl.client.auth=required", "http.ssl.enable"),
             ("listeners=IN://127.0.0.1:9092", "listeners"),

@@ -3,8 +3,13 @@
 use std::collections::BTreeMap;
 
 /// The keys that can also be set for one listener, as `listener.name.NAME.KEY` (KIP-103).
-pub(super) const LISTENER_KEYS: &[&str] =
-    &["ssl.client.auth", "ssl.principal.mapping.rules", "ssl.truststore.location"];
+pub(super) const LISTENER_KEYS: &[&str] = &[
+    "connections.max.reauth.ms",
+    "sasl.enabled.mechanisms",
+    "ssl.client.auth",
+    "ssl.principal.mapping.rules",
+    "ssl.truststore.location",
+];
 
 /// The keys that are set, each with its normalized value.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -1,10 +1,26 @@
-//! Logins with tokens. They require no right, because the client is not authenticated yet.
+//! Tokens and the lifetimes of sessions. They require no right, because the client is not authenticated yet.
+
+use std::time::Duration;
 
 use super::Access;
 use crate::security::login::LoggedIn;
 use crate::security::oauth::{IdentityProvider, TokenError};
 
+/// The longest session of a Kafka client with a token, however long the token is valid.
+const TOKEN_SESSION_MS_MAX: i64 = 3_600_000;
+
 impl Access {
+    /// How long a SASL session lasts that starts now (KIP-368); `None` is forever.
+    pub fn session_lifetime(&self, user: &LoggedIn) -> Option<Duration> {
+        let configured = self.config().session_ms_max(self.listener.as_deref().unwrap_or_default());
+        let of_token = user.token_expiry().map(|expires| {
+            let min_ms = self.config().sasl_oauthbearer_session_min_ms.into();
+            expires.0.saturating_sub(self.clock().now().0).clamp(min_ms, TOKEN_SESSION_MS_MAX)
+        });
+        let ms = configured.into_iter().chain(of_token).min()?;
+        Some(Duration::from_millis(ms.unsigned_abs()))
+    }
+
     /// The provider whose tokens this node accepts.
     pub fn identity_provider(&self) -> Option<&IdentityProvider> {
         self.node.identity_provider.as_ref()

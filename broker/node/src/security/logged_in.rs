@@ -2,15 +2,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use vltava_metadata::MetadataImage;
-use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::security::credentials::{NameError, User, check_name};
 use vltava_protocol::ids::Timestamp;
-
-/// The longest session of a Kafka client with a token, however long the token is valid.
-const TOKEN_SESSION_MS_MAX: i64 = 3_600_000;
 
 /// An authenticated user.
 #[derive(Clone, Debug)]
@@ -49,19 +44,8 @@ impl LoggedIn {
         }
     }
 
-    /// How long a SASL session lasts that starts at the wall clock time `now` (KIP-368); `None` is forever.
-    pub fn session_lifetime(&self, config: &BrokerConfig, now: Timestamp) -> Option<Duration> {
-        let configured = Some(config.connections_max_reauth_ms).filter(|ms| *ms > 0);
-        let of_token = self.token_expiry().map(|expires| {
-            let min_ms = config.sasl_oauthbearer_session_min_ms.into();
-            expires.0.saturating_sub(now.0).clamp(min_ms, TOKEN_SESSION_MS_MAX)
-        });
-        let ms = configured.into_iter().chain(of_token).min()?;
-        Some(Duration::from_millis(ms.unsigned_abs()))
-    }
-
     /// When the token expires, if the proof is one.
-    pub(super) fn token_expiry(&self) -> Option<Timestamp> {
+    pub(crate) fn token_expiry(&self) -> Option<Timestamp> {
         if let Proof::Token { expires, .. } = self.proof { Some(expires) } else { None }
     }
 

@@ -53,9 +53,11 @@ impl IdentityProvider {
     pub fn start(config: &BrokerConfig) -> Result<Option<Self>, String> {
         let keys_url = config.sasl_oauthbearer_jwks_endpoint_url.as_deref();
         let audiences = config.sasl_oauthbearer_expected_audience.clone();
-        let mechanisms = config.settings.get("sasl.enabled.mechanisms").unwrap_or_default();
+        let listeners = config.listeners().expect("they were checked with the other keys");
+        let mechanisms = listeners.iter().filter_map(|it| config.explicit_mechanisms(&it.name));
+        let is_offered = mechanisms.flatten().any(|name| name == "OAUTHBEARER");
         let Some(issuer) = config.sasl_oauthbearer_expected_issuer.clone() else {
-            if keys_url.is_some() || !audiences.is_empty() || mechanisms.contains("OAUTHBEARER") {
+            if keys_url.is_some() || !audiences.is_empty() || is_offered {
                 return Err("sasl.oauthbearer.expected.issuer is not set".to_owned());
             }
             return Ok(None);

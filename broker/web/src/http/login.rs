@@ -101,10 +101,10 @@ impl HttpLogin {
         from: &Requester,
     ) -> Caller {
         from.activate();
-        let has_users =
-            !access.login_metadata().users.is_empty() || access.identity_provider().is_some();
+        let awaits_first_user = access.config().cluster_first_user_file.is_some()
+            && access.login_metadata().users.is_empty();
         let known = match self.0.urgent.try_acquire() {
-            Ok(_permit) if has_users => self.caller(access, headers, from).await.ok(),
+            Ok(_permit) if !awaits_first_user => self.caller(access, headers, from).await.ok(),
             _ => None,
         };
         known.unwrap_or_else(|| Caller::anonymous(from.ip()))

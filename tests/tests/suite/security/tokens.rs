@@ -106,7 +106,8 @@ fn expect_stream_closed(mut stream: Stream) {
 
 fn checks() -> Tested {
     let (issuer, foreign) = (Issuer::start(HOUR * 24)?, Issuer::start(HOUR)?);
-    let broker = Broker::start(options(&issuer))?;
+    let mechanisms = "listener.name.sasl_plaintext.sasl.enabled.mechanisms";
+    let broker = Broker::start(options(&issuer).set(mechanisms, "OAUTHBEARER"))?;
     let topic = requests::create_topic(&mut RawClient::connect(broker.bootstrap())?, "t", 1, &[])?;
     let token = issuer.token("ada");
     let (mut client, response) = present(&broker, &token)?;
@@ -145,10 +146,10 @@ fn checks() -> Tested {
     }
     answers.dedup();
     assert!(matches!(answers[..], [(401, _)]), "{answers:?}");
-    assert_eq!(
-        handshake(&mut RawClient::connect(broker.listener("SASL_PLAINTEXT")?)?, "GSSAPI")?,
-        33
-    );
+    for mechanism in ["PLAIN", "GSSAPI"] {
+        let client = &mut RawClient::connect(broker.listener("SASL_PLAINTEXT")?)?;
+        assert_eq!(handshake(client, mechanism)?, 33);
+    }
     await_log(&broker, "Kerberos is not supported")?;
     assert!(!broker.stderr()?.contains(head), "a token is in the log");
     Ok(())
@@ -157,7 +158,9 @@ fn checks() -> Tested {
 /// On a machine that stalls, a session may end before its first request. That is a valid outcome, too.
 fn expiry() -> Tested {
     let issuer = Issuer::start(HOUR)?;
-    let broker = Broker::start(options(&issuer).set("connections.max.reauth.ms", "1500"))?;
+    let broker = Broker::start(
+        options(&issuer).set("listener.name.sasl_plaintext.connections.max.reauth.ms", "1500"),
+    )?;
     let topic = requests::create_topic(&mut RawClient::connect(broker.bootstrap())?, "t", 1, &[])?;
     let mut rules = Rules::of(&broker, "ada")?;
     rules.allow(TOPIC, READ)?;
