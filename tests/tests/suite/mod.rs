@@ -12,6 +12,7 @@ mod http;
 mod machine;
 mod orders;
 mod pipelines;
+mod quotas;
 mod security;
 mod share_groups;
 mod sql;
@@ -61,6 +62,7 @@ pub(crate) fn main(tier: Tier) -> ExitCode {
     suite.add_area("machine", machine::add);
     suite.add_area("orders", orders::add);
     suite.add_area("pipelines", pipelines::add);
+    suite.add_area("quotas", quotas::add);
     suite.add_area("security", security::add);
     suite.add_area("share_groups", share_groups::add);
     suite.add_area("sql", sql::add);

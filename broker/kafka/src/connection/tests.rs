@@ -502,3 +502,39 @@ async fn stalled_large_request_releases_memory_to_others() {
     assert_eq!(good.receive().await, 1);
     assert!(stalled.iter().any(|fixture| fixture.server.is_finished()));
 }
+
+#[tokio::test(start_paused = true)]
+async fn muted_connection_is_not_timed_out_and_serves_a_client_that_has_left() {
+    let second = Duration::from_secs(1);
+    let mut fixture = fixture_with(1 << 16, &config(Some(second), Some(second)));
+    let until = Instant::now() + 10 * second;
+    *fixture.script.muted_until.lock() = Some(until);
+    fixture.send(&[(b'n', 1), (b'n', 2)]).await;
+    fixture.client.shutdown().await.unwrap();
+    fixture.receive_all(&[1, 2]).await;
+    assert!(Instant::now() >= until);
+    assert!(matches!(fixture.ended().await, Ended::ByClient));
+}
+
+#[tokio::test(start_paused = true)]
+async fn muted_connection_holds_no_shared_memory() {
+    let config = ConnectionConfig { request_bytes_max: 1 << 30, ..config(None, None) };
+    let mut request = (1_i32 << 20).to_be_bytes().to_vec();
+    request.extend([b'n', 1]);
+    request.resize(4 + (1 << 20), 0);
+    let (mut fixture, second) = (fixture_with(2 << 20, &config), Duration::from_secs(1));
+    let mute = |script: &Script| *script.muted_until.lock() = Some(Instant::now() + 10 * second);
+    mute(&fixture.script);
+    fixture.client.write_all(&request).await.unwrap();
+    tokio::time::sleep(second).await;
+    assert_eq!((config.memory.held_bytes(), fixture.script.begun.lock().len()), (0, 0));
+    assert_eq!(fixture.receive().await, 1);
+
+    // A request that has the memory already is not held back.
+    fixture.client.write_all(&request[..1 << 19]).await.unwrap();
+    tokio::time::sleep(second).await;
+    mute(&fixture.script);
+    let muted_at = Instant::now();
+    fixture.client.write_all(&request[1 << 19..]).await.unwrap();
+    assert_eq!((fixture.receive().await, muted_at.elapsed()), (1, Duration::ZERO));
+}

@@ -12,6 +12,7 @@ mod schemas;
 mod sender;
 mod share;
 mod sql;
+mod throttled;
 mod transactional;
 
 use std::collections::BTreeMap;
@@ -68,6 +69,7 @@ impl Kind {
 const KINDS: &[Kind] = &[
     Kind::new(&["plain"], producers::start_plain),
     Kind::new(&["idempotent"], producers::start_idempotent),
+    Kind::new(&["throttled"], throttled::start),
     Kind::new(&["transactional"], transactional::start),
     Kind::new(&["classic"], groups::start_classic),
     Kind::new(&["consumer"], groups::start_consumer),

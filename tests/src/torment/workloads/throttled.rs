@@ -1,0 +1,62 @@
+//! Producers whose quotas change after each step. They lose nothing, and every node enforces quotas, also
+//! after it has joined or restarted.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::producers::Producers;
+use super::{Counters, Started, Workload};
+use crate::harness::load::producer_config;
+use crate::harness::raw::RESPONSE_DEADLINE;
+use crate::harness::{Tested, requests};
+use crate::torment::site::{Change, Site, User};
+
+/// In turn. The first is less than the producers send.
+const QUOTAS: [&str; 3] = [
+    "producer_byte_rate=250 request_percentage=100",
+    "producer_byte_rate=100000 request_percentage=1",
+    "producer_byte_rate=400",
+];
+
+struct Throttled {
+    user: User,
+    producers: Producers,
+    changes: AtomicUsize,
+}
+
+pub(super) fn start(site: &Site, name: &str) -> Started {
+    let user = site.add_user(name)?;
+    let topic = site.create_topic(name, &[], Change::AddPartitions)?;
+    site.run(&format!("quota set --user {name} consumer_byte_rate=1 {}", QUOTAS[0]))?;
+    let mut config = user.config(producer_config);
+    // So that records wait in batches, and not each in a request of its own.
+    config.set("max.in.flight", "1");
+    let producers = Producers::start(&config, topic, site.plain())?;
+    Ok(Box::new(Throttled { user, producers, changes: AtomicUsize::new(0) }))
+}
+
+impl Workload for Throttled {
+    fn progress(&self) -> Tested<Counters> {
+        self.producers.progress()
+    }
+
+    fn audit(&self, site: &Site) -> Tested {
+        let running =
+            site.addresses.iter().filter(|it| std::net::TcpStream::connect(&it.login).is_ok());
+        for addresses in running {
+            let mut client = self.user.connect(&addresses.login, RESPONSE_DEADLINE)?;
+            let fetch = requests::fetch_request(&self.producers.topic.name, 0);
+            if client.call(requests::FETCH_VERSION, &fetch)?.throttle_time_ms == 0 {
+                return Err(format!("{} does not enforce a quota", addresses.login).into());
+            }
+        }
+        let next = QUOTAS[(self.changes.fetch_add(1, Ordering::Relaxed) + 1) % QUOTAS.len()];
+        site.run(&format!("quota set --user {} {next}", self.user.name))?;
+        self.producers.audit(site)
+    }
+
+    fn finish(self: Box<Self>, site: &Site) -> Tested<String> {
+        site.run(&format!("quota delete --user {}", self.user.name))?;
+        let records = self.producers.stop()?.len();
+        Ok(format!("{records} records, {} changes of quotas", self.changes.into_inner()))
+    }
+}
