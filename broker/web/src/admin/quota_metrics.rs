@@ -1,5 +1,5 @@
 //! Metrics of the delays that quotas cause, gathered at each scrape. They have no label for the client, whose
-//! id is its own choice: the finding `client-throttled` names it.
+//! id is its own choice: the finding `ClientThrottled` names it.
 
 use std::fmt;
 use std::sync::Arc;
