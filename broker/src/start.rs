@@ -29,6 +29,7 @@ use vltava_metadata::config::broker::{BrokerConfig, Flags};
 use vltava_metadata::config::listeners::Listener;
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::image::{BrokerInfo, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
+use vltava_metadata::limits::UserLimits;
 use vltava_metadata::live_config::LiveConfig;
 use vltava_metadata::security::Policy;
 use vltava_node::access::validation::Validator;
@@ -300,7 +301,9 @@ async fn start_node(
         clock.clone(),
         config.clone(),
     ));
-    let groups = groups(&config, &partitions, &clock);
+    let live_config = Arc::new(LiveConfig::new(config.clone()));
+    let limits = UserLimits::following(&live_config);
+    let groups = groups(&config, &partitions, &clock, limits.clone());
     let markers = Arc::new(MarkerWriter {
         partitions: partitions.clone(),
         peers: peers.clone(),
@@ -308,7 +311,6 @@ async fn start_node(
         groups: groups.clone(),
         clock: clock.clone(),
     });
-    let live_config = Arc::new(LiveConfig::new(config.clone()));
     let node = Arc::new(Node {
         #[cfg(feature = "otlp")]
         otlp: vltava_node::telemetry::otlp::Otlp::start(flags.node_id, &metrics, &clock),
@@ -316,7 +318,7 @@ async fn start_node(
         registry: RegistryRuntime::new(&controller, &partitions, &peers, &clock, &live_config),
         controller,
         groups,
-        transactions: transactions(&config, &markers),
+        transactions: transactions(&config, &markers, limits.clone()),
         markers,
         pipelines: Arc::new(Pipelines::new(&config)),
         workers,
@@ -325,6 +327,7 @@ async fn start_node(
         policy,
         identity_provider: IdentityProvider::start(&config).map_err(StartError::Tokens)?,
         issued,
+        limits,
         live_config,
         cluster_id: cluster.id.clone(),
         clock,
@@ -423,9 +426,10 @@ fn groups(
     config: &BrokerConfig,
     partitions: &Arc<Partitions>,
     clock: &Arc<Clock>,
+    limits: Arc<UserLimits>,
 ) -> Arc<CoordinatorRuntime<GroupShard>> {
     let config = GroupConfig::from(config);
-    let make = move |seed| GroupShard::new(config.clone(), seed);
+    let make = move |seed| GroupShard::new(config.clone(), seed).with_limits(limits.clone());
     let worker = Arc::new(|_, work: Infallible| match work {});
     CoordinatorRuntime::new(OFFSETS_TOPIC, partitions.clone(), clock.clone(), make, worker)
 }
@@ -434,12 +438,13 @@ fn groups(
 fn transactions(
     config: &BrokerConfig,
     markers: &Arc<MarkerWriter>,
+    limits: Arc<UserLimits>,
 ) -> Arc<CoordinatorRuntime<TransactionShard>> {
     let expiry = IdExpiry {
         after_ms: config.transactional_id_expiration_ms.into(),
         interval_ms: config.transaction_remove_expired_transaction_cleanup_interval_ms.into(),
     };
-    let make = move |_| TransactionShard::new(expiry);
+    let make = move |_| TransactionShard::new(expiry).with_limits(limits.clone());
     let (partitions, clock) = (markers.partitions.clone(), markers.clock.clone());
     CoordinatorRuntime::new(TRANSACTIONS_TOPIC, partitions, clock, make, markers.worker())
 }

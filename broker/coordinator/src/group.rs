@@ -24,9 +24,10 @@
 //! | `ids`, `kind`, `client`, `counters`, `history`, `timers` | small types that everything else uses |
 //! | `assignment`, `assignor`, `share`, `config`, `missed` | logic and settings that need no shard |
 //! | `records`, `request`, `response` | what goes into and out of a shard |
-//! | `store`, `context`, `classic`, `modern` | the groups, and their access to the shard |
-//! | `offsets`, `transactions`, `expiry`, `describe`, `refusal`, `summary` | operations on any group |
+//! | `accounts`, `store`, `context`, `classic`, `modern` | the groups, and their access to the shard |
+//! | `offsets`, `transactions`, `expiry`, `describe`, `refusal`, `summary`, `limits` | operations on any group |
 
+mod accounts;
 pub mod assignment;
 pub mod assignor;
 pub mod classic;
@@ -39,6 +40,7 @@ mod expiry;
 pub mod history;
 pub mod ids;
 pub mod kind;
+mod limits;
 pub mod missed;
 pub mod modern;
 mod offsets;
@@ -60,6 +62,7 @@ use bytes::Bytes;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 use vltava_metadata::MetadataImage;
+use vltava_metadata::limits::UserLimits;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Timestamp, TopicId, TopicName};
 use vltava_storage::bugs::{Bug, planted};
@@ -75,6 +78,7 @@ use self::records::OffsetKey;
 pub use self::records::{GroupRecord, OF_PIPELINE};
 pub use self::request::GroupRequest;
 pub use self::response::GroupResponse;
+use self::response::Outcome;
 use self::store::{AfterCommit, GroupStore, ParkedRequest};
 use self::timers::{Timer, Timers};
 use self::transactions::EndedTransactions;
@@ -82,6 +86,7 @@ pub use super::shard::{CoordinatorShard, Token};
 pub use super::timeline_map::Seq;
 pub use super::wire::DecodeError;
 use crate::replay::Replayed;
+use crate::shard::Sender;
 
 /// An action that the shard asks for. Actions are executed in order.
 pub type Effect = super::shard::Effect<GroupRecord, GroupResponse>;
@@ -104,6 +109,7 @@ pub struct GroupShard {
     ended: EndedTransactions,
     /// The newest metadata image of any request.
     metadata: Arc<MetadataImage>,
+    limits: Arc<UserLimits>,
 }
 
 /// A group, by the protocol that its members use. Code that depends on the protocol matches on this, so that
@@ -130,7 +136,14 @@ impl GroupShard {
             counters: Counters::default(),
             ended: EndedTransactions::default(),
             metadata: Arc::default(),
+            limits: Arc::default(),
         }
+    }
+
+    /// The same shard with limits, which it shares with the other shards of its node.
+    #[must_use]
+    pub fn with_limits(self, limits: Arc<UserLimits>) -> Self {
+        Self { limits, ..self }
     }
 
     /// Applies a committed record.
@@ -153,6 +166,7 @@ impl GroupShard {
             }
             GroupRecord::Pending(key, value) => self.store.pending.apply_committed(key, value),
             GroupRecord::Modern(key, value) => self.store.modern.apply_committed(key, value),
+            GroupRecord::Owner(key, value) => self.store.owners.apply_committed(key, value),
         }
     }
 
@@ -169,7 +183,49 @@ impl GroupShard {
         let modern = self.store.modern.iter_committed();
         let modern =
             modern.map(|(key, value)| GroupRecord::Modern(key.clone(), Some(value.clone())));
-        groups.chain(offsets).chain(pending).chain(modern)
+        let owners = self.store.owners.iter_committed();
+        let owners = owners.map(|(id, user)| GroupRecord::Owner(id.clone(), Some(user.clone())));
+        groups.chain(offsets).chain(pending).chain(modern).chain(owners)
+    }
+
+    /// Passes a request to the code for its kind.
+    fn dispatch(
+        &mut self,
+        token: Token,
+        id: &GroupId,
+        request: GroupRequest,
+        now: Timestamp,
+        out: &mut Vec<Effect>,
+    ) -> Outcome {
+        match request {
+            GroupRequest::Join(request) => Ok(self.join(token, id, &request, now, out)),
+            GroupRequest::Sync(request) => self.sync(token, id, request, now, out),
+            GroupRequest::Heartbeat(request) => self.heartbeat(id, &request, now).map(Some),
+            GroupRequest::ModernHeartbeat(request) => {
+                Ok(self.modern_heartbeat(token, id, *request, now, out))
+            }
+            GroupRequest::Leave(members) => Ok(self.leave(token, id, &members, now, out)),
+            GroupRequest::OffsetCommit(request) => self.commit(token, id, request, now, out),
+            GroupRequest::OffsetFetch(request) => self.fetch(token, id, &request, out),
+            GroupRequest::CommitInTransaction(request) => {
+                self.commit_in_transaction(token, id, request, now, out)
+            }
+            GroupRequest::EndTransaction(ended) => {
+                self.end_transaction(token, ended, out);
+                Ok(None)
+            }
+            GroupRequest::Describe { knows_group_id_not_found } => {
+                Ok(Some(self.describe(id, knows_group_id_not_found)))
+            }
+            GroupRequest::Share(request) => self.share(token, id, &request, now, out),
+            GroupRequest::AlterShareGroup(change) => {
+                self.alter_share_group(token, id, &change, now, out)
+            }
+            GroupRequest::DescribeShareOffsets => self.describe_share_offsets(id),
+            GroupRequest::DescribeModern(kind) => Ok(Some(self.describe_modern(id, kind))),
+            GroupRequest::Delete => self.delete(token, id, out),
+            GroupRequest::OffsetDelete(topics) => self.delete_offsets(token, id, &topics, out),
+        }
     }
 
     /// Keeps the newest metadata.
@@ -216,6 +272,7 @@ impl GroupShard {
         out: &mut Vec<Effect>,
         act: impl FnOnce(&mut ClassicGroup, &mut GroupContext<'_>),
     ) {
+        self.store.accounts.touch(group_id);
         let (groups, mut cx) = self.parts(now, out);
         if let Some(Group::Classic(group)) = groups.get_mut(group_id) {
             act(group, &mut cx);
@@ -230,6 +287,7 @@ impl GroupShard {
         out: &mut Vec<Effect>,
         act: impl FnOnce(&mut ModernGroup, &mut GroupContext<'_>),
     ) {
+        self.store.accounts.touch(group_id);
         let (groups, mut cx) = self.parts(now, out);
         if let Some(Group::Modern(group)) = groups.get_mut(group_id) {
             act(group, &mut cx);
@@ -265,6 +323,11 @@ impl CoordinatorShard for GroupShard {
         for group_id in self.store.committed_groups() {
             self.restore(&group_id, now, out);
         }
+        let owned: Vec<_> = self.store.owners.iter_committed().map(|(id, _)| id.clone()).collect();
+        for group_id in &owned {
+            self.recount(group_id);
+        }
+        self.settle(out);
     }
 
     fn on_lost(&mut self, out: &mut Vec<Effect>) {
@@ -278,6 +341,17 @@ impl CoordinatorShard for GroupShard {
     fn handle(
         &mut self,
         token: Token,
+        request: (GroupId, GroupRequest),
+        now: Timestamp,
+        out: &mut Vec<Effect>,
+    ) {
+        self.handle_for(Sender::NODE, token, request, now, out);
+    }
+
+    fn handle_for(
+        &mut self,
+        sender: Sender<'_>,
+        token: Token,
         (id, request): (GroupId, GroupRequest),
         now: Timestamp,
         out: &mut Vec<Effect>,
@@ -286,34 +360,17 @@ impl CoordinatorShard for GroupShard {
             _ if !self.leading => Err(ErrorCode::NotCoordinator),
             Err(code) => Err(code),
             Ok(()) if self.is_loading(&id) => Err(ErrorCode::CoordinatorLoadInProgress),
-            Ok(()) => match request {
-                GroupRequest::Join(request) => Ok(self.join(token, &id, &request, now, out)),
-                GroupRequest::Sync(request) => self.sync(token, &id, request, now, out),
-                GroupRequest::Heartbeat(request) => self.heartbeat(&id, &request, now).map(Some),
-                GroupRequest::ModernHeartbeat(request) => {
-                    Ok(self.modern_heartbeat(token, &id, *request, now, out))
+            Ok(()) => match self.admit(sender, &id, &request) {
+                Err(refusal) => Ok(Some(*refusal)),
+                Ok(is_new_owner) => {
+                    let outcome = self.dispatch(token, &id, request, now, out);
+                    if is_new_owner {
+                        self.set_owner(&id, sender.user, out);
+                    }
+                    self.store.accounts.touch(&id);
+                    self.settle(out);
+                    outcome
                 }
-                GroupRequest::Leave(members) => Ok(self.leave(token, &id, &members, now, out)),
-                GroupRequest::OffsetCommit(request) => self.commit(token, &id, request, now, out),
-                GroupRequest::OffsetFetch(request) => self.fetch(token, &id, &request, out),
-                GroupRequest::CommitInTransaction(request) => {
-                    self.commit_in_transaction(token, &id, request, now, out)
-                }
-                GroupRequest::EndTransaction(ended) => {
-                    self.end_transaction(token, ended, out);
-                    Ok(None)
-                }
-                GroupRequest::Describe { knows_group_id_not_found } => {
-                    Ok(Some(self.describe(&id, knows_group_id_not_found)))
-                }
-                GroupRequest::Share(request) => self.share(token, &id, &request, now, out),
-                GroupRequest::AlterShareGroup(change) => {
-                    self.alter_share_group(token, &id, &change, now, out)
-                }
-                GroupRequest::DescribeShareOffsets => self.describe_share_offsets(&id),
-                GroupRequest::DescribeModern(kind) => Ok(Some(self.describe_modern(&id, kind))),
-                GroupRequest::Delete => self.delete(token, &id, out),
-                GroupRequest::OffsetDelete(topics) => self.delete_offsets(token, &id, &topics, out),
             },
         };
         let response = response.unwrap_or_else(|code| Some(GroupResponse::Failed(code)));
@@ -349,6 +406,7 @@ impl CoordinatorShard for GroupShard {
                 }
             }
         }
+        self.settle(out);
     }
 
     fn on_refused(&mut self, seq: Seq, code: ErrorCode, now: Timestamp, out: &mut Vec<Effect>) {
@@ -357,18 +415,23 @@ impl CoordinatorShard for GroupShard {
         }
         let (rolled_back, modern_keys, waiting) = self.store.refuse(seq);
         self.roll_back_deliveries(&modern_keys);
+        for group_id in &rolled_back {
+            self.recount(group_id);
+        }
         for group_id in rolled_back {
             self.restore(&group_id, now, out);
         }
         for after in waiting {
             self.refused(after, code, now, out);
         }
+        self.update_charges();
     }
 
     fn on_topics_deleted(&mut self, topics: &BTreeMap<TopicName, TopicId>, out: &mut Vec<Effect>) {
         if self.leading {
             self.delete_offsets_of(topics, out);
             self.delete_share_state_of(topics, out);
+            self.settle(out);
         }
     }
 
@@ -400,10 +463,11 @@ impl CoordinatorShard for GroupShard {
                 Timer::Expiry => {
                     // Checks some of the groups and sets the timer again, so that requests are not delayed.
                     self.expire_offsets(now, out);
-                    return;
+                    break;
                 }
             }
         }
+        self.settle(out);
     }
 
     fn next_deadline(&self) -> Option<Timestamp> {

@@ -17,6 +17,19 @@ use crate::replay::Replayed;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(pub u64);
 
+/// The user on whose behalf a request is made.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sender<'a> {
+    pub user: &'a str,
+    /// Whether the limits per user apply to it.
+    pub is_limited: bool,
+}
+
+impl Sender<'_> {
+    /// A part of the node.
+    pub const NODE: Self = Self { user: "node", is_limited: false };
+}
+
 /// An action that a shard asks for. Actions are executed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect<R, A, W = Infallible> {
@@ -77,6 +90,18 @@ pub trait CoordinatorShard: Send + 'static {
         now: Timestamp,
         out: &mut Vec<EffectOf<Self>>,
     );
+
+    /// Like [`handle`](Self::handle), for a client: what the request adds counts toward limits.
+    fn handle_for(
+        &mut self,
+        _sender: Sender<'_>,
+        token: Token,
+        request: Self::Request,
+        now: Timestamp,
+        out: &mut Vec<EffectOf<Self>>,
+    ) {
+        self.handle(token, request, now, out);
+    }
 
     /// Everything appended up to `seq` is committed.
     fn on_committed(&mut self, seq: Seq, now: Timestamp, out: &mut Vec<EffectOf<Self>>);

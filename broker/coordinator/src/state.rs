@@ -23,7 +23,7 @@ use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::validate::Validated;
 
 use crate::replay::Replayed;
-use crate::shard::{CoordinatorShard, Effect, EffectOf, Token};
+use crate::shard::{CoordinatorShard, Effect, EffectOf, Sender, Token};
 use crate::sweep::{Next, Row, Sweep, SweepStep};
 use crate::timeline_map::Seq;
 
@@ -147,7 +147,7 @@ impl<S: CoordinatorShard> CoordinatorState<S> {
         }
     }
 
-    /// Handles a request. Only for leaders.
+    /// Handles a request of the node itself. Only for leaders.
     pub fn handle(
         &mut self,
         token: Token,
@@ -156,8 +156,21 @@ impl<S: CoordinatorShard> CoordinatorState<S> {
         log: &mut dyn Log,
         replies: &mut Replies<S>,
     ) {
+        self.handle_for(Sender::NODE, token, request, now, log, replies);
+    }
+
+    /// Handles a request of a user. Only for leaders.
+    pub fn handle_for(
+        &mut self,
+        sender: Sender<'_>,
+        token: Token,
+        request: S::Request,
+        now: Timestamp,
+        log: &mut dyn Log,
+        replies: &mut Replies<S>,
+    ) {
         assert!(self.leading.is_some(), "only a leader is asked");
-        self.shard.handle(token, request, now, &mut self.effects);
+        self.shard.handle_for(sender, token, request, now, &mut self.effects);
         self.execute(now, log, replies);
     }
 

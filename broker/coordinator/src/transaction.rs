@@ -18,6 +18,7 @@
 
 mod connections;
 mod decide;
+mod limits;
 pub mod records;
 pub mod request;
 
@@ -25,17 +26,20 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use vltava_metadata::limits::UserLimits;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Timestamp, TopicId, TopicName};
 use vltava_storage::bugs::{Bug, planted};
 
 use self::connections::Connections;
 use self::decide::Decision;
+use self::limits::Accounts;
 use self::records::{TransactionMetadata, TransactionRecord, TransactionState, TransactionalId};
 use self::request::{MarkersToWrite, TransactionRequest, TransactionResponse};
-use super::shard::{CoordinatorShard, EffectOf, Token};
+use super::shard::{CoordinatorShard, EffectOf, Sender, Token};
 use super::timeline_map::{Seq, TimelineMap};
 use super::timers::Timers;
+use crate::group::ids::Text;
 use crate::replay::Replayed;
 
 /// An action that the shard asks for. Actions are executed in order.
@@ -81,8 +85,9 @@ pub struct TransactionShard {
     awaiting: VecDeque<(Seq, AfterCommit)>,
     /// Requests that wait for a commit.
     parked: BTreeSet<Token>,
-    /// Requests that wait for the markers of an earlier transaction.
-    waiting: BTreeMap<TransactionalId, Vec<(Token, TransactionRequest)>>,
+    /// Requests that wait for the markers of an earlier transaction, each with its user if that has limits.
+    waiting: BTreeMap<TransactionalId, Vec<(Token, TransactionRequest, Option<Text>)>>,
+    accounts: Accounts,
     connections: Connections,
     timers: Timers<Timer>,
     is_clock_doubted: bool,
@@ -99,10 +104,18 @@ impl TransactionShard {
             awaiting: VecDeque::new(),
             parked: BTreeSet::new(),
             waiting: BTreeMap::new(),
+            accounts: Accounts::default(),
             connections: Connections::default(),
             timers: Timers::default(),
             is_clock_doubted: false,
         }
+    }
+
+    /// The same shard with limits, which it shares with the other shards of its node.
+    #[must_use]
+    pub fn with_limits(mut self, limits: Arc<UserLimits>) -> Self {
+        self.accounts.limits = limits;
+        self
     }
 
     /// The committed state of an id.
@@ -117,8 +130,10 @@ impl TransactionShard {
         self.ids.iter_committed()
     }
 
+    /// Decides on a request. `user` is its sender, if limits apply to that.
     fn decide(
         &mut self,
+        user: Option<&str>,
         token: Token,
         id: TransactionalId,
         request: TransactionRequest,
@@ -126,7 +141,7 @@ impl TransactionShard {
         out: &mut Vec<Effect>,
     ) {
         let current = self.ids.get(&id).map(|metadata| &**metadata);
-        let decision = match &request {
+        let mut decision = match &request {
             TransactionRequest::Init(request) => decide::init(current, request, now),
             TransactionRequest::AddPartitions { producer, partitions, connection } => {
                 let decision = decide::add_partitions(current, *producer, partitions.clone(), now);
@@ -157,6 +172,11 @@ impl TransactionShard {
                 _ => Decision::Reply(TransactionResponse::Done),
             },
         };
+        if let (Some(user), Decision::Change(next, _)) = (user, &mut decision)
+            && self.accounts.admit(user, &id, current, next).is_err()
+        {
+            decision = Decision::Reply(TransactionResponse::Failed(ErrorCode::PolicyViolation));
+        }
         match decision {
             Decision::Reply(response) => self.reply(token, &id, response, out),
             Decision::Change(metadata, response) => {
@@ -167,16 +187,18 @@ impl TransactionShard {
                 if is_complete {
                     self.connections.remove(&id);
                     // The next transaction is decided on what is appended now, and answered after it.
-                    for (token, request) in self.waiting.remove(&id).unwrap_or_default() {
-                        self.decide(token, id.clone(), request, now, out);
+                    for (token, request, user) in self.waiting.remove(&id).unwrap_or_default() {
+                        self.decide(user.as_deref(), token, id.clone(), request, now, out);
                     }
                 }
             }
             Decision::Abort(metadata) => {
                 self.append(id.clone(), Some(metadata), now, out);
-                self.waiting.entry(id).or_default().push((token, request));
+                self.waiting.entry(id).or_default().push((token, request, user.map(Text::from)));
             }
-            Decision::Wait => self.waiting.entry(id).or_default().push((token, request)),
+            Decision::Wait => {
+                self.waiting.entry(id).or_default().push((token, request, user.map(Text::from)));
+            }
         }
     }
 
@@ -209,7 +231,9 @@ impl TransactionShard {
         now: Timestamp,
         out: &mut Vec<Effect>,
     ) {
-        let was_open = self.ids.get(&id).is_some_and(|it| it.state == TransactionState::Ongoing);
+        let old = self.ids.get(&id).map(|it| &**it);
+        let was_open = old.is_some_and(|it| it.state == TransactionState::Ongoing);
+        self.accounts.replace(old, metadata.as_ref());
         let value = metadata.map(Arc::new);
         self.last = self.last.next();
         self.ids.append(id.clone(), value.clone(), self.last);
@@ -269,6 +293,11 @@ impl TransactionShard {
         }
     }
 
+    /// Counts the usage of all owners from the appended state.
+    fn recount(&mut self) {
+        self.accounts.recount(self.ids.range(&TransactionalId::default()).map(|(_, it)| &**it));
+    }
+
     fn schedule_expiry(&mut self, now: Timestamp) {
         self.timers.set(Timer::Expiry, Timestamp(now.0.saturating_add(self.expiry.interval_ms)));
     }
@@ -296,6 +325,7 @@ impl CoordinatorShard for TransactionShard {
     /// Open transactions get the rest of their timeout, and decided ones their markers.
     fn on_elected(&mut self, now: Timestamp, out: &mut Vec<Effect>) {
         self.leading = true;
+        self.recount();
         self.schedule_expiry(now);
         let ids: Vec<_> = self
             .ids
@@ -314,25 +344,37 @@ impl CoordinatorShard for TransactionShard {
     fn on_lost(&mut self, out: &mut Vec<Effect>) {
         self.leading = false;
         self.ids.forget_pending();
+        self.accounts.recount(std::iter::empty());
         self.awaiting.clear();
         self.connections = Connections::default();
         self.timers.clear();
         let waiting = std::mem::take(&mut self.waiting).into_values().flatten();
         let parked = std::mem::take(&mut self.parked).into_iter();
         let response = TransactionResponse::Failed(ErrorCode::NotCoordinator);
-        let tokens = waiting.map(|(token, _)| token).chain(parked);
+        let tokens = waiting.map(|(token, ..)| token).chain(parked);
         out.extend(tokens.map(|token| Effect::Reply { token, response: response.clone() }));
     }
 
     fn handle(
         &mut self,
         token: Token,
+        request: (TransactionalId, TransactionRequest),
+        now: Timestamp,
+        out: &mut Vec<Effect>,
+    ) {
+        self.handle_for(Sender::NODE, token, request, now, out);
+    }
+
+    fn handle_for(
+        &mut self,
+        sender: Sender<'_>,
+        token: Token,
         (id, request): (TransactionalId, TransactionRequest),
         now: Timestamp,
         out: &mut Vec<Effect>,
     ) {
         if self.leading {
-            self.decide(token, id, request, now, out);
+            self.decide(sender.is_limited.then_some(sender.user), token, id, request, now, out);
         } else {
             let response = TransactionResponse::Failed(ErrorCode::NotCoordinator);
             out.push(Effect::Reply { token, response });
@@ -369,6 +411,7 @@ impl CoordinatorShard for TransactionShard {
                 }
             }
         }
+        self.recount();
         let kept = self.awaiting.partition_point(|(awaited, _)| *awaited < seq);
         for (_, after) in self.awaiting.split_off(kept) {
             if let AfterCommit::Reply(token, _) = after
@@ -413,7 +456,7 @@ impl CoordinatorShard for TransactionShard {
     fn cancel(&mut self, token: Token) {
         self.parked.remove(&token);
         self.waiting.retain(|_, requests| {
-            requests.retain(|(waiting, _)| *waiting != token);
+            requests.retain(|(waiting, ..)| *waiting != token);
             !requests.is_empty()
         });
     }

@@ -10,6 +10,7 @@
 pub mod action;
 pub mod group_report;
 pub mod health;
+pub mod limits;
 pub mod mirror;
 pub mod overview;
 pub mod quotas;

@@ -100,7 +100,11 @@ impl Cluster {
         let is_relevant = |finding: &&Finding| {
             matches!(
                 finding.about,
-                About::Cluster | About::Node(_) | About::Client(_) | About::Subject(_)
+                About::Cluster
+                    | About::Node(_)
+                    | About::Client(_)
+                    | About::User(_)
+                    | About::Subject(_)
             )
         };
         self.findings.iter().filter(is_relevant).collect()

@@ -24,6 +24,7 @@ mod clients;
 mod disks;
 mod groups;
 mod jumps;
+mod limits;
 mod nodes;
 mod placement;
 mod queues;
@@ -110,6 +111,7 @@ pub enum About {
     Topic(String),
     Pipeline(String),
     Client(String),
+    User(String),
     /// A subject of the schema registry.
     Subject(String),
     Node(i32),
@@ -124,6 +126,7 @@ impl About {
             Self::Topic(name) => ("topic", name.clone()),
             Self::Pipeline(name) => ("pipeline", name.clone()),
             Self::Client(id) => ("client", id.clone()),
+            Self::User(name) => ("user", name.clone()),
             Self::Subject(name) => ("subject", name.clone()),
             Self::Node(id) => ("node", id.to_string()),
             Self::Cluster => ("cluster", String::new()),
@@ -186,6 +189,7 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
     }
     found.extend(all_clients(nodes).iter().flat_map(|it| clients::client(it, commands)));
     found.extend(quotas::throttled(nodes, commands));
+    found.extend(limits::all(nodes, commands));
     found.extend(schemas::all(nodes, commands));
     found.extend(placement::apart_inputs(nodes, commands));
     found.extend(nodes::cluster(nodes, down, commands));

@@ -10,6 +10,7 @@ use std::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 
 use crate::health::HealthProblem;
+use crate::limits::LimitStats;
 use crate::quotas::ThrottledClient;
 use crate::schemas::SchemaStats;
 use crate::workers::{PipelineWorker, WorkerCalls};
@@ -53,6 +54,8 @@ pub struct NodeStats {
     pub clients: Vec<ClientStats>,
     /// The clients that quotas have delayed most.
     pub throttled: Vec<ThrottledClient>,
+    /// The users that are at or near a limit.
+    pub limits: Vec<LimitStats>,
     /// Topics in which one partition has far more than its share.
     pub uneven: Vec<UnevenTopic>,
     /// Transactions that this node coordinates and that have been open for a long time, the oldest first.

@@ -13,6 +13,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use vltava_metadata::config::BrokerConfig;
+use vltava_metadata::limits::UserLimits;
 use vltava_node::access::{Access, Endpoint};
 use vltava_node::controller::producer_ids::ProducerIds;
 use vltava_node::security::login::Login;
@@ -78,12 +79,13 @@ pub struct Shared {
 
 impl Shared {
     /// Creates the state at the start of the node. `seed` is for the ids of fetch sessions.
-    pub fn new(config: &BrokerConfig, seed: u64) -> Self {
+    pub fn new(config: &BrokerConfig, limits: Arc<UserLimits>, seed: u64) -> Self {
         let slots = config.max_incremental_fetch_session_cache_slots;
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         Self {
-            fetch_sessions: FetchSessions::new(usize::try_from(slots).unwrap_or(0), seed),
-            share_sessions: ShareSessions::default(),
+            fetch_sessions: FetchSessions::new(usize::try_from(slots).unwrap_or(0), seed)
+                .reporting_to(limits.clone()),
+            share_sessions: ShareSessions::new(limits),
             producer_ids: ProducerIds::default(),
             cores: Arc::new(Semaphore::new(cores)),
             long_requests: Arc::new(Semaphore::new(LONG_REQUESTS_PER_CORE * cores)),

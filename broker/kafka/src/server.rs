@@ -11,17 +11,22 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::{Id, JoinHandle, JoinSet};
 use tracing::{debug, error, info, warn};
 use vltava_metadata::config::value::ConnectionsPerIp;
+use vltava_metadata::security::{Caller, Principal};
+use vltava_node::access::Access;
 use vltava_node::limits::connections::{ConnectionLimit, SlotGuard};
 use vltava_node::limits::quotas::ClientQuotas;
 use vltava_node::security::tls::TlsFiles;
 use vltava_node::tasks;
 use vltava_node::telemetry::metrics::ConnectionMetrics;
 
+use self::users::{Counted, UserConnections};
 use crate::connection::{CloseCause, Connection, ConnectionConfig, Ended, Service, do_not_pace};
+
+mod users;
 
 /// Connections the kernel completes before they are accepted.
 const BACKLOG: u32 = 1024;
@@ -69,6 +74,11 @@ pub struct ClientConnection {
     revoked: watch::Sender<bool>,
     /// Whether the client has closed its side.
     ended: watch::Sender<bool>,
+    /// The connections of its listener, and its place among them once its user is known.
+    users: Arc<UserConnections>,
+    counted: OnceLock<Counted>,
+    /// Notified if its user has too many connections.
+    refused: Notify,
 }
 
 /// Signals the server's shutdown to requests in progress. Clones are cheap.
@@ -117,6 +127,26 @@ impl ClientConnection {
             logged_in: watch::Sender::new(false),
             revoked: watch::Sender::new(false),
             ended: watch::Sender::new(false),
+            users: Arc::default(),
+            counted: OnceLock::new(),
+            refused: Notify::new(),
+        }
+    }
+
+    /// Counts the connection for its user, once. If that has too many, this never completes, and the
+    /// connection is closed without a response: clients retry after that, but not after a failed login.
+    pub async fn count_for(&self, access: &Access, user: &Arc<str>) {
+        let principal = Principal::User(Arc::clone(user));
+        let access = access.acting_as(Caller { principal, host: self.addr.ip().to_canonical() });
+        let sender = access.sender();
+        if !sender.is_limited || self.counted.get().is_some() {
+            return;
+        }
+        if let Ok(counted) = self.users.admit(access.limits(), sender.user) {
+            self.counted.get_or_init(|| counted);
+        } else {
+            self.refused.notify_one();
+            std::future::pending::<()>().await;
         }
     }
 
@@ -210,6 +240,7 @@ impl Server {
             connection,
             security,
             unauthenticated_limit: ConnectionLimit::default(),
+            users: Arc::default(),
             shutdown: shutdown.clone(),
             connections: JoinSet::new(),
             addresses: HashMap::new(),
@@ -243,6 +274,7 @@ struct Acceptor {
     security: ListenerSecurity,
     /// Connections that still have to log in, by client address.
     unauthenticated_limit: ConnectionLimit<IpAddr>,
+    users: Arc<UserConnections>,
     metrics: ConnectionMetrics,
     shutdown: Shutdown,
     connections: JoinSet<()>,
@@ -260,7 +292,9 @@ impl Acceptor {
         let shutdown = self.shutdown.clone();
         let mut signal = std::pin::pin!(shutdown.requested());
         loop {
-            let has_capacity = self.connections.len() < self.limits.borrow().connections_max;
+            let connections_max = self.limits.borrow().connections_max;
+            self.users.set_max(connections_max);
+            let has_capacity = self.connections.len() < connections_max;
             tokio::select! {
                 () = &mut signal => break,
                 Some(ended) = self.connections.join_next_with_id() => {
@@ -327,7 +361,11 @@ impl Acceptor {
         self.accepted += 1;
         self.metrics.accepted.inc();
         self.metrics.open.inc();
-        let peer = Arc::new(ClientConnection::new(self.accepted, addr, local));
+        let users = Arc::clone(&self.users);
+        let peer = Arc::new(ClientConnection {
+            users,
+            ..ClientConnection::new(self.accepted, addr, local)
+        });
         let service = make(Arc::clone(&peer), self.shutdown.clone());
         let shutdown = self.shutdown.clone();
         let signal = async move { shutdown.requested().await };
@@ -357,6 +395,11 @@ impl Acceptor {
             };
             let ended = tokio::select! {
                 ended = serving => ended,
+                // The limit has logged it.
+                () = peer.refused.notified() => {
+                    metrics.refused.inc();
+                    return;
+                }
                 cause = login_expired(&peer, unauthenticated, login_timeout) => {
                     Ended::Closed(CloseCause::Login(cause.to_owned()))
                 }
@@ -367,9 +410,9 @@ impl Acceptor {
         *self.per_ip.entry(addr.ip()).or_default() += 1;
     }
 
-    /// Reserves a slot for a client that must log in. Such clients have a quarter of all connections, and
-    /// one address has at most half of these. If no slot is free, the address with the most slots loses its
-    /// longest idle connection.
+    /// Reserves a slot for a client that must log in. Such clients have a quarter of all connections, but
+    /// only half of those that the others leave, so that accepting never stops for them. One address has at
+    /// most half of the slots. If none is free, the address with the most loses its longest idle connection.
     fn admit_unauthenticated(
         &self,
         ip: IpAddr,
@@ -377,7 +420,9 @@ impl Acceptor {
         if !self.security.needs_login {
             return Ok(None);
         }
-        let most = (self.limits.borrow().connections_max / 4).clamp(2, UNAUTHENTICATED_MAX);
+        let all = self.limits.borrow().connections_max;
+        let others = self.connections.len().saturating_sub(self.unauthenticated_limit.count());
+        let most = (all / 4).min(all.saturating_sub(others) / 2).clamp(2, UNAUTHENTICATED_MAX);
         let is_same: &dyn Fn(&IpAddr) -> bool = &|other| *other == ip;
         let admitted =
             self.unauthenticated_limit.admit(ip, &[(is_same, most / 2), (&|_| true, most)]);

@@ -14,6 +14,7 @@ pub mod broker;
 pub mod key;
 pub mod layers;
 pub mod listeners;
+pub mod maxima;
 pub mod no_effect;
 pub mod no_effect_log;
 pub mod offset_reset;

@@ -27,6 +27,7 @@ pub mod configs;
 mod error;
 pub mod follow;
 mod internal;
+pub mod limits;
 mod partitions;
 pub mod placement;
 pub mod quotas;

@@ -37,6 +37,7 @@ pub const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 pub const SCHEMAS_TOPIC: &str = "_schemas";
 
 mod ids;
+mod owners;
 mod placement;
 
 pub use crate::security::acl::AUDIT_TOPIC;
@@ -332,6 +333,7 @@ pub struct MetadataImage {
     folded: ShardedMap<TopicName, TopicName>,
     /// The topics that follow each name directly, whether or not a topic has that name.
     followers: ShardedMap<TopicName, Arc<BTreeSet<TopicName>>>,
+    owners: owners::Owners,
     partitions: usize,
 }
 
@@ -362,6 +364,7 @@ impl Default for MetadataImage {
             ids: ShardedMap::default(),
             folded: ShardedMap::default(),
             followers: ShardedMap::default(),
+            owners: Arc::default(),
             partitions: 0,
         }
     }
@@ -497,7 +500,8 @@ impl MetadataImage {
             }
             MetadataRecord::Apart { id, partitions } => self.set_apart(id, &partitions)?,
             MetadataRecord::TopicConfig { id, config } => self.set_topic_config(id, config)?,
-            MetadataRecord::TopicDeleted { id } => self.remove_topic(id)?,
+            MetadataRecord::TopicDeleted { id } => self.delete_topic(id)?,
+            MetadataRecord::Owned { user, topics, groups } => self.own(&user, topics, groups),
             MetadataRecord::BrokerConfig { node: Some(node), config } => {
                 Arc::make_mut(&mut self.broker_configs).insert(NodeId(node), config);
             }
@@ -573,15 +577,6 @@ impl MetadataImage {
     fn set_quotas(&mut self, entity: QuotaEntity, values: QuotaValues) {
         if self.quotas.get(&entity) != Some(&values) {
             Arc::make_mut(&mut self.quotas).set(entity, values);
-        }
-    }
-
-    fn set_resource_config(&mut self, resource: (ResourceKind, String), config: Overrides) {
-        let resources = Arc::make_mut(&mut self.resource_configs);
-        if config.is_empty() {
-            resources.remove(&resource);
-        } else {
-            resources.insert(resource, config);
         }
     }
 

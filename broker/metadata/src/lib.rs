@@ -12,6 +12,7 @@ pub mod audit;
 pub mod config;
 pub mod decide;
 pub mod image;
+pub mod limits;
 pub mod live_config;
 pub mod quotas;
 pub mod records;

@@ -139,6 +139,9 @@ pub enum MetadataRecord {
     Audit { number: u64, event: Box<Event> },
     /// The audit topic has the events up to this number.
     AuditCopied { through: u64 },
+    /// From now on, these topics and the settings of these groups count toward the limits of a user, until
+    /// they are deleted.
+    Owned { user: String, topics: Vec<TopicId>, groups: Vec<String> },
     /// An operator made all nodes skip the record at this offset, because they could not apply it.
     SkippedRecord { offset: i64 },
     /// All producer ids below `next` are allocated.
@@ -318,6 +321,7 @@ mod tests {
             MetadataRecord::Acls { removed: Vec::new(), added: Vec::new() },
             MetadataRecord::Statement { name: "p".into(), state: None },
             MetadataRecord::Worker { name: "w".into(), state: Some(Worker::at("https://w")) },
+            MetadataRecord::Owned { user: "u".into(), topics: vec![id], groups: vec!["g".into()] },
             MetadataRecord::SkippedRecord { offset: 7 },
             MetadataRecord::ProducerIds { next: 1000 },
         ] {

@@ -236,6 +236,17 @@ impl Policy {
         }
     }
 
+    /// Whether the limits per user apply to a caller. They do not apply to super users and parts of a node,
+    /// nor to clients without a login unless rules restrict these: they are not one user.
+    pub fn is_limited(&self, caller: &Caller) -> bool {
+        let is_one_user = match caller.principal {
+            Principal::Anonymous => self.is_enforced && !self.is_dry_run,
+            Principal::User(_) => true,
+            Principal::System(_) => false,
+        };
+        is_one_user && !self.super_users.contains(caller.principal.name())
+    }
+
     /// Whether the caller may do everything, regardless of ACL rules.
     pub fn is_unlimited(&self, caller: &Caller) -> bool {
         !self.is_enforced

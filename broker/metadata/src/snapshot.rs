@@ -98,7 +98,7 @@ impl MetadataImage {
         let highest = self.highest_schema_id;
         let schema_ids = (highest > 0).then_some(MetadataRecord::SchemaIds { highest });
         let last = topics.chain(configs).chain(resources).chain(access).chain(statements);
-        let last = schema_ids.into_iter().chain(last).chain(audit);
+        let last = schema_ids.into_iter().chain(last).chain(self.owner_records()).chain(audit);
         first.into_iter().chain(brokers).chain([controllers]).chain(last)
     }
 

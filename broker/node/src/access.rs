@@ -41,6 +41,7 @@ pub mod append;
 pub mod dead_letters;
 pub mod find_offset;
 pub mod lag;
+mod limits;
 mod logins;
 mod metadata;
 mod pipelines;
@@ -505,7 +506,8 @@ impl Group<'_> {
         {
             return Err(code);
         }
-        self.access.node.groups.context_of(self.id)?.submit_in(epoch, (self.id.into(), request))
+        let context = self.access.node.groups.context_of(self.id)?;
+        context.submit_in(epoch, self.access.sender(), (self.id.into(), request))
     }
 
     /// The newest metadata, for a coordinator that computes assignments.

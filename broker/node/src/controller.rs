@@ -22,6 +22,7 @@ use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::config::no_effect_log::NoEffectLog;
 use vltava_metadata::config::topic::topic_key;
 use vltava_metadata::decide::configs::ConfigChange;
+use vltava_metadata::decide::limits::Limited;
 use vltava_metadata::decide::security::{AclFilter, CredentialChanges};
 use vltava_metadata::decide::{
     self, ControlError, CreatedTopic, Decision, MorePartitions, NewTopic, Reassignment, TopicRef,
@@ -50,6 +51,7 @@ use crate::peers::messages::{AppendMetadata, MetadataAppend, SkipMetadata};
 use crate::peers::request::PeerError;
 
 pub mod follower;
+mod limits;
 pub mod producer_ids;
 mod quotas;
 mod reconcile;
@@ -127,6 +129,7 @@ impl Controller {
     /// creating anything.
     pub async fn create_topics(
         &self,
+        by: Option<Limited<'_>>,
         topics: Vec<NewTopic>,
         validate_only: bool,
     ) -> Vec<Result<CreatedTopic, ControlError>> {
@@ -136,9 +139,9 @@ impl Controller {
             })
         };
         if validate_only {
-            return answers_only(decide(&self.image()));
+            return self.validate_within(by, decide);
         }
-        let results = match self.change(decide).await {
+        let results = match self.change_within(by, decide).await {
             Ok(results) => results,
             Err(error) => return topics.iter().map(|_| Err(error.clone())).collect(),
         };
@@ -185,10 +188,14 @@ impl Controller {
     }
 
     /// Creates topics automatically. It is not an error if a topic already exists.
-    pub async fn auto_create(&self, names: &[String]) -> Vec<Result<(), ControlError>> {
+    pub async fn auto_create(
+        &self,
+        by: Option<Limited<'_>>,
+        names: &[String],
+    ) -> Vec<Result<(), ControlError>> {
         let image = self.image();
         let topics = names.iter().map(|name| decide::automatic(&image, name, &self.config));
-        let results = self.create_topics(topics.collect(), false).await;
+        let results = self.create_topics(by, topics.collect(), false).await;
         let exists = |result| match result {
             Ok(_) | Err(ControlError::Exists(_)) => Ok(()),
             Err(error) => Err(error),
@@ -199,6 +206,7 @@ impl Controller {
     /// Adds partitions to topics, each on its own.
     pub async fn create_partitions(
         &self,
+        by: Option<Limited<'_>>,
         topics: Vec<MorePartitions>,
         validate_only: bool,
     ) -> Vec<Result<(), ControlError>> {
@@ -206,9 +214,9 @@ impl Controller {
             self.with_living(image, |image| decide::create_partitions(image, &topics))
         };
         if validate_only {
-            return forget_ids(answers_only(decide(&self.image())));
+            return forget_ids(self.validate_within(by, decide));
         }
-        let results = match self.change(decide).await {
+        let results = match self.change_within(by, decide).await {
             Ok(results) => results,
             Err(error) => return topics.iter().map(|_| Err(error.clone())).collect(),
         };
@@ -222,14 +230,15 @@ impl Controller {
     /// Changes the configuration of topics, brokers and other resources, each on its own.
     pub async fn alter_configs(
         &self,
+        by: Option<Limited<'_>>,
         changes: Vec<ConfigChange>,
         validate_only: bool,
     ) -> Vec<Result<(), ControlError>> {
         let decide = |image: &MetadataImage| configs::alter_all(image, &changes, &self.config);
         if validate_only {
-            return last(answers_only(decide(&self.image())), changes.len());
+            return last(self.validate_within(by, decide), changes.len());
         }
-        let results = match self.change(decide).await {
+        let results = match self.change_within(by, decide).await {
             Ok(results) => last(results, changes.len()),
             Err(error) => return changes.iter().map(|_| Err(error.clone())).collect(),
         };

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use vltava_coordinator::group::GroupShard;
 use vltava_coordinator::transaction::TransactionShard;
 use vltava_metadata::config::broker::BrokerConfig;
+use vltava_metadata::limits::UserLimits;
 use vltava_metadata::live_config::LiveConfig;
 use vltava_metadata::security::Policy;
 use vltava_protocol::ids::NodeId;
@@ -76,6 +77,8 @@ pub struct Node {
     pub identity_provider: Option<IdentityProvider>,
     /// The certificate of the listeners, if this node issues it.
     pub issued: Option<Arc<IssuedCertificate>>,
+    /// What each user holds, and may hold.
+    pub limits: Arc<UserLimits>,
     pub cluster_id: String,
     pub node_id: NodeId,
     #[cfg(feature = "otlp")]

@@ -99,7 +99,7 @@ fn broker_runs_outside_a_runtime() {
     let created = broker.runtime().block_on(async {
         let topic = NewTopic { name: "t".into(), partitions: 3, ..NewTopic::default() };
         let topic = NewTopic { replication_factor: 1, ..topic };
-        broker.node().controller.create_topics(vec![topic], false).await.remove(0).is_ok()
+        broker.node().controller.create_topics(None, vec![topic], false).await.remove(0).is_ok()
     });
     assert!(created);
     assert!(broker.node().partitions.get("t", PartitionIndex(2)).is_some());

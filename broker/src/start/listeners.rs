@@ -140,7 +140,7 @@ pub(super) fn serve(
     let shared = Shared {
         #[cfg(feature = "otlp")]
         otlp: node.otlp.clone(),
-        ..Shared::new(settings, seed)
+        ..Shared::new(settings, node.limits.clone(), seed)
     };
     let shared = Arc::new(shared);
     node.metrics

@@ -39,7 +39,7 @@ fn topic(name: &str, partitions: i32) -> NewTopic {
 async fn acknowledged_changes_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let (running, controller) = start(dir.path()).await;
-    let created = controller.create_topics(vec![topic("a", 3), topic("b", 1)], false).await;
+    let created = controller.create_topics(None, vec![topic("a", 3), topic("b", 1)], false).await;
     assert!(created.iter().all(Result::is_ok), "{created:?}");
     assert_eq!(running.node().partitions.all().len(), 4 + 1, "group 0 is one too");
     let deleted = controller.delete_topics(vec![TopicRef::Name("b".into())]).await;
@@ -52,7 +52,7 @@ async fn acknowledged_changes_survive_a_restart() {
     assert_eq!(controller.image(), before, "a node that has not moved adds nothing");
     assert!(running.node().partitions.get("a", vltava_protocol::ids::PartitionIndex(2)).is_some());
     assert_eq!(controller.allocate_producer_ids().await, Ok(1000..2000));
-    let again = controller.create_topics(vec![topic("a", 1)], false).await;
+    let again = controller.create_topics(None, vec![topic("a", 1)], false).await;
     assert_eq!(again, [Err(ControlError::Exists("a".into()))]);
     running.shutdown().await;
 }
@@ -68,17 +68,18 @@ async fn keys_without_effect_are_logged_when_they_are_set() {
         replaces: false,
         operations: vec![(name.to_owned(), ConfigOperation::Set(value.to_owned()))],
     };
-    let created = controller.auto_create(&["__consumer_offsets".to_owned()]).await;
+    let created = controller.auto_create(None, &["__consumer_offsets".to_owned()]).await;
     assert_eq!(created, [Ok(())]);
     let configs = vec![("flush.ms".to_owned(), Some("5".to_owned()))];
-    let created = controller.create_topics(vec![NewTopic { configs, ..topic("a", 1) }], false);
+    let created =
+        controller.create_topics(None, vec![NewTopic { configs, ..topic("a", 1) }], false);
     assert!(created.await[0].is_ok());
     for (name, value, validate_only) in [
         ("preallocate", "true", false),
         ("flush.messages", "5", true),
         ("retention.ms", "5", false),
     ] {
-        let altered = controller.alter_configs(vec![set(name, value)], validate_only).await;
+        let altered = controller.alter_configs(None, vec![set(name, value)], validate_only).await;
         assert_eq!(altered, [Ok(())], "{name}");
     }
     assert_eq!(controller.no_effect.logged(), ["flush.ms", "preallocate"]);
@@ -96,13 +97,14 @@ async fn one_of_many_concurrent_creations_succeeds() {
     let mut creations = tokio::task::JoinSet::new();
     for _ in 0..16 {
         let controller = controller.clone();
-        creations.spawn(async move { controller.create_topics(vec![topic("a", 1)], false).await });
+        creations
+            .spawn(async move { controller.create_topics(None, vec![topic("a", 1)], false).await });
     }
     let results: Vec<_> = creations.join_all().await.into_iter().flatten().collect();
     assert_eq!(results.iter().filter(|result| result.is_ok()).count(), 1);
-    let automatic = controller.auto_create(&["a".to_owned(), "c".to_owned()]).await;
+    let automatic = controller.auto_create(None, &["a".to_owned(), "c".to_owned()]).await;
     assert_eq!(automatic, [Ok(()), Ok(())]);
-    let checked = controller.create_topics(vec![topic("d", 1)], true).await;
+    let checked = controller.create_topics(None, vec![topic("d", 1)], true).await;
     assert!(checked[0].is_ok());
     assert_eq!(controller.image().topic_count(), 2, "checking creates nothing");
     running.shutdown().await;
@@ -115,14 +117,14 @@ async fn canceled_caller_leaves_no_partial_change() {
     for round in 0..50 {
         // Polled this many times and then dropped, which covers every await point.
         let topics = vec![topic(&format!("t{round}"), 1)];
-        let mut creation = Box::pin(controller.create_topics(topics, false));
+        let mut creation = Box::pin(controller.create_topics(None, topics, false));
         for _ in 0..=round % 7 {
             if poll_once(&mut creation).await {
                 break;
             }
         }
     }
-    let last = controller.create_topics(vec![topic("last", 1)], false).await;
+    let last = controller.create_topics(None, vec![topic("last", 1)], false).await;
     assert!(last[0].is_ok(), "{last:?}");
     let image = controller.image();
     let view = controller.group_zero().view();
@@ -149,14 +151,14 @@ async fn poll_once<F: Future + Unpin>(future: &mut F) -> bool {
 async fn record_that_stops_the_node_can_be_skipped() {
     let dir = tempfile::tempdir().unwrap();
     let (running, controller) = start(dir.path()).await;
-    assert!(controller.create_topics(vec![topic("a", 1)], false).await[0].is_ok());
+    assert!(controller.create_topics(None, vec![topic("a", 1)], false).await[0].is_ok());
     let group_zero = controller.group_zero();
     let (epoch, offset) = (group_zero.leadership().epoch, group_zero.view().log_end_offset);
     let unknown = MetadataRecord::TopicDeleted { id: TopicId::from_bits(7) };
     let refused = controller.append_all(epoch, std::slice::from_ref(&unknown)).await;
     assert!(matches!(refused, Err(ControlError::InvalidRecord(_))), "{refused:?}");
     let _ = controller.append(epoch, &unknown).await.unwrap().await;
-    let stuck = controller.create_topics(vec![topic("b", 1)], false).await;
+    let stuck = controller.create_topics(None, vec![topic("b", 1)], false).await;
     assert!(matches!(stuck[..], [Err(ControlError::Follow(_))]), "{stuck:?}");
     running.shutdown().await;
 
@@ -166,7 +168,7 @@ async fn record_that_stops_the_node_can_be_skipped() {
     running.shutdown().await;
 
     let (running, controller) = start(dir.path()).await;
-    assert!(controller.create_topics(vec![topic("b", 1)], false).await[0].is_ok());
+    assert!(controller.create_topics(None, vec![topic("b", 1)], false).await[0].is_ok());
     assert_eq!(controller.image().topic_count(), 2);
     assert!(controller.skip_record(offset).await.is_err());
     running.shutdown().await;
@@ -177,7 +179,7 @@ async fn snapshot_replaces_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let (running, controller) = start(dir.path()).await;
     for name in ["a", "b", "c"] {
-        assert!(controller.create_topics(vec![topic(name, 2)], false).await[0].is_ok());
+        assert!(controller.create_topics(None, vec![topic(name, 2)], false).await[0].is_ok());
     }
     let gone = vec![TopicRef::Name("b".into())];
     assert!(controller.delete_topics(gone).await[0].is_ok());
@@ -191,6 +193,6 @@ async fn snapshot_replaces_the_log() {
     let after = controller.image();
     assert!(after.topics().eq(before.topics()), "{after:?}");
     assert_eq!(after.next_replica_id, before.next_replica_id);
-    assert!(controller.create_topics(vec![topic("b", 1)], false).await[0].is_ok());
+    assert!(controller.create_topics(None, vec![topic("b", 1)], false).await[0].is_ok());
     running.shutdown().await;
 }

@@ -60,7 +60,7 @@ impl Toys {
             configs: vec![("cleanup.policy".into(), Some("compact".into()))],
             ..NewTopic::default()
         };
-        let created = self.running.node().controller.create_topics(vec![topic], false).await;
+        let created = self.running.node().controller.create_topics(None, vec![topic], false).await;
         assert!(created.iter().all(Result::is_ok), "{created:?}");
     }
 

@@ -41,6 +41,7 @@ mod groups;
 mod health;
 pub(crate) mod history;
 mod journal;
+mod limits;
 mod metrics;
 mod mirror;
 mod pipelines;
@@ -124,6 +125,7 @@ impl Collector {
     pub fn new(node: &Arc<Node>) -> Self {
         let sampler = Arc::new(Sampler::new(node.clone()));
         node.metrics.gather(StatsMetrics::new(&sampler));
+        node.metrics.gather(limits::LimitMetrics(Arc::downgrade(node)));
         let data_dir = &node.config.flags.data_dir;
         let shared = Shared {
             node: node.clone(),

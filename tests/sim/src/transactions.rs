@@ -338,6 +338,7 @@ fn shard() -> TransactionShard {
             updated: Timestamp(0),
             started: Timestamp::NONE,
             client_version: 0,
+            owner: None,
         };
         let (id, value) = (producer::name(number).into(), Some(Arc::new(metadata)));
         let (key, value) = TransactionShard::encode(&TransactionRecord { id, value });

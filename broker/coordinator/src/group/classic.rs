@@ -25,6 +25,7 @@ use vltava_protocol::ids::{Timestamp, TopicName};
 use self::member::Member;
 use self::state::State;
 use self::subscription::{CONSUMER, read_topics};
+use super::accounts::{MEMBER_BYTES, member_weight};
 use super::client::Protocol;
 use super::history::History;
 use super::ids::{GroupId, InstanceId, MemberId, Text};
@@ -51,6 +52,8 @@ pub struct ClassicGroup {
     state: State,
     state_since: Timestamp,
     members: BTreeMap<MemberId, Member>,
+    /// The sum of the weights of `members`.
+    weight: usize,
     statics: BTreeMap<InstanceId, MemberId>,
     supported: BTreeMap<Text, usize>,
     topics: Option<BTreeSet<TopicName>>,
@@ -83,6 +86,7 @@ impl ClassicGroup {
             state: State::Empty,
             state_since: now,
             members: BTreeMap::new(),
+            weight: 0,
             statics: BTreeMap::new(),
             supported: BTreeMap::new(),
             topics: None,
@@ -209,9 +213,7 @@ impl ClassicGroup {
     /// Adds a member. The first one becomes the leader.
     pub fn insert(&mut self, member_id: MemberId, member: Member) {
         self.pending.remove(&member_id);
-        for protocol in &member.protocols {
-            *self.supported.entry(protocol.name.clone()).or_default() += 1;
-        }
+        self.count(&member);
         if let Some(instance_id) = &member.instance_id {
             self.statics.insert(instance_id.clone(), member_id.clone());
         }
@@ -227,7 +229,7 @@ impl ClassicGroup {
         self.pending.remove(member_id);
         self.unsynced.remove(member_id);
         let member = self.members.remove(member_id)?;
-        self.discount(&member.protocols);
+        self.discount(&member);
         if let Some(instance_id) = &member.instance_id {
             self.statics.remove(instance_id);
         }
@@ -240,16 +242,27 @@ impl ClassicGroup {
         let Some(mut member) = self.members.remove(member_id) else {
             return;
         };
-        self.discount(&member.protocols);
+        self.discount(&member);
         change(&mut member);
-        for protocol in &member.protocols {
-            *self.supported.entry(protocol.name.clone()).or_default() += 1;
-        }
+        self.count(&member);
         self.members.insert(member_id.into(), member);
     }
 
-    fn discount(&mut self, protocols: &[Protocol]) {
-        for Protocol { name, .. } in protocols {
+    /// The memory of the members and the pending members, in bytes.
+    pub(crate) fn members_weight(&self) -> usize {
+        self.weight + MEMBER_BYTES * self.pending.len()
+    }
+
+    fn count(&mut self, member: &Member) {
+        self.weight += member_weight(&member.client, &member.protocols);
+        for protocol in &member.protocols {
+            *self.supported.entry(protocol.name.clone()).or_default() += 1;
+        }
+    }
+
+    fn discount(&mut self, member: &Member) {
+        self.weight -= member_weight(&member.client, &member.protocols);
+        for Protocol { name, .. } in &member.protocols {
             let members = self.supported.get_mut(name).expect("a member's protocols are counted");
             *members -= 1;
             if *members == 0 {

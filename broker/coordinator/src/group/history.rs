@@ -16,6 +16,9 @@ pub const REBALANCES_MAX: usize = 16;
 /// The longest reason that is kept, in bytes. Clients truncate theirs to 255 characters (KIP-800).
 const REASON_BYTES_MAX: usize = 255;
 
+/// The most removed members that are kept of a rebalance.
+const REMOVED_MAX: usize = 16;
+
 /// The cause of a rebalance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cause {
@@ -91,7 +94,7 @@ pub struct Rebalance {
     pub total_ms: Option<i64>,
     /// The member that joined last, and how long it took, in milliseconds.
     pub slowest: Option<(Participant, i64)>,
-    /// Members that did not join in time and were removed.
+    /// The first members that did not join in time and were removed.
     pub removed: Vec<Participant>,
 }
 
@@ -113,9 +116,21 @@ impl History {
         self.total
     }
 
+    /// The approximate memory, in bytes.
+    pub(crate) fn weight(&self) -> usize {
+        let weight = |rebalance: &Rebalance| {
+            let slowest = rebalance.slowest.iter().map(|(member, _)| member);
+            let members = rebalance.member.iter().chain(slowest).chain(&rebalance.removed);
+            let members = members.map(|it| it.member_id.len() + it.client.id.len());
+            size_of::<Rebalance>() + members.sum::<usize>()
+        };
+        self.rebalances.iter().map(weight).sum()
+    }
+
     pub fn begin(&mut self, now: Timestamp, mut cause: Cause, member: Option<Participant>) {
         if let Cause::MemberLeft(Some(reason)) = &mut cause {
             reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
+            reason.shrink_to_fit();
         }
         if self.rebalances.len() == REBALANCES_MAX {
             self.rebalances.pop_front();
@@ -146,7 +161,7 @@ impl History {
             last.slowest = slowest.map(|(member, at)| (member, since(at)));
             last.join_ms = Some(since(now));
             last.generation = Some(generation);
-            last.removed = removed;
+            last.removed = removed.into_iter().take(REMOVED_MAX).collect();
         }
     }
 

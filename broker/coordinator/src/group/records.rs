@@ -1,11 +1,11 @@
 //! The records of `__consumer_offsets`, in Kafka's format, so that external tools can read them.
 //!
 //! A key starts with its type: 0 and 1 are an offset commit, 2 is the metadata of a classic group, and 1000
-//! is an offset that belongs to an open transaction. Other types belong to other protocols and newer brokers
-//! and are skipped. Those of modern groups are in [`modern`]. A value starts with its version; from version 4
-//! on it is flexible (compact lengths, tagged fields). All versions can be read. The versions of Kafka 4.3
-//! are written: 3 for a group, 4 for an offset, or 1 for an offset with its own expiration time
-//! (`OffsetCommitValue.json`, `GroupMetadataValue.json`).
+//! is an offset that belongs to an open transaction. 1100 has the name of the user for whom a group counts.
+//! Other types belong to other protocols and newer brokers and are skipped. Those of modern groups are in
+//! [`modern`]. A value starts with its version; from version 4 on it is flexible (compact lengths, tagged
+//! fields). All versions can be read. The versions of Kafka 4.3 are written: 3 for a group, 4 for an offset,
+//! or 1 for an offset with its own expiration time (`OffsetCommitValue.json`, `GroupMetadataValue.json`).
 
 pub mod modern;
 
@@ -28,6 +28,7 @@ const OFFSET_COMMIT_KEY: i16 = 1;
 const GROUP_METADATA_KEY: i16 = 2;
 /// A type of our own. Kafka's tools skip types that they do not know.
 const PENDING_OFFSET_KEY: i16 = 1000;
+const OWNER_KEY: i16 = 1100;
 
 const OFFSET_COMMIT_WITH_EXPIRY: i16 = 1;
 const OFFSET_COMMIT: i16 = 4;
@@ -51,6 +52,8 @@ pub enum GroupRecord {
     Pending(PendingKey, Option<PendingOffset>),
     /// A part of a consumer group or of a share group.
     Modern(ModernKey, Option<ModernValue>),
+    /// The user toward whose limits a group counts.
+    Owner(GroupId, Option<Text>),
 }
 
 /// The key of an offset that belongs to an open transaction. Ordered by group first.
@@ -157,7 +160,7 @@ impl GroupRecord {
     pub fn group_id(&self) -> &GroupId {
         match self {
             Self::Offset(key, _) => &key.group_id,
-            Self::Group(group_id, _) => group_id,
+            Self::Group(group_id, _) | Self::Owner(group_id, _) => group_id,
             Self::Pending(key, _) => &key.group_id,
             Self::Modern(key, _) => &key.group_id,
         }
@@ -187,6 +190,9 @@ impl GroupRecord {
             }
             Self::Modern(key, value) => {
                 2 * RECORD + key.group_id.len() + value.as_ref().map_or(0, ModernValue::bytes)
+            }
+            Self::Owner(group_id, user) => {
+                RECORD + group_id.len() + user.as_deref().map_or(0, str::len)
             }
         }
     }
@@ -222,6 +228,12 @@ impl GroupRecord {
                 modern.encode(&mut key);
                 (key.freeze(), value.as_ref().map(|value| value.encode(modern.kind)))
             }
+            Self::Owner(group_id, user) => {
+                key.put_i16(OWNER_KEY);
+                put_text(&mut key, group_id);
+                let value = |user: &Text| [&0_i16.to_be_bytes(), user.as_bytes()].concat().into();
+                (key.freeze(), user.as_ref().map(value))
+            }
         }
     }
 
@@ -249,6 +261,13 @@ impl GroupRecord {
                 let producer = ProducerId(key.i64()?);
                 let value = value.map(PendingOffset::decode).transpose()?;
                 Ok(Some(Self::Pending(PendingKey { group_id, tp, producer }, value)))
+            }
+            OWNER_KEY => {
+                let user = |value: &[u8]| {
+                    let name = value.strip_prefix(&0_i16.to_be_bytes()).ok_or(DecodeError)?;
+                    str::from_utf8(name).map(Text::from).map_err(|_| DecodeError)
+                };
+                Ok(Some(Self::Owner(key.text()?.into(), value.map(user).transpose()?)))
             }
             code => {
                 let Some(key) = ModernKey::decode(code, &mut key)? else { return Ok(None) };

@@ -10,8 +10,9 @@ use bytes::Bytes;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicPartition};
 
+use super::accounts::{Accounts, Weight};
 use super::classic::member::Member;
-use super::ids::{GroupId, MemberId};
+use super::ids::{GroupId, MemberId, Text};
 use super::records::modern::{ModernKey, ModernValue};
 use super::records::{
     CommittedOffset, GroupMetadata, GroupRecord, OffsetKey, PendingKey, PendingOffset,
@@ -32,6 +33,10 @@ pub(crate) struct GroupStore {
     pub(crate) pending: TimelineMap<PendingKey, PendingOffset>,
     /// The parts of consumer groups and share groups.
     pub(crate) modern: TimelineMap<ModernKey, ModernValue>,
+    /// The user toward whose limits each group counts.
+    pub(crate) owners: TimelineMap<GroupId, Text>,
+    /// Only on a leader: the usage of each group that has an owner.
+    pub(crate) accounts: Accounts,
     last: Seq,
     awaiting: VecDeque<(Seq, AfterCommit)>,
     parked: BTreeMap<Token, ParkedRequest>,
@@ -175,6 +180,16 @@ impl GroupStore {
         from.take_while(move |(key, _)| key.group_id == *group_id)
     }
 
+    /// The weight of all records of a group, including uncommitted ones.
+    pub(crate) fn weight_of(&self, group_id: &GroupId) -> usize {
+        let offsets = self.offsets_of(group_id).map(|(key, value)| value.weight(key));
+        let modern = self.modern_of(group_id).map(|(key, value)| value.weight(key));
+        let pending = self.pending_of(group_id);
+        let pending = pending.filter_map(|key| Some(self.pending.get(key)?.weight(key)));
+        let metadata = self.metadata.get(group_id).map(|value| value.weight(group_id));
+        offsets.chain(modern).chain(pending).chain(metadata).sum()
+    }
+
     /// Appends records as one batch. `after` is executed once they are committed.
     pub(crate) fn append(
         &mut self,
@@ -186,11 +201,26 @@ impl GroupStore {
         self.last = self.last.next();
         let seq = self.last;
         for record in &records {
+            let accounts = &mut self.accounts;
+            let id = record.group_id();
             match record.clone() {
-                GroupRecord::Offset(key, value) => self.offsets.append(key, value, seq),
-                GroupRecord::Group(group_id, value) => self.metadata.append(group_id, value, seq),
-                GroupRecord::Pending(key, value) => self.pending.append(key, value, seq),
-                GroupRecord::Modern(key, value) => self.modern.append(key, value, seq),
+                GroupRecord::Offset(key, value) => {
+                    accounts.replace(id, &key, &self.offsets, value.as_ref());
+                    self.offsets.append(key, value, seq);
+                }
+                GroupRecord::Group(key, value) => {
+                    accounts.replace(id, &key, &self.metadata, value.as_ref());
+                    self.metadata.append(key, value, seq);
+                }
+                GroupRecord::Pending(key, value) => {
+                    accounts.replace(id, &key, &self.pending, value.as_ref());
+                    self.pending.append(key, value, seq);
+                }
+                GroupRecord::Modern(key, value) => {
+                    accounts.replace(id, &key, &self.modern, value.as_ref());
+                    self.modern.append(key, value, seq);
+                }
+                GroupRecord::Owner(key, value) => self.owners.append(key, value, seq),
             }
         }
         if let Some(after) = after {
@@ -249,6 +279,7 @@ impl GroupStore {
         self.metadata.commit(seq);
         self.pending.commit(seq);
         self.modern.commit(seq);
+        self.owners.commit(seq);
         let (awaited, _) = self.awaiting.front()?;
         if *awaited > seq { None } else { self.awaiting.pop_front().map(|(_, after)| after) }
     }
@@ -259,6 +290,7 @@ impl GroupStore {
         let mut groups: Vec<GroupId> = self.metadata.refuse(seq);
         groups.extend(self.offsets.refuse(seq).into_iter().map(|key| key.group_id));
         groups.extend(self.pending.refuse(seq).into_iter().map(|key| key.group_id));
+        groups.extend(self.owners.refuse(seq));
         let modern = self.modern.refuse(seq);
         groups.extend(modern.iter().map(|key| key.group_id.clone()));
         let kept = self.awaiting.partition_point(|(awaited, _)| *awaited < seq);
@@ -294,6 +326,8 @@ impl GroupStore {
         self.metadata.forget_pending();
         self.pending.forget_pending();
         self.modern.forget_pending();
+        self.owners.forget_pending();
+        self.accounts = Accounts::default();
         self.awaiting.clear();
         for token in std::mem::take(&mut self.parked).into_keys() {
             let response = GroupResponse::Failed(ErrorCode::NotCoordinator);

@@ -1,6 +1,7 @@
 //! Scenarios with groups, written as scripts; see [`scene`] for the language.
 
 mod failover;
+mod limits;
 mod members;
 mod modern;
 mod offsets;

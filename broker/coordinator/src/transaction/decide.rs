@@ -68,6 +68,7 @@ pub(super) fn init(
             updated: now,
             started: Timestamp::NONE,
             client_version: 0,
+            owner: None,
         };
         return initialized(metadata);
     };
@@ -175,6 +176,7 @@ pub(super) fn verify(
 }
 
 /// The state of a producer that may continue its transaction, or start one.
+#[expect(clippy::result_large_err, reason = "every caller returns the decision at once")]
 fn member(
     current: Option<&TransactionMetadata>,
     producer: Producer,

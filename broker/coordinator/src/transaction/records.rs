@@ -1,8 +1,8 @@
 //! The records of `__transaction_state`, in Kafka's format (`TransactionLogKey.json`,
 //! `TransactionLogValue.json`), so that its tools can read them.
 //!
-//! Tagged fields of our own add what Kafka's format lacks: the ids of the topics, and the epoch before the
-//! last one. Kafka ignores them.
+//! Tagged fields of our own add what Kafka's format lacks: the ids of the topics, the epoch before the last
+//! one, and the owner. Kafka ignores them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,6 +25,7 @@ const NEXT_PRODUCER_ID: u32 = 1;
 const CLIENT_VERSION: u32 = 2;
 /// Our own tags, in the value and in each of its topics.
 const PREVIOUS_EPOCH: u32 = 1000;
+const OWNER: u32 = 1001;
 const TOPIC_ID: u32 = 1000;
 
 /// A `transactional.id`.
@@ -82,6 +83,8 @@ pub struct TransactionMetadata {
     pub started: Timestamp,
     /// The protocol of the client: 2 if it starts a new epoch with each transaction (KIP-890).
     pub client_version: i16,
+    /// The user toward whose limits the id counts.
+    pub owner: Option<Text>,
 }
 
 impl TransactionState {
@@ -163,11 +166,14 @@ impl TransactionMetadata {
         }
         value.put_i64(self.updated.0);
         value.put_i64(self.started.0);
-        put_unsigned(&mut value, 4);
+        put_unsigned(&mut value, 4 + u32::from(self.owner.is_some()));
         put_tag(&mut value, PREVIOUS_PRODUCER_ID, &self.previous_producer_id.0.to_be_bytes());
         put_tag(&mut value, NEXT_PRODUCER_ID, &self.next_producer_id.0.to_be_bytes());
         put_tag(&mut value, CLIENT_VERSION, &self.client_version.to_be_bytes());
         put_tag(&mut value, PREVIOUS_EPOCH, &self.previous_epoch.0.to_be_bytes());
+        if let Some(owner) = &self.owner {
+            put_tag(&mut value, OWNER, owner.as_bytes());
+        }
         value.freeze()
     }
 
@@ -209,6 +215,7 @@ impl TransactionMetadata {
             updated: Timestamp(value.i64()?),
             started: Timestamp(value.i64()?),
             client_version: 0,
+            owner: None,
         };
         value.tags(|tag, bytes| {
             let mut field = Reader::new(bytes);
@@ -217,6 +224,9 @@ impl TransactionMetadata {
                 NEXT_PRODUCER_ID => metadata.next_producer_id = ProducerId(field.i64()?),
                 CLIENT_VERSION => metadata.client_version = field.i16()?,
                 PREVIOUS_EPOCH => metadata.previous_epoch = ProducerEpoch(field.i16()?),
+                OWNER => {
+                    metadata.owner = Some(str::from_utf8(bytes).map_err(|_| DecodeError)?.into());
+                }
                 _ => {}
             }
             Ok(())
@@ -255,6 +265,7 @@ mod tests {
             updated: Timestamp(1 << 41),
             started: Timestamp((1 << 41) - 5),
             client_version: 2,
+            owner: Some("shop".into()),
         };
         for value in [Some(Arc::new(metadata)), None] {
             let record = TransactionRecord { id: "pay".into(), value };

@@ -1,3 +1,6 @@
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use vltava_metadata::limits::{Limit, Maxima};
 use vltava_protocol::ids::{PartitionIndex, ProducerEpoch, ProducerId, TopicId};
 use vltava_protocol::record::TransactionResult;
 
@@ -80,7 +83,8 @@ impl Scene {
     fn fail_over(&mut self) {
         self.appended.clear();
         self.act(|shard, _, out| shard.on_lost(out));
-        let mut next = TransactionShard::new(EXPIRY);
+        let mut next =
+            TransactionShard::new(EXPIRY).with_limits(self.shard.accounts.limits.clone());
         for record in &self.log {
             let (key, value) = record.encode();
             let producer = ProducerId::NONE;
@@ -403,4 +407,87 @@ fn a_late_end_does_not_decide_the_next_transaction_after_a_failover() {
     assert_eq!(scene.shard.get("t").map(|it| it.state), Some(TransactionState::Ongoing));
     let fenced = scene.ask(end(producer(7, 1), COMMIT, false));
     assert_eq!(fenced, failed(ErrorCode::ProducerFenced), "other errors come first");
+}
+
+impl Scene {
+    /// A request of a random user for a random id, which fits the id's state.
+    fn send_random(&mut self, rng: &mut ChaCha8Rng) {
+        let id = TransactionalId::from(rng.random_range(0..8).to_string());
+        let request =
+            match (self.shard.ids.get(&id).map(|it| it.producer()), rng.random_range(0..6)) {
+                (None, _) | (_, 0) => init(None, self.next as i64),
+                (Some(producer), 1) => {
+                    let (result, starts_epoch) = (TransactionResult::Commit, true);
+                    let end =
+                        EndRequest { producer, result, starts_epoch, fresh: None, connection: 0 };
+                    TransactionRequest::End(end)
+                }
+                (Some(producer), _) => {
+                    let partitions = vec![partition(rng.random_range(0..9))];
+                    TransactionRequest::Verify { producer, partitions, may_add: true }
+                }
+            };
+        let user = ["a", "b", "admin"][rng.random_range(0..3)];
+        self.send_for(Sender { user, is_limited: user != "admin" }, id, request);
+    }
+
+    fn send_for(&mut self, by: Sender<'_>, id: TransactionalId, request: TransactionRequest) {
+        self.next += 1;
+        let token = Token(self.next);
+        self.act(|shard, now, out| shard.handle_for(by, token, (id, request), now, out));
+    }
+
+    /// The usage according to the encoded records.
+    fn recount(&self) -> BTreeMap<(Limit, String), usize> {
+        let records = self.log.iter().chain(self.appended.iter().flat_map(|it| &it.1));
+        let latest: BTreeMap<_, _> = records.map(TransactionRecord::encode).collect();
+        let mut usage = BTreeMap::new();
+        for (key, value) in latest {
+            let record = TransactionRecord::decode(&key, value.as_deref()).unwrap().unwrap();
+            let Some(state) = record.value else { continue };
+            let Some(owner) = state.owner.as_deref() else { continue };
+            *usage.entry((Limit::TransactionalIds, owner.to_owned())).or_default() += 1;
+            *usage.entry((Limit::TransactionPartitions, owner.to_owned())).or_default() +=
+                state.partitions.len();
+        }
+        usage.retain(|_, used| *used > 0);
+        usage
+    }
+}
+
+#[test]
+fn usage_equals_a_recount_in_random_histories() {
+    let maxima = Maxima::unlimited().with(Limit::TransactionalIds, 3);
+    let limits = Arc::new(UserLimits::new(maxima.with(Limit::TransactionPartitions, 4)));
+    for seed in 0..30 {
+        let (mut rng, mut scene) = (ChaCha8Rng::seed_from_u64(seed), Scene::new());
+        scene.shard.accounts.limits = Arc::clone(&limits);
+        for step in 0..200 {
+            match rng.random_range(0..20) {
+                0 => scene.fail_over(),
+                1 => scene.advance([1_000, TIMEOUT_MS, 400_000][rng.random_range(0..3)]),
+                2 => {
+                    if let Some((seq, _)) = scene.appended.pop() {
+                        let code = ErrorCode::NotEnoughReplicas;
+                        scene.act(|shard, now, out| shard.on_refused(seq, code, now, out));
+                    }
+                }
+                3..6 => {
+                    scene.commit();
+                    for MarkersToWrite { id, started, .. } in std::mem::take(&mut scene.work) {
+                        scene.send_for(Sender::NODE, id, TransactionRequest::Complete { started });
+                    }
+                }
+                _ => scene.send_random(&mut rng),
+            }
+            let usage = limits.usage().into_iter();
+            let usage: BTreeMap<_, _> =
+                usage.map(|it| ((it.limit, it.user.to_string()), it.used)).collect();
+            assert_eq!(usage, scene.recount(), "seed {seed}, step {step}");
+            let ids = usage.iter().filter(|((limit, _), _)| *limit == Limit::TransactionalIds);
+            assert!(ids.map(|(_, used)| *used).max() <= Some(3), "seed {seed}, step {step}");
+        }
+    }
+    assert!(limits.refusal_count(Limit::TransactionalIds) > 20);
+    assert!(limits.refusal_count(Limit::TransactionPartitions) > 20);
 }

@@ -150,6 +150,9 @@ rules! {
         "A pipeline rejects records, or fails to process them.",
     PipelineRecordsLate [Info]:
         "Records come too late for a pipeline's windows, so they are in no result.",
+    UserAtLimit [Warning, Info]:
+        "Requests of a user were refused by a limit within the last two minutes, or the user has 80 % of \
+         what a limit allows.",
     ConsumerFailsAtRecord [Warning]:
         "A consumer restarts repeatedly, and never gets past its committed offset.",
     ConsumerHangs [Warning, Info]:

@@ -10,7 +10,7 @@
 //!
 //! Authorized operations are given when asked for (KIP-430): without an authorizer, all of them.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -74,7 +74,7 @@ pub async fn handle(cx: &RequestContext, request: MetadataRequest) -> Reply {
         return cx.reply_encoded(own);
     }
     let missing = missing_topics(&cx.metadata(), &request, cx.api_version);
-    let mut denied = BTreeSet::new();
+    let mut refused = HashMap::new();
     let may_create = request.allow_auto_topic_creation && cx.config().auto_create_topics_enable;
     if may_create && !missing.is_empty() {
         let results = auto_create(cx, missing.clone()).await;
@@ -85,7 +85,10 @@ pub async fn handle(cx: &RequestContext, request: MetadataRequest) -> Reply {
                 // The topic is reported as unknown, and the client asks again.
                 Err(error) if error.code() == ErrorCode::ThrottlingQuotaExceeded => {}
                 Err(ControlError::Denied(_)) => {
-                    denied.insert(name);
+                    refused.insert(name, ErrorCode::TopicAuthorizationFailed);
+                }
+                Err(error @ ControlError::Limit(_)) => {
+                    refused.insert(name, error.code());
                 }
                 Err(error) => warn!(topic = name, %error, "cannot auto-create topic"),
             }
@@ -94,8 +97,8 @@ pub async fn handle(cx: &RequestContext, request: MetadataRequest) -> Reply {
     await_first_leaders(cx, &request).await;
     let mut response = respond(cx, &request);
     for topic in &mut response.topics {
-        if topic.name.as_ref().is_some_and(|name| denied.contains(name.as_str())) {
-            topic.error_code = ErrorCode::TopicAuthorizationFailed.code();
+        if let Some(code) = topic.name.as_ref().and_then(|name| refused.get(name.as_str())) {
+            topic.error_code = code.code();
         }
         if let Some(code) = ErrorCode::from_code(topic.error_code)
             && code != ErrorCode::None

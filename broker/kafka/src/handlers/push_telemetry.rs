@@ -53,12 +53,13 @@ async fn push(cx: &RequestContext, request: PushTelemetryRequest) -> Result<(), 
     let codec = u8::try_from(request.compression_type).ok().and_then(Codec::from_id);
     let codec = codec.ok_or(ErrorCode::UnsupportedCompressionType)?;
     let client_id = cx.client_id.as_deref().unwrap_or("").to_owned();
+    let principal = cx.caller().principal.clone();
     // A small request may become a large tree.
     let taken = run_cpu_bound(&cx.shared.cores, move || {
         let mut data = Vec::new();
         decompress(codec, &request.metrics, INFLATED_BYTES_MAX, &mut data).ok()?;
         let until = Timestamp(now.0 + INTERVALS_KEPT * interval_ms);
-        let sender = Sender { instance, client_id: &client_id, until };
+        let sender = Sender { instance, user: principal.name(), client_id: &client_id, until };
         telemetry.push(sender, &data, now).ok()
     });
     taken.await.ok_or(ErrorCode::InvalidRecord)

@@ -100,6 +100,9 @@ async fn authenticate(cx: &RequestContext, message: &[u8]) -> Result<Accepted, L
         Err(error @ (LoginError::State | LoginError::Refused)) => return Err(error),
         Err(error) => Err(error),
     };
+    if let Ok((user, _)) = &proved {
+        cx.client.count_for(cx, &user.name).await;
+    }
     match proved.and_then(|(user, answer)| Ok((answer, start_session(cx, login, user)?))) {
         Ok(accepted) => Ok(accepted),
         Err(error) => {

@@ -99,7 +99,7 @@ async fn serve(
     };
     if epoch != EPOCH_FINAL {
         update_partitions(&mut session, request);
-        session.partitions.check_count()?;
+        session.count_partitions()?;
     }
     let mut targets = member.targets(&session, acknowledgements);
     // A long request does not wait. The next one of its session is short, and does.

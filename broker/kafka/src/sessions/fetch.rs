@@ -17,6 +17,9 @@
 //! requests. A session that grows beyond the limit is closed. The cache is not locked while a session is
 //! processed. Sessions do not survive a restart: clients get `FETCH_SESSION_ID_NOT_FOUND` and start again.
 //! The state is passive: `now` is an argument.
+//!
+//! Unlike in Kafka, a full cache is shared fairly: a new session evicts sessions of the user who has the most,
+//! if that user has more than its own would. So one user can have all of it, but only while nobody else asks.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -24,6 +27,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
+use vltava_metadata::limits::{Exceeded, Limit, UserLimits};
 use vltava_metadata::security::Principal;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{
@@ -107,6 +111,7 @@ pub struct FetchSessions {
     slots: usize,
     partitions_max: usize,
     table: Mutex<Table>,
+    limits: Arc<UserLimits>,
 }
 
 #[derive(Debug)]
@@ -188,7 +193,13 @@ impl FetchSessions {
     fn bounded(slots: usize, partitions_max: usize, seed: u64) -> Self {
         let ids = ChaCha8Rng::seed_from_u64(seed);
         let table = Table { slots: HashMap::new(), partitions: 0, ids };
-        Self { slots, partitions_max, table: Mutex::new(table) }
+        Self { slots, partitions_max, table: Mutex::new(table), limits: Arc::default() }
+    }
+
+    /// The same cache, which notes there when it has no room for a session.
+    #[must_use]
+    pub fn reporting_to(self, limits: Arc<UserLimits>) -> Self {
+        Self { limits, ..self }
     }
 
     /// Opens the context of a request: the partitions of its session, updated with those in the
@@ -281,7 +292,15 @@ impl FetchSessions {
         let size = session.order.len();
         let mut table = self.table.lock();
         // Dropped after unlocking, because the sessions may be large.
-        let evicted = table.evict_for(now, size, (self.slots, self.partitions_max))?;
+        let most = (self.slots, self.partitions_max);
+        let evicted = table.evict_for(now, size, most);
+        let Some(evicted) = evicted.or_else(|| table.evict_fairly(&owner, size, most)) else {
+            let (limit, user, max) = (Limit::FetchSessions, owner.name().to_owned(), self.slots);
+            let wanted = 1 + table.slots.values().filter(|slot| slot.owner == owner).count();
+            drop(table);
+            self.limits.refuse(Exceeded { limit, user, wanted, max });
+            return None;
+        };
         let id = table.fresh_id();
         let session = Arc::new(Mutex::new(session));
         let slot = Slot { session, owner, created: now, last_used: now, size };
@@ -363,6 +382,37 @@ impl Table {
             (count, partitions, taken) = (count - 1, partitions - size, taken + 1);
         }
         Some(victims[..taken].iter().filter_map(|&(_, id, _)| self.remove(id)).collect())
+    }
+
+    /// Evicts sessions of the users who have the largest part of the slots or of the partitions, while that
+    /// is larger than the part of `owner` with its new session. Evicts nothing if that would not be enough.
+    fn evict_fairly(
+        &mut self,
+        owner: &Principal,
+        size: usize,
+        (slots_max, partitions_max): (usize, usize),
+    ) -> Option<Vec<Slot>> {
+        // Both fractions, multiplied by both maxima.
+        let part = |count: usize, size: usize| (count * partitions_max).max(size * slots_max);
+        let mut users: BTreeMap<&str, (usize, Vec<_>)> = BTreeMap::new();
+        for (id, slot) in &self.slots {
+            let (partitions, sessions) = users.entry(slot.owner.name()).or_default();
+            *partitions += slot.size;
+            sessions.push((slot.last_used, *id));
+        }
+        let (own_partitions, own_sessions) = users.remove(owner.name()).unwrap_or_default();
+        let own_part = part(own_sessions.len() + 1, own_partitions + size);
+        let (mut victims, mut total) = (Vec::new(), self.partitions);
+        while self.slots.len() - victims.len() >= slots_max || total + size > partitions_max {
+            let largest = users.values_mut().max_by_key(|it| part(it.1.len(), it.0));
+            let (partitions, sessions) = largest.filter(|it| part(it.1.len(), it.0) > own_part)?;
+            let idlest = (0..sessions.len()).min_by_key(|at| sessions[*at])?;
+            let (_, id) = sessions.swap_remove(idlest);
+            *partitions -= self.slots[&id].size;
+            total -= self.slots[&id].size;
+            victims.push(id);
+        }
+        Some(victims.into_iter().filter_map(|id| self.remove(id)).collect())
     }
 
     /// Returns an id in `1..=i32::MAX` that no session has. There are far fewer slots than ids.

@@ -192,10 +192,16 @@ config_table! {
         .no_effect(ALL_PROTOCOLS);
     /// How long a new classic group waits for more members before its first rebalance.
     group_initial_rebalance_delay_ms: i32 = key("group.initial.rebalance.delay.ms", "3000");
+    /// The most memory that the members of one group may take with their subscriptions and metadata. Not a
+    /// key of Kafka's.
+    group_max_bytes: i64 = key("group.max.bytes", "67108864").at_least(0).cluster_wide();
     /// The longest session timeout that a member of a classic group may ask for.
     group_max_session_timeout_ms: i32 = key("group.max.session.timeout.ms", "1800000");
     /// The most members of a classic group.
     group_max_size: i32 = key("group.max.size", "2147483647").at_least(1);
+    /// The most memory that one member of a group may take with its subscription and metadata. Not a key of
+    /// Kafka's.
+    group_member_max_bytes: i64 = key("group.member.max.bytes", "4194304").at_least(0).cluster_wide();
     /// The most groups with metrics of their own; those of the others are summed up. Not a key of Kafka's.
     group_metrics_max: i32 = key("group.metrics.max", "100").at_least(0);
     /// The shortest session timeout that a member of a classic group may ask for.
@@ -209,6 +215,9 @@ config_table! {
     /// The heartbeat interval of members of a share group.
     group_share_heartbeat_interval_ms: i32 =
         key("group.share.heartbeat.interval.ms", "5000").at_least(1);
+    /// The most share sessions of a node. Each consumer has one with every node that it reads from.
+    group_share_max_share_sessions: i32 =
+        key("group.share.max.share.sessions", "2000").at_least(1).cluster_wide();
     /// The most members of a share group.
     group_share_max_size: i32 = key("group.share.max.size", "200").between(1, 1000);
     /// The most records that wait in a share group for their time or their key. Each takes about 200 bytes
@@ -370,6 +379,8 @@ config_table! {
     /// The most Fetch sessions that are kept.
     max_incremental_fetch_session_cache_slots: i32 =
         key("max.incremental.fetch.session.cache.slots", "1000").at_least(0);
+    /// With this many partitions in the cluster, only super users can create more. Not a key of Kafka's.
+    max_partitions: i64 = key("max.partitions", "100000").at_least(0).cluster_wide();
     /// The most partitions that one response of DescribeTopicPartitions lists.
     max_request_partition_size_limit: i32 =
         key("max.request.partition.size.limit", "2000").at_least(1);
@@ -573,6 +584,38 @@ config_table! {
         key("transactional.id.expiration.ms", "604800000").at_least(1);
     /// Whether an out-of-sync replica may become leader.
     _: bool = key("unclean.leader.election.enable", "false").cluster_wide().no_effect(VOTES);
+    /// The most bytes that the settings of one user's topics and groups may take in the metadata. Not a key
+    /// of Kafka's.
+    user_max_config_bytes: i64 = key("user.max.config.bytes", "4194304").at_least(0).cluster_wide();
+    /// The most connections of one user to a node. Further ones are closed after their login. Not a key of
+    /// Kafka's.
+    user_max_connections: i64 = key("user.max.connections", "10000").at_least(0).cluster_wide();
+    /// The most memory that the groups of one user may take on the node that coordinates them, with their
+    /// members and offsets. Not a key of Kafka's.
+    user_max_group_bytes: i64 = key("user.max.group.bytes", "100663296").at_least(0).cluster_wide();
+    /// The most groups of one user that a node coordinates. Not a key of Kafka's.
+    user_max_groups: i64 = key("user.max.groups", "20000").at_least(0).cluster_wide();
+    /// The longest name that a user may give to a new group, a member or a transactional id. Not a key of
+    /// Kafka's.
+    user_max_name_bytes: i64 = key("user.max.name.bytes", "512").at_least(0).cluster_wide();
+    /// Other values of the `user.max.*` keys for some users, separated by semicolons, such as
+    /// `shop:connections=20000;ci:partitions=100`. Not a key of Kafka's.
+    user_max_overrides: String = key("user.max.overrides", "").cluster_wide();
+    /// The most partitions in the topics of one user. Not a key of Kafka's.
+    user_max_partitions: i64 = key("user.max.partitions", "5000").at_least(0).cluster_wide();
+    /// The most partitions in all share sessions of one user with a node. Not a key of Kafka's.
+    user_max_share_partitions: i64 =
+        key("user.max.share.partitions", "200000").at_least(0).cluster_wide();
+    /// The most share sessions of one user with a node. Not a key of Kafka's.
+    user_max_share_sessions: i64 =
+        key("user.max.share.sessions", "1500").at_least(0).cluster_wide();
+    /// The most partitions in the open transactions of one user that a node coordinates. Not a key of
+    /// Kafka's.
+    user_max_transaction_partitions: i64 =
+        key("user.max.transaction.partitions", "200000").at_least(0).cluster_wide();
+    /// The most transactional ids of one user that a node coordinates. Not a key of Kafka's.
+    user_max_transactional_ids: i64 =
+        key("user.max.transactional.ids", "100000").at_least(0).cluster_wide();
     /// The URLs at which this node may call workers, such as `https://*.workers.example:8443`, and the
     /// private ranges to which their names may resolve, such as `10.1.0.0/16`. Not a key of Kafka's.
     workers_allow: Vec<String> = key("workers.allow", "");

@@ -46,7 +46,6 @@ pub static READ_ONLY_KEYS: &[&str] = &[
     "group.share.max.partition.max.record.locks",
     "group.share.max.record.lock.duration.ms",
     "group.share.max.session.timeout.ms",
-    "group.share.max.share.sessions",
     "group.share.min.assignment.interval.ms",
     "group.share.min.delivery.count.limit",
     "group.share.min.heartbeat.interval.ms",

@@ -8,6 +8,7 @@ use vltava_protocol::ids::{
 };
 
 use crate::config::ConfigError;
+use crate::limits::Exceeded;
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ControlError {
@@ -184,6 +185,9 @@ pub enum ControlError {
     /// A worker cannot be created, replaced or deleted.
     #[error("{0}")]
     Worker(super::workers::Refusal),
+    /// The change would exceed a limit of its user, or of the cluster.
+    #[error("{0}")]
+    Limit(#[from] Exceeded),
     /// The caller has no right to this change.
     #[error("not authorized to make this change")]
     Denied(ErrorCode),
@@ -281,7 +285,7 @@ impl ControlError {
             Self::UnknownId(_) => ErrorCode::UnknownTopicId,
             Self::NotMoving => ErrorCode::NoReassignmentInProgress,
             Self::NoNode(_) => ErrorCode::BrokerIdNotRegistered,
-            Self::RegistryLeads => ErrorCode::PolicyViolation,
+            Self::RegistryLeads | Self::Limit(_) => ErrorCode::PolicyViolation,
             Self::RegistryPartitions => ErrorCode::InvalidPartitions,
             Self::DeletionDisabled => ErrorCode::TopicDeletionDisabled,
             Self::NoProducerIds | Self::Follow(_) => ErrorCode::UnknownServerError,

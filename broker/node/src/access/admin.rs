@@ -33,7 +33,8 @@ impl Access {
             self.check_creation(&topic.name)?;
             self.check_placement(topic.follows_another())
         };
-        let create = |topics| self.controller().create_topics(topics, validate_only);
+        let create =
+            |topics| self.controller().create_topics(self.limited(), topics, validate_only);
         change_each(topics, may, create).await
     }
 
@@ -42,7 +43,7 @@ impl Access {
         change_each(
             names,
             |name| self.check_creation(name),
-            async |names: Vec<String>| self.controller().auto_create(&names).await,
+            async |names: Vec<String>| self.controller().auto_create(self.limited(), &names).await,
         )
         .await
     }
@@ -86,7 +87,7 @@ impl Access {
         if self.node.follower.image().topic(name).is_some() {
             return Ok(());
         }
-        let created = self.controller().auto_create(&[name.to_owned()]).await;
+        let created = self.controller().auto_create(None, &[name.to_owned()]).await;
         created.into_iter().collect()
     }
 
@@ -115,7 +116,8 @@ impl Access {
         let may = |topic: &MorePartitions| {
             self.check_change(Operation::Alter, TopicKey::Name(&topic.topic))
         };
-        let create = |topics| self.controller().create_partitions(topics, validate_only);
+        let create =
+            |topics| self.controller().create_partitions(self.limited(), topics, validate_only);
         change_each(topics, may, create).await
     }
 
@@ -154,7 +156,7 @@ impl Access {
             for change in &mut changes {
                 change.set_dead_letter_owner(&self.caller);
             }
-            self.controller().alter_configs(changes, validate_only)
+            self.controller().alter_configs(self.limited(), changes, validate_only)
         };
         change_each(changes, may, alter).await
     }

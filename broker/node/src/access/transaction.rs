@@ -119,7 +119,8 @@ impl Transaction<'_> {
         &self,
         request: TransactionRequest,
     ) -> Result<Response<TransactionShard>, ErrorCode> {
-        self.access.node.transactions.context_of(self.id)?.submit((self.id.into(), request))
+        let context = self.access.node.transactions.context_of(self.id)?;
+        context.submit_in(None, self.access.sender(), (self.id.into(), request))
     }
 
     /// The committed state of the id; `None` if it does not exist. Errors: those of [`submit`](Self::submit).

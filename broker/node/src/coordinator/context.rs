@@ -24,7 +24,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use vltava_coordinator::replay;
 use vltava_coordinator::replay::{ReplayError, Replayed};
-use vltava_coordinator::shard::{CoordinatorShard, Token};
+use vltava_coordinator::shard::{CoordinatorShard, Sender, Token};
 use vltava_coordinator::snapshot::{Snapshot, Snapshots};
 use vltava_coordinator::state::{CoordinatorState, Log, Replies};
 use vltava_coordinator::sweep::SweepStep;
@@ -158,14 +158,15 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
     /// offsets in the log; the response may come later. Errors: `NOT_COORDINATOR`,
     /// `COORDINATOR_LOAD_IN_PROGRESS`, `COORDINATOR_NOT_AVAILABLE`.
     pub fn submit(self: &Arc<Self>, request: S::Request) -> Result<Response<S>, ErrorCode> {
-        self.submit_in(None, request)
+        self.submit_in(None, Sender::NODE, request)
     }
 
-    /// Like [`submit`](Self::submit), but only if the shard has led without interruption since it had this
-    /// [epoch](Self::epoch).
+    /// Like [`submit`](Self::submit), for a user. With an [epoch](Self::epoch), only if the shard has led
+    /// without interruption since it had that one.
     pub fn submit_in(
         self: &Arc<Self>,
         epoch: Option<LeaderEpoch>,
+        sender: Sender<'_>,
         request: S::Request,
     ) -> Result<Response<S>, ErrorCode> {
         let now = self.clock.steady();
@@ -178,7 +179,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         inner.next_token += 1;
         let token = Token(inner.next_token);
         let mut log = ContextLog { partition: &self.partition, acks: &mut inner.acks };
-        inner.state.handle(token, request, now, &mut log, &mut inner.replies);
+        inner.state.handle_for(sender, token, request, now, &mut log, &mut inner.replies);
         self.start_work(inner);
         self.schedule(inner);
         if let Some(response) = inner.deliver(Some(token)) {

@@ -56,6 +56,11 @@ impl<K> Default for ConnectionLimit<K> {
 }
 
 impl<K: Eq + Hash + Clone> ConnectionLimit<K> {
+    /// The number of connections.
+    pub fn count(&self) -> usize {
+        self.0.lock().len()
+    }
+
     /// Admits a connection. If a limit is reached, evicts an idle one; the narrowest limit must come first.
     /// Returns `None` if all connections that could be evicted are active.
     pub fn admit(&self, key: K, limits: &[Limit<'_, K>]) -> Option<SlotGuard<K>> {

@@ -57,7 +57,7 @@ pub struct ConnectionMetrics {
     pub open: Gauge,
     /// Accepted since the start.
     pub accepted: Counter,
-    /// Refused at accept, by a limit.
+    /// Refused by a limit, at accept or after the login.
     pub refused: Counter,
     /// Closed by the server because of what the client sent.
     pub closed_for_cause: Counter,

@@ -145,6 +145,7 @@ impl Sampler {
             pipelines: pipelines::stats(node, statuses, &window, &survey.sizes),
             clients: clients::stats(node, &window, &mut state.formats),
             throttled: super::quotas::throttled(node),
+            limits: super::limits::stats(node),
             transactions: transactions::stats(node),
             apart_inputs: super::placement::apart_inputs(node),
             workers: super::workers::calls(&window),

@@ -111,6 +111,7 @@ pub(crate) fn hide_names(stats: &mut NodeStats, metadata: &Metadata<'_>) {
     stats.apart_inputs.clear();
     stats.clients.clear();
     stats.throttled.retain(|client| client.user == metadata.caller().principal.name());
+    stats.limits.retain(|limit| limit.user == metadata.caller().principal.name());
     stats.schemas = SchemaStats::default();
     stats.problems.clear();
     stats.provider_outage = None;
@@ -245,7 +246,9 @@ pub(super) fn event(event: Event, metadata: &Metadata<'_>) -> Option<Event> {
     let subject = match &event.about {
         About::Topic(name) => Resource::Topic(name.as_str().into()),
         About::Group(name) | About::Pipeline(name) => Resource::Group(name),
-        About::Node(_) | About::Client(_) | About::Subject(_) | About::Cluster => Resource::Cluster,
+        About::Node(_) | About::Client(_) | About::User(_) | About::Subject(_) | About::Cluster => {
+            Resource::Cluster
+        }
     };
     if !metadata.may(Operation::Describe, subject) {
         return None;

@@ -17,7 +17,7 @@ use super::{ClassicGroup, InitialDelay};
 use crate::group::config::{NEW_MEMBER_JOIN_TIMEOUT_MS, PENDING_MEMBERS_MAX};
 use crate::group::context::GroupContext;
 use crate::group::history::{Cause, Participant};
-use crate::group::ids::{GroupId, MemberId, TEXT_BYTES_MAX};
+use crate::group::ids::{GroupId, MemberId};
 use crate::group::kind::Kind;
 use crate::group::records::GroupRecord;
 use crate::group::request::JoinRequest;
@@ -25,6 +25,9 @@ use crate::group::response::{GroupResponse, JoinResponse};
 use crate::group::store::AfterCommit;
 use crate::group::timers::Timer;
 use crate::group::{Effect, Group, GroupShard, Token};
+
+/// The most bytes of a client's name in a member id, so that all pending members take about the same memory.
+const ID_PREFIX_BYTES_MAX: usize = 255;
 
 impl GroupShard {
     /// JoinGroup. A group that does not exist is created. The group of a pipeline refuses members, like a
@@ -93,9 +96,7 @@ impl GroupShard {
     fn new_member_id(&mut self, request: &JoinRequest) -> MemberId {
         let uuid = self.random_id();
         let name = request.instance_id.as_deref().unwrap_or(&request.client.id);
-        // The name may have the maximum length of a string, which the id must not exceed.
-        let room = TEXT_BYTES_MAX - 1 - uuid.len();
-        let name = &name[..name.floor_char_boundary(room)];
+        let name = &name[..name.floor_char_boundary(ID_PREFIX_BYTES_MAX)];
         MemberId::from(format!("{name}-{uuid}"))
     }
 }

@@ -13,6 +13,7 @@ use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Timestamp, TopicName};
 
 use super::{ModernGroup, ModernState};
+use crate::group::accounts::subscription_weight;
 use crate::group::assignment::{Assigned, Assignment, MemberAssignment, MemberState, Target};
 use crate::group::config::GroupConfig;
 use crate::group::context::GroupContext;
@@ -118,7 +119,7 @@ impl ModernHeartbeat {
     }
 
     /// The member's subscription, changed by this heartbeat.
-    fn apply_to(&self, before: Option<&Subscription>) -> Subscription {
+    pub(crate) fn apply_to(&self, before: Option<&Subscription>) -> Subscription {
         let mut now = before.cloned().unwrap_or_default();
         now.client = self.client.clone();
         now.classic = None;
@@ -291,6 +292,21 @@ impl GroupShard {
 }
 
 impl ModernGroup {
+    /// The subscription of a member, or of the static member that it would replace.
+    pub(crate) fn subscription_of(
+        &self,
+        member_id: &MemberId,
+        instance_id: Option<&InstanceId>,
+    ) -> Option<&Subscription> {
+        let replaced = instance_id.and_then(|it| self.statics.get(it));
+        self.members.get(replaced.unwrap_or(member_id)).map(|member| &**member)
+    }
+
+    /// The memory of the members' subscriptions, in bytes.
+    pub(crate) fn members_weight(&self) -> usize {
+        self.members.values().map(|member| subscription_weight(member)).sum()
+    }
+
     /// A member, by its id and that of its instance.
     pub(super) fn find(
         &self,

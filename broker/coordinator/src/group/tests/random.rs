@@ -371,6 +371,7 @@ impl History {
                 GroupRecord::Group(id, None) => drop(groups.remove(&id)),
                 GroupRecord::Pending(key, _) => panic!("{key:?}: there are no transactions"),
                 GroupRecord::Modern(key, _) => panic!("{key:?}: all members are classic"),
+                GroupRecord::Owner(id, _) => panic!("{id}: no user has limits"),
             }
         }
         let groups = groups.into_iter().map(|(id, value)| GroupRecord::Group(id, Some(value)));

@@ -399,6 +399,7 @@ impl Scene {
             GroupRecord::Pending(key, Some(value)) => {
                 format!("{}?{} by {}", key.tp, value.offset.offset, key.producer)
             }
+            GroupRecord::Owner(group_id, user) => format!("{group_id} of {user:?}"),
             GroupRecord::Pending(key, None) => format!("-{}? by {}", key.tp, key.producer),
             GroupRecord::Group(id, None) => format!("-{id}"),
             GroupRecord::Modern(key, _) => format!("{key:?}"),

@@ -89,7 +89,12 @@ impl<'a> ShareMember<'a> {
     }
 
     pub(in crate::handlers) fn take_session(&self, epoch: i32) -> Result<ShareSession, ErrorCode> {
-        self.cx.shared.share_sessions.take(&self.key, epoch, self.cx.clock().now())
+        self.cx.shared.share_sessions.take(
+            self.cx.sender(),
+            &self.key,
+            epoch,
+            self.cx.clock().now(),
+        )
     }
 
     pub(in crate::handlers) fn keep_session(&self, mut session: ShareSession) {

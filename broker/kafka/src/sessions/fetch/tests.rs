@@ -245,3 +245,22 @@ fn a_session_belongs_to_a_principal() {
     }
     assert!(sessions.open(NOW, &OWNER, (id, 1), true, vec![], &[]).is_ok());
 }
+
+#[test]
+fn full_cache_is_shared_equally_between_users() {
+    // Sessions of one partition run out of slots, and those of ten out of partitions.
+    for (partitions, each) in [(1, 5), (10, 3)] {
+        let sessions = FetchSessions::bounded(10, 60, 1);
+        let granted = |user: &str| {
+            let (owner, outcomes) = (Principal::User(user.into()), vec![quiet(0); partitions]);
+            let asks = (0..20).map(|_| {
+                let named = fetches(0..partitions as i32);
+                let context = sessions.open(NOW, &owner, (0, 0), true, named, &[]).unwrap();
+                context.answer(&sessions, NOW, &outcomes).unwrap().session_id
+            });
+            asks.filter(|id| *id != SESSION_NONE).count()
+        };
+        assert_eq!([granted("a"), granted("b"), granted("a")], [2 * each, each, 0]);
+        assert_eq!(sessions.limits.refusal_count(Limit::FetchSessions), 60 - 3 * each as u64);
+    }
+}

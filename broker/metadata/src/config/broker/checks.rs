@@ -7,6 +7,7 @@ use vltava_protocol::ids::NodeId;
 use super::flags::add_flags;
 use super::{BrokerConfig, Flags, broker_key};
 use crate::config::key::{ConfigError, ConfigKey};
+use crate::config::maxima::Maxima;
 use crate::config::settings::Settings;
 
 /// Pairs of keys. The first value must not be greater than the second one (`KafkaConfig.validateValues`).
@@ -62,7 +63,9 @@ impl BrokerConfig {
                 });
             }
         }
-        Ok(Self::read(flags, settings, lookup))
+        let config = Self::read(flags, settings, lookup);
+        Maxima::of(&config)?;
+        Ok(config)
     }
 
     /// The names in `super.users`, which are separated by semicolons.

@@ -4,6 +4,7 @@
 //! A client decides what it sends, so the number of clients and of values is limited, and names become labels
 //! and metrics only after they have been cleaned.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -17,7 +18,8 @@ use prost::Message;
 use uuid::Uuid;
 use vltava_protocol::ids::Timestamp;
 
-/// The maximum number of clients whose metrics are kept; the one that was silent longest is evicted.
+/// The maximum number of clients whose metrics are kept. Beyond that, the user with the most clients loses the
+/// one that expires first, so a user cannot displace those of a user who has fewer.
 const CLIENTS_MAX: usize = 100;
 /// The most values of a client, and labels of a value.
 const VALUES_MAX: usize = 300;
@@ -39,6 +41,7 @@ pub struct ClientTelemetry(Mutex<BTreeMap<Uuid, Pushed>>);
 
 #[derive(Debug, Default)]
 struct Pushed {
+    user: String,
     last: Timestamp,
     /// When the client must have pushed again.
     until: Timestamp,
@@ -112,6 +115,7 @@ struct AttributeValue {
 #[derive(Clone, Copy, Debug)]
 pub struct Sender<'a> {
     pub instance: Uuid,
+    pub user: &'a str,
     pub client_id: &'a str,
     /// Its metrics are forgotten at this time, by the steady clock.
     pub until: Timestamp,
@@ -129,13 +133,19 @@ impl ClientTelemetry {
         let mut clients = self.0.lock();
         clients.retain(|_, pushed| pushed.until > now);
         if !clients.contains_key(&sender.instance) && clients.len() >= CLIENTS_MAX {
-            let oldest = clients.iter().min_by_key(|(_, pushed)| pushed.until);
+            let mut counts = BTreeMap::from([(sender.user, 1)]);
+            for pushed in clients.values() {
+                *counts.entry(&pushed.user).or_default() += 1;
+            }
+            let rank = |pushed: &Pushed| (Reverse(counts[&*pushed.user]), pushed.until);
+            let oldest = clients.iter().min_by_key(|(_, pushed)| rank(pushed));
             if let Some(oldest) = oldest.map(|(instance, _)| *instance) {
                 clients.remove(&oldest);
             }
         }
         let pushed = clients.entry(sender.instance).or_default();
         (pushed.last, pushed.until) = (now, sender.until);
+        sender.user.clone_into(&mut pushed.user);
         let scopes = data.resources.iter().flat_map(|resource| &resource.scopes);
         for metric in scopes.flat_map(|scope| &scope.metrics) {
             let name = clean(metric.name.strip_prefix(KAFKA).unwrap_or(&metric.name));
@@ -244,8 +254,9 @@ mod tests {
     fn pushed_metrics_are_exposed_until_they_expire() {
         let telemetry = Arc::new(ClientTelemetry::default());
         let push = |instance: u128, data: &[u8], now: i64| {
-            let instance = Uuid::from_u128(instance);
-            let sender = Sender { instance, client_id: "shop", until: Timestamp(now + 10) };
+            let (user, instance) =
+                (if instance == 2 { "b" } else { "a" }, Uuid::from_u128(instance));
+            let sender = Sender { instance, user, client_id: "shop", until: Timestamp(now + 10) };
             telemetry.push(sender, data, Timestamp(now))
         };
         let page = || {
@@ -279,9 +290,10 @@ mod tests {
             "{}",
             page()
         );
-        for instance in 0..300 {
+        for instance in 3..300 {
             push(instance, &data("x", 1.0, 0), 21).unwrap();
         }
-        assert_eq!(page().matches("telemetry_x{").count(), CLIENTS_MAX);
+        assert_eq!(page().matches("telemetry_x{").count(), CLIENTS_MAX - 1);
+        assert!(page().contains("telemetry__1__other_{"), "another user keeps its client");
     }
 }

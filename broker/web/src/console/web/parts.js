@@ -40,7 +40,7 @@ export function command(text) {
 export const steps = (all) =>
   all.map((step) => [h("p", { class: "todo" }, step.text, " ", act(step.action)), command(step.command)]);
 
-const PAGES = { pipeline: "pipelines", worker: "pipelines", client: "cluster", cluster: "cluster", node: "cluster", subject: "cluster" };
+const PAGES = { pipeline: "pipelines", worker: "pipelines", client: "cluster", user: "cluster", cluster: "cluster", node: "cluster", subject: "cluster" };
 export const link = (kind, name) =>
   kind === "group" || kind === "topic" ? `#/${kind}/${encode(name)}` : `#/${PAGES[kind]}`;
 

@@ -1,0 +1,222 @@
+//! Refuses requests that would make a member, a group, or the groups of a user too large.
+//!
+//! A group counts for its *owner*: the first user with limits who has added something to it. The owner is a
+//! record, so the next coordinator knows it. What a request adds is estimated before it is handled, and a
+//! request that adds nothing is never refused: members continue to commit and to rebalance at the limit.
+
+use vltava_metadata::limits::{Exceeded, Limit};
+use vltava_protocol::ErrorCode;
+use vltava_protocol::ids::TopicPartition;
+
+use super::accounts::{
+    Account, ENTRY_BYTES, GROUP_BYTES, Weight, member_weight, offset_weight, subscription_weight,
+};
+use super::ids::{GroupId, InstanceId, MemberId};
+use super::records::{GroupRecord, OffsetKey};
+use super::request::{JoinRequest, ModernHeartbeat, OffsetCommitRequest, SyncRequest};
+use super::response::Rejection;
+use super::share::administer::ShareChange;
+use super::{Effect, Group, GroupRequest, GroupResponse, GroupShard};
+use crate::shard::Sender;
+
+impl GroupShard {
+    /// Checks a request against the limits. Returns whether its sender becomes the owner of the group, or the
+    /// response that refuses it.
+    pub(super) fn admit(
+        &self,
+        sender: Sender<'_>,
+        id: &GroupId,
+        request: &GroupRequest,
+    ) -> Result<bool, Box<GroupResponse>> {
+        let refuse = |exceeded: Exceeded| {
+            let error = match request {
+                _ if exceeded.limit == Limit::NameBytes && exceeded.wanted == id.len() => {
+                    ErrorCode::InvalidGroupId
+                }
+                GroupRequest::OffsetCommit(_) | GroupRequest::CommitInTransaction(_) => {
+                    ErrorCode::InvalidCommitOffsetSize
+                }
+                _ => ErrorCode::GroupMaxSizeReached,
+            };
+            Box::new(GroupResponse::Rejected(Rejection { error, message: exceeded.to_string() }))
+        };
+        let growth = match request {
+            GroupRequest::Join(join) => self.join_growth(sender, id, join).map_err(refuse)?,
+            GroupRequest::ModernHeartbeat(heartbeat) => {
+                self.heartbeat_growth(sender, id, heartbeat).map_err(refuse)?
+            }
+            _ if !sender.is_limited => 0,
+            GroupRequest::Sync(sync) => self.sync_growth(id, sync),
+            GroupRequest::OffsetCommit(commit) => self.commit_growth(id, commit),
+            GroupRequest::CommitInTransaction(it) => self.commit_growth(id, &it.commit),
+            GroupRequest::AlterShareGroup(ShareChange::Reset(it) | ShareChange::Restart(it)) => {
+                (ENTRY_BYTES + id.len()) * (1 + it.len())
+            }
+            _ => 0,
+        };
+        if growth == 0 || !sender.is_limited {
+            return Ok(false);
+        }
+        self.check_owner(sender.user, id, growth).map_err(refuse)
+    }
+
+    /// Checks that the owner of a group has room. Returns whether `user` would be a new owner.
+    fn check_owner(&self, user: &str, id: &GroupId, growth: usize) -> Result<bool, Exceeded> {
+        let group = self.groups.get(id);
+        if let Some(account) = self.store.accounts.all.get(id).filter(|_| group.is_some()) {
+            return account.bytes.check(growth).map(|()| false);
+        }
+        if group.is_none() {
+            self.limits.check(Limit::NameBytes, user, id.len())?;
+        }
+        let account = Account::new(&self.limits, user, self.store.weight_of(id));
+        account.count.check(1)?;
+        account.bytes.check(account.stored + group.map_or(GROUP_BYTES, Group::weight) + growth)?;
+        Ok(true)
+    }
+
+    fn join_growth(
+        &self,
+        sender: Sender<'_>,
+        id: &GroupId,
+        join: &JoinRequest,
+    ) -> Result<usize, Exceeded> {
+        let (member_id, instance_id) = (&join.member_id, join.instance_id.as_ref());
+        let had = match self.groups.get(id) {
+            Some(Group::Classic(group)) => {
+                let replaced = instance_id.and_then(|it| group.static_member(it));
+                let member = group.member(replaced.unwrap_or(member_id));
+                member.map(|member| member_weight(&member.client, &member.protocols))
+            }
+            Some(Group::Modern(group)) => {
+                group.subscription_of(member_id, instance_id).map(subscription_weight)
+            }
+            None => None,
+        };
+        let wanted = member_weight(&join.client, &join.protocols);
+        // The id of a classic member is the coordinator's choice.
+        self.member_growth(sender, id, (&MemberId::default(), instance_id), had, wanted)
+    }
+
+    fn heartbeat_growth(
+        &self,
+        sender: Sender<'_>,
+        id: &GroupId,
+        heartbeat: &ModernHeartbeat,
+    ) -> Result<usize, Exceeded> {
+        let ModernHeartbeat { member_id, instance_id, epoch, topics, pattern, rack, .. } =
+            heartbeat;
+        if *epoch < 0 || *epoch > 0 && topics.is_none() && pattern.is_none() && rack.is_none() {
+            return Ok(0);
+        }
+        let had = match self.groups.get(id) {
+            Some(Group::Modern(group)) => group.subscription_of(member_id, instance_id.as_ref()),
+            _ => None,
+        };
+        let wanted = subscription_weight(&heartbeat.apply_to(had));
+        let names = (member_id, instance_id.as_ref());
+        self.member_growth(sender, id, names, had.map(subscription_weight), wanted)
+    }
+
+    /// Checks a member that would weigh `wanted`, and its group. Returns by how much both would grow.
+    fn member_growth(
+        &self,
+        Sender { user, is_limited }: Sender<'_>,
+        id: &GroupId,
+        (member_id, instance_id): (&MemberId, Option<&InstanceId>),
+        had: Option<usize>,
+        wanted: usize,
+    ) -> Result<usize, Exceeded> {
+        let growth = wanted.saturating_sub(had.unwrap_or(0));
+        if is_limited {
+            let longest = member_id.len().max(instance_id.map_or(0, |it| it.len()));
+            self.limits.check(Limit::NameBytes, user, longest)?;
+        }
+        if growth > 0 {
+            self.limits.check(Limit::BytesOfMember, user, wanted)?;
+            let members = match self.groups.get(id) {
+                Some(Group::Classic(group)) => group.members_weight(),
+                Some(Group::Modern(group)) => group.members_weight(),
+                None => 0,
+            };
+            self.limits.check(Limit::BytesOfGroup, user, members + growth)?;
+        }
+        Ok(growth)
+    }
+
+    /// How much larger the assignments of a leader are than those that are stored.
+    fn sync_growth(&self, id: &GroupId, sync: &SyncRequest) -> usize {
+        let wanted: usize = sync.assignments.iter().map(|(_, assignment)| assignment.len()).sum();
+        let stored = self.store.metadata.get(id).filter(|_| wanted > 0);
+        let members = stored.iter().flat_map(|group| &group.members);
+        wanted.saturating_sub(members.map(|member| member.assignment.len()).sum())
+    }
+
+    /// An offset of a transaction counts as if it were committed: until then, it replaces nothing.
+    fn commit_growth(&self, id: &GroupId, commit: &OffsetCommitRequest) -> usize {
+        let mut growth = 0;
+        for topic in &commit.topics {
+            for (partition, offset) in &topic.partitions {
+                let tp = TopicPartition { topic: topic.name.clone(), partition: *partition };
+                let key = OffsetKey { group_id: id.clone(), tp };
+                let had = self.store.offsets.get(&key).map_or(0, |had| had.weight(&key));
+                growth += offset_weight(id, &topic.name, &offset.metadata).saturating_sub(had);
+            }
+        }
+        growth
+    }
+
+    /// Makes a user the owner of a group, if the group exists.
+    pub(super) fn set_owner(&mut self, id: &GroupId, user: &str, out: &mut Vec<Effect>) {
+        if self.groups.contains_key(id) {
+            self.store.append(vec![GroupRecord::Owner(id.clone(), Some(user.into()))], None, out);
+            self.recount(id);
+        }
+    }
+
+    /// Counts a group from its records.
+    pub(super) fn recount(&mut self, id: &GroupId) {
+        self.store.accounts.all.remove(id);
+        if let Some(user) = self.store.owners.get(id) {
+            let account = Account::new(&self.limits, user, self.store.weight_of(id));
+            self.store.accounts.all.insert(id.clone(), account);
+            self.store.accounts.touch(id);
+        }
+    }
+
+    /// Updates the charges at the end of a step. Returns the groups that are gone, but still have an owner.
+    pub(super) fn update_charges(&mut self) -> Vec<GroupId> {
+        let (accounts, mut gone) = (&mut self.store.accounts, Vec::new());
+        for id in accounts.touched.drain(..) {
+            let Some(account) = accounts.all.get_mut(&id) else { continue };
+            let group = self.groups.get(&id);
+            account.bytes.set(group.map_or(0, |group| group.weight() + account.stored));
+            account.count.set(usize::from(group.is_some()));
+            gone.extend(group.is_none().then_some(id));
+        }
+        gone
+    }
+
+    /// Updates the charges, and removes the owners of groups that are gone. Not after a refused append, since
+    /// the log would refuse this one too, and so on forever. Those owners stay until the next election.
+    pub(super) fn settle(&mut self, out: &mut Vec<Effect>) {
+        let mut gone = self.update_charges();
+        gone.retain(|id| self.store.accounts.all.remove(id).is_some());
+        let tombstones = gone.into_iter().map(|id| GroupRecord::Owner(id, None));
+        self.store.append_in_batches(tombstones.collect(), out);
+    }
+}
+
+impl Group {
+    /// The memory of what is not in the group's records, in bytes.
+    pub(super) fn weight(&self) -> usize {
+        let own = match self {
+            Self::Classic(group) => {
+                let protocol_type = group.protocol_type.as_deref().map_or(0, str::len);
+                group.members_weight() + group.history.weight() + protocol_type
+            }
+            Self::Modern(group) => group.session.history.weight(),
+        };
+        GROUP_BYTES + self.id().len() + own
+    }
+}

@@ -1,0 +1,89 @@
+//! Counts the transactional ids of each user, and the partitions in their transactions.
+//!
+//! An id counts for its *owner*: the first user with limits who has changed it. The owner is part of the id's
+//! state, so the next coordinator knows it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use vltava_metadata::limits::{Charge, Exceeded, Limit, UserLimits};
+
+use super::records::{TransactionMetadata, TransactionalId};
+use crate::group::ids::Text;
+
+/// The usage of each owner in one shard. Only a leader has any.
+#[derive(Debug, Default)]
+pub(super) struct Accounts {
+    pub(super) limits: Arc<UserLimits>,
+    owners: BTreeMap<Text, Account>,
+}
+
+#[derive(Debug)]
+struct Account {
+    ids: Charge,
+    partitions: Charge,
+}
+
+impl Account {
+    fn new(limits: &Arc<UserLimits>, user: &str) -> Self {
+        let [ids, partitions] = [Limit::TransactionalIds, Limit::TransactionPartitions]
+            .map(|limit| limits.charge(limit, user));
+        Self { ids, partitions }
+    }
+}
+
+impl Accounts {
+    /// Checks a change that `user` asks for. A new id gets `user` as its owner, and so does one without an
+    /// owner that gets more partitions.
+    pub(super) fn admit(
+        &self,
+        user: &str,
+        id: &TransactionalId,
+        current: Option<&TransactionMetadata>,
+        next: &mut TransactionMetadata,
+    ) -> Result<(), Exceeded> {
+        let added =
+            next.partitions.len().saturating_sub(current.map_or(0, |it| it.partitions.len()));
+        if let Some(account) = next.owner.as_ref().and_then(|owner| self.owners.get(owner)) {
+            return account.partitions.check(added);
+        }
+        if current.is_none() {
+            self.limits.check(Limit::NameBytes, user, id.len())?;
+        } else if added == 0 {
+            return Ok(());
+        }
+        let account = Account::new(&self.limits, user);
+        account.ids.check(1)?;
+        account.partitions.check(next.partitions.len())?;
+        next.owner = Some(user.into());
+        Ok(())
+    }
+
+    /// Notes that the state of an id is replaced.
+    pub(super) fn replace(
+        &mut self,
+        old: Option<&TransactionMetadata>,
+        new: Option<&TransactionMetadata>,
+    ) {
+        if let Some(TransactionMetadata { owner: Some(owner), partitions, .. }) = new {
+            let new = || Account::new(&self.limits, owner);
+            let account = self.owners.entry(owner.clone()).or_insert_with(new);
+            account.ids.set(account.ids.amount() + 1);
+            account.partitions.set(account.partitions.amount() + partitions.len());
+        }
+        if let Some(TransactionMetadata { owner: Some(owner), partitions, .. }) = old {
+            let account = self.owners.get_mut(owner).expect("every state was counted");
+            account.ids.set(account.ids.amount() - 1);
+            account.partitions.set(account.partitions.amount() - partitions.len());
+            if account.ids.amount() == 0 {
+                self.owners.remove(owner);
+            }
+        }
+    }
+
+    /// Counts these states, and forgets all others.
+    pub(super) fn recount<'a>(&mut self, states: impl Iterator<Item = &'a TransactionMetadata>) {
+        self.owners.clear();
+        states.for_each(|state| self.replace(None, Some(state)));
+    }
+}

@@ -1,0 +1,98 @@
+//! Findings about users that are at or near a limit.
+
+use std::collections::BTreeMap;
+
+use vltava_metadata::limits::{OVERRIDES, USER_PREFIX};
+
+use super::{About, Commands, Finding, Level, Rule, step};
+use crate::limits::LimitStats;
+use crate::stats::NodeStats;
+use crate::text::{count, name, plural};
+
+/// One finding for each user, however many limits it has reached on however many nodes: one user must not be
+/// able to fill the list of findings.
+pub(super) fn all(nodes: &[NodeStats], commands: &Commands) -> Vec<Finding> {
+    let mut users: BTreeMap<&str, Vec<(i32, &LimitStats)>> = BTreeMap::new();
+    for node in nodes {
+        for limit in &node.limits {
+            users.entry(&limit.user).or_default().push((node.node, limit));
+        }
+    }
+    users.into_values().filter_map(|limits| user(&limits, commands)).collect()
+}
+
+fn user(limits: &[(i32, &LimitStats)], commands: &Commands) -> Option<Finding> {
+    let (node, worst) = limits.iter().max_by_key(|(node, it)| (it.refusals, &it.setting, *node))?;
+    let LimitStats { user, setting, unit, amount, max, refusals } = worst;
+    let [amount, max] = [amount, max].map(|it| count(i64::try_from(*it).unwrap_or(i64::MAX)));
+    let (shown, setting) = (name(user), name(setting));
+    let (level, title, mut cause) = if *refusals > 0 {
+        let refused = plural(*refusals, "request");
+        (
+            Level::Warning,
+            format!("The user {shown} has reached {setting}"),
+            format!(
+                "Node {node} has refused {refused}. The last one would have made it {amount} {}, and {max} \
+                 are allowed.",
+                name(unit)
+            ),
+        )
+    } else {
+        (
+            Level::Info,
+            format!("The user {shown} is near {setting}"),
+            format!(
+                "It has {amount} {} on node {node}. More than {max} will be refused.",
+                name(unit)
+            ),
+        )
+    };
+    let others = limits.iter().map(|(_, it)| &it.setting).filter(|it| **it != worst.setting);
+    let mut others: Vec<_> = others.map(|it| name(it)).collect();
+    others.sort_unstable();
+    others.dedup();
+    if !others.is_empty() {
+        cause.extend([" It is also at or near ", &others.join(", "), "."]);
+    }
+    let advice = match setting.strip_prefix(USER_PREFIX) {
+        Some(key) => format!("add {shown}:{key}=NUMBER to {OVERRIDES}"),
+        None if setting == "max.connections" => format!("raise {setting} and `ulimit -Hn`"),
+        None => format!("raise {setting}"),
+    };
+    Some(Finding {
+        level,
+        rule: Rule::UserAtLimit,
+        title,
+        cause,
+        steps: vec![step(
+            format!("If the user needs that much, {advice}. To see the current values:"),
+            commands.plain(&format!("config describe broker {node}")),
+        )],
+        about: About::User(user.clone()),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn user_gets_one_finding_that_names_all_its_limits() {
+        let node = |node, setting: &str, refusals| {
+            let (user, setting, unit) = ("shop".into(), setting.into(), "groups".into());
+            let limits =
+                vec![LimitStats { user, setting, unit, amount: 1_001, max: 1_000, refusals }];
+            NodeStats { node, limits, ..NodeStats::default() }
+        };
+        let nodes = [node(1, "user.max.partitions", 0), node(2, "user.max.groups", 3)];
+        let [found] = &all(&nodes, &Commands::default())[..] else { panic!("one is expected") };
+        assert_eq!(found.title, "The user shop has reached user.max.groups");
+        assert_eq!(
+            found.cause,
+            "Node 2 has refused 3 requests. The last one would have made it 1,001 groups, and 1,000 are \
+             allowed. It is also at or near user.max.partitions."
+        );
+        assert_eq!(all(&nodes[..1], &Commands::default())[0].level, Level::Info);
+        assert_eq!(all(&[NodeStats::default()], &Commands::default()), []);
+    }
+}

@@ -1,0 +1,149 @@
+//! The limits that keep one user from taking a whole node, and their values in a configuration.
+
+use std::collections::BTreeMap;
+
+use super::{BrokerConfig, ConfigError};
+
+/// The beginning of the keys that `user.max.overrides` can change.
+pub const USER_PREFIX: &str = "user.max.";
+/// The key with the values for single users.
+pub const OVERRIDES: &str = "user.max.overrides";
+
+macro_rules! limits {
+    ($($name:ident: $setting:literal, $unit:literal, $field:ident;)*) => {
+        /// Something that clients can have too much of. The table of broker keys describes each.
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+        pub enum Limit {
+            $($name,)*
+        }
+
+        impl Limit {
+            pub const ALL: &[Self] = &[$(Self::$name,)*];
+
+            /// The key that sets it.
+            pub fn setting(self) -> &'static str {
+                match self {
+                    $(Self::$name => $setting,)*
+                }
+            }
+
+            /// What it counts, in the plural.
+            pub fn unit(self) -> &'static str {
+                match self {
+                    $(Self::$name => $unit,)*
+                }
+            }
+
+            fn value_in(self, config: &BrokerConfig) -> i64 {
+                match self {
+                    $(Self::$name => config.$field.into(),)*
+                }
+            }
+        }
+    };
+}
+
+limits! {
+    ConfigBytes: "user.max.config.bytes", "bytes of settings", user_max_config_bytes;
+    Connections: "user.max.connections", "connections", user_max_connections;
+    GroupBytes: "user.max.group.bytes", "bytes in groups", user_max_group_bytes;
+    Groups: "user.max.groups", "groups", user_max_groups;
+    NameBytes: "user.max.name.bytes", "bytes in a name", user_max_name_bytes;
+    Partitions: "user.max.partitions", "partitions", user_max_partitions;
+    SharePartitions: "user.max.share.partitions", "partitions in share sessions", user_max_share_partitions;
+    ShareSessions: "user.max.share.sessions", "share sessions", user_max_share_sessions;
+    TransactionPartitions:
+        "user.max.transaction.partitions", "partitions in transactions", user_max_transaction_partitions;
+    TransactionalIds: "user.max.transactional.ids", "transactional ids", user_max_transactional_ids;
+    ClusterPartitions: "max.partitions", "partitions in the cluster", max_partitions;
+    ListenerConnections: "max.connections", "connections to a listener", max_connections;
+    BytesOfGroup: "group.max.bytes", "bytes in the members of a group", group_max_bytes;
+    BytesOfMember: "group.member.max.bytes", "bytes in a member of a group", group_member_max_bytes;
+    NodeShareSessions:
+        "group.share.max.share.sessions", "share sessions on a node", group_share_max_share_sessions;
+    FetchSessions:
+        "max.incremental.fetch.session.cache.slots", "fetch sessions", max_incremental_fetch_session_cache_slots;
+}
+
+/// The value of each limit.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Maxima {
+    /// In the order of [`Limit::ALL`].
+    defaults: Vec<usize>,
+    overrides: BTreeMap<String, BTreeMap<Limit, usize>>,
+}
+
+impl Maxima {
+    /// Errors: `user.max.overrides` is malformed.
+    pub fn of(config: &BrokerConfig) -> Result<Self, ConfigError> {
+        let value = |limit: &Limit| usize::try_from(limit.value_in(config)).unwrap_or(usize::MAX);
+        let overrides = parse_overrides(&config.user_max_overrides)?;
+        Ok(Self { defaults: Limit::ALL.iter().map(value).collect(), overrides })
+    }
+
+    /// Values that nobody reaches.
+    pub fn unlimited() -> Self {
+        Self { defaults: vec![usize::MAX; Limit::ALL.len()], overrides: BTreeMap::new() }
+    }
+
+    /// The same values, but for one limit.
+    #[must_use]
+    pub fn with(mut self, limit: Limit, max: usize) -> Self {
+        self.defaults[limit as usize] = max;
+        self
+    }
+
+    /// The value of a limit for a user.
+    pub fn get(&self, limit: Limit, user: &str) -> usize {
+        let own = self.overrides.get(user).and_then(|own| own.get(&limit));
+        own.copied().unwrap_or(self.defaults[limit as usize])
+    }
+}
+
+/// Reads `USER:KEY=VALUE;…` from the right, since the name of a certificate has `=` and may have `:`.
+fn parse_overrides(text: &str) -> Result<BTreeMap<String, BTreeMap<Limit, usize>>, ConfigError> {
+    let short = |limit: &Limit| limit.setting().strip_prefix(USER_PREFIX);
+    let mut overrides: BTreeMap<String, BTreeMap<Limit, usize>> = BTreeMap::new();
+    for entry in text.split(';').map(str::trim).filter(|entry| !entry.is_empty()) {
+        let parsed = entry.rsplit_once('=').and_then(|(rest, value)| {
+            let (user, key) = rest.rsplit_once(':')?;
+            let limit = Limit::ALL.iter().find(|limit| short(limit) == Some(key))?;
+            let user = user.strip_prefix("User:").unwrap_or(user);
+            Some((user, *limit, value.parse().ok()?)).filter(|_| !user.is_empty())
+        });
+        let Some((user, limit, value)) = parsed else {
+            let keys: Vec<_> = Limit::ALL.iter().filter_map(short).collect();
+            let rule = format!("expected USER:KEY=NUMBER with one of the keys {}", keys.join(", "));
+            return Err(ConfigError::Value { name: OVERRIDES, value: entry.to_owned(), rule });
+        };
+        overrides.entry(user.to_owned()).or_default().insert(limit, value);
+    }
+    Ok(overrides)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::broker::broker_key;
+
+    #[test]
+    fn every_limit_has_a_key() {
+        for limit in Limit::ALL {
+            assert!(broker_key(limit.setting()).is_some(), "{limit:?}");
+        }
+    }
+
+    #[test]
+    fn override_applies_to_its_user_and_limit_only() {
+        let text = "shop:connections=7; User:CN=a:b,O=c:group.bytes=0;";
+        let overrides = parse_overrides(text).unwrap();
+        let maxima = Maxima { overrides, ..Maxima::unlimited().with(Limit::Connections, 3) };
+        assert_eq!(maxima.get(Limit::Connections, "shop"), 7);
+        assert_eq!(maxima.get(Limit::Connections, "CN=a:b,O=c"), 3);
+        assert_eq!(maxima.get(Limit::GroupBytes, "CN=a:b,O=c"), 0);
+        assert_eq!(maxima.get(Limit::GroupBytes, "shop"), usize::MAX);
+        for bad in ["shop", "groups=1", ":groups=1", "a:groups=-1", "a:max.partitions=1"] {
+            assert!(parse_overrides(bad).is_err(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,303 @@
+//! What each user holds on this node, and the refusals of what would exceed a [`Limit`].
+//!
+//! Whatever a user holds, such as a connection or a group, owns a [`Charge`], which is released when it is
+//! dropped. So no path can forget to release it, and nothing here is persistent: a coordinator that takes
+//! over makes new charges from its records.
+//!
+//! Only growth is refused. A user can be above a limit after it was lowered, or after a failover, and keeps
+//! what it has.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, RwLock};
+
+pub use crate::config::maxima::{Limit, Maxima, OVERRIDES, USER_PREFIX};
+use crate::live_config::LiveConfig;
+
+/// The time between two log lines about the same user and limit.
+const LOG_INTERVAL: Duration = Duration::from_mins(1);
+/// How long refusals are reported after the last one.
+const RECENT: Duration = Duration::from_mins(2);
+/// The most pairs of a user and a limit whose refusals are remembered and logged. All are counted.
+const REFUSED_MAX: usize = 1_000;
+
+type Key = (Limit, Arc<str>);
+
+/// The limits of a node, and the usage of each user.
+#[derive(Debug)]
+pub struct UserLimits {
+    maxima: RwLock<Maxima>,
+    accounts: Mutex<BTreeMap<Key, Weak<Account>>>,
+    refusals: Mutex<Refusals>,
+}
+
+/// The sum of the charges of one user for one limit. It exists as long as any of them does.
+struct Account {
+    limits: Arc<UserLimits>,
+    key: Key,
+    used: AtomicUsize,
+}
+
+/// A part of a user's usage.
+pub struct Charge {
+    account: Arc<Account>,
+    amount: usize,
+}
+
+/// Why a request is refused.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Exceeded {
+    pub limit: Limit,
+    pub user: String,
+    /// The usage with the request.
+    pub wanted: usize,
+    pub max: usize,
+}
+
+/// How much of a limit a user has.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Usage {
+    pub limit: Limit,
+    pub user: Arc<str>,
+    pub used: usize,
+}
+
+#[derive(Debug, Default)]
+struct Refusals {
+    totals: BTreeMap<Limit, u64>,
+    recent: BTreeMap<(Limit, String), Refused>,
+}
+
+#[derive(Debug)]
+struct Refused {
+    last: Exceeded,
+    times: u64,
+    at: Instant,
+    logged_at: Option<Instant>,
+}
+
+impl fmt::Display for Exceeded {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { limit, user, wanted, max } = self;
+        let (unit, setting) = (limit.unit(), limit.setting());
+        if setting.starts_with(USER_PREFIX) || *limit == Limit::FetchSessions {
+            write!(f, "user {user} would have {wanted} {unit}, and ")?;
+        } else {
+            write!(f, "user {user} would make it {wanted} {unit}, and ")?;
+        }
+        match limit {
+            Limit::FetchSessions => write!(f, "its share of {setting}={max} is used up"),
+            Limit::ListenerConnections => {
+                write!(f, "{setting} and `ulimit -Hn` leave {max} for it")
+            }
+            _ => write!(f, "{setting} allows {max}"),
+        }
+    }
+}
+
+impl std::error::Error for Exceeded {}
+
+impl Default for UserLimits {
+    /// Counts, but refuses nothing.
+    fn default() -> Self {
+        Self::new(Maxima::unlimited())
+    }
+}
+
+impl UserLimits {
+    pub fn new(maxima: Maxima) -> Self {
+        Self { maxima: RwLock::new(maxima), accounts: Mutex::default(), refusals: Mutex::default() }
+    }
+
+    /// Limits that change with the configuration.
+    pub fn following(config: &LiveConfig) -> Arc<Self> {
+        let limits = Arc::new(Self::default());
+        let changed = Arc::clone(&limits);
+        config.subscribe(move |config| {
+            changed.configure(Maxima::of(config).expect("it was checked with the other keys"));
+        });
+        limits
+    }
+
+    pub fn configure(&self, maxima: Maxima) {
+        *self.maxima.write() = maxima;
+    }
+
+    /// The value of a limit for a user.
+    pub fn max(&self, limit: Limit, user: &str) -> usize {
+        self.maxima.read().get(limit, user)
+    }
+
+    /// Checks a usage that the caller has counted itself. A refusal is [noted](Self::refuse).
+    pub fn check(&self, limit: Limit, user: &str, wanted: usize) -> Result<(), Exceeded> {
+        let max = self.max(limit, user);
+        if wanted <= max {
+            return Ok(());
+        }
+        Err(self.refuse(Exceeded { limit, user: user.to_owned(), wanted, max }))
+    }
+
+    /// A new charge of 0.
+    pub fn charge(self: &Arc<Self>, limit: Limit, user: &str) -> Charge {
+        let key = (limit, Arc::from(user));
+        let mut accounts = self.accounts.lock();
+        let account = accounts.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let (limits, used) = (Arc::clone(self), AtomicUsize::new(0));
+            let account = Arc::new(Account { limits, key: key.clone(), used });
+            accounts.insert(key, Arc::downgrade(&account));
+            account
+        });
+        Charge { account, amount: 0 }
+    }
+
+    /// Counts a refusal and remembers it for the findings. Logs one a minute for each user and limit.
+    pub fn refuse(&self, exceeded: Exceeded) -> Exceeded {
+        let (now, key) = (Instant::now(), (exceeded.limit, exceeded.user.clone()));
+        let mut refusals = self.refusals.lock();
+        *refusals.totals.entry(exceeded.limit).or_default() += 1;
+        if refusals.recent.get(&key).is_none_or(|known| now - known.at >= RECENT) {
+            refusals.recent.retain(|_, refused| now - refused.at < RECENT);
+            if refusals.recent.len() >= REFUSED_MAX {
+                return exceeded;
+            }
+        }
+        let new = || Refused { last: exceeded.clone(), times: 0, at: now, logged_at: None };
+        let refused = refusals.recent.entry(key).or_insert_with(new);
+        (refused.last.wanted, refused.last.max) = (exceeded.wanted, exceeded.max);
+        (refused.times, refused.at) = (refused.times + 1, now);
+        if refused.logged_at.is_none_or(|logged_at| now - logged_at >= LOG_INTERVAL) {
+            refused.logged_at = Some(now);
+            // Not a warning: the log limits those by call site, so one user could hide the others.
+            tracing::info!(times = refused.times, reason = %exceeded, "limit reached");
+        }
+        exceeded
+    }
+
+    /// The usage of all users that have charges, by limit and user.
+    pub fn usage(&self) -> Vec<Usage> {
+        // An account takes the lock when it is dropped.
+        let accounts: Vec<_> = self.accounts.lock().values().filter_map(Weak::upgrade).collect();
+        let usage = accounts.iter().map(|account| Usage {
+            limit: account.key.0,
+            user: account.key.1.clone(),
+            used: account.used.load(Ordering::Relaxed),
+        });
+        usage.filter(|usage| usage.used > 0).collect()
+    }
+
+    /// The last refusal of each user and limit within two minutes, and how many there were in a row.
+    pub fn recent_refusals(&self) -> Vec<(Exceeded, u64)> {
+        let refusals = self.refusals.lock();
+        let recent = refusals.recent.values().filter(|refused| refused.at.elapsed() < RECENT);
+        recent.map(|refused| (refused.last.clone(), refused.times)).collect()
+    }
+
+    /// The number of refusals since the start.
+    pub fn refusal_count(&self, limit: Limit) -> u64 {
+        self.refusals.lock().totals.get(&limit).copied().unwrap_or(0)
+    }
+}
+
+impl Charge {
+    /// How much more the user may have.
+    pub fn room(&self) -> usize {
+        let Account { limits, key: (limit, user), used } = &*self.account;
+        limits.max(*limit, user).saturating_sub(used.load(Ordering::Relaxed))
+    }
+
+    pub fn user(&self) -> &str {
+        &self.account.key.1
+    }
+
+    pub fn amount(&self) -> usize {
+        self.amount
+    }
+
+    /// Checks that the user may have `more`, without charging it. Requests on other threads can pass the
+    /// check at the same time, so the usage may exceed the limit by one request per thread.
+    pub fn check(&self, more: usize) -> Result<(), Exceeded> {
+        if more == 0 {
+            return Ok(());
+        }
+        let Account { limits, key: (limit, user), used } = &*self.account;
+        limits.check(*limit, user, used.load(Ordering::Relaxed).saturating_add(more))
+    }
+
+    /// Changes the amount, whatever the limit is.
+    pub fn set(&mut self, amount: usize) {
+        if amount != self.amount {
+            // Wraps around for a smaller amount.
+            self.account.used.fetch_add(amount.wrapping_sub(self.amount), Ordering::Relaxed);
+            self.amount = amount;
+        }
+    }
+
+    /// Changes the amount, unless it grows beyond the limit.
+    pub fn try_set(&mut self, amount: usize) -> Result<(), Exceeded> {
+        self.check(amount.saturating_sub(self.amount))?;
+        self.set(amount);
+        Ok(())
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+impl Drop for Account {
+    fn drop(&mut self) {
+        let mut accounts = self.limits.accounts.lock();
+        // A new account may have replaced this one already.
+        if accounts.get(&self.key).is_some_and(|account| account.strong_count() == 0) {
+            accounts.remove(&self.key);
+        }
+    }
+}
+
+impl fmt::Debug for Charge {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Charge").field(&self.account.key).field(&self.amount).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn charges_of_a_user_add_up_and_are_released_when_dropped() {
+        let limits = Arc::new(UserLimits::new(Maxima::unlimited().with(Limit::Groups, 5)));
+        let charge = |user| limits.charge(Limit::Groups, user);
+        let (mut first, mut second, mut other) = (charge("a"), charge("a"), charge("b"));
+        first.try_set(3).unwrap();
+        other.try_set(5).unwrap();
+        let refused = second.try_set(3).unwrap_err();
+        let text = "user a would have 6 groups, and user.max.groups allows 5";
+        assert_eq!(refused.to_string(), text);
+        assert_eq!(limits.recent_refusals(), [(refused, 1)]);
+        second.try_set(2).unwrap();
+
+        limits.configure(Maxima::unlimited().with(Limit::Groups, 1));
+        first.try_set(2).expect("only growth is refused");
+        drop((first, other));
+        assert_eq!(limits.usage(), [Usage { limit: Limit::Groups, user: "a".into(), used: 2 }]);
+        drop(second);
+        assert!(limits.accounts.lock().is_empty());
+    }
+
+    #[test]
+    fn refusals_of_many_users_are_all_counted_but_not_all_kept() {
+        let limits = UserLimits::new(Maxima::unlimited().with(Limit::Groups, 0));
+        for user in 0..2 * REFUSED_MAX {
+            limits.check(Limit::Groups, &user.to_string(), 1).unwrap_err();
+        }
+        assert_eq!(limits.recent_refusals().len(), REFUSED_MAX);
+        assert_eq!(limits.refusal_count(Limit::Groups), 2 * REFUSED_MAX as u64);
+    }
+}

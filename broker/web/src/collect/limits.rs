@@ -1,0 +1,83 @@
+//! The usage and the refusals of the limits per user, for findings and metrics.
+
+use std::cmp::Reverse;
+use std::fmt;
+use std::sync::Weak;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use vltava_findings::limits::LimitStats;
+use vltava_metadata::limits::{Exceeded, Limit, Usage};
+use vltava_node::Node;
+
+/// A user is near a limit with this part of it.
+const NEAR: f64 = 0.8;
+/// The most pairs of a user and a limit in the statistics, and in the metrics.
+const LISTED_MAX: usize = 100;
+
+/// The highest usages, each with its part of the limit.
+fn usage(node: &Node) -> Vec<(Usage, f64)> {
+    let image = node.follower.image();
+    let all = node.limits.usage().into_iter().chain(image.usage()).filter(|it| it.used > 0);
+    let with_part = |usage: Usage| {
+        let part = usage.used as f64 / node.limits.max(usage.limit, &usage.user).max(1) as f64;
+        (usage, part)
+    };
+    let mut all: Vec<_> = all.map(with_part).collect();
+    all.sort_by(|a, b| b.1.total_cmp(&a.1));
+    all.truncate(LISTED_MAX);
+    all
+}
+
+/// The users whose requests were refused, and those that are near a limit.
+pub(super) fn stats(node: &Node) -> Vec<LimitStats> {
+    let stats = |limit: Limit, user: &str, amount: usize, max: usize, refusals| LimitStats {
+        user: user.to_owned(),
+        setting: limit.setting().to_owned(),
+        unit: limit.unit().to_owned(),
+        amount: amount as u64,
+        max: max as u64,
+        refusals,
+    };
+    let mut refused = node.limits.recent_refusals();
+    // A consumer without a fetch session only sends larger requests.
+    refused.retain(|(exceeded, _)| exceeded.limit != Limit::FetchSessions);
+    refused.sort_by_key(|(_, times)| Reverse(*times));
+    let refused = refused.iter().map(|(Exceeded { limit, user, wanted, max }, times)| {
+        stats(*limit, user, *wanted, *max, *times)
+    });
+    let near = usage(node).into_iter().filter(|(_, part)| *part >= NEAR);
+    let near = near.map(|(Usage { limit, user, used }, _)| {
+        stats(limit, &user, used, node.limits.max(limit, &user), 0)
+    });
+    refused.chain(near).take(LISTED_MAX).collect()
+}
+
+/// Collects the metrics at each scrape.
+#[derive(Debug)]
+pub(super) struct LimitMetrics(pub(super) Weak<Node>);
+
+impl Collector for LimitMetrics {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let Some(node) = self.0.upgrade() else { return Ok(()) };
+        let help = "Requests and connections that a limit has refused";
+        let mut family =
+            encoder.encode_descriptor("limit_refusals", help, None, MetricType::Counter)?;
+        for limit in Limit::ALL {
+            let labels = [("setting", limit.setting())];
+            ConstCounter::new(node.limits.refusal_count(*limit))
+                .encode(family.encode_family(&labels)?)?;
+        }
+        let help = "The part of a limit that a user has, for the 100 highest";
+        let mut family =
+            encoder.encode_descriptor("user_limit_ratio", help, None, MetricType::Gauge)?;
+        for (usage, part) in usage(&node) {
+            let labels = [("user", &*usage.user), ("setting", usage.limit.setting())];
+            ConstGauge::new(part).encode(family.encode_family(&labels)?)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,302 @@
+//! A hostile tenant takes all that it can get of everything, while another one writes 1,000 records a second.
+//!
+//! By default the limits are low, and the test ends once each has been reached. Two variables turn it into a
+//! measurement with the default limits, which also checks the other tenant's rate and the node's memory:
+//!
+//! | variable | meaning |
+//! | --- | --- |
+//! | `VLTAVA_TENANT_SECONDS` | how long the attack lasts |
+//! | `VLTAVA_TENANT_BROKER` | the absolute path of the binary, such as a release build |
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use kafka_protocol::messages::FindCoordinatorRequest;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use vltava_tests::harness::{
+    Broker, BrokerOptions, RawBatch, RawClient, Tested, eventually, http, now_ms, requests,
+};
+
+use self::attacks::{ATTACKS, Attack, Tenant};
+use super::rights::{ALL, GROUP, Rules, TOPIC, TRANSACTIONAL_ID};
+use super::{connect_as, new_user, set_config, text};
+use crate::suite::BINARY;
+
+mod attacks;
+
+const RECORDS_PER_S: u32 = 1_000;
+const GROWTH_BYTES_MAX: u64 = 512 << 20;
+/// The pause of an attack after a refusal. How often a user may ask is a matter of quotas, not of limits.
+const PAUSE: Duration = Duration::from_millis(100);
+/// How long the short test waits until every limit is reached.
+const DEADLINE: Duration = Duration::from_mins(2);
+/// `ConfigResource.Type`.
+const BROKER: i8 = 4;
+
+const LOW_LIMITS: [(&str, &str); 7] = [
+    ("group.share.max.share.sessions", "30"),
+    ("max.incremental.fetch.session.cache.slots", "20"),
+    ("user.max.config.bytes", "20000"),
+    ("user.max.group.bytes", "200000"),
+    ("user.max.partitions", "30"),
+    ("user.max.share.sessions", "20"),
+    ("user.max.transactional.ids", "20"),
+];
+
+pub(super) fn hostile() -> Tested {
+    let seconds = std::env::var("VLTAVA_TENANT_SECONDS").ok().map(|it| it.parse()).transpose()?;
+    let duration = seconds.map(Duration::from_secs);
+    let mut broker = start(duration.is_some())?;
+    let (hostile, honest) = (new_tenant(&broker)?, new_tenant(&broker)?);
+    let alone = duration.map_or(Duration::from_millis(200), |it| it / 10);
+    let end = Instant::now() + alone;
+    println!("alone: {}", write_steadily(&broker, &honest, || Instant::now() >= end)?);
+
+    broker.take_peak_bytes()?;
+    let before = broker.resident_bytes()?.unwrap_or(0);
+    let attacked = attack(&broker, &hostile, &honest, duration)?;
+    let growth = broker.take_peak_bytes()?.unwrap_or(0).saturating_sub(before);
+    println!("under attack: {attacked}\nthe node's memory grew by at most {} MiB", growth >> 20);
+    assert!(growth <= GROWTH_BYTES_MAX);
+    if duration.is_some() {
+        assert!(attacked.per_s() >= 0.99 * f64::from(RECORDS_PER_S));
+        return Ok(());
+    }
+    check_reports(&broker, &hostile.user)?;
+    broker.kill9()?;
+    broker.restart()?;
+    check_after_restart(&broker, &hostile)
+}
+
+fn start(has_default_limits: bool) -> Tested<Broker> {
+    let binary = std::env::var("VLTAVA_TENANT_BROKER").unwrap_or_else(|_| BINARY.to_owned());
+    let mut options =
+        BrokerOptions::new(&binary).secured().set("group.initial.rebalance.delay.ms", "0");
+    if has_default_limits {
+        // Each idle login is a file in this process, too.
+        let files = getrlimit(Resource::Nofile);
+        setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })?;
+    } else {
+        options = options.after_shell("ulimit -n 1024").set("offsets.topic.num.partitions", "3");
+        options = options.set("transaction.state.log.num.partitions", "3");
+        options = LOW_LIMITS.iter().fold(options, |options, (key, value)| options.set(key, value));
+    }
+    let broker = Broker::start(options)?;
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    for key_type in [0, 1] {
+        let find = FindCoordinatorRequest::default().with_key(text("k")).with_key_type(key_type);
+        eventually("there is a coordinator", || Ok(client.call(1, &find)?.error_code == 0))?;
+    }
+    Ok(broker)
+}
+
+/// A user with a topic, and all rights to topics, groups and transactional ids.
+fn new_tenant(broker: &Broker) -> Tested<Tenant> {
+    let user = new_user(broker)?;
+    let mut rules = Rules::of(broker, &user)?;
+    for resource in [TOPIC, GROUP, TRANSACTIONAL_ID] {
+        rules.allow(resource, ALL)?;
+    }
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    let topic = requests::create_topic(&mut client, "tenant", 1, &[])?;
+    Ok(Tenant { topic_id: requests::topic_id(&mut client, &topic)?, topic, user })
+}
+
+/// Runs all attacks at once: for `duration`, or until each was refused. Returns what the honest tenant wrote.
+fn attack(
+    broker: &Broker,
+    hostile: &Tenant,
+    honest: &Tenant,
+    duration: Option<Duration>,
+) -> Tested<Written> {
+    let clients = ATTACKS.iter().map(|_| connect_as(broker, &hostile.user));
+    let clients = clients.collect::<Tested<Vec<_>>>()?;
+    let refused: Vec<_> = (0..=ATTACKS.len()).map(|_| AtomicBool::new(false)).collect();
+    let is_over = AtomicBool::new(false);
+    let (begun, has_ended) = (Instant::now(), || is_over.load(Ordering::Relaxed));
+    thread::scope(|scope| {
+        let writer = scope.spawn(|| write_steadily(broker, honest, has_ended));
+        let mut threads = vec![scope.spawn(|| {
+            log_in_idly(broker, &hostile.user, &refused[ATTACKS.len()], has_ended);
+            Ok(())
+        })];
+        for (at, (attack, mut client)) in ATTACKS.iter().zip(clients).enumerate() {
+            let refused = &refused;
+            threads.push(scope.spawn(move || {
+                // Share sessions need members, for which the other attacks would leave no room.
+                eventually("the first attack is refused", || {
+                    Ok(at == 0 || refused[0].load(Ordering::Relaxed) || has_ended())
+                })?;
+                repeat(attack, &mut client, hostile, &refused[at], has_ended)
+            }));
+        }
+        let watch = || -> Tested {
+            let mut slowest = Duration::ZERO;
+            let is_each_refused = || refused.iter().all(|it| it.load(Ordering::Relaxed));
+            while duration.map_or(!is_each_refused(), |duration| begun.elapsed() < duration) {
+                let is_late = duration.is_none() && begun.elapsed() > DEADLINE;
+                if is_late || threads.iter().any(thread::ScopedJoinHandle::is_finished) {
+                    return Err(format!("not every attack was refused: {refused:?}").into());
+                }
+                slowest = slowest.max(log_in_as_administrator(broker)?);
+                thread::sleep(PAUSE);
+            }
+            slowest = slowest.max(log_in_as_administrator(broker)?);
+            println!(
+                "the administrator always logged in and got /health, in at most {slowest:.1?}"
+            );
+            let mut client = connect_as(broker, &honest.user)?;
+            for attack in ATTACKS.iter().filter(|attack| attack.is_ordinary) {
+                assert_eq!(attack.answer(&mut client, honest, 0)?, 0, "{}", attack.name);
+            }
+            Ok(())
+        };
+        let watched = std::panic::catch_unwind(std::panic::AssertUnwindSafe(watch));
+        is_over.store(true, Ordering::Relaxed);
+        for thread in threads {
+            thread.join().map_err(|_| "an attack has panicked")??;
+        }
+        watched.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        writer.join().map_err(|_| "the writer has panicked")?
+    })
+}
+
+fn repeat(
+    attack: &Attack,
+    client: &mut RawClient,
+    tenant: &Tenant,
+    is_refused: &AtomicBool,
+    has_ended: impl Fn() -> bool,
+) -> Tested {
+    let (mut granted, mut refusals) = (0, 0);
+    while !has_ended() {
+        match attack.answer(client, tenant, granted + refusals)? {
+            0 => granted += 1,
+            code if code == attack.refusal => {
+                refusals += 1;
+                is_refused.store(true, Ordering::Relaxed);
+                thread::sleep(PAUSE * attack.pauses);
+            }
+            code => return Err(format!("{}: error {code}", attack.name).into()),
+        }
+    }
+    println!("{}: {granted} granted, {refusals} refused", attack.name);
+    Ok(())
+}
+
+/// Opens connections that log in and send nothing.
+fn log_in_idly(broker: &Broker, user: &str, is_refused: &AtomicBool, has_ended: impl Fn() -> bool) {
+    let mut connections = Vec::new();
+    while !has_ended() {
+        if let Ok(connection) = connect_as(broker, user) {
+            connections.push(connection);
+        } else {
+            is_refused.store(true, Ordering::Relaxed);
+            thread::sleep(PAUSE);
+        }
+    }
+    println!("idle logins: {} granted", connections.len());
+}
+
+/// Logs in on the listener of the tenants, and asks for `/health`. Returns how long that took.
+fn log_in_as_administrator(broker: &Broker) -> Tested<Duration> {
+    let settings = std::fs::read_to_string(broker.client_settings())?;
+    let password = settings.split("password=\"").nth(1).and_then(|rest| rest.split('"').next());
+    let begun = Instant::now();
+    let mut client = RawClient::connect(broker.listener("SASL_PLAINTEXT")?)?;
+    client.log_in("admin", password.ok_or("no password in the settings")?)?;
+    client.call(12, &requests::metadata_request(&[]))?;
+    let health = http::request(broker.admin(), "GET /health", &[], "")?;
+    // While new partitions have no leader yet, the answer is 503.
+    assert!([200, 503].contains(&health.status), "{health:?}");
+    Ok(begun.elapsed())
+}
+
+/// The time from when each record was due until its acknowledgement, sorted.
+struct Written {
+    latencies: Vec<Duration>,
+    took: Duration,
+}
+
+impl Written {
+    fn per_s(&self) -> f64 {
+        self.latencies.len() as f64 / self.took.as_secs_f64()
+    }
+}
+
+impl std::fmt::Display for Written {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let at = |percent: usize| self.latencies[(self.latencies.len() - 1) * percent / 100];
+        let (per_s, p50, p99, max) = (self.per_s(), at(50), at(99), at(100));
+        write!(f, "{per_s:.0} records/s, p50 {p50:.1?}, p99 {p99:.1?}, max {max:.1?}")
+    }
+}
+
+/// Writes records on a fixed schedule. Each request has those that are due, so a delay counts for all of them.
+fn write_steadily(
+    broker: &Broker,
+    tenant: &Tenant,
+    has_ended: impl Fn() -> bool,
+) -> Tested<Written> {
+    let mut client = connect_as(broker, &tenant.user)?;
+    let (begun, mut latencies) = (Instant::now(), Vec::new());
+    let due = |record: usize| begun + Duration::from_secs(record as u64) / RECORDS_PER_S;
+    while latencies.is_empty() || !has_ended() {
+        let first = latencies.len();
+        thread::sleep(due(first).saturating_duration_since(Instant::now()));
+        let now = Instant::now();
+        let count = (first..first + 500).take_while(|record| due(*record) <= now).count();
+        let batch = RawBatch::of(count as i32, now_ms()).encode();
+        assert_eq!(requests::produce(&mut client, &tenant.topic, batch)?.error_code, 0);
+        latencies.extend((first..first + count).map(|record| due(record).elapsed()));
+    }
+    let took = begun.elapsed();
+    latencies.sort_unstable();
+    Ok(Written { latencies, took })
+}
+
+/// Each limit that was reached is in the log and in the metrics, and the user has a finding.
+fn check_reports(broker: &Broker, user: &str) -> Tested {
+    let metrics = http::request(broker.admin(), "GET /metrics", &[], "")?.body;
+    let settings = ATTACKS.iter().filter_map(|attack| attack.setting).chain(["max.connections"]);
+    for setting in settings {
+        let series = format!("vltava_limit_refusals_total{{setting=\"{setting}\"}} ");
+        let count = metrics.lines().find_map(|line| line.strip_prefix(&series));
+        assert!(count.is_some_and(|count| count != "0"), "{series}{count:?}");
+        let names_it = |line: &str| line.contains(user) && line.contains(&format!(" {setting}"));
+        eventually(setting, || Ok(broker.stderr()?.lines().any(names_it)))?;
+    }
+    let ratio = format!("user_limit_ratio{{user=\"{user}\",setting=\"user.max.partitions\"}} 1");
+    assert!(metrics.contains(&ratio), "{ratio}");
+    eventually("the user has a finding", || {
+        let overview = http::request(broker.admin(), "GET /console/api/overview", &[], "")?;
+        Ok(overview.body.contains(&format!("The user {user} has reached ")))
+    })
+}
+
+/// What is stored still counts, until the user gets higher limits.
+fn check_after_restart(broker: &Broker, tenant: &Tenant) -> Tested {
+    let (mut client, user) = (connect_as(broker, &tenant.user)?, &tenant.user);
+    let stored = ["user.max.config.bytes", "user.max.partitions", "user.max.transactional.ids"];
+    let attacks = ATTACKS.iter().filter(|it| it.setting.is_some_and(|it| stored.contains(&it)));
+    eventually("all coordinators have loaded", || {
+        let metrics = http::request(broker.admin(), "GET /metrics", &[], "")?.body;
+        let ratio = |setting| format!("ratio{{user=\"{user}\",setting=\"{setting}\"}} ");
+        let has_ids = metrics.contains(&format!("{}1", ratio("user.max.transactional.ids")));
+        Ok(has_ids && metrics.contains(&ratio("user.max.group.bytes")))
+    })?;
+    for attack in attacks.clone() {
+        assert_eq!(attack.answer(&mut client, tenant, 1 << 30)?, attack.refusal, "{}", attack.name);
+    }
+    let overrides = stored.map(|key| format!("{user}:{}=100000", &key["user.max.".len()..]));
+    let mut administrator = RawClient::connect(broker.bootstrap())?;
+    let mut set =
+        |value: &str| set_config(&mut administrator, (BROKER, ""), "user.max.overrides", value);
+    assert_ne!(set("nonsense")?, 0);
+    assert_eq!(set(&overrides.join(";"))?, 0);
+    for attack in attacks {
+        assert_eq!(attack.answer(&mut client, tenant, 1 << 30)?, 0, "{}", attack.name);
+    }
+    Ok(())
+}
