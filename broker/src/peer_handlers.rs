@@ -23,6 +23,7 @@ use vltava_node::access::find_offset::FindOffset;
 use vltava_node::access::read::ReadRecords;
 use vltava_node::access::share::ShareRecords;
 use vltava_node::access::transaction::VerifyTransaction;
+use vltava_node::audit::topic::AppendAudit;
 use vltava_node::coordinator::hanging::CheckTransactions;
 use vltava_node::coordinator::markers::WriteMarkers;
 use vltava_node::partitions::Partitions;
@@ -51,6 +52,7 @@ use vltava_web::admin::PipelineRequest;
 use vltava_web::collect::{Collector, queries};
 use vltava_web::console::{OutputQuery, RecordQuery, Search};
 
+mod append_audit;
 mod append_metadata;
 mod check_transactions;
 mod commit_pipeline_offsets;
@@ -163,6 +165,7 @@ static HANDLERS: &[Handler] = &[
     handler!(pipeline_request, PipelineRequest),
     handler!(statement_request, StatementRequest),
     handler!(registry_request, RegistryRequest).up_to(METADATA_BYTES_MAX),
+    handler!(append_audit, AppendAudit).up_to(LIST_BYTES_MAX),
 ];
 
 /// Provides this node's services to other nodes.

@@ -33,6 +33,8 @@ use vltava_metadata::limits::UserLimits;
 use vltava_metadata::live_config::LiveConfig;
 use vltava_metadata::security::Policy;
 use vltava_node::access::validation::Validator;
+use vltava_node::audit::Audit;
+use vltava_node::background::audit::{self, AuditWriter};
 use vltava_node::background::cleaner::Cleaner;
 use vltava_node::background::leader_balance;
 use vltava_node::background::registry::RegistryKeeper;
@@ -52,6 +54,7 @@ use vltava_node::peers::listener::PeerListener;
 use vltava_node::peers::tls::NodeTlsError;
 use vltava_node::pipelines::Pipelines;
 use vltava_node::registry::RegistryRuntime;
+use vltava_node::security::guesses::Guesses;
 use vltava_node::security::issued::IssueError;
 use vltava_node::security::oauth::IdentityProvider;
 use vltava_node::security::tls::TlsError;
@@ -324,6 +327,8 @@ async fn start_node(
         workers,
         validator: Validator::default(),
         quotas: Arc::new(ClientQuotas::new(&config)),
+        audit: Audit::new(&config, clock.clone(), metrics.audit.clone()),
+        guesses: Guesses::of(&config),
         policy,
         identity_provider: IdentityProvider::start(&config).map_err(StartError::Tokens)?,
         issued,
@@ -361,7 +366,8 @@ async fn start_node(
 }
 
 /// The background tasks of a node. Dropping this stops them.
-type BackgroundTasks = (Housekeeper, Scrubber, Cleaner, Alerts, StatementTasks, RegistryKeeper);
+type BackgroundTasks =
+    (Housekeeper, Scrubber, Cleaner, Alerts, StatementTasks, RegistryKeeper, AuditWriter);
 
 fn start_background_tasks(node: &Arc<Node>, collector: &Collector) -> BackgroundTasks {
     throttle(node);
@@ -372,6 +378,7 @@ fn start_background_tasks(node: &Arc<Node>, collector: &Collector) -> Background
         Alerts::start(collector),
         StatementTasks::start(node),
         RegistryKeeper::start(node),
+        AuditWriter::start(node),
     )
 }
 
@@ -597,6 +604,7 @@ impl RunningNode {
             admin.shutdown_within(Duration::ZERO).await;
         }
         end_threads(stream_threads).await;
+        audit::flush(&node).await;
         drop((background, following, registering));
         node.transactions.shutdown().await;
         node.groups.shutdown().await;

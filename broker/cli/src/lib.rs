@@ -7,6 +7,7 @@
 
 pub mod acl;
 pub mod admin;
+pub mod audit;
 pub mod cluster;
 pub mod completion;
 pub mod config;
@@ -125,6 +126,8 @@ enum Command {
     /// Change the secret and the certificate authority of a cluster, and issue client certificates.
     #[command(subcommand)]
     Security(security::SecurityCommand),
+    /// Show who has changed what, logged in, and used which data.
+    Audit(audit::AuditArgs),
     /// Check whether a broker is healthy.
     Health(health::HealthArgs),
     /// Inspect and repair the log files of a data directory.
@@ -313,6 +316,7 @@ pub fn main_with(test: serve::TestSetup) -> ExitCode {
         Command::User(command) => run(user::run(command)),
         Command::Acl(command) => run(acl::run(command)),
         Command::Security(command) => run(security::run(command)),
+        Command::Audit(args) => run(audit::run(args)),
         Command::Health(args) => run(health::run(args)),
         Command::Settings(args) => settings::run(&args),
         Command::Log(command) => log::run(&command),

@@ -8,6 +8,7 @@
 //! reports the same. `vltava-web` collects the statistics.
 
 pub mod action;
+pub mod audit;
 pub mod group_report;
 pub mod health;
 pub mod limits;

@@ -20,6 +20,7 @@ use crate::stats::{
 };
 use crate::text::{duration, list, name, plural, printable};
 
+mod audit;
 mod clients;
 mod disks;
 mod groups;
@@ -174,6 +175,7 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
         found.extend(disks::filling(node.node, &node.disk, commands));
         found.extend(space::blocked(node));
         found.extend(tokens::outage(node));
+        found.extend(audit::incomplete(node, commands));
         found.extend(node.uneven.iter().map(|topic| uneven(topic, commands)));
         found.extend(node.transactions.iter().map(|it| transaction(it, commands)));
         let groups = node.groups.iter().filter(|group| group.kind != GroupKind::Pipeline);

@@ -9,6 +9,7 @@ use std::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
 
+use crate::audit::AuditStats;
 use crate::health::HealthProblem;
 use crate::limits::LimitStats;
 use crate::quotas::ThrottledClient;
@@ -65,6 +66,7 @@ pub struct NodeStats {
     /// Its calls to workers, by name.
     pub workers: Vec<WorkerCalls>,
     pub schemas: SchemaStats,
+    pub audit: AuditStats,
     pub provider_outage: Option<ProviderOutage>,
 }
 

@@ -24,6 +24,10 @@ use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId}
 use vltava_replication::leaders::Leader;
 use vltava_storage::log::Durability;
 
+pub use self::actions::Action;
+pub use self::changes::Change;
+use self::changes::Trail;
+pub use self::logins::PasswordTurn;
 pub use self::metadata::Metadata;
 use crate::Node;
 use crate::clock::Clock;
@@ -36,8 +40,10 @@ use crate::pipelines::moves_running_task;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::metrics::clients::{ClientTraffic, RefusedRecords};
 
+mod actions;
 mod admin;
 pub mod append;
+mod changes;
 pub mod dead_letters;
 pub mod find_offset;
 pub mod lag;
@@ -70,6 +76,8 @@ pub struct Access {
     advertised: Option<Arc<HostPort>>,
     /// The listener that the client uses, if the nodes have several.
     listener: Option<Arc<str>>,
+    /// Where the checks of a [`Change`] are noted.
+    trail: Option<Arc<Trail>>,
 }
 
 /// A topic on which the caller may perform the operation that it named. The topic need not exist.
@@ -112,7 +120,7 @@ pub struct Endpoint {
 
 impl Access {
     pub fn new(node: Arc<Node>, caller: Caller) -> Self {
-        Self { node, caller, advertised: None, listener: None }
+        Self { node, caller, advertised: None, listener: None, trail: None }
     }
 
     /// The same access, for a client that reaches this node at `address`,
@@ -125,7 +133,7 @@ impl Access {
     /// The same access for another caller, for example after a login.
     #[must_use]
     pub fn acting_as(&self, caller: Caller) -> Self {
-        Self { caller, ..self.clone() }
+        Self { caller, trail: None, ..self.clone() }
     }
 
     pub fn caller(&self) -> &Caller {
@@ -133,7 +141,7 @@ impl Access {
     }
 
     fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<(), ErrorCode> {
-        if self.node.policy.is_enforced {
+        if self.node.policy.is_enforced || self.node.audit.is_enabled() {
             self.metadata().check(operation, resource)
         } else {
             Ok(())
@@ -182,7 +190,8 @@ impl Access {
 
     /// The newest metadata.
     pub fn metadata(&self) -> Metadata<'_> {
-        Metadata::new(self.node.follower.image(), &self.caller, &self.node.policy)
+        let metadata = Metadata::new(self.node.follower.image(), &self.caller, &self.node.policy);
+        metadata.audited(&self.node.audit, self.trail.as_deref())
     }
 
     /// The newest metadata as clients see it: without the nodes that are down.
@@ -263,7 +272,11 @@ impl Access {
         to: NodeId,
     ) -> bool {
         let leader = self.leadership(topic, index).leader;
-        let may = self.check(Operation::Alter, Resource::Cluster);
+        let change = self.begin(|| {
+            let action = Action::new("partition.elect", "topic", &topic.name);
+            action.and("partition", index.0).and("node", to.0)
+        });
+        let may = change.check(Operation::Alter, Resource::Cluster);
         let is_begun = if may.is_err() || !self.node.peers.has_space(to) {
             false
         } else if leader == Some(self.node.node_id) {
@@ -281,7 +294,9 @@ impl Access {
                 tokio::time::sleep(TRANSFER_POLL_INTERVAL).await;
             }
         };
-        is_begun && tokio::time::timeout(TRANSFER_MAX, is_transferred).await.is_ok()
+        let leads = is_begun && tokio::time::timeout(TRANSFER_MAX, is_transferred).await.is_ok();
+        change.finish(may.and(leads.then_some(()).ok_or(ErrorCode::PreferredLeaderNotAvailable)));
+        leads
     }
 
     /// An in-sync replica in the client's rack, unless this node, the leader, is in that rack itself

@@ -1,5 +1,6 @@
 //! Work that a node does without a request.
 
+pub mod audit;
 pub mod cleaner;
 pub mod leader_balance;
 pub mod registry;

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use vltava_metadata::MetadataImage;
+use vltava_metadata::audit::Event;
 use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::config::no_effect_log::NoEffectLog;
 use vltava_metadata::config::topic::topic_key;
@@ -50,6 +51,7 @@ use crate::peers::membership::members_known_at;
 use crate::peers::messages::{AppendMetadata, MetadataAppend, SkipMetadata};
 use crate::peers::request::PeerError;
 
+mod audit;
 pub mod follower;
 mod limits;
 pub mod producer_ids;
@@ -73,7 +75,7 @@ const LEAVE_PAUSE: Duration = Duration::from_millis(200);
 const KEEPS_ID: Duration = Duration::from_mins(1);
 
 /// Makes changes to the cluster's metadata, one at a time, by appending records to group 0.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Controller {
     group_zero: Arc<Partition>,
     follower: Arc<Follower>,
@@ -81,15 +83,14 @@ pub struct Controller {
     peers: Arc<Peers>,
     clock: Arc<Clock>,
     config: Arc<BrokerConfig>,
-    pub no_effect: NoEffectLog,
+    pub no_effect: Arc<NoEffectLog>,
     /// Locked during a change, including its awaits.
-    deciding: tokio::sync::Mutex<()>,
+    deciding: Arc<tokio::sync::Mutex<()>>,
     /// Locked by the leader of group 0 while it appends records, whichever node they come from.
-    appending: tokio::sync::Mutex<()>,
+    appending: Arc<tokio::sync::Mutex<()>>,
+    /// See [`Controller::auditing`].
+    events: Arc<Vec<Event>>,
 }
-
-/// The records of a change, and the result of each of its items.
-type Decided<T> = (Vec<MetadataRecord>, Vec<Result<T, ControlError>>);
 
 impl Controller {
     /// Creates the controller, and logs the start-up settings that have no effect.
@@ -101,7 +102,7 @@ impl Controller {
         clock: Arc<Clock>,
         config: Arc<BrokerConfig>,
     ) -> Self {
-        let no_effect = NoEffectLog::of_start(&config.settings);
+        let no_effect = Arc::new(NoEffectLog::of_start(&config.settings));
         Self {
             group_zero,
             follower,
@@ -110,8 +111,9 @@ impl Controller {
             clock,
             config,
             no_effect,
-            deciding: tokio::sync::Mutex::default(),
-            appending: tokio::sync::Mutex::default(),
+            deciding: Arc::default(),
+            appending: Arc::default(),
+            events: Arc::default(),
         }
     }
 
@@ -441,7 +443,7 @@ impl Controller {
     ) -> Result<Option<Vec<Result<T, ControlError>>>, ControlError> {
         let _appending = self.appending.lock().await;
         let epoch = self.wait_until_applied().await?;
-        let (records, answers) = decided(&self.image(), decide);
+        let (records, answers) = self.decided(&self.image(), decide);
         self.append_all(epoch, &records).await?;
         self.wait_for_image().await?;
         Ok(Some(answers))
@@ -455,7 +457,7 @@ impl Controller {
         decide: impl Fn(&MetadataImage) -> Vec<Decision<T>>,
     ) -> Result<Option<Vec<Result<T, ControlError>>>, ControlError> {
         let image = self.image();
-        let (records, answers) = decided(&image, decide);
+        let (records, answers) = self.decided(&image, decide);
         let request = AppendMetadata { at: image.applied, records };
         let (end, answers) = match self.peers.ask(leader, &request).await {
             Ok(MetadataAppend::Appended { end }) => (end, Some(answers)),
@@ -543,7 +545,9 @@ impl Controller {
         for record in records {
             // A node that does not support this record would stop.
             assert!(record.since() <= version, "{record:?} at {version}");
-            acks.push(self.append(epoch, record).await?);
+        }
+        for batch in audit::batches(records) {
+            acks.push(self.append_batch(epoch, batch).await?);
         }
         for ack in acks {
             ack.await.map_err(refusal)?;
@@ -605,22 +609,6 @@ impl Controller {
         let appended = self.group_zero.append(&admission, &batch, now);
         appended.map(|appended| appended.ack).map_err(|refused| refusal(refused.code()))
     }
-}
-
-/// Decides on a change, based on this image.
-fn decided<T>(
-    image: &MetadataImage,
-    decide: impl Fn(&MetadataImage) -> Vec<Decision<T>>,
-) -> Decided<T> {
-    let mut records = Vec::new();
-    let answer = |decision: Decision<T>| {
-        decision.map(|(record, answer)| {
-            records.extend(record);
-            answer
-        })
-    };
-    let answers = decide(image).into_iter().map(answer).collect();
-    (records, answers)
 }
 
 /// The results without the records, for a request that only validates.

@@ -15,6 +15,7 @@ use vltava_metadata::security::Policy;
 use vltava_protocol::ids::NodeId;
 
 use crate::access::validation::Validator;
+use crate::audit::Audit;
 use crate::clock::Clock;
 use crate::controller::Controller;
 use crate::controller::follower::Follower;
@@ -25,12 +26,14 @@ use crate::partitions::Partitions;
 use crate::peers::Peers;
 use crate::pipelines::Pipelines;
 use crate::registry::RegistryRuntime;
+use crate::security::guesses::Guesses;
 use crate::security::issued::IssuedCertificate;
 use crate::security::oauth::IdentityProvider;
 use crate::telemetry::metrics::Metrics;
 use crate::workers::Workers;
 
 pub mod access;
+pub mod audit;
 pub mod background;
 pub mod clock;
 pub mod controller;
@@ -71,6 +74,8 @@ pub struct Node {
     pub workers: Arc<Workers>,
     pub validator: Validator,
     pub quotas: Arc<ClientQuotas>,
+    pub audit: Audit,
+    pub guesses: Guesses,
     /// How this node authorizes callers.
     pub policy: Policy,
     /// Verifies tokens, if clients may log in with them.

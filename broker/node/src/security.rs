@@ -3,6 +3,7 @@
 
 pub mod authority;
 mod files;
+pub mod guesses;
 pub mod issued;
 mod logged_in;
 pub mod login;

@@ -31,6 +31,7 @@ use self::metrics::StatsMetrics;
 use self::sampler::Sampler;
 use self::topics::Reader;
 
+mod audit;
 pub(crate) mod cleanup;
 mod clients;
 mod disk;

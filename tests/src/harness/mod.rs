@@ -9,6 +9,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests of real processes use real files and clocks")]
 
 pub mod apache_kafka;
+pub mod audit;
 pub mod authority;
 pub mod batch;
 pub mod broker;

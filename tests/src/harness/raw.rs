@@ -1,7 +1,7 @@
 //! A socket that can send anything: whole requests, partial ones, and false lengths.
 
 use std::io::{ErrorKind, Read, Write};
-use std::net::{Shutdown, TcpStream, ToSocketAddrs};
+use std::net::{IpAddr, Shutdown, TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -43,7 +43,21 @@ impl RawClient {
 
     fn connect_to(bootstrap: &str) -> Tested<RawClient> {
         let address = bootstrap.to_socket_addrs()?.next().ok_or("no address to connect to")?;
-        let stream = TcpStream::connect_timeout(&address, RESPONSE_DEADLINE)?;
+        Self::over(TcpStream::connect_timeout(&address, RESPONSE_DEADLINE)?)
+    }
+
+    /// Connects to `ip:port` from an address of this machine, such as any of 127.0.0.0/8.
+    pub fn connect_from(source: IpAddr, address: &str) -> Tested<RawClient> {
+        // The standard library cannot bind before it connects.
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+        let (socket, address) = (tokio::net::TcpSocket::new_v4()?, address.parse()?);
+        socket.bind((source, 0).into())?;
+        let stream = runtime.block_on(async { socket.connect(address).await?.into_std() })?;
+        stream.set_nonblocking(false)?;
+        Self::over(stream)
+    }
+
+    fn over(stream: TcpStream) -> Tested<RawClient> {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(RESPONSE_DEADLINE))?;
         stream.set_write_timeout(Some(RESPONSE_DEADLINE))?;

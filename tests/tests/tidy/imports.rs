@@ -20,6 +20,7 @@ const NODE_LAYERS: &[&str] = &[
     "log_dir",
     "partition",
     "partitions",
+    "audit",
     "controller",
     "coordinator",
     "registry",

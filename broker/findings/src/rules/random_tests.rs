@@ -31,6 +31,7 @@ const HARMLESS: &[&str] = &[
     "ss ",
     "timedatectl",
     "vltava acl explain ",
+    "vltava audit ",
     "vltava cluster explain",
     "vltava cluster status",
     "vltava config describe ",

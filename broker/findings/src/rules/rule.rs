@@ -93,6 +93,11 @@ rules! {
     IdentityProviderUnavailable [Critical, Warning]:
         "A node cannot fetch the identity provider's keys. Tokens with a key that it does not have \
          cannot be verified.",
+    AuditEventsDropped [Warning]:
+        "Events are missing from the audit log, because a node had no room for them. The finding stays for \
+         a day, or until that node restarts.",
+    AuditLogStalled [Warning]:
+        "A node has been unable to write to the audit log for a minute.",
     NodeCatchingUp [Info]:
         "A node is up, but some of its replicas are not in sync.",
     RegistryNotLoaded [Critical]:

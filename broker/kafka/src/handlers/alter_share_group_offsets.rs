@@ -6,6 +6,7 @@
 use vltava_coordinator::group::share::administer::ShareChange;
 use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_metadata::security::Operation;
+use vltava_node::access::{Access, Action};
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex};
@@ -15,7 +16,7 @@ use vltava_protocol::messages::alter_share_group_offsets_response::{
 use vltava_protocol::messages::extensions::{REDRIVE_TAG, RESTART_MEMBERS_TAG};
 use vltava_protocol::messages::{AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse};
 
-use super::groups::{await_response, failure, text};
+use super::groups::{any_succeeded, await_response, failure, text};
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -25,7 +26,13 @@ pub async fn handle(
     cx: &RequestContext,
     request: AlterShareGroupOffsetsRequest,
 ) -> AlterShareGroupOffsetsResponse {
-    alter(cx, &request).await.unwrap_or_else(|code| {
+    let change = cx.begin(|| action(&request));
+    let result = alter(&change, &request).await;
+    let topics = result.iter().flat_map(|response| &response.responses);
+    let codes = topics.flat_map(|topic| &topic.partitions).map(|it| it.error_code);
+    let codes = codes.filter_map(ErrorCode::from_code).chain(result.as_ref().err().copied());
+    change.finish(any_succeeded(codes));
+    result.unwrap_or_else(|code| {
         cx.count(code);
         AlterShareGroupOffsetsResponse::default()
             .with_error_code(code.code())
@@ -33,17 +40,31 @@ pub async fn handle(
     })
 }
 
+fn action(request: &AlterShareGroupOffsetsRequest) -> Action {
+    let mut offsets = Vec::new();
+    for topic in &request.topics {
+        let name = topic.topic_name.as_str();
+        let partitions = topic.partitions.iter();
+        offsets.extend(
+            partitions.map(|it| format!("{name:.255}-{}={}", it.partition_index, it.start_offset)),
+        );
+    }
+    let is_redrive = request.unknown_tagged_fields.contains_key(&REDRIVE_TAG);
+    let name = if is_redrive { "records.redrive" } else { "offsets.set" };
+    Action::new(name, "group", request.group_id.as_str()).and("offsets", offsets)
+}
+
 async fn alter(
-    cx: &RequestContext,
+    access: &Access,
     request: &AlterShareGroupOffsetsRequest,
 ) -> Result<AlterShareGroupOffsetsResponse, ErrorCode> {
-    let group = cx.group(Operation::Read, &request.group_id)?;
+    let group = access.group(Operation::Read, &request.group_id)?;
     if request.group_id.is_empty() {
         return Err(ErrorCode::InvalidGroupId);
     }
     let (mut offsets, mut topics) = (Vec::new(), Vec::new());
     {
-        let metadata = cx.metadata();
+        let metadata = access.metadata();
         for topic in &request.topics {
             let known = metadata.topic(Operation::Read, topic.topic_name.as_str());
             let partitions = topic.partitions.iter().map(|partition| {

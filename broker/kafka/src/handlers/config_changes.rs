@@ -7,6 +7,7 @@ use vltava_metadata::config::resource::ResourceKind;
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
 use vltava_metadata::security::Operation;
+use vltava_node::access::{Access, Action};
 use vltava_node::telemetry::logging::loggers;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::messages::StrBytes;
@@ -184,8 +185,27 @@ fn change_loggers(
     operations: &[(String, ConfigOperation)],
     validate_only: bool,
 ) -> Verdict {
-    cx.cluster(Operation::AlterConfigs).map_err(ControlError::Denied)?;
-    let own = cx.node_id();
+    let change = cx.begin_if(!validate_only, || {
+        let level = |(logger, operation): &(String, ConfigOperation)| match operation {
+            ConfigOperation::Set(level) => format!("{logger}={level:.5}"),
+            _ => logger.clone(),
+        };
+        let levels: Vec<_> = operations.iter().map(level).collect();
+        Action::new("node.set-log-levels", "node", cx.node_id()).and("loggers", levels)
+    });
+    let verdict = set_levels(&change, name, operations, validate_only);
+    change.finish(verdict.as_ref().copied().map_err(ControlError::code));
+    verdict
+}
+
+fn set_levels(
+    access: &Access,
+    name: &str,
+    operations: &[(String, ConfigOperation)],
+    validate_only: bool,
+) -> Verdict {
+    access.cluster(Operation::AlterConfigs).map_err(ControlError::Denied)?;
+    let own = access.node_id();
     match name.parse::<i32>() {
         Ok(id) if id == own.0 => {}
         Ok(_) => {

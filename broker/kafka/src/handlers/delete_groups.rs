@@ -6,13 +6,14 @@ use std::collections::HashSet;
 
 use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_metadata::security::Operation;
+use vltava_node::access::Action;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::messages::admin::encode_deleted_groups;
 use vltava_protocol::messages::delete_groups_response::DeletableGroupResult;
 use vltava_protocol::messages::{DeleteGroupsRequest, DeleteGroupsResponse};
 
-use super::groups::{await_response, failure, text};
+use super::groups::{any_succeeded, await_response, failure, text};
 use crate::connection::Reply;
 use crate::context::RequestContext;
 
@@ -24,12 +25,14 @@ pub async fn handle(cx: &RequestContext, request: DeleteGroupsRequest) -> Reply 
     let mut seen = HashSet::new();
     let mut results = Vec::with_capacity(request.groups_names.len());
     for group_id in request.groups_names.iter().filter(|group_id| seen.insert(*group_id)) {
-        let group = cx.group(Operation::Delete, group_id);
+        let change = cx.begin(|| Action::new("group.delete", "group", group_id.as_str()));
+        let group = change.group(Operation::Delete, group_id);
         let response = group.and_then(|group| group.submit(GroupRequest::Delete));
         let code = match await_response(response).await {
             GroupResponse::Delete => ErrorCode::None,
             other => failure(&other),
         };
+        change.finish(any_succeeded([code]));
         cx.count(code);
         results.push(
             DeletableGroupResult::default()

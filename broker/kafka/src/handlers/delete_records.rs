@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use vltava_metadata::image::TopicKind;
 use vltava_metadata::security::Operation;
+use vltava_node::access::{Access, Action};
 use vltava_node::partition::{AckFuture, Partition};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::api::{Api, ApiKey};
@@ -50,15 +51,20 @@ pub async fn handle(cx: &RequestContext, request: DeleteRecordsRequest) -> Delet
     let begun: Vec<_> = wanted
         .into_iter()
         .map(|((topic, partition), offset)| {
-            ((topic, partition), begin(cx, topic, partition, offset))
+            let change = cx.begin(|| {
+                let action = Action::new("records.delete", "topic", topic.as_str());
+                action.and("partition", partition.0)
+            });
+            ((topic, partition), begin(&change, topic, partition, offset), change)
         })
         .collect();
     let timeout = u64::try_from(request.timeout_ms).map(Duration::from_millis);
     let deadline = cx.begun + timeout.unwrap_or_default().max(TIMEOUT_MIN);
     let mut topics: Vec<DeleteRecordsTopicResult> = Vec::new();
-    for ((topic, partition), begun) in begun {
+    for ((topic, partition), begun, mut change) in begun {
         let result = match begun {
             Ok((partition, start, ack)) => {
+                change.add("before_offset", || start.0);
                 let applied = async {
                     ack.await?;
                     partition.started_at(start).await;
@@ -69,6 +75,7 @@ pub async fn handle(cx: &RequestContext, request: DeleteRecordsRequest) -> Delet
             }
             Err(code) => Err(code),
         };
+        change.finish(result.map(drop));
         let answer = answer(cx, partition, result);
         match topics.last_mut() {
             Some(last) if last.name == *topic => last.partitions.push(answer),
@@ -84,12 +91,12 @@ pub async fn handle(cx: &RequestContext, request: DeleteRecordsRequest) -> Delet
 
 /// Appends the new log start of one partition.
 fn begin(
-    cx: &RequestContext,
+    access: &Access,
     topic: &str,
     partition: PartitionIndex,
     offset: Offset,
 ) -> Result<(Arc<Partition>, Offset, AckFuture), ErrorCode> {
-    let partition = cx.topic(Operation::Delete, topic)?.partition(partition)?;
+    let partition = access.topic(Operation::Delete, topic)?.partition(partition)?;
     if TopicKind::of(topic).is_internal() {
         return Err(ErrorCode::InvalidTopicException);
     }

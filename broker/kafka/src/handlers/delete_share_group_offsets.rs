@@ -4,12 +4,13 @@
 use vltava_coordinator::group::share::administer::ShareChange;
 use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_metadata::security::Operation;
+use vltava_node::access::{Access, Action};
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::messages::delete_share_group_offsets_response::DeleteShareGroupOffsetsResponseTopic;
 use vltava_protocol::messages::{DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse};
 
-use super::groups::{await_response, failure, text};
+use super::groups::{any_succeeded, await_response, failure, text};
 use super::limits::once_each;
 use crate::context::RequestContext;
 
@@ -20,7 +21,15 @@ pub async fn handle(
     cx: &RequestContext,
     request: DeleteShareGroupOffsetsRequest,
 ) -> DeleteShareGroupOffsetsResponse {
-    delete(cx, &request).await.unwrap_or_else(|code| {
+    let change = cx.begin(|| {
+        let topics: Vec<_> = request.topics.iter().map(|it| it.topic_name.as_str()).collect();
+        Action::new("offsets.delete", "group", request.group_id.as_str()).and("topics", topics)
+    });
+    let result = delete(&change, &request).await;
+    let codes = result.iter().flat_map(|response| &response.responses).map(|it| it.error_code);
+    let codes = codes.filter_map(ErrorCode::from_code).chain(result.as_ref().err().copied());
+    change.finish(any_succeeded(codes));
+    result.unwrap_or_else(|code| {
         cx.count(code);
         let message = match code {
             ErrorCode::GroupIdNotFound => format!("Group {} not found.", *request.group_id),
@@ -33,13 +42,13 @@ pub async fn handle(
 }
 
 async fn delete(
-    cx: &RequestContext,
+    access: &Access,
     request: &DeleteShareGroupOffsetsRequest,
 ) -> Result<DeleteShareGroupOffsetsResponse, ErrorCode> {
-    let group = cx.group(Operation::Delete, &request.group_id)?;
+    let group = access.group(Operation::Delete, &request.group_id)?;
     let mut ids = Vec::new();
     let topics = request.topics.iter().map(|topic| {
-        let known = cx.metadata().topic(Operation::Read, topic.topic_name.as_str()).cloned();
+        let known = access.metadata().topic(Operation::Read, topic.topic_name.as_str()).cloned();
         ids.extend(known.iter().map(|known| known.id));
         let code = known.as_ref().err().copied().unwrap_or(ErrorCode::None);
         DeleteShareGroupOffsetsResponseTopic::default()

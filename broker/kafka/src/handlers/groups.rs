@@ -83,6 +83,21 @@ pub(super) fn failure(response: &GroupResponse) -> ErrorCode {
     }
 }
 
+/// The result of a request for the audit log: its first error, unless something has succeeded.
+pub(super) fn any_succeeded(codes: impl IntoIterator<Item = ErrorCode>) -> Result<(), ErrorCode> {
+    let telling = codes.into_iter().min_by_key(|code| *code != ErrorCode::None);
+    telling.filter(|code| *code != ErrorCode::None).map_or(Ok(()), Err)
+}
+
+/// Names each partition for the audit log, as `orders-0` followed by its `suffix`.
+pub(super) fn listed<T>(topics: &[ByTopic<T>], suffix: impl Fn(&T) -> String) -> Vec<String> {
+    let mut names = Vec::new();
+    for ByTopic { name, partitions, .. } in topics {
+        names.extend(partitions.iter().map(|(index, it)| format!("{name}-{index}{}", suffix(it))));
+    }
+    names
+}
+
 /// The client, as stored in the group.
 pub(super) fn client(cx: &RequestContext) -> Client {
     Client { id: Text::from(cx.client_id.as_deref().unwrap_or("")), host: host(cx.peer.ip()) }

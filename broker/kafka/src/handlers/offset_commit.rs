@@ -11,6 +11,7 @@ use vltava_coordinator::group::ids::Text;
 use vltava_coordinator::group::request::{ByTopic, OffsetToCommit};
 use vltava_coordinator::group::{GroupRequest, GroupResponse, request};
 use vltava_metadata::security::{Operation, TopicKey};
+use vltava_node::access::{Action, Change};
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
@@ -22,7 +23,7 @@ use vltava_protocol::messages::offset_commit_response::{
 };
 use vltava_protocol::messages::{OffsetCommitResponse, TopicName};
 
-use super::groups::{Outcomes, copied, failure, park, text};
+use super::groups::{Outcomes, any_succeeded, copied, failure, listed, park, text};
 use crate::connection::Stage;
 use crate::context::RequestContext;
 
@@ -48,15 +49,23 @@ pub async fn start(cx: RequestContext, request: AnyOffsetCommit) -> Stage {
     let partitions: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
     cx.wait_for_internal_append_capacity(partitions * OFFSET_BYTES).await;
     let asked: Vec<RequestedTopic> = request.topics.iter().map(RequestedTopic::new).collect();
-    let group = cx.group(Operation::Read, &request.group_id);
+    // A commit from outside the group is how tools reset its offsets.
+    let describe = || Action::new("offsets.set", "group", request.group_id.as_str()).routine();
+    let is_reset = request.generation_id_or_member_epoch < 0 && cx.is_audited();
+    let mut change = is_reset.then(|| cx.begin(describe));
+    let access = change.as_deref().unwrap_or(&cx.access);
+    let group = access.group(Operation::Read, &request.group_id);
     let (outcomes, topics) = match &group {
         Ok(_) => sort(&cx, &request.topics, cx.api_version),
         Err(code) => (Outcomes::refused(asked.iter().map(|it| it.partitions.len()), *code), vec![]),
     };
     if topics.is_empty() {
-        let response = encode(&cx, asked, outcomes.merge(Vec::new()));
+        let codes = outcomes.merge(Vec::new());
+        finish(change, &codes);
+        let response = encode(&cx, asked, codes);
         return Stage::Done(cx.reply(&response));
     }
+    let offsets = change.is_some().then(|| listed(&topics, |it| format!("={}", it.offset)));
     let retention = (cx.api_version <= RETENTION_UNTIL).then_some(request.retention_time_ms);
     let commit = request::OffsetCommitRequest {
         member_id: request.member_id.as_str().into(),
@@ -69,6 +78,9 @@ pub async fn start(cx: RequestContext, request: AnyOffsetCommit) -> Stage {
         topics,
     };
     let response = group.and_then(|group| group.submit(GroupRequest::OffsetCommit(commit)));
+    if let Some(change) = &mut change {
+        change.add("offsets", || offsets);
+    }
     let timeout = u64::try_from(cx.config().offsets_commit_timeout_ms).unwrap_or(0);
     let timeout = Duration::from_millis(timeout);
     park(cx, response, timeout, move |cx, response| {
@@ -76,8 +88,15 @@ pub async fn start(cx: RequestContext, request: AnyOffsetCommit) -> Stage {
             GroupResponse::OffsetCommit(answered) => outcomes.merge(answered),
             other => outcomes.fail(failure(&other)),
         };
+        finish(change, &codes);
         encode(cx, asked, codes)
     })
+}
+
+fn finish(change: Option<Change>, codes: &[Vec<ErrorCode>]) {
+    if let Some(change) = change {
+        change.finish(any_succeeded(codes.iter().flatten().copied()));
+    }
 }
 
 /// Separates the partitions that the shard must decide from those that already have an error.

@@ -7,7 +7,7 @@
 use vltava_coordinator::group::request::ByTopic;
 use vltava_coordinator::group::{GroupRequest, GroupResponse};
 use vltava_metadata::security::Operation;
-use vltava_node::access::Metadata;
+use vltava_node::access::{Action, Metadata};
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::PartitionIndex;
@@ -16,7 +16,7 @@ use vltava_protocol::messages::offset_delete_response::{
 };
 use vltava_protocol::messages::{OffsetDeleteRequest, OffsetDeleteResponse};
 
-use super::groups::{Outcomes, await_response, failure, text};
+use super::groups::{Outcomes, any_succeeded, await_response, failure, listed, text};
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -24,12 +24,21 @@ pub const API: Api = Api::new(ApiKey::OffsetDelete, 0..=0);
 
 pub async fn handle(cx: &RequestContext, request: OffsetDeleteRequest) -> OffsetDeleteResponse {
     let (outcomes, topics) = sort(&cx.metadata(), &request);
-    let group = cx.group(Operation::Delete, &request.group_id);
+    let change = cx.begin(|| {
+        let action = Action::new("offsets.delete", "group", request.group_id.as_str());
+        action.and("partitions", listed(&topics, |()| String::new()))
+    });
+    let group = change.group(Operation::Delete, &request.group_id);
     let response = group.and_then(|group| group.submit(GroupRequest::OffsetDelete(topics)));
     match await_response(response).await {
-        GroupResponse::OffsetDelete(answered) => encode(cx, &request, outcomes.merge(answered)),
+        GroupResponse::OffsetDelete(answered) => {
+            let codes = outcomes.merge(answered);
+            change.finish(any_succeeded(codes.iter().flatten().copied()));
+            encode(cx, &request, codes)
+        }
         other => {
             let code = failure(&other);
+            change.finish(Err(code));
             cx.count(code);
             OffsetDeleteResponse::default().with_error_code(code.code())
         }

@@ -7,10 +7,12 @@
 //! Unlike in Kafka, a token that cannot be verified because the identity provider is down closes the
 //! connection without a response: clients retry after that, but give up after an error.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
+use vltava_node::access::PasswordTurn;
 use vltava_node::security::login::{
     Bearer, INVALID_TOKEN, LoggedIn, Login, LoginError, Session, Step,
 };
@@ -30,8 +32,6 @@ pub const API: Api = Api::new(ApiKey::SaslAuthenticate, 0..=2);
 
 /// First version with the lifetime of the session.
 const LIFETIME_FROM: i16 = 1;
-/// The delay of the response to a failed login (`connection.failed.authentication.delay.ms`).
-const FAILURE_DELAY: Duration = Duration::from_millis(200);
 
 /// The server's message, and the lifetime of the session that it starts.
 type Accepted = (Vec<u8>, Option<Duration>);
@@ -87,6 +87,11 @@ async fn authenticate(cx: &RequestContext, message: &[u8]) -> Result<Accepted, L
     let login = cx.login.as_ref().ok_or(LoginError::State)?;
     // The listener closes a connection that takes too long to log in.
     cx.await_first_user().await;
+    let claimed = login.claimed_user(message);
+    let turn = match &claimed {
+        Some(user) => Some(cx.password_turn(cx.peer.ip(), user).await),
+        None => None,
+    };
     let step = login.take(message, &cx.login_metadata());
     let proved = match step {
         Ok(Step::Challenge(challenge)) => return Ok((challenge, None)),
@@ -100,16 +105,33 @@ async fn authenticate(cx: &RequestContext, message: &[u8]) -> Result<Accepted, L
         Err(error @ (LoginError::State | LoginError::Refused)) => return Err(error),
         Err(error) => Err(error),
     };
+    report(cx, login, turn, proved.as_ref().map(|(user, _)| &*user.name));
     if let Ok((user, _)) = &proved {
         cx.client.count_for(cx, &user.name).await;
     }
-    match proved.and_then(|(user, answer)| Ok((answer, start_session(cx, login, user)?))) {
+    let start =
+        |user| start_session(cx, login, user).inspect_err(|it| report(cx, login, None, Err(it)));
+    match proved.and_then(|(user, answer)| Ok((answer, start(user)?))) {
         Ok(accepted) => Ok(accepted),
         Err(error) => {
-            cx.report_login(cx.peer.ip(), login.method(), error.user(), Err(&error));
-            tokio::time::sleep(FAILURE_DELAY).await;
+            cx.delay_failed_login().await;
             login.refuse(error).map(|challenge| (challenge, None))
         }
+    }
+}
+
+/// Reports the name of the user that has proved itself, or the error.
+fn report(
+    cx: &RequestContext,
+    login: &Login,
+    turn: Option<PasswordTurn<'_>>,
+    result: Result<&str, &LoginError>,
+) {
+    let user = result.map_or_else(LoginError::user, Some);
+    let result = result.map(drop).map_err(|error| error as &dyn Display);
+    match turn {
+        Some(turn) => turn.finish(login.method(), result),
+        None => cx.report_login(cx.peer.ip(), login.method(), user, result),
     }
 }
 
@@ -126,7 +148,6 @@ fn start_session(
 ) -> Result<Option<Duration>, LoginError> {
     let lifetime = cx.session_lifetime(&user);
     login.finish(Session { user: user.clone(), end: lifetime.map(|it| Instant::now() + it) })?;
-    cx.report_login(cx.peer.ip(), login.method(), Some(&user.name), Ok(()));
     if cx.session_end.is_some() {
         tracing::debug!(user = %user.name, peer = %cx.peer, "re-authenticated");
     }

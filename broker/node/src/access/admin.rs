@@ -1,4 +1,4 @@
-//! Changes to the cluster's metadata. Each checks the caller's right, and then calls the controller.
+//! Changes to the cluster's metadata. Each checks the caller's right, calls the controller, and is audited.
 
 use std::ops::Range;
 
@@ -10,7 +10,7 @@ use vltava_metadata::decide::security::{AclFilter, CredentialChanges};
 use vltava_metadata::decide::{
     ControlError, CreatedTopic, MorePartitions, NewTopic, Reassignment, TopicRef, workers,
 };
-use vltava_metadata::image::{SCHEMAS_TOPIC, TopicKind};
+use vltava_metadata::image::{AUDIT_TOPIC, SCHEMAS_TOPIC, TopicKind};
 use vltava_metadata::security::acl::AclBinding;
 use vltava_metadata::security::credentials::Secret;
 use vltava_metadata::security::{Operation, Resource, TopicKey};
@@ -18,7 +18,8 @@ use vltava_metadata::workers::Worker;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{NodeId, Offset, TopicId, TopicName};
 
-use super::Access;
+use super::{Access, Action, actions};
+use crate::controller::Controller;
 use crate::controller::unclean::PartitionKey;
 
 impl Access {
@@ -29,31 +30,32 @@ impl Access {
         topics: Vec<NewTopic>,
         validate_only: bool,
     ) -> Vec<Result<CreatedTopic, ControlError>> {
-        let may = |topic: &NewTopic| {
-            self.check_creation(&topic.name)?;
-            self.check_placement(topic.follows_another())
+        let may = |access: &Self, topic: &NewTopic| {
+            access.check_creation(&topic.name)?;
+            access.check_placement(topic.follows_another())
         };
-        let create =
-            |topics| self.controller().create_topics(self.limited(), topics, validate_only);
-        change_each(topics, may, create).await
+        let create = async |it: Controller, topics| {
+            it.create_topics(self.limited(), topics, validate_only).await
+        };
+        self.change_each(topics, validate_only, actions::create_topic, may, create).await
     }
 
     /// Creates topics automatically. It is not an error if a topic already exists.
     pub async fn auto_create_topics(&self, names: Vec<String>) -> Vec<Result<(), ControlError>> {
-        change_each(
-            names,
-            |name| self.check_creation(name),
-            async |names: Vec<String>| self.controller().auto_create(self.limited(), &names).await,
-        )
-        .await
+        let describe =
+            |name: &String| Action::new("topic.create", "topic", name).and("automatic", true);
+        let may = |access: &Self, name: &String| access.check_creation(name);
+        let create =
+            async |it: Controller, names: Vec<String>| it.auto_create(self.limited(), &names).await;
+        self.change_each(names, false, describe, may, create).await
     }
 
     /// Checks the right to create this topic, or any topic of the cluster.
     fn check_creation(&self, topic: &str) -> Result<(), ErrorCode> {
         let key = TopicKey::Name(topic);
-        if !self.metadata().may(Operation::Create, Resource::Cluster) {
-            self.check(Operation::Create, Resource::Topic(key))?;
-        }
+        let create = Operation::Create;
+        self.metadata()
+            .check_either((create, Resource::Cluster), (create, Resource::Topic(key)))?;
         // Another registry or a mirror creates `_schemas` like any topic.
         if topic == SCHEMAS_TOPIC { Ok(()) } else { self.check_if_internal(key) }
     }
@@ -66,6 +68,7 @@ impl Access {
 
     /// An internal topic holds the state of groups, transactions, pipelines or the schema registry, to which
     /// a rule for all topics gives no right. So a change to one also needs `ALTER` on the cluster.
+    /// Nobody may change the audit log.
     fn check_if_internal(&self, topic: TopicKey<'_>) -> Result<(), ErrorCode> {
         let kind = match topic {
             TopicKey::Name(name) => Some(TopicKind::of(name)),
@@ -73,6 +76,12 @@ impl Access {
         };
         if kind.is_some_and(|kind| kind != TopicKind::Data) {
             self.check(Operation::Alter, Resource::Cluster)?;
+        }
+        if kind == Some(TopicKind::Audit) {
+            let (principal, remedy) =
+                (&self.caller.principal, "audit.retention.ms sets its retention");
+            tracing::warn!(%principal, remedy, "refusing a change to {AUDIT_TOPIC}: no client may make one");
+            return Err(ErrorCode::PolicyViolation);
         }
         Ok(())
     }
@@ -82,7 +91,7 @@ impl Access {
         if is_set { self.check(Operation::Alter, Resource::Cluster) } else { Ok(()) }
     }
 
-    /// Creates `__consumer_offsets`, `__transaction_state` or `_schemas`, if it does not exist.
+    /// Creates `__consumer_offsets`, `__transaction_state`, `_schemas` or `__audit`, if it does not exist.
     pub async fn ensure_coordinators_topic(&self, name: &str) -> Result<(), ControlError> {
         if self.node.follower.image().topic(name).is_some() {
             return Ok(());
@@ -95,16 +104,18 @@ impl Access {
         self,
         topics: Vec<TopicRef>,
     ) -> Vec<Result<(TopicName, TopicId), ControlError>> {
-        let may = |topic: &TopicRef| {
+        let may = |access: &Self, topic: &TopicRef| {
             let key = match topic {
                 TopicRef::Name(name) => TopicKey::Name(name),
                 TopicRef::Id(id) => TopicKey::Id(*id),
             };
-            self.check_change(Operation::Delete, key)?;
+            access.check_change(Operation::Delete, key)?;
             // `DELETE` implies it, unless a rule denies it (`ControllerApis.deleteTopics`).
-            self.check(Operation::Describe, Resource::Topic(key))
+            access.check(Operation::Describe, Resource::Topic(key))
         };
-        change_each(topics, may, |topics| self.controller().delete_topics(topics)).await
+        let describe = |topic: &TopicRef| actions::delete_topic(&self.node.follower.image(), topic);
+        let delete = async |it: Controller, topics| it.delete_topics(topics).await;
+        self.change_each(topics, false, describe, may, delete).await
     }
 
     /// Adds partitions to topics, each on its own.
@@ -113,24 +124,30 @@ impl Access {
         topics: Vec<MorePartitions>,
         validate_only: bool,
     ) -> Vec<Result<(), ControlError>> {
-        let may = |topic: &MorePartitions| {
-            self.check_change(Operation::Alter, TopicKey::Name(&topic.topic))
+        let may = |access: &Self, topic: &MorePartitions| {
+            access.check_change(Operation::Alter, TopicKey::Name(&topic.topic))
         };
-        let create =
-            |topics| self.controller().create_partitions(self.limited(), topics, validate_only);
-        change_each(topics, may, create).await
+        let add = async |it: Controller, topics| {
+            it.create_partitions(self.limited(), topics, validate_only).await
+        };
+        self.change_each(topics, validate_only, actions::add_partitions, may, add).await
     }
 
     /// Starts to move partitions to other nodes, each on its own. Does not wait until they have moved.
     pub async fn reassign(self, wanted: Vec<Reassignment>) -> Vec<Result<(), ControlError>> {
-        let may = |_: &Reassignment| self.check(Operation::Alter, Resource::Cluster);
-        change_each(wanted, may, |wanted| self.controller().reassign(wanted)).await
+        let may = |access: &Self, _: &Reassignment| access.check_cluster();
+        let reassign = async |it: Controller, wanted| it.reassign(wanted).await;
+        self.change_each(wanted, false, actions::reassign, may, reassign).await
     }
 
     /// Removes a node from the cluster. It must not have any replicas left.
     pub async fn unregister(self, node: NodeId) -> Result<(), ControlError> {
-        self.check(Operation::Alter, Resource::Cluster).map_err(ControlError::Denied)?;
-        self.controller().unregister(node).await
+        let change = self.begin(|| Action::new("node.remove", "node", node));
+        change.allowed_by(Self::check_cluster)?.commit(async |it| it.unregister(node).await).await
+    }
+
+    fn check_cluster(&self) -> Result<(), ErrorCode> {
+        self.check(Operation::Alter, Resource::Cluster)
     }
 
     /// Changes the configuration of topics, brokers and other resources, each on its own.
@@ -139,26 +156,26 @@ impl Access {
         changes: Vec<ConfigChange>,
         validate_only: bool,
     ) -> Vec<Result<(), ControlError>> {
-        let may = |change: &ConfigChange| match &change.target {
+        let may = |access: &Self, change: &ConfigChange| match &change.target {
             ConfigTarget::Topic(name) => {
-                self.check_change(Operation::AlterConfigs, TopicKey::Name(name))?;
-                self.check_placement(change.sets_placement(&self.node.follower.image()))
+                access.check_change(Operation::AlterConfigs, TopicKey::Name(name))?;
+                access.check_placement(change.sets_placement(&self.node.follower.image()))
             }
             ConfigTarget::Resource(ResourceKind::Group, name) => {
-                self.check(Operation::AlterConfigs, Resource::Group(name))?;
-                self.check_dead_letter_topic(change)
+                access.check(Operation::AlterConfigs, Resource::Group(name))?;
+                access.check_dead_letter_topic(change)
             }
             ConfigTarget::Broker(_) | ConfigTarget::Resource(ResourceKind::ClientMetrics, _) => {
-                self.check(Operation::AlterConfigs, Resource::Cluster)
+                access.check(Operation::AlterConfigs, Resource::Cluster)
             }
         };
-        let alter = |mut changes: Vec<ConfigChange>| {
+        let alter = async |it: Controller, mut changes: Vec<ConfigChange>| {
             for change in &mut changes {
                 change.set_dead_letter_owner(&self.caller);
             }
-            self.controller().alter_configs(self.limited(), changes, validate_only)
+            it.alter_configs(self.limited(), changes, validate_only).await
         };
-        change_each(changes, may, alter).await
+        self.change_each(changes, validate_only, actions::configure, may, alter).await
     }
 
     /// Checks that the caller may write to the dead letter topic that a change names. Each copy is checked
@@ -171,16 +188,14 @@ impl Access {
     /// Checks the right to change users, ACL rules and workers. A dry run, which allows everything else,
     /// does not allow this: the changes would outlast it.
     fn check_security(&self) -> Result<(), ErrorCode> {
-        if !self.node.policy.is_enforced {
-            return Ok(());
-        }
         self.metadata().check_even_in_dry_run(Operation::Alter, Resource::Cluster)
     }
 
     /// Adds ACL rules.
     pub async fn create_acls(self, rules: Vec<AclBinding>) -> Result<(), ControlError> {
-        self.check_security().map_err(ControlError::Denied)?;
-        self.controller().create_acls(rules).await
+        let mut change =
+            self.begin(|| actions::create_acls(&rules)).allowed_by(Self::check_security)?;
+        change.commit(async |it| it.create_acls(rules).await).await
     }
 
     /// Removes the ACL rules that match any of the filters. Returns the removed rules of each filter.
@@ -188,8 +203,9 @@ impl Access {
         self,
         filters: Vec<AclFilter>,
     ) -> Result<Vec<Vec<AclBinding>>, ControlError> {
-        self.check_security().map_err(ControlError::Denied)?;
-        self.controller().delete_acls(filters).await
+        let mut change =
+            self.begin(|| actions::delete_acls(&filters)).allowed_by(Self::check_security)?;
+        change.commit(async |it| it.delete_acls(filters).await).await
     }
 
     /// Changes the credentials of users, each on its own.
@@ -197,11 +213,12 @@ impl Access {
         self,
         changes: Vec<(String, CredentialChanges)>,
     ) -> Vec<Result<(), ControlError>> {
-        let may = |_: &(String, CredentialChanges)| self.check_security();
+        let may = |access: &Self, _: &(String, CredentialChanges)| access.check_security();
         let (secret, super_users) =
             (Secret(random::<32>().to_vec()), &self.node.policy.super_users);
-        let alter = |changes| self.controller().alter_users(changes, secret, super_users);
-        change_each(changes, may, alter).await
+        let alter =
+            async |it: Controller, changes| it.alter_users(changes, secret, super_users).await;
+        self.change_each(changes, false, actions::alter_user, may, alter).await
     }
 
     /// Changes the quotas of users, client ids and addresses, each on its own.
@@ -210,9 +227,11 @@ impl Access {
         changes: Vec<QuotaChange>,
         validate_only: bool,
     ) -> Vec<Result<(), ControlError>> {
-        let may = |_: &QuotaChange| self.check(Operation::AlterConfigs, Resource::Cluster);
-        let alter = |changes| self.controller().alter_quotas(changes, validate_only);
-        change_each(changes, may, alter).await
+        let may = |access: &Self, _: &QuotaChange| {
+            access.check(Operation::AlterConfigs, Resource::Cluster)
+        };
+        let alter = async |it: Controller, changes| it.alter_quotas(changes, validate_only).await;
+        self.change_each(changes, validate_only, actions::alter_quota, may, alter).await
     }
 
     /// Creates a worker, or replaces one if `may_replace`. Returns whether one was replaced. The URL must be
@@ -223,16 +242,23 @@ impl Access {
         worker: Worker,
         may_replace: bool,
     ) -> Result<bool, ControlError> {
-        self.check_security().map_err(ControlError::Denied)?;
-        let url = workers::check(name, &worker)?;
-        self.node.workers.check_url(&url).await.map_err(workers::Refusal::NotAllowed)?;
-        self.controller().create_worker(name, &worker, may_replace).await
+        let change = self.begin(|| actions::create_worker(name, &worker));
+        let mut change = change.allowed_by(Self::check_security)?;
+        let create = async |it: Controller| {
+            let url = workers::check(name, &worker)?;
+            self.node.workers.check_url(&url).await.map_err(workers::Refusal::NotAllowed)?;
+            it.create_worker(name, &worker, may_replace).await
+        };
+        change.commit(create).await
     }
 
     /// Deletes a worker. The pipelines that use it wait.
     pub async fn delete_worker(&self, name: &str) -> Result<(), ControlError> {
-        self.check_security().map_err(ControlError::Denied)?;
-        self.controller().delete_worker(name).await
+        let change = self.begin(|| Action::new("worker.delete", "worker", name));
+        change
+            .allowed_by(Self::check_security)?
+            .commit(async |it| it.delete_worker(name).await)
+            .await
     }
 
     /// Reserves a block of producer ids for this node.
@@ -244,36 +270,31 @@ impl Access {
     /// Elects leaders for partitions that have lost most of their replicas.
     /// Acknowledged records can be lost.
     pub async fn elect_unclean(&self, partitions: &[PartitionKey]) -> Result<(), ControlError> {
-        self.check(Operation::Alter, Resource::Cluster).map_err(ControlError::Denied)?;
-        self.controller().elect_unclean(partitions).await
+        let action = actions::elect_unclean(&self.node.follower.image(), partitions);
+        self.recover(action, self.controller().elect_unclean(partitions)).await
     }
 
     /// Recovers the cluster's metadata from this node's copy. What only other nodes had is lost.
     pub async fn recover_metadata(&self) -> Result<(), ControlError> {
-        self.check(Operation::Alter, Resource::Cluster).map_err(ControlError::Denied)?;
-        self.controller().recover_metadata().await
+        self.recover(Action::of_cluster("metadata.recover"), self.controller().recover_metadata())
+            .await
     }
 
     /// Makes all nodes skip a metadata record that they cannot apply.
     pub async fn skip_metadata(&self, offset: Offset) -> Result<(), ControlError> {
-        self.check(Operation::Alter, Resource::Cluster).map_err(ControlError::Denied)?;
-        self.controller().skip_record(offset).await
+        let action = Action::of_cluster("metadata.skip").and("offset", offset.0);
+        self.recover(action, self.controller().skip_record(offset)).await
     }
-}
 
-/// Makes the changes that `may` allows. The results are in the order of
-/// `items`; the other changes get an error.
-async fn change_each<T, R>(
-    items: Vec<T>,
-    may: impl Fn(&T) -> Result<(), ErrorCode>,
-    change: impl AsyncFnOnce(Vec<T>) -> Vec<Result<R, ControlError>>,
-) -> Vec<Result<R, ControlError>> {
-    let verdicts: Vec<_> = items.iter().map(may).collect();
-    let allowed = items.into_iter().zip(&verdicts).filter(|(_, verdict)| verdict.is_ok());
-    let mut results = change(allowed.map(|(item, _)| item).collect()).await.into_iter();
-    let result = |verdict: Result<(), ErrorCode>| match verdict {
-        Ok(()) => results.next().expect("each change has a result"),
-        Err(code) => Err(ControlError::Denied(code)),
-    };
-    verdicts.into_iter().map(result).collect()
+    /// Runs a recovery. That is not a single change of the metadata, so its event is not committed with it.
+    async fn recover(
+        &self,
+        action: Action,
+        recovery: impl Future<Output = Result<(), ControlError>>,
+    ) -> Result<(), ControlError> {
+        let change = self.begin(|| action).allowed_by(Self::check_cluster)?;
+        let result = recovery.await;
+        change.finish(result.as_ref().copied().map_err(ControlError::code));
+        result
+    }
 }

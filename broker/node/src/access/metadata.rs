@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use vltava_metadata::image::{BrokerInfo, TopicImage};
+use vltava_metadata::image::{AUDIT_TOPIC, BrokerInfo, TopicImage};
 use vltava_metadata::security::acl::{
     CLUSTER_NAME, ResourceType, SUBJECT_PREFIX, Verdict, WILDCARD, command,
 };
@@ -16,6 +16,11 @@ use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{NodeId, Offset};
 
+use super::changes::Trail;
+use crate::audit::Audit;
+
+mod audit;
+
 /// One version of the metadata. Every access names an operation, except to what a client
 /// needs to find the cluster's nodes.
 #[derive(Debug)]
@@ -23,17 +28,27 @@ pub struct Metadata<'a> {
     image: Arc<MetadataImage>,
     caller: &'a Caller,
     policy: &'a Policy,
+    /// Where checks are reported, if they are: to the trail of a change, or else as counts.
+    audit: Option<(&'a Audit, Option<&'a Trail>)>,
 }
 
 impl<'a> Metadata<'a> {
     pub fn new(image: Arc<MetadataImage>, caller: &'a Caller, policy: &'a Policy) -> Self {
-        Self { image, caller, policy }
+        Self { image, caller, policy, audit: None }
+    }
+
+    pub(super) fn audited(self, audit: &'a Audit, trail: Option<&'a Trail>) -> Self {
+        let is_audited = audit.is_enabled() && !self.caller.is_system();
+        Self { audit: is_audited.then_some((audit, trail)), ..self }
     }
 
     /// Checks a right. A refusal is logged with the command that grants it.
     pub fn check(&self, operation: Operation, resource: Resource<'_>) -> Result<(), ErrorCode> {
-        let checked = self.check_even_in_dry_run(operation, resource);
-        if self.policy.is_dry_run { Ok(()) } else { checked }
+        let checked = self.check_rules(operation, resource);
+        let is_waived = checked.is_err() && self.is_waived(operation, resource);
+        let checked = if is_waived { Ok(()) } else { checked };
+        self.report(operation, resource, checked.is_ok());
+        checked
     }
 
     /// Like [`Metadata::check`], but also refuses in a dry run.
@@ -42,6 +57,30 @@ impl<'a> Metadata<'a> {
         operation: Operation,
         resource: Resource<'_>,
     ) -> Result<(), ErrorCode> {
+        let checked = self.check_rules(operation, resource);
+        self.report(operation, resource, checked.is_ok());
+        checked
+    }
+
+    /// Checks the second right, unless the rules give the caller the first.
+    pub(super) fn check_either(
+        &self,
+        first: (Operation, Resource<'_>),
+        second: (Operation, Resource<'_>),
+    ) -> Result<(), ErrorCode> {
+        let has_first = self.policy.is_unlimited(self.caller) || self.decide(first.0, first.1);
+        let (operation, resource) = if has_first { first } else { second };
+        self.check(operation, resource)
+    }
+
+    /// Whether a dry run allows what the rules do not. It never opens the audit log.
+    fn is_waived(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        let is_audit_log = |(kind, name)| kind == ResourceType::Topic && name == AUDIT_TOPIC;
+        self.policy.is_dry_run
+            && !(operation == Operation::Read && self.name_of(resource).is_some_and(is_audit_log))
+    }
+
+    fn check_rules(&self, operation: Operation, resource: Resource<'_>) -> Result<(), ErrorCode> {
         if self.policy.is_unlimited(self.caller) || self.decide(operation, resource) {
             return Ok(());
         }
@@ -82,7 +121,7 @@ impl<'a> Metadata<'a> {
     /// Like [`Metadata::check`], but logs nothing. For entries that are omitted from a list.
     pub fn may(&self, operation: Operation, resource: Resource<'_>) -> bool {
         self.policy.is_unlimited(self.caller)
-            || self.policy.is_dry_run
+            || self.is_waived(operation, resource)
             || self.decide(operation, resource)
     }
 

@@ -18,11 +18,11 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use vltava_coordinator::registry::{Change, Imported, Purpose, Query, Response, Source};
 pub use vltava_coordinator::registry::{
     Compatibility, Config, Definition, Deleted, Level, Listed, Mode, NewSchema, Reference,
     RegistryError, SchemaKey, Stored, SubjectVersion, Version, names,
 };
+use vltava_coordinator::registry::{Imported, Purpose, Query, Response, Source};
 use vltava_metadata::image::SCHEMAS_TOPIC;
 use vltava_metadata::security::acl::{ResourceType, SUBJECT_PREFIX, command};
 use vltava_metadata::security::{Operation, Resource};
@@ -33,6 +33,7 @@ use crate::peers::request::THIS_NODE;
 use crate::registry::RegistryRequest as Request;
 pub use crate::registry::{RegistryStatus, Resolved};
 
+mod changes;
 mod route;
 
 type Result<T> = std::result::Result<T, RegistryError>;
@@ -223,26 +224,6 @@ impl Schemas {
         Ok(ask!(self, self.with_schema(subject, schema, Purpose::Check(with))? => Checked))
     }
 
-    /// Registers a schema, or returns the version that has it already. Errors: `InvalidSchema`, `TooLarge`,
-    /// `Incompatible`, `NotPermitted`.
-    pub async fn register(&self, subject: &str, schema: NewSchema) -> Result<SubjectVersion> {
-        Ok(ask!(self, self.with_schema(subject, schema, Purpose::Register)? => Version))
-    }
-
-    /// Deletes one version, or with `None` all. Returns their numbers.
-    pub async fn delete(
-        &self,
-        subject: &str,
-        version: Option<Version>,
-        is_permanent: bool,
-    ) -> Result<Vec<i32>> {
-        let subject = self.subject(Operation::Delete, subject)?;
-        let change = Change::Delete { subject, version, is_permanent };
-        let deleted = ask!(self, Request::Change(change) => Deleted);
-        self.access.node.registry.cache.clear();
-        Ok(deleted)
-    }
-
     /// The scope's own configuration (or `NoConfig`), or with `is_inherited` the effective one. That of the
     /// registry always has a level.
     pub async fn config(&self, scope: Option<&str>, is_inherited: bool) -> Result<Config> {
@@ -250,34 +231,10 @@ impl Schemas {
         Ok(ask!(self, Request::Query(Query::Config { scope, is_inherited }) => Config))
     }
 
-    /// Sets the values that `config` has, and keeps the others.
-    pub async fn set_config(&self, scope: Option<&str>, config: Config) -> Result<()> {
-        let scope = self.scope(Operation::AlterConfigs, scope)?;
-        self.send(Request::Change(Change::SetConfig { scope, config })).await.map(drop)
-    }
-
-    /// Returns the deleted configuration. Errors: `SubjectNotFound` if a subject has none.
-    pub async fn delete_config(&self, scope: Option<&str>) -> Result<Config> {
-        let scope = self.scope(Operation::AlterConfigs, scope)?;
-        Ok(ask!(self, Request::Change(Change::DeleteConfig(scope)) => Config))
-    }
-
     /// The scope's own mode (or `NoMode`), or with `is_inherited` the effective one.
     pub async fn mode(&self, scope: Option<&str>, is_inherited: bool) -> Result<Mode> {
         let scope = self.scope(Operation::Read, scope)?;
         Ok(ask!(self, Request::Query(Query::Mode { scope, is_inherited }) => Mode))
-    }
-
-    /// Without `is_forced`, only a scope without subjects can change to `IMPORT`.
-    pub async fn set_mode(&self, scope: Option<&str>, mode: Mode, is_forced: bool) -> Result<()> {
-        let scope = self.scope(Operation::AlterConfigs, scope)?;
-        self.send(Request::Change(Change::SetMode { scope, mode, is_forced })).await.map(drop)
-    }
-
-    /// Returns the deleted mode. Errors: `SubjectNotFound` if a subject has none.
-    pub async fn delete_mode(&self, scope: Option<&str>) -> Result<Mode> {
-        let scope = self.scope(Operation::AlterConfigs, scope)?;
-        Ok(ask!(self, Request::Change(Change::DeleteMode(scope)) => Mode))
     }
 
     /// The names of the contexts, sorted: `.`, `.eu`.
@@ -289,13 +246,6 @@ impl Schemas {
             contexts.retain(|it| it == names::DEFAULT_CONTEXT || seen.contains(it.as_str()));
         }
         Ok(contexts)
-    }
-
-    /// Errors: `ContextNotEmpty`.
-    pub async fn delete_context(&self, context: &str) -> Result<()> {
-        self.require(Operation::AlterConfigs, Resource::Cluster)?;
-        let name = format!(".{}", context.trim_matches(':').trim_start_matches('.'));
-        self.send(Request::Change(Change::DeleteContext(name))).await.map(drop)
     }
 
     /// The state of this node's replica; `None` if it has none. Requires `DESCRIBE` on the cluster.

@@ -13,9 +13,10 @@ use vltava_metadata::image::TRANSACTIONS_TOPIC;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{NodeId, PartitionIndex, Timestamp};
+use vltava_protocol::record::TransactionResult;
 use vltava_replication::replica::TransactionEnd;
 
-use super::{Access, Endpoint};
+use super::{Access, Action, Endpoint};
 use crate::coordinator::context::Response;
 use crate::peer_request;
 
@@ -96,13 +97,24 @@ impl Access {
         index: PartitionIndex,
         end: &TransactionEnd,
     ) -> Result<(), ErrorCode> {
-        if !self.metadata().may(Operation::Alter, Resource::Cluster) {
-            self.check(Operation::ClusterAction, Resource::Cluster)?;
-        }
-        let image = self.node.follower.image();
-        let topic = image.topic(topic).ok_or(ErrorCode::UnknownTopicOrPartition)?;
-        topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
-        self.node.markers.end(topic.id, index, end)?.await
+        let is_commit = end.result == TransactionResult::Commit;
+        let name = if is_commit { "transaction.commit" } else { "transaction.abort" };
+        let change = self.begin(|| {
+            let action = Action::new(name, "topic", topic).and("partition", index.0);
+            action.and("producer_id", end.producer.0)
+        });
+        let ended = async {
+            let [first, second] =
+                [Operation::Alter, Operation::ClusterAction].map(|it| (it, Resource::Cluster));
+            change.metadata().check_either(first, second)?;
+            let image = self.node.follower.image();
+            let topic = image.topic(topic).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+            topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+            self.node.markers.end(topic.id, index, end)?.await
+        };
+        let result = ended.await;
+        change.finish(result);
+        result
     }
 }
 

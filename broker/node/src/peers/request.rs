@@ -73,6 +73,7 @@ pub enum PeerApi {
     PipelineRequest = 34,
     StatementRequest = 35,
     RegistryRequest = 36,
+    AppendAudit = 37,
 }
 
 /// A request to another node. Defined by the module that needs the response.

@@ -296,6 +296,17 @@ impl Login {
         error
     }
 
+    /// The name of the user, if this is a message that tries a password. The name is not verified.
+    pub fn claimed_user(&self, message: &[u8]) -> Option<String> {
+        match &self.progress.lock().state {
+            State::Agreed { mechanism: Mechanism::Plain, .. } => {
+                Some(std::str::from_utf8(message).ok()?.split('\0').nth(1)?.to_owned())
+            }
+            State::Scram { exchange, .. } => Some(exchange.user().to_owned()),
+            _ => None,
+        }
+    }
+
     /// Processes a message from the client. An error fails the login, except that a session continues.
     pub fn take(&self, message: &[u8], image: &MetadataImage) -> Result<Step, LoginError> {
         let progress = &mut *self.progress.lock();

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use vltava_metadata::MetadataImage;
+use vltava_metadata::audit::Outcome;
 use vltava_metadata::decide::statements::{
     Mode, NAME_BYTES_MAX, NewStatement, Refusal, begin_drop, check_name, define,
 };
@@ -30,8 +31,8 @@ use super::catalog::{DIALECT, SqlCatalog, bind_stored, is_table, uses_in};
 use super::compare::compare;
 use super::requests::{ask, ask_coordinator};
 use super::system;
-use crate::access::Access;
 use crate::access::statements::MissingRight;
+use crate::access::{Access, Action, Change};
 use crate::peers::messages::StatementRequest;
 use crate::stream_port::statement::output_topic;
 use crate::tasks::spawn_blocking;
@@ -95,6 +96,21 @@ impl Access {
         create: &CreatePipeline,
         confirmed: Option<&str>,
     ) -> Result<Created, StatementError> {
+        let mut change = self.begin(|| {
+            let action = Action::new("pipeline.create", "pipeline", &create.name.text);
+            action.and("statement", create.text.as_str())
+        });
+        let created = Self::clone(&change).store(&mut change, create, confirmed).await;
+        finish(change, created.as_ref().err());
+        created
+    }
+
+    async fn store(
+        &self,
+        change: &mut Change,
+        create: &CreatePipeline,
+        confirmed: Option<&str>,
+    ) -> Result<Created, StatementError> {
         let (name, node) = (&create.name, self.node());
         check_name(&name.text).map_err(|refusal| refused(refusal.into(), name.span))?;
         self.require(Operation::AlterConfigs, name)?;
@@ -150,7 +166,8 @@ impl Access {
         });
         new.uses.schemas.extend(self.register_schema(create, &plan).await?);
         self.create_outputs(outputs, false, create, &plan).await?;
-        let stored = node.controller.change_statement(&|image| define(image, &new)).await;
+        let stored =
+            change.commit(async |it| it.change_statement(&|image| define(image, &new)).await).await;
         let fence = stored.map_err(refusal)?;
         tracing::info!(pipeline = fence.name, owner = %self.caller().principal, "stored a statement");
         Ok(Created::Done {
@@ -165,9 +182,14 @@ impl Access {
         name: &Name,
         if_exists: bool,
     ) -> Result<bool, StatementError> {
-        self.require(Operation::Delete, name)?;
+        let mut change = self.begin(|| Action::new("pipeline.drop", "pipeline", &name.text));
+        if let Err(denied) = change.require(Operation::Delete, name) {
+            finish(change, Some(&denied));
+            return Err(denied);
+        }
         let node = self.node();
-        let fence = match node.controller.change_statement(&|it| begin_drop(it, &name.text)).await {
+        let decide = |image: &MetadataImage| begin_drop(image, &name.text);
+        let fence = match change.commit(async |it| it.change_statement(&decide).await).await {
             Err(ControlError::Statement(Refusal::Missing(_))) if if_exists => return Ok(false),
             begun => begun.map_err(|error| refused(error, name.span))?,
         };
@@ -407,6 +429,15 @@ impl Access {
             ));
         }
         notes
+    }
+}
+
+/// Audits a command that has ended before it was committed. Without an error, it was a preview.
+fn finish(mut change: Change, error: Option<&StatementError>) {
+    match error {
+        Some(StatementError::Denied(_)) => change.finish_as(Outcome::Denied, None),
+        Some(_) => change.finish_as(Outcome::Failed, None),
+        None => change.discard(),
     }
 }
 

@@ -47,7 +47,27 @@ pub struct Metrics {
     pub flush: FlushMetrics,
     /// Elections, and replicas that have failed.
     pub raft: RaftMetrics,
+    pub audit: AuditMetrics,
+    pub logins: LoginMetrics,
     registry: Mutex<Registry>,
+}
+
+/// The events of the audit log that this node has handled.
+#[derive(Clone, Debug, Default)]
+pub struct AuditMetrics {
+    pub written: Counter,
+    pub dropped: Counter,
+    /// In the queue now.
+    pub waiting: Gauge,
+}
+
+/// Logins on all ports. Over HTTP, each request with credentials is one.
+#[derive(Clone, Debug, Default)]
+pub struct LoginMetrics {
+    pub succeeded: Counter,
+    pub failed: Counter,
+    /// Those that had to wait because of others from their address.
+    pub delayed: Counter,
 }
 
 /// Client connections of the Kafka listener.
@@ -174,6 +194,8 @@ impl Metrics {
             telemetry: Arc::default(),
             flush: FlushMetrics::default(),
             raft: RaftMetrics::default(),
+            audit: AuditMetrics::default(),
+            logins: LoginMetrics::default(),
             registry: Mutex::new(Registry::with_prefix("vltava")),
         };
         metrics.register();
@@ -224,6 +246,16 @@ impl Metrics {
         of.register("unread_response_bytes", "Bytes of responses not sent yet", unread);
         let queue_time = connections.queue_time.clone();
         of.register("queue_duration_seconds", "Time a request waited to begin", queue_time);
+        let audit = self.audit.clone();
+        let of = registry.sub_registry_with_prefix("audit_events");
+        of.register("written", "Events that this node has sent to the audit topic", audit.written);
+        of.register("dropped", "Events that are missing from the audit topic", audit.dropped);
+        of.register("waiting", "Events in the queue for the audit topic", audit.waiting);
+        let logins = self.logins.clone();
+        let of = registry.sub_registry_with_prefix("logins");
+        of.register("succeeded", "Successful logins on all ports", logins.succeeded);
+        of.register("failed", "Failed logins on all ports", logins.failed);
+        of.register("delayed", "Logins that waited for others from their address", logins.delayed);
         let flush = &self.flush;
         let of = registry.sub_registry_with_prefix("flush");
         of.register("rounds", "Rounds of the flusher", flush.rounds.clone());

@@ -150,6 +150,7 @@ impl Sampler {
             apart_inputs: super::placement::apart_inputs(node),
             workers: super::workers::calls(&window),
             provider_outage: provider_outage(node),
+            audit: super::audit::stats(node),
             schemas: state.schemas.stats(&self.node, &partitions),
         });
     }

@@ -10,6 +10,7 @@
 //! | a statement, and why it has stopped | see [`Metadata::visible_statement`] |
 //! | a worker | see [`workers`] |
 
+use vltava_findings::audit::AuditStats;
 use vltava_findings::group_report::GroupReport;
 use vltava_findings::rules::{About, Rule};
 use vltava_findings::schemas::SchemaStats;
@@ -115,6 +116,7 @@ pub(crate) fn hide_names(stats: &mut NodeStats, metadata: &Metadata<'_>) {
     stats.schemas = SchemaStats::default();
     stats.problems.clear();
     stats.provider_outage = None;
+    stats.audit = AuditStats::default();
     stats.disk = DiskStats::default();
 }
 

@@ -14,7 +14,7 @@ use vltava_metadata::security::{Operation, Resource};
 use vltava_node::access::Access;
 use vltava_protocol::ids::NodeId;
 
-use super::context::RequestContext;
+use super::context::{RequestContext, resource_of};
 use super::error::ApiError;
 use crate::collect::queries;
 
@@ -34,6 +34,8 @@ pub(super) async fn act(
     cx: RequestContext,
     Json(ActionRequest { action, confirmed }): Json<ActionRequest>,
 ) -> Result<Json<Value>, ApiError> {
+    // Only a check is logged and audited. The next line refuses.
+    let _ = cx.access().metadata().check(Operation::AlterConfigs, resource_of(&action));
     cx.check_action(&action)?;
     let changes = preview(&cx, &action).await?;
     if let Some(confirmed) = &confirmed {

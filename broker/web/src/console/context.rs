@@ -4,15 +4,15 @@ use std::net::IpAddr;
 
 use axum::Json;
 use axum::extract::{FromRequestParts, State};
-use axum::http::header;
 use axum::http::request::Parts;
+use axum::http::{Extensions, header};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use vltava_findings::action::Action;
 use vltava_findings::overview::Cluster;
 use vltava_findings::rules::{Commands, Step};
 use vltava_metadata::security::{Operation, Principal, Resource, TopicKey};
-use vltava_node::access::{Access, Metadata};
+use vltava_node::access::Access;
 
 use super::error::ApiError;
 use crate::collect::visible::{RECORDS_HIDDEN, is_protected, shows_records};
@@ -72,9 +72,11 @@ pub(super) struct Credentials {
 /// `POST /console/api/login`: exchanges a password for a token.
 pub(super) async fn log_in(
     State(state): State<ConsoleState>,
+    extensions: Extensions,
     Json(Credentials { user, password }): Json<Credentials>,
 ) -> Result<Json<Value>, ApiError> {
-    let token = state.login.token(state.collector.access(), &user, &password).await?;
+    let address = Requester::of(&extensions).ip();
+    let token = state.login.token(state.collector.access(), address, &user, &password).await?;
     Ok(Json(json!({ "token": token })))
 }
 
@@ -99,7 +101,7 @@ impl RequestContext {
         if !is_protected(self.access()) {
             return Err(ApiError::Forbidden("Changes need a login, or a listener on 127.0.0.1."));
         }
-        if !is_allowed(action, &self.access().metadata()) {
+        if !self.access().metadata().may(Operation::AlterConfigs, resource_of(action)) {
             return Err(ApiError::Forbidden("You are not authorized to make this change."));
         }
         Ok(())
@@ -142,14 +144,13 @@ impl RequestContext {
     }
 }
 
-/// Whether the caller has the rights that an action needs.
-fn is_allowed(action: &Action, metadata: &Metadata<'_>) -> bool {
-    let may_alter = |resource| metadata.may(Operation::AlterConfigs, resource);
+/// The resource on which an action needs `ALTER_CONFIGS`.
+pub(super) fn resource_of(action: &Action) -> Resource<'_> {
     match action {
-        Action::ExtendRetention { topic, .. } => may_alter(Resource::Topic(TopicKey::Name(topic))),
+        Action::ExtendRetention { topic, .. } => Resource::Topic(TopicKey::Name(topic)),
         Action::PausePipeline { pipeline } | Action::ResumePipeline { pipeline } => {
-            may_alter(Resource::Group(pipeline))
+            Resource::Group(pipeline)
         }
-        Action::DrainNode { .. } | Action::UndrainNode { .. } => may_alter(Resource::Cluster),
+        Action::DrainNode { .. } | Action::UndrainNode { .. } => Resource::Cluster,
     }
 }

@@ -286,7 +286,9 @@ impl<'a> Searcher<'a> {
             is_selected && partition.leadership().is_leader
         };
         let partitions = access.local(Operation::Read).into_iter().filter(wanted);
-        partitions.filter_map(|partition| self.cursor(partition)).collect()
+        // `local` only lists. The check is what the audit log counts.
+        let may_read = |it: &Arc<Partition>| access.topic(Operation::Read, it.topic_id()).is_ok();
+        partitions.filter(may_read).filter_map(|partition| self.cursor(partition)).collect()
     }
 
     fn cursor(&self, partition: Arc<Partition>) -> Option<SearchCursor> {

@@ -6,6 +6,7 @@
 //! password invalidates it. A token of the identity provider is accepted in its place.
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use vltava_metadata::MetadataImage;
 use vltava_metadata::security::credentials::User;
 use vltava_metadata::security::{Caller, Principal};
 use vltava_node::access::Access;
-use vltava_node::security::login::{LoggedIn, Proof, check_of};
+use vltava_node::security::login::{LoggedIn, LoginError, Proof, check_of};
 use vltava_node::tasks::spawn_blocking;
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::scram::are_equal;
@@ -38,8 +39,8 @@ const CACHED_MAX: usize = 10_000;
 const CHECKS_MAX: usize = 1;
 /// How long a password check waits for the first user of a new cluster.
 const FIRST_USER_WAIT: Duration = Duration::from_secs(10);
-/// The delay of the response to a wrong password.
-const FAILURE_DELAY: Duration = Duration::from_millis(200);
+/// How long an urgent request waits for its login.
+const URGENT_WAIT: Duration = Duration::from_secs(2);
 
 /// The credentials of a request are malformed, wrong or expired.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -104,7 +105,12 @@ impl HttpLogin {
         let awaits_first_user = access.config().cluster_first_user_file.is_some()
             && access.login_metadata().users.is_empty();
         let known = match self.0.urgent.try_acquire() {
-            Ok(_permit) if !awaits_first_user => self.caller(access, headers, from).await.ok(),
+            Ok(_permit) if !awaits_first_user => {
+                timeout(URGENT_WAIT, self.caller(access, headers, from))
+                    .await
+                    .ok()
+                    .and_then(Result::ok)
+            }
             _ => None,
         };
         known.unwrap_or_else(|| Caller::anonymous(from.ip()))
@@ -124,7 +130,7 @@ impl HttpLogin {
                 let decoded = STANDARD.decode(basic.trim()).map_err(|_| Unauthorized)?;
                 let text = String::from_utf8(decoded).map_err(|_| Unauthorized)?;
                 let (name, password) = text.split_once(':').ok_or(Unauthorized)?;
-                let user = self.check(access, name, password).await?;
+                let user = self.check(access, from.ip(), "basic", name, password).await?;
                 (LoggedIn::with_password(name, user), None)
             }
             // The console's tokens have two parts.
@@ -136,7 +142,11 @@ impl HttpLogin {
             }
             (scheme, token) if scheme.eq_ignore_ascii_case("bearer") => {
                 let read = read_token(token.trim(), &access.login_metadata(), access.clock().now());
-                let (user, left) = read.ok_or(Unauthorized)?;
+                let Some((user, left)) = read else {
+                    let reason = "the token is invalid or has expired";
+                    access.report_login(from.ip(), "console", None, Err(&reason));
+                    return Err(Unauthorized);
+                };
                 (user, Some(Instant::now() + left))
             }
             _ => return Err(Unauthorized),
@@ -144,24 +154,43 @@ impl HttpLogin {
         Ok(Some(Login { access: access.clone(), user, expires }))
     }
 
-    /// Checks a password. The response to a wrong one is delayed.
+    /// Checks a password, and reports the result. The response to a wrong one is delayed.
     async fn check(
         &self,
         access: &Access,
+        address: IpAddr,
+        method: &'static str,
         name: &str,
         password: &str,
     ) -> Result<Arc<User>, Unauthorized> {
         timeout(FIRST_USER_WAIT, access.await_first_user()).await.map_err(|_| Unauthorized)?;
-        let image = access.login_metadata();
+        // Before the cache: a fast response would reveal a right guess.
+        let turn = access.password_turn(address, name).await;
+        let Some(user) = self.user_with(&access.login_metadata(), name, password).await else {
+            turn.finish(method, Err(&LoginError::Password));
+            access.delay_failed_login().await;
+            return Err(Unauthorized);
+        };
+        turn.finish(method, Ok(()));
+        Ok(user)
+    }
+
+    /// The user with this name and this password.
+    async fn user_with(
+        &self,
+        image: &MetadataImage,
+        name: &str,
+        password: &str,
+    ) -> Option<Arc<User>> {
         let digest = image.users.get(name).map(|user| self.digest(name, password, user));
         if let Some(digest) = &digest {
             let checked = self.0.cache.lock().get(digest).copied();
             if checked.is_some_and(|at| at.elapsed() < CACHE_LIFETIME) {
-                return image.users.get(name).cloned().ok_or(Unauthorized);
+                return image.users.get(name).cloned();
             }
         }
         let permit = self.0.checks.clone().acquire_owned().await.expect("it is never closed");
-        let check = check_of(name, password, &image);
+        let check = check_of(name, password, image);
         let work = move || {
             let checked = check.run();
             // The work holds the permit, not its caller, because the work continues if
@@ -170,17 +199,13 @@ impl HttpLogin {
             checked
         };
         let checked = spawn_blocking(work).await.ok().flatten();
-        let Some(LoggedIn { proof: Proof::Password(user), .. }) = checked else {
-            tracing::warn!("cannot authenticate an HTTP client: wrong user or password");
-            tokio::time::sleep(FAILURE_DELAY).await;
-            return Err(Unauthorized);
-        };
+        let Some(LoggedIn { proof: Proof::Password(user), .. }) = checked else { return None };
         let mut cache = self.0.cache.lock();
         if cache.len() >= CACHED_MAX {
             cache.clear();
         }
         cache.extend(digest.map(|digest| (digest, Instant::now())));
-        Ok(user)
+        Some(user)
     }
 
     /// The digest covers the user's credentials, so that a new password invalidates the cached one.
@@ -193,10 +218,11 @@ impl HttpLogin {
     pub(crate) async fn token(
         &self,
         access: &Access,
+        address: IpAddr,
         name: &str,
         password: &str,
     ) -> Result<String, Unauthorized> {
-        let user = self.check(access, name, password).await?;
+        let user = self.check(access, address, "console", name, password).await?;
         let end = access.clock().now().0 + TOKEN_LIFETIME.as_millis() as i64;
         let payload = format!("{end} {name}");
         let signature = sign(&access.login_metadata(), &payload, &user);
@@ -219,7 +245,7 @@ async fn verify_token(
         }
         Err(error) => {
             access.report_login(from.ip(), "Bearer", error.user(), Err(&error));
-            tokio::time::sleep(FAILURE_DELAY).await;
+            access.delay_failed_login().await;
             Err(Unauthorized)
         }
     }

@@ -55,7 +55,7 @@ impl Requester {
         extensions.get().expect("the listener adds it to every request")
     }
 
-    pub(super) fn ip(&self) -> IpAddr {
+    pub(crate) fn ip(&self) -> IpAddr {
         self.0.slot.key.ip
     }
 

@@ -1,5 +1,6 @@
 //! The clients of a round. To add one, implement [`Workload`] in a file here, and add a row to [`KINDS`].
 
+mod audited;
 mod called;
 mod compacted;
 mod events;
@@ -80,6 +81,7 @@ const KINDS: &[Kind] = &[
     Kind::new(&["called"], called::start),
     Kind::new(&["schemas"], schemas::start),
     Kind::new(&["recreated"], recreated::start),
+    Kind::new(&["audited"], audited::start),
     Kind::new(&["mirror-in"], mirror::start_inbound),
     Kind::new(&["mirror-out"], mirror::start_outbound),
     Kind::new(pipeline::PREFIXES, pipeline::start),

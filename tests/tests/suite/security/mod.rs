@@ -1,5 +1,6 @@
 //! Authentication and authorization on every listener of a broker: logins, users and ACLs.
 
+mod audit;
 mod certificates;
 mod commands;
 mod hostile_http;
@@ -74,6 +75,7 @@ pub(super) fn add(suite: &mut Suite) {
     for (name, test) in own_client::TESTS {
         suite.add(name, test).takes(3, 20);
     }
+    audit::add(suite);
     for (name, test) in hostile_http::TESTS.iter().chain(start::TESTS) {
         suite.add(name, test).takes(1, 60);
     }
@@ -105,6 +107,8 @@ pub(super) fn add(suite: &mut Suite) {
 
 fn secured_broker() -> Tested<Broker> {
     let options = BrokerOptions::new(BINARY).secured().argument("--http").argument("127.0.0.1:0");
+    // Tests send many wrong passwords from one address.
+    let options = options.set("connection.failed.authentication.window.ms", "0");
     Broker::start(options.set("group.initial.rebalance.delay.ms", "0"))
 }
 

@@ -63,7 +63,9 @@ fn flood(broker: &Broker, count: usize, came: &AtomicUsize, stop: &AtomicBool) {
 
 /// A client that has logged in continues, new ones get in, and the admin port answers.
 pub(crate) fn in_thousands() -> Tested {
-    let broker = Broker::start(BrokerOptions::new(BINARY).secured())?;
+    // Otherwise the flood would wait for its wrong passwords.
+    let options = BrokerOptions::new(BINARY).set("connection.failed.authentication.window.ms", "0");
+    let broker = Broker::start(options.secured())?;
     let (user, count) = (new_user(&broker)?, rounds(CONNECTIONS) as usize);
     Rules::of(&broker, &user)?.allow(TOPIC, WRITE)?;
     let topic = requests::create_topic(&mut RawClient::connect(broker.bootstrap())?, "t", 1, &[])?;

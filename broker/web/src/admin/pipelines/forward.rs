@@ -7,9 +7,11 @@ use axum::body::to_bytes;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
+use serde_json::json;
+use vltava_metadata::audit::Outcome;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_node::Node;
-use vltava_node::access::Access;
+use vltava_node::access::{self, Access};
 use vltava_node::peers::hello::Purpose;
 use vltava_node::peers::request::{PeerApi, PeerRequest};
 
@@ -72,7 +74,7 @@ impl PipelineRequest {
         let Ok(body) = to_bytes(body, PAGE_BYTES_MAX).await else {
             let error =
                 "the response is too large to be forwarded: ask a node that runs the pipeline";
-            let body = serde_json::json!({ "error": error }).to_string();
+            let body = json!({ "error": error }).to_string();
             return Page { status: StatusCode::CONFLICT.as_u16(), is_json: true, body };
         };
         Page {
@@ -85,13 +87,42 @@ impl PipelineRequest {
 
 const JSON: &str = "application/json";
 
-/// Executes an action here, or on the first other node that has the pipeline.
+/// Executes an action here, or on the first other node that has the pipeline. Audits those that delete state;
+/// a pause is a change of settings, and audited as that.
 pub(super) async fn anywhere(
     node: &Arc<Node>,
     access: Access,
     name: String,
     action: Action,
 ) -> Response {
+    let (audited, details) = match &action {
+        Action::Forget(store) => ("pipeline.forget", json!({ "store": store })),
+        Action::Skip(id) => ("pipeline.skip", json!({ "event": id })),
+        Action::Reset { start } => ("pipeline.reset", json!({ "start": start })),
+        Action::Finish { until } => ("pipeline.finish", json!({ "until": until })),
+        Action::Explain(_) | Action::Query { .. } | Action::Pause | Action::Resume => {
+            return route(node, access, name, action).await;
+        }
+    };
+    let change = access.begin(|| access::Action::new(audited, "pipeline", &name).with(details));
+    let (operation, group) = (Operation::Delete, Resource::Group(&name));
+    let checked = change.metadata().check(operation, group);
+    let response = match checked {
+        Ok(()) => route(node, access, name, action).await,
+        Err(_) => failed(StatusCode::FORBIDDEN, &missing_right(operation, group)),
+    };
+    let status = response.status();
+    let outcome = match status {
+        _ if status.is_success() => Outcome::Ok,
+        StatusCode::FORBIDDEN => Outcome::Denied,
+        StatusCode::SERVICE_UNAVAILABLE => Outcome::Unknown,
+        _ => Outcome::Failed,
+    };
+    change.finish_as(outcome, (outcome != Outcome::Ok).then(|| status.as_str()));
+    response
+}
+
+async fn route(node: &Arc<Node>, access: Access, name: String, action: Action) -> Response {
     await_start(node, &name).await;
     if let Some(pipeline) = node.pipelines.get(&name) {
         return execute(node, access, pipeline, action).await;

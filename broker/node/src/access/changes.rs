@@ -1,0 +1,242 @@
+//! Audits attempts to change something.
+//!
+//! A [`Change`] is an [`Access`] that notes which rule has decided each of its checks. So an event names the
+//! rules that were really used, and no code states the rights of a change a second time.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use serde_json::Value;
+use vltava_metadata::audit::{Event, Kind, Outcome};
+use vltava_metadata::decide::ControlError;
+use vltava_protocol::error_code::ErrorCode;
+
+use super::Access;
+use super::actions::Action;
+use crate::audit::{Limits, details};
+use crate::controller::Controller;
+
+/// For changes that are not in the metadata log.
+const MADE: Limits = Limits { singles: 100, keys: 10_000 };
+/// For those that some clients make all the time.
+const ROUTINE: Limits = Limits { singles: 10, keys: 10_000 };
+/// For attempts that anybody can make.
+const REFUSED: Limits = Limits { singles: 10, keys: 200 };
+/// The most rules in an event.
+const RULES_MAX: usize = 8;
+
+/// An attempt to change something. Check its rights through it, and then finish it. If it is dropped, its
+/// result is audited as unknown: a client cannot avoid the audit log by closing its connection.
+#[derive(Debug)]
+pub struct Change {
+    access: Access,
+    /// `None` if it is not audited, or no longer.
+    event: Option<Box<Event>>,
+    is_routine: bool,
+}
+
+/// The rules that have decided the checks of a change.
+#[derive(Debug, Default)]
+pub(super) struct Trail(Mutex<Rules>);
+
+#[derive(Debug, Default)]
+struct Rules {
+    allowing: Vec<String>,
+    denying: Option<String>,
+}
+
+impl Trail {
+    pub(super) fn note(&self, is_allowed: bool, rule: String) {
+        let mut rules = self.0.lock();
+        if !is_allowed {
+            rules.denying = Some(rule);
+        } else if rules.allowing.len() < RULES_MAX && !rules.allowing.contains(&rule) {
+            rules.allowing.push(rule);
+        }
+    }
+}
+
+impl Access {
+    /// Whether this caller's changes are audited.
+    pub fn is_audited(&self) -> bool {
+        self.node.audit.is_enabled() && !self.caller.is_system()
+    }
+
+    /// Begins a change. `describe` is only called if it is audited.
+    pub fn begin(&self, describe: impl FnOnce() -> Action) -> Change {
+        self.begin_if(true, describe)
+    }
+
+    /// Like [`Access::begin`], but only audits if `is_change`: a request may just validate.
+    pub fn begin_if(&self, is_change: bool, describe: impl FnOnce() -> Action) -> Change {
+        let audit = &self.node.audit;
+        if !is_change || !self.is_audited() {
+            return Change { access: self.clone(), event: None, is_routine: false };
+        }
+        let Action { name, resource, details, is_routine } = describe();
+        let event = Event {
+            user: Some(self.caller.principal.to_string()),
+            address: Some(self.caller.host.to_canonical()),
+            details: details::members(details),
+            ..audit.event(Kind::Change, name, resource)
+        };
+        let access = Self { trail: Some(Arc::default()), ..self.clone() };
+        Change { access, event: Some(Box::new(event)), is_routine }
+    }
+
+    /// Makes the changes of the metadata that `may` allows, and audits all unless `validate_only`. `change`
+    /// must make one change of the metadata, whose last decisions are those on the items. The results are in
+    /// the order of `items`.
+    pub(super) async fn change_each<T, R>(
+        &self,
+        items: Vec<T>,
+        validate_only: bool,
+        describe: impl Fn(&T) -> Action,
+        may: impl Fn(&Self, &T) -> Result<(), ErrorCode>,
+        change: impl AsyncFnOnce(Controller, Vec<T>) -> Vec<Result<R, ControlError>>,
+    ) -> Vec<Result<R, ControlError>> {
+        let (mut verdicts, mut allowed, mut begun) = (Vec::new(), Vec::new(), Vec::new());
+        for item in items {
+            let attempt = self.begin_if(!validate_only, || describe(&item));
+            let verdict = may(&attempt, &item);
+            verdicts.push(verdict);
+            if verdict.is_ok() {
+                allowed.push(item);
+                begun.push(attempt);
+            } else {
+                attempt.finish(verdict);
+            }
+        }
+        let (controller, is_in_metadata) = self.controller_for(&begun);
+        let mut results = change(controller, allowed).await.into_iter().zip(begun);
+        let result = |verdict: Result<(), ErrorCode>| {
+            verdict.map_err(ControlError::Denied)?;
+            let (result, attempt) = results.next().expect("each change has a result");
+            attempt.finish_commit(&result, is_in_metadata);
+            result
+        };
+        verdicts.into_iter().map(result).collect()
+    }
+
+    /// The controller that commits the events of these changes, and whether it does: while the outbox is
+    /// full, they take the way of all other events.
+    fn controller_for(&self, changes: &[Change]) -> (Controller, bool) {
+        let has_room = !self.node.follower.image().audit.is_full();
+        let events = changes.iter().filter(|_| has_room).filter_map(|change| {
+            Some(change.completed(Event::clone(change.event.as_ref()?), Outcome::Ok, None))
+        });
+        (self.controller().auditing(events.collect()), has_room)
+    }
+}
+
+impl Change {
+    /// Adds a detail that was not known at the beginning.
+    pub fn add<T: Into<Value>>(&mut self, key: &str, value: impl FnOnce() -> T) {
+        if let Some(event) = &mut self.event {
+            event.details.insert(key.to_owned(), value().into());
+        }
+    }
+
+    /// Checks the rights, and ends the change if one is missing.
+    pub(super) fn allowed_by(
+        self,
+        may: impl FnOnce(&Access) -> Result<(), ErrorCode>,
+    ) -> Result<Self, ControlError> {
+        let Err(code) = may(&self) else { return Ok(self) };
+        self.finish(Err(code));
+        Err(ControlError::Denied(code))
+    }
+
+    /// Ends the change with Kafka's error code.
+    pub fn finish(mut self, result: Result<(), ErrorCode>) {
+        let outcome = match result {
+            Ok(()) => Outcome::Ok,
+            Err(ErrorCode::RequestTimedOut) => Outcome::Unknown,
+            Err(
+                ErrorCode::ClusterAuthorizationFailed
+                | ErrorCode::TopicAuthorizationFailed
+                | ErrorCode::GroupAuthorizationFailed,
+            ) => Outcome::Denied,
+            Err(_) => Outcome::Failed,
+        };
+        self.report(outcome, result.err().map(ErrorCode::name));
+    }
+
+    /// Ends a change that has no code of Kafka's. `error` is a name: a message might quote a secret.
+    pub fn finish_as(mut self, outcome: Outcome, error: Option<&str>) {
+        self.report(outcome, error);
+    }
+
+    /// Ends an attempt that turned out to be no change, such as a preview.
+    pub(crate) fn discard(&mut self) {
+        self.event = None;
+    }
+
+    /// Makes one change of the metadata, whose last decision is that on this change, and finishes it.
+    pub(crate) async fn commit<R>(
+        &mut self,
+        change: impl AsyncFnOnce(Controller) -> Result<R, ControlError>,
+    ) -> Result<R, ControlError> {
+        let (controller, is_in_metadata) = self.controller_for(std::slice::from_ref(self));
+        let result = change(controller).await;
+        let finished =
+            Self { access: self.access.clone(), event: self.event.take(), is_routine: false };
+        finished.finish_commit(&result, is_in_metadata);
+        result
+    }
+
+    fn finish_commit<R>(mut self, result: &Result<R, ControlError>, is_in_metadata: bool) {
+        match result {
+            Ok(_) if is_in_metadata => self.discard(),
+            Ok(_) => self.finish(Ok(())),
+            // The records may be in the log, and then the event of their success follows.
+            Err(error @ (ControlError::Log(_) | ControlError::Follow(_))) => {
+                self.finish_as(Outcome::Unknown, Some(error.code().name()));
+            }
+            Err(error) => self.finish(Err(error.code())),
+        }
+    }
+
+    fn completed(&self, event: Event, result: Outcome, error: Option<&str>) -> Event {
+        let rules = self.access.trail.as_ref().map(|trail| {
+            let rules = trail.0.lock();
+            match result {
+                Outcome::Denied => rules.denying.iter().cloned().collect(),
+                _ => rules.allowing.clone(),
+            }
+        });
+        let (error, rules) = (error.map(str::to_owned), rules.unwrap_or_default());
+        let details = details::limited(event.details, result);
+        Event { result, error, rules, details, ..event }
+    }
+
+    fn report(&mut self, result: Outcome, error: Option<&str>) {
+        let Some(event) = self.event.take() else { return };
+        let audit = &self.access.node.audit;
+        // The metadata log may have an event with the first id.
+        let event = self.completed(Event { id: audit.new_id(), ..*event }, result, error);
+        let limits = match result {
+            Outcome::Denied | Outcome::Failed => REFUSED,
+            _ if self.is_routine => ROUTINE,
+            _ => MADE,
+        };
+        let share = (Kind::Change, &event.user, &event.action, result);
+        let key = (share, event.address, &event.resource, error);
+        audit.report(&key, &share, limits, || Some(event.clone()));
+    }
+}
+
+impl Deref for Change {
+    type Target = Access;
+
+    fn deref(&self) -> &Access {
+        &self.access
+    }
+}
+
+impl Drop for Change {
+    fn drop(&mut self) {
+        self.report(Outcome::Unknown, None);
+    }
+}

@@ -1,0 +1,13 @@
+//! What has gone wrong with the audit log of this node.
+
+use vltava_findings::audit::AuditStats;
+use vltava_node::Node;
+
+pub(super) fn stats(node: &Node) -> AuditStats {
+    let (status, now) = (node.audit.status(), node.clock.steady().0);
+    let (dropped, dropped_ago_ms) =
+        status.dropped.map_or((0, 0), |(count, at)| (count, now - at.0));
+    let (stalled_ms, reason) =
+        status.stalled.map(|(at, why)| (now - at.0, why)).unwrap_or_default();
+    AuditStats { dropped, dropped_ago_ms, stalled_ms, reason }
+}

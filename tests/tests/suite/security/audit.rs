@@ -1,0 +1,257 @@
+//! The audit log: what it records, who may read it, and that nobody can change it.
+
+use std::net::IpAddr;
+
+use serde_json::json;
+use vltava_metadata::audit::{Event, Outcome};
+use vltava_metadata::image::AUDIT_TOPIC;
+use vltava_protocol::ErrorCode;
+use vltava_tests::harness::sql::Sql;
+use vltava_tests::harness::{
+    Broker, BrokerOptions, RawBatch, RawClient, Shared, Suite, Tested, audit, eventually, http,
+    now_ms, requests, until,
+};
+
+use super::commands::{run_as, run_as_admin};
+use super::pages::{Listener, basic, request_as};
+use super::rights::{self, ALL, ALTER, CLUSTER, GROUP, READ, Rules, TOPIC, WRITE};
+use super::{PASSWORD, connect_as, new_user, set_config};
+use crate::suite::{BINARY, BrokerTest};
+
+mod history;
+
+const TESTS: &[BrokerTest] = &[
+    ("audit_log_has_the_changes_of_kafka_apis", kafka_apis),
+    ("audit_log_has_the_changes_over_http_without_secrets", over_http),
+    ("audit_log_cannot_be_changed_by_a_super_user", protected),
+    ("audit_log_is_read_only_with_a_rule_that_names_it", readers),
+];
+
+/// The wrong passwords that an address may send at once.
+const GUESSES: usize = 10;
+
+pub(super) fn add(suite: &mut Suite) {
+    let broker = Shared::new(4, || Broker::start(options().set("audit.interval.ms", "200")));
+    for (name, test) in TESTS {
+        suite.add_with(&broker, name, test).takes(1, 30);
+    }
+    suite.add("audit_log_equals_a_model_also_after_crashes", history::random).takes(3, 50);
+    suite.add("guessing_is_slowed_by_address_and_audited", guessing).takes(1, 30);
+}
+
+fn options() -> BrokerOptions {
+    let options = BrokerOptions::new(BINARY).secured().argument("--http").argument("127.0.0.1:0");
+    options.set("workers.allow", "http://127.0.0.1:*").set("offsets.topic.num.partitions", "1")
+}
+
+/// The events that match the options of `vltava audit`, once `is_complete` accepts them.
+fn await_events(
+    broker: &Broker,
+    filter: &str,
+    is_complete: impl Fn(&[Event]) -> bool,
+) -> Tested<Vec<Event>> {
+    let settings = broker.client_settings().display().to_string();
+    until(&format!("the events of `audit {filter}`"), || {
+        // It fails until the topic exists.
+        let output = run_as(broker, &settings, &format!("audit --json {filter}"))?;
+        Ok(Some(audit::events(&output.stdout)?).filter(|events| is_complete(events)))
+    })
+}
+
+fn find<'a>(events: &'a [Event], action: &str) -> Option<&'a Event> {
+    events.iter().find(|event| event.action == action)
+}
+
+/// Those that [`history`] does not make. Most of these calls fail, and are audited all the same.
+fn kafka_apis(broker: &Broker) -> Tested {
+    const CALLS: [(i16, &str, &str); 12] = [
+        (8, "offsets.set", "Group *"),
+        (21, "records.delete", "Topic *"),
+        (27, "transaction.abort", "Cluster kafka-cluster"),
+        (30, "acl.create", "Cluster kafka-cluster"),
+        (31, "acl.delete", "Cluster kafka-cluster"),
+        (42, "group.delete", "Group *"),
+        (45, "partition.cancel-move", "Cluster kafka-cluster"),
+        (47, "offsets.delete", "Group *"),
+        (49, "quota.configure", "Cluster kafka-cluster"),
+        (51, "user.delete-password", "Cluster kafka-cluster"),
+        (64, "node.remove", "Cluster kafka-cluster"),
+        (92, "offsets.delete", "Group *"),
+    ];
+    let user = new_user(broker)?;
+    let name = requests::create_topic(&mut RawClient::connect(broker.bootstrap())?, "t", 1, &[])?;
+    rights::new_group(broker.bootstrap(), &name)?;
+    let mut rules = Rules::of(broker, &user)?;
+    [TOPIC, GROUP, CLUSTER].into_iter().try_for_each(|resource| rules.allow(resource, ALL))?;
+    let mut client = connect_as(broker, &user)?;
+    for (key, ..) in CALLS {
+        rights::record_calls(&mut client, key, &name)?;
+    }
+    let filter = format!("--kind change --user {user}");
+    let events = await_events(broker, &filter, |events| events.len() >= CALLS.len())?;
+    let mut found: Vec<_> = events.iter().map(|it| (&*it.action, it.rules[0].clone())).collect();
+    let mut expected =
+        CALLS.map(|(_, action, on)| (action, format!("Allow User:{user} All on {on}")));
+    found.sort_unstable();
+    expected.sort_unstable();
+    assert_eq!(found, expected);
+    let reset = find(&events, "offsets.set").ok_or("a reset")?;
+    assert_eq!((reset.result, &reset.resource), (Outcome::Ok, &format!("group:{name}")));
+    assert!(reset.details["offsets"][0].to_string().contains(&format!("{name}-0=")), "{reset:?}");
+    Ok(())
+}
+
+fn over_http(broker: &Broker) -> Tested {
+    const SECRET: &str = "hunter2";
+    let user = new_user(broker)?;
+    let topic = requests::create_topic(&mut RawClient::connect(broker.bootstrap())?, "t", 1, &[])?;
+    let mut rules = Rules::of(broker, &user)?;
+    let login = basic(&user, PASSWORD);
+    let register = || {
+        let headers = [("authorization", &*login), ("content-type", "application/json")];
+        let (line, body) = (format!("POST /subjects/{user}/versions"), r#"{"schema":"\"int\""}"#);
+        Tested::Ok(http::request(broker.http()?, &line, &headers, body)?.status)
+    };
+    assert_eq!(register()?, 403);
+    [TOPIC, GROUP, CLUSTER].into_iter().try_for_each(|resource| rules.allow(resource, ALL))?;
+    assert_eq!(register()?, 200);
+    let (sql, name) = (Sql::at(broker.admin()).logged_in(&user, PASSWORD), user.replace('-', "_"));
+    let worker = json!({ "url": format!("http://127.0.0.1:9/{SECRET}?key={SECRET}") }).to_string();
+    assert_eq!(sql.request(&format!("POST /workers/{name}"), &worker)?.status, 200);
+    sql.request(&format!("POST /workers/{name}/delete"), "{}")?;
+    let statement =
+        format!("CREATE PIPELINE {name} AS INSERT INTO {name}_out SELECT n FROM \"{topic}\"");
+    sql.run(&statement)?;
+    sql.request(&format!("POST /pipelines/{name}/reset"), "{}")?;
+    sql.run(&format!("DROP PIPELINE {name}"))?;
+    let mut client = connect_as(broker, &user)?;
+    for (resource, key) in [((4, ""), "ssl.key.password"), ((TOPIC, &*topic), "token")] {
+        assert_ne!(set_config(&mut client, resource, key, SECRET)?, 0);
+    }
+
+    let expected = [
+        ("schema.register", Outcome::Denied),
+        ("schema.register", Outcome::Ok),
+        ("worker.create", Outcome::Ok),
+        ("worker.delete", Outcome::Ok),
+        ("topic.create", Outcome::Ok),
+        ("pipeline.create", Outcome::Ok),
+        ("pipeline.reset", Outcome::Failed),
+        ("pipeline.drop", Outcome::Ok),
+        ("cluster.configure", Outcome::Failed),
+        ("topic.configure", Outcome::Failed),
+    ];
+    let events = await_events(broker, &format!("--kind change --user {user}"), |events| {
+        expected.iter().all(|it| events.iter().any(|event| (&*event.action, event.result) == *it))
+    })?;
+    let created = find(&events, "pipeline.create").ok_or("a pipeline")?;
+    assert_eq!(created.details["statement"], statement);
+    assert_eq!(created.address, Some("127.0.0.1".parse()?));
+    let all = run_as_admin(broker, "audit")?;
+    assert!(
+        all.contains("http://127.0.0.1:9") && !all.contains(SECRET) && !all.contains(PASSWORD),
+        "{all}"
+    );
+    Ok(())
+}
+
+fn protected(broker: &Broker) -> Tested {
+    await_events(broker, "--kind login", |events| !events.is_empty())?;
+    let settings = broker.client_settings().display().to_string();
+    let client = &mut RawClient::connect(broker.bootstrap())?;
+    let invalid = ErrorCode::InvalidTopicException.code();
+    let batch = RawBatch::of(1, now_ms()).encode();
+    assert_eq!(requests::produce(client, AUDIT_TOPIC, batch)?.error_code, invalid);
+    let deleted = client.call(2, &requests::delete_records_request(AUDIT_TOPIC, -1))?;
+    assert_eq!(deleted.topics[0].partitions[0].error_code, invalid);
+    let refused = ErrorCode::PolicyViolation.code();
+    assert_eq!(set_config(client, (TOPIC, AUDIT_TOPIC), "retention.ms", "1")?, refused);
+    assert_eq!(history::delete_topic(client, AUDIT_TOPIC)?, refused);
+    assert_eq!(history::add_partitions(client, AUDIT_TOPIC, 2)?, refused);
+    assert_eq!(history::create_topic(client, AUDIT_TOPIC)?, refused);
+    let described = run_as(broker, &settings, "config describe --topic __audit")?;
+    // As settings of its own, which no default of the cluster replaces.
+    for key in ["retention.ms", "retention.bytes", "cleanup.policy"] {
+        assert!(described.stdout.contains(key), "{}{}", described.stdout, described.stderr);
+    }
+    await_events(broker, "--result failed --resource topic:__audit", |events| events.len() == 5)?;
+    Ok(())
+}
+
+fn readers(broker: &Broker) -> Tested {
+    await_events(broker, "--kind login", |events| !events.is_empty())?;
+    let user = new_user(broker)?;
+    let (mut rules, mut client) = (Rules::of(broker, &user)?, connect_as(broker, &user)?);
+    rules.allow(TOPIC, ALL)?;
+    rules.allow(CLUSTER, ALTER)?;
+    run_as_admin(broker, &format!("acl allow User:{user} read --topic __*"))?;
+    let denied = ErrorCode::TopicAuthorizationFailed.code();
+    assert_eq!(requests::fetch(&mut client, AUDIT_TOPIC, 0)?.error_code, denied);
+    rules.allow_on(TOPIC, AUDIT_TOPIC, READ)?;
+    assert_eq!(requests::fetch(&mut client, AUDIT_TOPIC, 0)?.error_code, 0);
+    let filter = format!("--kind access --action read --resource topic:__audit --user {user}");
+    let events = await_events(broker, &filter, |events| events.len() >= 2)?;
+    let allowed = format!("Allow User:{user} Read on Topic __audit");
+    for (result, rule) in [(Outcome::Denied, "no matching ACL"), (Outcome::Ok, &allowed)] {
+        assert!(events.iter().any(|it| it.result == result && it.rules == [rule]), "{events:?}");
+    }
+    Ok(())
+}
+
+/// The window is so long that it never ends, and the counts are only written when the node stops.
+fn guessing() -> Tested {
+    let options = options().set("connection.failed.authentication.window.ms", "600000");
+    let options = options.set("connection.failed.authentication.delay.ms", "0");
+    let mut broker = Broker::start(options.set("audit.interval.ms", "3600000"))?;
+    let [known, user] = [new_user(&broker)?, new_user(&broker)?];
+    let topic = requests::create_topic(&mut RawClient::connect(broker.bootstrap())?, "t", 1, &[])?;
+    Rules::of(&broker, &known)?.allow(TOPIC, WRITE)?;
+    connect_as(&broker, &known)?;
+    let port = broker.listener("SASL_PLAINTEXT")?.to_owned();
+    for _ in 0..GUESSES / 2 {
+        assert!(RawClient::connect(&port)?.log_in(&user, "eraser").is_err());
+        let guess = basic("a mistyped password", "eraser");
+        assert_eq!(request_as(&broker, Listener::Rest, "GET /topics", &guess)?.status, 401);
+    }
+
+    // Not even the right password is checked now.
+    let mut waiting = RawClient::connect(&port)?;
+    let (socket, name) = (waiting.stream().try_clone()?, user.clone());
+    let waiting = std::thread::spawn(move || waiting.log_in(&name, PASSWORD).is_ok());
+    let login = basic(&known, PASSWORD);
+    Rules::of(&broker, &known)?.allow(CLUSTER, ALL)?;
+    eventually("the login waits", || {
+        let metrics = request_as(&broker, Listener::Admin, "GET /metrics", &login)?.body;
+        Ok(metrics.contains("vltava_logins_delayed_total 1"))
+    })?;
+    let elsewhere: IpAddr = "127.0.0.2".parse()?;
+    RawClient::connect_from(elsewhere, &port)?.log_in(&user, PASSWORD)?;
+    let mut producer = connect_as(&broker, &known)?;
+    for _ in 0..20 {
+        let batch = RawBatch::of(1, now_ms()).encode();
+        assert_eq!(requests::produce(&mut producer, &topic, batch)?.error_code, 0);
+    }
+    socket.shutdown(std::net::Shutdown::Both)?;
+    assert!(!waiting.join().map_err(|_| "a panic")?);
+
+    broker.terminate()?;
+    broker.restart()?;
+    let filter = format!("--kind access --user {known} --resource topic:{topic}");
+    let writes = await_events(&broker, &filter, |events| !events.is_empty())?;
+    assert_eq!((writes.len(), &*writes[0].action, writes[0].count), (1, "write", 20));
+    let failures =
+        await_events(&broker, "--kind login --result failed --address 127.0.0.1", |_| true)?;
+    let counts = |method: &str, user: Option<&str>| {
+        let is_of = |it: &&Event| it.resource == method && it.user.as_deref() == user;
+        failures.iter().filter(is_of).map(|it| it.count).collect::<Vec<_>>()
+    };
+    assert_eq!(counts("method:PLAIN", Some(&format!("User:{user}"))), [1, 4]);
+    assert_eq!(counts("method:basic", None), [1, 4]);
+    await_events(&broker, &format!("--result ok --user {user} --address {elsewhere}"), |it| {
+        it.len() == 1
+    })?;
+    let log = broker.stderr()?;
+    assert!(log.lines().any(|it| it.contains("basic") && it.contains("127.0.0.1")), "{log}");
+    assert!(!log.contains("mistyped"), "{log}");
+    Ok(())
+}
