@@ -74,6 +74,7 @@ pub use vltava_web::rest::SealedTopics;
 use self::founding::{Cluster, Exclusion};
 use self::obstacles::Obstacle;
 use self::pages::Pages;
+use self::tls::Tls;
 
 mod certificate;
 mod cluster;
@@ -82,6 +83,7 @@ mod founding;
 mod listeners;
 mod obstacles;
 mod pages;
+mod tls;
 
 /// How long the threads of the pipelines may take to stop.
 const STREAM_THREADS_MAX: Duration = Duration::from_secs(10);
@@ -151,7 +153,7 @@ pub enum StartError {
         "listener {0} uses TLS: set ssl.keystore.location to PEM files with a certificate and its key"
     )]
     NoCertificate(String),
-    #[error("ssl.keystore.location: {0}")]
+    #[error(transparent)]
     Certificate(#[from] TlsError),
     #[error(
         "authorizer.class.name protects nothing while every machine can join as a node: set cluster.secret.file"
@@ -265,13 +267,12 @@ async fn start_node(
     let flags = &config.flags;
     let policy = Policy::of(&config);
     let listeners = listeners::bind(&config, &policy)?;
-    let issued = certificate::issue(&config, &listeners)?;
-    let tls = listeners::certificate(&config, &listeners, issued.as_deref())?;
+    let clock = Arc::new(Clock::ahead_by(faults.clock_ahead_ms));
+    let tls = Tls::open(&config, &listeners, &clock)?;
     let pages = Pages::bind(flags)?;
     let (peer_listener, own_address) = cluster::bind(&config, &policy)?;
     let (OpenedLogDir { log_dir, flusher }, lock) = open_directory(flags, faults.boot_id)?;
 
-    let clock = Arc::new(Clock::ahead_by(faults.clock_ahead_ms));
     let others = [&pages[0], &pages[1], &pages[2], &peer_listener].map(Option::as_ref);
     let workers = workers(&config, listeners::addresses(&listeners, others), &clock)?;
     let metrics = Arc::new(Metrics::new(handlers::name_of));
@@ -331,7 +332,8 @@ async fn start_node(
         guesses: Guesses::of(&config),
         policy,
         identity_provider: IdentityProvider::start(&config).map_err(StartError::Tokens)?,
-        issued,
+        issued: tls.issued.clone(),
+        tls: tls.files.clone(),
         limits,
         live_config,
         cluster_id: cluster.id.clone(),
@@ -350,8 +352,8 @@ async fn start_node(
         registering = observe_metadata(&node, &cluster, info).await?;
     }
     let background = start_background_tasks(&node, &collector);
-    let servers = listeners::serve(listeners, tls.as_ref(), &node).map_err(StartError::Thread)?;
-    let pages = Pages::serve(pages, &node, &collector, tls.as_ref(), sealed)?;
+    let servers = listeners::serve(listeners, &tls, &node).map_err(StartError::Thread)?;
+    let pages = Pages::serve(pages, &node, &collector, tls.http(&node).as_ref(), sealed)?;
     Ok(RunningNode {
         node,
         servers,

@@ -24,7 +24,7 @@ use vltava_protocol::scram::{ScramMechanism, are_equal, xor};
 use properties::{Properties, jaas_options};
 use token::TokenLogin;
 
-mod certificate;
+pub mod certificate;
 mod properties;
 pub(crate) mod tls;
 pub(crate) mod token;

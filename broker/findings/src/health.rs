@@ -40,6 +40,12 @@ pub enum ProblemKind {
     SecurityFiles,
     /// The certificate lacks a host that clients are given.
     CertificateName,
+    /// The node's certificate, or that of its issuer, is expired or not yet valid.
+    CertificateInvalid,
+    /// A certificate is close to its expiry, or one that is not essential has expired.
+    CertificateExpiring,
+    /// A keystore or a truststore has changed, and cannot be used.
+    CertificateNotReloaded,
     /// Reported by a newer node.
     #[serde(other)]
     Other,
@@ -56,6 +62,8 @@ impl ProblemKind {
                 | Self::LinksWithoutTls
                 | Self::SecurityFiles
                 | Self::CertificateName
+                | Self::CertificateExpiring
+                | Self::CertificateNotReloaded
         )
     }
 }

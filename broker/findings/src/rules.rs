@@ -21,6 +21,7 @@ use crate::stats::{
 use crate::text::{duration, list, name, plural, printable};
 
 mod audit;
+mod certificates;
 mod clients;
 mod disks;
 mod groups;
@@ -296,6 +297,9 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
                 commands.plain("cluster status"),
             ),
         ),
+        ProblemKind::CertificateInvalid
+        | ProblemKind::CertificateExpiring
+        | ProblemKind::CertificateNotReloaded => return certificates::finding(id, problem),
         ProblemKind::Other => {
             (format!("Node {id} has a problem"), step("For details, see its log:", log))
         }

@@ -39,6 +39,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use vltava_node::limits::request_memory::{Held, RequestMemory};
+use vltava_node::security::login::LoggedIn;
 use vltava_node::telemetry::metrics::{ConnectionMetrics, Histogram};
 use vltava_protocol::messages::ResponseFrame;
 
@@ -78,6 +79,9 @@ pub trait Service: Send + 'static {
     /// must wait until all earlier ones are complete; the connection then tries again. If `idle` is set,
     /// they are, and the request must start.
     fn begin(&mut self, frame: &Bytes, idle: bool) -> Option<Boxed<Stage>>;
+
+    /// Called before the first request, if the client's certificate names its user.
+    fn certified(&mut self, _user: LoggedIn) {}
 
     /// The maximum size of a request with this API key, if it is lower than the connection's own limit.
     fn request_bytes_max(&self, _api_key: i16) -> usize {

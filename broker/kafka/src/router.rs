@@ -113,6 +113,10 @@ enum Gate {
 }
 
 impl Service for Router {
+    fn certified(&mut self, user: LoggedIn) {
+        self.act_as(user);
+    }
+
     fn request_bytes_max(&self, api_key: i16) -> usize {
         if self.is_logging_in && self.login.as_ref().is_some_and(|it| it.session().is_none()) {
             let is_token = api_key == ApiKey::SaslAuthenticate as i16;

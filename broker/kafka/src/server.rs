@@ -17,9 +17,10 @@ use tracing::{debug, error, info, warn};
 use vltava_metadata::config::value::ConnectionsPerIp;
 use vltava_metadata::security::{Caller, Principal};
 use vltava_node::access::Access;
+use vltava_node::access::handshakes::Handshakes;
 use vltava_node::limits::connections::{ConnectionLimit, SlotGuard};
 use vltava_node::limits::quotas::ClientQuotas;
-use vltava_node::security::tls::TlsFiles;
+use vltava_node::security::tls::certificate_ended;
 use vltava_node::tasks;
 use vltava_node::telemetry::metrics::ConnectionMetrics;
 
@@ -88,8 +89,8 @@ pub struct Shutdown(watch::Receiver<Option<Duration>>);
 /// What a listener requires of its clients.
 #[derive(Clone, Debug, Default)]
 pub struct ListenerSecurity {
-    /// The certificate, if the listener uses TLS.
-    pub tls: Option<Arc<TlsFiles>>,
+    /// Set if the listener uses TLS.
+    pub tls: Option<Handshakes>,
     pub needs_login: bool,
     /// How long a client may take for the TLS handshake and the login.
     pub login_timeout: Duration,
@@ -370,7 +371,8 @@ impl Acceptor {
         let shutdown = self.shutdown.clone();
         let signal = async move { shutdown.requested().await };
         let config = self.connection.clone();
-        let tls = self.security.tls.as_ref().map(|files| files.acceptor());
+        let tls = self.security.tls.clone();
+        let has_sasl = self.security.needs_login;
         let connections_max = self.limits.borrow().connections_max;
         if self.connections.len() + 1 == connections_max {
             warn!(connections = connections_max, "max.connections reached; new connections wait");
@@ -382,16 +384,8 @@ impl Acceptor {
                 let Some(tls) = tls else {
                     return Connection::new(socket, service, &config, signal).serve().await;
                 };
-                match tokio::time::timeout(login_timeout, tls.accept(socket)).await {
-                    // Boxed, so that connections without TLS need no memory for it.
-                    Ok(Ok(stream)) => {
-                        Box::pin(Connection::new(stream, service, &config, signal).serve()).await
-                    }
-                    Ok(Err(error)) => Ended::Failed(error),
-                    Err(_) => {
-                        Ended::Closed(CloseCause::Login("TLS handshake timed out".to_owned()))
-                    }
-                }
+                // Boxed, so that connections without TLS need no memory for it.
+                Box::pin(serve_tls(socket, (&tls, has_sasl), &peer, service, &config, signal)).await
             };
             let ended = tokio::select! {
                 ended = serving => ended,
@@ -413,11 +407,12 @@ impl Acceptor {
     /// Reserves a slot for a client that must log in. Such clients have a quarter of all connections, but
     /// only half of those that the others leave, so that accepting never stops for them. One address has at
     /// most half of the slots. If none is free, the address with the most loses its longest idle connection.
+    /// A TLS handshake counts as a login.
     fn admit_unauthenticated(
         &self,
         ip: IpAddr,
     ) -> Result<Option<SlotGuard<IpAddr>>, TooManyUnauthenticated> {
-        if !self.security.needs_login {
+        if !self.security.needs_login && self.security.tls.is_none() {
             return Ok(None);
         }
         let all = self.limits.borrow().connections_max;
@@ -437,6 +432,33 @@ impl Acceptor {
         if *count == 0 {
             self.per_ip.remove(&ip);
         }
+    }
+}
+
+/// Performs the TLS handshake, and serves the connection for as long as the client's certificate is accepted.
+/// Without SASL, the handshake is the whole login.
+async fn serve_tls(
+    socket: TcpStream,
+    (tls, has_sasl): (&Handshakes, bool),
+    peer: &ClientConnection,
+    mut service: impl Service,
+    config: &ConnectionConfig,
+    signal: impl Future<Output = ()> + Send + 'static,
+) -> Ended {
+    let (stream, certificate) = match tls.accept(socket, peer.addr.ip()).await {
+        Ok(accepted) => accepted,
+        Err(error) => return Ended::Failed(io::Error::other(error)),
+    };
+    if let Some(user) = certificate.as_ref().and_then(|it| it.login.clone()) {
+        peer.count_for(tls.access(), &user.name).await;
+        service.certified(user);
+    }
+    if !has_sasl {
+        peer.log_in();
+    }
+    tokio::select! {
+        ended = Connection::new(stream, service, config, signal).serve() => ended,
+        reason = certificate_ended(certificate.as_ref()) => Ended::Closed(CloseCause::Login(reason)),
     }
 }
 

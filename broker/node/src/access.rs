@@ -46,6 +46,7 @@ pub mod append;
 mod changes;
 pub mod dead_letters;
 pub mod find_offset;
+pub mod handshakes;
 pub mod lag;
 mod limits;
 mod logins;

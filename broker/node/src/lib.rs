@@ -76,6 +76,8 @@ pub struct Node {
     pub quotas: Arc<ClientQuotas>,
     pub audit: Audit,
     pub guesses: Guesses,
+    /// The certificates, if a listener uses TLS.
+    pub tls: Option<Arc<security::tls::TlsFiles>>,
     /// How this node authorizes callers.
     pub policy: Policy,
     /// Verifies tokens, if clients may log in with them.

@@ -28,7 +28,7 @@ pub(super) fn issue(
 }
 
 /// The hosts at which clients may reach this node, including wildcard addresses.
-fn hosts(flags: &Flags, listeners: &[&Listener]) -> Vec<String> {
+pub(super) fn hosts(flags: &Flags, listeners: &[&Listener]) -> Vec<String> {
     let named = flags.advertise.iter().chain(&flags.advertise_external);
     let named = named.chain(listeners.iter().filter_map(|it| it.advertise.as_ref()));
     let named = named.map(|(host, _)| host.as_str()).chain(peer_host(flags)).map(str::to_owned);

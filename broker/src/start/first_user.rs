@@ -10,19 +10,21 @@ use vltava_metadata::security::credentials::{ITERATIONS, SALT_BYTES, ScramCreden
 use vltava_node::Node;
 use vltava_protocol::scram::ScramMechanism;
 
-use super::StartError;
+use super::{StartError, tls};
 
 /// Creates the user of `cluster.first.user.file`, if the cluster has no user. Then warns about super users
 /// that only others can authenticate.
 pub(super) async fn create(node: &Arc<Node>) -> Result<(), StartError> {
     create_if_missing(node).await?;
-    if node.identity_provider.is_some() && node.policy.is_enforced {
+    let has_other_logins = node.identity_provider.is_some() || tls::names_users(&node.config);
+    if has_other_logins && node.policy.is_enforced {
         let (image, anonymous) = (node.follower.image(), Principal::Anonymous.name());
         for user in &node.policy.super_users {
             if user != anonymous && !image.users.contains_key(user) {
                 tracing::warn!(
                     user,
-                    "a super user has no password: whoever gets a token with this name is a super user"
+                    "a super user has no password: whoever gets a token or a certificate with this name is a \
+                     super user"
                 );
             }
         }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,9 +23,8 @@ use vltava_metadata::security::{Caller, Policy, Principal};
 use vltava_node::Node;
 use vltava_node::access::Access;
 use vltava_node::limits::request_memory::RequestMemory;
-use vltava_node::security::issued::IssuedCertificate;
-use vltava_node::security::tls::TlsFiles;
 
+use super::tls::Tls;
 use super::{StartError, cluster};
 
 /// A listener and its bound socket.
@@ -82,7 +80,7 @@ fn check_anonymous(
     policy: &Policy,
     listeners: &[Bound],
 ) -> Result<(), StartError> {
-    let kafka = listeners.iter().filter(|(_, it)| !it.needs_login);
+    let kafka = listeners.iter().filter(|(_, it)| it.admits_anonymous());
     let kafka = kafka.map(|(_, it)| (it.name.as_str(), it.listen));
     let flags = &config.flags;
     let pages = [("--admin", flags.admin), ("--http", flags.http), ("--registry", flags.registry)];
@@ -100,28 +98,10 @@ fn check_anonymous(
     Ok(())
 }
 
-/// The certificate of the listeners that need one.
-pub(super) fn certificate(
-    config: &BrokerConfig,
-    listeners: &[Bound],
-    issued: Option<&IssuedCertificate>,
-) -> Result<Option<Arc<TlsFiles>>, StartError> {
-    let encrypted = listeners.iter().find(|(_, it)| it.is_encrypted).map(|(_, it)| &*it.name);
-    let Some(encrypted) = encrypted.or_else(|| config.http_ssl_enable.then_some("for HTTP")) else {
-        return Ok(None);
-    };
-    let paths = config.ssl_keystore_location.iter().flatten().map(PathBuf::from);
-    let paths: Vec<_> = paths.chain(issued.map(|it| it.path().to_owned())).collect();
-    if paths.is_empty() {
-        return Err(StartError::NoCertificate(encrypted.to_owned()));
-    }
-    Ok(Some(TlsFiles::open(paths)?))
-}
-
 /// Serves Kafka clients.
 pub(super) fn serve(
     listeners: Vec<Bound>,
-    tls: Option<&Arc<TlsFiles>>,
+    tls: &Tls,
     node: &Arc<Node>,
 ) -> io::Result<Vec<(Arc<Listener>, Server)>> {
     let settings = &node.config;
@@ -175,7 +155,7 @@ pub(super) fn serve(
     let login_ms = settings.connection_authentication_timeout_ms.unsigned_abs();
     let login_timeout = Duration::from_millis(login_ms.into());
     let start = |(socket, listener): Bound| {
-        let tls = tls.cloned().filter(|_| listener.is_encrypted);
+        let tls = tls.of(&listener, &access);
         let security = ListenerSecurity {
             tls,
             needs_login: listener.needs_login,

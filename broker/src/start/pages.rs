@@ -7,7 +7,7 @@ use tokio::net::TcpListener;
 use vltava_metadata::config::broker::Flags;
 use vltava_node::Node;
 use vltava_node::access::Access;
-use vltava_node::security::tls::TlsFiles;
+use vltava_node::access::handshakes::Handshakes;
 use vltava_web::collect::Collector;
 use vltava_web::http::HttpServer;
 use vltava_web::rest::{SealedTopics, Served};
@@ -37,10 +37,9 @@ impl Pages {
         [admin, http, registry]: [Option<TcpListener>; 3],
         node: &Arc<Node>,
         collector: &Collector,
-        tls: Option<&Arc<TlsFiles>>,
+        tls: Option<&Handshakes>,
         sealed: SealedTopics,
     ) -> Result<Self, StartError> {
-        let tls = tls.filter(|_| node.config.http_ssl_enable);
         let admin = admin.map(|listener| admin::start(listener, node, collector, tls.cloned()));
         let serve = |listener: Option<TcpListener>, served| {
             let access = Access::new(node.clone(), listeners::anonymous_caller());

@@ -20,7 +20,7 @@ use axum::{Extension, Router};
 use tokio::net::TcpListener;
 use vltava_findings::health::HealthProblem;
 use vltava_node::Node;
-use vltava_node::security::tls::TlsFiles;
+use vltava_node::access::handshakes::Handshakes;
 use vltava_node::tasks::spawn_blocking;
 use vltava_node::telemetry::metrics::Metrics;
 
@@ -31,6 +31,7 @@ use crate::console;
 use crate::http::login::HttpLogin;
 use crate::http::{HttpConfig, HttpServer, HttpShutdown, LINGER_TIMEOUT, ResponseMemory};
 
+mod certificate_metrics;
 mod group_metrics;
 mod guard;
 mod node_metrics;
@@ -60,9 +61,10 @@ pub fn start(
     listener: TcpListener,
     node: &Arc<Node>,
     collector: &Collector,
-    tls: Option<Arc<TlsFiles>>,
+    tls: Option<Handshakes>,
 ) -> io::Result<HttpServer> {
     node_metrics::register(node);
+    certificate_metrics::register(node);
     group_metrics::register(node);
     pipeline_metrics::register(node);
     quota_metrics::register(node);
@@ -83,7 +85,7 @@ fn serve(
     listener: TcpListener,
     pages: Router,
     cluster_id: String,
-    tls: Option<Arc<TlsFiles>>,
+    tls: Option<Handshakes>,
 ) -> io::Result<HttpServer> {
     let config = HttpConfig {
         connections_max: CONNECTIONS_MAX,

@@ -32,6 +32,7 @@ use self::sampler::Sampler;
 use self::topics::Reader;
 
 mod audit;
+mod certificates;
 pub(crate) mod cleanup;
 mod clients;
 mod disk;

@@ -29,8 +29,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use vltava_client::stream::Stream;
+use vltava_node::access::handshakes::Handshakes;
 use vltava_node::limits::connections::{ConnectionLimit, Limit, Slot, SlotGuard};
-use vltava_node::security::tls::TlsFiles;
+use vltava_node::security::tls::certificate_ended;
 use vltava_node::tasks;
 use vltava_node::workers::CLUSTER_HEADER;
 
@@ -74,8 +75,8 @@ pub(crate) struct HttpConfig {
     pub(crate) urgent: Option<&'static str>,
     /// Formats a refusal the way the pages format their errors.
     pub(crate) error_response: fn(StatusCode, &'static str) -> Response<Body>,
-    /// The certificate, if the listener uses TLS.
-    pub(crate) tls: Option<Arc<TlsFiles>>,
+    /// Set if the listener uses TLS.
+    pub(crate) tls: Option<Handshakes>,
     /// Memory for large responses, which the pages reserve.
     pub(crate) responses: ResponseMemory,
     /// Signals the shutdown of the listener to pages that wait.
@@ -225,12 +226,14 @@ async fn serve(stream: TcpStream, guard: SlotGuard<Client>, shared: Arc<Shared>)
         tracing::debug!(%error, "cannot set TCP_NODELAY on an HTTP connection");
     }
     let config = &shared.config;
-    let stream = match &config.tls {
-        None => Stream::Plain(stream),
-        Some(files) => {
-            let accepting = files.acceptor().accept(stream);
+    let (stream, certificate) = match &config.tls {
+        None => (Stream::Plain(stream), None),
+        Some(handshakes) => {
+            let accepting = handshakes.accept(stream, guard.slot().key.ip);
             match tokio::time::timeout(config.header_timeout, accepting).await {
-                Ok(Ok(stream)) => Stream::Tls(Box::new(stream.into())),
+                Ok(Ok((stream, certificate))) => {
+                    (Stream::Tls(Box::new(stream.into())), certificate)
+                }
                 _ => return,
             }
         }
@@ -244,8 +247,9 @@ async fn serve(stream: TcpStream, guard: SlotGuard<Client>, shared: Arc<Shared>)
     let io = TokioIo::new(Socket::new(stream, slot.clone(), config));
     let pages = TowerToHyperService::new(shared.pages.clone());
     let login = CurrentLogin::default();
+    let certified = certificate.as_ref().and_then(|it| it.login.clone());
     let service = service_fn(|mut request: Request<Incoming>| {
-        let requester = Requester::new(slot.clone(), login.clone());
+        let requester = Requester::new(slot.clone(), login.clone(), certified.clone());
         request.extensions_mut().insert(requester.clone());
         let response = match shared.refusal(slot.key, &request) {
             Some(refusal) => Err(refusal),
@@ -273,6 +277,10 @@ async fn serve(stream: TcpStream, guard: SlotGuard<Client>, shared: Arc<Shared>)
         biased;
         () = login.ended() => {
             tracing::info!(peer = %slot.key.ip, "HTTP connection closed: its login has ended");
+            return;
+        }
+        reason = certificate_ended(certificate.as_ref()) => {
+            tracing::warn!(peer = %slot.key.ip, reason, "HTTP connection closed");
             return;
         }
         () = slot.evicted() => return,

@@ -31,7 +31,7 @@ use vltava_metadata::image::TopicImage;
 use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::{Operation, Principal, Resource};
 use vltava_node::access::Access;
-use vltava_node::security::tls::TlsFiles;
+use vltava_node::access::handshakes::Handshakes;
 use vltava_node::tasks::spawn_blocking;
 use vltava_streams::Keys;
 
@@ -127,7 +127,7 @@ pub enum Served {
 pub fn start(
     listener: TcpListener,
     access: Access,
-    tls: Option<Arc<TlsFiles>>,
+    tls: Option<Handshakes>,
     served: Served,
 ) -> io::Result<HttpServer> {
     let descriptors = getrlimit(Limit::Nofile).current.unwrap_or(u64::MAX);

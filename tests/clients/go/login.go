@@ -35,6 +35,12 @@ func (l *login) franz() []kgo.Opt {
 	if l == nil {
 		return nil
 	}
+	if l.mechanism == "SSL" {
+		certificate, err := tls.LoadX509KeyPair(l.password, l.password)
+		must(err, "reading "+l.password)
+		l.tls.Certificates = []tls.Certificate{certificate}
+		return []kgo.Opt{kgo.DialTLSConfig(l.tls)}
+	}
 	mechanism := plain.Auth{User: l.user, Pass: l.password}.AsMechanism()
 	if l.mechanism == "SCRAM-SHA-256" {
 		mechanism = scram.Auth{User: l.user, Pass: l.password}.AsSha256Mechanism()

@@ -25,3 +25,10 @@ if "CLIENT_LOGIN" in os.environ:
         "sasl_plain_username": user,
         "sasl_plain_password": password,
     }
+    if mechanism == "SSL":
+        LIBRDKAFKA = {
+            "security.protocol": "SSL",
+            "ssl.ca.location": authority,
+            "ssl.certificate.location": password,
+            "ssl.key.location": password,
+        }

@@ -1,50 +1,92 @@
 //! The fields of an X.509 certificate (RFC 5280) that rustls does not expose, also of certificates of version
 //! 1, which it does not read at all.
 
-use rustls::pki_types::{AlgorithmIdentifier, SignatureVerificationAlgorithm};
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::crypto::{self, WebPkiSupportedAlgorithms};
+use rustls::pki_types::{AlgorithmIdentifier, CertificateDer, SignatureVerificationAlgorithm};
+use rustls::{CertificateError, DigitallySignedStruct, Error};
 use x509_cert::Version;
 use x509_cert::certificate::{CertificateInner, Raw, TbsCertificateInner};
 use x509_cert::der::oid::ObjectIdentifier;
 use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
-use x509_cert::der::{Any, AnyRef, Decode, Encode, Reader, SliceReader};
+use x509_cert::der::{Any, AnyRef, Decode, Encode, Reader, SliceReader, Tag};
+use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage};
 use x509_cert::spki::AlgorithmIdentifierOwned;
 use x509_cert::time::Validity;
 
+/// A certificate. Nothing in it is verified.
 #[derive(Debug)]
-pub(super) struct Certificate<'a> {
+pub struct Certificate<'a> {
     /// `Raw` accepts serial numbers of any length, as rustls does.
     fields: TbsCertificateInner<Raw>,
     /// What the issuer has signed: the fields as they were encoded.
     signed: &'a [u8],
+    /// The names as they were encoded. `fields` has their attributes in another order.
+    issuer: &'a [u8],
+    subject: &'a [u8],
     signature: Vec<u8>,
 }
 
 impl<'a> Certificate<'a> {
     /// Returns `None` if it is malformed.
-    pub(super) fn parse(der: &'a [u8]) -> Option<Self> {
+    pub fn parse(der: &'a [u8]) -> Option<Self> {
         let CertificateInner::<Raw> { tbs_certificate: fields, signature_algorithm, signature } =
             Decode::from_der(der).ok()?;
         let signed =
             SliceReader::new(AnyRef::from_der(der).ok()?.value()).ok()?.tlv_bytes().ok()?;
         let is_consistent = fields.signature == signature_algorithm
             && (fields.version != Version::V1 || fields.extensions.is_none());
-        is_consistent.then_some(Self { fields, signed, signature: signature.as_bytes()?.to_vec() })
+        let mut reader = SliceReader::new(AnyRef::from_der(signed).ok()?.value()).ok()?;
+        // The fields after the version and the serial number are the first sequences.
+        let encoded = std::iter::from_fn(|| reader.tlv_bytes().ok());
+        let mut sequences = encoded.skip_while(|field| field[0] != Tag::Sequence.octet());
+        let (issuer, subject) = (sequences.nth(1)?, sequences.nth(1)?);
+        let signature = signature.as_bytes()?.to_vec();
+        is_consistent.then_some(Self { fields, signed, issuer, subject, signature })
     }
 
-    pub(super) fn is_version_1(&self) -> bool {
+    /// The encoded `Name` of its issuer.
+    pub fn issuer(&self) -> &'a [u8] {
+        self.issuer
+    }
+
+    /// The encoded `Name` of its subject.
+    pub fn subject(&self) -> &'a [u8] {
+        self.subject
+    }
+
+    pub fn serial_number(&self) -> &[u8] {
+        self.fields.serial_number.as_bytes()
+    }
+
+    /// Whether it may issue certificates. Version 1 cannot say so; there, it must be its own issuer.
+    pub fn is_authority(&self) -> bool {
+        if self.is_version_1() {
+            return self.issuer == self.subject;
+        }
+        matches!(self.fields.get(), Ok(Some((_, BasicConstraints { ca: true, .. }))))
+    }
+
+    /// Whether its extended key usage, if it has one, includes a purpose.
+    pub fn allows(&self, purpose: ObjectIdentifier) -> bool {
+        let usage = self.fields.get::<ExtendedKeyUsage>();
+        usage.is_ok_and(|usage| usage.is_none_or(|(_, usage)| usage.0.contains(&purpose)))
+    }
+
+    pub fn is_version_1(&self) -> bool {
         self.fields.version == Version::V1
     }
 
-    pub(super) fn validity(&self) -> Validity {
+    pub fn validity(&self) -> Validity {
         self.fields.validity
     }
 
     /// The encoded `SubjectPublicKeyInfo`.
-    pub(super) fn key_info(&self) -> Option<Vec<u8>> {
+    pub fn key_info(&self) -> Option<Vec<u8>> {
         self.fields.subject_public_key_info.to_der().ok()
     }
 
-    pub(super) fn has_extension(&self, id: ObjectIdentifier) -> bool {
+    pub fn has_extension(&self, id: ObjectIdentifier) -> bool {
         self.fields.extensions.iter().flatten().any(|extension| extension.extn_id == id)
     }
 
@@ -55,7 +97,7 @@ impl<'a> Certificate<'a> {
     }
 
     /// Whether the key of this certificate has made a signature, with one of these algorithms.
-    pub(super) fn has_signed(
+    fn has_signed(
         &self,
         algorithms: &[&dyn SignatureVerificationAlgorithm],
         message: &[u8],
@@ -70,7 +112,7 @@ impl<'a> Certificate<'a> {
     }
 
     /// Whether `issuer` has signed this certificate, with one of these algorithms.
-    pub(super) fn is_issued_by(
+    pub fn is_issued_by(
         &self,
         issuer: &Certificate<'_>,
         algorithms: &[&dyn SignatureVerificationAlgorithm],
@@ -80,6 +122,35 @@ impl<'a> Certificate<'a> {
         self.fields.issuer == issuer.fields.subject
             && issuer.has_signed(&named, self.signed, &self.signature)
     }
+}
+
+/// Verifies the signature of a handshake in TLS 1.2, also with a certificate of version 1.
+pub fn verify_tls12_signature(
+    message: &[u8],
+    der: &CertificateDer<'_>,
+    signature: &DigitallySignedStruct,
+    supported: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    let Some(certificate) = Certificate::parse(der).filter(Certificate::is_version_1) else {
+        return crypto::verify_tls12_signature(message, der, signature, supported);
+    };
+    let is_valid = supported.mapping.iter().any(|(scheme, algorithms)| {
+        *scheme == signature.scheme
+            && certificate.has_signed(algorithms, message, signature.signature())
+    });
+    is_valid.then(HandshakeSignatureValid::assertion).ok_or(CertificateError::BadSignature.into())
+}
+
+/// The same in TLS 1.3.
+pub fn verify_tls13_signature(
+    message: &[u8],
+    der: &CertificateDer<'_>,
+    signature: &DigitallySignedStruct,
+    supported: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    let key = Certificate::parse(der).and_then(|certificate| certificate.key_info());
+    let key = key.ok_or(CertificateError::BadEncoding)?.into();
+    crypto::verify_tls13_signature_with_raw_key(message, &key, signature, supported)
 }
 
 /// The identifiers of rustls are encoded without tag and length.

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{self, WebPkiSupportedAlgorithms};
+use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{
@@ -23,7 +23,7 @@ use rustls::{
 };
 use x509_cert::der::oid::db::rfc5280::{ID_CE_NAME_CONSTRAINTS, ID_CE_SUBJECT_ALT_NAME};
 
-use super::certificate::Certificate;
+use super::certificate::{Certificate, verify_tls12_signature, verify_tls13_signature};
 
 /// Why a certificate is rejected, where rustls has no error for it.
 #[derive(Debug, thiserror::Error)]
@@ -159,16 +159,7 @@ impl ServerCertVerifier for Verifier {
         der: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let Some(certificate) = Certificate::parse(der).filter(Certificate::is_version_1) else {
-            return crypto::verify_tls12_signature(message, der, signature, &self.algorithms);
-        };
-        let is_valid = self.algorithms.mapping.iter().any(|(scheme, algorithms)| {
-            *scheme == signature.scheme
-                && certificate.has_signed(algorithms, message, signature.signature())
-        });
-        is_valid
-            .then(HandshakeSignatureValid::assertion)
-            .ok_or(CertificateError::BadSignature.into())
+        verify_tls12_signature(message, der, signature, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -177,9 +168,7 @@ impl ServerCertVerifier for Verifier {
         der: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let key = Certificate::parse(der).and_then(|certificate| certificate.key_info());
-        let key = key.ok_or(CertificateError::BadEncoding)?.into();
-        crypto::verify_tls13_signature_with_raw_key(message, &key, signature, &self.algorithms)
+        verify_tls13_signature(message, der, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -88,6 +88,14 @@ rules! {
         "Two nodes are running, but cannot reach each other.",
     PartitionsLeaderless [Critical]:
         "Partitions have no leader, so clients cannot use them.",
+    CertificateInvalid [Critical]:
+        "The certificate of a node, or that of its issuer, is expired or not yet valid, so clients cannot \
+         connect with TLS.",
+    CertificateNotReloaded [Warning]:
+        "A keystore or a truststore has changed and cannot be used. The node keeps the previous one.",
+    CertificateExpiring [Warning]:
+        "A certificate of a node, of its chain or of its truststore has less than 30 days and less than a \
+         quarter of its lifetime left.",
     NodeProblem [Critical, Warning]:
         "A node reports a problem on `/health` that no other rule covers.",
     IdentityProviderUnavailable [Critical, Warning]:

@@ -7,6 +7,9 @@ use vltava_metadata::MetadataImage;
 use vltava_metadata::security::credentials::{NameError, User, check_name};
 use vltava_protocol::ids::Timestamp;
 
+/// The [method](LoggedIn::method) of a login with a certificate.
+pub const BY_CERTIFICATE: &str = "certificate";
+
 /// An authenticated user.
 #[derive(Clone, Debug)]
 pub struct LoggedIn {
@@ -21,6 +24,8 @@ pub enum Proof {
     Password(Arc<User>),
     /// A token of the identity provider. The flag is set when the provider withdraws the token's key.
     Token { expires: Timestamp, is_withdrawn: Arc<AtomicBool> },
+    /// The certificate of the connection. The listener closes the connection when that ends.
+    Certificate,
 }
 
 impl LoggedIn {
@@ -41,6 +46,7 @@ impl LoggedIn {
         match self.proof {
             Proof::Password(_) => "password",
             Proof::Token { .. } => "token",
+            Proof::Certificate => BY_CERTIFICATE,
         }
     }
 
@@ -61,6 +67,7 @@ impl LoggedIn {
                 known.is_some_and(|known| Arc::ptr_eq(known, user) || known == user)
             }
             Proof::Token { .. } => !self.is_key_withdrawn(),
+            Proof::Certificate => true,
         }
     }
 }

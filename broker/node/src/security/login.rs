@@ -29,7 +29,7 @@ use vltava_protocol::api::ApiKey;
 use vltava_protocol::scram::ScramMechanism;
 
 pub use self::bearer::{Bearer, INVALID_TOKEN};
-pub use super::logged_in::{LoggedIn, Proof};
+pub use super::logged_in::{BY_CERTIFICATE, LoggedIn, Proof};
 use super::oauth::TokenError;
 
 mod bearer;

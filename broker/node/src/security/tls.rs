@@ -1,42 +1,56 @@
-//! TLS for client connections. The certificate and its key come from PEM files, which are read
-//! again when they change.
+//! TLS for client connections: the certificate of this node, and those of its clients. Both come from PEM
+//! files, which are read again when they change. A file that cannot be used never replaces the one in use.
 //!
-//! Only X25519 and P-256 are offered for the key exchange, because each further group makes
-//! all handshakes slower.
+//! ```text
+//! TlsFiles ── keystore ───────────────┐
+//!          └─ a truststore per file ──┴─> ListenerTls ──accept──> ClientCertificate ──> user name
+//! ```
 
-use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rustls::ServerConfig;
 use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio_rustls::TlsAcceptor;
+use rustls::pki_types::CertificateDer;
 use ureq::Agent;
 use ureq::tls::TlsConfig;
+use vltava_metadata::config::listeners::ClientAuth;
 
+use self::keystore::Keystore;
+pub use self::listener::{ClientCertificate, HandshakeError, ListenerTls, certificate_ended};
+pub use self::mapping::MappingRules;
+pub use self::subject::distinguished_name;
+pub use self::summary::{Role, Summary};
+use self::truststore::Truststore;
+use self::watched::Watched;
+use crate::clock::Clock;
 use crate::tasks;
 
-/// How often to check whether the files have changed.
-const POLL_INTERVAL: Duration = Duration::from_secs(5);
+mod keystore;
+mod listener;
+mod mapping;
+mod pem;
+mod subject;
+mod summary;
+mod truststore;
+mod watched;
 
-/// Why a certificate cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum TlsError {
-    #[error("{}: {source}", path.display())]
-    File { path: PathBuf, source: io::Error },
-    #[error("{0} contains no PEM certificate")]
-    NoCertificate(String),
-    #[error("{0} contains no unencrypted PEM private key")]
-    NoKey(String),
-    #[error("the certificate and key do not match, or are not supported: {0}")]
-    Mismatch(#[from] rustls::Error),
+/// How often to check whether the files have changed.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const KEYSTORE: &str = "ssl.keystore.location";
+const TRUSTSTORE: &str = "ssl.truststore.location";
+
+/// Why the value or a file of a setting cannot be used.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{setting}: {reason}")]
+pub struct TlsError {
+    pub setting: &'static str,
+    pub reason: String,
 }
 
-/// The cryptography for all TLS connections of this process.
+/// The cryptography for the TLS connections of this process. Only X25519 and P-256 are offered for the key
+/// exchange, because each further group makes the handshakes between nodes slower.
 pub fn provider() -> Arc<CryptoProvider> {
     let kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1];
     #[expect(deprecated, reason = "there is no other way to what else is in it")]
@@ -50,62 +64,95 @@ pub fn http_client(timeout: Duration) -> Agent {
     Agent::config_builder().timeout_global(Some(timeout)).tls_config(tls).build().new_agent()
 }
 
-/// The certificate and the key of this node's listeners.
+/// The certificate and the key of this node's listeners, and the authorities of their clients.
 #[derive(Debug)]
 pub struct TlsFiles {
-    /// The files that together contain the certificate chain and its key.
-    paths: Vec<PathBuf>,
-    current: Mutex<Current>,
-}
-
-#[derive(Debug)]
-struct Current {
-    /// The contents of the files at the last attempt to load them.
-    tried: Vec<u8>,
-    config: Arc<ServerConfig>,
+    keystore: Arc<Watched<Keystore>>,
+    truststores: Mutex<Vec<Arc<Watched<Truststore>>>>,
+    /// The hosts at which clients reach this node.
+    hosts: Vec<String>,
+    clock: Arc<Clock>,
 }
 
 impl TlsFiles {
-    /// Reads the files, and watches them. To be called on a tokio runtime.
-    pub fn open(paths: Vec<PathBuf>) -> Result<Arc<Self>, TlsError> {
-        let pem = read(&paths)?;
-        let config = config_of(&paths, &pem)?;
-        let current = Mutex::new(Current { tried: pem, config });
-        let files = Arc::new(Self { paths, current });
+    /// Reads the files that together contain the certificate chain and its key, and watches them. A later
+    /// certificate must stay valid for the `hosts`. To be called on a tokio runtime.
+    ///
+    /// An expired certificate is no error: the node still holds its replicas, and serves other listeners.
+    pub fn open(
+        paths: Vec<PathBuf>,
+        hosts: Vec<String>,
+        clock: Arc<Clock>,
+    ) -> Result<Arc<Self>, TlsError> {
+        let keystore = Watched::open(KEYSTORE, paths, |files| Keystore::read(files, clock.now()))?;
+        if let Err(reason) = keystore.current().check_validity(clock.now()) {
+            tracing::error!(reason, "clients cannot verify the certificate of {KEYSTORE}");
+        }
+        let files = Arc::new(Self { keystore, truststores: Mutex::default(), hosts, clock });
         tasks::spawn(watch(Arc::downgrade(&files)));
         Ok(files)
     }
 
-    /// Returns an acceptor with the newest certificate.
-    pub fn acceptor(&self) -> TlsAcceptor {
-        TlsAcceptor::from(self.current.lock().config.clone())
+    /// Prepares the handshakes of a listener. Its truststore is watched from now on.
+    pub fn listener(&self, auth: Option<&ClientAuth>) -> Result<Arc<ListenerTls>, TlsError> {
+        let Some(auth) = auth else { return Ok(ListenerTls::new(self.keystore.clone(), None)) };
+        let rules = auth.mapping_rules.as_deref().map(str::parse).transpose();
+        let rules =
+            rules.map_err(|reason| TlsError { setting: "ssl.principal.mapping.rules", reason })?;
+        let clients = listener::Clients {
+            truststore: self.truststore(auth.truststore.clone().into())?,
+            is_required: auth.is_required,
+            rules,
+            clock: self.clock.clone(),
+        };
+        Ok(ListenerTls::new(self.keystore.clone(), Some(clients)))
     }
 
-    /// Reads the files again. The certificate and the key may be replaced one after the other: as long as
-    /// they do not match, the last pair stays in use.
+    fn truststore(&self, path: PathBuf) -> Result<Arc<Watched<Truststore>>, TlsError> {
+        let (paths, mut truststores) = (vec![path], self.truststores.lock());
+        if let Some(known) = truststores.iter().find(|it| it.paths() == paths) {
+            return Ok(known.clone());
+        }
+        let truststore = Watched::open(TRUSTSTORE, paths, Truststore::read)?;
+        truststores.push(truststore.clone());
+        Ok(truststore)
+    }
+
+    /// The certificate that new connections get.
+    pub fn certificate(&self) -> CertificateDer<'static> {
+        self.keystore.current().certificate().clone()
+    }
+
+    /// Whether a client that checks alternative names accepts that certificate for a host.
+    pub fn is_valid_for(&self, host: &str) -> bool {
+        self.keystore.current().is_valid_for(host)
+    }
+
+    /// All certificates in use: that of this node, its chain, and the authorities of clients.
+    pub fn summaries(&self) -> Vec<Summary> {
+        let mut all = self.keystore.current().summaries.clone();
+        for truststore in &*self.truststores.lock() {
+            all.extend_from_slice(&truststore.current().summaries);
+        }
+        all
+    }
+
+    /// Why files that have changed are not in use.
+    pub fn refusals(&self) -> Vec<TlsError> {
+        let truststores = self.truststores.lock();
+        let others = truststores.iter().filter_map(|it| it.refusal());
+        self.keystore.refusal().into_iter().chain(others).collect()
+    }
+
     fn refresh(&self) {
-        let pem = match read(&self.paths) {
-            Ok(pem) if pem == self.current.lock().tried => return,
-            Ok(pem) => pem,
-            Err(error) => {
-                tracing::warn!(%error, "cannot reload the certificate; keeping the current one");
-                return;
-            }
-        };
-        let config = config_of(&self.paths, &pem);
-        let mut current = self.current.lock();
-        current.tried = pem;
-        match config {
-            Ok(config) => {
-                current.config = config;
-                tracing::info!(
-                    files = names(&self.paths),
-                    "reloaded the certificate for new connections"
-                );
-            }
-            Err(error) => {
-                tracing::warn!(%error, "cannot use the new certificate; keeping the current one");
-            }
+        let now = self.clock.now();
+        self.keystore.refresh(|files, current| {
+            let new = Keystore::read(files, now)?;
+            new.check_replacement(current, &self.hosts, now).map(|()| new)
+        });
+        let truststores = self.truststores.lock().clone();
+        for truststore in truststores {
+            truststore.refresh(|files, _| Truststore::read(files));
         }
     }
 }
@@ -120,71 +167,5 @@ async fn watch(files: Weak<TlsFiles>) {
     }
 }
 
-fn read(paths: &[PathBuf]) -> Result<Vec<u8>, TlsError> {
-    let mut pem = Vec::new();
-    for path in paths {
-        let file = std::fs::read(path);
-        pem.extend(file.map_err(|source| TlsError::File { path: path.clone(), source })?);
-        pem.push(b'\n');
-    }
-    Ok(pem)
-}
-
-fn config_of(paths: &[PathBuf], pem: &[u8]) -> Result<Arc<ServerConfig>, TlsError> {
-    let chain: Vec<_> = CertificateDer::pem_slice_iter(pem).filter_map(Result::ok).collect();
-    if chain.is_empty() {
-        return Err(TlsError::NoCertificate(names(paths)));
-    }
-    let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| TlsError::NoKey(names(paths)))?;
-    let config =
-        ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
-    Ok(Arc::new(config.with_no_client_auth().with_single_cert(chain, key)?))
-}
-
-fn names(paths: &[PathBuf]) -> String {
-    let names = paths.iter().map(|path| path.display().to_string());
-    names.collect::<Vec<_>>().join(" and ")
-}
-
 #[cfg(test)]
-mod tests {
-    use std::path::Path;
-
-    use rcgen::{CertificateParams, KeyPair};
-
-    use super::*;
-
-    #[allow(clippy::disallowed_methods, reason = "operators write these files")]
-    fn write(path: &Path, text: &str) {
-        std::fs::write(path, text).unwrap();
-    }
-
-    fn pair(name: &str) -> (String, String) {
-        let key = KeyPair::generate().unwrap();
-        let params = CertificateParams::new(vec![name.to_owned()]).unwrap();
-        (params.self_signed(&key).unwrap().pem(), key.serialize_pem())
-    }
-
-    #[tokio::test]
-    async fn reload_requires_matching_certificate_and_key() {
-        let dir = tempfile::tempdir().unwrap();
-        let paths = ["tls.crt", "tls.key"].map(|name| dir.path().join(name));
-        let (first, second) = (pair("a"), pair("b"));
-        write(&paths[0], &first.0);
-        assert!(matches!(TlsFiles::open(paths.to_vec()), Err(TlsError::File { .. })));
-        write(&paths[1], "");
-        assert!(matches!(TlsFiles::open(paths.to_vec()), Err(TlsError::NoKey(_))));
-        write(&paths[1], &first.1);
-        let files = TlsFiles::open(paths.to_vec()).unwrap();
-        let config = || files.current.lock().config.clone();
-        let before = config();
-        files.refresh();
-        assert!(Arc::ptr_eq(&before, &config()), "nothing has changed");
-        write(&paths[0], &second.0);
-        files.refresh();
-        assert!(Arc::ptr_eq(&before, &config()), "the key is still the old one");
-        write(&paths[1], &second.1);
-        files.refresh();
-        assert!(!Arc::ptr_eq(&before, &config()));
-    }
-}
+mod tests;

@@ -15,7 +15,7 @@ use vltava_protocol::ids::NodeId;
 
 use super::memory::ANSWER_BYTES_MAX;
 use super::*;
-use crate::security::tls::TlsFiles;
+use crate::security::tls::{ListenerTls, TlsFiles};
 use crate::tasks::Tasks;
 
 const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
@@ -58,7 +58,7 @@ impl Server {
         Self::start_with(steps, None).await
     }
 
-    async fn start_with(steps: Vec<Step>, tls: Option<Arc<TlsFiles>>) -> Self {
+    async fn start_with(steps: Vec<Step>, tls: Option<Arc<ListenerTls>>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, mut tasks) = (listener.local_addr().unwrap(), Tasks::default());
         let (report, seen) = mpsc::unbounded_channel();
@@ -69,8 +69,8 @@ impl Server {
                 report.send(Seen::Connection).unwrap();
                 let has_crashed = match &tls {
                     None => serve(&mut socket, &mut steps, &report).await,
-                    Some(tls) => match tls.acceptor().accept(&mut socket).await {
-                        Ok(stream) => serve(stream, &mut steps, &report).await,
+                    Some(tls) => match tls.accept(&mut socket).await {
+                        Ok((stream, _)) => serve(stream, &mut steps, &report).await,
                         Err(_) => false,
                     },
                 };
@@ -469,7 +469,9 @@ async fn certificate_needs_a_trusted_authority_and_the_name_of_the_url() {
     let pem = directory.path().join("pem");
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     write(&pem, &(made.cert.pem() + &made.signing_key.serialize_pem()));
-    let server = Server::start_with(vec![send(OK)], TlsFiles::open(vec![pem.clone()]).ok()).await;
+    let files =
+        TlsFiles::open(vec![pem.clone()], Vec::new(), Arc::new(Clock::ahead_by(0))).unwrap();
+    let server = Server::start_with(vec![send(OK)], files.listener(None).ok()).await;
     for (host, truststore, expected) in [
         ("localhost", None, "UnknownIssuer"),
         ("127.0.0.1", Some(&*pem), "not valid for name"),

@@ -7,6 +7,8 @@ use vltava_node::partition::{Leadership, Partition, PartitionStatus};
 use vltava_node::partitions::Unopened;
 use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId};
 
+use super::certificates;
+
 /// All problems of the node.
 pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
     let mut problems = Vec::new();
@@ -85,6 +87,7 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
     }
     problems.extend(super::security_files::problems(node));
     problems.extend(lost_producers(node));
+    problems.extend(node.tls.iter().flat_map(|it| certificates::problems(it, node.clock.now())));
     if let Some(line) = node.partitions.limit_warning() {
         problems.push(HealthProblem { kind: ProblemKind::NearPartitionLimit, line });
     }

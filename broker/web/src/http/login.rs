@@ -77,7 +77,8 @@ impl Default for HttpLogin {
 }
 
 impl HttpLogin {
-    /// Returns the caller of a request with these headers. Without credentials, it is `User:ANONYMOUS`.
+    /// Returns the caller of a request with these headers. Without credentials, it is the user of the
+    /// connection's certificate, or `User:ANONYMOUS`.
     /// From now on, the request cannot be evicted, and it ends with its login.
     pub(crate) async fn caller(
         &self,
@@ -85,7 +86,9 @@ impl HttpLogin {
         headers: &HeaderMap,
         from: &Requester,
     ) -> Result<Caller, Unauthorized> {
-        let login = self.login(access, headers, from).await?;
+        let login = self.login(access, headers, from).await?.or_else(|| {
+            Some(Login { access: access.clone(), user: from.certified(headers)?, expires: None })
+        });
         from.activate();
         let Some(login) = login else { return Ok(Caller::anonymous(from.ip())) };
         let principal = Principal::User(login.user.name.clone());

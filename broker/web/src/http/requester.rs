@@ -11,7 +11,7 @@ use std::future::pending;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
-use axum::http::Extensions;
+use axum::http::{Extensions, HeaderMap};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use vltava_node::access::Access;
@@ -29,6 +29,8 @@ struct Inner {
     slot: Arc<Slot<Client>>,
     active: OnceLock<ActiveRequest<Client>>,
     current: CurrentLogin,
+    /// The user of the connection's certificate.
+    certified: Option<LoggedIn>,
 }
 
 /// The login of the request that a connection is processing. The next request may be of another user, as
@@ -46,8 +48,12 @@ pub(super) struct Login {
 }
 
 impl Requester {
-    pub(super) fn new(slot: Arc<Slot<Client>>, current: CurrentLogin) -> Self {
-        Self(Arc::new(Inner { slot, active: OnceLock::new(), current }))
+    pub(super) fn new(
+        slot: Arc<Slot<Client>>,
+        current: CurrentLogin,
+        certified: Option<LoggedIn>,
+    ) -> Self {
+        Self(Arc::new(Inner { slot, active: OnceLock::new(), current, certified }))
     }
 
     /// The sender of the request with these extensions.
@@ -57,6 +63,14 @@ impl Requester {
 
     pub(crate) fn ip(&self) -> IpAddr {
         self.0.slot.key.ip
+    }
+
+    /// The user of the connection's certificate, for a request with these headers. A browser also presents
+    /// its certificate for the pages of other sites, and those must not act as its user.
+    pub(super) fn certified(&self, headers: &HeaderMap) -> Option<LoggedIn> {
+        let site = headers.get("sec-fetch-site");
+        let is_own = site.is_none_or(|site| site == "same-origin" || site == "none");
+        self.0.certified.clone().filter(|_| is_own)
     }
 
     /// Protects the connection from eviction until the request ends.

@@ -13,7 +13,7 @@
 mod avro;
 mod group;
 
-mod library;
+pub(super) mod library;
 mod member;
 mod migration;
 pub(super) mod rust_client;

@@ -1,7 +1,10 @@
 //! Authentication and authorization on every listener of a broker: logins, users and ACLs.
 
 mod audit;
+mod certificate_formats;
+mod certificate_names;
 mod certificates;
+mod client_certificates;
 mod commands;
 mod hostile_http;
 mod indirect;
@@ -35,6 +38,7 @@ use vltava_tests::harness::{
     Broker, BrokerOptions, Need, RawClient, Shared, Suite, Tested, requests,
 };
 
+use crate::suite::clients::library::Library;
 use crate::suite::{BINARY, BrokerTest};
 
 const PASSWORD: &str = "pencil";
@@ -102,6 +106,28 @@ pub(super) fn add(suite: &mut Suite) {
         .add("unauthenticated_flood_blocks_no_client", unauthenticated::in_thousands)
         .needs(&[Need::OpenFiles(8_192)])
         .takes(15, 150);
+    add_certificates(suite);
+}
+
+fn add_certificates(suite: &mut Suite) {
+    for (name, test) in client_certificates::TESTS {
+        suite.add(name, test).takes(3, 10);
+    }
+    suite
+        .add(
+            "java_librdkafka_and_franz_go_log_in_with_certificates",
+            client_certificates::libraries,
+        )
+        .needs(&Library::needs_of(&client_certificates::LIBRARIES))
+        .takes(15, 60);
+    suite
+        .add("names_from_certificates_equal_kafkas", certificate_names::equal_javas)
+        .needs(&[Need::JAVA])
+        .takes(4, 100);
+    suite
+        .add("suggested_commands_convert_certificate_files", certificate_formats::commands_convert)
+        .needs(&[Need::JAVA, Need::Program("openssl", "openssl")])
+        .takes(4, 100);
     suite.add("certificates_change_under_load", certificates::under_load).system().takes(10, 70);
 }
 

@@ -14,6 +14,12 @@ final class Login {
             settings.put("security.protocol", "SASL_SSL");
             settings.put("ssl.truststore.type", "PEM");
             settings.put("ssl.truststore.location", words[3]);
+            if (words[0].equals("SSL")) {
+                settings.put("security.protocol", "SSL");
+                settings.put("ssl.keystore.type", "PEM");
+                settings.put("ssl.keystore.location", words[2]);
+                return settings;
+            }
             settings.put("sasl.mechanism", words[0]);
             settings.put(
                 "sasl.jaas.config",
