@@ -25,7 +25,8 @@
 //! | `assignment`, `assignor`, `share`, `config`, `missed` | logic and settings that need no shard |
 //! | `records`, `request`, `response` | what goes into and out of a shard |
 //! | `accounts`, `store`, `context`, `classic`, `modern` | the groups, and their access to the shard |
-//! | `offsets`, `transactions`, `expiry`, `describe`, `refusal`, `summary`, `limits` | operations on any group |
+//! | `offsets`, `transactions`, `expiry`, `describe`, `refusal`, `summary` | operations on any group |
+//! | `limits` | what a request may add, and for whom it counts |
 
 mod accounts;
 pub mod assignment;

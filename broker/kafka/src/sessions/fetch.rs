@@ -18,8 +18,8 @@
 //! processed. Sessions do not survive a restart: clients get `FETCH_SESSION_ID_NOT_FOUND` and start again.
 //! The state is passive: `now` is an argument.
 //!
-//! Unlike in Kafka, a full cache is shared fairly: a new session evicts sessions of the user who has the most,
-//! if that user has more than its own would. So one user can have all of it, but only while nobody else asks.
+//! Unlike in Kafka, a full cache is shared fairly: a new session evicts sessions of the user who has the
+//! most, if that is more than its own user would have. So one user has all of it only while nobody else asks.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

@@ -5,8 +5,8 @@
 //!
 //! | variable | meaning |
 //! | --- | --- |
-//! | `VLTAVA_TENANT_SECONDS` | how long the attack lasts |
-//! | `VLTAVA_TENANT_BROKER` | the absolute path of the binary, such as a release build |
+//! | `VLTAVA_TEST_TENANT_SECONDS` | how long the attack lasts |
+//! | `VLTAVA_TEST_TENANT_BROKER` | the absolute path of the binary, such as a release build |
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -18,7 +18,7 @@ use vltava_tests::harness::{
     Broker, BrokerOptions, RawBatch, RawClient, Tested, eventually, http, now_ms, requests,
 };
 
-use self::attacks::{ATTACKS, Attack, Tenant};
+use self::attacks::{ATTACKS, Attack, ORDERED, Tenant};
 use super::rights::{ALL, GROUP, Rules, TOPIC, TRANSACTIONAL_ID};
 use super::{connect_as, new_user, set_config, text};
 use crate::suite::BINARY;
@@ -39,13 +39,14 @@ const LOW_LIMITS: [(&str, &str); 7] = [
     ("max.incremental.fetch.session.cache.slots", "20"),
     ("user.max.config.bytes", "20000"),
     ("user.max.group.bytes", "200000"),
-    ("user.max.partitions", "30"),
+    ("user.max.partitions", "4"),
     ("user.max.share.sessions", "20"),
     ("user.max.transactional.ids", "20"),
 ];
 
 pub(super) fn hostile() -> Tested {
-    let seconds = std::env::var("VLTAVA_TENANT_SECONDS").ok().map(|it| it.parse()).transpose()?;
+    let seconds =
+        std::env::var("VLTAVA_TEST_TENANT_SECONDS").ok().map(|it| it.parse()).transpose()?;
     let duration = seconds.map(Duration::from_secs);
     let mut broker = start(duration.is_some())?;
     let (hostile, honest) = (new_tenant(&broker)?, new_tenant(&broker)?);
@@ -70,7 +71,7 @@ pub(super) fn hostile() -> Tested {
 }
 
 fn start(has_default_limits: bool) -> Tested<Broker> {
-    let binary = std::env::var("VLTAVA_TENANT_BROKER").unwrap_or_else(|_| BINARY.to_owned());
+    let binary = std::env::var("VLTAVA_TEST_TENANT_BROKER").unwrap_or_else(|_| BINARY.to_owned());
     let mut options =
         BrokerOptions::new(&binary).secured().set("group.initial.rebalance.delay.ms", "0");
     if has_default_limits {
@@ -78,8 +79,8 @@ fn start(has_default_limits: bool) -> Tested<Broker> {
         let files = getrlimit(Resource::Nofile);
         setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })?;
     } else {
-        options = options.after_shell("ulimit -n 1024").set("offsets.topic.num.partitions", "3");
-        options = options.set("transaction.state.log.num.partitions", "3");
+        options = options.after_shell("ulimit -n 1024").set("offsets.topic.num.partitions", "2");
+        options = options.set("transaction.state.log.num.partitions", "2");
         options = LOW_LIMITS.iter().fold(options, |options, (key, value)| options.set(key, value));
     }
     let broker = Broker::start(options)?;
@@ -124,9 +125,9 @@ fn attack(
         for (at, (attack, mut client)) in ATTACKS.iter().zip(clients).enumerate() {
             let refused = &refused;
             threads.push(scope.spawn(move || {
-                // Share sessions need members, for which the other attacks would leave no room.
-                eventually("the first attack is refused", || {
-                    Ok(at == 0 || refused[0].load(Ordering::Relaxed) || has_ended())
+                eventually("the first attacks are refused", || {
+                    let mut earlier = refused[..at.min(ORDERED)].iter();
+                    Ok(earlier.all(|it| it.load(Ordering::Relaxed)) || has_ended())
                 })?;
                 repeat(attack, &mut client, hostile, &refused[at], has_ended)
             }));
@@ -233,7 +234,7 @@ impl std::fmt::Display for Written {
     }
 }
 
-/// Writes records on a fixed schedule. Each request has those that are due, so a delay counts for all of them.
+/// Writes records on a fixed schedule. Each request has those that are due, so a delay counts for each.
 fn write_steadily(
     broker: &Broker,
     tenant: &Tenant,

@@ -18,8 +18,8 @@ use prost::Message;
 use uuid::Uuid;
 use vltava_protocol::ids::Timestamp;
 
-/// The maximum number of clients whose metrics are kept. Beyond that, the user with the most clients loses the
-/// one that expires first, so a user cannot displace those of a user who has fewer.
+/// The maximum number of clients whose metrics are kept. Beyond that, the user with the most clients loses
+/// the one that expires first, so a user cannot displace those of a user who has fewer.
 const CLIENTS_MAX: usize = 100;
 /// The most values of a client, and labels of a value.
 const VALUES_MAX: usize = 300;

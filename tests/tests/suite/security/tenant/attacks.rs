@@ -80,18 +80,17 @@ impl Attack {
     }
 }
 
+/// How many attacks start only when those before them were refused. They need share sessions and members, for
+/// which the later ones would leave no room.
+pub(super) const ORDERED: usize = 2;
+
 pub(super) const ATTACKS: &[Attack] = &[
+    Attack::large("share sessions of 50,000 partitions", INVALID_REQUEST, None, wide_share_session),
     Attack::many(
         "share sessions",
         SHARE_SESSION_LIMIT_REACHED,
         "user.max.share.sessions",
         share_session,
-    ),
-    Attack::large(
-        "share sessions of 50,000 partitions",
-        INVALID_REQUEST,
-        None,
-        |client, tenant, _| share_fetch(client, tenant, ("wide", "wide"), 50_000),
     ),
     Attack::large(
         "members of 8 MB",
@@ -142,10 +141,10 @@ pub(super) const ATTACKS: &[Attack] = &[
         |client, tenant, n| create(client, &name(tenant, "huge", n, 0), 10_000),
     ),
     Attack::many(
-        "topics of 10 partitions",
+        "topics of 4 partitions",
         POLICY_VIOLATION,
         "user.max.partitions",
-        |client, tenant, n| create(client, &name(tenant, "topic", n, 0), 10),
+        |client, tenant, n| create(client, &name(tenant, "topic", n, 0), 4),
     ),
     Attack::many(
         "fetch sessions",
@@ -189,9 +188,13 @@ fn share_fetch(
         .with_member_id(Some(text(member)))
         .with_max_records(1)
         .with_topics(vec![topic]);
-    match client.call(1, &fetch)?.error_code {
-        // A user who has all of its sessions is refused before the partitions are counted.
-        SHARE_SESSION_LIMIT_REACHED if partitions > 1 => Ok(INVALID_REQUEST),
+    Ok(client.call(1, &fetch)?.error_code)
+}
+
+fn wide_share_session(client: &mut RawClient, tenant: &Tenant, number: usize) -> Tested<i16> {
+    match share_fetch(client, tenant, ("wide", "wide"), 50_000)? {
+        // Once the user has all of its sessions, the partitions are not counted any more.
+        SHARE_SESSION_LIMIT_REACHED if number > 0 => Ok(INVALID_REQUEST),
         code => Ok(code),
     }
 }
