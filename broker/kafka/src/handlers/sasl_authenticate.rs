@@ -89,7 +89,12 @@ async fn authenticate(cx: &RequestContext, message: &[u8]) -> Result<Accepted, L
     cx.await_first_user().await;
     let claimed = login.claimed_user(message);
     let turn = match &claimed {
-        Some(user) => Some(cx.password_turn(cx.peer.ip(), user).await),
+        Some(user) => tokio::select! {
+            biased;
+            turn = cx.password_turn(cx.peer.ip(), user) => Some(turn),
+            // A client that has left must not keep its place in the queue.
+            () = cx.client.ended() => return Err(LoginError::State),
+        },
         None => None,
     };
     let step = login.take(message, &cx.login_metadata());

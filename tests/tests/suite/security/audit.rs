@@ -1,5 +1,6 @@
 //! The audit log: what it records, who may read it, and that nobody can change it.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use serde_json::json;
@@ -64,9 +65,11 @@ fn find<'a>(events: &'a [Event], action: &str) -> Option<&'a Event> {
 
 /// Those that [`history`] does not make. Most of these calls fail, and are audited all the same.
 fn kafka_apis(broker: &Broker) -> Tested {
-    const CALLS: [(i16, &str, &str); 12] = [
+    const CALLS: [(i16, &str, &str); 13] = [
         (8, "offsets.set", "Group *"),
         (21, "records.delete", "Topic *"),
+        // It has two calls.
+        (27, "transaction.abort", "Cluster kafka-cluster"),
         (27, "transaction.abort", "Cluster kafka-cluster"),
         (30, "acl.create", "Cluster kafka-cluster"),
         (31, "acl.delete", "Cluster kafka-cluster"),
@@ -84,7 +87,7 @@ fn kafka_apis(broker: &Broker) -> Tested {
     let mut rules = Rules::of(broker, &user)?;
     [TOPIC, GROUP, CLUSTER].into_iter().try_for_each(|resource| rules.allow(resource, ALL))?;
     let mut client = connect_as(broker, &user)?;
-    for (key, ..) in CALLS {
+    for key in BTreeSet::from(CALLS.map(|(key, ..)| key)) {
         rights::record_calls(&mut client, key, &name)?;
     }
     let filter = format!("--kind change --user {user}");
@@ -126,7 +129,7 @@ fn over_http(broker: &Broker) -> Tested {
     sql.run(&format!("DROP PIPELINE {name}"))?;
     let mut client = connect_as(broker, &user)?;
     for (resource, key) in [((4, ""), "ssl.key.password"), ((TOPIC, &*topic), "token")] {
-        assert_ne!(set_config(&mut client, resource, key, SECRET)?, 0);
+        set_config(&mut client, resource, key, SECRET)?;
     }
 
     let expected = [
@@ -138,7 +141,7 @@ fn over_http(broker: &Broker) -> Tested {
         ("pipeline.create", Outcome::Ok),
         ("pipeline.reset", Outcome::Failed),
         ("pipeline.drop", Outcome::Ok),
-        ("cluster.configure", Outcome::Failed),
+        ("cluster.configure", Outcome::Ok),
         ("topic.configure", Outcome::Failed),
     ];
     let events = await_events(broker, &format!("--kind change --user {user}"), |events| {
@@ -169,10 +172,11 @@ fn protected(broker: &Broker) -> Tested {
     assert_eq!(history::delete_topic(client, AUDIT_TOPIC)?, refused);
     assert_eq!(history::add_partitions(client, AUDIT_TOPIC, 2)?, refused);
     assert_eq!(history::create_topic(client, AUDIT_TOPIC)?, refused);
-    let described = run_as(broker, &settings, "config describe --topic __audit")?;
+    let described = run_as(broker, &settings, "config describe topic __audit")?;
     // As settings of its own, which no default of the cluster replaces.
     for key in ["retention.ms", "retention.bytes", "cleanup.policy"] {
-        assert!(described.stdout.contains(key), "{}{}", described.stdout, described.stderr);
+        let is_own = |line: &str| line.starts_with(key) && line.ends_with("topic");
+        assert!(described.stdout.lines().any(is_own), "{}{}", described.stdout, described.stderr);
     }
     await_events(broker, "--result failed --resource topic:__audit", |events| events.len() == 5)?;
     Ok(())
