@@ -157,9 +157,11 @@ impl Recent {
     /// The batch of the events that the log does not have; `None` if it has all.
     fn encode_new(&self, events: &[Event], now: Timestamp) -> Option<Validated> {
         let mut builder = BatchBuilder::new(Codec::Lz4, None);
+        // The outbox has an event twice if the controller has repeated its change after an election.
+        let mut seen = HashSet::new();
         for event in events {
             let key = event.id.as_bytes();
-            if !self.keys.contains(&self.hasher.hash_one(key)) {
+            if !self.keys.contains(&self.hasher.hash_one(key)) && seen.insert(key) {
                 builder.append(now, Some(key), Some(&event.encode()), &[]);
             }
         }
@@ -174,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_latest_ids_are_skipped() {
+    fn ids_of_the_latest_records_and_of_the_same_batch_are_skipped() {
         let mut recent = Recent::default();
         for id in 0..=RECENT_MAX {
             recent.insert(id.to_string().as_bytes());
@@ -184,6 +186,6 @@ mod tests {
             let events: Vec<_> = ids.iter().map(event).collect();
             recent.encode_new(&events, Timestamp(0)).map(|batch| batch.header.record_count)
         };
-        assert_eq!((new(&["1", "50000"]), new(&["0", "1", "other"])), (None, Some(2)));
+        assert_eq!((new(&["1", "50000"]), new(&["0", "1", "other", "other"])), (None, Some(2)));
     }
 }
