@@ -45,6 +45,7 @@ enum About {
     Pipeline(String),
     Client(String),
     Subject(serde::de::IgnoredAny),
+    User(serde::de::IgnoredAny),
     Node(serde::de::IgnoredAny),
     Cluster,
 }
@@ -53,7 +54,7 @@ impl Finding {
     fn names(&self, counter: &Counter) -> bool {
         match &self.about {
             About::Node(_) | About::Cluster => self.level == "critical",
-            About::Subject(_) => false,
+            About::Subject(_) | About::User(_) => false,
             // After rejected records, or with inputs on other nodes, a pipeline should continue.
             About::Pipeline(_) if self.level == "info" || self.rule == "PipelineWaits" => false,
             About::Group(name)

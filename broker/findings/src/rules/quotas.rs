@@ -62,7 +62,8 @@ fn finding(node: i32, client: &ThrottledClient, commands: &Commands) -> Finding 
             ),
             set,
             explain(format!("--user={} --client-id={}", word(user), word(client_id))),
-            About::Client(client_id.clone()),
+            // Not the client id: its sender chooses it, and clients that share a quota take turns.
+            About::User(user.clone()),
         )
     } else {
         (

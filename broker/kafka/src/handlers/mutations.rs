@@ -20,6 +20,8 @@ const KEY: QuotaKey = QuotaKey::ControllerMutationRate;
 pub(super) struct Mutations<'a> {
     account: Option<&'a Account>,
     is_strict: bool,
+    /// Not after an automatic creation: its connection also carries records.
+    may_wait: bool,
     /// The partitions of each topic; `None` if it is refused.
     charged: Vec<Option<usize>>,
 }
@@ -48,7 +50,7 @@ impl<'a> Mutations<'a> {
                 is_admitted
             });
         }
-        (Self { account, is_strict, charged }, topics)
+        (Self { account, is_strict, may_wait: true, charged }, topics)
     }
 
     /// Turns the results of the admitted topics into those of all topics, and refunds the failed ones.
@@ -73,7 +75,11 @@ impl<'a> Mutations<'a> {
         let settled = self.charged.iter().map(settle).collect();
         let must_wait = |cost: &Option<usize>| cost.is_none_or(|cost| cost > 0 && !self.is_strict);
         if self.charged.iter().any(must_wait) {
-            account.throttle(KEY);
+            if self.may_wait {
+                account.throttle(KEY);
+            } else {
+                account.note_refusal(KEY);
+            }
         }
         settled
     }
@@ -97,7 +103,7 @@ pub(super) async fn auto_create(
     let partitions = cx.config().num_partitions.unsigned_abs() as usize;
     let cost = |name: &String| if may_create(&cx.metadata(), name) { partitions } else { 0 };
     let (mutations, names) = Mutations::admit(cx, 0, names, cost);
-    mutations.settle(cx.auto_create_topics(names).await)
+    Mutations { may_wait: false, ..mutations }.settle(cx.auto_create_topics(names).await)
 }
 
 /// Whether the caller may create a topic of this name. Logs no refusal.

@@ -1,4 +1,4 @@
-//! Quotas for requests over HTTP. They count at the node that the client has asked, wherever the work is done.
+//! Quotas for requests over HTTP. They count at the node that the client has asked.
 
 use std::sync::Arc;
 use std::time::Duration;

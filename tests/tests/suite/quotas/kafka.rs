@@ -150,7 +150,7 @@ pub(super) fn mutations() -> Tested {
     }
     let automatic = requests::metadata_request(&["c"]).with_allow_auto_topic_creation(true);
     let response = connect()?.call(12, &automatic)?;
-    assert_eq!((response.topics[0].error_code, response.throttle_time_ms > LONG_MS), (3, true));
+    assert_eq!((response.topics[0].error_code, response.throttle_time_ms), (3, 0));
     Ok(())
 }
 

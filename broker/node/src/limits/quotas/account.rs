@@ -124,6 +124,18 @@ impl Account {
             return Duration::ZERO;
         }
         let now = self.quotas.now();
+        let delay = self.note(key, state, now);
+        state.waits_until = state.waits_until.max(now + delay);
+        delay
+    }
+
+    /// Reports that the quota of this key has refused something, without making the client wait.
+    pub fn note_refusal(&self, key: QuotaKey) {
+        self.note(key, &self.state().keys[key as usize], self.quotas.now());
+    }
+
+    /// Reports the present debt of a key, if there is one, and returns the wait for it.
+    fn note(&self, key: QuotaKey, state: &KeyState, now: Duration) -> Duration {
         let Some((bucket, mut delay)) = state.debt(now) else { return Duration::ZERO };
         if key == QuotaKey::RequestPercentage {
             delay = delay.min(self.quotas.windows.all);
@@ -132,7 +144,6 @@ impl Account {
             user: self.user.clone(),
             client_id: self.client_id.clone(),
         });
-        state.waits_until = state.waits_until.max(now + delay);
         delay
     }
 
