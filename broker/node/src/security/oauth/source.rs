@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rustls::CertificateError;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde_json::Value;
@@ -113,7 +114,7 @@ impl Source {
             config = config.proxy(None);
         }
         let request = config.build().new_agent().get(url).header("accept", "application/json");
-        let response = request.call().map_err(|error| error.to_string())?;
+        let response = request.call().map_err(|error| explain(&error))?;
         let status = response.status();
         if status.is_redirection() {
             return Err(format!("HTTP status {status}; redirects are not followed"));
@@ -143,6 +144,17 @@ impl Source {
 #[allow(clippy::disallowed_methods, reason = "the file is not a log")]
 pub(super) fn read_file(path: &Path) -> Result<Value, String> {
     read_json(std::fs::File::open(path).map_err(|error| error.to_string())?)
+}
+
+fn explain(error: &ureq::Error) -> String {
+    let ureq::Error::Io(error) = error else { return error.to_string() };
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
+            "its certificate is from an unknown authority (sasl.oauthbearer.truststore.location)"
+                .to_owned()
+        }
+        _ => error.to_string(),
+    }
 }
 
 fn read_json(from: impl Read) -> Result<Value, String> {

@@ -52,7 +52,6 @@ pub(super) struct KeyStore {
     subscribers: Mutex<Vec<Subscriber>>,
 }
 
-#[derive(Default)]
 struct State {
     keys: Arc<[Key]>,
     is_fetching: bool,
@@ -68,10 +67,13 @@ impl std::fmt::Debug for KeyStore {
 }
 
 impl KeyStore {
-    /// A store without keys. The caller must start [`KeyStore::run`].
+    /// A store with the keys of the copy, if that is from the same source. The caller must start
+    /// [`KeyStore::run`].
     pub(super) fn new(source: Source, copy_path: PathBuf) -> Self {
-        let status = ProviderStatus { url: source.url(), ..ProviderStatus::default() };
-        let state = watch::Sender::new(State { is_fetching: true, status, ..State::default() });
+        let copy = read_file(&copy_path).ok().filter(|copy| copy["url"] == source.url());
+        let keys: Arc<[Key]> = copy.and_then(|it| parse_set(&it).ok()).unwrap_or_default().into();
+        let status = ProviderStatus { url: source.url(), keys: keys.len(), ..Default::default() };
+        let state = watch::Sender::new(State { keys, is_fetching: true, requested: None, status });
         Self { source, copy_path, state, requested: Notify::new(), subscribers: Mutex::default() }
     }
 
@@ -136,27 +138,15 @@ impl KeyStore {
         let (store, (sender, receiver)) = (self.clone(), oneshot::channel());
         let thread = std::thread::Builder::new().name("oauth-keys".to_owned());
         let fetched = match thread.spawn(move || drop(sender.send(store.fetch()))) {
-            Ok(_) => receiver.await.unwrap_or_else(|_| Err(("it panicked".to_owned(), None))),
-            Err(error) => Err((format!("cannot start a thread: {error}"), None)),
+            Ok(_) => receiver.await.unwrap_or_else(|_| Err("the thread has panicked".to_owned())),
+            Err(error) => Err(format!("cannot start a thread: {error}")),
         };
-        match fetched {
-            Ok(keys) => {
-                self.replace(keys);
-                true
-            }
-            Err((reason, copy)) => {
-                self.fail(reason, copy);
-                false
-            }
-        }
+        fetched.map(|keys| self.replace(keys)).map_err(|reason| self.fail(reason)).is_ok()
     }
 
-    /// With an error come the keys of the copy, if the node has no others.
-    fn fetch(&self) -> Result<Vec<Key>, (String, Option<Vec<Key>>)> {
-        let fetched = self.source.fetch().and_then(|set| Ok((parse_set(&set)?, set)));
-        let (keys, set) = fetched.map_err(|reason| {
-            (reason, self.keys().is_empty().then(|| self.read_copy()).flatten())
-        })?;
+    fn fetch(&self) -> Result<Vec<Key>, String> {
+        let set = self.source.fetch()?;
+        let keys = parse_set(&set)?;
         if !self.source.is_file()
             && let Err(error) = self.write_copy(&set)
         {
@@ -166,11 +156,6 @@ impl KeyStore {
             let _ = std::fs::remove_file(&self.copy_path);
         }
         Ok(keys)
-    }
-
-    fn read_copy(&self) -> Option<Vec<Key>> {
-        let copy = read_file(&self.copy_path).ok().filter(|it| it["url"] == self.source.url())?;
-        parse_set(&copy).ok()
     }
 
     #[allow(clippy::disallowed_methods, reason = "the file is not a log")]
@@ -185,8 +170,7 @@ impl KeyStore {
     }
 
     fn replace(&self, mut keys: Vec<Key>) {
-        let (old, mut withdrawn) = (self.keys(), 0);
-        let mut added = 0;
+        let (old, mut added, mut withdrawn) = (self.keys(), 0, 0);
         for index in 0..keys.len() {
             // A public key has one flag, even if it is published under several ids.
             let known = old.iter().chain(&keys[..index]).find(|it| it.is_same(&keys[index]));
@@ -206,16 +190,17 @@ impl KeyStore {
                 tracing::info!(url, keys, added, withdrawn, "fetched the identity provider's keys");
             }
             status.fetches += 1;
-            state.finish(Some(keys));
+            status.keys = keys.len();
+            (state.keys, state.is_fetching) = (keys.into(), false);
         });
         if withdrawn > 0 {
             self.subscribers.lock().iter().for_each(|subscriber| subscriber());
         }
     }
 
-    fn fail(&self, reason: String, copy: Option<Vec<Key>>) {
+    fn fail(&self, reason: String) {
         self.state.send_modify(|state| {
-            state.finish(copy);
+            state.is_fetching = false;
             let status = &mut state.status;
             let (url, keys) = (&status.url, status.keys);
             if status.outage.as_ref().is_none_or(|(_, last)| *last != reason) {
@@ -236,13 +221,5 @@ impl KeyStore {
 impl State {
     fn attempts(&self) -> u64 {
         self.status.fetches + self.status.failed_fetches
-    }
-
-    fn finish(&mut self, keys: Option<Vec<Key>>) {
-        if let Some(keys) = keys {
-            self.status.keys = keys.len();
-            self.keys = keys.into();
-        }
-        self.is_fetching = false;
     }
 }

@@ -72,15 +72,14 @@ pub(super) fn outage() -> Tested {
     })?;
     assert!(is_served(&mut session) && is_served(&mut log_in(&broker, &issuer.token("bob"))?));
 
+    eventually("a short outage is no finding", || Ok(!has_finding(&broker)?))?;
+
+    issuer.set_health(Health::Hanging);
     broker.terminate()?;
     broker.restart()?;
-    metric(&broker, "oauth_keys 1")?;
     let token = issuer.token("ada");
     let mut session = log_in(&broker, &token)?;
-    assert!(!has_finding(&broker)?, "a short outage is no finding");
-
     // A fetch waits for ten seconds, and a login for that long would time out.
-    issuer.set_health(Health::Hanging);
     issuer.rotate();
     assert!(is_undecided(&broker, &issuer.token("ada"))?);
     assert!(!broker.stderr()?.contains("authentication timed out"));
