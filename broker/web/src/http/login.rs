@@ -78,8 +78,8 @@ impl Default for HttpLogin {
 
 impl HttpLogin {
     /// Returns the caller of a request with these headers. Without credentials, it is the user of the
-    /// connection's certificate, or `User:ANONYMOUS`.
-    /// From now on, the request cannot be evicted, and it ends with its login.
+    /// connection's certificate, or `User:ANONYMOUS`. From now on, the request cannot be evicted, and it ends
+    /// with its login.
     pub(crate) async fn caller(
         &self,
         access: &Access,

@@ -204,6 +204,7 @@ async fn client_is_named_by_a_trusted_certificate_or_refused_with_the_reason() {
         (version_1.clone() + &test_data("key.pem"), Ok("kafka.example")),
         (version_1.clone() + &ada.key, Err("does not have the key")),
         (ada.pem.clone() + &pinned.key, Err("does not have the key of the certificate of CN=ada")),
+        (namesake.both(), Err("is that of an authority")),
         (String::new(), Err("has sent no certificate")),
         (site.issue("ada", -2, -1).both(), Err("CN=ada expired at 20")),
         (site.issue("ada", 1, 2).both(), Err("CN=ada is not valid before 20")),

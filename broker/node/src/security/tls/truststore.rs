@@ -117,6 +117,11 @@ impl Truststore {
                 .then_some(())
                 .ok_or_else(|| foreign("has version 1, and is not signed directly by"));
         }
+        if certificate.is_authority() {
+            return Err(format!(
+                "is that of an authority (CA:TRUE), and is not itself in {TRUSTSTORE}"
+            ));
+        }
         let now = UnixTime::since_unix_epoch(Duration::from_millis(now.0.unsigned_abs()));
         let paths = self.paths.as_ref().ok_or(CertificateError::UnknownIssuer.into());
         match paths.and_then(|paths| paths.verify_client_cert(der, intermediates, now)) {
