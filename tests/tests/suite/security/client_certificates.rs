@@ -294,16 +294,27 @@ fn reports() -> Tested {
     site.await_log("clients cannot verify the certificate")
 }
 
-/// Each library writes and reads, as a user who is a super user by the mapping rule alone.
+/// Each library deletes a group and a topic, as a user who is a super user by the mapping rule alone.
 pub(super) fn libraries() -> Tested {
     let site = Site::start(-DAY_S, 365 * DAY_S)?;
-    let (keystore, truststore) = (site.issue("Admin")?.keystore, site.authority.truststore());
-    let login = format!("SSL admin {} {}", keystore.display(), truststore.display());
+    let (admin, truststore) = (site.issue("Admin")?, site.authority.truststore());
+    let login = format!("SSL admin {} {}", admin.keystore.display(), truststore.display());
     for name in LIBRARIES {
+        for arguments in [
+            format!("topic create {name}"),
+            format!("group reset-offsets {name} --topic {name} --to-earliest --execute"),
+        ] {
+            let output = site.run(("SSL", Some(&admin), ""), &arguments)?;
+            assert!(output.status.success(), "{arguments}: {}", output.stderr);
+        }
         let library = Library::named(name)?;
         let mut program = (library.command)()?;
         program.env("CLIENT_LOGIN", &login);
-        library::run(&program, &["exchange", site.broker.listener("SSL")?], library.runs)?;
+        library::run(
+            &program,
+            &["delete", site.broker.listener("SSL")?, name, name],
+            library.calls.1,
+        )?;
     }
     Ok(())
 }

@@ -119,7 +119,7 @@ fn add_certificates(suite: &mut Suite) {
             client_certificates::libraries,
         )
         .needs(&Library::needs_of(&client_certificates::LIBRARIES))
-        .takes(15, 60);
+        .takes(5, 80);
     suite
         .add("names_from_certificates_equal_kafkas", certificate_names::equal_javas)
         .needs(&[Need::JAVA])
