@@ -46,6 +46,8 @@ async fn create_if_missing(node: &Arc<Node>) -> Result<(), StartError> {
     let refuse =
         |reason: &dyn std::fmt::Display| StartError::FirstUser(format!("{path}: {reason}"));
     let text = std::fs::read_to_string(path).map_err(|error| refuse(&error))?;
+    // Only the login is needed. The files for TLS may be those of another machine.
+    let text = text + "\n\nsecurity.protocol=SASL_PLAINTEXT\n";
     let security = ClientSecurity::from_properties(&text).map_err(|error| refuse(&error))?;
     let (name, password) = security.user().ok_or_else(|| refuse(&"it has no login"))?;
     if node.policy.is_enforced && !node.policy.super_users.contains(name) {

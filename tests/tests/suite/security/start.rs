@@ -44,7 +44,7 @@ fn first_user() -> Tested {
     let scratch = paths::fresh("first-user")?;
     let file = scratch.path().join("admin.properties");
     let login = format!(
-        "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\n\
+        "security.protocol=SASL_SSL\nssl.truststore.location=/elsewhere/ca.pem\nsasl.mechanism=PLAIN\n\
          sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required \
          username=\"admin\" password=\"{PASSWORD}\";\n"
     );
