@@ -331,6 +331,7 @@ async fn start_node(
         audit: Audit::new(&config, clock.clone(), metrics.audit.clone()),
         guesses: Guesses::of(&config),
         policy,
+        tls_hosts: certificate::advertised(flags, &listeners, &own_address),
         identity_provider: IdentityProvider::start(&config).map_err(StartError::Tokens)?,
         issued: tls.issued.clone(),
         tls: tls.files.clone(),

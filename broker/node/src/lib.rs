@@ -84,6 +84,8 @@ pub struct Node {
     pub identity_provider: Option<IdentityProvider>,
     /// The certificate of the listeners, if this node issues it.
     pub issued: Option<Arc<IssuedCertificate>>,
+    /// The names of the listeners with TLS, each with a host that it gives to clients.
+    pub tls_hosts: Vec<(String, String)>,
     /// What each user holds, and may hold.
     pub limits: Arc<UserLimits>,
     pub cluster_id: String,

@@ -27,6 +27,27 @@ pub(super) fn issue(
     Ok(Some(IssuedCertificate::open(dir.as_ref(), &config.flags.data_dir, hosts)?))
 }
 
+/// The names of the listeners with TLS, each with a host that it gives to clients.
+pub(super) fn advertised(
+    flags: &Flags,
+    listeners: &[Bound],
+    own_address: &str,
+) -> Vec<(String, String)> {
+    let mut hosts = Vec::new();
+    for (_, listener) in listeners.iter().filter(|(_, it)| it.is_encrypted) {
+        let own = || cluster::advertised(flags, listener.listen, own_address);
+        hosts.push((listener.name.clone(), listener.advertise.clone().unwrap_or_else(own).0));
+        // The container image sets `localhost`, also where no client is outside.
+        if let (None, None, Some((host, _))) =
+            (&listener.advertise, &flags.advertise, &flags.advertise_external)
+            && host != "localhost"
+        {
+            hosts.push((listener.name.clone(), host.clone()));
+        }
+    }
+    hosts
+}
+
 /// The hosts at which clients may reach this node, including wildcard addresses.
 pub(super) fn hosts(flags: &Flags, listeners: &[&Listener]) -> Vec<String> {
     let named = flags.advertise.iter().chain(&flags.advertise_external);

@@ -90,6 +90,7 @@ impl Setup {
             ("authorizer.class.name", vltava_metadata::security::AUTHORIZER.to_owned()),
             ("super.users", format!("User:{ADMIN}")),
             ("ssl.authority.dir", self.dir.display().to_string()),
+            ("ssl.truststore.location", path(CERTIFICATES)),
             ("http.ssl.enable", pages.iter().flatten().any(is_remote).to_string()),
             ("cluster.secret.file", path(SECRET)),
             ("cluster.first.user.file", self.client_settings().display().to_string()),

@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use vltava_node::security::setup::{PRIVATE, Setup, write_file};
+use vltava_tests::harness::authority::{Authority, Profile};
 use vltava_tests::harness::broker::Addresses;
 use vltava_tests::harness::cluster::LoadedCluster;
 use vltava_tests::harness::{
@@ -20,6 +21,8 @@ const FILES: [&str; 4] = ["ca.key", "ca.pem", "cluster.secret", "admin.propertie
 pub(super) fn add(suite: &mut Suite) {
     suite.add("secret_and_authority_change_under_load", under_load).system().takes(20, 60);
     suite.add("files_of_secure_are_checked_and_only_read", files).takes(1, 50);
+    suite.add("doctor_names_a_host_that_the_certificate_lacks", missing_host).takes(1, 50);
+    suite.add("issued_client_certificate_logs_in", client_certificate).takes(1, 50);
     suite
         .add("generated_certificates_pass_strict_verification", strict)
         .needs(&[Need::Program("openssl", "openssl")])
@@ -128,6 +131,46 @@ fn await_log(serve: &mut Command, scratch: &Path, text: &str) -> Tested {
     logged
 }
 
+/// The output of `vltava doctor`, in one line.
+fn doctor(broker: &Broker) -> Tested<String> {
+    let output = process::run(vltava().args(["doctor", "--admin", broker.admin()]), b"", DEADLINE)?;
+    Ok(output.stdout.split_whitespace().collect::<Vec<_>>().join(" "))
+}
+
+fn missing_host() -> Tested {
+    let authority = Authority::new("Company")?;
+    let keystore = authority.issue(&Profile::server(&["*.vltava.example"])?)?.keystore;
+    for (advertised, expected) in [
+        ("SSL://pod1.vltava.example:1", "No problems"),
+        ("SSL://pod1:1", "is not valid for pod1, which listener SSL gives"),
+        ("PLAINTEXT://pod1:1", "is not valid for 127.0.0.1, which listener SSL gives"),
+    ] {
+        let options = BrokerOptions::new(BINARY)
+            .set("listeners", "PLAINTEXT://127.0.0.1:0,SSL://127.0.0.1:0")
+            .set("ssl.keystore.location", &keystore.display().to_string());
+        let report = doctor(&Broker::start(options.set("advertised.listeners", advertised))?)?;
+        assert!(report.contains(expected), "{advertised}: {report}");
+    }
+    Ok(())
+}
+
+/// The broker has not got the new authority yet, so it needs the cross-certificate.
+fn client_certificate() -> Tested {
+    let scratch = paths::fresh("client")?;
+    let keys = scratch.path().join("keys");
+    Setup::prepare(&keys)?;
+    let client = copy(&keys, &scratch.path().join("client"))?;
+    succeed(&client, "", "security add-authority .")?;
+    succeed(&client, "", "security issue . ada --out ada.pem")?;
+    let options = BrokerOptions::new(BINARY).argument("--secure").argument(&keys.to_string_lossy());
+    let options = options.set("listeners", "SSL://127.0.0.1:0").set("ssl.client.auth", "required");
+    let broker = Broker::start(options.set("super.users", "User:CN=ada"))?;
+    let settings =
+        "security.protocol=SSL\nssl.truststore.location=ca.pem\nssl.keystore.location=ada.pem";
+    write_file(&client.join("admin.properties"), PRIVATE, settings.as_bytes())?;
+    succeed(&client, broker.bootstrap(), "topic create t").map(drop)
+}
+
 fn files() -> Tested {
     let scratch = paths::fresh("files")?;
     let [keys, other] = ["keys", "other"].map(|name| scratch.path().join(name));
@@ -138,21 +181,14 @@ fn files() -> Tested {
     let options = BrokerOptions::new(BINARY).secured_at(&addresses, &keys);
     let mut broker = Broker::start(options.set("advertised.listeners", &named))?;
     assert_eq!(std::fs::read_dir(&keys)?.count(), FILES.len(), "nothing was written there");
-    let health = || {
-        let mut command = vltava();
-        let output =
-            process::run(command.args(["doctor", "--admin", broker.admin()]), b"", DEADLINE);
-        output.map(|it| it.stdout)
-    };
+    let health = || doctor(&broker);
     assert!(health()?.contains("No problems"), "{}", health()?);
 
     for name in ["ca.key", "cluster.secret"] {
         write_file(&keys.join(name), PRIVATE, &std::fs::read(other.join(name))?)?;
     }
     for problem in ["was replaced in one step", "is not the key of an authority in ca.pem"] {
-        eventually(problem, || {
-            Ok(health()?.split_whitespace().collect::<Vec<_>>().join(" ").contains(problem))
-        })?;
+        eventually(problem, || Ok(health()?.contains(problem)))?;
     }
     succeed(&keys, &addresses.tls, "topic list")?;
 
