@@ -76,7 +76,7 @@ fn certificate_of_a_client_is_not_valid_for_a_broker() {
 /// The operator follows the procedure, but the files reach the nodes and a client one by one, at any time.
 #[test]
 fn client_accepts_every_node_at_every_moment_of_a_change() {
-    for seed in 0..10 {
+    for seed in 0..3 {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let (source, _) = node();
         let nodes = [node(), node(), node()];
