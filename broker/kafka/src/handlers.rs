@@ -236,7 +236,7 @@ pub static HANDLERS: &[Handler] = &[
     exclusive!(list_partition_reassignments).up_to(LIST_BYTES_MAX),
     exclusive!(unregister_broker),
     exclusive!(sasl_handshake),
-    exclusive!(sasl_authenticate),
+    exclusive!(sasl_authenticate).watching_client(),
     exclusive!(describe_acls),
     exclusive!(create_acls).up_to(LIST_BYTES_MAX),
     exclusive!(delete_acls).up_to(LIST_BYTES_MAX),
