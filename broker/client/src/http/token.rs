@@ -1,6 +1,6 @@
 //! Gets the bearer token for a login, from a file or from an identity provider.
 
-use std::io::Read;
+use std::io::{ErrorKind, Read};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +53,14 @@ async fn fetch(provider: &Provider, limit: Duration) -> Result<Arc<str>, ClientE
     let request = request_url(url, Some(form), Some(authorization), limit, Some(tls));
     // Boxed, or every request of the client would have room for this rare one.
     let response = Box::pin(request).await;
-    let response = response.map_err(|error| failed(error.to_string(), error.is_transient()))?;
+    let response = response.map_err(|error| match &error {
+        // The handshake has failed.
+        ClientError::Connect { error: cause, .. } if cause.kind() == ErrorKind::InvalidData => {
+            let hint = "the ssl.* settings for the provider are options in sasl.jaas.config";
+            failed(format!("{error}; {hint}"), false)
+        }
+        _ => failed(error.to_string(), error.is_transient()),
+    })?;
     if response.status != 200 {
         return Err(failed(refusal(&response), matches!(response.status, 429 | 500..)));
     }
