@@ -5,13 +5,15 @@ use std::ops::Range;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use kafka_protocol::messages::AlterUserScramCredentialsRequest;
+use kafka_protocol::messages::alter_user_scram_credentials_request::ScramCredentialUpsertion;
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::message::Message;
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
 use vltava_tests::harness::apache_kafka::ApacheKafka;
 use vltava_tests::harness::{
-    Broker, Failed, RawClient, Tested, paths, process, requests, toolchain,
+    Broker, Failed, RawClient, Tested, eventually, paths, process, requests, toolchain,
 };
 
 use super::library::Library;
@@ -138,8 +140,21 @@ fn finish(broker: &Broker, way: [&str; 2], topic: &str) -> Tested<String> {
 /// Runs a command on one of the clusters. Returns what it has printed.
 fn on(bootstrap: &str, line: &str) -> Tested<String> {
     let mut command = vltava();
-    command.args(line.split(' ')).args(["--bootstrap", bootstrap]).env("VLTAVA_PASSWORD", "pencil");
+    command.args(line.split(' ')).args(["--bootstrap", bootstrap]);
     Ok(process::succeed(&mut command, b"", DEADLINE)?.stdout)
+}
+
+/// Kafka takes only one mechanism of a user in a request, so `vltava user add` does not work there.
+fn add_user(kafka: &mut RawClient, name: &str) -> Tested {
+    let upsertion = ScramCredentialUpsertion::default()
+        .with_name(name.to_owned().into())
+        .with_mechanism(1)
+        .with_iterations(4096)
+        .with_salt(vec![1; 16].into())
+        .with_salted_password(vec![1; 32].into());
+    let request = AlterUserScramCredentialsRequest::default().with_upsertions(vec![upsertion]);
+    assert_eq!(kafka.call(0, &request)?.results[0].error_code, 0);
+    Ok(())
 }
 
 /// Both clusters must have the same ACLs and quotas for a user.
@@ -171,8 +186,8 @@ pub(crate) fn there_and_back(broker: &Broker) -> Tested {
     let (processes, members) = (Processes::new()?, Vec::new());
     let mut consumers = Consumers { topic: topic.clone(), programs, processes, members };
 
+    add_user(&mut client, &topic)?;
     for line in [
-        format!("user add {topic}"),
         format!("acl allow User:{topic} read,write --topic {topic}"),
         format!("acl deny User:{topic} all --group {topic}-private* --host 10.0.0.7"),
         format!("quota set --user {topic} producer_byte_rate=1000"),
@@ -195,6 +210,10 @@ pub(crate) fn there_and_back(broker: &Broker) -> Tested {
     // The next run learns from the target what this one has created.
     on(kafka.bootstrap(), &format!("acl remove User:{topic} write --topic {topic}"))?;
     on(kafka.bootstrap(), &format!("quota set --user {topic} producer_byte_rate=2000"))?;
+    // Kafka's broker learns of changes after it has acknowledged them.
+    eventually("Kafka shows the new quota", || {
+        Ok(on(kafka.bootstrap(), "quota list")?.contains("2 kB/s"))
+    })?;
     finish(broker, from, &topic)?;
     check_rights(kafka.bootstrap(), broker.bootstrap(), &topic)?;
 

@@ -76,9 +76,7 @@ pub(super) fn add(suite: &mut Suite) {
         .add("worker_needs_an_allowed_url_and_is_called_only_for_its_users", workers::users)
         .takes(2, 40);
     tokens::add(suite);
-    for (name, test) in own_client::TESTS {
-        suite.add(name, test).takes(3, 20);
-    }
+    own_client::add(suite);
     audit::add(suite);
     for (name, test) in hostile_http::TESTS.iter().chain(start::TESTS) {
         suite.add(name, test).takes(1, 60);

@@ -1,4 +1,4 @@
-//! `vltava` and its client with tokens, with sessions that end, and with quotas.
+//! `vltava` and its client with tokens and certificates, with sessions that end, and with quotas.
 
 use std::path::Path;
 use std::time::Duration;
@@ -6,18 +6,21 @@ use std::time::Duration;
 use serde_json::json;
 use vltava_client::security::ClientSecurity;
 use vltava_client::{Client, ClientError};
+use vltava_protocol::ids::{Offset, PartitionIndex};
+use vltava_tests::harness::authority::{Authority, Profile};
 use vltava_tests::harness::issuer::{CLIENT_SECRET, Health, Issuer};
-use vltava_tests::harness::{Broker, BrokerOptions, Tested, eventually, paths, process};
+use vltava_tests::harness::{Broker, BrokerOptions, Suite, Tested, eventually, paths, process};
 
-use crate::suite::{BINARY, PlainTest, vltava};
+use crate::suite::{BINARY, vltava};
 
 const DEADLINE: Duration = Duration::from_mins(1);
 
-pub(super) const TESTS: &[PlainTest] = &[
-    ("commands_and_mirror_log_in_with_tokens", tokens),
-    ("own_client_outlives_its_sessions_and_tokens", sessions),
-    ("commands_wait_for_quotas_and_say_so", quotas),
-];
+pub(super) fn add(suite: &mut Suite) {
+    suite.add("commands_and_mirror_log_in_with_tokens", tokens).takes(3, 30);
+    suite.add("commands_log_in_with_a_certificate_and_read_its_renewal", certificates).takes(1, 40);
+    suite.add("commands_wait_for_quotas_and_say_so", quotas).takes(3, 20);
+    suite.add("own_client_outlives_its_sessions_and_tokens", sessions).system().takes(5, 10);
+}
 
 /// Runs a command with these client settings. The words of `line` are its arguments.
 fn run(settings: &str, line: &str, input: &str) -> Tested<process::Output> {
@@ -77,11 +80,12 @@ fn tokens() -> Tested {
 
     let target = Broker::start(BrokerOptions::new(BINARY))?;
     let mirror = format!(
-        "mirror --from {login} --other-config SETTINGS --topics t --groups= --until-in-sync --bootstrap {}",
+        "mirror --from {login} --other-config SETTINGS --topics t --groups= --acls --until-in-sync --bootstrap {}",
         target.bootstrap()
     );
-    succeed(&ada, &mirror, "")?;
-    fail(&ada, &format!("{mirror} --acls"), "the mirror needs describe on that cluster")?;
+    fail(&ada, &mirror, "the mirror needs describe on that cluster")?;
+    let consume = "consume t --from-beginning --max-messages 1 --bootstrap";
+    assert_eq!(succeed("", &format!("{consume} {}", target.bootstrap()), "")?.stdout, "needle\n");
 
     let list = format!("topic list --bootstrap {login}");
     fail(&ada.replace(CLIENT_SECRET, "wrong"), &list, "status 401: invalid_client")?;
@@ -93,6 +97,47 @@ fn tokens() -> Tested {
     fail(&from_file, &list, "has refused it")?;
     write(&file, &(issuer.token("ada") + "\n"))?;
     assert!(succeed(&from_file, &list, "")?.stdout.contains("\nt "));
+    Ok(())
+}
+
+fn certificates() -> Tested {
+    let authority = Authority::new("clients")?;
+    let options = BrokerOptions::new(BINARY)
+        .secured()
+        .set("listeners", "PLAINTEXT://127.0.0.1:0,SSL://127.0.0.1:0")
+        .set("ssl.client.auth", "required")
+        .set("http.ssl.enable", "true")
+        .set("http.ssl.client.auth", "requested")
+        .set("ssl.truststore.location", &authority.truststore().display().to_string());
+    let broker = Broker::start(options)?;
+    let (plain, tls) = (broker.bootstrap(), broker.listener("SSL")?);
+    succeed("", &format!("acl allow User:CN=ada all --topic t --bootstrap {plain}"), "")?;
+    let trusted = broker.client_settings().with_file_name("ca.pem");
+    let settings = |profile: Profile| -> Tested<_> {
+        let issued = authority.issue(&profile)?;
+        Ok((std::fs::read_to_string(issued.client_settings(&trusted)?)?, issued.keystore))
+    };
+    let (ada, keystore) = settings(Profile::client("CN=ada")?)?;
+    succeed(&ada, &format!("produce t --bootstrap {tls}"), "needle\n")?;
+    let admin = broker.admin().trim_start_matches("https://");
+    let find = format!("find needle --topic t --admin https://{admin}");
+    assert!(succeed(&ada, &find, "")?.stdout.contains("needle"));
+    let (expired, _) = settings(Profile::client("CN=ada")?.valid(-7_200, -3_600))?;
+    fail(&expired, &find, "the client certificate has expired")?;
+
+    // The same settings get the certificate that the file has at the time, or else the last one.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let security = ClientSecurity::from_properties(&ada)?;
+    let topics = || {
+        runtime.block_on(async {
+            let mut client = Client::connect_with(tls, DEADLINE, security.clone()).await?;
+            Ok::<_, ClientError>(client.cluster(None, false).await?.topics.len())
+        })
+    };
+    write(&keystore, "")?;
+    assert_eq!(topics()?, 1);
+    std::fs::copy(settings(Profile::client("CN=bob")?)?.1, &keystore)?;
+    assert_eq!(topics()?, 0);
     Ok(())
 }
 
@@ -154,5 +199,14 @@ fn quotas() -> Tested {
     let read = on("consume a --from-beginning --max-messages 3", "")?;
     assert_eq!(read.stdout, record.repeat(3));
     assert!(read.stderr.contains("after Fetch: it exceeds a quota"), "{}", read.stderr);
+
+    // A fetch that the broker withholds must not look like the end of the log.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let mut client = runtime.block_on(Client::connect(broker.bootstrap(), DEADLINE))?;
+    let topic = runtime.block_on(client.topic("a", false))?;
+    for offset in (0..3).map(Offset) {
+        let found = runtime.block_on(client.timestamp_at(&topic, PartitionIndex(0), offset))?;
+        assert!(found.is_some(), "{offset}");
+    }
     Ok(())
 }
