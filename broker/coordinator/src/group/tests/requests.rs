@@ -146,13 +146,13 @@ fn strings_too_long_for_record_are_rejected() {
     let answer = ask(&mut scene, 1, "g", GroupRequest::Join(request));
     assert_eq!(answer, GroupResponse::Failed(ErrorCode::InvalidRequest));
 
-    // A client id of the maximum length gives a member id that still fits into a record.
+    // A client id of the maximum length is cut in the member id.
     let request = GroupRequest::Join(join(&longest, rubbish));
     let GroupResponse::Join(answer) = ask(&mut scene, 2, &longest, request) else {
         panic!("a join is answered");
     };
     assert_eq!(answer.error, ErrorCode::MemberIdRequired);
-    assert_eq!(answer.member_id.len(), 0x7fff);
+    assert_eq!(answer.member_id.len(), 255 + "-".len() + 36);
 }
 
 #[test]
