@@ -230,7 +230,12 @@ async fn serve(stream: TcpStream, guard: SlotGuard<Client>, shared: Arc<Shared>)
         None => (Stream::Plain(stream), None),
         Some(handshakes) => {
             let accepting = handshakes.accept(stream, guard.slot().key.ip);
-            match tokio::time::timeout(config.header_timeout, accepting).await {
+            let accepted = tokio::select! {
+                accepted = tokio::time::timeout(config.header_timeout, accepting) => accepted,
+                // Otherwise unfinished handshakes would hold any number of descriptors.
+                () = guard.slot().evicted() => return,
+            };
+            match accepted {
                 Ok(Ok((stream, certificate))) => {
                     (Stream::Tls(Box::new(stream.into())), certificate)
                 }
