@@ -98,7 +98,7 @@ pub(super) fn add(suite: &mut Suite) {
         .system()
         .takes(6, 40);
     rotation::add(suite);
-    suite.add("hostile_tenant_is_limited_and_disturbs_no_other", tenant::hostile).takes(4, 100);
+    suite.add("hostile_tenant_is_limited_and_disturbs_no_other", tenant::hostile).takes(2, 100);
     suite.add("browser_logs_in", pages::browser).needs(&[Need::Browser]).takes(5, 100);
     suite
         .add("unauthenticated_flood_blocks_no_client", unauthenticated::in_thousands)

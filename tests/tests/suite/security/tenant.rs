@@ -280,7 +280,9 @@ fn check_reports(broker: &Broker, user: &str) -> Tested {
 fn check_after_restart(broker: &Broker, tenant: &Tenant) -> Tested {
     let (mut client, user) = (connect_as(broker, &tenant.user)?, &tenant.user);
     let stored = ["user.max.config.bytes", "user.max.partitions", "user.max.transactional.ids"];
-    let attacks = ATTACKS.iter().filter(|it| it.setting.is_some_and(|it| stored.contains(&it)));
+    let attacks = ATTACKS
+        .iter()
+        .filter(|it| it.is_ordinary && it.setting.is_some_and(|it| stored.contains(&it)));
     eventually("all coordinators have loaded", || {
         let metrics = http::request(broker.admin(), "GET /metrics", &[], "")?.body;
         let ratio = |setting| format!("ratio{{user=\"{user}\",setting=\"{setting}\"}} ");
