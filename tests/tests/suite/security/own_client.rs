@@ -123,7 +123,7 @@ fn certificates() -> Tested {
     let find = format!("find needle --topic t --admin https://{admin}");
     assert!(succeed(&ada, &find, "")?.stdout.contains("needle"));
     let (expired, _) = settings(Profile::client("CN=ada")?.valid(-7_200, -3_600))?;
-    fail(&expired, &find, "the client certificate has expired")?;
+    fail(&expired, &find, "requires a client certificate that it trusts")?;
 
     // The same settings get the certificate that the file has at the time, or else the last one.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
