@@ -580,7 +580,7 @@ impl<'a> Cluster<'a> {
         self.node.peers.wrong_clocks()
     }
 
-    /// The secrets and authorities of all members, as [`MemberKeys`] in JSON. `None` if this node has neither.
+    /// The secrets and authorities of all members, as [`MemberKeys`] in JSON. `None` if this node has none.
     pub fn member_keys(&self) -> Option<Vec<u8>> {
         let Node { peers, issued, node_id, follower, .. } = self.node;
         let own = peers.own_keys(issued.as_deref());

@@ -355,7 +355,7 @@ impl Peers {
         }
     }
 
-    /// Reports the current epoch of this node's directory to the others, its keys, and whether its disk is full.
+    /// Reports the epoch of this node's directory to the others, its keys, and whether its disk is full.
     /// Returns whether the cluster has replaced this node's `replica` of the metadata.
     pub async fn send_heartbeats(
         &self,

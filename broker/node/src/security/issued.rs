@@ -1,7 +1,7 @@
 //! The certificate that a node issues for itself from the authority in `ssl.authority.dir`.
 //!
 //! It is issued again when it lacks a name, when the authority changes, and when a third of its lifetime is
-//! left. This module only writes the file; [`super::tls`] serves it, as it does any other. A file that was not
+//! left. This module only writes the file; [`super::tls`] serves it like any other. A file that was not
 //! generated here is never changed, and neither is a usable one while the authority cannot be read.
 
 use std::net::{IpAddr, Ipv6Addr, UdpSocket};
