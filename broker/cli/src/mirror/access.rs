@@ -77,7 +77,7 @@ struct Pass<'a> {
     /// The addresses of both.
     from: &'a str,
     to: &'a str,
-    /// Copies, on whose offsets a ledger can be saved.
+    /// Topics of the target, on whose offsets a ledger can be saved.
     anchors: Vec<String>,
     status: AccessStatus,
     /// The users that the copied rules and quotas name.
@@ -100,14 +100,13 @@ impl Access {
     pub(super) async fn run(mut self, work: Arc<Work>) {
         let (mut clients, mut changing) = (None, 0);
         loop {
-            let anchors = work.progress.all(|name, it| it.verified.is_some().then(|| name.into()));
-            let anchors: Vec<String> = anchors.into_iter().flatten().collect();
-            if anchors.is_empty() && !work.progress.is_known() {
+            let has_copy = work.progress.all(|_, topic| topic.verified.is_some()).contains(&true);
+            if !has_copy && !work.progress.is_known() {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
             let begun = Instant::now();
-            let result = self.pass(&work, &mut clients, anchors).await;
+            let result = self.pass(&work, &mut clients).await;
             changing = if matches!(result, Ok(None)) { changing + 1 } else { 0 };
             let is_settled = matches!(result, Ok(Some(_)));
             if let Some(status) = &mut *work.access.lock() {
@@ -136,12 +135,12 @@ impl Access {
         &mut self,
         work: &Work,
         connected: &mut Option<Clients>,
-        anchors: Vec<String>,
     ) -> Result<Option<AccessStatus>, ClientError> {
         let mut clients = match connected.take() {
             Some(clients) => clients,
             None => work.clusters.connect().await?,
         };
+        let anchors = anchors(work, &mut clients.1).await?;
         let mut pass = Pass {
             source: &mut clients.0,
             target: &mut clients.1,
@@ -217,6 +216,21 @@ impl Pass<'_> {
         self.status.summary.users_without_password = in_source;
         Ok(())
     }
+}
+
+/// The selected topics that the target has, by name, except those to which the mirror may lack a right. They
+/// need not be verified: while requests fail, few are, and a ledger on one copy is lost with it.
+async fn anchors(work: &Work, target: &mut Client) -> Result<Vec<String>, ClientError> {
+    let names = work.progress.all(|name, topic| {
+        let has_failed = topic.problem.as_ref().is_some_and(|problem| !problem.is_transient);
+        (topic.verified.is_some() || !has_failed).then(|| name.to_owned())
+    });
+    let names: Vec<&str> = names.iter().flatten().map(String::as_str).collect();
+    let topics = target.cluster(Some(&names), false).await?.topics;
+    let mut names: Vec<_> =
+        topics.into_iter().filter(|it| it.error == 0).map(|it| it.name).collect();
+    names.sort_unstable();
+    Ok(names)
 }
 
 /// Why a part of a pass has ended early.

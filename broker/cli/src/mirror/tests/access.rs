@@ -299,7 +299,8 @@ async fn history() {
 
 #[test]
 fn random_changes_of_acls_and_quotas_are_copied_and_widen_no_right() {
-    (0..seeds() * 3).for_each(|seed| simulate(seed, history));
+    // Seed 28 has found a bug.
+    (0..seeds() * 3).chain([28]).for_each(|seed| simulate(seed, history));
 }
 
 #[test]
