@@ -301,8 +301,8 @@ impl Client {
         Ok(records.first().map(|record| record.timestamp))
     }
 
-    /// Repeats a fetch until it is within its quota. A throttled one has no partitions (KIP-219), which the
-    /// caller would take for the end of the log.
+    /// Repeats a fetch until it is within its quota. A throttled one may have no records, and in Kafka no
+    /// partitions (KIP-219), which the caller would take for the end of the log.
     async fn fetch_within_quota(
         &mut self,
         leader: NodeId,
@@ -310,7 +310,20 @@ impl Client {
     ) -> Result<<FetchRequest as Request>::Response, ClientError> {
         loop {
             let response = self.ask_node(leader, FETCH, |_| request.clone()).await?;
-            let is_withheld = response.throttle_time_ms > 0 && response.responses.is_empty();
+            let answers = || response.responses.iter().flat_map(|topic| &topic.partitions);
+            let is_empty = |it: &PartitionData| {
+                it.error_code == 0 && it.records.as_deref().unwrap_or(&[]).is_empty()
+            };
+            let has_more = |it: &PartitionData| {
+                let mut asked = request.topics.iter().flat_map(|topic| &topic.partitions);
+                asked.any(|asked| {
+                    asked.partition == it.partition_index
+                        && asked.fetch_offset < it.last_stable_offset
+                })
+            };
+            let is_withheld = response.throttle_time_ms > 0
+                && answers().all(is_empty)
+                && (answers().next().is_none() || answers().any(has_more));
             if !is_withheld || response.error_code != 0 {
                 return Ok(response);
             }
