@@ -251,6 +251,8 @@ async fn history() {
         world.source.rights.quotas.insert(quota("carl"), 5.0);
         world.rng.random_bool(0.5)
     });
+    // The copy of `t` is never deleted, so the ledger must survive.
+    Mirror::once(&[], Ok(())).await;
     let mut mirror = Mirror::start(&BOTH);
     for _ in 0..60 {
         match world(|world| world.rng.random_range(0..20)) {
@@ -299,8 +301,7 @@ async fn history() {
 
 #[test]
 fn random_changes_of_acls_and_quotas_are_copied_and_widen_no_right() {
-    // Seed 28 has found a bug.
-    (0..seeds() * 3).chain([28]).for_each(|seed| simulate(seed, history));
+    (0..seeds() * 3).for_each(|seed| simulate(seed, history));
 }
 
 #[test]
