@@ -24,8 +24,8 @@ pub struct PasswordTurn<'a> {
 }
 
 impl Access {
-    /// Logs, counts and audits a login from `address`. Cheap enough for each HTTP request. For a password, use
-    /// [`Access::password_turn`].
+    /// Logs, counts and audits a login from `address`. Cheap enough for each HTTP request. For a password,
+    /// use [`Access::password_turn`].
     ///
     /// `method` is a SASL mechanism, or a word such as `certificate`. `user` is the name without `User:`. For
     /// a failed login, pass it only if it is verified or exists: any other may be a mistyped password. The
