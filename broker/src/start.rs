@@ -277,13 +277,7 @@ async fn start_node(
     let workers = workers(&config, listeners::addresses(&listeners, others), &clock)?;
     let metrics = Arc::new(Metrics::new(handlers::name_of));
     let peers = cluster::peers(&log_dir, &config, &clock)?;
-    let partitions = Arc::new(Partitions::new(
-        flags.node_id,
-        config.clone(),
-        log_dir.clone(),
-        peers.clone(),
-        metrics.raft.clone(),
-    ));
+    let partitions = partitions(&config, &log_dir, &peers, &metrics);
     let threads = Threads::start(flusher, &log_dir, &partitions, metrics.clone());
     let threads = threads.map_err(StartError::Thread)?;
     let (peer_listener, peer_handlers) =
@@ -308,13 +302,7 @@ async fn start_node(
     let live_config = Arc::new(LiveConfig::new(config.clone()));
     let limits = UserLimits::following(&live_config);
     let groups = groups(&config, &partitions, &clock, limits.clone());
-    let markers = Arc::new(MarkerWriter {
-        partitions: partitions.clone(),
-        peers: peers.clone(),
-        controller: controller.clone(),
-        groups: groups.clone(),
-        clock: clock.clone(),
-    });
+    let markers = markers(&controller, &groups, &partitions, &peers, &clock);
     let node = Arc::new(Node {
         #[cfg(feature = "otlp")]
         otlp: vltava_node::telemetry::otlp::Otlp::start(flags.node_id, &metrics, &clock),
@@ -431,6 +419,16 @@ fn workers(
         .map_err(StartError::WorkerTruststore)
 }
 
+fn partitions(
+    config: &Arc<BrokerConfig>,
+    log_dir: &Arc<LogDir>,
+    peers: &Arc<Peers>,
+    metrics: &Metrics,
+) -> Arc<Partitions> {
+    let (node, raft) = (config.flags.node_id, metrics.raft.clone());
+    Arc::new(Partitions::new(node, config.clone(), log_dir.clone(), peers.clone(), raft))
+}
+
 /// The coordinators of consumer groups.
 fn groups(
     config: &BrokerConfig,
@@ -442,6 +440,22 @@ fn groups(
     let make = move |seed| GroupShard::new(config.clone(), seed).with_limits(limits.clone());
     let worker = Arc::new(|_, work: Infallible| match work {});
     CoordinatorRuntime::new(OFFSETS_TOPIC, partitions.clone(), clock.clone(), make, worker)
+}
+
+fn markers(
+    controller: &Arc<Controller>,
+    groups: &Arc<CoordinatorRuntime<GroupShard>>,
+    partitions: &Arc<Partitions>,
+    peers: &Arc<Peers>,
+    clock: &Arc<Clock>,
+) -> Arc<MarkerWriter> {
+    Arc::new(MarkerWriter {
+        partitions: partitions.clone(),
+        peers: peers.clone(),
+        controller: controller.clone(),
+        groups: groups.clone(),
+        clock: clock.clone(),
+    })
 }
 
 /// The coordinators of transactions.
