@@ -341,7 +341,8 @@ async fn start_node(
         registering = observe_metadata(&node, &cluster, info).await?;
     }
     let background = start_background_tasks(&node, &collector);
-    let servers = listeners::serve(listeners, &tls, &node).map_err(StartError::Thread)?;
+    let servers = listeners::serve(listeners, |listener, access| tls.of(listener, access), &node);
+    let servers = servers.map_err(StartError::Thread)?;
     let pages = Pages::serve(pages, &node, &collector, tls.http(&node).as_ref(), sealed)?;
     Ok(RunningNode {
         node,

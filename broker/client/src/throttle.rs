@@ -65,8 +65,8 @@ fn is_report_due(now: Instant) -> bool {
     is_due
 }
 
-/// The requests for a list of changes to topics. Those that exceed `controller_mutation_rate` are not executed
-/// (KIP-599), and are sent again.
+/// The requests for a list of changes to topics. Those that exceed `controller_mutation_rate` are not
+/// executed (KIP-599), and are sent again.
 pub(crate) struct Rounds<'a, I, T> {
     items: &'a [I],
     /// `None` before the first response.
@@ -94,8 +94,8 @@ impl<'a, I: Clone, T> Rounds<'a, I, T> {
         }
     }
 
-    /// Takes the results of the items that [`Rounds::next`] has returned. If the whole request has failed, the
-    /// results of earlier ones are kept.
+    /// Takes the results of the items that [`Rounds::next`] has returned. If the whole request has failed,
+    /// the results of earlier ones are kept.
     pub(crate) fn record(
         &mut self,
         results: Result<Vec<Result<T, ClientError>>, ClientError>,

@@ -22,9 +22,9 @@ use vltava_metadata::image::BrokerInfo;
 use vltava_metadata::security::{Caller, Policy, Principal};
 use vltava_node::Node;
 use vltava_node::access::Access;
+use vltava_node::access::handshakes::Handshakes;
 use vltava_node::limits::request_memory::RequestMemory;
 
-use super::tls::Tls;
 use super::{StartError, cluster};
 
 /// A listener and its bound socket.
@@ -98,10 +98,10 @@ fn check_anonymous(
     Ok(())
 }
 
-/// Serves Kafka clients.
+/// Serves Kafka clients. `tls_of` returns `None` for a listener without TLS.
 pub(super) fn serve(
     listeners: Vec<Bound>,
-    tls: &Tls,
+    tls_of: impl Fn(&Listener, &Access) -> Option<Handshakes>,
     node: &Arc<Node>,
 ) -> io::Result<Vec<(Arc<Listener>, Server)>> {
     let settings = &node.config;
@@ -155,7 +155,7 @@ pub(super) fn serve(
     let login_ms = settings.connection_authentication_timeout_ms.unsigned_abs();
     let login_timeout = Duration::from_millis(login_ms.into());
     let start = |(socket, listener): Bound| {
-        let tls = tls.of(&listener, &access);
+        let tls = tls_of(&listener, &access);
         let security = ListenerSecurity {
             tls,
             needs_login: listener.needs_login,

@@ -1,7 +1,7 @@
 //! Copies ACLs and quotas, and lists the users that need a password.
 //!
-//! Every pass compares both clusters as a whole. The mirror removes or changes only what it has created itself
-//! (`ledger`); what else the target has is reported. A cluster that cannot be read changes nothing.
+//! Every pass compares both clusters as a whole. The mirror removes or changes only what it has created
+//! itself (`ledger`); what else the target has is reported. A cluster that cannot be read changes nothing.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

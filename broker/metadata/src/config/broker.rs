@@ -64,8 +64,8 @@ config_table! {
     /// For how long data access and repeated events are counted, before the counts are written to the audit
     /// log. Not a key of Kafka's.
     audit_interval_ms: i32 = key("audit.interval.ms", "60000").between(100, 3_600_000);
-    /// How long the audit log keeps its events; -1 without a limit. Set the same value on all nodes: that of the
-    /// metadata leader applies. Not a key of Kafka's.
+    /// How long the audit log keeps its events; -1 without a limit. Set the same value on all nodes: that of
+    /// the metadata leader applies. Not a key of Kafka's.
     audit_retention_ms: i64 = key("audit.retention.ms", "7776000000").at_least(-1);
     /// Whether rules decide what clients may do (`vltava acl`): Kafka's `StandardAuthorizer`, or nothing.
     authorizer_class_name: String =

@@ -10,7 +10,7 @@ pub const USER_PREFIX: &str = "user.max.";
 pub const OVERRIDES: &str = "user.max.overrides";
 
 macro_rules! limits {
-    ($($name:ident: $setting:literal, $unit:literal, $field:ident;)*) => {
+    ($config:ident; $($name:ident: $setting:literal, $unit:literal, $value:expr;)*) => {
         /// Something that clients can have too much of. The table of broker keys describes each.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum Limit {
@@ -34,9 +34,9 @@ macro_rules! limits {
                 }
             }
 
-            fn value_in(self, config: &BrokerConfig) -> i64 {
+            fn value_in(self, $config: &BrokerConfig) -> i64 {
                 match self {
-                    $(Self::$name => config.$field.into(),)*
+                    $(Self::$name => $value.into(),)*
                 }
             }
         }
@@ -44,25 +44,29 @@ macro_rules! limits {
 }
 
 limits! {
-    ConfigBytes: "user.max.config.bytes", "bytes of settings", user_max_config_bytes;
-    Connections: "user.max.connections", "connections", user_max_connections;
-    GroupBytes: "user.max.group.bytes", "bytes in groups", user_max_group_bytes;
-    Groups: "user.max.groups", "groups", user_max_groups;
-    NameBytes: "user.max.name.bytes", "bytes in a name", user_max_name_bytes;
-    Partitions: "user.max.partitions", "partitions", user_max_partitions;
-    SharePartitions: "user.max.share.partitions", "partitions in share sessions", user_max_share_partitions;
-    ShareSessions: "user.max.share.sessions", "share sessions", user_max_share_sessions;
-    TransactionPartitions:
-        "user.max.transaction.partitions", "partitions in transactions", user_max_transaction_partitions;
-    TransactionalIds: "user.max.transactional.ids", "transactional ids", user_max_transactional_ids;
-    ClusterPartitions: "max.partitions", "partitions in the cluster", max_partitions;
-    ListenerConnections: "max.connections", "connections to a listener", max_connections;
-    BytesOfGroup: "group.max.bytes", "bytes in the members of a group", group_max_bytes;
-    BytesOfMember: "group.member.max.bytes", "bytes in a member of a group", group_member_max_bytes;
-    NodeShareSessions:
-        "group.share.max.share.sessions", "share sessions on a node", group_share_max_share_sessions;
-    FetchSessions:
-        "max.incremental.fetch.session.cache.slots", "fetch sessions", max_incremental_fetch_session_cache_slots;
+    config;
+    ConfigBytes: "user.max.config.bytes", "bytes of settings", config.user_max_config_bytes;
+    Connections: "user.max.connections", "connections", config.user_max_connections;
+    GroupBytes: "user.max.group.bytes", "bytes in groups", config.user_max_group_bytes;
+    Groups: "user.max.groups", "groups", config.user_max_groups;
+    NameBytes: "user.max.name.bytes", "bytes in a name", config.user_max_name_bytes;
+    Partitions: "user.max.partitions", "partitions", config.user_max_partitions;
+    SharePartitions: "user.max.share.partitions", "partitions in share sessions",
+        config.user_max_share_partitions;
+    ShareSessions: "user.max.share.sessions", "share sessions", config.user_max_share_sessions;
+    TransactionPartitions: "user.max.transaction.partitions", "partitions in transactions",
+        config.user_max_transaction_partitions;
+    TransactionalIds: "user.max.transactional.ids", "transactional ids",
+        config.user_max_transactional_ids;
+    ClusterPartitions: "max.partitions", "partitions in the cluster", config.max_partitions;
+    ListenerConnections: "max.connections", "connections to a listener", config.max_connections;
+    BytesOfGroup: "group.max.bytes", "bytes in the members of a group", config.group_max_bytes;
+    BytesOfMember: "group.member.max.bytes", "bytes in a member of a group",
+        config.group_member_max_bytes;
+    NodeShareSessions: "group.share.max.share.sessions", "share sessions on a node",
+        config.group_share_max_share_sessions;
+    FetchSessions: "max.incremental.fetch.session.cache.slots", "fetch sessions",
+        config.max_incremental_fetch_session_cache_slots;
 }
 
 /// The value of each limit.

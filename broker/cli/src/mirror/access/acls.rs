@@ -1,8 +1,8 @@
 //! Copies ACL rules.
 //!
-//! **Invariant:** no change of the mirror lets the copied rules allow what the source's rules do not. So a pass
-//! adds denies, removes allows, adds allows and removes denies, in this order, and ends at the first request
-//! that fails. If the target refuses a deny, it gets none of the allows which that deny may restrict.
+//! **Invariant:** no change of the mirror lets the copied rules allow what the source's rules do not. So a
+//! pass adds denies, removes allows, adds allows and removes denies, in this order, and ends at the first
+//! request that fails. If the target refuses a deny, it gets none of the allows which that deny may restrict.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv6Addr;
@@ -182,7 +182,8 @@ fn normalized(rules: Vec<Acl>) -> Rules {
     rules.into_iter().map(|rule| (normal(&rule).unwrap_or_else(|| rule.clone()), rule)).collect()
 }
 
-/// Kafka compares hosts as text, with addresses as Java prints them. A deny for `::1` would never match there.
+/// Kafka compares hosts as text, with addresses as Java prints them. A deny for `::1` would never match
+/// there.
 fn as_kafka_compares(rule: &Acl) -> Acl {
     let Ok(host) = rule.host.parse::<Ipv6Addr>() else { return rule.clone() };
     Acl { host: host.segments().map(|it| format!("{it:x}")).join(":"), ..rule.clone() }
