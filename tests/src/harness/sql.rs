@@ -24,6 +24,12 @@ impl Sql {
         Self { credentials: Some(credentials), ..self }
     }
 
+    /// Logs in with a token of the identity provider.
+    #[must_use]
+    pub fn with_token(self, token: &str) -> Self {
+        Self { credentials: Some(format!("Bearer {token}")), ..self }
+    }
+
     /// Sends a request to any page of the listener.
     pub fn request(&self, line: &str, body: &str) -> Tested<http::Response> {
         let mut headers = vec![("content-type", "application/json")];

@@ -21,7 +21,6 @@ use crate::config::value::ConfigType;
 use crate::config::{BrokerConfig, TopicConfig, broker, topic, unsupported};
 use crate::image::MetadataImage;
 use crate::records::MetadataRecord;
-use crate::security::Caller;
 
 /// The maximum size of a resource's configuration, names and values together, in bytes. Kafka has no such
 /// limit, but here each change writes the whole configuration.
@@ -81,9 +80,9 @@ impl ConfigChange {
         })
     }
 
-    /// Makes `caller` the owner of a group's dead letter topic, if this change sets that topic or what is
+    /// Sets the owner of a group's dead letter topic, if this change sets that topic or what is
     /// copied to it. Nothing else changes the owner.
-    pub fn set_dead_letter_owner(&mut self, caller: &Caller) {
+    pub fn set_dead_letter_owner(&mut self, owner: &str) {
         if !matches!(self.target, ConfigTarget::Resource(ResourceKind::Group, _)) {
             return;
         }
@@ -93,7 +92,7 @@ impl ConfigChange {
                 && [DEAD_LETTER_TOPIC, DEAD_LETTER_CONTENT].contains(&key.as_str())
         });
         if sets_dead_letters {
-            let owner = ConfigOperation::Set(caller.to_setting());
+            let owner = ConfigOperation::Set(owner.to_owned());
             self.operations.push((DEAD_LETTER_OWNER.to_owned(), owner));
         }
     }

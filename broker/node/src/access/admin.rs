@@ -169,9 +169,10 @@ impl Access {
                 access.check(Operation::AlterConfigs, Resource::Cluster)
             }
         };
+        let owner = self.owner_setting();
         let alter = async |it: Controller, mut changes: Vec<ConfigChange>| {
             for change in &mut changes {
-                change.set_dead_letter_owner(&self.caller);
+                change.set_dead_letter_owner(&owner);
             }
             it.alter_configs(self.limited(), changes, validate_only).await
         };

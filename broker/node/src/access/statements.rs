@@ -2,7 +2,7 @@
 //!
 //! | who | needs |
 //! | --- | --- |
-//! | the owner, always | to exist; to read the group, the inputs and the secrets; to write the outputs |
+//! | the owner, always | not to be deleted; to read the group, the inputs and the secrets; to write the outputs |
 //! | who sees its text | to be the owner, or to describe the cluster, or all of its topics |
 //! | who sees its state | the rights to its inputs, as for any pipeline, and those to its secrets |
 //! | who reads its internal topics | the rights to those, and to its secrets |
@@ -17,6 +17,10 @@ use vltava_metadata::security::{Caller, Operation, Principal, Resource};
 use vltava_metadata::statements::{Statement, Uses, base_name, rebuild_of};
 
 use super::{Access, Metadata};
+
+/// Follows the address of an owner who has only tokens or certificates. The metadata does not list such a
+/// user, so only the loss of a right ends its work.
+const EXTERNAL: &str = "/external";
 
 /// A right that a user lacks.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -120,8 +124,19 @@ impl Metadata<'_> {
 }
 
 impl Access {
-    /// The access of the user in a [setting](Caller::to_setting), if that user still exists.
+    /// The caller as the owner of work that outlasts its request. To be called before the request waits for
+    /// anything: a user who is deleted meanwhile must not count as one without a password.
+    pub(crate) fn owner_setting(&self) -> String {
+        let Caller { principal, .. } = self.caller();
+        let is_external = matches!(principal, Principal::User(name) if !self.login_metadata().users.contains_key(&**name));
+        self.caller().to_setting() + if is_external { EXTERNAL } else { "" }
+    }
+
+    /// The access of the user in an [`Access::owner_setting`], unless that user was deleted.
     pub(crate) fn acting_as_owner(&self, image: &MetadataImage, setting: &str) -> Option<Self> {
+        if let Some(setting) = setting.strip_suffix(EXTERNAL) {
+            return Some(self.acting_as(Caller::from_setting(setting)?));
+        }
         let exists = |owner: &Caller| match &owner.principal {
             Principal::User(name) => image.users.contains_key(&**name) || !self.refuses(),
             Principal::Anonymous | Principal::System(_) => true,

@@ -114,13 +114,14 @@ impl Access {
         let (name, node) = (&create.name, self.node());
         check_name(&name.text).map_err(|refusal| refused(refusal.into(), name.span))?;
         self.require(Operation::AlterConfigs, name)?;
+        let owner = self.owner_setting();
         let image = node.controller.newest_image().await.map_err(|it| refused(it, name.span))?;
         let plan = self.bind(create).await?;
         let mut new = NewStatement {
             name: name.text.clone(),
             text: create.text.clone(),
             dialect: DIALECT,
-            owner: self.caller().to_setting(),
+            owner,
             uses: uses_in(&image, &plan),
             mode: Mode::Create,
         };

@@ -1,6 +1,9 @@
 //! A statement runs with the rights of its owner, for as long as the owner has them.
 
+use std::time::Duration;
+
 use serde_json::json;
+use vltava_tests::harness::issuer::Issuer;
 use vltava_tests::harness::reader::read_topic;
 use vltava_tests::harness::sql::Sql;
 use vltava_tests::harness::{
@@ -65,11 +68,13 @@ fn await_reason(sql: &Sql, expected: &str) -> Tested {
 }
 
 pub(super) fn owner() -> Tested {
-    let broker = Broker::start(BrokerOptions::new(BINARY).secured())?;
-    let (copier, ada, bob) = (Copier::new(&broker)?, new_user(&broker)?, new_user(&broker)?);
-    let (mut of_ada, mut of_bob) = (Rules::of(&broker, &ada)?, Rules::of(&broker, &bob)?);
-    let [as_ada, as_bob] =
-        [&ada, &bob].map(|user| Sql::at(broker.admin()).logged_in(user, PASSWORD));
+    let issuer = Issuer::start(Duration::from_hours(1))?;
+    let broker = Broker::start(issuer.trusted_by(BrokerOptions::new(BINARY).secured()))?;
+    // The second owner has no password, so the metadata does not list it.
+    let (copier, ada, bob) = (Copier::new(&broker)?, new_user(&broker)?, "bob");
+    let (mut of_ada, mut of_bob) = (Rules::of(&broker, &ada)?, Rules::of(&broker, bob)?);
+    let as_ada = Sql::at(broker.admin()).logged_in(&ada, PASSWORD);
+    let as_bob = Sql::at(broker.admin()).with_token(&issuer.token(bob));
     for (missing, resource, name, operation) in copier.rights() {
         as_ada.refuse(&copier.text, &missing)?;
         of_ada.allow_on(resource, name, operation)?;

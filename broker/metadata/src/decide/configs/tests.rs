@@ -188,7 +188,7 @@ fn other_resources_exist_as_long_as_something_is_set() {
 /// Otherwise a user could have records copied with the rights of one who has only chosen the topic.
 #[test]
 fn setting_the_content_of_dead_letters_changes_their_owner() {
-    let caller = Caller::anonymous([127, 0, 0, 1].into());
+    let caller = "User:ada 127.0.0.1";
     let set = |value: &str| ConfigOperation::Set(value.to_owned());
     for (key, operation, is_owner) in [
         (DEAD_LETTER_TOPIC, set("dlq.jobs"), true),
@@ -202,8 +202,8 @@ fn setting_the_content_of_dead_letters_changes_their_owner() {
             replaces: false,
             operations: vec![(key.to_owned(), operation)],
         };
-        change.set_dead_letter_owner(&caller);
+        change.set_dead_letter_owner(caller);
         let owner = change.operations.into_iter().find(|(key, _)| key == DEAD_LETTER_OWNER);
-        assert_eq!(owner.map(|it| it.1), is_owner.then(|| set(&caller.to_setting())), "{key}");
+        assert_eq!(owner.map(|it| it.1), is_owner.then(|| set(caller)), "{key}");
     }
 }
