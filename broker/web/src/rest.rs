@@ -96,8 +96,7 @@ impl FromRequestParts<Self> for Api {
     async fn from_request_parts(parts: &mut Parts, api: &Self) -> Result<Self, RestError> {
         let from = Requester::of(&parts.extensions);
         let caller = api.login.caller(&api.access, &parts.headers, from).await;
-        let caller =
-            caller.map_err(|error| RestError::new(StatusCode::UNAUTHORIZED, error.to_string()))?;
+        let caller = caller.map_err(|error| RestError::new(error.status(), error.to_string()))?;
         let is_anonymous = caller.principal == Principal::Anonymous;
         let access = api.access.acting_as(caller);
         if is_anonymous && !access.metadata().may(Operation::Describe, Resource::AnyTopic) {

@@ -110,14 +110,13 @@ async fn authenticate(cx: &RequestContext, message: &[u8]) -> Result<Accepted, L
         Err(error @ (LoginError::State | LoginError::Refused)) => return Err(error),
         Err(error) => Err(error),
     };
+    let proved = proved.and_then(|(user, answer)| login.check_user(&user).map(|()| (user, answer)));
     report(cx, login, turn, proved.as_ref().map(|(user, _)| &*user.name));
-    if let Ok((user, _)) = &proved {
-        cx.client.count_for(cx, &user.name).await;
-    }
-    let start =
-        |user| start_session(cx, login, user).inspect_err(|it| report(cx, login, None, Err(it)));
-    match proved.and_then(|(user, answer)| Ok((answer, start(user)?))) {
-        Ok(accepted) => Ok(accepted),
+    match proved {
+        Ok((user, answer)) => {
+            cx.client.count_for(cx, &user.name).await;
+            Ok((answer, start_session(cx, login, user)))
+        }
         Err(error) => {
             cx.delay_failed_login().await;
             login.refuse(error).map(|challenge| (challenge, None))
@@ -146,17 +145,13 @@ async fn verify(cx: &RequestContext, bearer: &Bearer) -> Result<LoggedIn, LoginE
 }
 
 /// Completes the login, and returns the lifetime of its session.
-fn start_session(
-    cx: &RequestContext,
-    login: &Login,
-    user: LoggedIn,
-) -> Result<Option<Duration>, LoginError> {
+fn start_session(cx: &RequestContext, login: &Login, user: LoggedIn) -> Option<Duration> {
     let lifetime = cx.session_lifetime(&user);
-    login.finish(Session { user: user.clone(), end: lifetime.map(|it| Instant::now() + it) })?;
+    login.finish(Session { user: user.clone(), end: lifetime.map(|it| Instant::now() + it) });
     if cx.session_end.is_some() {
         tracing::debug!(user = %user.name, peer = %cx.peer, "re-authenticated");
     }
     cx.client.log_in();
     cx.shared.sessions.add(user, &cx.client);
-    Ok(lifetime)
+    lifetime
 }

@@ -319,16 +319,20 @@ impl Login {
         Ok(step)
     }
 
-    /// Completes the login with a proof that is valid.
-    pub fn finish(&self, session: Session) -> Result<(), LoginError> {
+    /// Fails if this is a re-authentication, and the connection belongs to another user.
+    pub fn check_user(&self, user: &LoggedIn) -> Result<(), LoginError> {
+        match &self.progress.lock().renewal {
+            Some((name, _)) if *name != user.name => Err(LoginError::UserChanged(name.clone())),
+            _ => Ok(()),
+        }
+    }
+
+    /// Completes the login of a user who has a valid proof, and has passed [`Login::check_user`].
+    pub fn finish(&self, session: Session) {
+        assert_eq!(self.check_user(&session.user), Ok(()));
         let progress = &mut *self.progress.lock();
         assert!(matches!(progress.state, State::Checking { .. }), "a proof was taken");
-        let other = progress.renewal.as_ref().filter(|(name, _)| *name != session.user.name);
-        if let Some(error) = other.map(|(name, _)| LoginError::UserChanged(name.clone())) {
-            return Err(self.fail(progress, error));
-        }
         progress.state = State::Done(session);
-        Ok(())
     }
 
     /// Ends the login after an error, unless it is complete. An invalid token first gets the challenge that
@@ -483,7 +487,7 @@ mod tests {
         let (login, now) = (agreed("PLAIN"), Instant::now());
         for seconds in 0..3 {
             let Ok(Step::Check(check)) = login.take(b"\0ada\0pencil", &image()) else { panic!() };
-            login.finish(Session { user: check.run().unwrap(), end: Some(now) }).unwrap();
+            login.finish(Session { user: check.run().unwrap(), end: Some(now) });
             assert_eq!(login.agree("PLAIN", false, now), Ok(now + Duration::from_secs(seconds)));
         }
     }

@@ -68,7 +68,7 @@ pub(super) async fn authorize(
     }
     let caller = match guard.login.caller(&guard.access, request.headers(), from).await {
         Ok(caller) => caller,
-        Err(error) => return refuse(StatusCode::UNAUTHORIZED, error.to_string()),
+        Err(error) => return refuse(error.status(), error.to_string()),
     };
     let is_anonymous = caller.principal == Principal::Anonymous;
     let access = guard.access.acting_as(caller);

@@ -18,7 +18,7 @@ use super::error::ApiError;
 use crate::collect::visible::{RECORDS_HIDDEN, is_protected, shows_records};
 use crate::collect::{Collector, Responses};
 use crate::http::Requester;
-use crate::http::login::{HttpLogin, Unauthorized};
+use crate::http::login::{HttpLogin, LoginFailure};
 
 /// The default addresses of commands, which can be omitted.
 const DEFAULT_BOOTSTRAP: [&str; 2] = ["127.0.0.1:9092", "localhost:9092"];
@@ -57,9 +57,12 @@ impl FromRequestParts<ConsoleState> for RequestContext {
     }
 }
 
-impl From<Unauthorized> for ApiError {
-    fn from(error: Unauthorized) -> Self {
-        Self::Unauthorized(error.to_string())
+impl From<LoginFailure> for ApiError {
+    fn from(error: LoginFailure) -> Self {
+        match error {
+            LoginFailure::Invalid => Self::Unauthorized(error.to_string()),
+            LoginFailure::Unavailable => Self::Unavailable(error.to_string()),
+        }
     }
 }
 

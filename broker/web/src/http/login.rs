@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::{HeaderMap, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use parking_lot::Mutex;
@@ -23,6 +23,7 @@ use vltava_metadata::security::credentials::User;
 use vltava_metadata::security::{Caller, Principal};
 use vltava_node::access::Access;
 use vltava_node::security::login::{LoggedIn, LoginError, Proof, check_of};
+use vltava_node::security::oauth::TokenError;
 use vltava_node::tasks::spawn_blocking;
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::scram::are_equal;
@@ -42,12 +43,27 @@ const FIRST_USER_WAIT: Duration = Duration::from_secs(10);
 /// How long an urgent request waits for its login.
 const URGENT_WAIT: Duration = Duration::from_secs(2);
 
-/// The credentials of a request are malformed, wrong or expired.
+/// Why the sender of a request is not logged in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error(
-    "the login has failed: the user or the password is wrong, or the token is invalid or has expired"
-)]
-pub(crate) struct Unauthorized;
+pub(crate) enum LoginFailure {
+    /// The credentials are malformed, wrong or expired.
+    #[error(
+        "the login has failed: the user or the password is wrong, or the token is invalid or has expired"
+    )]
+    Invalid,
+    /// They may be valid. A client that is told otherwise gives up, or discards its token.
+    #[error("the login cannot be checked now: try again later")]
+    Unavailable,
+}
+
+impl LoginFailure {
+    pub(crate) fn status(self) -> StatusCode {
+        match self {
+            Self::Invalid => StatusCode::UNAUTHORIZED,
+            Self::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        }
+    }
+}
 
 /// Authenticates requests, and issues tokens. Clones share the cache of passwords.
 #[derive(Clone, Debug)]
@@ -85,7 +101,7 @@ impl HttpLogin {
         access: &Access,
         headers: &HeaderMap,
         from: &Requester,
-    ) -> Result<Caller, Unauthorized> {
+    ) -> Result<Caller, LoginFailure> {
         let login = self.login(access, headers, from).await?.or_else(|| {
             Some(Login { access: access.clone(), user: from.certified(headers)?, expires: None })
         });
@@ -125,14 +141,14 @@ impl HttpLogin {
         access: &Access,
         headers: &HeaderMap,
         from: &Requester,
-    ) -> Result<Option<Login>, Unauthorized> {
+    ) -> Result<Option<Login>, LoginFailure> {
         let Some(credentials) = headers.get(header::AUTHORIZATION) else { return Ok(None) };
-        let credentials = credentials.to_str().map_err(|_| Unauthorized)?;
-        let (user, expires) = match credentials.split_once(' ').ok_or(Unauthorized)? {
+        let credentials = credentials.to_str().map_err(|_| LoginFailure::Invalid)?;
+        let (user, expires) = match credentials.split_once(' ').ok_or(LoginFailure::Invalid)? {
             (scheme, basic) if scheme.eq_ignore_ascii_case("basic") => {
-                let decoded = STANDARD.decode(basic.trim()).map_err(|_| Unauthorized)?;
-                let text = String::from_utf8(decoded).map_err(|_| Unauthorized)?;
-                let (name, password) = text.split_once(':').ok_or(Unauthorized)?;
+                let decoded = STANDARD.decode(basic.trim()).map_err(|_| LoginFailure::Invalid)?;
+                let text = String::from_utf8(decoded).map_err(|_| LoginFailure::Invalid)?;
+                let (name, password) = text.split_once(':').ok_or(LoginFailure::Invalid)?;
                 let user = self.check(access, from.ip(), "basic", name, password).await?;
                 (LoggedIn::with_password(name, user), None)
             }
@@ -148,11 +164,11 @@ impl HttpLogin {
                 let Some((user, left)) = read else {
                     let reason = "the token is invalid or has expired";
                     access.report_login(from.ip(), "console", None, Err(&reason));
-                    return Err(Unauthorized);
+                    return Err(LoginFailure::Invalid);
                 };
                 (user, Some(Instant::now() + left))
             }
-            _ => return Err(Unauthorized),
+            _ => return Err(LoginFailure::Invalid),
         };
         Ok(Some(Login { access: access.clone(), user, expires }))
     }
@@ -165,14 +181,16 @@ impl HttpLogin {
         method: &'static str,
         name: &str,
         password: &str,
-    ) -> Result<Arc<User>, Unauthorized> {
-        timeout(FIRST_USER_WAIT, access.await_first_user()).await.map_err(|_| Unauthorized)?;
+    ) -> Result<Arc<User>, LoginFailure> {
+        timeout(FIRST_USER_WAIT, access.await_first_user())
+            .await
+            .map_err(|_| LoginFailure::Unavailable)?;
         // Before the cache: a fast response would reveal a right guess.
         let turn = access.password_turn(address, name).await;
         let Some(user) = self.user_with(&access.login_metadata(), name, password).await else {
             turn.finish(method, Err(&LoginError::Password));
             access.delay_failed_login().await;
-            return Err(Unauthorized);
+            return Err(LoginFailure::Invalid);
         };
         turn.finish(method, Ok(()));
         Ok(user)
@@ -224,7 +242,7 @@ impl HttpLogin {
         address: IpAddr,
         name: &str,
         password: &str,
-    ) -> Result<String, Unauthorized> {
+    ) -> Result<String, LoginFailure> {
         let user = self.check(access, address, "console", name, password).await?;
         let end = access.clock().now().0 + TOKEN_LIFETIME.as_millis() as i64;
         let payload = format!("{end} {name}");
@@ -238,7 +256,7 @@ async fn verify_token(
     access: &Access,
     token: &str,
     from: &Requester,
-) -> Result<(LoggedIn, Duration), Unauthorized> {
+) -> Result<(LoggedIn, Duration), LoginFailure> {
     match access.verify_token(token).await {
         Ok(user) => {
             access.report_login(from.ip(), "Bearer", Some(&user.name), Ok(()));
@@ -249,7 +267,10 @@ async fn verify_token(
         Err(error) => {
             access.report_login(from.ip(), "Bearer", error.user(), Err(&error));
             access.delay_failed_login().await;
-            Err(Unauthorized)
+            Err(match error {
+                TokenError::Unavailable => LoginFailure::Unavailable,
+                _ => LoginFailure::Invalid,
+            })
         }
     }
 }

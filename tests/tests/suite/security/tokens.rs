@@ -151,6 +151,16 @@ fn checks() -> Tested {
         assert_eq!(handshake(client, mechanism)?, 33);
     }
     await_log(&broker, "Kerberos is not supported")?;
+
+    let successes = || {
+        let page = get(broker.admin(), "/metrics", &token)?.body;
+        let count = page.lines().find_map(|it| it.strip_prefix("vltava_logins_succeeded_total "));
+        Tested::Ok(count.and_then(|it| it.parse::<u64>().ok()).ok_or("no metric")?)
+    };
+    let before = successes()?;
+    assert_eq!(handshake(&mut client, "OAUTHBEARER")?, 0);
+    assert_eq!(authenticate(&mut client, bearer(&other))?.error_code, 58);
+    assert_eq!(successes()?, before + 1, "only the request for the page has logged in");
     assert!(!broker.stderr()?.contains(head), "a token is in the log");
     Ok(())
 }

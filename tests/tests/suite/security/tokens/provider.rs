@@ -59,6 +59,9 @@ pub(super) fn outage() -> Tested {
         eventually(line, || Ok(get_page(broker, "/metrics")?.contains(line)))
     };
     assert!(is_undecided(&broker, &issuer.token("ada"))?);
+    for (address, path) in [(broker.http()?, "/topics"), (broker.admin(), "/metrics")] {
+        assert_eq!(get(address, path, &issuer.token("ada"))?.status, 503, "{path}");
+    }
     let finding = "Node 1 cannot fetch the identity provider's keys";
     let has_finding = |broker: &Broker| Tested::Ok(doctor(broker)?.contains(finding));
     eventually("the finding appears", || has_finding(&broker))?;
