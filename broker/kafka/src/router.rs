@@ -153,6 +153,7 @@ impl Service for Router {
         let traffic = self.traffic(head.client_id.as_deref().unwrap_or_default());
         traffic.received(frame.len());
         self.watches_client = handler.watches_client;
+        self.throttle.count();
         let begin = || (handler.begin)(self.context(handler, &head, traffic), body);
         Some(self.throttle.start(handler.api.key, frame.len(), begin))
     }

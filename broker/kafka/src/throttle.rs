@@ -12,11 +12,15 @@
 //! | `controller_mutation_rate` | by the handlers: see `handlers/mutations.rs` |
 //!
 //! The client id is that of the connection's first request after its login. Logins are not charged.
+//!
+//! **Whoever may change quotas can always do that at once.** For such a caller, the requests about quotas never
+//! wait, and `request_percentage` does not delay the [`SPARED_REQUESTS`] with which a tool gets that far.
 
 use std::sync::Arc;
 
 use tokio::time::Instant;
 use vltava_metadata::quotas::QuotaKey;
+use vltava_metadata::security::{Operation, Resource};
 use vltava_node::access::Access;
 use vltava_node::limits::quotas::Account;
 use vltava_protocol::api::ApiKey;
@@ -25,31 +29,55 @@ use vltava_protocol::messages::ResponseFrame;
 
 use crate::connection::{Boxed, Part, Stage};
 
+/// The first requests of a connection: enough to log in, and to find the cluster and its controller.
+const SPARED_REQUESTS: u8 = 10;
+
 /// The quotas of a connection. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct Throttle(Option<Arc<Account>>);
+pub struct Throttle {
+    account: Option<Arc<Account>>,
+    /// How many requests have started, up to 255.
+    started: u8,
+    /// Whether `request_percentage` causes no wait before or after the latest request.
+    is_spared: bool,
+}
 
 impl Throttle {
     /// If the request that begins with `next` has to wait: when to ask again. `access` is that of a client
     /// that has logged in.
     pub(crate) fn next_check(&mut self, access: &Access, next: &[u8]) -> Option<Instant> {
         if !access.has_quotas() {
-            self.0 = None;
+            self.account = None;
             return None;
         }
-        let (api_key, client_id) = peek(next)?;
+        let (api_key, version, client_id) = peek(next)?;
+        let is_about_quotas = api_key == ApiKey::DescribeClientQuotas as i16
+            || api_key == ApiKey::AlterClientQuotas as i16;
+        self.is_spared = (is_about_quotas || self.started < SPARED_REQUESTS)
+            && access.metadata().may(Operation::AlterConfigs, Resource::Cluster);
         let account =
-            self.0.get_or_insert_with(|| access.account(&String::from_utf8_lossy(client_id)));
+            self.account.get_or_insert_with(|| access.account(&String::from_utf8_lossy(client_id)));
         if api_key == ApiKey::Produce as i16 {
             account.join(QuotaKey::ProducerByteRate);
+        } else if is_unrefusable_mutation(api_key, version) {
+            account.join(QuotaKey::ControllerMutationRate);
         }
-        account.join(QuotaKey::RequestPercentage);
+        if !self.is_spared {
+            account.join(QuotaKey::RequestPercentage);
+        } else if is_about_quotas {
+            return None;
+        }
         account.next_check()
     }
 
     /// `None` while the cluster has no quotas.
     pub(crate) fn account(&self) -> Option<&Arc<Account>> {
-        self.0.as_ref()
+        self.account.as_ref()
+    }
+
+    /// Counts a request that is about to start.
+    pub(crate) fn count(&mut self) {
+        self.started = self.started.saturating_add(1);
     }
 
     /// Starts a request of this size with `begin`, and charges it.
@@ -59,7 +87,7 @@ impl Throttle {
         bytes: usize,
         begin: impl FnOnce() -> Boxed<Stage>,
     ) -> Boxed<Stage> {
-        let Some(account) = &self.0 else { return begin() };
+        let Some(account) = &self.account else { return begin() };
         if api == ApiKey::Produce {
             account.charge(QuotaKey::ProducerByteRate, (FRAME_LENGTH_BYTES + bytes) as f64);
             account.throttle(QuotaKey::ProducerByteRate);
@@ -82,19 +110,22 @@ impl Throttle {
     /// Whether a Fetch or ShareFetch must return at once and without records: it is the first one of its
     /// connection, and the quota is used up. Later ones have waited for their turn before they start.
     pub(crate) fn denies_records(&self) -> bool {
-        self.0.as_ref().is_some_and(|account| account.join(QuotaKey::ConsumerByteRate))
+        self.account.as_ref().is_some_and(|account| account.join(QuotaKey::ConsumerByteRate))
     }
 
     /// Lowers a limit on the records of a response, so that the wait after it is about one window.
     pub(crate) fn limit_records(&self, bytes_max: usize) -> usize {
-        let window = self.0.as_ref().and_then(|account| account.window(QuotaKey::ConsumerByteRate));
+        let window =
+            self.account.as_ref().and_then(|account| account.window(QuotaKey::ConsumerByteRate));
         window.map_or(bytes_max, |window| bytes_max.min(window as usize))
     }
 
     /// How long the client has to wait after the response that is being built.
     pub(crate) fn time_ms(&self) -> i32 {
-        let Some(account) = &self.0 else { return 0 };
-        account.throttle(QuotaKey::RequestPercentage);
+        let Some(account) = &self.account else { return 0 };
+        if !self.is_spared {
+            account.throttle(QuotaKey::RequestPercentage);
+        }
         i32::try_from(account.remaining().as_nanos().div_ceil(1_000_000)).unwrap_or(i32::MAX)
     }
 
@@ -106,7 +137,7 @@ impl Throttle {
         version: i16,
         frame: ResponseFrame<Part>,
     ) -> ResponseFrame<Part> {
-        let Some(account) = &self.0 else { return frame };
+        let Some(account) = &self.account else { return frame };
         match api {
             ApiKey::Produce | ApiKey::ApiVersions => return frame,
             ApiKey::Fetch | ApiKey::ShareFetch => {
@@ -122,13 +153,20 @@ impl Throttle {
     }
 }
 
-/// The API key and the client id of a frame with its length, if so much of it has arrived.
-fn peek(frame: &[u8]) -> Option<(i16, &[u8])> {
-    let ([.., k0, k1, _, _, _, _, _, _, l0, l1], rest) =
+/// Whether a request changes partitions, in a version that does not know `THROTTLING_QUOTA_EXCEEDED`.
+pub(crate) fn is_unrefusable_mutation(api_key: i16, version: i16) -> bool {
+    [(ApiKey::CreateTopics, 6), (ApiKey::CreatePartitions, 3), (ApiKey::DeleteTopics, 5)]
+        .into_iter()
+        .any(|(api, knows_from)| api_key == api as i16 && version < knows_from)
+}
+
+/// The API key, the version and the client id of a frame with its length, if so much of it has arrived.
+fn peek(frame: &[u8]) -> Option<(i16, i16, &[u8])> {
+    let ([.., k0, k1, v0, v1, _, _, _, _, l0, l1], rest) =
         frame.split_first_chunk::<{ FRAME_LENGTH_BYTES + 10 }>()?;
     // A null id is the empty one.
     let length = usize::try_from(i16::from_be_bytes([*l0, *l1])).unwrap_or(0);
-    Some((i16::from_be_bytes([*k0, *k1]), rest.get(..length)?))
+    Some((i16::from_be_bytes([*k0, *k1]), i16::from_be_bytes([*v0, *v1]), rest.get(..length)?))
 }
 
 #[cfg(test)]
@@ -142,8 +180,8 @@ mod tests {
     fn head_is_read_once_its_client_id_has_arrived() {
         let frame = [0, 0, 1, 0, 0, 3, 0, 9, 0, 0, 0, 7, 0, 2, b'i', b'd', 0];
         assert!((0..16).all(|end| peek(&frame[..end]).is_none()));
-        assert_eq!(peek(&frame), Some((3, &b"id"[..])));
-        assert_eq!(peek(&[&frame[..12], &[0xff, 0xff]].concat()), Some((3, &b""[..])));
+        assert_eq!(peek(&frame), Some((3, 9, &b"id"[..])));
+        assert_eq!(peek(&[&frame[..12], &[0xff, 0xff]].concat()), Some((3, 9, &b""[..])));
     }
 
     /// Compares with the generated encoders, in each version that both have. Returns the APIs.

@@ -198,7 +198,16 @@ impl LogAccess for NodeLogs {
                         assignments: None,
                         is_by_pipeline: true,
                     };
-                    match access(node).create_partitions(vec![more], false).await.remove(0) {
+                    let mut grown = match statement {
+                        Some(statement) => {
+                            let owner = statement.owner(node.clone())?;
+                            node.controller
+                                .create_partitions(owner.limited(), vec![more], false)
+                                .await
+                        }
+                        None => access(node).create_partitions(vec![more], false).await,
+                    };
+                    match grown.remove(0) {
                         // Another node was faster.
                         Ok(())
                         | Err(ControlError::HasPartitions(_) | ControlError::Fewer { .. }) => {
@@ -365,7 +374,10 @@ async fn create(
         topic.configs.push((PLACEMENT_FOLLOWS.to_owned(), Some(other.to_string())));
     }
     let created = match statement {
-        Some(statement) => node.controller.create_for_statement(&statement.fence, topic).await,
+        Some(statement) => {
+            let owner = statement.owner(node.clone())?;
+            node.controller.create_for_statement(owner.limited(), &statement.fence, topic).await
+        }
         None => access(node).create_topics(vec![topic], false).await.remove(0).map(drop),
     };
     match created {

@@ -26,9 +26,6 @@ use crate::context::RequestContext;
 /// Key and versions.
 pub const API: Api = Api::new(ApiKey::CreatePartitions, 0..=3);
 
-/// First version with `THROTTLING_QUOTA_EXCEEDED`.
-const QUOTA_ERROR_FROM: i16 = 3;
-
 pub async fn handle(
     cx: &RequestContext,
     request: CreatePartitionsRequest,
@@ -39,7 +36,7 @@ pub async fn handle(
         let wanted = usize::try_from(more.count).unwrap_or(0);
         has.filter(|_| !request.validate_only).map_or(0, |has| wanted.saturating_sub(has))
     };
-    let (mutations, topics) = Mutations::admit(cx, QUOTA_ERROR_FROM, topics, added);
+    let (mutations, topics) = Mutations::admit(cx, topics, added);
     let change = cx.access.clone().create_partitions(topics, request.validate_only);
     let late = || vec![Err(ControlError::TimedOut); request.topics.len()];
     let results = mutations.settle(within(request.timeout_ms, change).await.unwrap_or_else(late));

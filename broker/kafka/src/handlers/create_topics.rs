@@ -32,16 +32,13 @@ use crate::context::RequestContext;
 /// Key and versions.
 pub const API: Api = Api::new(ApiKey::CreateTopics, 2..=7);
 
-/// First version with `THROTTLING_QUOTA_EXCEEDED`.
-const QUOTA_ERROR_FROM: i16 = 6;
-
 pub async fn handle(
     cx: &RequestContext,
     request: CreateTopicsRequest,
 ) -> Result<CreateTopicsResponse, CloseCause> {
     let topics: Vec<NewTopic> = request.topics.iter().map(new_topic).collect();
     let cost = |topic: &NewTopic| if request.validate_only { 0 } else { partitions(cx, topic) };
-    let (mutations, topics) = Mutations::admit(cx, QUOTA_ERROR_FROM, topics, cost);
+    let (mutations, topics) = Mutations::admit(cx, topics, cost);
     let creation = cx.access.clone().create_topics(topics, request.validate_only);
     let late = || vec![Err(ControlError::TimedOut); request.topics.len()];
     let results = mutations.settle(within(request.timeout_ms, creation).await.unwrap_or_else(late));

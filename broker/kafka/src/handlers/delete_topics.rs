@@ -22,9 +22,6 @@ use crate::context::RequestContext;
 /// Key and versions.
 pub const API: Api = Api::new(ApiKey::DeleteTopics, 1..=6);
 
-/// First version with `THROTTLING_QUOTA_EXCEEDED`.
-const QUOTA_ERROR_FROM: i16 = 5;
-
 pub async fn handle(cx: &RequestContext, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
     let asked = asked(&request);
     let named: Vec<TopicRef> = asked.iter().filter_map(|topic| topic.clone().ok()).collect();
@@ -35,7 +32,7 @@ pub async fn handle(cx: &RequestContext, request: DeleteTopicsRequest) -> Delete
         };
         existing_partitions(&cx.metadata(), Operation::Delete, key).unwrap_or(0)
     };
-    let (mutations, named) = Mutations::admit(cx, QUOTA_ERROR_FROM, named, partitions);
+    let (mutations, named) = Mutations::admit(cx, named, partitions);
     let count = named.len();
     let deletion = cx.access.clone().delete_topics(named);
     let late = || vec![Err(ControlError::TimedOut); count];

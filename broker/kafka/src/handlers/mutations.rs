@@ -2,8 +2,8 @@
 //! (KIP-599).
 //!
 //! A topic is admitted unless the quota is in debt, however many partitions it has. Versions that do not know
-//! `THROTTLING_QUOTA_EXCEEDED` are never refused, and wait afterwards. A topic that is not changed in the end
-//! costs nothing.
+//! `THROTTLING_QUOTA_EXCEEDED` are never refused: they wait afterwards, and before the first change of a
+//! connection. A topic that is not changed in the end costs nothing.
 
 use vltava_metadata::decide::{ControlError, PARTITIONS_PER_REQUEST_MAX};
 use vltava_metadata::quotas::QuotaKey;
@@ -13,6 +13,7 @@ use vltava_node::limits::quotas::Account;
 use vltava_protocol::ErrorCode;
 
 use crate::context::RequestContext;
+use crate::throttle::is_unrefusable_mutation;
 
 const KEY: QuotaKey = QuotaKey::ControllerMutationRate;
 
@@ -28,17 +29,16 @@ pub(super) struct Mutations<'a> {
 
 impl<'a> Mutations<'a> {
     /// Charges the topics, and returns those that are admitted. `partitions` is 0 for a topic that will be
-    /// refused for another reason, and must not reveal a topic that the caller may not see. `strict_from` is
-    /// the first version that knows the error.
+    /// refused for another reason, and must not reveal a topic that the caller may not see.
     pub(super) fn admit<T>(
         cx: &'a RequestContext,
-        strict_from: i16,
         mut topics: Vec<T>,
         partitions: impl Fn(&T) -> usize,
     ) -> (Self, Vec<T>) {
         let account = cx.throttle.account().map(|account| &**account);
         let account = account.filter(|account| account.window(KEY).is_some());
-        let (is_strict, mut charged) = (cx.api_version >= strict_from, Vec::new());
+        let is_strict = !is_unrefusable_mutation(cx.api_key, cx.api_version);
+        let mut charged = Vec::new();
         if let Some(account) = account {
             topics.retain(|topic| {
                 let cost = partitions(topic).min(PARTITIONS_PER_REQUEST_MAX);
@@ -102,7 +102,7 @@ pub(super) async fn auto_create(
 ) -> Vec<Result<(), ControlError>> {
     let partitions = cx.config().num_partitions.unsigned_abs() as usize;
     let cost = |name: &String| if may_create(&cx.metadata(), name) { partitions } else { 0 };
-    let (mutations, names) = Mutations::admit(cx, 0, names, cost);
+    let (mutations, names) = Mutations::admit(cx, names, cost);
     Mutations { may_wait: false, ..mutations }.settle(cx.auto_create_topics(names).await)
 }
 

@@ -122,6 +122,11 @@ impl ConnectionsPerIp {
     pub fn of(&self, ip: IpAddr) -> Option<usize> {
         self.0.get(&ip).copied()
     }
+
+    /// Whether it lets any address connect.
+    pub fn admits_any(&self) -> bool {
+        self.0.values().any(|max| *max > 0)
+    }
 }
 
 impl ConfigValue for ConnectionsPerIp {

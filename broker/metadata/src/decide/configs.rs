@@ -305,7 +305,8 @@ fn check_broker<'a>(
         Some(_) => layers.broker = Some(&wanted),
         None => layers.cluster = Some(&wanted),
     }
-    config.effective(&layers).map_err(ControlError::BrokerConfig)?;
+    let effective = config.effective(&layers).map_err(ControlError::BrokerConfig)?;
+    effective.check_reachable().map_err(ControlError::BrokerConfig)?;
     Ok(wanted)
 }
 

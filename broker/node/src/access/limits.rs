@@ -21,7 +21,7 @@ impl Access {
     }
 
     /// The caller, if the limits per user apply to it.
-    pub(super) fn limited(&self) -> Option<Limited<'_>> {
+    pub(crate) fn limited(&self) -> Option<Limited<'_>> {
         let Sender { user, is_limited } = self.sender();
         is_limited.then_some(Limited { user, limits: &self.node.limits })
     }

@@ -1,6 +1,7 @@
 //! Changes of SQL statements, and of their internal topics.
 
 use vltava_metadata::MetadataImage;
+use vltava_metadata::decide::limits::Limited;
 use vltava_metadata::decide::{self, ControlError, Decision, NewTopic, statements};
 use vltava_metadata::statements::Fence;
 
@@ -28,9 +29,10 @@ impl Controller {
     }
 
     /// Creates an internal topic of a statement, unless that has changed: after a drop, nobody would delete
-    /// the topic.
+    /// the topic. It counts for `by`, the statement's owner.
     pub(crate) async fn create_for_statement(
         &self,
+        by: Option<Limited<'_>>,
         fence: &Fence,
         topic: NewTopic,
     ) -> Result<(), ControlError> {
@@ -41,7 +43,7 @@ impl Controller {
             }),
             Err(refusal) => vec![Err(refusal.into())],
         };
-        let created = self.change(decide).await?.remove(0)?;
+        let created = self.change_within(by, decide).await?.remove(0)?;
         self.partitions.await_leaders(created.id, LEADER_WAIT).await;
         Ok(())
     }

@@ -29,6 +29,8 @@ pub use self::bucket::{Throttled, ThrottledName};
 mod account;
 mod bucket;
 
+/// The client id of all requests over HTTP.
+pub const HTTP_CLIENT_ID: &str = "http";
 /// If a user has so many buckets for client ids that have disconnected, its new client ids share one.
 const IDLE_BUCKETS_MAX: usize = 1_000;
 /// The client id of that bucket.
@@ -198,7 +200,8 @@ impl ClientQuotas {
         let table = self.table.lock();
         let of_clients = table.buckets.iter().filter_map(|((key, _), entry)| {
             let throttled = entry.bucket.throttled(now)?;
-            Some((*key, entry.set_for.clone(), throttled))
+            let applies = table.applies(*key, &entry.set_for, &throttled);
+            applies.then(|| (*key, entry.set_for.clone(), throttled))
         });
         of_clients.chain(of_node).collect()
     }
@@ -234,12 +237,15 @@ impl ClientQuotas {
         let quotas = table.quotas.of_client(key, user, client_id);
         let exact = |name: &str| Name::of(Some(name));
         let bucket = |quota: Quota| {
+            let creator = (quota.entity.client_id == Some(Name::Default)).then_some(user);
+            // Over HTTP, a user cannot choose another id to get away from one that others exhaust.
+            let is_per_user =
+                quota.entity.user.is_some() || creator.is_some() && client_id == HTTP_CLIENT_ID;
             let mut shared_by = QuotaEntity {
-                user: quota.entity.user.as_ref().map(|_| exact(user)),
+                user: is_per_user.then(|| exact(user)),
                 client_id: quota.entity.client_id.as_ref().map(|_| exact(client_id)),
                 ip: None,
             };
-            let creator = (quota.entity.client_id == Some(Name::Default)).then_some(user);
             table.sweep(now);
             if creator.is_some_and(|user| table.crowded.contains(user))
                 && !table.buckets.contains_key(&(key, shared_by.clone()))
@@ -289,6 +295,22 @@ impl ClientQuotas {
 }
 
 impl Table {
+    /// Whether a client still has the quota that has throttled it. A bucket keeps its old one until it is used.
+    fn applies(&self, key: QuotaKey, set_for: &QuotaEntity, throttled: &Throttled) -> bool {
+        let is_same = |quota: &Quota| {
+            quota.entity == *set_for && quota.rate.get().to_bits() == throttled.rate.to_bits()
+        };
+        match &throttled.name {
+            ThrottledName::Client { user, client_id } => {
+                self.quotas.of_client(key, user, client_id).iter().any(is_same)
+            }
+            ThrottledName::Address(address) => {
+                address.parse().ok().and_then(|it| self.quotas.of_address(it)).iter().any(is_same)
+            }
+            ThrottledName::Node => true,
+        }
+    }
+
     /// Finds or creates a bucket, and gives it the rate of `quota`.
     fn bucket(
         &mut self,

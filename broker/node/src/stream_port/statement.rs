@@ -1,7 +1,7 @@
 //! How the logs differ for the pipeline of a SQL statement.
 //!
 //! It creates its outputs with its owner's rights, and never an input. What it leaves in the cluster,
-//! internal topics and offsets, is [fenced](Fence).
+//! internal topics and offsets, is [fenced](Fence). These topics count toward its owner's limits.
 
 use std::sync::Arc;
 
@@ -13,6 +13,7 @@ use vltava_protocol::ids::TopicName;
 
 use super::{CHANGELOG_CONFIG, access, create, new_topic};
 use crate::Node;
+use crate::access::Access;
 
 const REBUILT_ROWS: &[(&str, &str)] = &[("cleanup.policy", "delete")];
 /// A database needs only the newest row of a key. Deletions wait a year for one that is down, or restored.
@@ -27,6 +28,12 @@ pub(super) struct Running {
 }
 
 impl Running {
+    /// The access of its owner, if that may still run it.
+    pub(super) fn owner(&self, node: Arc<Node>) -> Result<Access, ErrorCode> {
+        let owner = access(node).authorize_statement(&self.fence.name, &self.statement);
+        owner.map_err(|_| ErrorCode::TopicAuthorizationFailed)
+    }
+
     /// Creates a topic that the tasks miss.
     pub(super) async fn create_topic(
         self: Arc<Self>,
@@ -51,8 +58,7 @@ impl Running {
         if !uses.writes_to(&name) {
             return Err(ErrorCode::UnknownTopicOrPartition);
         }
-        let owner = access(node).authorize_statement(&self.fence.name, &self.statement);
-        let owner = owner.map_err(|_| ErrorCode::TopicAuthorizationFailed)?;
+        let owner = self.owner(node)?;
         let mut topic = output_topic(uses, &name);
         topic.partitions = partitions.unwrap_or(topic.partitions);
         match owner.create_topics(vec![topic], false).await.remove(0) {

@@ -5,10 +5,8 @@ use std::time::Duration;
 
 use vltava_metadata::quotas::QuotaKey;
 use vltava_node::access::Access;
-use vltava_node::limits::quotas::Account;
+use vltava_node::limits::quotas::{Account, HTTP_CLIENT_ID};
 
-/// The client id of all requests over HTTP.
-const CLIENT_ID: &str = "http";
 /// A request waits at most this long for its quota. Waiting occupies one of few connections.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
@@ -23,7 +21,7 @@ pub(crate) struct OverQuota {
 
 /// The account of a request.
 pub(crate) fn account(access: &Access) -> Arc<Account> {
-    access.account(CLIENT_ID)
+    access.account(HTTP_CLIENT_ID)
 }
 
 /// Waits until the quota of this key admits a request, unless that takes long.

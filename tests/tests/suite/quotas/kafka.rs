@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::{
-    ApiVersionsRequest, CreatePartitionsRequest, DeleteTopicsRequest, ProduceRequest,
+    ApiVersionsRequest, CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest,
+    DescribeClientQuotasRequest, ProduceRequest,
 };
 use vltava_tests::harness::requests::{self, FETCH_VERSION, PRODUCE_VERSION, TIMEOUT_MS};
 use vltava_tests::harness::{
@@ -102,8 +103,11 @@ pub(super) fn request_time() -> Tested {
     let broker = Broker::start(BrokerOptions::new(BINARY).set("quota.window.num", "1"))?;
     let mut client = RawClient::connect(broker.bootstrap())?;
     quota(&broker, "set --client-id vltava-tests request_percentage=0.000001")?;
-    // A request is charged after its response is built.
+    // Without an authorizer, everybody may change quotas, so the first requests are spared.
     let metadata = requests::metadata_request(&[]);
+    for _ in 0..9 {
+        assert_eq!(client.call(12, &metadata)?.throttle_time_ms, 0);
+    }
     client.call(12, &metadata)?;
     let started = Instant::now();
     let throttle_ms = client.call(12, &metadata)?.throttle_time_ms;
@@ -113,24 +117,52 @@ pub(super) fn request_time() -> Tested {
     Ok(())
 }
 
+pub(super) fn undo() -> Tested {
+    // A wait for processing time lasts a minute.
+    let broker = Broker::start(BrokerOptions::new(BINARY).secured().set("quota.window.num", "60"))?;
+    quota(&broker, "set --default-user request_percentage=0.000001")?;
+    let mut admin = RawClient::connect(broker.bootstrap())?;
+    while admin.call(12, &requests::metadata_request(&[]))?.throttle_time_ms == 0 {}
+    // Neither this connection waits, nor a new one: `quota` fails if the command reports a wait.
+    assert!(admin.call(1, &DescribeClientQuotasRequest::default())?.throttle_time_ms > 0);
+    quota(&broker, "delete --default-user")?;
+
+    for key in ["max.connections", "max.connections.per.ip"] {
+        let stderr = run(&broker, &format!("config alter cluster --set {key}=0"))?.stderr;
+        assert!(stderr.contains("no client could connect"), "{stderr}");
+    }
+    Ok(())
+}
+
 pub(super) fn mutations() -> Tested {
     let broker = broker()?;
     let connect = || RawClient::connect(broker.bootstrap());
     // The bucket holds 0.011 partitions.
     quota(&broker, "set --default-user controller_mutation_rate=0.001")?;
-    let create = |version, names: &[&str], validate_only| -> Tested<(Vec<i16>, bool)> {
+    let request = |names: &[&str], validate_only| {
         let topics =
             names.iter().flat_map(|name| requests::create_topic_request(name, 2, &[]).topics);
         let request = requests::create_topic_request("", 1, &[]).with_topics(topics.collect());
-        let response = connect()?.call(version, &request.with_validate_only(validate_only))?;
+        request.with_validate_only(validate_only)
+    };
+    let create = |mut client: RawClient, version, request| -> Tested<(Vec<i16>, bool)> {
+        let response = client.call::<CreateTopicsRequest>(version, &request)?;
         let codes = response.topics.iter().map(|topic| topic.error_code).collect();
         Ok((codes, response.throttle_time_ms > LONG_MS))
     };
-    assert_eq!(create(7, &["not valid"], false)?, (vec![17], false), "it is refunded");
-    assert_eq!(create(7, &["a", "b"], false)?, (vec![0, THROTTLING_QUOTA_EXCEEDED], true));
-    assert_eq!(create(7, &["a"], false)?, (vec![36], false));
-    assert_eq!(create(7, &["b"], true)?, (vec![0], false));
-    assert_eq!(create(5, &["b"], false)?, (vec![0], true));
+    // Connections that have used an old version before the quota is used up.
+    let [mut creator, mut grower, mut deleter] = [connect()?, connect()?, connect()?];
+    for client in [&mut creator, &mut grower, &mut deleter] {
+        client.call(5, &request(&["a"], true))?;
+    }
+    let new = |names: &[&str], validate_only| create(connect()?, 7, request(names, validate_only));
+    assert_eq!(new(&["not valid"], false)?, (vec![17], false), "it is refunded");
+    assert_eq!(new(&["a", "b"], false)?, (vec![0, THROTTLING_QUOTA_EXCEEDED], true));
+    let mut reconnected = connect()?;
+    let held_back = reconnected.send(5, &request(&["late"], false))?;
+    assert_eq!(new(&["a"], false)?, (vec![36], false));
+    assert_eq!(new(&["b"], true)?, (vec![0], false));
+    assert_eq!(create(creator, 5, request(&["b"], false))?, (vec![0], true));
 
     let more = CreatePartitionsTopic::default()
         .with_name(requests::topic_name("a"))
@@ -141,16 +173,21 @@ pub(super) fn mutations() -> Tested {
     let delete = DeleteTopicsRequest::default()
         .with_topic_names(vec![requests::topic_name("b")])
         .with_timeout_ms(TIMEOUT_MS);
-    for (newer, code) in [(1, THROTTLING_QUOTA_EXCEEDED), (0, 0)] {
-        let grown = connect()?.call(2 + newer, &grow)?;
+    let rounds = [(1, THROTTLING_QUOTA_EXCEEDED, connect()?, connect()?), (0, 0, grower, deleter)];
+    for (newer, code, mut grower, mut deleter) in rounds {
+        let grown = grower.call(2 + newer, &grow)?;
         assert_eq!((grown.results[0].error_code, grown.throttle_time_ms > LONG_MS), (code, true));
-        let deleted = connect()?.call(4 + newer, &delete)?;
+        let deleted = deleter.call(4 + newer, &delete)?;
         let is_throttled = deleted.throttle_time_ms > LONG_MS;
         assert_eq!((deleted.responses[0].error_code, is_throttled), (code, true));
     }
     let automatic = requests::metadata_request(&["c"]).with_allow_auto_topic_creation(true);
     let response = connect()?.call(12, &automatic)?;
     assert_eq!((response.topics[0].error_code, response.throttle_time_ms), (3, 0));
+
+    assert_eq!(new(&["late"], true)?.0, [0], "an old version has not escaped by reconnecting");
+    quota(&broker, "delete --default-user")?;
+    assert_eq!(reconnected.receive::<CreateTopicsRequest>(5, held_back)?.topics[0].error_code, 0);
     Ok(())
 }
 

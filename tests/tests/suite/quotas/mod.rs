@@ -17,6 +17,7 @@ const TESTS: &[PlainTest] = &[
     ("producer_waits_even_if_it_ignores_the_throttle_time", kafka::producer),
     ("consumers_get_one_window_and_new_connections_get_nothing", kafka::consumers),
     ("processing_time_delays_every_request", kafka::request_time),
+    ("administrator_undoes_a_quota_at_once_and_cannot_lock_itself_out", kafka::undo),
     ("mutations_are_refused_or_delayed_by_version", kafka::mutations),
     ("connections_over_the_rate_of_an_address_wait", kafka::connections),
     ("user_is_throttled_on_every_port_and_named_by_doctor", http::every_port),

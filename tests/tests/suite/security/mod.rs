@@ -70,6 +70,9 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add("user_sees_and_queries_only_own_pipelines", pipelines::own_pipeline).takes(1, 30);
     suite.add("statement_runs_only_while_its_owner_has_the_rights", statements::owner).takes(2, 40);
     suite
+        .add("internal_topics_of_a_statement_count_for_its_owner", statements::partitions)
+        .takes(2, 40);
+    suite
         .add("statement_needs_rights_to_its_routes_and_secrets", statements::routes_and_secrets)
         .takes(1, 40);
     suite

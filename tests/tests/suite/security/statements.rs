@@ -162,3 +162,21 @@ pub(super) fn routes_and_secrets() -> Tested {
     eventually("the secret gives access to the internal topic", || Ok(fetch()? == 0))?;
     Ok(())
 }
+
+pub(super) fn partitions() -> Tested {
+    let broker =
+        Broker::start(BrokerOptions::new(BINARY).secured().set("user.max.partitions", "2"))?;
+    let (input, user) = (Copier::new(&broker)?.input, new_user(&broker)?);
+    let mut rules = Rules::of(&broker, &user)?;
+    for operation in [READ, WRITE, CREATE] {
+        rules.allow(TOPIC, operation)?;
+    }
+    rules.allow(GROUP, READ)?;
+    rules.allow(GROUP, ALTER_CONFIGS)?;
+    // The output and the topic for errors reach the limit, and the state needs more.
+    Sql::at(broker.admin()).logged_in(&user, PASSWORD).run(&format!(
+        "CREATE PIPELINE counts AS INSERT INTO counts SELECT n, count(*) AS c FROM \"{input}\" GROUP BY n"
+    ))?;
+    let refusal = "3 partitions, and user.max.partitions allows 2";
+    eventually(refusal, || Ok(broker.stderr()?.contains(refusal)))
+}

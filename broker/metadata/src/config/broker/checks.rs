@@ -68,6 +68,21 @@ impl BrokerConfig {
         Ok(config)
     }
 
+    /// Refuses limits that let nobody connect. As dynamic settings, nobody could change them again.
+    pub(crate) fn check_reachable(&self) -> Result<(), ConfigError> {
+        let name = if self.max_connections == 0 {
+            "max.connections"
+        } else if self.max_connections_per_ip == 0
+            && !self.max_connections_per_ip_overrides.admits_any()
+        {
+            "max.connections.per.ip"
+        } else {
+            return Ok(());
+        };
+        let rule = "no client could connect, not even to change it again".to_owned();
+        Err(ConfigError::Value { name, value: "0".to_owned(), rule })
+    }
+
     /// The names in `super.users`, which are separated by semicolons.
     pub fn super_user_names(&self) -> Result<BTreeSet<String>, ConfigError> {
         let users = self.super_users.split(';').map(str::trim).filter(|user| !user.is_empty());

@@ -212,3 +212,22 @@ async fn statistics_count_overlapping_delays_once_and_expire() {
     advance(Duration::from_mins(1)).await;
     assert_eq!(node.throttled(), []);
 }
+
+#[tokio::test(start_paused = true)]
+async fn default_client_id_is_shared_between_users_except_over_http() {
+    let node = node(&[("", "*", 100.0)]);
+    let send = |user, id| produce(&Account::new(node.clone(), user, id), 200.0);
+    assert_eq!([send("eve", "a"), send("ada", "a")], [SECOND, 3 * SECOND]);
+    assert_eq!([send("eve", HTTP_CLIENT_ID), send("ada", HTTP_CLIENT_ID)], [SECOND, SECOND]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_that_has_left_is_not_reported_with_a_quota_that_it_no_longer_has() {
+    for raised in [&[("*", "", 900.0)][..], &[("*", "", 100.0), ("ada", "", 900.0)]] {
+        let node = node(&[("*", "", 100.0)]);
+        produce(&Account::new(node.clone(), "ada", "a"), 1e6);
+        assert_eq!(node.throttled().len(), 1);
+        set(&node, PRODUCE, raised);
+        assert_eq!(node.throttled(), []);
+    }
+}
