@@ -16,6 +16,7 @@ use x509_cert::der::oid::db::rfc5280::ID_KP_SERVER_AUTH;
 use super::pem::{File, Store};
 use super::provider;
 use super::summary::{self, Role, Summary};
+use crate::security::authority;
 
 /// What the cryptography library implements.
 pub(super) const SUPPORTED_KEYS: &str = "RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519";
@@ -27,6 +28,17 @@ pub(super) struct Keystore {
     pub(super) summaries: Vec<Summary>,
     /// Whether the extended key usage, if any, includes `serverAuth`.
     is_for_servers: bool,
+    /// The encoded name of the certificate's issuer.
+    issuer: Vec<u8>,
+    /// Which certificate of the chain has signed it, if any.
+    signer: Option<Signer>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Signer {
+    /// Clients have their own copy. That includes a generated authority with its cross-certificate.
+    Root,
+    Intermediate,
 }
 
 /// A certificate in one of the files.
@@ -86,6 +98,8 @@ impl Keystore {
             certified: Arc::new(CertifiedKey::new(ders, key)),
             summaries: summaries.collect(),
             is_for_servers: chain[0].certificate.allows(ID_KP_SERVER_AUTH),
+            issuer: chain[0].certificate.issuer().to_vec(),
+            signer: signer(&chain),
         })
     }
 
@@ -120,6 +134,16 @@ impl Keystore {
                  serverAuth"
             ));
         }
+        // Another issuer may be a root, which need not be in the files.
+        if current.signer == Some(Signer::Intermediate)
+            && self.issuer == current.issuer
+            && self.signer.is_none()
+        {
+            return Err(format!(
+                "the certificate of {subject} in {file} lacks the intermediate certificate that has signed \
+                 it: use the file with the full chain"
+            ));
+        }
         match hosts.iter().find(|host| current.is_valid_for(host) && !self.is_valid_for(host)) {
             Some(host) => Err(format!(
                 "the certificate of {subject} in {file} is not valid for {host}, at which clients reach \
@@ -128,6 +152,16 @@ impl Keystore {
             None => Ok(()),
         }
     }
+}
+
+fn signer(chain: &[Found<'_>]) -> Option<Signer> {
+    let (own, others) = chain.split_first()?;
+    let algorithms = provider().signature_verification_algorithms.all;
+    let found =
+        others.iter().find(|it| own.certificate.is_issued_by(&it.certificate, algorithms))?;
+    let is_generated = !authority::issuers(std::slice::from_ref(own.der)).is_empty();
+    let is_root = is_generated || found.certificate.issuer() == found.certificate.subject();
+    Some(if is_root { Signer::Root } else { Signer::Intermediate })
 }
 
 /// The first key in the files. `certificate` is the file with the first certificate.

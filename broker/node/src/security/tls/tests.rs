@@ -344,6 +344,28 @@ async fn unfitting_file_never_replaces_the_certificate() {
 }
 
 #[tokio::test]
+async fn renewal_without_its_intermediate_certificate_is_refused() {
+    let site = Site::new();
+    let intermediate = || sign(authority(site.params("issuing", -1, 100)), Some(&site.authority));
+    let (issuing, namesake) = (intermediate(), intermediate());
+    let files = site.open().unwrap();
+    for (row, (issuer, chain, is_used)) in (0..).zip([
+        (&issuing, issuing.pem.as_str(), true),
+        (&issuing, "", false),
+        (&issuing, namesake.pem.as_str(), false),
+        (&namesake, namesake.pem.as_str(), true),
+        (&site.authority, site.authority.pem.as_str(), true),
+        (&site.authority, "", true),
+    ]) {
+        let own = sign(site.params(HOST, -1, 100), Some(issuer));
+        site.write("tls.crt", &[own.pem.as_str(), chain].concat());
+        site.write("tls.key", &own.key);
+        reload(&files);
+        assert_eq!(files.certificate() == own.der(), is_used, "row {row}: {:?}", files.refusals());
+    }
+}
+
+#[tokio::test]
 async fn start_takes_any_order_version_1_and_an_expired_certificate() {
     let site = Site::new();
     let team = sign(authority(site.params("team", -1, 1)), Some(&site.authority));
