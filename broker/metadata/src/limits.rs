@@ -227,6 +227,13 @@ impl Charge {
         limits.check(*limit, user, used.load(Ordering::Relaxed).saturating_add(more))
     }
 
+    /// Like [`Self::check`], but allows twice the limit.
+    pub fn check_doubled(&self, more: usize) -> Result<(), Exceeded> {
+        let Account { limits, key: (limit, user), used } = &*self.account;
+        let wanted = used.load(Ordering::Relaxed).saturating_add(more);
+        if wanted.div_ceil(2) <= limits.max(*limit, user) { Ok(()) } else { self.check(more) }
+    }
+
     /// Changes the amount, whatever the limit is.
     pub fn set(&mut self, amount: usize) {
         if amount != self.amount {

@@ -53,6 +53,12 @@ impl Account {
 }
 
 impl Accounts {
+    /// Whether a group may grow with the topics of its members. No request says by how much, and a rebalance
+    /// looks like such growth, too. So it continues beyond the owner's limit, up to twice as much.
+    pub(crate) fn may_follow_topics(&self, group_id: &str, bytes: usize) -> bool {
+        bytes == 0 || self.all.get(group_id).is_none_or(|it| it.bytes.check_doubled(bytes).is_ok())
+    }
+
     /// Notes that a group may have changed.
     pub(crate) fn touch(&mut self, group_id: &str) {
         if self.touched.last().is_none_or(|last| **last != *group_id)

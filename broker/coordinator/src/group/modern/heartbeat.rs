@@ -13,7 +13,7 @@ use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Timestamp, TopicName};
 
 use super::{ModernGroup, ModernState};
-use crate::group::accounts::subscription_weight;
+use crate::group::accounts::{ITEM_BYTES, subscription_weight, topics_weight};
 use crate::group::assignment::{Assigned, Assignment, MemberAssignment, MemberState, Target};
 use crate::group::config::GroupConfig;
 use crate::group::context::GroupContext;
@@ -451,7 +451,10 @@ impl ModernGroup {
         }
         let mut cause = self.subscribe(&member_id, subscription, before.as_deref(), records);
         let has_subscribed = cause == Some(Cause::MetadataChanged);
-        if !Arc::ptr_eq(metadata, &self.session.checked)
+        let has_room = cx.store.accounts.may_follow_topics(&self.id, self.pattern_growth(resolved));
+        let resolved = if has_room { resolved } else { &[] };
+        if has_room
+            && !Arc::ptr_eq(metadata, &self.session.checked)
             && metadata.applied >= self.session.checked.applied
         {
             let has_other_topics = self.resolve(resolved, cx.now, records);
@@ -535,6 +538,15 @@ impl ModernGroup {
         cause
     }
 
+    /// By how many bytes the topics of patterns would grow.
+    fn pattern_growth(&self, resolved: &[(Text, BTreeSet<TopicName>)]) -> usize {
+        let growth = |(pattern, topics): &(Text, BTreeSet<TopicName>)| {
+            let had = self.patterns.get(pattern).map_or(0, |known| topics_weight(&known.topics));
+            topics_weight(topics).saturating_sub(had)
+        };
+        resolved.iter().map(growth).sum()
+    }
+
     /// Stores the topics of patterns, and removes patterns that nobody uses. Returns whether topics changed.
     fn resolve(
         &mut self,
@@ -574,20 +586,30 @@ impl ModernGroup {
         cx.counters.rebalances += 1;
     }
 
+    /// Computes a new target assignment. If the group's owner has no room for it, the old one stays for now.
     fn set_target(
         &mut self,
         metadata: &MetadataImage,
         records: &mut Vec<GroupRecord>,
         cx: &GroupContext<'_>,
     ) {
-        for (member_id, target) in self.assign(metadata, cx.config.assignors[0]) {
+        self.session.assigned_at = cx.now;
+        let targets = self.assign(metadata, cx.config.assignors[0]);
+        let had: usize = self.targets.values().map(|target| target.len()).sum();
+        let added = targets.values().map(Assignment::len).sum::<usize>().saturating_sub(had);
+        // A partition is once in a target, and twice in a current assignment. A first member needs an epoch.
+        if self.target_epoch > 0
+            && !cx.store.accounts.may_follow_topics(&self.id, 3 * ITEM_BYTES * added)
+        {
+            return;
+        }
+        for (member_id, target) in targets {
             if *self.target(&member_id) != target || !self.targets.contains_key(&member_id) {
                 let value = ModernValue::Target(Arc::new(target));
                 self.write(Part::Target(member_id), Some(value), records);
             }
         }
         self.write(Part::TargetEpoch, Some(ModernValue::Epoch(self.epoch)), records);
-        self.session.assigned_at = cx.now;
     }
 
     /// Takes a member's next step towards the target.

@@ -9,6 +9,7 @@ use vltava_protocol::ids::{Timestamp, TopicId, TopicName};
 use vltava_storage::bugs::{Bug, planted};
 
 use super::ModernGroup;
+use crate::group::accounts::ENTRY_BYTES;
 use crate::group::assignment::{Assigned, MemberAssignment, MemberState, Target};
 use crate::group::context::GroupContext;
 use crate::group::ids::{GroupId, MemberId, TopicIdPartition};
@@ -303,7 +304,12 @@ impl ModernGroup {
         cx: &mut GroupContext<'_>,
     ) -> Result<ShareResponse, ErrorCode> {
         let (id, target) = (self.id.clone(), self.targets.get(&request.member_id).cloned());
-        let standing = if self.members.contains_key(&request.member_id) {
+        let known = self.share_mut().partitions();
+        let added = request.partitions.iter().filter(|it| !known.contains_key(&it.id)).count();
+        // Only a member adds partitions to the state. One without room for them can still acknowledge.
+        let standing = if self.members.contains_key(&request.member_id)
+            && cx.store.accounts.may_follow_topics(&id, added * (ENTRY_BYTES + id.len()))
+        {
             Standing::Member(target.as_deref())
         } else {
             Standing::FormerMember

@@ -367,3 +367,30 @@ fn large_member_is_refused_whoever_sends_it() {
         assert_eq!(replica.ask(Sender::NODE, "modern", request), expected, "{id}");
     }
 }
+
+#[test]
+fn group_follows_its_topics_only_up_to_twice_the_limit() {
+    let mut grown = MetadataImage::clone(&image());
+    let more =
+        MetadataRecord::Partitions { id: TopicId::from_bits(1), added: vec![vec![(1, 1)]; 996] };
+    grown.apply(Offset(grown.applied.0 + 1), more).unwrap();
+    let grown = Arc::new(grown);
+    for kind in [Kind::Consumer, Kind::Share] {
+        let limits = limits(&[(Limit::GroupBytes, 50_000)]);
+        let mut replica = Replica::new(&limits, BTreeMap::new(), Timestamp(1_000_000));
+        assert_eq!(replica.ask(A, "g", heartbeat(kind, "m", 0, 1)), None);
+        for (max, partitions) in [(50_000, 4), (100_000, 1_000)] {
+            limits.configure(Maxima::unlimited().with(Limit::GroupBytes, max));
+            replica.commit();
+            replica.wait(5_000);
+            let GroupRequest::ModernHeartbeat(mut next) = heartbeat(kind, "m", 1, 1) else {
+                panic!()
+            };
+            next.metadata = Arc::clone(&grown);
+            assert_eq!(replica.ask(A, "g", GroupRequest::ModernHeartbeat(next)), None);
+            let Some(Group::Modern(group)) = replica.shard.group("g") else { panic!() };
+            assert_eq!(group.target("m").len(), partitions, "{kind:?}");
+        }
+        assert_eq!(limits.refusal_count(Limit::GroupBytes), 1);
+    }
+}
