@@ -145,7 +145,8 @@ fn create(
         if created == Some(Ok(())) && access.topic(name).is_some() {
             break;
         }
-        if Instant::now() >= deadline {
+        // A limit of its owner does not end by waiting.
+        if Instant::now() >= deadline || created == Some(Err(ErrorCode::PolicyViolation)) {
             let code = created.and_then(Result::err).unwrap_or(ErrorCode::RequestTimedOut);
             return Err(RunError::TaskLog { topic: name.clone(), code });
         }
