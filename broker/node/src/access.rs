@@ -18,6 +18,7 @@ use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::config::broker::HostPort;
 use vltava_metadata::config::topic::TopicConfig;
 use vltava_metadata::image::{BrokerInfo, Controllers, OFFSETS_TOPIC, TopicImage};
+use vltava_metadata::security::acl::{MIRRORED_ACLS, MIRRORED_QUOTAS};
 use vltava_metadata::security::{Caller, Operation, Resource, TopicKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId};
@@ -161,7 +162,22 @@ impl Access {
 
     pub fn group<'a>(&'a self, operation: Operation, id: &'a str) -> Result<Group<'a>, ErrorCode> {
         self.check(operation, Resource::Group(id))?;
+        if operation != Operation::Describe {
+            self.check_if_ledger(id)?;
+        }
         Ok(Group { access: self, id })
+    }
+
+    /// A mirror removes the ACLs and quotas that its groups list as copies. So a change to such a group also
+    /// needs the right to change ACLs, or quotas.
+    fn check_if_ledger(&self, group: &str) -> Result<(), ErrorCode> {
+        if group.starts_with(MIRRORED_ACLS) {
+            self.metadata().check_even_in_dry_run(Operation::Alter, Resource::Cluster)
+        } else if group.starts_with(MIRRORED_QUOTAS) {
+            self.check(Operation::AlterConfigs, Resource::Cluster)
+        } else {
+            Ok(())
+        }
     }
 
     /// The groups that this node coordinates. Errors: `COORDINATOR_LOAD_IN_PROGRESS`,

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use vltava_client::ClientError;
+use vltava_client::acls::Acl;
 use vltava_findings::text::{name, plural};
+use vltava_metadata::security::acl::{PatternType, Permission, WILDCARD};
 use vltava_protocol::ErrorCode;
 
 use super::environment::Client;
@@ -77,6 +79,8 @@ struct Pass<'a> {
     /// The addresses of both.
     from: &'a str,
     to: &'a str,
+    /// Whether the target is the other cluster, which may let any user of a group change a ledger.
+    is_outbound: bool,
     /// Topics of the target, on whose offsets a ledger can be saved.
     anchors: Vec<String>,
     status: AccessStatus,
@@ -90,8 +94,8 @@ impl Access {
     /// `None` if neither is to be copied. `source` is the id of that cluster.
     pub(super) fn new(acls: bool, quotas: bool, topics: &Selection, source: &str) -> Option<Self> {
         (acls || quotas).then(|| Self {
-            acls: acls.then(|| Ledger::new("acls", source)),
-            quotas: quotas.then(|| Ledger::new("quotas", source)),
+            acls: acls.then(|| Ledger::of_acls(source)),
+            quotas: quotas.then(|| Ledger::of_quotas(source)),
             topics: topics.clone(),
         })
     }
@@ -146,6 +150,7 @@ impl Access {
             target: &mut clients.1,
             from: work.clusters.source_name(),
             to: work.clusters.target_name(),
+            is_outbound: work.clusters.is_outbound(),
             anchors,
             status: AccessStatus::default(),
             named: BTreeSet::new(),
@@ -263,6 +268,19 @@ fn failure<'a>(
 fn is_general(error: &ClientError) -> bool {
     error.is_transient()
         || has_code(error, &[ErrorCode::ClusterAuthorizationFailed, ErrorCode::SecurityDisabled])
+}
+
+/// With what the names begin that a rule is for; `None` if it is for one name.
+fn prefix(rule: &Acl) -> Option<&str> {
+    match PatternType::from_code(rule.pattern) {
+        Some(PatternType::Literal) if rule.name != WILDCARD => None,
+        Some(PatternType::Prefixed) => Some(&rule.name),
+        _ => Some(""),
+    }
+}
+
+fn is_allow(rule: &Acl) -> bool {
+    rule.permission == Permission::Allow as i8
 }
 
 /// The first of these lines, and one that counts the others, which are of this `kind`.

@@ -22,6 +22,9 @@ pub const SECRET_PREFIX: &str = "secret:";
 pub const SUBJECT_PREFIX: &str = "subject:";
 /// The topic of the audit log. Only a rule with this exact name allows reading it.
 pub const AUDIT_TOPIC: &str = "__audit";
+/// How the groups begin in which `vltava mirror` records the ACLs that it has created, and the quotas.
+pub const MIRRORED_ACLS: &str = "vltava-mirror/vltava-mirror/acls/";
+pub const MIRRORED_QUOTAS: &str = "vltava-mirror/vltava-mirror/quotas/";
 /// The prefix of all principals in rules.
 const USER: &str = "User:";
 /// The name of a client that has not logged in.
@@ -359,8 +362,10 @@ impl AclRules {
             (operation, resource, name) == (Operation::Read, ResourceType::Topic, AUDIT_TOPIC);
         let mut verdict = if is_audit { Verdict::Unmatched } else { Verdict::NoRule };
         for rule in self.of(resource, name) {
-            let AclBinding { name: named, permission, .. } = &rule.binding;
-            let applies = !is_audit || *permission == Permission::Deny || named == name;
+            let AclBinding { name: named, pattern, permission, .. } = &rule.binding;
+            let applies = !is_audit
+                || *permission == Permission::Deny
+                || *pattern == PatternType::Literal && named == name;
             let is_match = applies && rule.is_of(caller) && rule.matches(operation);
             match (is_match, rule.binding.permission) {
                 (true, Permission::Deny) => return Verdict::Denied(&rule.binding),

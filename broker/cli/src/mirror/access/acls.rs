@@ -11,12 +11,11 @@ use vltava_client::acls::Acl;
 use vltava_findings::text::{list, plural};
 use vltava_metadata::security::Operation;
 use vltava_metadata::security::acl::{
-    AclBinding, AclError, PatternType, Permission, ResourceType, SECRET_PREFIX, SUBJECT_PREFIX,
-    WILDCARD,
+    AclBinding, AclError, ResourceType, SECRET_PREFIX, SUBJECT_PREFIX,
 };
 
-use super::ledger::{Hash, Ledger};
-use super::{Failure, Pass, failure, first_lines, is_general};
+use super::ledger::{Hash, Ledger, report_doubts};
+use super::{Failure, Pass, failure, first_lines, is_allow, is_general, prefix};
 use crate::acl::{decode, encode};
 use crate::mirror::environment::warn;
 use crate::mirror::selection::Selection;
@@ -39,7 +38,8 @@ pub(super) async fn copy(
     let unreadable = |cluster| failure("read the ACLs of", cluster, "describe");
     let source = normalized(pass.source.acls().await.map_err(unreadable(from))?);
     let target = normalized(pass.target.acls().await.map_err(unreadable(to))?);
-    ledger.load(pass, &source.keys().chain(target.keys()).map(hash).collect()).await?;
+    let hashes = |rules: &Rules| rules.keys().map(hash).collect::<BTreeSet<_>>();
+    ledger.load(pass, &hashes(&source), &hashes(&target)).await?;
 
     let (wanted, mut refused) = select(pass, &source, topics);
     let missing = wanted.iter().copied().filter(|rule| !target.contains_key(rule));
@@ -67,7 +67,13 @@ pub(super) async fn copy(
         }
     }
     create(pass, &safe, &mut refused).await?;
-    delete(pass, &obsolete(false)).await?;
+    let (doubtful, foreign): (Vec<&Acl>, Vec<&Acl>) =
+        foreign.into_iter().partition(|rule| ledger.is_doubtful(hash(rule)));
+    // An allow that may be obsolete still needs its denies.
+    if !doubtful.iter().any(|rule| is_allow(rule)) {
+        delete(pass, &obsolete(false)).await?;
+    }
+    report_doubts(pass, &doubtful.into_iter().map(shown).collect::<Vec<_>>());
 
     // The denies come first: they are the cause of other lines.
     let mut refused: Vec<_> = refused.into_iter().collect();
@@ -121,15 +127,6 @@ fn is_selected(rule: &Acl, topics: &Selection) -> bool {
         false
     } else {
         prefix(rule).map_or_else(|| topics.contains(name), |prefix| topics.may_begin_with(prefix))
-    }
-}
-
-/// With what the names begin that a rule is for; `None` if it is for one name.
-fn prefix(rule: &Acl) -> Option<&str> {
-    match PatternType::from_code(rule.pattern) {
-        Some(PatternType::Literal) if rule.name != WILDCARD => None,
-        Some(PatternType::Prefixed) => Some(&rule.name),
-        _ => Some(""),
     }
 }
 
@@ -187,10 +184,6 @@ fn normalized(rules: Vec<Acl>) -> Rules {
 fn as_kafka_compares(rule: &Acl) -> Acl {
     let Ok(host) = rule.host.parse::<Ipv6Addr>() else { return rule.clone() };
     Acl { host: host.segments().map(|it| format!("{it:x}")).join(":"), ..rule.clone() }
-}
-
-fn is_allow(rule: &Acl) -> bool {
-    rule.permission == Permission::Allow as i8
 }
 
 fn hash(rule: &Acl) -> Hash {

@@ -4,17 +4,25 @@
 //! `vltava-mirror/vltava-mirror/KIND/SOURCE-ID/PAGE`. A hash never moves to another page, so a crash between
 //! two pages loses none. Offsets are deleted with their topic, so each page is saved on several copies, and a
 //! running mirror restores it. If it is lost anyway, its items count as the target's own, and are reported.
+//!
+//! Whoever can commit to these groups could make the mirror remove any item. Vltava requires the right to
+//! change the items for that, but Kafka does not. So if others can, a recorded item that this run has not
+//! seen in the source is *doubtful*: it is reported, and left alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use vltava_findings::mirror::{GROUP, mirror_group_of};
+use vltava_client::acls::Acl;
+use vltava_metadata::security::Operation;
+use vltava_metadata::security::acl::{MIRRORED_ACLS, MIRRORED_QUOTAS, ResourceType, WILDCARD};
+use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex};
 use vltava_protocol::scram::ScramMechanism;
 
-use super::{Failure, Pass, failure};
+use super::{Failure, Pass, failure, first_lines, is_allow, prefix};
 use crate::mirror::groups::TopicPartition;
+use crate::mirror::topics::has_code;
 
 /// With 24 digits and a blank each, they fit into the default of `offset.metadata.max.bytes`.
 const HASHES_PER_PAGE: usize = 160;
@@ -38,28 +46,45 @@ impl Hash {
 pub(super) struct Ledger {
     /// The name of its groups, without the page.
     prefix: String,
+    /// The operation on the cluster that changes its items, and its name.
+    right: (Operation, &'static str),
     own: BTreeSet<Hash>,
+    doubtful: BTreeSet<Hash>,
     /// The metadata of each page, as it was loaded or saved last.
     pages: Vec<BTreeMap<TopicPartition, String>>,
     renewed: Option<Instant>,
 }
 
 impl Ledger {
-    pub(super) fn new(kind: &str, source: &str) -> Self {
-        let prefix = mirror_group_of(&format!("{GROUP}/{kind}/{source}"));
-        Self { prefix, own: BTreeSet::new(), pages: Vec::new(), renewed: None }
+    pub(super) fn of_acls(source: &str) -> Self {
+        Self::new(format!("{MIRRORED_ACLS}{source}"), (Operation::Alter, "alter"))
+    }
+
+    pub(super) fn of_quotas(source: &str) -> Self {
+        Self::new(format!("{MIRRORED_QUOTAS}{source}"), (Operation::AlterConfigs, "alter-configs"))
+    }
+
+    fn new(prefix: String, right: (Operation, &'static str)) -> Self {
+        let (own, doubtful) = (BTreeSet::new(), BTreeSet::new());
+        Self { prefix, right, own, doubtful, pages: Vec::new(), renewed: None }
+    }
+
+    pub(super) fn is_doubtful(&self, item: Hash) -> bool {
+        self.doubtful.contains(&item)
     }
 
     pub(super) fn contains(&self, item: Hash) -> bool {
         self.own.contains(&item)
     }
 
-    /// Reads it, and forgets the items that are not among `existing`: those that one of the clusters has.
+    /// Reads it, and forgets the items that neither cluster has.
     pub(super) async fn load(
         &mut self,
         pass: &mut Pass<'_>,
-        existing: &BTreeSet<Hash>,
+        source: &BTreeSet<Hash>,
+        target: &BTreeSet<Hash>,
     ) -> Result<(), Failure> {
+        let mut recorded = BTreeSet::new();
         self.pages.clear();
         loop {
             let group = format!("{}/{}", self.prefix, self.pages.len());
@@ -68,11 +93,39 @@ impl Ledger {
             if page.is_empty() {
                 break;
             }
-            self.own.extend(page.values().flat_map(|it| parse(&it.metadata)));
+            recorded.extend(page.values().flat_map(|it| parse(&it.metadata)));
             self.pages.push(page.into_iter().map(|(tp, it)| (tp, it.metadata)).collect());
         }
-        self.own.retain(|item| existing.contains(item));
+        let is_obsolete = |item: &Hash| target.contains(item) && !source.contains(item);
+        let unseen: Vec<_> = recorded.difference(&self.own).copied().filter(is_obsolete).collect();
+        if pass.is_outbound && !unseen.is_empty() && self.has_other_writers(pass).await? {
+            self.doubtful.extend(unseen);
+        }
+        self.doubtful.retain(is_obsolete);
+        self.own.extend(recorded.difference(&self.doubtful));
+        self.own.retain(|item| source.contains(item) || target.contains(item));
         Ok(())
+    }
+
+    /// Whether a rule of the target lets a user commit to the groups who may not change the items.
+    async fn has_other_writers(&self, pass: &mut Pass<'_>) -> Result<bool, Failure> {
+        let rules = match pass.target.acls().await {
+            Err(error) if has_code(&error, &[ErrorCode::SecurityDisabled]) => return Ok(false),
+            rules => rules.map_err(failure("read the ACLs of", pass.to, "describe"))?,
+        };
+        let of = |resource: ResourceType, operation: Operation| {
+            let operations = [operation as i8, Operation::All as i8];
+            rules.iter().filter(move |it| {
+                it.resource == resource as i8 && operations.contains(&it.operation)
+            })
+        };
+        let covers = |rule: &Acl| prefix(rule).is_some_and(|it| self.prefix.starts_with(it));
+        let reads = of(ResourceType::Group, Operation::Read);
+        let denies = reads.clone().filter(|it| !is_allow(it) && covers(it) && it.host == WILDCARD);
+        let admins = of(ResourceType::Cluster, self.right.0).filter(|it| is_allow(it));
+        let harmless: BTreeSet<_> = denies.chain(admins).map(|it| &it.principal).collect();
+        let mut allows = reads.filter(|it| is_allow(it) && !harmless.contains(&it.principal));
+        Ok(allows.any(|it| covers(it) || it.name.starts_with(&self.prefix)))
     }
 
     /// Adds the items that are about to be created, and saves the pages that have changed.
@@ -98,7 +151,11 @@ impl Ledger {
                 let offsets = new.iter().map(|(tp, it)| (tp.clone(), (Offset(0), it.clone())));
                 let (group, offsets) = (format!("{}/{index}", self.prefix), offsets.collect());
                 let saved = pass.target.set_noted_offsets(&group, &offsets).await;
-                saved.map_err(failure("record what the mirror creates in", pass.to, ""))?;
+                saved.map_err(failure(
+                    "record what the mirror creates in",
+                    pass.to,
+                    self.right.1,
+                ))?;
                 *page = new;
             }
         }
@@ -131,6 +188,18 @@ impl Ledger {
         };
         pages.into_iter().map(text).collect()
     }
+}
+
+/// Reports the doubtful items as problems.
+pub(super) fn report_doubts(pass: &mut Pass<'_>, items: &[String]) {
+    let (from, to) = (pass.from, pass.to);
+    let line = |item: &String| {
+        format!(
+            "{item} is recorded as a copy and is not in {from}, but other users can change that record: \
+             remove it from {to}, or restart the mirror to keep it"
+        )
+    };
+    pass.status.problems.extend(first_lines(items.iter().map(line).collect(), "such item"));
 }
 
 fn parse(metadata: &str) -> impl Iterator<Item = Hash> {

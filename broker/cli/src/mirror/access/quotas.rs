@@ -1,13 +1,13 @@
 //! Copies quotas, each value on its own. A value that someone has set in the target stays as it is: quotas
 //! apply to each broker, so another cluster may need other numbers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use vltava_client::quotas::QuotaEntity as Entity;
 use vltava_findings::text::{list, plural};
 
-use super::ledger::{Hash, Ledger};
+use super::ledger::{Hash, Ledger, report_doubts};
 use super::{Failure, Pass, failure, first_lines, is_general};
 use crate::mirror::environment::warn;
 
@@ -21,7 +21,8 @@ pub(super) async fn copy(pass: &mut Pass<'_>, ledger: &mut Ledger) -> Result<usi
     let unreadable = |cluster| failure("read the quotas of", cluster, "describe-configs");
     let source = values(pass.source.quotas().await.map_err(unreadable(from))?);
     let target = values(pass.target.quotas().await.map_err(unreadable(to))?);
-    ledger.load(pass, &source.iter().chain(&target).map(hash).collect()).await?;
+    let hashes = |values: &Values| values.iter().map(hash).collect::<BTreeSet<_>>();
+    ledger.load(pass, &hashes(&source), &hashes(&target)).await?;
 
     let differing = target.iter().filter(|(key, value)| source.get(key) != Some(value));
     let (own, foreign): (Values, Values) = differing
@@ -34,10 +35,13 @@ pub(super) async fn copy(pass: &mut Pass<'_>, ledger: &mut Ledger) -> Result<usi
     let changes = set.into_iter().map(|(key, value)| (key, Some(*value))).chain(removed);
     alter(pass, changes.collect()).await?;
 
+    let shown =
+        |((entity, name), value): (&Key, &f64)| format!("[{} {name}={value}]", shown(entity));
+    let (doubtful, foreign): (Vec<_>, Vec<_>) =
+        foreign.iter().partition(|it| ledger.is_doubtful(hash(*it)));
+    report_doubts(pass, &doubtful.into_iter().map(shown).collect::<Vec<_>>());
     if !foreign.is_empty() {
-        let shown =
-            |((entity, name), value): (&Key, &f64)| format!("[{} {name}={value}]", shown(entity));
-        let quotas = list(&foreign.iter().map(shown).collect::<Vec<_>>());
+        let quotas = list(&foreign.iter().copied().map(shown).collect::<Vec<_>>());
         let count = plural(foreign.len(), "quota");
         pass.status
             .warnings

@@ -369,6 +369,28 @@ fn copies_are_removed_after_a_restart_although_their_topic_was_deleted() {
 }
 
 #[test]
+fn ledger_that_other_users_can_change_removes_only_what_this_run_has_seen() {
+    simulate(0, async || {
+        original(1, &[], "a");
+        let any_group = Acl { resource: 3, ..rule(ALLOW, "bob", READ, "*", "*") };
+        let [old, new] = USERS.map(|user| rule(DENY, user, READ, "t", "*"));
+        rights(Source, |it| it.acls.extend([any_group, old.clone(), new.clone()]));
+        Mirror::once(&["--acls"], Ok(())).await;
+        rights(Source, |it| it.acls.remove(&old));
+        let mirror = Mirror::start(&["--acls"]);
+        wait(5).await;
+        rights(Source, |it| it.acls.remove(&new));
+        wait(5).await;
+        let is_outbound = world(|world| world.is_outbound);
+        mirror.expect(if is_outbound { "ada Read on Topic t] is recorded" } else { "in sync" });
+        let has = rights(Target, |it| [&old, &new].map(|rule| it.acls.contains(rule)));
+        assert_eq!(has, [is_outbound, false]);
+        drop(mirror);
+        Mirror::once(&["--acls"], Ok(())).await;
+    });
+}
+
+#[test]
 fn missing_right_is_named_and_changes_nothing() {
     simulate(0, async || {
         original(1, &[], "a");
