@@ -127,8 +127,13 @@ pub(super) fn configure(change: &ConfigChange) -> Action {
         ConfigTarget::Resource(kind, _) => kind.key(key).is_some(),
     };
     let (mut set, mut append, mut subtract) = (Map::new(), Map::new(), Map::new());
-    let mut reset = Vec::new();
+    let (mut reset, mut unknown) = (Vec::new(), Vec::new());
     for (key, operation) in &change.operations {
+        // There can be any number of these. Their member sorts last, so that they displace no other.
+        if !is_known(key) {
+            unknown.push(key);
+            continue;
+        }
         let (values, value) = match operation {
             ConfigOperation::Set(value) => (&mut set, value),
             ConfigOperation::Append(value) => (&mut append, value),
@@ -138,13 +143,14 @@ pub(super) fn configure(change: &ConfigChange) -> Action {
                 continue;
             }
         };
-        values.insert(key.clone(), shown(key, value, is_known(key)));
+        values.insert(key.clone(), shown(key, value, true));
     }
     action.with(json!({
         "set": set,
         "append": append,
         "subtract": subtract,
         "reset": reset,
+        "unknown": unknown,
         "resets_others": change.replaces.then_some(true),
     }))
 }

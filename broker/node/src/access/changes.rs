@@ -18,11 +18,11 @@ use crate::audit::{Limits, details};
 use crate::controller::Controller;
 
 /// For changes that are not in the metadata log.
-const MADE: Limits = Limits { singles: 100, keys: 10_000 };
+const MADE: Limits = Limits { singles: 100, keys: 10_000, per_user: usize::MAX };
 /// For those that some clients make all the time.
-const ROUTINE: Limits = Limits { singles: 10, keys: 10_000 };
+const ROUTINE: Limits = Limits { singles: 10, ..MADE };
 /// For attempts that anybody can make.
-const REFUSED: Limits = Limits { singles: 10, keys: 200 };
+const REFUSED: Limits = Limits { singles: 10, keys: 200, per_user: 300 };
 /// The most rules in an event.
 const RULES_MAX: usize = 8;
 

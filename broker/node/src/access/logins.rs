@@ -12,7 +12,7 @@ use crate::audit::Limits;
 use crate::security::guesses::Slot;
 
 /// The first login of each user from each address is written at once, and further ones are counted.
-const LIMITS: Limits = Limits { singles: 1, keys: 10_000 };
+const LIMITS: Limits = Limits { singles: 1, keys: 10_000, per_user: usize::MAX };
 
 /// The turn of a client to have one password checked.
 #[derive(Debug)]

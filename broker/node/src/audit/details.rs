@@ -2,6 +2,7 @@
 
 use serde_json::{Map, Value};
 use vltava_metadata::audit::Outcome;
+use vltava_metadata::decide::statements::TEXT_BYTES_MAX;
 
 /// What remains of a text even after the budget is used up. So a long one cannot hide those after it.
 const TEXT_BYTES_MIN: usize = 64;
@@ -19,7 +20,8 @@ struct Budget {
 /// refused, so these keep less.
 pub(crate) fn limited(details: Map<String, Value>, result: Outcome) -> Map<String, Value> {
     let (values, text_bytes) = match result {
-        Outcome::Ok | Outcome::Unknown => (1024, 64 << 10),
+        // A text gets half of what is left, and that of a pipeline must fit.
+        Outcome::Ok | Outcome::Unknown => (1024, 2 * (TEXT_BYTES_MAX + KEY_BYTES_MAX)),
         Outcome::Denied | Outcome::Failed => (16, 1 << 10),
     };
     let mut budget = Budget { values, text_bytes, is_exceeded: false };
@@ -47,7 +49,7 @@ impl Budget {
         self.is_exceeded |= self.values == 0;
         self.values = self.values.checked_sub(1)?;
         Some(match value {
-            Value::String(text) => self.text(text, TEXT_BYTES_MIN.max(self.text_bytes / 2)).into(),
+            Value::String(text) => self.text(text, usize::MAX).into(),
             Value::Array(items) => items.into_iter().map_while(|item| self.value(item)).collect(),
             Value::Object(members) => self.object(members).into(),
             other => other,
@@ -60,6 +62,7 @@ impl Budget {
     }
 
     fn text(&mut self, text: String, bytes_max: usize) -> String {
+        let bytes_max = bytes_max.min(TEXT_BYTES_MIN.max(self.text_bytes / 2));
         self.text_bytes = self.text_bytes.saturating_sub(text.len().min(bytes_max));
         if text.len() <= bytes_max {
             return text;
@@ -82,6 +85,8 @@ mod tests {
 
     #[test]
     fn ordinary_details_are_unchanged() {
+        let statement = json!({ "statement": "x".repeat(TEXT_BYTES_MAX) });
+        assert_eq!(limit(statement.clone(), Outcome::Ok), statement);
         let details = json!({"set": {"retention.ms": "5"}, "nodes": [1, 2], "replace": true});
         assert_eq!(limit(details.clone(), Outcome::Denied), details);
     }
@@ -92,7 +97,7 @@ mod tests {
         texts.push("last".to_owned());
         let limited = limit(json!({ "texts": texts }), Outcome::Ok);
         assert_eq!((&limited["texts"][30], &limited["truncated"]), (&json!("last"), &json!(true)));
-        assert!(limited.to_string().len() < 70_000);
+        assert!(limited.to_string().len() < 135_000);
     }
 
     #[test]

@@ -22,6 +22,8 @@ pub(crate) struct Limits {
     pub(crate) singles: u32,
     /// How many keys a share may have. Further ones are counted together, with the resource `*`.
     pub(crate) keys: usize,
+    /// How many keys, and how many single events, all shares with the same user, kind and result may have.
+    pub(crate) per_user: usize,
 }
 
 /// What has become of an occurrence.
@@ -55,8 +57,16 @@ struct Table {
     entries: ByHash<(Event, u32)>,
     /// The number of keys of each share.
     shares: ByHash<usize>,
+    /// By user, kind and result.
+    users: ByHash<Used>,
     /// By share, the occurrences of the keys over its limit.
     others: ByHash<Event>,
+}
+
+#[derive(Debug, Default)]
+struct Used {
+    keys: usize,
+    singles: usize,
 }
 
 type ByHash<T> = HashMap<u64, T, BuildHasherDefault<Unchanged>>;
@@ -99,20 +109,26 @@ impl Tally {
             return Counted::Done;
         }
         let Some(event) = describe() else { return Counted::Done };
-        let mut table = self.table.lock();
+        let user = self.hasher.hash_one((&event.user, event.kind, event.result));
+        let table = &mut *self.table.lock();
         if !table.entries.contains_key(&key) {
             let share = self.hasher.hash_one(share);
-            // No share takes more than it leaves, so there is room for one that comes later.
-            let keys_max = limits.keys.min(KEYS_MAX - table.entries.len());
-            if table.shares.get(&share).copied().unwrap_or(0) >= keys_max {
+            // No user takes more than it leaves, so there is room for one that comes later.
+            let user_max = limits.per_user.min(KEYS_MAX - table.entries.len());
+            if table.shares.get(&share).copied().unwrap_or(0) >= limits.keys
+                || table.users.get(&user).map_or(0, |used| used.keys) >= user_max
+            {
                 return table.count_other(share, event);
             }
             *table.shares.entry(share).or_default() += 1;
+            table.users.entry(user).or_default().keys += 1;
         }
+        let used = table.users.entry(user).or_default();
         let entry = table.entries.entry(key);
         let (_, singles) = entry.or_insert_with(|| (summary(event.clone()), limits.singles));
-        if *singles > 0 {
+        if *singles > 0 && used.singles < limits.per_user {
             *singles -= 1;
+            used.singles += 1;
             return Counted::Single(event);
         }
         stripe.insert(key, 1);
@@ -184,7 +200,7 @@ mod tests {
 
     #[test]
     fn each_occurrence_is_counted_once_while_intervals_end() {
-        let (tally, limits) = (Tally::new(), Limits { singles: 2, keys: 20 });
+        let (tally, limits) = (Tally::new(), Limits { singles: 2, keys: 20, per_user: 30 });
         let work = |seed| {
             let mut random = ChaCha8Rng::seed_from_u64(seed);
             let (mut made, mut events) = (Vec::new(), Vec::new());
@@ -214,8 +230,22 @@ mod tests {
     }
 
     #[test]
+    fn many_shares_of_one_user_have_a_common_limit() {
+        for (per_user, expected) in [(200, 200), (usize::MAX, KEYS_MAX / 2)] {
+            let (tally, limits) = (Tally::new(), Limits { singles: 1, keys: 1_000, per_user });
+            let is_single = |at: &usize| {
+                let counted = tally.count(at, &(at % 100), limits, || Some(Event::default()));
+                matches!(counted, Counted::Single(_))
+            };
+            assert_eq!((0..KEYS_MAX).filter(is_single).count(), expected);
+            assert!(count(&tally, 1, 1, limits).is_some());
+        }
+    }
+
+    #[test]
     fn users_with_many_resources_do_not_hide_another_user() {
-        let (tally, limits) = (Tally::new(), Limits { singles: 0, keys: 20_000 });
+        let (tally, limits) =
+            (Tally::new(), Limits { singles: 0, keys: 20_000, per_user: usize::MAX });
         for (user, resource) in (0..4).flat_map(|user| (0..20_100).map(move |it| (user, it))) {
             assert_eq!(count(&tally, user, resource, limits), None);
         }

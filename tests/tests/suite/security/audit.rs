@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use kafka_protocol::messages::{DeleteGroupsRequest, GroupId};
 use serde_json::json;
 use vltava_metadata::audit::{Event, Outcome};
 use vltava_metadata::image::AUDIT_TOPIC;
+use vltava_metadata::security::acl::{MIRRORED_ACLS, MIRRORED_QUOTAS};
 use vltava_protocol::ErrorCode;
 use vltava_tests::harness::sql::Sql;
 use vltava_tests::harness::{
@@ -25,6 +27,7 @@ const TESTS: &[BrokerTest] = &[
     ("audit_log_has_the_changes_of_kafka_apis", kafka_apis),
     ("audit_log_has_the_changes_over_http_without_secrets", over_http),
     ("audit_log_cannot_be_changed_by_a_super_user", protected),
+    ("ledger_of_a_mirror_is_changed_only_with_a_right_to_the_cluster", ledger),
     ("audit_log_is_read_only_with_a_rule_that_names_it", readers),
 ];
 
@@ -150,6 +153,8 @@ fn over_http(broker: &Broker) -> Tested {
     let created = find(&events, "pipeline.create").ok_or("a pipeline")?;
     assert_eq!(created.details["statement"], statement);
     assert_eq!(created.address, Some("127.0.0.1".parse()?));
+    let refused = events.iter().find(|it| it.action == "topic.configure").ok_or("a setting")?;
+    assert_eq!(json!(refused.details), json!({ "unknown": ["token"] }));
     let all = run_as_admin(broker, "audit")?;
     assert!(
         all.contains("http://127.0.0.1:9") && !all.contains(SECRET) && !all.contains(PASSWORD),
@@ -189,6 +194,7 @@ fn readers(broker: &Broker) -> Tested {
     rules.allow(TOPIC, ALL)?;
     rules.allow(CLUSTER, ALTER)?;
     run_as_admin(broker, &format!("acl allow User:{user} read --topic __*"))?;
+    run_as_admin(broker, &format!("acl allow User:{user} read --topic __audit*"))?;
     let denied = ErrorCode::TopicAuthorizationFailed.code();
     assert_eq!(requests::fetch(&mut client, AUDIT_TOPIC, 0)?.error_code, denied);
     rules.allow_on(TOPIC, AUDIT_TOPIC, READ)?;
@@ -199,6 +205,24 @@ fn readers(broker: &Broker) -> Tested {
     for (result, rule) in [(Outcome::Denied, "no matching ACL"), (Outcome::Ok, &allowed)] {
         assert!(events.iter().any(|it| it.result == result && it.rules == [rule]), "{events:?}");
     }
+    Ok(())
+}
+
+/// Otherwise a user with a rule for all groups could have a mirror remove any ACL or quota.
+fn ledger(broker: &Broker) -> Tested {
+    let user = new_user(broker)?;
+    let (mut rules, mut client) = (Rules::of(broker, &user)?, connect_as(broker, &user)?);
+    rules.allow(GROUP, ALL)?;
+    let mut refusals = || {
+        let groups = [MIRRORED_ACLS, MIRRORED_QUOTAS].map(|it| GroupId(format!("{it}id/0").into()));
+        let request = DeleteGroupsRequest::default().with_groups_names(groups.into());
+        let (results, denied) =
+            (client.call(2, &request)?.results, ErrorCode::ClusterAuthorizationFailed);
+        Tested::Ok(results.iter().filter(|it| it.error_code == denied.code()).count())
+    };
+    assert_eq!(refusals()?, 2);
+    rules.allow(CLUSTER, ALTER)?;
+    assert_eq!(refusals()?, 1);
     Ok(())
 }
 

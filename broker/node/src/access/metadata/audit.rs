@@ -8,9 +8,11 @@ use vltava_metadata::security::{Operation, Resource};
 use super::Metadata;
 use crate::audit::{Audit, Limits};
 
-const ALLOWED: Limits = Limits { singles: 0, keys: 10_000 };
+const TOPICS: Limits = Limits { singles: 0, keys: 10_000, per_user: usize::MAX };
+/// A rule for a prefix allows any number of other names. They must leave room for the user's topics.
+const OTHERS: Limits = Limits { keys: 2_000, ..TOPICS };
 /// Anybody can name any number of resources without a right.
-const DENIED: Limits = Limits { singles: 0, keys: 200 };
+const DENIED: Limits = Limits { singles: 0, keys: 200, per_user: 300 };
 
 impl Metadata<'_> {
     /// Reports a check. Outside a change, reads, writes and denials are counted.
@@ -53,7 +55,11 @@ impl Metadata<'_> {
             })
         };
         let share = (self.caller.principal.name(), operation, kind, is_topic, is_allowed);
-        let limits = if is_allowed { ALLOWED } else { DENIED };
+        let limits = match (is_allowed, is_topic) {
+            (true, true) => TOPICS,
+            (true, false) => OTHERS,
+            (false, _) => DENIED,
+        };
         audit.report(&(share, &*name), &share, limits, describe);
     }
 
