@@ -82,7 +82,10 @@ pub(super) async fn run(
                 if let Some(peers) = peers.upgrade() {
                     // A heartbeat with a higher epoch may have overtaken this hello.
                     let is_late = peers.own().directory_epoch != directory_epoch;
-                    if !(is_late && refusal.is_some_and(|it| it.is_old_copy)) {
+                    let is_old_copy = refusal.is_some_and(|it| it.is_old_copy);
+                    // Only the control link clears a refusal, so that of another link could stay forever.
+                    let counts = if is_old_copy { !is_late } else { lane == Lane::Control };
+                    if counts {
                         peers.on_answer(node, refusal);
                     }
                 }
