@@ -21,6 +21,8 @@ use crate::peers::hello::Purpose;
 use crate::peers::request::{PeerApi, PeerError, PeerRequest};
 use crate::tasks;
 
+/// How often a waiting read checks whether its partition has a leader.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How many bytes are read at once; a single batch may be longer.
 pub const LOG_BYTES_MAX: usize = 1 << 20;
 /// How long another node may take, in addition to the time that it waits for records.
@@ -75,22 +77,27 @@ impl ReadRecords {
 }
 
 impl Topic<'_> {
-    /// Reads from an offset on. If there is no record yet, waits for one, at most for `wait`.
+    /// Reads from an offset on. If there is no record or no leader yet, waits for one, at most for `wait`.
     pub async fn read(
         &self,
         index: PartitionIndex,
         from: StartOffset,
         wait: Duration,
     ) -> Result<RecordsRead, ErrorCode> {
-        let begun = Instant::now();
-        if let Some(read) = self.read_here(index, from, wait).await? {
-            return Ok(read);
-        }
-        let (node, topic) = (self.node, self.image()?.id);
-        let leader = node.peers.leaders.get(topic, index).map(|leader| leader.node);
-        let leader = leader.filter(|it| *it != node.node_id && node.peers.is_alive(*it));
-        let leader = leader.ok_or(ErrorCode::LeaderNotAvailable)?;
-        let wait = wait.saturating_sub(begun.elapsed());
+        let (begun, node) = (Instant::now(), self.node);
+        let left = || wait.saturating_sub(begun.elapsed());
+        let (topic, leader) = loop {
+            if let Some(read) = self.read_here(index, from, left()).await? {
+                return Ok(read);
+            }
+            let topic = self.image()?.id;
+            let leader = node.peers.leaders.get(topic, index).map(|leader| leader.node);
+            match leader.filter(|it| *it != node.node_id && node.peers.is_alive(*it)) {
+                Some(leader) => break (topic, leader),
+                None if left().is_zero() => return Err(ErrorCode::LeaderNotAvailable),
+                None => tokio::time::sleep(left().min(LEADER_POLL_INTERVAL)).await,
+            }
+        };
         let request = ReadRecords {
             topic,
             partition: index,
@@ -99,7 +106,7 @@ impl Topic<'_> {
                 StartOffset::Latest => LATEST,
                 StartOffset::At(offset) => offset.0,
             },
-            wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
+            wait_ms: u64::try_from(left().as_millis()).unwrap_or(u64::MAX),
         };
         let read = node.peers.ask_as(self.caller.clone(), leader, &request).await;
         read.map_err(|error| match error {
