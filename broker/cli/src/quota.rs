@@ -50,7 +50,7 @@ Examples:
 #[group(required = true, multiple = true)]
 struct EntityArgs {
     /// A user. Clients that do not log in are ANONYMOUS.
-    #[arg(long, value_name = "NAME", conflicts_with = "default_user")]
+    #[arg(long, value_name = "NAME", conflicts_with = "default_user", value_parser = parse_user)]
     user: Option<String>,
     /// Each user that has no quota of its own.
     #[arg(long)]
@@ -97,7 +97,7 @@ pub struct DeleteArgs {
 #[derive(Debug, Args)]
 pub struct ExplainArgs {
     /// The user of the client.
-    #[arg(long, value_name = "NAME", default_value = "ANONYMOUS")]
+    #[arg(long, value_name = "NAME", default_value = "ANONYMOUS", value_parser = parse_user)]
     user: String,
     /// Its client id. Without one, an id that has no quota of its own.
     #[arg(long, value_name = "ID")]
@@ -138,6 +138,12 @@ impl EntityArgs {
             ip: name(self.ip.map(|ip| ip.to_canonical().to_string()), self.default_ip),
         }
     }
+}
+
+/// Also takes a principal, as `vltava acl` writes it: a quota for that text would limit nobody.
+fn parse_user(text: &str) -> Result<String, String> {
+    let name = text.strip_prefix("User:").unwrap_or(text);
+    if name.is_empty() { Err("the name is empty".to_owned()) } else { Ok(name.to_owned()) }
 }
 
 fn parse_key(name: &str) -> Result<QuotaKey, String> {
@@ -285,6 +291,12 @@ fn shared_by(entity: &QuotaEntity) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn user_may_be_written_as_a_principal() {
+        assert_eq!(["ada", "User:ada"].map(|it| parse_user(it).unwrap()), ["ada", "ada"]);
+        assert!(parse_user("User:").is_err());
+    }
 
     #[test]
     fn only_byte_rates_take_units() {
