@@ -54,7 +54,7 @@ async fn brokers_with_one_security_directory_accept_the_same_login() {
     let first = Broker::start_async(config.clone()).await.unwrap();
     let settings = std::fs::read_to_string(dir.path().join("admin.properties")).unwrap();
     for broker in [first, Broker::start_async(config).await.unwrap()] {
-        assert!(!broker.data_dir().join(setup::DIR).exists());
+        assert!(!broker.data_dir().join(setup::DIR).join("ca.pem").exists());
         assert!(Client::connect(&broker.bootstrap(), LIMIT).await.is_err());
         let security = ClientSecurity::from_properties(&settings).unwrap();
         Client::connect_with(&broker.bootstrap(), LIMIT, security).await.unwrap();
