@@ -45,6 +45,10 @@ pub async fn handle(
     let metadata = cx.metadata();
     let layers = |name: &str| {
         let topic = Resource::Topic(TopicKey::Name(name));
+        // The client has not asked for them, so this is no refusal for the log or the audit.
+        if !metadata.may(Operation::DescribeConfigs, topic) {
+            return Err(topic.denied());
+        }
         let image = metadata.image(Operation::DescribeConfigs, topic)?;
         Ok(image.layers(cx.node_id(), &cx.config().settings))
     };

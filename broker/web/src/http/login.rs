@@ -259,13 +259,13 @@ async fn verify_token(
 ) -> Result<(LoggedIn, Duration), LoginFailure> {
     match access.verify_token(token).await {
         Ok(user) => {
-            access.report_login(from.ip(), "Bearer", Some(&user.name), Ok(()));
+            access.report_login(from.ip(), "bearer", Some(&user.name), Ok(()));
             let provider = access.identity_provider().expect("it has verified the token");
             let left = provider.time_left(&user, access.clock().now());
             Ok((user, left))
         }
         Err(error) => {
-            access.report_login(from.ip(), "Bearer", error.user(), Err(&error));
+            access.report_login(from.ip(), "bearer", error.user(), Err(&error));
             access.delay_failed_login().await;
             Err(match error {
                 TokenError::Unavailable => LoginFailure::Unavailable,
