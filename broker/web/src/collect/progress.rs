@@ -11,6 +11,10 @@ use vltava_node::Node;
 use vltava_node::access::lag::{Lag, lags};
 use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp, TopicId, TopicPartition};
 
+/// Once a list of all groups has so many partitions of share groups, it omits those that a group has never
+/// read. These have no state, so no limit bounds their number.
+const SHARED_PARTITIONS_MAX: usize = 50_000;
+
 /// A group and its progress.
 #[derive(Clone, Debug)]
 pub(crate) struct GroupProgress {
@@ -47,6 +51,17 @@ impl GroupProgress {
         metadata: &MetadataImage,
         is_wanted: impl Fn(&TopicPartition) -> bool,
     ) -> Option<Self> {
+        Self::within(shard, group_id, metadata, is_wanted, &mut { usize::MAX })
+    }
+
+    /// Subtracts the partitions of a share group from `room`. Without room, it omits those that are unread.
+    fn within(
+        shard: &GroupShard,
+        group_id: &GroupId,
+        metadata: &MetadataImage,
+        is_wanted: impl Fn(&TopicPartition) -> bool,
+        room: &mut usize,
+    ) -> Option<Self> {
         let group = shard.group(group_id)?;
         let (mut last_active, mut partitions) = (group.state_since(), Vec::new());
         for (key, committed) in shard.committed_offsets_of(group_id) {
@@ -59,12 +74,16 @@ impl GroupProgress {
                 partitions.push(PartitionProgress { tp, committed, done_ahead: 0, lag: None });
             }
         }
-        if let Group::Modern(group) = group {
-            let shared = group
-                .share()
-                .into_iter()
-                .flat_map(|share| share.partitions_in(metadata))
-                .filter_map(|it| PartitionProgress::shared(it, metadata));
+        if let Group::Modern(group) = group
+            && let Some(share) = group.share()
+        {
+            let shared = match *room {
+                0 => share.partitions().iter().map(|(id, partition)| (*id, partition)).collect(),
+                _ => share.partitions_in(metadata),
+            };
+            *room = room.saturating_sub(shared.len());
+            let shared =
+                shared.into_iter().filter_map(|it| PartitionProgress::shared(it, metadata));
             partitions.extend(shared.filter(|partition| is_wanted(&partition.tp)));
         }
         Some(Self {
@@ -146,13 +165,21 @@ pub(crate) fn groups(
     is_wanted: impl Fn(&TopicPartition) -> bool,
 ) -> Vec<GroupProgress> {
     let (mut groups, metadata) = (Vec::new(), node.follower.image());
+    let mut room = SHARED_PARTITIONS_MAX;
     for context in node.groups.contexts() {
         let ids = context.read(|shard| shard.group_ids().cloned().collect::<Vec<_>>());
         // Fails if another node leads the partition. That node then reports the groups.
         for id in ids.unwrap_or_default().into_iter().filter(|id| !is_of_mirror(id)) {
-            let group = context.read(|shard| GroupProgress::of(shard, &id, &metadata, &is_wanted));
+            let group = context
+                .read(|shard| GroupProgress::within(shard, &id, &metadata, &is_wanted, &mut room));
             groups.extend(group.ok().flatten());
         }
+    }
+    if room == 0 {
+        tracing::warn!(
+            max = SHARED_PARTITIONS_MAX,
+            "share groups have too many partitions; lags omit some that were never read"
+        );
     }
     groups
 }
