@@ -35,8 +35,10 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
 }
 
 impl Workload for Throttled {
+    /// Of all partitions together: over its quota, a producer lets some of them wait for a long time.
     fn progress(&self) -> Tested<Counters> {
-        self.producers.progress()
+        let writes = self.producers.progress()?.iter().map(|(_, count)| count).sum();
+        Ok(vec![("writes".to_owned(), writes)])
     }
 
     fn audit(&self, site: &Site) -> Tested {
