@@ -2,7 +2,7 @@
 //!
 //! | who | needs |
 //! | --- | --- |
-//! | the owner, always | not to be deleted; to read the group, the inputs and the secrets; to write the outputs |
+//! | the owner, always | to exist; to read the group, the inputs and the secrets; to write the outputs |
 //! | who sees its text | to be the owner, or to describe the cluster, or all of its topics |
 //! | who sees its state | the rights to its inputs, as for any pipeline, and those to its secrets |
 //! | who reads its internal topics | the rights to those, and to its secrets |
@@ -127,8 +127,10 @@ impl Access {
     /// The caller as the owner of work that outlasts its request. To be called before the request waits for
     /// anything: a user who is deleted meanwhile must not count as one without a password.
     pub(crate) fn owner_setting(&self) -> String {
-        let Caller { principal, .. } = self.caller();
-        let is_external = matches!(principal, Principal::User(name) if !self.login_metadata().users.contains_key(&**name));
+        let is_external = match &self.caller().principal {
+            Principal::User(name) => !self.login_metadata().users.contains_key(&**name),
+            Principal::Anonymous | Principal::System(_) => false,
+        };
         self.caller().to_setting() + if is_external { EXTERNAL } else { "" }
     }
 

@@ -295,7 +295,8 @@ impl ClientQuotas {
 }
 
 impl Table {
-    /// Whether a client still has the quota that has throttled it. A bucket keeps its old one until it is used.
+    /// Whether a client still has the quota that has throttled it. A bucket keeps its old one until it is
+    /// used.
     fn applies(&self, key: QuotaKey, set_for: &QuotaEntity, throttled: &Throttled) -> bool {
         let is_same = |quota: &Quota| {
             quota.entity == *set_for && quota.rate.get().to_bits() == throttled.rate.to_bits()
