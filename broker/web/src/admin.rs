@@ -138,14 +138,15 @@ fn pages(metrics: Arc<Metrics>, health_problems: HealthProblems) -> Router {
     };
     let health = move || {
         let health_problems = Arc::clone(&health_problems);
-        async move {
+        // It visits every partition, which takes milliseconds for thousands of them.
+        blocking(move || {
             let problems = health_problems();
             let serves = problems.iter().all(|problem| problem.kind.is_warning());
             let status = if serves { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
             let lines = problems.iter().map(|problem| problem.line.as_str());
             let lines: Vec<_> = serves.then_some("ok").into_iter().chain(lines).collect();
             (status, lines.join("\n") + "\n").into_response()
-        }
+        })
     };
     Router::new().route("/metrics", get(page)).route("/health", get(health))
 }
