@@ -1,12 +1,13 @@
 //! A hostile tenant takes all that it can get of everything, while another one writes 1,000 records a second.
 //!
-//! By default the limits are low, and the test ends once each has been reached. Two variables turn it into a
-//! measurement with the default limits, which also checks the other tenant's rate and the node's memory:
+//! By default the limits are low, and the test ends once each has been reached. These variables turn it into
+//! a measurement with the default limits, which also checks the other tenant's rate and the node's memory:
 //!
 //! | variable | meaning |
 //! | --- | --- |
 //! | `VLTAVA_TEST_TENANT_SECONDS` | how long the attack lasts |
 //! | `VLTAVA_TEST_TENANT_BROKER` | the absolute path of the binary, such as a release build |
+//! | `VLTAVA_TEST_TENANT_QUOTA` | a quota for the hostile tenant, such as `request_percentage=5` |
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -15,13 +16,13 @@ use std::time::{Duration, Instant};
 use kafka_protocol::messages::FindCoordinatorRequest;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use vltava_tests::harness::{
-    Broker, BrokerOptions, RawBatch, RawClient, Tested, eventually, http, now_ms, requests,
+    Broker, BrokerOptions, RawBatch, RawClient, Tested, eventually, http, now_ms, process, requests,
 };
 
 use self::attacks::{ATTACKS, Attack, ORDERED, Tenant};
 use super::rights::{ALL, GROUP, Rules, TOPIC, TRANSACTIONAL_ID};
 use super::{connect_as, new_user, set_config, text};
-use crate::suite::BINARY;
+use crate::suite::{BINARY, vltava};
 
 mod attacks;
 
@@ -50,6 +51,11 @@ pub(super) fn hostile() -> Tested {
     let duration = seconds.map(Duration::from_secs);
     let mut broker = start(duration.is_some())?;
     let (hostile, honest) = (new_tenant(&broker)?, new_tenant(&broker)?);
+    if let Ok(quota) = std::env::var("VLTAVA_TEST_TENANT_QUOTA") {
+        let mut set = vltava();
+        set.args(["quota", "set", "--user", &hostile.user, &quota]);
+        process::run(set.env("VLTAVA_BOOTSTRAP", broker.bootstrap()), b"", DEADLINE)?;
+    }
     let alone = duration.map_or(Duration::from_millis(200), |it| it / 10);
     let end = Instant::now() + alone;
     println!("alone: {}", write_steadily(&broker, &honest, || Instant::now() >= end)?);
@@ -218,6 +224,8 @@ fn log_in_as_administrator(broker: &Broker) -> Tested<Duration> {
 struct Written {
     latencies: Vec<Duration>,
     took: Duration,
+    /// The p99 of each tenth of the time, in their order.
+    p99s: Vec<Duration>,
 }
 
 impl Written {
@@ -230,7 +238,8 @@ impl std::fmt::Display for Written {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let at = |percent: usize| self.latencies[(self.latencies.len() - 1) * percent / 100];
         let (per_s, p50, p99, max) = (self.per_s(), at(50), at(99), at(100));
-        write!(f, "{per_s:.0} records/s, p50 {p50:.1?}, p99 {p99:.1?}, max {max:.1?}")
+        write!(f, "{per_s:.0} records/s, p50 {p50:.1?}, p99 {p99:.1?}, max {max:.1?}; ")?;
+        write!(f, "p99 over time {:.1?}", self.p99s)
     }
 }
 
@@ -253,8 +262,11 @@ fn write_steadily(
         latencies.extend((first..first + count).map(|record| due(record).elapsed()));
     }
     let took = begun.elapsed();
+    let tenth = latencies.len().div_ceil(10);
+    let p99 = |part: &mut [Duration]| *part.select_nth_unstable((part.len() - 1) * 99 / 100).1;
+    let p99s = latencies.chunks_mut(tenth).map(p99).collect();
     latencies.sort_unstable();
-    Ok(Written { latencies, took })
+    Ok(Written { latencies, took, p99s })
 }
 
 /// Each limit that was reached is in the log and in the metrics, and the user has a finding.
