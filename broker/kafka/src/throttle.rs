@@ -14,7 +14,7 @@
 //! The client id is that of the connection's first request after its login. Logins are not charged.
 //!
 //! **Whoever may change quotas can always do that at once.** For such a caller, the requests about quotas
-//! never wait, and `request_percentage` does not delay the [`SPARED_REQUESTS`] with which a tool gets that
+//! never wait, and `request_percentage` does not delay the `SPARED_REQUESTS` with which a tool gets that
 //! far.
 
 use std::sync::Arc;

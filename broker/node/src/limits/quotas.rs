@@ -9,7 +9,7 @@
 //! here survives a restart.
 //!
 //! **Invariant:** buckets that no account uses are dropped once they are refilled, and a user cannot leave
-//! many more than [`IDLE_BUCKETS_MAX`] of them behind by changing its client id.
+//! many more than `IDLE_BUCKETS_MAX` of them behind by changing its client id.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
