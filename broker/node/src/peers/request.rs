@@ -74,6 +74,14 @@ pub enum PeerApi {
     StatementRequest = 35,
     RegistryRequest = 36,
     AppendAudit = 37,
+    ConsoleCharts = 38,
+    ConsoleBrowse = 39,
+    ConsoleTransactions = 40,
+    ConsoleGroups = 41,
+    ConsoleNode = 42,
+    ConsoleAlerts = 43,
+    ChangeGroup = 44,
+    AnnounceStop = 45,
 }
 
 /// A request to another node. Defined by the module that needs the response.

@@ -18,7 +18,7 @@ use crate::peers::Peers;
 use crate::peers::hello::Purpose;
 
 /// The requests that may be relayed.
-const QUERIES: [PeerApi; 12] = [
+const QUERIES: [PeerApi; 18] = [
     PeerApi::ListLeaders,
     PeerApi::DescribeNode,
     PeerApi::ConsoleStats,
@@ -31,6 +31,12 @@ const QUERIES: [PeerApi; 12] = [
     PeerApi::ConsoleHistory,
     PeerApi::ConsolePipelines,
     PeerApi::ConsoleOutputs,
+    PeerApi::ConsoleCharts,
+    PeerApi::ConsoleBrowse,
+    PeerApi::ConsoleTransactions,
+    PeerApi::ConsoleGroups,
+    PeerApi::ConsoleNode,
+    PeerApi::ConsoleAlerts,
 ];
 /// How many nodes are asked to relay a request.
 const RELAYS_MAX: usize = 3;
