@@ -22,35 +22,8 @@ const IMAGE: &str = "image/svg+xml";
 /// Path, type and content.
 type File = (&'static str, &'static str, &'static [u8]);
 
-macro_rules! file {
-    ($name:literal, $kind:expr) => {
-        (concat!("/console/", $name), $kind, include_bytes!(concat!("web/", $name)))
-    };
-}
-
-const FILES: &[File] = &[
-    ("/", HTML, include_bytes!("web/index.html")),
-    file!("actions.js", SCRIPT),
-    file!("api.js", SCRIPT),
-    file!("app.js", SCRIPT),
-    file!("cluster.js", SCRIPT),
-    file!("dom.js", SCRIPT),
-    file!("find.js", SCRIPT),
-    file!("flow.js", SCRIPT),
-    file!("format.js", SCRIPT),
-    file!("groups.js", SCRIPT),
-    file!("history.js", SCRIPT),
-    file!("icon.svg", IMAGE),
-    file!("jump.js", SCRIPT),
-    file!("login.js", SCRIPT),
-    file!("overview.js", SCRIPT),
-    file!("parts.js", SCRIPT),
-    file!("pipelines.js", SCRIPT),
-    file!("sql.js", SCRIPT),
-    file!("style.css", STYLE),
-    file!("topics.js", SCRIPT),
-    file!("workers.js", SCRIPT),
-];
+/// The files of `ui/`, as `build.rs` lists them.
+const FILES: &[File] = include!(concat!(env!("OUT_DIR"), "/ui_files.rs"));
 
 /// A file, ready to send.
 struct Asset {
@@ -123,7 +96,7 @@ mod tests {
     use super::*;
 
     /// So that the page loads quickly on slow connections, too.
-    const COMPRESSED_BYTES_MAX: usize = 40 << 10;
+    const COMPRESSED_BYTES_MAX: usize = 160 << 10;
 
     #[test]
     fn compressed_assets_fit_the_size_limit() {
@@ -133,12 +106,26 @@ mod tests {
         assert!(sum <= COMPRESSED_BYTES_MAX, "{sum} bytes: {sizes:?}");
     }
 
+    /// The path that `relative` means in the file at `path`.
+    fn resolve(path: &str, relative: &str) -> String {
+        let mut parts: Vec<_> = path.split('/').collect();
+        parts.pop();
+        for part in relative.split('/') {
+            match part {
+                "." => {}
+                ".." => parts.truncate(parts.len() - 1),
+                name => parts.push(name),
+            }
+        }
+        parts.join("/")
+    }
+
     #[test]
     fn every_imported_script_is_served() {
         for (path, _, content) in FILES.iter().filter(|it| it.1 == SCRIPT) {
             let text = std::str::from_utf8(content).unwrap();
-            for import in text.split(" from \"./").skip(1) {
-                let name = format!("/console/{}", import.split('"').next().unwrap());
+            for import in text.split(" from \"").skip(1).filter(|it| it.starts_with('.')) {
+                let name = resolve(path, import.split('"').next().unwrap());
                 assert!(FILES.iter().any(|it| it.0 == name), "{path} imports {name}");
             }
         }

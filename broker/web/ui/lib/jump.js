@@ -2,7 +2,7 @@
 import { api } from "./api.js";
 import { h } from "./dom.js";
 import { encode } from "./format.js";
-import { link } from "./parts.js";
+import { link } from "../pages/parts.js";
 
 const field = document.querySelector("#jump");
 const hints = document.querySelector("#jump-list");

@@ -1,7 +1,7 @@
 // What was wrong at a time, what happened before it, and which groups were late that day.
-import { api } from "./api.js";
-import { h } from "./dom.js";
-import { DAY, duration, list, minute, plural, when } from "./format.js";
+import { api } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { DAY, duration, list, minute, plural, when } from "../lib/format.js";
 import { command, isUrgent, link, note, sign } from "./parts.js";
 
 const KINDS = { opened: "Opened", resolved: "Resolved", changed: "Changed" };

@@ -1,7 +1,7 @@
 // Parts of several pages: signs, commands, findings, tables, and the lag of groups.
 import { act } from "./actions.js";
-import { h } from "./dom.js";
-import { DAY, duration, encode, rate } from "./format.js";
+import { h } from "../lib/dom.js";
+import { DAY, duration, encode, rate } from "../lib/format.js";
 
 /** Whether a finding of this level needs an operator. */
 export const isUrgent = (level) => level === "critical" || level === "warning";

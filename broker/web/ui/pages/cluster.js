@@ -1,8 +1,8 @@
 // The nodes and clients of the cluster.
 import { act } from "./actions.js";
-import { api } from "./api.js";
-import { h } from "./dom.js";
-import { bytes, count, plural } from "./format.js";
+import { api } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { bytes, count, plural } from "../lib/format.js";
 import { command, findings, link, sign, table } from "./parts.js";
 
 const speed = (perSecond) => (perSecond < 1 ? "idle" : `${bytes(perSecond)}/s`);

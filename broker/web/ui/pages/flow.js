@@ -1,7 +1,7 @@
 // A map of producers, topics, pipelines, workers and groups.
-import { api } from "./api.js";
-import { h } from "./dom.js";
-import { bytes, count, duration, plural, rate } from "./format.js";
+import { api } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { bytes, count, duration, plural, rate } from "../lib/format.js";
 import { isUrgent, link, note } from "./parts.js";
 import { addWorkers, workerItems } from "./workers.js";
 

@@ -1,7 +1,7 @@
 // The overview: problems first.
-import { api } from "./api.js";
-import { h } from "./dom.js";
-import { DAY, bytes, count, duration, list, plural, rate } from "./format.js";
+import { api } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { DAY, bytes, count, duration, list, plural, rate } from "../lib/format.js";
 import { findings, isUrgent, lagChart, spark } from "./parts.js";
 
 function headline(all) {

@@ -1,7 +1,7 @@
 // Pipelines: their operators, rejected records and cost.
-import { api } from "./api.js";
-import { h } from "./dom.js";
-import { bytes, duration, rate } from "./format.js";
+import { api } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { bytes, duration, rate } from "../lib/format.js";
 import { link, note, steps } from "./parts.js";
 import { workerLines } from "./workers.js";
 

@@ -1,6 +1,6 @@
 // Buttons for what the page can do itself. A dialog shows what will change, and asks for confirmation.
-import { send } from "./api.js";
-import { h } from "./dom.js";
+import { send } from "../lib/api.js";
+import { h } from "../lib/dom.js";
 
 async function confirmAndApply(action) {
   const preview = h("div", null, h("p", { class: "soft" }, "Loading…"));

@@ -1,7 +1,7 @@
 // Runs SQL. While the user types, a dry run shows the first rows, or the error.
-import { api, lines } from "./api.js";
-import { h, nodes } from "./dom.js";
-import { bytes, count, plural } from "./format.js";
+import { api, lines } from "../lib/api.js";
+import { h, nodes } from "../lib/dom.js";
+import { bytes, count, plural } from "../lib/format.js";
 import { table } from "./parts.js";
 
 const TYPING_PAUSE_MS = 350;

@@ -1,16 +1,16 @@
 // Shows and refreshes pages.
-import { cluster } from "./cluster.js";
-import { h, morph, nodes } from "./dom.js";
-import { find } from "./find.js";
-import { flow } from "./flow.js";
-import { group, groups } from "./groups.js";
-import { history } from "./history.js";
-import "./jump.js";
-import { loginPage, showLogout } from "./login.js";
-import { overview } from "./overview.js";
-import { pipelines } from "./pipelines.js";
-import { sql } from "./sql.js";
-import { topic, topics } from "./topics.js";
+import { cluster } from "./pages/cluster.js";
+import { h, morph, nodes } from "./lib/dom.js";
+import { find } from "./pages/find.js";
+import { flow } from "./pages/flow.js";
+import { group, groups } from "./pages/groups.js";
+import { history } from "./pages/history.js";
+import "./lib/jump.js";
+import { loginPage, showLogout } from "./lib/login.js";
+import { overview } from "./pages/overview.js";
+import { pipelines } from "./pages/pipelines.js";
+import { sql } from "./pages/sql.js";
+import { topic, topics } from "./pages/topics.js";
 
 const PAGES = { "": overview, flow, find, topics, topic, groups, group, pipelines, sql, cluster, history };
 /** The view that a page belongs to. */

@@ -1,7 +1,7 @@
 // Consumer groups: members, rebalances and lag.
-import { api } from "./api.js";
-import { h } from "./dom.js";
-import { count, duration, list, plural, when } from "./format.js";
+import { api } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { count, duration, list, plural, when } from "../lib/format.js";
 import { findings, lagChart, link, note, sign, steps, table } from "./parts.js";
 import { filter } from "./topics.js";
 

@@ -1,8 +1,8 @@
 // Topics: readers, writers, and what retention deletes next.
-import { api } from "./api.js";
-import { h } from "./dom.js";
+import { api } from "../lib/api.js";
+import { h } from "../lib/dom.js";
 import { shape } from "./find.js";
-import { bytes, count, duration, encode, few, list, plural, rate } from "./format.js";
+import { bytes, count, duration, encode, few, list, plural, rate } from "../lib/format.js";
 import { findings, lagChart, link, note, sign, table } from "./parts.js";
 
 const WRITERS_SHOWN = 5;

@@ -1,6 +1,6 @@
 // Workers: their latency, errors and backlog, on the map and with their pipelines.
-import { h } from "./dom.js";
-import { duration, few, plural, rate } from "./format.js";
+import { h } from "../lib/dom.js";
+import { duration, few, plural, rate } from "../lib/format.js";
 
 const latency = (us) => (us < 9950 ? `${(us / 1000).toFixed(1)} ms` : duration(us / 1000));
 const percent = (calls) => `${Math.ceil((100 * calls.errors_per_s) / calls.calls_per_s)} %`;

@@ -1,7 +1,7 @@
 // Finds records, and shows what happened to them.
-import { api } from "./api.js";
-import { h } from "./dom.js";
-import { bytes, count, duration, encode, exactly, plural, when } from "./format.js";
+import { api } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { bytes, count, duration, encode, exactly, plural, when } from "../lib/format.js";
 import { link, sign } from "./parts.js";
 
 const SINCE = { "": "Any time", 15: "Last 15 minutes", 60: "Last hour", 1440: "Last day" };
