@@ -188,7 +188,7 @@ impl Access {
 
     /// Checks the right to change users, ACL rules and workers. A dry run, which allows everything else,
     /// does not allow this: the changes would outlast it.
-    fn check_security(&self) -> Result<(), ErrorCode> {
+    pub fn check_security(&self) -> Result<(), ErrorCode> {
         self.metadata().check_even_in_dry_run(Operation::Alter, Resource::Cluster)
     }
 

@@ -4,16 +4,19 @@
 //! the user who has set that topic or what is copied to it, and only while that user may read the source and
 //! write to the target. As in Kafka, the topic must also accept dead letters, and have the cluster's prefix.
 
+use std::sync::Arc;
+
+use vltava_metadata::MetadataImage;
 use vltava_metadata::config::resource::{
     DEAD_LETTER_CONTENT, DEAD_LETTER_OWNER, DEAD_LETTER_TOPIC, ResourceKind,
 };
 use vltava_metadata::config::topic::DEAD_LETTERS_ENABLED;
 use vltava_metadata::decide::{ControlError, NewTopic};
-use vltava_metadata::security::{Operation, Principal};
+use vltava_metadata::security::{Operation, Principal, Resource};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::TopicId;
 
-use super::{Access, Group};
+use super::{Access, Group, Metadata};
 
 /// The permission to write one dead letter.
 #[derive(Debug)]
@@ -44,6 +47,35 @@ pub enum CopyDenied {
     NotCreated(ControlError),
     #[error("it does not accept dead letters: set {DEAD_LETTERS_ENABLED}=true for it")]
     Disabled,
+}
+
+impl Access {
+    /// The share groups whose owner may write to their dead letter topic now, but not with the users and ACLs
+    /// of `after`. Empty unless the caller may describe the cluster.
+    pub fn dead_letters_stopped_by(&self, after: &Arc<MetadataImage>) -> Vec<String> {
+        if !self.metadata().may(Operation::Describe, Resource::Cluster) {
+            return Vec::new();
+        }
+        let may_write = |image: &Arc<MetadataImage>, owner: &str, topic: &str| {
+            self.acting_as_owner(image, owner).is_some_and(|owner| {
+                let metadata = Metadata::new(image.clone(), &owner.caller, &self.node.policy);
+                metadata.may(Operation::Write, Resource::Topic(topic.into()))
+            })
+        };
+        let before = self.node.follower.image();
+        let mut stopped = Vec::new();
+        for ((kind, group), config) in before.resource_configs.iter() {
+            if *kind == ResourceKind::Group
+                && let Some(owner) = config.get(DEAD_LETTER_OWNER)
+                && let Some(topic) = config.get(DEAD_LETTER_TOPIC)
+                && may_write(&before, owner, topic)
+                && !may_write(after, owner, topic)
+            {
+                stopped.push(group.clone());
+            }
+        }
+        stopped
+    }
 }
 
 impl Group<'_> {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use vltava_metadata::MetadataImage;
 use vltava_metadata::security::acl::{ResourceType, SECRET_PREFIX, WILDCARD, command};
 use vltava_metadata::security::{Caller, Operation, Principal, Resource};
-use vltava_metadata::statements::{Statement, Uses, base_name, rebuild_of};
+use vltava_metadata::statements::{Phase, Statement, Uses, base_name, rebuild_of};
 
 use super::{Access, Metadata};
 
@@ -152,14 +152,42 @@ impl Access {
         name: &str,
         statement: &Statement,
     ) -> Result<Self, String> {
-        let Some(owner) = self.acting_as_owner(&self.node.follower.image(), &statement.owner)
-        else {
+        self.authorize_statement_in(&self.node.follower.image(), name, statement)
+    }
+
+    /// The SQL pipelines that may run now, but not with the users and ACLs of `after`. Each has its name, and
+    /// the reason with which it would stop. Empty unless the caller may describe the cluster.
+    pub fn pipelines_stopped_by(&self, after: &Arc<MetadataImage>) -> Vec<(String, String)> {
+        if !self.metadata().may(Operation::Describe, Resource::Cluster) {
+            return Vec::new();
+        }
+        let before = self.node.follower.image();
+        let mut stopped = Vec::new();
+        for (name, statement) in before.statements.iter() {
+            if statement.phase != Phase::Dropping
+                && let Err(reason) = self.authorize_statement_in(after, name, statement)
+                && self.authorize_statement_in(&before, name, statement).is_ok()
+            {
+                stopped.push((name.clone(), reason));
+            }
+        }
+        stopped
+    }
+
+    fn authorize_statement_in(
+        &self,
+        image: &Arc<MetadataImage>,
+        name: &str,
+        statement: &Statement,
+    ) -> Result<Self, String> {
+        let Some(owner) = self.acting_as_owner(image, &statement.owner) else {
             let user = statement.owner_name();
             return Err(format!(
                 "its owner {user} no longer exists: take it over with CREATE OR REPLACE PIPELINE"
             ));
         };
-        let missing = owner.metadata().missing_to_run(name, &statement.uses);
+        let missing = Metadata::new(image.clone(), &owner.caller, &self.node.policy)
+            .missing_to_run(name, &statement.uses);
         match missing {
             Some(right) => {
                 Err(format!("its owner {} lacks the right {right}", owner.caller.principal))
