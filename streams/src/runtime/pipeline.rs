@@ -380,6 +380,14 @@ impl Pipeline {
         self.status_at(Instant::now())
     }
 
+    /// The distribution of [`PipelineStatus::turnaround_us`] since the start on this node: microseconds, each
+    /// with its number of records.
+    pub fn turnarounds(&self) -> Vec<(u64, u64)> {
+        let state = self.shared.state.lock();
+        let recorded = state.turnaround.iter_recorded();
+        recorded.map(|it| (it.value_iterated_to(), it.count_at_value())).collect()
+    }
+
     /// The status at a time of the runtime's clock.
     pub(crate) fn status_at(&self, now: Instant) -> PipelineStatus {
         PipelineStatus::of(&self.shared, now)

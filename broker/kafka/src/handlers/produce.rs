@@ -134,7 +134,7 @@ async fn append_all(cx: RequestContext, request: ProduceRequest) -> Stage {
         Ok(Acks::None) => match refusal_of(&cx, &topics) {
             Some(close) => Stage::Done(close),
             None => Stage::Ordered(Box::pin(async move {
-                await_commits(&mut topics, &cx.alarm, deadline).await;
+                await_commits(&mut topics, &cx.alarm, cx.begun, deadline).await;
                 cx.silence()
             })),
         },
@@ -144,7 +144,7 @@ async fn append_all(cx: RequestContext, request: ProduceRequest) -> Stage {
                 *name = unshared(name).into();
             }
             Stage::Ordered(Box::pin(async move {
-                await_commits(&mut topics, &cx.alarm, deadline).await;
+                await_commits(&mut topics, &cx.alarm, cx.begun, deadline).await;
                 respond::reply(&cx, topics)
             }))
         }
@@ -292,10 +292,14 @@ async fn append_mirrored(
 }
 
 /// Waits for the commits of all entries, up to the client's timeout.
-async fn await_commits(topics: &mut Topics, alarm: &Alarm, deadline: Instant) {
+async fn await_commits(topics: &mut Topics, alarm: &Alarm, begun: Instant, deadline: Instant) {
     for entry in topics.iter_mut().flat_map(|(_, _, entries)| entries) {
         let Ok(appended) = &mut entry.outcome else { continue };
-        let code = match alarm.before(deadline, &mut appended.ack).await {
+        let committed = alarm.before(deadline, &mut appended.ack).await;
+        if let Some(partition) = &entry.partition {
+            partition.traffic().write_latency.observe(begun.elapsed());
+        }
+        let code = match committed {
             Some(Ok(())) => continue,
             Some(Err(code)) => code,
             None => ErrorCode::RequestTimedOut,

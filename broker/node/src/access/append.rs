@@ -132,6 +132,7 @@ async fn append_here(
         // This includes a failed disk: another node is about to become the leader.
         return Err(ErrorCode::NotLeaderOrFollower.into());
     }
+    let begun = Instant::now();
     let admission = partition.admit(Writer::Http)?;
     let now = node.clock.now();
     let validated = validation::validate(node, partition, &admission, batch, now, deadline).await;
@@ -143,7 +144,9 @@ async fn append_here(
     ready.map_err(|_| ErrorCode::RequestTimedOut)?;
     let appended = partition.append(&admission, &validated, node.clock.steady());
     let appended = appended.map_err(|refused| refused.code())?;
-    match timeout_at(deadline, appended.ack).await {
+    let committed = timeout_at(deadline, appended.ack).await;
+    partition.traffic().write_latency.observe(begun.elapsed());
+    match committed {
         Ok(Ok(())) => Ok(appended.base_offset),
         Ok(Err(code)) => Err(NotCommitted::unknown(code)),
         Err(_) => Err(NotCommitted::unknown(ErrorCode::RequestTimedOut)),

@@ -215,8 +215,11 @@ impl Partition {
         );
         let transaction = admission.transaction;
         let conditions = Conditions { only_in, transaction, has_epoch_per_transaction, at };
-        let appended = self.drive(|replica, output| {
+        self.drive(|replica, output| {
             let info = replica.append(conditions, &batch.batch, &batch.header, now, output)?;
+            if !info.is_duplicate {
+                self.traffic.appended(batch.batch.len(), batch.header.record_count);
+            }
             let log_append_time =
                 if info.is_duplicate { info.timestamp } else { batch.log_append_time };
             Ok::<_, AppendRefused>(Appended {
@@ -225,9 +228,7 @@ impl Partition {
                 log_start_offset: position(replica).1,
                 ack: wait(replica, &info, admission.min_insync_replicas),
             })
-        })?;
-        self.traffic.appended(batch.batch.len(), batch.header.record_count);
-        Ok(appended)
+        })
     }
 }
 

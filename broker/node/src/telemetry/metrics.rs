@@ -127,6 +127,8 @@ pub struct Traffic {
     pub schema_refusals: AtomicU64,
     /// Batches whose schemas could not be checked, so that their writers must retry.
     pub schema_deferrals: AtomicU64,
+    /// For each batch of a client, the time until it was committed, or until the wait for that ended.
+    pub write_latency: Histogram,
 }
 
 impl Traffic {
@@ -342,9 +344,9 @@ impl Collector for Apis {
 pub struct Histogram(Arc<HistogramCells>);
 
 /// Buckets, the last one without a bound.
-const BUCKETS: usize = 21;
+pub const BUCKETS: usize = 21;
 /// Upper bound of the first bucket, in microseconds.
-const FIRST_BUCKET_US: u64 = 64;
+pub const FIRST_BUCKET_US: u64 = 64;
 
 #[derive(Debug, Default)]
 struct HistogramCells {
@@ -359,10 +361,15 @@ impl Histogram {
         self.0.counts[bucket_of(us)].fetch_add(1, Ordering::Relaxed);
         self.0.sum_us.fetch_add(us, Ordering::Relaxed);
     }
+
+    /// The number of durations in each bucket.
+    pub fn counts(&self) -> [u64; BUCKETS] {
+        std::array::from_fn(|place| self.0.counts[place].load(Ordering::Relaxed))
+    }
 }
 
 /// The first bucket whose bound is not below `us`.
-fn bucket_of(us: u64) -> usize {
+pub fn bucket_of(us: u64) -> usize {
     let doublings = us.saturating_sub(1) / FIRST_BUCKET_US;
     ((u64::BITS - doublings.leading_zeros()) as usize).min(BUCKETS - 1)
 }
