@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use vltava_findings::text::{duration, list};
+use vltava_findings::text::{duration, plain_list};
 use vltava_findings::worker_report::{NodeCalls, WorkerReport, WorkerUse};
 use vltava_metadata::time;
 use vltava_metadata::workers::CONCURRENCY;
@@ -165,7 +165,7 @@ async fn delete(DeleteArgs { worker, force }: DeleteArgs) -> Result<(), CommandE
     }
     let waiting = match &deleted.pipelines[..] {
         [] => String::new(),
-        pipelines => format!("; {} will wait until it is created again", list(pipelines)),
+        pipelines => format!("; {} will wait until it is created again", plain_list(pipelines)),
     };
     output::line(&format!("worker {} deleted{waiting}", worker.name))
 }

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::text::{duration, name, plural};
+use crate::text::{duration, excerpt, plural};
 
 /// The group of `vltava mirror`. It reads nothing, so it has no progress.
 pub const GROUP: &str = "vltava-mirror";
@@ -57,7 +57,7 @@ pub struct MirrorReport {
 pub fn explain(report: &MirrorReport) -> Vec<String> {
     let state = &report.state;
     let MirrorState { from, behind, groups, waiting, switched, .. } = state;
-    let from = name(from);
+    let from = excerpt(from);
     if report.age_ms > STOPPED_AFTER_MS {
         let since = duration(report.age_ms);
         return vec![format!(

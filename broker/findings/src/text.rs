@@ -1,5 +1,5 @@
 //! Formats durations, counts and names for people. Names and records are untrusted, so they pass through
-//! [`name`] before they become part of a sentence.
+//! [`name`] or [`excerpt`] before they become part of a sentence.
 
 use vltava_metadata::shell::is_hidden;
 
@@ -41,10 +41,18 @@ pub fn plural(number: impl TryInto<i64>, one: &str) -> String {
     format!("{} {one}{}", count(number), if number == 1 { "" } else { "s" })
 }
 
-/// `a`, `a and b`, `a, b and 3 more`.
+/// Like [`plain_list`], with each item as a [`name`].
 pub fn list<T: AsRef<str>>(items: &[T]) -> String {
-    let named: Vec<String> = items.iter().map(|item| name(item.as_ref())).collect();
-    match &named[..] {
+    enumerate(&items.iter().map(|item| name(item.as_ref())).collect::<Vec<_>>())
+}
+
+/// `a`, `a and b`, `a, b and 3 more`, with each item as an [`excerpt`].
+pub fn plain_list<T: AsRef<str>>(items: &[T]) -> String {
+    enumerate(&items.iter().map(|item| excerpt(item.as_ref())).collect::<Vec<_>>())
+}
+
+fn enumerate(items: &[String]) -> String {
+    match items {
         [] => "nothing".to_owned(),
         [only] => only.clone(),
         [first, second] => format!("{first} and {second}"),
@@ -72,8 +80,14 @@ pub fn printable(text: &str) -> String {
     text.replace(is_hidden, "\u{fffd}")
 }
 
-/// An untrusted text for a sentence: [`printable`], shortened, and never empty.
+/// An untrusted name for a finding: an [`excerpt`] in backticks, which pages set as code. Its own backticks
+/// are replaced, so that it cannot end the quotation.
 pub fn name(text: &str) -> String {
+    format!("`{}`", excerpt(text).replace('`', "\u{fffd}"))
+}
+
+/// An untrusted text for a sentence: [`printable`], shortened, and never empty.
+pub fn excerpt(text: &str) -> String {
     if text.is_empty() {
         return "(no name)".to_owned();
     }
@@ -113,13 +127,14 @@ mod tests {
             (plural(1, "record"), plural(0, "record")),
             ("1 record".into(), "0 records".into())
         );
-        assert_eq!(list(&["a", "b", "c", "d"]), "a, b and 2 more");
+        assert_eq!(plain_list(&["a", "b", "c", "d"]), "a, b and 2 more");
+        assert_eq!(list(&["a", "b`"]), "`a` and `b\u{fffd}`");
     }
 
     #[test]
-    fn name_replaces_hidden_characters_and_truncates() {
-        assert_eq!(name("a\u{1b}[31mb\nc\u{202e}d"), "a\u{fffd}[31mb\u{fffd}c\u{fffd}d");
-        assert_eq!(name(&"x".repeat(500)).chars().count(), QUOTED_CHARS_MAX + 1);
-        assert_eq!(name(""), "(no name)");
+    fn excerpt_replaces_hidden_characters_and_truncates() {
+        assert_eq!(excerpt("a\u{1b}[31mb\nc\u{202e}d"), "a\u{fffd}[31mb\u{fffd}c\u{fffd}d");
+        assert_eq!(excerpt(&"x".repeat(500)).chars().count(), QUOTED_CHARS_MAX + 1);
+        assert_eq!(excerpt(""), "(no name)");
     }
 }

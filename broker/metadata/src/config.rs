@@ -15,6 +15,7 @@ pub mod key;
 pub mod layers;
 pub mod listeners;
 pub mod maxima;
+pub mod mute;
 pub mod no_effect;
 pub mod no_effect_log;
 pub mod offset_reset;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use vltava_client::ClientError;
 use vltava_client::acls::Acl;
-use vltava_findings::text::{name, plural};
+use vltava_findings::text::{excerpt, plural};
 use vltava_metadata::security::acl::{PatternType, Permission, WILDCARD};
 use vltava_protocol::ErrorCode;
 
@@ -211,7 +211,8 @@ impl Pass<'_> {
         for (users, condition) in
             [(&in_source, ""), (&others, ", unless they log in with a certificate or a token")]
         {
-            let mut names: Vec<_> = users.iter().take(USERS_NAMED_MAX).map(|it| name(it)).collect();
+            let mut names: Vec<_> =
+                users.iter().take(USERS_NAMED_MAX).map(|it| excerpt(it)).collect();
             let more = users.len() - names.len();
             names.extend((more > 0).then(|| format!("and {more} more")));
             let (to, names) = (self.to, names.join(", "));

@@ -1,6 +1,6 @@
 //! What `describe` says about the fields that a pipeline reads, and about shares that have jumped.
 
-use vltava_findings::text::{duration, name, plural};
+use vltava_findings::text::{duration, excerpt, plural};
 use vltava_streams::{FieldStatus, JsonType, Jump, PipelineStatus};
 
 use crate::{CommandError, output};
@@ -38,7 +38,7 @@ pub(super) fn print_types(status: &PipelineStatus) -> Result<(), CommandError> {
 }
 
 fn path(FieldStatus { field, .. }: &FieldStatus) -> String {
-    format!("{}.{}", field.topic, name(&field.name))
+    format!("{}.{}", field.topic, excerpt(&field.name))
 }
 
 fn shares(Jump { before, since, ago_ms }: Jump, counted: &str) -> String {

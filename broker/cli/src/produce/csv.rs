@@ -7,7 +7,7 @@ use std::io::Read;
 
 use csv_core::{ReadRecordResult, Reader, ReaderBuilder};
 use serde::de::IgnoredAny;
-use vltava_findings::text::{list, name, plural};
+use vltava_findings::text::{excerpt, plain_list, plural};
 use vltava_schemas::Type;
 
 use super::lines::{Lines, content};
@@ -150,17 +150,20 @@ impl Columns {
         let mut sorted = header.to_vec();
         sorted.sort_unstable();
         if let Some(pair) = sorted.windows(2).find(|pair| pair[0] == pair[1]) {
-            return Err(format!("the header has the column {} twice", name(pair[0])));
+            return Err(format!("the header has the column {} twice", excerpt(pair[0])));
         }
         if let [only] = header
             && args.delimiter.is_none()
             && only.contains([',', ';', '\t', '|'])
         {
-            return Err(format!("the header has only the column {}: set --delimiter", name(only)));
+            return Err(format!(
+                "the header has only the column {}: set --delimiter",
+                excerpt(only)
+            ));
         }
         let index = |wanted: &String| {
             header.iter().position(|column| column == wanted).ok_or_else(|| {
-                format!("the header has no column {}, only {}", name(wanted), list(header))
+                format!("the header has no column {}, only {}", excerpt(wanted), plain_list(header))
             })
         };
         let texts = args.texts.iter().map(index).collect::<Result<Vec<_>, _>>()?;

@@ -7,7 +7,7 @@ use std::path::Path;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use serde_json::value::RawValue;
-use vltava_findings::text::name;
+use vltava_findings::text::excerpt;
 use vltava_metadata::time;
 use vltava_protocol::ids::Timestamp;
 
@@ -252,7 +252,7 @@ fn json_row(line: u64, text: &[u8], args: &FormatArgs) -> Result<Row, String> {
             }
             other => serde_json::from_str::<String>(other).ok(),
         };
-        let reason = || format!("the field {} is neither a string nor a number", name(field));
+        let reason = || format!("the field {} is neither a string nor a number", excerpt(field));
         text.map(Some).ok_or_else(reason)
     };
     let (key, timestamp) = (field(&args.key_field)?, field(&args.timestamp_field)?);
@@ -269,7 +269,7 @@ fn row_with_fields(
 ) -> Result<Row, String> {
     for (field, text) in [(&args.key_field, key), (&args.timestamp_field, timestamp)] {
         if let (Some(field), None) = (field, text) {
-            return Err(format!("the field {} has no value", name(field)));
+            return Err(format!("the field {} has no value", excerpt(field)));
         }
     }
     let key = key.map(|key| Bytes::copy_from_slice(key.as_bytes()));
@@ -280,10 +280,10 @@ fn row_with_fields(
 fn parse_timestamp(text: &str) -> Result<Timestamp, String> {
     match text.parse().map(Timestamp).or_else(|_| time::datetime(text)) {
         Ok(timestamp) if timestamp.0 >= 0 => Ok(timestamp),
-        Ok(_) => Err(format!("the timestamp {} is before 1970", name(text))),
+        Ok(_) => Err(format!("the timestamp {} is before 1970", excerpt(text))),
         Err(_) => Err(format!(
             "the timestamp {} is neither like 2026-11-24T18:30:00Z nor a number of milliseconds",
-            name(text)
+            excerpt(text)
         )),
     }
 }

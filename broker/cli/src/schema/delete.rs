@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use clap::Args;
 use serde_json::json;
 use vltava_client::{Client, ClientError, EARLIEST, LATEST};
-use vltava_findings::text::list;
+use vltava_findings::text::plain_list;
 use vltava_node::access::schema_calls::Call;
 use vltava_node::access::schemas::{
     Deleted, Listed, RegistryError, SchemaKey, Stored, Version, names,
@@ -116,7 +116,7 @@ async fn topics_at_risk(client: &mut Client, subject: &str) -> Result<String, Cl
     }
     Ok(format!(
         "Such records may be in {}, and wherever records were copied from there",
-        list(&named)
+        plain_list(&named)
     ))
 }
 

@@ -127,7 +127,7 @@ pub(super) fn note(text: &str) {
 fn note_rejected(Rejected { reason, origin, value, .. }: &Rejected) {
     let origin = origin.as_deref().unwrap_or("a record");
     let value =
-        value.as_deref().map(|value| format!(": {}", text::name(value))).unwrap_or_default();
+        value.as_deref().map(|value| format!(": {}", text::excerpt(value))).unwrap_or_default();
     note(&format!("rejected {origin}: {reason}{value}"));
 }
 

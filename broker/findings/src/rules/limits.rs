@@ -7,7 +7,7 @@ use vltava_metadata::limits::{OVERRIDES, USER_PREFIX};
 use super::{About, Commands, Finding, Level, Rule, step};
 use crate::limits::LimitStats;
 use crate::stats::NodeStats;
-use crate::text::{count, name, plural};
+use crate::text::{count, excerpt, name, plural};
 
 /// One finding for each user, however many limits it has reached on however many nodes: one user must not be
 /// able to fill the list of findings.
@@ -25,7 +25,7 @@ fn user(limits: &[(i32, &LimitStats)], commands: &Commands) -> Option<Finding> {
     let (node, worst) = limits.iter().max_by_key(|(node, it)| (it.refusals, &it.setting, *node))?;
     let LimitStats { user, setting, unit, amount, max, refusals } = worst;
     let [amount, max] = [amount, max].map(|it| count(i64::try_from(*it).unwrap_or(i64::MAX)));
-    let (shown, setting) = (name(user), name(setting));
+    let (shown, setting) = (name(user), excerpt(setting));
     let (level, title, mut cause) = if *refusals > 0 {
         let refused = plural(*refusals, "request");
         (
@@ -34,7 +34,7 @@ fn user(limits: &[(i32, &LimitStats)], commands: &Commands) -> Option<Finding> {
             format!(
                 "Node {node} has refused {refused}. The last one would have made it {amount} {}, and {max} \
                  are allowed.",
-                name(unit)
+                excerpt(unit)
             ),
         )
     } else {
@@ -43,19 +43,19 @@ fn user(limits: &[(i32, &LimitStats)], commands: &Commands) -> Option<Finding> {
             format!("The user {shown} is near {setting}"),
             format!(
                 "It has {amount} {} on node {node}. More than {max} will be refused.",
-                name(unit)
+                excerpt(unit)
             ),
         )
     };
     let others = limits.iter().map(|(_, it)| &it.setting).filter(|it| **it != worst.setting);
-    let mut others: Vec<_> = others.map(|it| name(it)).collect();
+    let mut others: Vec<_> = others.map(|it| excerpt(it)).collect();
     others.sort_unstable();
     others.dedup();
     if !others.is_empty() {
         cause.extend([" It is also at or near ", &others.join(", "), "."]);
     }
     let advice = match setting.strip_prefix(USER_PREFIX) {
-        Some(key) => format!("add {shown}:{key}=NUMBER to {OVERRIDES}"),
+        Some(key) => format!("add {}:{key}=NUMBER to {OVERRIDES}", excerpt(user)),
         None if setting == "max.connections" => format!("raise {setting} and `ulimit -Hn`"),
         None => format!("raise {setting}"),
     };

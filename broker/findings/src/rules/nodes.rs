@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use super::{About, Commands, Finding, Level, Rule, sentence, step};
 use crate::health::ProblemKind;
 use crate::stats::NodeStats;
-use crate::text::{count, list};
+use crate::text::{count, plain_list};
 
 pub(super) fn cluster(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<Finding> {
     let cut = cut_links(nodes);
@@ -34,7 +34,7 @@ fn links(cut: &BTreeSet<(i32, i32)>, commands: &Commands) -> Option<Finding> {
         format!("Nodes {first} and {second} cannot reach each other")
     } else {
         let links: Vec<_> = cut.iter().map(|(a, b)| format!("{a}-{b}")).collect();
-        format!("The links between the nodes {} are down", list(&links))
+        format!("The links between the nodes {} are down", plain_list(&links))
     };
     Some(Finding {
         level: Level::Warning,

@@ -34,11 +34,10 @@ pub(super) fn queue(group: &GroupStats, commands: &Commands) -> Vec<Finding> {
         ));
     }
     if !queue.full_partitions.is_empty() {
-        let partitions: Vec<String> = queue.full_partitions.iter().map(|it| name(it)).collect();
         found.push(finding(
             Level::Warning,
             Rule::QueueFull,
-            format!("{shown} delivers no new records of {}", list(&partitions)),
+            format!("{shown} delivers no new records of {}", list(&queue.full_partitions)),
             "The number of records that wait for their time or their key has reached the limit.",
             "Unblock them, or raise group.share.max.waiting.records. To see what they wait for:",
         ));

@@ -2,7 +2,7 @@
 
 use super::{About, Commands, Finding, Level, Rule, step};
 use crate::stats::{NodeStats, PipelineStats, PipelineWait, WaitKind};
-use crate::text::{duration, list, name, printable};
+use crate::text::{duration, name, plain_list, printable};
 
 /// Causes that a finding names.
 const CAUSES_MAX: usize = 3;
@@ -63,7 +63,7 @@ pub(super) fn unattended(
         cause: format!(
             "A task runs on the leader of its partition, and the pipeline is missing on {} {}.",
             if ids.len() == 1 { "node" } else { "nodes" },
-            list(&ids)
+            plain_list(&ids)
         ),
         steps: vec![step(
             "Start the pipeline on all nodes, or move these partitions to nodes that run it. To see which:",

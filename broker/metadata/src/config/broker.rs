@@ -25,6 +25,7 @@ const POLICIES: &[&str] = &["compact", "delete"];
 const TIMESTAMPS: &[&str] = &["CreateTime", "LogAppendTime"];
 const DURABILITIES: &[&str] = &["fsync", "page-cache"];
 const PROTOCOLS: &[&str] = &["classic", "consumer", "share", "streams"];
+const LEVELS: &[&str] = &["critical", "warning", "info"];
 const MIGRATIONS: &[&str] = &["disabled", "downgrade", "upgrade", "bidirectional"];
 
 const AUTHORIZERS: &[&str] = &["", "org.apache.kafka.metadata.authorizer.StandardAuthorizer"];
@@ -149,9 +150,20 @@ config_table! {
         key("errors.deadletterqueue.topic.name.prefix", "dlq.").cluster_wide();
     /// The most bytes that a Fetch response holds, whatever the client asks for.
     fetch_max_bytes: i32 = key("fetch.max.bytes", "57671680").at_least(1024);
+    /// The time between two checks of the cluster for findings. Not a key of Kafka's.
+    findings_check_interval_ms: i32 =
+        key("findings.check.interval.ms", "5000").between(100, 60_000).cluster_wide();
+    /// The findings that are muted, as `vltava alert mute` sets them. Not a key of Kafka's.
+    findings_mutes: Vec<String> = key("findings.mutes", "").bound(Bound::Mutes).cluster_wide();
+    /// How long a node that was stopped in order may stay down before that is an alert. Not a key of Kafka's.
+    findings_restart_grace_ms: i32 =
+        key("findings.restart.grace.ms", "300000").at_least(0).cluster_wide();
     /// A file with the URL of a webhook that gets findings, for Slack, PagerDuty or Alertmanager. A second
     /// line has PagerDuty's routing key. Not a key of Kafka's.
     findings_webhook_file: Option<String> = unset("findings.webhook.file");
+    /// The lowest level of the findings that are sent to the webhook. Not a key of Kafka's.
+    findings_webhook_level: String =
+        key("findings.webhook.level", "warning").bound(Bound::OneOf(LEVELS)).cluster_wide();
     /// The shortest time between two assignments of a consumer group.
     group_consumer_assignment_interval_ms: i32 =
         key("group.consumer.assignment.interval.ms", "1000").at_least(0).cluster_wide();

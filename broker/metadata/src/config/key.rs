@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use vltava_protocol::ids::TopicName;
 use vltava_protocol::no_effect;
 
+use super::mute::{MUTES_MAX, Mute};
 use super::offset_reset::OffsetReset;
 use super::value::{ConfigType, ConfigValue, ConnectionsPerIp, words};
 
@@ -96,6 +97,8 @@ pub enum Bound {
     OffsetReset,
     /// The name of a topic, or nothing.
     TopicName,
+    /// A list of [`Mute`]s.
+    Mutes,
 }
 
 /// When a changed value of a broker's key takes effect
@@ -356,13 +359,18 @@ impl ConfigKey {
                 let is_right = normal.is_empty() || TopicName::validate(normal).is_ok();
                 (!is_right).then(|| whole("value must be the name of a topic".to_owned()))
             }
+            Bound::Mutes if words(normal).count() > MUTES_MAX => {
+                Some(whole(format!("at most {MUTES_MAX} mutes are allowed")))
+            }
+            Bound::Mutes => words(normal)
+                .find_map(|word| Some((word.to_owned(), word.parse::<Mute>().err()?.to_string()))),
         }
     }
 
     /// Describes the allowed values, for help and documentation.
     pub fn allowed(&self) -> String {
         match self.bound {
-            Bound::Any | Bound::ThrottledReplicas | Bound::ConnectionsPerIp => {
+            Bound::Any | Bound::ThrottledReplicas | Bound::ConnectionsPerIp | Bound::Mutes => {
                 self.kind.name().to_lowercase()
             }
             Bound::OffsetReset => "earliest|latest|by_duration:<duration>".to_owned(),

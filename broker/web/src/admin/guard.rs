@@ -98,7 +98,7 @@ pub(super) fn missing_right(operation: Operation, resource: Resource<'_>) -> Str
     };
     format!(
         "not authorized: this needs the right `{}`",
-        command::right(operation, kind, &text::name(name))
+        command::right(operation, kind, &text::excerpt(name))
     )
 }
 

@@ -159,7 +159,7 @@ async fn delete(
     }
     let obstacle = match (pipelines.is_empty(), is_complete) {
         (false, _) => {
-            Some(format!("is used by {}, which would wait for it", text::list(&pipelines)))
+            Some(format!("is used by {}, which would wait for it", text::plain_list(&pipelines)))
         }
         (true, false) => Some("may be used by a pipeline on a node that did not answer".to_owned()),
         (true, true) => None,
@@ -181,7 +181,7 @@ fn unprotected() -> Response {
 }
 
 fn no_worker(access: &Access, name: &str) -> Response {
-    let reason = access.metadata().check_worker(&text::name(name)).err();
+    let reason = access.metadata().check_worker(&text::excerpt(name)).err();
     failed(StatusCode::NOT_FOUND, reason.as_deref().unwrap_or("the worker does not exist"))
 }
 

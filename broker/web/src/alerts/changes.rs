@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use vltava_findings::rules::About;
 use vltava_findings::stats::NodeStats;
-use vltava_findings::text::{list, name, plural};
+use vltava_findings::text::{name, plain_list, plural};
 use vltava_metadata::MetadataImage;
 use vltava_metadata::config::layers::Overrides;
 use vltava_metadata::config::resource::{DEAD_LETTER_OWNER, ResourceKind};
@@ -122,7 +122,7 @@ fn settings(before: &Overrides, after: &Overrides) -> Option<String> {
     let unset = before.keys().filter(|key| !after.contains_key(*key) && *key != DEAD_LETTER_OWNER);
     let changed: Vec<String> =
         set.chain(unset.map(|key| format!("{key} is the default again"))).collect();
-    (!changed.is_empty()).then(|| list(&changed))
+    (!changed.is_empty()).then(|| plain_list(&changed))
 }
 
 #[cfg(test)]
@@ -147,11 +147,11 @@ mod tests {
         let partitions = vec![vec![(1, 1)]; 2];
         let topic = MetadataRecord::Topic { name, id, partitions, config: BTreeMap::new() };
         image.apply(Offset(1), topic).unwrap();
-        assert_eq!(titles(&image), ["orders was created with 2 partitions"]);
+        assert_eq!(titles(&image), ["`orders` was created with 2 partitions"]);
         let (kind, name) = (ResourceKind::Group, "billing".to_owned());
         let config = [("share.order".to_owned(), "key".to_owned())].into();
         image.apply(Offset(2), MetadataRecord::ResourceConfig { kind, name, config }).unwrap();
-        assert_eq!(titles(&image), ["billing: share.order=key"]);
+        assert_eq!(titles(&image), ["`billing`: share.order=key"]);
         let old = [("retention.ms".to_owned(), "5".to_owned())].into();
         let new = [("retention.ms".to_owned(), "1".to_owned())].into();
         assert_eq!(settings(&old, &new).unwrap(), "retention.ms=1 (was 5)");

@@ -7,7 +7,7 @@ use axum::Json;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use vltava_findings::action::Action;
-use vltava_findings::text::{duration, name, plural};
+use vltava_findings::text::{duration, excerpt, plural};
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
 use vltava_metadata::security::{Operation, Resource};
@@ -85,7 +85,7 @@ async fn preview(cx: &RequestContext, action: &Action) -> Result<Vec<String>, Ap
             } else {
                 "continues where it stopped, on all nodes"
             };
-            Ok(vec![format!("{} {effect}.", name(pipeline))])
+            Ok(vec![format!("{} {effect}.", excerpt(pipeline))])
         }
         Action::DrainNode { node } => preview_drain(cx.access(), NodeId(*node)),
         Action::UndrainNode { node } => Ok(vec![format!("Node {node} gets partitions again.")]),
@@ -102,7 +102,7 @@ fn preview_retention(
     let current_ms = config.map_err(|_| ApiError::missing("topic", topic))?.retention_ms;
     let current =
         if current_ms < 0 { "forever".to_owned() } else { format!("for {}", duration(current_ms)) };
-    let shown = name(topic);
+    let shown = excerpt(topic);
     if current_ms < 0 || retention_ms < current_ms {
         let error =
             format!("{shown} keeps records {current} already. A shorter time would delete some.");

@@ -2,7 +2,7 @@
 //! `cleanup.policy` would remove.
 
 use vltava_findings::overview::GroupRow;
-use vltava_findings::text::{bytes, count, duration, name, plural};
+use vltava_findings::text::{bytes, count, duration, excerpt, plural};
 use vltava_metadata::config::TopicConfig;
 
 use crate::collect::cleanup::CleanupState;
@@ -63,7 +63,7 @@ fn retention(
     };
     let unread = next.unread.iter().max_by_key(|(_, records)| **records);
     let unread = unread.map(|(group, records)| {
-        format!(" The group {} has not read {} of them.", name(group), count(*records))
+        format!(" The group {} has not read {} of them.", excerpt(group), count(*records))
     });
     // Compacted segments lack some offsets, and expire with the newest record that was merged into them.
     let (at_most, unless) = if config.cleanup_policy.compact {
@@ -190,14 +190,14 @@ pub(super) fn explain_deletion(partitions: &[PartitionRow], groups: &[GroupRow])
     let unread = groups.iter().max_by_key(|it| it.stats.lag_records);
     let unread = unread.filter(|it| it.stats.lag_records > 0).map(|it| {
         let records = plural(it.stats.lag_records, "record");
-        format!(" {} would miss {records}.", name(&it.stats.name))
+        format!(" {} would miss {records}.", excerpt(&it.stats.name))
     });
     let readers = match &readers[..] {
         [] => "No group with members reads it.".to_owned(),
-        [one] => format!("{} reads it.", name(&one.stats.name)),
+        [one] => format!("{} reads it.", excerpt(&one.stats.name)),
         [first, others @ ..] => {
             let others = plural(others.len() as i64, "other group");
-            format!("{} and {others} read it.", name(&first.stats.name))
+            format!("{} and {others} read it.", excerpt(&first.stats.name))
         }
     };
     format!(

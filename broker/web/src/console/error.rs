@@ -32,7 +32,7 @@ pub(super) enum ApiError {
 impl ApiError {
     /// There is no topic, group or pipeline of this name, or the user may not see it.
     pub(super) fn missing(kind: &str, name: &str) -> Self {
-        Self::NotFound(format!("The {kind} {} does not exist.", text::name(name)))
+        Self::NotFound(format!("The {kind} {} does not exist.", text::excerpt(name)))
     }
 
     /// The report on a group failed with this code.
@@ -42,7 +42,7 @@ impl ApiError {
         }
         Self::Unavailable(format!(
             "The coordinator of the group {} is unavailable.",
-            text::name(name)
+            text::excerpt(name)
         ))
     }
 }

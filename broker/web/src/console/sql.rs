@@ -55,7 +55,7 @@ async fn run(
     body: Bytes,
 ) -> Result<Response, ApiError> {
     let request: Request = serde_json::from_slice(&body).map_err(|error| {
-        let error = text::name(&error.to_string());
+        let error = text::excerpt(&error.to_string());
         ApiError::BadRequest(format!(r#"The body must be like {{"sql": "SHOW TOPICS"}}: {error}"#))
     })?;
     let (sender, lines) = mpsc::channel(1);

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv6Addr;
 
 use vltava_client::acls::Acl;
-use vltava_findings::text::{list, plural};
+use vltava_findings::text::{plain_list, plural};
 use vltava_metadata::security::Operation;
 use vltava_metadata::security::acl::{
     AclBinding, AclError, ResourceType, SECRET_PREFIX, SUBJECT_PREFIX,
@@ -83,7 +83,7 @@ pub(super) async fn copy(
     let foreign = foreign.into_iter().filter(|rule| !source.contains_key(rule));
     let foreign: Vec<_> = foreign.map(shown).collect();
     if !foreign.is_empty() {
-        let (count, rules) = (plural(foreign.len(), "ACL"), list(&foreign));
+        let (count, rules) = (plural(foreign.len(), "ACL"), plain_list(&foreign));
         pass.status.warnings.push(format!("{to} keeps {count} that {from} does not have: {rules}"));
     }
     let users = wanted.iter().filter(|rule| is_allow(rule));
@@ -112,7 +112,8 @@ fn select<'a>(
         (unselected, "for topics that are not selected"),
         (ineffective, "for operations that the resource does not have"),
     ] {
-        let warning = format!("left out {} {why}: {}", plural(rules.len(), "ACL"), list(&rules));
+        let warning =
+            format!("left out {} {why}: {}", plural(rules.len(), "ACL"), plain_list(&rules));
         pass.status.warnings.extend((!rules.is_empty()).then_some(warning));
     }
     (wanted, refused)

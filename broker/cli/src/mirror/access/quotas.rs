@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use vltava_client::quotas::QuotaEntity as Entity;
-use vltava_findings::text::{list, plural};
+use vltava_findings::text::{plain_list, plural};
 
 use super::ledger::{Hash, Ledger, report_doubts};
 use super::{Failure, Pass, failure, first_lines, is_general};
@@ -41,7 +41,7 @@ pub(super) async fn copy(pass: &mut Pass<'_>, ledger: &mut Ledger) -> Result<usi
         foreign.iter().partition(|it| ledger.is_doubtful(hash(*it)));
     report_doubts(pass, &doubtful.into_iter().map(shown).collect::<Vec<_>>());
     if !foreign.is_empty() {
-        let quotas = list(&foreign.iter().copied().map(shown).collect::<Vec<_>>());
+        let quotas = plain_list(&foreign.iter().copied().map(shown).collect::<Vec<_>>());
         let count = plural(foreign.len(), "quota");
         pass.status
             .warnings

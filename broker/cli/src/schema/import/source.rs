@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use vltava_client::http::{self, HttpResponse, percent_encoded};
 use vltava_client::security::ClientSecurity;
 use vltava_client::waiting::Wait;
-use vltava_findings::text::name;
+use vltava_findings::text::excerpt;
 use vltava_node::access::schemas::{Config, Definition, Mode};
 
 use super::super::registry::ALL_CONTEXTS;
@@ -144,7 +144,7 @@ impl Source {
             (200, _) => match serde_json::from_slice(body) {
                 Ok(value) => return Ok(value),
                 Err(error) => {
-                    format!("not the answer of a schema registry: {}", name(&error.to_string()))
+                    format!("not the answer of a schema registry: {}", excerpt(&error.to_string()))
                 }
             },
             (401, _) => {

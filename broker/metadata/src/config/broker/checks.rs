@@ -8,6 +8,7 @@ use super::flags::add_flags;
 use super::{BrokerConfig, Flags, broker_key};
 use crate::config::key::{ConfigError, ConfigKey};
 use crate::config::maxima::Maxima;
+use crate::config::mute::Mute;
 use crate::config::settings::Settings;
 
 /// Pairs of keys. The first value must not be greater than the second one (`KafkaConfig.validateValues`).
@@ -38,6 +39,11 @@ impl BrokerConfig {
     /// The nodes that must hold no partitions.
     pub fn drained_nodes(&self) -> BTreeSet<NodeId> {
         self.cluster_drain_nodes.iter().filter_map(|id| id.parse().ok()).map(NodeId).collect()
+    }
+
+    /// The entries of `findings.mutes`, including those that have ended.
+    pub fn mutes(&self) -> Vec<Mute> {
+        self.findings_mutes.iter().filter_map(|entry| entry.parse().ok()).collect()
     }
 
     /// Checks the values against each other.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use vltava_client::StartOffset;
-use vltava_findings::text::list;
+use vltava_findings::text::plain_list;
 use vltava_metadata::security::Operation;
 use vltava_node::access::Topic;
 use vltava_node::access::find_offset::FoundOffset;
@@ -98,7 +98,7 @@ impl Cursor {
             format!(
                 "an open transaction holds back the newest records of {}, also those of other producers, so \
                  the answer lacks them; see `vltava txn list`",
-                list(&self.held)
+                plain_list(&self.held)
             )
         })
     }

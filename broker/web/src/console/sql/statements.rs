@@ -62,7 +62,7 @@ impl Runner<'_> {
             | Statement::ResumePipeline(name)
                 if self.request.dry_run =>
             {
-                self.say(format!("{} is not changed in a dry run", text::name(&name.text)))
+                self.say(format!("{} is not changed in a dry run", text::excerpt(&name.text)))
             }
             _ if !is_protected(self.session.access()) => {
                 Err(Stop::failed("changes need a login, or an admin listener on 127.0.0.1", ""))
@@ -394,6 +394,6 @@ fn row(fields: &impl Serialize) -> Row {
 }
 
 fn missing(kind: &str, name: &Name, list: &str) -> Stop {
-    let message = format!("there is no {kind} {}", text::name(&name.text));
+    let message = format!("there is no {kind} {}", text::excerpt(&name.text));
     SqlError::new(name.span, message, format!("{list} lists them")).into()
 }
