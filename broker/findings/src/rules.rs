@@ -18,7 +18,7 @@ use crate::overview::all_pipelines;
 use crate::stats::{
     GroupKind, NodeStats, PipelineState, PipelineStats, TransactionStats, UnevenTopic, all_clients,
 };
-use crate::text::{duration, list, name, plural, printable};
+use crate::text::{duration, list, name, plural, printable, sentence};
 
 mod audit;
 mod certificates;
@@ -307,13 +307,6 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
     let cause = sentence(&problem.line);
     let level = if problem.kind.is_warning() { Level::Warning } else { Level::Critical };
     Some(Finding { level, rule, title, cause, steps: vec![step], about })
-}
-
-/// Turns a log line into a sentence.
-fn sentence(line: &str) -> String {
-    let mut chars = line.chars();
-    let first = chars.next().map(|first| first.to_uppercase().to_string()).unwrap_or_default();
-    format!("{first}{}.", chars.as_str().trim_end_matches('.'))
 }
 
 fn out_of_order(pipeline: &PipelineStats, commands: &Commands) -> Option<Finding> {

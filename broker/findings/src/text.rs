@@ -74,6 +74,13 @@ pub fn bytes(bytes: u64) -> String {
     if value < 9.95 { format!("{value:.1} {unit}") } else { format!("{value:.0} {unit}") }
 }
 
+/// Turns a log line or an error message into a sentence.
+pub fn sentence(line: &str) -> String {
+    let mut chars = line.chars();
+    let first = chars.next().map(|first| first.to_uppercase().to_string()).unwrap_or_default();
+    format!("{first}{}.", chars.as_str().trim_end_matches('.'))
+}
+
 /// An untrusted text for a terminal or a page. Replaces control characters, including newlines, and
 /// characters that have no width or change the direction of text.
 pub fn printable(text: &str) -> String {

@@ -26,15 +26,24 @@ use crate::http::login::HttpLogin;
 mod actions;
 mod api;
 mod assets;
+mod change;
 mod cleanup;
 mod context;
 mod error;
+mod find;
+mod flow;
+mod groups;
 mod history;
+mod list;
+mod nodes;
+mod overview;
+mod pipelines;
 mod quota;
 mod record;
 mod schemas;
 mod search;
 mod sql;
+mod topics;
 
 /// The routes of the console, for the admin listener.
 pub(crate) fn routes(collector: Collector, login: HttpLogin) -> Router {

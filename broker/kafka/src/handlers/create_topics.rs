@@ -11,6 +11,7 @@
 
 use std::collections::HashSet;
 
+use vltava_metadata::config::describe::topic_entries;
 use vltava_metadata::config::layers::Layers;
 use vltava_metadata::decide::{ControlError, CreatedTopic, NewTopic, total_partitions};
 use vltava_metadata::security::{Operation, Resource, TopicKey};
@@ -24,7 +25,6 @@ use vltava_protocol::messages::create_topics_response::{
 use vltava_protocol::messages::{CreateTopicsRequest, CreateTopicsResponse, StrBytes};
 
 use super::control::{message, within};
-use super::describe_configs::topic_entries;
 use super::mutations::{Mutations, existing_partitions, may_create};
 use crate::connection::CloseCause;
 use crate::context::RequestContext;

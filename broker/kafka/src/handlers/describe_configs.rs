@@ -2,7 +2,7 @@
 //!
 //! Each key is returned with its effective value and the source of that value. On request, the response
 //! includes all sources that set the key, and its documentation (`ConfigHelper.describeConfigs`). The sources
-//! are resolved by [`Layers`], which the broker itself uses as well.
+//! are resolved by `Layers`, which the broker itself uses as well.
 //!
 //! An empty broker name stands for the dynamic configuration of all brokers. Unknown broker keys that were
 //! set at run time are returned without their values, since these may be secrets, as in Kafka. Loggers are
@@ -16,12 +16,13 @@
 use std::collections::{BTreeMap, HashSet};
 
 use vltava_metadata::MetadataImage;
-use vltava_metadata::config::broker::{BROKER_KEYS, BrokerConfig, broker_key};
-use vltava_metadata::config::key::{ConfigKey, Unit, Update};
-use vltava_metadata::config::layers::{ConfigSource, Given, Layers, Overrides};
+use vltava_metadata::config::broker::{BrokerConfig, broker_key};
+use vltava_metadata::config::describe::{
+    Entry, broker_entries, cluster_entries, resource_entries, topic_entries,
+};
+use vltava_metadata::config::layers::{ConfigSource, Given, Overrides};
 use vltava_metadata::config::no_effect::UNKNOWN;
 use vltava_metadata::config::resource::ResourceKind;
-use vltava_metadata::config::topic::TOPIC_KEYS;
 use vltava_metadata::decide::InvalidName;
 use vltava_metadata::security::{Operation, Resource, TopicKey};
 use vltava_node::telemetry::logging::loggers;
@@ -107,21 +108,6 @@ enum Described {
     Logger { name: &'static str, level: &'static str },
 }
 
-/// A known key with its value.
-#[derive(Clone, PartialEq, Debug)]
-pub(super) struct Entry {
-    /// The definition of the key.
-    pub(super) key: &'static ConfigKey,
-    /// The effective value.
-    pub(super) value: Option<String>,
-    /// The source of the value.
-    pub(super) source: ConfigSource,
-    /// All sources that set the key.
-    pub(super) given: Vec<Given>,
-    /// Whether a change needs a restart.
-    pub(super) read_only: bool,
-}
-
 impl Described {
     fn name(&self) -> &str {
         match self {
@@ -130,58 +116,6 @@ impl Described {
             Self::Logger { name, .. } => name,
         }
     }
-}
-
-/// All keys of a topic with these overrides. Those without a default are listed only if they are set.
-pub(super) fn topic_entries<'a>(
-    topic: &'a Overrides,
-    layers: &'a Layers<'a>,
-) -> impl Iterator<Item = Entry> + 'a {
-    let keys =
-        TOPIC_KEYS.iter().filter(|key| key.default.is_some() || topic.contains_key(key.name));
-    keys.map(|key| entry(key, layers.of_topic(key, topic)))
-}
-
-/// A dynamic key. `given` are the sources that set it, in order of precedence.
-fn entry(key: &'static ConfigKey, mut given: Vec<Given>) -> Entry {
-    let first = given.first();
-    let value = match first {
-        Some(first) => Some(first.unit.convert(&first.value)),
-        None => key.default.map(str::to_owned),
-    };
-    let source = first.map_or(ConfigSource::Default, |first| first.source);
-    // The default of a key in another unit is not a source of this value; the two only agree.
-    let nearest = key.synonyms.first().map_or(key.name, |synonym| synonym.name);
-    given.retain(|given| {
-        given.source != ConfigSource::Default || given.name == nearest || given.name == key.name
-    });
-    Entry { key, value, source, given, read_only: false }
-}
-
-/// All keys of a broker. Only a key's own value is returned: if only a synonym is set, the key has no value
-/// (`log.retention.ms` if `log.retention.hours` is set).
-fn broker_entries(layers: &Layers<'_>) -> Vec<Entry> {
-    let entry = |key: &'static ConfigKey| {
-        let mut given = layers.of_broker(key);
-        let own = given.iter().find(|given| given.name == key.name);
-        let value = own.map(|own| own.value.clone());
-        let source = given.first().map_or(ConfigSource::Default, |first| first.source);
-        given.retain(|given| given.source != ConfigSource::Default || given.name == key.name);
-        Entry { key, value, source, given, read_only: key.update == Update::ReadOnly }
-    };
-    BROKER_KEYS.iter().filter(|key| !key.internal).map(entry).collect()
-}
-
-/// Only the dynamic configuration of all brokers.
-fn cluster_entries(layers: &Layers<'_>) -> Vec<Entry> {
-    let mut entries = broker_entries(layers);
-    for entry in &mut entries {
-        entry.given.retain(|given| given.source == ConfigSource::Cluster);
-        entry.value = entry.given.first().map(|given| given.value.clone());
-        entry.source = ConfigSource::Cluster;
-    }
-    entries.retain(|entry| entry.value.is_some());
-    entries
 }
 
 /// The unknown keys that were set at run time.
@@ -200,6 +134,10 @@ fn entries(
     let layers = image.layers(node, &config.settings);
     let name = &*resource.resource_name;
     let refuse = |text: &str| Err((ErrorCode::InvalidRequest, text.to_owned()));
+    let of_resource = |kind| {
+        let own = image.resource_configs.get(&(kind, name.to_owned()));
+        resource_entries(kind, own, &layers).into_iter().map(Described::Key).collect()
+    };
     let mut entries: Vec<Described> = match resource.resource_type {
         TOPIC => {
             TopicName::validate(name).map_err(|error| {
@@ -233,8 +171,8 @@ fn entries(
             return refuse("Client metrics subscription name must not be empty");
         }
         GROUP if name.is_empty() => return refuse("Group name must not be empty"),
-        CLIENT_METRICS => resource_entries(image, ResourceKind::ClientMetrics, name, &layers),
-        GROUP => resource_entries(image, ResourceKind::Group, name, &layers),
+        CLIENT_METRICS => of_resource(ResourceKind::ClientMetrics),
+        GROUP => of_resource(ResourceKind::Group),
         _ => return refuse(UNKNOWN_KIND),
     };
     // Both null and an empty list mean all keys (`ConfigHelper.describeConfigs`).
@@ -256,34 +194,6 @@ fn own_id(name: &str, node: NodeId, unexpected: &str) -> Result<(), (ErrorCode, 
         Err(_) => format!("Broker id must be an integer, but it is: {name}"),
     };
     Err((ErrorCode::InvalidRequest, text))
-}
-
-fn resource_entries(
-    image: &MetadataImage,
-    kind: ResourceKind,
-    name: &str,
-    layers: &Layers<'_>,
-) -> Vec<Described> {
-    let nothing = Overrides::new();
-    let own = image.resource_configs.get(&(kind, name.to_owned())).unwrap_or(&nothing);
-    let source = match kind {
-        ResourceKind::Group => ConfigSource::Group,
-        ResourceKind::ClientMetrics => ConfigSource::ClientMetrics,
-    };
-    let described = |key: &'static ConfigKey| {
-        let mut given = layers.of_resource(key, own, source);
-        // As in Kafka, a group's key that inherits nothing has its own default as a synonym.
-        if kind == ResourceKind::Group && key.synonyms.is_empty() {
-            given.extend(key.default.map(|value| Given {
-                name: key.name,
-                value: value.to_owned(),
-                source: ConfigSource::Default,
-                unit: Unit::Same,
-            }));
-        }
-        Described::Key(entry(key, given))
-    };
-    kind.keys().iter().filter(|key| !key.internal).map(described).collect()
 }
 
 fn on_the_wire(

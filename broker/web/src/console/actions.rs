@@ -1,62 +1,83 @@
-//! The changes that a user can apply from the page: what findings recommend, and little else.
-//!
-//! The page first shows what an action will change, and then sends it again, confirmed. An action needs the
-//! rights that the same change needs from a Kafka client, and is logged.
+//! The changes that findings recommend, and those of pipelines and nodes: see [`Action`].
 
-use axum::Json;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use axum::Router;
 use vltava_findings::action::Action;
-use vltava_findings::text::{duration, excerpt, plural};
-use vltava_metadata::decide::ControlError;
+use vltava_findings::text::{duration, name, plural};
 use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_node::access::Access;
 use vltava_protocol::ids::NodeId;
 
-use super::context::{RequestContext, resource_of};
+use super::change::{self, Change, Effect, Preview};
+use super::context::{ConsoleState, RequestContext, resource_of};
 use super::error::ApiError;
 use crate::collect::queries;
 
 /// The setting that lists the nodes that hold no partitions.
 const DRAINED: &str = "cluster.drain.nodes";
 
-/// The body of `POST /console/api/act`.
-#[derive(Debug, Deserialize)]
-pub(super) struct ActionRequest {
-    action: Action,
-    /// The preview that the user has confirmed; none to get the preview.
-    confirmed: Option<Vec<String>>,
+pub(super) fn routes() -> Router<ConsoleState> {
+    Router::new().route("/changes/action", change::route::<Action>())
 }
 
-/// Responds with what an action changes, one sentence each. Applies it if the user has confirmed these.
-pub(super) async fn act(
-    cx: RequestContext,
-    Json(ActionRequest { action, confirmed }): Json<ActionRequest>,
-) -> Result<Json<Value>, ApiError> {
-    // Only a check is logged and audited. The next line refuses.
-    let _ = cx.access().metadata().check(Operation::AlterConfigs, resource_of(&action));
-    cx.check_action(&action)?;
-    let changes = preview(&cx, &action).await?;
-    if let Some(confirmed) = &confirmed {
-        if *confirmed != changes {
-            let error =
-                "The cluster has changed since this preview. Nothing was applied: open it again.";
-            return Err(ApiError::Conflict(error.to_owned()));
+impl Change for Action {
+    async fn preview(&self, cx: &RequestContext) -> Result<Preview, ApiError> {
+        cx.require(Operation::AlterConfigs, resource_of(self))?;
+        match self {
+            Self::ExtendRetention { topic, retention_ms } => {
+                preview_retention(cx, topic, *retention_ms)
+            }
+            Self::PausePipeline { pipeline } => {
+                let after = "paused on all nodes, after a commit";
+                preview_pipeline(cx, pipeline, "pipeline pause", after).await
+            }
+            Self::ResumePipeline { pipeline } => {
+                let after = "running on all nodes, from where it stopped";
+                preview_pipeline(cx, pipeline, "pipeline resume", after).await
+            }
+            Self::DrainNode { node } => preview_drain(cx, NodeId(*node)),
+            Self::UndrainNode { node } => Ok(Preview {
+                effects: vec![Effect::changed(
+                    format!("Node {node}"),
+                    "drained",
+                    "holds partitions",
+                )],
+                command: cx.commands().plain(&format!("cluster undrain {node}")),
+                ..Preview::default()
+            }),
         }
-        let by = &cx.access().caller().principal;
-        if let Err(error) = apply(cx.access(), &action).await {
-            tracing::warn!(%by, ?action, %error, "cannot apply a change from the console");
-            return Err(ApiError::Conflict(format!("The change failed: {error}.")));
-        }
-        tracing::info!(%by, changes = changes.join(" "), "applied a change from the console");
     }
-    Ok(Json(json!({ "changes": changes, "done": confirmed.is_some() })))
+
+    async fn apply(&self, cx: &RequestContext) -> Result<(), ApiError> {
+        let access = cx.access();
+        let (target, key, operation) = match self {
+            Self::PausePipeline { pipeline } => return Ok(access.pause_pipeline(pipeline).await?),
+            Self::ResumePipeline { pipeline } => {
+                return Ok(access.resume_pipeline(pipeline).await?);
+            }
+            Self::ExtendRetention { topic, retention_ms } => {
+                let operation = ConfigOperation::Set(retention_ms.to_string());
+                (ConfigTarget::Topic(topic.clone()), "retention.ms", operation)
+            }
+            Self::DrainNode { node } => {
+                (ConfigTarget::Broker(None), DRAINED, ConfigOperation::Append(node.to_string()))
+            }
+            Self::UndrainNode { node } => {
+                (ConfigTarget::Broker(None), DRAINED, ConfigOperation::Subtract(node.to_string()))
+            }
+        };
+        let change =
+            ConfigChange { target, replaces: false, operations: vec![(key.to_owned(), operation)] };
+        let results = access.clone().alter_configs(vec![change], false).await;
+        Ok(results.into_iter().collect::<Result<(), _>>()?)
+    }
 }
 
 /// The action that drains a node, or ends that if it is drained; none if the user may not apply it.
 pub(super) fn drain_action(cx: &RequestContext, node: i32) -> Option<Action> {
-    cx.check_action(&Action::DrainNode { node }).ok()?;
+    if !cx.may_apply(&Action::DrainNode { node }) {
+        return None;
+    }
     let is_drained = drained_nodes(cx.access()).contains(&NodeId(node));
     Some(if is_drained { Action::UndrainNode { node } } else { Action::DrainNode { node } })
 }
@@ -69,27 +90,21 @@ fn drained_nodes(access: &Access) -> Vec<NodeId> {
     access.live_config().drained_nodes().into_iter().collect()
 }
 
-/// What an action will change.
-async fn preview(cx: &RequestContext, action: &Action) -> Result<Vec<String>, ApiError> {
-    match action {
-        Action::ExtendRetention { topic, retention_ms } => {
-            preview_retention(cx, topic, *retention_ms)
-        }
-        Action::PausePipeline { pipeline } | Action::ResumePipeline { pipeline } => {
-            let parts = cx.collector.query_all(queries::Stats).await.parts;
-            if parts.iter().flat_map(|part| &part.pipelines).all(|it| it.name != *pipeline) {
-                return Err(ApiError::missing("pipeline", pipeline));
-            }
-            let effect = if matches!(action, Action::PausePipeline { .. }) {
-                "commits what it has processed, and pauses on all nodes"
-            } else {
-                "continues where it stopped, on all nodes"
-            };
-            Ok(vec![format!("{} {effect}.", excerpt(pipeline))])
-        }
-        Action::DrainNode { node } => preview_drain(cx.access(), NodeId(*node)),
-        Action::UndrainNode { node } => Ok(vec![format!("Node {node} gets partitions again.")]),
+async fn preview_pipeline(
+    cx: &RequestContext,
+    pipeline: &str,
+    command: &str,
+    after: &str,
+) -> Result<Preview, ApiError> {
+    let parts = cx.collector.query_all(queries::Stats).await.parts;
+    if parts.iter().flat_map(|part| &part.pipelines).all(|it| it.name != pipeline) {
+        return Err(ApiError::missing("pipeline", pipeline));
     }
+    Ok(Preview {
+        effects: vec![Effect::added(format!("Pipeline {}", name(pipeline)), after)],
+        command: cx.commands().about(command, pipeline),
+        ..Preview::default()
+    })
 }
 
 /// Refuses a shorter time: somebody may have raised it since the finding was shown.
@@ -97,7 +112,7 @@ fn preview_retention(
     cx: &RequestContext,
     topic: &str,
     retention_ms: i64,
-) -> Result<Vec<String>, ApiError> {
+) -> Result<Preview, ApiError> {
     let config = cx.access().topic(Operation::AlterConfigs, topic).and_then(|topic| topic.config());
     let current_ms = config.map_err(|_| ApiError::missing("topic", topic))?.retention_ms;
     let current =
@@ -108,14 +123,18 @@ fn preview_retention(
             format!("{shown} keeps records {current} already. A shorter time would delete some.");
         return Err(ApiError::Conflict(error));
     }
-    Ok(vec![format!(
-        "{shown} keeps records for {}. Now, it keeps them {current}.",
-        duration(retention_ms)
-    )])
+    let subject = format!("Retention of topic {shown}");
+    let command = format!("topic alter --config retention.ms={retention_ms}");
+    Ok(Preview {
+        effects: vec![Effect::changed(subject, duration(current_ms), duration(retention_ms))],
+        command: cx.commands().about(&command, topic),
+        ..Preview::default()
+    })
 }
 
 /// Makes the same checks as `vltava cluster drain`.
-fn preview_drain(access: &Access, node: NodeId) -> Result<Vec<String>, ApiError> {
+fn preview_drain(cx: &RequestContext, node: NodeId) -> Result<Preview, ApiError> {
+    let access = cx.access();
     let metadata = access.metadata();
     let image = metadata.image(Operation::AlterConfigs, Resource::Cluster).ok();
     let Some(image) = image.filter(|image| image.brokers.contains_key(&node)) else {
@@ -132,37 +151,17 @@ fn preview_drain(access: &Access, node: NodeId) -> Result<Vec<String>, ApiError>
     let here: Vec<_> =
         partitions.filter(|it| it.replicas.iter().any(|(_, host)| *host == node)).collect();
     let shrinking = here.iter().filter(|it| it.target.len() > others).count();
-    let mut changes = vec![format!(
-        "Node {node} moves {} to other nodes, and gets no new ones. It stays in the cluster.",
-        plural(here.len() as i64, "replica")
+    let mut effects = vec![Effect::changed(
+        format!("Node {node}"),
+        format!("holds {}", plural(here.len(), "replica")),
+        "drained: holds none, and stays in the cluster",
     )];
+    let mut warnings = Vec::new();
     if shrinking > 0 {
-        changes.push(format!(
-            "Only {} can hold partitions, so {} will have one replica fewer.",
-            plural(others as i64, "other node"),
-            plural(shrinking as i64, "partition")
-        ));
+        let subject = format!("Replicas of {}", plural(shrinking, "partition"));
+        effects.push(Effect::added(subject, "one fewer"));
+        warnings.push(format!("Only {} can hold partitions.", plural(others, "other node")));
     }
-    Ok(changes)
-}
-
-async fn apply(access: &Access, action: &Action) -> Result<(), ControlError> {
-    let (target, key, operation) = match action {
-        Action::PausePipeline { pipeline } => return access.pause_pipeline(pipeline).await,
-        Action::ResumePipeline { pipeline } => return access.resume_pipeline(pipeline).await,
-        Action::ExtendRetention { topic, retention_ms } => {
-            let operation = ConfigOperation::Set(retention_ms.to_string());
-            (ConfigTarget::Topic(topic.clone()), "retention.ms", operation)
-        }
-        Action::DrainNode { node } => {
-            (ConfigTarget::Broker(None), DRAINED, ConfigOperation::Append(node.to_string()))
-        }
-        Action::UndrainNode { node } => {
-            (ConfigTarget::Broker(None), DRAINED, ConfigOperation::Subtract(node.to_string()))
-        }
-    };
-    let change =
-        ConfigChange { target, replaces: false, operations: vec![(key.to_owned(), operation)] };
-    let results = access.clone().alter_configs(vec![change], false).await;
-    results.into_iter().collect()
+    let command = cx.commands().plain(&format!("cluster drain {node}"));
+    Ok(Preview { effects, warnings, command, confirm_name: None })
 }

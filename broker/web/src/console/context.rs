@@ -99,21 +99,37 @@ impl RequestContext {
             && self.access().metadata().may(Operation::Read, Resource::Topic(topic.into()))
     }
 
-    /// Fails if the user may not apply an action.
-    pub(super) fn check_action(&self, action: &Action) -> Result<(), ApiError> {
-        if !is_protected(self.access()) {
-            return Err(ApiError::Forbidden("Changes need a login, or a listener on 127.0.0.1."));
+    /// Fails if this listener must not change anything.
+    pub(super) fn check_changes(&self) -> Result<(), ApiError> {
+        if is_protected(self.access()) {
+            return Ok(());
         }
-        if !self.access().metadata().may(Operation::AlterConfigs, resource_of(action)) {
-            return Err(ApiError::Forbidden("You are not authorized to make this change."));
-        }
-        Ok(())
+        Err(ApiError::Forbidden("Changes need a login, or a listener on 127.0.0.1."))
+    }
+
+    /// Whether to offer a change that needs this right. A refusal is neither logged nor audited.
+    pub(super) fn may_change(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        self.check_changes().is_ok() && self.access().metadata().may(operation, resource)
+    }
+
+    /// Fails if the user lacks the right that a change needs. A refusal is logged and audited.
+    pub(super) fn require(
+        &self,
+        operation: Operation,
+        resource: Resource<'_>,
+    ) -> Result<(), ApiError> {
+        self.access().metadata().check(operation, resource).map_err(|_| ApiError::denied())
+    }
+
+    /// Whether the user may apply an action.
+    pub(super) fn may_apply(&self, action: &Action) -> bool {
+        self.may_change(Operation::AlterConfigs, resource_of(action))
     }
 
     /// Removes the actions that the user may not apply. The commands stay.
     pub(super) fn remove_forbidden_actions(&self, steps: &mut [Step]) {
         for step in steps {
-            step.action = step.action.take().filter(|action| self.check_action(action).is_ok());
+            step.action = step.action.take().filter(|action| self.may_apply(action));
         }
     }
 

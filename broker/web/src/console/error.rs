@@ -1,19 +1,26 @@
 //! The errors of `/console/api/…`.
 
 use axum::Json;
+use axum::extract::rejection::JsonRejection;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
 use vltava_findings::text;
+use vltava_metadata::decide::ControlError;
 use vltava_protocol::error_code::ErrorCode;
 
 use crate::http::quota::OverQuota;
+
+/// The longest message in a response.
+const MESSAGE_BYTES_MAX: usize = 2_000;
 
 /// Why a request failed, as a sentence for the user. The response is `{"error": "…"}`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum ApiError {
     /// 400: a parameter is invalid.
     BadRequest(String),
+    /// 400: a field of a form is invalid. The response also has `"field"`.
+    Field { field: String, error: String },
     /// 401: the user must log in. There is no `WWW-Authenticate`, because a browser would then send the
     /// password with the requests of other pages, too.
     Unauthorized(String),
@@ -30,6 +37,16 @@ pub(super) enum ApiError {
 }
 
 impl ApiError {
+    /// The field of a form with this name is invalid.
+    pub(super) fn field(field: impl Into<String>, error: impl Into<String>) -> Self {
+        Self::Field { field: field.into(), error: error.into() }
+    }
+
+    /// The user lacks the right to a change.
+    pub(super) fn denied() -> Self {
+        Self::Forbidden("You are not authorized to make this change.")
+    }
+
     /// There is no topic, group or pipeline of this name, or the user may not see it.
     pub(super) fn missing(kind: &str, name: &str) -> Self {
         Self::NotFound(format!("The {kind} {} does not exist.", text::excerpt(name)))
@@ -47,10 +64,34 @@ impl ApiError {
     }
 }
 
+/// For errors that belong to no field.
+impl From<ControlError> for ApiError {
+    fn from(error: ControlError) -> Self {
+        match error {
+            ControlError::Denied(_) => Self::denied(),
+            // The metadata log may still commit it.
+            ControlError::Log(_) | ControlError::TimedOut => Self::Unavailable(format!(
+                "The change is not confirmed, but may still be applied: {error}."
+            )),
+            _ => Self::Conflict(text::sentence(&error.to_string())),
+        }
+    }
+}
+
+impl From<JsonRejection> for ApiError {
+    fn from(rejection: JsonRejection) -> Self {
+        Self::BadRequest(text::sentence(&rejection.body_text()))
+    }
+}
+
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let (status, error) = match self {
             Self::BadRequest(error) => (StatusCode::BAD_REQUEST, error),
+            Self::Field { field, error } => {
+                let body = json!({ "error": message(&error), "field": message(&field) });
+                return (StatusCode::BAD_REQUEST, Json(body)).into_response();
+            }
             Self::Unauthorized(error) => (StatusCode::UNAUTHORIZED, error),
             Self::Forbidden(error) => (StatusCode::FORBIDDEN, error.to_owned()),
             Self::NotFound(error) => (StatusCode::NOT_FOUND, error),
@@ -62,6 +103,11 @@ impl IntoResponse for ApiError {
             }
             Self::Unavailable(error) => (StatusCode::SERVICE_UNAVAILABLE, error),
         };
-        (status, Json(json!({ "error": error }))).into_response()
+        (status, Json(json!({ "error": message(&error) }))).into_response()
     }
+}
+
+/// A message may quote a request, so it is shortened and made printable.
+fn message(error: &str) -> String {
+    text::printable(&error[..error.floor_char_boundary(MESSAGE_BYTES_MAX)])
 }

@@ -3,9 +3,16 @@
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
 
-use serde::Serialize;
+use axum::extract::Query;
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Json, Router};
+use serde::{Deserialize, Serialize};
 
-use crate::collect::history::{Event, HistoryPart, LateGroups, open_findings};
+use super::context::{ConsoleState, RequestContext};
+use super::error::ApiError;
+use crate::collect::history::{Event, HISTORY_MS, HistoryPart, LateGroups, open_findings};
+use crate::collect::queries;
 
 const HOUR_MS: i64 = 3_600_000;
 /// The lags of a day are shown, with some time after the one that is asked for.
@@ -18,6 +25,38 @@ const POINTS: usize = (DAY_MS / POINT_MS) as usize;
 const GROUPS_MAX: usize = 10;
 /// Events that are shown.
 const EVENTS_MAX: usize = 200;
+
+/// `history?at=`, in milliseconds since the Unix epoch; now if there is none.
+#[derive(Debug, Deserialize)]
+struct HistoryParams {
+    at: Option<String>,
+}
+
+pub(super) fn routes() -> Router<ConsoleState> {
+    Router::new().route("/history", get(history))
+}
+
+/// What was wrong at a time, and what happened before it.
+async fn history(
+    cx: RequestContext,
+    Query(HistoryParams { at }): Query<HistoryParams>,
+) -> Result<Response, ApiError> {
+    let now_ms = cx.access().clock().now().0;
+    let at_ms = match at.as_deref().filter(|at| !at.is_empty()).map(str::parse) {
+        None => now_ms,
+        // Not `clamp`, which panics if the clock is at the first days of 1970.
+        Some(Ok(at)) => now_ms.min(at).max(HISTORY_MS),
+        Some(Err(_)) => {
+            let error = "`at` must be a time in milliseconds since the Unix epoch.";
+            return Err(ApiError::BadRequest(error.to_owned()));
+        }
+    };
+    let late = day_around(at_ms, now_ms);
+    let query = queries::History { events: at_ms - HISTORY_MS..=at_ms, late: late.clone() };
+    let responses = cx.collector.query_all(query).await;
+    let missing = responses.missing();
+    Ok(Json(History::new(HistoryPart::merge(responses.parts), &late, missing)).into_response())
+}
 
 /// `GET /console/api/history?at=`.
 #[derive(Debug, Serialize)]

@@ -265,24 +265,26 @@ fn topic_page_lists_consumers_and_producers(broker: &Broker) -> Tested {
 fn action_is_previewed_before_it_runs(broker: &Broker) -> Tested {
     const WEEK_MS: i64 = 7 * 86_400_000;
     let topic = read_up_to(broker, &requests::unique("reader"), 2)?;
-    let act = |action: Value, confirmed: Value| -> Tested<(u16, Value)> {
-        let body = json!({ "action": action, "confirmed": confirmed }).to_string();
+    let act = |action: Value, token: Value| -> Tested<(u16, Value)> {
+        let body = json!({ "change": action, "token": token }).to_string();
         let headers = [("content-type", "application/json")];
-        let answer = http::request(broker.admin(), "POST /console/api/act", &headers, &body)?;
+        let answer =
+            http::request(broker.admin(), "POST /console/api/changes/action", &headers, &body)?;
         Ok((answer.status, answer.json()?))
     };
     let keep = |topic: &str, retention_ms: i64| json!({ "do": "extend-retention", "topic": topic, "retention_ms": retention_ms });
     let retention = || -> Tested<Value> {
         Ok(get_json(broker, &format!("topics/{topic}"))?["row"]["retention_ms"].clone())
     };
-    let expected =
-        json!([format!("{topic} keeps records for 14 days. Now, it keeps them for 7 days.")]);
-    let outdated = json!(["another preview"]);
-    assert_eq!(act(keep(&topic, 2 * WEEK_MS), outdated)?.0, 409);
-    for (confirmed, after) in [(Value::Null, WEEK_MS), (expected.clone(), 2 * WEEK_MS)] {
-        let (status, answer) = act(keep(&topic, 2 * WEEK_MS), confirmed)?;
-        assert_eq!((status, &answer["changes"]), (200, &expected), "{answer}");
+    assert_eq!(act(keep(&topic, 2 * WEEK_MS), json!("another preview"))?.0, 409);
+    let mut token = Value::Null;
+    for after in [WEEK_MS, 2 * WEEK_MS] {
+        let (status, answer) = act(keep(&topic, 2 * WEEK_MS), token)?;
+        let effect = &answer["effects"][0];
+        assert_eq!(status, 200, "{answer}");
+        assert_eq!((&effect["before"], &effect["after"]), (&json!("7 days"), &json!("14 days")));
         assert_eq!(retention()?, after);
+        token = answer["token"].clone();
     }
     for shorter in [WEEK_MS, 0, i64::MIN] {
         assert_eq!(
@@ -292,9 +294,9 @@ fn action_is_previewed_before_it_runs(broker: &Broker) -> Tested {
         );
     }
     assert_eq!(retention()?, 2 * WEEK_MS);
-    assert_eq!(act(keep("no-such", 1), json!([]))?.0, 404);
+    assert_eq!(act(keep("no-such", 1), Value::Null)?.0, 404);
     let drain = json!({ "do": "drain-node", "node": 1 });
-    assert_eq!(act(drain, json!([]))?.0, 404, "it is the only one");
+    assert_eq!(act(drain, Value::Null)?.0, 404, "it is the only one");
     Ok(())
 }
 

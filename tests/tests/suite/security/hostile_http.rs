@@ -72,7 +72,12 @@ const ROUTES: &[Route] = &[
     (Admin, "GET /console/api/search", "text=&key=&header=&topic=&limit=1&bytes=99", ""),
     (Admin, "GET /console/api/topics", "q=&limit=9", ""),
     (Admin, "GET /console/api/topics/{name}", "", ""),
-    (Admin, "POST /console/api/act", "", r#"{"action":{"do":"pause-pipeline","pipeline":?}}"#),
+    (
+        Admin,
+        "POST /console/api/changes/action",
+        "",
+        r#"{"change":{"do":"pause-pipeline","pipeline":?}}"#,
+    ),
     // A wrong password would delay the response.
     (Admin, "POST /console/api/login", "", r#"{"user":?}"#),
     (Rest, "GET /openapi.json", "", ""),

@@ -1,0 +1,49 @@
+//! The first page, and the suggestions of the search field.
+
+use axum::extract::Query;
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Json, Router};
+use serde_json::{Value, json};
+use vltava_metadata::image::TopicKind;
+use vltava_metadata::security::Operation;
+
+use super::context::{ConsoleState, RequestContext};
+use super::list::{ListParams, ROWS_MAX};
+
+/// Names that are suggested.
+const NAMES_MAX: usize = 7;
+
+pub(super) fn routes() -> Router<ConsoleState> {
+    Router::new().route("/overview", get(overview)).route("/names", get(names))
+}
+
+async fn overview(cx: RequestContext) -> Response {
+    let (cluster, unresponsive) = cx.cluster().await;
+    let metadata = cx.access().metadata();
+    let own = metadata.topics(Operation::Describe).filter(|topic| topic.kind() == TopicKind::Data);
+    let (topics, partitions) =
+        own.fold((0, 0), |(topics, all), topic| (topics + 1, all + topic.partitions.len()));
+    Json(cluster.overview(topics, partitions, unresponsive)).into_response()
+}
+
+/// Suggestions for the search field: `[[kind, name]]`.
+async fn names(cx: RequestContext, Query(params): Query<ListParams>) -> Response {
+    let part = params.q.to_lowercase();
+    let limit = params.limit.unwrap_or(NAMES_MAX).min(ROWS_MAX);
+    let metadata = cx.access().metadata();
+    let topics =
+        metadata.topics(Operation::Describe).filter(|topic| topic.kind() == TopicKind::Data);
+    let mut named: Vec<(&str, String)> =
+        topics.map(|topic| ("topic", topic.name.to_string())).collect();
+    let (cluster, _) = cx.cluster().await;
+    named.extend(cluster.groups().into_iter().map(|group| ("group", group.stats.name)));
+    named.extend(cluster.pipelines().into_iter().map(|pipeline| ("pipeline", pipeline.name)));
+    named.retain(|(_, name)| name.to_lowercase().contains(&part));
+    // Names that start with the text first.
+    let rank = |(kind, name): (_, String)| (!name.to_lowercase().starts_with(&part), name, kind);
+    let mut ranked: Vec<_> = named.into_iter().map(rank).collect();
+    ranked.sort_unstable();
+    let names = ranked.into_iter().take(limit).map(|(_, name, kind)| json!([kind, name]));
+    Json(names.collect::<Value>()).into_response()
+}
