@@ -82,6 +82,7 @@ pub enum PeerApi {
     ConsoleAlerts = 43,
     ChangeGroup = 44,
     AnnounceStop = 45,
+    ConsoleSettings = 46,
 }
 
 /// A request to another node. Defined by the module that needs the response.

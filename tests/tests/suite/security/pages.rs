@@ -118,12 +118,11 @@ pub(crate) fn action(broker: &Broker) -> Tested {
     let mut rules = Rules::of(broker, &user)?;
     rules.allow(CLUSTER, DESCRIBE)?;
     let action = json!({ "do": "extend-retention", "topic": topic, "retention_ms": i32::MAX });
-    let preview = format!("{topic} keeps records for 25 days. Now, it keeps them for 7 days.");
-    let body = json!({ "action": action, "confirmed": [preview] }).to_string();
+    let body = json!({ "change": action }).to_string();
     let credentials = basic(&user, PASSWORD);
     let status = |credentials: &str| -> Tested<u16> {
         let headers = [("authorization", credentials), ("content-type", "application/json")];
-        Ok(request(broker.admin(), "POST /console/api/act", &headers, &body)?.status)
+        Ok(request(broker.admin(), "POST /console/api/changes/action", &headers, &body)?.status)
     };
     assert_eq!((status("")?, status(&credentials)?), (401, 403));
     rules.allow(TOPIC, ALTER_CONFIGS)?;

@@ -18,7 +18,7 @@ use crate::peers::Peers;
 use crate::peers::hello::Purpose;
 
 /// The requests that may be relayed.
-const QUERIES: [PeerApi; 18] = [
+const QUERIES: [PeerApi; 19] = [
     PeerApi::ListLeaders,
     PeerApi::DescribeNode,
     PeerApi::ConsoleStats,
@@ -37,6 +37,7 @@ const QUERIES: [PeerApi; 18] = [
     PeerApi::ConsoleGroups,
     PeerApi::ConsoleNode,
     PeerApi::ConsoleAlerts,
+    PeerApi::ConsoleSettings,
 ];
 /// How many nodes are asked to relay a request.
 const RELAYS_MAX: usize = 3;
