@@ -7,6 +7,8 @@ pub mod assignor;
 pub mod member;
 mod offsets;
 pub mod protocol;
+pub mod reset;
+pub mod scope;
 pub mod share;
 
 use bytes::Bytes;

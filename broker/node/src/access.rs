@@ -47,6 +47,7 @@ pub mod append;
 mod changes;
 pub mod dead_letters;
 pub mod find_offset;
+pub mod group_changes;
 pub mod handshakes;
 pub mod lag;
 mod limits;

@@ -156,7 +156,8 @@ impl Change {
             Err(
                 ErrorCode::ClusterAuthorizationFailed
                 | ErrorCode::TopicAuthorizationFailed
-                | ErrorCode::GroupAuthorizationFailed,
+                | ErrorCode::GroupAuthorizationFailed
+                | ErrorCode::TransactionalIdAuthorizationFailed,
             ) => Outcome::Denied,
             Err(_) => Outcome::Failed,
         };

@@ -6,16 +6,21 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use vltava_coordinator::transaction::TransactionShard;
-use vltava_coordinator::transaction::records::{TransactionMetadata, TransactionPartition};
-use vltava_coordinator::transaction::request::{Producer, TransactionRequest, TransactionResponse};
+use vltava_coordinator::transaction::records::{
+    TransactionMetadata, TransactionPartition, TransactionState,
+};
+use vltava_coordinator::transaction::request::{
+    InitRequest, Producer, TransactionRequest, TransactionResponse,
+};
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::image::TRANSACTIONS_TOPIC;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{NodeId, PartitionIndex, Timestamp};
+use vltava_protocol::ids::{NodeId, PartitionIndex, ProducerId, Timestamp};
 use vltava_protocol::record::TransactionResult;
 use vltava_replication::replica::TransactionEnd;
 
+use super::group_changes::unknown_if_interrupted;
 use super::{Access, Action, Endpoint};
 use crate::coordinator::context::Response;
 use crate::peer_request;
@@ -44,6 +49,16 @@ pub struct VerifiedTransaction {
 }
 
 peer_request!(VerifyTransaction -> VerifiedTransaction, 2 * VERIFICATION_MAX);
+
+/// Aborts a transaction, and fences its producer. Sent to the node that coordinates the transactional id.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct AbortTransaction {
+    pub id: String,
+    /// The start of the transaction. One that has started at another time is not aborted.
+    pub started: Timestamp,
+}
+
+peer_request!(AbortTransaction -> (), 2 * VERIFICATION_MAX);
 
 /// A transactional id that the caller may use for the operation that it named. It need not exist.
 #[derive(Clone, Copy, Debug)]
@@ -89,6 +104,48 @@ impl Access {
 }
 
 impl Access {
+    /// Aborts a transaction through its coordinator, on any node, as a new producer with its id would.
+    ///
+    /// Errors: `TRANSACTIONAL_ID_AUTHORIZATION_FAILED`; `INVALID_TXN_STATE` if that transaction is no longer
+    /// undecided; `COORDINATOR_NOT_AVAILABLE`; `REQUEST_TIMED_OUT` if the result is unknown.
+    pub async fn abort_transaction(&self, abort: AbortTransaction) -> Result<(), ErrorCode> {
+        let id = abort.id.clone();
+        let change = self.begin(|| Action::new("transaction.abort", "transactional-id", &id));
+        let aborted = async {
+            let (leader, _) = change.transaction(Operation::Write, &id)?.coordinator()?;
+            let handle = |abort| self.abort_transaction_here(abort);
+            let aborted = self.node.peers.handle_or_forward(&self.caller, leader, abort, handle);
+            aborted.await.map_err(unknown_if_interrupted)
+        };
+        let result = aborted.await;
+        change.finish(result);
+        result
+    }
+
+    /// Handles an [`AbortTransaction`]. The node that has sent it audits it.
+    pub async fn abort_transaction_here(&self, abort: AbortTransaction) -> Result<(), ErrorCode> {
+        let transaction = self.transaction(Operation::Write, &abort.id)?;
+        let mut fresh = None;
+        loop {
+            let open = transaction.state()?.filter(|it| it.state == TransactionState::Ongoing);
+            let open = open.filter(|it| it.started == abort.started);
+            let timeout_ms = open.ok_or(ErrorCode::InvalidTxnState)?.timeout_ms;
+            let init = TransactionRequest::Init(InitRequest { timeout_ms, expected: None, fresh });
+            let response = transaction.submit(init)?;
+            let response = timeout(VERIFICATION_MAX, response.wait()).await;
+            match response.map_err(|_| ErrorCode::RequestTimedOut)?? {
+                TransactionResponse::Producer(_) => return Ok(()),
+                TransactionResponse::Failed(code) => return Err(code),
+                // The epochs of the producer are exhausted, which is rare enough to spend a block of ids.
+                TransactionResponse::NeedsProducerId if fresh.is_none() => {
+                    let ids = transaction.allocate_producer_ids().await;
+                    fresh = Some(ProducerId(ids.map_err(|error| error.code())?.start));
+                }
+                _ => return Err(ErrorCode::UnknownServerError),
+            }
+        }
+    }
+
     /// Ends whatever transaction a producer has open in a partition that this node leads, without its
     /// coordinator.
     pub async fn end_transaction(

@@ -83,6 +83,8 @@ pub enum PeerApi {
     ChangeGroup = 44,
     AnnounceStop = 45,
     ConsoleSettings = 46,
+    AbortTransaction = 47,
+    ConsoleLogBounds = 48,
 }
 
 /// A request to another node. Defined by the module that needs the response.

@@ -18,7 +18,7 @@ use crate::peers::Peers;
 use crate::peers::hello::Purpose;
 
 /// The requests that may be relayed.
-const QUERIES: [PeerApi; 19] = [
+const QUERIES: [PeerApi; 20] = [
     PeerApi::ListLeaders,
     PeerApi::DescribeNode,
     PeerApi::ConsoleStats,
@@ -38,6 +38,7 @@ const QUERIES: [PeerApi; 19] = [
     PeerApi::ConsoleNode,
     PeerApi::ConsoleAlerts,
     PeerApi::ConsoleSettings,
+    PeerApi::ConsoleLogBounds,
 ];
 /// How many nodes are asked to relay a request.
 const RELAYS_MAX: usize = 3;
