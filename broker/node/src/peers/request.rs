@@ -85,6 +85,7 @@ pub enum PeerApi {
     ConsoleSettings = 46,
     AbortTransaction = 47,
     ConsoleLogBounds = 48,
+    ConsoleMeasure = 49,
 }
 
 /// A request to another node. Defined by the module that needs the response.
