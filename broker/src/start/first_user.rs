@@ -4,11 +4,10 @@
 use std::sync::Arc;
 
 use vltava_client::security::{ClientSecurity, random};
-use vltava_metadata::decide::security::CredentialChanges;
 use vltava_metadata::security::Principal;
-use vltava_metadata::security::credentials::{ITERATIONS, SALT_BYTES, ScramCredential, Secret};
+use vltava_metadata::security::credentials::Secret;
 use vltava_node::Node;
-use vltava_protocol::scram::ScramMechanism;
+use vltava_node::security::login::credentials_of;
 
 use super::{StartError, tls};
 
@@ -53,12 +52,7 @@ async fn create_if_missing(node: &Arc<Node>) -> Result<(), StartError> {
     if node.policy.is_enforced && !node.policy.super_users.contains(name) {
         tracing::warn!(user = name, "the first user has no rights: it is not in super.users");
     }
-    let credential = |mechanism: ScramMechanism| {
-        let salt = random::<SALT_BYTES>().to_vec();
-        let salted = mechanism.salted_password(password, &salt, ITERATIONS);
-        (mechanism, Some(ScramCredential::new(mechanism, &salted, salt, ITERATIONS)))
-    };
-    let credentials: CredentialChanges = ScramMechanism::ALL.map(credential).into();
+    let credentials = credentials_of(password);
     let secret = Secret(random::<32>().to_vec());
     node.controller.create_first_user(name.to_owned(), credentials, secret).await?;
     Ok(())

@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use vltava_client::security::random;
 use vltava_metadata::MetadataImage;
+use vltava_metadata::decide::security::CredentialChanges;
 use vltava_metadata::security::credentials::{
     ITERATIONS, PASSWORD_BYTES_MAX, SALT_BYTES, ScramCredential, User,
 };
@@ -398,6 +399,16 @@ fn plain_check(token: &[u8], image: &MetadataImage) -> Result<PlainCheck, LoginE
         return Err(LoginError::Plain);
     }
     Ok(check_of(name, password, image))
+}
+
+/// The credentials of a new password for all mechanisms, each with a random salt. Takes milliseconds.
+pub fn credentials_of(password: &str) -> CredentialChanges {
+    let credential = |mechanism: ScramMechanism| {
+        let salt = random::<SALT_BYTES>().to_vec();
+        let salted = mechanism.salted_password(password, &salt, ITERATIONS);
+        (mechanism, Some(ScramCredential::new(mechanism, &salted, salt, ITERATIONS)))
+    };
+    ScramMechanism::ALL.map(credential).into()
 }
 
 /// Prepares the check of a password, with the user's cheapest credential.
