@@ -8,6 +8,11 @@ pub fn argument(text: &str) -> String {
     if text.starts_with('-') { format!("-- {}", word(text)) } else { word(text) }
 }
 
+/// An option with a name as its value, which is not taken for another option.
+pub fn option(option: &str, value: &str) -> String {
+    format!("--{option}{}{}", if value.starts_with('-') { '=' } else { ' ' }, word(value))
+}
+
 /// Quotes a text as one word for the shell.
 pub fn word(text: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_.@%+=:,/-".contains(c);

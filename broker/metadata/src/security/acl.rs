@@ -26,7 +26,7 @@ pub const AUDIT_TOPIC: &str = "__audit";
 pub const MIRRORED_ACLS: &str = "vltava-mirror/vltava-mirror/acls/";
 pub const MIRRORED_QUOTAS: &str = "vltava-mirror/vltava-mirror/quotas/";
 /// The prefix of all principals in rules.
-const USER: &str = "User:";
+pub const USER: &str = "User:";
 /// The name of a client that has not logged in.
 const ANONYMOUS: &str = "ANONYMOUS";
 
@@ -192,14 +192,14 @@ pub mod command {
         let name = Some(subject.unwrap_or(name)).filter(|it| !it.is_empty()).unwrap_or("NAME");
         let resource = match kind {
             ResourceType::Cluster => "--cluster".to_owned(),
-            _ if subject.is_some() => format!("--subject {}", shell::word(name)),
-            kind => format!("--{} {}", word(&kind), shell::word(name)),
+            _ if subject.is_some() => shell::option("subject", name),
+            kind => shell::option(&word(&kind), name),
         };
         format!("{} {resource}", word(&operation))
     }
 
     /// The name of a value in options and in JSON.
-    fn word(value: &impl serde::Serialize) -> String {
+    pub fn word(value: &impl serde::Serialize) -> String {
         let text = serde_json::to_value(value).ok();
         text.and_then(|text| text.as_str().map(str::to_owned)).unwrap_or_default()
     }
