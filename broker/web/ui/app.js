@@ -1,86 +1,116 @@
-// Shows and refreshes pages.
-import { cluster } from "./pages/cluster.js";
-import { h, morph, nodes } from "./lib/dom.js";
-import { find } from "./pages/find.js";
-import { flow } from "./pages/flow.js";
-import { group, groups } from "./pages/groups.js";
-import { history } from "./pages/history.js";
-import "./lib/jump.js";
-import { loginPage, showLogout } from "./lib/login.js";
-import { overview } from "./pages/overview.js";
-import { pipelines } from "./pages/pipelines.js";
-import { sql } from "./pages/sql.js";
-import { topic, topics } from "./pages/topics.js";
+// Loads the page of the address, and refreshes it.
+import "./frame/jump.js";
+import { loginPage } from "./frame/login.js";
+import { showPlace } from "./frame/sidebar.js";
+import { showStatus } from "./frame/status.js";
+import { address } from "./lib/address.js";
+import { collectUnanswered } from "./lib/api.js";
+import { h, morph } from "./lib/dom.js";
+import { button, empty } from "./lib/layout.js";
+import { prose } from "./lib/names.js";
+import { hrefOfRoute, routeOf } from "./routes.js";
 
-const PAGES = { "": overview, flow, find, topics, topic, groups, group, pipelines, sql, cluster, history };
-/** The view that a page belongs to. */
-const PARENT = { topic: "topics", group: "groups" };
 const REFRESH_MS = 2000;
-/** Pages that are not refreshed. */
-const STATIC = new Set(["find", "sql"]);
+/** After this time without a response, the page says that its figures are old. */
+const PATIENCE_MS = 4000;
 
 const main = document.querySelector("#main");
-const offline = document.querySelector("#offline");
-let timer = 0;
+/** What `main` shows. `hash` is its address, and `path` is that without the query. */
+let shown = { unanswered: [] };
+let isPaused = false;
 let latestRequest = 0;
-let shown;
+let timer = 0;
+/** Aborted when the address changes. */
+let visit = new AbortController();
 
-function address() {
-  const [path, query = ""] = location.hash.slice(2).split("?");
-  const [page, ...name] = path.split("/");
-  return { path, page, name: decodeURIComponent(name.join("/")), query: new URLSearchParams(query) };
+function toggle() {
+  isPaused = !isPaused;
+  if (isPaused) report();
+  else show();
 }
 
-async function show(isRefresh) {
+const report = (failure) => showStatus({ ...shown, isPaused, failure, toggle });
+const notFound = () => Object.assign(new Error("There is no such page."), { status: 404, isFromBroker: true });
+
+async function load(route, { name, query }) {
+  if (!route) throw notFound();
+  const module = await import(`./pages/${route.path}.js`);
+  const old = !module.page && module[name ? route.path.slice(0, -1) : route.path];
+  if (old) return old(query, name).then(([title, ...content]) => ({ title, content, live: !/find|sql/.test(route.path) }));
+  const page = name ? module.detail : module.page;
+  if (!page) throw notFound();
+  return page({ name, query, signal: visit.signal });
+}
+
+function errorPage(error, route, name) {
+  const titles = { 400: "This address is not valid", 403: "You may not see this", 404: "Not found" };
+  const back = name && route ? route : routeOf("");
+  const action = titles[error.status]
+    ? h("a", { class: "button", href: hrefOfRoute(back) }, `Go to ${back.label}`)
+    : button("Reload", () => location.reload());
+  const title = titles[error.status] ?? "Cannot load this page";
+  const state = empty({ icon: error.status === 403 ? "acls" : "warning", title, text: prose(error.message), action });
+  return { title, content: [h("h1", { class: "unseen" }, title), state] };
+}
+
+/** Shows a page. The same page is changed in place; another starts at its top. */
+function put({ title, content }, path, state) {
+  const isNew = path !== shown.path;
+  document.title = `${title} · Vltava`;
+  document.body.classList.toggle("logged-out", path === null);
+  if (isNew) main.replaceChildren();
+  morph(main, content);
+  if (isNew) {
+    scrollTo(0, 0);
+    const target = main.querySelector("[data-autofocus], .login input") ?? (shown.path !== undefined && main);
+    if (target && document.activeElement?.id !== "jump") target.focus({ preventScroll: true });
+  }
+  shown = { path, hash: location.hash, unanswered: [], ...state };
+  report();
+}
+
+/** Shows why a page cannot be loaded. Returns whether to try again. */
+function fail(error, route, { path, name }) {
+  if (error.needsLogin) {
+    for (const dialog of document.querySelectorAll("dialog")) dialog.close();
+    shown.path = undefined;
+    put({ title: "Log in", content: loginPage(error.message) }, null);
+    return false;
+  }
+  if (!error.isFromBroker && !error.isOffline) reportError(error);
+  const isTemporary = error.isOffline || error.status === 429 || error.status >= 500;
+  if (isTemporary && shown.hash === location.hash && shown.loadedAt) report(`${error.message} The page keeps trying.`);
+  else put(errorPage(error, route, name), path);
+  // What is missing may be created, or may not have reached this node yet.
+  return isTemporary || error.status === 404;
+}
+
+async function show() {
   clearTimeout(timer);
   const request = ++latestRequest;
-  const { path, page, name, query } = address();
-  let isStatic = STATIC.has(page);
-  showLogout();
-  try {
-    const [title, ...content] = await (PAGES[page] ?? overview)(query, name);
-    if (request !== latestRequest) return;
-    document.title = `${title} · Vltava`;
-    put(nodes(content), isRefresh);
-    offline.hidden = true;
-    if (!isRefresh && shown !== path) {
-      scrollTo(0, 0);
-      // Keep the focus in the search field.
-      if (document.activeElement?.id !== "jump") {
-        if (page === "find" && !query.size) document.querySelector("#find-text")?.focus();
-        else if (shown !== undefined) main.focus({ preventScroll: true });
-      }
-    }
-    shown = path;
-  } catch (error) {
-    if (request !== latestRequest) return;
-    if (error.needsLogin) {
-      // Rebuilt, because the old one may be half filled in.
-      isStatic = true;
-      main.replaceChildren(...loginPage(error.message, () => show(false)));
-      main.querySelector("input").focus();
-    } else if (error.isFromBroker) put([h("h1", null, error.message), h("p", null, h("a", { href: "#/" }, "Go to the overview"))]);
-    else {
-      offline.hidden = false;
-      offline.textContent = "The broker does not respond. This page shows old data, and retries automatically.";
-    }
-  }
-  for (const link of document.querySelectorAll("nav a")) {
-    const isHere = link.getAttribute("href").slice(2) === (PARENT[page] ?? page);
-    if (isHere) link.setAttribute("aria-current", "page");
-    else link.removeAttribute("aria-current");
-  }
-  if (!isStatic) timer = setTimeout(() => document.hidden || show(true), REFRESH_MS);
+  const place = address();
+  const route = routeOf(place.area);
+  const unanswered = collectUnanswered();
+  showPlace(route, place.name);
+  main.ariaBusy = shown.hash === location.hash ? null : "true";
+  timer = setTimeout(() => report("The node has not responded yet."), PATIENCE_MS);
+  const [page, error] = await load(route, place).then((loaded) => [loaded], (thrown) => [null, thrown]);
+  if (request !== latestRequest) return;
+  clearTimeout(timer);
+  main.ariaBusy = null;
+  const isLive = page ? page.live !== false : fail(error, route, place);
+  if (page) put(page, place.path, { isLive, loadedAt: Date.now(), unanswered: [...unanswered].sort((a, b) => a - b) });
+  if (isLive) timer = setTimeout(() => document.hidden || isPaused || show(), REFRESH_MS);
 }
 
-/** Changes the page in place. If the focused row moves, the focus follows. */
-function put(content, isRefresh) {
-  const focused = document.activeElement?.getAttribute("href");
-  morph(main, content);
-  if (isRefresh && focused && focused !== document.activeElement?.getAttribute("href"))
-    main.querySelector(`[href="${CSS.escape(focused)}"]`)?.focus({ preventScroll: true });
-}
-
-addEventListener("hashchange", () => show(false));
-document.addEventListener("visibilitychange", () => document.hidden || show(true));
-show(false);
+addEventListener("hashchange", () => {
+  visit.abort();
+  visit = new AbortController();
+  isPaused &&= address().path === shown.path;
+  show();
+});
+addEventListener("refresh", show);
+document.addEventListener("visibilitychange", () => {
+  if (!document.hidden && !isPaused && shown.path !== null && shown.isLive !== false) show();
+});
+show();

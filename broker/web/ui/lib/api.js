@@ -1,18 +1,31 @@
-// Sends requests to the broker.
-import { credentials } from "./login.js";
+// Sends requests to the node that serves the console.
+//
+// An error response throws an `Error` with `isFromBroker`, `status`, `field` (of a form, if any) and `needsLogin`.
+// If there is no response, the error has `isOffline`.
+import { parameters } from "./address.js";
+import { credentials } from "./session.js";
 
-/** Sends a request to the broker. An error response throws with `isFromBroker`, and with `needsLogin` for 401. */
-export async function api(path, query) {
-  const search = query ? `?${new URLSearchParams(Object.entries(query).filter(([, value]) => value != null))}` : "";
-  return read(await fetch(`console/api/${path}${search}`, { headers: credentials() }));
+/** How long a read may take. */
+const TIMEOUT_MS = 30e3;
+let unanswered = new Set();
+
+/** Returns a set that gets the `unanswered` nodes of all reads from now on, until the next call. */
+export const collectUnanswered = () => (unanswered = new Set());
+
+/** Reads `/console/api/PATH`. `path` is a string, or parts that are encoded: `["topics", name]`. */
+export async function api(path, query, signal) {
+  const missing = unanswered;
+  const search = String(parameters(query));
+  const limit = AbortSignal.any([AbortSignal.timeout(TIMEOUT_MS), signal].filter(Boolean));
+  const body = await read(await request(`${url(path)}${search && `?${search}`}`, { signal: limit }));
+  for (const node of body?.unanswered ?? []) missing.add(node);
+  return body;
 }
 
-/** Sends JSON, to change something. Errors are those of `api`. */
-export async function send(path, body) {
-  return read(await post(`console/api/${path}`, body));
-}
+/** Posts JSON to `/console/api/PATH`. */
+export const send = async (path, body) => read(await post(url(path), body));
 
-/** Sends JSON, and yields the complete lines of the response whenever some arrive. Errors are those of `api`. */
+/** Posts JSON to `/PATH`, and yields the complete lines of the response whenever some arrive. */
 export async function* lines(path, body, signal) {
   const response = await post(path, body, signal);
   if (!response.ok) await read(response);
@@ -25,13 +38,26 @@ export async function* lines(path, body, signal) {
   }
 }
 
-function post(path, body, signal) {
-  const headers = { "content-type": "application/json", ...credentials() };
-  return fetch(path, { method: "POST", headers, body: JSON.stringify(body), signal });
+const url = (path) => `console/api/${Array.isArray(path) ? path.map(encodeURIComponent).join("/") : path}`;
+
+function offline(cause) {
+  throw Object.assign(new Error("The node does not respond.", { cause }), { isOffline: true });
 }
 
+const request = (to, options) =>
+  fetch(to, { ...options, headers: { ...options.headers, ...credentials() } }).catch(offline);
+
+const post = (to, body, signal) =>
+  request(to, { method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify(body), signal });
+
 async function read(response) {
-  const body = await response.json();
-  if (body?.error) throw Object.assign(new Error(body.error), { isFromBroker: true, needsLogin: response.status === 401 });
-  return body;
+  const { ok, status } = response;
+  const text = await response.text().catch(offline);
+  // A proxy, or a layer before the console, does not respond with JSON.
+  const isJson = response.headers.get("content-type")?.includes("json");
+  const body = isJson ? JSON.parse(text) : null;
+  if (ok) return body;
+  const isPlain = response.headers.get("content-type")?.startsWith("text/plain");
+  const message = body?.error ?? ((isPlain && text) || `The request failed with status ${status}.`);
+  throw Object.assign(new Error(message), { isFromBroker: true, status, field: body?.field, needsLogin: status === 401 });
 }

@@ -1,6 +1,7 @@
 // Parts of several pages: signs, commands, findings, tables, and the lag of groups.
 import { act } from "./actions.js";
 import { h } from "../lib/dom.js";
+import { hrefOf } from "../lib/names.js";
 import { DAY, duration, encode, rate } from "../lib/format.js";
 
 /** Whether a finding of this level needs an operator. */
@@ -40,9 +41,7 @@ export function command(text) {
 export const steps = (all) =>
   all.map((step) => [h("p", { class: "todo" }, step.text, " ", act(step.action)), command(step.command)]);
 
-const PAGES = { pipeline: "pipelines", worker: "pipelines", client: "cluster", user: "cluster", cluster: "cluster", node: "cluster", subject: "cluster" };
-export const link = (kind, name) =>
-  kind === "group" || kind === "topic" ? `#/${kind}/${encode(name)}` : `#/${PAGES[kind]}`;
+export const link = hrefOf;
 
 /** Keeps a number and its unit on one line. */
 const tied = (text) => text.replace(/(\d) (?=%|(ms|s|min|h|[kMGT]?B)\b)/g, "$1\u00a0");
