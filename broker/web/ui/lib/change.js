@@ -15,8 +15,8 @@ const OUTDATED = 409;
  *   starts with the preview. `text` stands above them.
  * - `build(values)` gives the change. It may throw an error with a `field`.
  * - `done(values, response)` is called after the change, before the page is refreshed. `success` is the message.
- * - `primary`, `danger`, `small`, `icon` and `disabled` (a reason) are those of `button`. `ariaLabel` tells the
- *   buttons of rows apart. `apply` is the label of the last button.
+ * - `primary`, `danger`, `small`, `icon` and `disabled` (a reason) are those of `button`. `ariaLabel` names the
+ *   button of a row. `apply` is the label of the last button.
  */
 export function changeButton(options) {
   const { label, primary, danger, small, icon, disabled, ariaLabel } = options;
@@ -24,24 +24,11 @@ export function changeButton(options) {
 }
 
 /** Opens the dialog of `changeButton`. */
-export function openChange(options) {
-  const path = `changes/${options.change}`;
-  new ChangeDialog({
-    preview: (change) => send(path, { change }),
-    commit: (change, { token }, name) => send(path, { change, token, name }),
-    ...options,
-  });
-}
+export const openChange = (options) => void new ChangeDialog(options);
 
-/** A button for the action of a step, if the visitor may apply it. */
-export function stepButton({ action, command: line }, label = "Apply…", look = { small: true }) {
-  const options = {
-    title: label === "Apply…" ? "Apply the recommendation" : label.replace("…", ""),
-    preview: async () => ({ sentences: (await send("act", { action })).changes, command: line }),
-    commit: (_, { sentences }) => send("act", { action, confirmed: sentences }),
-  };
-  return action && button(label, () => new ChangeDialog(options), look);
-}
+/** A button for the action of a step, if the visitor may apply it. `options` are those of `changeButton`. */
+export const stepButton = ({ action }, options = { label: "Apply…", title: "Apply the recommendation", small: true }) =>
+  action && changeButton({ change: "action", build: () => action, ...options });
 
 function effectsTable(effects) {
   const value = (text, kind) => h("td", { class: text != null && kind }, text ?? soft("–"));
@@ -116,14 +103,13 @@ class ChangeDialog {
       if (problem) throw Object.assign(new Error(problem), { field: it.name });
     }
     this.change = this.options.build ? await this.options.build(this.values) : this.values;
-    this.shown = await this.options.preview(this.change);
-    const { effects, sentences = [], warnings = [], command: line, confirm_name: name } = this.shown;
+    this.shown = await send(["changes", this.options.change], { change: this.change });
+    const { effects, warnings, command: line, confirm_name: name } = this.shown;
     const isDestructive = this.options.danger || name != null;
     const look = `button primary${isDestructive ? " danger" : ""}`;
     const apply = h("button", { class: look }, this.options.apply ?? "Apply");
     const content = [
-      effects && (effects.length ? effectsTable(effects) : notice("info", "This changes nothing.")),
-      sentences.map((text) => h("p", null, prose(text, { linked: false }))),
+      effects.length ? effectsTable(effects) : notice("info", "This changes nothing."),
       warnings.map((text) => notice("warning", prose(text, { linked: false }))),
       line && h("div", null, h("p", { class: "caption" }, "The same on the command line"), command(line)),
       name != null && field({ name: "name", label: ["Type ", code(name), " to confirm"] }, "confirm"),
@@ -140,7 +126,7 @@ class ChangeDialog {
     if (name !== (this.shown.confirm_name ?? undefined)) return showError(this.review, "name", "This is not the name.");
     let response;
     try {
-      response = await this.options.commit(this.change, this.shown, name);
+      response = await send(["changes", this.options.change], { change: this.change, token: this.shown.token, name });
     } catch (error) {
       if (error.status === OUTDATED) await this.preview();
       throw error.isOffline ? new Error(NO_RESPONSE) : error;
