@@ -50,7 +50,7 @@ use vltava_storage::log::Durability;
 use vltava_streams::log_access::PartitionAccess;
 use vltava_web::admin::PipelineRequest;
 use vltava_web::collect::{Collector, queries};
-use vltava_web::console::{OutputQuery, RecordQuery, Search};
+use vltava_web::console::{OutputQuery, RecordQuery, Search, SettingsQuery};
 
 mod append_audit;
 mod append_metadata;
@@ -146,7 +146,7 @@ static HANDLERS: &[Handler] = &[
     handler!(lags, Lags),
     handler!(console, queries::Stats),
     handler!(console, queries::Topics),
-    handler!(console, queries::TopicsNamed),
+    handler!(console, SettingsQuery),
     handler!(console, queries::Topic),
     handler!(console, queries::Group),
     handler!(console, Search),

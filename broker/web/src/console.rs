@@ -20,6 +20,7 @@ use axum::Router;
 use self::context::ConsoleState;
 pub use self::record::{OutputQuery, RecordQuery};
 pub use self::search::Search;
+pub use self::settings::SettingsQuery;
 use crate::collect::Collector;
 use crate::http::login::HttpLogin;
 
@@ -27,7 +28,6 @@ mod actions;
 mod api;
 mod assets;
 mod change;
-mod cleanup;
 mod context;
 mod error;
 mod find;
@@ -42,6 +42,7 @@ mod quota;
 mod record;
 mod schemas;
 mod search;
+mod settings;
 mod sql;
 mod topics;
 

@@ -13,7 +13,7 @@ use vltava_protocol::error_code::ErrorCode;
 use vltava_streams::{PipelineReport, PipelineStatus};
 
 use super::history::HistoryPart;
-use super::topics::{self, TopicPart, TopicRow};
+use super::topics::{self, TopicPart, TopicTotals};
 use super::{
     Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT, Responses, Shared, group_report, visible,
 };
@@ -23,17 +23,10 @@ use super::{
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Stats;
 
-/// The busiest topics whose names contain `filter`, in any case.
+/// The totals of the topics whose names contain `filter`, in any case.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Topics {
     pub(crate) filter: String,
-    pub(crate) limit: usize,
-}
-
-/// The rows of these topics.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct TopicsNamed {
-    pub(crate) names: Vec<String>,
 }
 
 /// The partitions and the readers of one topic.
@@ -66,8 +59,7 @@ pub struct Pipelines {
 
 peer_request!(Pipelines -> Vec<(i32, PipelineStatus)>, QUERY_TIMEOUT, ConsolePipelines);
 peer_request!(Stats -> NodeStats, QUERY_TIMEOUT, ConsoleStats);
-peer_request!(Topics -> Vec<TopicRow>, QUERY_TIMEOUT, ConsoleTopics);
-peer_request!(TopicsNamed -> Vec<TopicRow>, QUERY_TIMEOUT, ConsoleTopicsNamed);
+peer_request!(Topics -> Vec<TopicTotals>, QUERY_TIMEOUT, ConsoleTopics);
 peer_request!(Topic -> TopicPart, QUERY_TIMEOUT, ConsoleTopic);
 peer_request!(Group -> Result<GroupReport, i16>, QUERY_TIMEOUT, ConsoleGroup);
 peer_request!(History -> HistoryPart, QUERY_TIMEOUT, ConsoleHistory);
@@ -80,25 +72,13 @@ impl ClusterQuery for Stats {
 }
 
 impl ClusterQuery for Topics {
-    fn run(&self, collector: &Collector, _: &Cancellation) -> Vec<TopicRow> {
+    fn run(&self, collector: &Collector, _: &Cancellation) -> Vec<TopicTotals> {
         let Shared { node, sampler, .. } = &*collector.shared;
-        let metadata = collector.access.metadata();
-        let may =
-            |name: &str| metadata.may(Operation::Describe, Resource::Topic(TopicKey::Name(name)));
-        let rows = topics::busiest(node, &sampler.window(), &self.filter, self.limit, may);
-        visible::topic_rows(rows, &metadata)
-    }
-}
-
-impl ClusterQuery for TopicsNamed {
-    fn run(&self, collector: &Collector, _: &Cancellation) -> Vec<TopicRow> {
-        let Shared { node, sampler, .. } = &*collector.shared;
-        let metadata = collector.access.metadata();
-        let mut names = self.names.clone();
-        names.retain(|name| {
-            metadata.may(Operation::Describe, Resource::Topic(TopicKey::Name(name)))
-        });
-        visible::topic_rows(topics::named(node, &sampler.window(), &names), &metadata)
+        let (metadata, filter) = (collector.access.metadata(), self.filter.to_lowercase());
+        topics::totals(node, &sampler.window(), |topic| {
+            topic.name.to_lowercase().contains(&filter)
+                && metadata.may(Operation::Describe, Resource::Topic(TopicKey::Name(&topic.name)))
+        })
     }
 }
 
@@ -107,7 +87,8 @@ impl ClusterQuery for Topic {
         if collector.access.topic(Operation::Describe, self.name.as_str()).is_err() {
             return TopicPart::default();
         }
-        let mut part = topics::part(&collector.shared.node, &self.name);
+        let Shared { node, sampler, .. } = &*collector.shared;
+        let mut part = topics::part(node, &sampler.window(), &self.name);
         if !visible::sees_settings(&self.name, &collector.access.metadata()) {
             for partition in &mut part.parts {
                 (partition.expiring, partition.cleanup) = (Vec::new(), None);

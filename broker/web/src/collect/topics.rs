@@ -1,16 +1,17 @@
 //! Topics: their traffic, what retention deletes next, and which groups have not read it.
 //!
-//! Each node reports the partitions that it leads and the groups that it coordinates. Only topics that are
-//! shown are requested.
+//! Each node reports the partitions that it leads and the groups that it coordinates.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use vltava_findings::mirror::MirrorReport;
 use vltava_findings::stats::rounded;
 use vltava_metadata::config::TopicConfig;
-use vltava_metadata::image::{TopicImage, TopicKind};
+use vltava_metadata::image::TopicImage;
 use vltava_node::Node;
+use vltava_node::partition::Partition;
 use vltava_protocol::ids::PartitionIndex;
 
 use super::cleanup::CleanupState;
@@ -18,10 +19,8 @@ use super::progress::{GroupProgress, PartitionProgress, groups, measure};
 use super::samples::Window;
 use super::{cleanup, mirror};
 
-/// Topics in one response.
-pub(crate) const TOPICS_MAX: usize = 200;
-/// Partitions that are listed.
-const PARTITIONS_MAX: usize = 200;
+/// Partitions of a topic whose retention and compaction a node inspects.
+const INSPECTED_MAX: usize = 200;
 /// Deletions that are listed, and segments per partition that are considered for them.
 const DELETIONS_MAX: usize = 8;
 /// Groups that are listed.
@@ -29,20 +28,18 @@ const READERS_MAX: usize = 50;
 /// Deletions within this time are combined.
 const MERGE_MS: i64 = 10_000;
 
-/// A topic in a list, with the data of one node or of all.
+/// The sums over the partitions of a topic that one node leads, or all nodes.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct TopicRow {
+pub struct TopicTotals {
     pub(crate) name: String,
-    pub(crate) partitions: u64,
+    /// The number of partitions that are included.
+    pub(crate) led: usize,
+    /// Offsets between the log start and the high watermark.
     pub(crate) records: i64,
+    /// Of one replica.
     pub(crate) bytes: u64,
     pub(crate) records_per_s: f64,
-    /// No limit if negative. These and `next` are only for those who may see the topic's settings.
-    pub(crate) retention_ms: Option<i64>,
-    pub(crate) retention_bytes: Option<i64>,
-    /// When retention deletes next, and how much.
-    pub(crate) next: Option<Deletion>,
 }
 
 /// Records that are deleted together.
@@ -61,6 +58,7 @@ pub(crate) struct Deletion {
 #[serde(default)]
 pub struct TopicPart {
     pub(crate) parts: Vec<PartitionRow>,
+    pub(crate) records_per_s: f64,
     pub(crate) readers: Vec<Reader>,
     pub(crate) mirror: Option<MirrorReport>,
 }
@@ -71,6 +69,8 @@ pub struct TopicPart {
 pub(crate) struct PartitionRow {
     pub(crate) partition: i32,
     pub(crate) leader: i32,
+    pub(crate) log_start_offset: i64,
+    pub(crate) high_watermark: i64,
     pub(crate) records: i64,
     pub(crate) bytes: u64,
     pub(crate) oldest_ms: Option<i64>,
@@ -78,7 +78,6 @@ pub(crate) struct PartitionRow {
     /// Next deletions: time, first offset, end offset, and bytes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) expiring: Vec<(i64, i64, i64, u64)>,
-    /// Only on the page of the topic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cleanup: Option<CleanupState>,
 }
@@ -95,46 +94,35 @@ pub(crate) struct Reader {
     pub(crate) offsets: HashMap<i32, i64>,
 }
 
-/// The busiest topics with `filter` in their names, as far as this node leads them.
-pub(super) fn busiest(
+/// The totals of the selected topics, as far as this node leads them or has taken their records.
+pub(super) fn totals(
     node: &Node,
     window: &Window,
-    filter: &str,
-    limit: usize,
-    may_see: impl Fn(&str) -> bool,
-) -> Vec<TopicRow> {
+    is_selected: impl Fn(&TopicImage) -> bool,
+) -> Vec<TopicTotals> {
     let image = node.follower.image();
-    let filter = filter.to_lowercase();
-    let matches = |topic: &&std::sync::Arc<TopicImage>| {
-        topic.kind() == TopicKind::Data
-            && topic.name.to_lowercase().contains(&filter)
-            && may_see(&topic.name)
+    let of_topic = |topic: &Arc<TopicImage>| {
+        let (name, records_per_s) = (topic.name.to_string(), window.records_in(&topic.name));
+        let mut totals = TopicTotals { name, records_per_s, ..TopicTotals::default() };
+        for view in led(node, topic).map(|partition| partition.view()) {
+            totals.led += 1;
+            totals.records += view.high_watermark - view.log_start_offset;
+            totals.bytes += view.size_bytes();
+        }
+        (totals.led > 0 || records_per_s > 0.0).then_some(totals)
     };
-    let mut found: Vec<_> = image
-        .topics()
-        .filter(matches)
-        .map(|topic| (traffic_rank(window.records_in(&topic.name)), topic))
-        .collect();
-    found
-        .sort_unstable_by(|(a, a_topic), (b, b_topic)| (b, &a_topic.name).cmp(&(a, &b_topic.name)));
-    let chosen = found.into_iter().take(limit.min(TOPICS_MAX));
-    chosen.map(|(_, topic)| row(node, window, topic)).collect()
+    image.topics().filter(|topic| is_selected(topic)).filter_map(of_topic).collect()
 }
 
-/// The rows of these topics, as far as this node leads them.
-pub(super) fn named(node: &Node, window: &Window, names: &[String]) -> Vec<TopicRow> {
-    let image = node.follower.image();
-    let topics = names.iter().take(TOPICS_MAX).filter_map(|name| image.topic(name));
-    topics.map(|topic| row(node, window, topic)).collect()
-}
-
-/// A coarse key to sort by traffic, so that rows do not swap on small changes.
-fn traffic_rank(records_per_s: f64) -> u64 {
-    (1.0 + records_per_s).log2().round() as u64
+/// The partitions of a topic that this node leads.
+fn led(node: &Node, topic: &TopicImage) -> impl Iterator<Item = Arc<Partition>> {
+    let indexes = (0..topic.partitions.len() as i32).map(PartitionIndex);
+    let local = indexes.filter_map(|index| node.partitions.get_by_id(topic.id, index));
+    local.filter(|partition| partition.leadership().is_leader)
 }
 
 /// The limits of time and size that are in effect; negative for none.
-fn retention(config: &TopicConfig) -> (i64, i64) {
+pub(crate) fn retention(config: &TopicConfig) -> (i64, i64) {
     if config.cleanup_policy.delete {
         (config.retention_ms, config.retention_bytes)
     } else {
@@ -142,36 +130,13 @@ fn retention(config: &TopicConfig) -> (i64, i64) {
     }
 }
 
-fn row(node: &Node, window: &Window, topic: &TopicImage) -> TopicRow {
-    let limits = retention(&node.partitions.effective(&node.follower.image(), topic));
-    let mut row = TopicRow {
-        name: topic.name.to_string(),
-        records_per_s: window.records_in(&topic.name),
-        partitions: topic.partitions.len() as u64,
-        retention_ms: Some(limits.0),
-        retention_bytes: Some(limits.1),
-        ..TopicRow::default()
-    };
-    let mut expiring = Vec::new();
-    for part in partitions(node, topic, limits, 1) {
-        row.records += part.records;
-        row.bytes += part.bytes;
-        expiring.push(part);
-    }
-    row.next = deletions(&expiring, &[]).into_iter().next();
-    row
-}
-
 /// The partitions of a topic that this node leads, with their next deletions.
 fn partitions(
     node: &Node,
     topic: &TopicImage,
     (retention_ms, retention_bytes): (i64, i64),
-    deletions: usize,
 ) -> Vec<PartitionRow> {
-    let indexes = (0..topic.partitions.len() as i32).map(PartitionIndex);
-    let led = indexes.filter_map(|index| node.partitions.get_by_id(topic.id, index));
-    led.filter(|partition| partition.leadership().is_leader)
+    led(node, topic)
         .map(|partition| {
             let view = partition.view();
             let pieces: Vec<_> = view.pieces().collect();
@@ -181,7 +146,7 @@ fn partitions(
             let is_old = |newest_ms: i64| newest_ms.saturating_add(retention_ms) <= now_ms;
             let is_last_old = pieces.last().is_some_and(|last| is_old(last.max_timestamp.0));
             let listed = pieces.len().saturating_sub(usize::from(!is_last_old));
-            let closed = pieces.iter().take(listed).take(deletions);
+            let closed = pieces.iter().take(listed).take(DELETIONS_MAX);
             let mut left = view.size_bytes();
             let expiring = closed.filter_map(|it| {
                 left = left.saturating_sub(it.bytes);
@@ -199,6 +164,8 @@ fn partitions(
             PartitionRow {
                 partition: partition.tp().partition.0,
                 leader: node.node_id.0,
+                log_start_offset: view.log_start_offset.0,
+                high_watermark: view.high_watermark.0,
                 records: view.high_watermark - view.log_start_offset,
                 bytes: view.size_bytes(),
                 oldest_ms: pieces.first().and_then(|piece| time(piece.first_timestamp.0)),
@@ -211,17 +178,17 @@ fn partitions(
 }
 
 /// The partitions of a topic that this node leads, without its readers.
-pub(super) fn part(node: &Node, name: &str) -> TopicPart {
+pub(super) fn part(node: &Node, window: &Window, name: &str) -> TopicPart {
     let image = node.follower.image();
     let Some(topic) = image.topic(name) else { return TopicPart::default() };
     let config = node.partitions.effective(&image, topic);
-    let mut parts = partitions(node, topic, retention(&config), DELETIONS_MAX);
-    parts.truncate(PARTITIONS_MAX);
-    for part in &mut parts {
+    let mut parts = partitions(node, topic, retention(&config));
+    for part in parts.iter_mut().take(INSPECTED_MAX) {
         let partition = node.partitions.get_by_id(topic.id, PartitionIndex(part.partition));
         part.cleanup = partition.map(|it| cleanup::inspect(&it, &config, node.clock.now()));
     }
-    TopicPart { parts, readers: Vec::new(), mirror: mirror::report(node, name) }
+    let records_per_s = window.records_in(name);
+    TopicPart { parts, records_per_s, readers: Vec::new(), mirror: mirror::report(node, name) }
 }
 
 /// The groups coordinated here that have committed offsets for a topic. Reads records for their times.
@@ -274,25 +241,20 @@ impl Deletion {
     }
 }
 
-/// The rows of several nodes as one list, the busiest first.
-pub(crate) fn merge(parts: Vec<Vec<TopicRow>>) -> Vec<TopicRow> {
-    let mut rows: Vec<TopicRow> = Vec::new();
+/// The totals of several nodes, by topic.
+pub(crate) fn merge(parts: Vec<Vec<TopicTotals>>) -> HashMap<String, TopicTotals> {
+    let mut merged: HashMap<String, TopicTotals> = HashMap::new();
     for part in parts.into_iter().flatten() {
-        let Some(row) = rows.iter_mut().find(|row| row.name == part.name) else {
-            rows.push(part);
+        let Some(sum) = merged.get_mut(&part.name) else {
+            merged.insert(part.name.clone(), part);
             continue;
         };
-        row.records += part.records;
-        row.bytes += part.bytes;
-        row.records_per_s = rounded(row.records_per_s + part.records_per_s);
-        let earlier = |next: &Deletion| part.next.as_ref().is_none_or(|it| next.at_ms < it.at_ms);
-        if !row.next.as_ref().is_some_and(earlier) {
-            row.next = part.next;
-        }
+        sum.led += part.led;
+        sum.records += part.records;
+        sum.bytes += part.bytes;
+        sum.records_per_s = rounded(sum.records_per_s + part.records_per_s);
     }
-    let rank = |row: &TopicRow| traffic_rank(row.records_per_s);
-    rows.sort_unstable_by(|a, b| (rank(b), &a.name).cmp(&(rank(a), &b.name)));
-    rows
+    merged
 }
 
 #[cfg(test)]
@@ -336,18 +298,21 @@ mod tests {
     }
 
     #[test]
-    fn merge_sums_the_rows_of_all_nodes() {
-        let row = |name: &str, records, records_per_s, at_ms: Option<i64>| TopicRow {
+    fn merge_sums_the_totals_of_all_nodes() {
+        let totals = |name: &str, led, records, records_per_s| TopicTotals {
             name: name.to_owned(),
+            led,
             records,
+            bytes: 10 * records.unsigned_abs(),
             records_per_s,
-            next: at_ms.map(|at_ms| Deletion { at_ms, ..Deletion::default() }),
-            ..TopicRow::default()
         };
         let merged = merge(vec![
-            vec![row("a", 1, 1.0, Some(7)), row("b", 5, 0.0, None)],
-            vec![row("b", 6, 9.0, Some(3)), row("a", 2, 0.0, Some(9))],
+            vec![totals("a", 1, 1, 1.0), totals("b", 2, 5, 0.0)],
+            vec![totals("b", 1, 6, 9.0)],
         ]);
-        assert_eq!(merged, [row("b", 11, 9.0, Some(3)), row("a", 3, 1.0, Some(7))]);
+        assert_eq!(
+            [&merged["a"], &merged["b"]],
+            [&totals("a", 1, 1, 1.0), &totals("b", 3, 11, 9.0)]
+        );
     }
 }

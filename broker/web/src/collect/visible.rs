@@ -23,7 +23,6 @@ use vltava_protocol::ids::CHANGELOG_PREFIX;
 use vltava_streams::{PipelineStatus, StatementInfo};
 
 use super::history::{Event, EventKind};
-use super::topics::TopicRow;
 use super::workers::is_for_worker;
 
 mod workers;
@@ -219,14 +218,6 @@ fn hide_pipeline_topics(status: &mut PipelineStatus, metadata: &Metadata<'_>) {
 /// Whether the caller may see the settings of a topic, and what follows from them.
 pub(crate) fn sees_settings(topic: &str, metadata: &Metadata<'_>) -> bool {
     metadata.may(Operation::DescribeConfigs, Resource::Topic(topic.into()))
-}
-
-/// These rows, without the retention that the caller may not see.
-pub(super) fn topic_rows(mut rows: Vec<TopicRow>, metadata: &Metadata<'_>) -> Vec<TopicRow> {
-    for row in rows.iter_mut().filter(|row| !sees_settings(&row.name, metadata)) {
-        (row.retention_ms, row.retention_bytes, row.next) = (None, None, None);
-    }
-    rows
 }
 
 /// Removes the topics that the caller may not see from the report on a group, as OffsetFetch does.

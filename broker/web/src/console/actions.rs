@@ -117,7 +117,7 @@ fn preview_retention(
     let current_ms = config.map_err(|_| ApiError::missing("topic", topic))?.retention_ms;
     let current =
         if current_ms < 0 { "forever".to_owned() } else { format!("for {}", duration(current_ms)) };
-    let shown = excerpt(topic);
+    let shown = name(topic);
     if current_ms < 0 || retention_ms < current_ms {
         let error =
             format!("{shown} keeps records {current} already. A shorter time would delete some.");

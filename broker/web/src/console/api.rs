@@ -21,6 +21,7 @@ pub(super) fn routes(state: ConsoleState) -> Router {
         .merge(super::nodes::routes())
         .merge(super::overview::routes())
         .merge(super::pipelines::routes())
+        .merge(super::settings::routes())
         .merge(super::topics::routes())
         .layer(map_response(add_security_headers));
     let report = get(super::groups::report);

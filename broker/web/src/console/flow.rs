@@ -11,8 +11,7 @@ use vltava_metadata::image::TopicKind;
 use vltava_metadata::security::Operation;
 
 use super::context::{ConsoleState, RequestContext};
-use super::topics::busiest;
-use crate::collect::topics::TopicRow;
+use super::topics::{TopicRow, busiest};
 
 /// Topics on the map.
 const MAP_TOPICS_MAX: usize = 40;
@@ -23,7 +22,7 @@ pub(super) fn routes() -> Router<ConsoleState> {
 
 /// The data flow map: the busiest topics, with their producers and readers.
 async fn flow(cx: RequestContext) -> Response {
-    let mut topics = busiest(&cx, String::new(), MAP_TOPICS_MAX).await;
+    let mut topics = busiest(&cx, MAP_TOPICS_MAX).await;
     let (cluster, _) = cx.cluster().await;
     let mut used: HashSet<String> = HashSet::new();
     used.extend(cluster.groups().into_iter().flat_map(|group| group.stats.topics));
@@ -31,7 +30,7 @@ async fn flow(cx: RequestContext) -> Response {
     used.extend(
         cluster.pipelines().into_iter().flat_map(|it| it.reads.into_iter().chain(it.writes)),
     );
-    let is_used = |topic: &TopicRow| topic.records_per_s > 0.0 || used.contains(&topic.name);
+    let is_used = |topic: &TopicRow| topic.records_per_s > Some(0.0) || used.contains(&topic.name);
     // With many topics, those that nobody uses would hide the others.
     if topics.iter().any(is_used) {
         topics.retain(is_used);

@@ -1,4 +1,5 @@
-//! Quotas for the pages that read records. The other pages have none, so a throttled user can see why.
+//! Quotas for reading records, and for creating and deleting partitions. Other pages have none, so a throttled
+//! user can see why.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,6 +22,14 @@ impl RequestContext {
             quota::admit(&account, key).await.map_err(ApiError::OverQuota)?;
         }
         Ok(account)
+    }
+
+    /// Waits until the user's quota admits the creation or deletion of partitions, and charges them.
+    pub(super) async fn admit_mutation(&self, partitions: usize) -> Result<(), ApiError> {
+        let (account, key) = (quota::account(self.access()), QuotaKey::ControllerMutationRate);
+        quota::admit(&account, key).await.map_err(ApiError::OverQuota)?;
+        account.charge(key, partitions as f64);
+        Ok(())
     }
 }
 

@@ -1,128 +1,200 @@
-//! The pages of topics.
+//! The pages of topics: the list, one topic, and the changes to them.
 
-use std::sync::Arc;
+use std::cmp::Ordering;
+use std::collections::HashMap;
 
-use axum::extract::{Path, Query};
-use axum::response::{IntoResponse, Response};
+use axum::extract::Query;
 use axum::routing::get;
 use axum::{Json, Router};
-use serde_json::json;
-use vltava_findings::text::plural;
+use serde::{Deserialize, Serialize};
+use vltava_findings::rules::{About, Level};
+use vltava_metadata::config::TopicConfig;
 use vltava_metadata::image::{TopicImage, TopicKind};
-use vltava_metadata::security::Operation;
+use vltava_metadata::security::{Operation, Resource};
 
+use self::changes::{AddPartitions, CreateTopic, DeleteTopic};
+use self::replicas::Replicas;
+use super::change;
 use super::context::{ConsoleState, RequestContext};
-use super::error::ApiError;
-use super::list::ListParams;
-use super::{cleanup, schemas};
+use super::list::{ListParams, Page};
 use crate::collect::queries;
-use crate::collect::topics::{self, TOPICS_MAX, TopicRow};
+use crate::collect::topics::{self, TopicTotals};
 use crate::collect::visible::sees_settings;
 
+mod changes;
+mod cleanup;
+mod page;
+mod replicas;
+
+/// A topic in a list. Its totals are unknown unless the leaders of all its partitions have responded.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct TopicRow {
+    pub(super) name: String,
+    is_internal: bool,
+    partitions: usize,
+    /// The greatest replication factor of a partition.
+    replicas: usize,
+    records: Option<i64>,
+    bytes: Option<u64>,
+    pub(super) records_per_s: Option<f64>,
+    /// The remaining fields are set by [`TopicRow::add_details`]. Partitions without a leader.
+    leaderless: usize,
+    /// Partitions with a replica that is not in sync.
+    under_replicated: usize,
+    /// None for those who may not see the topic's settings.
+    retention: Option<Retention>,
+}
+
+#[derive(Debug, Serialize)]
+struct Retention {
+    /// No limit if negative.
+    ms: i64,
+    /// For each partition; no limit if negative.
+    bytes: i64,
+    is_compacted: bool,
+}
+
+#[derive(Debug, Serialize)]
+struct ListedTopic {
+    #[serde(flatten)]
+    row: TopicRow,
+    /// The groups that read it.
+    groups: usize,
+    /// That of its most urgent finding.
+    level: Option<Level>,
+}
+
+/// `GET /topics`.
+#[derive(Debug, Serialize)]
+struct TopicList {
+    #[serde(flatten)]
+    page: Page<ListedTopic>,
+    /// Whether the user may create at least some topics.
+    may_create: bool,
+}
+
+#[derive(Debug, Deserialize)]
+struct Scope {
+    /// Whether to list internal topics, too.
+    #[serde(default)]
+    internal: bool,
+}
+
 pub(super) fn routes() -> Router<ConsoleState> {
-    Router::new().route("/topics", get(topics)).route("/topics/{name}", get(topic))
+    Router::new()
+        .route("/topics", get(list))
+        .route("/topics/{name}", get(page::topic))
+        .route("/changes/create-topic", change::route::<CreateTopic>())
+        .route("/changes/add-partitions", change::route::<AddPartitions>())
+        .route("/changes/delete-topic", change::route::<DeleteTopic>())
 }
 
-/// The busiest topics with the statistics of all nodes.
-pub(super) async fn busiest(cx: &RequestContext, filter: String, limit: usize) -> Vec<TopicRow> {
-    let responses = cx.collector.query_all(queries::Topics { filter, limit }).await;
-    if responses.parts.len() == 1 {
-        return topics::merge(responses.parts);
+async fn list(
+    cx: RequestContext,
+    Query(params): Query<ListParams>,
+    Query(scope): Query<Scope>,
+) -> Json<TopicList> {
+    let ((rows, unanswered), (cluster, _)) =
+        tokio::join!(rows(&cx, &params, scope.internal), cx.cluster());
+    let mut readers: HashMap<&str, usize> = HashMap::new();
+    for topic in cluster.nodes.iter().flat_map(|node| &node.groups).flat_map(|it| &it.topics) {
+        *readers.entry(topic).or_default() += 1;
     }
-    // The busiest topics differ between nodes, so request the same ones from all.
-    let names =
-        topics::merge(responses.parts).into_iter().take(limit).map(|row| row.name).collect();
-    topics::merge(cx.collector.query_all(queries::TopicsNamed { names }).await.parts)
-}
-
-async fn topics(cx: RequestContext, Query(params): Query<ListParams>) -> Response {
-    let limit = params.limit.unwrap_or(TOPICS_MAX).min(TOPICS_MAX);
-    let part = params.q.to_lowercase();
-    let matches = |topic: &&Arc<TopicImage>| {
-        topic.kind() == TopicKind::Data && topic.name.to_lowercase().contains(&part)
+    let listed = |row: TopicRow| {
+        let groups = readers.get(&*row.name).copied().unwrap_or_default();
+        ListedTopic { row, groups, level: None }
     };
-    let total = cx.access().metadata().topics(Operation::Describe).filter(matches).count();
-    let found = busiest(&cx, params.q, limit).await;
-    let (cluster, _) = cx.cluster().await;
-    let groups = cluster.groups();
-    let with_readers = |row: &TopicRow| {
-        let readers = groups.iter().filter(|group| group.stats.topics.contains(&row.name));
-        let (count, slowest) = (readers.clone().count(), readers.max_by_key(|it| it.stats.lag_ms));
-        let slowest = slowest.map(|group| {
-            json!({
-                "name": group.stats.name,
-                "lag_ms": group.stats.lag_ms,
-                "level": group.level,
-            })
-        });
-        json!({ "row": row, "readers": count, "slowest": slowest })
+    let ascending = |a: &ListedTopic, b: &ListedTopic| {
+        let by_column = match &*params.sort {
+            "groups" => a.groups.cmp(&b.groups),
+            column => a.row.compare(&b.row, column),
+        };
+        by_column.then_with(|| a.row.name.cmp(&b.row.name))
     };
-    let found: Vec<_> = found.iter().map(with_readers).collect();
-    Json(json!({ "topics": found, "total": total })).into_response()
-}
-
-async fn topic(cx: RequestContext, Path(name): Path<String>) -> Result<Response, ApiError> {
-    let config = cx.access().topic(Operation::Describe, name.as_str()).and_then(|it| it.config());
-    let config = config.map_err(|_| ApiError::missing("topic", &name))?;
-    let schemas = schemas::of_topic(cx.access(), &name).await;
-    let rows = cx.collector.query_all(queries::TopicsNamed { names: vec![name.clone()] });
-    let row = topics::merge(rows.await.parts).into_iter().next();
-    let query = queries::Topic { name: name.clone() };
-    let parts = cx.collector.query_all(query).await.parts;
-    let (mut partitions, mut readers, mut mirror) = (Vec::new(), Vec::new(), Vec::new());
-    for part in parts {
-        partitions.extend(part.parts);
-        readers.extend(part.readers);
-        mirror.extend(part.mirror.iter().flat_map(vltava_findings::mirror::explain));
-    }
-    partitions.sort_unstable_by_key(|part| part.partition);
-    let deletions = topics::deletions(&partitions, &readers);
-    let now = cx.access().clock().now();
-    let mut cleanup = if sees_settings(&name, &cx.access().metadata()) {
-        cleanup::explain(&config, &partitions, &deletions, now.0)
-    } else {
-        vec!["You are not authorized to see the settings of this topic.".to_owned()]
-    };
-    let unknown =
-        row.as_ref().map_or(0, |row| row.partitions).saturating_sub(partitions.len() as u64);
-    if unknown > 0 {
-        cleanup.insert(0, format!("Not included: {}.", plural(unknown, "partition")));
-    }
-    for part in &mut partitions {
-        part.expiring.clear();
-    }
-    partitions.truncate(ROWS_MAX);
-    let (cluster, _) = cx.cluster().await;
-    let pipelines = cluster.pipelines();
-    let mut groups = cluster.groups();
-    groups.retain_mut(|group| {
-        let reader = readers.iter().find(|reader| reader.group == group.stats.name);
-        if let Some(reader) = reader {
-            // Only for this topic.
-            group.stats.lag_ms = reader.lag_ms;
-            group.stats.lag_records = reader.lag_records;
+    let mut page = params.page(rows.into_iter().map(listed).collect(), unanswered, &ascending);
+    let metadata = cx.access().metadata();
+    for ListedTopic { row, level, .. } in &mut page.rows {
+        if let Some(topic) = metadata.visible_topic(&row.name) {
+            row.add_details(&cx, topic);
         }
-        reader.is_some()
-    });
-    let made_by = pipelines.iter().filter(|it| it.writes.contains(&name)).map(|it| &it.name);
-    let read_by = pipelines.iter().filter(|it| it.reads.contains(&name)).map(|it| &it.name);
-    let clients = cluster.clients();
-    let writers = clients.iter().filter(|it| it.writes.contains(&name));
-    let writers: Vec<String> = writers.map(|it| it.client_id.clone()).collect();
-    Ok(Json(json!({
-        "row": row,
-        "now_ms": now.0,
-        "partitions": partitions,
-        "deletions": deletions,
-        "cleanup": cleanup,
-        "deletion_effect": cleanup::explain_deletion(&partitions, &groups),
-        "mirror": mirror,
-        "schemas": schemas,
-        "groups": groups,
-        "made_by": made_by.collect::<Vec<_>>(),
-        "read_by": read_by.collect::<Vec<_>>(),
-        "findings": cluster.about_topic(&name, &writers),
-        "writers": writers,
-    }))
-    .into_response())
+        let about = About::Topic(row.name.clone());
+        *level = cluster.findings.iter().find(|it| it.about == about).map(|it| it.level);
+    }
+    let may_create = cx.may_change(Operation::Create, Resource::Cluster)
+        || cx.may_change(Operation::Create, Resource::AnyTopic);
+    Json(TopicList { page, may_create })
+}
+
+/// The topics that the user may see and that match the filter, and the nodes that did not respond.
+async fn rows(
+    cx: &RequestContext,
+    params: &ListParams,
+    with_internal: bool,
+) -> (Vec<TopicRow>, Vec<i32>) {
+    let responses = cx.collector.query_all(queries::Topics { filter: params.q.clone() }).await;
+    let (unanswered, totals) = (responses.missing(), topics::merge(responses.parts));
+    let (metadata, matches) = (cx.access().metadata(), params.filter());
+    let rows = metadata
+        .topics(Operation::Describe)
+        .filter(|topic| (with_internal || topic.kind() == TopicKind::Data) && matches(&topic.name))
+        .map(|topic| TopicRow::new(topic, totals.get(&*topic.name)));
+    (rows.collect(), unanswered)
+}
+
+/// The topics with the most traffic.
+pub(super) async fn busiest(cx: &RequestContext, limit: usize) -> Vec<TopicRow> {
+    let (mut rows, _) = rows(cx, &ListParams::default(), false).await;
+    // Coarse, so that rows do not swap on small changes.
+    let rank = |row: &TopicRow| (1.0 + row.records_per_s.unwrap_or(0.0)).log2().round() as u64;
+    rows.sort_by_cached_key(|row| (u64::MAX - rank(row), row.name.clone()));
+    rows.truncate(limit);
+    rows
+}
+
+impl TopicRow {
+    fn new(topic: &TopicImage, totals: Option<&TopicTotals>) -> Self {
+        let totals = totals.filter(|totals| totals.led == topic.partitions.len());
+        Self {
+            name: topic.name.to_string(),
+            is_internal: topic.kind() != TopicKind::Data,
+            partitions: topic.partitions.len(),
+            replicas: topic.partitions.iter().map(|it| it.replication_factor).max().unwrap_or(0),
+            records: totals.map(|it| it.records),
+            bytes: totals.map(|it| it.bytes),
+            records_per_s: totals.map(|it| it.records_per_s),
+            ..Self::default()
+        }
+    }
+
+    /// Adds what is only computed for the rows that are shown.
+    fn add_details(&mut self, cx: &RequestContext, topic: &TopicImage) {
+        for replicas in Replicas::of_topic(cx.access(), topic) {
+            self.leaderless += usize::from(replicas.leader.is_none());
+            self.under_replicated += usize::from(replicas.is_under_replicated());
+        }
+        self.retention = visible_config(cx, &topic.name).map(|config| {
+            let (ms, bytes) = topics::retention(&config);
+            Retention { ms, bytes, is_compacted: config.cleanup_policy.compact }
+        });
+    }
+
+    fn compare(&self, other: &Self, column: &str) -> Ordering {
+        let rate = |row: &Self| row.records_per_s.unwrap_or(-1.0);
+        match column {
+            "partitions" => self.partitions.cmp(&other.partitions),
+            "replicas" => self.replicas.cmp(&other.replicas),
+            "records" => self.records.cmp(&other.records),
+            "bytes" => self.bytes.cmp(&other.bytes),
+            "records_per_s" => rate(self).total_cmp(&rate(other)),
+            _ => Ordering::Equal,
+        }
+    }
+}
+
+/// The configuration of a topic, if the user may see it.
+fn visible_config(cx: &RequestContext, topic: &str) -> Option<TopicConfig> {
+    if !sees_settings(topic, &cx.access().metadata()) {
+        return None;
+    }
+    cx.access().topic(Operation::DescribeConfigs, topic).and_then(|it| it.config()).ok()
 }

@@ -1,7 +1,6 @@
 //! Explains what retention and compaction will do to a topic next, what delays them, and what another
 //! `cleanup.policy` would remove.
 
-use vltava_findings::overview::GroupRow;
 use vltava_findings::text::{bytes, count, duration, excerpt, plural};
 use vltava_metadata::config::TopicConfig;
 
@@ -181,29 +180,6 @@ fn other_policies(config: &TopicConfig, partitions: &[PartitionRow], sentences: 
         sentences
             .push(format!("With cleanup.policy=delete, retention would delete {deleted} at once."));
     }
-}
-
-/// What the deletion of a topic would free, and who reads it.
-pub(super) fn explain_deletion(partitions: &[PartitionRow], groups: &[GroupRow]) -> String {
-    let size = bytes(partitions.iter().map(|it| it.bytes).sum());
-    let readers: Vec<_> = groups.iter().filter(|it| it.stats.members > 0).collect();
-    let unread = groups.iter().max_by_key(|it| it.stats.lag_records);
-    let unread = unread.filter(|it| it.stats.lag_records > 0).map(|it| {
-        let records = plural(it.stats.lag_records, "record");
-        format!(" {} would miss {records}.", excerpt(&it.stats.name))
-    });
-    let readers = match &readers[..] {
-        [] => "No group with members reads it.".to_owned(),
-        [one] => format!("{} reads it.", excerpt(&one.stats.name)),
-        [first, others @ ..] => {
-            let others = plural(others.len() as i64, "other group");
-            format!("{} and {others} read it.", excerpt(&first.stats.name))
-        }
-    };
-    format!(
-        "Deleting the topic would free {size} on each replica. {readers}{}",
-        unread.unwrap_or_default()
-    )
 }
 
 #[cfg(test)]

@@ -1,0 +1,291 @@
+//! The settings of a topic, a group or a node, as `DescribeConfigs` has them, and the change of one setting.
+
+use axum::extract::Path;
+use axum::routing::get;
+use axum::{Json, Router};
+use serde::{Deserialize, Serialize};
+use vltava_findings::text::{name, sentence};
+use vltava_metadata::config::ConfigError;
+use vltava_metadata::config::describe::{Entry, broker_entries, resource_entries, topic_entries};
+use vltava_metadata::config::layers::ConfigSource;
+use vltava_metadata::config::resource::ResourceKind;
+use vltava_metadata::decide::ControlError;
+use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
+use vltava_metadata::security::{Operation, Resource};
+use vltava_metadata::shell::{argument, option};
+use vltava_node::peer_request;
+use vltava_protocol::ids::NodeId;
+
+use super::change::{self, Change, Effect, Preview};
+use super::context::{ConsoleState, RequestContext};
+use super::error::ApiError;
+use crate::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Kind {
+    Topic,
+    Group,
+    Node,
+}
+
+/// The settings of a resource, as the node that runs the query applies them. The response is `None` if the
+/// resource does not exist, or if the caller may not see its settings.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SettingsQuery {
+    kind: Kind,
+    name: String,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Setting {
+    key: String,
+    /// The effective value.
+    value: Option<String>,
+    source: String,
+    /// The values that are set for this key itself or that it inherits, in order of precedence. The last one
+    /// is its default, if it has one.
+    values: Vec<(String, String)>,
+    description: String,
+    allowed: String,
+    /// Whether a change needs a restart.
+    is_read_only: bool,
+}
+
+/// `GET /settings/KIND/NAME`.
+#[derive(Serialize)]
+struct SettingsPage {
+    /// None if the user may not see them.
+    settings: Option<Vec<Setting>>,
+    may_change: bool,
+}
+
+/// `change-setting`.
+#[derive(Debug, Deserialize)]
+struct ChangeSetting {
+    #[serde(flatten)]
+    of: SettingsQuery,
+    key: String,
+    /// None removes the value, so that an inherited one applies.
+    value: Option<String>,
+    /// Sets the value of all nodes, instead of that of the named one.
+    #[serde(default)]
+    for_all_nodes: bool,
+}
+
+peer_request!(SettingsQuery -> Option<Vec<Setting>>, QUERY_TIMEOUT, ConsoleSettings);
+
+pub(super) fn routes() -> Router<ConsoleState> {
+    Router::new()
+        .route("/settings/{kind}/{name}", get(settings))
+        .route("/changes/change-setting", change::route::<ChangeSetting>())
+}
+
+async fn settings(
+    cx: RequestContext,
+    Path(query): Path<SettingsQuery>,
+) -> Result<Json<SettingsPage>, ApiError> {
+    // Not `require`: a page that refreshes would fill the audit log with refusals.
+    let may_see = cx.access().metadata().may(Operation::DescribeConfigs, query.resource());
+    let settings = if may_see { Some(query.fetch(&cx).await?) } else { None };
+    let may_change = cx.may_change(Operation::AlterConfigs, query.resource());
+    Ok(Json(SettingsPage { settings, may_change }))
+}
+
+impl ClusterQuery for SettingsQuery {
+    fn run(&self, collector: &Collector, _: &Cancellation) -> Option<Vec<Setting>> {
+        let (access, metadata) = (collector.access(), collector.access().metadata());
+        let image = metadata.image(Operation::DescribeConfigs, self.resource()).ok()?;
+        let layers = image.layers(access.node_id(), &access.config().settings);
+        let entries = match self.kind {
+            Kind::Topic => topic_entries(&image.topic(&self.name)?.config, &layers).collect(),
+            Kind::Group => {
+                let own = image.resource_configs.get(&(ResourceKind::Group, self.name.clone()));
+                resource_entries(ResourceKind::Group, own, &layers)
+            }
+            Kind::Node => broker_entries(&layers),
+        };
+        Some(entries.into_iter().map(Setting::new).collect())
+    }
+}
+
+impl SettingsQuery {
+    fn resource(&self) -> Resource<'_> {
+        match self.kind {
+            Kind::Topic => Resource::Topic(self.name.as_str().into()),
+            Kind::Group => Resource::Group(&self.name),
+            Kind::Node => Resource::Cluster,
+        }
+    }
+
+    /// The node that knows the settings: only a node itself knows those that it was started with.
+    fn node(&self, cx: &RequestContext) -> Result<NodeId, ApiError> {
+        if self.kind != Kind::Node {
+            return Ok(cx.access().node_id());
+        }
+        let node = self.name.parse().ok().map(NodeId);
+        let node = node.filter(|node| cx.access().metadata().brokers().contains_key(node));
+        node.ok_or_else(|| ApiError::missing("node", &self.name))
+    }
+
+    async fn fetch(&self, cx: &RequestContext) -> Result<Vec<Setting>, ApiError> {
+        let node = self.node(cx)?;
+        let response = if node == cx.access().node_id() {
+            cx.collector.query_local(self.clone()).await.ok()
+        } else {
+            cx.collector.query_node(node, self).await
+        };
+        let unanswered = || ApiError::Unavailable(format!("Node {node} did not respond."));
+        response.ok_or_else(unanswered)?.ok_or_else(|| ApiError::missing("topic", &self.name))
+    }
+}
+
+impl Setting {
+    fn new(Entry { key, value, source, given, read_only }: Entry) -> Self {
+        let given = given.iter().map(|it| (it.source, it.unit.convert(&it.value)));
+        let default = key.default.map(|value| (ConfigSource::Default, value.to_owned()));
+        let values: Vec<_> =
+            given.chain(default).map(|(source, value)| (source.name().to_owned(), value)).collect();
+        Self {
+            key: key.name.to_owned(),
+            value: value.or_else(|| Some(values.first()?.1.clone())),
+            source: source.name().to_owned(),
+            values,
+            description: key.text(),
+            allowed: key.allowed(),
+            is_read_only: read_only,
+        }
+    }
+}
+
+impl ChangeSetting {
+    async fn run(&self, cx: &RequestContext, validate_only: bool) -> Result<(), ApiError> {
+        let target = match self.of.kind {
+            Kind::Topic => ConfigTarget::Topic(self.of.name.clone()),
+            Kind::Group => ConfigTarget::Resource(ResourceKind::Group, self.of.name.clone()),
+            Kind::Node => {
+                ConfigTarget::Broker(Some(self.of.node(cx)?).filter(|_| !self.for_all_nodes))
+            }
+        };
+        let operation = self.value.clone().map_or(ConfigOperation::Delete, ConfigOperation::Set);
+        let change = ConfigChange {
+            target,
+            replaces: false,
+            operations: vec![(self.key.clone(), operation)],
+        };
+        let results = cx.access().clone().alter_configs(vec![change], validate_only).await;
+        results.into_iter().collect::<Result<(), _>>().map_err(|error| match error {
+            ControlError::Config(error) | ControlError::BrokerConfig(error) => {
+                let is_unknown = matches!(error, ConfigError::Unknown { .. });
+                ApiError::field(
+                    if is_unknown { "key" } else { "value" },
+                    sentence(&error.to_string()),
+                )
+            }
+            error => error.into(),
+        })
+    }
+
+    /// The source that this change writes. Its name is also the kind of resource in `vltava config`.
+    fn source(&self) -> ConfigSource {
+        match self.of.kind {
+            Kind::Topic => ConfigSource::Topic,
+            Kind::Group => ConfigSource::Group,
+            Kind::Node if self.for_all_nodes => ConfigSource::Cluster,
+            Kind::Node => ConfigSource::Broker,
+        }
+    }
+
+    fn command(&self, cx: &RequestContext) -> String {
+        let change = match &self.value {
+            Some(value) => option("set", &format!("{}={value}", self.key)),
+            None => option("delete", &self.key),
+        };
+        let source = self.source();
+        let command = format!("{} {change} {}", cx.commands().plain("config alter"), source.name());
+        if source == ConfigSource::Cluster {
+            return command;
+        }
+        format!("{command} {}", argument(&self.of.name))
+    }
+}
+
+impl Change for ChangeSetting {
+    async fn preview(&self, cx: &RequestContext) -> Result<Preview, ApiError> {
+        cx.require(Operation::AlterConfigs, self.of.resource())?;
+        let setting = self.of.fetch(cx).await?.into_iter().find(|it| it.key == self.key);
+        // A node accepts unknown keys, as Kafka does for its plugins.
+        if setting.is_none() && self.of.kind == Kind::Node {
+            return Err(ApiError::field("key", "A node has no such setting."));
+        }
+        self.run(cx, true).await?;
+        let (mut values, source) = (setting.map(|it| it.values).unwrap_or_default(), self.source());
+        let mut warnings = Vec::new();
+        if source == ConfigSource::Cluster {
+            values.retain(|(source, _)| source != ConfigSource::Broker.name());
+            warnings.push("A node that has a value of its own keeps it.".to_owned());
+        }
+        let before = values.first().map(|(_, value)| value.clone());
+        let inherited = values.into_iter().find(|(it, _)| it != source.name());
+        let after = self.value.clone().or(inherited.map(|(_, value)| value));
+        let is_loss = may_delete_records(&self.key, before.as_deref(), after.as_deref());
+        if is_loss {
+            warnings
+                .push("This may delete records within minutes, which cannot be undone.".to_owned());
+        }
+        let subject = match source {
+            ConfigSource::Cluster => format!("{} of all nodes", name(&self.key)),
+            ConfigSource::Broker => format!("{} of node {}", name(&self.key), self.of.name),
+            _ => format!("{} of {} {}", name(&self.key), source.name(), name(&self.of.name)),
+        };
+        let confirm_name = if self.of.kind == Kind::Node { &self.key } else { &self.of.name };
+        Ok(Preview {
+            effects: vec![Effect { subject, before, after }],
+            warnings,
+            command: self.command(cx),
+            confirm_name: is_loss.then(|| confirm_name.clone()),
+        })
+    }
+
+    async fn apply(&self, cx: &RequestContext) -> Result<(), ApiError> {
+        self.run(cx, false).await
+    }
+}
+
+/// Whether a new value of a setting lets retention or compaction remove records that the old one kept.
+fn may_delete_records(key: &str, before: Option<&str>, after: Option<&str>) -> bool {
+    if key.ends_with("cleanup.policy") {
+        let has = |value: Option<&str>, policy| value.is_some_and(|value| value.contains(policy));
+        return ["compact", "delete"].into_iter().any(|it| has(after, it) && !has(before, it));
+    }
+    // A negative limit is none.
+    let limit =
+        |value: Option<&str>| value.and_then(|it| it.trim().parse().ok()).unwrap_or(u64::MAX);
+    (key.contains("retention.") && !key.contains("interval") || key.ends_with("compaction.lag.ms"))
+        && limit(after) < limit(before)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lower_limits_and_new_policies_may_delete_records() {
+        for (key, before, after, expected) in [
+            ("retention.ms", "1000", "999", true),
+            ("retention.ms", "-1", " 5", true),
+            ("retention.ms", "5", "-1", false),
+            ("log.retention.bytes", "-1", "0", true),
+            ("log.retention.check.interval.ms", "9", "1", false),
+            ("cleanup.policy", "delete", "compact", true),
+            ("cleanup.policy", "compact,delete", "compact", false),
+            ("segment.ms", "9", "1", false),
+        ] {
+            assert_eq!(
+                may_delete_records(key, Some(before), Some(after)),
+                expected,
+                "{key} {after}"
+            );
+        }
+    }
+}
