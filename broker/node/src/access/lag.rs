@@ -16,12 +16,15 @@ use vltava_storage::read_view::ReadView;
 
 use super::Access;
 use crate::Node;
+use crate::partition::committed::is_aborted;
 use crate::partition::inflater::Inflater;
 pub use crate::peers::messages::Lag;
 use crate::peers::messages::Lags;
 
 /// The maximum number of positions in one request. With the longest topic names, that is 600 kB.
 const POSITIONS_MAX: usize = 2_000;
+/// The bytes of each read that searches for the next record. It is usually in the first batch.
+const NEXT_RECORD_READS: [usize; 4] = [1, 16 << 10, 16 << 10, 16 << 10];
 
 impl Access {
     /// How many records follow each of these positions; `None` if the partition is unavailable, or the
@@ -94,8 +97,12 @@ fn lag_here(node: &Node, tp: &TopicPartition, offset: Offset, with_time: bool) -
     let offset = offset.max(Offset::ZERO);
     let mut lag = in_records(&view, offset, &partition.config(), now);
     if with_time {
-        let stay = partition.stay(offset).filter(|_| lag.records > 0);
-        lag.ms = age(&view, offset, now).map(|age| stay.map_or(age, |stay| stay.waited(age)));
+        lag.next_record = next_record(&view, offset).ok().flatten();
+        let oldest = if lag.lost > 0 { Some(offset) } else { lag.next_record };
+        lag.ms = oldest.and_then(|oldest| {
+            let stay = partition.stay(oldest).filter(|_| oldest < lag.end_offset);
+            age(&view, oldest, now).map(|age| stay.map_or(age, |stay| stay.waited(age)))
+        });
     }
     Some(lag)
 }
@@ -110,6 +117,7 @@ fn in_records(view: &ReadView, offset: Offset, config: &TopicConfig, now: Timest
         records: (end_offset - offset).max(0),
         readable: (view.last_stable_offset - offset).max(0),
         ms: None,
+        next_record: None,
         lost: (view.log_start_offset - offset).max(0),
         expiring: next.map(|piece| {
             let expires_at = piece.max_timestamp.0.saturating_add(config.retention_ms);
@@ -117,6 +125,39 @@ fn in_records(view: &ReadView, offset: Offset, config: &TopicConfig, now: Timest
         }),
         retention_ms: config.retention_ms,
     }
+}
+
+/// The first offset from `offset` on that is neither a marker nor in an aborted transaction, or the high
+/// watermark. `None` if it is further away than [`NEXT_RECORD_READS`] reach.
+fn next_record(view: &ReadView, offset: Offset) -> Result<Option<Offset>, ReplayError> {
+    let mut from = offset.max(view.log_start_offset);
+    for bytes_max in NEXT_RECORD_READS {
+        if from >= view.high_watermark {
+            break;
+        }
+        let (start, mut aborted) = (from, None);
+        let slices = view.read(start, view.high_watermark, bytes_max, true)?;
+        for slice in &slices {
+            if !slice.is_recent() {
+                slice.prefault()?;
+            }
+            for batch in split_batches(&slice.bytes()?) {
+                let (header, _) = batch?;
+                let is_hidden = header.attributes.is_control()
+                    || header.record_count == 0
+                    || header.attributes.is_transactional()
+                        && is_aborted(
+                            &header,
+                            aborted.get_or_insert_with(|| view.aborted(start, &slices)).as_slice(),
+                        );
+                if !is_hidden {
+                    return Ok(Some(from.max(header.base_offset)));
+                }
+                from = from.max(header.end_offset());
+            }
+        }
+    }
+    Ok((from >= view.high_watermark).then_some(view.high_watermark))
 }
 
 /// The age of the record at `offset`.

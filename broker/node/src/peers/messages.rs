@@ -237,9 +237,12 @@ pub struct Lag {
     pub records: i64,
     /// Those that consumers with `read_committed` can read.
     pub readable: i64,
-    /// The age of the record at the offset in milliseconds, or 0 at the end. `None` if it was not
-    /// requested, the record cannot be read, or it has no timestamp.
+    /// The age of the next record in milliseconds, or 0 at the end. `None` if it was not requested, the
+    /// record cannot be read, or it has no timestamp.
     pub ms: Option<i64>,
+    /// The offset of the first record that is neither a marker nor aborted; `end_offset` if there is none.
+    /// `None` if times were not requested, or it was not found nearby.
+    pub next_record: Option<Offset>,
     /// The number of records after the offset that are already deleted.
     pub lost: i64,
     /// How many records after the offset retention deletes next, and in how many milliseconds; negative if it

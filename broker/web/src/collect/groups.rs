@@ -389,6 +389,7 @@ mod tests {
                 records: 1,
                 readable: 1,
                 ms: Some(waited_ms),
+                next_record: None,
                 lost: 0,
                 expiring: None,
                 retention_ms: -1,
