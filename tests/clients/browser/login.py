@@ -4,9 +4,10 @@
 """
 import sys
 
-from pages import DESK, PATIENCE_S, browser_at, expect, look, until
+from pages import DESK, PATIENCE_S, browser_at, expect, check, until
 
 URL, CHROMIUM, USER, PASSWORD, TOKEN = sys.argv[1:6]
+LOG_OUT = "[aria-label='Log out']"
 
 
 def log_in(tab, password):
@@ -19,22 +20,22 @@ with browser_at(CHROMIUM) as browser:
     tab = browser.new_page(**DESK)
     tab.set_default_timeout(PATIENCE_S * 1000)
     tab.goto(URL)
-    tab.wait_for_selector("form.login")
-    look(tab, "login")
-    expect(not tab.is_visible("#logout"), "there is nobody to log out")
+    tab.wait_for_selector(".login")
+    check(tab, "login")
+    expect(not tab.is_visible(LOG_OUT), "there is nobody to log out")
     log_in(tab, "wrong")
-    until(tab, "document.querySelector('[role=alert].soft').textContent.includes('wrong')")
+    until(tab, "document.querySelector('.login [role=alert]').textContent.includes('wrong')")
     log_in(tab, PASSWORD)
-    tab.wait_for_selector("form.login", state="detached")
+    tab.wait_for_selector(".login", state="detached")
     tab.reload()
     until(tab, "document.title.endsWith('Vltava') && !!document.querySelector('main h1')")
-    expect(not tab.is_visible("form.login"), "a reload ends the login")
-    tab.click("#logout")
-    tab.wait_for_selector("form.login")
+    expect(not tab.is_visible(".login"), "a reload ends the login")
+    tab.click(LOG_OUT)
+    tab.wait_for_selector(".login")
     tab.fill("input[name=token]", TOKEN + "A")
     tab.keyboard.press("Enter")
-    until(tab, "document.querySelector('[role=alert].soft').textContent.includes('invalid')")
+    until(tab, "document.querySelector('.login [role=alert]').textContent.includes('invalid')")
     tab.fill("input[name=token]", f"Bearer {TOKEN} ")
     tab.keyboard.press("Enter")
-    tab.wait_for_selector("form.login", state="detached")
+    tab.wait_for_selector(".login", state="detached")
     tab.close()

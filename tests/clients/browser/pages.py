@@ -1,4 +1,6 @@
 """What every page has to bear, on three screens: it fits, axe finds nothing, no error, and no request elsewhere."""
+import os
+import re
 import shutil
 import sys
 from contextlib import contextmanager
@@ -14,7 +16,9 @@ SCREENS = {
     "dark": {**DESK, "color_scheme": "dark"},
     "phone": {"viewport": {"width": 390, "height": 844}, "is_mobile": True, "has_touch": True, "device_scale_factor": 2},
 }
-PATIENCE_S = 60
+PATIENCE_S = int(os.environ.get("PATIENCE_S", 60))
+# The browser logs these requests if they are refused, which a page is expected to handle.
+REFUSABLE = r"/console/api/|/sql$|/favicon.ico$"
 failures = []
 
 
@@ -49,7 +53,8 @@ def watched_tab(browser, url, screen):
     context = browser.new_context(**SCREENS[screen])
     tab = context.new_page()
     tab.set_default_timeout(PATIENCE_S * 1000)
-    tab.on("console", lambda m: expect(m.type != "error" or "404" in m.text, f"{screen}: {m.text}"))
+    is_refusal = lambda m: m.text.startswith("Failed to load resource") and re.search(REFUSABLE, m.location["url"])
+    tab.on("console", lambda m: expect(m.type != "error" or is_refusal(m), f"{screen}: {m.text} {m.location['url']}"))
     tab.on("pageerror", lambda error: failures.append(f"{screen}: {error}"))
     tab.on("dialog", lambda dialog: (failures.append(f"{screen}: a name was run as a script"), dialog.dismiss()))
     tab.on("request", lambda r: expect(r.url.startswith((url, "about:")), f"{screen}: asks {r.url}"))
@@ -57,10 +62,13 @@ def watched_tab(browser, url, screen):
     context.close()
 
 
-def look(tab, name):
+def check(tab, name, rules=None):
+    """Checks that the page fits the screen, and passes these rules of axe, or all."""
     wider = tab.evaluate("document.documentElement.scrollWidth - innerWidth")
     expect(wider <= 0, f"{name}: {wider} px wider than the screen")
-    tab.evaluate(AXE)
-    for found in tab.evaluate("axe.run()")["violations"]:
+    if not tab.evaluate("'axe' in window"):
+        tab.evaluate(AXE)
+    options = {"resultTypes": ["violations"], **({"runOnly": rules} if rules else {})}
+    for found in tab.evaluate("async options => (await axe.run(options)).violations", options):
         node = found["nodes"][0]
         failures.append(f"{name}: {found['id']}: {node['html'][:160]} {node['failureSummary']}")

@@ -1,4 +1,4 @@
-"""Looks at the page of the example shop, in headless Chromium.
+"""Checks the page of the example shop, in headless Chromium.
 
     shop.py URL CHROMIUM [SCREENSHOTS]
 
@@ -6,7 +6,7 @@ Orders are coming in.
 """
 import sys
 
-from pages import DESK, SCREENS, browser_at, look, until, watched_tab
+from pages import DESK, SCREENS, browser_at, check, until, watched_tab
 
 URL, CHROMIUM = sys.argv[1:3]
 SHOTS = sys.argv[3] if len(sys.argv) > 3 else None
@@ -22,7 +22,7 @@ with browser_at(CHROMIUM) as browser:
             tab.goto(URL)
             until(tab, says("#age", "Live"))
             until(tab, says("#groups", "of 100 orders"))
-            look(tab, screen)
+            check(tab, screen)
             if SHOTS:
                 tab.screenshot(path=f"{SHOTS}/shop-{screen}.png", full_page=True)
     tab = browser.new_page(**DESK)
