@@ -49,8 +49,8 @@ use vltava_replication::replica::message::PeerMessage;
 use vltava_storage::log::Durability;
 use vltava_streams::log_access::PartitionAccess;
 use vltava_web::admin::PipelineRequest;
-use vltava_web::collect::{Collector, queries};
-use vltava_web::console::{OutputQuery, RecordQuery, Search, SettingsQuery};
+use vltava_web::collect::{Collector, queries, series};
+use vltava_web::console::{OutputQuery, ProcessQuery, RecordQuery, Search, SettingsQuery};
 
 mod append_audit;
 mod append_metadata;
@@ -146,7 +146,6 @@ static HANDLERS: &[Handler] = &[
     handler!(lags, Lags),
     handler!(console, queries::Stats),
     handler!(console, queries::Topics),
-    handler!(console, SettingsQuery),
     handler!(console, queries::Topic),
     handler!(console, queries::Group),
     handler!(console, Search),
@@ -166,6 +165,10 @@ static HANDLERS: &[Handler] = &[
     handler!(statement_request, StatementRequest),
     handler!(registry_request, RegistryRequest).up_to(METADATA_BYTES_MAX),
     handler!(append_audit, AppendAudit).up_to(LIST_BYTES_MAX),
+    handler!(console, series::Series),
+    handler!(console, ProcessQuery),
+    handler!(console, SettingsQuery),
+    handler!(console, series::Measure),
 ];
 
 /// Provides this node's services to other nodes.

@@ -68,6 +68,7 @@ use vltava_storage::disk::mapped::{DirLock, LockError, MappedDisk};
 use vltava_streams::Runtime;
 use vltava_web::alerts::Alerts;
 use vltava_web::collect::Collector;
+use vltava_web::collect::series::Recorder;
 use vltava_web::http::HttpServer;
 pub use vltava_web::rest::SealedTopics;
 
@@ -359,7 +360,7 @@ async fn start_node(
 
 /// The background tasks of a node. Dropping this stops them.
 type BackgroundTasks =
-    (Housekeeper, Scrubber, Cleaner, Alerts, StatementTasks, RegistryKeeper, AuditWriter);
+    (Housekeeper, Scrubber, Cleaner, Alerts, Recorder, StatementTasks, RegistryKeeper, AuditWriter);
 
 fn start_background_tasks(node: &Arc<Node>, collector: &Collector) -> BackgroundTasks {
     throttle(node);
@@ -368,6 +369,7 @@ fn start_background_tasks(node: &Arc<Node>, collector: &Collector) -> Background
         Scrubber::start(node),
         Cleaner::start(node),
         Alerts::start(collector),
+        Recorder::start(collector),
         StatementTasks::start(node),
         RegistryKeeper::start(node),
         AuditWriter::start(node),

@@ -29,12 +29,13 @@ use self::history::{Event, HistoryPart, LateGroups};
 use self::journal::Journal;
 use self::metrics::StatsMetrics;
 use self::sampler::Sampler;
+use self::series::SeriesState;
 use self::topics::Reader;
 
 mod audit;
 mod certificates;
 pub(crate) mod cleanup;
-mod clients;
+pub(crate) mod clients;
 mod disk;
 mod first_commits;
 mod formats;
@@ -56,6 +57,7 @@ mod sampler;
 mod samples;
 mod schemas;
 mod security_files;
+pub mod series;
 mod space;
 mod stalls;
 mod time_lags;
@@ -119,6 +121,7 @@ struct Shared {
     searches: Arc<Semaphore>,
     events: Journal<Event>,
     late_groups: Journal<LateGroups>,
+    series: SeriesState,
 }
 
 impl Collector {
@@ -135,6 +138,7 @@ impl Collector {
             searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
             events: Journal::new(data_dir),
             late_groups: Journal::new(data_dir),
+            series: SeriesState::default(),
         };
         Self {
             access: Access::new(node.clone(), Caller::system("console")),

@@ -18,6 +18,7 @@
 use axum::Router;
 
 use self::context::ConsoleState;
+pub use self::nodes::ProcessQuery;
 pub use self::record::{OutputQuery, RecordQuery};
 pub use self::search::Search;
 pub use self::settings::SettingsQuery;
@@ -28,6 +29,8 @@ mod actions;
 mod api;
 mod assets;
 mod change;
+mod charts;
+mod clients;
 mod context;
 mod error;
 mod find;
@@ -39,6 +42,7 @@ mod nodes;
 mod overview;
 mod pipelines;
 mod quota;
+mod range;
 mod record;
 mod schemas;
 mod search;

@@ -1,122 +1,106 @@
-//! The page *History*: what was wrong at a time, what happened before, and which groups were late that day.
+//! The page *History*: what was wrong during a time, what was changed, and which groups were late.
 
 use std::collections::HashMap;
-use std::ops::RangeInclusive;
+use std::ops::Range;
 
 use axum::extract::Query;
-use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::context::{ConsoleState, RequestContext};
 use super::error::ApiError;
+use super::range::RangeParams;
 use crate::collect::history::{Event, HISTORY_MS, HistoryPart, LateGroups, open_findings};
 use crate::collect::queries;
 
-const HOUR_MS: i64 = 3_600_000;
-/// The lags of a day are shown, with some time after the one that is asked for.
-const DAY_MS: i64 = 24 * HOUR_MS;
-const AFTERWARDS_MS: i64 = 6 * HOUR_MS;
-/// Each point is the greatest lag of ten minutes.
-const POINT_MS: i64 = HOUR_MS / 6;
-const POINTS: usize = (DAY_MS / POINT_MS) as usize;
+const MINUTE_MS: i64 = 60_000;
+const RANGE_DEFAULT_MS: i64 = 24 * 60 * MINUTE_MS;
+/// About the most points of a late group.
+const POINTS_MAX: i64 = 180;
 /// Groups that are shown, those with the greatest lags.
-const GROUPS_MAX: usize = 10;
-/// Events that are shown.
-const EVENTS_MAX: usize = 200;
+const GROUPS_MAX: usize = 6;
+/// Events that are shown, the newest ones.
+const EVENTS_MAX: usize = 500;
 
-/// `history?at=`, in milliseconds since the Unix epoch; now if there is none.
-#[derive(Debug, Deserialize)]
-struct HistoryParams {
-    at: Option<String>,
+/// `GET /console/api/history`, with [`RangeParams`].
+#[derive(Debug, Serialize)]
+struct History {
+    from_ms: i64,
+    to_ms: i64,
+    /// Findings that were open at the end, the most urgent first.
+    open: Vec<Event>,
+    /// What happened during the time, the newest first, and how many older events are left out.
+    events: Vec<Event>,
+    more_events: usize,
+    late: Late,
+    unanswered: Vec<i32>,
+}
+
+/// The groups that were late, and how many others were.
+#[derive(Debug, Serialize)]
+struct Late {
+    /// The start of the first point, and the length of each.
+    start_ms: i64,
+    step_ms: i64,
+    groups: Vec<LateGroup>,
+    more_groups: usize,
+}
+
+#[derive(Debug, Serialize)]
+struct LateGroup {
+    name: String,
+    /// The greatest lag in each point; `null` where it was not found to be late.
+    lags_ms: Vec<Option<i64>>,
 }
 
 pub(super) fn routes() -> Router<ConsoleState> {
     Router::new().route("/history", get(history))
 }
 
-/// What was wrong at a time, and what happened before it.
 async fn history(
     cx: RequestContext,
-    Query(HistoryParams { at }): Query<HistoryParams>,
-) -> Result<Response, ApiError> {
-    let now_ms = cx.access().clock().now().0;
-    let at_ms = match at.as_deref().filter(|at| !at.is_empty()).map(str::parse) {
-        None => now_ms,
-        // Not `clamp`, which panics if the clock is at the first days of 1970.
-        Some(Ok(at)) => now_ms.min(at).max(HISTORY_MS),
-        Some(Err(_)) => {
-            let error = "`at` must be a time in milliseconds since the Unix epoch.";
-            return Err(ApiError::BadRequest(error.to_owned()));
-        }
-    };
-    let late = day_around(at_ms, now_ms);
-    let query = queries::History { events: at_ms - HISTORY_MS..=at_ms, late: late.clone() };
+    Query(range): Query<RangeParams>,
+) -> Result<Json<History>, ApiError> {
+    let time_ms = range.resolve(cx.access().clock().now().0, RANGE_DEFAULT_MS)?;
+    let (from_ms, to_ms) = (time_ms.start, time_ms.end);
+    // A finding may have opened long before.
+    let query =
+        queries::History { events: to_ms - HISTORY_MS..=to_ms, late: from_ms - MINUTE_MS..=to_ms };
     let responses = cx.collector.query_all(query).await;
-    let missing = responses.missing();
-    Ok(Json(History::new(HistoryPart::merge(responses.parts), &late, missing)).into_response())
+    let unanswered = responses.missing();
+    let HistoryPart { mut events, late, .. } = HistoryPart::merge(responses.parts);
+    let open = open_findings(&events);
+    events.retain(|event| event.at_ms >= from_ms);
+    let more_events = events.len().saturating_sub(EVENTS_MAX);
+    events.truncate(EVENTS_MAX);
+    let late = Late::of(&late, &time_ms);
+    Ok(Json(History { from_ms, to_ms, open, events, more_events, late, unanswered }))
 }
 
-/// `GET /console/api/history?at=`.
-#[derive(Debug, Serialize)]
-pub(super) struct History {
-    /// Findings that were open, the most urgent first.
-    open: Vec<Event>,
-    /// What happened before, the newest first.
-    events: Vec<Event>,
-    /// When the lags begin, and the time of each point.
-    from_ms: i64,
-    point_ms: i64,
-    late: Vec<LateGroup>,
-    /// Nodes whose part is missing.
-    unresponsive: Vec<i32>,
-}
-
-/// The lags of one group over the day; 0 where it was not late.
-#[derive(Debug, PartialEq, Eq, Serialize)]
-struct LateGroup {
-    name: String,
-    lags_ms: Vec<i64>,
-}
-
-/// The day whose lags are shown with the time `at_ms`.
-pub(super) fn day_around(at_ms: i64, now_ms: i64) -> RangeInclusive<i64> {
-    // Whole points, so that they do not change as time passes.
-    let end = at_ms.saturating_add(AFTERWARDS_MS).min(now_ms) / POINT_MS * POINT_MS + POINT_MS;
-    end - DAY_MS..=end - 1
-}
-
-impl History {
-    /// `all` is the merged history of all nodes.
-    pub(super) fn new(all: HistoryPart, day: &RangeInclusive<i64>, unresponsive: Vec<i32>) -> Self {
-        let HistoryPart { mut events, late: minutes } = all;
-        let open = open_findings(&events);
-        events.truncate(EVENTS_MAX);
-        let late = late(&minutes, *day.start());
-        Self { open, events, from_ms: *day.start(), point_ms: POINT_MS, late, unresponsive }
-    }
-}
-
-fn late(minutes: &[LateGroups], from_ms: i64) -> Vec<LateGroup> {
-    let mut groups: HashMap<&str, Vec<i64>> = HashMap::new();
-    for minute in minutes {
-        let Ok(at) = usize::try_from((minute.at_ms - from_ms).div_euclid(POINT_MS)) else {
-            continue;
-        };
-        for (name, lag_ms) in &minute.lags_ms {
-            let points = groups.entry(name).or_insert_with(|| vec![0; POINTS]);
-            if let Some(most) = points.get_mut(at) {
-                *most = (*most).max(*lag_ms);
+impl Late {
+    fn of(minutes: &[LateGroups], time_ms: &Range<i64>) -> Self {
+        let step_ms =
+            ((time_ms.end - time_ms.start - 1) / (POINTS_MAX * MINUTE_MS) + 1) * MINUTE_MS;
+        // Whole points, so that they do not change as time passes.
+        let start_ms = time_ms.start.div_euclid(step_ms) * step_ms;
+        let points = ((time_ms.end - 1 - start_ms) / step_ms + 1) as usize;
+        let mut groups: HashMap<&str, Vec<Option<i64>>> = HashMap::new();
+        for minute in minutes.iter().filter(|it| (start_ms..time_ms.end).contains(&it.at_ms)) {
+            let at = ((minute.at_ms - start_ms) / step_ms) as usize;
+            for (name, lag_ms) in &minute.lags_ms {
+                let most = &mut groups.entry(name).or_insert_with(|| vec![None; points])[at];
+                *most = Some(*lag_ms).max(*most);
             }
         }
+        let group = |(name, lags_ms): (&str, _)| LateGroup { name: name.to_owned(), lags_ms };
+        let mut groups: Vec<_> = groups.into_iter().map(group).collect();
+        let peak = |group: &LateGroup| group.lags_ms.iter().max().copied();
+        groups.sort_unstable_by(|a, b| (peak(b), &a.name).cmp(&(peak(a), &b.name)));
+        let more_groups = groups.len().saturating_sub(GROUPS_MAX);
+        groups.truncate(GROUPS_MAX);
+        Self { start_ms, step_ms, groups, more_groups }
     }
-    let group = |(name, lags_ms): (&str, _)| LateGroup { name: name.to_owned(), lags_ms };
-    let mut late: Vec<_> = groups.into_iter().map(group).collect();
-    let peak = |group: &LateGroup| group.lags_ms.iter().max().copied();
-    late.sort_unstable_by(|a, b| (peak(b), &a.name).cmp(&(peak(a), &b.name)));
-    late.truncate(GROUPS_MAX);
-    late
 }
 
 #[cfg(test)]
@@ -124,21 +108,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_point_is_the_greatest_lag_of_ten_minutes() {
-        let now = 100 * DAY_MS + 7 * 60_000;
-        let day = day_around(now, now);
-        assert!(day.contains(&now) && day.end() - now < POINT_MS);
-        assert_eq!(
-            *day_around(now - DAY_MS, now).end(),
-            now - DAY_MS + AFTERWARDS_MS + 3 * 60_000 - 1
-        );
-        let minute = |back: i64, lag_ms| {
+    fn points_of_late_groups_get_finer_with_a_shorter_time() {
+        let now_ms = 100 * RANGE_DEFAULT_MS + 7 * MINUTE_MS + 1;
+        let minutes = [(0, 20), (1, 50), (3, 10), (15, 30), (2_000, 9)].map(|(back, lag_ms)| {
             let lags_ms = [("mailer".to_owned(), lag_ms)].into();
-            LateGroups { at_ms: now - back * 60_000, lags_ms }
-        };
-        let late =
-            late(&[minute(0, 20), minute(1, 50), minute(15, 30), minute(2_000, 9)], *day.start());
-        assert_eq!(late.len(), 1);
-        assert_eq!(late[0].lags_ms[POINTS - 3..], [0, 30, 50]);
+            LateGroups { at_ms: now_ms - 1 - back * MINUTE_MS, lags_ms }
+        });
+        let day = Late::of(&minutes, &(now_ms - RANGE_DEFAULT_MS..now_ms));
+        assert_eq!(day.step_ms, 8 * MINUTE_MS);
+        assert_eq!(day.groups[0].lags_ms[178..], [None, Some(30), Some(50)]);
+        let zoomed = Late::of(&minutes, &(now_ms - 3 * MINUTE_MS..now_ms));
+        assert_eq!(zoomed.groups[0].lags_ms, [Some(10), None, Some(50), Some(20)]);
     }
 }

@@ -1,51 +1,161 @@
-//! The pages of nodes and clients.
+//! The pages of the nodes. They need the right to describe the cluster.
 
-use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use serde_json::json;
+use serde::{Deserialize, Serialize};
+use vltava_findings::action::Action;
+use vltava_findings::overview::Cluster;
+use vltava_findings::rules::{About, Finding};
+use vltava_findings::stats::NodeStats;
 use vltava_metadata::security::Operation;
+use vltava_node::peer_request;
+use vltava_protocol::ids::NodeId;
 
 use super::actions::drain_action;
 use super::context::{ConsoleState, RequestContext};
+use crate::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
 
-pub(super) fn routes() -> Router<ConsoleState> {
-    Router::new().route("/cluster", get(cluster))
+/// Asks a node about its process. The node that started the query has checked the rights of its caller.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ProcessQuery;
+
+/// The process of a node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Process {
+    node: i32,
+    /// The release of Vltava.
+    version: String,
+    uptime_ms: u64,
 }
 
-async fn cluster(cx: RequestContext) -> Response {
-    let (cluster, unresponsive) = cx.cluster().await;
-    let metadata = cx.access().metadata();
-    let controllers = cx.access().cluster(Operation::Describe).map(|it| it.controllers());
-    let members = controllers.iter().flat_map(|it| &it.members).map(|member| {
-        let address = metadata.brokers().iter().find(|(node, _)| node.0 == member.node);
-        let stats = cluster.nodes.iter().find(|node| node.node == member.node);
-        let behind = cluster.nodes.iter().flat_map(|node| &node.behind);
-        let behind: u64 = behind.filter(|(node, _)| *node == member.node).map(|(_, n)| n).sum();
-        json!({
-            "node": member.node,
-            "address": address.map(|(_, info)| format!("{}:{}", info.host, info.port)),
-            "rack": address.and_then(|(_, info)| info.rack.clone()),
-            "is_up": !cluster.down.contains(&member.node),
-            "leads": stats.map(|it| it.leads),
-            "replicas": stats.map(|it| it.replicas),
-            "behind": behind,
-            "connections": stats.map(|it| it.connections),
-            "bytes_in_per_s": stats.map(|it| it.bytes_in_per_s),
-            "disk": stats.map(|it| &it.disk),
-            "action": drain_action(&cx, member.node),
-        })
+peer_request!(ProcessQuery -> Process, QUERY_TIMEOUT, ConsoleNode);
+
+/// `GET /console/api/cluster`. `vltava pipeline reset` reads the id.
+#[derive(Debug, Default, Serialize)]
+struct Nodes {
+    cluster_id: String,
+    /// Without this right, the rest is empty.
+    may_describe: bool,
+    /// The version that all nodes support.
+    cluster_version: Option<u16>,
+    controller: Option<i32>,
+    nodes: Vec<NodeRow>,
+    /// Partitions that are moving between nodes.
+    moving: Option<u64>,
+    /// About the cluster and its nodes.
+    findings: Vec<Finding>,
+    command: String,
+    unanswered: Vec<i32>,
+}
+
+#[derive(Debug, Serialize)]
+struct NodeRow {
+    node: i32,
+    /// Where clients, and where other nodes reach it.
+    address: Option<String>,
+    peer_address: String,
+    rack: Option<String>,
+    is_up: bool,
+    /// It has a vote in the group of the metadata.
+    is_voter: bool,
+    is_drained: bool,
+    /// Its replicas that are out of sync.
+    behind: Option<u64>,
+    /// These two are missing if it has not answered.
+    process: Option<Process>,
+    load: Option<Load>,
+    /// Drains it or ends that, if the visitor may.
+    action: Option<Action>,
+}
+
+#[derive(Debug, Serialize)]
+struct Load {
+    leads: u64,
+    replicas: u64,
+    connections: i64,
+    bytes_in_per_s: Option<f64>,
+    bytes_out_per_s: Option<f64>,
+    data_dir: String,
+    log_bytes: u64,
+    free_bytes: Option<u64>,
+    total_bytes: Option<u64>,
+}
+
+impl ClusterQuery for ProcessQuery {
+    fn run(&self, collector: &Collector, _: &Cancellation) -> Process {
+        Process {
+            node: collector.access().node_id().0,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            uptime_ms: collector.access().clock().uptime().as_millis() as u64,
+        }
+    }
+}
+
+pub(super) fn routes() -> Router<ConsoleState> {
+    Router::new().route("/cluster", get(nodes))
+}
+
+async fn nodes(cx: RequestContext) -> Json<Nodes> {
+    let ((cluster, unresponsive), processes) =
+        tokio::join!(cx.cluster(), cx.collector.query_all(ProcessQuery));
+    let (access, metadata) = (cx.access(), cx.access().metadata());
+    let cluster_id = metadata.cluster_id().to_owned();
+    let Ok(controllers) = access.cluster(Operation::Describe).map(|it| it.controllers()) else {
+        return Json(Nodes { cluster_id, ..Nodes::default() });
+    };
+    // Leaders count these. Those of a node that is down have moved to the others.
+    let sum = |of: &dyn Fn(&NodeStats) -> u64| {
+        unresponsive.is_empty().then(|| cluster.nodes.iter().map(of).sum::<u64>())
+    };
+    let drained = access.live_config().drained_nodes();
+    let rows = controllers.members.iter().map(|member| {
+        let (node, info) = (member.node, metadata.brokers().get(&NodeId(member.node)));
+        NodeRow {
+            node,
+            address: info.map(|info| format!("{}:{}", info.host, info.port)),
+            peer_address: member.address.clone(),
+            rack: info.and_then(|info| info.rack.clone()),
+            is_up: !cluster.down.contains(&node),
+            is_voter: controllers.voters.contains(&member.replica),
+            is_drained: drained.contains(&NodeId(node)),
+            behind: sum(&|it| it.behind.iter().filter(|it| it.0 == node).map(|it| it.1).sum()),
+            process: processes.parts.iter().find(|it| it.node == node).cloned(),
+            load: cluster.nodes.iter().find(|it| it.node == node).map(Load::of),
+            action: drain_action(&cx, node).filter(|_| controllers.members.len() > 1),
+        }
     });
-    Json(json!({
-        "cluster_id": metadata.cluster_id(),
-        "here": cx.access().node_id().0,
-        "controller": cx.access().controller_id().map(|node| node.0),
-        "nodes": members.collect::<Vec<_>>(),
-        "moving": cluster.nodes.iter().map(|node| node.moving).sum::<u64>(),
-        "unresponsive": unresponsive,
-        "findings": cluster.about_cluster(),
-        "clients": cluster.clients(),
-        "command": cx.commands().plain("cluster explain"),
-    }))
-    .into_response()
+    Json(Nodes {
+        cluster_id,
+        may_describe: true,
+        cluster_version: metadata.version().map(|(version, _)| version.0),
+        controller: access.controller_id().map(|node| node.0),
+        nodes: rows.collect(),
+        moving: sum(&|it| it.moving),
+        findings: findings(&cluster),
+        command: cx.commands().plain("cluster explain"),
+        unanswered: [&unresponsive[..], &cluster.down].concat(),
+    })
+}
+
+fn findings(cluster: &Cluster) -> Vec<Finding> {
+    let all = cluster.findings.iter();
+    all.filter(|it| matches!(it.about, About::Cluster | About::Node(_))).cloned().collect()
+}
+
+impl Load {
+    fn of(stats: &NodeStats) -> Self {
+        let (has_rates, has_space) = (stats.measured_ms > 0, stats.disk.total_bytes > 0);
+        Self {
+            leads: stats.leads,
+            replicas: stats.replicas,
+            connections: stats.connections,
+            bytes_in_per_s: has_rates.then_some(stats.bytes_in_per_s),
+            bytes_out_per_s: has_rates.then_some(stats.bytes_out_per_s),
+            data_dir: stats.disk.path.clone(),
+            log_bytes: stats.disk.topic_bytes,
+            free_bytes: has_space.then_some(stats.disk.free_bytes),
+            total_bytes: has_space.then_some(stats.disk.total_bytes),
+        }
+    }
 }

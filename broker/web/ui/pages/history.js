@@ -1,100 +1,110 @@
-// What was wrong at a time, what happened before it, and which groups were late that day.
+// What was wrong during a time, what was changed, and what the cluster did meanwhile.
+import { withQuery } from "../lib/address.js";
 import { api } from "../lib/api.js";
+import { UNITS, percentOf, shareOf } from "../lib/axis.js";
+import { loadCharts } from "../lib/chart.js";
 import { h } from "../lib/dom.js";
-import { DAY, duration, list, minute, plural, when } from "../lib/format.js";
-import { command, isUrgent, link, note, sign } from "./parts.js";
+import { isUrgent, levelBadge } from "../lib/findings.js";
+import { DAY, MINUTE, duration, plural, when } from "../lib/format.js";
+import { command, header, notice, section, toned } from "../lib/layout.js";
+import { link, prose } from "../lib/names.js";
+import { plot, timeAxis } from "../lib/plot.js";
+import { fixed, rangePicker, rangeQuery } from "../lib/range.js";
+import { table } from "../lib/table.js";
 
-const KINDS = { opened: "Opened", resolved: "Resolved", changed: "Changed" };
-const HOUR = 3600e3;
+/** The range if the address has none. */
+const FALLBACK = "3h";
+/** Shown before and after an event that is zoomed in on, at least. */
+const MARGIN_MS = 2 * MINUTE;
+const LEVELS = ["critical", "warning", "info"];
 
-function row(event) {
-  const needsAction = event.kind === "opened" && isUrgent(event.level);
-  const kind = event.kind === "opened" ? event.level : event.kind === "resolved" ? "ok" : "pending";
-  const lasted = event.kind === "resolved" && ` It lasted ${duration(event.at_ms - event.since_ms)}.`;
-  return h(
-    "li",
-    null,
-    sign(kind),
-    h(
-      "div",
-      null,
-      h("p", { class: "soft" }, `${when(event.at_ms)} · ${KINDS[event.kind]}`),
-      h("h2", null, h("a", { href: link(event.about.kind, event.about.name), "data-row": "" }, event.title)),
-      event.kind === "opened" && h("p", null, event.cause),
-      lasted && h("p", null, lasted),
-      needsAction && event.command && h("details", null, h("summary", null, "What to do"), command(event.command)),
-    ),
-  );
-}
-const rows = (events) => h("div", { class: "sheet" }, h("ol", { class: "findings" }, events.map(row)));
-
-const go = (at) => (location.hash = at ? `#/history?at=${Math.round(at)}` : "#/history");
-
-/** The local time, as the field needs it. */
-const local = (ms) => new Date(ms - new Date(ms).getTimezoneOffset() * 60e3).toISOString().slice(0, 16);
-
-function choice(at) {
-  const choose = ({ target }) => target.value && go(new Date(target.value).getTime());
-  return h(
-    "p",
-    { class: "moment" },
-    h("label", null, "What was it like at ", h("input", { type: "datetime-local", value: local(at ?? Date.now()), onchange: choose })),
-    at && h("a", { href: "#/history" }, "Back to now"),
-  );
+/** A link that zooms in on a time. */
+function zoomLink(from, to, title) {
+  const margin = Math.max(MARGIN_MS, (to - from) / 4);
+  const href = withQuery(fixed(from - margin, Math.min(to + margin, Math.max(to, Date.now()))));
+  return h("a", { class: "button small", href, "aria-label": `Zoom in on: ${title}` }, "Zoom");
 }
 
-/** Bars of the greatest lag in each point, on a logarithmic scale, over the hours of the day. */
-function lags({ late, from_ms: from, point_ms: point, events }, at) {
-  const x = (ms) => `${((100 * (ms - from)) / DAY).toFixed(2)}%`;
-  const mark = () => at && h("line", { class: "at", x1: x(at), x2: x(at), y1: 0, y2: 28 });
-  const choose = (event) => {
-    const { left, width } = event.currentTarget.getBoundingClientRect();
-    go(Math.min(Date.now(), from + (DAY * (event.clientX - left)) / width));
+/** A column that shows where each row lies within the time. */
+function timeline(time, spanOf) {
+  const cell = (row) => {
+    const [from, to] = spanOf(row).map((ms) => shareOf(time, ms));
+    const style = { left: percentOf(from), width: percentOf(to - from) };
+    return h("span", { class: `track ${row.level}`, "aria-hidden": "true" }, h("span", { style }));
   };
-  const strip = (...marks) => h("svg", { class: "day", onclick: choose, "aria-hidden": "true" }, marks, mark());
-  const bar = (lag, index) => {
-    const height = Math.min(28, 4 + 6 * Math.log10(lag / 1e3));
-    return lag > 0 && h("rect", { x: x(from + index * point), y: 28 - height, width: `${((100 * point) / DAY).toFixed(2)}%`, height });
-  };
-  const group = ({ name, lags_ms: all }) =>
-    h(
-      "li",
-      null,
-      h("a", { href: link("group", name), "data-row": "", title: name }, name),
-      strip(all.map(bar)),
-      h("span", { class: "num" }, `up to ${duration(Math.max(...all))}`),
-    );
-  const changes = events.filter((event) => event.kind === "changed" && event.at_ms > from);
-  const change = ({ at_ms: ms }) => h("line", { class: "change", x1: x(ms), x2: x(ms), y1: 8, y2: 28 });
-  const first = Math.ceil(from / (4 * HOUR)) * 4 * HOUR;
-  const hours = [0, 1, 2, 3, 4, 5].map((index) => first + index * 4 * HOUR).filter((ms) => ms < from + DAY);
-  const hour = (ms) => h("text", { x: x(ms), y: 12, "text-anchor": "middle" }, minute(ms));
+  const label = [h("span", { class: "unseen" }, "Timeline"), timeAxis(time, 4)];
+  return { key: "timeline", label, class: "timeline", wide: true, sort: false, cell };
+}
+
+function incident({ title, cause, command: line, level, about }) {
+  const hasPage = about.kind !== "cluster";
   return h(
-    "div",
-    { class: "sheet" },
-    h(
-      "ul",
-      { class: "late days" },
-      late.map(group),
-      changes.length > 0 && h("li", null, h("span", null, "Changes"), strip(changes.map(change)), h("span", { class: "num" }, changes.length)),
-      h("li", { class: "axis", "aria-hidden": "true" }, h("span"), h("svg", { class: "axis" }, hours.map(hour)), h("span")),
-    ),
+    "details",
+    { class: "incident" },
+    h("summary", null, prose(title, { linked: false })),
+    h("p", { class: "soft" }, prose(cause)),
+    hasPage && h("p", null, link(about.kind, about.name)),
+    isUrgent(level) && line && command(line),
   );
 }
 
-export async function history(query) {
-  const at = query.get("at") && Number(query.get("at"));
-  const past = await api("history", { at });
-  const { open, events, late, unresponsive } = past;
-  return [
-    "History",
-    h("h1", null, at ? `${when(at)}: ${open.length ? plural(open.length, "finding") : "no findings"}` : "History"),
-    choice(at),
-    unresponsive.length > 0 &&
-      h("p", null, h("strong", null, `The history of ${list(unresponsive.map((node) => `node ${node}`))} is missing.`)),
-    at && open.length > 0 && rows(open),
-    late.length > 0 && [h("h2", null, "Late groups"), lags(past, at)],
-    h("h2", null, at ? "Before that" : "Events"),
-    events.length ? rows(events) : note("Nothing has happened in the week before."),
+function findingsTable({ open, events }, time, query) {
+  const resolved = events.filter((event) => event.kind === "resolved").map((it) => ({ ...it, end: it.at_ms }));
+  const rows = [...open.map((it) => ({ ...it, end: time.to, isOpen: true })), ...resolved];
+  const length = (row) => row.end - row.since_ms;
+  const lasted = (row) => [duration(length(row)), row.isOpen && [" ", toned(row.level, "and open")]];
+  const columns = [
+    { key: "level", label: "Level", sort: (row) => LEVELS.indexOf(row.level), cell: (row) => levelBadge(row.level) },
+    { key: "title", label: "Finding", wrap: true, cell: incident },
+    { key: "since_ms", label: "Start", numeric: true, cell: (row) => when(row.since_ms) },
+    { key: "lasted", label: "Lasted", numeric: true, sort: length, cell: lasted },
+    timeline(time, (row) => [row.since_ms, row.end]),
+    { key: "zoom", cell: (row) => zoomLink(row.since_ms, row.end, row.title) },
   ];
+  const rowKey = ({ rule, about, since_ms: since }) => `${rule} ${about.kind} ${about.name} ${since}`;
+  const empty = { icon: "ok", title: "No findings in this time", text: "Choose a longer range to see earlier ones." };
+  const order = { sort: "since_ms", desc: true };
+  return table({ id: "findings", columns, rows, query, rowKey, ...order, filter: "Filter findings", empty });
+}
+
+function changesTable({ events }, time, query) {
+  const columns = [
+    { key: "at_ms", label: "Time", cell: (row) => when(row.at_ms) },
+    { key: "title", label: "Change", wrap: true, cell: (row) => prose(row.title) },
+    timeline(time, (row) => [row.at_ms, row.at_ms]),
+    { key: "zoom", cell: (row) => zoomLink(row.at_ms, row.at_ms, row.title) },
+  ];
+  const rows = events.filter((event) => event.kind === "changed");
+  const rowKey = (row) => `${row.at_ms} ${row.title}`;
+  const text = "New topics, changed settings and upgraded clients appear here.";
+  const empty = { icon: "history", title: "No changes in this time", text };
+  const order = { sort: "at_ms", desc: true };
+  return table({ id: "changes", columns, rows, query, rowKey, ...order, filter: "Filter changes", empty });
+}
+
+function lateGroups({ groups, more_groups: more, start_ms: start, step_ms: step }, time) {
+  const line = ({ name, lags_ms: values }) => ({ label: link("group", name), name, values, gap: () => "–" });
+  const title = ["Lag of late groups", more > 0 && `(and ${more} with less)`].filter(Boolean).join(" ");
+  const options = { id: "chart-late", title, unit: UNITS.duration, sparse: true, large: true };
+  return groups.length > 0 && plot({ ...options, time: { ...time, start, step }, lines: groups.map(line) });
+}
+
+export async function page({ query }) {
+  const range = rangeQuery(query, FALLBACK);
+  const [past, activity] = await Promise.all([api("history", range), loadCharts("cluster", "", range)]);
+  const time = { from: past.from_ms, to: past.to_ms };
+  const actions = rangePicker(query, time, { fallback: FALLBACK, longest: 7 * DAY });
+  const late = lateGroups(past.late, time);
+  const omitted = `${plural(past.more_events, "older event")} of this time are left out. Zoom in to see them.`;
+  const text = [activity?.text, "Drag in a chart to zoom in."].filter(Boolean).join(" ");
+  return {
+    title: "History",
+    content: [
+      header({ title: "History", actions }),
+      past.more_events > 0 && notice("info", omitted),
+      section("Findings", findingsTable(past, time, query)),
+      (activity || late) && section({ title: "Activity", text }, late, activity?.content),
+      section("Changes", changesTable(past, time, query)),
+    ],
+  };
 }

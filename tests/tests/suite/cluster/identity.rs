@@ -95,9 +95,13 @@ pub(crate) fn defective_node() -> Tested {
         let output = json!({ "topic": "__consumer_offsets", "partition": 0, "id": id });
         json!(["\0", { "node": "", "kind": kind, "output": output }])
     };
+    let span = json!({ "start_ms": i64::MAX, "step_ms": 10_000, "points": u64::MAX });
     for (api, request) in [
         (PeerApi::ConsolePipelines, json!({ "name": "x".repeat(100_000) })),
         (PeerApi::ConsoleOutputs, json!([effect("written"), effect("passed")])),
+        (PeerApi::ConsoleCharts, json!({ "key": u64::MAX, "span": span })),
+        (PeerApi::ConsoleNode, Value::Null),
+        (PeerApi::ConsoleMeasure, json!({ "marks": [[1, i64::MIN]] })),
         (PeerApi::PipelineRequest, json!({ "name": "", "action": "Pause" })),
     ] {
         let invalid = json!([[[-1]]]);

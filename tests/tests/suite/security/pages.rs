@@ -31,7 +31,7 @@ pub(super) enum Listener {
     Rest,
 }
 
-const CASES: [Case; 13] = [
+const CASES: [Case; 16] = [
     (Listener::Admin, "GET /metrics", (CLUSTER, DESCRIBE), 403, 200),
     // With the right, there is no such pipeline.
     (Listener::Admin, "GET /pipelines/NAME", (GROUP, DESCRIBE), 403, 404),
@@ -42,6 +42,9 @@ const CASES: [Case; 13] = [
     (Listener::Admin, "GET /groups/NAME", (GROUP, DESCRIBE), 404, 200),
     (Listener::Admin, "GET /console/api/groups/NAME", (GROUP, DESCRIBE), 404, 200),
     (Listener::Admin, "GET /console/api/topics/NAME", (TOPIC, DESCRIBE), 404, 200),
+    (Listener::Admin, "GET /console/api/charts?kind=cluster", (CLUSTER, DESCRIBE), 403, 200),
+    (Listener::Admin, "GET /console/api/charts?kind=group&name=NAME", (GROUP, DESCRIBE), 404, 200),
+    (Listener::Admin, "GET /console/api/charts?kind=topic&name=NAME", (TOPIC, DESCRIBE), 404, 200),
     (Listener::Rest, "GET /topics/NAME", (TOPIC, DESCRIBE), 404, 200),
     (Listener::Rest, "GET /topics/NAME/partitions/0/records", (TOPIC, READ), 404, 200),
     (Listener::Rest, "POST /topics/NAME", (TOPIC, WRITE), 404, 200),
