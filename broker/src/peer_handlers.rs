@@ -50,7 +50,7 @@ use vltava_storage::log::Durability;
 use vltava_streams::log_access::PartitionAccess;
 use vltava_web::admin::PipelineRequest;
 use vltava_web::collect::{Collector, queries, series};
-use vltava_web::console::{OutputQuery, ProcessQuery, RecordQuery, Search, SettingsQuery};
+use vltava_web::console::{Browse, OutputQuery, ProcessQuery, RecordQuery, Search, SettingsQuery};
 
 mod append_audit;
 mod append_metadata;
@@ -166,6 +166,7 @@ static HANDLERS: &[Handler] = &[
     handler!(registry_request, RegistryRequest).up_to(METADATA_BYTES_MAX),
     handler!(append_audit, AppendAudit).up_to(LIST_BYTES_MAX),
     handler!(console, series::Series),
+    handler!(console, Browse),
     handler!(console, ProcessQuery),
     handler!(console, SettingsQuery),
     handler!(console, series::Measure),

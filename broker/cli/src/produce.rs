@@ -51,7 +51,9 @@ Examples:
   echo 'hello' | vltava produce rivers
   vltava produce rivers --key-separator : --header source=sensor < measurements.txt
   vltava produce flights --file flights.csv --key-field carrier --timestamp-field time_hour
-  zcat orders.jsonl.gz | vltava produce orders --format jsonl --key-field id --skip-bad-rows"
+  zcat orders.jsonl.gz | vltava produce orders --format jsonl --key-field id --skip-bad-rows
+  vltava produce rivers --key vltava --value '{\"km\": 430}'
+  vltava produce rivers --key vltava --tombstone"
 )]
 pub struct ProduceArgs {
     /// Name of the topic. It is created if missing, unless the broker forbids that.
@@ -59,6 +61,8 @@ pub struct ProduceArgs {
     /// Read this file instead of standard input.
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
+    #[command(flatten)]
+    single: SingleArgs,
     #[command(flatten)]
     format: FormatArgs,
     #[command(flatten)]
@@ -84,6 +88,34 @@ pub struct ProduceArgs {
     delivery_timeout: u64,
     #[command(flatten)]
     client: ClientArgs,
+}
+
+/// One record, instead of an input.
+#[derive(Debug, Args)]
+#[group(conflicts_with_all = ["file", "FormatArgs", "skip_bad_rows"])]
+struct SingleArgs {
+    /// Write one record with this value, instead of reading an input. It may have several lines.
+    #[arg(long, value_name = "TEXT", group = "single")]
+    value: Option<String>,
+    /// Write one record without a value. In a compacted topic, it deletes its key.
+    #[arg(long, group = "single", requires = "key")]
+    tombstone: bool,
+    /// The key of the record of --value or --tombstone.
+    #[arg(long, value_name = "TEXT", requires = "single")]
+    key: Option<String>,
+}
+
+impl SingleArgs {
+    /// The encoded record, if there is one.
+    fn row(&self, encoder: &Encoder) -> Option<Result<Row, String>> {
+        let bytes = |text: &String| Bytes::copy_from_slice(text.as_bytes());
+        let (key, value) = (self.key.as_ref().map(bytes), self.value.as_ref().map(bytes));
+        let row = |value| Row { line: 1, key, value, timestamp: None };
+        match value {
+            Some(value) => Some(encoder.encode(row(value))),
+            None => self.tombstone.then(|| encoder.encode_key(row(Bytes::new()))),
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -118,14 +150,15 @@ pub async fn run(args: ProduceArgs) -> Result<(), CommandError> {
     let limits = TopicLimits::fetch(producer.client(), &args.topic, options.codec).await;
     let encoder = Encoder::fetch(producer.client(), &args.topic, &args.schema).await?;
     let [key_schema, value_schema] = encoder.used();
+    let single = args.single.row(&encoder);
     let progress = match input.bytes {
+        _ if single.is_some() => Progress::none(),
         Some(bytes) => Progress::bytes(bytes),
         // A progress bar would mix with typed lines.
         None if std::io::stdin().is_terminal() => Progress::none(),
         None => Progress::stream(),
     };
-    let rows = Rows::new(input.source, format, args.format.clone()).encoded_with(encoder);
-    let mut rounds = Rounds::new(rows, &args.headers, limits.batch_bytes_max()).spawn();
+    let batch_bytes_max = limits.batch_bytes_max();
     let mut load = Load {
         args: &args,
         input: input.name,
@@ -138,8 +171,14 @@ pub async fn run(args: ProduceArgs) -> Result<(), CommandError> {
         records: 0,
         skipped: 0,
     };
-    while let Some(round) = rounds.recv().await {
-        load.write(round).await?;
+    if let Some(row) = single {
+        load.write_single(row.map_err(CommandError::Failed)?).await?;
+    } else {
+        let rows = Rows::new(input.source, format, args.format.clone()).encoded_with(encoder);
+        let mut rounds = Rounds::new(rows, &args.headers, batch_bytes_max).spawn();
+        while let Some(round) = rounds.recv().await {
+            load.write(round).await?;
+        }
     }
     let Load { records, skipped, progress, .. } = load;
     drop(progress);
@@ -210,6 +249,18 @@ impl Load<'_> {
         stop.map_or(Ok(()), |error| Err(self.stopped_at(&error)))
     }
 
+    /// Writes the record of the arguments.
+    async fn write_single(&mut self, row: Row) -> Result<(), CommandError> {
+        let checked = self.limits.check(row, self.clock.now());
+        let record = self.record(checked.map_err(|error| CommandError::Failed(error.reason))?);
+        let sent = self.producer.send(&[record]).await;
+        sent.map_err(|error| {
+            CommandError::Failed(format!("the record is not acknowledged: {error}"))
+        })?;
+        self.records += 1;
+        Ok(())
+    }
+
     async fn send(&mut self, rows: Vec<Row>) -> Result<(), CommandError> {
         let (Some(first), Some(last)) = (rows.first(), rows.last()) else { return Ok(()) };
         let (first, last) = (first.line, last.line);
@@ -239,7 +290,8 @@ impl Load<'_> {
         };
         let timestamp = row.timestamp.unwrap_or_else(|| self.clock.now());
         let headers = headers(self.args);
-        Outgoing { partition, key: row.key, value: Some(row.value), headers, timestamp }
+        let value = (!self.args.single.tombstone).then_some(row.value);
+        Outgoing { partition, key: row.key, value, headers, timestamp }
     }
 
     fn warn(&self, line: u64, text: &str) {

@@ -40,7 +40,7 @@ impl Pages {
         tls: Option<&Handshakes>,
         sealed: SealedTopics,
     ) -> Result<Self, StartError> {
-        let admin = admin.map(|listener| admin::start(listener, node, collector, tls.cloned()));
+        let admin = admin.map(|it| admin::start(it, node, collector, tls.cloned(), sealed.clone()));
         let serve = |listener: Option<TcpListener>, served| {
             let access = Access::new(node.clone(), listeners::anonymous_caller());
             let server = listener.map(|it| rest::start(it, access, tls.cloned(), served));

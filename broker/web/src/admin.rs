@@ -30,6 +30,7 @@ use crate::collect::{Collector, health_problems};
 use crate::console;
 use crate::http::login::HttpLogin;
 use crate::http::{HttpConfig, HttpServer, HttpShutdown, LINGER_TIMEOUT, ResponseMemory};
+use crate::rest::SealedTopics;
 
 mod certificate_metrics;
 mod group_metrics;
@@ -56,12 +57,13 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 type HealthProblems = Arc<dyn Fn() -> Vec<HealthProblem> + Send + Sync>;
 
 /// Serves the admin pages and the console on `listener`, which the caller has bound. `collector` must have
-/// the rights of the node itself.
+/// the rights of the node itself. The console writes no values to the `sealed` topics.
 pub fn start(
     listener: TcpListener,
     node: &Arc<Node>,
     collector: &Collector,
     tls: Option<Handshakes>,
+    sealed: SealedTopics,
 ) -> io::Result<HttpServer> {
     node_metrics::register(node);
     certificate_metrics::register(node);
@@ -71,7 +73,7 @@ pub fn start(
     token_metrics::register(node);
     worker_metrics::register(node);
     let (access, login) = (collector.access().clone(), HttpLogin::default());
-    let console = console::routes(collector.clone(), login.clone());
+    let console = console::routes(collector.clone(), login.clone(), sealed);
     let pipelines = pipelines::routes(node, collector).merge(workers::routes(node, collector));
     let metrics = Arc::clone(&node.metrics);
     let (cluster_id, node) = (node.cluster_id.clone(), Arc::clone(node));

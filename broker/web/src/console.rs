@@ -20,10 +20,12 @@ use axum::Router;
 use self::context::ConsoleState;
 pub use self::nodes::ProcessQuery;
 pub use self::record::{OutputQuery, RecordQuery};
+pub use self::records::Browse;
 pub use self::search::Search;
 pub use self::settings::SettingsQuery;
 use crate::collect::Collector;
 use crate::http::login::HttpLogin;
+use crate::rest::{RecordWriter, SealedTopics};
 
 mod actions;
 mod api;
@@ -44,6 +46,7 @@ mod pipelines;
 mod quota;
 mod range;
 mod record;
+mod records;
 mod schemas;
 mod search;
 mod settings;
@@ -51,7 +54,8 @@ mod sql;
 mod topics;
 
 /// The routes of the console, for the admin listener.
-pub(crate) fn routes(collector: Collector, login: HttpLogin) -> Router {
-    let state = ConsoleState { collector, login };
+pub(crate) fn routes(collector: Collector, login: HttpLogin, sealed: SealedTopics) -> Router {
+    let writer = RecordWriter::new(collector.access().clone(), sealed);
+    let state = ConsoleState { collector, login, writer };
     assets::routes().merge(sql::routes(state.clone())).merge(api::routes(state))
 }

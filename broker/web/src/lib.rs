@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! admin ──> console ──> collect <── alerts        collect: the statistics of all nodes
+//!   │         ├───────> rest                      rest: records over HTTP
 //!   └─────────┴───────> http <───── rest          http: listener, limits and login
 //! ```
 //!

@@ -36,7 +36,9 @@ use vltava_node::tasks::spawn_blocking;
 use vltava_streams::Keys;
 
 use self::body::{BODY_BYTES_MAX, BodyMemory, announced};
-use self::error::RestError;
+pub(crate) use self::error::RestError;
+pub(crate) use self::produce::Draft;
+pub(crate) use self::single::{Encoded, RecordWriter, SchemaChoice};
 use self::usage::Usage;
 use crate::http::login::HttpLogin;
 use crate::http::{
@@ -52,6 +54,7 @@ mod json;
 mod objects;
 mod produce;
 mod registry;
+mod single;
 mod strict;
 mod usage;
 mod v2;
@@ -148,23 +151,32 @@ pub fn start(
         responses: ResponseMemory::default(),
         shutdown: HttpShutdown::default(),
     };
-    let api = Api {
-        cluster_id: access.metadata().cluster_id().into(),
-        memory: BodyMemory::default(),
-        responses: config.responses.clone(),
-        cores: Arc::new(Semaphore::new(available_parallelism().map_or(1, usize::from))),
-        listing: Arc::new(Semaphore::new(1)),
-        sealed: Arc::new(sealed),
-        round_robin: Arc::default(),
-        shutdown: config.shutdown.clone(),
-        login: HttpLogin::default(),
-        usage: Arc::default(),
-        access,
-    };
+    let api = Api::new(access, sealed, config.responses.clone(), config.shutdown.clone());
     HttpServer::start(listener, router(routes, api), config)
 }
 
 impl Api {
+    fn new(
+        access: Access,
+        sealed: SealedTopics,
+        responses: ResponseMemory,
+        shutdown: HttpShutdown,
+    ) -> Self {
+        Self {
+            cluster_id: access.metadata().cluster_id().into(),
+            memory: BodyMemory::default(),
+            responses,
+            cores: Arc::new(Semaphore::new(available_parallelism().map_or(1, usize::from))),
+            listing: Arc::new(Semaphore::new(1)),
+            sealed: Arc::new(sealed),
+            round_robin: Arc::default(),
+            shutdown,
+            login: HttpLogin::default(),
+            usage: Arc::default(),
+            access,
+        }
+    }
+
     /// A topic that is not internal.
     fn topic(&self, operation: Operation, name: &str) -> Result<Arc<TopicImage>, RestError> {
         let topic = self.access.topic(operation, name).and_then(|topic| topic.image());

@@ -75,10 +75,16 @@ impl Encoder {
         self.value.as_ref().and_then(|it| it.columns.as_deref()).unwrap_or_default()
     }
 
-    pub(super) fn encode(&self, mut row: Row) -> Result<Row, String> {
+    /// Leaves the value as it is.
+    pub(super) fn encode_key(&self, mut row: Row) -> Result<Row, String> {
         if let (Some(writer), Some(key)) = (&self.key, &mut row.key) {
             *key = writer.encode(Side::Key, key)?;
         }
+        Ok(row)
+    }
+
+    pub(super) fn encode(&self, row: Row) -> Result<Row, String> {
+        let mut row = self.encode_key(row)?;
         if let Some(writer) = &self.value {
             row.value = writer.encode(Side::Value, &row.value)?;
         }

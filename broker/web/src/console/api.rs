@@ -24,6 +24,8 @@ pub(super) fn routes(state: ConsoleState) -> Router {
         .merge(super::overview::routes())
         .merge(super::pipelines::routes())
         .merge(super::settings::routes())
+        .merge(super::records::routes())
+        .merge(super::schemas::routes())
         .merge(super::topics::routes())
         .layer(map_response(add_security_headers));
     let report = get(super::groups::report);

@@ -19,6 +19,7 @@ use crate::collect::visible::{RECORDS_HIDDEN, is_protected, shows_records};
 use crate::collect::{Collector, Responses};
 use crate::http::Requester;
 use crate::http::login::{HttpLogin, LoginFailure};
+use crate::rest::RecordWriter;
 
 /// The default addresses of commands, which can be omitted.
 const DEFAULT_BOOTSTRAP: [&str; 2] = ["127.0.0.1:9092", "localhost:9092"];
@@ -29,12 +30,14 @@ const DEFAULT_ADMIN: [&str; 2] = ["127.0.0.1:9644", "localhost:9644"];
 pub(super) struct ConsoleState {
     pub(super) collector: Collector,
     pub(super) login: HttpLogin,
+    pub(super) writer: RecordWriter,
 }
 
 /// One authenticated request.
 pub(super) struct RequestContext {
     /// Has the rights of the user.
     pub(super) collector: Collector,
+    pub(super) writer: RecordWriter,
     /// The `Host` header: the address at which the user reaches this listener.
     host: String,
 }
@@ -53,7 +56,8 @@ impl FromRequestParts<ConsoleState> for RequestContext {
             return Err(ApiError::Unauthorized("Log in to see the cluster.".to_owned()));
         }
         let host = parts.headers.get(header::HOST).and_then(|host| host.to_str().ok());
-        Ok(Self { collector, host: host.unwrap_or_default().to_owned() })
+        let (host, writer) = (host.unwrap_or_default().to_owned(), state.writer.clone());
+        Ok(Self { collector, writer, host })
     }
 }
 

@@ -79,7 +79,7 @@ async fn search(
     let account = cx.admit_reading().await?;
     let charge = SearchCharge::start(&account, cx.access().metadata().brokers().len());
     let responses = cx.collector.query_all(search).await;
-    charge.end(&responses.parts);
+    charge.end(responses.parts.iter().map(|part| part.took_us));
     let (missing, mut parts) = (responses.missing(), responses.parts);
     if parts.iter().any(|part| part.ended == Ended::TooCostly) {
         let error =

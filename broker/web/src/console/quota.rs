@@ -11,7 +11,6 @@ use vltava_node::limits::quotas::Account;
 
 use super::context::RequestContext;
 use super::error::ApiError;
-use super::search::SearchResult;
 use crate::http::quota;
 
 impl RequestContext {
@@ -53,8 +52,9 @@ impl<'a> SearchCharge<'a> {
         Self { account, started: Instant::now(), nodes: nodes as u32, took: None }
     }
 
-    pub(super) fn end(mut self, parts: &[SearchResult]) {
-        self.took = Some(parts.iter().map(|part| Duration::from_micros(part.took_us)).sum());
+    /// `took_us` is what each node has reported.
+    pub(super) fn end(mut self, took_us: impl Iterator<Item = u64>) {
+        self.took = Some(took_us.map(Duration::from_micros).sum());
     }
 }
 

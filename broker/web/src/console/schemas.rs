@@ -1,11 +1,25 @@
-//! The schemas on the page of a topic.
+//! The schema registry: the list of subjects, the page of one, and the schemas on the page of a topic.
 
 use std::time::Duration;
 
+use axum::extract::Query;
+use axum::routing::get;
+use axum::{Json, Router};
 use serde::Serialize;
+use vltava_metadata::security::{Operation, Resource};
 use vltava_node::access::Access;
 use vltava_node::access::schema_decoder::Side;
-use vltava_node::access::schemas::{Deleted, Version};
+use vltava_node::access::schemas::{Deleted, Level, Listed, Mode, Version};
+
+use self::changes::{DeleteSchema, RegisterSchema, SetCompatibility};
+use super::change;
+use super::context::{ConsoleState, RequestContext};
+use super::error::ApiError;
+use super::list::{ListParams, Page};
+
+mod changes;
+mod error;
+mod subject;
 
 /// How long the page waits for the registry.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -23,6 +37,65 @@ pub(super) struct TopicSchema {
     format: String,
     text: String,
     is_truncated: bool,
+}
+
+/// The subjects that the user may read, and the defaults of the registry.
+#[derive(Debug, Serialize)]
+struct Subjects {
+    #[serde(flatten)]
+    page: Page<SubjectRow>,
+    compatibility: Level,
+    mode: Mode,
+    may_configure: bool,
+    /// Whether this listener accepts changes at all. The right depends on the subject.
+    may_register: bool,
+}
+
+/// A subject with its latest version.
+#[derive(Debug, Serialize)]
+struct SubjectRow {
+    #[serde(flatten)]
+    latest: Listed,
+    topic: Option<String>,
+}
+
+pub(super) fn routes() -> Router<ConsoleState> {
+    Router::new()
+        .route("/schemas", get(subjects))
+        // The name is a parameter, because a browser would resolve a subject such as `..` in a path.
+        .route("/schema", get(subject::subject))
+        .route("/changes/register-schema", change::route::<RegisterSchema>())
+        .route("/changes/set-compatibility", change::route::<SetCompatibility>())
+        .route("/changes/delete-schema", change::route::<DeleteSchema>())
+}
+
+async fn subjects(
+    cx: RequestContext,
+    Query(params): Query<ListParams>,
+) -> Result<Json<Subjects>, ApiError> {
+    let (registry, matches) = (cx.access().schemas(), params.filter());
+    let mut listed = registry.subjects(":*:", Deleted::Exclude).await?;
+    listed.retain(|it| matches(&it.subject));
+    let ascending = |a: &Listed, b: &Listed| {
+        let order = match &*params.sort {
+            "schema_type" => a.schema_type.cmp(&b.schema_type),
+            "version" => a.version.cmp(&b.version),
+            "id" => a.id.cmp(&b.id),
+            "timestamp" => a.timestamp.cmp(&b.timestamp),
+            _ => std::cmp::Ordering::Equal,
+        };
+        order.then_with(|| a.subject.cmp(&b.subject))
+    };
+    let Page { rows, total, unanswered } = params.page(listed, Vec::new(), &ascending);
+    let row =
+        |latest: Listed| SubjectRow { topic: subject::topic_of(&cx, &latest.subject), latest };
+    Ok(Json(Subjects {
+        page: Page { rows: rows.into_iter().map(row).collect(), total, unanswered },
+        compatibility: subject::level(&registry, None).await?.0,
+        mode: registry.mode(None, true).await?,
+        may_configure: cx.may_change(Operation::AlterConfigs, Resource::Cluster),
+        may_register: cx.check_changes().is_ok(),
+    }))
 }
 
 /// The schemas of a topic that the caller may read; `None` if the registry does not answer.

@@ -10,6 +10,7 @@
 //! Limits: [`BUDGET_MS_MAX`] and half a core per search, a few searches at a time; a step of the log and an
 //! uncompressed batch in memory; [`MATCHES_MAX`] records, each truncated.
 
+mod filter;
 mod pattern;
 mod view;
 
@@ -17,7 +18,6 @@ use std::collections::BinaryHeap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use memchr::memmem::Finder;
 use serde::{Deserialize, Serialize};
 use vltava_coordinator::patterns::PatternError;
 use vltava_metadata::image::{SCHEMAS_TOPIC, TopicKind};
@@ -28,11 +28,12 @@ use vltava_node::partition::committed::{hidden, open_transactions};
 use vltava_node::peers::hello::Purpose;
 use vltava_node::peers::request::{PeerApi, PeerRequest};
 use vltava_protocol::ids::{Offset, ProducerId, Timestamp};
+use vltava_protocol::record::Records;
 use vltava_protocol::record::batch::{BatchHeader, split_batches};
 use vltava_protocol::record::partitioner::partition_of_key;
-use vltava_protocol::record::{Record, Records};
 use vltava_storage::read_view::ReadView;
 
+pub(super) use self::filter::Filter;
 pub(super) use self::pattern::Pattern;
 use self::view::time_of;
 pub(super) use self::view::{Decoding, RecordView};
@@ -138,20 +139,10 @@ impl PartialEq for SearchCursor {
 
 impl Eq for SearchCursor {}
 
-/// A header that records must have, with any value if there is none.
-struct WantedHeader<'a> {
-    name: Finder<'a>,
-    value: Option<&'a str>,
-}
-
 /// A search in progress.
 struct Searcher<'a> {
     search: &'a Search,
-    text: Option<Pattern>,
-    key: Option<Finder<'a>>,
-    /// The key as a string in JSON, which is how a decoded one looks.
-    quoted_key: String,
-    header: Option<WantedHeader<'a>>,
+    filter: Filter<'a>,
     from_ms: i64,
     to_ms: i64,
     /// When an unfinished step is abandoned.
@@ -220,18 +211,10 @@ fn is_partition_of_key(access: &Access, cursor: &SearchCursor, key: &str) -> boo
 
 impl<'a> Searcher<'a> {
     fn new(search: &'a Search) -> Result<Self, PatternError> {
-        let text = search.text.as_deref().filter(|text| !text.is_empty());
-        let header = search.header.as_deref().map(|header| {
-            let (name, value) =
-                header.split_once('=').map_or((header, None), |(name, value)| (name, Some(value)));
-            WantedHeader { name: Finder::new(name), value }
-        });
+        let Search { text, key, header, .. } = search;
         Ok(Self {
             search,
-            text: text.map(Pattern::new).transpose()?,
-            key: search.key.as_deref().map(Finder::new),
-            quoted_key: serde_json::Value::from(search.key.as_deref()).to_string(),
-            header,
+            filter: Filter::new(text.as_deref(), key.as_deref(), header.as_deref())?,
             from_ms: search.from_ms.unwrap_or(i64::MIN),
             to_ms: search.to_ms.unwrap_or(i64::MAX),
             abort_at: Instant::now() + search.budget() + OVERRUN_MAX,
@@ -251,7 +234,7 @@ impl<'a> Searcher<'a> {
         cancellation: &Cancellation,
     ) {
         (self.found.ended, self.found.reached_ms) = (Ended::All, None);
-        while !self.is_too_costly()
+        while !self.filter.is_too_costly()
             && let Some(mut cursor) = cursors.pop()
         {
             if cursor.newest_ms < self.from_ms {
@@ -335,7 +318,7 @@ impl<'a> Searcher<'a> {
                     }
                     if cancellation.is_cancelled()
                         || Instant::now() >= self.abort_at
-                        || self.is_too_costly()
+                        || self.filter.is_too_costly()
                     {
                         return true;
                     }
@@ -365,24 +348,13 @@ impl<'a> Searcher<'a> {
         if let Ok(payload) = header.payload(batch, &mut inflated) {
             self.found.scanned_records += u64::from(header.record_count.unsigned_abs());
             self.found.scanned_bytes += payload.len() as u64;
-            if self.may_match(payload) || self.decoding.may_decode(header, payload) {
+            if self.filter.may_match(header, payload, &self.decoding) {
                 self.search_records(cursor, from, header, payload, transaction);
             }
         }
         if inflated.capacity() <= KEPT_BYTES_MAX {
             self.inflated = inflated;
         }
-    }
-
-    fn is_too_costly(&self) -> bool {
-        self.text.as_ref().is_some_and(Pattern::is_too_costly)
-    }
-
-    /// Whether it may contain a match.
-    fn may_match(&self, payload: &[u8]) -> bool {
-        self.key.as_ref().is_none_or(|key| key.find(payload).is_some())
-            && self.header.as_ref().is_none_or(|header| header.name.find(payload).is_some())
-            && self.text.as_ref().is_none_or(|text| text.may_match(payload))
     }
 
     fn search_records(
@@ -407,14 +379,12 @@ impl<'a> Searcher<'a> {
                 break;
             }
             let topic = &cursor.partition.tp().topic;
-            if !self.is_wanted(&record)
-                && !decoding
-                    .decoded(topic, &record, &mut json)
-                    .is_some_and(|it| self.is_wanted(&it))
-            {
+            if !self.filter.matches(topic, &record, &mut decoding, &mut json) {
                 continue;
             }
-            let shown = decoding.view(&cursor.partition, header, &record, |it| self.excerpt(it));
+            let shown = decoding.view(&cursor.partition, header, &record, |value| {
+                self.filter.excerpt(value, self.search.value_bytes)
+            });
             let transaction = transaction.map(str::to_owned);
             self.found.matches.push(RecordView { transaction, ..shown });
             if self.found.matches.len() >= 2 * MATCHES_MAX {
@@ -422,40 +392,6 @@ impl<'a> Searcher<'a> {
             }
         }
         self.decoding = decoding;
-    }
-
-    fn is_wanted(&self, record: &Record<'_>) -> bool {
-        let has_key = || match &self.search.key {
-            Some(key) => [key, &self.quoted_key].iter().any(|it| record.key == Some(it.as_bytes())),
-            None => true,
-        };
-        let has_header = || match &self.header {
-            Some(WantedHeader { name, value }) => record.headers.iter().any(|it| {
-                it.key == name.needle()
-                    && value.is_none_or(|value| it.value == Some(value.as_bytes()))
-            }),
-            None => true,
-        };
-        let has_text = || match &self.text {
-            Some(text) => {
-                let headers = record.headers.iter().map(|header| header.value);
-                let mut fields = [record.value, record.key].into_iter().chain(headers).flatten();
-                fields.any(|field| text.is_match(field))
-            }
-            None => true,
-        };
-        has_key() && has_header() && has_text()
-    }
-
-    /// The part of a value that is shown: its beginning, or the part around the match.
-    fn excerpt<'v>(&self, value: &'v [u8]) -> &'v [u8] {
-        let most = self.search.value_bytes.max(1);
-        if value.len() <= most {
-            return value;
-        }
-        let found = self.text.as_ref().and_then(|text| text.find(value)).unwrap_or(0);
-        let start = if found + most / 2 <= most { 0 } else { found - most / 4 };
-        &value[start..value.len().min(start + most)]
     }
 
     /// Whether there are so many matches that no older record can be among the newest.
@@ -471,7 +407,7 @@ impl<'a> Searcher<'a> {
         if self.found.matches.len() > limit {
             self.found.ended = self.found.ended.max(Ended::Limit);
         }
-        if self.is_too_costly() {
+        if self.filter.is_too_costly() {
             self.found.ended = Ended::TooCostly;
         }
         self.found.lacks_schemas = self.decoding.is_unavailable;
@@ -517,23 +453,7 @@ impl SearchResult {
 
 #[cfg(test)]
 mod tests {
-    use super::view::text;
     use super::*;
-
-    #[test]
-    fn long_value_is_truncated_around_the_match() {
-        let search = Search { text: Some("prague".into()), value_bytes: 20, ..Search::default() };
-        let searcher = Searcher::new(&search).unwrap();
-        let long = [&b"x".repeat(100)[..], b"prague", &b"y".repeat(100)].concat();
-        assert_eq!(text(searcher.excerpt(&long)), "xxxxxpragueyyyyyyyyy");
-        assert_eq!(
-            text(searcher.excerpt(b"prague is first, and more follows")),
-            "prague is first, and"
-        );
-        assert_eq!(text(searcher.excerpt(b"short")), "short");
-        let end = [&b"x".repeat(100)[..], b"prague"].concat();
-        assert_eq!(text(searcher.excerpt(&end)), "xxxxxprague");
-    }
 
     #[test]
     fn search_ends_when_its_expression_is_too_costly() {
@@ -541,7 +461,7 @@ mod tests {
         let search = Search { text: Some(format!("/1[01]{{20}}{letters}/")), ..Search::default() };
         let searcher = Searcher::new(&search).unwrap();
         let value: Vec<u8> = (0..5_000).flat_map(|it| format!("{it:b}").into_bytes()).collect();
-        assert!(!searcher.text.as_ref().unwrap().is_match(&value));
+        assert_eq!(searcher.filter.excerpt(&value, 1), b"0");
         assert_eq!(searcher.finish(1, Instant::now()).ended, Ended::TooCostly);
     }
 

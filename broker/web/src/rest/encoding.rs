@@ -111,7 +111,12 @@ impl Choice {
     }
 
     /// `is_used` is whether any record has this side.
-    async fn encoding(&self, api: &Api, topic: &str, is_used: bool) -> Result<Encoding, RestError> {
+    pub(super) async fn encoding(
+        &self,
+        api: &Api,
+        topic: &str,
+        is_used: bool,
+    ) -> Result<Encoding, RestError> {
         let is_plain = self.format.is_some_and(|format| format.schema_type().is_none());
         let is_required = self.names_schema() || (self.format.is_some() && !is_plain);
         let is_sealed = self.side == Side::Value && api.sealed.contains_key(topic);
@@ -244,7 +249,7 @@ impl Encoding {
         }
     }
 
-    fn bytes(&self, json: &[u8]) -> Result<Vec<u8>, RestError> {
+    pub(super) fn bytes(&self, json: &[u8]) -> Result<Vec<u8>, RestError> {
         match self {
             Self::Plain(format) => format.read(str::from_utf8(json).map_err(RestError::malformed)?),
             Self::Schema { version, schema, message, is_standard } => {

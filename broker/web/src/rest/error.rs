@@ -20,6 +20,9 @@ const RETRY_AFTER_SECONDS: u64 = 1;
 const MESSAGE_BYTES_MAX: usize = 400;
 /// The same for the registry, which lists what is incompatible.
 const REGISTRY_MESSAGE_BYTES_MAX: usize = 16 << 10;
+/// A key, a value or a header does not match its format, and how the message begins.
+const CONVERSION_ERROR: u32 = 42_203;
+const CONVERSION: &str = "Conversion of JSON to Object failed: ";
 /// A retry would fail, too (`KAFKA_ERROR_ERROR_CODE`).
 const KAFKA_ERROR: u32 = 50_002;
 /// A retry may succeed (`KAFKA_RETRIABLE_ERROR_ERROR_CODE`).
@@ -27,10 +30,10 @@ const KAFKA_RETRIABLE_ERROR: u32 = 50_003;
 
 /// The HTTP status of an error, and the `error_code` and `message` of its body.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct RestError {
-    pub(super) status: StatusCode,
-    pub(super) code: u32,
-    pub(super) message: Cow<'static, str>,
+pub(crate) struct RestError {
+    pub(crate) status: StatusCode,
+    pub(crate) code: u32,
+    pub(crate) message: Cow<'static, str>,
     /// For `Retry-After`, if it is known.
     pub(super) retry_seconds: Option<u64>,
 }
@@ -86,8 +89,12 @@ impl RestError {
 
     /// A key, a value or a header does not match its format.
     pub(super) fn conversion(reason: impl Display) -> Self {
-        let message = format!("Conversion of JSON to Object failed: {reason}");
-        Self { code: 42_203, ..Self::unprocessable(message) }
+        Self { code: CONVERSION_ERROR, ..Self::unprocessable(format!("{CONVERSION}{reason}")) }
+    }
+
+    /// The reason of a [conversion](Self::conversion) error, without Confluent's words.
+    pub(crate) fn mismatch(&self) -> Option<&str> {
+        self.message.get(CONVERSION.len()..).filter(|_| self.code == CONVERSION_ERROR)
     }
 
     /// Records cannot be written with the schema that the request names.

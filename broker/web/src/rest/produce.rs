@@ -41,19 +41,19 @@ const HEADER_OVERHEAD_BYTES: usize = 10;
 
 /// A record from a request.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Draft {
-    pub(super) partition: Option<i32>,
-    pub(super) key: Option<Vec<u8>>,
-    pub(super) value: Option<Vec<u8>>,
-    pub(super) headers: Vec<(String, Option<Vec<u8>>)>,
-    pub(super) timestamp: Option<Timestamp>,
+pub(crate) struct Draft {
+    pub(crate) partition: Option<i32>,
+    pub(crate) key: Option<Vec<u8>>,
+    pub(crate) value: Option<Vec<u8>>,
+    pub(crate) headers: Vec<(String, Option<Vec<u8>>)>,
+    pub(crate) timestamp: Option<Timestamp>,
 }
 
 /// A record that is committed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Stored {
-    pub(super) partition: PartitionIndex,
-    pub(super) offset: Offset,
+pub(crate) struct Stored {
+    pub(crate) partition: PartitionIndex,
+    pub(crate) offset: Offset,
 }
 
 pub(super) type Outcome = Result<Stored, RestError>;

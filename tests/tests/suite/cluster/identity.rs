@@ -102,6 +102,11 @@ pub(crate) fn defective_node() -> Tested {
         (PeerApi::ConsoleCharts, json!({ "key": u64::MAX, "span": span })),
         (PeerApi::ConsoleNode, Value::Null),
         (PeerApi::ConsoleMeasure, json!({ "marks": [[1, i64::MIN]] })),
+        (
+            PeerApi::ConsoleBrowse,
+            json!({ "topic": "AAAAAAAAAAAAAAAAAAAAAA", "positions": [[0, { "Before": i64::MIN }]],
+                    "reading": "Follow", "is_committed": false, "limit": u64::MAX, "value_bytes": 0 }),
+        ),
         (PeerApi::PipelineRequest, json!({ "name": "", "action": "Pause" })),
     ] {
         let invalid = json!([[[-1]]]);

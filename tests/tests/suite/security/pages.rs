@@ -31,7 +31,7 @@ pub(super) enum Listener {
     Rest,
 }
 
-const CASES: [Case; 16] = [
+const CASES: &[Case] = &[
     (Listener::Admin, "GET /metrics", (CLUSTER, DESCRIBE), 403, 200),
     // With the right, there is no such pipeline.
     (Listener::Admin, "GET /pipelines/NAME", (GROUP, DESCRIBE), 403, 404),
@@ -45,6 +45,17 @@ const CASES: [Case; 16] = [
     (Listener::Admin, "GET /console/api/charts?kind=cluster", (CLUSTER, DESCRIBE), 403, 200),
     (Listener::Admin, "GET /console/api/charts?kind=group&name=NAME", (GROUP, DESCRIBE), 404, 200),
     (Listener::Admin, "GET /console/api/charts?kind=topic&name=NAME", (TOPIC, DESCRIBE), 404, 200),
+    (Listener::Admin, "GET /console/api/topics/NAME/records", (TOPIC, READ), 403, 200),
+    (Listener::Admin, "GET /console/api/topics/NAME/records/0/0", (TOPIC, READ), 403, 200),
+    (
+        Listener::Admin,
+        "GET /console/api/topics/NAME/records/abilities",
+        (TOPIC, DESCRIBE),
+        404,
+        200,
+    ),
+    // With the right, there is no such subject.
+    (Listener::Admin, "GET /console/api/schema?subject=NAME-value", (TOPIC, READ), 403, 404),
     (Listener::Rest, "GET /topics/NAME", (TOPIC, DESCRIBE), 404, 200),
     (Listener::Rest, "GET /topics/NAME/partitions/0/records", (TOPIC, READ), 404, 200),
     (Listener::Rest, "POST /topics/NAME", (TOPIC, WRITE), 404, 200),
@@ -76,7 +87,7 @@ pub(crate) fn every_page(broker: &Broker) -> Tested {
     super::rights::new_group(broker.bootstrap(), &name)?;
     let (right, wrong) = (basic(&user, PASSWORD), basic(&user, "eraser"));
     let mut rules = Rules::of(broker, &user)?;
-    for (listener, line, (resource, operation), without, with) in CASES {
+    for (listener, line, (resource, operation), without, with) in CASES.iter().copied() {
         let line = line.replace("NAME", &name);
         let status = |credentials| Ok(request_as(broker, listener, &line, credentials)?.status);
         let check = |got: Tested<u16>, expected: u16, what: &str| -> Tested {

@@ -67,7 +67,7 @@ pub(in crate::console) struct Decoding {
     registry: Option<Schemas>,
     decoders: HashMap<TopicName, Decoder>,
     /// Whether the registry has not answered.
-    pub(super) is_unavailable: bool,
+    pub(in crate::console) is_unavailable: bool,
 }
 
 impl Decoding {
@@ -127,7 +127,7 @@ impl Decoding {
     }
 
     /// The view of a record. `excerpt` selects the part of the value that is shown.
-    pub(super) fn view(
+    pub(in crate::console) fn view(
         &mut self,
         partition: &Partition,
         header: &BatchHeader,
@@ -221,6 +221,6 @@ pub(super) fn time_of(header: &BatchHeader, record: &Record<'_>) -> i64 {
     header.timestamp_of(record.timestamp_delta).0
 }
 
-pub(super) fn text(bytes: &[u8]) -> String {
+fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
