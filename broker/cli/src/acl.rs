@@ -36,8 +36,9 @@ pub enum AclCommand {
     Deny(RuleArgs),
     /// Remove rules, whether they allow or deny.
     #[command(after_help = "Examples:
-  vltava acl remove User:ada read --topic orders")]
-    Remove(RuleArgs),
+  vltava acl remove User:ada read --topic orders
+  vltava acl remove User:ada read --topic orders --only deny")]
+    Remove(RemoveArgs),
     /// List the rules.
     #[command(after_help = "Examples:
   vltava acl list --principal User:ada")]
@@ -67,6 +68,19 @@ pub struct RuleArgs {
     client: ClientArgs,
 }
 
+/// `vltava acl remove`.
+#[derive(Debug, Args)]
+pub struct RemoveArgs {
+    #[command(flatten)]
+    rule: RuleArgs,
+    /// Remove only the rules that allow, or only those that deny.
+    #[arg(long, value_name = "allow|deny", value_parser = variant::<Permission>)]
+    only: Option<Permission>,
+    /// Take a * at the end of the name as a part of it. Other tools can create such rules.
+    #[arg(long)]
+    literal: bool,
+}
+
 /// A resource. A name that ends in `*` is a prefix.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
@@ -86,6 +100,12 @@ pub struct ResourceArgs {
     /// The cluster itself.
     #[arg(long)]
     cluster: bool,
+    /// A delegation token. Such rules come from Apache Kafka, and have no effect here.
+    #[arg(long, value_name = "ID")]
+    delegation_token: Option<String>,
+    /// A user, for its delegation tokens, likewise.
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
 }
 
 /// `vltava acl list`.
@@ -106,6 +126,8 @@ impl ResourceArgs {
             (ResourceType::Topic, &self.topic),
             (ResourceType::Group, &self.group),
             (ResourceType::TransactionalId, &self.transactional_id),
+            (ResourceType::DelegationToken, &self.delegation_token),
+            (ResourceType::User, &self.user),
         ];
         let named = named.into_iter().find_map(|(kind, name)| Some((kind, name.as_ref()?)));
         let Some((kind, name)) = named else {
@@ -164,10 +186,15 @@ async fn create(args: RuleArgs, permission: Permission) -> Result<(), CommandErr
     print(&rules, args.client.json)
 }
 
-async fn remove(args: RuleArgs) -> Result<(), CommandError> {
+async fn remove(RemoveArgs { rule: args, only, literal }: RemoveArgs) -> Result<(), CommandError> {
+    let mut rules = args.rules(Permission::Allow)?;
+    for rule in rules.iter_mut().filter(|rule| literal && rule.pattern == PatternType::Prefixed) {
+        rule.pattern = PatternType::Literal;
+        rule.name += WILDCARD;
+    }
     let mut client = args.client.connect().await?;
-    let filter = |rule: &AclBinding| Acl { permission: ANY, ..encode(rule) };
-    let filters: Vec<_> = args.rules(Permission::Allow)?.iter().map(filter).collect();
+    let permission = only.map_or(ANY, |only| only as i8);
+    let filters: Vec<_> = rules.iter().map(|rule| Acl { permission, ..encode(rule) }).collect();
     let mut removed = Vec::new();
     for result in client.delete_acls(&filters).await? {
         removed.extend(result?.iter().filter_map(decode));

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use vltava_client::{Client, ClientError};
-use vltava_findings::quotas::rate_text;
+use vltava_findings::quotas::{parse_rate, rate_text};
 use vltava_metadata::decide::quotas::entity;
 use vltava_metadata::quotas::{Name, Quota, QuotaEntity, QuotaKey, QuotaValues, Quotas, Rate};
 
@@ -152,22 +152,9 @@ fn parse_key(name: &str) -> Result<QuotaKey, String> {
 }
 
 fn parse_quota(text: &str) -> Result<(QuotaKey, Rate), String> {
-    const UNITS: [(&str, u32); 6] = [
-        ("kB", 1_000),
-        ("MB", 1_000_000),
-        ("GB", 1_000_000_000),
-        ("KiB", 1 << 10),
-        ("MiB", 1 << 20),
-        ("GiB", 1 << 30),
-    ];
     let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
     let key = parse_key(key)?;
-    let is_bytes = matches!(key, QuotaKey::ProducerByteRate | QuotaKey::ConsumerByteRate);
-    let with_unit = UNITS.iter().filter(|_| is_bytes).find_map(|(unit, bytes)| {
-        Some((value.strip_suffix(unit)?.parse::<f64>().ok()? * f64::from(*bytes)).round())
-    });
-    let rate = with_unit.or_else(|| value.parse().ok()).and_then(Rate::new);
-    Ok((key, rate.ok_or("the value must be a positive number")?))
+    Ok((key, parse_rate(key, value).ok_or("the value must be a positive number")?))
 }
 
 /// The quotas of the cluster. Entities and keys that only other brokers know are left out with a warning.

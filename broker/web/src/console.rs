@@ -49,6 +49,7 @@ mod record;
 mod records;
 mod schemas;
 mod search;
+mod security;
 mod settings;
 mod sql;
 mod topics;

@@ -5,6 +5,7 @@ mod admin;
 mod cli;
 mod clients;
 mod cluster;
+mod console;
 mod databases;
 mod groups;
 mod hostile;
@@ -55,6 +56,7 @@ pub(crate) fn main(tier: Tier) -> ExitCode {
     suite.add_area("cli", cli::add);
     suite.add_area("clients", clients::add);
     suite.add_area("cluster", cluster::add);
+    suite.add_area("console", console::add);
     suite.add_area("databases", databases::add);
     suite.add_area("groups", groups::add);
     suite.add_area("hostile", hostile::add);

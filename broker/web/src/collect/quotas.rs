@@ -2,18 +2,15 @@
 
 use std::cmp::Reverse;
 
-use vltava_findings::quotas::ThrottledClient;
+use vltava_findings::quotas::{THROTTLED_CLIENTS_MAX, ThrottledClient};
 use vltava_node::Node;
 use vltava_node::limits::quotas::ThrottledName;
-
-/// Clients that are listed.
-const CLIENTS_MAX: usize = 20;
 
 /// Those that this node has delayed longest.
 pub(super) fn throttled(node: &Node) -> Vec<ThrottledClient> {
     let mut all = node.quotas.throttled();
     all.sort_unstable_by_key(|(_, _, throttled)| Reverse(throttled.delayed));
-    let clients = all.into_iter().take(CLIENTS_MAX).map(|(key, set_for, throttled)| {
+    let clients = all.into_iter().take(THROTTLED_CLIENTS_MAX).map(|(key, set_for, throttled)| {
         let (user, client_id, address) = match &throttled.name {
             ThrottledName::Client { user, client_id } => (&**user, &**client_id, ""),
             ThrottledName::Address(address) => ("", "", address.as_str()),

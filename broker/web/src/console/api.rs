@@ -23,6 +23,7 @@ pub(super) fn routes(state: ConsoleState) -> Router {
         .merge(super::nodes::routes())
         .merge(super::overview::routes())
         .merge(super::pipelines::routes())
+        .merge(super::security::routes())
         .merge(super::settings::routes())
         .merge(super::records::routes())
         .merge(super::schemas::routes())

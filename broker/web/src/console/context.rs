@@ -40,6 +40,7 @@ pub(super) struct RequestContext {
     pub(super) writer: RecordWriter,
     /// The `Host` header: the address at which the user reaches this listener.
     host: String,
+    requester: Requester,
 }
 
 impl FromRequestParts<ConsoleState> for RequestContext {
@@ -57,7 +58,7 @@ impl FromRequestParts<ConsoleState> for RequestContext {
         }
         let host = parts.headers.get(header::HOST).and_then(|host| host.to_str().ok());
         let (host, writer) = (host.unwrap_or_default().to_owned(), state.writer.clone());
-        Ok(Self { collector, writer, host })
+        Ok(Self { collector, writer, host, requester: from.clone() })
     }
 }
 
@@ -90,6 +91,10 @@ pub(super) async fn log_in(
 impl RequestContext {
     pub(super) fn access(&self) -> &Access {
         self.collector.access()
+    }
+
+    pub(super) fn requester(&self) -> &Requester {
+        &self.requester
     }
 
     /// Fails if this listener must not show records.

@@ -5,7 +5,8 @@
 //!          the connection can be evicted         it cannot, and it closes if the login ends
 //! ```
 //!
-//! So clients without a login cannot occupy a listener, and no request outlasts its login.
+//! So clients without a login cannot occupy a listener, and no request outlasts its login, except the one
+//! that ends it.
 
 use std::future::pending;
 use std::net::IpAddr;
@@ -81,6 +82,12 @@ impl Requester {
     /// Closes the connection if `login` ends before the request does.
     pub(super) fn bind_to(&self, login: Login) {
         self.0.current.0.send_replace(Some(login));
+    }
+
+    /// Keeps the connection open for the response to a request that ends its own login. The request must do
+    /// nothing else afterwards.
+    pub(crate) fn outlast_login(&self) {
+        self.0.current.0.send_replace(None);
     }
 }
 

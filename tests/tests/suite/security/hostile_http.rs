@@ -31,6 +31,9 @@ pub(super) const TESTS: &[PlainTest] = &[
 type Route = (Listener, &'static str, &'static str, &'static str);
 
 const RECORDS: &str = r#"{"records":[{"key":?,"value":?}]}"#;
+const USER_CHANGE: &str = r#"{"change":{"name":?,"password":"a"}}"#;
+const QUOTA_CHANGE: &str =
+    r#"{"change":{"entity":{"user":{"exact":?}},"key":"request_percentage","value":"1"}}"#;
 const ROUTES: &[Route] = &[
     (Admin, "GET /health", "", ""),
     (Admin, "GET /metrics", "", ""),
@@ -101,6 +104,16 @@ const ROUTES: &[Route] = &[
         "",
         r#"{"change":{"do":"pause-pipeline","pipeline":?}}"#,
     ),
+    (Admin, "GET /console/api/users", "q=&sort=&limit=9", ""),
+    (Admin, "POST /console/api/changes/create-user", "", USER_CHANGE),
+    (Admin, "POST /console/api/changes/set-password", "", USER_CHANGE),
+    (Admin, "POST /console/api/changes/delete-user", "", USER_CHANGE),
+    (Admin, "GET /console/api/acls", "q=&user=&resource=&name=&sort=&limit=9", ""),
+    (Admin, "POST /console/api/changes/create-acls", "", r#"{"change":{"permission":?}}"#),
+    (Admin, "POST /console/api/changes/delete-acl", "", r#"{"change":{"rule":{?:?}}}"#),
+    (Admin, "GET /console/api/quotas", "q=&sort=&limit=9", ""),
+    (Admin, "POST /console/api/changes/set-quota", "", QUOTA_CHANGE),
+    (Admin, "POST /console/api/changes/delete-quota", "", QUOTA_CHANGE),
     // A wrong password would delay the response.
     (Admin, "POST /console/api/login", "", r#"{"user":?}"#),
     (Rest, "GET /openapi.json", "", ""),
@@ -219,6 +232,7 @@ fn add_routes(path: &Path, routes: &mut Vec<String>) -> Tested {
     for call in code.split(".route(\"").skip(1) {
         let (route, handler) = call.split_once("\",").ok_or("a route has a handler")?;
         let (method, _) = handler.split_once('(').ok_or("a handler has a method")?;
+        let method = if method.starts_with("change::route") { "post" } else { method };
         routes.push(format!("{} {route}", method.to_uppercase()));
     }
     Ok(())

@@ -171,7 +171,7 @@ fn delete_user(broker: &Broker, user: &str) -> Tested {
 }
 
 /// Sets a key of a topic or a group, whose type is a `ConfigResource.Type`. Returns the error code.
-fn set_config(
+pub(super) fn set_config(
     client: &mut RawClient,
     (kind, name): (i8, &str),
     key: &str,

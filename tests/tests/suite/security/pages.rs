@@ -13,7 +13,9 @@ use vltava_tests::harness::{
     Broker, BrokerOptions, RawBatch, RawClient, Tested, now_ms, paths, process, requests, toolchain,
 };
 
-use super::rights::{ALTER_CONFIGS, CLUSTER, DELETE, DESCRIBE, GROUP, READ, Rules, TOPIC, WRITE};
+use super::rights::{
+    ALTER_CONFIGS, CLUSTER, DELETE, DESCRIBE, DESCRIBE_CONFIGS, GROUP, READ, Rules, TOPIC, WRITE,
+};
 use super::{PASSWORD, new_user};
 use crate::suite::BINARY;
 
@@ -56,6 +58,9 @@ const CASES: &[Case] = &[
     ),
     // With the right, there is no such subject.
     (Listener::Admin, "GET /console/api/schema?subject=NAME-value", (TOPIC, READ), 403, 404),
+    (Listener::Admin, "GET /console/api/users", (CLUSTER, DESCRIBE), 403, 200),
+    (Listener::Admin, "GET /console/api/acls", (CLUSTER, DESCRIBE), 403, 200),
+    (Listener::Admin, "GET /console/api/quotas", (CLUSTER, DESCRIBE_CONFIGS), 403, 200),
     (Listener::Rest, "GET /topics/NAME", (TOPIC, DESCRIBE), 404, 200),
     (Listener::Rest, "GET /topics/NAME/partitions/0/records", (TOPIC, READ), 404, 200),
     (Listener::Rest, "POST /topics/NAME", (TOPIC, WRITE), 404, 200),
