@@ -23,6 +23,9 @@ class Visitor:
 
     def log_in(self, url, user, password):
         self.tab.goto(url)
+        # These brokers allow everything without a login, so the page only asks for one if a token is invalid.
+        self.tab.evaluate("sessionStorage.setItem('vltava', 'expired')")
+        self.tab.reload()
         self.fill("User", user)
         self.fill("Password", password)
         self.keys("Enter")
