@@ -19,5 +19,6 @@ pub mod rules;
 pub mod schemas;
 pub mod stats;
 pub mod text;
+pub mod tracker;
 pub mod worker_report;
 pub mod workers;

@@ -11,6 +11,7 @@
 use serde::{Deserialize, Serialize};
 use vltava_metadata::shell::{argument, word};
 
+pub use self::groups::is_group_undecided;
 pub use self::rule::Rule;
 use crate::action::Action;
 use crate::health::{HealthProblem, ProblemKind};
@@ -43,8 +44,6 @@ mod workers;
 pub const FINDINGS_MAX: usize = 20;
 /// A group counts as behind from this lag on. Clients commit every five seconds.
 pub const LATE_MS: i64 = 10_000;
-/// A partition of a share group is stalled if its idle members do not fetch for this time.
-pub const STALLED_MS: i64 = 30_000;
 
 /// How urgent a finding is, the most urgent level first. The names are `PagerDuty`'s severities.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]

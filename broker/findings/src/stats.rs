@@ -9,12 +9,15 @@ use std::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::diagnosis::{Diagnosis, FailingKey, GrowingBacklog, Stall, StallCause, Undecided};
 use crate::audit::AuditStats;
 use crate::health::HealthProblem;
 use crate::limits::LimitStats;
 use crate::quotas::ThrottledClient;
 use crate::schemas::SchemaStats;
 use crate::workers::{PipelineWorker, WorkerCalls};
+
+mod diagnosis;
 
 /// The statistics of one node.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -50,6 +53,9 @@ pub struct NodeStats {
     pub moving: u64,
     /// Groups that are coordinated here; of many, those with the greatest lag.
     pub groups: Vec<GroupStats>,
+    /// The partitions of `__consumer_offsets` whose groups those are, and how many that topic has.
+    pub group_shards: Vec<i32>,
+    pub group_shards_total: u64,
     pub pipelines: Vec<PipelineStats>,
     /// The clients whose records are refused, and those with the most traffic.
     pub clients: Vec<ClientStats>,
@@ -152,14 +158,8 @@ pub struct GroupStats {
     pub missed_ago_ms: i64,
     /// Unread records that retention deletes next.
     pub at_risk: Option<RecordLoss>,
-    /// The client that causes the most rebalances.
-    pub rebalance_cause: Option<RebalanceCause>,
-    /// Members that send heartbeats but make no progress; the one with the most unread records first.
-    pub hung: Vec<HungMember>,
-    /// One of its clients, if it has committed nothing at all, with the sums of the whole group.
-    pub uncommitted: Option<HungMember>,
-    /// The partitions of a share group that have deliverable records, but from which no member fetches.
-    pub stalled: Option<StalledPartitions>,
+    /// What was observed over time.
+    pub diagnosis: Diagnosis,
     /// One client id of each service, if the names of its members look like several.
     pub services: Vec<String>,
     /// Records that a share group has set aside within the last day.
@@ -213,28 +213,6 @@ pub enum GroupKind {
     Managed,
 }
 
-/// A member of a group that has unread records, and has committed nothing for a long time.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct HungMember {
-    pub client_id: String,
-    pub partitions: u64,
-    pub lag_records: i64,
-    /// The time since its last commit.
-    pub idle_ms: i64,
-    /// Whether the group usually commits more often.
-    pub is_unusual: bool,
-}
-
-/// Partitions whose records have not been fetched for [`STALLED_MS`](crate::rules::STALLED_MS).
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct StalledPartitions {
-    pub partitions: u64,
-    /// Their unread records, and those that can be delivered again.
-    pub records: u64,
-}
-
 /// The position of a record.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -254,21 +232,6 @@ pub struct RecordLoss {
     pub in_ms: i64,
     /// The current `retention.ms` of the topic. Only for those who may see it.
     pub retention_ms: Option<i64>,
-}
-
-/// The rebalances of the last minutes that one client caused.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct RebalanceCause {
-    pub client_id: String,
-    /// How often it joined or left.
-    pub rebalances: u64,
-    /// Members with its id on the same host. They are indistinguishable.
-    pub replicas: u64,
-    /// How long the members paused in all recent rebalances.
-    pub paused_ms: i64,
-    /// Where it starts each time, if it has made no progress since the first of them.
-    pub fails_at: Option<RecordPosition>,
 }
 
 /// One pipeline on one node.

@@ -1,50 +1,236 @@
-//! Findings about consumer groups.
+//! Findings about consumer groups. What needs time to be seen is decided by [the tracker](crate::tracker).
 
-use super::{About, Commands, Finding, LATE_MS, Level, Rule, STALLED_MS, Step, step};
+use std::collections::BTreeSet;
+
+use super::{About, Commands, Finding, Level, Rule, Step, step};
 use crate::action::Action;
-use crate::stats::{GroupKind, GroupStats, RecordLoss, RecordPosition};
-use crate::text::{count, duration, list, name, plural};
+use crate::stats::{
+    GroupKind, GroupStats, NodeStats, RecordLoss, RecordPosition, Stall, StallCause,
+};
+use crate::text::{count, duration, name, plural};
 
-/// Rates over less time are meaningless, because clients commit every five seconds.
-const MEASURED_MS_MIN: i64 = 10_000;
-/// A group that reads this share of the new records keeps up.
-const KEEPS_UP: f64 = 0.9;
-/// Records that it would have to read more, during the measurement.
-const MISSING_MIN: f64 = 10.0;
-/// A group whose members left longer ago is probably no longer used.
-const ABANDONED_MS: i64 = 86_400_000;
 /// Time to restart a consumer before it becomes a finding.
 const RESTART_MS: i64 = 60_000;
-/// The longest usual time between two checkpoints of a stream processor.
-const CHECKPOINT_MS: i64 = 15 * 60_000;
 /// Unread records that are deleted sooner than this are a finding.
 const AT_RISK_MS: i64 = 3_600_000;
-/// A client that causes fewer rebalances may just have been restarted.
-const REBALANCES_MIN: u64 = 4;
 /// Records that a consumer processes between two commits, by default (`max.poll.records`).
 const POLL_RECORDS: i64 = 500;
 const DAY_MS: i64 = 86_400_000;
+/// How Kafka's console tools name the groups that they create for one run.
+const TEMPORARY_PREFIXES: [&str; 3] =
+    ["console-consumer-", "console-share-consumer", "perf-consumer-"];
 
 pub(super) fn group(group: &GroupStats, commands: &Commands) -> Vec<Finding> {
-    let mut found = Vec::new();
-    let is_missing = group.missed.is_some() && group.missed_ago_ms < RESTART_MS;
+    let mut found = Vec::from_iter(missed(group, commands));
     // An earlier loss must not hide what happens now.
-    let at_risk = at_risk(group, commands).filter(|_| !is_missing);
-    found.extend(hung(group, commands));
-    found.extend(uncommitted(group, commands));
-    found.extend(stalled(group, commands));
-    // A group is not slow while one of its members hangs.
-    if !is_missing && at_risk.is_none() && found.is_empty() {
-        found.extend(behind(group, commands));
-        found.extend(without_members(group, commands));
-    }
-    found.extend(missed(group, commands));
+    let at_risk = at_risk(group, commands).filter(|_| !is_missing(group));
+    let is_losing = is_missing(group) || at_risk.is_some();
     found.extend(at_risk);
-    found.extend(fails_at_record(group, commands).or_else(|| rebalancing(group, commands)));
+    found.extend(super::queues::queue(group, commands));
+    let is_blocked =
+        !group.queue.full_partitions.is_empty() || group.diagnosis.failing_key.is_some();
+    if !is_temporary(group) {
+        let behind = behind(group, commands).filter(|_| !is_losing && !is_blocked);
+        found.extend(stuck(group, commands).or(behind));
+    }
+    found.extend(no_recent_progress(group, commands));
+    found.extend(uncommitted(group, commands));
+    found.extend(rebalancing(group, commands).filter(|_| group.diagnosis.stall.is_none()));
     found.extend(shared(group, commands));
     found.extend(set_aside(group, commands));
-    found.extend(super::queues::queue(group, commands));
     found
+}
+
+/// Whether a problem of a group may continue although these statistics lead to no finding: the group's
+/// coordinator is missing or has not observed enough, or a worse finding hides the problem. Its alert must
+/// then not be resolved.
+pub fn is_group_undecided(nodes: &[NodeStats], rule: Rule, group_name: &str) -> bool {
+    let mut groups = nodes.iter().flat_map(|node| &node.groups);
+    let Some(group) = groups.find(|group| group.name == group_name) else {
+        let shards: BTreeSet<_> = nodes.iter().flat_map(|node| &node.group_shards).collect();
+        let total = nodes.iter().map(|node| node.group_shards_total).max();
+        return total.is_none_or(|total| (shards.len() as u64) < total);
+    };
+    let undecided = group.diagnosis.undecided;
+    undecided.all
+        || match rule {
+            Rule::GroupStuck => undecided.stall,
+            Rule::GroupBehind => undecided.backlog,
+            Rule::QueueKeyFailing => undecided.failing_key || group.diagnosis.failing_key.is_some(),
+            Rule::RecordsAtRisk => {
+                is_missing(group) || group.at_risk.as_ref().is_some_and(|it| is_near(group, it, 3))
+            }
+            _ => false,
+        }
+}
+
+fn is_missing(group: &GroupStats) -> bool {
+    group.missed.is_some() && group.missed_ago_ms < RESTART_MS
+}
+
+fn is_temporary(group: &GroupStats) -> bool {
+    TEMPORARY_PREFIXES.iter().any(|prefix| group.name.starts_with(prefix))
+}
+
+/// All stalls have one rule, so that a member that hangs, is removed and then keeps crashing is one alert.
+fn stuck(group: &GroupStats, commands: &Commands) -> Option<Finding> {
+    let stall = group.diagnosis.stall.as_ref()?;
+    let (client, partitions) = (name(&stall.client_id), plural(stall.partitions, "partition"));
+    let clients = match stall.members {
+        ..=1 => format!("client {client}"),
+        members => format!("client {client} and {}", plural(members - 1, "other member")),
+    };
+    let (what, detail, advice) = match stall.cause {
+        StallCause::Members => (
+            format!("makes no progress in {partitions} of {clients}"),
+            format!(
+                "Client {client} is still a member, but has committed nothing new{}.",
+                positions(stall)
+            ),
+            format!("Check the log of {client}, and restart it if it hangs."),
+        ),
+        StallCause::Restarts => (
+            match &stall.positions[..] {
+                [only] if stall.partitions == 1 => {
+                    format!("restarts and does not get past {}", position(only))
+                }
+                _ => format!("restarts and makes no progress in {partitions}"),
+            },
+            format!(
+                "Meanwhile {} joined and left again, the last of them {client}{}. If a record is the cause, \
+                 it may be any that is read before the next commit.",
+                plural(stall.members, "member"),
+                positions(stall)
+            ),
+            format!("Find out from the log of {client} why it ends."),
+        ),
+        StallCause::Rebalance => (
+            "is stuck in a rebalance".to_owned(),
+            format!("The rebalance waits for {clients}."),
+            format!("Check the log of {client}, and restart it if it hangs."),
+        ),
+        StallCause::NoMembers => (
+            "has lost all its members".to_owned(),
+            "It has been without members for longer than it usually is.".to_owned(),
+            "If that was not intended, restart its consumers.".to_owned(),
+        ),
+        StallCause::Unfetched => (
+            format!("does not fetch from {partitions}"),
+            "The members that have them hold no records, and ask for none.".to_owned(),
+            "Check the logs of its members.".to_owned(),
+        ),
+        StallCause::Unknown => (
+            format!("makes no progress in {partitions}"),
+            format!("It usually makes progress sooner{}.", positions(stall)),
+            "Check the logs of its consumers.".to_owned(),
+        ),
+    };
+    let explain = commands.about("group explain", &group.name);
+    let mut steps = vec![step(format!("{advice} To see its members and partitions:"), explain)];
+    // Only the consumer's log shows which record is the cause: skipping the first may lose a good one.
+    if let (StallCause::Restarts, [only]) = (stall.cause, &stall.positions[..]) {
+        let RecordPosition { topic, partition, offset } = only;
+        let records = stall.records.clamp(1, POLL_RECORDS);
+        let consume = format!(
+            "consume --partition {partition} --offset {offset} --max-messages {records} --format '%o %k %v'"
+        );
+        steps.push(step("To see the next records:", commands.about(&consume, topic)));
+    }
+    Some(Finding {
+        level: Level::Warning,
+        rule: Rule::GroupStuck,
+        title: format!("Group {} {what}", name(&group.name)),
+        cause: format!(
+            "It has not moved for {} in {partitions} with {} to read. {detail}",
+            duration(stall.waited_ms),
+            plural(stall.records, "record")
+        ),
+        steps,
+        about: About::Group(group.name.clone()),
+    })
+}
+
+fn position(RecordPosition { topic, partition, offset }: &RecordPosition) -> String {
+    format!("offset {offset} of {}", name(&format!("{topic}-{partition}")))
+}
+
+/// A clause with the positions of a stall, if it has some.
+fn positions(stall: &Stall) -> String {
+    let positions: Vec<String> = stall.positions.iter().map(position).collect();
+    let more = if stall.partitions > positions.len() as u64 { ", among others" } else { "" };
+    if positions.is_empty() {
+        return String::new();
+    }
+    format!("; the group stands at {}{more}", positions.join(", "))
+}
+
+/// It gives no advice, because the numbers do not show why: more members do not help a slow database.
+fn behind(group: &GroupStats, commands: &Commands) -> Option<Finding> {
+    let backlog = group.diagnosis.backlog?;
+    let rate = |per_s: f64| match per_s {
+        ..10.0 => format!("{per_s:.1}"),
+        _ => count(per_s.round() as i64),
+    };
+    Some(Finding {
+        level: Level::Warning,
+        rule: Rule::GroupBehind,
+        title: format!("Group {} is falling behind", name(&group.name)),
+        cause: format!(
+            "It has {} to read. Over {}, it finished {} per second, while {} were written.",
+            plural(backlog.records, "record"),
+            duration(backlog.measured_ms),
+            rate(backlog.done_per_s),
+            rate(backlog.written_per_s)
+        ),
+        steps: vec![step(
+            "To see whether all partitions and members are behind, or only some:",
+            commands.about("group explain", &group.name),
+        )],
+        about: About::Group(group.name.clone()),
+    })
+}
+
+/// A remark with the command that explains the group.
+fn remark(
+    group: &GroupStats,
+    rule: Rule,
+    what: &str,
+    cause: String,
+    commands: &Commands,
+) -> Finding {
+    let explain = commands.about("group explain", &group.name);
+    Finding {
+        level: Level::Info,
+        rule,
+        title: format!("Group {} {what}", name(&group.name)),
+        cause,
+        steps: vec![step("To see its members and partitions:", explain)],
+        about: About::Group(group.name.clone()),
+    }
+}
+
+fn no_recent_progress(group: &GroupStats, commands: &Commands) -> Option<Finding> {
+    let cause = format!(
+        "Records have waited for {}. It is not yet known how often the group usually commits.",
+        duration(group.diagnosis.waited_ms?)
+    );
+    Some(remark(group, Rule::NoRecentProgress, "has committed no recent progress", cause, commands))
+}
+
+/// A cache does so on purpose, and looks the same as a consumer that hangs at its first record.
+fn uncommitted(group: &GroupStats, commands: &Commands) -> Option<Finding> {
+    let cause = format!(
+        "Its members have had partitions for at least {}. Without a commit, its lag is unknown.",
+        duration(group.diagnosis.uncommitted_ms?)
+    );
+    Some(remark(group, Rule::NothingCommitted, "has no committed offsets", cause, commands))
+}
+
+fn rebalancing(group: &GroupStats, commands: &Commands) -> Option<Finding> {
+    let (client_id, times) = group.diagnosis.rejoins.as_ref()?;
+    let (client, times) = (name(client_id), plural(*times, "time"));
+    let cause = format!("Client {client} has joined and left at least {times} in 5 minutes.");
+    Some(remark(group, Rule::GroupRebalancing, "keeps rebalancing", cause, commands))
 }
 
 /// Records of a share group that no consumer has processed successfully.
@@ -52,7 +238,11 @@ fn set_aside(group: &GroupStats, commands: &Commands) -> Option<Finding> {
     (group.set_aside > 0).then(|| Finding {
         level: Level::Info,
         rule: Rule::RecordsSetAside,
-        title: format!("{} has set aside {}", name(&group.name), plural(group.set_aside, "record")),
+        title: format!(
+            "Group {} has set aside {}",
+            name(&group.name),
+            plural(group.set_aside, "record")
+        ),
         cause:
             "Records that were rejected, or failed too often, are not redelivered automatically."
                 .to_owned(),
@@ -71,120 +261,12 @@ fn shared(group: &GroupStats, commands: &Commands) -> Option<Finding> {
     Some(Finding {
         level: Level::Info,
         rule: Rule::GroupShared,
-        title: format!("{} and {} share the group {shown}", name(first), name(second)),
+        title: format!("Clients {} and {} share the group {shown}", name(first), name(second)),
         cause: "Each gets only a part of the records. Different services need different groups."
             .to_owned(),
         steps: vec![step(
             "If they are not the same service, give one of them another group.id. To see all members:",
             commands.about("group describe", &group.name),
-        )],
-        about: About::Group(group.name.clone()),
-    })
-}
-
-/// A member that sends heartbeats, but makes no progress.
-fn hung(group: &GroupStats, commands: &Commands) -> Option<Finding> {
-    let (member, others) = group.hung.split_first()?;
-    let (client, shown) = (name(&member.client_id), name(&group.name));
-    let more = match others.len() as i64 {
-        0 => String::new(),
-        more => format!(" and {}", plural(more, "other member")),
-    };
-    // Some commit rarely, such as those that write files.
-    let (level, hangs, advice) = match (member.is_unusual, others.is_empty()) {
-        (true, true) => (Level::Warning, "hangs", "Restart"),
-        (true, false) => (Level::Warning, "hang", "Restart"),
-        (false, _) => (Level::Info, "may hang", "Unless it commits rarely by design, restart"),
-    };
-    Some(Finding {
-        level,
-        rule: Rule::ConsumerHangs,
-        title: format!("{client}{more} of {shown} {hangs}"),
-        cause: format!(
-            "{client} has {} with {} to read, and has not committed any progress for {}.",
-            plural(member.partitions as i64, "partition"),
-            plural(member.lag_records, "record"),
-            duration(member.idle_ms)
-        ),
-        steps: vec![step(
-            format!("{advice} {client}. To see its partitions:"),
-            commands.about("group explain", &group.name),
-        )],
-        about: About::Group(group.name.clone()),
-    })
-}
-
-/// Members of a share group that send heartbeats and hold no records, but fetch none.
-fn stalled(group: &GroupStats, commands: &Commands) -> Option<Finding> {
-    let stalled = group.stalled?;
-    Some(Finding {
-        level: Level::Warning,
-        rule: Rule::GroupStuck,
-        title: format!("{} is stuck", name(&group.name)),
-        cause: format!(
-            "For {} or more, no member has fetched from {} with {} to deliver. Its members hang, may not \
-             read the topic, or fetch from a node that is down or cannot reach the coordinator.",
-            duration(STALLED_MS),
-            plural(stalled.partitions, "partition"),
-            plural(stalled.records, "record")
-        ),
-        steps: vec![step(
-            "Check the logs of its members. To see them and their partitions:",
-            commands.about("group explain", &group.name),
-        )],
-        about: About::Group(group.name.clone()),
-    })
-}
-
-/// Members that hang at their first record, or never commit.
-fn uncommitted(group: &GroupStats, commands: &Commands) -> Option<Finding> {
-    let waiting = group.uncommitted.as_ref()?;
-    let client = name(&waiting.client_id);
-    Some(Finding {
-        level: Level::Warning,
-        rule: Rule::NothingCommitted,
-        title: format!("{} has never committed an offset", name(&group.name)),
-        cause: format!(
-            "It got {} {} ago, and {} arrived since then. {client} hangs, or it does not commit what it reads.",
-            plural(waiting.partitions as i64, "partition"),
-            duration(waiting.idle_ms),
-            plural(waiting.lag_records, "record")
-        ),
-        steps: vec![step(
-            format!(
-                "Check the log of {client}, and restart it if it hangs. To see its partitions:"
-            ),
-            commands.about("group explain", &group.name),
-        )],
-        about: About::Group(group.name.clone()),
-    })
-}
-
-/// A client that restarts repeatedly, and never gets past its committed offset. Consumers commit after a
-/// batch, so only their own log shows which record is the cause: skipping the first may lose a good one.
-fn fails_at_record(group: &GroupStats, commands: &Commands) -> Option<Finding> {
-    let cause = group.rebalance_cause.as_ref()?;
-    let place = cause.fails_at.as_ref()?;
-    let (client, topic) = (name(&cause.client_id), name(&place.topic));
-    let RecordPosition { partition, offset, .. } = place;
-    let records = group.lag_records.clamp(1, POLL_RECORDS);
-    let consume = format!(
-        "consume --partition {partition} --offset {offset} --max-messages {records} --format '%o %k %v'"
-    );
-    Some(Finding {
-        level: Level::Warning,
-        rule: Rule::ConsumerFailsAtRecord,
-        title: format!("{} keeps failing at or after offset {offset}", name(&group.name)),
-        cause: format!(
-            "{client} joined or left {} times in 5 minutes, and each time it starts at offset {offset} of \
-             partition {partition} of {topic}. The cause may be any record that it reads before its next commit.",
-            cause.rebalances
-        ),
-        steps: vec![step(
-            format!(
-                "Find the record in the log of {client}, and make it handle that. To see the next records:"
-            ),
-            commands.about(&consume, &place.topic),
         )],
         about: About::Group(group.name.clone()),
     })
@@ -201,11 +283,17 @@ fn missed(group: &GroupStats, commands: &Commands) -> Option<Finding> {
     };
     let fetched =
         if group.members == 0 { "" } else { " Its members may have fetched some in time." };
+    // Less urgent if it is not running anyway. But the level of a job must not change with each run.
+    let is_idle = group.kind == GroupKind::Unmanaged || group.idle_ms > AT_RISK_MS;
+    let level = match group.members {
+        _ if is_temporary(group) => Level::Info,
+        0 if is_idle => Level::Warning,
+        _ => Level::Critical,
+    };
     Some(Finding {
-        // Less urgent if it is not running anyway.
-        level: if group.members == 0 { Level::Warning } else { Level::Critical },
+        level,
         rule: Rule::RecordsMissed,
-        title: format!("{} has missed {records}", name(&group.name)),
+        title: format!("Group {} has missed {records}", name(&group.name)),
         cause: format!(
             "{when} {records} of {topic} {were} deleted before it committed {them}.{fetched}"
         ),
@@ -225,9 +313,9 @@ fn at_risk(group: &GroupStats, commands: &Commands) -> Option<Finding> {
         in_ms => format!("In {}", duration(in_ms)),
     };
     Some(Finding {
-        level: Level::Warning,
+        level: if is_temporary(group) { Level::Info } else { Level::Warning },
         rule: Rule::RecordsAtRisk,
-        title: format!("{} is about to miss records", name(&group.name)),
+        title: format!("Group {} is about to miss records", name(&group.name)),
         cause: format!(
             "{} {when}, retention starts to delete {} of {} that it has not read.",
             lateness(group),
@@ -241,7 +329,9 @@ fn at_risk(group: &GroupStats, commands: &Commands) -> Option<Finding> {
 
 fn lateness(group: &GroupStats) -> String {
     match group.members {
-        0 => format!("It has had no members for {}.", duration(group.idle_ms)),
+        0 if group.kind == GroupKind::Managed => {
+            format!("It has had no members for {}.", duration(group.idle_ms))
+        }
         _ => format!("It is {} behind.", duration(group.lag_ms)),
     }
 }
@@ -270,152 +360,21 @@ fn extend_retention(group: &GroupStats, loss: &RecordLoss, commands: &Commands) 
         .with_action(Action::ExtendRetention { topic: loss.topic.clone(), retention_ms })
 }
 
-/// A group with members is at risk only if its lag is most of the retention time, and does not shrink.
-fn is_at_risk(group: &GroupStats, at_risk: &RecordLoss) -> bool {
-    let is_near = at_risk.in_ms < AT_RISK_MS;
-    let is_restarted = group.idle_ms < RESTART_MS && at_risk.in_ms > RESTART_MS;
-    let catches_up = group.measured_ms > 0 && group.records_per_s > group.produced_per_s;
+/// Whether the deletion is near, and the lag is more than this many eighths of the retention time.
+fn is_near(group: &GroupStats, at_risk: &RecordLoss, eighths: i64) -> bool {
     let retention_ms = at_risk.retention_ms.unwrap_or(group.lag_ms.saturating_add(at_risk.in_ms));
-    is_near
-        && (group.members == 0 && !is_restarted || group.lag_ms > retention_ms / 2 && !catches_up)
+    at_risk.in_ms < AT_RISK_MS && group.lag_ms > retention_ms / 8 * eighths
 }
 
-/// A group that reads less than arrives.
-fn behind(group: &GroupStats, commands: &Commands) -> Option<Finding> {
-    let GroupStats { members, partitions, records_per_s, produced_per_s, .. } = *group;
-    // Committed offsets may be as old as the commit interval, for which the measured time is a bound.
-    let is_behind = group.lag_ms > LATE_MS.max(2 * group.measured_ms);
-    let is_known = group.measured_ms >= MEASURED_MS_MIN;
-    let is_slow = records_per_s < KEEPS_UP * produced_per_s;
-    if members == 0 || !(is_behind && is_known && is_slow) {
-        return None;
-    }
-    // A few records more or less are noise.
-    let missing = (produced_per_s - records_per_s) * group.measured_ms as f64 / 1e3;
-    if records_per_s > 0.0 && missing < MISSING_MIN {
-        return None;
-    }
-    let (shown, lag) = (name(&group.name), duration(group.lag_ms));
-    let explain = commands.about("group explain", &group.name);
-    let about = About::Group(group.name.clone());
-    if records_per_s == 0.0 {
-        return (group.idle_ms > group.measured_ms).then(|| Finding {
-            level: Level::Warning,
-            rule: Rule::GroupStuck,
-            title: format!("{shown} is stuck"),
-            cause: format!(
-                "It is {lag} behind and has {}, but has not committed any progress for {}.",
-                plural(members as i64, "member"),
-                duration(group.idle_ms)
-            ),
-            steps: vec![step("To see which partitions and members are stuck:", explain)],
-            about,
-        });
-    }
-    let wanted = (produced_per_s / records_per_s * members as f64).ceil() as u64;
-    let (more, unassigned) =
-        (wanted.saturating_sub(members).max(1), partitions.saturating_sub(members));
-    let advice = match unassigned {
-        0 => "More members will not help, as each partition already has one. To see which is slow:"
-            .to_owned(),
-        _ if more > unassigned => format!(
-            "Add {}, so that each partition has its own. To see which is slow:",
-            plural(unassigned as i64, "member")
-        ),
-        _ => format!(
-            "Add {}; there are {partitions} partitions to share. To see which is slow:",
-            plural(more as i64, "member")
-        ),
-    };
-    Some(Finding {
-        level: Level::Warning,
-        rule: Rule::GroupBehind,
-        title: format!("{shown} is falling behind"),
-        cause: format!(
-            "It is {lag} behind. Its topics get {} per second, but its {} only {} {}.",
-            plural(produced_per_s.round() as i64, "record"),
-            plural(members as i64, "member"),
-            if members == 1 { "reads" } else { "read" },
-            count(records_per_s.round() as i64)
-        ),
-        steps: vec![step(advice, explain)],
-        about,
-    })
+/// A group that starts at the oldest record is as late as the retention time, but not at risk while it
+/// catches up.
+fn is_at_risk(group: &GroupStats, at_risk: &RecordLoss) -> bool {
+    let diagnosis = &group.diagnosis;
+    let is_idle = diagnosis.stall.is_some()
+        || diagnosis.waited_ms.is_some()
+        || group.members == 0 && group.idle_ms >= RESTART_MS;
+    is_near(group, at_risk, 4) && (is_idle || diagnosis.is_catching_up == Some(false))
 }
 
-/// A group whose members left within a day, with unread records.
-fn without_members(group: &GroupStats, commands: &Commands) -> Option<Finding> {
-    let is_recent = (RESTART_MS..ABANDONED_MS).contains(&group.idle_ms);
-    if group.members > 0 || group.lag_records == 0 || !is_recent {
-        return None;
-    }
-    if group.kind == GroupKind::Unmanaged {
-        return not_committing(group, commands);
-    }
-    Some(Finding {
-        level: Level::Info,
-        rule: Rule::GroupStopped,
-        title: format!("{} has stopped reading", name(&group.name)),
-        cause: format!(
-            "Its last member left {} ago, with {} of {} still to read.",
-            duration(group.idle_ms),
-            plural(group.lag_records, "record"),
-            list(&group.topics)
-        ),
-        steps: vec![step(
-            "If that was not intended, restart its members. To see why they left:",
-            commands.about("group explain", &group.name),
-        )],
-        about: About::Group(group.name.clone()),
-    })
-}
-
-/// A group without members, whose consumers no longer commit. Some do so only at checkpoints.
-fn not_committing(group: &GroupStats, commands: &Commands) -> Option<Finding> {
-    (group.idle_ms > CHECKPOINT_MS).then(|| Finding {
-        level: Level::Info,
-        rule: Rule::GroupStopped,
-        title: format!("{} has stopped committing", name(&group.name)),
-        cause: format!(
-            "Its consumers choose their partitions themselves. Their last commit was {} ago, and {} of {} came \
-             after it.",
-            duration(group.idle_ms),
-            plural(group.lag_records, "record"),
-            list(&group.topics)
-        ),
-        steps: vec![step(
-            "If that was not intended, check their logs. To see the offsets:",
-            commands.about("group describe", &group.name),
-        )],
-        about: About::Group(group.name.clone()),
-    })
-}
-
-/// A client that joins and leaves repeatedly.
-fn rebalancing(group: &GroupStats, commands: &Commands) -> Option<Finding> {
-    // A job that runs now and then delays nobody.
-    let cause = group.rebalance_cause.as_ref().filter(|_| group.members > 1)?;
-    // A deployment restarts each replica once.
-    if cause.rebalances < REBALANCES_MIN.max(2 * cause.replicas + 2) {
-        return None;
-    }
-    let client = name(&cause.client_id);
-    Some(Finding {
-        level: Level::Info,
-        rule: Rule::GroupRebalancing,
-        title: format!("{} keeps rebalancing", name(&group.name)),
-        cause: format!(
-            "{client} joined or left {} times in 5 minutes. Each time, all members paused, for {} in total.",
-            cause.rebalances,
-            duration(cause.paused_ms)
-        ),
-        steps: vec![step(
-            format!(
-                "Find out why {client} restarts. If that is intended, set its group.instance.id to avoid the \
-                 rebalances:"
-            ),
-            commands.about("group explain", &group.name),
-        )],
-        about: About::Group(group.name.clone()),
-    })
-}
+#[cfg(test)]
+mod tests;

@@ -1,8 +1,8 @@
 //! Findings about the records that a share group has lost, or cannot deliver.
 
 use super::{About, Commands, Finding, Level, Rule, step};
-use crate::stats::{CopyObstacle, GroupStats};
-use crate::text::{list, name, plural};
+use crate::stats::{CopyObstacle, GroupStats, RecordPosition};
+use crate::text::{duration, list, name, plural};
 
 pub(super) fn queue(group: &GroupStats, commands: &Commands) -> Vec<Finding> {
     let (queue, shown) = (&group.queue, name(&group.name));
@@ -19,7 +19,7 @@ pub(super) fn queue(group: &GroupStats, commands: &Commands) -> Vec<Finding> {
         found.push(finding(
             Level::Critical,
             Rule::QueuedRecordsDeleted,
-            format!("{shown} has lost {}", plural(queue.deleted, "record")),
+            format!("Group {shown} has lost {}", plural(queue.deleted, "record")),
             "Retention or DeleteRecords deleted them before a consumer accepted them.",
             "Set the retention above the longest time that a record waits. To see the partitions:",
         ));
@@ -28,7 +28,7 @@ pub(super) fn queue(group: &GroupStats, commands: &Commands) -> Vec<Finding> {
         found.push(finding(
             Level::Warning,
             Rule::SetAsideRecordsDropped,
-            format!("{shown} has dropped {}", plural(queue.dropped, "set-aside record")),
+            format!("Group {shown} has dropped {}", plural(queue.dropped, "set-aside record")),
             "They cannot be redriven: their partition had too many, or they were deleted from the topic.",
             "A dead letter topic can keep copies of such records. To see the partitions:",
         ));
@@ -37,13 +37,41 @@ pub(super) fn queue(group: &GroupStats, commands: &Commands) -> Vec<Finding> {
         found.push(finding(
             Level::Warning,
             Rule::QueueFull,
-            format!("{shown} delivers no new records of {}", list(&queue.full_partitions)),
+            format!("Group {shown} delivers no new records of {}", list(&queue.full_partitions)),
             "The number of records that wait for their time or their key has reached the limit.",
             "Unblock them, or raise group.share.max.waiting.records. To see what they wait for:",
         ));
     }
     found.extend(blocked_dead_letters(group, commands));
+    // A blocked key may have filled the queue.
+    found.extend(failing_key(group, commands).filter(|_| queue.full_partitions.is_empty()));
     found
+}
+
+fn failing_key(group: &GroupStats, commands: &Commands) -> Option<Finding> {
+    let key = group.diagnosis.failing_key.as_ref()?;
+    let explain = commands.about("group explain", &group.name);
+    let mut steps = vec![step("The log of its consumers has the reason. To see them:", explain)];
+    let mut record = "a record, which".to_owned();
+    if let Some(RecordPosition { topic, partition, offset }) = &key.position {
+        record = format!("offset {offset} of {}, which", name(&format!("{topic}-{partition}")));
+        let consume = format!("consume --partition {partition} --offset {offset} --max-messages 1");
+        steps.insert(0, step("To see the record and its key:", commands.about(&consume, topic)));
+    }
+    Some(Finding {
+        level: Level::Warning,
+        rule: Rule::QueueKeyFailing,
+        title: format!("Group {} has a key that keeps failing", name(&group.name)),
+        cause: format!(
+            "Records of the key have been failing for {}. Now {record} was delivered {}, blocks {} with the \
+             same key.",
+            duration(key.failing_ms),
+            plural(key.deliveries, "time"),
+            plural(key.waiting_records, "record")
+        ),
+        steps,
+        about: About::Group(group.name.clone()),
+    })
 }
 
 /// Names neither the topic nor its owner: they are settings, which not everybody may see who sees the group.
@@ -71,7 +99,7 @@ fn blocked_dead_letters(group: &GroupStats, commands: &Commands) -> Option<Findi
     Some(Finding {
         level: Level::Warning,
         rule: Rule::DeadLettersBlocked,
-        title: format!("{shown} cannot copy {records} to its dead letter topic"),
+        title: format!("Group {shown} cannot copy {records} to its dead letter topic"),
         cause: format!(
             "{cause}. The copies wait, and are lost if retention deletes the originals."
         ),
@@ -98,10 +126,10 @@ mod tests {
         assert_eq!(titles(QueueStats::default()), [""; 0]);
         let full_partitions = vec!["orders-0".to_owned()];
         let expected = [
-            "jobs has lost 100 records",
-            "jobs has dropped 1 set-aside record",
-            "jobs delivers no new records of orders-0",
-            "jobs cannot copy 2 records to its dead letter topic",
+            "Group `jobs` has lost 100 records",
+            "Group `jobs` has dropped 1 set-aside record",
+            "Group `jobs` delivers no new records of `orders-0`",
+            "Group `jobs` cannot copy 2 records to its dead letter topic",
         ];
         let blocked_dead_letters = Some((2, CopyObstacle::NoOwner));
         let stats = QueueStats { deleted: 100, dropped: 1, full_partitions, blocked_dead_letters };

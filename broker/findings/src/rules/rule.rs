@@ -56,7 +56,7 @@ rules! {
         "Records were deleted while they waited in a share group.",
     SetAsideRecordsDropped [Warning]:
         "A share group can no longer redrive records that it had set aside.",
-    RecordsAtRisk [Warning]:
+    RecordsAtRisk [Warning, Info]:
         "Retention is about to delete records that a group has not read.",
     RecordsRefused [Critical]:
         "The broker refuses the records of a producer, for a reason that a retry does not fix.",
@@ -166,25 +166,23 @@ rules! {
     UserAtLimit [Warning, Info]:
         "Requests of a user were refused by a limit within the last two minutes, or the user has 80 % of \
          what a limit allows.",
-    ConsumerFailsAtRecord [Warning]:
-        "A consumer restarts repeatedly, and never gets past its committed offset.",
-    ConsumerHangs [Warning, Info]:
-        "A member of a group sends heartbeats and has unread records, but commits no progress.",
-    NothingCommitted [Warning]:
-        "A group has members and new records, but has never committed an offset.",
     QueueFull [Warning]:
         "So many records wait in a share group that it delivers no new ones.",
     DeadLettersBlocked [Warning]:
         "Records that a share group has set aside cannot be copied to its dead letter topic.",
+    QueueKeyFailing [Warning]:
+        "The records of one key of a share group have been failing for a minute, so its later ones wait.",
     GroupStuck [Warning]:
-        "A group has members and unread records, but commits no progress.",
+        "Records have waited much longer than is usual in their group: a member makes no progress, consumers \
+         restart at the same offset, a rebalance does not end, or a service has lost all its members.",
     GroupBehind [Warning]:
-        "A group reads fewer records than are produced, so its lag grows.",
-    GroupStopped [Info]:
-        "A group with unread records has lost its last member, or stopped committing, within the \
-         last day.",
+        "A group finishes fewer records than are written, and its backlog exceeds the input of a minute.",
+    NoRecentProgress [Info]:
+        "Records have waited for 90 seconds, and it is not yet known how often their group commits.",
+    NothingCommitted [Info]:
+        "A group has had partitions for a minute, but has no committed offset, so its lag is unknown.",
     GroupRebalancing [Info]:
-        "One client joins and leaves a group repeatedly, and each time causes a rebalance.",
+        "One client joins and leaves a group repeatedly, while other members stay.",
     ClientThrottled [Info]:
         "A quota has delayed a client within the last minute, by at least a second in total.",
     TimestampsWrong [Info]:

@@ -4,39 +4,13 @@ use vltava_protocol::error_code::ErrorCode;
 
 use super::*;
 use crate::stats::{
-    ClientStats, DiskStats, GroupStats, HungMember, NonJsonRecords, RebalanceCause, RecordLoss,
-    RecordPosition, RefusedWrites, SpaceSaving, StalledPartitions, WrongTimestamps,
+    ClientStats, DiskStats, NonJsonRecords, RecordPosition, RefusedWrites, SpaceSaving,
+    WrongTimestamps,
 };
 
 const SECOND: i64 = 1_000;
 const MINUTE: i64 = 60 * SECOND;
 const HOUR: i64 = 60 * MINUTE;
-
-/// A group with two members that has read for half a minute.
-fn reading(lag_ms: i64, records_per_s: f64, produced_per_s: f64) -> GroupStats {
-    GroupStats {
-        name: "mailer".to_owned(),
-        state: "Stable".to_owned(),
-        members: 2,
-        partitions: 6,
-        topics: vec!["orders".to_owned()],
-        lag_records: i64::from(lag_ms > 0) * 100,
-        lag_ms,
-        measured_ms: 30 * SECOND,
-        records_per_s,
-        produced_per_s,
-        idle_ms: 2 * SECOND,
-        ..GroupStats::default()
-    }
-}
-
-fn stopped(idle_ms: i64) -> GroupStats {
-    GroupStats { members: 0, idle_ms, records_per_s: 0.0, ..reading(idle_ms, 0.0, 50.0) }
-}
-
-fn loss(records: i64, in_ms: i64) -> RecordLoss {
-    RecordLoss { topic: "orders".to_owned(), records, in_ms, retention_ms: Some(20 * MINUTE) }
-}
 
 /// Titles, with a letter for the level.
 fn titles(found: &[Finding]) -> Vec<String> {
@@ -53,10 +27,6 @@ fn titles(found: &[Finding]) -> Vec<String> {
 
 fn of_node(node: NodeStats) -> Vec<Finding> {
     findings(&[node], &[], &Commands::default())
-}
-
-fn of_group(group: GroupStats) -> Vec<Finding> {
-    of_node(NodeStats { groups: vec![group], ..NodeStats::default() })
 }
 
 #[test]
@@ -83,163 +53,6 @@ fn long_transaction_reports_blocked_topics() {
     assert_eq!(undecided[0].steps[0].command, "vltava txn describe billing-1");
     let ending = found(&TransactionStats { is_ending: true, ..open });
     assert_eq!(titles(&ending), ["C The transaction of billing-1 cannot end"]);
-}
-
-#[test]
-fn group_is_reported_only_if_an_operator_can_act() {
-    let rows: &[(&str, GroupStats, &[&str])] = &[
-        ("on time", reading(2 * SECOND, 50.0, 50.0), &[]),
-        ("late, as its commits are", reading(50 * SECOND, 20.0, 50.0), &[]),
-        ("late, and keeps up", reading(HOUR, 48.0, 50.0), &[]),
-        ("late, and catches up", reading(HOUR, 500.0, 50.0), &[]),
-        ("late, and falls behind", reading(HOUR, 28.0, 50.0), &["W mailer is falling behind"]),
-        (
-            "not measured long enough",
-            GroupStats { measured_ms: 2 * SECOND, ..reading(HOUR, 0.0, 50.0) },
-            &[],
-        ),
-        ("commits rarely", reading(5 * MINUTE, 0.0, 50.0), &[]),
-        (
-            "makes no progress",
-            GroupStats { idle_ms: 9 * MINUTE, ..reading(HOUR, 0.0, 50.0) },
-            &["W mailer is stuck"],
-        ),
-        ("is restarted", stopped(20 * SECOND), &[]),
-        (
-            "is restarted, and retention is short",
-            GroupStats { at_risk: Some(loss(9, 5 * MINUTE)), ..stopped(20 * SECOND) },
-            &[],
-        ),
-        ("stopped today", stopped(HOUR), &["I mailer has stopped reading"]),
-        ("stopped last week", stopped(7 * 24 * HOUR), &[]),
-        ("stopped, with nothing left", GroupStats { lag_records: 0, ..stopped(HOUR) }, &[]),
-        (
-            "stopped, and misses records",
-            GroupStats { at_risk: Some(loss(70_223, 41 * SECOND)), ..stopped(HOUR) },
-            &["W mailer is about to miss records"],
-        ),
-        (
-            "stopped, and misses records tomorrow",
-            GroupStats { at_risk: Some(loss(9, 24 * HOUR)), ..stopped(HOUR) },
-            &["I mailer has stopped reading"],
-        ),
-        (
-            "reads, retention is short",
-            GroupStats { at_risk: Some(loss(9, 15 * MINUTE)), ..reading(SECOND, 50.0, 50.0) },
-            &[],
-        ),
-        (
-            "reads too slowly to save them",
-            GroupStats { at_risk: Some(loss(9, 5 * MINUTE)), ..reading(15 * MINUTE, 28.0, 50.0) },
-            &["W mailer is about to miss records"],
-        ),
-        (
-            "reads fast enough",
-            GroupStats { at_risk: Some(loss(9, 5 * MINUTE)), ..reading(15 * MINUTE, 500.0, 50.0) },
-            &[],
-        ),
-        (
-            "has missed records",
-            GroupStats { missed: Some(loss(1, 0)), ..reading(HOUR, 28.0, 50.0) },
-            &["C mailer has missed 1 record"],
-        ),
-        (
-            "has missed records earlier, and falls behind",
-            GroupStats {
-                missed: Some(loss(7, 0)),
-                missed_ago_ms: HOUR,
-                ..reading(HOUR, 28.0, 50.0)
-            },
-            &["C mailer has missed 7 records", "W mailer is falling behind"],
-        ),
-        (
-            "stopped, and has missed records",
-            GroupStats { missed: Some(loss(1_234, 0)), ..stopped(HOUR) },
-            &["W mailer has missed 1,234 records"],
-        ),
-    ];
-    for (name, group, expected) in rows {
-        assert_eq!(titles(&of_group(group.clone())), *expected, "{name}");
-    }
-}
-
-#[test]
-fn stalled_share_group_is_stuck_whether_or_not_records_arrive() {
-    let stalled = Some(StalledPartitions { partitions: 1, records: 100 });
-    for produced_per_s in [0.0, 50.0] {
-        let found =
-            of_group(GroupStats { stalled, idle_ms: HOUR, ..reading(HOUR, 0.0, produced_per_s) });
-        assert_eq!(titles(&found), ["W mailer is stuck"]);
-        assert!(found[0].cause.contains("fetched from 1 partition with 100 records"), "{found:?}");
-    }
-}
-
-#[test]
-fn lagging_group_reports_cause_and_command() {
-    let found = of_group(reading(6 * MINUTE, 28.0, 52.0));
-    let [finding] = &found[..] else { panic!("{found:?}") };
-    assert_eq!(
-        finding.cause,
-        "It is 6 min behind. Its topics get 52 records per second, but its 2 members only read 28."
-    );
-    assert_eq!(
-        finding.steps[0].text,
-        "Add 2 members; there are 6 partitions to share. To see which is slow:"
-    );
-    assert_eq!(finding.steps[0].command, "vltava group explain mailer");
-    assert_eq!(finding.about, About::Group("mailer".to_owned()));
-
-    let full = GroupStats { members: 6, ..reading(6 * MINUTE, 28.0, 52.0) };
-    assert!(of_group(full)[0].steps[0].text.starts_with("More members will not help"));
-
-    let found =
-        of_group(GroupStats { at_risk: Some(loss(70_223, 41 * SECOND)), ..stopped(12 * MINUTE) });
-    assert_eq!(
-        found[0].cause,
-        "It has had no members for 12 min. At any moment, retention starts to delete 70,223 records of \
-         orders that it has not read."
-    );
-    let commands: Vec<_> = found[0].steps.iter().map(|step| step.command.as_str()).collect();
-    assert_eq!(commands, ["vltava topic alter --config retention.ms=86400000 orders"]);
-}
-
-#[test]
-fn client_that_rejoins_repeatedly_is_reported() {
-    let rebalance_cause = |times| {
-        let client_id = "app-2\u{1b}[2J".to_owned();
-        let rebalance_cause = Some(RebalanceCause {
-            client_id,
-            rebalances: times,
-            paused_ms: 30 * SECOND,
-            ..RebalanceCause::default()
-        });
-        of_group(GroupStats { rebalance_cause, ..reading(SECOND, 50.0, 50.0) })
-    };
-    assert_eq!(titles(&rebalance_cause(3)), [""; 0]);
-    let found = rebalance_cause(16);
-    assert_eq!(titles(&found), ["I mailer keeps rebalancing"]);
-    assert_eq!(
-        found[0].cause,
-        "app-2\u{fffd}[2J joined or left 16 times in 5 minutes. Each time, all members paused, for 30 s in \
-         total."
-    );
-}
-
-#[test]
-fn commands_quote_names_and_include_addresses() {
-    let group = GroupStats { name: "x; rm -rf ~".to_owned(), ..reading(HOUR, 28.0, 50.0) };
-    let node = NodeStats { groups: vec![group], ..NodeStats::default() };
-    let commands = Commands { bootstrap: "kafka:9093".into(), admin: "kafka:9645".into() };
-    let found = findings(&[node], &[], &commands);
-    assert_eq!(
-        found[0].steps[0].command,
-        "vltava group explain --bootstrap kafka:9093 --admin kafka:9645 'x; rm -rf ~'"
-    );
-    assert_eq!(
-        commands.about("pipeline pause", "-p"),
-        "vltava pipeline pause --admin kafka:9645 -- -p"
-    );
-    assert_eq!(commands.plain("cluster status"), "vltava cluster status --bootstrap kafka:9093");
 }
 
 #[test]
@@ -408,54 +221,6 @@ fn node_that_is_down_is_reported_once() {
 }
 
 #[test]
-fn hung_member_is_reported_instead_of_its_group() {
-    let member = |client_id: &str| HungMember {
-        client_id: client_id.to_owned(),
-        partitions: 3,
-        lag_records: 620,
-        idle_ms: 21 * SECOND,
-        is_unusual: true,
-    };
-    let hung = vec![member("billing-b")];
-    let slow = GroupStats { hung, ..reading(HOUR, 28.0, 50.0) };
-    let found = of_group(slow.clone());
-    assert_eq!(titles(&found), ["W billing-b of mailer hangs"]);
-    assert_eq!(
-        found[0].cause,
-        "billing-b has 3 partitions with 620 records to read, and has not committed any progress for 21 s."
-    );
-    let hung = vec![member("billing-b"), member("billing-a")];
-    let found = of_group(GroupStats { hung, ..slow });
-    assert_eq!(titles(&found), ["W billing-b and 1 other member of mailer hang"]);
-
-    let uncommitted = Some(member("billing-b"));
-    let found = of_group(GroupStats { uncommitted, ..reading(0, 0.0, 0.0) });
-    assert_eq!(titles(&found), ["W mailer has never committed an offset"]);
-    assert_eq!(
-        found[0].cause,
-        "It got 3 partitions 21 s ago, and 620 records arrived since then. billing-b hangs, or it does not \
-         commit what it reads."
-    );
-}
-
-#[test]
-fn failing_consumer_gets_its_next_records_shown_and_none_skipped() {
-    let fails_at = Some(RecordPosition { topic: "payments".to_owned(), partition: 0, offset: 85 });
-    let client_id = "ledger-1".to_owned();
-    let rebalance_cause =
-        Some(RebalanceCause { client_id, rebalances: 3, fails_at, ..RebalanceCause::default() });
-    let found = of_group(GroupStats { rebalance_cause, ..reading(SECOND, 0.0, 50.0) });
-    assert_eq!(titles(&found), ["W mailer keeps failing at or after offset 85"]);
-    let commands: Vec<_> = found[0].steps.iter().map(|step| &*step.command).collect();
-    assert_eq!(
-        commands,
-        [
-            "vltava consume --partition 0 --offset 85 --max-messages 100 --format '%o %k %v' payments"
-        ]
-    );
-}
-
-#[test]
 fn refused_producer_is_reported_with_the_reason() {
     let refused = |code: ErrorCode, ahead_ms| {
         let (user, topic) = ("meters".into(), "metering".into());
@@ -546,12 +311,4 @@ fn client_that_reconnects_repeatedly_is_reported() {
     assert_eq!(titles_of(1.0, 1), ["I cron connects 60 times per minute"]);
     assert_eq!(titles_of(1.0, 60), [""; 0], "they stay connected");
     assert_eq!(titles_of(0.1, 0), [""; 0]);
-}
-
-#[test]
-fn two_services_in_one_group_are_reported() {
-    let services = vec!["billing-1".to_owned(), "shipping-1".to_owned()];
-    let group = GroupStats { name: "orders".into(), services, ..GroupStats::default() };
-    let found = groups::group(&group, &Commands::default());
-    assert_eq!(found[0].title, "billing-1 and shipping-1 share the group orders");
 }

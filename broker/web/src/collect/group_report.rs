@@ -71,7 +71,7 @@ pub(super) fn report(node: &Node, group: &str) -> Result<GroupReport, ErrorCode>
     Ok(report)
 }
 
-/// The members of a group with their partitions.
+/// The members of a group with their partitions. None for a share group, whose report costs much more.
 pub(super) fn members(group: &Group, metadata: &MetadataImage) -> Vec<MemberReport> {
     match group {
         Group::Classic(group) => describe(group, metadata).members,

@@ -1,52 +1,45 @@
 //! Statistics of the groups that this node coordinates: how far they are behind, whether they catch up, and
 //! which records they miss through retention.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use vltava_coordinator::group::Group;
 use vltava_coordinator::group::client::Client;
-use vltava_coordinator::group::history::Cause;
-use vltava_coordinator::group::ids::GroupId;
-use vltava_coordinator::group::kind::Kind;
-use vltava_findings::stats::{
-    GroupKind, GroupStats, HungMember, RebalanceCause, RecordLoss, RecordPosition,
-};
+use vltava_findings::stats::{Diagnosis, GroupKind, GroupStats, RecordLoss};
 use vltava_node::Node;
+use vltava_node::access::lag::Lag;
 use vltava_protocol::ids::Timestamp;
 
-use super::group_report::members;
 use super::progress;
-use super::progress::{GroupProgress, PartitionProgress, measure};
+use super::progress::{GroupProgress, measure};
 use super::samples::{GroupCounts, Window};
+use super::trackers::{Trackers, short_client_id};
 
 /// Groups in the statistics of a node: those with the greatest lag.
 const GROUPS_MAX: usize = 1_000;
-/// Longer client ids are cut. Longer names of groups cannot be, because rights and commands depend on them.
+/// Longer names of groups cannot be cut, because rights and commands depend on them.
 const NAME_BYTES_MAX: usize = 255;
 /// The total size of such long names in the statistics of a node.
 const LONG_NAMES_BYTES_MAX: usize = 64 << 10;
-/// Rebalances are counted over this time.
-const REBALANCES_MS: i64 = 300_000;
 /// Records that were set aside are a finding for so long: they may never be wanted again.
 const SET_ASIDE_MS: i64 = 86_400_000;
 /// Topics that are listed for a group.
 const TOPICS_MAX: usize = 20;
-/// A member that makes progress commits more often: clients do so every five seconds.
-const HUNG_MS: i64 = 15_000;
-/// The same, if it is not known how often the group commits.
-const HUNG_UNKNOWN_MS: i64 = 60_000;
-/// A member hangs after this many times the group's longest pause between commits.
-const HUNG_PAUSES: i64 = 3;
-/// A client fails at a record if it joined or left so many times since the last commit: two per attempt.
-const FAILING_REBALANCES_MIN: usize = 4;
 
-/// The groups that have missed records, and those with the greatest lag in records.
-pub(super) fn most_behind(node: &Node) -> Vec<GroupProgress> {
+/// The partitions of `__consumer_offsets` whose groups this node coordinates now.
+pub(super) fn shards(node: &Node) -> Vec<i32> {
+    let leading = node.groups.contexts().into_iter().filter(|it| it.read(|_| ()).is_ok());
+    leading.map(|context| context.partition().tp().partition.0).collect()
+}
+
+/// The groups that have a problem or have missed records, and those with the greatest lag in records.
+pub(super) fn most_behind(node: &Node, trackers: &Trackers) -> Vec<GroupProgress> {
     let mut groups = progress::groups(node, |_| true);
     measure(node, groups.iter_mut().flat_map(|group| &mut group.partitions), false);
     let now = node.clock.steady();
-    let rank = |group: &GroupProgress| (group.missed_records(now) > 0, group.lag_records());
+    let rank = |group: &GroupProgress| {
+        (trackers.has_problem(&group.id) || group.missed_records(now) > 0, group.lag_records())
+    };
     let mut groups: Vec<_> = groups.into_iter().map(|group| (rank(&group), group)).collect();
     groups.sort_unstable_by(|(a_lag, a), (b_lag, b)| (b_lag, &a.id).cmp(&(a_lag, &b.id)));
     let mut fits = name_budget();
@@ -66,59 +59,12 @@ fn name_budget() -> impl FnMut(&str) -> bool {
     }
 }
 
-/// Cuts the client ids in the statistics of a group.
-pub(super) fn with_short_client_ids(mut stats: GroupStats) -> GroupStats {
-    let members = stats.hung.iter_mut().chain(&mut stats.uncommitted).map(|it| &mut it.client_id);
-    let cause = stats.rebalance_cause.iter_mut().map(|it| &mut it.client_id);
-    for id in members.chain(cause).chain(&mut stats.services) {
-        id.truncate(id.floor_char_boundary(NAME_BYTES_MAX));
-    }
-    stats
-}
-
-/// How often groups commit.
-#[derive(Default)]
-pub(super) struct CommitIntervals(HashMap<GroupId, CommitInterval>);
-
-struct CommitInterval {
-    last: Timestamp,
-    /// A long pause counts less with each commit after it.
-    pause_ms: Option<i64>,
-}
-
-impl CommitIntervals {
-    pub(super) fn update(&mut self, groups: &[GroupProgress]) {
-        let mut before = std::mem::take(&mut self.0);
-        for group in groups {
-            let commits = group.partitions.iter().map(|it| it.committed.commit_timestamp);
-            let Some(last) = commits.max() else { continue };
-            let interval = match before.remove(&group.id) {
-                Some(known) if known.last < last => {
-                    let pause = last.0 - known.last.0;
-                    let longest = known.pause_ms.map_or(pause, |it| pause.max(it * 3 / 4));
-                    CommitInterval { last, pause_ms: Some(longest) }
-                }
-                Some(known) => known,
-                None => CommitInterval { last, pause_ms: None },
-            };
-            self.0.insert(group.id.clone(), interval);
-        }
-    }
-
-    /// How long a member may commit nothing before it hangs, if the group has committed often enough to
-    /// know it.
-    fn hang_timeout_ms(&self, group: &GroupId) -> Option<i64> {
-        let pause = self.0.get(group).and_then(|interval| interval.pause_ms)?;
-        Some(HUNG_MS.max(pause * HUNG_PAUSES))
-    }
-}
-
 /// The statistics of one group, which is `lag_ms` behind.
 pub(super) fn stats(
     node: &Arc<Node>,
     group: &GroupProgress,
     lag_ms: i64,
-    intervals: &CommitIntervals,
+    diagnosis: Diagnosis,
     window: &Window,
 ) -> GroupStats {
     let (now, counts) = (node.clock.steady(), GroupCounts::of(group));
@@ -131,9 +77,7 @@ pub(super) fn stats(
         lag_records: group.lag_records(),
         lag_ms,
         idle_ms: (now.0 - group.last_active.0).max(0),
-        rebalance_cause: rebalance_cause(node, group, now),
-        hung: hung(node, group, intervals.hang_timeout_ms(&group.id), now),
-        stalled: super::stalls::stats(node, group, now),
+        diagnosis,
         services: services(node, group),
         set_aside: set_aside(node, group, now),
         queue: super::queues::stats(node, &group.id, now),
@@ -180,7 +124,7 @@ fn services(node: &Node, group: &GroupProgress) -> Vec<String> {
     let Ok(context) = node.groups.context_of(&group.id) else { return Vec::new() };
     let ids = context.read(|shard| {
         let clients = shard.group(&group.id).map_or_else(Vec::new, clients_of);
-        clients.iter().map(|client| client.id.to_string()).collect::<Vec<_>>()
+        clients.iter().map(|client| short_client_id(&client.id)).collect::<Vec<_>>()
     });
     services_of(&ids.unwrap_or_default())
 }
@@ -246,176 +190,25 @@ fn add_losses(group: &GroupProgress, now: Timestamp, stats: &mut GroupStats) {
             stats.missed_ago_ms = if is_first { ago_ms } else { stats.missed_ago_ms.min(ago_ms) };
             add(&mut stats.missed, records, 0);
         }
-        let lag = partition.lag.filter(|lag| lag.records > 0);
+        // A topic in which the group is on time must not hide one in which it is late.
+        let is_late = |lag: &Lag| lag.ms.is_none_or(|ms| ms > lag.retention_ms / 4);
+        let lag = partition.lag.filter(|lag| lag.records > 0).filter(is_late);
         if let Some((records, in_ms)) = lag.and_then(|lag| lag.expiring) {
             add(&mut stats.at_risk, partition.unfinished_among(records), in_ms);
         }
     }
 }
 
-/// The client that caused the most rebalances recently.
-fn rebalance_cause(node: &Node, group: &GroupProgress, now: Timestamp) -> Option<RebalanceCause> {
-    let context = node.groups.context_of(&group.id).ok()?;
-    context
-        .read(|shard| most_frequent_cause(shard.group(&group.id)?, &group.partitions, now))
-        .ok()?
-}
-
-fn most_frequent_cause(
-    group: &Group,
-    partitions: &[PartitionProgress],
-    now: Timestamp,
-) -> Option<RebalanceCause> {
-    let mut clients: HashMap<(&str, &str), Vec<Timestamp>> = HashMap::new();
-    let mut waited_ms = 0;
-    for rebalance in group.rebalances().filter(|it| now.0 - it.started.0 < REBALANCES_MS) {
-        waited_ms += rebalance.total_ms.unwrap_or(0);
-        let is_own = matches!(
-            rebalance.cause,
-            Cause::MemberJoined | Cause::MemberLeft(_) | Cause::SessionExpired
-        );
-        if let Some(member) = rebalance.member.as_ref().filter(|_| is_own) {
-            // Many clients share an id, so their hosts distinguish them.
-            let client = (&*member.client.id, &*member.client.host);
-            clients.entry(client).or_default().push(rebalance.started);
-        }
-    }
-    let ((client, host), times) =
-        clients.into_iter().max_by_key(|(client, times)| (times.len(), *client))?;
-    let is_same_client = |other: &&Client| &*other.id == client && &*other.host == host;
-    // A share group finds such a record itself, and it need not be the oldest.
-    let is_shared = matches!(group, Group::Modern(group) if group.kind == Kind::Share);
-    let since =
-        times.len().checked_sub(FAILING_REBALANCES_MIN).filter(|_| !is_shared).map(|at| times[at]);
-    Some(RebalanceCause {
-        client_id: client.to_owned(),
-        rebalances: times.len() as u64,
-        replicas: clients_of(group).into_iter().filter(is_same_client).count() as u64,
-        paused_ms: waited_ms,
-        fails_at: since.and_then(|since| failing_record(partitions, since, now)),
-    })
-}
-
-/// The only partition with unread records, if they existed at `since`, and none was committed after it.
-fn failing_record(
-    partitions: &[PartitionProgress],
-    since: Timestamp,
-    now: Timestamp,
-) -> Option<RecordPosition> {
-    let mut unread = partitions.iter().filter(|it| it.lag.is_some_and(|lag| lag.records > 0));
-    let (only, None) = (unread.next()?, unread.next()) else { return None };
-    let existed = only.lag?.ms? > now.0 - since.0;
-    (existed && only.committed.commit_timestamp < since).then(|| RecordPosition {
-        topic: only.tp.topic.to_string(),
-        partition: only.tp.partition.0,
-        offset: only.committed.offset.0,
-    })
-}
-
-/// Members that have unread records, but have committed no progress for `hang_timeout_ms`.
-fn hung(
-    node: &Node,
-    group: &GroupProgress,
-    hang_timeout_ms: Option<i64>,
-    now: Timestamp,
-) -> Vec<HungMember> {
-    let (is_unusual, hang_timeout_ms) =
-        (hang_timeout_ms.is_some(), hang_timeout_ms.unwrap_or(HUNG_UNKNOWN_MS));
-    // How long records have waited since the last commit. Nobody can read those after an open transaction.
-    let waited_ms = |it: &PartitionProgress| {
-        let lag = it.lag.filter(|lag| lag.readable > 0)?;
-        Some(lag.ms?.min(now.0 - it.committed.commit_timestamp.0))
-    };
-    if !group.partitions.iter().any(|it| waited_ms(it).is_some_and(|ms| ms > hang_timeout_ms)) {
-        return Vec::new();
-    }
-    let Ok(context) = node.groups.context_of(&group.id) else { return Vec::new() };
-    let metadata = node.follower.image();
-    let members = context.read(|shard| Some(members(shard.group(&group.id)?, &metadata)));
-    let mut hung = Vec::new();
-    for member in members.ok().flatten().unwrap_or_default() {
-        let is_own = |it: &&PartitionProgress| {
-            let mut topics = member.assignment.iter();
-            topics.any(|own| {
-                *it.tp.topic == *own.topic && own.partitions.contains(&it.tp.partition.0)
-            })
-        };
-        let own: Vec<&PartitionProgress> = group.partitions.iter().filter(is_own).collect();
-        let last = own.iter().map(|it| it.committed.commit_timestamp).max();
-        let waiting = own.iter().filter_map(|it| waited_ms(it)).min();
-        let (Some(last), Some(waiting_ms)) = (last, waiting) else { continue };
-        let idle_ms = now.0 - last.0;
-        if waiting_ms.min(idle_ms) > hang_timeout_ms {
-            hung.push(HungMember {
-                client_id: member.client_id,
-                partitions: own.len() as u64,
-                lag_records: own.iter().filter_map(|it| Some(it.lag?.records)).sum(),
-                idle_ms,
-                is_unusual,
-            });
-        }
-    }
-    hung.sort_unstable_by(|a, b| (b.lag_records, &a.client_id).cmp(&(a.lag_records, &b.client_id)));
-    hung
-}
-
 #[cfg(test)]
 mod tests {
-    use vltava_coordinator::group::ids::Text;
-    use vltava_coordinator::group::records::CommittedOffset;
-    use vltava_node::access::lag::Lag;
-    use vltava_protocol::ids::{
-        LeaderEpoch, Offset, PartitionIndex, TopicId, TopicName, TopicPartition,
-    };
-
     use super::*;
-
-    /// A periodic job does not fail at a record that arrived after its last run.
-    #[test]
-    fn failing_record_must_be_older_than_the_restarts() {
-        let fails = |waited_ms| {
-            let (topic, partition) = (TopicName::new("invoices"), PartitionIndex(0));
-            let committed = CommittedOffset {
-                offset: Offset(7),
-                leader_epoch: LeaderEpoch::NONE,
-                metadata: Text::default(),
-                commit_timestamp: Timestamp(1_000),
-                expire_timestamp: Timestamp::NONE,
-                topic_id: TopicId::ZERO,
-                missed: None,
-            };
-            let lag = Lag {
-                end_offset: Offset(8),
-                records: 1,
-                readable: 1,
-                ms: Some(waited_ms),
-                next_record: None,
-                lost: 0,
-                expiring: None,
-                retention_ms: -1,
-            };
-            let tp = TopicPartition { topic, partition };
-            let partition = PartitionProgress { tp, committed, done_ahead: 0, lag: Some(lag) };
-            failing_record(&[partition], Timestamp(5_000), Timestamp(65_000)).is_some()
-        };
-        assert!(fails(61_000));
-        assert!(!fails(2_000));
-    }
 
     #[test]
     fn long_names_are_bounded_and_displace_no_ordinary_group() {
         let (long, mut fits) = ("ř".repeat(16_000), name_budget());
         assert_eq!((0..GROUPS_MAX).filter(|_| fits(&long)).count(), 2);
         assert!(fits("billing"));
-        let member = HungMember { client_id: long.clone(), ..HungMember::default() };
-        let stats = GroupStats {
-            hung: vec![member.clone()],
-            uncommitted: Some(member),
-            rebalance_cause: Some(RebalanceCause { client_id: long.clone(), ..Default::default() }),
-            services: vec![long],
-            ..GroupStats::default()
-        };
-        assert!(format!("{:?}", with_short_client_ids(stats)).len() < 2_000);
+        assert!(short_client_id(&long).len() <= NAME_BYTES_MAX);
     }
 
     #[test]

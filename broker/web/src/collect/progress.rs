@@ -4,6 +4,7 @@
 use vltava_coordinator::group::ids::{GroupId, Text, TopicIdPartition};
 use vltava_coordinator::group::records::CommittedOffset;
 use vltava_coordinator::group::share::partition::SharePartition;
+use vltava_coordinator::group::share::run::RunState;
 use vltava_coordinator::group::{Group, GroupShard};
 use vltava_findings::mirror::is_of_mirror;
 use vltava_metadata::MetadataImage;
@@ -14,6 +15,8 @@ use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp, TopicId, TopicPartiti
 /// Once a list of all groups has so many partitions of share groups, it omits those that a group has never
 /// read. These have no state, so no limit bounds their number.
 const SHARED_PARTITIONS_MAX: usize = 50_000;
+/// The oldest open runs of a partition that are checked for delivery times.
+const SCHEDULED_RUNS_MAX: usize = 64;
 
 /// A group and its progress.
 #[derive(Clone, Debug)]
@@ -38,8 +41,43 @@ pub(crate) struct PartitionProgress {
     pub(crate) committed: CommittedOffset,
     /// Records after that offset that a share group has done already.
     pub(crate) done_ahead: i64,
+    /// Only if the oldest records of a share group have delivery times.
+    schedule: Option<Schedule>,
     /// `None` before [`measure`], or if the partition is unavailable.
     pub(crate) lag: Option<Lag>,
+}
+
+/// The open records of a share group that have delivery times. They are late only from then on.
+#[derive(Clone, Copy, Debug)]
+struct Schedule {
+    /// When the first of them is or was due.
+    due_at: Timestamp,
+    /// The group has not yet seen the records from here on.
+    end: Offset,
+}
+
+impl Schedule {
+    fn of(shared: &SharePartition) -> Option<Self> {
+        let (mut due_at, mut is_scheduled) = (Timestamp(i64::MAX), false);
+        let runs = shared.open().overlapping(shared.start()..=Offset(i64::MAX));
+        for (_, run) in runs.take(SCHEDULED_RUNS_MAX) {
+            match run.state {
+                RunState::Ready { not_before, .. } => {
+                    is_scheduled |= run.deliveries == 0 && not_before.0 > 0;
+                    due_at = due_at.min(not_before);
+                }
+                RunState::Held { since, .. } => due_at = due_at.min(since),
+                RunState::SetAside { .. } => {}
+            }
+        }
+        is_scheduled.then(|| Self { due_at, end: shared.end() })
+    }
+
+    /// The time lag; unknown if nothing is due, except perhaps records that the group has not seen.
+    fn lag_ms(self, lag: &Lag, now: Timestamp) -> Option<i64> {
+        let overdue_ms = now.0.saturating_sub(self.due_at.0).max(0);
+        Some(lag.ms?.min(overdue_ms)).filter(|ms| *ms > 0 || lag.end_offset <= self.end)
+    }
 }
 
 impl GroupProgress {
@@ -71,7 +109,13 @@ impl GroupProgress {
                 || metadata.topic_by_id(committed.topic_id).is_some();
             if is_current && is_wanted(&key.tp) {
                 let (tp, committed) = (key.tp.clone(), committed.clone());
-                partitions.push(PartitionProgress { tp, committed, done_ahead: 0, lag: None });
+                partitions.push(PartitionProgress {
+                    tp,
+                    committed,
+                    done_ahead: 0,
+                    schedule: None,
+                    lag: None,
+                });
             }
         }
         if let Group::Modern(group) = group
@@ -153,6 +197,7 @@ impl PartitionProgress {
                 missed: None,
             },
             done_ahead: shared.done_ahead(),
+            schedule: Schedule::of(shared),
             lag: None,
         })
     }
@@ -196,6 +241,10 @@ pub(crate) fn measure<'a>(
         |partition: &&mut PartitionProgress| (partition.tp.clone(), partition.committed.offset);
     let positions: Vec<_> = partitions.iter().map(position).collect();
     for (partition, lag) in partitions.iter_mut().zip(lags(node, &positions, with_times)) {
-        partition.lag = lag.or(partition.lag);
+        let due = |lag: Lag| match partition.schedule {
+            Some(schedule) => Lag { ms: schedule.lag_ms(&lag, node.clock.now()), ..lag },
+            None => lag,
+        };
+        partition.lag = lag.map(due).or(partition.lag);
     }
 }

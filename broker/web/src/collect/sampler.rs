@@ -10,21 +10,20 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use vltava_findings::stats::ProviderOutage;
 use vltava_findings::stats::{GroupKind, GroupStats, NodeStats, UnevenTopic, rounded};
-use vltava_metadata::image::{PartitionImage, TopicImage, TopicKind};
+use vltava_metadata::image::{OFFSETS_TOPIC, PartitionImage, TopicImage, TopicKind};
 use vltava_node::Node;
 use vltava_node::partition::Partition;
 use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId, TopicName};
 
 use super::cleanup::most_frequent_key;
 use super::disk::{self, Growth};
-use super::first_commits::FirstCommits;
 use super::formats::Formats;
-use super::groups::CommitIntervals;
 use super::health::{health_problems, other_leader};
 use super::progress::GroupProgress;
 use super::samples::{GroupCounts, PipelineCounts, Sample, Samples, TrafficCounts, Window};
 use super::schemas::SchemaAudit;
 use super::time_lags::TimeLags;
+use super::trackers::Trackers;
 use super::{clients, groups, pipelines, transactions};
 
 /// Requests within this time get the same statistics.
@@ -46,8 +45,7 @@ pub(super) struct Sampler {
 struct State {
     samples: Samples,
     time_lags: TimeLags,
-    intervals: CommitIntervals,
-    first_commits: FirstCommits,
+    trackers: Trackers,
     formats: Formats,
     schemas: SchemaAudit,
     stats: Arc<NodeStats>,
@@ -86,7 +84,13 @@ impl Sampler {
             survey.visit(partition);
         }
         let statuses = node.pipelines.statuses(None);
-        let mut groups = groups::most_behind(node);
+        let mut group_shards = groups::shards(node);
+        let mut groups = groups::most_behind(node, &state.trackers);
+        // Only a shard that has led all the time has reported all its groups.
+        let still_leading = groups::shards(node);
+        group_shards.retain(|shard| still_leading.contains(shard));
+        let offsets_topic =
+            node.follower.image().topic(OFFSETS_TOPIC).map(|it| it.partitions.len());
         let clients = node.metrics.clients.known();
         state.samples.push(Sample {
             at_ms: now,
@@ -103,17 +107,16 @@ impl Sampler {
             workers: node.workers.stats(),
         });
         state.time_lags.update(node, &mut groups, now);
-        state.intervals.update(&groups);
-        state.first_commits.update(node, &groups, now);
+        state.trackers.update(node, &groups);
         let window = state.samples.window();
         let group = |group: &GroupProgress| {
             let lag_ms = state.time_lags.ms(&group.id);
-            let stats = groups::stats(&self.node, group, lag_ms, &state.intervals, &window);
-            let uncommitted = state.first_commits.missing(&group.id);
+            let diagnosis = state.trackers.diagnosis(&group.id);
+            let stats = groups::stats(&self.node, group, lag_ms, diagnosis, &window);
             // Pipelines commit their offsets as groups do.
             let is_pipeline = statuses.binary_search_by(|it| it.name.cmp(&stats.name)).is_ok();
             let kind = if is_pipeline { GroupKind::Pipeline } else { stats.kind };
-            groups::with_short_client_ids(GroupStats { kind, uncommitted, ..stats })
+            GroupStats { kind, ..stats }
         };
         let mut groups: Vec<_> = groups.iter().map(group).collect();
         groups.sort_unstable_by(|a, b| a.name.cmp(&b.name));
@@ -142,6 +145,8 @@ impl Sampler {
             uneven: survey.uneven(&window),
             behind: survey.behind,
             groups,
+            group_shards,
+            group_shards_total: offsets_topic.unwrap_or(0) as u64,
             pipelines: pipelines::stats(node, statuses, &window, &survey.sizes),
             clients: clients::stats(node, &window, &mut state.formats),
             throttled: super::quotas::throttled(node),

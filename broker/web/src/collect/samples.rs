@@ -103,7 +103,8 @@ impl GroupCounts {
             let Some(lag) = partition.lag else { continue };
             counts.partitions += 1;
             // A client can commit any number. The lag is that of the nearest offset in the log.
-            counts.committed += (lag.end_offset.0 - lag.records).unsigned_abs();
+            counts.committed +=
+                (lag.end_offset.0 - lag.records + partition.done_ahead).unsigned_abs();
             counts.end += lag.end_offset.0.unsigned_abs();
         }
         counts

@@ -126,8 +126,11 @@ fn hide_in_group(group: &mut GroupStats, sees_topic: &dyn Fn(&str) -> bool) {
     let sees_partition =
         |tp: &String| tp.rsplit_once('-').is_some_and(|(topic, _)| sees_topic(topic));
     group.queue.full_partitions.retain(sees_partition);
-    if let Some(cause) = &mut group.rebalance_cause {
-        cause.fails_at.take_if(|record| !sees_topic(&record.topic));
+    if let Some(stall) = &mut group.diagnosis.stall {
+        stall.positions.retain(|record| sees_topic(&record.topic));
+    }
+    if let Some(key) = &mut group.diagnosis.failing_key {
+        key.position.take_if(|record| !sees_topic(&record.topic));
     }
 }
 

@@ -1,0 +1,227 @@
+//! Shows each group that this node coordinates to its [`GroupTracker`], once per sample.
+
+use std::collections::{HashMap, HashSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use vltava_coordinator::group::Group;
+use vltava_coordinator::group::ids::GroupId;
+use vltava_coordinator::group::share::partition::SharePartition;
+use vltava_coordinator::group::share::run::RunState;
+use vltava_findings::stats::Diagnosis;
+use vltava_findings::tracker::{
+    BlockedKey, Consumers, GroupTracker, Member, Observation, PartitionState, UNFETCHED_MS,
+};
+use vltava_metadata::MetadataImage;
+use vltava_node::Node;
+use vltava_protocol::ids::{Offset, Timestamp};
+
+use super::group_report::members;
+use super::health::other_leader;
+use super::progress::{GroupProgress, PartitionProgress};
+
+/// Longer client ids are cut.
+const CLIENT_ID_BYTES_MAX: usize = 255;
+
+/// The tracker of each group in the latest sample, and its latest diagnosis.
+#[derive(Default)]
+pub(super) struct Trackers(HashMap<GroupId, (GroupTracker, Diagnosis)>);
+
+impl Trackers {
+    /// Observes these groups, whose lags must have been measured, and forgets all others.
+    pub(super) fn update(&mut self, node: &Node, groups: &[GroupProgress]) {
+        let (mut before, metadata) = (std::mem::take(&mut self.0), node.follower.image());
+        for group in groups {
+            let now = node.clock.steady();
+            let Some(observation) = observe(node, group, &metadata, now) else { continue };
+            let (mut tracker, _) = before.remove(&group.id).unwrap_or_default();
+            let diagnosis = tracker.observe(&observation, now.0);
+            self.0.insert(group.id.clone(), (tracker, diagnosis));
+        }
+    }
+
+    /// Everything is undecided for a group that has just moved to another node.
+    pub(super) fn diagnosis(&self, group: &GroupId) -> Diagnosis {
+        let mut unknown = Diagnosis::default();
+        unknown.undecided.all = true;
+        self.0.get(group).map_or(unknown, |(_, diagnosis)| diagnosis.clone())
+    }
+
+    pub(super) fn has_problem(&self, group: &GroupId) -> bool {
+        self.0.get(group).is_some_and(|(_, it)| {
+            it.stall.is_some() || it.backlog.is_some() || it.failing_key.is_some()
+        })
+    }
+}
+
+/// A client id, cut to a length that statistics can afford.
+pub(super) fn short_client_id(id: &str) -> String {
+    id[..id.floor_char_boundary(CLIENT_ID_BYTES_MAX)].to_owned()
+}
+
+/// `None` if this node no longer coordinates the group.
+fn observe(
+    node: &Node,
+    progress: &GroupProgress,
+    metadata: &MetadataImage,
+    now: Timestamp,
+) -> Option<Observation> {
+    let partitions = progress.partitions.iter().filter_map(|it| {
+        let topic = metadata.topic(&it.tp.topic)?;
+        topic.partition(it.tp.partition)?;
+        let local = node.partitions.get_by_id(topic.id, it.tp.partition);
+        let leader = other_leader(node, topic.id, it.tp.partition);
+        let is_led = local.is_some_and(|local| local.leadership().is_leader)
+            || leader.is_some_and(|leader| node.peers.is_running(leader));
+        Some((it, committed_state(it, is_led)))
+    });
+    let partitions: Vec<_> = partitions.collect();
+    let context = node.groups.context_of(&progress.id).ok()?;
+    let observed = context.read(|shard| {
+        let group = shard.group(&progress.id)?;
+        let observation = if group.share().is_some() {
+            of_queue(group, partitions, metadata, now)?
+        } else {
+            of_consumers(node, group, partitions, metadata)
+        };
+        let rebalanced_by = group.rebalances().filter_map(|rebalance| {
+            let by = rebalance.member.as_ref()?;
+            Some((rebalance.started.0, member(&by.member_id, &by.client.id)))
+        });
+        Some(Observation {
+            rebalanced_by: rebalanced_by.collect(),
+            changed_at: group.state_since().0,
+            ..observation
+        })
+    });
+    observed.ok()?
+}
+
+fn member_hash(member_id: &str) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    member_id.hash(&mut hasher);
+    hasher.finish()
+}
+
+fn member(member_id: &str, client_id: &str) -> Member {
+    Member {
+        id: member_hash(member_id),
+        client_id: short_client_id(client_id),
+        ..Member::default()
+    }
+}
+
+/// A follower knows the lag of a partition without a leader, but no consumer can read it.
+fn committed_state(partition: &PartitionProgress, is_led: bool) -> PartitionState {
+    let (offset, lag) =
+        (partition.committed.offset.max(Offset::ZERO), partition.lag.filter(|_| is_led));
+    PartitionState {
+        tp: partition.tp.clone(),
+        position: offset.0,
+        owner: None,
+        unread: lag.map(|lag| lag.readable),
+        has_record: lag.and_then(|lag| Some(lag.next_record? - offset < lag.readable)),
+        is_unfetched: false,
+        blocked_key: None,
+    }
+}
+
+fn of_consumers(
+    node: &Node,
+    group: &Group,
+    partitions: Vec<(&PartitionProgress, PartitionState)>,
+    metadata: &MetadataImage,
+) -> Observation {
+    let reports = members(group, metadata);
+    let mut owners = HashMap::new();
+    for report in &reports {
+        let id = member_hash(&report.member_id);
+        for topic in &report.assignment {
+            owners.extend(topic.partitions.iter().map(|index| ((&*topic.topic, *index), id)));
+        }
+    }
+    let members = reports.iter().map(|report| Member {
+        has_partitions: report.assignment.iter().any(|topic| !topic.partitions.is_empty()),
+        is_awaited: report.is_awaited,
+        ..member(&report.member_id, &report.client_id)
+    });
+    // Members with the consumer protocol have the broker's timeout.
+    let session_timeouts = reports.iter().map(|report| match report.session_timeout_ms {
+        0 => node.config.group_consumer_session_timeout_ms,
+        timeout_ms => timeout_ms,
+    });
+    let committed_at = partitions.iter().map(|(it, _)| it.committed.commit_timestamp.0).max();
+    let partitions = partitions.into_iter().map(|(_, state)| {
+        let owner = owners.get(&(state.tp.topic.as_str(), state.tp.partition.0)).copied();
+        PartitionState { owner, ..state }
+    });
+    let is_unmanaged = group.protocol_type().is_empty();
+    Observation {
+        consumers: if is_unmanaged { Consumers::Unmanaged } else { Consumers::Members },
+        members: members.collect(),
+        is_rebalancing: !reports.is_empty() && group.state_name() != "Stable",
+        committed_at,
+        session_timeout_ms: session_timeouts.max().unwrap_or(0).into(),
+        partitions: partitions.collect(),
+        ..Observation::default()
+    }
+}
+
+fn of_queue(
+    group: &Group,
+    partitions: Vec<(&PartitionProgress, PartitionState)>,
+    metadata: &MetadataImage,
+    now: Timestamp,
+) -> Option<Observation> {
+    let Group::Modern(group) = group else { return None };
+    let share = group.share()?;
+    let (shared, full) = (share.partitions_in(metadata), share.full_partitions());
+    let full: HashSet<_> = full.collect();
+    let unfetched = group.unfetched_partitions(metadata, Timestamp(now.0 - UNFETCHED_MS));
+    let unfetched: HashSet<_> = unfetched.into_iter().map(|(id, _)| id).collect();
+    let partitions = partitions.into_iter().filter_map(|(progress, state)| {
+        let id = (progress.committed.topic_id, progress.tp.partition);
+        let state = PartitionState { is_unfetched: unfetched.contains(&id), ..state };
+        Some(shared_state(state, shared.get(&id)?, full.contains(&id), now))
+    });
+    Some(Observation {
+        consumers: Consumers::Queue,
+        members: group.members().iter().map(|(id, it)| member(id, &it.client.id)).collect(),
+        partitions: partitions.collect(),
+        ..Observation::default()
+    })
+}
+
+/// `from_start` is the state of the first offset that is not done, as if it were a committed one.
+fn shared_state(
+    from_start: PartitionState,
+    shared: &SharePartition,
+    is_full: bool,
+    now: Timestamp,
+) -> PartitionState {
+    let summary = shared.summary(now);
+    let longest = summary.longest_backlog.map_or(0, |(_, records)| records);
+    // Records may wait for one with their key that is not due. The longest backlog is judged on its own.
+    let behind_key = if summary.delayed == 0 { summary.behind_key - longest } else { 0 };
+    let due = (summary.ready + behind_key) as i64;
+    // A full partition reads no new records, and has a finding of its own.
+    let stable_end = from_start.unread.map(|readable| from_start.position + readable);
+    let new = stable_end.map(|end| if is_full { 0 } else { (end - shared.end().0).max(0) });
+    let blocked_key = summary.longest_backlog.and_then(|(offset, waiting_records)| {
+        let (_, run) = shared.open().overlapping(offset..=offset).next()?;
+        let is_held = matches!(run.state, RunState::Held { .. });
+        let has_failed = run.deliveries > u16::from(is_held);
+        Some(BlockedKey {
+            offset: offset.0,
+            deliveries: run.deliveries,
+            has_failed,
+            waiting_records,
+        })
+    });
+    PartitionState {
+        position: shared.start().0 + shared.done_ahead(),
+        unread: new.map(|new| due + new),
+        has_record: if due > 0 { Some(true) } else { from_start.has_record },
+        blocked_key,
+        ..from_start
+    }
+}
