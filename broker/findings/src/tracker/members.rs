@@ -84,6 +84,10 @@ impl Members {
         Attempts { count: visits().count() as u64, client_id }
     }
 
+    pub(super) fn has_just_left(&self, now: i64) -> bool {
+        self.visits.back().is_some_and(|last| last.left_at == now)
+    }
+
     /// Whether a member has just left that had only just joined.
     pub(super) fn restarts(&self, now: i64) -> bool {
         let mut recent = self.visits.iter().rev().take_while(|it| now - it.left_at < BRIEF_MS);

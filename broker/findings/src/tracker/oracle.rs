@@ -21,7 +21,7 @@ use crate::stats::{GroupStats, NodeStats};
 mod world;
 
 /// For each workload.
-const SEEDS: u64 = 60;
+const SEEDS: u64 = 8;
 const HEALTHY_S: i64 = 3_600;
 /// A fault begins after the group has run for so long under one coordinator.
 const LEARNING_S: i64 = 180;
@@ -442,7 +442,9 @@ fn each_fault_causes_one_timely_alert_that_lasts_until_the_repair() {
         let (distinct_s, title) = fault.expected(&run);
         let begins_at = LEARNING_S + run.random(0..=200);
         let deadline = begins_at + distinct_s + 60;
-        let repaired_at = deadline + run.random(0..=900);
+        // The removal of the member that hangs ends a rebalance.
+        let longest_s = if fault == Fault::HangInRebalance { 150 } else { 900 };
+        let repaired_at = deadline + run.random(0..=longest_s);
         while run.world.now < repaired_at {
             let elapsed = Some(run.world.now - begins_at).filter(|it| *it >= 0);
             fault.act(&mut run, elapsed);

@@ -45,6 +45,8 @@ pub(super) struct Stalls {
     /// The first and the last time at which progress was observed.
     progressed: Option<(i64, i64)>,
     rebalanced_at: i64,
+    /// The unread records at the last two times that a member left.
+    left_unread: [i64; 2],
 }
 
 #[derive(Debug, Default)]
@@ -178,6 +180,10 @@ impl Stalls {
             self.progressed = Some((self.progressed.map_or(now, |(first, _)| first), now));
             self.excuse(group, &moved, members, now);
         }
+        if members.has_just_left(now) {
+            let unread = self.partitions.values().map(|it| it.unread).sum();
+            self.left_unread = [self.left_unread[1], unread];
+        }
         self.readers = readers(self.partitions.values());
         (!moved.is_empty()).then_some(done)
     }
@@ -236,6 +242,9 @@ impl Stalls {
         let patience_ms = self.patience_ms(group, now).filter(|_| !is_absent);
         let attempts_began_at = self.attempts_began_at(group, members, now);
         let restarts_ms = RESTARTS_MS_MIN.max(PAUSES * pause_ms.unwrap_or(0));
+        // A job that works off a backlog in short runs does not get to each partition in each run.
+        let failing_since =
+            attempts_began_at.filter(|_| self.left_unread[1] >= self.left_unread[0]);
         for partition in self.partitions.values_mut().filter(|it| it.stalled_since().is_none()) {
             let Some(since) = partition.waiting_since else { continue };
             let reader = self.readers.get(&partition.owner).and_then(|it| it.waiting_since);
@@ -246,7 +255,7 @@ impl Stalls {
             if is_read && is_idle
                 || is_unfetched
                 || is_overdue && now - since >= RESTART_MS
-                || partition.has_outlasted(attempts_began_at) && now - since >= restarts_ms
+                || partition.has_outlasted(failing_since) && now - since >= restarts_ms
             {
                 partition.verdict = Verdict::Stalled { since };
             }

@@ -25,7 +25,7 @@ const LATE_MS: i64 = 60_000;
 pub(super) struct Trend {
     slots: VecDeque<Block>,
     open: Option<Block>,
-    /// The greatest backlog since the group was last fine.
+    /// The greatest backlog since the last problem began.
     peak: i64,
     is_fine: bool,
     problem: Option<GrowingBacklog>,

@@ -44,7 +44,7 @@ pub(super) fn are_reported() -> Tested {
     let mut missing = BTreeSet::from([
         "Records of meter are 2 days old when they arrive".to_owned(),
         format!("gateway writes records to {payments} that are not JSON"),
-        "hanging has never committed an offset".to_owned(),
+        "Group `hanging` has no committed offsets".to_owned(),
         "newcomer connects".to_owned(),
     ]);
     let deadline = Instant::now() + DEADLINE;
