@@ -33,6 +33,7 @@ const OPERATIONS = {
   cluster: ["describe", "create", "alter", "describe-configs", "alter-configs", "idempotent-write", "cluster-action"],
 };
 const TYPES = Object.keys(OPERATIONS).map((type) => [type, LABELS[type]]);
+const PERMISSIONS = [["allow", "Allow"], ["deny", "Deny"]];
 const PATTERNS = [["literal", "One name"], ["prefixed", "Names that start with"], ["all", "All names"]];
 const HELP = {
   topic: "A consumer also needs read on its group.",
@@ -44,8 +45,15 @@ const hasNames = ({ resource }) => resource !== "cluster";
 
 const fields = (query) => [
   { name: "principal", label: "User", value: query.get("user"), required: true, half: true, help: "* for everybody." },
-  { name: "permission", label: "Permission", type: "select", options: [["allow", "Allow"], ["deny", "Deny"]], half: true },
-  { name: "resource", label: "Resource type", type: "select", options: TYPES, value: query.get("resource"), half: true },
+  { name: "permission", label: "Permission", type: "select", options: PERMISSIONS, half: true },
+  {
+    name: "resource",
+    label: "Resource type",
+    type: "select",
+    options: TYPES,
+    value: query.get("resource"),
+    half: true,
+  },
   { name: "pattern", label: "Applies to", type: "select", options: PATTERNS, half: true, when: hasNames },
   {
     name: "name",

@@ -33,7 +33,7 @@ const valueField = (value) => ({
 const FIELDS = [
   { name: "key", label: "Quota", type: "select", options: KEYS },
   { name: "user", label: "User", half: true, when: isForClient, help: "* for each user. Empty for any." },
-  { name: "client_id", label: "Client id", half: true, when: isForClient, help: "* for each client id. Empty for any." },
+  { name: "client_id", label: "Client id", half: true, when: isForClient, help: "* for each id. Empty for any." },
   { name: "ip", label: "Address", required: true, when: isForAddress, help: "* for each address." },
   valueField(),
 ];
@@ -43,7 +43,8 @@ function build(values) {
     ? { ip: values.ip.trim() }
     : { user: values.user.replace(/^User:/, ""), client_id: values.client_id };
   const parts = Object.entries(names).filter(([, name]) => name !== "");
-  const entity = Object.fromEntries(parts.map(([part, name]) => [part, name === DEFAULT ? "default" : { exact: name }]));
+  const encoded = ([part, name]) => [part, name === DEFAULT ? "default" : { exact: name }];
+  const entity = Object.fromEntries(parts.map(encoded));
   return { entity, key: values.key, value: values.value };
 }
 
@@ -131,7 +132,8 @@ const THROTTLED_COLUMNS = [
 function throttledSection({ throttled: rows, is_throttled_complete: isComplete }, query) {
   const text = isComplete ? "Within the last minute." : "Within the last minute. Others may be throttled, too.";
   const rowKey = (it) => JSON.stringify([it.node, it.quota, it.set_for, it.user, it.client_id, it.address]);
-  const clients = table({ id: "throttled", columns: THROTTLED_COLUMNS, rows, query, sort: "delay_ms", desc: true, rowKey });
+  const order = { sort: "delay_ms", desc: true };
+  const clients = table({ id: "throttled", columns: THROTTLED_COLUMNS, rows, query, rowKey, ...order });
   return section({ title: "Throttled clients", text }, clients);
 }
 

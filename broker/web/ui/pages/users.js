@@ -82,6 +82,7 @@ const COLUMNS = [
     key: "acls",
     label: "ACLs",
     numeric: true,
+    wide: true,
     cell: ({ acls, name }) => counted(acls, "ACLs", name, href("acls", { user: `User:${name}` })),
   },
   {
