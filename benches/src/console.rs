@@ -10,31 +10,26 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use memchr::memmem::Finder;
-use serde_json::Value;
 use vltava_benches::fixtures::{self, Values};
 use vltava_protocol::record::compression::Codec;
 
+pub(crate) use self::pages::ask;
 use crate::client::Client;
-use crate::error::{BenchError, foreign};
+use crate::error::BenchError;
 use crate::figures::{Figures, milliseconds};
 use crate::vltava::{Broker, find_or_build, scratch};
+
+mod pages;
 
 const TOPICS_MAX: i32 = 100_000;
 const MEBIBYTES_MAX: usize = 16 << 10;
 const BATCH_BYTES: usize = 64 << 10;
-/// The limit for the response time of a page.
-const PAGE_MS: f64 = 50.0;
-/// The number of requests for each page.
-const ASKED: usize = 21;
-const PAGES: [&str; 8] = [
-    "overview",
-    "topics",
-    "topics/topic-000042",
-    "groups",
-    "pipelines",
-    "flow",
-    "cluster",
-    "names?q=4",
+/// Clients without a login may do everything, and the pages for ACLs have something to show.
+const SETTINGS: [&str; 4] = [
+    "log.durability=page-cache",
+    "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+    "super.users=User:ANONYMOUS",
+    "audit.enable=false",
 ];
 /// A text that is in no record.
 const MISSING: &str = "NO SUCH TEXT";
@@ -52,9 +47,9 @@ pub(crate) struct Options {
     #[arg(long)]
     json: bool,
     /// The number of topics, with one partition each.
-    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(i32).range(100..=i64::from(TOPICS_MAX)))]
+    #[arg(long, default_value_t = 3_000, value_parser = clap::value_parser!(i32).range(100..=i64::from(TOPICS_MAX)))]
     topics: i32,
-    /// The number of consumer groups. Each is a record behind.
+    /// The number of consumer groups, each a record behind; also that of subjects and transactional ids.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(i32).range(1..=i64::from(TOPICS_MAX)))]
     groups: i32,
     /// The amount of data to search.
@@ -69,32 +64,13 @@ pub(crate) struct Options {
 pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
     let binary = options.broker.clone().map_or_else(find_or_build, Ok)?;
     let dir = scratch()?;
-    let settings = ["log.durability=page-cache"];
-    let broker = Broker::start_with_console(&binary, dir.path(), &settings)?;
+    let broker = Broker::start_with_registry(&binary, dir.path(), &SETTINGS)?;
     let admin = broker.admin().ok_or(BenchError::Malformed("a start"))?;
-    let (mut client, mut figures) = (Client::connect(broker.address())?, Figures::default());
-    for number in 0..options.topics {
-        client.create_topic(&format!("topic-{number:06}"), 1)?;
-    }
-    client.await_coordinator()?;
-    let record = fixtures::batch(256, Codec::None).bytes;
-    for number in 0..options.groups {
-        let topic = format!("topic-{:06}", number % options.topics);
-        client.produce(&topic, &record)?;
-        client.commit(&format!("group-{number:06}"), &topic, 0)?;
-    }
+    let mut figures = Figures::default();
+    pages::populate(&broker, options.topics, options.groups)?;
     watching(&broker, admin, &mut figures)?;
-    for page in PAGES {
-        let mut samples = Vec::with_capacity(ASKED);
-        for _ in 0..ASKED {
-            let begun = Instant::now();
-            ask(admin, page)?;
-            samples.push(milliseconds(begun.elapsed()));
-        }
-        let name = format!("{page}, {} topics, {} groups", options.topics, options.groups);
-        figures.add(&name, "ms", Some(PAGE_MS), samples);
-    }
-    searches(options, admin, &mut client, &mut figures)?;
+    pages::measure(admin, &mut figures)?;
+    searches(options, admin, &mut Client::connect(broker.address())?, &mut figures)?;
     figures.print(options.json);
     Ok(())
 }
@@ -114,13 +90,6 @@ fn watching(broker: &Broker, admin: SocketAddr, figures: &mut Figures) -> Result
         figures.add(&format!("processor time, {name}"), "% of a core", None, vec![percent]);
     }
     Ok(())
-}
-
-/// Gets the data of a page.
-pub(crate) fn ask(admin: SocketAddr, path: &str) -> Result<Value, BenchError> {
-    let address = format!("http://{admin}/console/api/{path}");
-    let answer = ureq::get(&address).call().and_then(|mut answer| answer.body_mut().read_json());
-    answer.map_err(foreign(path))
 }
 
 /// Measures how fast records are searched, compared with a plain search of the same bytes, and the latency of
