@@ -20,9 +20,10 @@ use vltava_node::Node;
 use vltava_node::access::Access;
 use vltava_node::access::append::append_request;
 use vltava_node::access::find_offset::FindOffset;
+use vltava_node::access::group_changes::ChangeGroup;
 use vltava_node::access::read::ReadRecords;
 use vltava_node::access::share::ShareRecords;
-use vltava_node::access::transaction::VerifyTransaction;
+use vltava_node::access::transaction::{AbortTransaction, VerifyTransaction};
 use vltava_node::audit::topic::AppendAudit;
 use vltava_node::coordinator::hanging::CheckTransactions;
 use vltava_node::coordinator::markers::WriteMarkers;
@@ -49,11 +50,14 @@ use vltava_replication::replica::message::PeerMessage;
 use vltava_storage::log::Durability;
 use vltava_streams::log_access::PartitionAccess;
 use vltava_web::admin::PipelineRequest;
-use vltava_web::collect::{Collector, queries, series};
+use vltava_web::collect::log_bounds::LogBounds;
+use vltava_web::collect::{Collector, coordinated, queries, series};
 use vltava_web::console::{Browse, OutputQuery, ProcessQuery, RecordQuery, Search, SettingsQuery};
 
+mod abort_transaction;
 mod append_audit;
 mod append_metadata;
+mod change_group;
 mod check_transactions;
 mod commit_pipeline_offsets;
 mod console;
@@ -167,8 +171,13 @@ static HANDLERS: &[Handler] = &[
     handler!(append_audit, AppendAudit).up_to(LIST_BYTES_MAX),
     handler!(console, series::Series),
     handler!(console, Browse),
+    handler!(console, coordinated::Transactions),
+    handler!(console, coordinated::Groups),
     handler!(console, ProcessQuery),
+    handler!(change_group, ChangeGroup),
     handler!(console, SettingsQuery),
+    handler!(abort_transaction, AbortTransaction),
+    handler!(console, LogBounds),
     handler!(console, series::Measure),
 ];
 

@@ -51,6 +51,11 @@ pub struct GroupReport {
     /// Kafka's name of its state: `Empty`, `PreparingRebalance`, `CompletingRebalance`, `Stable`,
     /// `Dead`.
     pub state: String,
+    /// Kafka's name of its type: `classic`, `consumer` or `share`.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// Whether it has the offsets of the pipeline with its name.
+    pub is_pipeline: bool,
     /// `consumer` for consumers; empty for a group that only commits offsets.
     pub protocol_type: String,
     /// The assignor; empty if there is none.
@@ -92,6 +97,10 @@ pub struct SharedReport {
     pub end: i64,
     /// Whether the end of the log is unknown, because the partition is unavailable.
     pub is_lag_unknown: bool,
+    /// The records that are not done, if that is known.
+    pub lag_records: Option<i64>,
+    /// The age of the first of them, or 0.
+    pub lag_ms: Option<i64>,
     /// Records that consumers have acquired.
     pub held: u64,
     /// The first of them.
@@ -146,6 +155,8 @@ pub struct SetAsideReport {
     pub reason: String,
     /// How often it was delivered.
     pub deliveries: u16,
+    /// When it was set aside.
+    pub at_ms: i64,
 }
 
 /// The coordinator of a group.

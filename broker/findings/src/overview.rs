@@ -2,8 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::group_report::GroupReport;
-use crate::rules::{About, Commands, FINDINGS_MAX, Finding, LATE_MS, Level, Step, findings};
+use crate::rules::{About, Commands, FINDINGS_MAX, Finding, LATE_MS, Level, findings};
 use crate::stats::{
     ClientStats, GroupKind, GroupStats, NodeStats, PipelineNode, PipelineStats, PipelineWait,
     all_clients, rounded,
@@ -275,18 +274,6 @@ fn add_distinct<T: Ord + Clone>(whole: &mut Vec<T>, part: &[T]) {
     whole.extend_from_slice(part);
     whole.sort_unstable();
     whole.dedup();
-}
-
-/// The commands that are useful for a group in its current state.
-pub fn group_steps(commands: &Commands, report: &GroupReport) -> Vec<Step> {
-    let group = &report.group;
-    let step = |text: &str, what: &str| Step::new(text, commands.about(what, group));
-    let mut steps = Vec::new();
-    if report.shared.iter().any(|partition| partition.set_aside > 0) {
-        steps.push(step("Redeliver the records that were set aside:", "group redrive"));
-    }
-    steps.push(step("To see its lag, its rebalances, and which member is slow:", "group explain"));
-    steps
 }
 
 #[cfg(test)]

@@ -53,6 +53,7 @@ mod security;
 mod settings;
 mod sql;
 mod topics;
+mod transactions;
 
 /// The routes of the console, for the admin listener.
 pub(crate) fn routes(collector: Collector, login: HttpLogin, sealed: SealedTopics) -> Router {

@@ -79,7 +79,7 @@ pub(super) async fn offsets(args: DeleteOffsetsArgs) -> Result<(), CommandError>
     };
     let answers = if !is_share_group {
         client.delete_offsets(group, &partitions).await?
-    } else if args.scopes.iter().all(Scope::is_whole_topic) {
+    } else if args.scopes.iter().all(|scope| scope.partitions.is_none()) {
         client.delete_share_offsets(group, &partitions).await.map_err(with_advice)?
     } else {
         let wrong = "the offsets of a share group can only be deleted for whole topics";

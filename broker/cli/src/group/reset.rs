@@ -1,9 +1,8 @@
 //! `vltava group reset-offsets`: changes where a group continues.
 //!
-//! The rules are those of Kafka's own tool (`ConsumerGroupCommand`): an offset outside the log is replaced
-//! by its nearest end, and nothing changes without `--execute`. But the group may have members. They start
-//! again from the new offsets. It may also be a share group, which then discards the state of its unfinished
-//! records.
+//! The rules are in [`vltava_client::group::reset`], and nothing changes without `--execute`. Unlike with
+//! Kafka's tool, the group may have members. They start again from the new offsets. It may also be a share
+//! group, which then discards the state of its unfinished records.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
@@ -12,13 +11,14 @@ use clap::{ArgGroup, Args};
 use serde::Serialize;
 use vltava_client::admin::Resource;
 use vltava_client::group::protocol::Partitions;
+use vltava_client::group::reset::{LogBounds, SHARE_GROUP_WARNING, Target, check_may_move_back};
 use vltava_client::group::share::SHARE;
 use vltava_client::group::{Committed, Offsets};
 use vltava_client::{Client, ClientError, EARLIEST, LATEST};
 use vltava_findings::text::plural;
 use vltava_metadata::time;
 use vltava_node::clock::Clock;
-use vltava_protocol::ids::{Offset, PartitionIndex, REPARTITION_PREFIX, Timestamp};
+use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
 
 use super::position::{or_dash, topics_of};
 use super::scope::{Scope, resolve};
@@ -96,6 +96,17 @@ impl TargetArgs {
         self.to_earliest
     }
 
+    fn target(&self, now: Timestamp) -> Target {
+        if self.to_earliest {
+            Target::Earliest
+        } else if self.to_latest {
+            Target::Latest
+        } else {
+            let target = self.to_offset.map(Target::Offset).or(self.shift_by.map(Target::Shift));
+            target.or(self.time(now).map(Target::Time)).unwrap_or(Target::Current)
+        }
+    }
+
     /// The time before which records are skipped, if the target is a time or the end.
     pub(crate) fn time(&self, now: Timestamp) -> Option<Timestamp> {
         let ago_ms = self.by_duration.or(self.to_latest.then_some(0));
@@ -124,13 +135,6 @@ impl Reset {
     }
 }
 
-/// What was requested for a partition. The offset may have to be looked up.
-enum Target {
-    At(i64),
-    Special(i64),
-    Time(Timestamp),
-}
-
 pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
     let mut client = args.client.connect().await?;
     let (is_new, is_share_group) = match client.describe_group(&args.group).await {
@@ -146,19 +150,17 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
         client.committed(&args.group, None).await?
     };
     let targets = targets(&mut client, &args, &committed).await?;
-    let resets = plan(&mut client, targets, &committed).await?;
+    let resets = plan(&mut client, &args.group, targets, &committed).await?;
     // The start of a share group is only a part of its state, which a reset to that start would discard.
     let is_kept =
         |reset: &Reset| is_share_group && args.target.to_current && reset.before.is_some();
     let changed = || resets.iter().filter(|reset| !is_kept(reset));
     if is_share_group && changed().any(|reset| reset.before.is_some()) {
-        output::warn(
-            "a reset of a share group discards the records that were set aside in these partitions, and \
-             delivers all records from the new offsets on, also those that are done",
-        );
+        output::warn(SHARE_GROUP_WARNING);
     }
     if !is_share_group && resets.iter().any(Reset::is_back) {
-        refuse_repartitioned(&args.group, committed.keys().map(|(topic, _)| topic.as_str()))?;
+        let topics = committed.keys().map(|(topic, _)| topic.as_str());
+        check_may_move_back(&args.group, topics).map_err(CommandError::Failed)?;
     }
     if args.execute {
         // In one request: members that start again must find all offsets.
@@ -171,22 +173,6 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
         restarted.map_err(with_advice)?;
     }
     print(&args, &resets)
-}
-
-/// Refuses the group of a pipeline with `group_by`. Moving back clears the state of a task, but not of the
-/// tasks after it, which would count the records twice.
-fn refuse_repartitioned<'t>(
-    group: &str,
-    mut topics: impl Iterator<Item = &'t str>,
-) -> Result<(), CommandError> {
-    let prefix = format!("{REPARTITION_PREFIX}{group}.");
-    if topics.any(|topic| topic.starts_with(&prefix)) {
-        return Err(CommandError::Failed(format!(
-            "{group} is a pipeline with `group_by` or `repartition`, and would count records twice if its \
-             offsets moved back: use `vltava pipeline reset`, which also clears its state"
-        )));
-    }
-    Ok(())
 }
 
 /// Whether a group that does not exist yet is meant to be a share group. False if its settings cannot be
@@ -217,21 +203,19 @@ pub(crate) async fn plan_all(
 ) -> Result<Vec<Reset>, CommandError> {
     check_inactive(client, group).await?;
     let committed = client.committed(group, None).await?;
-    let now = Clock::default().now();
+    let wanted = args.target(Clock::default().now());
     let mut targets = HashMap::new();
     for (name, from) in topics {
+        let target = match from {
+            ReadFrom::Beginning => Target::Earliest,
+            ReadFrom::Committed => Target::Current,
+            ReadFrom::Target => wanted,
+        };
         for partition in client.topic(name, false).await?.partitions {
-            let tp = (name.clone(), partition.index);
-            let target = match (from, committed.get(&tp)) {
-                (ReadFrom::Beginning, _) => Target::Special(EARLIEST),
-                (ReadFrom::Committed, Some(committed)) => Target::At(committed.offset.0),
-                (ReadFrom::Committed, None) => Target::Special(LATEST),
-                (ReadFrom::Target, committed) => target(group, args, &tp, committed, now)?,
-            };
-            targets.insert(tp, target);
+            targets.insert((name.clone(), partition.index), target);
         }
     }
-    plan(client, targets, &committed).await
+    plan(client, group, targets, &committed).await
 }
 
 /// Refuses a group with members. A missing one is fine, as the reset creates it.
@@ -259,7 +243,7 @@ async fn targets(
             .map_err(|error| CommandError::Io { what: path.display().to_string(), error })?;
         let lines = read_plan(&text, &args.group)
             .map_err(|wrong| CommandError::Failed(format!("{}: {wrong}", path.display())))?;
-        return Ok(lines.into_iter().map(|(tp, offset)| (tp, Target::At(offset))).collect());
+        return Ok(lines.into_iter().map(|(tp, offset)| (tp, Target::Offset(offset))).collect());
     }
     let tps: Vec<TopicPartition> = if args.scope.all_topics {
         committed.keys().cloned().collect()
@@ -273,45 +257,8 @@ async fn targets(
         let nothing = format!("group {} has no committed offsets", args.group);
         return Err(CommandError::Failed(nothing));
     }
-    let now = Clock::default().now();
-    let target = |tp: TopicPartition| {
-        let target = target(&args.group, &args.target, &tp, committed.get(&tp), now)?;
-        Ok((tp, target))
-    };
-    tps.into_iter().map(target).collect()
-}
-
-fn target(
-    group: &str,
-    args: &TargetArgs,
-    (topic, partition): &TopicPartition,
-    committed: Option<&Committed>,
-    now: Timestamp,
-) -> Result<Target, CommandError> {
-    if args.to_earliest {
-        return Ok(Target::Special(EARLIEST));
-    }
-    if let Some(offset) = args.to_offset {
-        return Ok(Target::At(offset));
-    }
-    if let Some(shift) = args.shift_by {
-        let nothing = || {
-            CommandError::Failed(format!(
-                "group {group} has no committed offset for {topic}-{partition} to shift"
-            ))
-        };
-        return Ok(Target::At(committed.ok_or_else(nothing)?.offset.0.saturating_add(shift)));
-    }
-    if let Some(time) = args.to_datetime {
-        return Ok(Target::Time(time));
-    }
-    if let Some(ago_ms) = args.by_duration {
-        return Ok(Target::Time(Timestamp(now.0.saturating_sub(ago_ms))));
-    }
-    match committed.filter(|_| args.to_current) {
-        Some(committed) => Ok(Target::At(committed.offset.0)),
-        None => Ok(Target::Special(LATEST)),
-    }
+    let target = args.target.target(Clock::default().now());
+    Ok(tps.into_iter().map(|tp| (tp, target)).collect())
 }
 
 /// Parses lines `topic,partition,offset` or `group,topic,partition,offset`, and skips those of other groups.
@@ -339,6 +286,7 @@ fn read_plan(text: &str, group: &str) -> Result<HashMap<TopicPartition, i64>, St
 /// Looks up the new offset of each partition.
 async fn plan(
     client: &mut Client,
+    group: &str,
     targets: HashMap<TopicPartition, Target>,
     committed: &BTreeMap<TopicPartition, Committed>,
 ) -> Result<Vec<Reset>, CommandError> {
@@ -365,35 +313,20 @@ async fn plan(
                         found = client.list_offsets(topic, partitions, time.0).await?;
                     }
                 }
-                let bounds = (starts[&partition], ends[&partition]);
-                let (after, note) = resolve_offset(&targets[&tp], bounds, found.get(&partition));
+                let at_time = found.get(&partition).copied().filter(|found| found.0 >= 0);
+                let log = LogBounds { start: starts[&partition], end: ends[&partition], at_time };
                 let before = committed.get(&tp).map(|committed| committed.offset);
+                let Some((after, note)) = targets[&tp].resolve(before, log) else {
+                    return Err(CommandError::Failed(format!(
+                        "group {group} has no committed offset for {name}-{partition} to shift"
+                    )));
+                };
                 resets.push(Reset { tp, before, after, note });
             }
             progress.add(partitions.len() as u64);
         }
     }
     Ok(resets)
-}
-
-/// The offset of a target within the bounds of a log, and a note if it had to be adjusted.
-fn resolve_offset(
-    target: &Target,
-    bounds: (Offset, Offset),
-    found: Option<&Offset>,
-) -> (Offset, String) {
-    let (start, end) = bounds;
-    match target {
-        Target::Special(EARLIEST) => (start, String::new()),
-        Target::Special(_) => (end, String::new()),
-        Target::Time(_) => match found {
-            Some(found) if found.0 >= 0 => (*found, String::new()),
-            _ => (end, "no record at or after this time".to_owned()),
-        },
-        Target::At(offset) if *offset > end.0 => (end, format!("{offset} is after the end")),
-        Target::At(offset) if *offset < start.0 => (start, format!("{offset} is before the start")),
-        Target::At(offset) => (Offset(*offset), String::new()),
-    }
 }
 
 /// Commits the new offsets.
@@ -478,31 +411,6 @@ pub(crate) fn table(resets: &[Reset]) -> Result<(), CommandError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn offsets_stay_inside_the_log() {
-        let check = |target: Target, found: Option<i64>, expected: i64, noted: bool| {
-            let found = found.map(Offset);
-            let (after, note) = resolve_offset(&target, (Offset(10), Offset(20)), found.as_ref());
-            assert_eq!((after.0, !note.is_empty()), (expected, noted), "{note}");
-        };
-        check(Target::At(15), None, 15, false);
-        check(Target::At(20), None, 20, false);
-        check(Target::At(21), None, 20, true);
-        check(Target::At(10), None, 10, false);
-        check(Target::At(-3), None, 10, true);
-        check(Target::Special(EARLIEST), None, 10, false);
-        check(Target::Special(LATEST), None, 20, false);
-        check(Target::Time(Timestamp(0)), Some(17), 17, false);
-        check(Target::Time(Timestamp(0)), Some(-1), 20, true);
-    }
-
-    #[test]
-    fn only_a_pipeline_with_its_own_repartition_topic_cannot_move_back() {
-        let topics = ["orders", "__repartition.shop.by-item"];
-        assert!(refuse_repartitioned("shop", topics.into_iter()).is_err());
-        assert!(refuse_repartitioned("sho", topics.into_iter()).is_ok());
-    }
 
     #[test]
     fn files_are_parsed() {

@@ -12,8 +12,6 @@ use serde::de::{Deserializer, IntoDeserializer, Visitor};
 use serde::forward_to_deserialize_any;
 
 use super::*;
-use crate::group_report::GroupReport;
-use crate::overview::group_steps;
 use crate::stats::GroupStats;
 
 const SEEDS: u64 = 2_000;
@@ -205,10 +203,6 @@ fn no_finding_offers_a_command_that_loses_records() {
             let retentions_ms: Vec<_> = losses.filter_map(|loss| loss.retention_ms).collect();
             finding.steps.iter().for_each(|step| assert_harmless(step, &retentions_ms));
             seen.insert(finding.rule);
-        }
-        let report: GroupReport = random.value();
-        for step in group_steps(&commands, &report) {
-            assert_harmless(&step, &[]);
         }
     }
     let unseen: Vec<_> = Rule::ALL.iter().filter(|rule| !seen.contains(rule)).collect();

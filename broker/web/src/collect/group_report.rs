@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
 use vltava_coordinator::group::Group;
 use vltava_coordinator::group::assignment::by_topic;
 use vltava_coordinator::group::classic::member::Member;
@@ -13,7 +14,6 @@ use vltava_coordinator::group::ids::{MemberId, TopicIdPartition};
 use vltava_coordinator::group::kind::Kind;
 use vltava_coordinator::group::modern::ModernGroup;
 use vltava_coordinator::group::records::modern::Subscription;
-use vltava_coordinator::group::share::ShareState;
 use vltava_coordinator::group::share::partition::SharePartition;
 use vltava_findings::group_report::{
     BacklogReport, CoordinatorReport, GroupReport, HeldReport, MemberReport, OffsetReport,
@@ -29,7 +29,11 @@ use super::progress::{GroupProgress, PartitionProgress, measure};
 /// Reports on a group. Reads files, so it must run on a thread that may block. Errors:
 /// `GROUP_ID_NOT_FOUND`, and those of
 /// [`CoordinatorContext::ask`](vltava_node::coordinator::context::CoordinatorContext::ask).
-pub(super) fn report(node: &Node, group: &str) -> Result<GroupReport, ErrorCode> {
+pub(super) fn report(
+    node: &Node,
+    group: &str,
+    set_aside: SetAsideList,
+) -> Result<GroupReport, ErrorCode> {
     let context = node.groups.context_of(group)?;
     let (now, metadata) = (node.clock.steady(), node.follower.image());
     let known = context.read(|shard| {
@@ -38,12 +42,14 @@ pub(super) fn report(node: &Node, group: &str) -> Result<GroupReport, ErrorCode>
             Group::Classic(group) => describe(group, &metadata),
             Group::Modern(group) => GroupReport {
                 protocol: shard.assignor_of(group).to_owned(),
-                ..describe_modern(group, &metadata, now)
+                shared: shared(group, set_aside, &metadata, now),
+                ..describe_modern(group, &metadata)
             },
         };
         let report = GroupReport {
             group: group.id().to_string(),
             state: group.state_name().to_owned(),
+            kind: group.type_name().to_owned(),
             protocol_type: group.protocol_type().to_string(),
             rebalances: group.rebalances().map(rebalance_of).collect(),
             ..report
@@ -56,6 +62,7 @@ pub(super) fn report(node: &Node, group: &str) -> Result<GroupReport, ErrorCode>
     report.rebalancing_ms = last.map(|last| (node.clock.steady().0 - last.at_ms).max(0));
     report.coordinator =
         CoordinatorReport { node: node.node_id.0, partition: context.partition().tp().partition.0 };
+    report.is_pipeline = is_pipeline(node, group);
     report.lag_records = progress.lag_records();
     report.undecided_records = progress.undecided_records();
     report.missed_records = progress.missed_records(now);
@@ -64,6 +71,8 @@ pub(super) fn report(node: &Node, group: &str) -> Result<GroupReport, ErrorCode>
     // Both lists were made from the same state, in the same order.
     for (shared, partition) in report.shared.iter_mut().zip(&progress.partitions) {
         shared.is_lag_unknown = partition.lag.is_none();
+        shared.lag_records = partition.lag.map(|lag| (lag.records - partition.done_ahead).max(0));
+        shared.lag_ms = partition.lag.and_then(|lag| lag.ms);
     }
     if report.shared.is_empty() {
         report.offsets = progress.partitions.iter().map(|it| offset_of(it, &owners)).collect();
@@ -71,12 +80,17 @@ pub(super) fn report(node: &Node, group: &str) -> Result<GroupReport, ErrorCode>
     Ok(report)
 }
 
+/// Whether a group has the offsets of a pipeline, as far as this node knows.
+pub(super) fn is_pipeline(node: &Node, group: &str) -> bool {
+    node.pipelines.get(group).is_some() || node.follower.image().statements.contains_key(group)
+}
+
 /// The members of a group with their partitions. None for a share group, whose report costs much more.
 pub(super) fn members(group: &Group, metadata: &MetadataImage) -> Vec<MemberReport> {
     match group {
         Group::Classic(group) => describe(group, metadata).members,
         Group::Modern(group) if group.kind == Kind::Share => Vec::new(),
-        Group::Modern(group) => describe_modern(group, metadata, Timestamp(0)).members,
+        Group::Modern(group) => describe_modern(group, metadata).members,
     }
 }
 
@@ -90,20 +104,52 @@ fn describe(group: &ClassicGroup, metadata: &MetadataImage) -> GroupReport {
     }
 }
 
-/// How many records of each partition are listed that a share group has set aside.
-const SET_ASIDE_MAX: usize = 20;
+/// How many records a report lists that a share group has set aside. They are the newest of each partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) enum SetAsideList {
+    /// [`SET_ASIDE_SHORT`] of each partition.
+    #[default]
+    Short,
+    /// [`SET_ASIDE_LONG`], divided among the partitions that have any.
+    Long,
+}
+
+const SET_ASIDE_SHORT: usize = 20;
+const SET_ASIDE_LONG: usize = 10_000;
+
+/// The partitions of a share group; none for another group.
+fn shared(
+    group: &ModernGroup,
+    list: SetAsideList,
+    metadata: &MetadataImage,
+    now: Timestamp,
+) -> Vec<SharedReport> {
+    let Some(share) = group.share() else { return Vec::new() };
+    let full: Vec<_> = share.full_partitions().collect();
+    let listed = match list {
+        SetAsideList::Short => SET_ASIDE_SHORT,
+        SetAsideList::Long => {
+            let partitions = share.partitions().values().filter(|it| it.summary(now).set_aside > 0);
+            (SET_ASIDE_LONG / partitions.count().max(1)).max(SET_ASIDE_SHORT)
+        }
+    };
+    let partitions = share.partitions_in(metadata).into_iter();
+    partitions.filter_map(|it| shared_of(it, full.contains(&it.0), listed, metadata, now)).collect()
+}
 
 fn shared_of(
     ((topic, partition), shared): (TopicIdPartition, &SharePartition),
     is_full: bool,
+    set_aside_max: usize,
     metadata: &MetadataImage,
     now: Timestamp,
 ) -> Option<SharedReport> {
     let summary = shared.summary(now);
-    let newest = shared.set_aside().rev().take(SET_ASIDE_MAX).map(|aside| SetAsideReport {
+    let newest = shared.set_aside().rev().take(set_aside_max).map(|aside| SetAsideReport {
         offset: aside.offset.0,
         reason: aside.reason.name().to_owned(),
         deliveries: aside.deliveries,
+        at_ms: aside.at.0,
     });
     let mut newest: Vec<_> = newest.collect();
     newest.reverse();
@@ -116,6 +162,8 @@ fn shared_of(
         start: shared.start().0,
         end: shared.end().0,
         is_lag_unknown: false,
+        lag_records: None,
+        lag_ms: None,
         held: summary.held,
         first_held: shared.first_held().map(|(offset, member_id, until)| HeldReport {
             offset: offset.0,
@@ -135,7 +183,7 @@ fn shared_of(
     })
 }
 
-fn describe_modern(group: &ModernGroup, metadata: &MetadataImage, now: Timestamp) -> GroupReport {
+fn describe_modern(group: &ModernGroup, metadata: &MetadataImage) -> GroupReport {
     let member = |(member_id, member): (&MemberId, &Arc<Subscription>)| {
         let current = group.current(member_id);
         let assigned = by_topic(&current.assigned.keys().copied().collect());
@@ -154,16 +202,9 @@ fn describe_modern(group: &ModernGroup, metadata: &MetadataImage, now: Timestamp
             assignment: assigned.into_iter().filter_map(topic).collect(),
         }
     };
-    let full: Vec<_> = group.share().into_iter().flat_map(ShareState::full_partitions).collect();
     GroupReport {
         generation: group.epoch,
         members: group.members().iter().map(member).collect(),
-        shared: group
-            .share()
-            .into_iter()
-            .flat_map(|share| share.partitions_in(metadata))
-            .filter_map(|it| shared_of(it, full.contains(&it.0), metadata, now))
-            .collect(),
         ..GroupReport::default()
     }
 }

@@ -12,6 +12,7 @@ use vltava_node::peer_request;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_streams::{PipelineReport, PipelineStatus};
 
+pub(crate) use super::group_report::SetAsideList;
 use super::history::HistoryPart;
 use super::topics::{self, TopicPart, TopicTotals};
 use super::{
@@ -39,6 +40,8 @@ pub struct Topic {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Group {
     pub(crate) name: String,
+    #[serde(default)]
+    set_aside: SetAsideList,
 }
 
 /// The history in a node's journals. Times are milliseconds since the Unix epoch.
@@ -103,7 +106,7 @@ impl ClusterQuery for Topic {
 impl ClusterQuery for Group {
     fn run(&self, collector: &Collector, _: &Cancellation) -> Result<GroupReport, i16> {
         collector.access.group(Operation::Describe, &self.name).map_err(ErrorCode::code)?;
-        let report = group_report::report(&collector.shared.node, &self.name);
+        let report = group_report::report(&collector.shared.node, &self.name, self.set_aside);
         let mut report = report.map_err(ErrorCode::code)?;
         visible::hide_topics(&mut report, &collector.access.metadata());
         Ok(report)
@@ -167,10 +170,19 @@ impl Collector {
     /// The report on a group from its coordinator, whichever node that is. Errors: `GROUP_ID_NOT_FOUND`,
     /// also for a group that the caller may not describe; `NOT_COORDINATOR` if no node coordinates it.
     pub(crate) async fn group_report(&self, name: &str) -> Result<GroupReport, ErrorCode> {
+        self.group_report_with(name, SetAsideList::Short).await
+    }
+
+    /// Like [`group_report`](Self::group_report), with so many of the records that were set aside.
+    pub(crate) async fn group_report_with(
+        &self,
+        name: &str,
+        set_aside: SetAsideList,
+    ) -> Result<GroupReport, ErrorCode> {
         let missing = [ErrorCode::GroupIdNotFound, ErrorCode::GroupAuthorizationFailed];
         let missing = missing.map(ErrorCode::code);
         let mut error = ErrorCode::NotCoordinator;
-        for part in self.query_all(Group { name: name.to_owned() }).await.parts {
+        for part in self.query_all(Group { name: name.to_owned(), set_aside }).await.parts {
             match part {
                 Ok(report) => return Ok(report),
                 Err(code) if missing.contains(&code) => error = ErrorCode::GroupIdNotFound,

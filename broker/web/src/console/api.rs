@@ -28,6 +28,7 @@ pub(super) fn routes(state: ConsoleState) -> Router {
         .merge(super::records::routes())
         .merge(super::schemas::routes())
         .merge(super::topics::routes())
+        .merge(super::transactions::routes())
         .layer(map_response(add_security_headers));
     let report = get(super::groups::report);
     Router::new().nest("/console/api", api).route("/groups/{name}", report).with_state(state)

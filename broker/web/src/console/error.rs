@@ -52,6 +52,23 @@ impl ApiError {
         Self::NotFound(format!("The {kind} {} does not exist.", text::excerpt(name)))
     }
 
+    /// A request to the coordinator of a group or a transaction failed with this code.
+    pub(super) fn of_coordinator(code: ErrorCode) -> Self {
+        match code {
+            ErrorCode::GroupAuthorizationFailed
+            | ErrorCode::TopicAuthorizationFailed
+            | ErrorCode::TransactionalIdAuthorizationFailed
+            | ErrorCode::ClusterAuthorizationFailed => Self::denied(),
+            ErrorCode::RequestTimedOut => Self::Unavailable(
+                "The coordinator has not confirmed the change, but may have applied it.".to_owned(),
+            ),
+            ErrorCode::CoordinatorNotAvailable | ErrorCode::CoordinatorLoadInProgress => {
+                Self::Unavailable("The coordinator is unavailable.".to_owned())
+            }
+            code => Self::Conflict(format!("The coordinator has refused it: {}.", code.name())),
+        }
+    }
+
     /// The report on a group failed with this code.
     pub(super) fn of_group(name: &str, code: ErrorCode) -> Self {
         if code == ErrorCode::GroupIdNotFound {

@@ -72,7 +72,7 @@ pub(super) fn are_reported() -> Tested {
             assert_ne!(finding["about"]["name"], "billing", "it keeps up: {finding:#}");
         }
     }
-    let lag_ms = &get_json(&broker, "groups/billing")?["report"]["lag_ms"];
+    let lag_ms = &get_json(&broker, "groups/billing")?["lag_ms"];
     assert!(lag_ms.as_i64().is_some_and(|lag_ms| lag_ms < DAY_MS), "{lag_ms}");
     Ok(())
 }

@@ -245,7 +245,7 @@ fn topic_page_lists_consumers_and_producers(broker: &Broker) -> Tested {
     assert_eq!(rows["total"], 1, "{rows:#}");
     assert_eq!(rows["topics"][0]["slowest"]["name"], *group, "{rows:#}");
     let group_page = get_json(broker, &format!("groups/{group}"))?;
-    assert_eq!(group_page["report"]["lag_records"], 6, "{group_page:#}");
+    assert_eq!(group_page["lag_records"], 6, "{group_page:#}");
     let flow = get_json(broker, "flow")?;
     assert!(flow["topics"].as_array().is_some_and(|topics| !topics.is_empty()), "{flow:#}");
     let cluster = get_json(broker, "cluster")?;

@@ -107,6 +107,9 @@ pub(crate) fn defective_node() -> Tested {
             json!({ "topic": "AAAAAAAAAAAAAAAAAAAAAA", "positions": [[0, { "Before": i64::MIN }]],
                     "reading": "Follow", "is_committed": false, "limit": u64::MAX, "value_bytes": 0 }),
         ),
+        (PeerApi::ConsoleGroups, json!({ "filter": "x".repeat(100_000) })),
+        (PeerApi::ConsoleTransactions, json!({ "Named": "" })),
+        (PeerApi::ConsoleLogBounds, json!({ "partitions": [["", -1]], "time": i64::MIN })),
         (PeerApi::PipelineRequest, json!({ "name": "", "action": "Pause" })),
     ] {
         let invalid = json!([[[-1]]]);
