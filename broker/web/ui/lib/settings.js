@@ -1,0 +1,65 @@
+// The settings of a topic, a group or a node: a table, and a dialog for each setting that can be changed.
+import { api } from "./api.js";
+import { changeButton } from "./change.js";
+import { h } from "./dom.js";
+import { SECOND, bytes, capital, duration } from "./format.js";
+import { badge, empty, segmented, soft } from "./layout.js";
+import { code } from "./names.js";
+import { table } from "./table.js";
+
+/** The source of a value that was set for the thing itself. */
+const OWN_SOURCE = { topic: "topic", group: "group", node: "broker" };
+const SOURCES = { broker: "Node", static: "Start of the node" };
+const SCOPES = [
+  [null, "All"],
+  ["true", "Changed"],
+];
+
+/** A value, with the same in readable units. */
+function valueCell({ key, value }) {
+  if (value == null) return soft("not set");
+  const number = Number(value);
+  const format = key.endsWith(".ms") ? duration : key.endsWith(".bytes") && bytes;
+  return [code(value), format && number >= SECOND && Number.isSafeInteger(number) && [" ", soft(format(number))]];
+}
+
+function editButton(kind, name, setting) {
+  const { key, value, values, description, allowed } = setting;
+  const isSet = values.some(([source]) => source === OWN_SOURCE[kind] || (kind === "node" && source === "cluster"));
+  const fields = [
+    { name: "value", label: "Value", value, help: allowed && capital(allowed), when: (it) => !it.reset },
+    isSet && { name: "reset", label: "Remove the value, and inherit one", type: "checkbox" },
+    kind === "node" && { name: "all", label: "For all nodes", type: "checkbox", value: setting.source !== "broker" },
+  ];
+  const build = (it) => ({ kind, name: String(name), key, value: it.reset ? null : it.value, for_all_nodes: !!it.all });
+  const texts = { label: "Edit", ariaLabel: `Edit ${key}`, title: key, text: description };
+  return changeButton({ change: "change-setting", fields, build, small: true, ...texts });
+}
+
+/** The table of the settings. `kind` is "topic", "group" or "node". */
+export async function settings(kind, name, query) {
+  const { settings: all, may_change: mayChange } = await api(["settings", kind, name]);
+  if (!all) return empty({ title: "The settings are hidden", text: "You need the right to describe configs." });
+  const changed = query.get("changed") === "true" ? "true" : null;
+  const source = (row) => {
+    const label = SOURCES[row.source] ?? capital(row.source);
+    return row.source === "default" ? soft(label) : badge(label, row.source === OWN_SOURCE[kind] && "info");
+  };
+  const edit = (row) => (row.is_read_only ? soft("needs a restart") : editButton(kind, name, row));
+  const columns = [
+    { key: "key", label: "Setting", wrap: true, cell: (row) => h("span", { title: row.description }, code(row.key)) },
+    { key: "value", label: "Value", wrap: true, cell: valueCell },
+    { key: "source", label: "Set by", wide: true, cell: source },
+    mayChange && { key: "edit", cell: edit },
+  ];
+  return table({
+    id: "settings",
+    columns,
+    rows: all.filter((row) => !changed || row.source !== "default"),
+    sort: "key",
+    paged: false,
+    filter: "Filter settings",
+    tools: segmented("Settings to show", "changed", changed, SCOPES),
+    empty: { title: "All settings have their defaults", text: "Choose “All” to see them." },
+  });
+}
