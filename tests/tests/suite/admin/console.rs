@@ -240,10 +240,10 @@ fn topic_page_lists_consumers_and_producers(broker: &Broker) -> Tested {
     })?;
     assert_eq!(known["groups"][0]["lag_records"], 6, "{known:#}");
     assert_eq!(known["row"]["records"], 10, "{known:#}");
-    assert_eq!(known["partitions"][0]["records"], 10, "{known:#}");
+    assert_eq!(known["partitions"]["rows"][0]["log"]["records"], 10, "{known:#}");
     let rows = get_json(broker, &format!("topics?q={topic}"))?;
     assert_eq!(rows["total"], 1, "{rows:#}");
-    assert_eq!(rows["topics"][0]["slowest"]["name"], *group, "{rows:#}");
+    assert_eq!(rows["rows"][0]["groups"], 1, "{rows:#}");
     let group_page = get_json(broker, &format!("groups/{group}"))?;
     assert_eq!(group_page["lag_records"], 6, "{group_page:#}");
     let flow = get_json(broker, "flow")?;
@@ -274,7 +274,7 @@ fn action_is_previewed_before_it_runs(broker: &Broker) -> Tested {
     };
     let keep = |topic: &str, retention_ms: i64| json!({ "do": "extend-retention", "topic": topic, "retention_ms": retention_ms });
     let retention = || -> Tested<Value> {
-        Ok(get_json(broker, &format!("topics/{topic}"))?["row"]["retention_ms"].clone())
+        Ok(get_json(broker, &format!("topics/{topic}"))?["row"]["retention"]["ms"].clone())
     };
     assert_eq!(act(keep(&topic, 2 * WEEK_MS), json!("another preview"))?.0, 409);
     let mut token = Value::Null;
@@ -318,7 +318,7 @@ fn lists_are_limited(broker: &Broker) -> Tested {
         requests::create_topic(&mut client, "listed", 1, &[])?;
     }
     let rows = get_json(broker, "topics?q=listed&limit=2")?;
-    assert_eq!(rows["topics"].as_array().map(Vec::len), Some(2));
+    assert_eq!(rows["rows"].as_array().map(Vec::len), Some(2));
     assert!(rows["total"].as_i64() >= Some(3), "{rows}");
     let names = get_json(broker, "names?q=LISTED&limit=2")?;
     assert_eq!(names.as_array().map(Vec::len), Some(2), "{names}");

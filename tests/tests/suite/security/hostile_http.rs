@@ -116,6 +116,23 @@ const ROUTES: &[Route] = &[
         r#"{"change":{"subject":?,"format":"AVRO","schema":?}}"#,
     ),
     (Admin, "POST /console/api/changes/set-compatibility", "", r#"{"change":{"subject":?}}"#),
+    (Admin, "GET /console/api/topics", "q=&sort=&offset=0&limit=9&internal=true", ""),
+    (Admin, "GET /console/api/topics/{name}", "sort=&offset=0", ""),
+    (Admin, "GET /console/api/settings/{kind}/{name}", "", ""),
+    (Admin, "POST /console/api/changes/create-topic", "", r#"{"change":{"name":?}}"#),
+    (Admin, "POST /console/api/changes/delete-topic", "", r#"{"change":{"topic":?}}"#),
+    (
+        Admin,
+        "POST /console/api/changes/add-partitions",
+        "",
+        r#"{"change":{"topic":?,"partitions":2}}"#,
+    ),
+    (
+        Admin,
+        "POST /console/api/changes/change-setting",
+        "",
+        r#"{"change":{"kind":"topic","name":"{topic}","key":?,"value":?}}"#,
+    ),
     (
         Admin,
         "POST /console/api/changes/action",

@@ -1,0 +1,113 @@
+//! Topics and settings.
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use vltava_tests::harness::{Shared, Suite, Tested, requests};
+
+use super::{Console, Visitor, run_command};
+
+pub(super) fn add(suite: &mut Suite, console: &Arc<Shared<Console>>) {
+    suite.add_with(console, "topic_changes_equal_their_commands", equal_commands).takes(3, 50);
+    suite.add_with(console, "topic_changes_name_the_wrong_field", wrong_fields).takes(1, 50);
+    suite.add_with(console, "topic_is_deleted_only_as_it_was_confirmed", deletion).takes(1, 50);
+    suite.add_with(console, "topic_list_is_sorted_and_paged_by_the_server", list).takes(1, 50);
+}
+
+/// The layout and the settings of a topic; null if it does not exist.
+fn state(admin: &Visitor, topic: &str) -> Tested<Value> {
+    if admin.request(&format!("topics/{topic}"))?.status == 404 {
+        return Ok(Value::Null);
+    }
+    let row = admin.get(&format!("topics/{topic}"))?["row"].take();
+    let settings = admin.get(&format!("settings/topic/{topic}"))?["settings"].take();
+    Ok(json!([row["partitions"], row["replicas"], settings]))
+}
+
+fn equal_commands(console: &Console) -> Tested {
+    let (admin, guest) = (console.admin()?, console.guest(&[])?);
+    let (topic, twin) = (requests::unique("paged"), requests::unique("-typed"));
+    let setting = |key: &str, value: Value| json!({ "kind": "topic", "name": "?", "key": key, "value": value });
+    let settings = json!({ "retention.ms": "5000", "cleanup.policy": "compact, delete" });
+    for (kind, action, change) in [
+        ("create-topic", "topic.create", json!({ "name": "?", "settings": settings })),
+        ("add-partitions", "topic.partitions", json!({ "topic": "?", "partitions": 3 })),
+        ("change-setting", "config.alter", setting("max.message.bytes", json!("2000"))),
+        ("change-setting", "config.alter", setting("retention.ms", Value::Null)),
+        ("delete-topic", "topic.delete", json!({ "topic": "?" })),
+    ] {
+        let of = |name: &str| serde_json::from_str::<Value>(&change.to_string().replace('?', name));
+        let before = state(&admin, &topic)?;
+        assert_eq!(guest.refusal(kind, &of(&topic)?)?.0, 403, "{change}");
+        admin.preview(kind, &of(&topic)?)?;
+        assert_eq!(state(&admin, &topic)?, before, "a preview changes nothing: {change}");
+        admin.apply(kind, &of(&topic)?)?;
+        run_command(&admin.preview(kind, &of(&twin)?)?)?;
+        let after = state(&admin, &topic)?;
+        assert_ne!(after, before, "{change}");
+        assert_eq!(after, state(&admin, &twin)?, "{change}");
+        console.event(&admin, action, &format!("topic:{topic}"))?;
+    }
+    Ok(())
+}
+
+fn wrong_fields(console: &Console) -> Tested {
+    let (admin, topic) = (console.admin()?, requests::unique("fields"));
+    admin.apply("create-topic", &json!({ "name": topic, "partitions": 2 }))?;
+    let setting = |kind, name: &str, key, value| json!({ "kind": kind, "name": name, "key": key, "value": value });
+    for (kind, change, field) in [
+        ("create-topic", json!({ "name": topic }), "name"),
+        ("create-topic", json!({ "name": "a b" }), "name"),
+        ("create-topic", json!({ "name": "a", "partitions": -1 }), "partitions"),
+        ("create-topic", json!({ "name": "a", "partitions": i32::MAX }), "partitions"),
+        ("create-topic", json!({ "name": "a", "replication_factor": 2 }), "replication_factor"),
+        ("create-topic", json!({ "name": "a", "settings": { "no.such": "1" } }), "settings"),
+        ("add-partitions", json!({ "topic": topic, "partitions": 1 }), "partitions"),
+        ("change-setting", setting("topic", &topic, "retention.ms", "soon"), "value"),
+        ("change-setting", setting("topic", &topic, "no.such", "1"), "key"),
+        ("change-setting", setting("group", "g", "share.order", "random"), "value"),
+        ("change-setting", setting("node", "1", "num.partitions", "2"), "value"),
+        ("change-setting", setting("node", "1", "no.such", "2"), "key"),
+    ] {
+        assert_eq!(admin.refusal(kind, &change)?, (400, field.to_owned()), "{change}");
+    }
+    Ok(())
+}
+
+fn deletion(console: &Console) -> Tested {
+    let (admin, topic) = (console.admin()?, requests::unique("deleted"));
+    let (create, change) = (json!({ "name": topic }), json!({ "topic": topic }));
+    admin.apply("create-topic", &create)?;
+    let token = admin.preview("delete-topic", &change)?["token"].take();
+    let confirm = |name: &str| {
+        let body = json!({ "change": change, "token": token, "name": name });
+        admin.post("delete-topic", &body).map(|response| response.status)
+    };
+    assert_eq!(confirm("another")?, 400);
+    assert_eq!(confirm(&topic)?, 200);
+    admin.apply("create-topic", &create)?;
+    assert_eq!(confirm(&topic)?, 409, "this is another topic");
+    assert_ne!(state(&admin, &topic)?, Value::Null);
+    Ok(())
+}
+
+fn list(console: &Console) -> Tested {
+    let (admin, prefix) = (console.admin()?, requests::unique("listed"));
+    for (name, partitions) in [("a", 2), ("b", 3), ("c", 1)] {
+        let name = format!("{prefix}-{name}");
+        admin.apply("create-topic", &json!({ "name": name, "partitions": partitions }))?;
+    }
+    let guest = console.guest(&[&format!("describe --topic {prefix}-b")])?;
+    for (visitor, query, total, expected) in [
+        (&admin, "", 3, "abc"),
+        (&admin, "sort=partitions", 3, "cab"),
+        (&admin, "sort=partitions&desc=true&offset=1&limit=1", 3, "a"),
+        (&guest, "", 1, "b"),
+    ] {
+        let page = visitor.get(&format!("topics?q={prefix}-&{query}"))?;
+        let rows = page["rows"].as_array().ok_or("no rows")?;
+        let last: String = rows.iter().filter_map(|row| row["name"].as_str()?.chars().last()).collect();
+        assert_eq!((&*last, &page["total"]), (expected, &json!(total)), "{query}");
+    }
+    Ok(())
+}
