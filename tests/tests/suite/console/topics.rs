@@ -32,8 +32,8 @@ fn equal_commands(console: &Console) -> Tested {
     for (kind, action, change) in [
         ("create-topic", "topic.create", json!({ "name": "?", "settings": settings })),
         ("add-partitions", "topic.partitions", json!({ "topic": "?", "partitions": 3 })),
-        ("change-setting", "config.alter", setting("max.message.bytes", json!("2000"))),
-        ("change-setting", "config.alter", setting("retention.ms", Value::Null)),
+        ("change-setting", "topic.configure", setting("max.message.bytes", json!("2000"))),
+        ("change-setting", "topic.configure", setting("retention.ms", Value::Null)),
         ("delete-topic", "topic.delete", json!({ "topic": "?" })),
     ] {
         let of = |name: &str| serde_json::from_str::<Value>(&change.to_string().replace('?', name));
