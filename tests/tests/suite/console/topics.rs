@@ -31,7 +31,7 @@ fn equal_commands(console: &Console) -> Tested {
     let settings = json!({ "retention.ms": "5000", "cleanup.policy": "compact, delete" });
     for (kind, action, change) in [
         ("create-topic", "topic.create", json!({ "name": "?", "settings": settings })),
-        ("add-partitions", "topic.partitions", json!({ "topic": "?", "partitions": 3 })),
+        ("add-partitions", "topic.add-partitions", json!({ "topic": "?", "partitions": 3 })),
         ("change-setting", "topic.configure", setting("max.message.bytes", json!("2000"))),
         ("change-setting", "topic.configure", setting("retention.ms", Value::Null)),
         ("delete-topic", "topic.delete", json!({ "topic": "?" })),

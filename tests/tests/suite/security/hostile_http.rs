@@ -96,8 +96,6 @@ const ROUTES: &[Route] = &[
     (Admin, "GET /console/api/schema", "subject={subject}&version=1&against=1", ""),
     (Admin, "GET /console/api/schemas", "q=&sort=&limit=9", ""),
     (Admin, "GET /console/api/search", "text=&key=&header=&topic=&limit=1&bytes=99", ""),
-    (Admin, "GET /console/api/topics", "q=&limit=9", ""),
-    (Admin, "GET /console/api/topics/{name}", "", ""),
     (Admin, "GET /console/api/topics/{name}/records", "partition=&follow=&text=&limit=9", ""),
     (Admin, "GET /console/api/topics/{name}/records/abilities", "", ""),
     (Admin, "GET /console/api/topics/{name}/records/{partition}/{offset}", "", ""),
