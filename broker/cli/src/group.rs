@@ -29,9 +29,9 @@ pub enum GroupCommand {
   vltava group describe maps
   vltava group describe --json")]
     Describe(describe::DescribeArgs),
-    /// Explain why a group rebalances, which member is slow, and how far the group is behind.
+    /// Show the findings about a group, how far each member is behind, and why the group rebalanced.
     #[command(
-        after_help = "The history of rebalances comes from Vltava's admin listener (--admin). Other brokers only show\n\
+        after_help = "Findings and rebalances come from Vltava's admin listener (--admin). Other brokers only show\n\
 members, assignments and lag.
 
 Examples:

@@ -4,7 +4,8 @@
 //! milliseconds, points in time since the Unix epoch. The name in the path is percent-encoded.
 //!
 //! Responses: 200 with a [`GroupReport`]; 404 if the group does not exist, and 503 if its coordinator is
-//! unavailable, both with an [`ErrorReport`].
+//! unavailable, both with an [`ErrorReport`]. A report also has `findings`: those about the group, as in
+//! `vltava doctor --json`.
 //!
 //! ```json
 //! {

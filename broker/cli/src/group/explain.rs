@@ -1,21 +1,22 @@
-//! `vltava group explain`: shows why a group rebalances, and which member is slow.
+//! `vltava group explain`: shows the findings about a group, and the facts behind them.
 //!
-//! The history of a group comes from Vltava's admin listener. Without one, as with other brokers, the
-//! report is built from what Kafka's protocol offers, without a history.
+//! The findings and the history come from Vltava's admin listener: the command has no rules of its own.
+//! Without one, as with other brokers, the report is built from what Kafka's protocol offers.
 
 mod admin;
-mod findings;
+mod facts;
 mod json;
 mod protocol;
 
 use std::time::Duration;
 
 use clap::Args;
-use findings::{Findings, MemberLag};
+use facts::{Facts, MemberLag};
 use vltava_client::ClientError;
 use vltava_findings::group_report::{
     GroupReport, MemberReport, RebalanceReport, SharedReport, TopicReport,
 };
+use vltava_findings::rules::{Finding, Level};
 use vltava_findings::text::duration;
 use vltava_metadata::{shell, time};
 use vltava_protocol::ids::Timestamp;
@@ -52,19 +53,23 @@ pub(super) async fn run(args: ExplainArgs) -> Result<(), CommandError> {
         }
         (None, None) => None,
     };
-    let has_history = from_admin.is_some();
-    let report = match from_admin {
-        Some(report) => report,
-        None => protocol::report(&mut client, &group).await?,
+    let (report, findings) = match from_admin {
+        Some((report, findings)) => (report, Some(findings)),
+        None => (protocol::report(&mut client, &group).await?, None),
     };
-    let findings = Findings::of(&report, has_history);
+    let facts = Facts::of(&report, findings.is_some());
     if args.client.json {
-        return json::print(&report, &findings, has_history);
+        return json::print(&report, &facts, findings.as_deref());
     }
-    print(&report, &findings, has_history)
+    print(&report, &facts, findings.as_deref())
 }
 
-fn print(report: &GroupReport, findings: &Findings, history: bool) -> Result<(), CommandError> {
+fn print(
+    report: &GroupReport,
+    facts: &Facts,
+    findings: Option<&[Finding]>,
+) -> Result<(), CommandError> {
+    let history = findings.is_some();
     let assignor = if report.protocol.is_empty() { "-" } else { &report.protocol };
     let generation =
         if history { format!("  generation {}", report.generation) } else { String::new() };
@@ -74,11 +79,14 @@ fn print(report: &GroupReport, findings: &Findings, history: bool) -> Result<(),
         report.state,
         report.members.len(),
     ))?;
-    for sentence in findings.sentences(report) {
+    for finding in findings.unwrap_or_default() {
+        print_finding(finding)?;
+    }
+    for sentence in facts.sentences(report) {
         output::line(&format!("- {sentence}"))?;
     }
-    if !findings.members.is_empty() {
-        print_members(report, findings)?;
+    if !facts.members.is_empty() {
+        print_members(report, facts)?;
     }
     if !report.shared.is_empty() {
         print_shared(report)?;
@@ -89,7 +97,20 @@ fn print(report: &GroupReport, findings: &Findings, history: bool) -> Result<(),
     if history {
         return output::line("no rebalances since the coordinator was elected");
     }
-    output::line("rebalances and queues are not shown: no Vltava admin listener found (--admin)")
+    output::line(
+        "findings, rebalances and queues are not shown: no Vltava admin listener found (--admin)",
+    )
+}
+
+/// Omits the step that leads to this command.
+fn print_finding(finding: &Finding) -> Result<(), CommandError> {
+    let mark = if finding.level == Level::Info { "-" } else { "!" };
+    output::line(&format!("{mark} {}", finding.title))?;
+    output::line(&format!("  {}", finding.cause))?;
+    for step in finding.steps.iter().filter(|it| !it.command.starts_with("vltava group explain ")) {
+        output::line(&format!("  {} {}", step.text, step.command))?;
+    }
+    Ok(())
 }
 
 /// `orders 0,1,2  payments 0`, if they are few.
@@ -105,7 +126,7 @@ fn partitions(member: &MemberReport) -> String {
     member.assignment.iter().map(topic).collect::<Vec<_>>().join("  ")
 }
 
-fn print_members(report: &GroupReport, findings: &Findings) -> Result<(), CommandError> {
+fn print_members(report: &GroupReport, facts: &Facts) -> Result<(), CommandError> {
     let member = |id: &str| report.members.iter().find(|member| member.member_id == id);
     let row = |lag: &MemberLag| {
         let of_member = |field: fn(&MemberReport) -> &str| {
@@ -125,7 +146,7 @@ fn print_members(report: &GroupReport, findings: &Findings) -> Result<(), Comman
     };
     let header =
         ["MEMBER", "CLIENT", "HOST", "PARTITIONS", "LAG", "BEHIND", "WAITED FOR", "CAUSED"];
-    output::table(&header, findings.members.iter().map(row).collect())
+    output::table(&header, facts.members.iter().map(row).collect())
 }
 
 /// Prints the delivery state of a share group, and the records that it has set aside.

@@ -5,7 +5,9 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use vltava_findings::group_report::ErrorReport;
+use serde::Serialize;
+use vltava_findings::group_report::{ErrorReport, GroupReport};
+use vltava_findings::rules::About;
 use vltava_protocol::error_code::ErrorCode;
 
 use super::change;
@@ -28,10 +30,22 @@ pub(super) fn routes() -> Router<ConsoleState> {
         .route("/changes/delete-group", change::route::<delete::DeleteGroup>())
 }
 
+/// A report, and the findings about its group.
+#[derive(Serialize)]
+struct Explained<F> {
+    #[serde(flatten)]
+    report: GroupReport,
+    findings: F,
+}
+
 /// `/groups/NAME` has the format of [`vltava_findings::group_report`], for `vltava group explain`.
 pub(super) async fn report(cx: RequestContext, Path(name): Path<String>) -> Response {
     let code = match cx.collector.group_report(&name).await {
-        Ok(report) => return Json(report).into_response(),
+        Ok(report) => {
+            let (cluster, _) = cx.cluster().await;
+            let findings = cluster.about(&About::Group(name));
+            return Json(Explained { report, findings }).into_response();
+        }
         Err(code) => code,
     };
     let (status, error) = if code == ErrorCode::GroupIdNotFound {

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use serde::Deserialize;
 use vltava_client::group::GroupDescription;
 use vltava_client::{Client, ClientError};
 use vltava_findings::group_report::{ErrorReport, GroupReport};
+use vltava_findings::rules::Finding;
 
 use super::foreign;
 use crate::CommandError;
@@ -12,19 +14,27 @@ use crate::admin::{get, percent_encoded};
 
 const DEFAULT_PORT: u16 = 9644;
 
+#[derive(Deserialize)]
+struct Response {
+    #[serde(flatten)]
+    report: GroupReport,
+    #[serde(default)]
+    findings: Vec<Finding>,
+}
+
 /// The address of the broker's admin listener, unless it was configured otherwise.
 pub(super) fn default_address(client: &Client) -> Option<String> {
     let (host, _) = client.bootstrap().rsplit_once(':')?;
     Some(format!("{host}:{DEFAULT_PORT}"))
 }
 
-/// The report on `group`. If its members differ from the described ones, the listener belongs to another
-/// cluster.
+/// The report on `group`, and the findings about it. If its members differ from the described ones, the
+/// listener belongs to another cluster.
 pub(super) async fn report(
     address: &str,
     limit: Duration,
     group: &GroupDescription,
-) -> Result<GroupReport, CommandError> {
+) -> Result<(GroupReport, Vec<Finding>), CommandError> {
     let path = format!("/groups/{}", percent_encoded(&group.group));
     let response = get(address, &path, limit).await?;
     if response.status != 200 {
@@ -32,7 +42,7 @@ pub(super) async fn report(
         let reason = body.map_or_else(|| format!("status {}", response.status), |body| body.error);
         return Err(ClientError::Missing(format!("{address}: {reason}")).into());
     }
-    let report: GroupReport = serde_json::from_slice(&response.body)
+    let Response { report, findings } = serde_json::from_slice(&response.body)
         .map_err(|error| foreign(address, &error.to_string()))?;
     let is_described = |id: &str| group.members.iter().any(|member| member.member_id == id);
     let has_common_member = report.members.iter().any(|member| is_described(&member.member_id));
@@ -40,5 +50,5 @@ pub(super) async fn report(
     if !group.members.is_empty() && !report.members.is_empty() && !has_common_member {
         return Err(foreign(address, "it reports other members of the group").into());
     }
-    Ok(report)
+    Ok((report, findings))
 }

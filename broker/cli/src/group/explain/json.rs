@@ -1,19 +1,21 @@
-//! The JSON of `vltava group explain`: the report, and the conclusions from it.
+//! The JSON of `vltava group explain`: the report, its sums, and the findings about the group.
 //!
 //! Kafka's protocol offers only a part of the report. The other fields are then null, since a default value
 //! would look like a fact. A field of type `()` below replaces the flattened field of its name with null.
 
 use serde::Serialize;
 use vltava_findings::group_report::{GroupReport, MemberReport, OffsetReport};
+use vltava_findings::rules::Finding;
 
-use super::findings::Findings;
+use super::facts::Facts;
 use crate::{CommandError, output};
 
 #[derive(Serialize)]
 struct Explanation<'a> {
     #[serde(flatten)]
     report: &'a GroupReport,
-    findings: &'a Findings,
+    facts: &'a Facts,
+    findings: Option<&'a [Finding]>,
     /// `admin` or `protocol`.
     source: &'static str,
     #[serde(flatten)]
@@ -54,7 +56,8 @@ struct CommittedOffset<'a> {
 }
 
 impl<'a> Explanation<'a> {
-    fn of(report: &'a GroupReport, findings: &'a Findings, has_history: bool) -> Self {
+    fn of(report: &'a GroupReport, facts: &'a Facts, findings: Option<&'a [Finding]>) -> Self {
+        let has_history = findings.is_some();
         let member = |known| Member { known, session_timeout_ms: (), rebalance_timeout_ms: () };
         let offset = |known| CommittedOffset { known, committed_at_ms: () };
         let without_history = (!has_history).then(|| WithoutHistory {
@@ -69,16 +72,17 @@ impl<'a> Explanation<'a> {
             offsets: report.offsets.iter().map(offset).collect(),
         });
         let source = if has_history { "admin" } else { "protocol" };
-        Self { report, findings, source, without_history }
+        Self { report, facts, findings, source, without_history }
     }
 }
 
+/// `findings` are `None` if the report is not from the admin listener.
 pub(super) fn print(
     report: &GroupReport,
-    findings: &Findings,
-    has_history: bool,
+    facts: &Facts,
+    findings: Option<&[Finding]>,
 ) -> Result<(), CommandError> {
-    output::json(&Explanation::of(report, findings, has_history))
+    output::json(&Explanation::of(report, facts, findings))
 }
 
 #[cfg(test)]
@@ -93,8 +97,9 @@ mod tests {
             ..GroupReport::default()
         };
         for has_history in [false, true] {
-            let findings = Findings::of(&report, has_history);
-            let json = output::to_json(&Explanation::of(&report, &findings, has_history));
+            let facts = Facts::of(&report, has_history);
+            let json =
+                output::to_json(&Explanation::of(&report, &facts, has_history.then_some(&[][..])));
             for path in [
                 "/rebalances",
                 "/undecided_records",
@@ -103,8 +108,9 @@ mod tests {
                 "/members/0/session_timeout_ms",
                 "/members/0/rebalance_timeout_ms",
                 "/offsets/0/committed_at_ms",
-                "/findings/members/0/waited_for",
-                "/findings/members/0/disturbed",
+                "/findings",
+                "/facts/members/0/waited_for",
+                "/facts/members/0/disturbed",
             ] {
                 assert_eq!(json.pointer(path).expect(path).is_null(), !has_history, "{path}");
             }

@@ -1,6 +1,4 @@
-//! Conclusions from a report: which members are behind, slow to rejoin, or cause rebalances.
-
-use std::collections::HashMap;
+//! Sums and sentences from a report. They judge nothing: what is a problem is decided by `vltava-findings`.
 
 use serde::Serialize;
 use vltava_client::group::share::SHARE;
@@ -26,21 +24,16 @@ pub(super) struct MemberLag {
     pub rebalances_caused: Option<usize>,
 }
 
-/// What stands out in the report on a group.
+/// What the report on a group adds up to.
 #[derive(Serialize)]
-pub(super) struct Findings {
+pub(super) struct Facts {
     /// All members, the one with the greatest lag first.
     pub members: Vec<MemberLag>,
-    /// The member with the greatest lag, if there is any.
-    pub slowest: Option<String>,
-    /// The member that caused the most rebalances.
-    #[serde(rename = "disturber")]
-    pub rebalance_cause: Option<String>,
     /// Partitions with committed offsets that are not assigned to any member.
     pub unread: usize,
 }
 
-impl Findings {
+impl Facts {
     pub(super) fn of(report: &GroupReport, has_history: bool) -> Self {
         let mut members: Vec<MemberLag> = report
             .members
@@ -65,19 +58,11 @@ impl Findings {
         members.sort_unstable_by_key(|member| {
             (std::cmp::Reverse((member.lag_ms, member.lag_records)), member.member_id.clone())
         });
-        // A member that may only be waiting for an open transaction is not slow.
-        let is_readable = report.lag_records > report.undecided_records;
-        let slowest = members.first().filter(|member| member.lag_records > 0 && is_readable);
         let unread = report.offsets.iter().filter(|offset| offset.member_id.is_none()).count();
-        Self {
-            slowest: slowest.map(|member| member.member_id.clone()),
-            rebalance_cause: rebalance_cause(&report.rebalances),
-            members,
-            unread,
-        }
+        Self { members, unread }
     }
 
-    /// The findings as text, one per line.
+    /// The facts as text, one per line.
     pub(super) fn sentences(&self, report: &GroupReport) -> Vec<String> {
         let mut sentences = Vec::new();
         let unknown = report.offsets.iter().filter(|offset| offset.lag_records.is_none()).count()
@@ -115,10 +100,6 @@ impl Findings {
             ));
         }
         sentences.extend(report.shared.iter().flat_map(why_waiting));
-        if let (Some(slowest), Some(first)) = (&self.slowest, self.members.first()) {
-            let share = first.lag_records * 100 / report.lag_records.max(1);
-            sentences.push(format!("{slowest} is the slowest member, with {share} % of the lag"));
-        }
         if report.members.is_empty() && report.lag_records > 0 {
             sentences.push("the group has no members".to_owned());
         } else if self.unread > 0 && !report.members.is_empty() {
@@ -133,12 +114,6 @@ impl Findings {
                 "nobody reads until every member has rejoined or timed out"
             };
             sentences.push(format!("a rebalance is in progress{}: {effect}", awaited(report)));
-        }
-        if let Some(rebalance_cause) = &self.rebalance_cause {
-            let caused = count(report, |one| one.member_id == *rebalance_cause);
-            let all = report.rebalances.len();
-            sentences
-                .push(format!("{rebalance_cause} caused {caused} of the last {all} rebalances"));
         }
         sentences
     }
@@ -193,18 +168,6 @@ fn count(report: &GroupReport, is_it: impl Fn(&RebalanceReport) -> bool) -> usiz
     report.rebalances.iter().filter(|rebalance| is_it(rebalance)).count()
 }
 
-/// The member that caused more rebalances than any other, and more than one.
-fn rebalance_cause(rebalances: &[RebalanceReport]) -> Option<String> {
-    let mut caused: HashMap<&str, usize> = HashMap::new();
-    for rebalance in rebalances.iter().filter(|rebalance| !rebalance.member_id.is_empty()) {
-        *caused.entry(&rebalance.member_id).or_default() += 1;
-    }
-    let most = caused.values().copied().max().filter(|most| *most > 1)?;
-    let mut ones = caused.iter().filter(|(_, caused)| **caused == most);
-    let (first, _) = ones.next()?;
-    ones.next().is_none().then(|| (*first).to_owned())
-}
-
 #[cfg(test)]
 mod tests {
     use vltava_findings::group_report::{MemberReport, OffsetReport, TopicReport};
@@ -238,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_slowest_member_and_rebalance_cause() {
+    fn members_are_sorted_by_lag_with_their_part_in_rebalances() {
         let report = GroupReport {
             members: vec![
                 MemberReport { is_awaited: true, ..member("a", &[0, 1]) },
@@ -256,8 +219,8 @@ mod tests {
             lag_ms: 9_000,
             ..GroupReport::default()
         };
-        let findings = Findings::of(&report, true);
-        let shown: Vec<_> = findings
+        let facts = Facts::of(&report, true);
+        let shown: Vec<_> = facts
             .members
             .iter()
             .map(|one| {
@@ -272,35 +235,32 @@ mod tests {
         assert_eq!(shown, [("b", 1, Some(2), Some(0)), ("a", 2, Some(1), Some(2))]);
         let expected = [
             "the group is 100 records behind, and the oldest unread one is 9 s old",
-            "b is the slowest member, with 30 % of the lag",
             "partitions that are not assigned to any member: 1",
             "a rebalance is in progress for 20 s, waiting for a and 1 more: nobody reads until every member \
              has rejoined or timed out",
-            "a caused 2 of the last 3 rebalances",
         ];
-        assert_eq!(findings.sentences(&report), expected);
+        assert_eq!(facts.sentences(&report), expected);
     }
 
     #[test]
-    fn healthy_group_has_no_findings() {
+    fn group_has_read_all_records_only_without_losses_and_unknown_lags() {
         let report = GroupReport {
             members: vec![member("a", &[0])],
             offsets: vec![offset(Some("a"), 0, Some(0))],
             rebalances: vec![RebalanceReport { generation: Some(1), ..rebalance("a", "a") }],
             ..GroupReport::default()
         };
-        let findings = Findings::of(&report, true);
-        assert_eq!((findings.slowest.as_ref(), findings.rebalance_cause.as_ref()), (None, None));
-        assert_eq!(findings.sentences(&report), ["the group has read all records"]);
+        let facts = Facts::of(&report, true);
+        assert_eq!(facts.sentences(&report), ["the group has read all records"]);
 
         let missed = GroupReport { missed_records: 5, ..report.clone() };
         let expected = "the group has missed 5 records: deleted before it committed them";
-        assert_eq!(findings.sentences(&missed), [expected]);
+        assert_eq!(facts.sentences(&missed), [expected]);
         let shared = vec![SharedReport { is_lag_unknown: true, ..SharedReport::default() }];
         let queue = GroupReport { shared, offsets: Vec::new(), ..report.clone() };
-        assert_eq!(findings.sentences(&queue), ["the lag of 1 partition is unknown"]);
+        assert_eq!(facts.sentences(&queue), ["the lag of 1 partition is unknown"]);
         let offsets = vec![OffsetReport { lag_records: None, ..offset(Some("a"), 0, None) }];
         let unknown = GroupReport { offsets, ..report };
-        assert_eq!(findings.sentences(&unknown), ["the lag of 1 partition is unknown"]);
+        assert_eq!(facts.sentences(&unknown), ["the lag of 1 partition is unknown"]);
     }
 }
