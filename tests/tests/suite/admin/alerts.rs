@@ -41,7 +41,7 @@ pub(super) fn finding() -> Tested {
     assert_eq!(client.call(2, &deletion)?.topics[0].partitions[0].error_code, 0);
 
     let begun = message()?;
-    assert_eq!(begun["payload"]["summary"], "mailer has missed 6 records", "{begun}");
+    assert_eq!(begun["payload"]["summary"], "Group `mailer` has missed 6 records", "{begun}");
     assert_eq!(
         (&begun["event_action"], &begun["routing_key"]),
         (&"trigger".into(), &"ROUTING".into())
@@ -52,7 +52,7 @@ pub(super) fn finding() -> Tested {
     assert!(metrics.contains(finding), "{metrics}");
     assert!(metrics.contains(r#"vltava_group_records_missed{group="mailer"} 6"#), "{metrics}");
     assert!(
-        broker.stderr_tail().contains("mailer has missed 6 records"),
+        broker.stderr_tail().contains("Group `mailer` has missed 6 records"),
         "{}",
         broker.stderr_tail()
     );

@@ -117,7 +117,8 @@ pub(super) fn killed_nodes() -> Tested {
     requests::produce(&mut leader, "single", RawBatch::of(10, now_ms()).encode())?;
     GROUPS.iter().try_for_each(|group| commit(cluster.node(1), group, "single", 2))?;
     leader.call(2, &requests::delete_records_request("single", 7))?;
-    let missed = ["A has missed 5 records", "B has missed 5 records", "C has missed 5 records"];
+    let missed =
+        ["`A` has missed 5 records", "`B` has missed 5 records", "`C` has missed 5 records"];
     await_report(&mut cluster, 1, "doctor", &missed, &[])?;
     GROUPS.iter().try_for_each(|group| commit(cluster.node(1), group, "single", 10))?;
 

@@ -61,7 +61,7 @@ fn deleted_records_are_reported() -> Tested {
     let explained = queue.explain()?;
     assert!(explained.contains("jobs-0: 3 records lost"), "{explained}");
     assert!(!explained.contains("has read all records"), "{explained}");
-    queue.await_finding("jobs has lost 3 records")?;
+    queue.await_finding("`jobs` has lost 3 records")?;
     queue.cluster.await_that(|cluster| {
         Ok(cluster
             .stderr_tails()
@@ -183,5 +183,5 @@ fn delayed_records_and_the_limit() -> Tested {
         consumer.borrow_mut().poll()?;
         Ok(queue.explain()?.contains("no new ones are delivered").then_some(()))
     })?;
-    queue.await_finding("jobs delivers no new records of jobs-0")
+    queue.await_finding("`jobs` delivers no new records of `jobs-0`")
 }

@@ -218,7 +218,7 @@ fn a_header_delays_a_record() -> Tested {
     assert!(explained.contains("invalid-deliver-at"), "{explained}");
     queue.cluster.await_that(|cluster| {
         let findings = cluster.get_admin(1, "/console/api/overview")?;
-        Ok(findings.contains("jobs has set aside 1 record").then_some(()))
+        Ok(findings.contains("`jobs` has set aside 1 record").then_some(()))
     })?;
     queue.run(&format!("group redrive {NAME}"))?;
     assert_eq!(consumer.take()?, [(1, 1)]);
