@@ -33,7 +33,7 @@ peer_request!(ProcessQuery -> Process, QUERY_TIMEOUT, ConsoleNode);
 
 /// `GET /console/api/cluster`. `vltava pipeline reset` reads the id.
 #[derive(Debug, Default, Serialize)]
-struct Nodes {
+struct ClusterPage {
     cluster_id: String,
     /// Without this right, the rest is empty.
     may_describe: bool,
@@ -96,13 +96,13 @@ pub(super) fn routes() -> Router<ConsoleState> {
     Router::new().route("/cluster", get(nodes))
 }
 
-async fn nodes(cx: RequestContext) -> Json<Nodes> {
+async fn nodes(cx: RequestContext) -> Json<ClusterPage> {
     let ((cluster, unresponsive), processes) =
         tokio::join!(cx.cluster(), cx.collector.query_all(ProcessQuery));
     let (access, metadata) = (cx.access(), cx.access().metadata());
     let cluster_id = metadata.cluster_id().to_owned();
     let Ok(controllers) = access.cluster(Operation::Describe).map(|it| it.controllers()) else {
-        return Json(Nodes { cluster_id, ..Nodes::default() });
+        return Json(ClusterPage { cluster_id, ..ClusterPage::default() });
     };
     // Leaders count these. Those of a node that is down have moved to the others.
     let sum = |of: &dyn Fn(&NodeStats) -> u64| {
@@ -125,7 +125,7 @@ async fn nodes(cx: RequestContext) -> Json<Nodes> {
             action: drain_action(&cx, node).filter(|_| controllers.members.len() > 1),
         }
     });
-    Json(Nodes {
+    Json(ClusterPage {
         cluster_id,
         may_describe: true,
         cluster_version: metadata.version().map(|(version, _)| version.0),

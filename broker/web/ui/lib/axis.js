@@ -16,9 +16,9 @@ const clock = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
 /** How values are written, how ticks are if that differs, and the possible distances between ticks. */
 export const UNITS = {
   rate: { format: rate, steps: [0.5, ...DECIMAL] },
-  byteRate: { format: byteRate, steps: DECIMAL },
+  byteRate: { format: byteRate, steps: DECIMAL, tick: (bytes) => byteRate(bytes).replace(".0 ", " ") },
   count: { format: count, tick: few, steps: DECIMAL },
-  duration: { format: duration, steps: DURATIONS },
+  duration: { format: duration, steps: DURATIONS, tick: (ms) => duration(ms).replace(".0 ", " ") },
   latency: { format: latency, steps: times(100, DECIMAL), tick: (us) => latency(us).replace(/\.0+ /, " ") },
 };
 

@@ -84,7 +84,7 @@ function changesTable({ events }, time, query) {
 
 function lateGroups({ groups, more_groups: more, start_ms: start, step_ms: step }, time) {
   const line = ({ name, lags_ms: values }) => ({ label: link("group", name), name, values, gap: () => "–" });
-  const title = ["Lag of late groups", more > 0 && `(and ${more} with less)`].filter(Boolean).join(" ");
+  const title = `Late groups, greatest lag per ${duration(step)}${more > 0 ? ` (${more} more are not shown)` : ""}`;
   const options = { id: "chart-late", title, unit: UNITS.duration, sparse: true, large: true };
   return groups.length > 0 && plot({ ...options, time: { ...time, start, step }, lines: groups.map(line) });
 }
@@ -95,7 +95,7 @@ export async function page({ query }) {
   const time = { from: past.from_ms, to: past.to_ms };
   const actions = rangePicker(query, time, { fallback: FALLBACK, longest: 7 * DAY });
   const late = lateGroups(past.late, time);
-  const omitted = `${plural(past.more_events, "older event")} of this time are left out. Zoom in to see them.`;
+  const omitted = `Not shown: ${plural(past.more_events, "older event")}. Zoom in to see all.`;
   const text = [activity?.text, "Drag in a chart to zoom in."].filter(Boolean).join(" ");
   return {
     title: "History",

@@ -47,6 +47,7 @@ impl Files {
         }
     }
 
+    #[allow(clippy::disallowed_methods, reason = "these files may be lost, unlike those of a log")]
     fn write(&self, Stored { tier, at_ms, point }: &Stored) -> io::Result<()> {
         // Never the data directory itself, which may have been removed after a shutdown.
         if !self.dir.is_dir() {
@@ -75,10 +76,11 @@ fn decode(tier: usize, bytes: &[u8]) -> Option<Stored> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::point::Values;
     use super::*;
+    use crate::collect::series::point::Values;
 
     #[test]
+    #[allow(clippy::disallowed_methods, reason = "it damages a file")]
     fn damaged_file_loses_only_its_point() {
         let dir = tempfile::tempdir().unwrap();
         let mut files = Files::new(dir.path());

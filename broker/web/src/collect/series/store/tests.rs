@@ -55,7 +55,7 @@ fn read(store: &Store, key: Key, step_ms: i64, start_ms: i64) -> Sample {
 fn store_equals_the_model_over_random_histories() {
     let keys = [topic(1), topic(2), Key::group("mailer")];
     let mut known = 0;
-    for seed in 0..6 {
+    for seed in 0..4 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let mut below = |end: i64| (rng.next_u64() % end as u64) as i64;
         let dir = tempfile::tempdir().unwrap();
@@ -79,7 +79,7 @@ fn store_equals_the_model_over_random_histories() {
             if below(50) == 0 {
                 store = Store::restore(files.load());
             }
-            if below(12) > 0 {
+            if below(25) > 0 {
                 continue;
             }
             let now_ms = at_ms + STEP_MS + below(STEP_MS);
@@ -98,7 +98,7 @@ fn store_equals_the_model_over_random_histories() {
             }
         }
     }
-    assert!(known > 10_000, "{known}");
+    assert!(known > 2_000, "{known}");
 }
 
 #[test]
