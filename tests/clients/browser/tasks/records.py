@@ -82,6 +82,8 @@ def task_page_starts_at_an_offset_or_a_time(admin):
     admin.keys("Enter")
     shows_orders(admin, [113, 117])
     expect(admin.main.locator("mark")).to_have_text(["Brno", "Brno"])
+    admin.tab.go_back()
+    expect(admin.field("Contains")).to_have_value("")
 
 
 def task_record_opens_and_leads_to_its_trace(admin):

@@ -6,6 +6,8 @@
 mod charts;
 mod coordinators;
 mod groups;
+mod records;
+mod schemas;
 mod security;
 
 use std::time::Duration;
@@ -33,6 +35,8 @@ pub(super) fn add(suite: &mut Suite) {
     charts::add(suite, &console);
     coordinators::add(suite, &console);
     groups::add(suite, &console);
+    records::add(suite, &console);
+    schemas::add(suite, &console);
     security::add(suite, &console);
 }
 

@@ -20,7 +20,7 @@ pub(super) const PARTITIONS_MAX: usize = 1_000;
 pub(super) enum Position {
     Start,
     End,
-    /// Before the first record with at least this timestamp.
+    /// Before the first record with at least this timestamp. As in `ListOffsets`, a marker counts.
     Time(i64),
     /// Before this offset.
     Before(i64),

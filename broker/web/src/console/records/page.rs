@@ -17,6 +17,7 @@ use crate::collect::Collector;
 
 /// The records between two cursors.
 #[derive(Debug, Default, Serialize)]
+#[allow(clippy::struct_excessive_bools, reason = "independent facts of a response")]
 pub(super) struct Page {
     /// The newest first.
     pub(super) records: Vec<ShownRecord>,

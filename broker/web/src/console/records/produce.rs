@@ -26,6 +26,8 @@ pub(super) const INTERNAL: &str = "Only the broker writes to this topic.";
 /// The most headers of a record.
 const HEADERS_MAX: usize = 50;
 
+type Headers = Vec<(String, Option<Vec<u8>>)>;
+
 /// `produce-record`.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -59,7 +61,7 @@ struct Prepared {
     partition: Option<i32>,
     key: Option<Encoded>,
     value: Option<Encoded>,
-    headers: Vec<(String, Option<Vec<u8>>)>,
+    headers: Headers,
 }
 
 impl Change for ProduceRecord {
@@ -77,19 +79,19 @@ impl Change for ProduceRecord {
         if !record.headers.is_empty() {
             effects.push(Effect::added("Headers", record.headers.len().to_string()));
         }
-        let mut warnings = Vec::new();
-        match (record.is_compacted, self.tombstone) {
+        let compaction = match (record.is_compacted, self.tombstone) {
             (true, true) => {
-                warnings.push("Compaction will delete all records with this key in this partition.")
+                Some("Compaction will delete all records with this key in this partition.")
             }
-            (true, false) => warnings.push(
-                "Compaction will delete the earlier records with this key in this partition.",
-            ),
+            (true, false) => {
+                Some("Compaction will delete the earlier records with this key in this partition.")
+            }
             (false, true) => {
-                warnings.push("This topic is not compacted, so a tombstone deletes nothing in it.")
+                Some("This topic is not compacted, so a tombstone deletes nothing in it.")
             }
-            (false, false) => {}
-        }
+            (false, false) => None,
+        };
+        let mut warnings = Vec::from_iter(compaction);
         if record.partition != record.partition_of_key() && record.key.is_some() {
             warnings.push("Java producers send this key to another partition.");
         }
@@ -214,7 +216,7 @@ impl ProduceRecord {
         fields.into_iter().find(|(_, is_given)| *is_given).map(|(field, _)| field)
     }
 
-    fn headers(&self) -> Result<Vec<(String, Option<Vec<u8>>)>, ApiError> {
+    fn headers(&self) -> Result<Headers, ApiError> {
         if self.headers.len() > HEADERS_MAX {
             return Err(ApiError::field(
                 "headers",

@@ -69,6 +69,9 @@ function partitionField(value, count) {
 export function controls(query, { partition_count: count }, error, produce) {
   const given = (name) => query.get(name) ?? "";
   const isFollowing = query.has("follow");
+  // A refresh spares the field that has the focus, but the back button must change it.
+  const focused = document.querySelector('.record-form input[type="text"]:focus');
+  if (focused && focused.defaultValue !== given(focused.name)) focused.value = given(focused.name);
   const control = (spec) => {
     const element = field({ value: given(spec.name), ...spec }, "records");
     if (error?.field === spec.name) {

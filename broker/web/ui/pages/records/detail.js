@@ -73,7 +73,12 @@ export function detail(topic, place, record) {
     document.getElementById(`record-${place}`)?.focus();
     setQuery({ record: null });
   };
-  const onkeydown = ({ key }) => void (key === "Escape" && close());
+  const onkeydown = (event) => {
+    if (event.key !== "Escape") return;
+    // Otherwise, the frame would also leave the topic.
+    event.stopPropagation();
+    close();
+  };
   // The panel is in the page once the frame has changed that.
   if (focused !== place) requestAnimationFrame(() => document.querySelector("#record")?.focus());
   focused = place;
