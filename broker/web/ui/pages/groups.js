@@ -13,6 +13,8 @@ import { LAG_COLUMNS, gaps, isQueue, stateBadge } from "./groups/parts.js";
 import { deadLettersTab, queueTab } from "./groups/queue.js";
 
 const TYPES = { classic: "Classic", consumer: "Consumer", share: "Queue", pipeline: "Pipeline" };
+/** A pipeline has no members, so the state of its group says nothing. */
+const state = (row) => (row.type === "pipeline" ? "–" : stateBadge(row.state));
 
 export async function page({ query }) {
   const list = await api("groups", listQuery(query));
@@ -25,7 +27,7 @@ export async function page({ query }) {
     columns: [
       { key: "name", label: "Group", cell: (it) => [link("group", it.name), it.level && [" ", levelBadge(it.level)]] },
       { key: "type", label: "Type", wide: true, cell: (row) => TYPES[row.type] ?? row.type },
-      { key: "state", label: "State", wide: true, cell: (it) => (it.type === "pipeline" ? "–" : stateBadge(it.state)) },
+      { key: "state", label: "State", wide: true, cell: state },
       { key: "members", label: "Members", numeric: true, wide: true },
       { key: "partitions", label: "Partitions", numeric: true, wide: true },
       ...LAG_COLUMNS,

@@ -14,6 +14,7 @@ PAGES = {
     "group-members": "groups/mailer?tab=members",
     "group-offsets": "groups/billing?tab=offsets",
     "group-rebalances": "groups/mailer?tab=rebalances",
+    "group-settings": "groups/printers?tab=settings",
     "queue-partitions": "groups/printers?tab=partitions",
     "queue-dead-letters": "groups/printers?tab=dead-letters",
 }

@@ -32,6 +32,9 @@ enum ListName {
     Offsets,
     Queue,
     SetAside,
+    /// Not an error, whose message would quote the name.
+    #[serde(other)]
+    Unknown,
 }
 
 #[derive(Serialize)]
@@ -172,11 +175,12 @@ pub(super) async fn group(
         findings: cluster.about(&About::Group(name.clone())),
         may_reset: cx.may_change(Operation::Read, Resource::Group(&name)),
         may_delete: cx.may_change(Operation::Delete, Resource::Group(&name)),
-        list: list.map(|list| match list {
-            ListName::Members => List::Members(member_page(&report, &offsets, &params)),
-            ListName::Offsets => List::Offsets(offset_page(offsets, &params)),
-            ListName::Queue => List::Queue(queue_page(&report, &params)),
-            ListName::SetAside => List::SetAside(set_aside_page(&report, &params)),
+        list: list.and_then(|list| match list {
+            ListName::Members => Some(List::Members(member_page(&report, &offsets, &params))),
+            ListName::Offsets => Some(List::Offsets(offset_page(offsets, &params))),
+            ListName::Queue => Some(List::Queue(queue_page(&report, &params))),
+            ListName::SetAside => Some(List::SetAside(set_aside_page(&report, &params))),
+            ListName::Unknown => None,
         }),
         unanswered: [&unresponsive[..], &cluster.down].concat(),
     };
