@@ -297,7 +297,8 @@ impl Scene {
             Ok(client.call(8, &commit)?.topics[0].partitions[0].error_code == 0)
         })?;
         eventually("the statistics have the group", || {
-            Ok(request(broker.admin(), "GET /console/api/groups", &[], "")?.body.contains(&topic))
+            let groups = request(broker.admin(), "GET /console/api/groups", &[], "")?.json()?;
+            Ok(groups["rows"][0]["lag_ms"].is_i64())
         })?;
         let schema =
             json!({ "schemaType": "JSON", "schema": json!({ "title": TITLE }).to_string() });
