@@ -23,7 +23,7 @@ pub(super) fn routes() -> Router<ConsoleState> {
 /// The data flow map: the busiest topics, with their producers and readers.
 async fn flow(cx: RequestContext) -> Response {
     let mut topics = busiest(&cx, MAP_TOPICS_MAX).await;
-    let (cluster, _) = cx.cluster().await;
+    let (cluster, unresponsive) = cx.cluster().await;
     let mut used: HashSet<String> = HashSet::new();
     used.extend(cluster.groups().into_iter().flat_map(|group| group.stats.topics));
     used.extend(cluster.clients().into_iter().flat_map(|client| client.writes));
@@ -51,6 +51,7 @@ async fn flow(cx: RequestContext) -> Response {
         "workers": WorkerCalls::of_all(&cluster.nodes),
         "groups": groups,
         "clients": clients,
+        "unanswered": ([&unresponsive[..], &cluster.down].concat()),
     }))
     .into_response()
 }

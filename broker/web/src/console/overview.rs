@@ -4,7 +4,9 @@ use axum::extract::Query;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+use serde::Serialize;
 use serde_json::{Value, json};
+use vltava_findings::overview::Overview;
 use vltava_metadata::image::TopicKind;
 use vltava_metadata::security::Operation;
 
@@ -13,6 +15,14 @@ use super::list::{ListParams, ROWS_MAX};
 
 /// Names that are suggested.
 const NAMES_MAX: usize = 7;
+
+/// `GET /overview`.
+#[derive(Serialize)]
+struct OverviewPage {
+    #[serde(flatten)]
+    overview: Overview,
+    unanswered: Vec<i32>,
+}
 
 pub(super) fn routes() -> Router<ConsoleState> {
     Router::new().route("/overview", get(overview)).route("/names", get(names))
@@ -24,7 +34,9 @@ async fn overview(cx: RequestContext) -> Response {
     let own = metadata.topics(Operation::Describe).filter(|topic| topic.kind() == TopicKind::Data);
     let (topics, partitions) =
         own.fold((0, 0), |(topics, all), topic| (topics + 1, all + topic.partitions.len()));
-    Json(cluster.overview(topics, partitions, unresponsive)).into_response()
+    let unanswered = [&unresponsive[..], &cluster.down].concat();
+    let overview = cluster.overview(topics, partitions, unresponsive);
+    Json(OverviewPage { overview, unanswered }).into_response()
 }
 
 /// Suggestions for the search field: `[[kind, name]]`.

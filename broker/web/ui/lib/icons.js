@@ -45,4 +45,8 @@ const PATHS = {
 
 /** An icon, as decoration: the text next to it has the meaning. */
 export const icon = (name) =>
-  h("svg", { class: `icon ${name}-icon`, viewBox: "0 0 16 16", "aria-hidden": "true" }, h("path", { d: PATHS[name] }));
+  h(
+    "svg",
+    { class: "icon", viewBox: "0 0 16 16", width: 16, height: 16, "aria-hidden": "true" },
+    h("path", { d: PATHS[name] }),
+  );

@@ -1,71 +1,109 @@
-// The overview: problems first.
+// The first page: problems, then the main figures of the cluster.
+import { href } from "../lib/address.js";
 import { api } from "../lib/api.js";
+import { charts } from "../lib/chart.js";
 import { h } from "../lib/dom.js";
-import { DAY, bytes, count, duration, list, plural, rate } from "../lib/format.js";
-import { findings, isUrgent, lagChart, spark } from "./parts.js";
+import { findings, isUrgent } from "../lib/findings.js";
+import { DAY, byteRate, bytes, count, duration, plural, rate } from "../lib/format.js";
+import { badge, columns, empty, header, section, stats, toned } from "../lib/layout.js";
+import { link } from "../lib/names.js";
+import { table } from "../lib/table.js";
 
-function headline(all) {
-  const urgent = all.filter((finding) => isUrgent(finding.level)).length;
-  if (urgent) return `${plural(urgent, "problem")} to fix`;
-  return all.length ? `No urgent problems, ${plural(all.length, "suggestion")}` : "No problems";
+/** Rows of the two short lists, and problems. */
+const [ROWS, PROBLEMS] = [6, 5];
+/** A disk that lasts longer is not forecast. */
+const FORECAST_MAX_MS = 365 * DAY;
+
+function health(overview) {
+  if (overview.problems > 0) return badge(plural(overview.problems, "problem"), overview.findings[0].level);
+  return overview.unanswered.length ? badge("Incomplete", "warning") : badge("No problems", "ok");
 }
 
-function lead(o) {
-  const groups = o.groups_total
-    ? `${count(o.groups_total - o.groups_late)} of ${plural(o.groups_total, "group")} up to date.`
-    : "No consumer groups yet.";
-  const unresponsive = o.unresponsive.map((node) => `node ${node}`);
-  return [
-    `${groups} ${plural(o.topics, "topic")} with ${plural(o.partitions, "partition")}.`,
-    unresponsive.length > 0 &&
-      h("strong", null, ` Data of ${list(unresponsive)} is missing, because there was no response in time.`),
-  ];
+function figures(overview) {
+  const { nodes, nodes_total: allNodes, groups_late: late, full_in_ms: fullIn } = overview;
+  const measured = (value) => (overview.measured_ms > 0 ? value : null);
+  const forecast = fullIn != null && fullIn < FORECAST_MAX_MS && `Full in ${duration(fullIn)}`;
+  return stats([
+    {
+      label: "Nodes",
+      value: `${nodes} of ${allNodes}`,
+      tone: nodes < allNodes && "critical",
+      note: plural(overview.connections, "connection"),
+      href: href("nodes"),
+    },
+    { label: "Topics", value: count(overview.topics), note: plural(overview.partitions, "partition"), href: href("topics") },
+    { label: "Groups", value: count(overview.groups_total), note: `${count(late)} behind`, href: href("groups") },
+    { label: "Records in", value: rate(measured(overview.records_in_per_s)) },
+    {
+      label: "Bytes in",
+      value: byteRate(measured(overview.bytes_in_per_s)),
+      note: overview.measured_ms > 0 && `${byteRate(overview.bytes_out_per_s)} out`,
+    },
+    {
+      label: "Free disk",
+      value: bytes(nodes > 0 ? overview.free_bytes : null),
+      note: forecast || (nodes > 1 && `Least, on node ${overview.fullest_node}`),
+    },
+  ]);
 }
 
-const fact = (name, ...value) => h("div", null, h("dt", null, name), h("dd", null, value));
-const small = (...text) => h("small", null, text);
+const more = (label, path, query) => h("a", { class: "more", href: href(path, query) }, label);
 
-/** The scale of the curve. */
-const peak = (history) => history.length > 2 && small(`at most ${rate(Math.max(...history))}`);
-
-function facts(o) {
-  const isEnough = o.full_in_ms == null || o.full_in_ms > 800 * DAY;
-  const lasts = isEnough ? "enough for the current retention" : `full in ${duration(o.full_in_ms)}`;
-  return h(
-    "dl",
-    { class: "facts" },
-    o.measured_ms > 0 && [
-      fact("Records in", rate(o.records_in_per_s), spark(o.history_in), peak(o.history_in)),
-      fact("Written, read", bytes(o.bytes_in_per_s), small("/s, "), bytes(o.bytes_out_per_s), small("/s")),
+function groups(overview) {
+  const lag = (group) => toned(isUrgent(group.level) && group.level, duration(group.lag_ms));
+  const list = table({
+    id: "groups",
+    rows: overview.groups.slice(0, ROWS),
+    columns: [
+      { label: "Group", cell: (group) => link("group", group.name) },
+      { label: "Members", numeric: true, wide: true, cell: (group) => count(group.members) },
+      { label: "Lag in records", numeric: true, cell: (group) => count(group.lag_records) },
+      { label: "Lag in time", numeric: true, cell: lag },
     ],
-    fact(o.nodes > 1 ? `Disk of node ${o.fullest_node}` : "Disk", bytes(o.free_bytes), small(" free", h("br"), lasts)),
-    fact("Connections", count(o.connections)),
-    fact("Nodes", h("a", { href: "#/cluster" }, o.nodes < o.nodes_total ? `${o.nodes} of ${o.nodes_total}` : count(o.nodes))),
-  );
+    empty: { icon: "groups", title: "No groups yet", text: "A group appears when a consumer joins it or commits." },
+  });
+  return section({ title: "Groups with the most lag", actions: more("All groups", "groups") }, list);
 }
 
-export async function overview() {
-  const o = await api("overview");
-  const shown = o.groups.length < o.groups_total;
-  return [
-    o.findings.length ? plural(o.findings.length, "finding") : "No problems",
-    h("h1", null, headline(o.findings)),
-    h("p", { class: "lead" }, lead(o)),
-    h(
-      "div",
-      { class: "home" },
-      h(
-        "section",
-        { "aria-label": "Findings" },
-        findings(o.findings),
-        o.more_findings > 0 && h("p", { class: "soft" }, `${plural(o.more_findings, "less urgent finding is", "less urgent findings are")} not shown.`),
-        o.groups.length > 0 && [
-          h("h2", null, shown ? "Groups with the greatest lag" : "Lag of all groups"),
-          lagChart(o.groups),
-          shown && h("p", null, h("a", { href: "#/groups" }, `All ${count(o.groups_total)} groups`)),
-        ],
-      ),
-      facts(o),
-    ),
+function topics(rows) {
+  const list = table({
+    id: "topics",
+    rows,
+    columns: [
+      { label: "Topic", cell: (topic) => link("topic", topic.name) },
+      { label: "Partitions", numeric: true, wide: true, cell: (topic) => count(topic.partitions) },
+      { label: "Size", numeric: true, cell: (topic) => bytes(topic.bytes) },
+      { label: "Records in", numeric: true, cell: (topic) => rate(topic.records_per_s) },
+    ],
+  });
+  return section({ title: "Busiest topics", actions: more("All topics", "topics") }, list);
+}
+
+function firstSteps() {
+  const action = h("a", { class: "button primary", href: href("topics") }, "Go to Topics");
+  const text = "Create a topic, or write to one with any Kafka client. You see only the topics that you may describe.";
+  return h("div", { class: "sheet" }, empty({ icon: "topics", title: "No topics yet", text, action }));
+}
+
+export async function page({ query }) {
+  const [overview, busiest, activity] = await Promise.all([
+    api("overview"),
+    api("topics", { sort: "records_per_s", desc: true, limit: ROWS }),
+    charts("cluster", null, query),
+  ]);
+  const { problems, remarks, muted } = overview;
+  const actions = [
+    remarks > 0 && more(plural(remarks, "remark"), "alerts", { tab: "remarks" }),
+    muted > 0 && more(`${count(muted)} muted`, "alerts", { tab: "muted" }),
   ];
+  return {
+    title: problems ? plural(problems, "problem") : "Overview",
+    content: [
+      header({ title: "Overview", badges: health(overview), actions }),
+      findings(overview.findings.slice(0, PROBLEMS)),
+      problems > PROBLEMS && more(`All ${count(problems)} problems`, "alerts"),
+      figures(overview),
+      overview.topics > 0 ? [activity, columns(groups(overview), topics(busiest.rows))] : firstSteps(),
+    ],
+  };
 }

@@ -17,9 +17,8 @@ use vltava_tests::harness::{
     Broker, BrokerOptions, Cluster, RawBatch, RawClient, Tested, eventually, http, now_ms, paths,
     process, requests, toolchain,
 };
-use vltava_tests::numbers::NUMBERS;
 
-use crate::suite::{BINARY, BrokerTest, PIPELINES_BINARY, vltava};
+use crate::suite::{BINARY, BrokerTest, vltava};
 
 pub(crate) const TESTS: &[BrokerTest] = &[
     ("page_has_a_content_security_policy", page_has_a_content_security_policy),
@@ -387,27 +386,14 @@ pub(super) fn each_node_answers_for_all() -> Tested {
     eventually("the missing node is reported", || is_reported(cluster.node(1)))
 }
 
-/// Uses all pages in a browser, in light and dark mode and on a phone: `tests/clients/browser/console.py`.
+/// Does the tasks of all areas in a browser: `tests/clients/browser/console.py`.
 pub(super) fn in_a_browser() -> Tested {
     let (browser, python) = toolchain::browser()?;
-    let binary = PIPELINES_BINARY;
-    let broker = Broker::start(BrokerOptions::new(binary).set("num.partitions", "2"))?;
-    let mut client = RawClient::connect(broker.bootstrap())?;
-    requests::await_leaders(&mut client, NUMBERS, 2)?;
-    let mut batch = RawBatch::of(9, now_ms());
-    for (number, record) in batch.records.iter_mut().enumerate() {
-        record.value = Some(format!("1 {number}").into_bytes());
-    }
-    requests::produce(&mut client, NUMBERS, batch.encode())?;
-    commit(&broker, "mailer", NUMBERS, 4)?;
-    commit(&broker, HOSTILE, NUMBERS, 2)?;
-    client.call(7, &requests::create_topic_request("prices", 1, &[]))?;
-    requests::await_leaders(&mut client, "prices", 1)?;
-    let price = r#"{"name":"<b>tea</b>","cents":12345678901234567890}"#;
-    requests::produce(&mut client, "prices", RawBatch::of_value(price, now_ms()).encode())?;
     let script = paths::tests_crate().join("clients/browser/console.py");
-    let mut command = Command::new(python);
-    command.arg(script).arg(format!("http://{}/", broker.admin())).arg(browser).arg(NUMBERS);
-    process::succeed(&mut command, b"", BROWSER_DEADLINE)?;
+    process::succeed(
+        Command::new(python).arg(script).args([BINARY, browser]),
+        b"",
+        BROWSER_DEADLINE,
+    )?;
     Ok(())
 }

@@ -92,6 +92,7 @@ const ROUTES: &[Route] = &[
     (Admin, "GET /console/api/names", "q=&limit=9", ""),
     (Admin, "GET /console/api/overview", "", ""),
     (Admin, "GET /console/api/pipelines", "", ""),
+    (Admin, "GET /console/api/pipelines/{name}", "", ""),
     (Admin, "GET /console/api/record", "topic={topic}&partition=0&offset=0", ""),
     (Admin, "GET /console/api/schema", "subject={subject}&version=1&against=1", ""),
     (Admin, "GET /console/api/schemas", "q=&sort=&limit=9", ""),
