@@ -8,6 +8,9 @@ import { empty, header, notice, soft } from "../lib/layout.js";
 import { code, prose } from "../lib/names.js";
 import { table } from "../lib/table.js";
 import { position, recordPanel } from "./find/record.js";
+import { visible } from "./records/text.js";
+
+export { prettyJson as shape } from "../lib/format.js";
 
 const SINCE = [["", "Any time"], [15, "Last 15 minutes"], [60, "Last hour"], [1440, "Last day"]];
 const FIELDS = [
@@ -76,7 +79,7 @@ function snippet(text, part) {
 }
 
 function results(found, wanted) {
-  const text = (value, part) => (value == null ? soft("null") : h("span", { class: "clip mono" }, snippet(value, part)));
+  const text = (value, part) => (value == null ? soft("null") : h("span", { class: "clip mono" }, snippet(visible(value), part)));
   const time = (match) => h("a", { href: withQuery({ see: position(match) }) }, when(match.time_ms));
   return table({
     id: "matches",
