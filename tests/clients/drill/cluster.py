@@ -15,11 +15,12 @@ import servers
 NODES = (1, 2, 3)
 DEADLINE_S = 60
 WAITING_RECORDS_MAX = 2000
-# Only limits that would take too long to reach. Nothing that findings depend on is changed.
+# Nothing is changed that decides when a finding opens, or whether it is sent.
 SETTINGS = {
     "log.retention.check.interval.ms": 5000,
     "group.share.max.waiting.records": WAITING_RECORDS_MAX,
     "auto.create.topics.enable": "false",
+    "workers.allow": "http://127.0.0.1:*",
 }
 
 
