@@ -51,10 +51,11 @@ use vltava_storage::log::Durability;
 use vltava_streams::log_access::PartitionAccess;
 use vltava_web::admin::PipelineRequest;
 use vltava_web::collect::log_bounds::LogBounds;
-use vltava_web::collect::{Collector, coordinated, queries, series};
+use vltava_web::collect::{AnnounceStop, Collector, ExchangeAlerts, coordinated, queries, series};
 use vltava_web::console::{Browse, OutputQuery, ProcessQuery, RecordQuery, Search, SettingsQuery};
 
 mod abort_transaction;
+mod announce_stop;
 mod append_audit;
 mod append_metadata;
 mod change_group;
@@ -64,6 +65,7 @@ mod console;
 mod describe_node;
 mod describe_pipeline;
 mod discard_metadata;
+mod exchange_alerts;
 mod find_offset;
 mod heartbeat;
 mod join_cluster;
@@ -174,7 +176,9 @@ static HANDLERS: &[Handler] = &[
     handler!(console, coordinated::Transactions),
     handler!(console, coordinated::Groups),
     handler!(console, ProcessQuery),
+    handler!(exchange_alerts, ExchangeAlerts).up_to(METADATA_BYTES_MAX),
     handler!(change_group, ChangeGroup),
+    handler!(announce_stop, AnnounceStop),
     handler!(console, SettingsQuery),
     handler!(abort_transaction, AbortTransaction),
     handler!(console, LogBounds),

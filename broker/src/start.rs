@@ -604,6 +604,8 @@ impl RunningNode {
         let (threads, registering, peer_listener) =
             (self.threads, self.registering, self.peer_listener);
         let _lock = self.lock;
+        let (_, _, _, alerts, ..) = &background;
+        alerts.announce_stop().await;
         leader_balance::prepare_shutdown(&node).await;
         // Stop the pipelines first, so that the next leaders of their partitions
         // continue from the last commit.

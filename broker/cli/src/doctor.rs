@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use clap::Args;
-use vltava_findings::overview::Overview;
-use vltava_findings::rules::{Finding, Level};
-use vltava_findings::text::plural;
+use vltava_findings::overview::{Overview, ShownFinding};
+use vltava_findings::text::{duration, plural};
 
 use super::{CommandError, output};
 use crate::admin::{get, read};
@@ -20,37 +19,40 @@ const MEASURED_MS_MIN: i64 = 10_000;
 /// `vltava doctor`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The exit status is 1 if there is a finding of level critical or warning, or if a node
-does not respond.
+    after_help = "The exit status is 1 if there is a problem, or if a node does not respond. A problem is a
+finding of level critical or warning that is not muted.
 
 Examples:
   vltava doctor
+  vltava doctor --all
   vltava doctor --admin broker.example:9644 --json"
 )]
 pub struct DoctorArgs {
     /// Admin listener of any broker. It diagnoses the whole cluster.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9644")]
     admin: String,
+    /// Also print remarks and muted findings.
+    #[arg(long)]
+    all: bool,
     /// Print JSON instead of text.
     #[arg(long)]
     json: bool,
 }
 
 pub async fn run(args: DoctorArgs) -> Result<(), CommandError> {
-    let mut overview = fetch_overview(&args.admin).await?;
+    let mut overview = fetch_overview(&args).await?;
     let is_behind = overview.groups.iter().any(|group| group.level.is_some());
     if is_behind && overview.measured_ms < MEASURED_MS_MIN {
         eprintln!("Measuring for {} s whether lagging groups catch up.", SAMPLE_INTERVAL.as_secs());
         tokio::time::sleep(SAMPLE_INTERVAL).await;
-        overview = fetch_overview(&args.admin).await?;
+        overview = fetch_overview(&args).await?;
     }
-    let urgent = overview.findings.iter().filter(|it| it.level != Level::Info).count();
     if args.json {
         output::json(&overview)?;
     } else {
-        print(&overview)?;
+        print(&overview, args.all)?;
     }
-    match urgent {
+    match overview.problems {
         0 if overview.unresponsive.is_empty() => Ok(()),
         0 => Err(CommandError::Failed(format!(
             "no response from {}",
@@ -61,23 +63,29 @@ pub async fn run(args: DoctorArgs) -> Result<(), CommandError> {
     }
 }
 
-async fn fetch_overview(admin: &str) -> Result<Overview, CommandError> {
-    let answer = get(admin, "/console/api/overview", TIMEOUT).await?;
-    read(admin, &answer)
+async fn fetch_overview(args: &DoctorArgs) -> Result<Overview, CommandError> {
+    let answer =
+        get(&args.admin, &format!("/console/api/overview?all={}", args.all), TIMEOUT).await?;
+    read(&args.admin, &answer)
 }
 
-fn print(overview: &Overview) -> Result<(), CommandError> {
-    if overview.findings.is_empty() && overview.unresponsive.is_empty() {
+fn print(overview: &Overview, lists_all: bool) -> Result<(), CommandError> {
+    if overview.problems == 0 && overview.unresponsive.is_empty() {
         output::line("No problems found.")?;
     }
     for finding in &overview.findings {
-        output::lines(&paragraph(finding))?;
+        output::lines(&paragraph(finding, overview.now_ms))?;
     }
     if overview.more_findings > 0 {
         output::lines(&format!(
             "Not shown: {}.\n",
             plural(overview.more_findings, "less urgent finding")
         ))?;
+    }
+    let others = [(overview.remarks, "remark"), (overview.muted, "muted finding")];
+    let others: Vec<_> = others.iter().filter(|it| it.0 > 0).map(|it| plural(it.0, it.1)).collect();
+    if !lists_all && !others.is_empty() {
+        output::line(&format!("With --all, it also shows {}.", others.join(" and ")))?;
     }
     for node in &overview.unresponsive {
         output::line(&format!("Node {node} does not respond, so its findings are missing."))?;
@@ -89,8 +97,15 @@ fn print(overview: &Overview) -> Result<(), CommandError> {
     ))
 }
 
-fn paragraph(finding: &Finding) -> String {
-    let mark = if finding.level == Level::Info { "-" } else { "!" };
+fn paragraph(finding: &ShownFinding, now_ms: i64) -> String {
+    let mark = if finding.is_problem() { "!" } else { "-" };
+    let mut state = vec![finding.rule.name().to_owned()];
+    state.extend(finding.since_ms.map(|since| format!("began {} ago", duration(now_ms - since))));
+    if finding.is_muted {
+        let left = |until_ms| format!("muted for another {}", duration(until_ms - now_ms));
+        state.push(finding.muted_until_ms.map_or_else(|| "muted".to_owned(), left));
+    }
     let steps = finding.steps.iter().map(|step| format!("  {}\n    {}\n", step.text, step.command));
-    format!("{mark} {}\n  {}\n{}", finding.title, finding.cause, steps.collect::<String>())
+    let (state, steps) = (state.join(", "), steps.collect::<String>());
+    format!("{mark} {} ({state})\n  {}\n{steps}", finding.title, finding.cause)
 }

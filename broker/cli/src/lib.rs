@@ -7,6 +7,7 @@
 
 pub mod acl;
 pub mod admin;
+pub mod alert;
 pub mod audit;
 pub mod cluster;
 pub mod completion;
@@ -84,6 +85,9 @@ enum Command {
     Topic(topic::TopicCommand),
     /// Diagnose a cluster: what is wrong, what causes it, and how to fix it.
     Doctor(doctor::DoctorArgs),
+    /// Mute findings, and end or list mutes.
+    #[command(subcommand)]
+    Alert(alert::AlertCommand),
     /// Search all topics for records that contain a text.
     Find(find::FindArgs),
     /// Write lines, CSV or JSON lines from standard input or a file to a topic.
@@ -300,6 +304,7 @@ pub fn main_with(test: serve::TestSetup) -> ExitCode {
         Command::DevCluster(args) => run(dev_cluster::run(args)),
         Command::Cluster(command) => run(cluster::run(command)),
         Command::Doctor(args) => run(doctor::run(args)),
+        Command::Alert(command) => run(alert::run(command)),
         Command::Find(args) => run(find::run(args)),
         Command::Topic(command) => run(topic::run(command)),
         Command::Produce(args) => run(produce::run(args)),
@@ -373,6 +378,8 @@ mod tests {
             "vltava cluster status --json",
             "vltava cluster drain 3",
             "vltava doctor --json",
+            "vltava alert mute --group billing --for 2h",
+            "vltava alert unmute --rule GroupStuck",
             "vltava find order-17 --topic orders --since 2h",
             "vltava find --key order-17",
             "vltava topic list --json",

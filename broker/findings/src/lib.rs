@@ -8,11 +8,14 @@
 //! reports the same. `vltava-web` collects the statistics.
 
 pub mod action;
+pub mod alerting;
+pub mod alerts;
 pub mod audit;
 pub mod group_report;
 pub mod health;
 pub mod limits;
 pub mod mirror;
+pub mod mutes;
 pub mod overview;
 pub mod quotas;
 pub mod rules;

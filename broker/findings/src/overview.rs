@@ -1,5 +1,7 @@
 //! Combines the statistics of all nodes for the console and the commands, limited to what they show.
 
+use std::ops::Deref;
+
 use serde::{Deserialize, Serialize};
 
 use crate::rules::{About, Commands, FINDINGS_MAX, Finding, LATE_MS, Level, findings};
@@ -10,15 +12,24 @@ use crate::stats::{
 
 /// Groups on the first page: those with the greatest lag.
 const GROUPS_SHOWN: usize = 50;
+/// The most findings in an overview that includes remarks and muted ones.
+pub const ALL_FINDINGS_MAX: usize = 500;
 
 /// `GET /console/api/overview`, and what `vltava doctor` reads.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Overview {
-    /// At most [`FINDINGS_MAX`], the most urgent first.
-    pub findings: Vec<Finding>,
-    /// The number of findings that are not shown.
+    /// The problems that are not muted, the most urgent first; on request, followed by all other findings. At
+    /// most [`FINDINGS_MAX`], or [`ALL_FINDINGS_MAX`] with the others.
+    pub findings: Vec<ShownFinding>,
+    /// The number of findings that this limit leaves out.
     pub more_findings: usize,
+    /// The numbers of all findings: problems and remarks that are not muted, and those that are.
+    pub problems: usize,
+    pub remarks: usize,
+    pub muted: usize,
+    /// The time of the node that responds.
+    pub now_ms: i64,
     /// Those with the greatest lag.
     pub groups: Vec<GroupRow>,
     pub groups_total: usize,
@@ -45,6 +56,41 @@ pub struct Overview {
     pub full_in_ms: Option<i64>,
 }
 
+/// A finding with the state of its alert.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ShownFinding {
+    #[serde(flatten)]
+    pub finding: Finding,
+    /// When it was first seen; `None` until checks have confirmed it.
+    pub since_ms: Option<i64>,
+    pub is_muted: bool,
+    /// `None` if it is not muted, or for good.
+    pub muted_until_ms: Option<i64>,
+    /// Whether the visitor may change mutes.
+    pub may_mute: bool,
+}
+
+impl ShownFinding {
+    /// Whether it needs a person now.
+    pub fn is_problem(&self) -> bool {
+        self.finding.level != Level::Info && !self.is_muted
+    }
+}
+
+impl From<Finding> for ShownFinding {
+    fn from(finding: Finding) -> Self {
+        Self { finding, since_ms: None, is_muted: false, muted_until_ms: None, may_mute: false }
+    }
+}
+
+impl Deref for ShownFinding {
+    type Target = Finding;
+
+    fn deref(&self) -> &Finding {
+        &self.finding
+    }
+}
+
 /// A group in a list.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -53,7 +99,7 @@ pub struct GroupRow {
     pub stats: GroupStats,
     /// How much its lag grows each minute; negative if it catches up, none if unknown.
     pub growth_ms_per_min: Option<i64>,
-    /// The level of its most urgent finding. Without one, `Info` if it is late, and otherwise none.
+    /// The level of its most urgent unmuted finding. Without one, `Info` if it is late, and otherwise none.
     pub level: Option<Level>,
 }
 
@@ -62,13 +108,13 @@ pub struct Cluster {
     pub nodes: Vec<NodeStats>,
     /// The ids of the nodes that are down.
     pub down: Vec<i32>,
-    pub findings: Vec<Finding>,
+    pub findings: Vec<ShownFinding>,
 }
 
 impl Cluster {
     /// Computes the findings.
     pub fn new(nodes: Vec<NodeStats>, down: Vec<i32>, commands: &Commands) -> Self {
-        let findings = findings(&nodes, &down, commands);
+        let findings = findings(&nodes, &down, commands).into_iter().map(Into::into).collect();
         Self { nodes, down, findings }
     }
 
@@ -86,7 +132,7 @@ impl Cluster {
 
     fn row(&self, group: &GroupStats) -> GroupRow {
         let about = self.about(&About::Group(group.name.clone()));
-        let level = about.iter().map(|finding| finding.level).min();
+        let level = about.iter().filter(|it| !it.is_muted).map(|finding| finding.level).min();
         GroupRow {
             stats: group.clone(),
             growth_ms_per_min: growth_ms_per_min(group),
@@ -94,24 +140,9 @@ impl Cluster {
         }
     }
 
-    /// The findings about nodes, clients and subjects, or the whole cluster.
-    pub fn about_cluster(&self) -> Vec<&Finding> {
-        let is_relevant = |finding: &&Finding| {
-            matches!(
-                finding.about,
-                About::Cluster
-                    | About::Node(_)
-                    | About::Client(_)
-                    | About::User(_)
-                    | About::Subject(_)
-            )
-        };
-        self.findings.iter().filter(is_relevant).collect()
-    }
-
     /// The findings about a topic, or a client that writes to it.
-    pub fn about_topic(&self, name: &str, writers: &[String]) -> Vec<&Finding> {
-        let is_relevant = |finding: &&Finding| match &finding.about {
+    pub fn about_topic(&self, name: &str, writers: &[String]) -> Vec<&ShownFinding> {
+        let is_relevant = |finding: &&ShownFinding| match &finding.about {
             About::Topic(topic) => topic == name,
             About::Client(id) => writers.contains(id),
             _ => false,
@@ -120,7 +151,7 @@ impl Cluster {
     }
 
     /// The findings about exactly this subject.
-    pub fn about(&self, about: &About) -> Vec<&Finding> {
+    pub fn about(&self, about: &About) -> Vec<&ShownFinding> {
         self.findings.iter().filter(|finding| finding.about == *about).collect()
     }
 
@@ -135,7 +166,14 @@ impl Cluster {
     }
 
     /// The first page of the console, for a cluster with these numbers of topics and partitions.
-    pub fn overview(self, topics: usize, partitions: usize, unresponsive: Vec<i32>) -> Overview {
+    /// `lists_all` adds remarks and muted findings to the problems.
+    pub fn overview(
+        self,
+        topics: usize,
+        partitions: usize,
+        unresponsive: Vec<i32>,
+        lists_all: bool,
+    ) -> Overview {
         let mut groups = self.groups();
         let sum = |of: fn(&NodeStats) -> f64| rounded(self.nodes.iter().map(of).sum());
         let fullest_node = self.nodes.iter().min_by_key(|node| node.disk.free_bytes);
@@ -148,8 +186,18 @@ impl Cluster {
         let groups_late = groups.iter().filter(|group| group.stats.lag_ms > LATE_MS).count();
         let groups_total = groups.len();
         groups.truncate(GROUPS_SHOWN);
+        let (mut findings, others): (Vec<_>, Vec<_>) =
+            self.findings.into_iter().partition(ShownFinding::is_problem);
+        let (problems, muted) = (findings.len(), others.iter().filter(|it| it.is_muted).count());
+        let remarks = others.len() - muted;
+        findings.extend(others.into_iter().filter(|_| lists_all));
+        let shown_max = if lists_all { ALL_FINDINGS_MAX } else { FINDINGS_MAX };
         Overview {
-            more_findings: self.findings.len().saturating_sub(FINDINGS_MAX),
+            more_findings: findings.len().saturating_sub(shown_max),
+            problems,
+            remarks,
+            muted,
+            now_ms: self.nodes.first().map_or(0, |node| node.now_ms),
             groups,
             groups_total,
             groups_late,
@@ -167,7 +215,7 @@ impl Cluster {
             free_bytes: fullest_node.map_or(0, |node| node.disk.free_bytes),
             fullest_node: fullest_node.map_or(0, |node| node.node),
             full_in_ms: self.nodes.iter().filter_map(|node| node.disk.full_in_ms).min(),
-            findings: self.findings.into_iter().take(FINDINGS_MAX).collect(),
+            findings: findings.into_iter().take(shown_max).collect(),
         }
     }
 }

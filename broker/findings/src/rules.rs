@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use vltava_metadata::shell::{argument, word};
 
 pub use self::groups::is_group_undecided;
+pub use self::nodes::unresponsive_node;
 pub use self::rule::Rule;
 use crate::action::Action;
 use crate::health::{HealthProblem, ProblemKind};
@@ -80,6 +81,13 @@ pub struct Finding {
     /// What to do, the best option first.
     pub steps: Vec<Step>,
     pub about: About,
+}
+
+impl Finding {
+    /// The rule and the subject, which identify its alert.
+    pub fn key(&self) -> (Rule, About) {
+        (self.rule, self.about.clone())
+    }
 }
 
 /// A recommendation, and the command for it.

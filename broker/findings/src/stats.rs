@@ -10,6 +10,7 @@ use std::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 
 pub use self::diagnosis::{Diagnosis, FailingKey, GrowingBacklog, Stall, StallCause, Undecided};
+use crate::alerting::AlertingStats;
 use crate::audit::AuditStats;
 use crate::health::HealthProblem;
 use crate::limits::LimitStats;
@@ -73,6 +74,7 @@ pub struct NodeStats {
     pub workers: Vec<WorkerCalls>,
     pub schemas: SchemaStats,
     pub audit: AuditStats,
+    pub alerting: AlertingStats,
     pub provider_outage: Option<ProviderOutage>,
 }
 

@@ -1,152 +1,240 @@
 //! Checks the cluster periodically, and reports findings when they open and when they are resolved.
 //!
 //! ```text
-//! stats of all nodes ──> findings ──> opened, resolved ──> log · webhook · history · /metrics
-//! metadata, clients ───> changes ────────────────────────> history
-//! lags ────────────────> the greatest of each minute ────> history
+//! stats of all nodes ──> findings ──> ledger ──> log · history · /metrics
+//!                                       └──────> other nodes, then the webhook
+//! metadata, clients ───> changes ──────────────> history
+//! lags ────────────────> the greatest of each minute ──> history
 //! ```
 //!
-//! Only the leader of the metadata checks, so that each finding is reported once. The interval grows when a
-//! check is slow, up to a minute. The other nodes copy the leader's history, so that the next leader
-//! continues with the same open findings.
+//! [`vltava_findings::alerts`] makes the decisions. Only the leader of the metadata checks, so that each
+//! finding is reported once. While no leader can be elected, the lowest of the nodes that reach each other
+//! reports that. The other nodes copy the leader's history.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio::time::Instant;
-use vltava_findings::rules::{About, Commands, Level, findings};
+use vltava_findings::alerts::{Check, Outcome, Policy, Tracker, Transition};
+use vltava_findings::mutes::mute_of;
+use vltava_findings::rules::{About, Commands, Finding, Level, Rule, findings, unresponsive_node};
+use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_node::tasks::Tasks;
 use vltava_protocol::ids::NodeId;
 
 use self::changes::ChangeDetector;
+use self::delivery::Delivery;
 use self::late_groups::CurrentMinute;
-use self::open_findings::{FindingMetrics, OpenFindings};
-use self::webhook::Webhook;
-use crate::collect::history::{self, Event, EventKind, HISTORY_MS, HistoryPart};
+use self::metrics::{AlertMetrics, Exported};
+use crate::collect::history::{Event, EventKind, HistoryPart};
 use crate::collect::visible::hide_records;
 use crate::collect::{Collector, Responses, queries};
 
 mod changes;
+mod delivery;
 mod late_groups;
-mod open_findings;
+mod metrics;
 mod webhook;
 
-/// The shortest and the longest time between two checks.
-const INTERVAL_MIN: Duration = Duration::from_secs(5);
-const INTERVAL_MAX: Duration = Duration::from_mins(1);
-/// Within these limits, the interval is so many times as long as the last check took.
-const INTERVAL_FACTOR: u32 = 200;
 /// A node that was down copies the history of this time.
 const COPIED_MS: i64 = 86_400_000;
 /// Entries are written up to this long after their timestamp.
 const OVERLAP_MS: i64 = 120_000;
-/// Alertmanager resolves an alert that is not repeated for five minutes (`resolve_timeout`).
-const REPEAT_INTERVAL: Duration = Duration::from_mins(1);
+/// How long a node that is up may fail to respond, at least. It may be starting, or overloaded.
+const UNRESPONSIVE_MS_MIN: i32 = 60_000;
 
-/// The background task that checks the cluster. Dropping it stops the task.
+/// The background tasks that check the cluster and send alerts. Dropping it stops them.
 #[derive(Debug)]
 pub struct Alerts {
-    _task: Tasks,
+    collector: Collector,
+    _tasks: Tasks,
 }
 
 impl Alerts {
-    /// Starts the task on the current runtime. `collector` must have the rights of the node itself.
+    /// Starts the tasks on the current runtime. `collector` must have the rights of the node itself.
     pub fn start(collector: &Collector) -> Self {
-        let open = Arc::<OpenFindings>::default();
-        collector.access().metrics().gather(FindingMetrics::new(&open));
+        let exported = Arc::default();
+        collector.access().metrics().gather(AlertMetrics::new(&exported));
+        let (checked, checks) = watch::channel(Vec::new());
         let checker = Checker {
             collector: collector.clone(),
-            open,
-            changes: ChangeDetector::default(),
-            minute: CurrentMinute::default(),
-            is_leader: false,
+            term: Term::default(),
+            exported,
+            checked,
             copied_to_ms: 0,
-            webhook: Webhook::configured(collector.access().config()),
-            repeated_at: Instant::now(),
         };
-        let mut task = Tasks::default();
-        task.spawn_boxed(Box::pin(checker.run()));
-        Self { _task: task }
+        let mut tasks = Tasks::default();
+        tasks.spawn_boxed(Box::pin(checker.run()));
+        if let Some(path) = collector.access().config().findings_webhook_file.clone() {
+            tasks.spawn_boxed(Box::pin(Delivery::new(collector.clone(), path).run(checks)));
+        }
+        Self { collector: collector.clone(), _tasks: tasks }
+    }
+
+    /// Reports to the other nodes that this one stops in order, so that its absence is no alert for
+    /// `findings.restart.grace.ms`. Takes at most a second.
+    pub async fn announce_stop(&self) {
+        self.collector.announce(true).await;
     }
 }
 
 struct Checker {
     collector: Collector,
-    open: Arc<OpenFindings>,
+    term: Term,
+    exported: Arc<Mutex<Exported>>,
+    /// Starts a delivery, with the other nodes that have responded.
+    checked: watch::Sender<Vec<NodeId>>,
+    /// Up to when the history of the leader is copied.
+    copied_to_ms: i64,
+}
+
+/// What is valid only as long as this node makes all checks.
+#[derive(Default)]
+struct Term {
+    tracker: Tracker,
     changes: ChangeDetector,
     minute: CurrentMinute,
     /// Whether this node led the metadata at the last check.
     is_leader: bool,
-    /// Up to when the history of the leader is copied.
-    copied_to_ms: i64,
-    webhook: Option<Webhook>,
-    /// When the open findings were last repeated for Alertmanager.
-    repeated_at: Instant,
+    /// Since when nodes have been up without responding.
+    unresponsive: BTreeMap<i32, Instant>,
 }
 
 impl Checker {
     async fn run(mut self) {
-        let mut interval = INTERVAL_MIN;
+        self.collector.announce(false).await;
+        let mut started = Instant::now();
         loop {
-            tokio::time::sleep(interval).await;
-            let started = Instant::now();
-            let cluster = self.collector.access().cluster(Operation::Describe);
-            let leadership = cluster.expect("the node has all rights").group_zero().leadership();
-            if leadership.is_leader {
-                self.check().await;
-            } else {
-                self.open.clear();
-                self.changes = ChangeDetector::default();
-                self.is_leader = false;
-                if let Some(leader) = leadership.leader {
+            let interval_ms = self.collector.access().live_config().findings_check_interval_ms;
+            let interval = Duration::from_millis(interval_ms.unsigned_abs().into());
+            // A check that takes longer than the interval still leaves a pause.
+            tokio::time::sleep(interval.saturating_sub(started.elapsed()).max(interval / 2)).await;
+            started = Instant::now();
+            let access = self.collector.access();
+            let cluster = access.cluster(Operation::Describe).expect("the node has all rights");
+            let leadership = cluster.group_zero().leadership();
+            self.prune();
+            match leadership.leader.filter(|it| !leadership.is_leader && access.is_alive(*it)) {
+                Some(leader) => {
+                    self.stand_by();
                     self.copy_history(leader).await;
                 }
+                None => self.check(leadership.is_leader).await,
             }
-            interval = (started.elapsed() * INTERVAL_FACTOR).clamp(INTERVAL_MIN, INTERVAL_MAX);
         }
     }
 
-    async fn check(&mut self) {
-        let access = self.collector.access();
-        let Responses { parts: mut nodes, down, .. } =
-            self.collector.query_all(queries::Stats).await;
+    fn prune(&self) {
+        let now_ms = self.collector.access().clock().now().0;
+        let given_up = self.collector.alerting().ledger.lock().prune(now_ms);
+        for message in given_up {
+            let Finding { rule, title, .. } = message.finding;
+            tracing::error!(finding = ?rule, "cannot deliver an alert that ended a day ago: {title}");
+        }
+    }
+
+    /// Another node checks.
+    fn stand_by(&mut self) {
+        self.term = Term::default();
+        *self.exported.lock() = Exported::default();
+        self.collector.alerting().note_delivery(None);
+    }
+
+    async fn check(&mut self, is_leader: bool) {
+        let collector = self.collector.clone();
+        let (access, by) = (collector.access(), collector.access().node_id().0);
+        let Responses { parts: mut nodes, down, unresponsive } =
+            collector.query_all(queries::Stats).await;
+        if nodes.iter().all(|node| node.node != by) {
+            // The query has logged its failure.
+            return;
+        }
         // Parts of records must not reach webhooks or the history.
         for node in &mut nodes {
             hide_records(node, |_| false);
         }
-        let now_ms = access.clock().now().0;
-        let found = findings(&nodes, &down, &Commands::default());
+        let mut found = findings(&nodes, &down, &Commands::default());
+        let substitutes = nodes.iter().all(|node| by <= node.node)
+            && found.iter().any(|finding| finding.rule == Rule::NodesMissing);
+        if !is_leader && !substitutes {
+            return self.stand_by();
+        }
+        let others: Vec<_> =
+            nodes.iter().map(|it| NodeId(it.node)).filter(|it| it.0 != by).collect();
+        collector.exchange_alerts(&others).await;
+
+        let (config, now_ms) = (access.live_config(), access.clock().now().0);
+        found.extend(self.term.unresponsive(&unresponsive, &config));
+        let check = Check {
+            by,
+            now_ms,
+            interval_ms: config.findings_check_interval_ms.into(),
+            nodes: &nodes,
+            down: &down,
+            unresponsive: &unresponsive,
+            is_leader,
+        };
         let mut events = Vec::new();
-        if !std::mem::replace(&mut self.is_leader, true) {
-            self.take_over(now_ms).await;
-            let node = access.node_id();
-            let title = format!("Node {node} became the controller");
-            events.push(Event::of_change(About::Node(node.0), title, now_ms));
+        if !std::mem::replace(&mut self.term.is_leader, is_leader) && is_leader {
+            let title = format!("Node {by} became the controller");
+            events.push(Event::of_change(About::Node(by), title, now_ms));
         }
-        events.extend(self.open.update(found, now_ms));
+        let decided = self.decide(&check, found, &config);
+        let has_decided = !decided.is_empty();
+        events.extend(decided);
         if let Ok(image) = access.metadata().image(Operation::Describe, Resource::Cluster) {
-            events.extend(self.changes.detect(image, &nodes, now_ms));
+            events.extend(self.term.changes.detect(image, &nodes, now_ms));
         }
-        events.iter().for_each(log);
-        if let Some(webhook) = &self.webhook {
-            webhook
-                .send(events.iter().filter(|it| it.kind != EventKind::Changed).cloned().collect());
-            if webhook.is_alertmanager() && self.repeated_at.elapsed() >= REPEAT_INTERVAL {
-                self.repeated_at = Instant::now();
-                webhook.send(self.open.all(now_ms));
-            }
+        let late = Vec::from_iter(self.term.minute.record(&nodes, now_ms));
+        collector.append_history(HistoryPart { events, late }).await;
+        if has_decided {
+            collector.exchange_alerts(&others).await;
         }
-        let late = Vec::from_iter(self.minute.record(&nodes, now_ms));
-        self.collector.append_history(HistoryPart { events, late }).await;
+        self.checked.send_replace(others);
     }
 
-    /// Takes over the findings that the previous leader has reported, so that they are not reported again.
-    async fn take_over(&self, now_ms: i64) {
-        let query =
-            queries::History { events: now_ms - HISTORY_MS..=now_ms, late: now_ms..=now_ms };
-        let all = HistoryPart::merge(self.collector.query_all(query).await.parts);
-        self.open.restore(history::open_findings(&all.events));
+    /// Updates the alerts, logs their changes, and returns those.
+    fn decide(
+        &mut self,
+        check: &Check<'_>,
+        found: Vec<Finding>,
+        config: &BrokerConfig,
+    ) -> Vec<Event> {
+        let (mutes, now_ms) = (config.mutes(), check.now_ms);
+        let is_muted = |finding: &Finding| mute_of(&mutes, finding, now_ms).is_some();
+        let has_webhook = config.findings_webhook_file.is_some();
+        let policy = Policy { mutes: &mutes, level: webhook_level(config), has_webhook };
+        let is_webhook_failing = self.collector.alerting().webhook_failure().is_some();
+        let mut ledger = self.collector.alerting().ledger.lock();
+        let Outcome { transitions, untracked } =
+            self.term.tracker.update(&mut ledger, check, found, &policy);
+        let open = ledger.alerts().filter(|alert| alert.is_open()).map(|alert| &alert.finding);
+        let (muted, open): (Vec<_>, Vec<_>) = open.partition(|finding| is_muted(finding));
+        let exported = Exported {
+            open: open.iter().map(|finding| (finding.level, finding.key())).collect(),
+            muted: muted.len() as u64,
+            untracked: untracked as u64,
+            waiting: ledger.due().len() as u64,
+            is_webhook_failing,
+        };
+        drop(ledger);
+        let before = std::mem::replace(&mut *self.exported.lock(), exported);
+        if before.untracked == 0 && untracked > 0 {
+            tracing::error!(
+                untracked,
+                "cannot open more alerts; `vltava doctor` still shows all findings"
+            );
+        }
+        let event = |transition: &Transition| {
+            log(transition, is_muted(&transition.finding), now_ms);
+            let kind = if transition.has_ended { EventKind::Resolved } else { EventKind::Opened };
+            Event::of_finding(kind, &transition.finding, transition.since_ms, now_ms)
+        };
+        transitions.iter().map(event).collect()
     }
 
     /// Copies the history of the leader of the metadata, so that it is not lost with that node.
@@ -165,18 +253,37 @@ impl Checker {
     }
 }
 
-fn log(event: &Event) {
-    let Event { title, cause, rule, .. } = event;
-    match (event.kind, event.level) {
-        (EventKind::Opened, Level::Critical | Level::Warning) => {
-            let command = event.command.as_deref().unwrap_or_default();
-            tracing::warn!(finding = ?rule, %command, "{title}. {cause}");
-        }
-        (EventKind::Opened, Level::Info) => tracing::info!(finding = ?rule, "{title}. {cause}"),
-        (EventKind::Resolved, _) => {
-            let lasted_s = (event.at_ms - event.since_ms) / 1000;
-            tracing::info!(finding = ?rule, lasted_s, "resolved: {title}");
-        }
-        (EventKind::Changed, _) => {}
+impl Term {
+    /// The findings about nodes that have not responded for longer than a restart may take.
+    fn unresponsive(&mut self, nodes: &[i32], config: &BrokerConfig) -> Vec<Finding> {
+        self.unresponsive.retain(|node, _| nodes.contains(node));
+        let grace_ms = i64::from(config.findings_restart_grace_ms.max(UNRESPONSIVE_MS_MIN));
+        let finding = |node: &i32| {
+            let since = self.unresponsive.entry(*node).or_insert_with(Instant::now);
+            let for_ms = since.elapsed().as_millis() as i64;
+            (for_ms >= grace_ms).then(|| unresponsive_node(*node, for_ms))
+        };
+        nodes.iter().filter_map(finding).collect()
+    }
+}
+
+/// The value of `findings.webhook.level`.
+fn webhook_level(config: &BrokerConfig) -> Level {
+    let mut levels = [Level::Critical, Level::Warning, Level::Info].into_iter();
+    levels.find(|level| level.name() == config.findings_webhook_level).unwrap_or(Level::Warning)
+}
+
+fn log(transition: &Transition, is_muted: bool, now_ms: i64) {
+    let Finding { level, rule, title, cause, steps, .. } = &transition.finding;
+    if transition.has_ended {
+        let lasted_s = now_ms.saturating_sub(transition.since_ms) / 1000;
+        tracing::info!(finding = ?rule, lasted_s, "resolved: {title}");
+    } else if is_muted {
+        tracing::info!(finding = ?rule, "muted: {title}. {cause}");
+    } else if *level == Level::Info {
+        tracing::info!(finding = ?rule, "{title}. {cause}");
+    } else {
+        let command = steps.first().map_or("", |step| &step.command);
+        tracing::warn!(finding = ?rule, %command, "{title}. {cause}");
     }
 }

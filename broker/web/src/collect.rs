@@ -24,6 +24,8 @@ use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, TopicPartition};
 use vltava_streams::{InputRecord, Outcome};
 
+use self::alerting::Alerting;
+pub use self::alerting::{AnnounceStop, ExchangeAlerts};
 pub use self::health::health_problems;
 use self::history::{Event, HistoryPart, LateGroups};
 use self::journal::Journal;
@@ -32,6 +34,7 @@ use self::sampler::Sampler;
 use self::series::SeriesState;
 use self::topics::Reader;
 
+mod alerting;
 mod audit;
 mod certificates;
 pub(crate) mod cleanup;
@@ -120,6 +123,7 @@ struct Shared {
     node: Arc<Node>,
     sampler: Arc<Sampler>,
     searches: Arc<Semaphore>,
+    alerting: Alerting,
     events: Journal<Event>,
     late_groups: Journal<LateGroups>,
     series: SeriesState,
@@ -137,6 +141,7 @@ impl Collector {
             node: node.clone(),
             sampler,
             searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
+            alerting: Alerting::load(data_dir),
             events: Journal::new(data_dir),
             late_groups: Journal::new(data_dir),
             series: SeriesState::default(),
@@ -178,7 +183,7 @@ impl Collector {
 
     /// Runs a query on another node, through a third one if the link is down; `None` if there is no response
     /// in time.
-    pub(crate) async fn query_node<Q: ClusterQuery>(
+    pub(crate) async fn query_node<Q: PeerRequest>(
         &self,
         node: NodeId,
         query: &Q,

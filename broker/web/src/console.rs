@@ -28,6 +28,7 @@ use crate::http::login::HttpLogin;
 use crate::rest::{RecordWriter, SealedTopics};
 
 mod actions;
+mod alerts;
 mod api;
 mod assets;
 mod change;

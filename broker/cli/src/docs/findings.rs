@@ -15,8 +15,8 @@ fn page_is_up_to_date() {
         "# Findings
 
 A finding is a problem that the cluster has detected. It has the name of its rule in alerts, in the label
-`rule` of the metric `vltava_finding`, and in `vltava doctor --json`. [Monitor a
-cluster](../operate/monitoring.md#alerts) shows how to receive alerts.
+`rule` of the metric `vltava_finding`, and in `vltava doctor --json`. [Alerts](../operate/alerts.md)
+shows how to receive and mute them.
 
 | level | meaning |
 | --- | --- |

@@ -1,21 +1,65 @@
 //! Findings about nodes, the links between them, and leaders.
 //!
-//! One node cannot distinguish a failed node from a cut link, so these rules compare all reports.
+//! One node cannot distinguish a failed node from a cut link, so these rules compare all reports. An outage is
+//! one finding: that with the greatest effect, which names the nodes that are down.
 
 use std::collections::BTreeSet;
 
 use super::{About, Commands, Finding, Level, Rule, sentence, step};
 use crate::health::ProblemKind;
 use crate::stats::NodeStats;
-use crate::text::{count, plain_list};
+use crate::text::{count, duration, plain_list, plural};
 
 pub(super) fn cluster(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<Finding> {
     let cut = cut_links(nodes);
+    let outage = no_election(nodes, down, commands).or_else(|| leaderless(nodes, down, commands));
     let mut found = replication(nodes, down, &cut, commands);
+    found.retain(|finding| outage.is_none() || finding.rule != Rule::NodeDown);
+    found.extend(outage);
     found.extend(links(&cut, commands));
-    found.extend(no_election(nodes, commands));
-    found.extend(leaderless(nodes, commands));
+    found.extend(nodes.iter().filter_map(webhook));
     found
+}
+
+/// A node that others reach, but that sends no statistics. Only the node that checks knows for how long.
+pub fn unresponsive_node(node: i32, for_ms: i64) -> Finding {
+    Finding {
+        level: Level::Warning,
+        rule: Rule::NodeDown,
+        title: format!("Node {node} has not responded to checks for {}", duration(for_ms)),
+        cause: "Other nodes reach it. Its problems, and those of its groups, are unknown."
+            .to_owned(),
+        steps: vec![step("For details, see its log:", "journalctl -u vltava -n 100".to_owned())],
+        about: About::Node(node),
+    }
+}
+
+/// `Node 3 is`, `Nodes 2 and 3 are`.
+fn nodes_are(nodes: &[i32]) -> String {
+    let ids: Vec<_> = nodes.iter().map(i32::to_string).collect();
+    let (noun, verb) = if ids.len() == 1 { ("Node", "is") } else { ("Nodes", "are") };
+    format!("{noun} {} {verb}", plain_list(&ids))
+}
+
+fn webhook(node: &NodeStats) -> Option<Finding> {
+    let failure = node.alerting.webhook_failure.as_ref()?;
+    Some(Finding {
+        level: Level::Warning,
+        rule: Rule::WebhookFailing,
+        title: format!("Node {} cannot send alerts to the webhook", node.node),
+        cause: format!(
+            "{} It has failed for {}, with {} waiting.",
+            sentence(&failure.reason),
+            duration(failure.for_ms),
+            plural(failure.waiting, "message")
+        ),
+        steps: vec![step(
+            "Check the receiver, and the file in findings.webhook.file. A change of it needs no restart. To \
+             see the log of that node:",
+            "journalctl -u vltava -n 100".to_owned(),
+        )],
+        about: About::Cluster,
+    })
 }
 
 /// The pairs of nodes that both respond, but do not reach each other. The lower id comes first.
@@ -52,36 +96,47 @@ fn links(cut: &BTreeSet<(i32, i32)>, commands: &Commands) -> Option<Finding> {
 }
 
 /// Elections that fail according to every node. If only some say so, they do not reach the leader.
-fn no_election(nodes: &[NodeStats], commands: &Commands) -> Option<Finding> {
+fn no_election(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Option<Finding> {
     let problems = nodes.iter().map(|node| {
         let problem = node.problems.iter().find(|it| it.kind == ProblemKind::NodesMissing)?;
         Some((node.node, &problem.line))
     });
     let (_, line) = problems.collect::<Option<Vec<_>>>()?.into_iter().min()?;
+    let (mut title, mut cause) = ("No leader can be elected".to_owned(), sentence(line));
+    if !down.is_empty() {
+        title = format!("{} unreachable, and no leader can be elected", nodes_are(down));
+    }
+    if nodes.len() <= down.len() {
+        cause.push_str(
+            " If only the network has failed, the other side may still be serving clients.",
+        );
+    }
     Some(Finding {
         level: Level::Critical,
         rule: Rule::NodesMissing,
-        // Only the cause says which nodes are up: it is from an earlier moment than the list of those down.
-        title: "No leader can be elected".to_owned(),
-        cause: sentence(line),
+        title,
+        cause,
         steps: vec![step("To see what is affected:", commands.plain("cluster explain"))],
         about: About::Cluster,
     })
 }
 
 /// Partitions without a leader, as reported by the node that knows the most leaders.
-fn leaderless(nodes: &[NodeStats], commands: &Commands) -> Option<Finding> {
-    let partitions = nodes.iter().map(|node| node.leaderless).min().filter(|it| *it > 0)?;
-    let (title, them, their) = match partitions {
+fn leaderless(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Option<Finding> {
+    let partitions = nodes.iter().map(|node| node.alerting.lasting_leaderless).min();
+    let (mut title, them, their) = match partitions.filter(|it| *it > 0)? {
         1 => ("1 partition has no leader".to_owned(), "it", "its"),
         more => (format!("{} partitions have no leader", count(more as i64)), "them", "their"),
     };
+    if !down.is_empty() {
+        title = format!("{} down, and {title}", nodes_are(down));
+    }
     Some(Finding {
         level: Level::Critical,
         rule: Rule::PartitionsLeaderless,
         title,
         cause: format!("Clients cannot use {them} until a majority of {their} replicas is up."),
-        steps: vec![step("To see which nodes are down:", commands.plain("cluster explain"))],
+        steps: vec![step("To see their replicas:", commands.plain("cluster explain"))],
         about: About::Cluster,
     })
 }
@@ -108,7 +163,16 @@ fn replication(
             more => format!("{} partitions are under-replicated", count(more)),
         };
         let is_down = down.contains(&node);
-        let (title, cause, advice) = if !is_down {
+        let stops = nodes.iter().flat_map(|it| &it.alerting.stopped).filter(|it| it.node == node);
+        let stop = stops.min_by_key(|stop| stop.ago_ms).filter(|_| is_down);
+        let (title, cause, advice) = if let Some(stop) = stop {
+            let cause = format!(
+                "It was stopped in order, and may take {} to restart. {partitions}.",
+                duration(stop.grace_ms)
+            );
+            let title = format!("Node {node} was stopped {} ago", duration(stop.ago_ms));
+            (title, cause, "Start it again. To see what is affected:")
+        } else if !is_down {
             let cause = format!("{partitions}. The other nodes are sending the missing records.");
             (format!("Node {node} is catching up"), cause, "To see how long it takes:")
         } else if nodes.len() > down.len() {
@@ -121,11 +185,9 @@ fn replication(
             (format!("Node {node} is unreachable"), cause.to_owned(), "To ask all nodes:")
         };
         let steps = vec![step(advice, commands.plain("cluster explain"))];
-        let (level, rule) = if is_down {
-            (Level::Warning, Rule::NodeDown)
-        } else {
-            (Level::Info, Rule::NodeCatchingUp)
-        };
+        let is_expected = !is_down || stop.is_some_and(|stop| stop.ago_ms < stop.grace_ms);
+        let level = if is_expected { Level::Info } else { Level::Warning };
+        let rule = if is_down { Rule::NodeDown } else { Rule::NodeCatchingUp };
         Finding { level, rule, title, cause, steps, about: About::Node(node) }
     };
     affected.into_iter().map(finding).collect()
@@ -135,6 +197,7 @@ fn replication(
 mod tests {
     use super::super::findings;
     use super::*;
+    use crate::alerting::StoppedNode;
     use crate::health::HealthProblem;
 
     /// A node that does not reach these others, and so misses leaders.
@@ -170,13 +233,24 @@ mod tests {
     fn isolated_node_does_not_claim_that_the_others_are_down() {
         assert_eq!(
             titles(&[node(2, &[1, 3])], &[1, 3]),
-            [
-                "No leader can be elected",
-                "38 partitions have no leader",
-                "Node 1 is unreachable",
-                "Node 3 is unreachable"
-            ]
+            ["Nodes 1 and 3 are unreachable, and no leader can be elected"]
         );
+    }
+
+    #[test]
+    fn stopped_node_is_a_remark_until_its_grace_ends_or_partitions_have_no_leader() {
+        for (ago_ms, lasting_leaderless, level, title) in [
+            (20_000, 0, Level::Info, "Node 3 was stopped 20 s ago"),
+            (300_000, 0, Level::Warning, "Node 3 was stopped 5 min ago"),
+            (20_000, 2, Level::Critical, "Node 3 is down, and 2 partitions have no leader"),
+        ] {
+            let mut nodes = [node(1, &[]), node(2, &[])];
+            nodes[0].alerting.stopped.push(StoppedNode { node: 3, ago_ms, grace_ms: 300_000 });
+            nodes.iter_mut().for_each(|it| it.alerting.lasting_leaderless = lasting_leaderless);
+            let found = findings(&nodes, &[3], &Commands::default());
+            let found: Vec<_> = found.iter().map(|it| (it.level, it.title.as_str())).collect();
+            assert_eq!(found, [(level, title)]);
+        }
     }
 
     #[test]

@@ -81,13 +81,15 @@ rules! {
         "A node has too little disk space to copy a partition, so its replica stays out of sync.",
     NodesMissing [Critical]:
         "The metadata or some partitions cannot elect a leader, usually because too many nodes \
-         are down.",
-    NodeDown [Warning]:
-        "No other node reaches a node.",
+         are down. It replaces `NodeDown` and `PartitionsLeaderless`.",
+    NodeDown [Warning, Info]:
+        "No other node reaches a node, or it does not respond to checks. For `findings.restart.grace.ms` \
+         after it was stopped in order, this is only a remark.",
     LinkDown [Warning]:
         "Two nodes are running, but cannot reach each other.",
     PartitionsLeaderless [Critical]:
-        "Partitions have no leader, so clients cannot use them.",
+        "Partitions have had no leader for longer than an election takes, so clients cannot use them. It \
+         replaces `NodeDown`.",
     CertificateInvalid [Critical]:
         "The certificate of a node, or that of its issuer, is expired or not yet valid, so clients cannot \
          connect with TLS.",
@@ -106,6 +108,8 @@ rules! {
          a day, or until that node restarts.",
     AuditLogStalled [Warning]:
         "A node has been unable to write to the audit log for a minute.",
+    WebhookFailing [Warning]:
+        "The webhook does not accept alerts, or its file cannot be read. They are sent again until it does.",
     NodeCatchingUp [Info]:
         "A node is up, but some of its replicas are not in sync.",
     RegistryNotLoaded [Critical]:

@@ -213,7 +213,10 @@ fn node_that_is_down_is_reported_once() {
     assert_eq!(titles(&found), ["W Node 3 is down", "I Node 2 is catching up"]);
     assert_eq!(found[0].cause, "12 partitions are under-replicated.");
 
-    let leaderless = |leaderless| NodeStats { leaderless, ..NodeStats::default() };
+    let leaderless = |lasting_leaderless| NodeStats {
+        alerting: crate::alerting::AlertingStats { lasting_leaderless, ..Default::default() },
+        ..NodeStats::default()
+    };
     // A node that has just started does not know all leaders yet.
     let found = findings(&[leaderless(4), leaderless(9)], &[], &Commands::default());
     assert_eq!(titles(&found), ["C 4 partitions have no leader"]);

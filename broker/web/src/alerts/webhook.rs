@@ -1,118 +1,134 @@
-//! Sends findings to a webhook: Slack, PagerDuty or Alertmanager.
+//! Sends alerts to a webhook: Slack, PagerDuty or Alertmanager.
 //!
-//! The URL is a secret, so it is in a file, `findings.webhook.file`. A second line has the routing key of
-//! PagerDuty. Slack and PagerDuty ignore each other's fields, so both take the same body. The API of
-//! Alertmanager, whose path ends with `/alerts`, gets its own list.
+//! The URL is a secret, so it is in a file, `findings.webhook.file`, and in no error. A second line has the
+//! routing key of PagerDuty. Slack and PagerDuty ignore each other's fields, so both take the same body. The
+//! API of Alertmanager, whose path ends with `/alerts`, gets its own list.
 
+use std::io;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use ureq::Agent;
+use tokio::task::JoinError;
+use vltava_findings::alerts::{Message, MessageKind};
+use vltava_findings::rules::Finding;
 use vltava_findings::text::printable;
-use vltava_metadata::config::broker::BrokerConfig;
+use vltava_metadata::time;
 use vltava_node::security::tls::http_client;
-use vltava_node::tasks::spawn_blocking;
-
-use crate::collect::history::{Event, EventKind};
+use vltava_protocol::ids::Timestamp;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The most attempts to deliver one request.
-const ATTEMPTS: u32 = 3;
 /// The most bytes of a name in a label. PagerDuty refuses a `dedup_key` of more than 255.
 const LABEL_BYTES_MAX: usize = 200;
 
-/// The configured endpoint, and the client that posts to it.
+/// The configured endpoint.
 #[derive(Clone)]
 pub(super) struct Webhook {
-    agent: Agent,
     url: String,
     routing_key: Option<String>,
 }
 
+/// Why a message was not delivered.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum WebhookError {
+    #[error("cannot read findings.webhook.file: {0}")]
+    File(io::Error),
+    #[error("the first line of findings.webhook.file is no HTTP or HTTPS URL")]
+    Url,
+    #[error("the webhook responds with status {0}")]
+    Status(u16),
+    #[error("cannot reach the webhook: {0}")]
+    Unreachable(String),
+    #[error("cannot run the delivery: {0}")]
+    Task(#[from] JoinError),
+}
+
+impl WebhookError {
+    /// Whether the webhook may accept other messages.
+    pub(super) fn may_concern_only_the_message(&self) -> bool {
+        matches!(self, Self::Status(400 | 413 | 422))
+    }
+}
+
+impl From<ureq::Error> for WebhookError {
+    fn from(error: ureq::Error) -> Self {
+        match error {
+            ureq::Error::StatusCode(status) => Self::Status(status),
+            ureq::Error::Http(_) | ureq::Error::BadUri(_) => Self::Url,
+            ureq::Error::Io(error) => Self::Unreachable(error.to_string()),
+            // Its text has the URL.
+            ureq::Error::RequireHttpsOnly(_) => Self::Url,
+            other => Self::Unreachable(other.to_string()),
+        }
+    }
+}
+
 impl Webhook {
-    /// The webhook that is configured. A file that cannot be read is logged, because findings are also in
-    /// the log.
-    pub(super) fn configured(config: &BrokerConfig) -> Option<Self> {
-        let path = config.findings_webhook_file.as_ref()?;
-        let text = match std::fs::read_to_string(path) {
-            Ok(text) => text,
-            Err(error) => {
-                tracing::error!(%path, %error, "cannot read findings.webhook.file; findings are only logged");
-                return None;
-            }
-        };
-        Some(Self::new(&text))
+    /// Reads the file. Blocks.
+    pub(super) fn read(path: &str) -> Result<Self, WebhookError> {
+        Self::parse(&std::fs::read_to_string(path).map_err(WebhookError::File)?)
     }
 
-    fn new(text: &str) -> Self {
+    fn parse(text: &str) -> Result<Self, WebhookError> {
         let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
-        let url = lines.next().unwrap_or_default().to_owned();
-        Self { agent: http_client(TIMEOUT), url, routing_key: lines.next().map(str::to_owned) }
+        let url =
+            lines.next().filter(|url| url.starts_with("http://") || url.starts_with("https://"));
+        let url = url.ok_or(WebhookError::Url)?.to_owned();
+        Ok(Self { url, routing_key: lines.next().map(str::to_owned) })
     }
 
-    /// Whether it is Alertmanager, which needs the open findings repeated.
+    /// Whether it is Alertmanager, which needs the open alerts repeated.
     pub(super) fn is_alertmanager(&self) -> bool {
         self.url.split('?').next().is_some_and(|url| url.ends_with("/alerts"))
     }
 
-    /// Sends events in the background.
-    pub(super) fn send(&self, events: Vec<Event>) {
-        if events.is_empty() {
-            return;
-        }
-        let webhook = self.clone();
-        drop(spawn_blocking(move || {
-            for body in webhook.bodies(&events) {
-                if let Err(error) = webhook.post(&body) {
-                    // The URL is a secret.
-                    tracing::warn!(%error, "cannot send a finding to the webhook");
-                }
-            }
-        }));
-    }
-
-    fn post(&self, body: &Value) -> Result<(), ureq::Error> {
-        let mut attempt = 1;
-        loop {
-            match self.agent.post(&self.url).send_json(body) {
-                Err(_) if attempt < ATTEMPTS => {
-                    std::thread::sleep(Duration::from_secs(1 << attempt));
-                    attempt += 1;
-                }
-                result => return result.map(drop),
+    /// Posts messages, and returns once the webhook has accepted all. Blocks.
+    pub(super) fn send(&self, messages: &[Message], now_ms: i64) -> Result<(), WebhookError> {
+        for body in self.bodies(messages, now_ms) {
+            // A redirect would turn the request into a GET, whose success means nothing.
+            let request = http_client(TIMEOUT).post(&self.url).config().max_redirects(0).build();
+            let status = request.send_json(body)?.status();
+            if !status.is_success() {
+                return Err(WebhookError::Status(status.as_u16()));
             }
         }
+        Ok(())
     }
 
-    fn bodies(&self, events: &[Event]) -> Vec<Value> {
-        if self.is_alertmanager() {
-            // Alertmanager resolves an alert that is not repeated.
-            let opened = events.iter().filter(|event| event.kind == EventKind::Opened);
-            let alerts: Vec<Value> = opened.map(alert).collect();
-            return if alerts.is_empty() { Vec::new() } else { vec![Value::Array(alerts)] };
+    fn bodies(&self, messages: &[Message], now_ms: i64) -> Vec<Value> {
+        if self.is_alertmanager() && !messages.is_empty() {
+            return vec![
+                messages
+                    .iter()
+                    .map(|it| alert(it.kind, &it.finding, it.since_ms, now_ms))
+                    .collect(),
+            ];
         }
-        events.iter().map(|event| self.message(event)).collect()
+        messages.iter().map(|it| self.event(it.kind, &it.finding, it.since_ms)).collect()
     }
 
-    fn message(&self, event: &Event) -> Value {
-        let (kind, name) = labels(event);
-        let is_resolved = event.kind == EventKind::Resolved;
-        let command = event.command.as_ref().map_or_else(String::new, |it| format!("\n`{it}`"));
-        let text = if is_resolved {
-            format!("Resolved: {}", event.title)
-        } else {
-            format!("*{}*\n{}{command}", event.title, event.cause)
+    fn event(&self, kind: MessageKind, finding: &Finding, since_ms: i64) -> Value {
+        let Finding { title, cause, .. } = finding;
+        let (subject, name) = labels(finding);
+        let command = finding.steps.first().map(|step| &step.command);
+        let text = match kind {
+            MessageKind::Trigger => {
+                let command = command.map_or_else(String::new, |it| format!("\n`{it}`"));
+                format!("*{title}*\n{cause}{command}")
+            }
+            MessageKind::Resolve => format!("Resolved: {title}"),
+            MessageKind::Withdraw => format!("Muted, or no longer urgent: {title}"),
         };
         json!({
             "text": escape_for_slack(&text),
             "routing_key": self.routing_key,
-            "event_action": if is_resolved { "resolve" } else { "trigger" },
-            "dedup_key": format!("{} {kind} {name}", event.rule.name()),
+            "event_action": if kind == MessageKind::Trigger { "trigger" } else { "resolve" },
+            "dedup_key": format!("{} {subject} {name}", finding.rule.name()),
             "payload": {
-                "summary": event.title,
+                "summary": title,
                 "source": "vltava",
-                "severity": event.level.name(),
-                "custom_details": { "cause": event.cause, "command": event.command },
+                "severity": finding.level.name(),
+                "timestamp": time::show(Timestamp(since_ms)),
+                "custom_details": { "cause": cause, "command": command },
             },
         })
     }
@@ -124,76 +140,90 @@ fn escape_for_slack(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
-/// The kind and the name of an event's subject.
-fn labels(event: &Event) -> (&'static str, String) {
-    let (kind, name) = event.about.labels();
-    (kind, printable(&name[..name.floor_char_boundary(LABEL_BYTES_MAX)]))
+/// The kind and the name of a finding's subject. A name that is changed ends with its checksum, so that the
+/// resolution of one alert does not close another.
+fn labels(finding: &Finding) -> (&'static str, String) {
+    let (kind, name) = finding.about.labels();
+    let shown = printable(&name);
+    if shown == name && name.len() <= LABEL_BYTES_MAX {
+        return (kind, name);
+    }
+    let start = &shown[..shown.floor_char_boundary(LABEL_BYTES_MAX)];
+    (kind, format!("{start} {:08x}", crc32fast::hash(name.as_bytes())))
 }
 
-fn alert(event: &Event) -> Value {
-    let (kind, name) = labels(event);
-    json!({
+fn alert(kind: MessageKind, finding: &Finding, since_ms: i64, now_ms: i64) -> Value {
+    let (subject, name) = labels(finding);
+    let mut alert = json!({
         "labels": {
-            "alertname": event.rule.name(),
-            "severity": event.level.name(),
-            "kind": kind,
+            "alertname": finding.rule.name(),
+            "severity": finding.level.name(),
+            "kind": subject,
             "name": name,
         },
         "annotations": {
-            "summary": event.title,
-            "description": event.cause,
-            "command": event.command.clone().unwrap_or_default(),
+            "summary": finding.title,
+            "description": finding.cause,
+            "command": finding.steps.first().map_or("", |step| &step.command),
         },
-    })
+        // It must not be after the end, and comes from the clock of another node.
+        "startsAt": time::show(Timestamp(since_ms.min(now_ms))),
+    });
+    if kind != MessageKind::Trigger {
+        alert["endsAt"] = time::show(Timestamp(now_ms)).into();
+    }
+    alert
 }
 
 #[cfg(test)]
 mod tests {
-    use vltava_findings::rules::{About, Level, Rule};
+    use vltava_findings::rules::{About, Level, Rule, Step};
 
     use super::*;
 
+    fn finding(group: &str, text: &str) -> Finding {
+        Finding {
+            level: Level::Critical,
+            rule: Rule::GroupStuck,
+            title: text.to_owned(),
+            cause: text.to_owned(),
+            steps: vec![Step::new("", text.to_owned())],
+            about: About::Group(group.to_owned()),
+        }
+    }
+
     #[test]
-    fn names_of_clients_are_not_markup() {
+    fn names_of_clients_are_not_markup_and_keep_their_own_keys() {
         let hostile = "<!channel> <https://evil.example|log in> &lt;";
-        let about = About::Group(format!("\u{1b}[2J{}", "ř".repeat(30_000)));
-        let event = Event {
-            kind: EventKind::Opened,
-            cause: hostile.to_owned(),
-            command: Some(hostile.to_owned()),
-            ..Event::of_change(about, hostile.to_owned(), 0)
-        };
-        let body = Webhook::new("https://hooks.example/T1").message(&event);
+        let webhook = Webhook::parse("https://hooks.example/T1").unwrap();
+        let [body, other] = ["a", "b"].map(|end| {
+            let group = format!("{}{}{end}", "\u{1b}".repeat(99), "ř".repeat(30_000));
+            webhook.event(MessageKind::Trigger, &finding(&group, hostile), 0)
+        });
         let escaped = "&lt;!channel&gt; &lt;https://evil.example|log in&gt; &amp;lt;";
         assert_eq!(body["text"], format!("*{escaped}*\n{escaped}\n`{escaped}`"));
         let key = body["dedup_key"].as_str().unwrap();
         assert!(key.len() <= 255 && !key.contains(char::is_control), "{key:?}");
+        assert_ne!(key, other["dedup_key"]);
     }
 
     #[test]
     fn bodies_have_the_format_of_each_service() {
-        let opened = Event {
-            at_ms: 5,
-            kind: EventKind::Opened,
-            since_ms: 1,
-            level: Level::Critical,
-            rule: Rule::GroupStuck,
-            title: "mailer is stuck".to_owned(),
-            cause: "It makes no progress.".to_owned(),
-            command: Some("vltava group explain mailer".to_owned()),
-            about: About::Group("mailer".to_owned()),
-        };
-        let resolved = Event { kind: EventKind::Resolved, ..opened.clone() };
-        let events = [opened, resolved];
-        let bodies = Webhook::new("https://hooks.example/T1\nR0UT\n").bodies(&events);
-        let text = "*mailer is stuck*\nIt makes no progress.\n`vltava group explain mailer`";
-        assert_eq!(bodies[0]["text"], text);
-        assert_eq!(bodies[0]["routing_key"], "R0UT");
-        assert_eq!(bodies[0]["payload"]["severity"], "critical");
-        assert_eq!(bodies[0]["dedup_key"], bodies[1]["dedup_key"]);
-        assert_eq!(bodies[1]["event_action"], "resolve");
-        let bodies = Webhook::new("http://127.0.0.1:9093/api/v2/alerts").bodies(&events);
-        assert_eq!(bodies.len(), 1);
-        assert_eq!(bodies[0][0]["labels"]["alertname"], "GroupStuck");
+        let stuck = finding("mailer", "x");
+        let webhook = Webhook::parse("https://hooks.example/T1\nR0UT\n").unwrap();
+        let [trigger, resolve] =
+            [MessageKind::Trigger, MessageKind::Resolve].map(|kind| webhook.event(kind, &stuck, 1));
+        assert_eq!(trigger["routing_key"], "R0UT");
+        assert_eq!(trigger["payload"]["severity"], "critical");
+        assert_eq!(trigger["dedup_key"], resolve["dedup_key"]);
+        assert_eq!(resolve["event_action"], "resolve");
+        let [trigger, resolve] =
+            [MessageKind::Trigger, MessageKind::Resolve].map(|kind| alert(kind, &stuck, 1, 2));
+        assert_eq!(trigger["labels"]["alertname"], "GroupStuck");
+        assert_eq!(trigger["labels"], resolve["labels"]);
+        assert_eq!(
+            (trigger.get("endsAt"), &resolve["endsAt"]),
+            (None, &"1970-01-01T00:00:00.002Z".into())
+        );
     }
 }

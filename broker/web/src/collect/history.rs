@@ -41,7 +41,7 @@ pub(crate) struct Event {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum EventKind {
-    /// A finding opened, or became more urgent.
+    /// A finding opened, or its level changed.
     Opened,
     /// A finding no longer applies.
     Resolved,

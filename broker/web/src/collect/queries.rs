@@ -70,7 +70,8 @@ peer_request!(History -> HistoryPart, QUERY_TIMEOUT, ConsoleHistory);
 impl ClusterQuery for Stats {
     fn run(&self, collector: &Collector, _: &Cancellation) -> NodeStats {
         let stats = NodeStats::clone(&collector.shared.sampler.stats());
-        NodeStats { unreachable: collector.unreachable_nodes(), ..stats }
+        let alerting = collector.alerting_stats(&stats.alerting);
+        NodeStats { unreachable: collector.unreachable_nodes(), alerting, ..stats }
     }
 }
 

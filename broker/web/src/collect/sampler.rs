@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use vltava_findings::alerting::AlertingStats;
 use vltava_findings::stats::ProviderOutage;
 use vltava_findings::stats::{GroupKind, GroupStats, NodeStats, UnevenTopic, rounded};
 use vltava_metadata::image::{OFFSETS_TOPIC, PartitionImage, TopicImage, TopicKind};
@@ -28,6 +29,8 @@ use super::{clients, groups, pipelines, transactions};
 
 /// Requests within this time get the same statistics.
 const SAMPLE_INTERVAL_MS: i64 = 1_000;
+/// An election, or the first one of a new topic, takes less time than this.
+const LEADERLESS_MS_MIN: i64 = 8_000;
 /// With fewer records, partitions may be uneven by chance: producers fill one after the other.
 const UNEVEN_RECORDS_MIN: i64 = 100_000;
 /// A topic is uneven if a partition has this many times its share.
@@ -48,6 +51,8 @@ struct State {
     trackers: Trackers,
     formats: Formats,
     schemas: SchemaAudit,
+    /// Since when each topic has had partitions without a leader, in steady time.
+    leaderless_since: HashMap<TopicId, i64>,
     stats: Arc<NodeStats>,
 }
 
@@ -123,6 +128,7 @@ impl Sampler {
         let (total, total_before) = (window.now.total, window.before.total);
         let per_s =
             |of: fn(TrafficCounts) -> u64| window.per_s(of(total).saturating_sub(of(total_before)));
+        let (leaderless, lasting_leaderless) = survey.leaderless(&mut state.leaderless_since, now);
         state.stats = Arc::new(NodeStats {
             node: node.node_id.0,
             now_ms: node.clock.now().0,
@@ -136,7 +142,8 @@ impl Sampler {
             disk: disk::stats(node, &window, &survey.growth, &survey.sizes),
             blocked_compactions: super::space::blocked_compactions(&partitions),
             blocked_replicas: super::space::blocked_replicas(&partitions),
-            leaderless: survey.leaderless(),
+            leaderless,
+            alerting: AlertingStats { lasting_leaderless, ..AlertingStats::default() },
             // Links change faster than samples are taken, so each query adds them.
             unreachable: Vec::new(),
             leads: survey.leads,
@@ -244,15 +251,20 @@ impl<'a> Survey<'a> {
         self.moving += u64::from(wanted.is_some_and(PartitionImage::is_moving));
     }
 
-    fn leaderless(&self) -> u64 {
-        if !self.has_others {
-            return 0;
+    /// The partitions without a leader: all, and those of topics that have had some for a while.
+    fn leaderless(&self, since: &mut HashMap<TopicId, i64>, now: i64) -> (u64, u64) {
+        let (image, before) = (self.node.follower.image(), std::mem::take(since));
+        let (mut all, mut lasting) = (0, 0);
+        for topic in image.topics().filter(|_| self.has_others) {
+            let count = leaderless(self.node, topic, |it| self.node.peers.is_running(it));
+            if count > 0 {
+                let first = before.get(&topic.id).copied().unwrap_or(now);
+                since.insert(topic.id, first);
+                all += count;
+                lasting += if now - first >= LEADERLESS_MS_MIN { count } else { 0 };
+            }
         }
-        let image = self.node.follower.image();
-        image
-            .topics()
-            .map(|topic| leaderless(self.node, topic, |it| self.node.peers.is_running(it)))
-            .sum()
+        (all, lasting)
     }
 
     /// Topics in use in which one partition has far more than its share.

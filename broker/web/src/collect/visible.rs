@@ -115,6 +115,7 @@ pub(crate) fn hide_names(stats: &mut NodeStats, metadata: &Metadata<'_>) {
     stats.schemas = SchemaStats::default();
     stats.problems.clear();
     stats.provider_outage = None;
+    stats.alerting.webhook_failure = None;
     stats.audit = AuditStats::default();
     stats.disk = DiskStats::default();
 }
@@ -238,7 +239,7 @@ pub(super) fn hide_topics(report: &mut GroupReport, metadata: &Metadata<'_>) {
 
 /// An event of the history, as far as the caller may see it. Its sentences were written for the operator,
 /// and cannot be filtered name by name: without the right to describe the cluster, only a title is left.
-pub(super) fn event(event: Event, metadata: &Metadata<'_>) -> Option<Event> {
+pub(crate) fn event(event: Event, metadata: &Metadata<'_>) -> Option<Event> {
     let subject = match &event.about {
         About::Topic(name) => Resource::Topic(name.as_str().into()),
         About::Group(name) | About::Pipeline(name) => Resource::Group(name),

@@ -14,6 +14,7 @@ pub(super) fn routes(state: ConsoleState) -> Router {
     let api = Router::new()
         .route("/login", post(log_in))
         .merge(super::actions::routes())
+        .merge(super::alerts::routes())
         .merge(super::charts::routes())
         .merge(super::clients::routes())
         .merge(super::find::routes())

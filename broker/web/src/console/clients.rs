@@ -6,7 +6,8 @@ use axum::extract::Query;
 use axum::routing::get;
 use axum::{Json, Router};
 use serde::Serialize;
-use vltava_findings::rules::{About, Finding};
+use vltava_findings::overview::ShownFinding;
+use vltava_findings::rules::About;
 use vltava_findings::stats::{ClientStats, NodeStats};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_protocol::error_code::ErrorCode;
@@ -24,7 +25,7 @@ struct Clients {
     /// The most clients that a node reports, if one has reached that.
     limit: Option<usize>,
     /// About clients and users.
-    findings: Vec<Finding>,
+    findings: Vec<ShownFinding>,
 }
 
 #[derive(Debug, Serialize)]

@@ -9,6 +9,7 @@ use axum::http::{Extensions, header};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use vltava_findings::action::Action;
+use vltava_findings::mutes::mute_of;
 use vltava_findings::overview::Cluster;
 use vltava_findings::rules::{Commands, Step};
 use vltava_metadata::security::{Operation, Principal, Resource, TopicKey};
@@ -146,8 +147,18 @@ impl RequestContext {
     pub(super) async fn cluster(&self) -> (Cluster, Vec<i32>) {
         let Responses { parts, unresponsive, down } = self.collector.visible_stats().await;
         let mut cluster = Cluster::new(parts, down, &self.commands());
-        for finding in &mut cluster.findings {
-            self.remove_forbidden_actions(&mut finding.steps);
+        if cluster.findings.is_empty() {
+            return (cluster, unresponsive);
+        }
+        let (mutes, now_ms) = (self.access().live_config().mutes(), self.access().clock().now().0);
+        let may_mute = self.may_change(Operation::AlterConfigs, Resource::Cluster);
+        let ledger = self.collector.alerting().ledger.lock();
+        for shown in &mut cluster.findings {
+            self.remove_forbidden_actions(&mut shown.finding.steps);
+            let mute = mute_of(&mutes, &shown.finding, now_ms);
+            shown.since_ms = ledger.open(&shown.key()).map(|alert| alert.since_ms);
+            (shown.is_muted, shown.may_mute) = (mute.is_some(), may_mute);
+            shown.muted_until_ms = mute.and_then(|mute| mute.until_ms);
         }
         (cluster, unresponsive)
     }

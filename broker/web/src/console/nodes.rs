@@ -4,8 +4,8 @@ use axum::routing::get;
 use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 use vltava_findings::action::Action;
-use vltava_findings::overview::Cluster;
-use vltava_findings::rules::{About, Finding};
+use vltava_findings::overview::{Cluster, ShownFinding};
+use vltava_findings::rules::About;
 use vltava_findings::stats::NodeStats;
 use vltava_metadata::security::Operation;
 use vltava_node::peer_request;
@@ -44,7 +44,7 @@ struct ClusterPage {
     /// Partitions that are moving between nodes.
     moving: Option<u64>,
     /// About the cluster and its nodes.
-    findings: Vec<Finding>,
+    findings: Vec<ShownFinding>,
     command: String,
     unanswered: Vec<i32>,
 }
@@ -138,7 +138,7 @@ async fn nodes(cx: RequestContext) -> Json<ClusterPage> {
     })
 }
 
-fn findings(cluster: &Cluster) -> Vec<Finding> {
+fn findings(cluster: &Cluster) -> Vec<ShownFinding> {
     let all = cluster.findings.iter();
     all.filter(|it| matches!(it.about, About::Cluster | About::Node(_))).cloned().collect()
 }

@@ -4,7 +4,7 @@ use axum::extract::Query;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use vltava_findings::overview::Overview;
 use vltava_metadata::image::TopicKind;
@@ -28,14 +28,21 @@ pub(super) fn routes() -> Router<ConsoleState> {
     Router::new().route("/overview", get(overview)).route("/names", get(names))
 }
 
-async fn overview(cx: RequestContext) -> Response {
+/// `overview?all=true` also lists remarks and muted findings.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct OverviewParams {
+    all: bool,
+}
+
+async fn overview(cx: RequestContext, Query(params): Query<OverviewParams>) -> Response {
     let (cluster, unresponsive) = cx.cluster().await;
     let metadata = cx.access().metadata();
     let own = metadata.topics(Operation::Describe).filter(|topic| topic.kind() == TopicKind::Data);
     let (topics, partitions) =
         own.fold((0, 0), |(topics, all), topic| (topics + 1, all + topic.partitions.len()));
     let unanswered = [&unresponsive[..], &cluster.down].concat();
-    let overview = cluster.overview(topics, partitions, unresponsive);
+    let overview = cluster.overview(topics, partitions, unresponsive, params.all);
     Json(OverviewPage { overview, unanswered }).into_response()
 }
 

@@ -118,7 +118,8 @@ async fn list(
             row.add_details(&cx, topic);
         }
         let about = About::Topic(row.name.clone());
-        *level = cluster.findings.iter().find(|it| it.about == about).map(|it| it.level);
+        *level =
+            cluster.findings.iter().find(|it| it.about == about && !it.is_muted).map(|it| it.level);
     }
     let may_create = cx.may_change(Operation::Create, Resource::Cluster)
         || cx.may_change(Operation::Create, Resource::AnyTopic);

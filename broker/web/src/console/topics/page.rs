@@ -7,7 +7,7 @@ use axum::Json;
 use axum::extract::{Path, Query};
 use serde::Serialize;
 use vltava_findings::overview::GroupRow;
-use vltava_findings::rules::Finding;
+use vltava_findings::overview::ShownFinding;
 use vltava_findings::stats::rounded;
 use vltava_findings::text::plural;
 use vltava_metadata::security::{Operation, Resource};
@@ -39,7 +39,7 @@ pub(super) struct TopicPage {
     made_by: Vec<String>,
     read_by: Vec<String>,
     writers: Vec<String>,
-    findings: Vec<Finding>,
+    findings: Vec<ShownFinding>,
     may_add_partitions: bool,
     may_delete: bool,
     unanswered: Vec<i32>,

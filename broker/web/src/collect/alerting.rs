@@ -1,0 +1,223 @@
+//! This node's copy of the alerts, and what it knows about restarts and the webhook.
+//!
+//! The copy is written to `alerts.json` in the data directory after each change, so that a restart of the
+//! whole cluster neither repeats nor forgets an alert. Announcements of stops are only in memory: every other
+//! node has them too.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use vltava_findings::alerting::{AlertingStats, StoppedNode, WebhookFailure};
+use vltava_findings::alerts::Ledger;
+use vltava_node::peer_request;
+use vltava_node::tasks::{Tasks, spawn_blocking};
+use vltava_protocol::ids::NodeId;
+
+use super::{Collector, QUERY_TIMEOUT};
+
+/// A node that hangs must not delay the stop of another one for long.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A node that is alive so long after it announced its stop has started again, and that announcement was lost.
+const STOPPING_MAX: Duration = Duration::from_mins(2);
+
+/// Sends a copy of the alerts, or only its digest. The response is the receiver's copy, unless that has the
+/// same digest after the merge. Repeating it changes nothing.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ExchangeAlerts {
+    digest: u64,
+    ledger: Option<Ledger>,
+}
+
+/// The sender begins to stop in order, or has started.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct AnnounceStop {
+    is_stopping: bool,
+}
+
+peer_request!(ExchangeAlerts -> Option<Ledger>, QUERY_TIMEOUT, ConsoleAlerts);
+peer_request!(AnnounceStop -> (), ANNOUNCE_TIMEOUT);
+
+/// The state of alerting on one node.
+pub(crate) struct Alerting {
+    pub(crate) ledger: Mutex<Ledger>,
+    path: PathBuf,
+    /// The digest of the file's content. Held while it is written.
+    saved: Mutex<u64>,
+    /// When other nodes announced their stop.
+    stops: Mutex<BTreeMap<NodeId, Instant>>,
+    /// Since when the webhook fails, and the reason of the last failure.
+    webhook_failure: Mutex<Option<(Instant, String)>>,
+}
+
+impl Alerting {
+    /// Reads the alerts from the data directory. Other nodes replace a copy that is lost.
+    pub(super) fn load(data_dir: &Path) -> Self {
+        let path = data_dir.join("alerts.json");
+        let read =
+            std::fs::read(&path).and_then(|text| Ok(serde_json::from_slice::<Ledger>(&text)?));
+        let ledger = read.unwrap_or_else(|error| {
+            if error.kind() != io::ErrorKind::NotFound {
+                tracing::warn!(%error, path = %path.display(), "cannot read the alerts; some may be repeated");
+            }
+            Ledger::default()
+        });
+        Self {
+            saved: Mutex::new(ledger.digest()),
+            ledger: Mutex::new(ledger),
+            path,
+            stops: Mutex::default(),
+            webhook_failure: Mutex::default(),
+        }
+    }
+
+    /// Records the result of a delivery: the reason if it has failed. Returns whether the webhook has just
+    /// begun to fail, or recovered.
+    pub(crate) fn note_delivery(&self, reason: Option<String>) -> bool {
+        let mut failure = self.webhook_failure.lock();
+        let since = failure.take().map(|(since, _)| since);
+        *failure = reason.map(|reason| (since.unwrap_or_else(Instant::now), reason));
+        since.is_some() != failure.is_some()
+    }
+
+    pub(crate) fn webhook_failure(&self) -> Option<WebhookFailure> {
+        let (since, reason) = self.webhook_failure.lock().clone()?;
+        let waiting = self.ledger.lock().due().len() as u64;
+        Some(WebhookFailure { for_ms: since.elapsed().as_millis() as i64, waiting, reason })
+    }
+
+    /// Blocks. A failure is not retried before the next change: a full disk has its own finding.
+    fn save(&self) {
+        let mut saved = self.saved.lock();
+        let ledger = self.ledger.lock().clone();
+        let digest = ledger.digest();
+        if std::mem::replace(&mut *saved, digest) == digest {
+            return;
+        }
+        let text = serde_json::to_vec(&ledger).expect("alerts are valid JSON");
+        if let Err(error) = replace(&self.path, &text) {
+            tracing::warn!(%error, "cannot write the alerts; a restart may repeat some");
+        }
+    }
+}
+
+/// A crash leaves the old content or the new.
+fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
+    let new = path.with_extension("new");
+    let mut file = File::create(&new)?;
+    file.write_all(content)?;
+    file.sync_all()?;
+    std::fs::rename(new, path)
+}
+
+impl Collector {
+    /// Not filtered by the rights of the caller.
+    pub(crate) fn alerting(&self) -> &Alerting {
+        &self.shared.alerting
+    }
+
+    /// Responds to another node's [`ExchangeAlerts`].
+    pub async fn on_exchange(&self, request: ExchangeAlerts) -> Option<Ledger> {
+        if let Some(theirs) = request.ledger {
+            self.alerting().ledger.lock().merge(theirs);
+            self.save_alerts().await;
+        }
+        let ledger = self.alerting().ledger.lock();
+        (ledger.digest() != request.digest).then(|| ledger.clone())
+    }
+
+    /// Makes the copies of this node and of `nodes` equal, and durable, as far as they respond.
+    pub(crate) async fn exchange_alerts(&self, nodes: &[NodeId]) {
+        let digest = self.alerting().ledger.lock().digest();
+        let differing = self.send_alerts(nodes, ExchangeAlerts { digest, ledger: None }).await;
+        if !differing.is_empty() {
+            let ledger = self.alerting().ledger.lock().clone();
+            let request = ExchangeAlerts { digest: ledger.digest(), ledger: Some(ledger) };
+            self.send_alerts(&differing, request).await;
+        }
+        self.save_alerts().await;
+    }
+
+    /// Merges the responses, and returns the nodes whose copies differed.
+    async fn send_alerts(&self, nodes: &[NodeId], request: ExchangeAlerts) -> Vec<NodeId> {
+        let (mut tasks, mut pending, mut differing) = (Tasks::default(), Vec::new(), Vec::new());
+        for &node in nodes {
+            let (collector, request) = (self.clone(), request.clone());
+            pending.push((
+                node,
+                tasks.spawn(async move { collector.query_node(node, &request).await }),
+            ));
+        }
+        for (node, response) in pending {
+            if let Ok(Some(Some(theirs))) = response.await {
+                self.alerting().ledger.lock().merge(theirs);
+                differing.push(node);
+            }
+        }
+        differing
+    }
+
+    async fn save_alerts(&self) {
+        let shared = self.shared.clone();
+        if let Err(error) = spawn_blocking(move || shared.alerting.save()).await {
+            tracing::error!(%error, "cannot write the alerts");
+        }
+    }
+
+    /// Reports to the other nodes that this one begins to stop in order, or that it has started. If none of
+    /// them gets the first, the stop counts as a failure.
+    pub(crate) async fn announce(&self, is_stopping: bool) {
+        let (mut tasks, mut pending) = (Tasks::default(), Vec::new());
+        for other in self.other_nodes() {
+            if is_stopping && !self.access.is_alive(other) {
+                continue;
+            }
+            let peers = self.shared.node.peers.clone();
+            pending.push(tasks.spawn(async move {
+                if let Err(error) = peers.ask(other, &AnnounceStop { is_stopping }).await {
+                    tracing::debug!(node = %other, %error, is_stopping, "cannot announce a restart");
+                }
+            }));
+        }
+        for sent in pending {
+            // The task has logged its own error.
+            let _ = sent.await;
+        }
+    }
+
+    /// Handles the [`AnnounceStop`] of another node.
+    pub fn on_announcement(&self, from: NodeId, announcement: AnnounceStop) {
+        let mut stops = self.alerting().stops.lock();
+        if announcement.is_stopping {
+            stops.insert(from, Instant::now());
+        } else {
+            stops.remove(&from);
+        }
+    }
+
+    /// Adds to the sampled statistics what changes faster than samples are taken.
+    pub(super) fn alerting_stats(&self, sampled: &AlertingStats) -> AlertingStats {
+        let stops = {
+            let mut stops = self.alerting().stops.lock();
+            stops.retain(|node, at| at.elapsed() < STOPPING_MAX || !self.access.is_alive(*node));
+            stops.clone()
+        };
+        let stopped = |(node, at): (NodeId, Instant)| StoppedNode {
+            node: node.0,
+            ago_ms: at.elapsed().as_millis() as i64,
+            grace_ms: self.access.live_config().findings_restart_grace_ms.into(),
+        };
+        AlertingStats {
+            broker_epoch: self.shared.node.peers.own().broker_epoch,
+            uptime_ms: self.access.clock().uptime().as_millis() as i64,
+            lasting_leaderless: sampled.lasting_leaderless,
+            stopped: stops.into_iter().map(stopped).collect(),
+            webhook_failure: self.alerting().webhook_failure(),
+        }
+    }
+}
