@@ -16,6 +16,13 @@ groups:
         annotations:
           summary: "{{ $labels.rule }}: {{ $labels.kind }} {{ $labels.name }}"
           description: "The console has the cause and the command that helps, and so has: vltava doctor"
+      - alert: VltavaWebhookFailing
+        expr: max(vltava_webhook_failing) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Alerts do not reach the webhook"
+          description: "They are sent again until it accepts them. For the reason: vltava doctor"
       - alert: VltavaPartitionsLeaderless
         expr: min(vltava_partitions_leaderless) > 0
         for: 1m

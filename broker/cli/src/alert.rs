@@ -28,7 +28,7 @@ Examples:
     /// List the mutes. `vltava doctor --all` shows the findings that they hide.
     #[command(after_help = "Example:
   vltava alert mutes")]
-    Mutes(MutesArgs),
+    Mutes(ClientArgs),
 }
 
 /// `vltava alert mute`.
@@ -55,16 +55,6 @@ pub struct MuteArgs {
 pub struct UnmuteArgs {
     #[command(flatten)]
     target: Target,
-    #[command(flatten)]
-    connection: ClientArgs,
-}
-
-/// `vltava alert mutes`.
-#[derive(Debug, Args)]
-pub struct MutesArgs {
-    /// Print JSON instead of a table.
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     connection: ClientArgs,
 }
@@ -157,6 +147,9 @@ async fn mute(args: MuteArgs, now_ms: i64) -> Result<(), CommandError> {
     if !obsolete.is_empty() {
         alter(&mut client, ConfigChange::Subtract(MUTES.to_owned(), obsolete.join(","))).await?;
     }
+    if args.connection.json {
+        return output::json(&mute);
+    }
     output::line(&format!("muted {} {}", mutes::describe(&mute), mutes::end(&mute)))
 }
 
@@ -175,8 +168,8 @@ async fn unmute(args: UnmuteArgs, now_ms: i64) -> Result<(), CommandError> {
     output::line(&format!("unmuted {}", mutes::describe(&mute)))
 }
 
-async fn list(args: MutesArgs, now_ms: i64) -> Result<(), CommandError> {
-    let all = active(&entries(&mut args.connection.connect().await?).await?, now_ms);
+async fn list(args: ClientArgs, now_ms: i64) -> Result<(), CommandError> {
+    let all = active(&entries(&mut args.connect().await?).await?, now_ms);
     if args.json {
         return output::json(&all);
     }

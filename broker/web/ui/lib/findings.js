@@ -1,5 +1,5 @@
 // Findings: what was measured, since when, and what to do.
-import { stepButton } from "./change.js";
+import { changeButton, stepButton } from "./change.js";
 import { h } from "./dom.js";
 import { ago, when } from "./format.js";
 import { icon } from "./icons.js";
@@ -23,11 +23,39 @@ export const steps = (all) =>
     ),
   );
 
+const DURATIONS = [["1h", "1 hour"], ["8h", "8 hours"], ["24h", "1 day"], ["7d", "1 week"], ["", "Until it is unmuted"]];
+
+/** The fields of a mute, apart from its rule and its subject. */
+export const MUTE_FIELDS = [
+  { name: "duration", label: "For", type: "select", options: DURATIONS, value: "8h" },
+  { name: "reason", label: "Reason", help: "A note for the others." },
+];
+
+function muteButton({ rule, about }) {
+  const subject = about.kind !== "cluster" && { kind: about.kind, name: String(about.name) };
+  const targets = { finding: { rule, ...subject }, subject, rule: { rule } };
+  const options = [
+    ["finding", subject ? `${rule} of this ${about.kind}` : rule],
+    subject && ["subject", `All findings of this ${about.kind}`],
+    subject && ["rule", `${rule} everywhere`],
+  ].filter(Boolean);
+  return changeButton({
+    label: "Mute…",
+    title: "Mute findings",
+    text: "A muted finding is not sent to the webhook, and does not count as a problem.",
+    change: "mute",
+    fields: [{ name: "scope", label: "Mute", type: "select", options }, ...MUTE_FIELDS],
+    build: ({ scope, ...rest }) => ({ ...targets[scope], ...rest }),
+    small: true,
+    success: "Muted.",
+  });
+}
+
 function finding(it, actions) {
-  const { level, rule, title, cause, about, since_ms: since } = it;
+  const { level, rule, title, cause, about, since_ms: since, muted_until_ms: until } = it;
   return h(
     "li",
-    { class: `finding ${level}`, "data-key": `${rule} ${about.kind} ${about.name}` },
+    { class: `finding ${it.is_muted ? "info" : level}`, "data-key": `${rule} ${about.kind} ${about.name}` },
     icon(level),
     h(
       "div",
@@ -40,7 +68,8 @@ function finding(it, actions) {
       "div",
       { class: "finding-side" },
       since != null && h("span", { class: "soft", title: ago(since) }, `since ${when(since)}`),
-      levelBadge(level),
+      it.is_muted ? badge(until == null ? "Muted" : `Muted until ${when(until)}`) : levelBadge(level),
+      it.may_mute && !it.is_muted && muteButton(it),
       actions?.(it),
     ),
   );

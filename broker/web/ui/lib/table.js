@@ -103,6 +103,7 @@ function pager({ offset, limit }, total, set) {
  * - `sort` and `desc` are the default order. `filter` is the label of the filter, and `tools` stand next to it.
  * - `empty` is shown if there are no rows: a node, or the argument of `empty`. `paged: false` shows all rows.
  * - `rowKey(row)` identifies a row, if its first cell does not. `current(row)` highlights it.
+ * - `body(rows)` replaces the grid, for a list that only needs the filter and the pages.
  */
 export function table(options) {
   const { id, rows, query = address().query, filter, tools, empty = { title: "Nothing to show" } } = options;
@@ -139,7 +140,7 @@ export function table(options) {
     "div",
     { class: "table", id },
     (hasFilter || tools) && h("div", { class: "toolbar" }, hasFilter && filterField(id, label, state, set), tools),
-    h("div", { class: "sheet" }, total > 0 ? grid() : nothing()),
+    (total > 0 && options.body?.(shown)) || h("div", { class: "sheet" }, total > 0 ? grid() : nothing()),
     total > 0 && (total > state.limit || state.offset > 0) && pager(state, total, set),
   );
 }

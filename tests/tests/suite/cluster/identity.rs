@@ -110,6 +110,8 @@ pub(crate) fn defective_node() -> Tested {
         (PeerApi::ConsoleGroups, json!({ "filter": "x".repeat(100_000) })),
         (PeerApi::ConsoleTransactions, json!({ "Named": "" })),
         (PeerApi::ConsoleLogBounds, json!({ "partitions": [["", -1]], "time": i64::MIN })),
+        (PeerApi::ConsoleAlerts, json!({ "digest": u64::MAX, "ledger": [] })),
+        (PeerApi::AnnounceStop, json!({ "is_stopping": false })),
         (PeerApi::PipelineRequest, json!({ "name": "", "action": "Pause" })),
     ] {
         let invalid = json!([[[-1]]]);
