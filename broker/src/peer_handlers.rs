@@ -179,10 +179,9 @@ static HANDLERS: &[Handler] = &[
     handler!(exchange_alerts, ExchangeAlerts).up_to(METADATA_BYTES_MAX),
     handler!(change_group, ChangeGroup),
     handler!(announce_stop, AnnounceStop),
-    handler!(console, SettingsQuery),
+    handler!(console, series::Measure),
     handler!(abort_transaction, AbortTransaction),
     handler!(console, LogBounds),
-    handler!(console, series::Measure),
 ];
 
 /// Provides this node's services to other nodes.

@@ -13,23 +13,24 @@ use vltava_metadata::shell::{argument, word};
 
 pub use self::groups::is_group_undecided;
 pub use self::nodes::unresponsive_node;
+pub use self::pipelines::restart_step;
 pub use self::rule::Rule;
 use crate::action::Action;
 use crate::health::{HealthProblem, ProblemKind};
 use crate::overview::all_pipelines;
-use crate::stats::{
-    GroupKind, NodeStats, PipelineState, PipelineStats, TransactionStats, UnevenTopic, all_clients,
-};
-use crate::text::{duration, list, name, plural, printable, sentence};
+use crate::stats::{GroupKind, NodeStats, all_clients};
+use crate::text::sentence;
 
 mod audit;
 mod certificates;
 mod clients;
 mod disks;
+mod effects;
 mod groups;
 mod jumps;
 mod limits;
 mod nodes;
+mod pipelines;
 mod placement;
 mod queues;
 mod quotas;
@@ -38,6 +39,8 @@ mod rule;
 mod schemas;
 mod space;
 mod tokens;
+mod transactions;
+mod uneven;
 mod waits;
 mod workers;
 
@@ -45,6 +48,9 @@ mod workers;
 pub const FINDINGS_MAX: usize = 20;
 /// A group counts as behind from this lag on. Clients commit every five seconds.
 pub const LATE_MS: i64 = 10_000;
+/// A pipeline that waits this long for a partition or a worker needs a person. An election or a deployment
+/// takes less.
+const OUTAGE_MS: i64 = 45_000;
 
 /// How urgent a finding is, the most urgent level first. The names are `PagerDuty`'s severities.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -180,15 +186,16 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
     let mut found = Vec::new();
     for node in nodes {
         found.extend(node.problems.iter().filter_map(|problem| health(node, problem, commands)));
-        found.extend(disks::filling(node.node, &node.disk, commands));
-        found.extend(space::blocked(node));
+        if node.problems.iter().all(|problem| problem.kind != ProblemKind::DiskFull) {
+            found.extend(disks::filling(node.node, &node.disk, commands));
+            found.extend(space::blocked(node));
+        }
         found.extend(tokens::outage(node));
         found.extend(audit::incomplete(node, commands));
-        found.extend(node.uneven.iter().map(|topic| uneven(topic, commands)));
-        found.extend(node.transactions.iter().map(|it| transaction(it, commands)));
+        found.extend(node.uneven.iter().map(|topic| uneven::topic(topic, commands)));
         let groups = node.groups.iter().filter(|group| group.kind != GroupKind::Pipeline);
         found.extend(groups.flat_map(|it| groups::group(it, commands)));
-        found.extend(node.pipelines.iter().flat_map(|it| pipeline(it, commands)));
+        found.extend(node.pipelines.iter().flat_map(|it| pipelines::pipeline(it, commands)));
     }
     for pipeline in &all_pipelines(nodes) {
         found.extend(rejects::pipeline(pipeline, commands));
@@ -198,11 +205,13 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
         found.extend(workers::pipeline(pipeline, commands));
     }
     found.extend(all_clients(nodes).iter().flat_map(|it| clients::client(it, commands)));
+    found.extend(transactions::all(nodes, commands));
     found.extend(quotas::throttled(nodes, commands));
     found.extend(limits::all(nodes, commands));
     found.extend(schemas::all(nodes, commands));
     found.extend(placement::apart_inputs(nodes, commands));
     found.extend(nodes::cluster(nodes, down, commands));
+    effects::demote(&mut found);
     found.sort_unstable_by(|a, b| {
         (a.level, a.rule, &a.title, &a.about, &a.cause)
             .cmp(&(b.level, b.rule, &b.title, &b.about, &b.cause))
@@ -314,211 +323,6 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
     let cause = sentence(&problem.line);
     let level = if problem.kind.is_warning() { Level::Warning } else { Level::Critical };
     Some(Finding { level, rule, title, cause, steps: vec![step], about })
-}
-
-fn out_of_order(pipeline: &PipelineStats, commands: &Commands) -> Option<Finding> {
-    let (shown, records) = (name(&pipeline.name), plural(pipeline.out_of_order, "record"));
-    (pipeline.out_of_order > 0).then(|| Finding {
-        level: Level::Info,
-        rule: Rule::PipelineOutOfOrder,
-        title: format!("{shown} has processed at least {records} out of order"),
-        cause: "They arrived after newer records of the same key, so a pattern may have missed matches."
-            .to_owned(),
-        steps: vec![step(
-            "Add `timed` to the stream, with a disorder that covers the delay. To see where:",
-            commands.about("pipeline describe", &pipeline.name),
-        )],
-        about: About::Pipeline(pipeline.name.clone()),
-    })
-}
-
-/// What to do about a pipeline that has stopped.
-pub fn restart_step(pipeline: &PipelineStats, commands: &Commands) -> Step {
-    if pipeline.cannot_start {
-        let text =
-            "It continues by itself once the cause is fixed. To see its statement and its owner:";
-        return step(text, commands.about("pipeline describe", &pipeline.name));
-    }
-    if pipeline.needs_decision {
-        let text = "Resuming does not help. The command in the reason discards state, so first see which \
-                    tasks have stopped:";
-        return step(text, commands.about("pipeline describe", &pipeline.name));
-    }
-    let text = "Fix the cause, and resume the pipeline where it stopped:";
-    step(text, commands.about("pipeline resume", &pipeline.name))
-        .with_action(Action::ResumePipeline { pipeline: pipeline.name.clone() })
-}
-
-fn pipeline(pipeline: &PipelineStats, commands: &Commands) -> Vec<Finding> {
-    let shown = name(&pipeline.name);
-    let about = About::Pipeline(pipeline.name.clone());
-    let mut found = Vec::new();
-    if let Some(stopped) = &pipeline.stopped {
-        found.push(Finding {
-            level: Level::Critical,
-            rule: Rule::PipelineStopped,
-            title: format!("{shown} has stopped"),
-            cause: sentence(&printable(stopped)),
-            steps: rejects::steps_after_stop(pipeline, commands),
-            about: about.clone(),
-        });
-    } else if pipeline.state == PipelineState::Stuck {
-        found.push(Finding {
-            level: Level::Warning,
-            rule: Rule::PipelineHangs,
-            title: format!("{shown} hangs"),
-            cause: "It has been processing the same records for more than 10 s: its code blocks or loops."
-                .to_owned(),
-            steps: vec![step(
-                "To see which partition is affected:",
-                commands.about("pipeline describe", &pipeline.name),
-            )],
-            about: about.clone(),
-        });
-    }
-    found.extend(missing(pipeline, commands));
-    if pipeline.group_taken {
-        found.push(Finding {
-            level: Level::Critical,
-            rule: Rule::PipelineOffsetsBlocked,
-            title: format!("{shown} cannot commit its offsets"),
-            cause: "Consumers are members of the group with its name. After a restart, it would continue at \
-                  their offsets."
-                .to_owned(),
-            steps: vec![step(
-                "Give these consumers another group.id:",
-                commands.about("group describe", &pipeline.name),
-            )],
-            about: about.clone(),
-        });
-    }
-    found.extend(out_of_order(pipeline, commands));
-    if !pipeline.scattered.is_empty() {
-        found.push(Finding {
-            level: Level::Warning,
-            rule: Rule::PipelineNotCopartitioned,
-            title: format!("{shown} reads topics that are not co-partitioned"),
-            cause: format!(
-                "Records with equal keys reach {} from different partitions, so its results are incomplete. \
-                 The producers use different partitioners, as Java and librdkafka do by default, or \
-                 partitions were added after keys were written.",
-                list(&pipeline.scattered)
-            ),
-            steps: vec![step(
-                "Set partitioner=murmur2_random in clients based on librdkafka (Python, Go, .NET, kcat), or \
-                 add `repartition` to the stream (in SQL, the option repartition = true). Load a table into \
-                 a new topic. To see where:",
-                commands.about("pipeline describe", &pipeline.name),
-            )],
-            about: about.clone(),
-        });
-    }
-    found
-}
-
-/// Records that were deleted before a pipeline read them, or lost after it did.
-fn missing(pipeline: &PipelineStats, commands: &Commands) -> impl Iterator<Item = Finding> {
-    let shown = name(&pipeline.name);
-    let records = |count: u64| plural(i64::try_from(count).unwrap_or(i64::MAX), "record");
-    let (unread, lost) = (pipeline.deleted_unread, pipeline.lost_after_reading);
-    let unread = (unread > 0).then(|| {
-        (
-            format!("{shown} has missed {}", records(unread)),
-            "This input was deleted before the pipeline read it, so its outputs are incomplete.",
-        )
-    });
-    let lost = (lost > 0).then(|| {
-        (
-            format!("{shown} has read {} that the log lost later", records(lost)),
-            "A source topic lost its newest records in a power failure or a recovery. The outputs that were \
-             made from them remain.",
-        )
-    });
-    let recreated = (pipeline.recreated > 0).then(|| {
-        (
-            format!("{shown} reads a topic that was deleted and created again"),
-            "What it had not read of the old topic is lost. What it had read stays in its state until a \
-             reset, also the rows of a table that the new topic does not have.",
-        )
-    });
-    let about = About::Pipeline(pipeline.name.clone());
-    let command = commands.about("pipeline describe", &pipeline.name);
-    let all = [(Level::Info, unread), (Level::Info, lost), (Level::Warning, recreated)];
-    let all = all.into_iter().filter_map(|(level, found)| Some((level, found?)));
-    all.map(move |(level, (title, cause))| Finding {
-        level,
-        rule: Rule::RecordsMissed,
-        title,
-        cause: cause.to_owned(),
-        steps: vec![step("To see which partitions are affected:", command.clone())],
-        about: about.clone(),
-    })
-}
-
-/// A transaction that blocks readers.
-fn transaction(transaction: &TransactionStats, commands: &Commands) -> Finding {
-    let id = &transaction.transactional_id;
-    let (shown, open) = (name(id), duration(transaction.open_ms));
-    let waiting = if transaction.topics.is_empty() {
-        "Consumers that fetch its offsets wait for it".to_owned()
-    } else {
-        let topics = list(&transaction.topics);
-        format!("Consumers of {topics} that read only committed records wait for it")
-    };
-    let describe = commands.about("txn describe", id);
-    let (level, rule, title, cause, steps) = if transaction.is_ending {
-        (
-            Level::Critical,
-            Rule::TransactionStuck,
-            format!("The transaction of {shown} cannot end"),
-            format!("{waiting}. It was decided, but some of its partitions have no leader."),
-            vec![
-                step("To see its partitions:", describe),
-                step("To see which nodes are down:", commands.plain("cluster explain")),
-            ],
-        )
-    } else {
-        (
-            Level::Info,
-            Rule::TransactionOpen,
-            format!("{shown} has kept a transaction open for {open}"),
-            format!(
-                "{waiting}. If producer {} does not end it, it is aborted in {}.",
-                transaction.producer_id,
-                duration(transaction.left_ms)
-            ),
-            vec![step("Check whether the producer hangs. To see its partitions:", describe)],
-        )
-    };
-    let about = transaction.topics.first().cloned().map_or(About::Cluster, About::Topic);
-    Finding { level, rule, title, cause, steps, about }
-}
-
-fn uneven(uneven: &UnevenTopic, commands: &Commands) -> Finding {
-    let UnevenTopic { topic, partition, share, partitions, key } = uneven;
-    let shown = name(topic);
-    let key = key.as_ref().map(|(key, share)| {
-        format!(" {:.0} % of its newest records have the key {}.", 100.0 * share, name(key))
-    });
-    Finding {
-        level: Level::Info,
-        rule: Rule::PartitionsUneven,
-        title: format!("The partitions of {shown} are uneven"),
-        cause: format!(
-            "Partition {partition} of {partitions} has {:.0} % of the records. More consumers do not help, \
-             because a single one reads all of them.{}",
-            100.0 * share,
-            key.unwrap_or_default()
-        ),
-        steps: vec![step(
-            "Use more distinct keys in the producer. To find the most frequent one:",
-            commands.about(
-                &format!("consume --partition {partition} --format %k --max-messages 100"),
-                topic,
-            ),
-        )],
-        about: About::Topic(topic.clone()),
-    }
 }
 
 #[cfg(test)]

@@ -68,6 +68,9 @@ pub struct NodeStats {
     pub uneven: Vec<UnevenTopic>,
     /// Transactions that this node coordinates and that have been open for a long time, the oldest first.
     pub transactions: Vec<TransactionStats>,
+    /// The ids of the producers that have added records to an open transaction here within
+    /// [`TransactionStats::SILENT_MS`], in ascending order.
+    pub writing_producers: Vec<i64>,
     /// Inputs of the pipelines here that some tasks, on any node, must read from other nodes.
     pub apart_inputs: Vec<ApartInput>,
     /// Its calls to workers, by name.
@@ -101,10 +104,7 @@ pub struct DiskStats {
     pub total_bytes: u64,
     /// The size of all logs on it.
     pub topic_bytes: u64,
-    /// How fast the used space grows, and how fast the logs do, in bytes; 0 if not measured yet.
-    pub used_per_s: f64,
-    pub topics_per_s: f64,
-    /// When it will be full at the current growth; none if retention prevents that.
+    /// When it will be full at the mean growth of its logs; none if retention prevents that.
     pub full_in_ms: Option<i64>,
     /// The largest topics, and how they could shrink.
     pub savings: Vec<SpaceSaving>,
@@ -482,12 +482,18 @@ pub struct RefusedWrites {
 pub struct TransactionStats {
     pub transactional_id: String,
     pub producer_id: i64,
-    /// Whether its end is decided, but not yet written to all partitions.
+    /// Whether its end has long been decided, but is not yet written to all partitions.
     pub is_ending: bool,
     pub open_ms: i64,
     /// Time until its timeout aborts it.
     pub left_ms: i64,
     pub topics: Vec<String>,
+}
+
+impl TransactionStats {
+    /// A producer that writes nothing to its open transaction for this long counts as silent. It is longer
+    /// than the usual timeout and the usual time between checkpoints, which are a minute.
+    pub const SILENT_MS: i64 = 80_000;
 }
 
 /// An input of a pipeline that is placed apart from its tasks.

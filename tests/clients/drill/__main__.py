@@ -119,9 +119,11 @@ def drill(options):
         run.ended.set()
         for cluster in clusters.values():
             cluster.kill()
+    if run.errors:
+        return run.errors
     print("\nwork of the healthy workloads:", ", ".join(f"{it.name} {it.work}" for it in workloads))
     print(f"\n{table(verdicts)}\n")
-    return run.errors + [f"{it.name} has done nothing" for it in workloads if it.work == 0] + failures
+    return [f"{it.name} has done nothing" for it in workloads if it.work == 0] + failures
 
 
 def main():

@@ -1,5 +1,4 @@
 """Three nodes on free ports of this machine."""
-import os
 import re
 import signal
 import socket
@@ -100,10 +99,9 @@ class Cluster:
 
     def vltava(self, *arguments):
         """Runs a command, and returns its output."""
-        addresses = {"VLTAVA_BOOTSTRAP": self.address(1, "kafka"), "VLTAVA_ADMIN": self.address(1, "admin")}
-        done = subprocess.run(
-            [self.binary, *arguments], env=os.environ | addresses, capture_output=True, text=True, timeout=DEADLINE_S
-        )
+        kind, option = ("admin", "--admin") if arguments[0] in ("sql", "worker") else ("kafka", "--bootstrap")
+        command = [self.binary, *arguments, option, self.address(1, kind)]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S)
         assert done.returncode == 0, f"vltava {' '.join(arguments)}: {done.stdout}{done.stderr}"
         return done.stdout
 

@@ -22,8 +22,8 @@ ALL = {}
 BEGIN_S = 180
 # Advice that helps only a group that is too slow.
 MORE_MEMBERS = r"(?i)add \w+ members?|more members"
-# Rules that state only that a group makes too little progress.
-NO_PROGRESS = ("GroupStuck", "GroupBehind")
+# It states only that a group makes too little progress.
+NO_PROGRESS = ("GroupBehind",)
 
 
 def incident(subject, right, cluster="main", at=BEGIN_S, **expected):
@@ -59,7 +59,7 @@ class Incident(Workload):
         self.run.log(f"{self.name} ends")
 
 
-@incident("group NAME", ["ConsumerHangs"], says="member_hangs-2", vague=NO_PROGRESS, never=MORE_MEMBERS)
+@incident("group NAME", ["GroupStuck"], says="member_hangs-2", vague=NO_PROGRESS, never=MORE_MEMBERS)
 def member_hangs(it):
     """One of two members blocks in its code. Its client still sends heartbeats."""
     it.create_topic(partitions=4)
@@ -86,8 +86,7 @@ def too_slow(it):
         read_two_per_second(it, consumer)
 
 
-@incident("group NAME", ["ConsumerFailsAtRecord"], says=r"partition 1\b|bad_record`?-1`? (at|from)", vague=NO_PROGRESS,
-          never=MORE_MEMBERS)
+@incident("group NAME", ["GroupStuck"], says="restarts.*offset.*bad_record-1`", vague=NO_PROGRESS, never=MORE_MEMBERS)
 def bad_record(it):
     """The consumer fails at one record in one of three partitions, and is restarted every 8 s."""
     def poison():
@@ -106,7 +105,7 @@ def bad_record(it):
         it.run.wait(5)
 
 
-@incident("group NAME", ["GroupStopped"])
+@incident("group NAME", ["GroupStuck"], says="lost all its members")
 def service_stops(it):
     it.create_topic()
     it.feed(per_s=2)
@@ -134,7 +133,7 @@ def retention_overtakes(it):
         it.read(consumer, process=check_for_gap)
 
 
-@incident("group NAME", ["QueueKeyBlocked"], vague=NO_PROGRESS, never=MORE_MEMBERS)
+@incident("group NAME", ["QueueKeyFailing"], vague=NO_PROGRESS, never=MORE_MEMBERS)
 def key_fails(it):
     """One key of ten fails forever in an ordered queue."""
     def decide(record):
@@ -150,7 +149,7 @@ def key_fails(it):
             it.send(number)
 
 
-@incident("group NAME", ["GroupStuck", "ConsumerHangs"], vague=("GroupBehind",), never=MORE_MEMBERS)
+@incident("group NAME", ["GroupStuck"], says="does not fetch", vague=NO_PROGRESS, never=MORE_MEMBERS)
 def queue_hangs(it):
     """The only member of a queue no longer polls."""
     it.create_queue()
@@ -208,7 +207,7 @@ def too_large(it):
         producer.poll(0)
 
 
-@incident("(topic|group) NAME|pipeline NAME_sql", ["TransactionOpen"], says="`?transaction_hangs`? ",
+@incident("(topic|group) NAME|pipeline NAME_sql", ["TransactionOpen"], says="producer `transaction_hangs`",
           vague=(*NO_PROGRESS, "PipelineWaits"), never=MORE_MEMBERS)
 def transaction_hangs(it):
     """A producer blocks in a transaction with a long timeout. A group and a pipeline wait for it."""
@@ -244,7 +243,7 @@ def input_deleted(it):
     it.cluster.admin.delete_topics([it.name])[it.name].result(DEADLINE_S)
 
 
-@incident("pipeline NAME_sql", ["PipelineFieldChanged"], says="`?total`? of")
+@incident("pipeline NAME_sql", ["PipelineFieldChanged"], says="`total` of")
 def field_renamed(it):
     """A producer renames a field that a pipeline reads."""
     def value(number):

@@ -10,6 +10,8 @@ use crate::text::{duration, name, plural, printable};
 
 /// New connections per minute.
 const CONNECTS_MIN: i64 = 20;
+/// Fewer refusals are single bad records, for which their producer has got an error.
+const REFUSALS_MIN: u64 = 3;
 
 pub(super) fn client(client: &ClientStats, commands: &Commands) -> Vec<Finding> {
     let found = [
@@ -34,9 +36,11 @@ fn reconnects(client: &ClientStats, commands: &Commands) -> Option<Finding> {
     Some(Finding {
         level: Level::Info,
         rule: Rule::ClientReconnects,
-        title: format!("{shown} connects {per_minute} times per minute"),
-        cause: "It does not keep its connections. Each new one costs more than many records."
-            .to_owned(),
+        title: format!("Client {shown} connects {per_minute} times per minute"),
+        cause: format!(
+            "It has {} open. Each new one costs more than many records.",
+            plural(client.connections, "connection")
+        ),
         steps: vec![step(
             format!(
                 "Use one producer or consumer for the life of the program. To see which one it is, on {}:",
@@ -49,7 +53,7 @@ fn reconnects(client: &ClientStats, commands: &Commands) -> Option<Finding> {
 }
 
 /// A client whose records are refused, and would be again.
-pub(super) fn refused(client: &ClientStats, commands: &Commands) -> Option<Finding> {
+fn refused(client: &ClientStats, commands: &Commands) -> Option<Finding> {
     let RefusedWrites { user, topic, code, reason, batches, ahead_ms } = client.refused.as_ref()?;
     let code = ErrorCode::from_code(*code)?;
     let (shown, named) = (name(&client.client_id), name(topic));
@@ -92,14 +96,14 @@ pub(super) fn refused(client: &ClientStats, commands: &Commands) -> Option<Findi
             step("Check both machines for network errors:", "ip -s link".to_owned()),
         ),
     };
-    let writes = if *batches == 1 { "write".to_owned() } else { plural(*batches as i64, "write") };
+    let writes = plural(*batches, "write");
     let is_anonymous = user == Principal::Anonymous.name();
     let by = if is_anonymous { String::new() } else { format!(" as the user {}", name(user)) };
     Some(Finding {
-        level: Level::Critical,
+        level: if *batches < REFUSALS_MIN { Level::Info } else { Level::Critical },
         rule: Rule::RecordsRefused,
-        title: format!("Records of {shown} are refused"),
-        cause: format!("{cause}. Its last {writes} to {named}{by} failed."),
+        title: format!("Records of client {shown} are refused"),
+        cause: format!("{cause}. So {writes} to topic {named}{by} failed."),
         steps: vec![step],
         about: About::Client(client.client_id.clone()),
     })
@@ -114,7 +118,7 @@ fn denied(client: &ClientStats, commands: &Commands) -> Option<Finding> {
     Some(Finding {
         level: Level::Info,
         rule: Rule::WritesDenied,
-        title: format!("The user {} may not write to {}", name(user), name(topic)),
+        title: format!("The user {} may not write to topic {}", name(user), name(topic)),
         cause: "A client of this user sends records to the topic, and they are refused.".to_owned(),
         steps: vec![step("To see which rule decides:", commands.plain(&explain))],
         about: About::Topic(topic.clone()),
@@ -134,14 +138,14 @@ fn non_json(client: &ClientStats, commands: &Commands) -> Option<Finding> {
     Some(Finding {
         level: Level::Info,
         rule: Rule::RecordsNotJson,
-        title: format!("{shown} writes records to {topic} that are not JSON"),
+        title: format!("Topic {topic} gets records that are not JSON"),
         cause: format!(
-            "{share_text} % of its records there are affected, for {}. Most others in the topic are JSON, so \
-             consumers may fail at these.",
+            "{share_text} % of the sampled records of client {shown} are affected, for {}. Most others in the \
+             topic are JSON, so consumers may fail at these.",
             duration(*since_ms)
         ),
         steps: vec![step("To see the last one:", commands.about(&consume, &example.topic))],
-        about: About::Client(client.client_id.clone()),
+        about: About::Topic(example.topic.clone()),
     })
 }
 
@@ -149,13 +153,13 @@ fn non_json(client: &ClientStats, commands: &Commands) -> Option<Finding> {
 fn wrong_timestamps(client: &ClientStats, commands: &Commands) -> Option<Finding> {
     let WrongTimestamps { topic, age_ms, are_seconds } = client.wrong_timestamps.as_ref()?;
     let (shown, named, off) = (name(&client.client_id), name(topic), duration(age_ms.abs()));
-    let advice = "To see whether the clock is synchronized, on";
+    let advice = "Unless it sets them on purpose, check the clock of";
     let clock = || step(format!("{advice} {}:", name(&client.address)), "timedatectl".to_owned());
     let (title, cause, step) = if *are_seconds {
         (
-            format!("{shown} writes timestamps in seconds"),
+            format!("Topic {named} gets timestamps in seconds"),
             format!(
-                "Kafka's are in milliseconds, so its records in {named} seem to be from 1970. Retention \
+                "Kafka's are in milliseconds, so the records of client {shown} seem to be from 1970. Retention \
                  deletes them early."
             ),
             step(
@@ -165,19 +169,17 @@ fn wrong_timestamps(client: &ClientStats, commands: &Commands) -> Option<Finding
         )
     } else if *age_ms > 0 {
         (
-            format!("Records of {shown} are {off} old when they arrive"),
+            format!("Topic {named} gets records that are {off} old"),
             format!(
-                "Its clock is behind, or it copies records with their timestamps. Retention deletes them early \
-                 from {named}, and windows count them where they belong by their timestamp."
+                "They come from client {shown}. Retention and windows use these timestamps, not the time of \
+                 arrival."
             ),
             clock(),
         )
     } else {
         (
-            format!("Records of {shown} are from the future"),
-            format!(
-                "Their timestamps in {named} are {off} ahead. Its clock is ahead, or it sets them on purpose."
-            ),
+            format!("Topic {named} gets records from the future"),
+            format!("The timestamps of client {shown} are {off} ahead."),
             clock(),
         )
     };
@@ -187,6 +189,120 @@ fn wrong_timestamps(client: &ClientStats, commands: &Commands) -> Option<Finding
         title,
         cause,
         steps: vec![step],
-        about: About::Client(client.client_id.clone()),
+        about: About::Topic(topic.clone()),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::findings;
+    use super::super::tests::{of_node, titles};
+    use super::*;
+    use crate::stats::{NodeStats, RecordPosition};
+
+    #[test]
+    fn refused_producer_is_reported_with_the_reason() {
+        let refused = |code: ErrorCode, ahead_ms| {
+            let (user, topic) = ("meters".into(), "metering".into());
+            let (code, reason) = (code.code(), Some("the value is\nnot Avro".to_owned()));
+            let refused = RefusedWrites { user, topic, code, reason, batches: 239, ahead_ms };
+            let client = ClientStats {
+                client_id: "gateway-8".into(),
+                address: "10.0.0.8".into(),
+                refused: Some(refused),
+                ..ClientStats::default()
+            };
+            let found = super::refused(&client, &Commands::default()).unwrap();
+            assert_eq!(found.title, "Records of client `gateway-8` are refused");
+            (found.cause, found.steps[0].command.clone())
+        };
+        let (cause, command) = refused(ErrorCode::InvalidTimestamp, 2 * 86_400_000);
+        assert!(cause.starts_with("Their timestamps are 2 days ahead. "), "{cause}");
+        assert!(
+            cause.ends_with(" So 239 writes to topic `metering` as the user `meters` failed."),
+            "{cause}"
+        );
+        assert_eq!(command, "timedatectl");
+        let (cause, _) = refused(ErrorCode::InvalidRecord, 0);
+        assert!(cause.contains("“the value is\u{fffd}not Avro”. So 239"), "{cause}");
+    }
+
+    #[test]
+    fn denied_write_is_not_urgent_and_names_the_user_instead_of_the_client() {
+        let (user, topic) = ("nobody".into(), "orders".into());
+        let client = ClientStats {
+            client_id: "billing".into(),
+            user: "billing".into(),
+            denied: Some(RefusedWrites { user, topic, ..RefusedWrites::default() }),
+            ..ClientStats::default()
+        };
+        let found = super::client(&client, &Commands::default());
+        assert_eq!(titles(&found), ["I The user `nobody` may not write to topic `orders`"]);
+        assert_eq!(
+            found[0].steps[0].command,
+            "vltava acl explain User:nobody write --topic orders"
+        );
+        assert!(!format!("{found:?}").contains("billing"), "{found:?}");
+    }
+
+    #[test]
+    fn producer_with_wrong_timestamps_or_format_is_reported() {
+        let client = ClientStats {
+            client_id: "gateway-8".into(),
+            non_json: Some(NonJsonRecords {
+                share: 0.4,
+                since_ms: 12 * 60_000,
+                example: RecordPosition { topic: "payments".into(), partition: 2, offset: 85 },
+            }),
+            wrong_timestamps: Some(WrongTimestamps {
+                topic: "metering".into(),
+                age_ms: 48 * 3_600_000,
+                are_seconds: false,
+            }),
+            ..ClientStats::default()
+        };
+        // It is connected to two nodes.
+        let nodes = [1, 2].map(|node| NodeStats {
+            node,
+            clients: vec![client.clone()],
+            ..NodeStats::default()
+        });
+        let found = findings(&nodes, &[], &Commands::default());
+        assert_eq!(
+            titles(&found),
+            [
+                "I Topic `payments` gets records that are not JSON",
+                "I Topic `metering` gets records that are 2 days old",
+            ]
+        );
+        let cause = "40 % of the sampled records of client `gateway-8` are affected, for 12 min. ";
+        assert!(found[0].cause.starts_with(cause), "{}", found[0].cause);
+        assert_eq!(
+            found[0].steps[0].command,
+            "vltava consume --partition 2 --offset 85 --max-messages 1 payments"
+        );
+    }
+
+    #[test]
+    fn client_that_reconnects_repeatedly_is_reported() {
+        let titles_of = |connects_per_s, connections| {
+            let client_id = "cron".to_owned();
+            let client =
+                ClientStats { client_id, connections, connects_per_s, ..ClientStats::default() };
+            titles(&of_node(NodeStats { clients: vec![client], ..NodeStats::default() }))
+        };
+        assert_eq!(titles_of(1.0, 1), ["I Client `cron` connects 60 times per minute"]);
+        assert_eq!(titles_of(1.0, 60), [""; 0], "they stay connected");
+        assert_eq!(titles_of(0.1, 0), [""; 0]);
+    }
+
+    #[test]
+    fn refusals_need_a_person_only_if_they_repeat() {
+        for (batches, level) in [(REFUSALS_MIN - 1, Level::Info), (REFUSALS_MIN, Level::Critical)] {
+            let code = ErrorCode::MessageTooLarge.code();
+            let writes = RefusedWrites { code, batches, ..RefusedWrites::default() };
+            let client = ClientStats { refused: Some(writes), ..ClientStats::default() };
+            assert_eq!(refused(&client, &Commands::default()).unwrap().level, level);
+        }
+    }
 }

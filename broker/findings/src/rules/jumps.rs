@@ -41,14 +41,11 @@ fn fields(pipeline: &PipelineStats, commands: &Commands) -> Option<Finding> {
     Some(Finding {
         level: Level::Warning,
         rule: Rule::PipelineFieldChanged,
-        title: format!("{shown} reads a field that has changed: {}", name(&first.name)),
-        cause: format!(
-            "The field {}. That began {ago} ago. A producer may have renamed a field, or changed its type.",
-            clauses.join("; ")
-        ),
+        title: format!("Pipeline {shown} reads a field that has changed: {}", name(&first.name)),
+        cause: format!("The field {}. That began {ago} ago.", clauses.join("; ")),
         steps: vec![
             step(
-                "Fix the producer, or replace the statement. To see the types of all its fields:",
+                "To see the types of all fields that it reads:",
                 commands.about("pipeline describe", &pipeline.name),
             ),
             step(
@@ -64,15 +61,18 @@ fn join(pipeline: &PipelineStats, jump: &PipelineJump, commands: &Commands) -> F
     Finding {
         level: Level::Warning,
         rule: Rule::PipelineJoinDrops,
-        title: format!("{} drops more records at {}", name(&pipeline.name), name(&jump.node)),
+        title: format!(
+            "Pipeline {} drops more records at {}",
+            name(&pipeline.name),
+            name(&jump.node)
+        ),
         cause: format!(
-            "The join has found no row for {}, so they are in no result. That began {} ago. The table may \
-             lack rows, or the keys may have changed.",
+            "The join has found no row for {}, so they are in no result. That began {} ago.",
             shares(jump, "record"),
             duration(jump.ago_ms)
         ),
         steps: vec![step(
-            "Add the rows or fix the keys; a left join keeps such records. To see their number:",
+            "Compare their keys with those of the table. To see their number:",
             commands.about("pipeline describe", &pipeline.name),
         )],
         about: About::Pipeline(pipeline.name.clone()),
@@ -110,10 +110,10 @@ mod tests {
         let (total, id) = (Some(("total", "null")), Some(("id", "text")));
         let found = of_two_nodes(&[("a", total), ("b", total), ("b", id)]);
         let [finding] = &found[..] else { panic!("{found:?}") };
-        assert_eq!(finding.title, "shop reads a field that has changed: id");
-        let expected = "The field id of orders has the type text in 90 % of the last 200 values \
-            (1 % before); total of orders is missing or NULL in 90 % of the last 200 records (1 % before). \
-            That began 2 min";
+        assert_eq!(finding.title, "Pipeline `shop` reads a field that has changed: `id`");
+        let expected = "The field `id` of `orders` has the type text in 90 % of the last 200 values \
+            (1 % before); `total` of `orders` is missing or NULL in 90 % of the last 200 records \
+            (1 % before). That began 2 min";
         assert!(finding.cause.starts_with(expected), "{finding:?}");
         assert_eq!(of_two_nodes(&[]), []);
     }
@@ -122,7 +122,7 @@ mod tests {
     fn join_whose_drops_have_jumped_is_reported() {
         let found = of_two_nodes(&[("join-3", None)]);
         let [finding] = &found[..] else { panic!("{found:?}") };
-        assert_eq!(finding.title, "shop drops more records at join-3");
+        assert_eq!(finding.title, "Pipeline `shop` drops more records at `join-3`");
         assert!(finding.cause.contains("90 % of the last 200 records (1 % before)"), "{finding:?}");
     }
 }

@@ -86,7 +86,7 @@ mod tests {
         };
         let nodes = [node(1, "user.max.partitions", 0), node(2, "user.max.groups", 3)];
         let [found] = &all(&nodes, &Commands::default())[..] else { panic!("one is expected") };
-        assert_eq!(found.title, "The user shop has reached user.max.groups");
+        assert_eq!(found.title, "The user `shop` has reached user.max.groups");
         assert_eq!(
             found.cause,
             "Node 2 has refused 3 requests. The last one would have made it 1,001 groups, and 1,000 are \

@@ -46,7 +46,7 @@ fn finding(mut input: ApartInput, commands: &Commands) -> Option<Finding> {
     (!steps.is_empty()).then(|| Finding {
         level: Level::Info,
         rule: Rule::PipelineInputRemote,
-        title: format!("{} reads {topic} from other nodes", name(&input.pipeline)),
+        title: format!("Pipeline {} reads topic {topic} from other nodes", name(&input.pipeline)),
         cause: format!(
             "For {} of {topic}, the node of the task has no replica. The results are the same, but \
              each record costs network traffic and processor time.",
@@ -83,7 +83,7 @@ mod tests {
         for (nodes, copies) in [(1, "at least 6.0 MB:"), (2, "about 12 MB:")] {
             let found = apart_inputs(&vec![node.clone(); nodes], &Commands::default());
             let [Finding { title, steps, .. }] = &found[..] else { panic!("{found:?}") };
-            assert_eq!(title, "shop reads orders from other nodes");
+            assert_eq!(title, "Pipeline `shop` reads topic `orders` from other nodes");
             assert!(steps[0].text.ends_with(copies), "{steps:?}");
             assert_eq!(
                 steps[0].command,

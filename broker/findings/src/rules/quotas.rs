@@ -108,7 +108,7 @@ mod tests {
         assert_eq!(throttled(&[node(1, 999)], &Commands::default()), []);
         let found = throttled(&[node(1, 2_000), node(2, 8_000)], &Commands::default());
         let [Finding { title, cause, .. }] = &found[..] else { panic!("{found:?}") };
-        assert_eq!(title, "Client backfill of user ada is throttled by producer_byte_rate");
+        assert_eq!(title, "Client `backfill` of user `ada` is throttled by `producer_byte_rate`");
         assert!(cause.contains("user=<default>. On node 2, clients had to wait for 8"), "{cause}");
     }
 }

@@ -1,23 +1,13 @@
 //! Findings about the records that a pipeline rejects, and about those that are too late. Each is about
 //! the sum of all nodes.
 
-use super::{About, Commands, Finding, Level, Rule, Step, restart_step, step};
-use crate::stats::{PipelineNode, PipelineStats, RecordPosition};
+use super::{About, Commands, Finding, Level, Rule, Step, step};
+use crate::stats::{PipelineNode, PipelineStats};
 use crate::text::{name, plural, printable};
 
 pub(super) fn pipeline(pipeline: &PipelineStats, commands: &Commands) -> Vec<Finding> {
     let late = pipeline.nodes.iter().filter_map(|node| late(pipeline, node, commands));
     late.chain(rejects(pipeline, commands)).collect()
-}
-
-/// What to do about a pipeline that has stopped, perhaps at a record.
-pub(super) fn steps_after_stop(pipeline: &PipelineStats, commands: &Commands) -> Vec<Step> {
-    let restart = restart_step(pipeline, commands);
-    let Some(RecordPosition { topic, partition, offset }) = &pipeline.fails_at else {
-        return vec![restart];
-    };
-    let consume = format!("consume --partition {partition} --offset {offset} --max-messages 1");
-    vec![step("To see the record:", commands.about(&consume, topic)), restart]
 }
 
 fn per_minute(per_s: f64) -> Option<i64> {
@@ -53,8 +43,11 @@ fn rejects(pipeline: &PipelineStats, commands: &Commands) -> Option<Finding> {
         ),
         None => describe("They are not kept. To see where they are rejected:"),
     };
-    let title =
-        format!("{} rejects {} per minute", name(&pipeline.name), plural(per_minute, "record"));
+    let title = format!(
+        "Pipeline {} rejects {} per minute",
+        name(&pipeline.name),
+        plural(per_minute, "record")
+    );
     Some(Finding {
         level: Level::Info,
         rule: Rule::PipelineRejects,
@@ -87,7 +80,7 @@ fn late(pipeline: &PipelineStats, node: &PipelineNode, commands: &Commands) -> O
     Some(Finding {
         level: Level::Info,
         rule: Rule::PipelineRecordsLate,
-        title: format!("{} gets {records} per minute", name(&pipeline.name)),
+        title: format!("Pipeline {} gets {records} per minute", name(&pipeline.name)),
         cause: format!(
             "{:.1} % of the records that reach {} come too late, and are in no result. {kept}.",
             percent(node.late_per_s, node.records_per_s),
@@ -102,7 +95,7 @@ fn late(pipeline: &PipelineStats, node: &PipelineNode, commands: &Commands) -> O
 mod tests {
     use super::super::findings;
     use super::*;
-    use crate::stats::NodeStats;
+    use crate::stats::{NodeStats, RecordPosition};
 
     /// The findings of two nodes, each with half of the records.
     fn of_two_nodes(pipeline: &PipelineStats) -> Vec<Finding> {
@@ -129,7 +122,7 @@ mod tests {
         for (outlet, kept, command) in [
             (
                 Some(outlet(Some("flights.late"))),
-                "kept in the topic flights.late.",
+                "kept in the topic `flights.late`.",
                 " flights.late",
             ),
             (Some(outlet(None)), "kept in a topic that you may not see.", "describe flights"),
@@ -138,8 +131,11 @@ mod tests {
             let nodes = [window.clone()].into_iter().chain(outlet).collect();
             let found = of_two_nodes(&PipelineStats { nodes, ..PipelineStats::default() });
             let [late] = &found[..] else { panic!("{found:?}") };
-            assert_eq!(late.title, "flights gets 1,200 late records per minute");
-            assert!(late.cause.starts_with("100.0 % of the records that reach daily "), "{late:?}");
+            assert_eq!(late.title, "Pipeline `flights` gets 1,200 late records per minute");
+            assert!(
+                late.cause.starts_with("100.0 % of the records that reach `daily` "),
+                "{late:?}"
+            );
             assert!(
                 late.cause.ends_with(kept) && late.steps[0].command.ends_with(command),
                 "{late:?}"

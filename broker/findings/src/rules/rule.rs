@@ -58,8 +58,9 @@ rules! {
         "A share group can no longer redrive records that it had set aside.",
     RecordsAtRisk [Warning, Info]:
         "Retention is about to delete records that a group has not read.",
-    RecordsRefused [Critical]:
-        "The broker refuses the records of a producer, for a reason that a retry does not fix.",
+    RecordsRefused [Critical, Info]:
+        "The broker refuses the records of a producer, for a reason that a retry does not fix. It is a \
+         remark until the third refusal.",
     WritesDenied [Info]:
         "A user writes to a topic without the right to do so.",
     RecordsNotJson [Info]:
@@ -73,8 +74,9 @@ rules! {
         "The disk of a node returns errors.",
     DiskFull [Critical]:
         "The disk of a node is full, so the node accepts no records.",
-    DiskFilling [Warning]:
-        "At the current growth, the disk of a node will be full within two days.",
+    DiskFilling [Warning, Info]:
+        "Less than 5 % of the disk of a node is free, or its topics will fill it within 12 hours. Within \
+         two days, it is a remark.",
     CompactionBlocked [Warning]:
         "A node has too little disk space to compact a partition, so the partition keeps growing.",
     ReplicaBlocked [Warning]:
@@ -106,7 +108,7 @@ rules! {
     AuditEventsDropped [Warning]:
         "Events are missing from the audit log, because a node had no room for them. The finding stays for \
          a day, or until that node restarts.",
-    AuditLogStalled [Warning]:
+    AuditLogStalled [Warning, Info]:
         "A node has been unable to write to the audit log for a minute.",
     WebhookFailing [Warning]:
         "The webhook does not accept alerts, or its file cannot be read. They are sent again until it does.",
@@ -114,33 +116,34 @@ rules! {
         "A node is up, but some of its replicas are not in sync.",
     RegistryNotLoaded [Critical]:
         "A node cannot load the schema registry from the topic `_schemas`.",
-    RegistryRecordsSkipped [Warning]:
+    RegistryRecordsSkipped [Info]:
         "The topic `_schemas` has records that the schema registry cannot use, usually from another \
          registry that it follows.",
-    ValidationBlocked [Critical]:
+    ValidationBlocked [Critical, Info]:
         "A topic has been accepting no records of a writer for more than 10 seconds, because their \
          schemas cannot be checked. The writer retries.",
-    TransactionStuck [Critical]:
+    TransactionStuck [Critical, Info]:
         "A transaction was decided, but its markers cannot be written to all of its partitions.",
-    TransactionOpen [Info]:
-        "A transaction has been open for over a minute, and blocks consumers with \
-         `read_committed`.",
+    TransactionOpen [Warning, Info]:
+        "A transaction blocks consumers with `read_committed`, and its producer has written nothing for 80 \
+         seconds. Any other that has been open for over a minute is a remark.",
     PipelineStopped [Critical]:
         "A pipeline has stopped because of an error, and waits for an operator to resume it.",
     PipelineNotOnLeader [Warning]:
         "Tasks of a pipeline do not run, because the nodes that lead their partitions do not have the \
          pipeline.",
-    WorkerUnavailable [Warning]:
-        "A pipeline has been unable to call a worker for more than 10 seconds: it is down, refuses calls, \
-         does not exist, or is not allowed. No record fails.",
-    WorkerFailing [Warning]:
-        "A worker has been failing the calls of a pipeline, or one of its events, for more than 10 seconds.",
+    WorkerUnavailable [Warning, Info]:
+        "A pipeline has been unable to call a worker for 45 seconds: it is down, refuses calls, does not \
+         exist, or is not allowed. No record fails. After 10 seconds, it is a remark.",
+    WorkerFailing [Warning, Info]:
+        "A worker has been failing the calls of a pipeline, or one of its events, for 45 seconds. After 10 \
+         seconds, it is a remark.",
     WorkerSlow [Warning, Info]:
-        "An event has had no answer from a worker for more than 10 seconds, or an inbox is full and has \
-         events of that age.",
-    PipelineWaits [Warning]:
-        "Tasks of a pipeline have been unable to continue for more than 10 seconds: a partition is \
-         unavailable, a transaction is open, or another task holds back event time.",
+        "An event has had no answer from a worker for 45 seconds. After 10 seconds, or if an inbox is full \
+         and has events of that age, it is a remark.",
+    PipelineWaits [Warning, Info]:
+        "Tasks of a pipeline have been unable to continue for 45 seconds. After 10 seconds, or if an open \
+         transaction or a worker explains the wait, it is a remark.",
     PipelineHangs [Warning]:
         "The code of a pipeline has been processing the same records for more than 10 seconds.",
     PipelineOffsetsBlocked [Critical]:

@@ -55,7 +55,7 @@ fn not_loaded(node: i32, failure: &str, commands: &Commands) -> Finding {
 
 fn skipped((count, reason): &(u64, String), commands: &Commands) -> Finding {
     Finding {
-        level: Level::Warning,
+        level: Level::Info,
         rule: Rule::RegistryRecordsSkipped,
         title: format!(
             "The schema registry ignores {} of {SCHEMAS_TOPIC}",
@@ -83,12 +83,15 @@ fn churning((subject, versions): &(String, u64), commands: &Commands) -> Finding
     Finding {
         level: Level::Info,
         rule: Rule::SubjectChurning,
-        title: format!("{} got {} within an hour", name(subject), plural(*versions, "new version")),
-        cause: "A producer may generate its schema, with a name or a default that changes. The registry keeps \
-                every version in memory, and each consumer fetches it."
+        title: format!(
+            "Subject {} got {} within an hour",
+            name(subject),
+            plural(*versions, "new version")
+        ),
+        cause: "The registry keeps every version in memory, and each consumer fetches it."
             .to_owned(),
         steps: vec![step(
-            "Make the schema stable, or set auto.register.schemas=false in the producer. To see the latest one:",
+            "If a producer generates its schema, make that stable. To see the latest version:",
             commands.about("schema show", subject),
         )],
         about: About::Subject(subject.clone()),
@@ -100,7 +103,7 @@ fn changed_meaning(changed: &ChangedMeaning, commands: &Commands) -> Finding {
     Finding {
         level: Level::Warning,
         rule: Rule::SchemaMeaningChanged,
-        title: format!("Version {version} of {} changes a unit or a scale", name(subject)),
+        title: format!("Version {version} of subject {} changes a unit or a scale", name(subject)),
         cause: format!(
             "“{}”. It is compatible, but a consumer that reads with another version gets wrong values.",
             printable(sentence)
@@ -119,7 +122,7 @@ fn blocked(deferred: &DeferredWrites, commands: &Commands) -> Option<Finding> {
     (*ms >= DEFERRED_MS_MIN).then(|| Finding {
         level: Level::Critical,
         rule: Rule::ValidationBlocked,
-        title: format!("Records for {} cannot be validated", name(topic)),
+        title: format!("Records for topic {} cannot be validated", name(topic)),
         cause: format!(
             "For {}, batches have got NOT_ENOUGH_REPLICAS: “{}”. Producers retry until their timeout.",
             duration(*ms),
@@ -139,7 +142,7 @@ fn without_schema(missing: &MissingSchema, commands: &Commands) -> Finding {
     Finding {
         level: Level::Warning,
         rule: Rule::RecordsWithoutSchema,
-        title: format!("Records of {} have a schema that does not exist", name(topic)),
+        title: format!("Records of topic {} have a schema that does not exist", name(topic)),
         cause: format!(
             "The schema {} was deleted permanently, or is from another registry. Consumers fail at these \
              records.",
@@ -157,7 +160,7 @@ fn undecoded_keys(pipeline: &str, commands: &Commands) -> Finding {
     Finding {
         level: Level::Warning,
         rule: Rule::PipelineKeysNotDecoded,
-        title: format!("{} does not decode the keys of an input", name(pipeline)),
+        title: format!("Pipeline {} does not decode the keys of an input", name(pipeline)),
         cause: "Their schema was registered after the pipeline was created. So its _key is the encoded \
                 bytes, which equal no text or number in a join or a condition."
             .to_owned(),
@@ -199,8 +202,9 @@ mod tests {
             [
                 "Node 1 cannot load the schema registry | vltava topic describe _schemas",
                 "The schema registry ignores 2 records of _schemas | vltava schema list",
-                "pay-value got 60 new versions within an hour | vltava schema show pay-value",
-                "Version 3 of my orders changes a unit or a scale | vltava schema show --version 3 'my orders'",
+                "Subject `pay-value` got 60 new versions within an hour | vltava schema show pay-value",
+                "Version 3 of subject `my orders` changes a unit or a scale | \
+                 vltava schema show --version 3 'my orders'",
             ]
         );
     }
@@ -211,7 +215,9 @@ mod tests {
             SchemaStats { undecoded_keys: vec!["sums".to_owned()], ..SchemaStats::default() };
         assert_eq!(
             of_nodes(vec![node.clone(), node]),
-            ["sums does not decode the keys of an input | vltava pipeline describe sums"]
+            [
+                "Pipeline `sums` does not decode the keys of an input | vltava pipeline describe sums"
+            ]
         );
     }
 
@@ -226,9 +232,10 @@ mod tests {
                 ..SchemaStats::default()
             }
         };
-        let blocked = "Records for orders cannot be validated | vltava topic describe _schemas";
-        let missing = "Records of orders have a schema that does not exist | vltava consume --partition 0 \
-                       --offset 7 --max-messages 1 orders";
+        let blocked =
+            "Records for topic `orders` cannot be validated | vltava topic describe _schemas";
+        let missing = "Records of topic `orders` have a schema that does not exist | vltava consume \
+                       --partition 0 --offset 7 --max-messages 1 orders";
         assert_eq!(of_nodes(vec![node(1, 3_000), node(0, 9_999)]), [missing]);
         assert_eq!(
             of_nodes(vec![node(2, 0), node(1, 10_000), node(0, 20_000)]),

@@ -58,9 +58,9 @@ mod tests {
         };
         let [compaction, replicas] = &found(2_000_000)[..] else { panic!("two findings") };
         assert_eq!(compaction.title, "Node 3 has too little disk space for compaction");
-        assert!(compaction.cause.starts_with("It needs 15 MB for t-0, and has 2.0 MB free."));
+        assert!(compaction.cause.starts_with("It needs 15 MB for `t-0`, and has 2.0 MB free."));
         assert!(compaction.steps[0].text.starts_with("Add or free at least 13 MB"));
-        assert!(replicas.cause.starts_with("It needs 40 MB for t-0 and 2 other partitions"));
+        assert!(replicas.cause.starts_with("It needs 40 MB for `t-0` and 2 other partitions"));
         assert_eq!(found(15_000_000).iter().map(|it| it.rule).collect::<Vec<_>>(), [replicas.rule]);
         assert_eq!(found(40_000_000), []);
     }

@@ -1,7 +1,7 @@
 //! Pipelines whose tasks have not stopped, but cannot continue.
 
-use super::{About, Commands, Finding, Level, Rule, step};
-use crate::stats::{NodeStats, PipelineStats, PipelineWait, WaitKind};
+use super::{About, Commands, Finding, Level, OUTAGE_MS, Rule, step};
+use crate::stats::{NodeStats, PipelineState, PipelineStats, PipelineWait, WaitKind};
 use crate::text::{duration, name, plain_list, printable};
 
 /// Causes that a finding names.
@@ -20,13 +20,20 @@ pub(super) fn waiting(pipeline: &PipelineStats, commands: &Commands) -> Option<F
         causes.push_str("; and more");
     }
     let has = |kind| waits.iter().any(|wait| wait.kind == kind);
+    // Tasks wait for each other, so these explain any other wait. They have their own rules, or need none.
+    let is_explained =
+        [WaitKind::Transaction, WaitKind::Worker, WaitKind::Restore].into_iter().any(has)
+            || matches!(pipeline.state, PipelineState::Stopped | PipelineState::Stuck);
+    let is_outage = |wait: &PipelineWait| {
+        wait.ms >= OUTAGE_MS && (wait.kind == WaitKind::Partition || !is_explained)
+    };
     let mut steps = Vec::new();
     if has(WaitKind::Partition) {
         let text = "To see which nodes are down, cut off or full:";
         steps.push(step(text, commands.plain("cluster explain")));
     }
     if has(WaitKind::Transaction) {
-        let text = "Pipelines read only committed records. Check whether the producer hangs:";
+        let text = "Pipelines read only committed records. To see the open transactions:";
         steps.push(step(text, commands.plain("txn list --open")));
     }
     steps.push(step(
@@ -34,9 +41,9 @@ pub(super) fn waiting(pipeline: &PipelineStats, commands: &Commands) -> Option<F
         commands.about("pipeline describe", &pipeline.name),
     ));
     Some(Finding {
-        level: Level::Warning,
+        level: if waits.iter().any(is_outage) { Level::Warning } else { Level::Info },
         rule: Rule::PipelineWaits,
-        title: format!("{} cannot continue", name(&pipeline.name)),
+        title: format!("Pipeline {} cannot continue", name(&pipeline.name)),
         cause: format!("Its tasks have waited for up to {longest}: {causes}."),
         steps,
         about: About::Pipeline(pipeline.name.clone()),
@@ -59,7 +66,7 @@ pub(super) fn unattended(
     (!ids.is_empty()).then(|| Finding {
         level: Level::Warning,
         rule: Rule::PipelineNotOnLeader,
-        title: format!("{} has tasks that no node runs", name(&pipeline.name)),
+        title: format!("Pipeline {} has tasks that no node runs", name(&pipeline.name)),
         cause: format!(
             "A task runs on the leader of its partition, and the pipeline is missing on {} {}.",
             if ids.len() == 1 { "node" } else { "nodes" },
@@ -110,6 +117,23 @@ mod tests {
         );
         assert_eq!(finding.steps[0].command, "vltava txn list --open");
         assert_eq!(of_pipelines(&[node(1, waiting(WaitKind::Restore, "restoring", 20_000))]), []);
+    }
+
+    #[test]
+    fn wait_needs_a_person_only_if_it_is_long_and_has_no_other_explanation() {
+        for (kinds, ms, level) in [
+            (&[WaitKind::Partition][..], OUTAGE_MS - 1, Level::Info),
+            (&[WaitKind::Partition, WaitKind::Transaction], OUTAGE_MS, Level::Warning),
+            (&[WaitKind::Other], OUTAGE_MS, Level::Warning),
+            (&[WaitKind::Transaction, WaitKind::Other], OUTAGE_MS, Level::Info),
+            (&[WaitKind::Worker, WaitKind::Other], OUTAGE_MS, Level::Info),
+        ] {
+            let wait =
+                |kind: &WaitKind| PipelineWait { kind: *kind, ms, ..PipelineWait::default() };
+            let waits = kinds.iter().map(wait).collect();
+            let pipeline = PipelineStats { waits, ..PipelineStats::default() };
+            assert_eq!(waiting(&pipeline, &Commands::default()).unwrap().level, level, "{kinds:?}");
+        }
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Pipelines that wait for a worker: it is unavailable, fails, or is slow.
 
-use super::{About, Commands, Finding, LATE_MS, Level, Rule, step};
+use super::{About, Commands, Finding, LATE_MS, Level, OUTAGE_MS, Rule, step};
 use crate::stats::{PipelineState, PipelineStats};
 use crate::text::{duration, name, plural, printable};
 use crate::workers::PipelineWorker;
@@ -28,11 +28,10 @@ fn finding(
     let is_stalled = backlog.stalled_ms > 0;
     let is_failing = is_stalled || backlog.failing_ms > LATE_MS && pipeline.stopped.is_none();
     let is_behind = backlog.is_full && backlog.oldest_ms > LATE_MS && pipeline.stopped.is_none();
-    let (level, rule, title, cause, steps) = match (&backlog.outage, &backlog.error) {
+    let (rule, title, cause, steps) = match (&backlog.outage, &backlog.error) {
         (Some(outage), _) if is_stalled => (
-            Level::Warning,
             Rule::WorkerUnavailable,
-            format!("{shown} cannot call worker {worker}"),
+            format!("Pipeline {shown} cannot call worker {worker}"),
             format!("The last attempt: {}. {waiting}", quoted(outage)),
             vec![describe(
                 "No record fails, and the pipeline continues by itself when the worker answers. To see its \
@@ -40,9 +39,8 @@ fn finding(
             )],
         ),
         (_, Some(error)) if is_failing => (
-            Level::Warning,
             Rule::WorkerFailing,
-            format!("Worker {worker} fails the calls of {shown}"),
+            format!("Worker {worker} fails the calls of pipeline {shown}"),
             format!("The last failure: {}. {waiting}", quoted(error)),
             vec![
                 step(
@@ -53,9 +51,8 @@ fn finding(
             ],
         ),
         _ if is_stalled || is_behind => (
-            if is_stalled { Level::Warning } else { Level::Info },
             Rule::WorkerSlow,
-            format!("Worker {worker} is too slow for {shown}"),
+            format!("Worker {worker} is too slow for pipeline {shown}"),
             if is_stalled {
                 format!(
                     "An event has had no answer for {}. {waiting}",
@@ -71,6 +68,8 @@ fn finding(
         ),
         _ => return None,
     };
+    let lasted_ms = backlog.stalled_ms.max(if is_failing { backlog.failing_ms } else { 0 });
+    let level = if lasted_ms >= OUTAGE_MS { Level::Warning } else { Level::Info };
     let about = About::Pipeline(pipeline.name.clone());
     Some(Finding { level, rule, title, cause, steps, about })
 }
@@ -132,11 +131,19 @@ mod tests {
     }
 
     #[test]
+    fn outage_as_short_as_a_deployment_is_a_remark() {
+        for (stalled_ms, level) in [(OUTAGE_MS - 1, Level::Info), (OUTAGE_MS, Level::Warning)] {
+            let backlog = PipelineWorker { stalled_ms, ..backlog() };
+            assert_eq!(found(PipelineState::Waiting, &backlog)[0].level, level);
+        }
+    }
+
+    #[test]
     fn outage_names_the_worker_and_its_last_answer() {
         let outage = Some("status 503".to_owned());
         let backlog = PipelineWorker { outage, stalled_ms: 20_000, ..backlog() };
         let Finding { title, cause, steps, .. } = found(PipelineState::Waiting, &backlog).remove(0);
-        assert_eq!(title, "shop cannot call worker score");
+        assert_eq!(title, "Pipeline `shop` cannot call worker `score`");
         assert_eq!(
             cause,
             "The last attempt: status 503. The backlog is 6 events, the oldest from 20 s ago."

@@ -54,7 +54,7 @@ pub enum PeerApi {
     Lags = 15,
     ConsoleStats = 16,
     ConsoleTopics = 17,
-    ConsoleTopicsNamed = 18,
+    ConsoleSettings = 18,
     ConsoleTopic = 19,
     ConsoleGroup = 20,
     ConsoleSearch = 21,
@@ -82,10 +82,9 @@ pub enum PeerApi {
     ConsoleAlerts = 43,
     ChangeGroup = 44,
     AnnounceStop = 45,
-    ConsoleSettings = 46,
+    ConsoleMeasure = 46,
     AbortTransaction = 47,
     ConsoleLogBounds = 48,
-    ConsoleMeasure = 49,
 }
 
 /// A request to another node. Defined by the module that needs the response.

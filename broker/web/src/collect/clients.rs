@@ -11,8 +11,8 @@ use super::samples::{Sample, Window};
 
 /// A topic is listed for this long after a client has written to it.
 const WRITES_MS: i64 = 10 * 60_000;
-/// Refused records are reported for this long.
-const REFUSED_MS: i64 = 120_000;
+/// Refused records are reported for this long, so that a producer that fails now and then is one finding.
+const REFUSED_MS: i64 = 10 * 60_000;
 /// Timestamps are wrong if they are off by more than this.
 const CLOCK_ERROR_MS: i64 = 60_000;
 /// New connections are counted over at least this time.

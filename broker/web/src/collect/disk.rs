@@ -1,6 +1,5 @@
 //! Predicts when a disk will be full, and finds what takes its space. The growth and the final size of
-//! each log follow from its segments and its retention, so no earlier measurement is needed; if there is
-//! one, sudden load counts as well.
+//! each log follow from its segments and its retention, so no earlier measurement is needed.
 
 use std::collections::HashMap;
 
@@ -11,16 +10,12 @@ use vltava_node::Node;
 use vltava_protocol::ids::TopicName;
 use vltava_storage::read_view::ReadView;
 
-use super::samples::Window;
-
 /// Younger logs count as this old, because a load of a minute does not fill a disk.
 const AGE_MS_MIN: i64 = 3_600_000;
 /// Later than this means never.
 const FULL_MS_MAX: f64 = 1e11;
 /// Steps of the binary search.
 const HALVINGS: usize = 50;
-/// A rate over less time is meaningless.
-const MEASURED_MS_MIN: i64 = 10_000;
 /// Topics for which a shorter retention is considered, the largest ones.
 const SAVINGS_MAX: usize = 3;
 const HOUR_MS: i64 = 3_600_000;
@@ -72,28 +67,17 @@ pub(super) fn space(node: &Node) -> Option<(u64, u64)> {
     Some((disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize))
 }
 
-pub(super) fn stats(
-    node: &Node,
-    window: &Window,
-    growth: &[Growth],
-    sizes: &HashMap<TopicName, u64>,
-) -> DiskStats {
+pub(super) fn stats(node: &Node, growth: &[Growth], sizes: &HashMap<TopicName, u64>) -> DiskStats {
     let path = node.config.flags.data_dir.display().to_string();
-    let Some((free_bytes, total_bytes)) = window.now.space else {
+    let Some((free_bytes, total_bytes)) = space(node) else {
         return DiskStats { path, ..DiskStats::default() };
     };
-    let taken = window.before.space.map_or(0, |(free, _)| free.saturating_sub(free_bytes));
-    let grown = window.now.log_bytes.saturating_sub(window.before.log_bytes);
-    let per_s = |bytes| if window.ms() >= MEASURED_MS_MIN { window.per_s(bytes) } else { 0.0 };
-    let (used_per_s, topics_per_s) = (per_s(taken), per_s(grown));
     DiskStats {
         path,
         free_bytes,
         total_bytes,
-        topic_bytes: window.now.log_bytes,
-        used_per_s,
-        topics_per_s,
-        full_in_ms: full_in_ms(free_bytes, growth, used_per_s / 1e3),
+        topic_bytes: sizes.values().sum(),
+        full_in_ms: full_in_ms(free_bytes, growth),
         savings: savings(node, sizes),
     }
 }
@@ -144,9 +128,8 @@ fn shorter_retention(segments: &[(i64, u64)], retention_ms: i64) -> Option<(i64,
         .find(|(_, freed)| *freed > 0 && 2 * freed >= all)
 }
 
-/// When logs with this growth have used the free bytes, also considering the `measured` growth in bytes per
-/// millisecond. None if retention prevents it.
-fn full_in_ms(free_bytes: u64, growth: &[Growth], measured: f64) -> Option<i64> {
+/// When logs with this growth have used the free bytes. None if retention prevents it.
+fn full_in_ms(free_bytes: u64, growth: &[Growth]) -> Option<i64> {
     let free = free_bytes as f64;
     let taken = |ms: f64| -> f64 {
         growth.iter().map(|log| (log.bytes_per_ms * ms).min(log.bytes_left)).sum()
@@ -159,7 +142,7 @@ fn full_in_ms(free_bytes: u64, growth: &[Growth], measured: f64) -> Option<i64> 
         let middle = f64::midpoint(low, high);
         if taken(middle) < free { low = middle } else { high = middle }
     }
-    Some(if measured > 0.0 { high.min(free / measured) } else { high } as i64)
+    Some(high as i64)
 }
 
 #[cfg(test)]
@@ -169,20 +152,15 @@ mod tests {
     #[test]
     fn time_until_full_follows_from_growth_and_retention() {
         let log = |bytes_per_ms, bytes_left| Growth { bytes_per_ms, bytes_left };
-        for (free, growth, measured, full) in [
-            (1_000, vec![], 0.0, None),
-            (1_000, vec![log(1.0, f64::INFINITY)], 0.0, Some(1_000)),
-            (1_000, vec![log(1.0, 999.0)], 0.0, None),
+        for (free, growth, full) in [
+            (1_000, vec![], None),
+            (1_000, vec![log(1.0, f64::INFINITY)], Some(1_000)),
+            (1_000, vec![log(1.0, 999.0)], None),
             // One stops at 200, the other continues alone.
-            (1_000, vec![log(1.0, 200.0), log(1.0, f64::INFINITY)], 0.0, Some(800)),
-            (0, vec![log(1.0, 5.0)], 0.0, Some(0)),
-            // The measured growth is much faster than the average of the logs.
-            (1_000, vec![log(1.0, f64::INFINITY)], 50.0, Some(20)),
-            (1_000, vec![log(1.0, f64::INFINITY)], 0.1, Some(1_000)),
-            // Retention deletes first.
-            (1_000, vec![log(1.0, 999.0)], 50.0, None),
+            (1_000, vec![log(1.0, 200.0), log(1.0, f64::INFINITY)], Some(800)),
+            (0, vec![log(1.0, 5.0)], Some(0)),
         ] {
-            assert_eq!(full_in_ms(free, &growth, measured), full, "{free} {growth:?} {measured}");
+            assert_eq!(full_in_ms(free, &growth), full, "{free} {growth:?}");
         }
     }
 

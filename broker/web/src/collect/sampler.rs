@@ -25,6 +25,7 @@ use super::samples::{GroupCounts, PipelineCounts, Sample, Samples, TrafficCounts
 use super::schemas::SchemaAudit;
 use super::time_lags::TimeLags;
 use super::trackers::Trackers;
+use super::transactions::OpenWriters;
 use super::{clients, groups, pipelines, transactions};
 
 /// Requests within this time get the same statistics.
@@ -33,8 +34,9 @@ const SAMPLE_INTERVAL_MS: i64 = 1_000;
 const LEADERLESS_MS_MIN: i64 = 8_000;
 /// With fewer records, partitions may be uneven by chance: producers fill one after the other.
 const UNEVEN_RECORDS_MIN: i64 = 100_000;
-/// A topic is uneven if a partition has this many times its share.
+/// A topic is uneven if a partition has this many times its share, or this share of all records.
 const UNEVEN_TIMES: f64 = 2.5;
+const UNEVEN_SHARE: f64 = 0.9;
 /// Uneven topics that are reported.
 const UNEVEN_MAX: usize = 5;
 
@@ -53,6 +55,7 @@ struct State {
     schemas: SchemaAudit,
     /// Since when each topic has had partitions without a leader, in steady time.
     leaderless_since: HashMap<TopicId, i64>,
+    writers: OpenWriters,
     stats: Arc<NodeStats>,
 }
 
@@ -99,8 +102,6 @@ impl Sampler {
         let clients = node.metrics.clients.known();
         state.samples.push(Sample {
             at_ms: now,
-            space: disk::space(node),
-            log_bytes: survey.sizes.values().sum(),
             total: survey.total,
             topics: std::mem::take(&mut survey.topics),
             groups: groups.iter().map(|it| (it.id.clone(), GroupCounts::of(it))).collect(),
@@ -139,7 +140,7 @@ impl Sampler {
             bytes_out_per_s: per_s(|it| it.bytes_out),
             history_in: state.samples.history(),
             connections: node.metrics.connections.open.get(),
-            disk: disk::stats(node, &window, &survey.growth, &survey.sizes),
+            disk: disk::stats(node, &survey.growth, &survey.sizes),
             blocked_compactions: super::space::blocked_compactions(&partitions),
             blocked_replicas: super::space::blocked_replicas(&partitions),
             leaderless,
@@ -159,6 +160,7 @@ impl Sampler {
             throttled: super::quotas::throttled(node),
             limits: super::limits::stats(node),
             transactions: transactions::stats(node),
+            writing_producers: state.writers.update(transactions::sequences(&partitions), now),
             apart_inputs: super::placement::apart_inputs(node),
             workers: super::workers::calls(&window),
             provider_outage: provider_outage(node),
@@ -269,14 +271,18 @@ impl<'a> Survey<'a> {
 
     /// Topics in use in which one partition has far more than its share.
     fn uneven(&self, window: &Window) -> Vec<UnevenTopic> {
+        let image = self.node.follower.image();
         let find = |(topic, partitions): (&TopicName, &Vec<(PartitionIndex, i64)>)| {
             let total: i64 = partitions.iter().map(|(_, records)| records).sum();
             let (partition, most) = partitions.iter().max_by_key(|(_, records)| *records)?;
             let share = *most as f64 / total.max(1) as f64;
             let is_uneven = partitions.len() > 1
                 && total >= UNEVEN_RECORDS_MIN
-                && share * partitions.len() as f64 >= UNEVEN_TIMES;
-            if !is_uneven || window.records_in(topic) == 0.0 {
+                && share >= UNEVEN_SHARE.min(UNEVEN_TIMES / partitions.len() as f64);
+            // The sizes of partitions without a replica here are unknown.
+            let is_complete =
+                || image.topic(topic).is_some_and(|it| it.partitions.len() == partitions.len());
+            if !is_uneven || !is_complete() || window.records_in(topic) == 0.0 {
                 return None;
             }
             // Only one node reports the topic.

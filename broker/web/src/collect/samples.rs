@@ -29,10 +29,6 @@ const HISTORY_MAX: usize = 180;
 pub(super) struct Sample {
     /// By the steady clock.
     pub(super) at_ms: i64,
-    /// Free and total bytes of the disk.
-    pub(super) space: Option<(u64, u64)>,
-    /// The size of all logs on it.
-    pub(super) log_bytes: u64,
     pub(super) total: TrafficCounts,
     pub(super) topics: HashMap<TopicName, TrafficCounts>,
     pub(super) groups: HashMap<GroupId, GroupCounts>,

@@ -1,7 +1,7 @@
-//! `/console/api/…`: JSON for the pages, `vltava doctor` and `vltava find`. `_ms` are milliseconds, for points
-//! in time since the Unix epoch; `_per_s` are means over half a minute to a minute. A figure that is unknown
-//! is `null`, and `unanswered` lists the nodes whose parts are missing. An error is `{"error": "…"}`, with a
-//! sentence for a person.
+//! `/console/api/…`: JSON for the pages, `vltava doctor` and `vltava find`. `_ms` are milliseconds, for
+//! points in time since the Unix epoch; `_per_s` are means over half a minute to a minute. A figure that is
+//! unknown is `null`, and `unanswered` lists the nodes whose parts are missing. An error is `{"error": "…"}`,
+//! with a sentence for a person.
 
 use axum::Router;
 use axum::middleware::map_response;
@@ -31,6 +31,8 @@ pub(super) fn routes(state: ConsoleState) -> Router {
         .merge(super::topics::routes())
         .merge(super::transactions::routes())
         .layer(map_response(add_security_headers));
-    let report = get(super::groups::report);
-    Router::new().nest("/console/api", api).route("/groups/{name}", report).with_state(state)
+    Router::new()
+        .nest("/console/api", api)
+        .route("/groups/{name}", get(super::groups::report))
+        .with_state(state)
 }

@@ -1,5 +1,5 @@
-//! Quotas for reading records, and for creating and deleting partitions. Other pages have none, so a throttled
-//! user can see why.
+//! Quotas for reading records, and for creating and deleting partitions. Other pages have none, so a
+//! throttled user can see why.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -42,9 +42,9 @@ pub(super) fn are_reported() -> Tested {
     hanging.subscribe(&[&payments])?;
 
     let mut missing = BTreeSet::from([
-        "Records of meter are 2 days old when they arrive".to_owned(),
-        format!("gateway writes records to {payments} that are not JSON"),
         "Group `hanging` has no committed offsets".to_owned(),
+        format!("Topic `{metering}` gets records that are 2 days old"),
+        format!("Topic `{payments}` gets records that are not JSON"),
         "newcomer connects".to_owned(),
     ]);
     let deadline = Instant::now() + DEADLINE;

@@ -157,20 +157,20 @@ fn missed_records_are_reported_with_cause_and_command(broker: &Broker) -> Tested
     Ok(())
 }
 
-/// One partition of three gets nearly all records, as if one customer caused most events.
+/// One partition of two gets nearly all records, as if one customer caused most events.
 pub(super) fn uneven_partitions() -> Tested {
     let broker = &Broker::start(BrokerOptions::new(BINARY))?;
     let mut client = RawClient::connect(broker.bootstrap())?;
-    let topic = requests::create_topic(&mut client, "uneven", 3, &[])?;
+    let topic = requests::create_topic(&mut client, "uneven", 2, &[])?;
     let much = RawBatch::of(30_000, now_ms()).encode();
     eventually("the finding", || {
         requests::produce(&mut client, &topic, much.clone())?;
         let overview = get_json(broker, "overview")?;
         let findings = overview["findings"].as_array().ok_or("no findings")?;
-        let title = format!("The partitions of {topic} are uneven");
+        let title = format!("The partitions of topic `{topic}` are uneven");
         let found = findings.iter().find(|it| it["title"] == *title);
         let why = found.and_then(|it| it["cause"].as_str());
-        assert!(why.is_none_or(|why| why.starts_with("Partition 0 of 3 has 100 %")), "{why:?}");
+        assert!(why.is_none_or(|why| why.starts_with("Partition 0 of 2 has 100 %")), "{why:?}");
         Ok(found.is_some())
     })
 }

@@ -17,6 +17,7 @@ mod configs;
 pub(super) mod console;
 mod create;
 mod describe;
+mod drill;
 mod effects;
 mod loggers;
 mod partitions;
@@ -73,6 +74,10 @@ pub(super) fn add(suite: &mut Suite) {
     });
     suite.add_area("alerts", |suite| {
         suite.add("finding_reaches_webhook_log_and_metrics", alerts::finding).system().takes(20, 5);
+        suite
+            .add("drill_gets_one_alert_for_each_incident", drill::short)
+            .needs(&[Need::Python])
+            .takes(60, 50);
         suite.add("rules_and_dashboard_name_real_metrics", alerts::metric_names);
         suite
             .add("promtool_accepts_the_rules", alerts::promtool)

@@ -185,7 +185,7 @@ fn late_records_are_called_late() -> Tested {
         let findings = run(&["doctor", "--json", "--admin", broker.admin()], "")?.stdout;
         assert!(!findings.contains("rejects"), "{findings}");
         let why = lines(&broker, &["why", SECONDS, &format!("{NUMBERS}/0/{}", (sent - 3).max(1))])?;
-        Ok(findings.contains(&format!("They are kept in the topic {LATE}."))
+        Ok(findings.contains(&format!("They are kept in the topic `{LATE}`."))
             && why.contains(&"it was too late for a-second (window)".to_owned())
             && why.iter().any(|line| line.starts_with(&format!("{LATE}/0/"))))
     })

@@ -9,6 +9,7 @@ mod groups;
 mod records;
 mod schemas;
 mod security;
+mod topics;
 
 use std::time::Duration;
 
@@ -38,6 +39,7 @@ pub(super) fn add(suite: &mut Suite) {
     records::add(suite, &console);
     schemas::add(suite, &console);
     security::add(suite, &console);
+    topics::add(suite, &console);
 }
 
 /// A secured broker with an audit log. Clients of [`Broker::bootstrap`] may do everything without a login.

@@ -106,7 +106,8 @@ fn list(console: &Console) -> Tested {
     ] {
         let page = visitor.get(&format!("topics?q={prefix}-&{query}"))?;
         let rows = page["rows"].as_array().ok_or("no rows")?;
-        let last: String = rows.iter().filter_map(|row| row["name"].as_str()?.chars().last()).collect();
+        let last: String =
+            rows.iter().filter_map(|row| row["name"].as_str()?.chars().last()).collect();
         assert_eq!((&*last, &page["total"]), (expected, &json!(total)), "{query}");
     }
     Ok(())

@@ -64,7 +64,7 @@ pub(crate) fn join_reads_from_other_nodes() -> Tested {
     send(&producer, BILLS, 500..600)?;
     let cause = "a transaction is open in payments-";
     await_output(&cluster, &describe, &["pairs is waiting", cause])?;
-    await_output(&cluster, &["doctor", "--admin", &admin], &["pairs cannot continue", cause])?;
+    await_output(&cluster, &["doctor", "--admin", &admin], &["`pairs` cannot continue", cause])?;
     transactional.commit_transaction(DEADLINE)?;
     await_pairs(&cluster, 600)?;
 

@@ -217,7 +217,8 @@ pub(super) fn jumps() -> Tested {
     produce("orders", "k|{\"customer\":\"c2\",\"amount\":1}\n".repeat(200))?;
     eventually("doctor reports the field and the join", || {
         let report = output(&broker, "doctor")?;
-        Ok(report.contains("total of orders is missing or NULL") && report.contains("drops more"))
+        Ok(report.contains("`total` of `orders` is missing or NULL")
+            && report.contains("drops more"))
     })?;
     let report = output(&broker, "pipeline describe shop")?;
     assert!(report.contains("orders.total has the type null in "), "{report}");

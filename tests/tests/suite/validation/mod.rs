@@ -233,9 +233,9 @@ fn findings(broker: &Broker, refusal: &str) -> Tested {
     }
     let mut missing = vec![
         ("RecordsRefused", refusal.to_owned()),
-        ("RecordsWithoutSchema", format!("The schema {deleted} was deleted")),
-        ("SubjectChurning", "busy got 10 new versions".to_owned()),
-        ("SchemaMeaningChanged", "Version 2 of times".to_owned()),
+        ("RecordsWithoutSchema", format!("The schema `{deleted}` was deleted")),
+        ("SubjectChurning", "`busy` got 10 new versions".to_owned()),
+        ("SchemaMeaningChanged", "Version 2 of subject `times`".to_owned()),
     ];
     let reported = eventually("the findings", || {
         let page = http::request(broker.admin(), "GET /console/api/overview", &[], "")?.json()?;

@@ -18,12 +18,11 @@ use crate::peers::Peers;
 use crate::peers::hello::Purpose;
 
 /// The requests that may be relayed.
-const QUERIES: [PeerApi; 20] = [
+const QUERIES: [PeerApi; 19] = [
     PeerApi::ListLeaders,
     PeerApi::DescribeNode,
     PeerApi::ConsoleStats,
     PeerApi::ConsoleTopics,
-    PeerApi::ConsoleTopicsNamed,
     PeerApi::ConsoleTopic,
     PeerApi::ConsoleGroup,
     PeerApi::ConsoleSearch,

@@ -41,7 +41,7 @@ pub(super) async fn groups(
     let stats = cluster.nodes.iter().flat_map(|node| &node.groups);
     let stats: HashMap<&str, &GroupStats> = stats.map(|it| (it.name.as_str(), it)).collect();
     let mut levels = HashMap::new();
-    for finding in cluster.findings.iter().filter(|finding| finding.level != Level::Info) {
+    for finding in cluster.findings.iter().filter(|finding| finding.is_problem()) {
         if let About::Group(name) | About::Pipeline(name) = &finding.about {
             // The most urgent ones are first.
             levels.entry(name.as_str()).or_insert(finding.level);

@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use vltava_findings::group_report::{
     GroupReport, MemberReport, RebalanceReport, SetAsideReport, SharedReport,
 };
-use vltava_findings::rules::{About, Finding};
+use vltava_findings::overview::ShownFinding;
+use vltava_findings::rules::About;
 use vltava_metadata::security::{Operation, Resource};
 
 use super::target::is_queue;
@@ -62,7 +63,7 @@ struct GroupPage<'a> {
     topics: Vec<TopicRow<'a>>,
     topics_total: usize,
     rebalances: &'a [RebalanceReport],
-    findings: Vec<&'a Finding>,
+    findings: Vec<&'a ShownFinding>,
     /// Whether the user may reset and redrive it, given the right to read its topics.
     may_reset: bool,
     may_delete: bool,

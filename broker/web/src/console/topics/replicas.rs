@@ -10,7 +10,8 @@ pub(super) struct Replicas {
     pub(super) partition: i32,
     pub(super) leader: Option<i32>,
     leader_epoch: i32,
-    replicas: Vec<Replica>,
+    #[serde(rename = "replicas")]
+    all: Vec<Replica>,
 }
 
 #[derive(Debug, Serialize)]
@@ -51,12 +52,12 @@ impl Replicas {
             partition: index.0,
             leader: leader.map(|node| node.0),
             leader_epoch: leadership.epoch.0,
-            replicas: replicas.collect(),
+            all: replicas.collect(),
         }
     }
 
     /// Whether a replica is behind that is not new.
     pub(super) fn is_under_replicated(&self) -> bool {
-        self.replicas.iter().any(|it| it.is_in_sync == Some(false) && it.moving.is_none())
+        self.all.iter().any(|it| it.is_in_sync == Some(false) && it.moving.is_none())
     }
 }

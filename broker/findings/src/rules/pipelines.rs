@@ -1,0 +1,229 @@
+//! Findings about the part of a pipeline on one node: it has stopped, or its results are incomplete.
+
+use super::{About, Commands, Finding, Level, Rule, Step, step};
+use crate::action::Action;
+use crate::stats::{PipelineState, PipelineStats, RecordPosition};
+use crate::text::{list, name, plural, printable, sentence};
+
+pub(super) fn pipeline(pipeline: &PipelineStats, commands: &Commands) -> Vec<Finding> {
+    let shown = name(&pipeline.name);
+    let about = About::Pipeline(pipeline.name.clone());
+    let mut found = Vec::new();
+    if let Some(stopped) = &pipeline.stopped {
+        found.push(Finding {
+            level: Level::Critical,
+            rule: Rule::PipelineStopped,
+            title: format!("Pipeline {shown} has stopped"),
+            cause: sentence(&printable(stopped)),
+            steps: steps_after_stop(pipeline, commands),
+            about: about.clone(),
+        });
+    } else if pipeline.state == PipelineState::Stuck {
+        found.push(Finding {
+            level: Level::Warning,
+            rule: Rule::PipelineHangs,
+            title: format!("Pipeline {shown} hangs"),
+            cause: "A task has been processing the same records for more than 10 s.".to_owned(),
+            steps: vec![step(
+                "To see which partition is affected:",
+                commands.about("pipeline describe", &pipeline.name),
+            )],
+            about: about.clone(),
+        });
+    }
+    found.extend(missing(pipeline, commands));
+    if pipeline.group_taken {
+        found.push(Finding {
+            level: Level::Critical,
+            rule: Rule::PipelineOffsetsBlocked,
+            title: format!("Pipeline {shown} cannot commit its offsets"),
+            cause: "Consumers are members of the group with its name. After a restart, it would continue at \
+                  their offsets."
+                .to_owned(),
+            steps: vec![step(
+                "Give these consumers another group.id:",
+                commands.about("group describe", &pipeline.name),
+            )],
+            about: about.clone(),
+        });
+    }
+    found.extend(out_of_order(pipeline, commands));
+    if !pipeline.scattered.is_empty() {
+        found.push(Finding {
+            level: Level::Warning,
+            rule: Rule::PipelineNotCopartitioned,
+            title: format!("Pipeline {shown} reads topics that are not co-partitioned"),
+            cause: format!(
+                "Records with equal keys reach {} from different partitions, so its results are incomplete. \
+                 Usual reasons are producers with different partitioners, as Java and librdkafka have by \
+                 default, and partitions that were added after keys were written.",
+                list(&pipeline.scattered)
+            ),
+            steps: vec![step(
+                "Set partitioner=murmur2_random in clients based on librdkafka (Python, Go, .NET, kcat), or \
+                 add `repartition` to the stream (in SQL, the option repartition = true). Load a table into \
+                 a new topic. To see where:",
+                commands.about("pipeline describe", &pipeline.name),
+            )],
+            about: about.clone(),
+        });
+    }
+    found
+}
+
+/// Records that were deleted before a pipeline read them, or lost after it did.
+fn missing(pipeline: &PipelineStats, commands: &Commands) -> impl Iterator<Item = Finding> {
+    let shown = name(&pipeline.name);
+    let records = |count: u64| plural(i64::try_from(count).unwrap_or(i64::MAX), "record");
+    let (unread, lost) = (pipeline.deleted_unread, pipeline.lost_after_reading);
+    let unread = (unread > 0).then(|| {
+        (
+            format!("Pipeline {shown} has missed {}", records(unread)),
+            "This input was deleted before the pipeline read it, so its outputs are incomplete.",
+        )
+    });
+    let lost = (lost > 0).then(|| {
+        (
+            format!("Pipeline {shown} has read {} that the log lost later", records(lost)),
+            "A source topic lost its newest records in a power failure or a recovery. The outputs that were \
+             made from them remain.",
+        )
+    });
+    let recreated = (pipeline.recreated > 0).then(|| {
+        (
+            format!("Pipeline {shown} reads a topic that was deleted and created again"),
+            "What it had not read of the old topic is lost. What it had read stays in its state until a \
+             reset, also the rows of a table that the new topic does not have.",
+        )
+    });
+    let about = About::Pipeline(pipeline.name.clone());
+    let command = commands.about("pipeline describe", &pipeline.name);
+    let all = [(Level::Warning, unread), (Level::Info, lost), (Level::Warning, recreated)];
+    let all = all.into_iter().filter_map(|(level, found)| Some((level, found?)));
+    all.map(move |(level, (title, cause))| Finding {
+        level,
+        rule: Rule::RecordsMissed,
+        title,
+        cause: cause.to_owned(),
+        steps: vec![step("To see which partitions are affected:", command.clone())],
+        about: about.clone(),
+    })
+}
+
+fn out_of_order(pipeline: &PipelineStats, commands: &Commands) -> Option<Finding> {
+    let (shown, records) = (name(&pipeline.name), plural(pipeline.out_of_order, "record"));
+    (pipeline.out_of_order > 0).then(|| Finding {
+        level: Level::Info,
+        rule: Rule::PipelineOutOfOrder,
+        title: format!("Pipeline {shown} has processed at least {records} out of order"),
+        cause: "They arrived after newer records of the same key, so a pattern may have missed matches."
+            .to_owned(),
+        steps: vec![step(
+            "Add `timed` to the stream, with a disorder that covers the delay. To see where:",
+            commands.about("pipeline describe", &pipeline.name),
+        )],
+        about: About::Pipeline(pipeline.name.clone()),
+    })
+}
+
+/// What to do about a pipeline that has stopped.
+pub fn restart_step(pipeline: &PipelineStats, commands: &Commands) -> Step {
+    if pipeline.cannot_start {
+        let text =
+            "It continues by itself once the cause is fixed. To see its statement and its owner:";
+        return step(text, commands.about("pipeline describe", &pipeline.name));
+    }
+    if pipeline.needs_decision {
+        let text = "Resuming does not help. The command in the reason discards state, so first see which \
+                    tasks have stopped:";
+        return step(text, commands.about("pipeline describe", &pipeline.name));
+    }
+    let text = "Fix the cause, and resume the pipeline where it stopped:";
+    step(text, commands.about("pipeline resume", &pipeline.name))
+        .with_action(Action::ResumePipeline { pipeline: pipeline.name.clone() })
+}
+
+/// What to do about a pipeline that has stopped, perhaps at a record.
+fn steps_after_stop(pipeline: &PipelineStats, commands: &Commands) -> Vec<Step> {
+    let restart = restart_step(pipeline, commands);
+    let Some(RecordPosition { topic, partition, offset }) = &pipeline.fails_at else {
+        return vec![restart];
+    };
+    let consume = format!("consume --partition {partition} --offset {offset} --max-messages 1");
+    vec![step("To see the record:", commands.about(&consume, topic)), restart]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{of_node, titles};
+    use super::*;
+    use crate::stats::NodeStats;
+
+    #[test]
+    fn pipeline_problems_are_reported_with_their_cause() {
+        let running = PipelineStats {
+            name: "fulfilment".to_owned(),
+            state: PipelineState::Running,
+            records_per_s: 50.0,
+            ..PipelineStats::default()
+        };
+        let refusing = PipelineStats {
+            rejects_per_s: 1.7,
+            dead_letter_topic: Some("orders.invalid".to_owned()),
+            reasons: vec![
+                ("card is missing".to_owned(), 67),
+                ("there are no items".to_owned(), 33),
+            ],
+            ..running.clone()
+        };
+        let stopped = PipelineStats {
+            state: PipelineState::Stopped,
+            stopped: Some("the topic is gone".to_owned()),
+            rejects_per_s: 0.05,
+            ..running.clone()
+        };
+        let stuck = PipelineStats { state: PipelineState::Stuck, ..running.clone() };
+        let lacking =
+            PipelineStats { deleted_unread: 12, lost_after_reading: 1, ..running.clone() };
+        let taken = PipelineStats { group_taken: true, ..running.clone() };
+        let of = |pipeline: &PipelineStats| {
+            of_node(NodeStats { pipelines: vec![pipeline.clone()], ..NodeStats::default() })
+        };
+        assert_eq!(titles(&of(&running)), [""; 0]);
+        assert_eq!(titles(&of(&stopped)), ["C Pipeline `fulfilment` has stopped"]);
+        assert_eq!(of(&stopped)[0].cause, "The topic is gone.");
+        assert_eq!(titles(&of(&stuck)), ["W Pipeline `fulfilment` hangs"]);
+        assert_eq!(
+            titles(&of(&lacking)),
+            [
+                "W Pipeline `fulfilment` has missed 12 records",
+                "I Pipeline `fulfilment` has read 1 record that the log lost later"
+            ]
+        );
+        let found = of(&PipelineStats { recreated: 2, ..running.clone() });
+        assert_eq!(
+            titles(&found),
+            ["W Pipeline `fulfilment` reads a topic that was deleted and created again"]
+        );
+        assert_eq!(titles(&of(&taken)), ["C Pipeline `fulfilment` cannot commit its offsets"]);
+        let found = of(&PipelineStats { out_of_order: 3, ..running.clone() });
+        assert_eq!(
+            titles(&found),
+            ["I Pipeline `fulfilment` has processed at least 3 records out of order"]
+        );
+        let scattered =
+            PipelineStats { scattered: vec!["addressed".to_owned()], ..running.clone() };
+        let found = of(&scattered);
+        assert_eq!(
+            titles(&found),
+            ["W Pipeline `fulfilment` reads topics that are not co-partitioned"]
+        );
+        assert!(found[0].steps[0].text.contains("partitioner=murmur2_random"));
+        let found = of(&refusing);
+        assert_eq!(titles(&found), ["I Pipeline `fulfilment` rejects 102 records per minute"]);
+        assert_eq!(
+            found[0].cause,
+            "That is 3.4 % of its input: “card is missing” (67 %), “there are no items” (33 %)."
+        );
+    }
+}
