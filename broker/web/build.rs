@@ -6,6 +6,7 @@ use std::{env, fs};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
+#[allow(clippy::disallowed_methods, reason = "this file belongs to the build, not to a log")]
 fn main() -> Result<()> {
     println!("cargo::rerun-if-changed=ui");
     let mut files = Vec::new();

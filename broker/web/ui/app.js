@@ -12,7 +12,7 @@ import { hrefOfRoute, routeOf } from "./routes.js";
 
 const REFRESH_MS = 2000;
 /** After this time without a response, the page says that its figures are old. */
-const PATIENCE_MS = 4000;
+const STALE_MS = 4000;
 
 const main = document.querySelector("#main");
 /** What `main` shows. `hash` is its address, and `path` is that without the query. */
@@ -35,8 +35,6 @@ const notFound = () => Object.assign(new Error("There is no such page."), { stat
 async function load(route, { name, query }) {
   if (!route) throw notFound();
   const module = await import(`./pages/${route.path}.js`);
-  const old = !module.page && module[name ? route.path.slice(0, -1) : route.path];
-  if (old) return old(query, name).then(([title, ...content]) => ({ title, content, live: !/find|sql/.test(route.path) }));
   const page = name ? module.detail : module.page;
   if (!page) throw notFound();
   return page({ name, query, signal: visit.signal });
@@ -93,7 +91,7 @@ async function show() {
   const unanswered = collectUnanswered();
   showPlace(route, place.name);
   main.ariaBusy = shown.hash === location.hash ? null : "true";
-  timer = setTimeout(() => report("The node has not responded yet."), PATIENCE_MS);
+  timer = setTimeout(() => report("The node has not responded yet."), STALE_MS);
   const [page, error] = await load(route, place).then((loaded) => [loaded], (thrown) => [null, thrown]);
   if (request !== latestRequest) return;
   clearTimeout(timer);

@@ -213,7 +213,10 @@ fn only_listed_files_of_the_product_read_the_environment() {
     ];
     check_words(&["env::var"], |path| {
         let is_tool = path.starts_with("tests/") || path.starts_with("benches/");
-        is_tool || readers.contains(&path) || test_modules.contains(&path)
+        is_tool
+            || path == "broker/web/build.rs"
+            || readers.contains(&path)
+            || test_modules.contains(&path)
     });
 }
 

@@ -1,7 +1,7 @@
 //! Findings about nodes, the links between them, and leaders.
 //!
-//! One node cannot distinguish a failed node from a cut link, so these rules compare all reports. An outage is
-//! one finding: that with the greatest effect, which names the nodes that are down.
+//! One node cannot distinguish a failed node from a cut link, so these rules compare all reports. An outage
+//! is one finding: that with the greatest effect, which names the nodes that are down.
 
 use std::collections::BTreeSet;
 

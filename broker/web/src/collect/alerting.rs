@@ -23,7 +23,8 @@ use super::{Collector, QUERY_TIMEOUT};
 
 /// A node that hangs must not delay the stop of another one for long.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
-/// A node that is alive so long after it announced its stop has started again, and that announcement was lost.
+/// A node that is alive so long after it announced its stop has started again, and that announcement was
+/// lost.
 const STOPPING_MAX: Duration = Duration::from_mins(2);
 
 /// Sends a copy of the alerts, or only its digest. The response is the receiver's copy, unless that has the

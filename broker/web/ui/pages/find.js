@@ -10,8 +10,6 @@ import { table } from "../lib/table.js";
 import { position, recordPanel } from "./find/record.js";
 import { visible } from "./records/text.js";
 
-export { prettyJson as shape } from "../lib/format.js";
-
 const SINCE = [["", "Any time"], [15, "Last 15 minutes"], [60, "Last hour"], [1440, "Last day"]];
 const FIELDS = [
   { name: "text", label: "Text or /regex/", placeholder: "In keys, values and headers" },

@@ -91,7 +91,6 @@ export async function page({ query }) {
     api("topics", { sort: "records_per_s", desc: true, limit: ROWS }),
     charts("cluster", null, query),
   ]);
-  overview.problems ??= overview.findings.length;
   const { problems, remarks, muted } = overview;
   const actions = [
     remarks > 0 && more(plural(remarks, "remark"), "alerts", { tab: "remarks" }),

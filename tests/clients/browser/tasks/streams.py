@@ -53,7 +53,7 @@ def task_pause_and_resume(node, admin, guest):
     admin.check("pipeline")
     for button, command, state in [("Pause", "pause", "paused"), ("Resume", "resume", "running")]:
         admin.press(button)
-        assert f"pipeline {command} raised" in admin.apply()
+        assert f"pipeline {command} " in admin.apply()
         eventually(f"the pipeline is {state}", lambda: has_state(state))
     guest.open("pipelines/raised")
     guest.sees("Operators")

@@ -90,30 +90,7 @@ pub(crate) fn defective_node() -> Tested {
             }
         }
     }
-    let id = json!({ "producer": i64::MIN, "epoch": -1, "sequence": i32::MIN });
-    let effect = |kind: &str| {
-        let output = json!({ "topic": "__consumer_offsets", "partition": 0, "id": id });
-        json!(["\0", { "node": "", "kind": kind, "output": output }])
-    };
-    let span = json!({ "start_ms": i64::MAX, "step_ms": 10_000, "points": u64::MAX });
-    for (api, request) in [
-        (PeerApi::ConsolePipelines, json!({ "name": "x".repeat(100_000) })),
-        (PeerApi::ConsoleOutputs, json!([effect("written"), effect("passed")])),
-        (PeerApi::ConsoleCharts, json!({ "key": u64::MAX, "span": span })),
-        (PeerApi::ConsoleNode, Value::Null),
-        (PeerApi::ConsoleMeasure, json!({ "marks": [[1, i64::MIN]] })),
-        (
-            PeerApi::ConsoleBrowse,
-            json!({ "topic": "AAAAAAAAAAAAAAAAAAAAAA", "positions": [[0, { "Before": i64::MIN }]],
-                    "reading": "Follow", "is_committed": false, "limit": u64::MAX, "value_bytes": 0 }),
-        ),
-        (PeerApi::ConsoleGroups, json!({ "filter": "x".repeat(100_000) })),
-        (PeerApi::ConsoleTransactions, json!({ "Named": "" })),
-        (PeerApi::ConsoleLogBounds, json!({ "partitions": [["", -1]], "time": i64::MIN })),
-        (PeerApi::ConsoleAlerts, json!({ "digest": u64::MAX, "ledger": [] })),
-        (PeerApi::AnnounceStop, json!({ "is_stopping": false })),
-        (PeerApi::PipelineRequest, json!({ "name": "", "action": "Pause" })),
-    ] {
+    for (api, request) in extreme_requests() {
         let invalid = json!([[[-1]]]);
         for (from, request, key) in
             [(&outsider, &request, "Err"), (&second, &invalid, "Err"), (&second, &request, "Ok")]
@@ -157,6 +134,34 @@ pub(crate) fn defective_node() -> Tested {
         })?;
     }
     Ok(())
+}
+
+/// Requests that can be decoded, with extreme values.
+fn extreme_requests() -> Vec<(PeerApi, Value)> {
+    let id = json!({ "producer": i64::MIN, "epoch": -1, "sequence": i32::MIN });
+    let effect = |kind: &str| {
+        let output = json!({ "topic": "__consumer_offsets", "partition": 0, "id": id });
+        json!(["\0", { "node": "", "kind": kind, "output": output }])
+    };
+    let span = json!({ "start_ms": i64::MAX, "step_ms": 10_000, "points": u64::MAX });
+    vec![
+        (PeerApi::ConsolePipelines, json!({ "name": "x".repeat(100_000) })),
+        (PeerApi::ConsoleOutputs, json!([effect("written"), effect("passed")])),
+        (PeerApi::ConsoleCharts, json!({ "key": u64::MAX, "span": span })),
+        (PeerApi::ConsoleNode, Value::Null),
+        (PeerApi::ConsoleMeasure, json!({ "marks": [[1, i64::MIN]] })),
+        (
+            PeerApi::ConsoleBrowse,
+            json!({ "topic": "AAAAAAAAAAAAAAAAAAAAAA", "positions": [[0, { "Before": i64::MIN }]],
+                    "reading": "Follow", "is_committed": false, "limit": u64::MAX, "value_bytes": 0 }),
+        ),
+        (PeerApi::ConsoleGroups, json!({ "filter": "x".repeat(100_000) })),
+        (PeerApi::ConsoleTransactions, json!({ "Named": "" })),
+        (PeerApi::ConsoleLogBounds, json!({ "partitions": [["", -1]], "time": i64::MIN })),
+        (PeerApi::ConsoleAlerts, json!({ "digest": u64::MAX, "ledger": [] })),
+        (PeerApi::AnnounceStop, json!({ "is_stopping": false })),
+        (PeerApi::PipelineRequest, json!({ "name": "", "action": "Pause" })),
+    ]
 }
 
 /// A new machine is configured as node 2, which exists already.

@@ -82,6 +82,7 @@ enum List<'a> {
 
 /// The lag in some partitions. It is unknown if there are none, or if that of one is.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug, Serialize)]
+#[allow(clippy::struct_field_names, reason = "these are the names in the response")]
 struct Lag {
     partitions: usize,
     lag_records: Option<i64>,
