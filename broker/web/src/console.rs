@@ -1,19 +1,18 @@
-//! The web console: shows what is wrong, what causes it, and which command helps.
+//! The API of the web console. Its pages are in `ui/`.
 //!
 //! ```text
 //! browser ──/───────────────> assets     static files
-//!         ──/console/api/…──> api        one response for all nodes, from `collect`
-//!                              ├─ search, record    read records, on every node
-//!                              └─ actions           the few changes that have a button
+//!         ──/console/api/…──> api        a module for each area, which combines the responses of all nodes
+//!                              ├─ list      filters, sorts and pages
+//!                              └─ change    a preview, then the change
 //!         ──/sql────────────> sql        queries and pipelines, also for `vltava sql`
 //! ```
 //!
-//! Other changes are commands to copy. Names, keys and values are untrusted: the page shows them as text,
-//! and commands quote them as one word.
+//! Names, keys and values are untrusted: the page shows them as text, and commands quote them as one word.
 //!
 //! With an authorizer, users log in, and only see what they may (`context`).
 //!
-//! **Invariant:** the cost of a request is bounded by what the page shows, not by the size of the cluster.
+//! **Invariant:** the size of a response is bounded by what the page shows, not by the size of the cluster.
 
 use axum::Router;
 
