@@ -83,7 +83,7 @@ pub(super) fn start(site: Arc<Site>, workloads: Arc<Workloads>) -> Worker {
 fn doctor(site: &Site) -> Tested<Vec<Finding>> {
     let mut errors = String::new();
     for addresses in &site.addresses {
-        let mut command = site.command(&format!("doctor --json --admin {}", addresses.admin));
+        let mut command = site.command(&format!("doctor --all --json --admin {}", addresses.admin));
         let output = process::run(&mut command, b"", COMMAND_DEADLINE)?;
         if !output.stdout.is_empty() {
             return Ok(serde_json::from_str::<Diagnosis>(&output.stdout)?.findings);

@@ -65,7 +65,7 @@ pub(super) fn are_reported() -> Tested {
             billing.commit_consumer_state(CommitMode::Sync)?;
         }
         hanging.poll(Duration::ZERO).transpose()?;
-        let overview = get_json(&broker, "overview")?;
+        let overview = get_json(&broker, "overview?all=true")?;
         for finding in overview["findings"].as_array().ok_or("no findings")? {
             let title = finding["title"].as_str().ok_or("no title")?;
             missing.remove(title.split_once(" times").map_or(title, |_| "newcomer connects"));

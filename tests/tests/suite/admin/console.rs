@@ -136,7 +136,7 @@ fn missed_records_are_reported_with_cause_and_command(broker: &Broker) -> Tested
     commit(broker, &group, &topic, 8)?;
     let mut finding = Value::Null;
     eventually("the finding", || {
-        let overview = get_json(broker, "overview")?;
+        let overview = get_json(broker, "overview?all=true")?;
         let findings = overview["findings"].as_array().ok_or("no findings")?;
         let found = findings.iter().find(|it| it["about"]["name"] == *group);
         finding = found.cloned().unwrap_or_default();
@@ -165,7 +165,7 @@ pub(super) fn uneven_partitions() -> Tested {
     let much = RawBatch::of(30_000, now_ms()).encode();
     eventually("the finding", || {
         requests::produce(&mut client, &topic, much.clone())?;
-        let overview = get_json(broker, "overview")?;
+        let overview = get_json(broker, "overview?all=true")?;
         let findings = overview["findings"].as_array().ok_or("no findings")?;
         let title = format!("The partitions of topic `{topic}` are uneven");
         let found = findings.iter().find(|it| it["title"] == *title);
@@ -377,7 +377,7 @@ pub(super) fn each_node_answers_for_all() -> Tested {
         assert_eq!(known["row"]["records"], 10 * PARTITIONS, "node {node}: {known:#}");
     }
     let is_reported = |broker: &Broker| -> Tested<bool> {
-        let overview = get_json(broker, "overview")?;
+        let overview = get_json(broker, "overview?all=true")?;
         let findings = overview["findings"].as_array().ok_or("no findings")?;
         Ok(findings.iter().any(|finding| finding["title"] == "Node 3 is down"))
     };

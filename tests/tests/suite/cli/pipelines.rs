@@ -182,7 +182,7 @@ fn late_records_are_called_late() -> Tested {
             requests::produce(&mut leader, NUMBERS, RawBatch::of_value("5 0", timestamp).encode())?;
         }
         sent += 2;
-        let findings = run(&["doctor", "--json", "--admin", broker.admin()], "")?.stdout;
+        let findings = run(&["doctor", "--all", "--json", "--admin", broker.admin()], "")?.stdout;
         assert!(!findings.contains("rejects"), "{findings}");
         let why = lines(&broker, &["why", SECONDS, &format!("{NUMBERS}/0/{}", (sent - 3).max(1))])?;
         Ok(findings.contains(&format!("They are kept in the topic `{LATE}`."))

@@ -136,7 +136,7 @@ pub(super) fn small_disk() -> Tested {
     };
     let await_finding = |cluster: &Cluster, title: &str, is_expected: bool| {
         cluster.await_that(|cluster| {
-            let overview = cluster.get_admin(1, "/console/api/overview")?;
+            let overview = cluster.get_admin(1, "/console/api/overview?all=true")?;
             Ok((overview.contains(title) == is_expected).then_some(()))
         })
     };

@@ -48,7 +48,7 @@ pub(super) fn all_partitions() -> Tested {
             Ok(report.filter(|report| report["lag_records"] == behind))
         })?;
         let overview = cluster.await_that(|cluster| {
-            let overview = get_json(cluster, node, "/console/api/overview")?;
+            let overview = get_json(cluster, node, "/console/api/overview?all=true")?;
             let is_reported = |it: &Value| it["name"] == *group && it["lag_records"] == behind;
             let groups =
                 |it: &Value| it["groups"].as_array().is_some_and(|it| it.iter().any(is_reported));

@@ -97,7 +97,13 @@ pub(super) fn cut_link() -> Tested {
     proxy.cut(2, 3);
     let links = ["Nodes 1 and 2 are running", "Nodes 2 and 3 are running"];
     await_report(&mut cluster, 2, "cluster explain", &links, &WRONG)?;
-    await_report(&mut cluster, 2, "doctor", &["Node 1 is unreachable", "Nodes: 1 of 3"], &[])?;
+    await_report(
+        &mut cluster,
+        2,
+        "doctor",
+        &["Nodes 1 and 3 are unreachable", "Nodes: 1 of 3"],
+        &[],
+    )?;
     assert_groups_are_listed(&mut cluster, 2)?;
     let recover = "cluster recover --accept-loss --metadata";
     let refused = run(recover, "--bootstrap", cluster.node(2).bootstrap())?;

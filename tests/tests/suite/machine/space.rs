@@ -142,7 +142,7 @@ pub(crate) fn deletion() -> Tested {
     // The console suggests what to do, and shows which topic uses the most space.
     eventually("the finding", || {
         let overview =
-            http::request(broker.admin(), "GET /console/api/overview", &[], "")?.json()?;
+            http::request(broker.admin(), "GET /console/api/overview?all=true", &[], "")?.json()?;
         let findings = overview["findings"].as_array().ok_or("no findings")?;
         let full = findings.iter().find(|it| it["title"] == "The disk of node 1 is full");
         let step = full.and_then(|finding| finding["steps"][1]["command"].as_str());

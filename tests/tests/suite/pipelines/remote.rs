@@ -64,7 +64,11 @@ pub(crate) fn join_reads_from_other_nodes() -> Tested {
     send(&producer, BILLS, 500..600)?;
     let cause = "a transaction is open in payments-";
     await_output(&cluster, &describe, &["pairs is waiting", cause])?;
-    await_output(&cluster, &["doctor", "--admin", &admin], &["`pairs` cannot continue", cause])?;
+    await_output(
+        &cluster,
+        &["doctor", "--all", "--admin", &admin],
+        &["`pairs` cannot continue", cause],
+    )?;
     transactional.commit_transaction(DEADLINE)?;
     await_pairs(&cluster, 600)?;
 
@@ -93,7 +97,7 @@ fn is_up_to_date(task: &TaskInfo) -> bool {
 /// Runs the first command that `doctor` recommends for a remote input, until there is no such finding.
 fn follow_advice(cluster: &Cluster, admin: &str) -> Tested {
     let advice = || -> Tested<Option<String>> {
-        let doctor = ["doctor", "--json", "--admin", admin];
+        let doctor = ["doctor", "--all", "--json", "--admin", admin];
         let output = process::run(vltava().args(doctor), b"", DEADLINE)?.stdout;
         let overview: Value = serde_json::from_str(&output)?;
         let mut findings = overview["findings"].as_array().ok_or("no findings")?.iter();

@@ -79,10 +79,13 @@ pub(super) fn every_port() -> Tested {
     eventually("the request is charged", || Ok(rest("GET /schemas/types")?.status == 429))?;
     assert_refused(&console(search)?, "request_percentage")?;
 
-    let title = "Client http of user ada is throttled by producer_byte_rate";
-    let doctor = format!("doctor --admin {}", broker.admin());
+    let title = "Client `http` of user `ada` is throttled by `producer_byte_rate`";
+    let doctor = format!("doctor --all --admin {}", broker.admin());
     eventually("doctor names the client", || Ok(run(&broker, &doctor)?.stdout.contains(title)))?;
-    assert!(console("GET /console/api/overview")?.body.contains(title), "its user sees it, too");
+    assert!(
+        console("GET /console/api/overview?all=true")?.body.contains(title),
+        "its user sees it, too"
+    );
     let metrics = http::request(broker.admin(), "GET /metrics", &[], "")?.body;
     assert!(
         metrics.contains("quota_throttles_total{quota=\"producer_byte_rate\"} 1\n"),

@@ -278,7 +278,7 @@ fn reports() -> Tested {
     };
     replace(-60)?;
     eventually("both are findings", || {
-        let overview = page("/console/api/overview")?;
+        let overview = page("/console/api/overview?all=true")?;
         Ok(["CertificateExpiring", "CertificateNotReloaded"].iter().all(|it| overview.contains(it)))
     })?;
     replace(365 * DAY_S)?;

@@ -182,12 +182,13 @@ fn denied_write(broker: &Broker) -> Tested {
         assert_eq!(produce_as(client, "billing", name)?, 29);
     }
     let finding = until("the finding", || {
-        let overview = request(broker.admin(), "GET /console/api/overview", &[], "")?.json()?;
+        let overview =
+            request(broker.admin(), "GET /console/api/overview?all=true", &[], "")?.json()?;
         let mut findings = overview["findings"].as_array().into_iter().flatten();
         Ok(findings.find(|finding| finding.to_string().contains(&user)).cloned())
     })?;
     assert_eq!(finding["level"], "info", "{finding}");
-    assert_eq!(finding["title"], format!("The user {user} may not write to {topic}"));
+    assert_eq!(finding["title"], format!("The user `{user}` may not write to topic `{topic}`"));
     Ok(())
 }
 

@@ -283,8 +283,9 @@ fn check_reports(broker: &Broker, user: &str) -> Tested {
     let ratio = format!("user_limit_ratio{{user=\"{user}\",setting=\"user.max.partitions\"}} 1");
     assert!(metrics.contains(&ratio), "{ratio}");
     eventually("the user has a finding", || {
-        let overview = http::request(broker.admin(), "GET /console/api/overview", &[], "")?;
-        Ok(overview.body.contains(&format!("The user {user} has reached ")))
+        let overview =
+            http::request(broker.admin(), "GET /console/api/overview?all=true", &[], "")?;
+        Ok(overview.body.contains(&format!("The user `{user}` has reached ")))
     })
 }
 

@@ -27,7 +27,10 @@ const LATER: Option<&str> = Some("2999-01-01");
 impl Queue {
     fn await_finding(&self, title: &str) -> Tested {
         self.cluster.await_that(|cluster| {
-            Ok(cluster.get_admin(1, "/console/api/overview")?.contains(title).then_some(()))
+            Ok(cluster
+                .get_admin(1, "/console/api/overview?all=true")?
+                .contains(title)
+                .then_some(()))
         })
     }
 }

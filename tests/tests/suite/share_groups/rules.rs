@@ -217,7 +217,7 @@ fn a_header_delays_a_record() -> Tested {
     assert!(explained.contains("jobs-0: 1 record delayed"), "{explained}");
     assert!(explained.contains("invalid-deliver-at"), "{explained}");
     queue.cluster.await_that(|cluster| {
-        let findings = cluster.get_admin(1, "/console/api/overview")?;
+        let findings = cluster.get_admin(1, "/console/api/overview?all=true")?;
         Ok(findings.contains("`jobs` has set aside 1 record").then_some(()))
     })?;
     queue.run(&format!("group redrive {NAME}"))?;

@@ -212,11 +212,11 @@ pub(super) fn jumps() -> Tested {
     produce("orders", "k|{\"customer\":\"c1\",\"total\":1}\n".repeat(200))?;
     eventually("the orders are joined", || Ok(records(broker.bootstrap(), "sales")?.len() == 200))?;
     let is_clear = |report: &str| !report.contains("has changed") && !report.contains("drops more");
-    assert!(is_clear(&output(&broker, "doctor")?));
+    assert!(is_clear(&output(&broker, "doctor --all")?));
 
     produce("orders", "k|{\"customer\":\"c2\",\"amount\":1}\n".repeat(200))?;
     eventually("doctor reports the field and the join", || {
-        let report = output(&broker, "doctor")?;
+        let report = output(&broker, "doctor --all")?;
         Ok(report.contains("`total` of `orders` is missing or NULL")
             && report.contains("drops more"))
     })?;
@@ -224,5 +224,5 @@ pub(super) fn jumps() -> Tested {
     assert!(report.contains("orders.total has the type null in "), "{report}");
 
     produce("orders", "k|{\"customer\":\"c1\",\"total\":1}\n".repeat(2000))?;
-    eventually("both findings end", || Ok(is_clear(&output(&broker, "doctor")?)))
+    eventually("both findings end", || Ok(is_clear(&output(&broker, "doctor --all")?)))
 }

@@ -238,7 +238,8 @@ fn findings(broker: &Broker, refusal: &str) -> Tested {
         ("SchemaMeaningChanged", "Version 2 of subject `times`".to_owned()),
     ];
     let reported = eventually("the findings", || {
-        let page = http::request(broker.admin(), "GET /console/api/overview", &[], "")?.json()?;
+        let page =
+            http::request(broker.admin(), "GET /console/api/overview?all=true", &[], "")?.json()?;
         for found in page["findings"].as_array().ok_or("no findings")? {
             missing
                 .retain(|(rule, text)| found["rule"] != *rule || !found.to_string().contains(text));
