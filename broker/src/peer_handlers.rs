@@ -152,6 +152,7 @@ static HANDLERS: &[Handler] = &[
     handler!(lags, Lags),
     handler!(console, queries::Stats),
     handler!(console, queries::Topics),
+    handler!(console, SettingsQuery),
     handler!(console, queries::Topic),
     handler!(console, queries::Group),
     handler!(console, Search),

@@ -141,7 +141,7 @@ class Workload:
     def create_worker_pipeline(self):
         worker = servers.worker()
         self.cluster.vltava("worker", "create", self.name, "--url", worker.url)
-        self.create_pipeline(f'SELECT * FROM WORKER("{self.name}", "{self.name}")')
+        self.create_pipeline(f'SELECT * FROM WORKER("{self.name}", "{self.name}", id)')
         return worker
 
 

@@ -9,6 +9,7 @@ use axum::routing::{get, post};
 
 use super::assets::add_security_headers;
 use super::context::{ConsoleState, log_in};
+use super::error::rejection_as_json;
 
 pub(super) fn routes(state: ConsoleState) -> Router {
     let api = Router::new()
@@ -30,6 +31,7 @@ pub(super) fn routes(state: ConsoleState) -> Router {
         .merge(super::schemas::routes())
         .merge(super::topics::routes())
         .merge(super::transactions::routes())
+        .layer(map_response(rejection_as_json))
         .layer(map_response(add_security_headers));
     Router::new()
         .nest("/console/api", api)

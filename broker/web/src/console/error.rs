@@ -124,6 +124,19 @@ impl IntoResponse for ApiError {
     }
 }
 
+/// Gives the rejections of axum's extractors the form of all other errors. They are plain text, and may
+/// quote the request.
+pub(super) async fn rejection_as_json(response: Response) -> Response {
+    let (status, kind) = (response.status(), response.headers().get(header::CONTENT_TYPE));
+    if !status.is_client_error() || !kind.is_some_and(|it| it.as_bytes().starts_with(b"text/plain"))
+    {
+        return response;
+    }
+    let body = axum::body::to_bytes(response.into_body(), MESSAGE_BYTES_MAX).await;
+    let error = body.as_deref().map_or("The request is invalid.".into(), String::from_utf8_lossy);
+    (status, Json(json!({ "error": message(&error) }))).into_response()
+}
+
 /// A message may quote a request, so it is shortened and made printable.
 fn message(error: &str) -> String {
     text::printable(&error[..error.floor_char_boundary(MESSAGE_BYTES_MAX)])

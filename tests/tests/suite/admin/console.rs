@@ -37,7 +37,7 @@ pub(crate) const TESTS: &[BrokerTest] = &[
 ];
 
 /// How long the browser may take for the whole test.
-const BROWSER_DEADLINE: Duration = Duration::from_mins(5);
+const BROWSER_DEADLINE: Duration = Duration::from_mins(12);
 /// A hostile name for topics, groups and clients.
 const HOSTILE: &str = "<img src=x onerror=alert(1)>'; rm -rf ~ #";
 

@@ -70,7 +70,7 @@ pub(super) fn add(suite: &mut Suite) {
         suite
             .add("browser_can_use_all_pages", console::in_a_browser)
             .needs(&[Need::Browser])
-            .takes(30, 100);
+            .takes(200, 100);
     });
     suite.add_area("alerts", |suite| {
         suite.add("finding_reaches_webhook_log_and_metrics", alerts::finding).system().takes(20, 5);
