@@ -22,8 +22,9 @@ from workload import Workload
 
 DISK_SIZES = {"main": "16G", "side": "512M"}
 INCIDENTS_S = 490
-# The incidents of the short drill, and when they begin.
-SHORT = {"jobs_deleted": 15, "too_large": 15, "input_deleted": 15, "controller_killed": 25}
+# The incidents of the short drill, and when they begin. The controller is killed first: if it were killed just as it
+# sends an alert, its successor would rightly repeat that.
+SHORT = {"controller_killed": 15, "jobs_deleted": 25, "too_large": 25, "input_deleted": 25}
 # Each healthy workload has done something by then.
 SHORT_S_MIN = 50
 IN_NAMESPACE = "VLTAVA_DRILL_IN_NAMESPACE"

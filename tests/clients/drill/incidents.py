@@ -233,7 +233,7 @@ def worker_down(it):
     worker.is_available = False
 
 
-@incident("pipeline NAME_sql", ["PipelineStopped"], says=r"input_deleted\b.*(deleted|not exist)",
+@incident("pipeline NAME_sql", ["PipelineStopped"], says=r"there is no topic input_deleted\b",
           vague=("PipelineWaits",))
 def input_deleted(it):
     it.create_topic()
