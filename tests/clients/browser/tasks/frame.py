@@ -39,6 +39,7 @@ def task_search_field_suggests_only_what_the_visitor_may_see(guest):
 def task_refresh_keeps_the_focus_and_the_filter(admin):
     admin.open("")
     admin.keys("g", "t")
+    expect(admin.main.locator("h1")).to_have_text("Topics")
     expect(admin.row("orders")).to_have_count(1)
     admin.keys("f")
     admin.tab.keyboard.type("pay")
