@@ -275,8 +275,8 @@ mod tests {
 
     use vltava_findings::rules::{Commands, findings};
     use vltava_findings::stats::{
-        FieldType, PipelineJump, PipelineNode, QueueStats, RebalanceCause, RecordLoss,
-        RecordPosition, TransactionStats, UnevenTopic,
+        Diagnosis, FailingKey, FieldType, PipelineJump, PipelineNode, QueueStats, RecordLoss,
+        RecordPosition, Stall, TransactionStats, UnevenTopic,
     };
     use vltava_metadata::MetadataImage;
     use vltava_metadata::records::MetadataRecord;
@@ -308,13 +308,18 @@ mod tests {
     fn stats() -> NodeStats {
         let topic = || "hidden".to_owned();
         let loss = || Some(RecordLoss { topic: topic(), ..RecordLoss::default() });
-        let fails_at = Some(RecordPosition { topic: topic(), ..RecordPosition::default() });
+        let position = || RecordPosition { topic: topic(), ..RecordPosition::default() };
+        let diagnosis = Diagnosis {
+            stall: Some(Stall { positions: vec![position()], ..Stall::default() }),
+            failing_key: Some(FailingKey { position: Some(position()), ..FailingKey::default() }),
+            ..Diagnosis::default()
+        };
         let group = GroupStats {
             topics: vec![topic()],
             missed: loss(),
             at_risk: loss(),
             queue: QueueStats { full_partitions: vec![topic() + "-0"], ..QueueStats::default() },
-            rebalance_cause: Some(RebalanceCause { fails_at, ..RebalanceCause::default() }),
+            diagnosis,
             ..GroupStats::default()
         };
         let field = Some(FieldType { topic: topic(), name: topic(), kind: "null".to_owned() });

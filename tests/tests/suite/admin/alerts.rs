@@ -64,7 +64,7 @@ pub(super) fn finding() -> Tested {
     eventually("the history", || Ok(titles()?.iter().any(|title| title.contains("missed 6"))))?;
     let later = requests::create_topic(client, "later", 3, &[])?;
     eventually("a change", || {
-        Ok(titles()?.contains(&format!("{later} was created with 3 partitions")))
+        Ok(titles()?.contains(&format!("`{later}` was created with 3 partitions")))
     })?;
 
     // A commit would not resolve it: the records are still missed.
