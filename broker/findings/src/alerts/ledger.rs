@@ -206,7 +206,7 @@ impl Ledger {
     }
 
     /// Removes alerts that ended long ago, and all finished ones if space is short. Returns the messages that
-    /// are given up with them.
+    /// are dropped with them.
     pub fn prune(&mut self, now_ms: i64) -> Vec<Message> {
         let (is_crowded, mut given_up) = (self.bytes() >= BYTES_MAX / 2, Vec::new());
         self.0.retain(|_, alert| {

@@ -35,6 +35,7 @@ struct Node {
 }
 
 #[derive(Default)]
+#[allow(clippy::struct_excessive_bools, reason = "independent facts of the model")]
 struct Subject {
     host: usize,
     has_problem: bool,

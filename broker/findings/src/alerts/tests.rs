@@ -118,7 +118,7 @@ fn alert_that_ends_while_the_webhook_is_away_arrives_before_its_resolution() {
     scene.run(99, &[]);
     let mut forgotten = scene.ledger.clone();
     assert_eq!(forgotten.prune(scene.now_ms), []);
-    assert_eq!(forgotten.prune(scene.now_ms + 86_400_000).len(), 1, "it is given up after a day");
+    assert_eq!(forgotten.prune(scene.now_ms + 86_400_000).len(), 1, "it is dropped after a day");
     scene.is_webhook_up = true;
     let kinds: Vec<_> = scene.run(9, &[]).into_iter().map(|(kind, _)| kind).collect();
     assert_eq!(kinds, [MessageKind::Trigger, MessageKind::Resolve]);

@@ -246,7 +246,9 @@ mod tests {
         ] {
             let mut nodes = [node(1, &[]), node(2, &[])];
             nodes[0].alerting.stopped.push(StoppedNode { node: 3, ago_ms, grace_ms: 300_000 });
-            nodes.iter_mut().for_each(|it| it.alerting.lasting_leaderless = lasting_leaderless);
+            for node in &mut nodes {
+                node.alerting.lasting_leaderless = lasting_leaderless;
+            }
             let found = findings(&nodes, &[3], &Commands::default());
             let found: Vec<_> = found.iter().map(|it| (it.level, it.title.as_str())).collect();
             assert_eq!(found, [(level, title)]);

@@ -53,10 +53,11 @@ impl From<ureq::Error> for WebhookError {
     fn from(error: ureq::Error) -> Self {
         match error {
             ureq::Error::StatusCode(status) => Self::Status(status),
-            ureq::Error::Http(_) | ureq::Error::BadUri(_) => Self::Url,
+            // Their texts may have the URL.
+            ureq::Error::Http(_) | ureq::Error::BadUri(_) | ureq::Error::RequireHttpsOnly(_) => {
+                Self::Url
+            }
             ureq::Error::Io(error) => Self::Unreachable(error.to_string()),
-            // Its text has the URL.
-            ureq::Error::RequireHttpsOnly(_) => Self::Url,
             other => Self::Unreachable(other.to_string()),
         }
     }

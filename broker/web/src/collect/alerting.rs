@@ -108,6 +108,7 @@ impl Alerting {
 }
 
 /// A crash leaves the old content or the new.
+#[allow(clippy::disallowed_methods, reason = "this file may be lost, unlike those of a log")]
 fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let new = path.with_extension("new");
     let mut file = File::create(&new)?;

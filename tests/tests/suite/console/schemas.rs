@@ -86,9 +86,9 @@ fn comparison(console: &Console) -> Tested {
     assert_eq!((problems("reads"), problems("is_read")), (Some(2), Some(0)), "{comparison}");
     assert_eq!(admin.request(&format!("schema?subject={subject}&against=4"))?.status, 404);
 
-    let (stranger, list) = (console.guest(&[])?, format!("schemas?q={subject}"));
+    let (outsider, list) = (console.guest(&[])?, format!("schemas?q={subject}"));
     assert_eq!(admin.get(&list)?["rows"][0]["version"], 3);
-    assert_eq!(stranger.get(&list)?["total"], 0);
-    assert_eq!(stranger.request(&format!("schema?subject={subject}"))?.status, 403);
+    assert_eq!(outsider.get(&list)?["total"], 0);
+    assert_eq!(outsider.request(&format!("schema?subject={subject}"))?.status, 403);
     Ok(())
 }

@@ -58,12 +58,13 @@ fn found(stats: &GroupStats) -> Vec<Finding> {
 fn losses_are_reported_only_if_the_group_does_not_catch_up() {
     use Level::{Critical, Info, Warning};
     use Rule::{GroupBehind, GroupStuck, RecordsAtRisk, RecordsMissed};
+    type Row<'a> = (&'a str, GroupStats, &'a [(Level, Rule)]);
     let at_risk = |stats| GroupStats { at_risk: loss(9, 5 * MINUTE), ..stats };
     let missed = |stats| GroupStats { missed: loss(7, 0), ..stats };
     let catching_up = Diagnosis { is_catching_up: Some(true), ..Diagnosis::default() };
     let visitor = GroupStats { name: "console-consumer-7".to_owned(), ..stopped(HOUR) };
     let stuck = reading(15 * MINUTE, stalled(StallCause::Members));
-    let rows: [(&str, GroupStats, &[(Level, Rule)]); 13] = [
+    let rows: [Row<'_>; 13] = [
         ("job between its runs", at_risk(stopped(2 * MINUTE)), &[]),
         ("stopped", at_risk(stopped(15 * MINUTE)), &[(Warning, RecordsAtRisk)]),
         ("loss tomorrow", GroupStats { at_risk: loss(9, 24 * HOUR), ..stopped(30 * HOUR) }, &[]),

@@ -117,6 +117,7 @@ pub(super) fn refusals_name_the_field(console: &Console) -> Tested {
     Ok(())
 }
 
+#[allow(clippy::disallowed_methods, reason = "it writes a file of keys")]
 pub(super) fn sealed_topic_gets_no_plain_text() -> Tested {
     let keys = tempfile::NamedTempFile::new()?;
     std::fs::write(&keys, format!("1={}=\n", "A".repeat(43)))?;
