@@ -17,8 +17,9 @@ SCREENS = {
     "phone": {"viewport": {"width": 390, "height": 844}, "is_mobile": True, "has_touch": True, "device_scale_factor": 2},
 }
 PATIENCE_S = int(os.environ.get("PATIENCE_S", 60))
-# The browser logs these requests if they are refused, which a page is expected to handle.
-REFUSABLE = r"/console/api/|/sql$|/favicon.ico$"
+# The browser logs these requests if they are refused, which a page is expected to handle. It may load the icon at any
+# time, also while a task has stopped the broker.
+REFUSABLE = r"/console/api/|/sql$|/favicon.ico$|/icon.svg$"
 failures = []
 
 
