@@ -46,7 +46,6 @@ pub struct Overview {
     pub records_in_per_s: f64,
     pub bytes_in_per_s: f64,
     pub bytes_out_per_s: f64,
-    pub history_in: Vec<f64>,
     pub connections: i64,
     /// On the node with the least.
     pub free_bytes: u64,
@@ -177,12 +176,6 @@ impl Cluster {
         let mut groups = self.groups();
         let sum = |of: fn(&NodeStats) -> f64| rounded(self.nodes.iter().map(of).sum());
         let fullest_node = self.nodes.iter().min_by_key(|node| node.disk.free_bytes);
-        // The newest points of all nodes are from about the same time.
-        let points = self.nodes.iter().map(|node| node.history_in.len()).min().unwrap_or(0);
-        let point = |back: usize| {
-            let of = |node: &NodeStats| node.history_in[node.history_in.len() - back];
-            rounded(self.nodes.iter().map(of).sum())
-        };
         let groups_late = groups.iter().filter(|group| group.stats.lag_ms > LATE_MS).count();
         let groups_total = groups.len();
         groups.truncate(GROUPS_SHOWN);
@@ -210,7 +203,6 @@ impl Cluster {
             records_in_per_s: sum(|node| node.records_in_per_s),
             bytes_in_per_s: sum(|node| node.bytes_in_per_s),
             bytes_out_per_s: sum(|node| node.bytes_out_per_s),
-            history_in: (1..=points).rev().map(point).collect(),
             connections: self.nodes.iter().map(|node| node.connections).sum(),
             free_bytes: fullest_node.map_or(0, |node| node.disk.free_bytes),
             fullest_node: fullest_node.map_or(0, |node| node.node),

@@ -32,8 +32,6 @@ pub struct NodeStats {
     pub records_in_per_s: f64,
     pub bytes_in_per_s: f64,
     pub bytes_out_per_s: f64,
-    /// Records per second between the samples of the last minutes, the oldest first.
-    pub history_in: Vec<f64>,
     pub connections: i64,
     pub disk: DiskStats,
     /// Compactions here that wait for disk space.

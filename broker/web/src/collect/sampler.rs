@@ -138,7 +138,6 @@ impl Sampler {
             records_in_per_s: per_s(|it| it.records_in),
             bytes_in_per_s: per_s(|it| it.bytes_in),
             bytes_out_per_s: per_s(|it| it.bytes_out),
-            history_in: state.samples.history(),
             connections: node.metrics.connections.open.get(),
             disk: disk::stats(node, &survey.growth, &survey.sizes),
             blocked_compactions: super::space::blocked_compactions(&partitions),

@@ -21,8 +21,6 @@ use super::progress::GroupProgress;
 const BASELINE_MS: i64 = 30_000;
 /// After a pause this long, earlier samples are discarded.
 const EXPIRY_MS: i64 = 120_000;
-/// Points of the history of records.
-const HISTORY_MAX: usize = 180;
 
 /// The counters at one time.
 #[derive(Default)]
@@ -71,8 +69,6 @@ pub(super) struct Window {
 pub(super) struct Samples {
     /// The newest last.
     kept: VecDeque<Arc<Sample>>,
-    /// When, and how many records had been written.
-    history: VecDeque<(i64, u64)>,
 }
 
 impl TrafficCounts {
@@ -118,9 +114,10 @@ impl Window {
         self.now.at_ms - self.before.at_ms
     }
 
-    /// The rate of a counter that has grown by `delta`.
+    /// The rate of a counter that has grown by `delta`; 0 if no time has passed.
     pub(super) fn per_s(&self, delta: u64) -> f64 {
-        per_s(delta, self.ms())
+        let ms = self.ms();
+        if ms <= 0 { 0.0 } else { rounded(delta as f64 * 1e3 / ms as f64) }
     }
 
     /// Records per second that were written to a topic.
@@ -128,11 +125,6 @@ impl Window {
         let count = |sample: &Sample| sample.topics.get(topic).map_or(0, |it| it.records_in);
         self.per_s(count(&self.now).saturating_sub(count(&self.before)))
     }
-}
-
-/// A rate; 0 where no time has passed.
-fn per_s(delta: u64, ms: i64) -> f64 {
-    if ms <= 0 { 0.0 } else { rounded(delta as f64 * 1e3 / ms as f64) }
 }
 
 impl Samples {
@@ -145,10 +137,6 @@ impl Samples {
         let now = sample.at_ms;
         if self.last_at_ms().is_some_and(|last| now - last > EXPIRY_MS) {
             *self = Self::default();
-        }
-        self.history.push_back((now, sample.total.records_in));
-        if self.history.len() > HISTORY_MAX {
-            self.history.pop_front();
         }
         // The last one stays only if it is far enough from the one before it.
         if let [.., before, last] = &*self.kept.make_contiguous()
@@ -167,12 +155,6 @@ impl Samples {
         let now = self.kept.back().cloned().unwrap_or_default();
         Window { before: self.kept.front().unwrap_or(&now).clone(), now }
     }
-
-    /// Records per second that were written between the samples of the last minutes, the oldest first.
-    pub(super) fn history(&self) -> Vec<f64> {
-        let points = self.history.iter().zip(self.history.iter().skip(1));
-        points.map(|(a, b)| per_s(b.1.saturating_sub(a.1), b.0 - a.0)).collect()
-    }
 }
 
 #[cfg(test)]
@@ -182,9 +164,7 @@ mod tests {
     fn samples(times: impl IntoIterator<Item = i64>) -> Samples {
         let mut samples = Samples::default();
         for at_ms in times {
-            let records_in = at_ms.unsigned_abs();
-            let total = TrafficCounts { records_in, ..TrafficCounts::default() };
-            samples.push(Sample { at_ms, total, ..Sample::default() });
+            samples.push(Sample { at_ms, ..Sample::default() });
         }
         samples
     }
@@ -196,16 +176,13 @@ mod tests {
             let ms = samples.window().ms();
             assert!((30_000..62_000).contains(&ms), "{ms}");
             assert!(samples.kept.len() <= 4);
-            assert!(samples.history.len() <= HISTORY_MAX);
         }
         assert_eq!(samples([5_000]).window().ms(), 0);
         assert_eq!(samples([5_000, 7_000]).window().ms(), 2_000);
-        assert_eq!(samples([5_000, 7_000]).history(), [1_000.0]);
     }
 
     #[test]
     fn samples_expire_after_a_long_pause() {
-        let samples = samples([0, 2_000, 40_000, 500_000]);
-        assert_eq!((samples.window().ms(), samples.history().len()), (0, 0));
+        assert_eq!(samples([0, 2_000, 40_000, 500_000]).window().ms(), 0);
     }
 }
