@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use axum::extract::Query;
-use axum::extract::rejection::QueryRejection;
 use axum::routing::get;
 use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
@@ -49,13 +48,9 @@ pub(super) fn routes() -> Router<ConsoleState> {
 
 async fn charts(
     cx: RequestContext,
-    subject: Result<Query<Subject>, QueryRejection>,
+    Query(subject): Query<Subject>,
     Query(range): Query<RangeParams>,
 ) -> Result<Json<Charts>, ApiError> {
-    // The text of the rejection would quote the request.
-    let Query(subject) = subject.map_err(|_| {
-        ApiError::field("kind", "`kind` must be cluster, node, topic, group or pipeline.")
-    })?;
     let now_ms = cx.access().clock().now().0;
     let time_ms = range.resolve(now_ms, RANGE_DEFAULT_MS)?;
     let span = Span::covering(&time_ms, now_ms);

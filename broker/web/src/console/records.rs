@@ -12,13 +12,11 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
-use vltava_findings::text;
 use vltava_metadata::image::{TopicImage, TopicKind};
 use vltava_metadata::security::{Operation, Resource};
 
@@ -135,11 +133,9 @@ fn readable(cx: &RequestContext, name: &str) -> Result<Arc<TopicImage>, ApiError
 async fn records(
     cx: RequestContext,
     Path(name): Path<String>,
-    params: Result<Query<PageParams>, QueryRejection>,
+    Query(params): Query<PageParams>,
 ) -> Result<Response, ApiError> {
     let topic = readable(&cx, &name)?;
-    let Query(params) =
-        params.map_err(|error| ApiError::BadRequest(text::sentence(&error.body_text())))?;
     let partitions = params.partitions(topic.partitions.len())?;
     let query = params.query(&topic, partitions.clone())?;
     let account = cx.admit_reading().await?;
