@@ -259,10 +259,13 @@ fn may_delete_records(key: &str, before: Option<&str>, after: Option<&str>) -> b
         return ["compact", "delete"].into_iter().any(|it| has(after, it) && !has(before, it));
     }
     // A negative limit is none.
-    let limit =
-        |value: Option<&str>| value.and_then(|it| it.trim().parse().ok()).unwrap_or(u64::MAX);
+    let limit = |value: &str| {
+        value.trim().parse::<i64>().ok().filter(|limit| *limit >= 0).unwrap_or(i64::MAX)
+    };
+    // Without a value, a key in another unit applies, and its limit may be any.
+    let is_lower = after.map_or(0, limit) < before.map_or(i64::MAX, limit);
     (key.contains("retention.") && !key.contains("interval") || key.ends_with("compaction.lag.ms"))
-        && limit(after) < limit(before)
+        && is_lower
 }
 
 #[cfg(test)]
@@ -275,6 +278,7 @@ mod tests {
             ("retention.ms", "1000", "999", true),
             ("retention.ms", "-1", " 5", true),
             ("retention.ms", "5", "-1", false),
+            ("retention.ms", "5", "-0", true),
             ("log.retention.bytes", "-1", "0", true),
             ("log.retention.check.interval.ms", "9", "1", false),
             ("cleanup.policy", "delete", "compact", true),
@@ -287,5 +291,6 @@ mod tests {
                 "{key} {after}"
             );
         }
+        assert!(may_delete_records("log.retention.ms", Some("-1"), None), "the hours apply again");
     }
 }
