@@ -7,11 +7,9 @@ use axum::routing::get;
 use axum::{Json, Router};
 use serde_json::json;
 use vltava_findings::workers::WorkerCalls;
-use vltava_metadata::image::TopicKind;
-use vltava_metadata::security::Operation;
 
 use super::context::{ConsoleState, RequestContext};
-use super::topics::{TopicRow, busiest};
+use super::topics::{TopicRow, by_traffic};
 
 /// Topics on the map.
 const MAP_TOPICS_MAX: usize = 40;
@@ -22,32 +20,27 @@ pub(super) fn routes() -> Router<ConsoleState> {
 
 /// The data flow map: the busiest topics, with their producers and readers.
 async fn flow(cx: RequestContext) -> Response {
-    let mut topics = busiest(&cx, MAP_TOPICS_MAX).await;
-    let (cluster, unresponsive) = cx.cluster().await;
-    let mut used: HashSet<String> = HashSet::new();
-    used.extend(cluster.groups().into_iter().flat_map(|group| group.stats.topics));
-    used.extend(cluster.clients().into_iter().flat_map(|client| client.writes));
-    used.extend(
-        cluster.pipelines().into_iter().flat_map(|it| it.reads.into_iter().chain(it.writes)),
-    );
+    let (mut topics, (cluster, unresponsive)) = tokio::join!(by_traffic(&cx), cx.cluster());
+    let (mut groups, mut clients) = (cluster.groups(), cluster.clients());
+    let (pipelines, total) = (cluster.pipelines(), topics.len());
+    let mut used: HashSet<&String> = HashSet::new();
+    used.extend(groups.iter().flat_map(|group| &group.stats.topics));
+    used.extend(clients.iter().flat_map(|client| &client.writes));
+    used.extend(pipelines.iter().flat_map(|it| it.reads.iter().chain(&it.writes)));
     let is_used = |topic: &TopicRow| topic.records_per_s > Some(0.0) || used.contains(&topic.name);
     // With many topics, those that nobody uses would hide the others.
     if topics.iter().any(is_used) {
         topics.retain(is_used);
     }
+    topics.truncate(MAP_TOPICS_MAX);
     let is_shown = |names: &[String]| topics.iter().any(|topic| names.contains(&topic.name));
-    let mut groups = cluster.groups();
     groups.retain(|group| is_shown(&group.stats.topics));
     groups.truncate(MAP_TOPICS_MAX);
-    let mut clients = cluster.clients();
     clients.retain(|client| is_shown(&client.writes));
-    let metadata = cx.access().metadata();
-    let data = metadata.topics(Operation::Describe).filter(|it| it.kind() == TopicKind::Data);
-    let total = data.count();
     Json(json!({
         "topics": topics,
         "total": total,
-        "pipelines": cluster.pipelines(),
+        "pipelines": pipelines,
         "workers": WorkerCalls::of_all(&cluster.nodes),
         "groups": groups,
         "clients": clients,

@@ -142,13 +142,12 @@ async fn rows(
     (rows.collect(), unanswered)
 }
 
-/// The topics with the most traffic.
-pub(super) async fn busiest(cx: &RequestContext, limit: usize) -> Vec<TopicRow> {
+/// All topics, those with the most traffic first.
+pub(super) async fn by_traffic(cx: &RequestContext) -> Vec<TopicRow> {
     let (mut rows, _) = rows(cx, &ListParams::default(), false).await;
     // Coarse, so that rows do not swap on small changes.
     let rank = |row: &TopicRow| (1.0 + row.records_per_s.unwrap_or(0.0)).log2().round() as u64;
     rows.sort_by_cached_key(|row| (u64::MAX - rank(row), row.name.clone()));
-    rows.truncate(limit);
     rows
 }
 
