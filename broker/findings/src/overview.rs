@@ -1,5 +1,6 @@
 //! Combines the statistics of all nodes for the console and the commands, limited to what they show.
 
+use std::collections::HashMap;
 use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
@@ -119,24 +120,29 @@ impl Cluster {
 
     /// All groups except those of pipelines, the greatest lag first.
     pub fn groups(&self) -> Vec<GroupRow> {
+        let mut levels: HashMap<&str, Level> = HashMap::new();
+        for finding in self.findings.iter().filter(|it| !it.is_muted) {
+            if let About::Group(name) = &finding.about {
+                let level = levels.entry(name.as_str()).or_insert(finding.level);
+                *level = finding.level.min(*level);
+            }
+        }
+        let row = |group: &GroupStats| {
+            let level = levels.get(group.name.as_str()).copied();
+            GroupRow {
+                stats: group.clone(),
+                growth_ms_per_min: growth_ms_per_min(group),
+                level: level.or((group.lag_ms > LATE_MS).then_some(Level::Info)),
+            }
+        };
         let groups = self.nodes.iter().flat_map(|node| &node.groups);
         let groups = groups.filter(|group| group.kind != GroupKind::Pipeline);
-        let mut rows: Vec<_> = groups.map(|group| self.row(group)).collect();
+        let mut rows: Vec<_> = groups.map(row).collect();
         rows.sort_unstable_by(|a, b| {
             let key = |row: &GroupRow| lag_rank(row.stats.lag_ms);
             (key(b), &a.stats.name).cmp(&(key(a), &b.stats.name))
         });
         rows
-    }
-
-    fn row(&self, group: &GroupStats) -> GroupRow {
-        let about = self.about(&About::Group(group.name.clone()));
-        let level = about.iter().filter(|it| !it.is_muted).map(|finding| finding.level).min();
-        GroupRow {
-            stats: group.clone(),
-            growth_ms_per_min: growth_ms_per_min(group),
-            level: level.or((group.lag_ms > LATE_MS).then_some(Level::Info)),
-        }
     }
 
     /// The findings about a topic, or a client that writes to it.
