@@ -26,7 +26,7 @@ struct PipelineList {
 #[derive(Serialize)]
 struct ListedPipeline {
     pipeline: PipelineStats,
-    /// That of its most urgent finding.
+    /// That of its most urgent unmuted finding.
     level: Option<Level>,
 }
 
@@ -38,7 +38,8 @@ async fn list(cx: RequestContext) -> Json<PipelineList> {
     let (cluster, unresponsive) = cx.cluster().await;
     let listed = |pipeline: PipelineStats| {
         let findings = cluster.about(&About::Pipeline(pipeline.name.clone()));
-        ListedPipeline { level: findings.iter().map(|it| it.level).min(), pipeline }
+        let level = findings.iter().filter(|it| !it.is_muted).map(|it| it.level).min();
+        ListedPipeline { pipeline, level }
     };
     Json(PipelineList {
         pipelines: cluster.pipelines().into_iter().map(listed).collect(),
