@@ -237,11 +237,9 @@ impl Collector {
     }
 
     /// The groups coordinated here that have committed offsets for a topic, as far as the caller may
-    /// describe them. Reads files.
-    pub(crate) fn readers(&self, topic: &str) -> Vec<Reader> {
-        let mut readers = topics::readers(&self.shared.node, topic);
-        readers.retain(|reader| self.may_describe_group(&reader.group));
-        readers
+    /// describe them, and how many of those are left out. Reads files.
+    pub(crate) fn readers(&self, topic: &str) -> (Vec<Reader>, usize) {
+        topics::readers(&self.shared.node, topic, |group| self.may_describe_group(group))
     }
 
     /// The pipelines that process a partition on this node, as far as the caller may describe them. Each

@@ -100,7 +100,8 @@ impl ClusterQuery for Topic {
         }
         // The report is stored with the offsets of the mirror's group.
         let mirror = part.mirror.filter(|_| collector.may_describe_group(mirror::GROUP));
-        TopicPart { readers: collector.readers(&self.name), mirror, ..part }
+        let (readers, more_readers) = collector.readers(&self.name);
+        TopicPart { readers, more_readers, mirror, ..part }
     }
 }
 

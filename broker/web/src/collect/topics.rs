@@ -23,7 +23,7 @@ use super::{cleanup, mirror};
 const INSPECTED_MAX: usize = 200;
 /// Deletions that are listed, and segments per partition that are considered for them.
 const DELETIONS_MAX: usize = 8;
-/// Groups that are listed.
+/// Groups that a node lists: those with the greatest lag.
 const READERS_MAX: usize = 50;
 /// Deletions within this time are combined.
 const MERGE_MS: i64 = 10_000;
@@ -60,6 +60,8 @@ pub struct TopicPart {
     pub(crate) parts: Vec<PartitionRow>,
     pub(crate) records_per_s: f64,
     pub(crate) readers: Vec<Reader>,
+    /// The number of further readers.
+    pub(crate) more_readers: usize,
     pub(crate) mirror: Option<MirrorReport>,
 }
 
@@ -188,15 +190,25 @@ pub(super) fn part(node: &Node, window: &Window, name: &str) -> TopicPart {
         part.cleanup = partition.map(|it| cleanup::inspect(&it, &config, node.clock.now()));
     }
     let records_per_s = window.records_in(name);
-    TopicPart { parts, records_per_s, readers: Vec::new(), mirror: mirror::report(node, name) }
+    TopicPart { parts, records_per_s, mirror: mirror::report(node, name), ..TopicPart::default() }
 }
 
-/// The groups coordinated here that have committed offsets for a topic. Reads records for their times.
-pub(super) fn readers(node: &Node, topic: &str) -> Vec<Reader> {
+/// The visible groups coordinated here that have committed offsets for a topic, and how many of them are left
+/// out. Reads records for their times.
+pub(super) fn readers(
+    node: &Node,
+    topic: &str,
+    is_visible: impl Fn(&str) -> bool,
+) -> (Vec<Reader>, usize) {
     let mut groups = groups(node, |tp| *tp.topic == *topic);
-    groups.retain(|group| !group.partitions.is_empty());
+    groups.retain(|group| !group.partitions.is_empty() && is_visible(&group.id));
     groups.sort_unstable_by(|a, b| a.id.cmp(&b.id));
-    groups.truncate(READERS_MAX);
+    let more = groups.len().saturating_sub(READERS_MAX);
+    if more > 0 {
+        measure(node, groups.iter_mut().flat_map(|group| &mut group.partitions), false);
+        groups.sort_by_cached_key(|group| -group.lag_records());
+        groups.truncate(READERS_MAX);
+    }
     measure(node, groups.iter_mut().flat_map(|group| &mut group.partitions), true);
     let next = |it: &PartitionProgress| (it.tp.partition.0, it.committed.offset.0);
     let reader = |group: &GroupProgress| Reader {
@@ -205,7 +217,7 @@ pub(super) fn readers(node: &Node, topic: &str) -> Vec<Reader> {
         lag_records: group.lag_records(),
         offsets: group.partitions.iter().map(next).collect(),
     };
-    groups.iter().map(reader).collect()
+    (groups.iter().map(reader).collect(), more)
 }
 
 /// The next deletions of all partitions, and which groups have not read them.

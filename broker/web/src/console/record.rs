@@ -75,7 +75,7 @@ impl ClusterQuery for RecordQuery {
         let local = collector.access().topic(Operation::Read, self.topic.as_str());
         let local = local.and_then(|topic| topic.partition(partition)).ok();
         let led = local.filter(|local| local.leadership().is_leader);
-        let readers = collector.readers(&self.topic).into_iter().filter_map(|reader| {
+        let readers = collector.readers(&self.topic).0.into_iter().filter_map(|reader| {
             let next = *reader.offsets.get(&partition.0)?;
             Some((reader.group, next))
         });

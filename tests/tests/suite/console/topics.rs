@@ -3,15 +3,17 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use vltava_tests::harness::{Shared, Suite, Tested, requests};
+use vltava_tests::harness::{RawBatch, RawClient, Shared, Suite, Tested, now_ms, requests, until};
 
 use super::{Console, Visitor, run_command};
+use crate::suite::admin::console::commit;
 
 pub(super) fn add(suite: &mut Suite, console: &Arc<Shared<Console>>) {
     suite.add_with(console, "topic_changes_equal_their_commands", equal_commands).takes(3, 50);
     suite.add_with(console, "topic_changes_name_the_wrong_field", wrong_fields).takes(1, 50);
     suite.add_with(console, "topic_is_deleted_only_as_it_was_confirmed", deletion).takes(1, 50);
     suite.add_with(console, "topic_list_is_sorted_and_paged_by_the_server", list).takes(1, 50);
+    suite.add_with(console, "topic_with_many_groups_lists_the_late_ones", readers).takes(3, 50);
 }
 
 /// The layout and the settings of a topic; null if it does not exist.
@@ -109,6 +111,29 @@ fn list(console: &Console) -> Tested {
         let last: String =
             rows.iter().filter_map(|row| row["name"].as_str()?.chars().last()).collect();
         assert_eq!((&*last, &page["total"]), (expected, &json!(total)), "{query}");
+    }
+    Ok(())
+}
+
+fn readers(console: &Console) -> Tested {
+    let mut client = RawClient::connect(console.broker.bootstrap())?;
+    let topic = requests::create_topic(&mut client, "popular", 1, &[])?;
+    requests::produce(&mut client, &topic, RawBatch::of(1, now_ms()).encode())?;
+    // By name, the last two exceed the limit of 50. Only the last one is behind.
+    let groups: Vec<_> = (0..52).map(|at| format!("{topic}-{at:02}")).collect();
+    for group in &groups {
+        commit(&console.broker, group, &topic, i64::from(*group != groups[51]))?;
+    }
+    let rights = [format!("describe --topic {topic}"), format!("describe --group {}", groups[50])];
+    let guest = console.guest(&rights.each_ref().map(String::as_str))?;
+    for (visitor, listed, more) in [(console.admin()?, &groups[51], 2), (guest, &groups[50], 0)] {
+        let page = until("the group is listed", || {
+            let page = visitor.get(&format!("topics/{topic}"))?;
+            let has_it =
+                page["groups"].as_array().into_iter().flatten().any(|it| it["name"] == *listed);
+            Ok(has_it.then_some(page))
+        })?;
+        assert_eq!(page["more_groups"], more, "{page}");
     }
     Ok(())
 }

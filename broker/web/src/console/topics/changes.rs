@@ -201,6 +201,9 @@ async fn losses(cx: &RequestContext, topic: &TopicImage) -> Vec<String> {
     ];
     let users = users.iter().filter(|(_, names)| !names.is_empty());
     warnings.extend(users.map(|(kind, names)| format!("{kind}: {}.", list(names))));
+    if report.more_readers > 0 {
+        warnings.push(format!("It also has {}.", plural(report.more_readers, "further reader")));
+    }
     warnings
 }
 

@@ -35,6 +35,8 @@ pub(super) struct TopicPage {
     schemas: Option<Vec<TopicSchema>>,
     /// With their lags in this topic only.
     groups: Vec<GroupRow>,
+    /// The number of further groups. Each node lists those with the greatest lag.
+    more_groups: usize,
     /// The pipelines that write and read it, and the ids of the clients that write it.
     made_by: Vec<String>,
     read_by: Vec<String>,
@@ -60,6 +62,7 @@ pub(super) struct Report {
     pub(super) logs: Vec<PartitionRow>,
     pub(super) totals: TopicTotals,
     pub(super) readers: Vec<Reader>,
+    pub(super) more_readers: usize,
     mirror: Vec<String>,
     pub(super) unanswered: Vec<i32>,
 }
@@ -72,6 +75,7 @@ impl Report {
             report.logs.extend(part.parts);
             report.totals.records_per_s = rounded(report.totals.records_per_s + part.records_per_s);
             report.readers.extend(part.readers);
+            report.more_readers += part.more_readers;
             report.mirror.extend(part.mirror.iter().flat_map(vltava_findings::mirror::explain));
         }
         // A deposed leader may still report its partition.
@@ -139,6 +143,7 @@ pub(super) async fn topic(
         mirror: report.mirror,
         schemas,
         groups,
+        more_groups: report.more_readers,
         made_by: made_by.map(|it| it.name.clone()).collect(),
         read_by: read_by.map(|it| it.name.clone()).collect(),
         findings: cluster.about_topic(&name, &writers).into_iter().cloned().collect(),

@@ -22,7 +22,7 @@ export async function detail({ name, query }) {
     ["overview", "Overview"],
     ["records", "Records"],
     ["partitions", "Partitions", topic.row.partitions],
-    ["groups", "Groups", topic.groups.length],
+    ["groups", "Groups", topic.groups.length + topic.more_groups],
     ["settings", "Settings"],
   ];
   const content = {
@@ -131,7 +131,7 @@ function partitionsTab({ row: topic, partitions }) {
   return table({ id: "partitions", columns: partitionColumns, ...partitions, sort: "partition" });
 }
 
-function groupsTab({ row: topic, groups }) {
+function groupsTab({ row: topic, groups, more_groups: more }) {
   const name = (row) => [link("group", row.name), " ", isUrgent(row.level) && levelBadge(row.level)];
   const groupColumns = [
     { key: "name", label: "Group", cell: name },
@@ -146,5 +146,8 @@ function groupsTab({ row: topic, groups }) {
     text: "A group appears here once it commits an offset.",
     command: `vltava consume --group readers -- ${topic.name}`,
   };
-  return table({ id: "groups", columns: groupColumns, rows: groups, filter: "Filter groups", empty, sort: "name" });
+  return [
+    more > 0 && notice("info", `Only the groups with the greatest lag are listed. Not listed: ${count(more)}.`),
+    table({ id: "groups", columns: groupColumns, rows: groups, filter: "Filter groups", empty, sort: "name" }),
+  ];
 }
