@@ -30,6 +30,8 @@ struct Position {
     partitions: u64,
     end: i64,
     lag: i64,
+    /// Whether it needs members to read, and has none.
+    is_empty: bool,
 }
 
 impl GroupMeter {
@@ -74,7 +76,9 @@ impl Position {
             (&partition.tp, partition.committed.topic_id).hash(&mut hasher);
             end = end.saturating_add(partition.lag?.end_offset.0);
         }
-        let position = Self { partitions: hasher.finish(), end, lag: group.lag_records() };
+        let is_empty = group.members == 0 && !group.is_unmanaged;
+        let position =
+            Self { partitions: hasher.finish(), end, lag: group.lag_records(), is_empty };
         (!group.partitions.is_empty()).then_some(position)
     }
 
@@ -89,7 +93,10 @@ impl Position {
             let per_s = |records: i64| (records >= 0).then(|| records as f64 * 1e3 / ms as f64);
             let written = self.end - before.end;
             values.set(Metric::RecordsInPerS, per_s(written));
-            values.set(Metric::RecordsCommittedPerS, per_s(written - (self.lag - before.lag)));
+            let committed = written - (self.lag - before.lag);
+            // Nor do those that have moved without members: that may be a reset to a later position.
+            let may_be_reset = committed > 0 && self.is_empty && before.is_empty;
+            values.set(Metric::RecordsCommittedPerS, per_s(committed).filter(|_| !may_be_reset));
         }
         values
     }
@@ -127,7 +134,7 @@ mod tests {
 
     #[test]
     fn rates_are_known_only_between_comparable_positions() {
-        let position = |partitions, end, lag| Position { partitions, end, lag };
+        let position = |partitions, end, lag| Position { partitions, end, lag, is_empty: false };
         for (case, before, rates) in [
             ("catches up", Some(position(1, 900, 300)), (Some(10.0), Some(20.0))),
             ("stands still", Some(position(1, 900, 100)), (Some(10.0), Some(0.0))),
@@ -147,6 +154,15 @@ mod tests {
                 (Some(200.0), None),
                 "{case}"
             );
+        }
+    }
+
+    #[test]
+    fn offsets_that_advance_without_members_have_no_rate() {
+        let empty = |lag| Position { partitions: 1, end: 1_000, lag, is_empty: true };
+        for (lag, rate) in [(0, None), (500, Some(0.0))] {
+            let values = empty(lag).values(Some(&empty(500)), 10_000, None);
+            assert_eq!(values.get(Metric::RecordsCommittedPerS), rate, "{lag}");
         }
     }
 }
