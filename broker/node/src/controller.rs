@@ -296,6 +296,25 @@ impl Controller {
         self.change(decide).await?.into_iter().collect()
     }
 
+    /// Sets the credentials of a user who must not exist yet if `is_new`, and must exist otherwise.
+    pub async fn set_password(
+        &self,
+        user: (String, CredentialChanges),
+        is_new: bool,
+        secret: Secret,
+    ) -> Result<(), ControlError> {
+        let changes = [user];
+        let decide = |image: &MetadataImage| {
+            let (code, reason) = match (is_new, image.users.contains_key(&changes[0].0)) {
+                (true, true) => (ErrorCode::DuplicateResource, "the user exists already"),
+                (false, false) => (ErrorCode::ResourceNotFound, "the user does not exist"),
+                _ => return security::alter_users(image, &changes, &secret, &BTreeSet::new()),
+            };
+            vec![Err(ControlError::User(code, reason.to_owned()))]
+        };
+        self.change(decide).await?.into_iter().collect()
+    }
+
     /// Changes the credentials of users, each on its own. If the cluster has no login secret yet,
     /// `secret` is used.
     pub async fn alter_users(

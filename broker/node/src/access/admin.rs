@@ -222,6 +222,19 @@ impl Access {
         self.change_each(changes, false, actions::alter_user, may, alter).await
     }
 
+    /// Creates a user if `is_new`, and otherwise replaces its password. Unlike [`Self::alter_users`], it
+    /// never does the one in place of the other.
+    pub async fn set_password(
+        self,
+        user: (String, CredentialChanges),
+        is_new: bool,
+    ) -> Result<(), ControlError> {
+        let secret = Secret(random::<32>().to_vec());
+        let mut change =
+            self.begin(|| actions::alter_user(&user)).allowed_by(Self::check_security)?;
+        change.commit(async move |it| it.set_password(user, is_new, secret).await).await
+    }
+
     /// Changes the quotas of users, client ids and addresses, each on its own.
     pub async fn alter_quotas(
         self,

@@ -20,6 +20,7 @@ const GROUP_CONFIG: i8 = 32;
 pub(super) fn add(suite: &mut Suite, console: &Arc<Shared<Console>>) {
     for (name, test) in [
         ("user_changes_equal_their_commands", users as fn(&Console) -> Tested),
+        ("user_created_twice_at_once_keeps_the_first_password", simultaneous_users),
         ("acl_changes_equal_their_commands", acls),
         ("command_removes_only_the_shown_acl", similar_acls),
         ("quota_changes_equal_their_commands", quotas),
@@ -94,6 +95,26 @@ fn users(console: &Console) -> Tested {
         assert!(!text.contains(SECRET), "{text}");
     }
     assert_eq!(admin.refusal("delete-user", &json!({ "name": "admin" }))?.0, 409, "the last");
+    Ok(())
+}
+
+fn simultaneous_users(console: &Console) -> Tested {
+    const PASSWORDS: [&str; 2] = ["first", "second"];
+    let (admin, name) = (console.admin()?, requests::unique("ada"));
+    let change = |password: &str| json!({ "name": name, "password": password });
+    let preview = admin.preview("create-user", &change("any"))?;
+    let create = |password: &str| {
+        let body = json!({ "change": change(password), "token": preview["token"] });
+        admin.post("create-user", &body).is_ok_and(|response| response.status == 200)
+    };
+    let created = std::thread::scope(|scope| {
+        let other = scope.spawn(|| create(PASSWORDS[1]));
+        [create(PASSWORDS[0]), other.join().is_ok_and(|is_created| is_created)]
+    });
+    assert_ne!(created[0], created[1]);
+    for (password, is_created) in PASSWORDS.into_iter().zip(created) {
+        assert_eq!(can_log_in(console, &name, password)?, is_created);
+    }
     Ok(())
 }
 

@@ -160,7 +160,7 @@ impl Change for CreateUser {
     }
 
     async fn apply(&self, cx: &RequestContext) -> Result<(), ApiError> {
-        set_password(cx, &self.name, &self.password).await
+        set_password(cx, &self.name, &self.password, true).await
     }
 }
 
@@ -212,7 +212,7 @@ impl Change for SetPassword {
     }
 
     async fn apply(&self, cx: &RequestContext) -> Result<(), ApiError> {
-        set_password(cx, &self.name, &self.password).await
+        set_password(cx, &self.name, &self.password, false).await
     }
 }
 
@@ -241,7 +241,9 @@ impl Change for DeleteUser {
 
     async fn apply(&self, cx: &RequestContext) -> Result<(), ApiError> {
         let image = rights::users_and_acls(cx.access())?;
-        alter(cx, &self.name, deletion(existing(&image, &self.name)?)).await
+        let changes = vec![(self.name.clone(), deletion(existing(&image, &self.name)?))];
+        let results = access_to_change(cx, &self.name).alter_users(changes).await;
+        Ok(results.into_iter().collect::<Result<(), _>>()?)
     }
 }
 
@@ -289,15 +291,21 @@ fn check_password(password: &str) -> Result<(), ApiError> {
     Err(ApiError::field("password", error))
 }
 
-async fn set_password(cx: &RequestContext, user: &str, password: &str) -> Result<(), ApiError> {
+async fn set_password(
+    cx: &RequestContext,
+    user: &str,
+    password: &str,
+    is_new: bool,
+) -> Result<(), ApiError> {
     let password = password.to_owned();
-    alter(cx, user, blocking(cx, move |_| credentials_of(&password)).await?).await
+    let credentials = blocking(cx, move |_| credentials_of(&password)).await?;
+    Ok(access_to_change(cx, user).set_password((user.to_owned(), credentials), is_new).await?)
 }
 
-async fn alter(cx: &RequestContext, user: &str, to: CredentialChanges) -> Result<(), ApiError> {
+/// A change of the visitor's own user ends its login, but must still get a response.
+fn access_to_change(cx: &RequestContext, user: &str) -> Access {
     if is_visitor(cx.access(), user) {
         cx.requester().outlast_login();
     }
-    let results = cx.access().clone().alter_users(vec![(user.to_owned(), to)]).await;
-    Ok(results.into_iter().collect::<Result<(), _>>()?)
+    cx.access().clone()
 }
