@@ -143,6 +143,7 @@ impl TransactionShard {
         let current = self.ids.get(&id).map(|metadata| &**metadata);
         let mut decision = match &request {
             TransactionRequest::Init(request) => decide::init(current, request, now),
+            TransactionRequest::Abort { started } => decide::abort(current, *started, now),
             TransactionRequest::AddPartitions { producer, partitions, connection } => {
                 let decision = decide::add_partitions(current, *producer, partitions.clone(), now);
                 if let Decision::Change(..) | Decision::Reply(TransactionResponse::Done) = decision

@@ -122,6 +122,20 @@ pub(super) fn init(
     }
 }
 
+/// An operator's abort. It is decided again when its markers are written, and then fences the producer.
+pub(super) fn abort(
+    current: Option<&TransactionMetadata>,
+    started: Timestamp,
+    now: Timestamp,
+) -> Decision {
+    use TransactionState::{CompleteAbort, Ongoing, PrepareAbort};
+    let named = current.filter(|it| {
+        it.started == started && matches!(it.state, Ongoing | PrepareAbort | CompleteAbort)
+    });
+    let Some(named) = named else { return fail(ErrorCode::InvalidTxnState) };
+    init(current, &InitRequest { timeout_ms: named.timeout_ms, expected: None, fresh: None }, now)
+}
+
 fn initialized(metadata: TransactionMetadata) -> Decision {
     let response = TransactionResponse::Producer(metadata.producer());
     Decision::Change(metadata, response)

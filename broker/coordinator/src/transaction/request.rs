@@ -20,6 +20,10 @@ pub struct Producer {
 pub enum TransactionRequest {
     /// InitProducerId. Ends whatever transaction the id has open, and fences its earlier producers.
     Init(InitRequest),
+    /// An operator's abort: like `Init`, but only for the transaction with this start, unless it commits.
+    Abort {
+        started: Timestamp,
+    },
     /// AddPartitionsToTxn and AddOffsetsToTxn, from clients of the old protocol.
     AddPartitions {
         producer: Producer,

@@ -212,6 +212,30 @@ fn a_new_producer_fences_the_old_one() {
 }
 
 #[test]
+fn abort_ends_only_the_named_transaction_unless_it_commits() {
+    let abort = |scene: &Scene, later_ms: i64| {
+        let started = Timestamp(scene.shard.get("t").unwrap().started.0 + later_ms);
+        TransactionRequest::Abort { started }
+    };
+    let (mut scene, refused) = (Scene::new(), failed(ErrorCode::InvalidTxnState));
+    scene.ask(init(None, 7));
+    scene.ask(verify(producer(7, 0), true));
+    assert_eq!(scene.ask(abort(&scene, 1)), refused, "another transaction");
+    scene.send(end(producer(7, 0), COMMIT, true));
+    assert_eq!(scene.ask(abort(&scene, 0)), refused, "its commit is being replicated");
+    scene.write_markers();
+    scene.ask(verify(producer(7, 1), true));
+    let last = Scene::in_last_epoch();
+    for (mut scene, expected) in [(scene, is(7, 3)), (last, TransactionResponse::NeedsProducerId)] {
+        let token = scene.send(abort(&scene, 0));
+        scene.commit();
+        assert_eq!(scene.work[0].result, ABORT);
+        scene.write_markers();
+        assert_eq!(scene.replies.remove(&token), Some(expected));
+    }
+}
+
+#[test]
 fn producer_with_exhausted_epochs_gets_new_id() {
     let last = producer(7, i16::MAX - 1);
     for times_out in [false, true] {

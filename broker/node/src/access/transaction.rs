@@ -6,17 +6,13 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use vltava_coordinator::transaction::TransactionShard;
-use vltava_coordinator::transaction::records::{
-    TransactionMetadata, TransactionPartition, TransactionState,
-};
-use vltava_coordinator::transaction::request::{
-    InitRequest, Producer, TransactionRequest, TransactionResponse,
-};
+use vltava_coordinator::transaction::records::{TransactionMetadata, TransactionPartition};
+use vltava_coordinator::transaction::request::{Producer, TransactionRequest, TransactionResponse};
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::image::TRANSACTIONS_TOPIC;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{NodeId, PartitionIndex, ProducerId, Timestamp};
+use vltava_protocol::ids::{NodeId, PartitionIndex, Timestamp};
 use vltava_protocol::record::TransactionResult;
 use vltava_replication::replica::TransactionEnd;
 
@@ -125,24 +121,13 @@ impl Access {
     /// Handles an [`AbortTransaction`]. The node that has sent it audits it.
     pub async fn abort_transaction_here(&self, abort: AbortTransaction) -> Result<(), ErrorCode> {
         let transaction = self.transaction(Operation::Write, &abort.id)?;
-        let mut fresh = None;
-        loop {
-            let open = transaction.state()?.filter(|it| it.state == TransactionState::Ongoing);
-            let open = open.filter(|it| it.started == abort.started);
-            let timeout_ms = open.ok_or(ErrorCode::InvalidTxnState)?.timeout_ms;
-            let init = TransactionRequest::Init(InitRequest { timeout_ms, expected: None, fresh });
-            let response = transaction.submit(init)?;
-            let response = timeout(VERIFICATION_MAX, response.wait()).await;
-            match response.map_err(|_| ErrorCode::RequestTimedOut)?? {
-                TransactionResponse::Producer(_) => return Ok(()),
-                TransactionResponse::Failed(code) => return Err(code),
-                // The epochs of the producer are exhausted, which is rare enough to spend a block of ids.
-                TransactionResponse::NeedsProducerId if fresh.is_none() => {
-                    let ids = transaction.allocate_producer_ids().await;
-                    fresh = Some(ProducerId(ids.map_err(|error| error.code())?.start));
-                }
-                _ => return Err(ErrorCode::UnknownServerError),
-            }
+        let response = transaction.submit(TransactionRequest::Abort { started: abort.started })?;
+        let response = timeout(VERIFICATION_MAX, response.wait()).await;
+        match response.map_err(|_| ErrorCode::RequestTimedOut)?? {
+            // If the epochs are exhausted, the next producer gets a new id.
+            TransactionResponse::Producer(_) | TransactionResponse::NeedsProducerId => Ok(()),
+            TransactionResponse::Failed(code) => Err(code),
+            _ => Err(ErrorCode::UnknownServerError),
         }
     }
 

@@ -7,7 +7,6 @@ use axum::routing::get;
 use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 use vltava_coordinator::transaction::records::TransactionState;
-use vltava_findings::text::plural;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::time;
 use vltava_node::access::transaction::AbortTransaction;
@@ -141,16 +140,14 @@ impl Change for Abort {
         }
         let open = format!("open since {}", time::show(Timestamp(self.started_ms)));
         let producer = format!("Producer {}", transaction.producer_id);
+        let warning = "Consumers with read_committed never get what it has written. The producer \
+                       fails, and has to start again.";
         Ok(Preview {
             effects: vec![
                 Effect::changed(format!("Transaction of {}", self.id), open, "aborted"),
                 Effect::changed(producer, "may write", "fenced"),
             ],
-            warnings: vec![format!(
-                "Consumers with read_committed never get what it has written to {}. The producer fails, \
-                 and has to start again.",
-                plural(transaction.partitions.len(), "partition")
-            )],
+            warnings: vec![warning.to_owned()],
             command: cx.commands().about("txn abort", &self.id),
             confirm_name: Some(self.id.clone()),
         })
