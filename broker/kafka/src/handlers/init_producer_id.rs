@@ -62,7 +62,13 @@ async fn init(cx: &RequestContext, request: &InitProducerIdRequest) -> Result<Pr
             }
             let init =
                 |fresh| TransactionRequest::Init(InitRequest { timeout_ms, expected, fresh });
-            match submit(cx, id, init).await? {
+            let abort = if expected.is_none() { cx.begin_abort_by_producer(id) } else { None };
+            // After an error, the abort may still complete: its result is audited as unknown.
+            let response = submit(cx, id, init).await?;
+            if let Some(abort) = abort {
+                abort.finish(Ok(()));
+            }
+            match response {
                 TransactionResponse::Producer(producer) => Ok(producer),
                 _ => Err(ErrorCode::UnknownServerError),
             }

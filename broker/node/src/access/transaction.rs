@@ -6,7 +6,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use vltava_coordinator::transaction::TransactionShard;
-use vltava_coordinator::transaction::records::{TransactionMetadata, TransactionPartition};
+use vltava_coordinator::transaction::records::{
+    TransactionMetadata, TransactionPartition, TransactionState,
+};
 use vltava_coordinator::transaction::request::{Producer, TransactionRequest, TransactionResponse};
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::image::TRANSACTIONS_TOPIC;
@@ -17,7 +19,7 @@ use vltava_protocol::record::TransactionResult;
 use vltava_replication::replica::TransactionEnd;
 
 use super::group_changes::unknown_if_interrupted;
-use super::{Access, Action, Endpoint};
+use super::{Access, Action, Change, Endpoint};
 use crate::coordinator::context::Response;
 use crate::peer_request;
 
@@ -116,6 +118,24 @@ impl Access {
         let result = aborted.await;
         change.finish(result);
         result
+    }
+
+    /// Begins the audit of the abort that a new producer with this id causes, if the id has an open
+    /// transaction on this node. That is also how tools abort one.
+    pub fn begin_abort_by_producer(&self, id: &str) -> Option<Change> {
+        if !self.is_audited() {
+            return None;
+        }
+        let state = Transaction { access: self, id }.state().ok().flatten()?;
+        let may_write = self.metadata().may(Operation::Write, Resource::TransactionalId(id));
+        if state.state != TransactionState::Ongoing || !may_write {
+            return None;
+        }
+        let change =
+            self.begin(|| Action::new("transaction.abort", "transactional-id", id).routine());
+        // The check notes the rule for the event.
+        change.transaction(Operation::Write, id).ok()?;
+        Some(change)
     }
 
     /// Handles an [`AbortTransaction`]. The node that has sent it audits it.

@@ -74,7 +74,8 @@ fn abort(console: &Console) -> Tested {
     for fenced in [own, twin] {
         assert!(fenced.commit_transaction(DEADLINE).is_err());
     }
-    Ok(())
+    let audit = format!("audit --action transaction.abort --resource transactional-id:{twin_id}");
+    eventually("the command is audited", || Ok(console.vltava(&audit)?.contains(&twin_id)))
 }
 
 /// One node coordinates all groups, and one all transactions. Each node makes each change.
