@@ -127,8 +127,8 @@ fn in_records(view: &ReadView, offset: Offset, config: &TopicConfig, now: Timest
     }
 }
 
-/// The first offset from `offset` on that is neither a marker nor in an aborted transaction, or the high
-/// watermark. `None` if it is further away than [`NEXT_RECORD_READS`] reach.
+/// The first offset from `offset` on that is neither a marker nor in an aborted transaction, or the end.
+/// It is never before `offset`. `None` if it is further away than [`NEXT_RECORD_READS`] reach.
 fn next_record(view: &ReadView, offset: Offset) -> Result<Option<Offset>, ReplayError> {
     let mut from = offset.max(view.log_start_offset);
     for bytes_max in NEXT_RECORD_READS {
@@ -157,7 +157,7 @@ fn next_record(view: &ReadView, offset: Offset) -> Result<Option<Offset>, Replay
             }
         }
     }
-    Ok((from >= view.high_watermark).then_some(view.high_watermark))
+    Ok((from >= view.high_watermark).then_some(from))
 }
 
 /// The age of the record at `offset`.

@@ -240,8 +240,8 @@ pub struct Lag {
     /// The age of the next record in milliseconds, or 0 at the end. `None` if it was not requested, the
     /// record cannot be read, or it has no timestamp.
     pub ms: Option<i64>,
-    /// The offset of the first record that is neither a marker nor aborted; `end_offset` if there is none.
-    /// `None` if times were not requested, or it was not found nearby.
+    /// The offset of the first record that is neither a marker nor aborted; `end_offset` if there is none,
+    /// or the offset itself if that is higher. `None` if times were not requested, or it is far away.
     pub next_record: Option<Offset>,
     /// The number of records after the offset that are already deleted.
     pub lost: i64,
