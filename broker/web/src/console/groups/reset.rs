@@ -29,6 +29,9 @@ use crate::console::change::{Change, Effect, Preview};
 use crate::console::context::RequestContext;
 use crate::console::error::ApiError;
 
+/// A plan returns in the body of a request, which the admin listener limits to 128 KiB.
+const PLAN_BYTES_MAX: usize = 120 << 10;
+
 /// What the user has typed. All fields are text, so that an error can name the invalid one.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -101,7 +104,18 @@ pub(super) async fn plan(
         let before = before.map(|before| before.to_string());
         offsets.push(Planned { topic, partition, before, after, skipped, note });
     }
-    Ok(Json(ResetOffsets { group, is_queue: is_queue(&report), form, offsets }))
+    let plan = ResetOffsets { group, is_queue: is_queue(&report), form, offsets };
+    if serde_json::to_vec(&plan).is_ok_and(|json| json.len() > PLAN_BYTES_MAX) {
+        return Err(too_many());
+    }
+    Ok(Json(plan))
+}
+
+fn too_many() -> ApiError {
+    ApiError::field(
+        "topic",
+        "These are too many partitions. Choose fewer, or use the command line.",
+    )
 }
 
 impl Change for ResetOffsets {
@@ -268,8 +282,7 @@ async fn logs(
         return Err(ApiError::field("topic", "The group has no offsets yet. Choose a topic."));
     }
     if places.len() > PARTITIONS_MAX {
-        let error = format!("Choose at most {PARTITIONS_MAX} partitions, or use the command line.");
-        return Err(ApiError::field("topic", error));
+        return Err(too_many());
     }
     for (topic, index) in places {
         cx.require(Operation::Read, Resource::Topic(topic.as_str().into()))?;
