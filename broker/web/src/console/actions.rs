@@ -5,7 +5,6 @@ use vltava_findings::action::Action;
 use vltava_findings::text::{duration, name, plural};
 use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
 use vltava_metadata::security::{Operation, Resource};
-use vltava_node::access::Access;
 use vltava_protocol::ids::NodeId;
 
 use super::change::{self, Change, Effect, Preview};
@@ -36,6 +35,9 @@ impl Change for Action {
                 preview_pipeline(cx, pipeline, "pipeline resume", after).await
             }
             Self::DrainNode { node } => preview_drain(cx, NodeId(*node)),
+            Self::UndrainNode { node } if !is_drained(cx, NodeId(*node)) => {
+                Err(ApiError::Conflict(format!("Node {node} is not drained.")))
+            }
             Self::UndrainNode { node } => Ok(Preview {
                 effects: vec![Effect::changed(
                     format!("Node {node}"),
@@ -78,16 +80,12 @@ pub(super) fn drain_action(cx: &RequestContext, node: i32) -> Option<Action> {
     if !cx.may_apply(&Action::DrainNode { node }) {
         return None;
     }
-    let is_drained = drained_nodes(cx.access()).contains(&NodeId(node));
+    let is_drained = is_drained(cx, NodeId(node));
     Some(if is_drained { Action::UndrainNode { node } } else { Action::DrainNode { node } })
 }
 
-/// The nodes whose partitions move away. Needs the right to drain nodes.
-fn drained_nodes(access: &Access) -> Vec<NodeId> {
-    if access.cluster(Operation::AlterConfigs).is_err() {
-        return Vec::new();
-    }
-    access.live_config().drained_nodes().into_iter().collect()
+fn is_drained(cx: &RequestContext, node: NodeId) -> bool {
+    cx.access().live_config().drained_nodes().contains(&node)
 }
 
 async fn preview_pipeline(
@@ -140,7 +138,7 @@ fn preview_drain(cx: &RequestContext, node: NodeId) -> Result<Preview, ApiError>
     let Some(image) = image.filter(|image| image.brokers.contains_key(&node)) else {
         return Err(ApiError::NotFound(format!("There is no node {node}.")));
     };
-    let drained = drained_nodes(access);
+    let drained = access.live_config().drained_nodes();
     let others = image.brokers.keys().filter(|it| **it != node && !drained.contains(it)).count();
     if others == 0 {
         return Err(ApiError::NotFound(format!(

@@ -7,7 +7,7 @@ use vltava_findings::action::Action;
 use vltava_findings::overview::{Cluster, ShownFinding};
 use vltava_findings::rules::About;
 use vltava_findings::stats::NodeStats;
-use vltava_metadata::security::Operation;
+use vltava_metadata::security::{Operation, Resource};
 use vltava_node::peer_request;
 use vltava_protocol::ids::NodeId;
 
@@ -97,13 +97,16 @@ pub(super) fn routes() -> Router<ConsoleState> {
 }
 
 async fn nodes(cx: RequestContext) -> Json<ClusterPage> {
-    let ((cluster, unresponsive), processes) =
-        tokio::join!(cx.cluster(), cx.collector.query_all(ProcessQuery));
     let (access, metadata) = (cx.access(), cx.access().metadata());
     let cluster_id = metadata.cluster_id().to_owned();
-    let Ok(controllers) = access.cluster(Operation::Describe).map(|it| it.controllers()) else {
+    // A page that refreshes would fill the audit log with refusals.
+    let may_describe = metadata.may(Operation::Describe, Resource::Cluster);
+    let allowed = if may_describe { access.cluster(Operation::Describe).ok() } else { None };
+    let Some(controllers) = allowed.map(|it| it.controllers()) else {
         return Json(ClusterPage { cluster_id, ..ClusterPage::default() });
     };
+    let ((cluster, unresponsive), processes) =
+        tokio::join!(cx.cluster(), cx.collector.query_all(ProcessQuery));
     // Leaders count these. Those of a node that is down have moved to the others.
     let sum = |of: &dyn Fn(&NodeStats) -> u64| {
         unresponsive.is_empty().then(|| cluster.nodes.iter().map(of).sum::<u64>())
