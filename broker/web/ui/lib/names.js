@@ -27,6 +27,8 @@ export const code = (text) => (text === "" ? h("span", { class: "soft" }, "(empt
 /** A name that leads to its page. */
 export function link(kind, name, query) {
   const shown = kind === "node" ? `Node ${name}` : code(name);
+  // A browser removes these from the path of a request, so they have no page.
+  if (PAGES[kind] && ["", ".", ".."].includes(name)) return shown;
   return h("a", { class: "name", href: hrefOf(kind, name, query), title: String(name).length > 32 && name }, shown);
 }
 
