@@ -99,6 +99,7 @@ pub(crate) fn defective_node() -> Tested {
             assert!(answer.get(key).is_some(), "{api:?}: {answer}");
         }
     }
+    impossible_changes(&addresses[0], &outsider, &second)?;
     // A node may report this epoch for itself, but it is ignored: the node's real epoch is still accepted
     // later.
     let ok = json!({ "Ok": "Ok" });
@@ -132,6 +133,23 @@ pub(crate) fn defective_node() -> Tested {
         cluster.await_that(|_| {
             requests::create_topic(&mut RawClient::connect(&bootstrap)?, "well", 3, &[]).map(Some)
         })?;
+    }
+    Ok(())
+}
+
+/// Changes that can be decoded are refused: from an outsider as such, and from a member for their content.
+fn impossible_changes(address: &str, outsider: &Value, member: &Value) -> Tested {
+    let reset = json!({ "Reset": { "__consumer_offsets": [[-1, i64::MIN]] } });
+    for (api, request) in [
+        (PeerApi::ChangeGroup, json!({ "group": "", "change": reset })),
+        (PeerApi::ChangeGroup, json!({ "group": "x".repeat(100_000), "change": "Delete" })),
+        (PeerApi::AbortTransaction, json!({ "id": "", "started": i64::MIN })),
+    ] {
+        let code =
+            |from: &Value| Tested::Ok(ask(address, from, api, &request)?["Err"]["code"].as_i64());
+        assert_eq!(code(outsider)?, Some(ErrorCode::InvalidRequest.code().into()), "{api:?}");
+        let undecodable = i64::from(ErrorCode::UnsupportedVersion.code());
+        assert!(code(member)?.is_some_and(|code| code != undecodable), "{api:?}");
     }
     Ok(())
 }

@@ -17,7 +17,7 @@ use vltava_tests::harness::{
 };
 
 use super::pages::Listener::{self, Admin, Rest};
-use super::pages::basic;
+use super::pages::{basic, covers};
 use super::rights::{ALTER, CLUSTER, DESCRIBE, GROUP, READ, Rules, TOPIC, WRITE};
 use super::{PASSWORD, new_user, secured_broker, text};
 use crate::suite::PlainTest;
@@ -252,6 +252,9 @@ fn every_route_is_listed() -> Tested {
     served.sort_unstable();
     listed.sort_unstable();
     assert_eq!(served, listed, "every route needs a row in ROUTES");
+    for (_, route, ..) in ROUTES.iter().filter(|row| row.1.starts_with("GET /console/api/")) {
+        assert!(covers(route), "{route} needs a row in pages.rs");
+    }
     Ok(())
 }
 

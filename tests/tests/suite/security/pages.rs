@@ -14,7 +14,8 @@ use vltava_tests::harness::{
 };
 
 use super::rights::{
-    ALTER_CONFIGS, CLUSTER, DELETE, DESCRIBE, DESCRIBE_CONFIGS, GROUP, READ, Rules, TOPIC, WRITE,
+    ALTER_CONFIGS, CLUSTER, DELETE, DESCRIBE, DESCRIBE_CONFIGS, GROUP, READ, Rules, TOPIC,
+    TRANSACTIONAL_ID, WRITE,
 };
 use super::{PASSWORD, new_user};
 use crate::suite::BINARY;
@@ -61,11 +62,56 @@ const CASES: &[Case] = &[
     (Listener::Admin, "GET /console/api/users", (CLUSTER, DESCRIBE), 403, 200),
     (Listener::Admin, "GET /console/api/acls", (CLUSTER, DESCRIBE), 403, 200),
     (Listener::Admin, "GET /console/api/quotas", (CLUSTER, DESCRIBE_CONFIGS), 403, 200),
+    (Listener::Admin, "GET /console/api/pipelines/NAME", (GROUP, DESCRIBE), 404, 404),
+    // With the right, the form is checked.
+    (Listener::Admin, "GET /console/api/groups/NAME/reset?to=never", (GROUP, READ), 403, 400),
+    (
+        Listener::Admin,
+        "GET /console/api/record?topic=NAME&partition=0&offset=0",
+        (TOPIC, READ),
+        404,
+        200,
+    ),
+    (Listener::Admin, "GET /console/api/transactions/NAME", (TRANSACTIONAL_ID, DESCRIBE), 404, 200),
     (Listener::Rest, "GET /topics/NAME", (TOPIC, DESCRIBE), 404, 200),
     (Listener::Rest, "GET /topics/NAME/partitions/0/records", (TOPIC, READ), 404, 200),
     (Listener::Rest, "POST /topics/NAME", (TOPIC, WRITE), 404, 200),
     (Listener::Rest, "POST /topics/NAME/partitions/0", (TOPIC, WRITE), 404, 200),
 ];
+
+/// A page that omits what a user may not see, a right, and a text that it has only with that right. Without
+/// rights, none has `NAME`.
+type Filtered = (&'static str, (i8, i8), Option<&'static str>);
+
+const FILTERED: &[Filtered] = &[
+    ("GET /console/api/alerts", (CLUSTER, DESCRIBE_CONFIGS), Some("is_configured")),
+    ("GET /console/api/clients", (CLUSTER, DESCRIBE), Some(r#""may_describe":true"#)),
+    ("GET /console/api/cluster", (CLUSTER, DESCRIBE), Some(r#""may_describe":true"#)),
+    ("GET /console/api/flow", (CLUSTER, DESCRIBE), None),
+    ("GET /console/api/groups?q=NAME", (GROUP, DESCRIBE), Some("NAME")),
+    ("GET /console/api/history", (CLUSTER, DESCRIBE), None),
+    ("GET /console/api/names?q=NAME", (TOPIC, DESCRIBE), Some("NAME")),
+    ("GET /console/api/overview?all=true", (CLUSTER, DESCRIBE), None),
+    ("GET /console/api/pipelines", (GROUP, DESCRIBE), None),
+    ("GET /console/api/schemas", (TOPIC, READ), None),
+    ("GET /console/api/search?key=key-0", (TOPIC, READ), None),
+    ("GET /console/api/settings/group/NAME", (GROUP, DESCRIBE_CONFIGS), Some("is_read_only")),
+    ("GET /console/api/settings/node/1", (CLUSTER, DESCRIBE_CONFIGS), Some("is_read_only")),
+    ("GET /console/api/settings/topic/NAME", (TOPIC, DESCRIBE_CONFIGS), Some("is_read_only")),
+    ("GET /console/api/topics?q=NAME", (TOPIC, DESCRIBE), Some("NAME")),
+    ("GET /console/api/transactions?q=NAME", (TRANSACTIONAL_ID, DESCRIBE), Some("NAME")),
+];
+
+/// Whether [`every_page`] requests a route, such as `GET /console/api/groups/{name}`.
+pub(super) fn covers(route: &str) -> bool {
+    let mut lines = CASES.iter().map(|case| case.1).chain(FILTERED.iter().map(|page| page.0));
+    lines.any(|line| {
+        let path = line.split_once('?').map_or(line, |(path, _)| path);
+        let mut segments = route.split('/').zip(path.split('/'));
+        route.matches('/').count() == path.matches('/').count()
+            && segments.all(|(wanted, given)| wanted == given || wanted.starts_with('{'))
+    })
+}
 
 pub(super) fn request_as(
     broker: &Broker,
@@ -104,6 +150,19 @@ pub(crate) fn every_page(broker: &Broker) -> Tested {
         check(status(&right), without, "without rights")?;
         rules.allow(resource, operation)?;
         check(status(&right), with, "with its right")?;
+    }
+    for (line, (resource, operation), text) in FILTERED.iter().copied() {
+        let line = line.replace("NAME", &name);
+        rules.clear()?;
+        let without = request_as(broker, Listener::Admin, &line, &right)?.body;
+        rules.allow(resource, operation)?;
+        let with = request_as(broker, Listener::Admin, &line, &right)?;
+        assert_eq!(with.status, 200, "{line}: {}", with.body);
+        assert!(!without.contains(&name), "{line}: {without}");
+        if let Some(text) = text.map(|text| text.replace("NAME", &name)) {
+            assert!(!without.contains(&text), "{line}: {without}");
+            assert!(with.body.contains(&text), "{line}: {}", with.body);
+        }
     }
     // A registration without a text returns the latest schema, so it needs both rights.
     rules.clear()?;
