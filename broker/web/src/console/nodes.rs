@@ -15,7 +15,7 @@ use super::actions::drain_action;
 use super::context::{ConsoleState, RequestContext};
 use crate::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
 
-/// Asks a node about its process. The node that started the query has checked the rights of its caller.
+/// Asks a node about its process. The node that started the query checks the rights of its caller.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ProcessQuery;
 
@@ -97,6 +97,8 @@ pub(super) fn routes() -> Router<ConsoleState> {
 }
 
 async fn nodes(cx: RequestContext) -> Json<ClusterPage> {
+    let ((cluster, unresponsive), processes) =
+        tokio::join!(cx.cluster(), cx.collector.query_all(ProcessQuery));
     let (access, metadata) = (cx.access(), cx.access().metadata());
     let cluster_id = metadata.cluster_id().to_owned();
     // A page that refreshes would fill the audit log with refusals.
@@ -105,8 +107,6 @@ async fn nodes(cx: RequestContext) -> Json<ClusterPage> {
     let Some(controllers) = allowed.map(|it| it.controllers()) else {
         return Json(ClusterPage { cluster_id, ..ClusterPage::default() });
     };
-    let ((cluster, unresponsive), processes) =
-        tokio::join!(cx.cluster(), cx.collector.query_all(ProcessQuery));
     // Leaders count these. Those of a node that is down have moved to the others.
     let sum = |of: &dyn Fn(&NodeStats) -> u64| {
         unresponsive.is_empty().then(|| cluster.nodes.iter().map(of).sum::<u64>())
