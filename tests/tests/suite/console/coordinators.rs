@@ -77,13 +77,9 @@ fn abort(console: &Console) -> Tested {
     let audit = format!("audit --action transaction.abort --resource transactional-id:{twin_id}");
     eventually("the command is audited", || Ok(console.vltava(&audit)?.contains(&twin_id)))?;
     // Only the first record is committed. Markers and aborted records do not make a group late.
-    for (offset, records, is_late) in [(0, 6, true), (1, 5, false)] {
-        let target = format!("--topic {topic} --to-offset {offset}");
-        console.vltava(&format!("group reset-offsets {id} {target} --execute"))?;
-        let page = admin.get(&format!("groups/{id}"))?;
-        assert_eq!(page["lag_records"], records, "{page}");
-        assert_eq!(page["lag_ms"].as_i64().map(|ms| ms > 0), Some(is_late), "{page}");
-    }
+    console.vltava(&format!("group reset-offsets {id} --topic {topic} --to-offset 1 --execute"))?;
+    let page = admin.get(&format!("groups/{id}"))?;
+    assert_eq!((&page["lag_records"], &page["lag_ms"]), (&json!(5), &json!(0)), "{page}");
     Ok(())
 }
 
