@@ -11,10 +11,6 @@ use crate::admin::{get, read};
 
 /// Longer than a broker waits for the other ones.
 const TIMEOUT: Duration = Duration::from_secs(15);
-/// Time between the two requests that show whether lagging groups catch up.
-const SAMPLE_INTERVAL: Duration = Duration::from_secs(11);
-/// Consumers commit every five seconds, so rates over less time are meaningless.
-const MEASURED_MS_MIN: i64 = 10_000;
 
 /// `vltava doctor`.
 #[derive(Debug, Args)]
@@ -40,13 +36,7 @@ pub struct DoctorArgs {
 }
 
 pub async fn run(args: DoctorArgs) -> Result<(), CommandError> {
-    let mut overview = fetch_overview(&args).await?;
-    let is_behind = overview.groups.iter().any(|group| group.level.is_some());
-    if is_behind && overview.measured_ms < MEASURED_MS_MIN {
-        eprintln!("Measuring for {} s whether lagging groups catch up.", SAMPLE_INTERVAL.as_secs());
-        tokio::time::sleep(SAMPLE_INTERVAL).await;
-        overview = fetch_overview(&args).await?;
-    }
+    let overview = fetch_overview(&args).await?;
     if args.json {
         output::json(&overview)?;
     } else {
