@@ -239,7 +239,7 @@ impl Stalls {
         let pause_ms = self.pauses.usual_ms(now);
         let is_absent = group.consumers != Consumers::Unmanaged && group.members.is_empty();
         let is_overdue = is_absent && presence.is_overdue(now);
-        let patience_ms = self.patience_ms(group, now).filter(|_| !is_absent);
+        let timeout_ms = self.stall_timeout_ms(group, now).filter(|_| !is_absent);
         let attempts_began_at = self.attempts_began_at(group, members, now);
         let restarts_ms = RESTARTS_MS_MIN.max(PAUSES * pause_ms.unwrap_or(0));
         // A job that works off a backlog in short runs does not get to each partition in each run.
@@ -249,7 +249,7 @@ impl Stalls {
             let Some(since) = partition.waiting_since else { continue };
             let reader = self.readers.get(&partition.owner).and_then(|it| it.waiting_since);
             let is_read = group.consumers != Consumers::Unmanaged || partition.owner.is_some();
-            let is_idle = reader.zip(patience_ms).is_some_and(|(since, ms)| now - since >= ms);
+            let is_idle = reader.zip(timeout_ms).is_some_and(|(since, ms)| now - since >= ms);
             let is_unfetched = partition.unfetched_since.is_some_and(|it| now - it >= RESUME_MS)
                 && now - since.max(partition.owned_since) >= RESTART_MS;
             if is_read && is_idle
@@ -264,7 +264,7 @@ impl Stalls {
     }
 
     /// How long a reader may make no progress; `None` if nothing shows that it should make any.
-    fn patience_ms(&self, group: &Observation, now: i64) -> Option<i64> {
+    fn stall_timeout_ms(&self, group: &Observation, now: i64) -> Option<i64> {
         let pause_ms = self.pauses.usual_ms(now);
         let least_ms = match group.consumers {
             Consumers::Members => STALL_MS_MIN,
@@ -278,10 +278,10 @@ impl Stalls {
         let commits = self.progressed.is_some() || group.committed_at >= Some(group.changed_at);
         let Some(pause_ms) = pause_ms else { return commits.then_some(STALL_MS_UNKNOWN) };
         let crash_ms = group.session_timeout_ms + pause_ms + RESUME_MS;
-        let patience_ms = least_ms.max(PAUSES * pause_ms).max(crash_ms);
+        let timeout_ms = least_ms.max(PAUSES * pause_ms).max(crash_ms);
         // A rebalance may just have removed the obstacle. But rebalances must not hide a stall for good.
         let resumes = !group.is_rebalancing && now - self.rebalanced_at < pause_ms + RESUME_MS;
-        Some(if resumes { 2 * patience_ms } else { patience_ms })
+        Some(if resumes { 2 * timeout_ms } else { timeout_ms })
     }
 
     /// Since when enough members have come and gone that a partition should have moved.
