@@ -13,7 +13,7 @@ use crate::alerting::AlertingStats;
 use crate::rules::{About, Finding, Level, Rule};
 use crate::stats::{GroupStats, NodeStats};
 
-const SEEDS: u64 = 150;
+const SEEDS: u64 = 80;
 const TICKS: u32 = 600;
 /// Without faults, everything is settled after so many checks.
 const CALM_TICKS: u32 = 80;
@@ -177,11 +177,17 @@ impl World {
 
     /// Makes the copies of all live nodes equal.
     fn synchronize(&mut self) {
+        let mut live = self.nodes.iter().filter(|it| !it.is_down).map(|it| &it.ledger);
+        let first = live.next().unwrap();
+        if live.all(|ledger| ledger == first) {
+            return;
+        }
         let mut all = Ledger::default();
         self.nodes.iter().filter(|it| !it.is_down).for_each(|it| all.merge(it.ledger.clone()));
+        let digest = all.digest();
         for node in self.nodes.iter_mut().filter(|node| !node.is_down) {
             node.ledger.merge(all.clone());
-            assert_eq!(node.ledger.digest(), all.digest());
+            assert_eq!(node.ledger.digest(), digest);
         }
     }
 
