@@ -26,6 +26,8 @@ const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A node that is alive so long after it announced its stop has started again, and that announcement was
 /// lost.
 const STOPPING_MAX: Duration = Duration::from_mins(2);
+/// A node that stops again sooner than this after its start was not back, and gets no new grace.
+const RUNNING_MIN: Duration = Duration::from_mins(1);
 
 /// Sends a copy of the alerts, or only its digest. The response is the receiver's copy, unless that has the
 /// same digest after the merge. Repeating it changes nothing.
@@ -50,8 +52,8 @@ pub(crate) struct Alerting {
     path: PathBuf,
     /// The digest of the file's content. Held while it is written.
     saved: Mutex<u64>,
-    /// When other nodes announced their stop.
-    stops: Mutex<BTreeMap<NodeId, Instant>>,
+    /// The recent stops of other nodes.
+    stops: Mutex<BTreeMap<NodeId, Stop>>,
     /// Since when the webhook fails, and the reason of the last failure.
     webhook_failure: Mutex<Option<(Instant, String)>>,
 }
@@ -104,6 +106,24 @@ impl Alerting {
         if let Err(error) = replace(&self.path, &text) {
             tracing::warn!(%error, "cannot write the alerts; a restart may repeat some");
         }
+    }
+}
+
+/// A stop of another node, or several in a loop.
+#[derive(Clone, Copy)]
+struct Stop {
+    /// The start of its grace.
+    since: Instant,
+    /// The node's last announcement, and its time.
+    is_stopping: bool,
+    announced_at: Instant,
+}
+
+impl Stop {
+    /// The state after an announcement.
+    fn after(previous: Option<Self>, is_stopping: bool, now: Instant) -> Self {
+        let continued = previous.filter(|it| !is_stopping || now - it.announced_at < RUNNING_MIN);
+        Self { since: continued.map_or(now, |it| it.since), is_stopping, announced_at: now }
     }
 }
 
@@ -195,10 +215,10 @@ impl Collector {
     /// Handles the [`AnnounceStop`] of another node.
     pub fn on_announcement(&self, from: NodeId, announcement: AnnounceStop) {
         let mut stops = self.alerting().stops.lock();
-        if announcement.is_stopping {
-            stops.insert(from, Instant::now());
-        } else {
-            stops.remove(&from);
+        let previous = stops.remove(&from);
+        // A start after a crash is not part of a loop of stops.
+        if announcement.is_stopping || previous.is_some_and(|stop| stop.is_stopping) {
+            stops.insert(from, Stop::after(previous, announcement.is_stopping, Instant::now()));
         }
     }
 
@@ -206,20 +226,36 @@ impl Collector {
     pub(super) fn alerting_stats(&self, sampled: &AlertingStats) -> AlertingStats {
         let stops = {
             let mut stops = self.alerting().stops.lock();
-            stops.retain(|node, at| at.elapsed() < STOPPING_MAX || !self.access.is_alive(*node));
+            stops.retain(|node, stop| {
+                stop.announced_at.elapsed() < STOPPING_MAX || !self.access.is_alive(*node)
+            });
             stops.clone()
         };
-        let stopped = |(node, at): (NodeId, Instant)| StoppedNode {
+        let stopped = |(node, stop): (NodeId, Stop)| StoppedNode {
             node: node.0,
-            ago_ms: at.elapsed().as_millis() as i64,
+            ago_ms: stop.since.elapsed().as_millis() as i64,
             grace_ms: self.access.live_config().findings_restart_grace_ms.into(),
         };
         AlertingStats {
             broker_epoch: self.shared.node.peers.own().broker_epoch,
             uptime_ms: self.access.clock().uptime().as_millis() as i64,
             lasting_leaderless: sampled.lasting_leaderless,
-            stopped: stops.into_iter().map(stopped).collect(),
+            stopped: stops.into_iter().filter(|(_, stop)| stop.is_stopping).map(stopped).collect(),
             webhook_failure: self.alerting().webhook_failure(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn grace_is_renewed_only_after_the_node_has_run_for_a_while() {
+        let first = Instant::now();
+        let at = |seconds: u64| first + Duration::from_secs(seconds);
+        let started = Stop::after(Some(Stop::after(None, true, first)), false, at(200));
+        assert_eq!(Stop::after(Some(started), true, at(259)).since, first);
+        assert_eq!(Stop::after(Some(started), true, at(260)).since, at(260));
     }
 }
