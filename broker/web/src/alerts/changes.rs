@@ -1,6 +1,6 @@
 //! Detects changes of topics, settings and the software of clients. They often cause findings.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use vltava_findings::rules::About;
 use vltava_findings::stats::NodeStats;
@@ -14,7 +14,7 @@ use crate::collect::history::Event;
 
 /// The most changes of one kind in one check. A program may create thousands of topics.
 const CHANGES_MAX: usize = 20;
-/// The most clients whose software is remembered.
+/// The number of clients from which their software is forgotten.
 const CLIENTS_MAX: usize = 10_000;
 
 /// The metadata and the clients at the last check.
@@ -45,12 +45,22 @@ impl ChangeDetector {
     /// Clients with other software than before: somebody has deployed them.
     fn of_clients(&mut self, nodes: &[NodeStats]) -> Changes {
         let mut changes = Changes::new();
-        for client in nodes.iter().flat_map(|node| &node.clients) {
-            if client.software.is_empty() || self.software.len() >= CLIENTS_MAX {
+        let clients = nodes.iter().flat_map(|node| &node.clients);
+        let clients = clients.filter(|client| !client.software.is_empty());
+        let in_use: HashSet<(&str, &str)> =
+            clients.clone().map(|it| (it.client_id.as_str(), it.software.as_str())).collect();
+        // Clients with random ids fill it.
+        if self.software.len() >= CLIENTS_MAX {
+            self.software.clear();
+        }
+        for client in clients {
+            let known = self.software.get(&client.client_id);
+            // Programs that share an id may be connected to different nodes.
+            if known.is_some_and(|it| in_use.contains(&(client.client_id.as_str(), it.as_str()))) {
                 continue;
             }
             let before = self.software.insert(client.client_id.clone(), client.software.clone());
-            let Some(before) = before.filter(|before| *before != client.software) else { continue };
+            let Some(before) = before else { continue };
             let (id, after) = (name(&client.client_id), name(&client.software));
             changes.push((
                 About::Cluster,
@@ -129,10 +139,24 @@ fn settings(before: &Overrides, after: &Overrides) -> Option<String> {
 mod tests {
     use std::collections::BTreeMap;
 
+    use vltava_findings::stats::ClientStats;
     use vltava_metadata::records::MetadataRecord;
     use vltava_protocol::ids::{Offset, TopicId};
 
     use super::*;
+
+    #[test]
+    fn software_changes_only_when_no_node_reports_the_old_one() {
+        let node = |software: &str| {
+            let (client_id, software) = ("app".to_owned(), software.to_owned());
+            let clients = vec![ClientStats { client_id, software, ..ClientStats::default() }];
+            NodeStats { clients, ..NodeStats::default() }
+        };
+        let mut detector = ChangeDetector::default();
+        let checks = [["old", "old"], ["old", "new"], ["old", "new"], ["new", "new"]];
+        let changes = checks.map(|software| detector.of_clients(&software.map(node)).len());
+        assert_eq!(changes, [0, 0, 0, 1]);
+    }
 
     #[test]
     fn changes_are_reported_with_their_values() {
