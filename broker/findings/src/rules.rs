@@ -239,7 +239,9 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
         ProblemKind::Damage => Rule::DataDamaged,
         _ => Rule::NodeProblem,
     };
-    let about = About::Node(id);
+    // Every node reports the same links.
+    let about =
+        if problem.kind == ProblemKind::LinksWithoutTls { About::Cluster } else { About::Node(id) };
     let (title, step) = match problem.kind {
         ProblemKind::DiskFull => {
             let title = format!("The disk of node {id} is full");
