@@ -34,9 +34,13 @@ pub fn is_active(mute: &Mute, now_ms: i64) -> bool {
 
 /// Whether a mute selects a finding, at any time.
 pub fn selects(mute: &Mute, finding: &Finding) -> bool {
-    mute.rule.as_ref().is_none_or(|rule| rule == finding.rule.name())
+    let (kind, name) = finding.about.labels();
+    selects_labels(mute, finding.rule, kind, &name)
+}
+
+fn selects_labels(mute: &Mute, rule: Rule, kind: &str, name: &str) -> bool {
+    mute.rule.as_ref().is_none_or(|muted| muted == rule.name())
         && mute.subject.as_ref().is_none_or(|subject| {
-            let (kind, name) = finding.about.labels();
             subject.kind == kind
                 && if subject.is_prefix {
                     name.starts_with(&subject.name)
@@ -48,7 +52,10 @@ pub fn selects(mute: &Mute, finding: &Finding) -> bool {
 
 /// Of the active mutes that select a finding, the one that ends last.
 pub fn mute_of<'a>(mutes: &'a [Mute], finding: &Finding, now_ms: i64) -> Option<&'a Mute> {
-    let active = mutes.iter().filter(|mute| is_active(mute, now_ms) && selects(mute, finding));
+    let (kind, name) = finding.about.labels();
+    let active = mutes
+        .iter()
+        .filter(|mute| is_active(mute, now_ms) && selects_labels(mute, finding.rule, kind, &name));
     active.max_by_key(|mute| mute.until_ms.unwrap_or(i64::MAX))
 }
 
