@@ -8,6 +8,7 @@
 //! | `site` | addresses, users and topics: what a workload needs to start |
 //! | `workloads` | the clients, each with its checker; a new feature adds a file there |
 //! | `watchdog` | the check that `vltava doctor` names whatever makes no progress for 30 seconds |
+//! | `webhook` | the check of the alerts that the nodes send |
 //!
 //! After each step, every workload must continue on every partition, every group must have a coordinator,
 //! and every checker must accept the history so far. A round fails if a node exits by itself.
@@ -18,6 +19,7 @@ mod operator;
 pub mod schedule;
 mod site;
 mod watchdog;
+mod webhook;
 mod workloads;
 
 use std::sync::Arc;
@@ -74,6 +76,7 @@ fn run_on(site: &Arc<Site>, nodes: &mut Nodes, steps: &[Step], only: Option<&str
     watchdog.finish()?;
     println!("{:4} s  the workloads finish", begun.elapsed().as_secs());
     Arc::into_inner(workloads).expect("the watchdog has ended").finish(site)?;
+    site.webhook.finish()?;
     nodes.check_running()
 }
 

@@ -213,7 +213,7 @@ impl Nodes {
 fn options(site: &Site, options: BrokerOptions, node: usize) -> BrokerOptions {
     let addresses = &site.addresses[node - 1];
     let options = site.secure(options, addresses).argument("--http").argument(&addresses.http);
-    let options = options.argument("--counts").argument("--parts");
+    let options = site.webhook.configure(options).argument("--counts").argument("--parts");
     let options = options.set("num.partitions", &PARTITIONS.to_string());
     SETTINGS.iter().fold(options, |options, (key, value)| options.set(key, value))
 }

@@ -15,6 +15,7 @@ use rdkafka::ClientConfig;
 use tempfile::TempDir;
 use vltava_node::security::setup::Setup;
 
+use super::webhook::Webhook;
 use crate::harness::broker::Addresses;
 use crate::harness::{BrokerOptions, RawClient, Tested, paths, process};
 
@@ -31,6 +32,7 @@ pub(super) struct Site {
     pub admin_settings: PathBuf,
     /// By node id, from 1, including nodes that have not joined yet or were removed.
     pub addresses: Vec<Addresses>,
+    pub webhook: Webhook,
     topics: Mutex<Vec<Topic>>,
 }
 
@@ -80,7 +82,7 @@ impl Site {
         let admin_settings = Setup::prepare(keys.path())?.client_settings();
         let addresses = (0..nodes).map(|_| Addresses::choose()).collect::<Tested<_>>()?;
         let (binary, topics) = (binary.to_owned(), Mutex::default());
-        Ok(Self { binary, keys, admin_settings, addresses, topics })
+        Ok(Self { binary, keys, admin_settings, addresses, webhook: Webhook::start()?, topics })
     }
 
     /// Secures a broker with the keys of the cluster.
