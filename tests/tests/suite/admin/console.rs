@@ -94,7 +94,6 @@ fn foreign_hosts_and_origins_are_refused(broker: &Broker) -> Tested {
 
 /// Commits an offset like a consumer without a group protocol.
 pub(crate) fn commit(broker: &Broker, group: &str, topic: &str, offset: i64) -> Tested {
-    let mut client = requests::coordinator(broker.bootstrap(), group)?;
     let partition = OffsetCommitRequestPartition::default()
         .with_partition_index(0)
         .with_committed_offset(offset);
@@ -106,6 +105,10 @@ pub(crate) fn commit(broker: &Broker, group: &str, topic: &str, offset: i64) -> 
         .with_generation_id_or_member_epoch(-1)
         .with_topics(vec![topic]);
     eventually("a commit", || {
+        // In a cluster, the coordinator may be missing, or move.
+        let Ok(mut client) = requests::coordinator(broker.bootstrap(), group) else {
+            return Ok(false);
+        };
         let response = client.call(8, &request)?;
         Ok(response.topics[0].partitions[0].error_code == 0)
     })

@@ -16,6 +16,7 @@ mod client_findings;
 mod configs;
 pub(super) mod console;
 mod create;
+mod delivery;
 mod describe;
 mod drill;
 mod effects;
@@ -78,6 +79,18 @@ pub(super) fn add(suite: &mut Suite) {
             .add("drill_gets_one_alert_for_each_incident", drill::short)
             .needs(&[Need::Python])
             .takes(60, 50);
+        suite
+            .add("alert_is_repeated_until_the_webhook_accepts_it", delivery::failing_webhook)
+            .takes(3, 20);
+        suite.add("muted_alert_is_withdrawn_until_unmute", delivery::mute).takes(3, 20);
+        suite
+            .add("crashes_neither_repeat_nor_resolve_an_alert", delivery::crashes)
+            .system()
+            .takes(25, 40);
+        suite
+            .add("orderly_restart_sends_no_alert", delivery::orderly_restart)
+            .system()
+            .takes(20, 20);
         suite.add("rules_and_dashboard_name_real_metrics", alerts::metric_names);
         suite
             .add("promtool_accepts_the_rules", alerts::promtool)

@@ -3,6 +3,7 @@
 //! The test of a change applies it, runs the command of its preview on a twin (another name, or another
 //! [`Console`]), and compares the results. It also checks the audit event, and that a guest is refused.
 
+mod alerts;
 mod charts;
 mod coordinators;
 mod groups;
@@ -33,6 +34,7 @@ const COMMAND_DEADLINE: Duration = Duration::from_mins(1);
 pub(super) fn add(suite: &mut Suite) {
     let console = Shared::new(4, Console::start);
     suite.add_with(&console, "page_needs_a_valid_login", login).takes(1, 30);
+    alerts::add(suite, &console);
     charts::add(suite, &console);
     coordinators::add(suite, &console);
     groups::add(suite, &console);
