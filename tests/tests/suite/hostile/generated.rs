@@ -34,6 +34,13 @@ const MEMORY_BYTES_MAX: u64 = 128 << 20;
 const STATE_BYTES_MAX: usize = 128 << 10;
 const AMPLIFICATION_MAX: usize = 50;
 const LOG_LINE_BYTES_MAX: usize = 16 << 10;
+/// These continue after their timeout. With a short one, their cost would be charged to a later request.
+const CHANGES_WITH_TIMEOUT: [ApiKey; 4] = [
+    ApiKey::AlterPartitionReassignments,
+    ApiKey::CreatePartitions,
+    ApiKey::CreateTopics,
+    ApiKey::DeleteTopics,
+];
 
 /// A request whose variants are sent.
 struct Example {
@@ -127,11 +134,23 @@ fn examples(
     let (min, max) = advertised.get(&schema.key).copied().unwrap_or((0, i16::MAX));
     for version in [max.min(schema.api().max), min.max(schema.api().min)] {
         if examples.iter().all(|example| example.version != version) {
-            let values = mutations::invent(&schema.fields(version), &names);
+            let mut values = mutations::invent(&schema.fields(version), &names);
+            if CHANGES_WITH_TIMEOUT.iter().any(|key| *key as i16 == schema.key) {
+                extend_timeout(&mut values);
+            }
             examples.push(Example { before: Vec::new(), version, values });
         }
     }
     Ok(examples)
+}
+
+/// Sets the timeout of one of [`CHANGES_WITH_TIMEOUT`], which is its only 32-bit number outside of lists.
+fn extend_timeout(values: &mut [Value]) {
+    for value in values {
+        if matches!(value, Value::Number(bytes) if bytes.len() == size_of::<i32>()) {
+            *value = Value::Number(60_000_i32.to_be_bytes().into());
+        }
+    }
 }
 
 /// The variants of an example, with their headers.
