@@ -15,18 +15,16 @@ from pathlib import Path
 
 import healthy
 import incidents
-from cluster import Cluster
+from cluster import DEADLINE_S, Cluster
 from judge import ALERT_DEADLINE_S, judge, table
 from run import Run
 from workload import Workload
 
 DISK_SIZES = {"main": "16G", "side": "512M"}
 INCIDENTS_S = 490
-# The incidents of the short drill, and when they begin. The controller is killed first: if it were killed just as it
-# sends an alert, its successor would rightly repeat that.
-SHORT = {"controller_killed": 15, "jobs_deleted": 25, "too_large": 25, "input_deleted": 25}
-# Each healthy workload has done something by then.
-SHORT_S_MIN = 50
+# The incidents of the short drill, and when they begin after all workloads have started. The controller is killed
+# first: if it were killed just as it sends an alert, its successor would rightly repeat that.
+SHORT = {"controller_killed": 10, "jobs_deleted": 20, "too_large": 20, "input_deleted": 20}
 IN_NAMESPACE = "VLTAVA_DRILL_IN_NAMESPACE"
 
 
@@ -70,6 +68,13 @@ def start_workloads(options, clusters):
     return workloads
 
 
+def wait_for_work(run, workloads):
+    """Returns when each workload has done something, so that no fault interrupts its setup."""
+    while not all(it.work for it in workloads) and run.now() < DEADLINE_S:
+        if run.ended.wait(0.5):
+            return
+
+
 def start_incidents(planned, clusters):
     cases = []
     for name, at in planned.items():
@@ -95,7 +100,7 @@ def wait_for_end(run, mode, planned, cases, messages):
     # These end as soon as their incidents are reported.
     deadline = max(planned.values(), default=0) + ALERT_DEADLINE_S
     while not run.ended.wait(1) and run.now() < deadline:
-        if run.now() >= SHORT_S_MIN and all(it.alert for it in judge(cases, list(messages))[0]):
+        if all(it.alert for it in judge(cases, list(messages))[0]):
             return
 
 
@@ -110,6 +115,9 @@ def drill(options):
             clusters[name].start()
         run.restart_clock()
         workloads = start_workloads(options, clusters)
+        if options.mode == "short":
+            wait_for_work(run, workloads)
+            planned = {name: run.now() + at for name, at in planned.items()}
         cases = start_incidents(planned, clusters)
         if options.mode == "incidents":
             run.spawn("webhook", interrupt_webhook, run, clusters["main"].webhook)

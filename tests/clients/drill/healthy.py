@@ -188,8 +188,10 @@ def scoring(it):
     it.feed()
     reader = Consumer(it.cluster.settings("scoring", {"group.id": "unused"}))
     for _ in it.run.every(200):
-        it.run.wait(30)
-        it.work = reader.get_watermark_offsets(TopicPartition("scoring_out", 0), DEADLINE_S)[1]
+        it.run.wait(15)
+        while not it.work:
+            it.work = reader.get_watermark_offsets(TopicPartition("scoring_out", 0), DEADLINE_S)[1]
+            it.run.wait(1)
         worker.is_available = False
         it.run.wait(WORKER_DEPLOYMENT_S)
         worker.is_available = True
@@ -203,7 +205,7 @@ def new_topics(it):
         topics = [NewTopic(f"new_{number}_{index}", 3, 3) for index in range(40)]
         for created in it.cluster.admin.create_topics(topics).values():
             created.result(DEADLINE_S)
-            it.work += 1
+        it.work += len(topics)
         it.run.wait(60)
         for deleted in it.cluster.admin.delete_topics([topic.topic for topic in topics]).values():
             deleted.result(DEADLINE_S)
