@@ -4,7 +4,7 @@
 """
 import sys
 
-from pages import DESK, PATIENCE_S, browser_at, expect, check, until
+from pages import DESK, DEADLINE_S, browser_at, expect, check, until
 
 URL, CHROMIUM, USER, PASSWORD, TOKEN = sys.argv[1:6]
 LOG_OUT = "[aria-label='Log out']"
@@ -18,7 +18,7 @@ def log_in(tab, password):
 
 with browser_at(CHROMIUM) as browser:
     tab = browser.new_page(**DESK)
-    tab.set_default_timeout(PATIENCE_S * 1000)
+    tab.set_default_timeout(DEADLINE_S * 1000)
     tab.goto(URL)
     tab.wait_for_selector(".login")
     check(tab, "login")

@@ -8,7 +8,7 @@ import time
 import urllib.request
 from pathlib import Path
 
-from pages import PATIENCE_S
+from pages import DEADLINE_S
 
 # Of every user except for `admin`.
 PASSWORD = "pencil"
@@ -24,7 +24,7 @@ SETTINGS = {
 
 def eventually(what, condition):
     """Returns the first true result of `condition()`."""
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + DEADLINE_S
     while not (result := condition()):
         assert time.monotonic() < deadline, f"timed out: {what}"
         time.sleep(0.1)
@@ -75,7 +75,7 @@ class Node:
         """Runs a command with all rights, and returns its output. It must succeed."""
         done = subprocess.run(
             [self.binary, *arguments], input=stdin, env=self.environment, capture_output=True, text=True,
-            timeout=PATIENCE_S, check=False,
+            timeout=DEADLINE_S, check=False,
         )
         assert done.returncode == 0, f"vltava {arguments}: {done.stderr}"
         return done.stdout
@@ -97,5 +97,5 @@ class Node:
         """`GET /console/api/PATH` as `admin`."""
         login = base64.b64encode(f"admin:{self.admin_password}".encode()).decode()
         request = urllib.request.Request(f"{self.url}console/api/{path}", headers={"authorization": f"Basic {login}"})
-        with urllib.request.urlopen(request, timeout=PATIENCE_S) as response:
+        with urllib.request.urlopen(request, timeout=DEADLINE_S) as response:
             return json.load(response)

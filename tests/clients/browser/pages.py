@@ -16,7 +16,7 @@ SCREENS = {
     "dark": {**DESK, "color_scheme": "dark"},
     "phone": {"viewport": {"width": 390, "height": 844}, "is_mobile": True, "has_touch": True, "device_scale_factor": 2},
 }
-PATIENCE_S = int(os.environ.get("PATIENCE_S", 60))
+DEADLINE_S = int(os.environ.get("DEADLINE_S", 60))
 # The browser logs these requests if they are refused, which a page is expected to handle. It may load the icon at any
 # time, also while a task has stopped the broker.
 REFUSABLE = r"/console/api/|/sql$|/favicon.ico$|/icon.svg$"
@@ -30,7 +30,7 @@ def expect(is_so, what):
 
 def until(tab, condition):
     """Waits without `eval`, which the page's own policy forbids."""
-    for _ in range(PATIENCE_S * 10):
+    for _ in range(DEADLINE_S * 10):
         if tab.evaluate(condition):
             return
         tab.wait_for_timeout(100)
@@ -53,7 +53,7 @@ def watched_tab(browser, url, screen):
     """A tab in which nothing may go wrong."""
     context = browser.new_context(**SCREENS[screen])
     tab = context.new_page()
-    tab.set_default_timeout(PATIENCE_S * 1000)
+    tab.set_default_timeout(DEADLINE_S * 1000)
     is_refusal = lambda m: m.text.startswith("Failed to load resource") and re.search(REFUSABLE, m.location["url"])
     tab.on("console", lambda m: expect(m.type != "error" or is_refusal(m), f"{screen}: {m.text} {m.location['url']}"))
     tab.on("pageerror", lambda error: failures.append(f"{screen}: {error}"))

@@ -1,7 +1,7 @@
 """A person who uses the console by keyboard alone."""
 from playwright.sync_api import expect
 
-from pages import DESK, PATIENCE_S, SCREENS, check
+from pages import DESK, DEADLINE_S, SCREENS, check
 
 # More presses of Tab than any page needs to reach an element.
 TAB_STOPS_MAX = 400
@@ -11,7 +11,7 @@ SET_ADDRESS = """hash => new Promise(done => {
     else location.hash = hash;
 })"""
 
-expect.set_options(timeout=PATIENCE_S * 1000)
+expect.set_options(timeout=DEADLINE_S * 1000)
 
 
 class Visitor:

@@ -6,7 +6,7 @@ from confluent_kafka import Producer
 from playwright.sync_api import expect
 
 from node import HOSTILE
-from pages import PATIENCE_S
+from pages import DEADLINE_S
 
 PAGES = {"transactions": "transactions", "transaction": "transactions/billing-1"}
 
@@ -16,13 +16,13 @@ def prepare(node):
     for name, is_open in [("billing-1", True), (HOSTILE, True), ("shipping-1", False)]:
         settings = {"bootstrap.servers": node.bootstrap, "transactional.id": name, "transaction.timeout.ms": 900_000}
         producer = Producer(settings)
-        producer.init_transactions(PATIENCE_S)
+        producer.init_transactions(DEADLINE_S)
         producer.begin_transaction()
         for partition in range(2):
             producer.produce("orders", b"order", partition=partition)
-        assert producer.flush(PATIENCE_S) == 0
+        assert producer.flush(DEADLINE_S) == 0
         if not is_open:
-            producer.commit_transaction(PATIENCE_S)
+            producer.commit_transaction(DEADLINE_S)
     node.allow("describe", "--transactional-id", "billing-1")
 
 
