@@ -14,7 +14,9 @@ DESK = {"viewport": {"width": 1280, "height": 900}}
 SCREENS = {
     "light": {**DESK, "color_scheme": "light"},
     "dark": {**DESK, "color_scheme": "dark"},
-    "phone": {"viewport": {"width": 390, "height": 844}, "is_mobile": True, "has_touch": True, "device_scale_factor": 2},
+    "phone": {
+        "viewport": {"width": 390, "height": 844}, "is_mobile": True, "has_touch": True, "device_scale_factor": 2,
+    },
 }
 DEADLINE_S = int(os.environ.get("DEADLINE_S", 60))
 # The browser logs these requests if they are refused, which a page is expected to handle. It may load the icon at any

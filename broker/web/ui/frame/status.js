@@ -16,9 +16,14 @@ export function showStatus({ loadedAt, isLive, isPaused, failure, unanswered, to
   morph(document.querySelector("#banners"), [
     isOld && notice("critical", h("strong", null, `These figures are from ${when(loadedAt)}.`), ` ${failure}`),
     unanswered.length > 0 &&
-      notice("warning", h("strong", null, `${nodes} did not answer.`), " Figures and lists on this page may be incomplete."),
+      notice(
+        "warning",
+        h("strong", null, `${nodes} did not answer.`),
+        " Figures and lists on this page may be incomplete.",
+      ),
   ]);
-  const [state, text] = isOld ? ["old", "Not current"] : isPaused ? ["paused", `Paused at ${when(loadedAt)}`] : ["on", "Live"];
+  const [state, text] =
+    isOld ? ["old", "Not current"] : isPaused ? ["paused", `Paused at ${when(loadedAt)}`] : ["on", "Live"];
   const title = isPaused ? "Continue to refresh" : "Pause the refresh";
   const live = h("button", { type: "button", class: `live ${state}`, title, onclick: toggle }, text);
   const once = h("span", { class: "soft wide" }, `Loaded at ${when(loadedAt)}`);

@@ -59,5 +59,10 @@ async function read(response) {
   if (ok) return body;
   const isPlain = response.headers.get("content-type")?.startsWith("text/plain");
   const message = body?.error ?? ((isPlain && text) || `The request failed with status ${status}.`);
-  throw Object.assign(new Error(message), { isFromBroker: true, status, field: body?.field, needsLogin: status === 401 });
+  throw Object.assign(new Error(message), {
+    isFromBroker: true,
+    status,
+    field: body?.field,
+    needsLogin: status === 401,
+  });
 }

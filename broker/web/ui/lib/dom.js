@@ -83,7 +83,9 @@ function morphNode(old, fresh) {
   if (old.defaultChecked !== fresh.defaultChecked) old.checked = fresh.defaultChecked;
   if (old.defaultSelected !== fresh.defaultSelected) old.selected = fresh.defaultSelected;
   const isUsers = (name) => name === "open" && old.nodeName === "DETAILS";
-  for (const { name } of [...old.attributes]) if (!fresh.hasAttribute(name) && !isUsers(name)) old.removeAttribute(name);
+  for (const { name } of [...old.attributes]) {
+    if (!fresh.hasAttribute(name) && !isUsers(name)) old.removeAttribute(name);
+  }
   for (const { name, value } of fresh.attributes) {
     if (old.getAttribute(name) === value || isUsers(name)) continue;
     if (name === "style") old.style.cssText = fresh.style.cssText;

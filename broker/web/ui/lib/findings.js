@@ -23,7 +23,13 @@ export const steps = (all) =>
     ),
   );
 
-const DURATIONS = [["1h", "1 hour"], ["8h", "8 hours"], ["24h", "1 day"], ["7d", "1 week"], ["", "Until it is unmuted"]];
+const DURATIONS = [
+  ["1h", "1 hour"],
+  ["8h", "8 hours"],
+  ["24h", "1 day"],
+  ["7d", "1 week"],
+  ["", "Until it is unmuted"],
+];
 
 /** The fields of a mute, apart from its rule and its subject. */
 export const MUTE_FIELDS = [
@@ -77,4 +83,5 @@ function finding(it, actions) {
 
 /** A list of findings, or nothing if there are none. `actions(finding)` gives buttons for each. */
 export const findings = (all, { actions } = {}) =>
-  all.length > 0 && h("ol", { class: "findings sheet", "aria-label": "Findings" }, all.map((it) => finding(it, actions)));
+  all.length > 0 &&
+  h("ol", { class: "findings sheet", "aria-label": "Findings" }, all.map((it) => finding(it, actions)));

@@ -42,7 +42,8 @@ function arrange(rows, columns, { q, sort, desc }) {
   });
 }
 
-const cellClass = (column) => classes(column.numeric && "num", column.wide && "wide", column.wrap && "wrap", column.class);
+const cellClass = (column) =>
+  classes(column.numeric && "num", column.wide && "wide", column.wrap && "wrap", column.class);
 
 function head(column, state, set) {
   const key = column.label && sortKey(column);
@@ -64,7 +65,11 @@ function bodyRow(row, columns, { rowKey, current }) {
     const value = row[column.key];
     const plain = () => figure(column.numeric && typeof value === "number" ? count(value) : value);
     const content = column.cell ? column.cell(row) : plain();
-    return h("td", { class: classes(cellClass(column), !column.label && "row-actions") }, content === UNKNOWN ? figure() : content);
+    return h(
+      "td",
+      { class: classes(cellClass(column), !column.label && "row-actions") },
+      content === UNKNOWN ? figure() : content,
+    );
   };
   const cells = columns.map(cell);
   const key = rowKey?.(row) ?? cells[0].textContent;
@@ -87,7 +92,11 @@ function pager({ offset, limit }, total, set) {
   return h(
     "div",
     { class: "pager" },
-    h("span", null, `${count(Math.min(offset + 1, total))}–${count(Math.min(offset + limit, total))} of ${count(total)}`),
+    h(
+      "span",
+      null,
+      `${count(Math.min(offset + 1, total))}–${count(Math.min(offset + limit, total))} of ${count(total)}`,
+    ),
     turn("Previous", Math.max(0, Math.min(offset, total) - limit), offset === 0),
     turn("Next", offset + limit, offset + limit >= total),
   );

@@ -28,7 +28,14 @@ function newMute({ rules, may_mute: mayMute }) {
     ...MUTE_FIELDS,
   ];
   const disabled = !mayMute && FORBIDDEN;
-  return changeButton({ label: "Add mute…", title: "Mute findings", change: "mute", fields, disabled, success: "Muted." });
+  return changeButton({
+    label: "Add mute…",
+    title: "Mute findings",
+    change: "mute",
+    fields,
+    disabled,
+    success: "Muted.",
+  });
 }
 
 function subjectCell({ subject }) {
@@ -103,7 +110,16 @@ export async function page({ query }) {
       header({ title: "Alerts", actions: newMute(all) }),
       tabs(query, labels),
       webhook?.failure && tab !== "problems" && notice("critical", "Alerts do not reach the webhook."),
-      table({ id: "findings", columns: [], rows, total, query, filter: "Filter findings", empty: none, body: findings }),
+      table({
+        id: "findings",
+        columns: [],
+        rows,
+        total,
+        query,
+        filter: "Filter findings",
+        empty: none,
+        body: findings,
+      }),
       tab === "problems" && unconfirmed.length > 0 && unconfirmedTable(unconfirmed, query),
       tab === "problems" && webhook && webhookSection(webhook),
       tab === "muted" && mutes && mutesTable(all, query),

@@ -36,7 +36,12 @@ function form(wanted) {
   };
   const fields = FIELDS.map((it) => field({ ...it, value: wanted[it.name] ?? "" }, "find"));
   fields[0].querySelector("input").toggleAttribute("data-autofocus", !Object.keys(wanted).length);
-  return h("form", { class: "search", role: "search", onsubmit }, fields, h("button", { class: "button primary" }, "Find"));
+  return h(
+    "form",
+    { class: "search", role: "search", onsubmit },
+    fields,
+    h("button", { class: "button primary" }, "Find"),
+  );
 }
 
 function summary(found, { limit = SHOWN }) {
@@ -77,7 +82,8 @@ function snippet(text, part) {
 }
 
 function results(found, wanted) {
-  const text = (value, part) => (value == null ? soft("null") : h("span", { class: "clip mono" }, snippet(visible(value), part)));
+  const text = (value, part) =>
+    value == null ? soft("null") : h("span", { class: "clip mono" }, snippet(visible(value), part));
   const time = (match) => h("a", { href: withQuery({ see: position(match) }) }, when(match.time_ms));
   return table({
     id: "matches",
@@ -90,7 +96,13 @@ function results(found, wanted) {
       { key: "topic", label: "Topic", cell: (match) => code(match.topic) },
       !wanted.see && { key: "partition", label: "Partition", numeric: true, wide: true },
       !wanted.see && { key: "offset", label: "Offset", numeric: true, wide: true },
-      { key: "key", label: "Key", class: "key", wide: true, cell: (it) => text(it.key, marked(wanted.text || wanted.key)) },
+      {
+        key: "key",
+        label: "Key",
+        class: "key",
+        wide: true,
+        cell: (it) => text(it.key, marked(wanted.text || wanted.key)),
+      },
       { label: "Value", class: "rest", cell: (match) => text(match.value, marked(wanted.text)) },
     ],
     empty: { icon: "find", title: "No matches", text: "Try a shorter text, more topics or a longer time." },

@@ -54,7 +54,8 @@ export async function page({ query }) {
   const actions = segmented("View", "as", view, [["map", "Map"], ["list", "Table"]]);
   const notes = [
     view === "map" && "The width of a line shows its throughput. Point at a box to follow its data.",
-    flow.topics.length < flow.total && `Topics shown: the busiest ${count(flow.topics.length)} of ${count(flow.total)}.`,
+    flow.topics.length < flow.total &&
+      `Topics shown: the busiest ${count(flow.topics.length)} of ${count(flow.total)}.`,
   ];
   return {
     title: "Flow",

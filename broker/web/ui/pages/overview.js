@@ -31,7 +31,12 @@ function figures(overview) {
       note: plural(overview.connections, "connection"),
       href: href("nodes"),
     },
-    { label: "Topics", value: count(overview.topics), note: plural(overview.partitions, "partition"), href: href("topics") },
+    {
+      label: "Topics",
+      value: count(overview.topics),
+      note: plural(overview.partitions, "partition"),
+      href: href("topics"),
+    },
     { label: "Groups", value: count(overview.groups_total), note: `${count(late)} behind`, href: href("groups") },
     { label: "Records in", value: rate(measured(overview.records_in_per_s)) },
     {

@@ -26,7 +26,14 @@ const ROLES = {
   call_keyed: "Calls a worker, with state",
   push: "Pushes to a worker",
 };
-const TONES = { running: "ok", starting: "info", switching: "info", waiting: "warning", stuck: "critical", stopped: "critical" };
+const TONES = {
+  running: "ok",
+  starting: "info",
+  switching: "info",
+  waiting: "warning",
+  stuck: "critical",
+  stopped: "critical",
+};
 const DEPTH_MAX = 6;
 
 const stateBadge = ({ state }) => badge(capital(state), TONES[state]);
@@ -118,7 +125,11 @@ function operators({ nodes }) {
 }
 
 function workerTable(pipeline, workers) {
-  const withCalls = (backlog) => ({ ...workers.find((it) => it.name === backlog.worker), name: backlog.worker, backlog });
+  const withCalls = (backlog) => ({
+    ...workers.find((it) => it.name === backlog.worker),
+    name: backlog.worker,
+    backlog,
+  });
   const rows = pipeline.workers.map(withCalls);
   const failure = ({ name, backlog: { outage, error } }) =>
     (outage ?? error) && notice("warning", "Worker ", code(name), `: ${outage ?? error}`);

@@ -58,7 +58,8 @@ function rowsTable(rows) {
 
 function summary(totals) {
   const { pipeline, rows, rows_omitted: omitted, records_read: read, is_sample: isSample, rejected } = totals;
-  const made = `${pipeline ? `${pipeline}: ` : ""}${omitted ? `${count(rows)} of ` : ""}${plural(rows + omitted, "row")}`;
+  const shown = omitted ? `${count(rows)} of ` : "";
+  const made = `${pipeline ? `${pipeline}: ` : ""}${shown}${plural(rows + omitted, "row")}`;
   const from = read == null ? "" : ` from ${isSample ? "the newest " : ""}${plural(read, "record")}`;
   const state = pipeline && totals.state_bytes && `${bytes(totals.state_bytes)} of state`;
   const parts = [made + from, rejected && `${count(rejected)} rejected`, state];
@@ -79,7 +80,11 @@ function examples() {
   if (example) all.unshift(`SELECT * FROM "${example}"`, `DESCRIBE "${example}"`);
   const action = all.map((sql) => h("a", { class: "button mono", href: href("sql", { sql }) }, sql));
   const text = "Rows appear while you type. That preview changes nothing.";
-  return h("div", { class: "sheet" }, empty({ icon: "sql", title: "Query a topic, or create a pipeline", text, action }));
+  return h(
+    "div",
+    { class: "sheet" },
+    empty({ icon: "sql", title: "Query a topic, or create a pipeline", text, action }),
+  );
 }
 
 /** Shows the response to a request as it arrives. Ends the request before it. */

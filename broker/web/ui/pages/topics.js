@@ -15,7 +15,12 @@ const SCOPES = [
   [null, "Data"],
   ["true", "With internal"],
 ];
-const nameCell = (row) => [link("topic", row.name), " ", replicaBadges(row), isUrgent(row.level) && levelBadge(row.level)];
+const nameCell = (row) => [
+  link("topic", row.name),
+  " ",
+  replicaBadges(row),
+  isUrgent(row.level) && levelBadge(row.level),
+];
 const COLUMNS = [
   { key: "name", label: "Topic", cell: nameCell },
   { key: "partitions", label: "Partitions", numeric: true, wide: true },

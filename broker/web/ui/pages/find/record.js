@@ -64,7 +64,9 @@ function content({ record, pipelines, dead_letters: deadLetters, readers }) {
       schema("Key schema", record.key_schema),
       schema("Value schema", record.value_schema),
     ]),
-    record.value == null ? notice(null, "The value is null: this record deletes its key.") : block(prettyJson(record.value)),
+    record.value == null
+      ? notice(null, "The value is null: this record deletes its key.")
+      : block(prettyJson(record.value)),
     record.transaction && notice("warning", TRANSACTIONS[record.transaction]),
     record.not_decoded && notice("warning", prose(record.not_decoded)),
     record.is_truncated && notice("info", `This is a part of the value, which has ${bytes(record.value_bytes)}.`),
@@ -82,6 +84,10 @@ export async function recordPanel(where) {
   const refusal = (error) =>
     error.isFromBroker && !error.needsLogin ? notice("warning", prose(error.message)) : Promise.reject(error);
   const shown = await api("record", { topic, partition, offset }).then(content, refusal);
-  const close = h("a", { id: "back", class: "quiet", href: withQuery({ see: null }), "aria-label": "Close" }, icon("close"));
+  const close = h(
+    "a",
+    { id: "back", class: "quiet", href: withQuery({ see: null }), "aria-label": "Close" },
+    icon("close"),
+  );
   return h("section", { class: "card traced", "aria-label": "Record" }, h("h2", null, "Record"), close, shown);
 }

@@ -85,7 +85,12 @@ export function draw(f) {
   };
   const svg = h(
     "svg",
-    { class: "flow", style: { "min-width": `${width * SCALE_MIN}px` }, viewBox: `0 0 ${width} ${TOP + height}`, role: "group" },
+    {
+      class: "flow",
+      style: { "min-width": `${width * SCALE_MIN}px` },
+      viewBox: `0 0 ${width} ${TOP + height}`,
+      role: "group",
+    },
     heads.map((head, at) => h("text", { class: "head", x: x(at), y: 16 }, head)),
     lines.map(path),
     [...boxes.values()].filter((it) => !it.isPassage).map(box),

@@ -68,7 +68,9 @@ export function graph(f) {
   };
   const speed = Object.fromEntries(f.topics.map((t) => [t.name, t.records_per_s ?? 0]));
   const writers = (topic) => f.clients.filter((client) => client.writes.includes(topic)).length;
-  for (const c of f.clients) for (const t of c.writes) line(`client:${c.client_id}`, `topic:${t}`, speed[t] / writers(t));
+  for (const c of f.clients) {
+    for (const t of c.writes) line(`client:${c.client_id}`, `topic:${t}`, speed[t] / writers(t));
+  }
   for (const p of f.pipelines) {
     for (const t of p.reads) line(`topic:${t}`, `pipeline:${p.name}`, speed[t]);
     for (const t of p.writes) line(`pipeline:${p.name}`, `topic:${t}`, speed[t]);

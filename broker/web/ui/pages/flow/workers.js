@@ -20,7 +20,9 @@ const isTroubled = (backlog) => !!backlog.outage || backlog.stalled_ms > 0 || ba
 export function workersOf({ pipelines, workers }) {
   const names = new Set(pipelines.flatMap((p) => p.workers.map((it) => it.worker)));
   return [...names].map((name) => {
-    const uses = pipelines.flatMap((p) => p.workers.filter((it) => it.worker === name).map((backlog) => ({ p, backlog })));
+    const uses = pipelines.flatMap((p) =>
+      p.workers.filter((it) => it.worker === name).map((backlog) => ({ p, backlog })),
+    );
     const backlogs = uses.map((use) => use.backlog);
     const sub = summary(callsOf(workers, name), backlogs, uses.some((use) => use.p.is_lag_unknown));
     return { name, uses, sub, tone: backlogs.some(isTroubled) && "warning" };

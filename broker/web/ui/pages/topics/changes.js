@@ -23,7 +23,14 @@ const CREATE_FIELDS = [
   { name: "partitions", label: "Partitions", type: "number", placeholder: DEFAULT, half: true },
   { name: "replication_factor", label: "Replicas", type: "number", placeholder: DEFAULT, half: true },
   { name: "policy", label: "Cleanup", type: "select", options: POLICIES, half: true },
-  { name: "retention", label: "Retention", type: "select", options: RETENTIONS, half: true, when: (it) => it.policy !== "compact" },
+  {
+    name: "retention",
+    label: "Retention",
+    type: "select",
+    options: RETENTIONS,
+    half: true,
+    when: (it) => it.policy !== "compact",
+  },
   { name: "settings", label: "More settings", type: "textarea", rows: 2, help: "One KEY=VALUE on each line." },
 ];
 
@@ -39,7 +46,10 @@ function newTopic({ policy, retention, settings, ...topic }) {
     ["retention.ms", policy !== "compact" && retention],
   ];
   const typed = settings.split(/\r?\n/).filter((line) => line.trim());
-  return { ...topic, settings: Object.fromEntries([...chosen.filter(([, value]) => value), ...typed.map(parseSetting)]) };
+  return {
+    ...topic,
+    settings: Object.fromEntries([...chosen.filter(([, value]) => value), ...typed.map(parseSetting)]),
+  };
 }
 
 export const createButton = (isAllowed) =>
@@ -60,7 +70,9 @@ export const addPartitionsButton = ({ name: topic, partitions }) =>
   changeButton({
     label: "Add partitions",
     change: "add-partitions",
-    fields: [{ name: "partitions", label: "New number of partitions", type: "number", value: partitions + 1, required: true }],
+    fields: [
+      { name: "partitions", label: "New number of partitions", type: "number", value: partitions + 1, required: true },
+    ],
     build: (values) => ({ topic, ...values }),
   });
 

@@ -33,7 +33,10 @@ export async function detail({ name, query }) {
     settings: () => settings("topic", name, query),
   };
   const tab = layout.currentTab(query, tabs);
-  const actions = [topic.may_add_partitions && addPartitionsButton(topic.row), topic.may_delete && deleteButton(topic.row)];
+  const actions = [
+    topic.may_add_partitions && addPartitionsButton(topic.row),
+    topic.may_delete && deleteButton(topic.row),
+  ];
   const head = layout.header({ kind: "Topic", title: name, badges: replicaBadges(topic.row), actions });
   return {
     title: name,
@@ -94,7 +97,8 @@ function cleanup({ deletions, cleanup: sentences, now_ms: now }) {
   const explanation = sentences.map((text) => h("p", null, prose(text)));
   return section(
     "Retention and compaction",
-    deletions.length > 0 && table({ id: "deletions", columns: deletionColumns, rows: deletions, rowKey: (row) => row.at_ms }),
+    deletions.length > 0 &&
+      table({ id: "deletions", columns: deletionColumns, rows: deletions, rowKey: (row) => row.at_ms }),
     card(h("details", null, h("summary", null, "What is removed, and when"), explanation)),
   );
 }
@@ -120,7 +124,13 @@ function partitionsTab({ row: topic, partitions }) {
   const partitionColumns = [
     { key: "partition", label: "Partition", cell: browse },
     { key: "leader", label: "Leader", cell: leader },
-    { key: "replicas", label: "Replicas", sort: false, cell: (row) => row.replicas.map(replicaBadge), help: "In sync, unless marked" },
+    {
+      key: "replicas",
+      label: "Replicas",
+      sort: false,
+      cell: (row) => row.replicas.map(replicaBadge),
+      help: "In sync, unless marked",
+    },
     { key: "start", label: "First offset", ...fixed, cell: figure("log_start_offset", count) },
     { key: "end", label: "Next offset", ...fixed, cell: figure("high_watermark", count) },
     { key: "records", label: "Records", numeric: true, cell: figure("records", count) },
