@@ -20,11 +20,9 @@ const OUTDATED = 409;
  */
 export function changeButton(options) {
   const { label, primary, danger, small, icon, disabled, ariaLabel } = options;
-  return button(label, () => openChange(options), { primary, danger, small, icon, disabled, "aria-label": ariaLabel });
+  const open = () => void new ChangeDialog(options);
+  return button(label, open, { primary, danger, small, icon, disabled, "aria-label": ariaLabel });
 }
-
-/** Opens the dialog of `changeButton`. */
-export const openChange = (options) => void new ChangeDialog(options);
 
 /** A button for the action of a step, if the visitor may apply it. `options` are those of `changeButton`. */
 export const stepButton = ({ action }, options = { label: "Apply…", title: "Apply the recommendation", small: true }) =>

@@ -40,7 +40,7 @@ const stateBadge = ({ state }) => badge(capital(state), TONES[state]);
 /** While the lag of some task is unknown, the figures are lower bounds. */
 const bounded = (pipeline, value, format) =>
   !pipeline.is_lag_unknown ? format(value) : value > 0 ? `≥ ${format(value)}` : UNKNOWN;
-const losses = (perSecond) => (perSecond > 0 ? toned("warning", rate(perSecond)) : soft(rate(0)));
+const losses = (perSecond) => (perSecond > 0 ? toned("warning", rate(perSecond)) : soft(rate(perSecond)));
 const numeric = (key, label, cell, more) => ({ key, label, numeric: true, cell, ...more });
 
 const COLUMNS = [

@@ -157,8 +157,10 @@ form.onsubmit = (event) => {
 };
 addEventListener("hashchange", stop);
 
-export async function page({ query }) {
+export async function page({ query, signal }) {
   example = (await api("names", { limit: 50 })).find(([kind]) => kind === "topic")?.[1];
+  // A late response must not replace the text of a newer address, or start a preview behind another page.
+  signal.throwIfAborted();
   editor.placeholder = example ? `SELECT * FROM "${example}"` : "SHOW TOPICS";
   editor.value = query.get("sql") ?? editor.value;
   preview();

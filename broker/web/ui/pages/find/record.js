@@ -6,6 +6,7 @@ import { bytes, exactly, plural, prettyJson } from "../../lib/format.js";
 import { icon } from "../../lib/icons.js";
 import { block, facts, notice, soft } from "../../lib/layout.js";
 import { code, hrefOf, link, prose } from "../../lib/names.js";
+import { visible } from "../records/text.js";
 
 /** Effects that somebody should know about. */
 const LOSSES = ["no_match", "late", "rejected", "failed"];
@@ -26,7 +27,7 @@ const output = (record) =>
     { class: "clip" },
     h("a", { href: withQuery({ see: position(record) }) }, code(record.topic)),
     " ",
-    soft(code(record.value ?? "null")),
+    soft(code(visible(record.value ?? "null"))),
   );
 
 function pipelineEvent({ pipeline, outcome, text, effects }) {
@@ -60,19 +61,19 @@ function content({ record, pipelines, dead_letters: deadLetters, readers }) {
       ["Topic", link("topic", topic)],
       ["Position", h("a", { href: around }, `Partition ${partition}, offset ${offset}`)],
       ["Time", exactly(record.time_ms)],
-      ["Key", record.key == null ? soft("null") : code(record.key)],
+      ["Key", record.key == null ? soft("null") : code(visible(record.key))],
       schema("Key schema", record.key_schema),
       schema("Value schema", record.value_schema),
     ]),
     record.value == null
       ? notice(null, "The value is null: this record deletes its key.")
-      : block(prettyJson(record.value)),
+      : block(visible(prettyJson(record.value))),
     record.transaction && notice("warning", TRANSACTIONS[record.transaction]),
     record.not_decoded && notice("warning", prose(record.not_decoded)),
     record.is_truncated && notice("info", `This is a part of the value, which has ${bytes(record.value_bytes)}.`),
     record.headers.length > 0 && [
       h("h3", null, "Headers"),
-      facts(record.headers.map(([name, value]) => [code(name), code(value)])),
+      facts(record.headers.map(([name, value]) => [code(visible(name)), code(value && visible(value))])),
     ],
     events.length > 0 && [h("h3", null, "What happened to it"), h("ul", { class: "trace" }, events)],
   ];
