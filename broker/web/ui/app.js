@@ -33,11 +33,12 @@ const report = (failure) => showStatus({ ...shown, isPaused, failure, toggle });
 const notFound = () => Object.assign(new Error("There is no such page."), { status: 404, isFromBroker: true });
 
 async function load(route, { name, query }) {
+  const { signal } = visit;
   if (!route) throw notFound();
   const module = await import(`./pages/${route.path}.js`);
   const page = name ? module.detail : module.page;
   if (!page) throw notFound();
-  return page({ name, query, signal: visit.signal });
+  return page({ name, query, signal });
 }
 
 function errorPage(error, route, name) {
