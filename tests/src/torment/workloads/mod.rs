@@ -24,8 +24,9 @@ use super::message;
 use super::site::Site;
 use crate::harness::{Failed, Tested};
 
-/// The time between two requests of a client. The rates are low, because faults find more than load does.
-const PAUSE: Duration = Duration::from_millis(250);
+/// The time between two requests of a client. The rates are low, because faults find more than load does,
+/// and because saturated processors stall workloads by themselves.
+const PAUSE: Duration = Duration::from_millis(500);
 
 /// Running clients, and the history of what the cluster has promised them.
 trait Workload: Send + Sync {
