@@ -25,7 +25,7 @@ export function changeButton(options) {
 }
 
 /** A button for the action of a step, if the visitor may apply it. `options` are those of `changeButton`. */
-export const stepButton = ({ action }, options = { label: "Apply…", title: "Apply the recommendation", small: true }) =>
+export const stepButton = ({ action }, options = { label: "Apply", title: "Apply the recommendation", small: true }) =>
   action && changeButton({ change: "action", build: () => action, ...options });
 
 function effectsTable(effects) {
@@ -54,7 +54,7 @@ class ChangeDialog {
     this.review = h("form", { hidden: hasForm, onsubmit: this.submit(() => this.commit()) });
     this.error = h("div", { role: "alert" });
     this.showRelevantFields();
-    this.dialog = dialog(options.title ?? options.label.replace("…", ""), this.error, this.form, this.review);
+    this.dialog = dialog(options.title ?? options.label, this.error, this.form, this.review);
     if (!hasForm) this.submit(() => this.preview())();
   }
 

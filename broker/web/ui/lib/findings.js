@@ -46,7 +46,7 @@ function muteButton({ rule, about }) {
     subject && ["rule", `${rule} everywhere`],
   ].filter(Boolean);
   return changeButton({
-    label: "Mute…",
+    label: "Mute",
     title: "Mute findings",
     text: "A muted finding is not sent to the webhook, and does not count as a problem.",
     change: "mute",

@@ -15,6 +15,10 @@ const SCOPES = [
   ["true", "Changed"],
 ];
 
+/** A key, which breaks after its dots on a narrow screen. */
+const keyCell = ({ key, description }) =>
+  h("code", { title: description }, key.split(/(?<=\.)/).flatMap((part) => [part, h("wbr")]));
+
 /** A value, with the same in readable units. */
 function valueCell({ key, value }) {
   if (value == null) return soft("not set");
@@ -47,7 +51,7 @@ export async function settings(kind, name, query) {
   };
   const edit = (row) => (row.is_read_only ? soft("needs a restart") : editButton(kind, name, row));
   const columns = [
-    { key: "key", label: "Setting", wrap: true, cell: (row) => h("span", { title: row.description }, code(row.key)) },
+    { key: "key", label: "Setting", wrap: true, cell: keyCell },
     { key: "value", label: "Value", wrap: true, cell: valueCell },
     { key: "source", label: "Set by", wide: true, cell: source },
     mayChange && { key: "edit", cell: edit },

@@ -86,7 +86,7 @@ function build(values) {
 
 const createButton = (query, disabled) =>
   changeButton({
-    label: "Create ACL…",
+    label: "Create ACL",
     primary: true,
     disabled,
     change: "create-acls",
@@ -119,7 +119,7 @@ function userCell({ principal }) {
 
 const deleteButton = (rule) =>
   changeButton({
-    label: "Delete…",
+    label: "Delete",
     title: "Delete ACL",
     ariaLabel: `Delete ${rule.permission} ${rule.principal} ${rule.operation} on ${rule.resource} ${rule.name}`,
     small: true,

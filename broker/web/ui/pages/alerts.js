@@ -29,7 +29,7 @@ function newMute({ rules, may_mute: mayMute }) {
   ];
   const disabled = !mayMute && FORBIDDEN;
   return changeButton({
-    label: "Add mute…",
+    label: "Add mute",
     title: "Mute findings",
     change: "mute",
     fields,

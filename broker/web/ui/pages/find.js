@@ -105,7 +105,10 @@ function results(found, wanted) {
       },
       { label: "Value", class: "rest", cell: (match) => text(match.value, marked(wanted.text)) },
     ],
-    empty: { icon: "find", title: "No matches", text: "Try a shorter text, more topics or a longer time." },
+    empty:
+      found.ended === "time"
+        ? { icon: "find", title: "No matches so far", text: "Older records have not been searched." }
+        : { icon: "find", title: "No matches", text: "Try a shorter text, more topics or a longer time." },
   });
 }
 

@@ -52,7 +52,7 @@ function findingsTable({ open, events }, time, query) {
   const resolved = events.filter((event) => event.kind === "resolved").map((it) => ({ ...it, end: it.at_ms }));
   const rows = [...open.map((it) => ({ ...it, end: time.to, isOpen: true })), ...resolved];
   const length = (row) => row.end - row.since_ms;
-  const lasted = (row) => [duration(length(row)), row.isOpen && [" ", toned(row.level, "and open")]];
+  const lasted = (row) => [duration(length(row)), row.isOpen && [" ", toned(row.level, "so far")]];
   const columns = [
     { key: "level", label: "Level", sort: (row) => LEVELS.indexOf(row.level), cell: (row) => levelBadge(row.level) },
     { key: "title", label: "Finding", wrap: true, cell: incident },

@@ -40,7 +40,7 @@ function drainButton(node, options) {
     ? ["Undrain", `Node ${node.node} gets partitions again.`]
     : ["Drain", `Node ${node.node} is being drained.`];
   const title = `${verb} node ${node.node}`;
-  return stepButton(node, { label: `${verb}…`, title, ariaLabel: title, success, ...options });
+  return stepButton(node, { label: verb, title, ariaLabel: title, success, ...options });
 }
 
 function summary(cluster) {

@@ -50,7 +50,7 @@ function build(values) {
 
 const setButton = (mayChange) =>
   changeButton({
-    label: "Set quota…",
+    label: "Set quota",
     primary: true,
     disabled: !mayChange && FORBIDDEN,
     change: "set-quota",
@@ -72,7 +72,7 @@ function entityCell({ entity }) {
 
 const rowButtons = ({ entity, key, rate }) => [
   changeButton({
-    label: "Edit…",
+    label: "Edit",
     title: "Edit quota",
     ariaLabel: `Edit ${key} of ${entityText(entity)}`,
     small: true,
@@ -83,7 +83,7 @@ const rowButtons = ({ entity, key, rate }) => [
     success: "The quota is set.",
   }),
   changeButton({
-    label: "Delete…",
+    label: "Delete",
     title: "Delete quota",
     ariaLabel: `Delete ${key} of ${entityText(entity)}`,
     small: true,

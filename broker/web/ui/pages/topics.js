@@ -28,7 +28,7 @@ const COLUMNS = [
   { key: "records_per_s", label: "Records in", numeric: true, cell: (row) => rate(row.records_per_s) },
   { key: "records", label: "Records", numeric: true, wide: true },
   { key: "bytes", label: "Size", numeric: true, cell: (row) => bytes(row.bytes), help: "Of one replica" },
-  { key: "groups", label: "Groups", numeric: true, wide: true },
+  { key: "groups", label: "Readers", numeric: true, wide: true },
   { key: "retention", label: "Retention", sort: false, wide: true, cell: retention },
 ];
 

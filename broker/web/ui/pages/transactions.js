@@ -41,7 +41,7 @@ export async function page({ query }) {
 
 const abortButton = ({ id, state, started_ms }, mayAbort) =>
   changeButton({
-    label: "Abort…",
+    label: "Abort",
     title: "Abort the transaction",
     change: "abort-transaction",
     danger: true,

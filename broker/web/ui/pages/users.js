@@ -24,7 +24,7 @@ function withPassword(name, { password, again }) {
 
 const createButton = (mayChange) =>
   changeButton({
-    label: "Create user…",
+    label: "Create user",
     primary: true,
     disabled: !mayChange && FORBIDDEN,
     change: "create-user",
@@ -36,7 +36,7 @@ const createButton = (mayChange) =>
 
 const rowButtons = ({ name }) => [
   changeButton({
-    label: "Set password…",
+    label: "Set password",
     ariaLabel: `Set password of ${name}`,
     small: true,
     change: "set-password",
@@ -47,7 +47,7 @@ const rowButtons = ({ name }) => [
     success: "The password is changed.",
   }),
   changeButton({
-    label: "Delete…",
+    label: "Delete",
     title: "Delete user",
     ariaLabel: `Delete ${name}`,
     small: true,

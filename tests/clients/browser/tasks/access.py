@@ -35,7 +35,7 @@ def listed(node, what):
 
 def task_create_a_user(node, admin):
     admin.open("users")
-    admin.press("Create user…")
+    admin.press("Create user")
     for label, text in [("Name", "shop"), ("Password", PASSWORD), ("Repeat the password", "eraser")]:
         admin.fill(label, text)
     admin.keys("Enter")
@@ -51,7 +51,7 @@ def task_create_a_user(node, admin):
 
 def task_create_filter_and_delete_an_acl(node, admin):
     admin.open("acls")
-    admin.press("Create ACL…")
+    admin.press("Create ACL")
     admin.fill("User", HOSTILE)
     admin.choose("Resource type", "Subject")
     admin.choose("Applies to", "Names that start with")
@@ -78,7 +78,7 @@ def task_create_filter_and_delete_an_acl(node, admin):
 def task_set_edit_and_delete_a_quota(node, admin):
     admin.open("quotas")
     expect(admin.main.locator("#throttled")).to_contain_text("ANONYMOUS")
-    admin.press("Set quota…")
+    admin.press("Set quota")
     admin.fill("User", HOSTILE)
     admin.fill("Client id", "*")
     admin.fill("Limit on each node", "2MB")
@@ -107,7 +107,7 @@ def task_guest_sees_and_changes_only_with_rights(node, guest):
     guest.open("users")
     guest.sees("you need the right to describe the cluster")
     node.allow("describe,describe-configs", "--cluster")
-    for page, label in [("acls", "Create ACL…"), ("quotas", "Set quota…"), ("users", "Create user…")]:
+    for page, label in [("acls", "Create ACL"), ("quotas", "Set quota"), ("users", "Create user")]:
         guest.open(page)
         expect(guest.main.get_by_role("button", name=label)).to_be_disabled()
         expect(guest.row("shop" if page != "quotas" else "backfill").first).to_be_visible()

@@ -24,7 +24,7 @@ def task_finding_is_muted_and_unmuted(admin):
     admin.open("alerts")
     admin.sees(PROBLEM)
     admin.sees("since")
-    admin.press("Mute…")
+    admin.press("Mute")
     admin.choose("For", "1 hour")
     admin.check("alerts-mute")
     assert admin.apply().endswith("--rule WebhookFailing --for 1h")
@@ -39,7 +39,7 @@ def task_finding_is_muted_and_unmuted(admin):
 
 def task_mute_for_a_hostile_name_names_the_wrong_field_first(node, admin):
     admin.open("alerts?tab=muted")
-    admin.press("Add mute…")
+    admin.press("Add mute")
     admin.fill("Reason", HOSTILE)
     admin.press("Preview")
     admin.is_refused_at("Rule", "Choose a rule")
@@ -54,4 +54,4 @@ def task_guest_sees_no_mutes_and_cannot_add_one(guest):
     guest.open("alerts?tab=muted")
     guest.sees("No finding is muted")
     guest.does_not_see("not production")
-    expect(guest.main.get_by_role("button", name="Add mute…")).to_have_attribute("aria-disabled", "true")
+    expect(guest.main.get_by_role("button", name="Add mute")).to_have_attribute("aria-disabled", "true")

@@ -72,7 +72,7 @@ def task_list_is_sorted_and_filtered(admin):
 
 def task_reset_keeps_a_wrong_field_and_applies_the_previewed_offsets(node, admin):
     admin.open("groups/billing?tab=offsets")
-    admin.press("Reset offsets…")
+    admin.press("Reset offsets")
     admin.choose("Topic", "orders")
     admin.fill("Partitions", "7")
     admin.choose("Continue at", "The end")
@@ -90,7 +90,7 @@ def task_reset_keeps_a_wrong_field_and_applies_the_previewed_offsets(node, admin
 
 
 def task_reset_to_a_time_reads_records_again(node, admin):
-    admin.press("Reset offsets…")
+    admin.press("Reset offsets")
     admin.choose("Continue at", "A time")
     admin.reach(admin.field("Time"))
     # The order of the parts of this control depends on the browser's language.
@@ -106,7 +106,7 @@ def task_redrive_one_record_and_then_all(node, admin):
     admin.press("Redrive offset 1 of jobs-0")
     assert "--topic jobs:0 --offset 1 printers" in admin.apply()
     expect(admin.row("Rejected")).to_have_count(JOBS - 1)
-    admin.press("Redrive…")
+    admin.press("Redrive")
     admin.apply()
     admin.sees("No records are set aside")
     assert set_aside(node) == 0
@@ -114,9 +114,9 @@ def task_redrive_one_record_and_then_all(node, admin):
 
 def task_group_with_a_hostile_name_is_deleted_and_one_with_members_is_not(node, admin):
     admin.open("groups/mailer")
-    expect(admin.main.get_by_role("button", name="Delete…")).to_be_disabled()
+    expect(admin.main.get_by_role("button", name="Delete")).to_be_disabled()
     admin.open(f"groups/{quote(HOSTILE, safe='')}")
-    admin.press("Delete…")
+    admin.press("Delete")
     admin.apply(HOSTILE)
     expect(admin.main.locator("h1")).to_have_text("Groups")
     assert "<img" not in node.vltava("group", "list")
@@ -126,11 +126,11 @@ def task_guest_resets_only_with_the_rights_to_the_group_and_the_topic(node, gues
     guest.open("groups")
     expect(guest.row("")).to_have_text([re.compile("^billing")])
     guest.press("billing")
-    for name in ["Reset offsets…", "Delete…"]:
+    for name in ["Reset offsets", "Delete"]:
         expect(guest.main.get_by_role("button", name=name)).to_be_disabled()
     node.allow("read", "--group", "billing")
     guest.open("groups/billing?tab=offsets")
-    guest.press("Reset offsets…")
+    guest.press("Reset offsets")
     guest.choose("Continue at", "The current offset, shifted")
     guest.fill("Records", "2")
     guest.press("Preview")

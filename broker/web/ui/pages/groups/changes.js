@@ -36,7 +36,7 @@ function plan(group, values) {
 
 export const resetButton = (group) =>
   changeButton({
-    label: "Reset offsets…",
+    label: "Reset offsets",
     change: "reset-offsets",
     disabled: (!group.may_reset && NEEDS_READ) || (group.topics.length === 0 && "The group reads no topic yet."),
     text: "Members restart, and continue from the new offsets.",
@@ -54,7 +54,7 @@ export const resetButton = (group) =>
 
 export const deleteButton = (group) =>
   changeButton({
-    label: "Delete…",
+    label: "Delete",
     title: "Delete the group",
     change: "delete-group",
     danger: true,
@@ -69,7 +69,7 @@ export const deleteButton = (group) =>
 
 const redrive = (group, options) =>
   changeButton({
-    label: "Redrive…",
+    label: "Redrive",
     change: "redrive",
     disabled: !group.may_reset && NEEDS_READ,
     apply: "Redrive",

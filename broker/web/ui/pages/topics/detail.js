@@ -53,7 +53,7 @@ async function overviewTab(topic, query) {
     stats([
       { label: "Records in", value: rate(row.records_per_s) },
       { label: "Records", value: count(row.records) },
-      { label: "Size", value: bytes(row.bytes), note: "of one replica" },
+      { label: "Size", value: bytes(row.bytes), note: "Of one replica" },
       { label: "Retention", value: retention(row) },
     ]),
     await charts("topic", row.name, query),
