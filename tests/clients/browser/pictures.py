@@ -1,4 +1,4 @@
-"""Takes the pictures of the README: runs a small shop on three nodes, for 15 minutes.
+"""Takes the pictures of the README: runs a small shop on three nodes, for five minutes.
 
     pictures.py target/release/vltava chromium docs/images
 
@@ -20,11 +20,12 @@ from confluent_kafka import Consumer, Producer
 from pages import browser_at, watched_tab
 from visitor import Visitor
 
-# The default range of charts.
-WARM_UP_S = 15 * 60
+WARM_UP_S = 300
+# The time that the charts show. It begins after the start of the shop.
+CHARTS_S = 240
 VIEWPORT = {"width": 1360, "height": 850}
 # Records per second.
-RATES = {"orders": 40, "payments": 36, "page-views": 420, "stock": 12}
+RATES = {"orders": 40, "payments": 36, "page-views": 120, "stock": 12}
 # Topics, members, and the seconds that a record takes.
 GROUPS = {
     "billing": (["payments"], 2, 0),
@@ -91,8 +92,9 @@ def start_shop(binary, bootstrap, admin, stop):
 def take_pictures(options, url):
     with urllib.request.urlopen(f"{url}console/api/search?key={ORDER}&topic=orders") as response:
         found = json.load(response)["matches"][0]
+    to_ms = int(time.time() - 10) // 10 * 10_000
     pages = {
-        "console": "",
+        "console": f"?from={to_ms - CHARTS_S * 1000}&to={to_ms}",
         "flow": "flow",
         "console-record": f"find?text={ORDER}&see=orders/{found['partition']}/{found['offset']}",
     }
