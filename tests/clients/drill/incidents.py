@@ -174,14 +174,15 @@ def jobs_deleted(it):
 def rejects_dropped(it):
     """More records are rejected than a partition remembers, and there is no dead letter topic."""
     def reject(record):
-        if record.offset() > 10_000:
+        if record.offset() > 20_000:
             it.distinguishable()
-        return AcknowledgeType.REJECT
+        # Adjacent records would count as one.
+        return AcknowledgeType.REJECT if record.offset() % 2 else AcknowledgeType.ACCEPT
 
     it.create_queue(partitions=1)
     it.spawn(it.queue_member, 1, reject)
     it.begin(None)
-    for number in range(10_500):
+    for number in range(21_000):
         it.send(number)
 
 
