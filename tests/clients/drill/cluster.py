@@ -13,7 +13,7 @@ import servers
 
 NODES = (1, 2, 3)
 DEADLINE_S = 60
-# More than the 10,000 records that a partition may have set aside, which count against it.
+# More than the 10,000 runs of records that a partition may have set aside, which count against it.
 WAITING_RECORDS_MAX = 12_000
 # Nothing is changed that decides when a finding opens, or whether it is sent.
 SETTINGS = {
