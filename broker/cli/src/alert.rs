@@ -139,14 +139,10 @@ async fn mute(args: MuteArgs, now_ms: i64) -> Result<(), CommandError> {
     }
     let mut client = args.connection.connect().await?;
     let entries = entries(&mut client).await?;
-    // The new entry comes first, so that the finding is not reported in between.
     let entry = mute.to_string();
+    remove(&mut client, mutes::ended(&entries, now_ms)).await?;
     alter(&mut client, ConfigChange::Append(MUTES.to_owned(), entry.clone())).await?;
-    let mut obsolete = mutes::obsolete(&entries, &mute, now_ms);
-    obsolete.retain(|old| *old != entry);
-    if !obsolete.is_empty() {
-        alter(&mut client, ConfigChange::Subtract(MUTES.to_owned(), obsolete.join(","))).await?;
-    }
+    remove(&mut client, mutes::with_target(&entries, &mute, Some(&entry))).await?;
     if args.connection.json {
         return output::json(&mute);
     }
@@ -156,14 +152,14 @@ async fn mute(args: MuteArgs, now_ms: i64) -> Result<(), CommandError> {
 async fn unmute(args: UnmuteArgs, now_ms: i64) -> Result<(), CommandError> {
     let (mute, mut client) = (args.target.into_mute(), args.connection.connect().await?);
     let entries = entries(&mut client).await?;
-    let obsolete = mutes::obsolete(&entries, &mute, now_ms);
-    if !obsolete.is_empty() {
-        alter(&mut client, ConfigChange::Subtract(MUTES.to_owned(), obsolete.join(","))).await?;
-    }
+    remove(&mut client, mutes::with_target(&entries, &mute, None)).await?;
     if !active(&entries, now_ms).iter().any(|old| mutes::has_same_target(old, &mute)) {
         let error =
             format!("there is no mute for {}; see `vltava alert mutes`", mutes::describe(&mute));
         return Err(CommandError::Failed(error));
+    }
+    if args.connection.json {
+        return output::json(&mute);
     }
     output::line(&format!("unmuted {}", mutes::describe(&mute)))
 }
@@ -191,6 +187,11 @@ async fn entries(client: &mut Client) -> Result<Vec<String>, CommandError> {
     let setting = settings.iter().flatten().find(|setting| setting.name == MUTES);
     let value = setting.and_then(|setting| setting.value.as_deref()).unwrap_or_default();
     Ok(words(value).map(str::to_owned).collect())
+}
+
+async fn remove(client: &mut Client, list: Option<String>) -> Result<(), CommandError> {
+    let Some(list) = list else { return Ok(()) };
+    alter(client, ConfigChange::Subtract(MUTES.to_owned(), list)).await
 }
 
 async fn alter(client: &mut Client, change: ConfigChange) -> Result<(), CommandError> {

@@ -80,10 +80,19 @@ fn print(overview: &Overview, lists_all: bool) -> Result<(), CommandError> {
     for node in &overview.unresponsive {
         output::line(&format!("Node {node} does not respond, so its findings are missing."))?;
     }
-    let Overview { groups_total, groups_late, topics, nodes, nodes_total, .. } = overview;
+    if overview.groups_omitted > 0 {
+        let omitted = plural(overview.groups_omitted, "group");
+        output::line(&format!(
+            "Not checked: {omitted}. Each node checks only those with the greatest lag."
+        ))?;
+    }
+    let Overview { groups_total, groups_late, groups_unknown, topics, nodes, nodes_total, .. } =
+        overview;
+    let unknown =
+        if *groups_unknown > 0 { format!(" ({groups_unknown} unknown)") } else { String::new() };
     output::line(&format!(
-        "Groups that keep up: {} of {groups_total}. Topics: {topics}. Nodes: {nodes} of {nodes_total}.",
-        groups_total - groups_late
+        "Groups that keep up: {} of {groups_total}{unknown}. Topics: {topics}. Nodes: {nodes} of {nodes_total}.",
+        groups_total.saturating_sub(groups_late + groups_unknown)
     ))
 }
 

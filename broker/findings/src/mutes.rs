@@ -64,15 +64,21 @@ pub fn has_same_target(a: &Mute, b: &Mute) -> bool {
     a.rule == b.rule && a.subject == b.subject
 }
 
-/// The entries of the setting to remove when the target of `mute` is muted again, or unmuted: those with that
-/// target, and those that have ended.
-pub fn obsolete<'a>(entries: &'a [String], mute: &Mute, now_ms: i64) -> Vec<&'a str> {
-    let is_obsolete = |old: Mute| has_same_target(&old, mute) || !is_active(&old, now_ms);
-    entries
-        .iter()
-        .map(String::as_str)
-        .filter(|entry| entry.parse().is_ok_and(is_obsolete))
-        .collect()
+/// The entries of the setting that have ended, as a list to subtract. Removing them makes room for a new one.
+pub fn ended(entries: &[String], now_ms: i64) -> Option<String> {
+    list(entries, |old| !is_active(old, now_ms))
+}
+
+/// The entries with the target of `mute`, as a list to subtract. A new mute replaces them after it was added, so
+/// that the finding is not reported in between. `kept` is the entry of that one.
+pub fn with_target(entries: &[String], mute: &Mute, kept: Option<&str>) -> Option<String> {
+    list(entries, |old| has_same_target(old, mute) && kept != Some(&old.to_string()))
+}
+
+fn list(entries: &[String], is_wanted: impl Fn(&Mute) -> bool) -> Option<String> {
+    let is_listed = |entry: &&str| entry.parse().is_ok_and(|mute| is_wanted(&mute));
+    let listed: Vec<_> = entries.iter().map(String::as_str).filter(is_listed).collect();
+    (!listed.is_empty()).then(|| listed.join(","))
 }
 
 /// What a mute selects: ``GroupStuck of group `billing` ``.
@@ -130,11 +136,13 @@ mod tests {
     }
 
     #[test]
-    fn entries_with_the_same_target_or_in_the_past_are_obsolete() {
+    fn entries_are_selected_by_their_end_and_by_their_target() {
         let entries =
             ["group=a;reason=x", "group=a;match=prefix", "group=b;until=1970-01-01", "group=c"];
         let entries = entries.map(str::to_owned);
-        let obsolete = obsolete(&entries, &"group=a".parse().unwrap(), 1);
-        assert_eq!(obsolete, [&entries[0], &entries[2]]);
+        assert_eq!(ended(&entries, 1).as_ref(), Some(&entries[2]));
+        let mute = "group=a".parse().unwrap();
+        assert_eq!(with_target(&entries, &mute, None).as_ref(), Some(&entries[0]));
+        assert_eq!(with_target(&entries, &mute, Some(&entries[0])), None);
     }
 }

@@ -34,7 +34,11 @@ pub struct Overview {
     /// Those with the greatest lag.
     pub groups: Vec<GroupRow>,
     pub groups_total: usize,
+    /// Of that total: those that are late, and the others whose lag is unknown.
     pub groups_late: usize,
+    pub groups_unknown: usize,
+    /// Further groups, which their nodes do not check because others have a greater lag.
+    pub groups_omitted: usize,
     pub topics: usize,
     pub partitions: usize,
     /// The nodes whose statistics are included, and all of the cluster.
@@ -182,7 +186,10 @@ impl Cluster {
         let mut groups = self.groups();
         let sum = |of: fn(&NodeStats) -> f64| rounded(self.nodes.iter().map(of).sum());
         let fullest_node = self.nodes.iter().min_by_key(|node| node.disk.free_bytes);
-        let groups_late = groups.iter().filter(|group| group.stats.lag_ms > LATE_MS).count();
+        let is_late = |group: &&GroupRow| group.stats.lag_ms > LATE_MS;
+        let groups_late = groups.iter().filter(is_late).count();
+        let groups_unknown =
+            groups.iter().filter(|it| it.stats.is_lag_unknown && !is_late(it)).count();
         let groups_total = groups.len();
         groups.truncate(GROUPS_SHOWN);
         let (mut findings, others): (Vec<_>, Vec<_>) =
@@ -200,6 +207,8 @@ impl Cluster {
             groups,
             groups_total,
             groups_late,
+            groups_unknown,
+            groups_omitted: self.nodes.iter().map(|node| node.groups_omitted).sum(),
             topics,
             partitions,
             nodes: self.nodes.len(),
@@ -326,6 +335,20 @@ fn add_distinct<T: Ord + Clone>(whole: &mut Vec<T>, part: &[T]) {
 mod tests {
     use super::*;
     use crate::stats::PipelineState;
+
+    #[test]
+    fn overview_counts_unknown_and_omitted_groups_apart() {
+        let group =
+            |lag_ms, is_lag_unknown| GroupStats { lag_ms, is_lag_unknown, ..GroupStats::default() };
+        let groups = vec![group(0, false), group(0, true), group(LATE_MS + 1, true)];
+        let nodes = vec![NodeStats { groups, groups_omitted: 7, ..NodeStats::default() }];
+        let it =
+            Cluster::new(nodes, Vec::new(), &Commands::default()).overview(0, 0, Vec::new(), false);
+        assert_eq!(
+            (it.groups_total, it.groups_late, it.groups_unknown, it.groups_omitted),
+            (3, 1, 1, 7)
+        );
+    }
 
     #[test]
     fn pipeline_has_the_most_urgent_state_and_operators_are_added_by_name() {

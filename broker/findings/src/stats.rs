@@ -52,6 +52,8 @@ pub struct NodeStats {
     pub moving: u64,
     /// Groups that are coordinated here; of many, those with the greatest lag.
     pub groups: Vec<GroupStats>,
+    /// The number of the others. No rule checks them.
+    pub groups_omitted: usize,
     /// The partitions of `__consumer_offsets` whose groups those are, and how many that topic has.
     pub group_shards: Vec<i32>,
     pub group_shards_total: u64,
@@ -146,6 +148,8 @@ pub struct GroupStats {
     pub lag_records: i64,
     /// The age of the oldest record that it has not read.
     pub lag_ms: i64,
+    /// Whether it has no offsets, or a partition is unavailable. The two lags are then lower bounds.
+    pub is_lag_unknown: bool,
     /// The time over which the two rates were measured; 0 if they are unknown.
     pub measured_ms: i64,
     pub records_per_s: f64,

@@ -297,7 +297,10 @@ impl RegistryRequest {
     pub(crate) fn is_idempotent(&self) -> bool {
         match self {
             Self::Change(change) => {
-                matches!(change, Change::SetConfig { .. } | Change::SetMode { .. })
+                matches!(
+                    change,
+                    Change::SetConfig { .. } | Change::UnsetLevel(_) | Change::SetMode { .. }
+                )
             }
             Self::Query(_) | Self::Schema { .. } => true,
         }

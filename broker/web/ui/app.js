@@ -1,6 +1,6 @@
 // Loads the page of the address, and refreshes it.
 import "./frame/jump.js";
-import { loginPage } from "./frame/login.js";
+import { loginPage, reopenForms } from "./frame/login.js";
 import { showPlace } from "./frame/sidebar.js";
 import { showStatus } from "./frame/status.js";
 import { address } from "./lib/address.js";
@@ -71,7 +71,6 @@ function put({ title, content }, path, state) {
 /** Shows why a page cannot be loaded. Returns whether to try again. */
 function fail(error, route, { path, name }) {
   if (error.needsLogin) {
-    for (const dialog of document.querySelectorAll("dialog")) dialog.close();
     shown.path = undefined;
     put({ title: "Log in", content: loginPage(error.message) }, null);
     return false;
@@ -99,6 +98,7 @@ async function show() {
   main.ariaBusy = null;
   const isLive = page ? page.live !== false : fail(error, route, place);
   if (page) put(page, place.path, { isLive, loadedAt: Date.now(), unanswered: [...unanswered].sort((a, b) => a - b) });
+  if (!error?.needsLogin) reopenForms();
   if (isLive) timer = setTimeout(() => document.hidden || isPaused || show(), REFRESH_MS);
 }
 

@@ -24,8 +24,15 @@ class Visitor:
     def log_in(self, url, user, password):
         self.tab.goto(url)
         # These brokers allow everything without a login, so the page only asks for one if a token is invalid.
-        self.tab.evaluate("sessionStorage.setItem('vltava', 'expired')")
+        self.expire_login()
         self.tab.reload()
+        self.enter_password(user, password)
+
+    def expire_login(self):
+        self.tab.evaluate("sessionStorage.setItem('vltava', 'expired')")
+
+    def enter_password(self, user, password):
+        expect(self.main.locator(".login")).to_be_visible()
         self.fill("User", user)
         self.fill("Password", password)
         self.keys("Enter")

@@ -16,7 +16,7 @@ use vltava_client::ClientError;
 use vltava_findings::group_report::{
     GroupReport, MemberReport, RebalanceReport, SharedReport, TopicReport,
 };
-use vltava_findings::rules::{Finding, Level};
+use vltava_findings::overview::ShownFinding;
 use vltava_findings::text::duration;
 use vltava_metadata::{shell, time};
 use vltava_protocol::ids::Timestamp;
@@ -67,7 +67,7 @@ pub(super) async fn run(args: ExplainArgs) -> Result<(), CommandError> {
 fn print(
     report: &GroupReport,
     facts: &Facts,
-    findings: Option<&[Finding]>,
+    findings: Option<&[ShownFinding]>,
 ) -> Result<(), CommandError> {
     let history = findings.is_some();
     let assignor = if report.protocol.is_empty() { "-" } else { &report.protocol };
@@ -103,9 +103,10 @@ fn print(
 }
 
 /// Omits the step that leads to this command.
-fn print_finding(finding: &Finding) -> Result<(), CommandError> {
-    let mark = if finding.level == Level::Info { "-" } else { "!" };
-    output::line(&format!("{mark} {}", finding.title))?;
+fn print_finding(finding: &ShownFinding) -> Result<(), CommandError> {
+    let mark = if finding.is_problem() { "!" } else { "-" };
+    let note = if finding.is_muted { " (muted)" } else { "" };
+    output::line(&format!("{mark} {}{note}", finding.title))?;
     output::line(&format!("  {}", finding.cause))?;
     for step in finding.steps.iter().filter(|it| !it.command.starts_with("vltava group explain ")) {
         output::line(&format!("  {} {}", step.text, step.command))?;

@@ -54,14 +54,8 @@ pub(super) async fn compatibility(args: CompatibilityArgs) -> Result<(), Command
     if args.set.is_some() {
         let config = Config { compatibility_level: args.set, ..Config::default() };
         call::<()>(client, &Call::SetConfig { scope: scope(), config }).await?;
-    } else if args.scope.unset
-        && let Some(old) = find::<Config>(client, &Call::DeleteConfig { scope: scope() }).await?
-    {
-        // The registry deletes the whole configuration.
-        let config = Config { compatibility_level: None, ..old };
-        if config != Config::default() {
-            call::<()>(client, &Call::SetConfig { scope: scope(), config }).await?;
-        }
+    } else if args.scope.unset {
+        call::<()>(client, &Call::UnsetLevel { scope: scope() }).await?;
     }
     let own = find::<Config>(client, &read(false)).await?.and_then(|it| it.compatibility_level);
     let level = match own {

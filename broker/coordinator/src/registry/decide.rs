@@ -30,6 +30,8 @@ pub enum Change {
         config: Config,
     },
     DeleteConfig(Option<String>),
+    /// Removes the compatibility level of a scope, and keeps the rest of its configuration.
+    UnsetLevel(Option<String>),
     SetMode {
         scope: Option<String>,
         mode: Mode,
@@ -84,6 +86,16 @@ impl Registry {
                 not_found(scope, own.is_some())?;
                 let deleted = own.unwrap_or_else(|| self.config(None));
                 (self.tombstones([Key::Config(scope.clone())]), Response::Config(deleted))
+            }
+            Change::UnsetLevel(scope) => {
+                self.check_writable(scope.as_deref())?;
+                let own = self.configs.get(scope).cloned().unwrap_or_default();
+                let rest = Config { compatibility_level: None, ..own };
+                if rest == Config::default() {
+                    (self.tombstones([Key::Config(scope.clone())]), Response::Done)
+                } else {
+                    (vec![Content::Config(scope.clone(), rest).encode()], Response::Done)
+                }
             }
             Change::SetMode { scope, mode, is_forced } => {
                 // A full registry must be able to leave the read-only mode, or nothing could be deleted.

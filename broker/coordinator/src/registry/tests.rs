@@ -307,6 +307,23 @@ fn read_only_mode_finds_schemas_and_refuses_changes() {
 }
 
 #[test]
+fn unsetting_a_level_keeps_the_other_settings() {
+    let (mut scene, scope) = (Scene::default(), || Some("a".to_owned()));
+    let own = |scene: &Scene| {
+        scene.registry.answer(&Query::Config { scope: scope(), is_inherited: false })
+    };
+    scene.set_level(Some("a"), Level::None);
+    scene.change(&Change::UnsetLevel(scope())).unwrap();
+    assert!(own(&scene).is_err_and(|error| error.is_not_found()));
+
+    let rest = Config { normalize: Some(true), ..Config::default() };
+    scene.change(&Change::SetConfig { scope: scope(), config: rest.clone() }).unwrap();
+    scene.set_level(Some("a"), Level::None);
+    scene.change(&Change::UnsetLevel(scope())).unwrap();
+    assert_eq!(own(&scene).ok(), Some(Response::Config(rest)));
+}
+
+#[test]
 fn id_is_found_in_the_context_of_its_subject() {
     let mut scene = Scene::default();
     scene.set_mode(Some(names::GLOBAL), Mode::Import, false).unwrap();

@@ -38,8 +38,8 @@ pub(super) fn queue(group: &GroupStats, commands: &Commands) -> Vec<Finding> {
             Level::Warning,
             Rule::QueueFull,
             format!("Group {shown} delivers no new records of {}", list(&queue.full_partitions)),
-            "The number of records that wait for their time or their key has reached the limit.",
-            "Unblock them, or raise group.share.max.waiting.records. To see what they wait for:",
+            "The number of records that wait for their time or their key, or are set aside, has reached the limit.",
+            "Unblock or redrive them, or raise group.share.max.waiting.records. To see which they are:",
         ));
     }
     found.extend(blocked_dead_letters(group, commands));

@@ -71,7 +71,7 @@ pub enum Call {
         scope: Option<String>,
         config: Config,
     },
-    DeleteConfig {
+    UnsetLevel {
         scope: Option<String>,
     },
     Mode {
@@ -132,7 +132,7 @@ pub async fn answer(registry: &Schemas, call: &[u8]) -> Result<Vec<u8>, serde_js
         Call::SetConfig { scope, config } => {
             to_vec(&registry.set_config(scope.as_deref(), config).await)
         }
-        Call::DeleteConfig { scope } => to_vec(&registry.delete_config(scope.as_deref()).await),
+        Call::UnsetLevel { scope } => to_vec(&registry.unset_level(scope.as_deref()).await),
         Call::Mode { scope, is_inherited } => {
             to_vec(&registry.mode(scope.as_deref(), is_inherited).await)
         }

@@ -120,17 +120,14 @@ impl ClusterQuery for Groups {
         let known: HashMap<&str, &GroupProgress> = known.iter().map(|it| (&*it.id, it)).collect();
         let rows = listed.iter().map(|group| {
             let (name, progress) = (&*group.group_id, known.get(&*group.group_id));
-            let partitions = progress.map_or(&[][..], |it| &it.partitions[..]);
-            let is_measured =
-                !partitions.is_empty() && partitions.iter().all(|it| it.lag.is_some());
             let is_pipeline = super::group_report::is_pipeline(node, name);
             GroupEntry {
                 name: name.to_owned(),
                 kind: if is_pipeline { "pipeline" } else { group.group_type }.to_owned(),
                 state: group.state.to_owned(),
                 members: progress.map_or(0, |it| it.members),
-                partitions: partitions.len(),
-                lag_records: progress.filter(|_| is_measured).map(|it| it.lag_records()),
+                partitions: progress.map_or(0, |it| it.partitions.len()),
+                lag_records: progress.filter(|it| it.is_lag_known()).map(|it| it.lag_records()),
                 coordinator: node.node_id.0,
             }
         });

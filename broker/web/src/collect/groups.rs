@@ -32,8 +32,9 @@ pub(super) fn shards(node: &Node) -> Vec<i32> {
     leading.map(|context| context.partition().tp().partition.0).collect()
 }
 
-/// The groups that have a problem or have missed records, and those with the greatest lag in records.
-pub(super) fn most_behind(node: &Node, trackers: &Trackers) -> Vec<GroupProgress> {
+/// The groups that have a problem or have missed records, and those with the greatest lag in records; and the
+/// number of the others.
+pub(super) fn most_behind(node: &Node, trackers: &Trackers) -> (Vec<GroupProgress>, usize) {
     let mut groups = progress::groups(node, |_| true);
     measure(node, groups.iter_mut().flat_map(|group| &mut group.partitions), false);
     let now = node.clock.steady();
@@ -42,9 +43,11 @@ pub(super) fn most_behind(node: &Node, trackers: &Trackers) -> Vec<GroupProgress
     };
     let mut groups: Vec<_> = groups.into_iter().map(|group| (rank(&group), group)).collect();
     groups.sort_unstable_by(|(a_lag, a), (b_lag, b)| (b_lag, &a.id).cmp(&(a_lag, &b.id)));
-    let mut fits = name_budget();
+    let (all, mut fits) = (groups.len(), name_budget());
     let groups = groups.into_iter().map(|(_, group)| group);
-    groups.filter(|group| fits(&group.id)).take(GROUPS_MAX).collect()
+    let kept: Vec<_> = groups.filter(|group| fits(&group.id)).take(GROUPS_MAX).collect();
+    let omitted = all - kept.len();
+    (kept, omitted)
 }
 
 /// Accepts all ordinary names, and long ones up to their total size.
@@ -76,6 +79,7 @@ pub(super) fn stats(
         partitions: counts.partitions,
         lag_records: group.lag_records(),
         lag_ms,
+        is_lag_unknown: !group.is_lag_known(),
         idle_ms: (now.0 - group.last_active.0).max(0),
         diagnosis,
         services: services(node, group),

@@ -146,6 +146,11 @@ impl GroupProgress {
         self.partitions.iter().filter_map(records).sum()
     }
 
+    /// Whether it has offsets, and the lag of each was measured.
+    pub(crate) fn is_lag_known(&self) -> bool {
+        !self.partitions.is_empty() && self.partitions.iter().all(|it| it.lag.is_some())
+    }
+
     /// How much of that lag is in or behind open transactions.
     pub(crate) fn undecided_records(&self) -> i64 {
         self.partitions.iter().filter_map(|it| it.lag).map(|lag| lag.records - lag.readable).sum()

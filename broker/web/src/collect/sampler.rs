@@ -93,7 +93,7 @@ impl Sampler {
         }
         let statuses = node.pipelines.statuses(None);
         let mut group_shards = groups::shards(node);
-        let mut groups = groups::most_behind(node, &state.trackers);
+        let (mut groups, groups_omitted) = groups::most_behind(node, &state.trackers);
         // Only a shard that has led all the time has reported all its groups.
         let still_leading = groups::shards(node);
         group_shards.retain(|shard| still_leading.contains(shard));
@@ -152,6 +152,7 @@ impl Sampler {
             uneven: survey.uneven(&window),
             behind: survey.behind,
             groups,
+            groups_omitted,
             group_shards,
             group_shards_total: offsets_topic.unwrap_or(0) as u64,
             pipelines: pipelines::stats(node, statuses, &window, &survey.sizes),

@@ -91,6 +91,8 @@ pub(crate) struct Reader {
     pub(crate) group: String,
     pub(crate) lag_ms: i64,
     pub(crate) lag_records: i64,
+    /// Whether a partition is unavailable.
+    pub(crate) is_lag_unknown: bool,
     /// The next offset by partition.
     #[serde(skip_serializing_if = "HashMap::is_empty")]
     pub(crate) offsets: HashMap<i32, i64>,
@@ -215,6 +217,7 @@ pub(super) fn readers(
         group: group.id.to_string(),
         lag_ms: group.lag_ms().unwrap_or(0),
         lag_records: group.lag_records(),
+        is_lag_unknown: !group.is_lag_known(),
         offsets: group.partitions.iter().map(next).collect(),
     };
     (groups.iter().map(reader).collect(), more)

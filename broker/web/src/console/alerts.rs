@@ -268,15 +268,10 @@ impl Change for AddMute {
     async fn apply(&self, cx: &RequestContext) -> Result<(), ApiError> {
         let now_ms = cx.access().clock().now().0;
         let (mute, entries) = (self.mute(now_ms)?, cx.access().live_config().findings_mutes);
-        // The new entry comes first, so that the finding is not reported in between.
-        alter(cx, ConfigOperation::Append(mute.to_string())).await?;
-        let mut obsolete = mutes::obsolete(&entries, &mute, now_ms);
-        obsolete.retain(|entry| *entry != mute.to_string());
-        if obsolete.is_empty() {
-            Ok(())
-        } else {
-            alter(cx, ConfigOperation::Subtract(obsolete.join(","))).await
-        }
+        let entry = mute.to_string();
+        remove(cx, mutes::ended(&entries, now_ms)).await?;
+        alter(cx, ConfigOperation::Append(entry.clone())).await?;
+        remove(cx, mutes::with_target(&entries, &mute, Some(&entry))).await
     }
 }
 
@@ -301,9 +296,13 @@ impl Change for RemoveMute {
 
     async fn apply(&self, cx: &RequestContext) -> Result<(), ApiError> {
         let entries = cx.access().live_config().findings_mutes;
-        let obsolete = mutes::obsolete(&entries, &self.0.mute()?, cx.access().clock().now().0);
-        alter(cx, ConfigOperation::Subtract(obsolete.join(","))).await
+        remove(cx, mutes::with_target(&entries, &self.0.mute()?, None)).await
     }
+}
+
+async fn remove(cx: &RequestContext, list: Option<String>) -> Result<(), ApiError> {
+    let Some(list) = list else { return Ok(()) };
+    alter(cx, ConfigOperation::Subtract(list)).await
 }
 
 /// The active mute with the same target.

@@ -4,10 +4,30 @@ import { send } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { field } from "../lib/form.js";
 import { notice } from "../lib/layout.js";
-import { isLoggedIn, logIn } from "../lib/session.js";
+import { isLoggedIn, logIn, userName } from "../lib/session.js";
 
-/** `reason` is why the broker refused the last request. */
+/** The dialogs with a form that were open when a login expired, and whose login that was. */
+let interrupted = [];
+
+function closeDialogs() {
+  for (const dialog of document.querySelectorAll("dialog[open]")) {
+    if (dialog.querySelector("form")) interrupted.push({ dialog, user: userName() });
+    dialog.close();
+  }
+}
+
+/** After a login, the same user gets back what was typed. */
+export function reopenForms() {
+  for (const { dialog } of interrupted.filter(({ user }) => user === userName())) {
+    dialog.querySelector("[role=alert]")?.replaceChildren();
+    document.body.appendChild(dialog).showModal();
+  }
+  interrupted = [];
+}
+
+/** Closes all dialogs. `reason` is why the broker refused the last request. */
 export function loginPage(reason) {
+  closeDialogs();
   const message = h("div", { role: "alert" }, isLoggedIn() && notice("critical", reason));
   async function submitPassword(event) {
     event.preventDefault();

@@ -89,6 +89,8 @@ class ChangeDialog {
     const message = prose(error.message, { linked: false });
     // The dialog may have been closed while the request was running.
     if (!this.dialog.open) return toast(message, "critical");
+    // A page that does not refresh itself has not noticed yet.
+    if (error.needsLogin) return refresh();
     if (!this.isShown(error.field)) return this.error.replaceChildren(notice("critical", message));
     this.edit();
     showError(this.form, error.field, message);

@@ -66,6 +66,9 @@ export const bytes = known((n) => {
 });
 export const byteRate = known((perSecond) => `${bytes(perSecond)}/s`);
 
+/** A group with `lag_records` and `lag_ms` only if all its partitions were measured. */
+export const withKnownLag = (group) => (group.is_lag_unknown ? { ...group, lag_records: null, lag_ms: null } : group);
+
 /** A point in time, without the date if it is today, and without the year if it is this one. */
 export const when = time((ms) => {
   const [now, then] = [new Date(), new Date(ms)];

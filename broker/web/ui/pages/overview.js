@@ -4,8 +4,8 @@ import { api } from "../lib/api.js";
 import { charts } from "../lib/chart.js";
 import { h } from "../lib/dom.js";
 import { findings, isUrgent } from "../lib/findings.js";
-import { DAY, byteRate, bytes, count, duration, plural, rate } from "../lib/format.js";
-import { badge, columns, empty, header, section, stats, toned } from "../lib/layout.js";
+import { DAY, byteRate, bytes, count, duration, plural, rate, withKnownLag } from "../lib/format.js";
+import { badge, columns, empty, header, notice, section, stats, toned } from "../lib/layout.js";
 import { link } from "../lib/names.js";
 import { table } from "../lib/table.js";
 
@@ -19,8 +19,15 @@ function health(overview) {
   return overview.unanswered.length ? badge("Incomplete", "warning") : badge("No problems", "ok");
 }
 
+const groupsNote = ({ groups_late: late, groups_unknown: unknown }) =>
+  `${count(late)} behind${unknown > 0 ? `, ${count(unknown)} unknown` : ""}`;
+
+const omittedGroups = ({ groups_omitted: omitted }) =>
+  omitted > 0 &&
+  notice("info", `Not checked or counted: ${plural(omitted, "group")}. Each node checks those with the greatest lag.`);
+
 function figures(overview) {
-  const { nodes, nodes_total: allNodes, groups_late: late, full_in_ms: fullIn } = overview;
+  const { nodes, nodes_total: allNodes, full_in_ms: fullIn } = overview;
   const measured = (value) => (overview.measured_ms > 0 ? value : null);
   const forecast = fullIn != null && fullIn < FORECAST_MAX_MS && `Full in ${duration(fullIn)}`;
   return stats([
@@ -37,7 +44,7 @@ function figures(overview) {
       note: plural(overview.partitions, "partition"),
       href: href("topics"),
     },
-    { label: "Groups", value: count(overview.groups_total), note: `${count(late)} behind`, href: href("groups") },
+    { label: "Groups", value: count(overview.groups_total), note: groupsNote(overview), href: href("groups") },
     { label: "Records in", value: rate(measured(overview.records_in_per_s)) },
     {
       label: "Bytes in",
@@ -58,7 +65,7 @@ function groups(overview) {
   const lag = (group) => toned(isUrgent(group.level) && group.level, duration(group.lag_ms));
   const list = table({
     id: "groups",
-    rows: overview.groups.slice(0, ROWS),
+    rows: overview.groups.slice(0, ROWS).map(withKnownLag),
     columns: [
       { label: "Group", cell: (group) => link("group", group.name) },
       { label: "Members", numeric: true, wide: true, cell: (group) => count(group.members) },
@@ -107,6 +114,7 @@ export async function page({ query }) {
       header({ title: "Overview", badges: health(overview), actions }),
       findings(overview.findings.slice(0, PROBLEMS)),
       problems > PROBLEMS && more(`All ${count(problems)} problems`, "alerts"),
+      omittedGroups(overview),
       figures(overview),
       overview.topics > 0 ? [activity, columns(groups(overview), topics(busiest.rows))] : firstSteps(),
     ],

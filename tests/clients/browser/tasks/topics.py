@@ -38,6 +38,12 @@ def task_form_names_the_wrong_field_and_keeps_the_others(admin):
     admin.check("topic-create")
 
 
+def task_form_is_kept_when_the_login_expires(node, admin):
+    admin.expire_login()
+    admin.enter_password("admin", node.password_of("admin"))
+    expect(admin.dialog.get_by_label("Name", exact=True)).to_have_value("payments")
+
+
 def task_topic_is_created(node, admin):
     admin.fill("Replicas", "")
     admin.choose("Retention", "1 day")

@@ -169,11 +169,16 @@ pub(super) fn mute() -> Tested {
     lose_records(&broker, "mailer")?;
     assert_eq!(webhook.receive()?, message("trigger", "mailer"));
 
+    // Mutes that have ended leave room for a new one.
+    let ended: Vec<_> = (0..500).map(|n| format!("group=g{n};until=2020-01-01")).collect();
+    run(&format!("config alter cluster --set findings.mutes={}", ended.join(",")))?;
     run("alert mute --group mailer --for 2h")?;
     assert_eq!(webhook.receive()?, message("resolve", "mailer"));
     lose_records(&broker, "marker")?;
     assert_eq!(webhook.receive()?, message("trigger", "marker"));
     assert!(has_metric(&broker, "vltava_findings_muted 1")?);
+    let explained = run(&format!("group explain mailer --admin {}", broker.admin()))?.stdout;
+    assert!(explained.contains("(muted)") && !explained.contains("\n! "), "{explained}");
     assert!(!has_metric(&broker, r#"rule="RecordsMissed",kind="group",name="mailer""#)?);
 
     run("alert unmute --group mailer")?;

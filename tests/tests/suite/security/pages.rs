@@ -62,6 +62,7 @@ const CASES: &[Case] = &[
     (Listener::Admin, "GET /console/api/users", (CLUSTER, DESCRIBE), 403, 200),
     (Listener::Admin, "GET /console/api/acls", (CLUSTER, DESCRIBE), 403, 200),
     (Listener::Admin, "GET /console/api/quotas", (CLUSTER, DESCRIBE_CONFIGS), 403, 200),
+    // There is no such pipeline; `pipelines::own_pipeline` has one.
     (Listener::Admin, "GET /console/api/pipelines/NAME", (GROUP, DESCRIBE), 404, 404),
     // With the right, the form is checked.
     (Listener::Admin, "GET /console/api/groups/NAME/reset?to=never", (GROUP, READ), 403, 400),

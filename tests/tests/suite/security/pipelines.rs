@@ -26,6 +26,10 @@ pub(super) fn own_pipeline() -> Tested {
         list["pipelines"].as_array().into_iter().flatten().map(|it| it["name"].clone()).collect()
     };
     assert_eq!(names(get("/pipelines")?.json()?), [""; 0]);
+    let in_console = || -> Tested<(bool, u16)> {
+        let is_listed = get("/console/api/pipelines")?.body.contains(COUNTS);
+        Ok((is_listed, get(&format!("/console/api/pipelines/{COUNTS}"))?.status))
+    };
 
     let store = format!("/pipelines/{COUNTS}/stores/counts");
     for (missing, resource, name, operation) in [
@@ -40,6 +44,7 @@ pub(super) fn own_pipeline() -> Tested {
     eventually("the record is counted", || Ok(get(&store)?.json()?["kept"][0]["value"] == 1))?;
     assert_eq!(names(get("/pipelines")?.json()?), [COUNTS]);
     assert_eq!(get(&format!("/pipelines/{COUNTS}"))?.status, 200);
+    eventually("the console shows the pipeline", || Ok(in_console()? == (true, 200)))?;
 
     // The story of the record has only that pipeline, and its output only with the right to read it.
     let story = || -> Tested<String> {
@@ -51,5 +56,17 @@ pub(super) fn own_pipeline() -> Tested {
     eventually("the output is hidden", || Ok(story()?.contains("a topic that you may not see")))?;
     assert!(!story()?.contains(COUNTED));
     rules.allow_on(TOPIC, COUNTED, READ)?;
-    eventually("the output is shown", || Ok(story()?.contains(&format!(r#""topic":"{COUNTED}""#))))
+    eventually(
+        "the output is shown",
+        || Ok(story()?.contains(&format!(r#""topic":"{COUNTED}""#))),
+    )?;
+
+    // The statistics certainly have the pipeline now.
+    rules.clear()?;
+    assert_eq!(in_console()?, (false, 404));
+    for page in ["flow", "overview?all=true", "history"] {
+        let body = get(&format!("/console/api/{page}"))?.body;
+        assert!(!body.contains(COUNTS) && !body.contains(NUMBERS), "{page}: {body}");
+    }
+    Ok(())
 }

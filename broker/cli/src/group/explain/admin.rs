@@ -6,7 +6,7 @@ use serde::Deserialize;
 use vltava_client::group::GroupDescription;
 use vltava_client::{Client, ClientError};
 use vltava_findings::group_report::{ErrorReport, GroupReport};
-use vltava_findings::rules::Finding;
+use vltava_findings::overview::ShownFinding;
 
 use super::foreign;
 use crate::CommandError;
@@ -19,7 +19,7 @@ struct Response {
     #[serde(flatten)]
     report: GroupReport,
     #[serde(default)]
-    findings: Vec<Finding>,
+    findings: Vec<ShownFinding>,
 }
 
 /// The address of the broker's admin listener, unless it was configured otherwise.
@@ -34,7 +34,7 @@ pub(super) async fn report(
     address: &str,
     limit: Duration,
     group: &GroupDescription,
-) -> Result<(GroupReport, Vec<Finding>), CommandError> {
+) -> Result<(GroupReport, Vec<ShownFinding>), CommandError> {
     let path = format!("/groups/{}", percent_encoded(&group.group));
     let response = get(address, &path, limit).await?;
     if response.status != 200 {

@@ -5,7 +5,7 @@
 
 use serde::Serialize;
 use vltava_findings::group_report::{GroupReport, MemberReport, OffsetReport};
-use vltava_findings::rules::Finding;
+use vltava_findings::overview::ShownFinding;
 
 use super::facts::Facts;
 use crate::{CommandError, output};
@@ -15,7 +15,7 @@ struct Explanation<'a> {
     #[serde(flatten)]
     report: &'a GroupReport,
     facts: &'a Facts,
-    findings: Option<&'a [Finding]>,
+    findings: Option<&'a [ShownFinding]>,
     /// `admin` or `protocol`.
     source: &'static str,
     #[serde(flatten)]
@@ -56,7 +56,7 @@ struct CommittedOffset<'a> {
 }
 
 impl<'a> Explanation<'a> {
-    fn of(report: &'a GroupReport, facts: &'a Facts, findings: Option<&'a [Finding]>) -> Self {
+    fn of(report: &'a GroupReport, facts: &'a Facts, findings: Option<&'a [ShownFinding]>) -> Self {
         let has_history = findings.is_some();
         let member = |known| Member { known, session_timeout_ms: (), rebalance_timeout_ms: () };
         let offset = |known| CommittedOffset { known, committed_at_ms: () };
@@ -80,7 +80,7 @@ impl<'a> Explanation<'a> {
 pub(super) fn print(
     report: &GroupReport,
     facts: &Facts,
-    findings: Option<&[Finding]>,
+    findings: Option<&[ShownFinding]>,
 ) -> Result<(), CommandError> {
     output::json(&Explanation::of(report, facts, findings))
 }

@@ -64,6 +64,13 @@ impl Schemas {
         }
     }
 
+    /// Lets a scope inherit its compatibility level. Its other settings stay.
+    pub async fn unset_level(&self, scope: Option<&str>) -> Result<()> {
+        let action = action("schema.reset-config", scope)
+            .with(serde_json::json!({ "only": "compatibility" }));
+        self.configure(action, scope, Change::UnsetLevel).await.map(drop)
+    }
+
     /// Without `is_forced`, only a scope without subjects can change to `IMPORT`.
     pub async fn set_mode(&self, scope: Option<&str>, mode: Mode, is_forced: bool) -> Result<()> {
         let action = action("schema.set-mode", scope).with(serde_json::json!({ "mode": mode }));

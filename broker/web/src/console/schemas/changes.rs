@@ -178,16 +178,11 @@ impl Change for SetCompatibility {
 
     async fn apply(&self, cx: &RequestContext) -> Result<(), ApiError> {
         let (registry, scope) = (cx.access().schemas(), self.subject.as_deref());
-        let config = if self.level.is_some() {
-            Config { compatibility_level: self.level, ..Config::default() }
-        } else {
-            // The registry deletes the whole configuration, so the rest of it is set again.
-            Config { compatibility_level: None, ..registry.delete_config(scope).await? }
-        };
-        if config != Config::default() {
-            registry.set_config(scope, config).await?;
+        if self.level.is_none() {
+            return Ok(registry.unset_level(scope).await?);
         }
-        Ok(())
+        let config = Config { compatibility_level: self.level, ..Config::default() };
+        Ok(registry.set_config(scope, config).await?)
     }
 }
 

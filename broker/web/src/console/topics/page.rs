@@ -119,10 +119,13 @@ pub(super) async fn topic(
         if let Some(reader) = reader {
             group.stats.lag_ms = reader.lag_ms;
             group.stats.lag_records = reader.lag_records;
+            group.stats.is_lag_unknown = reader.is_lag_unknown;
         }
         reader.is_some()
     });
     let pipelines = cluster.pipelines();
+    let is_group = |reader: &&Reader| pipelines.iter().all(|it| it.name != reader.group);
+    let unlisted = report.readers.iter().filter(is_group).count().saturating_sub(groups.len());
     let made_by = pipelines.iter().filter(|it| it.writes.contains(&name));
     let read_by = pipelines.iter().filter(|it| it.reads.contains(&name));
     let writers = cluster.clients().into_iter().filter(|it| it.writes.contains(&name));
@@ -143,7 +146,7 @@ pub(super) async fn topic(
         mirror: report.mirror,
         schemas,
         groups,
-        more_groups: report.more_readers,
+        more_groups: report.more_readers + unlisted,
         made_by: made_by.map(|it| it.name.clone()).collect(),
         read_by: read_by.map(|it| it.name.clone()).collect(),
         findings: cluster.about_topic(&name, &writers).into_iter().cloned().collect(),

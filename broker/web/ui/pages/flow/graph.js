@@ -44,7 +44,7 @@ export function graph(f) {
     box("pipeline", p.name, columns.get(`pipeline:${p.name}`), `${rate(p.records_per_s)}, ${lag}`, tone);
   }
   for (const g of f.groups) {
-    const sub = !g.members ? "no members" : g.partitions ? late(g.lag_ms) : "lag unknown";
+    const sub = !g.members ? "no members" : g.is_lag_unknown ? "lag unknown" : late(g.lag_ms);
     box("group", g.name, heads.length - 1, sub, isUrgent(g.level) && g.level);
   }
   const join = (a, b, flow) => {

@@ -3,7 +3,7 @@ import { api } from "../../lib/api.js";
 import { charts } from "../../lib/chart.js";
 import { h } from "../../lib/dom.js";
 import { findings, isUrgent, levelBadge } from "../../lib/findings.js";
-import { ago, bytes, count, duration, percent, rate } from "../../lib/format.js";
+import { ago, bytes, count, duration, percent, rate, withKnownLag } from "../../lib/format.js";
 import * as layout from "../../lib/layout.js";
 import { code, hrefOf, link, links, prose } from "../../lib/names.js";
 import { settings } from "../../lib/settings.js";
@@ -156,8 +156,9 @@ function groupsTab({ row: topic, groups, more_groups: more }) {
     text: "A group appears here once it commits an offset.",
     command: `vltava consume --group readers -- ${topic.name}`,
   };
+  const rows = groups.map(withKnownLag);
   return [
     more > 0 && notice("info", `Only the groups with the greatest lag are listed. Not listed: ${count(more)}.`),
-    table({ id: "groups", columns: groupColumns, rows: groups, filter: "Filter groups", empty, sort: "name" }),
+    table({ id: "groups", columns: groupColumns, rows, filter: "Filter groups", empty, sort: "name" }),
   ];
 }
