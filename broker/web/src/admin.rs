@@ -17,6 +17,7 @@ use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
+use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpListener;
 use vltava_findings::health::HealthProblem;
 use vltava_node::Node;
@@ -43,8 +44,10 @@ mod token_metrics;
 mod worker_metrics;
 mod workers;
 
-/// Connections at a time. Few, because the broker's files need the descriptors.
-const CONNECTIONS_MAX: usize = 16;
+/// Connections at a time: a 64th of the file descriptors, within these bounds. One address gets half of them.
+/// A browser opens six, and all browsers behind a proxy have one address.
+const CONNECTIONS_MIN: usize = 16;
+const CONNECTIONS_MAX: usize = 256;
 /// How long a request may take to send its headers, and how long a connection may be idle.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request may take to send its body, and the maximum size of that body.
@@ -90,7 +93,7 @@ fn serve(
     tls: Option<Handshakes>,
 ) -> io::Result<HttpServer> {
     let config = HttpConfig {
-        connections_max: CONNECTIONS_MAX,
+        connections_max: connections_max(),
         header_timeout: HEADER_TIMEOUT,
         write_timeout: WRITE_TIMEOUT,
         linger_timeout: LINGER_TIMEOUT,
@@ -103,6 +106,11 @@ fn serve(
     };
     let pages = pages.layer(Extension(config.shutdown.clone())).layer(from_fn(receive_json));
     HttpServer::start(listener, pages, config)
+}
+
+fn connections_max() -> usize {
+    let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    usize::try_from(descriptors / 64).unwrap_or(usize::MAX).clamp(CONNECTIONS_MIN, CONNECTIONS_MAX)
 }
 
 fn refuse(status: StatusCode, reason: &'static str) -> Response {
@@ -247,7 +255,7 @@ mod tests {
     async fn requests_that_withhold_their_bodies_do_not_block_others() {
         let server = start_with_login_page().await;
         let mut waiting = Vec::new();
-        for _ in 0..=CONNECTIONS_MAX {
+        for _ in 0..=connections_max() {
             waiting.push(withhold_body(server.addr()).await);
         }
         let metrics = get_page(server.addr(), "/metrics").await;
