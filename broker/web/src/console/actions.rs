@@ -73,6 +73,14 @@ impl Change for Action {
         let results = access.clone().alter_configs(vec![change], false).await;
         Ok(results.into_iter().collect::<Result<(), _>>()?)
     }
+
+    fn topics(&self) -> Vec<&str> {
+        if let Self::ExtendRetention { topic, .. } = self {
+            vec![topic.as_str()]
+        } else {
+            Vec::new()
+        }
+    }
 }
 
 /// The action that drains a node, or ends that if it is drained; none if the user may not apply it.

@@ -17,6 +17,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use vltava_findings::text::printable;
+use vltava_protocol::ids::TopicId;
 
 use super::context::{ConsoleState, RequestContext};
 use super::error::ApiError;
@@ -31,6 +32,11 @@ pub(super) trait Change: DeserializeOwned + Send + Sync + 'static {
 
     /// Applies the change. Only called after a successful preview in the same request.
     fn apply(&self, cx: &RequestContext) -> impl Future<Output = Result<(), ApiError>> + Send;
+
+    /// The topics that it changes. A confirmation does not apply to new topics of these names.
+    fn topics(&self) -> Vec<&str> {
+        Vec::new()
+    }
 }
 
 /// What a change will do. It must not contain secrets.
@@ -103,24 +109,35 @@ async fn respond<C: Change>(
     cx.check_changes()?;
     let Json(ChangeRequest { change, token, name }) = request?;
     let preview = change.preview(&cx).await?;
+    let topics = topic_ids(&cx, &change.topics());
     if let Some(token) = &token {
-        preview.check_confirmation(token, name.as_deref())?;
+        preview.check_confirmation(&topics, token, name.as_deref())?;
         let result = change.apply(&cx).await;
         log(&cx, &preview, result.as_ref().err());
         result?;
     }
-    Ok(Json(ChangeResponse { token: preview.token(), done: token.is_some(), preview }))
+    Ok(Json(ChangeResponse { token: preview.token(&topics), done: token.is_some(), preview }))
+}
+
+fn topic_ids(cx: &RequestContext, names: &[&str]) -> Vec<TopicId> {
+    let metadata = cx.access().metadata();
+    names.iter().filter_map(|name| metadata.visible_topic(name).map(|topic| topic.id)).collect()
 }
 
 impl Preview {
-    /// A hash of the effects. It is no credential: it only detects that they have changed.
-    fn token(&self) -> String {
-        let effects = serde_json::to_vec(&self.effects).expect("strings are valid JSON");
+    /// A hash of the effects and their topics. It is no credential: it only detects that they have changed.
+    fn token(&self, topics: &[TopicId]) -> String {
+        let effects = serde_json::to_vec(&(&self.effects, topics)).expect("strings are valid JSON");
         URL_SAFE_NO_PAD.encode(Sha256::digest(effects))
     }
 
-    fn check_confirmation(&self, token: &str, name: Option<&str>) -> Result<(), ApiError> {
-        if token != self.token() {
+    fn check_confirmation(
+        &self,
+        topics: &[TopicId],
+        token: &str,
+        name: Option<&str>,
+    ) -> Result<(), ApiError> {
+        if token != self.token(topics) {
             let error = "The cluster has changed since this preview. Nothing was applied.";
             return Err(ApiError::Conflict(error.to_owned()));
         }
@@ -141,5 +158,22 @@ fn log(cx: &RequestContext, preview: &Preview, error: Option<&ApiError>) {
         tracing::warn!(%by, subject, ?error, "cannot apply a change from the console");
     } else {
         tracing::info!(%by, subject, "applied a change from the console");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn confirmation_is_refused_if_its_topic_was_created_again() {
+        let (preview, old, new) =
+            (Preview::default(), [TopicId::from_bits(1)], [TopicId::from_bits(2)]);
+        let token = preview.token(&old);
+        assert_eq!(preview.check_confirmation(&old, &token, None), Ok(()));
+        assert!(matches!(
+            preview.check_confirmation(&new, &token, None),
+            Err(ApiError::Conflict(_))
+        ));
     }
 }

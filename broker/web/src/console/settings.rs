@@ -250,6 +250,10 @@ impl Change for ChangeSetting {
     async fn apply(&self, cx: &RequestContext) -> Result<(), ApiError> {
         self.run(cx, false).await
     }
+
+    fn topics(&self) -> Vec<&str> {
+        if self.of.kind == Kind::Topic { vec![self.of.name.as_str()] } else { Vec::new() }
+    }
 }
 
 /// Whether a new value of a setting lets retention or compaction remove records that the old one kept.

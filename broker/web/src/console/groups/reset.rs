@@ -141,6 +141,10 @@ impl Change for ResetOffsets {
         let change = if self.is_queue { GroupChange::ResetShareGroup } else { GroupChange::Reset };
         target::apply(cx, &self.group, change(offsets)).await
     }
+
+    fn topics(&self) -> Vec<&str> {
+        self.offsets.iter().map(|it| it.topic.as_str()).collect()
+    }
 }
 
 impl ResetOffsets {

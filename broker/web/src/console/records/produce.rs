@@ -134,6 +134,10 @@ impl Change for ProduceRecord {
             }
         }
     }
+
+    fn topics(&self) -> Vec<&str> {
+        vec![self.topic.as_str()]
+    }
 }
 
 impl ProduceRecord {

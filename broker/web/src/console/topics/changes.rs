@@ -145,6 +145,10 @@ impl Change for AddPartitions {
         cx.admit_mutation((self.partitions as usize).saturating_sub(current)).await?;
         self.run(cx, false).await
     }
+
+    fn topics(&self) -> Vec<&str> {
+        vec![self.topic.as_str()]
+    }
 }
 
 impl Change for DeleteTopic {
