@@ -12,7 +12,7 @@ const QUOTED_CHARS_MAX: usize = 80;
 
 /// A duration: `41 s`, `6 min`, `3 h`, `12 days`.
 pub fn duration(ms: i64) -> String {
-    let rounded = |unit: i64| (ms + unit / 2) / unit;
+    let rounded = |unit: i64| ms.saturating_add(unit / 2) / unit;
     match ms {
         ..SECOND_MS => format!("{} ms", ms.max(0)),
         SECOND_MS..MINUTE_MS => format!("{} s", ms / SECOND_MS),
@@ -119,6 +119,7 @@ mod tests {
             (7_199_999, "2 h"),
             (86_400_000, "1 day"),
             (10 * 86_400_000 - 1, "10 days"),
+            (i64::MAX, "106,751,991,167 days"),
         ] {
             assert_eq!(duration(ms), expected);
         }
