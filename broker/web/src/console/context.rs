@@ -163,6 +163,13 @@ impl RequestContext {
         (cluster, unresponsive)
     }
 
+    /// Whether sums over the result of [`Self::cluster`] are complete. Other nodes take over from one that is
+    /// down, but only if they can elect leaders.
+    pub(super) fn is_complete(&self, cluster: &Cluster, unresponsive: &[i32]) -> bool {
+        unresponsive.is_empty()
+            && (cluster.down.is_empty() || self.access().controller_id().is_some())
+    }
+
     /// Builds commands with the host name that the browser uses.
     pub(super) fn commands(&self) -> Commands {
         let (host, metadata) = (self.host.as_str(), self.access().metadata());

@@ -107,9 +107,10 @@ async fn nodes(cx: RequestContext) -> Json<ClusterPage> {
     let Some(controllers) = allowed.map(|it| it.controllers()) else {
         return Json(ClusterPage { cluster_id, ..ClusterPage::default() });
     };
-    // Leaders count these. Those of a node that is down have moved to the others.
+    // Leaders count these.
+    let is_complete = cx.is_complete(&cluster, &unresponsive);
     let sum = |of: &dyn Fn(&NodeStats) -> u64| {
-        unresponsive.is_empty().then(|| cluster.nodes.iter().map(of).sum::<u64>())
+        is_complete.then(|| cluster.nodes.iter().map(of).sum::<u64>())
     };
     let drained = access.live_config().drained_nodes();
     let rows = controllers.members.iter().map(|member| {

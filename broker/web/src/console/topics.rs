@@ -58,8 +58,8 @@ struct Retention {
 struct ListedTopic {
     #[serde(flatten)]
     row: TopicRow,
-    /// The groups that read it.
-    groups: usize,
+    /// The groups that read it; unknown if a coordinator may be missing.
+    groups: Option<usize>,
     /// That of its most urgent finding.
     level: Option<Level>,
 }
@@ -94,14 +94,15 @@ async fn list(
     Query(params): Query<ListParams>,
     Query(scope): Query<Scope>,
 ) -> Json<TopicList> {
-    let ((rows, unanswered), (cluster, _)) =
+    let ((rows, unanswered), (cluster, unresponsive)) =
         tokio::join!(rows(&cx, &params, scope.internal), cx.cluster());
     let mut readers: HashMap<&str, usize> = HashMap::new();
     for topic in cluster.nodes.iter().flat_map(|node| &node.groups).flat_map(|it| &it.topics) {
         *readers.entry(topic).or_default() += 1;
     }
+    let is_complete = cx.is_complete(&cluster, &unresponsive);
     let listed = |row: TopicRow| {
-        let groups = readers.get(&*row.name).copied().unwrap_or_default();
+        let groups = is_complete.then(|| readers.get(&*row.name).copied().unwrap_or_default());
         ListedTopic { row, groups, level: None }
     };
     let ascending = |a: &ListedTopic, b: &ListedTopic| {

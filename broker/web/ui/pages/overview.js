@@ -26,6 +26,9 @@ const omittedGroups = ({ groups_omitted: omitted }) =>
   omitted > 0 &&
   notice("info", `Not checked or counted: ${plural(omitted, "group")}. Each node checks those with the greatest lag.`);
 
+/** Whether no node has reported a group, while some did not answer. */
+const lacksGroups = (overview) => overview.groups_total === 0 && overview.unanswered.length > 0;
+
 function figures(overview) {
   const { nodes, nodes_total: allNodes, full_in_ms: fullIn } = overview;
   const measured = (value) => (overview.measured_ms > 0 ? value : null);
@@ -44,7 +47,12 @@ function figures(overview) {
       note: plural(overview.partitions, "partition"),
       href: href("topics"),
     },
-    { label: "Groups", value: count(overview.groups_total), note: groupsNote(overview), href: href("groups") },
+    {
+      label: "Groups",
+      value: count(lacksGroups(overview) ? null : overview.groups_total),
+      note: !lacksGroups(overview) && groupsNote(overview),
+      href: href("groups"),
+    },
     { label: "Records in", value: rate(measured(overview.records_in_per_s)) },
     {
       label: "Bytes in",
@@ -72,7 +80,9 @@ function groups(overview) {
       { label: "Lag in records", numeric: true, cell: (group) => count(group.lag_records) },
       { label: "Lag in time", numeric: true, cell: lag },
     ],
-    empty: { icon: "groups", title: "No groups yet", text: "A group appears when a consumer joins it or commits." },
+    empty: lacksGroups(overview)
+      ? { icon: "warning", title: "No groups on the nodes that answered" }
+      : { icon: "groups", title: "No groups yet", text: "A group appears when a consumer joins it or commits." },
   });
   return section({ title: "Groups with the most lag", actions: more("All groups", "groups") }, list);
 }
