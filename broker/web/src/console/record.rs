@@ -57,6 +57,8 @@ pub(super) struct RecordTrace {
     pipelines: Vec<PipelineTrace>,
     /// Only searched for if a pipeline does not know the record.
     dead_letters: Vec<RecordView>,
+    /// The nodes whose groups and pipelines are missing.
+    unanswered: Vec<i32>,
 }
 
 /// Whether a group has read a record.
@@ -119,7 +121,8 @@ pub(super) async fn trace(
     if !topic.is_ok_and(|topic| topic.partition(PartitionIndex(query.partition)).is_some()) {
         return Err(not_found());
     }
-    let parts = collector.query_all(query).await.parts;
+    let responses = collector.query_all(query).await;
+    let (unanswered, parts) = (responses.missing(), responses.parts);
     if !parts.iter().any(|part| part.is_leader) {
         let error = "This record cannot be read now, because its partition has no leader.";
         return Err(ApiError::Unavailable(error.to_owned()));
@@ -158,7 +161,7 @@ pub(super) async fn trace(
         has_members: groups().any(|it| it.name == *group && it.members > 0),
     });
     let readers = readers.collect();
-    Ok(RecordTrace { record, readers, pipelines, dead_letters })
+    Ok(RecordTrace { record, readers, pipelines, dead_letters, unanswered })
 }
 
 /// The copies of a record that pipelines have set aside. They name their original, and outlast what a task
