@@ -26,6 +26,8 @@ pub fn word(text: &str) -> String {
     for c in text.chars() {
         match c {
             '\'' | '\\' => quoted.extend(['\\', c]),
+            // No argument can have it. The shell would end the word there, and the rest may be another name.
+            '\0' => quoted.push_str(r"\\x00"),
             c if is_hidden(c) => {
                 let mut utf8 = [0; 4];
                 for byte in c.encode_utf8(&mut utf8).bytes() {
@@ -57,6 +59,7 @@ mod tests {
             ("$(reboot)`reboot`", "'$(reboot)`reboot`'"),
             ("", "''"),
             ("a\nb\u{1b}[2J'\\", r"$'a\x0ab\x1b[2J\'\\'"),
+            ("billing\0x", r"$'billing\\x00x'"),
             ("řeka", "'řeka'"),
             ("a\u{202e}b", r"$'a\xe2\x80\xaeb'"),
         ] {
