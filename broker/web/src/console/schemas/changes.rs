@@ -122,7 +122,8 @@ impl RegisterSchema {
 fn of_schema(error: RegistryError) -> ApiError {
     match error {
         RegistryError::Incompatible { problems, .. } => {
-            ApiError::field("schema", format!("It is not compatible: {}.", problems.join("; ")))
+            let lines = problems.join(".\n• ");
+            ApiError::field("schema", format!("It is not compatible:\n• {lines}."))
         }
         RegistryError::InvalidSchema(_) | RegistryError::TooLarge(_) => {
             ApiError::field("schema", text::sentence(&error.to_string()))
