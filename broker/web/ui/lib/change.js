@@ -3,7 +3,7 @@ import { refresh } from "./address.js";
 import { send } from "./api.js";
 import { h, nodes } from "./dom.js";
 import { clearErrors, field, fieldOf, problemOf, showError, valuesOf } from "./form.js";
-import { button, command, dialog, notice, soft, toast } from "./layout.js";
+import { button, command, dialog, inUnits, notice, toast } from "./layout.js";
 import { code, prose } from "./names.js";
 
 const NO_RESPONSE = "The node did not respond, so the change may or may not be applied. Check before you repeat it.";
@@ -29,12 +29,29 @@ export const stepButton = ({ action }, options = { label: "Apply", title: "Apply
   action && changeButton({ change: "action", build: () => action, ...options });
 
 function effectsTable(effects) {
-  const value = (text, kind) => h("td", { class: text != null && kind }, text ?? soft("–"));
-  const row = ({ subject, before, after }) =>
-    h("tr", null, h("td", null, prose(subject, { linked: false })), value(before, "before"), value(after, "after"));
-  const heads = ["What", "Before", "After"].map((text) => h("th", { scope: "col" }, text));
+  const hasBefore = effects.some((it) => it.before != null);
+  const row = ({ subject, before, after }) => {
+    // The subject of a setting begins with its key.
+    const key = subject.match(/^`([^`]*)`/)?.[1] ?? "";
+    const value = (text, kind) => h("td", { class: kind }, text, inUnits(key, text));
+    return h(
+      "tr",
+      null,
+      h("td", null, prose(subject, { linked: false })),
+      hasBefore && value(before ?? "–", "before"),
+      after == null ? h("td", { class: "after critical" }, "removed") : value(after, "after"),
+    );
+  };
+  const heads = nodes(["What", hasBefore && "Before", "After"]).map((text) => h("th", { scope: "col" }, text));
   const rows = [h("thead", null, h("tr", null, heads)), h("tbody", null, effects.map(row))];
   return h("div", { class: "sheet effects", tabindex: 0 }, h("table", null, rows));
+}
+
+/** All consequences in one box. */
+function warningsNotice(warnings) {
+  const texts = warnings.map((text) => prose(text, { linked: false }));
+  if (texts.length === 0) return null;
+  return notice("warning", texts.length > 1 ? h("ul", null, texts.map((it) => h("li", null, it))) : texts);
 }
 
 class ChangeDialog {
@@ -55,6 +72,7 @@ class ChangeDialog {
     this.error = h("div", { role: "alert" });
     this.showRelevantFields();
     this.dialog = dialog(options.title ?? options.label, this.error, this.form, this.review);
+    this.dialog.oninput = ({ target }) => clearErrors(target.closest(".field"));
     if (!hasForm) this.submit(() => this.preview())();
   }
 
@@ -110,7 +128,7 @@ class ChangeDialog {
     const apply = h("button", { class: look }, this.options.apply ?? "Apply");
     const content = [
       effects.length ? effectsTable(effects) : notice("info", "This changes nothing."),
-      warnings.map((text) => notice("warning", prose(text, { linked: false }))),
+      warningsNotice(warnings),
       line && h("div", null, h("p", { class: "caption" }, "The same on the command line"), command(line)),
       name != null && field({ name: "name", label: ["Type ", code(name), " to confirm"] }, "confirm"),
       h("div", { class: "dialog-foot" }, this.back, apply),

@@ -53,6 +53,7 @@ function muteButton({ rule, about }) {
     fields: [{ name: "scope", label: "Mute", type: "select", options }, ...MUTE_FIELDS],
     build: ({ scope, ...rest }) => ({ ...targets[scope], ...rest }),
     small: true,
+    apply: "Mute",
     success: "Muted.",
   });
 }

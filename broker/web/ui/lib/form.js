@@ -91,4 +91,5 @@ export function showError(form, name, message) {
   wrong.querySelector(".field-error").replaceChildren(...[message].flat());
   input.setAttribute("aria-invalid", "true");
   input.focus();
+  wrong.scrollIntoView({ block: "nearest" });
 }

@@ -1,7 +1,7 @@
 // The parts that pages are made of. A `tone` is "ok", "info", "warning" or "critical"; without one, a part is neutral.
 import { address, href, withQuery } from "./address.js";
 import { classes, h, nodes } from "./dom.js";
-import { UNKNOWN } from "./format.js";
+import { SECOND, UNKNOWN, bytes, duration } from "./format.js";
 import { icon } from "./icons.js";
 
 /** A figure, which is dimmed if it is unknown. */
@@ -10,6 +10,13 @@ export const soft = (...content) => h("span", { class: "soft" }, content);
 /** Text in the color of a tone. */
 export const toned = (tone, ...content) => h("span", { class: tone }, content);
 export const badge = (text, tone) => h("span", { class: classes("badge", tone) }, text);
+
+/** What follows the value of a setting: the same in readable units, if its key names a unit. */
+export function inUnits(key, value) {
+  const [number, format] = [Number(value), key.endsWith(".ms") ? duration : key.endsWith(".bytes") && bytes];
+  const isLarge = number >= SECOND && Number.isSafeInteger(number);
+  return format && isLarge && [" ", h("span", { class: "soft whole" }, `(${format(number)})`)];
+}
 
 /** The head of a page. With a `kind` such as "Topic", the title is a name. `text` is one line below it. */
 export const header = ({ title, kind, text, badges, actions }) =>
@@ -145,10 +152,12 @@ export function command(text) {
     const isCopied = await navigator.clipboard?.writeText(text).then(() => true, () => false);
     toast(isCopied ? "Copied." : "Selected. Press Ctrl-C to copy it.");
   };
+  // A line must not end within an option.
+  const parts = text.split(/(?<= )(--[a-z-]{1,30})/).map((it, at) => (at % 2 ? h("span", { class: "whole" }, it) : it));
   return h(
     "div",
     { class: "command" },
-    h("code", null, text),
+    h("code", null, parts),
     h("button", { type: "button", class: "quiet", onclick: copy, "aria-label": "Copy the command" }, icon("copy")),
   );
 }

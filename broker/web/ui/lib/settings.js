@@ -2,8 +2,8 @@
 import { api } from "./api.js";
 import { changeButton } from "./change.js";
 import { h } from "./dom.js";
-import { SECOND, bytes, capital, duration } from "./format.js";
-import { badge, empty, segmented, soft } from "./layout.js";
+import { capital } from "./format.js";
+import { badge, empty, inUnits, segmented, soft } from "./layout.js";
 import { code } from "./names.js";
 import { table } from "./table.js";
 
@@ -19,24 +19,28 @@ const SCOPES = [
 const keyCell = ({ key, description }) =>
   h("code", { title: description }, key.split(/(?<=\.)/).flatMap((part) => [part, h("wbr")]));
 
-/** A value, with the same in readable units. */
-function valueCell({ key, value }) {
-  if (value == null) return soft("not set");
-  const number = Number(value);
-  const format = key.endsWith(".ms") ? duration : key.endsWith(".bytes") && bytes;
-  return [code(value), format && number >= SECOND && Number.isSafeInteger(number) && [" ", soft(format(number))]];
+const valueCell = ({ key, value }) => (value == null ? soft("not set") : [code(value), inUnits(key, value)]);
+
+/** A list if the setting has a few values, and otherwise a text with what is allowed. */
+function valueControl({ value, allowed }) {
+  const options = (allowed === "boolean" ? "true|false" : allowed).split("|");
+  const isChoice = options.length > 1 && options.includes(value) && !allowed.includes("<");
+  if (isChoice) return { type: "select", options };
+  const kind = allowed.replace(/^(int|long|short)\b/, "a whole number").replace(/^double\b/, "a number");
+  const text = kind.replace(" >= ", ", at least ").replace("..", " to ").replaceAll("|", ", ");
+  return { help: text && text !== "string" && `Allowed: ${text}.` };
 }
 
 function editButton(kind, name, setting) {
-  const { key, value, values, description, allowed } = setting;
+  const { key, value, values, description } = setting;
   const isSet = values.some(([source]) => source === OWN_SOURCE[kind] || (kind === "node" && source === "cluster"));
   const fields = [
-    { name: "value", label: "Value", value, help: allowed && capital(allowed), when: (it) => !it.reset },
+    { name: "value", label: "Value", value, ...valueControl(setting), when: (it) => !it.reset },
     isSet && { name: "reset", label: "Remove the value, and inherit one", type: "checkbox" },
     kind === "node" && { name: "all", label: "For all nodes", type: "checkbox", value: setting.source !== "broker" },
   ];
   const build = (it) => ({ kind, name: String(name), key, value: it.reset ? null : it.value, for_all_nodes: !!it.all });
-  const texts = { label: "Edit", ariaLabel: `Edit ${key}`, title: key, text: description };
+  const texts = { label: "Edit", ariaLabel: `Edit ${key}`, title: `Edit ${key}`, text: description };
   return changeButton({ change: "change-setting", fields, build, small: true, ...texts });
 }
 

@@ -112,6 +112,7 @@ function pager({ offset, limit }, total, set) {
  * - `sort` and `desc` are the default order. `filter` is the label of the filter, and `tools` stand next to it.
  * - `empty` is shown if there are no rows: a node, or the argument of `empty`. `paged: false` shows all rows.
  * - `rowKey(row)` identifies a row, if its first cell does not. `current(row)` highlights it.
+ * - `stacked`: on a phone, the cells of a row flow below its first one, without heads. They must explain themselves.
  * - `body(rows)` replaces the grid, for a list that only needs the filter and the pages.
  */
 export function table(options) {
@@ -140,7 +141,7 @@ export function table(options) {
       { class: "scroll", tabindex: !columns.some((it) => it.label && sortKey(it)) && 0 },
       h(
         "table",
-        null,
+        { class: !!options.stacked && "stacked" },
         h("thead", null, h("tr", null, columns.map((column) => head(column, state, set)))),
         h("tbody", null, shown.map((row) => bodyRow(row, columns, options))),
       ),

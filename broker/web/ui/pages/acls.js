@@ -3,7 +3,7 @@ import { href, setQuery } from "../lib/address.js";
 import { api } from "../lib/api.js";
 import { changeButton } from "../lib/change.js";
 import { h } from "../lib/dom.js";
-import { badge, button, header, notice, soft } from "../lib/layout.js";
+import { badge, button, header, notice } from "../lib/layout.js";
 import { code, link, prose } from "../lib/names.js";
 import { listQuery, table } from "../lib/table.js";
 
@@ -87,6 +87,7 @@ function build(values) {
 const createButton = (query, disabled) =>
   changeButton({
     label: "Create ACL",
+    icon: "plus",
     primary: true,
     disabled,
     change: "create-acls",
@@ -104,7 +105,7 @@ function resourceOf({ resource, name }) {
 
 function nameCell(rule) {
   const { type, name } = resourceOf(rule);
-  if (type === "cluster") return soft("–");
+  if (type === "cluster") return h("span", { class: "soft wide" }, "–");
   if (rule.pattern === "literal" ? rule.name === ALL : name === "") return "All names";
   if (rule.pattern === "prefixed") return [code(name), " ", badge("Prefix")];
   // A topic with a colon in its name stands for a secret.
@@ -116,6 +117,8 @@ function userCell({ principal }) {
   const name = principal.replace(/^User:/, "");
   return name === ALL ? "Everybody" : h("a", { class: "name", href: href("users", { q: name }) }, code(name));
 }
+
+const hostCell = ({ host }) => (host === ALL ? h("span", { class: "soft wide" }, "Any address") : code(host));
 
 const deleteButton = (rule) =>
   changeButton({
@@ -140,7 +143,7 @@ const COLUMNS = [
   { key: "operation", label: "Operation" },
   { key: "resource", label: "Type", cell: (rule) => LABELS[resourceOf(rule).type] },
   { key: "name", label: "Name", cell: nameCell },
-  { key: "host", label: "From", wide: true, cell: ({ host }) => (host === ALL ? soft("Any address") : code(host)) },
+  { key: "host", label: "From", cell: hostCell },
 ];
 
 /** Controls for the rules that apply to a user and a resource, also through `*` or a prefix. */
@@ -196,6 +199,7 @@ export async function page({ query }) {
         total,
         query,
         sort: "principal",
+        stacked: true,
         filter: "Filter ACLs",
         tools: (total > 0 || isFiltered) && filters(query),
         empty: emptyState(enforcement, isFiltered),

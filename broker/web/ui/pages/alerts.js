@@ -14,7 +14,7 @@ const FORBIDDEN = "You need the right to alter the cluster's configuration.";
 const EMPTY = {
   problems: { icon: "ok", title: "No problems", text: "What needs a person shows here, and goes to the webhook." },
   remarks: { title: "No remarks", text: "What works, but could work better, shows here." },
-  muted: { title: "No finding is muted", text: "To silence one, use its button on the other tabs." },
+  muted: { title: "No finding is muted", text: "Current findings that match a mute show here." },
 };
 
 function newMute({ rules, may_mute: mayMute }) {
@@ -22,7 +22,7 @@ function newMute({ rules, may_mute: mayMute }) {
   const kinds = KINDS.map((kind) => [kind, capital(kind)]);
   const fields = [
     { name: "rule", label: "Rule", type: "select", options: [["", "All rules"], ...rules.toSorted()], half: true },
-    { name: "kind", label: "About", type: "select", options: [["", "Everything"], ...kinds], half: true },
+    { name: "kind", label: "About", type: "select", options: [["", "Any subject"], ...kinds], half: true },
     { name: "name", label: "Name", required: true, when: hasSubject },
     { name: "is_prefix", label: "Also names that begin with it", type: "checkbox", when: hasSubject },
     ...MUTE_FIELDS,
@@ -31,17 +31,19 @@ function newMute({ rules, may_mute: mayMute }) {
   return changeButton({
     label: "Add mute",
     title: "Mute findings",
+    text: "A muted finding is not sent to the webhook, and does not count as a problem.",
     change: "mute",
     fields,
     disabled,
+    apply: "Mute",
     success: "Muted.",
   });
 }
 
 function subjectCell({ subject }) {
-  if (!subject) return soft("Everything");
+  if (!subject) return soft("Any subject");
   const { kind, name, is_prefix: isPrefix } = subject;
-  return [`${capital(kind)} `, isPrefix ? [code(name), "…"] : link(kind, name)];
+  return [`${capital(kind)} `, isPrefix ? [code(name), " ", badge("Prefix")] : link(kind, name)];
 }
 
 function mutesTable({ mutes, may_mute: mayMute }, query) {
@@ -51,6 +53,7 @@ function mutesTable({ mutes, may_mute: mayMute }, query) {
       change: "unmute",
       build: () => ({ rule: rule ?? "", ...subject }),
       small: true,
+      apply: "Unmute",
       success: "Unmuted.",
     });
   const end = (row) => row.until_ms ?? Number.MAX_SAFE_INTEGER;
@@ -65,7 +68,8 @@ function mutesTable({ mutes, may_mute: mayMute }, query) {
   const none = { title: "No mutes", text: "Add one before planned work, or for a group that is slow on purpose." };
   const rowKey = (row) => JSON.stringify([row.rule, row.subject]);
   const filter = mutes.length > 10 && "Filter mutes";
-  return section("Mutes", table({ id: "mutes", columns, rows: mutes, query, rowKey, filter, empty: none }));
+  const list = table({ id: "mutes", columns, rows: mutes, query, rowKey, filter, empty: none, stacked: true });
+  return section("Mutes", list);
 }
 
 function unconfirmedTable(rows, query) {

@@ -51,6 +51,7 @@ function build(values) {
 const setButton = (mayChange) =>
   changeButton({
     label: "Set quota",
+    icon: "plus",
     primary: true,
     disabled: !mayChange && FORBIDDEN,
     change: "set-quota",
@@ -108,6 +109,7 @@ const COLUMNS = [
     key: "waiting",
     label: "Throttling",
     numeric: true,
+    wide: true,
     help: "The largest share of its time that a client has had to wait, if one has within the last minute.",
     cell: waitingCell,
   },
@@ -122,7 +124,7 @@ const THROTTLED_COLUMNS = [
     label: "Client id or address",
     cell: ({ client_id: id, address }) => (address ? code(address) : named("client", id)),
   },
-  { key: "quota", label: "Quota", cell: ({ quota }) => code(quota) },
+  { key: "quota", label: "Quota", wide: true, cell: ({ quota }) => code(quota) },
   { key: "set_for", label: "Set for", wide: true, cell: (it) => code(it.set_for || "max.connection.creation.rate") },
   { key: "node", label: "Node", wide: true, cell: ({ node }) => link("node", node) },
   { key: "delay_ms", label: "Waited", numeric: true, wide: true, cell: (it) => duration(it.delay_ms) },
@@ -148,12 +150,13 @@ export async function page({ query }) {
   };
   const columns = [...COLUMNS, mayChange && { key: "buttons", cell: rowButtons }];
   const rowKey = ({ entity, key }) => JSON.stringify([entity, key]);
-  const text = "The most specific quota applies to a client. Each node enforces it separately.";
+  const look = { sort: "entity", filter: "Filter quotas", stacked: true };
+  const text = "The most specific quota applies: a user's comes before a client id's. Each node enforces it alone.";
   return {
     title: "Quotas",
     content: [
       header({ title: "Quotas", text, actions: setButton(mayChange) }),
-      table({ id: "quotas", columns, rows, total, query, sort: "entity", filter: "Filter quotas", empty, rowKey }),
+      table({ id: "quotas", columns, rows, total, query, empty, rowKey, ...look }),
       list.throttled.length > 0 && throttledSection(list, query),
     ],
   };

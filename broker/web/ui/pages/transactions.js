@@ -23,7 +23,7 @@ export async function page({ query }) {
     tools: choice,
     rowKey: (row) => row.id,
     columns: [
-      { key: "id", label: "Transactional id", cell: (row) => link("transaction", row.id) },
+      { key: "id", label: "Transactional id", wrap: true, cell: (row) => link("transaction", row.id) },
       { key: "state", label: "State", cell: (row) => stateBadge(row.state) },
       { key: "open_ms", label: "Open for", numeric: true, cell: openFor },
       { key: "timeout_ms", label: "Timeout", numeric: true, wide: true, cell: (row) => duration(row.timeout_ms) },

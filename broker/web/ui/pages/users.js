@@ -25,6 +25,7 @@ function withPassword(name, { password, again }) {
 const createButton = (mayChange) =>
   changeButton({
     label: "Create user",
+    icon: "plus",
     primary: true,
     disabled: !mayChange && FORBIDDEN,
     change: "create-user",

@@ -43,9 +43,9 @@ export const resetButton = (group) =>
     fields: [
       ...scopeFields(group),
       { name: "to", label: "Continue at", type: "select", options: TARGETS },
-      targetField("time", "Time", { type: "datetime-local", help: "In your time zone" }),
+      targetField("time", "Time", { type: "datetime-local", help: "In your time zone." }),
       targetField("offset", "Offset"),
-      targetField("shift", "Records", { help: "A negative number moves back, such as -100" }),
+      targetField("shift", "Records", { help: "A negative number moves back, such as -100." }),
     ],
     build: (values) => plan(group, values),
     apply: "Reset offsets",
@@ -81,7 +81,7 @@ export const redriveButton = (group) =>
   redrive(group, {
     primary: true,
     title: "Redrive records",
-    text: "Delivers the records again that the queue has set aside.",
+    text: "The queue delivers the records that it has set aside once more.",
     fields: scopeFields(group),
     build: (values) => ({ group: group.name, ...scopeOf(values) }),
   });

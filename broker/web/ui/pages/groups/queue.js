@@ -66,7 +66,7 @@ export function deadLettersTab(group) {
     sort: "at_ms",
     desc: true,
     filter: "Filter by topic",
-    tools: setAside > 0 && redriveButton(group),
+    tools: setAside > 0 && h("div", { class: "end" }, redriveButton(group)),
     rowKey: (row) => `${partitionKey(row)} ${row.offset}`,
     columns: [
       ...PARTITION_COLUMNS,

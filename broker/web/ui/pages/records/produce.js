@@ -3,6 +3,7 @@ import { setQuery } from "../../lib/address.js";
 import { changeButton } from "../../lib/change.js";
 import { NO_PLACE } from "./controls.js";
 
+const VALUE_HELP = "Any text, or JSON if the topic has a schema.";
 const ENCODINGS = [
   ["topic", "With the topic's schemas, if it has any"],
   ["chosen", "The value with another schema…"],
@@ -16,7 +17,7 @@ function fields(topic, partitions) {
   return [
     { name: "key", label: "Key", half: true, help: "Leave it empty for no key." },
     { name: "partition", label: "Partition", type: "number", half: true, help },
-    { name: "value", label: "Value", type: "textarea", rows: 7, when: hasValue, help: "JSON, if it has a schema." },
+    { name: "value", label: "Value", type: "textarea", rows: 7, when: hasValue, help: VALUE_HELP },
     { name: "tombstone", label: "Write a tombstone, which has no value", type: "checkbox" },
     { name: "headers", label: "Headers", type: "textarea", rows: 2, placeholder: "name=value, one on each line" },
     { name: "encoding", label: "Encode", type: "select", options: ENCODINGS },

@@ -18,7 +18,7 @@ const refusal = (isAllowed, what) => !isAllowed && `You are not authorized to ${
 export function registerButton(isAllowed, base) {
   const [lines, schema] = base ? [referenceLines(base), textOf(base)] : [[], ""];
   const references = { value: lines.join("\n"), placeholder: "NAME=SUBJECT@VERSION", help: "One on each line." };
-  const help = "The values of the topic T have the subject T-value, and its keys T-key.";
+  const help = "The name of a topic, followed by -value for its values or -key for its keys.";
   return changeButton({
     label: base ? "New version" : "Register schema",
     icon: "plus",
@@ -28,7 +28,7 @@ export function registerButton(isAllowed, base) {
     fields: [
       !base && { name: "subject", label: "Subject", required: true, placeholder: "orders-value", help },
       { name: "format", label: "Format", type: "select", options: Object.entries(FORMATS), value: base?.schema_type },
-      { name: "schema", label: "Schema", type: "textarea", rows: 12, required: true, value: schema },
+      { name: "schema", label: "Schema", type: "textarea", rows: 10, required: true, value: schema },
       { name: "references", label: "References", type: "textarea", rows: 2, ...references },
     ],
     build: (values) => ({
