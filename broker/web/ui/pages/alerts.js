@@ -93,7 +93,7 @@ function webhookSection({ is_configured: isConfigured, level, waiting, failure }
   return section(
     "Webhook",
     facts([
-      ["State", failure ? badge("Failing", "critical") : badge("No failure", "ok")],
+      ["State", failure ? badge("Failing", "critical") : "No failure so far. Only a message tests it."],
       !!failure && ["Last error", failure],
       ["Gets", SENT[level]],
       ["Messages waiting", count(waiting)],
