@@ -236,6 +236,10 @@ pub struct RecordLoss {
     pub in_ms: i64,
     /// The current `retention.ms` of the topic. Only for those who may see it.
     pub retention_ms: Option<i64>,
+    /// Likewise whether it has `retention.bytes`. Only for records that are deleted already.
+    pub is_size_limited: bool,
+    /// The group has offsets in these partitions, but its members no longer read them.
+    pub is_unassigned: bool,
 }
 
 /// One pipeline on one node.

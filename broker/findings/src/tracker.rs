@@ -14,6 +14,8 @@
 //! - **It survives nothing.** The tracker of a new coordinator calls a problem *undecided* until it has
 //!   observed either the problem or its absence.
 
+use vltava_protocol::ids::TopicPartition;
+
 use self::keys::KeyWatch;
 use self::members::Members;
 pub use self::observation::{BlockedKey, Consumers, Member, Observation, PartitionState};
@@ -103,6 +105,11 @@ impl GroupTracker {
             uncommitted_ms: self.uncommitted_ms(group, now),
             rejoins: self.members.most_rejoins(now),
         }
+    }
+
+    /// Whether no member had this partition when the group was last stable.
+    pub fn is_unassigned(&self, tp: &TopicPartition) -> bool {
+        self.stalls.is_unused(tp)
     }
 
     fn uncommitted_ms(&mut self, group: &Observation, now: i64) -> Option<i64> {

@@ -65,7 +65,8 @@ pub fn is_group_undecided(nodes: &[NodeStats], rule: Rule, group_name: &str) -> 
 }
 
 fn is_missing(group: &GroupStats) -> bool {
-    group.missed.is_some() && group.missed_ago_ms < RESTART_MS
+    group.missed.as_ref().is_some_and(|lost| !lost.is_unassigned)
+        && group.missed_ago_ms < RESTART_MS
 }
 
 fn is_temporary(group: &GroupStats) -> bool {
@@ -275,6 +276,9 @@ fn shared(group: &GroupStats, commands: &Commands) -> Option<Finding> {
 /// Records that were deleted before they were read.
 fn missed(group: &GroupStats, commands: &Commands) -> Option<Finding> {
     let lost = group.missed.as_ref()?;
+    if lost.is_unassigned {
+        return Some(unassigned(group, lost, commands));
+    }
     let (records, topic) = (plural(lost.records, "record"), name(&lost.topic));
     let (were, them) = if lost.records == 1 { ("was", "it") } else { ("were", "them") };
     let when = match group.missed_ago_ms {
@@ -303,6 +307,27 @@ fn missed(group: &GroupStats, commands: &Commands) -> Option<Finding> {
         ],
         about: About::Group(group.name.clone()),
     })
+}
+
+/// Records of partitions that the members no longer read. A changed subscription looks the same as the loss
+/// of the only member that read them, so the step changes nothing.
+fn unassigned(group: &GroupStats, lost: &RecordLoss, commands: &Commands) -> Finding {
+    let topic = name(&lost.topic);
+    let advice = format!(
+        "If it needs {topic}, start the consumers that read it. If not, `vltava group delete-offsets` ends \
+         this finding. To see its offsets:"
+    );
+    Finding {
+        level: if is_temporary(group) { Level::Info } else { Level::Warning },
+        rule: Rule::RecordsMissed,
+        title: format!("Group {} no longer reads {topic}", name(&group.name)),
+        cause: format!(
+            "It has offsets in partitions that no member reads, and has missed {} there.",
+            plural(lost.records, "record")
+        ),
+        steps: vec![step(advice, commands.about("group describe", &group.name))],
+        about: About::Group(group.name.clone()),
+    }
 }
 
 /// Unread records that retention deletes soon.
@@ -351,6 +376,13 @@ fn extend_retention(group: &GroupStats, loss: &RecordLoss, commands: &Commands) 
         // Then its size is limited. A time would delete what is kept forever now.
         let larger = "topic alter --config retention.bytes=-1";
         return step(advice("whatever its size"), commands.about(larger, &loss.topic));
+    }
+    if loss.is_size_limited {
+        // It is not known which of the two limits has deleted the records.
+        let advice = format!(
+            "Raise retention.bytes or retention.ms of {topic}, whichever is too low. To see what they remove:"
+        );
+        return step(advice, commands.about("topic explain", &loss.topic));
     }
     // Records may be much older than the group is late.
     let age_ms = current_ms.saturating_sub(loss.in_ms);

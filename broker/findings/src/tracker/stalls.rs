@@ -368,6 +368,10 @@ impl Stalls {
         owned.filter_map(|(_, reader)| Some(now - reader.waiting_since?)).max().unwrap_or(0)
     }
 
+    pub(super) fn is_unused(&self, tp: &TopicPartition) -> bool {
+        self.partitions.get(tp).is_some_and(|partition| partition.is_unused)
+    }
+
     /// Whether a partition has been neither seen to move nor to be empty.
     pub(super) fn is_undecided(&self) -> bool {
         self.partitions.values().any(|partition| partition.verdict == Verdict::Undecided)

@@ -1,11 +1,12 @@
 //! Statistics of the groups that this node coordinates: how far they are behind, whether they catch up, and
 //! which records they miss through retention.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use vltava_coordinator::group::Group;
 use vltava_coordinator::group::client::Client;
-use vltava_findings::stats::{Diagnosis, GroupKind, GroupStats, RecordLoss};
+use vltava_findings::stats::{GroupKind, GroupStats, RecordLoss};
 use vltava_node::Node;
 use vltava_node::access::lag::Lag;
 use vltava_protocol::ids::Timestamp;
@@ -67,7 +68,7 @@ pub(super) fn stats(
     node: &Arc<Node>,
     group: &GroupProgress,
     lag_ms: i64,
-    diagnosis: Diagnosis,
+    trackers: &Trackers,
     window: &Window,
 ) -> GroupStats {
     let (now, counts) = (node.clock.steady(), GroupCounts::of(group));
@@ -81,7 +82,7 @@ pub(super) fn stats(
         lag_ms,
         is_lag_unknown: !group.is_lag_known(),
         idle_ms: (now.0 - group.last_active.0).max(0),
-        diagnosis,
+        diagnosis: trackers.diagnosis(&group.id),
         services: services(node, group),
         set_aside: set_aside(node, group, now),
         queue: super::queues::stats(node, &group.id, now),
@@ -93,7 +94,10 @@ pub(super) fn stats(
             stats.topics.push(topic.to_owned());
         }
     }
-    add_losses(group, now, &mut stats);
+    add_losses(group, trackers, now, &mut stats);
+    if let Some(missed) = &mut stats.missed {
+        missed.is_size_limited = is_size_limited(node, &missed.topic);
+    }
     let before = window.before.groups.get(&group.id);
     // A changed number of partitions would look like traffic.
     if let Some(before) = before.filter(|before| before.partitions == counts.partitions) {
@@ -171,36 +175,45 @@ fn service_of(client_id: &str) -> Option<&str> {
     (word.chars().count() >= LETTERS_MIN && !is_number).then_some(word)
 }
 
-/// What was deleted before the group had read it, and what retention deletes next.
-fn add_losses(group: &GroupProgress, now: Timestamp, stats: &mut GroupStats) {
+/// What was deleted before the group had read it, and what retention deletes next. A finding names one
+/// topic: that with the latest loss, or the next one.
+fn add_losses(group: &GroupProgress, trackers: &Trackers, now: Timestamp, stats: &mut GroupStats) {
+    // Sums, with the least time since or until a deletion.
+    type Losses<'a> = BTreeMap<(&'a str, bool), (RecordLoss, i64)>;
+    let (mut missed, mut at_risk) = (Losses::new(), Losses::new());
     for partition in &group.partitions {
         let topic = partition.tp.topic.as_str();
-        let retention_ms = partition.lag.map(|lag| lag.retention_ms);
-        let add = |sum: &mut Option<RecordLoss>, records, in_ms| {
-            let sum = sum.get_or_insert_with(|| RecordLoss {
-                topic: topic.to_owned(),
-                records: 0,
-                in_ms,
-                retention_ms: Some(retention_ms.unwrap_or(-1)),
-            });
-            // Only of one topic, because the finding names one.
-            if sum.topic == topic {
-                sum.records += records;
-                sum.in_ms = sum.in_ms.min(in_ms);
-            }
+        let is_unassigned = trackers.is_unassigned(&group.id, &partition.tp);
+        let new = || {
+            let retention_ms = Some(partition.lag.map_or(-1, |lag| lag.retention_ms));
+            let topic = topic.to_owned();
+            (RecordLoss { topic, retention_ms, is_unassigned, ..RecordLoss::default() }, i64::MAX)
         };
         if let Some((records, ago_ms)) = partition.missed(now) {
-            let is_first = stats.missed.is_none();
-            stats.missed_ago_ms = if is_first { ago_ms } else { stats.missed_ago_ms.min(ago_ms) };
-            add(&mut stats.missed, records, 0);
+            let (sum, least_ms) = missed.entry((topic, is_unassigned)).or_insert_with(new);
+            sum.records += records;
+            *least_ms = ago_ms.min(*least_ms);
         }
         // A topic in which the group is on time must not hide one in which it is late.
         let is_late = |lag: &Lag| lag.ms.is_none_or(|ms| ms > lag.retention_ms / 4);
-        let lag = partition.lag.filter(|lag| lag.records > 0).filter(is_late);
+        let lag = partition.lag.filter(|lag| lag.records > 0 && !is_unassigned).filter(is_late);
         if let Some((records, in_ms)) = lag.and_then(|lag| lag.expiring) {
-            add(&mut stats.at_risk, partition.unfinished_among(records), in_ms);
+            let (sum, least_ms) = at_risk.entry((topic, is_unassigned)).or_insert_with(new);
+            sum.records += partition.unfinished_among(records);
+            *least_ms = in_ms.min(*least_ms);
         }
     }
+    let rank = |(loss, ms): &(RecordLoss, i64)| (loss.is_unassigned, *ms);
+    if let Some((loss, ago_ms)) = missed.into_values().min_by_key(rank) {
+        (stats.missed, stats.missed_ago_ms) = (Some(loss), ago_ms);
+    }
+    let next = at_risk.into_values().min_by_key(rank);
+    stats.at_risk = next.map(|(loss, in_ms)| RecordLoss { in_ms, ..loss });
+}
+
+fn is_size_limited(node: &Node, topic: &str) -> bool {
+    let image = node.follower.image();
+    image.topic(topic).is_some_and(|it| node.partitions.effective(&image, it).retention_bytes >= 0)
 }
 
 #[cfg(test)]

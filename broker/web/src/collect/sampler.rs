@@ -117,8 +117,7 @@ impl Sampler {
         let window = state.samples.window();
         let group = |group: &GroupProgress| {
             let lag_ms = state.time_lags.ms(&group.id);
-            let diagnosis = state.trackers.diagnosis(&group.id);
-            let stats = groups::stats(&self.node, group, lag_ms, diagnosis, &window);
+            let stats = groups::stats(&self.node, group, lag_ms, &state.trackers, &window);
             // Pipelines commit their offsets as groups do.
             let is_pipeline = statuses.binary_search_by(|it| it.name.cmp(&stats.name)).is_ok();
             let kind = if is_pipeline { GroupKind::Pipeline } else { stats.kind };

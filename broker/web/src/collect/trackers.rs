@@ -13,7 +13,7 @@ use vltava_findings::tracker::{
 };
 use vltava_metadata::MetadataImage;
 use vltava_node::Node;
-use vltava_protocol::ids::{Offset, Timestamp};
+use vltava_protocol::ids::{Offset, Timestamp, TopicPartition};
 
 use super::group_report::members;
 use super::health::other_leader;
@@ -44,6 +44,10 @@ impl Trackers {
         let mut unknown = Diagnosis::default();
         unknown.undecided.all = true;
         self.0.get(group).map_or(unknown, |(_, diagnosis)| diagnosis.clone())
+    }
+
+    pub(super) fn is_unassigned(&self, group: &GroupId, tp: &TopicPartition) -> bool {
+        self.0.get(group).is_some_and(|(tracker, _)| tracker.is_unassigned(tp))
     }
 
     pub(super) fn has_problem(&self, group: &GroupId) -> bool {

@@ -92,8 +92,8 @@ pub(crate) fn hide_names(stats: &mut NodeStats, metadata: &Metadata<'_>) {
     stats.groups.retain(|group| sees(Resource::Group(&group.name)));
     stats.groups.iter_mut().for_each(|group| hide_in_group(group, &sees_topic));
     let losses = stats.groups.iter_mut().flat_map(|it| it.missed.iter_mut().chain(&mut it.at_risk));
-    for loss in losses {
-        loss.retention_ms = loss.retention_ms.filter(|_| sees_settings(&loss.topic, metadata));
+    for loss in losses.filter(|loss| !sees_settings(&loss.topic, metadata)) {
+        (loss.retention_ms, loss.is_size_limited) = (None, false);
     }
     stats.pipelines.retain(|pipeline| sees(Resource::Group(&pipeline.name)));
     stats.pipelines.iter_mut().for_each(|pipeline| hide_in_pipeline(pipeline, &sees_topic));

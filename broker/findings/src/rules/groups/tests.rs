@@ -46,7 +46,8 @@ fn stalled(cause: StallCause) -> Diagnosis {
 fn loss(records: i64, in_ms: i64) -> Option<RecordLoss> {
     let is_kept = in_ms > HOUR;
     let retention_ms = Some(if is_kept { 2 * in_ms } else { 20 * MINUTE });
-    Some(RecordLoss { topic: "orders".to_owned(), records, in_ms, retention_ms })
+    let topic = "orders".to_owned();
+    Some(RecordLoss { topic, records, in_ms, retention_ms, ..RecordLoss::default() })
         .filter(|_| records > 0)
 }
 
@@ -122,6 +123,25 @@ fn findings_state_what_was_measured_and_skip_no_record() {
         "Group `mailer` is about to miss records. It has had no members for 12 min. At any moment, retention \
          starts to delete 70,223 records of `orders` that it has not read. vltava topic alter --config \
          retention.ms=86400000 orders"
+    );
+}
+
+#[test]
+fn loss_in_a_topic_that_no_member_reads_says_so_and_hides_no_backlog() {
+    let missed = loss(7, 0).map(|it| RecordLoss { is_unassigned: true, ..it });
+    let found = found(&GroupStats { missed, ..reading(HOUR, slow()) });
+    let rules: Vec<_> = found.iter().map(|it| (it.level, it.rule)).collect();
+    assert_eq!(rules, [(Level::Warning, Rule::RecordsMissed), (Level::Warning, Rule::GroupBehind)]);
+    assert_eq!(found[0].title, "Group `mailer` no longer reads `orders`");
+    assert_eq!(found[0].steps[0].command, "vltava group describe mailer");
+}
+
+#[test]
+fn loss_in_a_topic_of_limited_size_is_not_blamed_on_its_retention_time() {
+    let missed = loss(7, 0).map(|it| RecordLoss { is_size_limited: true, ..it });
+    assert_eq!(
+        found(&GroupStats { missed, ..stopped(MINUTE) })[0].steps[0].command,
+        "vltava topic explain orders"
     );
 }
 
