@@ -43,9 +43,9 @@ pub(super) enum WebhookError {
 }
 
 impl WebhookError {
-    /// Whether the webhook may accept other messages.
+    /// Whether the webhook may accept other messages. Firewalls refuse suspicious names with 403 or 406.
     pub(super) fn may_concern_only_the_message(&self) -> bool {
-        matches!(self, Self::Status(400 | 413 | 422))
+        matches!(self, Self::Status(400 | 403 | 406 | 413 | 422))
     }
 }
 
