@@ -60,7 +60,9 @@ async fn fetch_overview(args: &DoctorArgs) -> Result<Overview, CommandError> {
 }
 
 fn print(overview: &Overview, lists_all: bool) -> Result<(), CommandError> {
-    if overview.problems == 0 && overview.unresponsive.is_empty() {
+    let is_complete =
+        overview.unresponsive.is_empty() && overview.unconfirmed == 0 && !overview.is_restricted;
+    if overview.problems == 0 && is_complete {
         output::line("No problems found.")?;
     }
     for finding in &overview.findings {
@@ -79,6 +81,15 @@ fn print(overview: &Overview, lists_all: bool) -> Result<(), CommandError> {
     }
     for node in &overview.unresponsive {
         output::line(&format!("Node {node} does not respond, so its findings are missing."))?;
+    }
+    if overview.unconfirmed > 0 {
+        output::line(&format!(
+            "Still open, but ending or not checked again yet: {}. See the console's page Alerts.",
+            plural(overview.unconfirmed, "alert")
+        ))?;
+    }
+    if overview.is_restricted {
+        output::line("You may not describe the cluster, so you see only some of its findings.")?;
     }
     if overview.groups_omitted > 0 {
         let omitted = plural(overview.groups_omitted, "group");

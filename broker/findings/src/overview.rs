@@ -29,6 +29,10 @@ pub struct Overview {
     pub problems: usize,
     pub remarks: usize,
     pub muted: usize,
+    /// Open alerts that the nodes do not report now: they are ending, or cannot be checked yet.
+    pub unconfirmed: usize,
+    /// The visitor may not describe the cluster, so the findings are only those of its own resources.
+    pub is_restricted: bool,
     /// The time of the node that responds.
     pub now_ms: i64,
     /// Those with the greatest lag.
@@ -203,6 +207,8 @@ impl Cluster {
             problems,
             remarks,
             muted,
+            unconfirmed: 0,
+            is_restricted: false,
             now_ms: self.nodes.first().map_or(0, |node| node.now_ms),
             groups,
             groups_total,

@@ -130,7 +130,7 @@ fn selected(mute: &Mute, findings: &[ShownFinding]) -> usize {
 }
 
 /// The open problems that are not among the current findings, as far as the visitor may see them.
-fn unconfirmed(
+pub(super) fn unconfirmed(
     cx: &RequestContext,
     current: &[ShownFinding],
     all: &[Mute],

@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use vltava_findings::overview::Overview;
 use vltava_metadata::image::TopicKind;
-use vltava_metadata::security::Operation;
+use vltava_metadata::security::{Operation, Resource};
 
+use super::alerts;
 use super::context::{ConsoleState, RequestContext};
 use super::list::{ListParams, ROWS_MAX};
 
@@ -42,7 +43,13 @@ async fn overview(cx: RequestContext, Query(params): Query<OverviewParams>) -> R
     let (topics, partitions) =
         own.fold((0, 0), |(topics, all), topic| (topics + 1, all + topic.partitions.len()));
     let unanswered = [&unresponsive[..], &cluster.down].concat();
-    let overview = cluster.overview(topics, partitions, unresponsive, params.all);
+    let (mutes, now_ms) = (cx.access().live_config().mutes(), cx.access().clock().now().0);
+    let unconfirmed = alerts::unconfirmed(&cx, &cluster.findings, &mutes, now_ms).len();
+    let overview = Overview {
+        unconfirmed,
+        is_restricted: !metadata.may(Operation::Describe, Resource::Cluster),
+        ..cluster.overview(topics, partitions, unresponsive, params.all)
+    };
     Json(OverviewPage { overview, unanswered }).into_response()
 }
 

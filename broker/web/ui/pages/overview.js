@@ -16,7 +16,9 @@ const FORECAST_MAX_MS = 365 * DAY;
 
 function health(overview) {
   if (overview.problems > 0) return badge(plural(overview.problems, "problem"), overview.findings[0].level);
-  return overview.unanswered.length ? badge("Incomplete", "warning") : badge("No problems", "ok");
+  if (overview.unanswered.length) return badge("Incomplete", "warning");
+  if (overview.unconfirmed > 0) return badge(`${plural(overview.unconfirmed, "alert")} still open`, "warning");
+  return badge(overview.is_restricted ? "No problems that you may see" : "No problems", "ok");
 }
 
 const groupsNote = ({ groups_late: late, groups_unknown: unknown }) =>
