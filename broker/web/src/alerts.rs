@@ -46,6 +46,8 @@ const COPIED_MS: i64 = 86_400_000;
 const OVERLAP_MS: i64 = 120_000;
 /// How long a node that is up may fail to respond, at least. It may be starting, or overloaded.
 const UNRESPONSIVE_MS_MIN: i32 = 60_000;
+/// The trackers of groups need samples this often. They discard their measurements after a long gap.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The background tasks that check the cluster and send alerts. Dropping it stops them.
 #[derive(Debug)]
@@ -69,6 +71,7 @@ impl Alerts {
         };
         let mut tasks = Tasks::default();
         tasks.spawn_boxed(Box::pin(checker.run()));
+        tasks.spawn_boxed(Box::pin(sample_between_checks(collector.clone())));
         if let Some(path) = collector.access().config().findings_webhook_file.clone() {
             tasks.spawn_boxed(Box::pin(Delivery::new(collector.clone(), path).run(checks)));
         }
@@ -79,6 +82,18 @@ impl Alerts {
     /// `findings.restart.grace.ms`. Takes at most a second.
     pub async fn announce_stop(&self) {
         self.collector.announce(true).await;
+    }
+}
+
+/// Takes samples on this node while checks are too rare to do so.
+async fn sample_between_checks(collector: Collector) {
+    loop {
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
+        let interval_ms = collector.access().live_config().findings_check_interval_ms;
+        if Duration::from_millis(interval_ms.unsigned_abs().into()) > SAMPLE_INTERVAL {
+            // The query has logged its failure.
+            let _ = collector.query_local(queries::Stats).await;
+        }
     }
 }
 
