@@ -17,6 +17,8 @@ use crate::collect::Collector;
 const MESSAGES_MAX: usize = 20;
 /// Alertmanager resolves an alert that is not repeated for five minutes (`resolve_timeout`).
 const REPEAT_INTERVAL: Duration = Duration::from_mins(1);
+/// A slow delivery tells the other nodes its progress this often, so that a successor repeats little.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) struct Delivery {
     collector: Collector,
@@ -59,7 +61,7 @@ impl Delivery {
             due.truncate(MESSAGES_MAX);
             // A successor must know of every alert that the webhook may have.
             self.collector.exchange_alerts(others).await;
-            result = self.send_each(&webhook, due).await;
+            result = self.send_each(&webhook, due, others).await;
             self.collector.exchange_alerts(others).await;
         }
         if webhook.is_alertmanager()
@@ -77,9 +79,15 @@ impl Delivery {
         &mut self,
         webhook: &Webhook,
         due: Vec<Message>,
+        others: &[NodeId],
     ) -> Result<(), WebhookError> {
         let (mut result, node) = (Ok(()), self.collector.access().node_id().0);
+        let mut exchanged_at = Instant::now();
         for message in due {
+            if exchanged_at.elapsed() >= PROGRESS_INTERVAL {
+                self.collector.exchange_alerts(others).await;
+                exchanged_at = Instant::now();
+            }
             let (webhook, sent, now_ms) = (webhook.clone(), [message.clone()], self.now_ms());
             match spawn_blocking(move || webhook.send(&sent, now_ms)).await? {
                 Ok(()) => self.collector.alerting().ledger.lock().acknowledge(
