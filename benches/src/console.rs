@@ -79,15 +79,22 @@ pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
 fn watching(broker: &Broker, admin: SocketAddr, figures: &mut Figures) -> Result<(), BenchError> {
     for (name, is_open) in [("nobody looks", false), ("the overview is open", true)] {
         let (before, begun) = (broker.processor_time()?, Instant::now());
+        let mut loads = Vec::new();
         while begun.elapsed() < WATCHED_FOR {
             if is_open {
+                let asked = Instant::now();
                 ask(admin, "overview")?;
+                loads.push(milliseconds(asked.elapsed()));
             }
             thread::sleep(REFRESH);
         }
         let busy = broker.processor_time()?.saturating_sub(before).as_secs_f64();
         let percent = 100.0 * busy / begun.elapsed().as_secs_f64();
         figures.add(&format!("processor time, {name}"), "% of a core", None, vec![percent]);
+        if is_open {
+            // Unlike loads in quick succession, most of these wait for new statistics.
+            figures.add("page: overview, every 2 s", "ms", Some(pages::PAGE_MS), loads);
+        }
     }
     Ok(())
 }

@@ -18,7 +18,7 @@ use crate::sql::admin::Admin;
 use crate::vltava::Broker;
 
 /// The limit for the response time of a page.
-const PAGE_MS: f64 = 100.0;
+pub(super) const PAGE_MS: f64 = 100.0;
 /// How often each page is loaded.
 const LOADS: usize = 21;
 /// The number of users. Each has a quota, and [`ACLS_PER_USER`] ACLs.

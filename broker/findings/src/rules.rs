@@ -198,6 +198,7 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
         found.extend(node.pipelines.iter().flat_map(|it| pipelines::pipeline(it, commands)));
     }
     for pipeline in &all_pipelines(nodes) {
+        found.extend(pipelines::unread_input(pipeline, nodes, commands));
         found.extend(rejects::pipeline(pipeline, commands));
         found.extend(jumps::pipeline(pipeline, commands));
         found.extend(waits::waiting(pipeline, commands));

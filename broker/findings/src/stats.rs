@@ -238,8 +238,19 @@ pub struct RecordLoss {
     pub retention_ms: Option<i64>,
     /// Likewise whether it has `retention.bytes`. Only for records that are deleted already.
     pub is_size_limited: bool,
+    pub kind: LossKind,
+}
+
+/// Whether a group needs the records of a [`RecordLoss`]; the most certain first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum LossKind {
+    #[default]
+    Needed,
     /// The group has offsets in these partitions, but its members no longer read them.
-    pub is_unassigned: bool,
+    Unassigned,
+    /// One offset of each partition, which may have been a transaction marker.
+    SingleOffsets,
 }
 
 /// One pipeline on one node.

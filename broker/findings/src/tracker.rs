@@ -103,6 +103,7 @@ impl GroupTracker {
             },
             is_catching_up: self.trend.is_shrinking(),
             uncommitted_ms: self.uncommitted_ms(group, now),
+            uncommitted_partitions: group.uncommitted,
             rejoins: self.members.most_rejoins(now),
         }
     }
@@ -114,9 +115,39 @@ impl GroupTracker {
 
     fn uncommitted_ms(&mut self, group: &Observation, now: i64) -> Option<i64> {
         let is_uncommitted = group.consumers == Consumers::Members
-            && group.partitions.is_empty()
+            && (group.partitions.is_empty() || group.uncommitted > 0)
             && group.members.iter().any(|member| member.has_partitions);
         self.uncommitted_since = is_uncommitted.then(|| self.uncommitted_since.unwrap_or(now));
         Some(now - self.uncommitted_since?).filter(|ms| *ms >= UNCOMMITTED_MS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_protocol::ids::{PartitionIndex, TopicName, TopicPartition};
+
+    use super::*;
+
+    #[test]
+    fn partition_with_records_and_no_offset_is_reported_after_a_minute() {
+        let committed = PartitionState {
+            tp: TopicPartition { topic: TopicName::new("orders"), partition: PartitionIndex(0) },
+            position: 5,
+            owner: Some(0),
+            unread: Some(0),
+            has_record: Some(false),
+            is_unfetched: false,
+            blocked_key: None,
+        };
+        let members = vec![Member { has_partitions: true, ..Member::default() }];
+        let mut group =
+            Observation { members, partitions: vec![committed], ..Observation::default() };
+        let mut tracker = GroupTracker::default();
+        for (now, uncommitted, expected) in
+            [(0, 0, None), (60_000, 1, None), (120_000, 1, Some(60_000)), (125_000, 0, None)]
+        {
+            group.uncommitted = uncommitted;
+            assert_eq!(tracker.observe(&group, now).uncommitted_ms, expected, "{now}");
+        }
     }
 }

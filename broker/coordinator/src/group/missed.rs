@@ -5,6 +5,8 @@
 //! committed offset, and survives a failover.
 //!
 //! The count is an upper bound: a consumer may have fetched some of the records before they were deleted.
+//! A gap of one offset is not counted. It is usually a transaction marker: many clients commit the offset
+//! after the last record, which is that of the marker.
 
 use vltava_protocol::ids::{Offset, Timestamp};
 
@@ -34,6 +36,7 @@ impl MissedRecords {
         // Clients commit -1 for no position.
         let position = previous.map(|(offset, _)| offset).filter(|offset| *offset >= Offset::ZERO);
         let new = position.map_or(0, |position| known.uncounted(position, log_start_offset));
+        let new = if new == 1 { 0 } else { new };
         let missed = Self {
             records: known.recent(now).saturating_add(new),
             counted_at: if new > 0 { now } else { known.counted_at },
@@ -76,6 +79,7 @@ mod tests {
     fn records_deleted_before_their_commit_are_counted_once_and_kept_for_a_day() {
         for (name, commits, expected) in [
             ("deleted after the commit", &[(10, 0, 0), (20, 10, 1)][..], None),
+            ("only markers", &[(10, 0, 0), (20, 11, 1), (30, 21, 2)], None),
             ("first commit", &[(500, 400, 0)], None),
             ("no position", &[(-1, 0, 0), (500, 400, 1)], None),
             ("jump to the start", &[(10, 0, 0), (42, 40, 1), (90, 40, 2)], Some(30)),

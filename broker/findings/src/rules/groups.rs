@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{About, Commands, Finding, Level, Rule, Step, step};
 use crate::action::Action;
 use crate::stats::{
-    GroupKind, GroupStats, NodeStats, RecordLoss, RecordPosition, Stall, StallCause,
+    GroupKind, GroupStats, LossKind, NodeStats, RecordLoss, RecordPosition, Stall, StallCause,
 };
 use crate::text::{count, duration, name, plural};
 
@@ -64,8 +64,8 @@ pub fn is_group_undecided(nodes: &[NodeStats], rule: Rule, group_name: &str) -> 
         }
 }
 
-fn is_missing(group: &GroupStats) -> bool {
-    group.missed.as_ref().is_some_and(|lost| !lost.is_unassigned)
+pub(super) fn is_missing(group: &GroupStats) -> bool {
+    group.missed.as_ref().is_some_and(|lost| lost.kind == LossKind::Needed)
         && group.missed_ago_ms < RESTART_MS
 }
 
@@ -224,7 +224,14 @@ fn uncommitted(group: &GroupStats, commands: &Commands) -> Option<Finding> {
         "Its members have had partitions for at least {}. Without a commit, its lag is unknown.",
         duration(group.diagnosis.uncommitted_ms?)
     );
-    Some(remark(group, Rule::NothingCommitted, "has no committed offsets", cause, commands))
+    let what = match group.partitions {
+        0 => "has no committed offsets".to_owned(),
+        _ => format!(
+            "has no committed offset in {} with records",
+            plural(group.diagnosis.uncommitted_partitions, "partition")
+        ),
+    };
+    Some(remark(group, Rule::NothingCommitted, &what, cause, commands))
 }
 
 fn rebalancing(group: &GroupStats, commands: &Commands) -> Option<Finding> {
@@ -276,8 +283,10 @@ fn shared(group: &GroupStats, commands: &Commands) -> Option<Finding> {
 /// Records that were deleted before they were read.
 fn missed(group: &GroupStats, commands: &Commands) -> Option<Finding> {
     let lost = group.missed.as_ref()?;
-    if lost.is_unassigned {
-        return Some(unassigned(group, lost, commands));
+    match lost.kind {
+        LossKind::Needed => {}
+        LossKind::Unassigned => return Some(unassigned(group, lost, commands)),
+        LossKind::SingleOffsets => return Some(single_offsets(group, lost, commands)),
     }
     let (records, topic) = (plural(lost.records, "record"), name(&lost.topic));
     let (were, them) = if lost.records == 1 { ("was", "it") } else { ("were", "them") };
@@ -328,6 +337,18 @@ fn unassigned(group: &GroupStats, lost: &RecordLoss, commands: &Commands) -> Fin
         steps: vec![step(advice, commands.about("group describe", &group.name))],
         about: About::Group(group.name.clone()),
     }
+}
+
+/// A group that has read all records of a transactional topic may stand before its last marker.
+fn single_offsets(group: &GroupStats, lost: &RecordLoss, commands: &Commands) -> Finding {
+    let what = format!("may have missed {}", plural(lost.records, "record"));
+    let cause = format!(
+        "In {} of {}, one offset was deleted before it committed it. If the topic has transactions, that \
+         was probably a marker, and nothing is missing.",
+        plural(lost.records, "partition"),
+        name(&lost.topic)
+    );
+    remark(group, Rule::RecordsMissed, &what, cause, commands)
 }
 
 /// Unread records that retention deletes soon.
@@ -393,7 +414,7 @@ fn extend_retention(group: &GroupStats, loss: &RecordLoss, commands: &Commands) 
 }
 
 /// Whether the deletion is near, and the lag is more than this many eighths of the retention time.
-fn is_near(group: &GroupStats, at_risk: &RecordLoss, eighths: i64) -> bool {
+pub(super) fn is_near(group: &GroupStats, at_risk: &RecordLoss, eighths: i64) -> bool {
     let retention_ms = at_risk.retention_ms.unwrap_or(group.lag_ms.saturating_add(at_risk.in_ms));
     at_risk.in_ms < AT_RISK_MS && group.lag_ms > retention_ms / 8 * eighths
 }

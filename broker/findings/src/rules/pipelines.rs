@@ -1,8 +1,9 @@
 //! Findings about the part of a pipeline on one node: it has stopped, or its results are incomplete.
 
+use super::groups::{is_missing, is_near};
 use super::{About, Commands, Finding, Level, Rule, Step, step};
 use crate::action::Action;
-use crate::stats::{PipelineState, PipelineStats, RecordPosition};
+use crate::stats::{NodeStats, PipelineState, PipelineStats, RecordPosition};
 use crate::text::{list, name, plural, printable, sentence};
 
 pub(super) fn pipeline(pipeline: &PipelineStats, commands: &Commands) -> Vec<Finding> {
@@ -110,6 +111,47 @@ fn missing(pipeline: &PipelineStats, commands: &Commands) -> impl Iterator<Item 
     })
 }
 
+/// Input that retention deletes while a pipeline is paused or has stopped. Its tasks only notice that once
+/// they read again, so this uses its committed offsets.
+pub(super) fn unread_input(
+    pipeline: &PipelineStats,
+    nodes: &[NodeStats],
+    commands: &Commands,
+) -> Vec<Finding> {
+    let state = match pipeline.state {
+        PipelineState::Paused => "is paused",
+        PipelineState::Stopped => "has stopped",
+        _ => return Vec::new(),
+    };
+    let mut groups = nodes.iter().flat_map(|node| &node.groups);
+    let Some(group) = groups.find(|group| group.name == pipeline.name) else { return Vec::new() };
+    let finding = |rule, what: &str, topic: &str, deletes: String| Finding {
+        level: Level::Warning,
+        rule,
+        title: format!("Pipeline {} {what}", name(&pipeline.name)),
+        cause: format!("It {state}, and {deletes} of {} that it has not read.", name(topic)),
+        steps: vec![step(
+            "Let it run again, or keep the topic longer. To see what retention deletes next:",
+            commands.about("topic explain", topic),
+        )],
+        about: About::Pipeline(pipeline.name.clone()),
+    };
+    let missed = group.missed.as_ref().filter(|_| is_missing(group)).map(|loss| {
+        let records = plural(loss.records, "record");
+        finding(
+            Rule::RecordsMissed,
+            &format!("has missed {records}"),
+            &loss.topic,
+            format!("has lost {records}"),
+        )
+    });
+    let at_risk = group.at_risk.as_ref().filter(|loss| is_near(group, loss, 4)).map(|loss| {
+        let deletes = format!("retention soon deletes {}", plural(loss.records, "record"));
+        finding(Rule::RecordsAtRisk, "is about to miss records", &loss.topic, deletes)
+    });
+    missed.into_iter().chain(at_risk).collect()
+}
+
 fn out_of_order(pipeline: &PipelineStats, commands: &Commands) -> Option<Finding> {
     let (shown, records) = (name(&pipeline.name), plural(pipeline.out_of_order, "record"));
     (pipeline.out_of_order > 0).then(|| Finding {
@@ -157,7 +199,37 @@ fn steps_after_stop(pipeline: &PipelineStats, commands: &Commands) -> Vec<Step> 
 mod tests {
     use super::super::tests::{of_node, titles};
     use super::*;
-    use crate::stats::NodeStats;
+    use crate::stats::{GroupKind, GroupStats, RecordLoss};
+
+    #[test]
+    fn input_that_retention_deletes_is_reported_while_a_pipeline_does_not_read() {
+        let of = |state, missed: bool| {
+            let (name, topic) = ("copy".to_owned(), "orders".to_owned());
+            let loss = RecordLoss {
+                topic,
+                records: 9,
+                retention_ms: Some(60_000),
+                ..RecordLoss::default()
+            };
+            let group = GroupStats {
+                name: name.clone(),
+                kind: GroupKind::Pipeline,
+                lag_ms: 50_000,
+                missed: missed.then(|| loss.clone()),
+                at_risk: Some(loss),
+                ..GroupStats::default()
+            };
+            let pipelines = vec![PipelineStats { name, state, ..PipelineStats::default() }];
+            titles(&of_node(NodeStats { pipelines, groups: vec![group], ..NodeStats::default() }))
+        };
+        let at_risk = "W Pipeline `copy` is about to miss records";
+        assert_eq!(of(PipelineState::Running, true), [""; 0]);
+        assert_eq!(of(PipelineState::Paused, false), [at_risk]);
+        assert_eq!(
+            of(PipelineState::Paused, true),
+            ["W Pipeline `copy` has missed 9 records", at_risk]
+        );
+    }
 
     #[test]
     fn pipeline_problems_are_reported_with_their_cause() {

@@ -51,13 +51,14 @@ rules! {
     RecordsMissed [Critical, Warning, Info]:
         "Records were deleted before a group or a pipeline read them, or were lost after a \
          pipeline had read them, or a pipeline's input was created again. The finding stays for a day; a \
-         pipeline's ends when its node restarts.",
+         pipeline's ends when its node restarts. One offset of a partition is only a remark, because it may \
+         have been a transaction marker.",
     QueuedRecordsDeleted [Critical]:
         "Records were deleted while they waited in a share group.",
     SetAsideRecordsDropped [Warning]:
         "A share group can no longer redrive records that it had set aside.",
     RecordsAtRisk [Warning, Info]:
-        "Retention is about to delete records that a group has not read.",
+        "Retention is about to delete records that a group, or a paused or stopped pipeline, has not read.",
     RecordsRefused [Critical, Info]:
         "The broker refuses the records of a producer, for a reason that a retry does not fix. It is a \
          remark until the third refusal.",
@@ -187,7 +188,8 @@ rules! {
     NoRecentProgress [Info]:
         "Records have waited for 90 seconds, and it is not yet known how often their group commits.",
     NothingCommitted [Info]:
-        "A group has had partitions for a minute, but has no committed offset, so its lag is unknown.",
+        "A group has had partitions for a minute, but has no committed offset, or none in a partition with \
+         records. So its lag is unknown.",
     GroupRebalancing [Info]:
         "One client joins and leaves a group repeatedly, while other members stay.",
     ClientThrottled [Info]:

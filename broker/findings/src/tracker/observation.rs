@@ -18,6 +18,8 @@ pub struct Observation {
     pub session_timeout_ms: i64,
     /// The partitions in which it has a position.
     pub partitions: Vec<PartitionState>,
+    /// The number of others that are assigned to a member, and have records.
+    pub uncommitted: u64,
 }
 
 /// Who reads for a group.

@@ -17,7 +17,7 @@ use crate::collect::Collector;
 const MESSAGES_MAX: usize = 20;
 /// Alertmanager resolves an alert that is not repeated for five minutes (`resolve_timeout`).
 const REPEAT_INTERVAL: Duration = Duration::from_mins(1);
-/// A slow delivery tells the other nodes its progress this often, so that a successor repeats little.
+/// A slow delivery reports its progress to the other nodes this often, so that a successor repeats little.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) struct Delivery {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use vltava_coordinator::group::Group;
 use vltava_coordinator::group::client::Client;
-use vltava_findings::stats::{GroupKind, GroupStats, RecordLoss};
+use vltava_findings::stats::{GroupKind, GroupStats, LossKind, RecordLoss};
 use vltava_node::Node;
 use vltava_node::access::lag::Lag;
 use vltava_protocol::ids::Timestamp;
@@ -94,6 +94,7 @@ pub(super) fn stats(
             stats.topics.push(topic.to_owned());
         }
     }
+    stats.is_lag_unknown |= stats.diagnosis.uncommitted_ms.is_some();
     add_losses(group, trackers, now, &mut stats);
     if let Some(missed) = &mut stats.missed {
         missed.is_size_limited = is_size_limited(node, &missed.topic);
@@ -179,18 +180,23 @@ fn service_of(client_id: &str) -> Option<&str> {
 /// topic: that with the latest loss, or the next one.
 fn add_losses(group: &GroupProgress, trackers: &Trackers, now: Timestamp, stats: &mut GroupStats) {
     // Sums, with the least time since or until a deletion.
-    type Losses<'a> = BTreeMap<(&'a str, bool), (RecordLoss, i64)>;
+    type Losses<'a> = BTreeMap<(&'a str, LossKind), (RecordLoss, i64)>;
     let (mut missed, mut at_risk) = (Losses::new(), Losses::new());
     for partition in &group.partitions {
         let topic = partition.tp.topic.as_str();
         let is_unassigned = trackers.is_unassigned(&group.id, &partition.tp);
-        let new = || {
+        let new = |kind| {
             let retention_ms = Some(partition.lag.map_or(-1, |lag| lag.retention_ms));
             let topic = topic.to_owned();
-            (RecordLoss { topic, retention_ms, is_unassigned, ..RecordLoss::default() }, i64::MAX)
+            (RecordLoss { topic, retention_ms, kind, ..RecordLoss::default() }, i64::MAX)
         };
         if let Some((records, ago_ms)) = partition.missed(now) {
-            let (sum, least_ms) = missed.entry((topic, is_unassigned)).or_insert_with(new);
+            let kind = match records {
+                1 if partition.done_ahead == 0 => LossKind::SingleOffsets,
+                _ if is_unassigned => LossKind::Unassigned,
+                _ => LossKind::Needed,
+            };
+            let (sum, least_ms) = missed.entry((topic, kind)).or_insert_with(|| new(kind));
             sum.records += records;
             *least_ms = ago_ms.min(*least_ms);
         }
@@ -198,12 +204,13 @@ fn add_losses(group: &GroupProgress, trackers: &Trackers, now: Timestamp, stats:
         let is_late = |lag: &Lag| lag.ms.is_none_or(|ms| ms > lag.retention_ms / 4);
         let lag = partition.lag.filter(|lag| lag.records > 0 && !is_unassigned).filter(is_late);
         if let Some((records, in_ms)) = lag.and_then(|lag| lag.expiring) {
-            let (sum, least_ms) = at_risk.entry((topic, is_unassigned)).or_insert_with(new);
+            let kind = LossKind::Needed;
+            let (sum, least_ms) = at_risk.entry((topic, kind)).or_insert_with(|| new(kind));
             sum.records += partition.unfinished_among(records);
             *least_ms = in_ms.min(*least_ms);
         }
     }
-    let rank = |(loss, ms): &(RecordLoss, i64)| (loss.is_unassigned, *ms);
+    let rank = |(loss, ms): &(RecordLoss, i64)| (loss.kind, *ms);
     if let Some((loss, ago_ms)) = missed.into_values().min_by_key(rank) {
         (stats.missed, stats.missed_ago_ms) = (Some(loss), ago_ms);
     }

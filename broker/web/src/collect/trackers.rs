@@ -13,7 +13,8 @@ use vltava_findings::tracker::{
 };
 use vltava_metadata::MetadataImage;
 use vltava_node::Node;
-use vltava_protocol::ids::{Offset, Timestamp, TopicPartition};
+use vltava_node::access::lag::lags;
+use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicPartition};
 
 use super::group_report::members;
 use super::health::other_leader;
@@ -21,6 +22,8 @@ use super::progress::{GroupProgress, PartitionProgress};
 
 /// Longer client ids are cut.
 const CLIENT_ID_BYTES_MAX: usize = 255;
+/// The partitions without a committed offset that one sample checks for records.
+const UNCOMMITTED_MAX: usize = 2_000;
 
 /// The tracker of each group in the latest sample, and its latest diagnosis.
 #[derive(Default)]
@@ -30,9 +33,16 @@ impl Trackers {
     /// Observes these groups, whose lags must have been measured, and forgets all others.
     pub(super) fn update(&mut self, node: &Node, groups: &[GroupProgress]) {
         let (mut before, metadata) = (std::mem::take(&mut self.0), node.follower.image());
-        for group in groups {
+        let observe = |group| {
             let now = node.clock.steady();
-            let Some(observation) = observe(node, group, &metadata, now) else { continue };
+            Some((group, now, observe(node, group, &metadata, now)?))
+        };
+        let observed: Vec<_> = groups.iter().filter_map(observe).collect();
+        let filled =
+            with_records(node, observed.iter().flat_map(|(.., (_, uncommitted))| uncommitted));
+        for (group, now, (mut observation, uncommitted)) in observed {
+            observation.uncommitted =
+                uncommitted.iter().filter(|tp| filled.contains(*tp)).count() as u64;
             let (mut tracker, _) = before.remove(&group.id).unwrap_or_default();
             let diagnosis = tracker.observe(&observation, now.0);
             self.0.insert(group.id.clone(), (tracker, diagnosis));
@@ -62,13 +72,29 @@ pub(super) fn short_client_id(id: &str) -> String {
     id[..id.floor_char_boundary(CLIENT_ID_BYTES_MAX)].to_owned()
 }
 
-/// `None` if this node no longer coordinates the group.
+/// Those of the partitions that have records. Only the first [`UNCOMMITTED_MAX`] are measured.
+fn with_records<'a>(
+    node: &Node,
+    partitions: impl Iterator<Item = &'a TopicPartition>,
+) -> HashSet<TopicPartition> {
+    let mut seen = HashSet::new();
+    let distinct = partitions.filter(|tp| seen.insert(*tp)).take(UNCOMMITTED_MAX);
+    let positions: Vec<_> = distinct.map(|tp| (tp.clone(), Offset::ZERO)).collect();
+    let measured = lags(node, &positions, false).into_iter().zip(positions);
+    measured
+        .filter(|(lag, _)| lag.is_some_and(|it| it.records > it.lost))
+        .map(|(_, (tp, _))| tp)
+        .collect()
+}
+
+/// A group, and its assigned partitions that have no committed offset. `None` if this node no longer
+/// coordinates it.
 fn observe(
     node: &Node,
     progress: &GroupProgress,
     metadata: &MetadataImage,
     now: Timestamp,
-) -> Option<Observation> {
+) -> Option<(Observation, Vec<TopicPartition>)> {
     let partitions = progress.partitions.iter().filter_map(|it| {
         let topic = metadata.topic(&it.tp.topic)?;
         topic.partition(it.tp.partition)?;
@@ -82,8 +108,8 @@ fn observe(
     let context = node.groups.context_of(&progress.id).ok()?;
     let observed = context.read(|shard| {
         let group = shard.group(&progress.id)?;
-        let observation = if group.share().is_some() {
-            of_queue(group, partitions, metadata, now)?
+        let (observation, uncommitted) = if group.share().is_some() {
+            (of_queue(group, partitions, metadata, now)?, Vec::new())
         } else {
             of_consumers(node, group, partitions, metadata)
         };
@@ -91,11 +117,8 @@ fn observe(
             let by = rebalance.member.as_ref()?;
             Some((rebalance.started.0, member(&by.member_id, &by.client.id)))
         });
-        Some(Observation {
-            rebalanced_by: rebalanced_by.collect(),
-            changed_at: group.state_since().0,
-            ..observation
-        })
+        let (rebalanced_by, changed_at) = (rebalanced_by.collect(), group.state_since().0);
+        Some((Observation { rebalanced_by, changed_at, ..observation }, uncommitted))
     });
     observed.ok()?
 }
@@ -134,7 +157,7 @@ fn of_consumers(
     group: &Group,
     partitions: Vec<(&PartitionProgress, PartitionState)>,
     metadata: &MetadataImage,
-) -> Observation {
+) -> (Observation, Vec<TopicPartition>) {
     let reports = members(group, metadata);
     let mut owners = HashMap::new();
     for report in &reports {
@@ -154,20 +177,28 @@ fn of_consumers(
         timeout_ms => timeout_ms,
     });
     let committed_at = partitions.iter().map(|(it, _)| it.committed.commit_timestamp.0).max();
-    let partitions = partitions.into_iter().map(|(_, state)| {
-        let owner = owners.get(&(state.tp.topic.as_str(), state.tp.partition.0)).copied();
+    let partitions = partitions.into_iter().map(|(progress, state)| {
+        let owner = owners.remove(&(progress.tp.topic.as_str(), progress.tp.partition.0));
         PartitionState { owner, ..state }
     });
+    let partitions = partitions.collect();
+    let uncommitted = owners.into_keys().filter_map(|(topic, index)| {
+        Some(TopicPartition {
+            topic: metadata.topic(topic)?.name.clone(),
+            partition: PartitionIndex(index),
+        })
+    });
     let is_unmanaged = group.protocol_type().is_empty();
-    Observation {
+    let observation = Observation {
         consumers: if is_unmanaged { Consumers::Unmanaged } else { Consumers::Members },
         members: members.collect(),
         is_rebalancing: !reports.is_empty() && group.state_name() != "Stable",
         committed_at,
         session_timeout_ms: session_timeouts.max().unwrap_or(0).into(),
-        partitions: partitions.collect(),
+        partitions,
         ..Observation::default()
-    }
+    };
+    (observation, uncommitted.take(UNCOMMITTED_MAX).collect())
 }
 
 fn of_queue(

@@ -67,6 +67,11 @@ impl Facts {
         let mut sentences = Vec::new();
         let unknown = report.offsets.iter().filter(|offset| offset.lag_records.is_none()).count()
             + report.shared.iter().filter(|shared| shared.is_lag_unknown).count();
+        let assignments = report.members.iter().flat_map(|member| &member.assignment);
+        let assigned: usize = assignments.map(|topic| topic.partitions.len()).sum();
+        let committed = report.offsets.iter().filter(|offset| offset.member_id.is_some()).count();
+        let uncommitted =
+            if report.shared.is_empty() { assigned.saturating_sub(committed) } else { 0 };
         if report.lag_records > 0 {
             let time = if report.lag_ms > 0 {
                 format!(", and the oldest unread one is {} old", duration(report.lag_ms))
@@ -83,7 +88,12 @@ impl Facts {
             && report.missed_records == 0
             && report.shared.iter().all(|shared| shared.deleted == 0)
         {
-            sentences.push("the group has read all records".to_owned());
+            let place = if uncommitted > 0 { " where it has committed offsets" } else { "" };
+            sentences.push(format!("the group has read all records{place}"));
+        }
+        if uncommitted > 0 && !report.offsets.is_empty() {
+            sentences
+                .push(format!("assigned partitions without a committed offset: {uncommitted}"));
         }
         if unknown > 0 {
             sentences.push(format!("the lag of {} is unknown", plural(unknown, "partition")));
@@ -252,6 +262,13 @@ mod tests {
         };
         let facts = Facts::of(&report, true);
         assert_eq!(facts.sentences(&report), ["the group has read all records"]);
+
+        let grown = GroupReport { members: vec![member("a", &[0, 1])], ..report.clone() };
+        let expected = [
+            "the group has read all records where it has committed offsets",
+            "assigned partitions without a committed offset: 1",
+        ];
+        assert_eq!(facts.sentences(&grown), expected);
 
         let missed = GroupReport { missed_records: 5, ..report.clone() };
         let expected = "the group has missed 5 records: deleted before it committed them";

@@ -128,12 +128,20 @@ fn findings_state_what_was_measured_and_skip_no_record() {
 
 #[test]
 fn loss_in_a_topic_that_no_member_reads_says_so_and_hides_no_backlog() {
-    let missed = loss(7, 0).map(|it| RecordLoss { is_unassigned: true, ..it });
+    let missed = loss(7, 0).map(|it| RecordLoss { kind: LossKind::Unassigned, ..it });
     let found = found(&GroupStats { missed, ..reading(HOUR, slow()) });
     let rules: Vec<_> = found.iter().map(|it| (it.level, it.rule)).collect();
     assert_eq!(rules, [(Level::Warning, Rule::RecordsMissed), (Level::Warning, Rule::GroupBehind)]);
     assert_eq!(found[0].title, "Group `mailer` no longer reads `orders`");
     assert_eq!(found[0].steps[0].command, "vltava group describe mailer");
+}
+
+#[test]
+fn loss_of_single_offsets_is_a_remark_and_hides_no_backlog() {
+    let missed = loss(3, 0).map(|it| RecordLoss { kind: LossKind::SingleOffsets, ..it });
+    let found = found(&GroupStats { missed, ..reading(HOUR, slow()) });
+    let rules: Vec<_> = found.iter().map(|it| (it.level, it.rule)).collect();
+    assert_eq!(rules, [(Level::Info, Rule::RecordsMissed), (Level::Warning, Rule::GroupBehind)]);
 }
 
 #[test]

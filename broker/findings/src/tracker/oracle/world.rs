@@ -201,6 +201,7 @@ impl World {
         });
         let logs = self.logs.iter().enumerate().filter(|_| self.commit_interval_s.is_some());
         Observation {
+            uncommitted: 0,
             consumers: self.consumers,
             members: members.collect(),
             rebalanced_by: self.history.iter().cloned().collect(),
