@@ -69,8 +69,8 @@ pub fn ended(entries: &[String], now_ms: i64) -> Option<String> {
     list(entries, |old| !is_active(old, now_ms))
 }
 
-/// The entries with the target of `mute`, as a list to subtract. A new mute replaces them after it was added, so
-/// that the finding is not reported in between. `kept` is the entry of that one.
+/// The entries with the target of `mute`, as a list to subtract. A new mute replaces them after it was added,
+/// so that the finding is not reported in between. `kept` is the entry of that one.
 pub fn with_target(entries: &[String], mute: &Mute, kept: Option<&str>) -> Option<String> {
     list(entries, |old| has_same_target(old, mute) && kept != Some(&old.to_string()))
 }

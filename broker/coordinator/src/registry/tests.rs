@@ -314,7 +314,7 @@ fn unsetting_a_level_keeps_the_other_settings() {
     };
     scene.set_level(Some("a"), Level::None);
     scene.change(&Change::UnsetLevel(scope())).unwrap();
-    assert!(own(&scene).is_err_and(|error| error.is_not_found()));
+    assert!(matches!(own(&scene), Err(RegistryError::NoConfig(_))));
 
     let rest = Config { normalize: Some(true), ..Config::default() };
     scene.change(&Change::SetConfig { scope: scope(), config: rest.clone() }).unwrap();

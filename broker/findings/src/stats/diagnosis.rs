@@ -16,8 +16,8 @@ pub struct Diagnosis {
     pub waited_ms: Option<i64>,
     /// Whether its backlog shrinks; `None` if that is not known.
     pub is_catching_up: Option<bool>,
-    /// How long it has had assigned partitions, if that is long and it has no committed offset: none at all, or
-    /// none in `uncommitted_partitions`.
+    /// How long it has had assigned partitions, if that is long and it has no committed offset: none at all,
+    /// or none in `uncommitted_partitions`.
     pub uncommitted_ms: Option<i64>,
     /// The assigned partitions that have records, but no committed offset.
     pub uncommitted_partitions: u64,
