@@ -550,7 +550,8 @@ fn spawn(
                     End::Within(grace) => running.shutdown_within(grace).await,
                     End::WithProcess => {
                         let signals = StopSignals::take().map_err(BrokerError::SetUp)?;
-                        process::run(running, signals, std::future::pending()).await?;
+                        process::run(running, signals, Duration::ZERO, std::future::pending())
+                            .await?;
                     }
                 }
                 Ok(())

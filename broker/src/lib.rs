@@ -5,7 +5,11 @@
 
 #![warn(missing_docs)]
 
+// For the binary `vltava`, whose test clusters consist of these nodes.
+#[doc(hidden)]
+pub mod dev_node;
 mod embedded;
+mod faults;
 mod peer_handlers;
 // For the binary `vltava`, which reads its configuration from flags and files.
 #[doc(hidden)]

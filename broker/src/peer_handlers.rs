@@ -25,6 +25,7 @@ use vltava_node::access::read::ReadRecords;
 use vltava_node::access::share::ShareRecords;
 use vltava_node::access::transaction::{AbortTransaction, VerifyTransaction};
 use vltava_node::audit::topic::AppendAudit;
+use vltava_node::background::rollout::ReportReplicas;
 use vltava_node::coordinator::hanging::CheckTransactions;
 use vltava_node::coordinator::markers::WriteMarkers;
 use vltava_node::partitions::Partitions;
@@ -35,16 +36,18 @@ use vltava_node::peers::listener::PeerService;
 use vltava_node::peers::messages::{
     AppendMetadata, CommitPipelineOffsets, DescribeNode, DescribePipeline, DiscardMetadata,
     Heartbeat, JoinCluster, Lags, LogEnds, PipelineOffsets, QueryPipeline, RecoverUnclean,
-    ReportCompaction, ResumePipeline, SkipMetadata, StatementRequest, TransferLeadership,
+    ReportCompaction, ResumePipeline, SkipMetadata, StatementRequest, StoreVersion,
+    TransferLeadership,
 };
 use vltava_node::peers::reads::Read;
 use vltava_node::peers::request::relay::Relay;
-use vltava_node::peers::request::{Call, PeerApi, PeerRefusal, PeerRequest, Reply};
+use vltava_node::peers::request::{Call, PeerApi, PeerRefusal, PeerRequest, Reply, newer};
 use vltava_node::peers::{Peers, membership};
 use vltava_node::registry::RegistryRequest;
 use vltava_node::stream_port::partition_access::append_for;
 use vltava_node::stream_port::remote::open_for;
 use vltava_protocol::ErrorCode;
+use vltava_protocol::format::from_json;
 use vltava_protocol::ids::NodeId;
 use vltava_replication::replica::message::PeerMessage;
 use vltava_storage::log::Durability;
@@ -80,10 +83,12 @@ mod recover_unclean;
 mod registry_request;
 mod relay;
 mod report_compaction;
+mod report_replicas;
 mod resume_pipeline;
 mod share_records;
 mod skip_metadata;
 mod statement_request;
+mod store_version;
 mod transfer_leadership;
 mod verify_transaction;
 mod write_markers;
@@ -106,6 +111,9 @@ struct Handler {
     /// Whether nodes outside the cluster may send it, too.
     is_open: bool,
     respond: for<'a> fn(PeerContext<'a>, Box<RawValue>) -> Boxed<'a, Reply>,
+    /// Adds the samples of the request and its response.
+    #[cfg(test)]
+    sample: fn(&mut vltava_samples::Samples),
 }
 
 impl Handler {
@@ -128,6 +136,8 @@ macro_rules! handler {
             request_bytes_max: REQUEST_BYTES_MAX,
             is_open: false,
             respond: |cx, request| Box::pin(respond::<$request, _>(cx, request, $file::handle)),
+            #[cfg(test)]
+            sample: tests::sample::<$request>,
         }
     };
 }
@@ -183,6 +193,8 @@ static HANDLERS: &[Handler] = &[
     handler!(console, series::Measure),
     handler!(abort_transaction, AbortTransaction),
     handler!(console, LogBounds),
+    handler!(store_version, StoreVersion),
+    handler!(report_replicas, ReportReplicas),
 ];
 
 /// Provides this node's services to other nodes.
@@ -239,7 +251,7 @@ impl PeerHandlers {
             let reason = format!("node {} is not a member of the cluster", from.node);
             return Err(PeerRefusal::new(ErrorCode::InvalidRequest, reason));
         }
-        let Call { by, request } = serde_json::from_slice(&call).map_err(unsupported)?;
+        let Call { by, request } = from_json(&call).map_err(unsupported)?;
         (handler.respond)(PeerContext { service: self, from, by }, request).await
     }
 }
@@ -275,7 +287,7 @@ where
     R: PeerRequest,
     F: Future<Output = Result<R::Response, PeerRefusal>>,
 {
-    let decoded = serde_json::from_slice(request.get().as_bytes()).map_err(unsupported)?;
+    let decoded = from_json(request.get().as_bytes()).map_err(unsupported)?;
     drop(request);
     let response = handle(cx, decoded).await?;
     Ok(to_raw_value(&response).expect("strings, numbers and lists are valid JSON"))
@@ -283,7 +295,7 @@ where
 
 /// A newer node may send a request that this version cannot decode.
 fn unsupported(error: serde_json::Error) -> PeerRefusal {
-    PeerRefusal::new(ErrorCode::UnsupportedVersion, error.to_string())
+    PeerRefusal::new(ErrorCode::UnsupportedVersion, newer("request", &error).to_string())
 }
 
 fn find(api: u8) -> Option<&'static Handler> {
@@ -352,5 +364,20 @@ mod tests {
         for (at, handler) in HANDLERS.iter().enumerate() {
             assert_eq!(handler.api as usize, at, "the table is in the order of the numbers");
         }
+    }
+
+    pub(super) fn sample<R: PeerRequest>(samples: &mut vltava_samples::Samples) {
+        let api = R::API as u8;
+        samples.json::<R>(&format!("request-{api}"));
+        samples.json::<R::Response>(&format!("response-{api}"));
+    }
+
+    #[test]
+    fn requests_and_responses_match_their_samples() {
+        let mut samples = vltava_samples::Samples::new("peer-requests");
+        for handler in HANDLERS {
+            (handler.sample)(&mut samples);
+        }
+        samples.check();
     }
 }

@@ -1,8 +1,9 @@
 //! Runs a node until the process receives a signal to stop, then shuts the node down in order. Used by
 //! `vltava serve` and by programs that embed a broker.
 //!
-//! SIGTERM, SIGINT and SIGHUP stop the node. Only a later SIGINT, a second Ctrl-C, ends the process
-//! immediately. One request to stop often arrives as two signals: from `timeout`, or a terminal that closes.
+//! SIGTERM, SIGINT and SIGHUP stop the node; with a stop timeout, it first serves on while the cluster needs
+//! it. Only a later SIGINT, another Ctrl-C, ends that wait, or ends the process during its shutdown. One
+//! request to stop often arrives as two signals: from `timeout`, or a terminal that closes.
 
 use std::io;
 use std::os::unix::net::UnixDatagram;
@@ -10,6 +11,7 @@ use std::time::Duration;
 
 use rustix::process::Signal as Number;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use vltava_node::background::rollout;
 
 use crate::start::{RunningNode, StartError};
 
@@ -60,7 +62,8 @@ impl StopSignals {
     }
 }
 
-/// Runs a node until a signal arrives or `other` completes, then shuts it down in order.
+/// Runs a node until a signal arrives or `other` completes, then shuts it down in order. After a signal,
+/// it waits for at most `stop_timeout` until the other nodes can do without it.
 ///
 /// # Errors
 ///
@@ -68,15 +71,27 @@ impl StopSignals {
 pub async fn run(
     running: RunningNode,
     mut signals: StopSignals,
+    stop_timeout: Duration,
     other: impl Future<Output = &'static str>,
 ) -> Result<(), StartError> {
     if let Some(admin) = running.admin_addr() {
-        tracing::info!("the console is at http://{admin}/");
+        let scheme = if running.node().config.http_ssl_enable { "https" } else { "http" };
+        tracing::info!("the console is at {scheme}://{admin}/");
     }
     notify("READY=1");
     let mut ended = Ok(());
+    let signaled = async {
+        let signal = signals.next().await;
+        tracing::info!("{signal}: stopping");
+        if !stop_timeout.is_zero() {
+            // Otherwise systemd kills the node after the `TimeoutStopSec` of its unit.
+            let extension = stop_timeout.saturating_add(Duration::from_mins(1)).as_micros();
+            notify(&format!("STOPPING=1\nEXTEND_TIMEOUT_USEC={extension}"));
+            await_safe_stop(&running, &mut signals, stop_timeout).await;
+        }
+    };
     tokio::select! {
-        signal = signals.next() => tracing::info!("{signal}: stopping"),
+        () = signaled => {}
         reason = other => tracing::info!("{reason}: stopping"),
         error = running.lost_metadata() => {
             tracing::error!(%error, "stopping");
@@ -92,6 +107,15 @@ pub async fn run(
             std::process::exit(1)
         }
     }
+}
+
+async fn await_safe_stop(running: &RunningNode, signals: &mut StopSignals, timeout: Duration) {
+    let cause = tokio::select! {
+        () = rollout::await_safe_stop(running.node()) => return,
+        () = tokio::time::sleep(timeout) => "the stop timeout has passed",
+        () = signals.interrupted_again() => "SIGINT",
+    };
+    tracing::warn!("{cause}: stopping although partitions may become unavailable");
 }
 
 /// Whether the process was started with SIGHUP ignored, as by `nohup`. Only Linux reports this.

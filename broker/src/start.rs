@@ -34,18 +34,16 @@ use vltava_metadata::live_config::LiveConfig;
 use vltava_metadata::security::Policy;
 use vltava_node::access::validation::Validator;
 use vltava_node::audit::Audit;
-use vltava_node::background::audit::{self, AuditWriter};
-use vltava_node::background::cleaner::Cleaner;
-use vltava_node::background::leader_balance;
-use vltava_node::background::registry::RegistryKeeper;
-use vltava_node::background::scrubber::Scrubber;
-use vltava_node::background::threads::{Housekeeper, Threads};
+use vltava_node::background::rollout::Rollout;
+use vltava_node::background::threads::Threads;
+use vltava_node::background::{audit, leader_balance};
 use vltava_node::clock::Clock;
 use vltava_node::controller::Controller;
 use vltava_node::controller::follower::{FollowError, Follower, Following};
 use vltava_node::coordinator::markers::MarkerWriter;
 use vltava_node::coordinator::runtime::CoordinatorRuntime;
 use vltava_node::limits::quotas::ClientQuotas;
+use vltava_node::log_dir::version_file::VersionFile;
 use vltava_node::log_dir::{LogDir, LogDirConfig, LogDirError, OpenError, OpenedLogDir};
 use vltava_node::partition::{Partition, Waiter};
 use vltava_node::partitions::Partitions;
@@ -58,7 +56,6 @@ use vltava_node::security::guesses::Guesses;
 use vltava_node::security::issued::IssueError;
 use vltava_node::security::oauth::IdentityProvider;
 use vltava_node::security::tls::TlsError;
-use vltava_node::statements::StatementTasks;
 use vltava_node::telemetry::metrics::Metrics;
 use vltava_node::workers::Workers;
 use vltava_node::{Node, tasks};
@@ -66,17 +63,18 @@ use vltava_protocol::ids::NodeId;
 use vltava_storage::disk::Disk;
 use vltava_storage::disk::mapped::{DirLock, LockError, MappedDisk};
 use vltava_streams::Runtime;
-use vltava_web::alerts::Alerts;
 use vltava_web::collect::Collector;
-use vltava_web::collect::series::Recorder;
 use vltava_web::http::HttpServer;
 pub use vltava_web::rest::SealedTopics;
 
+use self::background::BackgroundTasks;
 use self::founding::{Cluster, Exclusion};
 use self::obstacles::Obstacle;
 use self::pages::Pages;
 use self::tls::Tls;
+pub use crate::faults::Faults;
 
+mod background;
 mod certificate;
 mod cluster;
 mod first_user;
@@ -84,6 +82,7 @@ mod founding;
 mod listeners;
 mod obstacles;
 mod pages;
+mod stage;
 mod tls;
 
 /// How long the threads of the pipelines may take to stop.
@@ -134,9 +133,9 @@ pub enum StartError {
          machine, or set --advertise"
     )]
     Anywhere(SocketAddr),
-    /// Another node has this node's id.
+    /// Another node has this node's id, or the cluster has a newer version.
     #[error("{0}")]
-    Taken(String),
+    NotAdmitted(String),
     /// The cluster has replaced the data in this node's directory. Contains the reason, and what to do.
     #[error("{0}: {1}")]
     Out(String, &'static str),
@@ -229,16 +228,6 @@ pub struct RunningNode {
     lock: DirLock,
 }
 
-/// What a test makes a node believe about its machine. Only the programs of the tests create anything but
-/// the default: no option, key or environment variable of a broker leads here.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Faults {
-    /// How far the wall clock is ahead.
-    pub clock_ahead_ms: i64,
-    /// Replaces the kernel's boot id, as after a power failure.
-    pub boot_id: Option<String>,
-}
-
 /// Starts a node. When this returns, clients can connect.
 ///
 /// The future is boxed so that it is compiled here, with this crate's optimizations, and not again in each
@@ -266,13 +255,15 @@ async fn start_node(
 ) -> Result<RunningNode, StartError> {
     let config = Arc::new(config);
     let flags = &config.flags;
+    obstacles::check_directory(&flags.data_dir)?;
     let policy = Policy::of(&config);
     let listeners = listeners::bind(&config, &policy)?;
-    let clock = Arc::new(Clock::ahead_by(faults.clock_ahead_ms));
+    let clock = faults.clock.clone();
     let tls = Tls::open(&config, &listeners, &clock)?;
-    let pages = Pages::bind(flags)?;
-    let (peer_listener, own_address) = cluster::bind(&config, &policy)?;
-    let (OpenedLogDir { log_dir, flusher }, lock) = open_directory(flags, faults.boot_id)?;
+    let (pages, stage) = Pages::bind(flags, tls.http.clone())?;
+    let (peer_listener, own_address) = cluster::bind(&config, &policy, &stage).await?;
+    stage.set("recovering the data directory");
+    let (OpenedLogDir { log_dir, flusher }, lock) = open_directory(flags, &faults)?;
 
     let others = [&pages[0], &pages[1], &pages[2], &peer_listener].map(Option::as_ref);
     let workers = workers(&config, listeners::addresses(&listeners, others), &clock)?;
@@ -284,7 +275,7 @@ async fn start_node(
     let (peer_listener, peer_handlers) =
         cluster::listen(peer_listener, &peers, &partitions, flags, &own_address);
     let (cluster, group_zero) =
-        cluster::take_part(&partitions, &peers, flags, &own_address).await?;
+        cluster::take_part(&partitions, &peers, flags, &own_address, &stage).await?;
     if cluster.controllers.len() == 1 {
         wait_for_leader(&group_zero).await?;
     }
@@ -292,14 +283,7 @@ async fn start_node(
     let serving = partitions.clone();
     let following = follower.start(move || serving.stop_serving());
     let can_follow = can_follow(&follower, &group_zero, &peers, &log_dir).await?;
-    let controller = Arc::new(Controller::new(
-        group_zero,
-        follower.clone(),
-        partitions.clone(),
-        peers.clone(),
-        clock.clone(),
-        config.clone(),
-    ));
+    let controller = controller(group_zero, &follower, &partitions, &peers, &clock, &config);
     let live_config = Arc::new(LiveConfig::new(config.clone()));
     let limits = UserLimits::following(&live_config);
     let groups = groups(&config, &partitions, &clock, limits.clone());
@@ -319,6 +303,7 @@ async fn start_node(
         quotas: Arc::new(ClientQuotas::new(&config)),
         audit: Audit::new(&config, clock.clone(), metrics.audit.clone()),
         guesses: Guesses::of(&config),
+        rollout: Rollout::default(),
         policy,
         tls_hosts: certificate::advertised(flags, &listeners, &own_address),
         identity_provider: IdentityProvider::start(&config).map_err(StartError::Tokens)?,
@@ -341,9 +326,10 @@ async fn start_node(
         let info = listeners::broker_info(&node.config, &listeners, &own_address);
         registering = observe_metadata(&node, &cluster, info).await?;
     }
-    let background = start_background_tasks(&node, &collector);
-    let servers = listeners::serve(listeners, |listener, access| tls.of(listener, access), &node);
+    let background = background::start(&node, &collector);
+    let servers = listeners::serve(listeners, |it, access| tls.of(it, access), &node, &faults);
     let servers = servers.map_err(StartError::Thread)?;
+    stage.end().await;
     let pages = Pages::serve(pages, &node, &collector, tls.http(&node).as_ref(), sealed)?;
     Ok(RunningNode {
         node,
@@ -356,24 +342,6 @@ async fn start_node(
         threads,
         lock,
     })
-}
-
-/// The background tasks of a node. Dropping this stops them.
-type BackgroundTasks =
-    (Housekeeper, Scrubber, Cleaner, Alerts, Recorder, StatementTasks, RegistryKeeper, AuditWriter);
-
-fn start_background_tasks(node: &Arc<Node>, collector: &Collector) -> BackgroundTasks {
-    throttle(node);
-    (
-        Housekeeper::start(node),
-        Scrubber::start(node),
-        Cleaner::start(node),
-        Alerts::start(collector),
-        Recorder::start(collector),
-        StatementTasks::start(node),
-        RegistryKeeper::start(node),
-        AuditWriter::start(node),
-    )
 }
 
 /// Makes the node follow the metadata from now on, and registers it. Returns when it has the metadata at
@@ -403,14 +371,6 @@ async fn observe_metadata(
     Ok(registering)
 }
 
-/// Applies the configured rate limit for copying logs to new replicas, also after changes.
-fn throttle(node: &Node) {
-    let peers = node.peers.clone();
-    node.live_config.subscribe(move |config| {
-        peers.throttle_chunks(config.leader_replication_throttled_rate.unsigned_abs());
-    });
-}
-
 /// What calls workers, for a node that listens at these addresses.
 fn workers(
     config: &BrokerConfig,
@@ -430,6 +390,25 @@ fn partitions(
 ) -> Arc<Partitions> {
     let (node, raft) = (config.flags.node_id, metrics.raft.clone());
     Arc::new(Partitions::new(node, config.clone(), log_dir.clone(), peers.clone(), raft))
+}
+
+fn controller(
+    group_zero: Arc<Partition>,
+    follower: &Arc<Follower>,
+    partitions: &Arc<Partitions>,
+    peers: &Arc<Peers>,
+    clock: &Arc<Clock>,
+    config: &Arc<BrokerConfig>,
+) -> Arc<Controller> {
+    let (follower, partitions, peers) = (follower.clone(), partitions.clone(), peers.clone());
+    Arc::new(Controller::new(
+        group_zero,
+        follower,
+        partitions,
+        peers,
+        clock.clone(),
+        config.clone(),
+    ))
 }
 
 /// The coordinators of consumer groups.
@@ -477,14 +456,11 @@ fn transactions(
 }
 
 /// Locks and recovers the data directory.
-fn open_directory(
-    flags: &Flags,
-    boot_id: Option<String>,
-) -> Result<(OpenedLogDir, DirLock), StartError> {
-    obstacles::check_directory(&flags.data_dir)?;
+fn open_directory(flags: &Flags, faults: &Faults) -> Result<(OpenedLogDir, DirLock), StartError> {
     let disk = MappedDisk::open(&flags.data_dir)
         .map_err(|source| StartError::Disk { dir: flags.data_dir.clone(), source })?;
     let lock = DirLock::acquire(&flags.data_dir)?;
+    let version = VersionFile::open(&flags.data_dir, faults.clock.now()).map_err(Obstacle::from)?;
     // The directory contains records and the credentials of users.
     if let Err(error) = std::fs::set_permissions(&flags.data_dir, Permissions::from_mode(0o700)) {
         tracing::warn!(%error, "other users of this machine may be able to read the data directory");
@@ -493,9 +469,9 @@ fn open_directory(
     if let Err(error) = disk.keep_reserve() {
         tracing::warn!(%error, "cannot reserve space for when the disk is full");
     }
-    let mut config = LogDirConfig::new(flags.node_id);
-    config.boot_id = boot_id.unwrap_or(config.boot_id);
-    Ok((LogDir::open(disk, config)?, lock))
+    let mut config = LogDirConfig { version: version.into(), ..LogDirConfig::new(flags.node_id) };
+    config.boot_id = faults.boot_id.clone().unwrap_or(config.boot_id);
+    Ok((LogDir::open(faults.disk(disk), config)?, lock))
 }
 
 /// Whether this build supports all records of the metadata so far. If not, a newer build is needed. Until
@@ -565,7 +541,11 @@ impl RunningNode {
                     let log_dir = self.node.partitions.log_dir();
                     Err(StartError::exclusion(exclusion, &self.node.peers, log_dir).await)
                 }
-                cluster::End::Registered => first_user::create(&self.node).await,
+                cluster::End::Registered => {
+                    first_user::create(&self.node).await?;
+                    self.node.rollout.on_registered();
+                    Ok(())
+                }
                 cluster::End::TooOld => Ok(()),
             },
             true = self.node.peers.is_old_copy() => {
@@ -604,6 +584,7 @@ impl RunningNode {
         let (threads, registering, peer_listener) =
             (self.threads, self.registering, self.peer_listener);
         let _lock = self.lock;
+        node.rollout.on_stop();
         let (_, _, _, alerts, ..) = &background;
         alerts.announce_stop().await;
         leader_balance::prepare_shutdown(&node).await;

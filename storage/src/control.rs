@@ -1,10 +1,11 @@
 //! What the log itself reads of control batches: internal ones, and the markers of transactions.
 
 use bytes::Bytes;
+use vltava_protocol::format::Newer;
 use vltava_protocol::ids::{Offset, ProducerEpoch, ProducerId};
-use vltava_protocol::record::batch::BatchHeader;
+use vltava_protocol::record::batch::{BatchHeader, verify_crc};
 use vltava_protocol::record::control::{
-    EndTxnMarker, InternalBatch, InternalKind, TransactionResult,
+    ControlError, EndTxnMarker, InternalBatch, InternalKind, TransactionResult,
 };
 
 use crate::error::AppendError;
@@ -28,21 +29,42 @@ impl Control {
         header: &BatchHeader,
         batch: &Bytes,
     ) -> Result<Option<Self>, AppendError> {
+        Self::parse(header, batch).map_err(|reason| AppendError::Control { index, reason })
+    }
+
+    /// Like [`Control::of`], for a batch that is read from the disk; also `None` if it is damaged.
+    pub(crate) fn stored(header: &BatchHeader, batch: &Bytes) -> Result<Option<Self>, Newer> {
+        let place = || format!("offset {}", header.base_offset);
+        match Self::parse(header, batch) {
+            Ok(control) => Ok(control),
+            Err(_) if !verify_crc(batch) => Ok(None),
+            Err(ControlError::Newer(newer)) => Err(newer.at(place())),
+            // This build would not have appended it.
+            Err(_) => Err(Newer::new("a control batch").at(place())),
+        }
+    }
+
+    fn parse(header: &BatchHeader, batch: &Bytes) -> Result<Option<Self>, ControlError> {
         if !header.attributes.is_control() {
             return Ok(None);
         }
-        let malformed = |reason| AppendError::Control { index, reason };
         if !header.is_internal() {
-            let marker = EndTxnMarker::parse(batch).map_err(malformed)?;
-            return Ok(Some(Self::Marker(header.producer_id, marker)));
+            return Ok(Some(Self::Marker(header.producer_id, EndTxnMarker::parse(batch)?)));
         }
-        let (kind, body) = InternalBatch::parse(batch).map_err(malformed)?;
-        let fence = match kind {
-            InternalKind::Fence => InternalBatch::parse_fence(&body),
-            _ => None,
+        let (kind, body) = InternalBatch::parse(batch)?;
+        let control = match kind {
+            InternalKind::Fence => InternalBatch::parse_fence(&body)
+                .map(|(producer, epoch)| Self::Fence(producer, epoch)),
+            InternalKind::LogStart | InternalKind::DropTombstones => {
+                (body.len() == size_of::<Offset>()).then_some(Self::Internal(kind))
+            }
+            InternalKind::Noop | InternalKind::Next => {
+                body.is_empty().then_some(Self::Internal(kind))
+            }
+            InternalKind::ConfChange | InternalKind::ConfChangeV2 => Some(Self::Internal(kind)),
         };
-        let fence = fence.map(|(producer, epoch)| Self::Fence(producer, epoch));
-        Ok(Some(fence.unwrap_or(Self::Internal(kind))))
+        let newer = || Newer::new(format!("the body of an internal batch of kind {}", kind as u8));
+        Ok(Some(control.ok_or_else(newer)?))
     }
 
     /// The kind of an internal batch.

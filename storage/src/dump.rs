@@ -1,6 +1,7 @@
 //! Reads side files for tools that display them. The log itself does not use this.
 
 use bytes::{Buf, Bytes};
+use vltava_protocol::format::Newer;
 use vltava_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 use vltava_protocol::record::control::InternalKind;
 
@@ -9,7 +10,7 @@ use crate::ids::{FileId, Generation, LogIndex, ReplicaId, SegmentId};
 use crate::index::SegmentIndex;
 use crate::producers::ProducerTable;
 use crate::segment_header::SegmentHeader;
-use crate::side_file;
+use crate::side_file::{self, Magic};
 
 /// The content of a side file.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -50,20 +51,20 @@ pub struct IndexFile {
 }
 
 /// Reads a side file of either kind; `None` if it is damaged or not a side file.
-pub fn side_file(file: &Bytes) -> Option<SideFile> {
-    if let Some((index, epoch, table)) = ProducerTable::decode(file) {
+pub fn side_file(file: &Bytes) -> Result<Option<SideFile>, Newer> {
+    if let Some((index, epoch, table)) = ProducerTable::decode(file)? {
         let producer = |producer| {
             let (epoch, sequence) = table.last_of(producer)?;
             Some((producer, epoch, sequence))
         };
         let producers = table.producers().filter_map(producer).collect();
-        return Some(SideFile::Producers { index, epoch, producers });
+        return Ok(Some(SideFile::Producers { index, epoch, producers }));
     }
-    let body = side_file::decode(SegmentIndex::magic(), file)?;
-    let header = indexed_segment(body.clone())?;
-    let index = SegmentIndex::decode(&body, &header, 1)?;
+    let Some(body) = side_file::decode(Magic::Index, file)? else { return Ok(None) };
+    let Some(header) = indexed_segment(body.clone()) else { return Ok(None) };
+    let Some(index) = SegmentIndex::decode(body, &header, 1)? else { return Ok(None) };
     let internal = index.internal_between(0, u64::MAX).iter();
-    Some(SideFile::Index(IndexFile {
+    Ok(Some(SideFile::Index(IndexFile {
         file: header.id,
         generation: header.generation,
         base: (header.base_index, header.base_offset),
@@ -73,7 +74,7 @@ pub fn side_file(file: &Bytes) -> Option<SideFile> {
         entries: index.entry_count(),
         epochs: index.epochs().to_vec(),
         internal: internal.map(|place| (place.index, place.position, place.kind)).collect(),
-    }))
+    })))
 }
 
 /// The header of the segment that an index belongs to.
@@ -121,7 +122,7 @@ mod tests {
             epoch: LeaderEpoch(2),
             producers: vec![(ProducerId(7), ProducerEpoch(1), Sequence(3))],
         };
-        assert_eq!(side_file(&producers), Some(expected));
+        assert_eq!(side_file(&producers), Ok(Some(expected)));
 
         let header = SegmentHeader {
             id: FileId { replica: ReplicaId(1000), segment: SegmentId(2) },
@@ -132,7 +133,7 @@ mod tests {
         };
         let mut index = SegmentIndex::new(&header, 1);
         index.push(&batch(), None);
-        let Some(SideFile::Index(read)) = side_file(&index.encode(&header)) else { panic!() };
+        let Ok(Some(SideFile::Index(read))) = side_file(&index.encode(&header)) else { panic!() };
         assert_eq!((read.file, read.base), (header.id, (LogIndex(4), Offset(5))));
         assert_eq!((read.end, read.max_timestamp), ((LogIndex(5), Offset(6)), Timestamp(9)));
         assert_eq!((read.epochs.len(), read.internal.len()), (1, 0));
@@ -142,7 +143,7 @@ mod tests {
     fn damaged_side_file_is_rejected() {
         let file = ProducerTable::default().encode(LogIndex(4), LeaderEpoch(2));
         for cut in 0..file.len() {
-            assert_eq!(side_file(&file.slice(..cut)), None);
+            assert_eq!(side_file(&file.slice(..cut)), Ok(None));
         }
     }
 }

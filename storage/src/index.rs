@@ -15,6 +15,7 @@ use std::io;
 use std::path::Path;
 
 use bytes::{Buf, BufMut, Bytes};
+use vltava_protocol::format::Newer;
 use vltava_protocol::ids::{LeaderEpoch, Offset, ProducerId, Timestamp};
 use vltava_protocol::record::batch::BatchHeader;
 use vltava_protocol::record::control::InternalKind;
@@ -29,7 +30,6 @@ use crate::side_file::{self, Magic};
 
 mod entries;
 
-const MAGIC: Magic = Magic(*b"VIDX");
 /// Entries are relative to the segment's base and positions are `u32`, so a segment must be smaller.
 pub(crate) const SEGMENT_BYTES_MAX: u64 = 2 << 30;
 /// The entries of a finished segment stay in memory up to this size; larger ones are read through a map.
@@ -347,29 +347,25 @@ impl SegmentIndex {
             body.put_i64(transaction.marker.0);
         }
         self.entries.encode(&mut body);
-        side_file::encode(MAGIC, &body)
+        side_file::encode(Magic::Index, &body)
     }
 
-    /// The magic bytes of this kind of side file.
-    pub(crate) const fn magic() -> Magic {
-        MAGIC
-    }
-
-    /// Decodes a side file that [`Self::encode`] wrote for this segment.
+    /// Decodes the body of a side file. `None` if it belongs to another segment.
     pub(crate) fn decode(
-        body: &Bytes,
+        mut body: Bytes,
         header: &SegmentHeader,
         interval_bytes: u32,
-    ) -> Option<Self> {
-        let mut body = body.clone();
-        let same = body.try_get_u64().ok()? == header.id.replica.0
-            && body.try_get_u64().ok()? == header.id.segment.0
-            && body.try_get_u32().ok()? == header.generation.0
-            && body.try_get_u64().ok()? == header.base_index.0
-            && body.try_get_i64().ok()? == header.base_offset.0;
-        if !same {
-            return None;
-        }
+    ) -> Result<Option<Self>, Newer> {
+        let is_same = body.try_get_u64() == Ok(header.id.replica.0)
+            && body.try_get_u64() == Ok(header.id.segment.0)
+            && body.try_get_u32() == Ok(header.generation.0)
+            && body.try_get_u64() == Ok(header.base_index.0)
+            && body.try_get_i64() == Ok(header.base_offset.0);
+        let decode = || Self::take(body, header, interval_bytes);
+        is_same.then(|| decode().ok_or_else(|| Newer::new("an index"))).transpose()
+    }
+
+    fn take(mut body: Bytes, header: &SegmentHeader, interval_bytes: u32) -> Option<Self> {
         let mut index = Self::new(header, interval_bytes);
         index.end = BatchStart {
             position: body.try_get_u64().ok()?,
@@ -400,7 +396,7 @@ impl SegmentIndex {
                 index: LogIndex(body.get_u64()),
                 position: body.get_u32(),
                 length: body.get_u32(),
-                kind: kind_of(body.get_u8())?,
+                kind: InternalKind::from_code(body.get_u8())?,
             });
         }
         for _ in 0..aborted {
@@ -446,20 +442,10 @@ impl SegmentIndex {
         } else {
             side_file::content(&*file)?
         };
-        let body = side_file::decode(MAGIC, &content);
-        Ok(body.and_then(|body| Self::decode(&body, header, interval_bytes)))
+        let decode = || match side_file::decode(Magic::Index, &content)? {
+            Some(body) => Self::decode(body, header, interval_bytes),
+            None => Ok(None),
+        };
+        Ok(decode().map_err(|newer| newer.at(path.display()))?)
     }
-}
-
-fn kind_of(byte: u8) -> Option<InternalKind> {
-    [
-        InternalKind::Noop,
-        InternalKind::ConfChange,
-        InternalKind::ConfChangeV2,
-        InternalKind::LogStart,
-        InternalKind::Fence,
-        InternalKind::DropTombstones,
-    ]
-    .into_iter()
-    .find(|&kind| kind as u8 == byte)
 }

@@ -27,6 +27,8 @@ pub mod producers;
 pub mod read_view;
 pub mod recovery;
 pub mod retention;
+#[cfg(test)]
+mod samples;
 mod scan;
 pub mod segment;
 pub mod segment_file;

@@ -69,7 +69,7 @@ pub use crate::error::{AppendError, LogError, ReadError};
 pub(crate) use append::{Created, create_segment};
 pub(crate) use replace::VerifiedSnapshot;
 pub(crate) use side_files::{
-    check_covers, newest_snapshot, producers_as_of, producers_in, replay_producers,
+    check_covers, newest_snapshot, producers_as_of, producers_in, read_snapshot, replay_producers,
 };
 
 use append::{FailedWrite, Written};

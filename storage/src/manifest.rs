@@ -1,6 +1,7 @@
 //! The manifest of a snapshot: what the leader sends before the segments, and its encoding.
 
 use bytes::{Buf, BufMut, Bytes};
+use vltava_protocol::format::Newer;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
 
 use crate::compaction::CompactedSet;
@@ -11,7 +12,6 @@ use crate::segment_header::SEGMENT_HEADER_BYTES;
 use crate::side_file::{self, Magic};
 use crate::state::{LogStart, Membership};
 
-const MAGIC: Magic = Magic(*b"VSNP");
 /// The most segments in a snapshot.
 const SEGMENTS_MAX: u32 = 1 << 20;
 /// The most replicas in a membership.
@@ -43,10 +43,16 @@ pub struct SnapshotManifest {
     pub tombstones_dropped: Offset,
 }
 
-/// The bytes are not a valid manifest.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("not the manifest of a snapshot")]
-pub struct ManifestError;
+/// Why a manifest cannot be used.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ManifestError {
+    /// It is damaged, or contradicts itself.
+    #[error("not the manifest of a snapshot")]
+    Invalid,
+    /// It is intact, but has unknown content.
+    #[error(transparent)]
+    Newer(#[from] Newer),
+}
 
 impl SnapshotManifest {
     /// The membership in effect at the snapshot's index.
@@ -105,13 +111,14 @@ impl SnapshotManifest {
         if let Some(compacted) = &self.compacted {
             compacted.encode_body(&mut body);
         }
-        side_file::encode(MAGIC, &body)
+        side_file::encode(Magic::Manifest, &body)
     }
 
     /// Decodes the result of [`SnapshotManifest::encode`].
     pub fn decode(bytes: &Bytes) -> Result<Self, ManifestError> {
-        let decoded = side_file::decode(MAGIC, bytes).and_then(Self::decode_body);
-        decoded.filter(Self::is_sound).ok_or(ManifestError)
+        let body = side_file::decode(Magic::Manifest, bytes)?.ok_or(ManifestError::Invalid)?;
+        let manifest = Self::decode_body(body).ok_or_else(|| Newer::new("the manifest"))?;
+        manifest.is_sound().then_some(manifest).ok_or(ManifestError::Invalid)
     }
 
     fn decode_body(mut body: Bytes) -> Option<Self> {
@@ -153,7 +160,7 @@ impl SnapshotManifest {
             1 => Some(CompactedSet::decode_body(&mut body)?),
             _ => return None,
         };
-        Some(Self {
+        body.is_empty().then_some(Self {
             index,
             epoch,
             end_offset,

@@ -21,6 +21,7 @@
 use std::collections::BTreeSet;
 
 use bytes::{Buf, BufMut, Bytes};
+use vltava_protocol::format::Newer;
 use vltava_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 use vltava_protocol::record::batch::BatchHeader;
 
@@ -34,7 +35,6 @@ pub mod requests;
 use chunks::Chunks;
 use requests::{Request, Requests};
 
-const MAGIC: Magic = Magic(*b"VPRD");
 /// How many batches of a producer can be recognized (`ProducerStateEntry.NUM_BATCHES_TO_RETAIN`), because a
 /// client has at most five requests in flight.
 pub const PRODUCER_BATCHES_MAX: usize = 5;
@@ -377,9 +377,10 @@ impl ProducerTable {
         self.snapshot(index, epoch).encode()
     }
 
-    /// Decodes a snapshot: the last index that it includes, the epoch of that batch, and the table.
-    pub fn decode(file: &Bytes) -> Option<(LogIndex, LeaderEpoch, Self)> {
-        Self::decode_body(side_file::decode(MAGIC, file)?)
+    /// Decodes a snapshot: the last index that it includes, the epoch of that batch, and the table. `None` if
+    /// the file is damaged.
+    pub fn decode(file: &Bytes) -> Result<Option<(LogIndex, LeaderEpoch, Self)>, Newer> {
+        side_file::decode(Magic::Producers, file)?.map(Self::decode_body).transpose()
     }
 
     /// The last index that a snapshot includes, and the epoch of that batch.
@@ -387,7 +388,11 @@ impl ProducerTable {
         Some((LogIndex(body.try_get_u64().ok()?), LeaderEpoch(body.try_get_i32().ok()?)))
     }
 
-    pub(crate) fn decode_body(mut body: Bytes) -> Option<(LogIndex, LeaderEpoch, Self)> {
+    pub(crate) fn decode_body(body: Bytes) -> Result<(LogIndex, LeaderEpoch, Self), Newer> {
+        Self::take(body).ok_or_else(|| Newer::new("a producer snapshot"))
+    }
+
+    fn take(mut body: Bytes) -> Option<(LogIndex, LeaderEpoch, Self)> {
         let (index, epoch) = Self::as_of(&body)?;
         body.advance(12);
         let mut table = Self::default();
@@ -420,10 +425,6 @@ impl ProducerTable {
         }
         body.is_empty().then_some((index, epoch, table))
     }
-
-    pub(crate) const fn magic() -> Magic {
-        MAGIC
-    }
 }
 
 impl TableSnapshot {
@@ -455,7 +456,7 @@ impl TableSnapshot {
             body.put_u8(1);
             request.batch.put(&mut body);
         }
-        side_file::encode(MAGIC, &body)
+        side_file::encode(Magic::Producers, &body)
     }
 }
 
@@ -679,13 +680,13 @@ mod tests {
         let ended = EndedTransaction { start: Timestamp(1 << 40), coordinator_epoch: 9 };
         table.apply_marker(&marker(1, 21), ended, None);
         let file = table.encode(LogIndex(40), LeaderEpoch(3));
-        let (index, epoch, read) = ProducerTable::decode(&file).unwrap();
+        let (index, epoch, read) = ProducerTable::decode(&file).unwrap().unwrap();
         assert_eq!((index, epoch), (LogIndex(40), LeaderEpoch(3)));
         assert_eq!((read.encode(index, epoch), &read), (file.clone(), &table));
         for position in 0..file.len() {
             let mut bad = file.to_vec();
             bad[position] ^= 1;
-            assert!(ProducerTable::decode(&Bytes::from(bad)).is_none(), "flipped {position}");
+            assert_eq!(ProducerTable::decode(&Bytes::from(bad)), Ok(None), "flipped {position}");
         }
     }
 }

@@ -36,6 +36,7 @@ use std::iter::once;
 use std::path::Path;
 use std::sync::Arc;
 
+use vltava_protocol::format::Newer;
 use vltava_protocol::ids::Offset;
 
 use crate::bugs::{Bug, planted};
@@ -48,6 +49,7 @@ use crate::ids::{FileId, Generation, LogIndex, Place, ReplicaId, SegmentId};
 use crate::index::{BatchStart, SegmentIndex};
 use crate::log::{
     Ids, PartitionLog, Parts, create_segment, log_start_forgotten, producers_as_of, producers_in,
+    read_snapshot,
 };
 use crate::noted_end;
 use crate::paths::{
@@ -105,7 +107,7 @@ pub struct RecoveryReport {
 pub enum RecoverError {
     /// The disk has failed, or is full.
     #[error("disk: {0}")]
-    Io(#[from] io::Error),
+    Io(io::Error),
     /// Durable data is missing. The replica must be fenced and replaced.
     #[error("segment {segment} is damaged at position {position}: {reason}")]
     Damaged {
@@ -118,19 +120,21 @@ pub enum RecoverError {
     /// The producers of deleted batches are unknown on this node. The replica must be replaced.
     #[error("the producer state of deleted records is damaged or missing")]
     ProducersLost,
-    /// A newer version wrote it.
-    #[error("segment {segment}: {error}")]
-    Newer {
-        segment: SegmentId,
-        /// The unsupported format.
-        error: HeaderError,
-    },
+    /// A newer version wrote it. The replica stays offline, and must not be repaired or replaced.
+    #[error(transparent)]
+    Newer(Newer),
+}
+
+impl From<io::Error> for RecoverError {
+    fn from(error: io::Error) -> Self {
+        error.downcast().map_or_else(Self::Io, Self::Newer)
+    }
 }
 
 impl From<ReadError> for RecoverError {
     fn from(error: ReadError) -> Self {
         match error {
-            ReadError::Io(error) => Self::Io(error),
+            ReadError::Io(error) => error.into(),
             ReadError::Damaged { segment, position, reason } => {
                 Self::Damaged { segment, position, reason }
             }
@@ -283,6 +287,10 @@ impl Recovery<'_> {
         let dir = self.dir();
         let mut names = self.disk.list(&dir)?;
         names.sort();
+        // They are used last, when recovery has already changed the directory.
+        for name in names.iter().filter(|name| parse_producers_file_name(name).is_some()) {
+            read_snapshot(&*self.disk, &dir.join(name))?;
+        }
         let segments: Vec<_> =
             names.iter().filter_map(|name| parse_segment_file_name(name)).collect();
         // A segment is removed only when a newer one is durable.
@@ -302,8 +310,8 @@ impl Recovery<'_> {
                         directory.leftovers.push(segment);
                     }
                 }
-                Err(error @ HeaderError::Newer(_)) => {
-                    return Err(RecoverError::Newer { segment, error });
+                Err(HeaderError::Newer(newer)) => {
+                    return Err(RecoverError::Newer(newer.at(segment_path(id).display())));
                 }
                 _ => {
                     // Its creation was not completed, or durable data is missing.

@@ -10,6 +10,7 @@
 //! create the file again.
 
 use bytes::{Buf, BufMut};
+use vltava_protocol::format::Newer;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
 
 use crate::ids::{FileId, Generation, LogIndex, ReplicaId, SegmentId};
@@ -39,7 +40,7 @@ pub struct SegmentHeader {
 }
 
 /// Why bytes are not a valid segment header.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum HeaderError {
     /// The magic bytes are missing, or there are too few bytes.
     #[error("not a segment")]
@@ -48,8 +49,8 @@ pub enum HeaderError {
     #[error("the segment's header is damaged")]
     Damaged,
     /// A newer version wrote them.
-    #[error("segment format {0} is newer than this program")]
-    Newer(u16),
+    #[error(transparent)]
+    Newer(Newer),
 }
 
 impl SegmentHeader {
@@ -82,16 +83,16 @@ impl SegmentHeader {
             return Err(HeaderError::Damaged);
         }
         let version = from.get_u16();
-        if version > VERSION {
-            return Err(HeaderError::Newer(version));
-        }
-        from.advance(2);
+        let spare = from.get_u16();
         let replica = ReplicaId(from.get_u64());
         let segment = SegmentId(from.get_u64());
         let generation = Generation(from.get_u32());
         let epoch_before = LeaderEpoch(from.get_i32());
         let base_index = LogIndex(from.get_u64());
         let base_offset = Offset(from.get_i64());
+        if version != VERSION || spare != 0 || from.iter().any(|byte| *byte != 0) {
+            return Err(HeaderError::Newer(Newer::new(format!("a segment of format {version}"))));
+        }
         let id = FileId { replica, segment };
         Ok(Self { id, generation, base_index, base_offset, epoch_before })
     }
@@ -129,10 +130,13 @@ mod tests {
 
     #[test]
     fn a_newer_format_is_refused() {
-        let mut bytes = header().encode();
-        bytes[5] = 2;
-        let crc = crc32fast::hash(&bytes[..60]);
-        bytes[60..].copy_from_slice(&crc.to_be_bytes());
-        assert_eq!(SegmentHeader::decode(&bytes), Err(HeaderError::Newer(2)));
+        // The version, and both ranges of zeros.
+        for at in [5, 6, 48, 59] {
+            let mut bytes = header().encode();
+            bytes[at] = 2;
+            let crc = crc32fast::hash(&bytes[..60]);
+            bytes[60..].copy_from_slice(&crc.to_be_bytes());
+            assert!(matches!(SegmentHeader::decode(&bytes), Err(HeaderError::Newer(_))), "{at}");
+        }
     }
 }

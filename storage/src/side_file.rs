@@ -11,14 +11,15 @@
 //!
 //! A missing or torn file, or one with a wrong checksum, reads as `None`, and is rebuilt from the batches. If
 //! those are deleted, a producer snapshot is the only information left about them, and its loss is damage
-//! (see `log/side_files.rs`). To avoid confusing a file of another version with a missing one, [`read`]
-//! returns an error for it.
+//! (see `log/side_files.rs`). An intact file with an unknown magic, version or body is [`Newer`], and is
+//! never rebuilt.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use vltava_protocol::format::Newer;
 
 use crate::disk::{Disk, DiskFile};
 
@@ -27,12 +28,31 @@ const VERSION: u16 = 1;
 
 /// The kind of a side file: its first four bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Magic(pub(crate) [u8; 4]);
+pub(crate) enum Magic {
+    Index,
+    Producers,
+    CompactedList,
+    Manifest,
+}
+
+impl Magic {
+    pub(crate) const ALL: [Self; 4] =
+        [Self::Index, Self::Producers, Self::CompactedList, Self::Manifest];
+
+    pub(crate) fn bytes(self) -> [u8; 4] {
+        match self {
+            Self::Index => *b"VIDX",
+            Self::Producers => *b"VPRD",
+            Self::CompactedList => *b"VCPT",
+            Self::Manifest => *b"VSNP",
+        }
+    }
+}
 
 /// Adds the header to a body.
 pub(crate) fn encode(magic: Magic, body: &[u8]) -> Bytes {
     let mut file = BytesMut::with_capacity(HEADER_BYTES + body.len());
-    file.put_slice(&magic.0);
+    file.put_slice(&magic.bytes());
     file.put_u16(VERSION);
     file.put_u16(0);
     file.put_u32(u32::try_from(body.len()).expect("side files are bounded by a segment's size"));
@@ -44,28 +64,30 @@ pub(crate) fn encode(magic: Magic, body: &[u8]) -> Bytes {
     file.freeze()
 }
 
-/// The body of a file, or `None` if [`encode`] did not write it.
-pub(crate) fn decode(magic: Magic, file: &Bytes) -> Option<Bytes> {
-    let (version, body) = parse(magic, file)?;
-    (version == VERSION).then_some(body)
+/// The body of a file. `None` if it is damaged, or of another kind.
+pub(crate) fn decode(magic: Magic, file: &Bytes) -> Result<Option<Bytes>, Newer> {
+    let Some((header, body)) = intact(file) else { return Ok(None) };
+    let Some(found) = Magic::ALL.into_iter().find(|known| header.starts_with(&known.bytes()))
+    else {
+        return Err(Newer::new(format!("a file of kind {}", header[..4].escape_ascii())));
+    };
+    let version = u16::from_be_bytes([header[4], header[5]]);
+    if version != VERSION || header[6..8] != [0, 0] {
+        return Err(Newer::new(format!("a file of format {version}")));
+    }
+    Ok((found == magic).then_some(body))
 }
 
-/// The version and the body of a whole file.
-fn parse(magic: Magic, file: &Bytes) -> Option<(u16, Bytes)> {
+/// The header and the body of a file whose checksum is correct.
+fn intact(file: &Bytes) -> Option<(&[u8; HEADER_BYTES], Bytes)> {
     let header = file.first_chunk::<HEADER_BYTES>()?;
-    let [m0, m1, m2, m3, v0, v1, 0, 0, l0, l1, l2, l3, c0, c1, c2, c3] = *header else {
-        return None;
-    };
+    let [.., l0, l1, l2, l3, c0, c1, c2, c3] = *header;
     let length = u32::from_be_bytes([l0, l1, l2, l3]) as usize;
-    if [m0, m1, m2, m3] != magic.0 || file.len() - HEADER_BYTES < length {
-        return None;
-    }
-    let body = file.slice(HEADER_BYTES..HEADER_BYTES + length);
+    let body = file[HEADER_BYTES..].get(..length)?;
     let mut crc = crc32fast::Hasher::new();
     crc.update(&header[..12]);
-    crc.update(&body);
-    let is_whole = crc.finalize() == u32::from_be_bytes([c0, c1, c2, c3]);
-    is_whole.then_some((u16::from_be_bytes([v0, v1]), body))
+    crc.update(body);
+    (crc.finalize() == u32::from_be_bytes([c0, c1, c2, c3])).then(|| (header, file.slice_ref(body)))
 }
 
 /// Writes a side file. An old one is removed first. So after a crash there is the old file, none, or one with
@@ -80,23 +102,14 @@ pub(crate) fn write(disk: &dyn Disk, path: &Path, file: &Bytes) -> io::Result<Ar
     Ok(created)
 }
 
-/// Reads the body of a side file, without the map. Fails with `Unsupported` for another version.
+/// Reads the body of a side file, without the map. The error may contain a [`Newer`].
 pub(crate) fn read(disk: &dyn Disk, path: &Path, magic: Magic) -> io::Result<Option<Bytes>> {
     let file = match disk.open(path, 0) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
-    match parse(magic, &content(&*file)?) {
-        Some((version, _)) if version != VERSION => {
-            let message = format!(
-                "{} has format {version}; this program reads format {VERSION}",
-                path.display()
-            );
-            Err(io::Error::new(io::ErrorKind::Unsupported, message))
-        }
-        parsed => Ok(parsed.map(|(_, body)| body)),
-    }
+    Ok(decode(magic, &content(&*file)?).map_err(|newer| newer.at(path.display()))?)
 }
 
 /// The content of a file, copied.
@@ -113,17 +126,17 @@ mod tests {
 
     #[test]
     fn only_intact_files_of_the_right_kind_are_decoded() {
-        let magic = Magic(*b"TEST");
+        let magic = Magic::Index;
         let file = encode(magic, b"the body");
-        assert_eq!(decode(magic, &file).as_deref(), Some(&b"the body"[..]));
-        assert_eq!(decode(Magic(*b"ELSE"), &file), None);
+        assert_eq!(decode(magic, &file).unwrap().as_deref(), Some(&b"the body"[..]));
+        assert_eq!(decode(Magic::Producers, &file), Ok(None));
         for length in 0..file.len() {
-            assert_eq!(decode(magic, &file.slice(..length)), None, "cut to {length}");
+            assert_eq!(decode(magic, &file.slice(..length)), Ok(None), "cut to {length}");
         }
         for position in 0..file.len() {
             let mut bad = file.to_vec();
             bad[position] ^= 0x10;
-            assert_eq!(decode(magic, &Bytes::from(bad)), None, "bit flipped at {position}");
+            assert_eq!(decode(magic, &Bytes::from(bad)), Ok(None), "bit flipped at {position}");
         }
     }
 }

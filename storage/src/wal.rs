@@ -16,6 +16,8 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use vltava_protocol::format::Newer;
+
 use self::file::WalFile;
 use self::round::{ROUND_ALIGNMENT, RoundHeader};
 use crate::disk::{Disk, is_untried};
@@ -26,7 +28,7 @@ mod record;
 mod recover;
 mod round;
 
-pub use self::record::{Record, RecordError};
+pub use self::record::Record;
 pub use self::recover::{Recovered, Redone, durable_of, recover, recover_cut};
 pub(crate) use self::round::RoundBuilder;
 pub use self::round::{Dumped, RoundError, RoundHeader as DumpedHeader, dump};
@@ -58,7 +60,8 @@ pub struct WalConfig {
     /// The most bytes that may be synced in place without a record in the write-ahead files. Unrecorded bytes
     /// must be scanned at a restart.
     pub synced_unrecorded_bytes_max: u64,
-    /// How many segments are synced per round while a file is being retired.
+    /// How many segments are synced per round while a file is being retired. Right after a switch to the
+    /// next file, it is one.
     pub retired_segments_per_round: usize,
     /// How many rows are rewritten per round while a file is being retired.
     pub retired_rows_per_round: usize,
@@ -112,23 +115,15 @@ pub enum WalError {
     /// There are logs, but no write-ahead file contains a round.
     #[error("the directory {WAL_DIR} is empty, although there are logs")]
     Lost,
-    /// Another version of this program has written a round.
-    #[error("{}: {source}", path.display())]
-    OtherVersion {
-        /// The file.
-        path: PathBuf,
-        /// Its version.
-        source: RoundError,
-    },
-    /// The round is intact, but its content is not valid.
+    /// A round is intact, but has unknown content.
     #[error("{} at byte {position}: {source}", path.display())]
-    Record {
+    Newer {
         /// The file.
         path: PathBuf,
         /// The start of the round.
         position: u64,
-        /// What is wrong with it.
-        source: RecordError,
+        /// What is unknown.
+        source: Newer,
     },
 }
 
@@ -190,6 +185,11 @@ impl Wal {
     /// The files before the current one that are still needed, oldest first.
     pub(crate) fn live(&self) -> Vec<u64> {
         self.live.iter().copied().collect()
+    }
+
+    /// Whether only the previous file is still needed, and less than an eighth of the current one is written.
+    pub(crate) fn has_just_rotated(&self) -> bool {
+        self.live.len() == 1 && self.position < self.current.size / 8
     }
 
     /// Whether a round of this size fits into the current file.

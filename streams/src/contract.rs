@@ -10,10 +10,10 @@
 //! JSON in keys, values and states is passed as text in both directions, so numbers stay exact.
 
 use std::fmt::Write;
-use std::hash::{DefaultHasher, Hasher};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use vltava_protocol::format::stable_hash;
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::record::record::Headers;
 
@@ -219,9 +219,7 @@ impl CallWriter {
     pub fn finish(mut self) -> Option<(CallRequest, Vec<usize>)> {
         self.counts.first()?;
         self.body.extend(END);
-        let mut hasher = DefaultHasher::new();
-        hasher.write(&self.body);
-        let id = format!("{}-{:016x}", self.first_id, hasher.finish());
+        let id = format!("{}-{:016x}", self.first_id, stable_hash(&[&self.body]));
         let headers = vec![("content-type", "application/json".to_owned())];
         Some((CallRequest { id, headers, body: self.body.into() }, self.counts))
     }

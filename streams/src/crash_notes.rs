@@ -19,13 +19,13 @@
 //! timer.
 
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 use serde::{Deserialize, Serialize};
+use vltava_protocol::format::stable_hash;
 use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, Timestamp, TopicId};
 
 /// The size of a note in the file, including the newline.
@@ -325,9 +325,7 @@ impl TaskNotes {
 
     /// Notes a timer or an event by its hash.
     fn admit_alone(&mut self, due: Timestamp, name: &[u8]) -> bool {
-        let mut hasher = DefaultHasher::new();
-        name.hash(&mut hasher);
-        let at = i64::MIN + (hasher.finish() >> 2) as i64;
+        let at = i64::MIN + (stable_hash(&[name]) & (u64::MAX >> 2)) as i64;
         self.until = Offset(i64::MIN);
         self.leave();
         if self.crashes(at) >= CRASHES_MAX {

@@ -28,6 +28,7 @@ use automaton::{Automaton, NameId, RuleId};
 use part::{Contiguity, Part};
 use partial::Partial;
 pub use seen::{Candidate, Found, Seen, Taken};
+use vltava_protocol::format::stable_hash;
 
 /// The default limit for the partial matches of a key, and the highest one that a pattern can set.
 const PARTIAL_DEFAULT: usize = 256;
@@ -321,7 +322,7 @@ impl<K: Format, V: Format> Pattern<K, V> {
             target: target.transpose()?,
             after_match,
             most: self.most.unwrap_or(PARTIAL_DEFAULT),
-            fingerprint: fingerprint(&format!("{text} {} {}", K::NAME, V::NAME)),
+            fingerprint: stable_hash(&[format!("{text} {} {}", K::NAME, V::NAME).as_bytes()]),
         })
     }
 }
@@ -382,11 +383,4 @@ impl<K: Format, V: Format> Compiled<K, V> {
     pub(crate) fn ends(&self, partial: &Partial) -> Option<i64> {
         self.within_ms.map(|within| partial.began.saturating_add(within))
     }
-}
-
-/// FNV-1a (Fowler, Noll and Vo), because it is the same in every version of this program.
-fn fingerprint(text: &str) -> u64 {
-    text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-    })
 }

@@ -11,7 +11,7 @@
 //!
 //! ```text
 //! watermark    time: the task's
-//!              header: newest upstream time i64 | read upstream i64 | read i64
+//!              header: version u8 = 0 | newest upstream time i64 | read upstream i64 | read i64
 //!                      and if it is idle: due i64 | positions i64…
 //! ```
 
@@ -29,6 +29,7 @@ use crate::state::store::StateStore;
 
 /// The header of a watermark, which has neither key nor value.
 const WATERMARK: &[u8] = b"vltava.time";
+const VERSION: u8 = 0;
 /// The interval between watermarks, per partition that gets them, because each one costs an append.
 const INTERVAL: Duration = Duration::from_millis(20);
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -68,15 +69,12 @@ impl Progress {
             [idle.due.0].into_iter().chain(idle.positions.iter().map(|position| position.0))
         });
         let (time, read_before) = self.upstream;
-        [time.0, read_before, self.read]
-            .into_iter()
-            .chain(idle)
-            .flat_map(i64::to_be_bytes)
-            .collect()
+        let numbers = [time.0, read_before, self.read].into_iter().chain(idle);
+        [VERSION].into_iter().chain(numbers.flat_map(i64::to_be_bytes)).collect()
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (numbers, rest) = bytes.as_chunks();
+        let (numbers, rest) = bytes.strip_prefix(&[VERSION])?.as_chunks();
         let mut numbers = numbers.iter().map(|number| i64::from_be_bytes(*number));
         let time = Timestamp(numbers.next().filter(|_| rest.is_empty())?);
         let (upstream, read) = ((time, numbers.next()?), numbers.next()?);
@@ -98,6 +96,11 @@ pub(crate) fn read_watermark<'a>(record: &RawRecord<'a>) -> Option<&'a [u8]> {
     }
     let header = record.headers.iter().next().filter(|header| header.key == WATERMARK)?;
     Some(header.value.unwrap_or_default())
+}
+
+/// Whether an encoded [`Progress`] has a version that this build does not know.
+pub(crate) fn is_newer(progress: &[u8]) -> bool {
+    progress.first() != Some(&VERSION)
 }
 
 /// Stores the watermark of a task that writes to `source`.
@@ -354,5 +357,18 @@ mod tests {
             assert_eq!(Progress::decode(&progress.encode()), Some(progress));
         }
         assert_eq!(Progress::decode(b"idle"), None);
+    }
+
+    #[test]
+    fn watermarks_match_their_samples() {
+        let mut samples = vltava_samples::Samples::new("watermarks");
+        for idle in [None, Some(Idle { due: Timestamp(4), positions: vec![Offset(5)] })] {
+            let mut progress = Progress { upstream: (Timestamp(1), 2), read: 3, idle }.encode();
+            samples.bytes(WATERMARK.escape_ascii(), &progress);
+            assert!(!is_newer(&progress));
+            progress[0] += 1;
+            assert!(is_newer(&progress) && Progress::decode(&progress).is_none());
+        }
+        samples.check();
     }
 }

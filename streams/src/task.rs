@@ -299,7 +299,7 @@ impl StreamTask {
             let batch = InputBatch { source, header, payload };
             let (rest, _, stopped) = run(stage.as_mut(), &batch, *position, true);
             *position = match (&stopped, rest) {
-                (Some(Stop::Record { offset, .. }), _) => *offset,
+                (Some(Stop::Record { offset, .. } | Stop::NewerWatermark(offset)), _) => *offset,
                 (Some(_), _) => *position,
                 (None, rest) => rest.map_or(header.end_offset(), |rest| rest.offset),
             };

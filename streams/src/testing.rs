@@ -388,6 +388,18 @@ impl TestDriver {
         Ok(())
     }
 
+    /// The keys and values of all tasks as their changelogs would have them, with the shapes of the stores.
+    #[doc(hidden)]
+    pub fn changelog_rows(&mut self) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let mut all = Vec::new();
+        for ((first, _), task) in &mut self.tasks {
+            let rows = task.state();
+            reconcile(rows, &self.program.expected_stores(first), false).expect("they are its own");
+            all.extend(rows.behind(b"").map(|(key, value)| (key.to_vec(), value.to_vec())));
+        }
+        all
+    }
+
     /// The state store of the first task.
     #[cfg(test)]
     pub(crate) fn rows(&mut self) -> &mut crate::state::store::StateStore {

@@ -66,6 +66,7 @@ macro_rules! served_requests {
             SyncGroup: SyncGroupRequest,
             TxnOffsetCommit: by_topic_id::AnyTxnOffsetCommit,
             UnregisterBroker: UnregisterBrokerRequest,
+            UpdateFeatures: UpdateFeaturesRequest,
             WriteTxnMarkers: WriteTxnMarkersRequest,
         ]
     };

@@ -60,6 +60,7 @@ enum Command {
 /// Runs the broker that the arguments of this process describe.
 pub fn main() -> Result<(), Box<dyn std::error::Error>> {
     let begun = Instant::now();
+    crate::under_test::simulate_version();
     let Command::Serve {
         data_dir,
         listen,

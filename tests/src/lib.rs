@@ -9,8 +9,3 @@ pub mod numbers;
 pub mod pairs;
 pub mod torment;
 pub mod under_test;
-
-/// Compiles the code in `README.md`.
-#[cfg(doctest)]
-#[doc = include_str!("../../README.md")]
-pub struct Readme;

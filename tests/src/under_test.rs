@@ -9,24 +9,32 @@
 //! | `VLTAVA_NEWEST_VERSION` | the node acts as a build with this newest cluster version |
 
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use vltava::start::Faults;
 use vltava_cli::serve::TestSetup;
 use vltava_metadata::ClusterVersion;
+use vltava_node::clock::Clock;
 
-const VARIABLES: [&str; 3] = ["VLTAVA_CLOCK_AHEAD_MS", "VLTAVA_BOOT_ID", "VLTAVA_NEWEST_VERSION"];
+pub(crate) const NEWEST_VERSION: &str = "VLTAVA_NEWEST_VERSION";
+const VARIABLES: [&str; 3] = ["VLTAVA_CLOCK_AHEAD_MS", "VLTAVA_BOOT_ID", NEWEST_VERSION];
 
 /// Runs the command that the arguments of this process name.
 pub fn main() -> ExitCode {
-    let [ahead_ms, boot_id, newest] = VARIABLES.map(|name| std::env::var(name).ok());
-    if let Some(newest) = newest {
+    simulate_version();
+    let [ahead_ms, boot_id, _] = VARIABLES.map(|name| std::env::var(name).ok());
+    let ahead_ms = ahead_ms.map_or(0, |ms| ms.parse().expect("tests set a number"));
+    vltava_cli::main_with(TestSetup {
+        faults: Faults { clock: Arc::new(Clock::ahead_by(ahead_ms)), boot_id, ..Faults::default() },
+        variables: &VARIABLES,
+    })
+}
+
+/// Makes this process act as the build that its environment names.
+pub(crate) fn simulate_version() {
+    if let Ok(newest) = std::env::var(NEWEST_VERSION) {
         ClusterVersion::simulate_newest(ClusterVersion(
             newest.parse().expect("tests set a number"),
         ));
     }
-    let clock_ahead_ms = ahead_ms.map_or(0, |ms| ms.parse().expect("tests set a number"));
-    vltava_cli::main_with(TestSetup {
-        faults: Faults { clock_ahead_ms, boot_id },
-        variables: &VARIABLES,
-    })
 }

@@ -26,7 +26,7 @@ const FETCH_WAIT_MAX: Duration = Duration::from_millis(500);
 In --user, --action and --resource, a * at the end matches any rest.
 
 Examples:
-  vltava audit                                          the last 24 hours
+  vltava audit    # the last 24 hours
   vltava audit --kind change --resource topic:orders --since 30d
   vltava audit --kind login --result failed --follow
   vltava audit --user alice --action 'acl.*' --json"

@@ -13,10 +13,14 @@ use vltava_protocol::ids::NodeId;
 
 use super::{ClientArgs, CommandError, output};
 
+mod check_ids;
 mod explain;
+mod finalize;
 mod recover;
 mod status;
 
+use check_ids::CheckIdsArgs;
+use finalize::FinalizeArgs;
 use recover::RecoverArgs;
 use status::loads;
 
@@ -53,10 +57,19 @@ pub enum ClusterCommand {
     #[command(after_help = "Example:
   vltava cluster remove 3")]
     Remove(NodeArgs),
+    /// Fail if the cluster has a node that a scale-down would stop. Passes if no node answers.
+    #[command(after_help = "Example:
+  vltava cluster check-ids --below 3")]
+    CheckIds(CheckIdsArgs),
     /// Move leadership back to the preferred replicas.
     #[command(after_help = "Example:
   vltava cluster balance")]
     Balance(ClientArgs),
+    /// End an upgrade: enable the formats of the new release. Afterwards, no node can go back.
+    #[command(after_help = "Example:
+  vltava cluster finalize --dry-run      # shows the versions, and changes nothing
+  vltava cluster finalize")]
+    Finalize(FinalizeArgs),
     /// Recover partitions that have permanently lost most of their replicas.
     #[command(after_help = "Example:
   vltava cluster recover                 # lists them, and changes nothing
@@ -85,6 +98,7 @@ pub async fn run(command: ClusterCommand) -> Result<(), CommandError> {
             output::line(&format!("node {} can hold partitions again", args.node))
         }
         ClusterCommand::Remove(args) => remove(&args).await,
+        ClusterCommand::CheckIds(args) => check_ids::run(&args).await,
         ClusterCommand::Balance(args) => {
             let moved = args.connect().await?.elect_leaders(Election::Preferred).await?.len();
             output::line(&format!(
@@ -92,6 +106,7 @@ pub async fn run(command: ClusterCommand) -> Result<(), CommandError> {
                 plural(moved, "partition")
             ))
         }
+        ClusterCommand::Finalize(args) => finalize::run(&args).await,
         ClusterCommand::Recover(args) => recover::run(&args).await,
     }
 }
@@ -102,7 +117,10 @@ async fn drain(args: &NodeArgs) -> Result<(), CommandError> {
     let view = client.cluster(None, false).await?;
     let is_registered = client.connectivity().await?.nodes.iter().any(|it| it.id == node);
     if !is_registered && !loads(&view.topics).contains_key(&node) {
-        return Err(CommandError::Failed(format!("the cluster has no node {node}")));
+        return Err(CommandError::Failed(format!(
+            "the cluster has no node {node} that could hold partitions. If that node has failed while it joined, \
+             run vltava cluster remove {node}"
+        )));
     }
     let drained = drained(&mut client).await?;
     let others = view.nodes.iter().filter(|it| it.id != node && !drained.contains(&it.id.0));

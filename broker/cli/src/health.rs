@@ -17,11 +17,15 @@ pub struct HealthArgs {
     /// Admin listener of the broker.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9644")]
     admin: String,
+    /// Ask only whether this node has started and caught up.
+    #[arg(long)]
+    ready: bool,
 }
 
-/// Prints `ok` and any warnings; problems are in the error.
+/// Prints `ok` and any warnings, or `ready`; problems are in the error.
 pub async fn run(args: HealthArgs) -> Result<(), CommandError> {
-    let response = get(&args.admin, "/health", TIMEOUT).await?;
+    let path = if args.ready { "/ready" } else { "/health" };
+    let response = get(&args.admin, path, TIMEOUT).await?;
     let status = String::from_utf8_lossy(&response.body).trim_end().replace('\n', "; ");
     match response.status {
         200 => output::line(&status),

@@ -55,12 +55,12 @@ pub const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:9092";
 #[derive(Debug, Parser)]
 #[command(name = "vltava", version, max_term_width = 100)]
 #[command(after_help = "Examples:
-  vltava serve                                     one broker, data in ./vltava-data
+  vltava serve                                   # one broker, data in ./vltava-data
   vltava topic create rivers --partitions 4
   echo 'prague:bridges' | vltava produce rivers --key-separator :
   vltava consume rivers --from-beginning
-  vltava consume rivers --group maps               as a member of a consumer group
-  vltava group describe maps                       members, committed offsets and lag
+  vltava consume rivers --group maps             # as a member of a consumer group
+  vltava group describe maps                     # members, committed offsets and lag
 
 Exit status: 0 on success, 1 on failure (standard error says why), 2 if the command line is invalid.")]
 struct Cli {
@@ -77,6 +77,9 @@ enum Command {
     Serve(Box<serve::ServeArgs>),
     /// Run a test cluster of several brokers on this machine.
     DevCluster(dev_cluster::DevClusterArgs),
+    /// Run a node of `dev-cluster --control`, which starts this command itself.
+    #[command(hide = true)]
+    DevNode,
     /// Show, add, drain and remove the nodes of a cluster, and recover lost partitions.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
@@ -292,7 +295,8 @@ pub fn main() -> ExitCode {
 pub fn main_with(test: serve::TestSetup) -> ExitCode {
     let cli = Cli::parse();
     // A broker may be about to create the file that the environment names.
-    let is_broker = matches!(cli.command, Command::Serve(_) | Command::DevCluster(_));
+    let is_broker =
+        matches!(cli.command, Command::Serve(_) | Command::DevCluster(_) | Command::DevNode);
     if let Some(path) = cli.command_config.as_ref().filter(|_| !is_broker) {
         match read_security(path) {
             Ok(security) => drop(SECURITY.set(security)),
@@ -302,6 +306,7 @@ pub fn main_with(test: serve::TestSetup) -> ExitCode {
     let done = match cli.command {
         Command::Serve(args) => serve::run(&args, test),
         Command::DevCluster(args) => run(dev_cluster::run(args)),
+        Command::DevNode => dev_cluster::node::run(),
         Command::Cluster(command) => run(cluster::run(command)),
         Command::Doctor(args) => run(doctor::run(args)),
         Command::Alert(command) => run(alert::run(command)),
@@ -440,6 +445,7 @@ mod tests {
             "vltava serve --peers a:1",
             "vltava serve --join a:1",
             "vltava dev-cluster 0",
+            "vltava dev-cluster --control --secure",
             "vltava topic create",
             "vltava topic create t --partitions 0",
             "vltava acl allow User:ada read",

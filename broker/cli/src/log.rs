@@ -4,8 +4,8 @@
 //! The broker may be running or not. Files are recognized by their first bytes, not by their names: segments
 //! (`logs/*/*.log`), indexes (`*.index`), producer snapshots (`*.producers`) and write-ahead files (`wal/*`).
 //!
-//! A torn tail is reported but is no error, because an append in progress looks the same. Damage is an
-//! error, and sets the exit status to 1.
+//! A torn tail is reported but is no error, because an append in progress looks the same. Damage and
+//! data of a newer version set the exit status to 1.
 
 mod json;
 mod repair;
@@ -20,6 +20,7 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use json::{Entry, FileEntry};
 use vltava_findings::text::{plural, printable};
+use vltava_protocol::format::Newer;
 use vltava_storage::paths::parse_wal_file_name;
 use vltava_storage::segment_header::{HeaderError, SegmentHeader};
 
@@ -88,6 +89,7 @@ struct Printer<'a> {
     file: &'a Path,
     json: bool,
     damages: usize,
+    has_newer: bool,
     progress: &'a mut Progress,
     /// Bytes of the files before this one.
     before: u64,
@@ -120,6 +122,15 @@ impl Printer<'_> {
             json: Entry::Damage { position, error: what },
         })
     }
+
+    /// Reports intact data that this build cannot read.
+    fn newer(&mut self, position: u64, newer: &Newer) -> Result<(), CommandError> {
+        self.has_newer = true;
+        self.print(&Line {
+            text: format!("  {position:>10}  NEWER {newer}"),
+            json: Entry::Newer { position, error: &newer.to_string() },
+        })
+    }
 }
 
 /// Runs the subcommand.
@@ -136,7 +147,7 @@ pub fn run(command: &LogCommand) -> Result<(), CommandError> {
     } else {
         Progress::bytes(args.files.iter().map(size).sum())
     };
-    let (mut damages, mut before) = (0, 0);
+    let (mut damages, mut has_newer, mut before) = (0, false, 0);
     let shown = match (args.records, args.secrets) {
         (_, true) => Shown::Everything,
         (true, false) => Shown::Records,
@@ -148,15 +159,20 @@ pub fn run(command: &LogCommand) -> Result<(), CommandError> {
             .map_err(|error| CommandError::Io { what: file.display().to_string(), error })?;
         let (json, bytes) = (args.json, content.len() as u64);
         let progress = &mut progress;
-        let mut printer = Printer { out: &mut out, file, json, damages: 0, progress, before };
+        let mut printer =
+            Printer { out: &mut out, file, json, damages: 0, has_newer, progress, before };
         dump(&mut printer, &content.into(), shown)?;
         damages += printer.damages;
+        has_newer = printer.has_newer;
         before += bytes;
     }
     drop(progress);
     out.flush().map_err(CommandError::output)?;
     if damages > 0 {
         return Err(CommandError::Failed(format!("found damage in {}", plural(damages, "place"))));
+    }
+    if has_newer {
+        return Err(CommandError::failed(Newer::new("some of the data")));
     }
     Ok(())
 }
@@ -179,7 +195,8 @@ fn dump(printer: &mut Printer<'_>, content: &Bytes, shown: Shown) -> Result<(), 
         Err(HeaderError::NotASegment) => {
             printer.damage(0, "not a log file, or its header is damaged")
         }
-        Err(error) => printer.damage(0, &error.to_string()),
+        Err(HeaderError::Newer(newer)) => printer.newer(0, &newer),
+        Err(error @ HeaderError::Damaged) => printer.damage(0, &error.to_string()),
     }
 }
 

@@ -46,7 +46,7 @@ Examples:
     /// Delete a subject, or one version. Records with its schemas stay readable, except with --permanent.
     #[command(after_help = "Examples:
   vltava schema delete orders-value --version 3
-  vltava schema delete orders-value --permanent     names the topics that may need the schemas")]
+  vltava schema delete orders-value --permanent    # names the topics that may need the schemas")]
     Delete(delete::DeleteArgs),
     /// Show or change the compatibility level of a subject, or of the whole registry.
     #[command(

@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -18,6 +18,7 @@ use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::config::broker::{ClusterFlags, Flags, HostPort, address};
 use vltava_metadata::config::settings::Settings;
 use vltava_metadata::config::sources::{Collected, SettingsFile};
+use vltava_metadata::time::short_duration_ms;
 use vltava_node::security::setup;
 use vltava_node::security::setup::Setup;
 use vltava_node::telemetry::logging;
@@ -30,9 +31,12 @@ use super::{CommandError, output};
 /// The highest limit of open files on macOS when the hard limit is unlimited (`OPEN_MAX`).
 const DESCRIPTORS_OF_MACOS: u64 = 10_240;
 
-/// Environment variables that clients read.
-const OF_OTHER_COMMANDS: [&str; 3] =
-    ["VLTAVA_BOOTSTRAP", "VLTAVA_COMMAND_CONFIG", "VLTAVA_PASSWORD"];
+/// What the container image sets for `--advertise-external`.
+const EXTERNAL_OF_IMAGE: (&str, u16) = ("localhost", 9092);
+
+/// Environment variables that clients and test fixtures read.
+const OF_OTHER_COMMANDS: [&str; 4] =
+    ["VLTAVA_BINARY", "VLTAVA_BOOTSTRAP", "VLTAVA_COMMAND_CONFIG", "VLTAVA_PASSWORD"];
 const AFTER_HELP: &str = "\
 `vltava settings` lists the keys. Options and keys can also be set in the
 environment: --data-dir is VLTAVA_DATA_DIR, broker.rack is VLTAVA_BROKER_RACK.
@@ -55,7 +59,7 @@ pub struct ServeArgs {
     #[arg(long, value_name = "DIR", env = "VLTAVA_SECURE")]
     #[allow(clippy::option_option, reason = "the option may come without a directory")]
     secure: Option<Option<String>>,
-    /// off, error, warn, info, debug, trace, or a filter.
+    /// Such as warn, debug, or a filter.
     #[arg(long, value_name = "LEVEL", default_value = "info", env = "VLTAVA_LOG_LEVEL")]
     log_level: String,
     /// Log as JSON, one object per line.
@@ -70,14 +74,14 @@ pub struct ServeArgs {
     #[arg(help_heading = "Listeners")]
     listen: SocketAddr,
     /// Address advertised to clients; by default, the one that they used.
-    #[arg(long, value_name = "HOST:PORT", value_parser = host_port, env = "VLTAVA_ADVERTISE")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = advertised, env = "VLTAVA_ADVERTISE")]
     #[arg(help_heading = "Listeners")]
-    advertise: Option<HostPort>,
+    advertise: Option<Advertised>,
     /// Like --advertise, for clients outside the broker's own networks.
-    #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = advertised)]
     #[arg(env = "VLTAVA_ADVERTISE_EXTERNAL")]
     #[arg(help_heading = "Listeners")]
-    advertise_external: Option<HostPort>,
+    advertise_external: Option<Advertised>,
     /// Console, metrics and health checks.
     #[arg(long, value_name = "HOST:PORT|off", default_value = "127.0.0.1:9644")]
     #[arg(value_parser = admin, env = "VLTAVA_ADMIN")]
@@ -107,7 +111,7 @@ pub struct ServeArgs {
     #[arg(value_parser = clap::value_parser!(i32).range(0..), env = "VLTAVA_NODE_ID")]
     #[arg(help_heading = "Cluster")]
     node_id: i32,
-    /// All nodes of a new cluster; ignored once the cluster exists.
+    /// All nodes of a new cluster, or new addresses.
     #[arg(long, value_name = "N=HOST:PORT,...", value_delimiter = ',', value_parser = peer)]
     #[arg(env = "VLTAVA_PEERS", conflicts_with = "join")]
     #[arg(help_heading = "Cluster")]
@@ -116,11 +120,19 @@ pub struct ServeArgs {
     #[arg(long, value_name = "HOST:PORT,...", env = "VLTAVA_JOIN", requires = "listen_peers")]
     #[arg(help_heading = "Cluster")]
     join: Option<String>,
-    /// Address for other nodes, if --peers does not contain this node.
+    /// Listen here for other nodes; by default, as in --peers.
     #[arg(long, value_name = "HOST:PORT", value_parser = address, env = "VLTAVA_LISTEN_PEERS")]
     #[arg(help_heading = "Cluster")]
     listen_peers: Option<SocketAddr>,
+    /// Wait until it is safe to stop.
+    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = duration)]
+    #[arg(env = "VLTAVA_STOP_TIMEOUT")]
+    stop_timeout: Duration,
 }
+
+/// An address for clients, unless it is empty. That is how a container removes a variable of its image.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Advertised(Option<HostPort>);
 
 /// The address of a listener, unless it is off.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -163,7 +175,7 @@ pub fn run(args: &ServeArgs, test: TestSetup) -> Result<(), CommandError> {
         .build()
         .map_err(|error| CommandError::Io { what: "runtime".to_owned(), error })?;
     let serve: Pin<Box<dyn Future<Output = _>>> =
-        Box::pin(serve(config, sealed, test.faults, begun, args.until_stdin_ends, setup));
+        Box::pin(serve(config, sealed, test.faults, begun, args, setup));
     let done = runtime.block_on(serve);
     // A thread may still read standard input.
     runtime.shutdown_background();
@@ -172,7 +184,7 @@ pub fn run(args: &ServeArgs, test: TestSetup) -> Result<(), CommandError> {
 
 /// Raises the limit of open files as far as possible. Each segment and each connection needs a descriptor,
 /// and the default of a shell is 256 on macOS and 1,024 on Linux.
-fn raise_open_files_limit() {
+pub(crate) fn raise_open_files_limit() {
     let limit = getrlimit(Resource::Nofile);
     let raise = |current| setrlimit(Resource::Nofile, Rlimit { current, ..limit }).is_ok();
     let is_few = limit.current.is_some_and(|current| current < DESCRIPTORS_OF_MACOS);
@@ -186,7 +198,7 @@ async fn serve(
     sealed: SealedTopics,
     faults: Faults,
     begun: Instant,
-    until_stdin_ends: bool,
+    args: &ServeArgs,
     setup: Option<Setup>,
 ) -> Result<(), CommandError> {
     let refused = |error: StartError| CommandError::Failed(error.to_string());
@@ -221,7 +233,7 @@ async fn serve(
         running.kafka_addr(),
         begun.elapsed().as_millis(),
     ))?;
-    if let Some(setup) = setup.filter(|_| !until_stdin_ends) {
+    if let Some(setup) = setup.filter(|_| !args.until_stdin_ends) {
         let advertised = running.node().config.flags.advertise.clone();
         let secured = running.kafka_listeners().find(|(name, _)| *name == "SASL_SSL");
         let address = secured.map_or_else(|| running.kafka_addr(), |(_, address)| address);
@@ -230,7 +242,8 @@ async fn serve(
         let (host, port) = advertised.unwrap_or((own, address.port()));
         output::lines(&instructions(&setup, &format!("{host}:{port}")))?;
     }
-    process::run(running, signals, stdin_ended(until_stdin_ends)).await.map_err(refused)
+    let stdin_ended = stdin_ended(args.until_stdin_ends);
+    process::run(running, signals, args.stop_timeout, stdin_ended).await.map_err(refused)
 }
 
 /// Prepares certificates and the first user, if that is asked for.
@@ -272,12 +285,15 @@ async fn stdin_ended(is_awaited: bool) -> &'static str {
 }
 
 fn flags(args: &ServeArgs) -> Flags {
+    // The image's default is for a published port. It would send pods on other machines to themselves.
+    let is_pod = std::env::var_os("KUBERNETES_SERVICE_HOST").is_some();
+    let is_used = |(host, port): &HostPort| !is_pod || (host.as_str(), *port) != EXTERNAL_OF_IMAGE;
     Flags {
         node_id: NodeId(args.node_id),
         data_dir: args.data_dir.clone(),
         listen: args.listen,
-        advertise: args.advertise.clone(),
-        advertise_external: args.advertise_external.clone(),
+        advertise: args.advertise.clone().and_then(|it| it.0),
+        advertise_external: args.advertise_external.clone().and_then(|it| it.0).filter(is_used),
         admin: args.admin.0,
         http: args.http.0,
         registry: args.registry.0,
@@ -330,6 +346,15 @@ fn peer(text: &str) -> Result<(NodeId, String), String> {
 
 fn admin(text: &str) -> Result<Admin, String> {
     if text == "off" { Ok(Admin(None)) } else { address(text).map(|addr| Admin(Some(addr))) }
+}
+
+fn advertised(text: &str) -> Result<Advertised, String> {
+    (!text.is_empty()).then(|| host_port(text)).transpose().map(Advertised)
+}
+
+fn duration(text: &str) -> Result<Duration, String> {
+    let ms = short_duration_ms(text).map_err(|error| error.to_string())?;
+    Ok(Duration::from_millis(ms.unsigned_abs()))
 }
 
 /// Parses an address to advertise. It need not resolve on this machine.

@@ -18,7 +18,7 @@ pub enum TxnCommand {
     /// List transactional ids with their latest transaction.
     #[command(after_help = "Examples:
   vltava txn list
-  vltava txn list --open       only those that block read_committed consumers")]
+  vltava txn list --open    # only those that block read_committed consumers")]
     List(ListArgs),
     /// Show the transaction of a transactional id, with its partitions.
     #[command(after_help = "Examples:

@@ -30,7 +30,7 @@ const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// Minimum space for a single read.
 const READ_BYTES: usize = 64 << 10;
 /// The client id in request headers.
-const CLIENT_ID: &str = "vltava";
+pub(super) const CLIENT_ID: &str = "vltava";
 
 /// The versions of an API that a caller supports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

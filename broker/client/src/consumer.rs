@@ -16,7 +16,7 @@ use vltava_protocol::messages::list_offsets_request::{
 use vltava_protocol::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
-use vltava_protocol::record::batch::{BatchHeader, split_batches};
+use vltava_protocol::record::batch::{BatchHeader, split_batches, verify_crc};
 use vltava_protocol::record::record::PayloadError;
 
 use super::connection::Versions;
@@ -424,24 +424,44 @@ fn fetch_request(
         .with_topics(vec![asked])
 }
 
-fn unreadable(topic: &str, partition: PartitionIndex, error: &PayloadError) -> ClientError {
+fn unreadable(topic: &str, partition: PartitionIndex, error: &ReadError) -> ClientError {
     ClientError::Records { topic: topic.to_owned(), partition, reason: error.to_string() }
 }
 
 /// The aborted transactions in a Fetch response: their producers, and the offsets of their first records.
 pub type Aborted = Vec<(ProducerId, Offset)>;
 
+/// Why the records of a Fetch response cannot be decoded.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    /// With the base offset of the batch.
+    #[error("the batch at offset {0} is damaged: its checksum is wrong")]
+    Checksum(Offset),
+    /// The batch is intact, but its records are malformed.
+    #[error(transparent)]
+    Payload(#[from] PayloadError),
+}
+
 /// Decodes the records of a Fetch response from `position` on, without those of aborted transactions, and
-/// advances `position`. The last batch may be cut off.
+/// advances `position`. The last batch may be cut off. A damaged batch is an error only if it is the first,
+/// so that the records before it are delivered.
 pub fn read(
     partition: PartitionIndex,
     bytes: &Bytes,
     mut aborted: Aborted,
     position: &mut Offset,
     records: &mut Vec<ConsumedRecord>,
-) -> Result<(), PayloadError> {
+) -> Result<(), ReadError> {
+    let start = *position;
     for batch in split_batches(bytes) {
         let Ok((header, batch)) = batch else { return Ok(()) };
+        if !verify_crc(&batch) {
+            return if *position > start {
+                Ok(())
+            } else {
+                Err(ReadError::Checksum(header.base_offset))
+            };
+        }
         let is_of = |(producer, first): &(ProducerId, Offset)| {
             *producer == header.producer_id && *first <= header.base_offset
         };

@@ -15,6 +15,7 @@ pub mod connectivity;
 mod consumer;
 pub mod coordinator;
 mod error_text;
+pub mod features;
 pub mod group;
 pub mod http;
 mod producer;
@@ -36,7 +37,8 @@ use vltava_protocol::messages::{Request, StrBytes};
 use connection::Connection;
 pub use connection::Versions;
 pub use consumer::{
-    Aborted, Consumed, ConsumedRecord, EARLIEST, FetchedBatches, LATEST, StartOffset, read,
+    Aborted, Consumed, ConsumedRecord, EARLIEST, FetchedBatches, LATEST, ReadError, StartOffset,
+    read,
 };
 pub use producer::{Acks, Outgoing, Producer, ProducerOptions, Sent};
 use security::ClientSecurity;
@@ -118,6 +120,9 @@ pub enum ClientError {
     /// Something that a request needs is not in the cluster.
     #[error("{0}")]
     Missing(String),
+    /// Something that a newer version of Vltava has stored in the cluster cannot be read.
+    #[error(transparent)]
+    Newer(#[from] vltava_protocol::format::Newer),
     /// The records of a response cannot be decoded.
     #[error("unreadable records in {topic}-{partition}: {reason}")]
     Records {

@@ -150,7 +150,7 @@ fn throttle_time_ms(response: &dyn Any) -> i32 {
         LeaveGroupRequest ListGroupsRequest ListPartitionReassignmentsRequest
         ListTransactionsRequest OffsetCommitRequest OffsetDeleteRequest OffsetFetchRequest
         OffsetForLeaderEpochRequest ShareGroupDescribeRequest SyncGroupRequest
-        UnregisterBrokerRequest
+        UnregisterBrokerRequest UpdateFeaturesRequest
     );
     0
 }

@@ -65,6 +65,7 @@ use rand_chacha::rand_core::{Rng, SeedableRng};
 use vltava_metadata::MetadataImage;
 use vltava_metadata::limits::UserLimits;
 use vltava_protocol::ErrorCode;
+use vltava_protocol::format::Newer;
 use vltava_protocol::ids::{Timestamp, TopicId, TopicName};
 use vltava_storage::bugs::{Bug, planted};
 
@@ -306,14 +307,10 @@ impl CoordinatorShard for GroupShard {
         record.encode()
     }
 
-    fn replay(&mut self, replayed: Replayed<'_>) {
-        let Replayed::Record { key: Some(key), value, .. } = replayed else { return };
-        match GroupRecord::decode(key, value) {
-            Ok(Some(record)) => self.apply_committed(record),
-            // A record of a newer version.
-            Ok(None) => {}
-            Err(error) => tracing::warn!(%error, "cannot decode group record; skipping it"),
-        }
+    fn replay(&mut self, replayed: Replayed<'_>) -> Result<(), Newer> {
+        let Replayed::Record { key: Some(key), value, .. } = replayed else { return Ok(()) };
+        self.apply_committed(GroupRecord::decode(key, value)?);
+        Ok(())
     }
 
     /// Groups resume as of their last completed rebalance, with new sessions for their members.

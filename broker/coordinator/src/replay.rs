@@ -14,6 +14,7 @@
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use vltava_protocol::format::Newer;
 use vltava_protocol::ids::{Offset, ProducerEpoch, ProducerId};
 use vltava_protocol::record::batch::{BatchError, BatchHeader, split_batches, verify_crc};
 use vltava_protocol::record::compression::CompressionError;
@@ -74,6 +75,9 @@ pub enum ReplayError {
     /// A record is damaged.
     #[error("batch at offset {0}: {1}")]
     Record(Offset, RecordError),
+    /// A record is intact, but has unknown content.
+    #[error(transparent)]
+    Newer(#[from] Newer),
     /// A control batch is not a transaction marker.
     #[error("batch at offset {0}: {1}")]
     Marker(Offset, ControlError),

@@ -8,6 +8,7 @@ use std::convert::Infallible;
 
 use bytes::Bytes;
 use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::format::Newer;
 use vltava_protocol::ids::{Timestamp, TopicId, TopicName};
 
 use super::timeline_map::Seq;
@@ -73,8 +74,9 @@ pub trait CoordinatorShard: Send + 'static {
     /// The key and the value of a record in the log. A tombstone has no value.
     fn encode(record: &Self::Record) -> (Bytes, Option<Bytes>);
 
-    /// Applies a committed record, on followers and while loading. Unknown records are skipped.
-    fn replay(&mut self, replayed: Replayed<'_>);
+    /// Applies a committed record, on followers and while loading. After an error, the shard is unchanged,
+    /// and must not get later records or lead.
+    fn replay(&mut self, replayed: Replayed<'_>) -> Result<(), Newer>;
 
     /// This node leads the partition, and everything committed was replayed.
     fn on_elected(&mut self, now: Timestamp, out: &mut Vec<EffectOf<Self>>);

@@ -45,8 +45,8 @@ pub const SNAPSHOT_RECORDS: i64 = 10_000;
 /// How many snapshots are kept. More than one, as a power failure may tear the newest.
 const SNAPSHOTS_KEPT: usize = 2;
 
-const MAGIC: &[u8; 8] = b"VLTAVACS";
-const VERSION: u32 = 1;
+/// The magic, the version and the spare field.
+const FORMAT: &[u8; 16] = b"VLTAVACS\0\0\0\x01\0\0\0\0";
 const HEADER_BYTES: usize = 40;
 const CRC_BYTES: usize = 4;
 const EXTENSION: &str = ".committed";
@@ -169,9 +169,12 @@ impl Snapshots {
             content.truncate(length);
             Ok::<_, io::Error>(Bytes::from(content))
         };
-        let decoded = read().ok().and_then(|bytes| decode(self.replica, offset, &bytes));
+        let bytes = read().unwrap_or_default();
+        let decoded = decode(self.replica, offset, &bytes);
         if decoded.is_none() {
-            tracing::warn!(path = %path.display(), "cannot load coordinator snapshot; skipping it");
+            let is_newer = intact(&bytes).is_some_and(|file| !file.starts_with(FORMAT));
+            let reason = if is_newer { "a newer version wrote it" } else { "it is not intact" };
+            tracing::warn!(path = %path.display(), reason, "cannot load coordinator snapshot; reading the log instead");
         }
         decoded
     }
@@ -210,9 +213,7 @@ fn encode(replica: ReplicaId, snapshot: &Snapshot) -> Bytes {
     let entries = snapshot.entries.iter().map(|(key, value)| 8 + key.len() + value.len());
     let size = HEADER_BYTES + entries.sum::<usize>() + CRC_BYTES;
     let mut bytes = BytesMut::with_capacity(size);
-    bytes.put_slice(MAGIC);
-    bytes.put_u32(VERSION);
-    bytes.put_u32(0);
+    bytes.put_slice(FORMAT);
     bytes.put_u64(replica.0);
     bytes.put_i64(snapshot.offset.0);
     bytes.put_u64(snapshot.entries.len() as u64);
@@ -226,17 +227,16 @@ fn encode(replica: ReplicaId, snapshot: &Snapshot) -> Bytes {
     bytes.freeze()
 }
 
-fn decode(replica: ReplicaId, offset: Offset, bytes: &Bytes) -> Option<Snapshot> {
+/// A file without its checksum, if that is correct.
+fn intact(bytes: &Bytes) -> Option<Bytes> {
     let checked = bytes.len().checked_sub(CRC_BYTES).filter(|&length| length >= HEADER_BYTES)?;
-    if crc32fast::hash(&bytes[..checked]) != (&bytes[checked..]).get_u32() {
-        return None;
-    }
-    let mut rest = bytes.slice(..checked);
-    let mut magic = [0; MAGIC.len()];
-    rest.copy_to_slice(&mut magic);
-    let (version, spare) = (rest.get_u32(), rest.get_u32());
-    let named = (ReplicaId(rest.get_u64()), Offset(rest.get_i64()));
-    if magic != *MAGIC || (version, spare) != (VERSION, 0) || named != (replica, offset) {
+    let is_intact = crc32fast::hash(&bytes[..checked]) == (&bytes[checked..]).get_u32();
+    is_intact.then(|| bytes.slice(..checked))
+}
+
+fn decode(replica: ReplicaId, offset: Offset, bytes: &Bytes) -> Option<Snapshot> {
+    let mut rest = intact(bytes).filter(|file| file.starts_with(FORMAT))?.split_off(FORMAT.len());
+    if (ReplicaId(rest.get_u64()), Offset(rest.get_i64())) != (replica, offset) {
         return None;
     }
     let mut entries = Vec::new();
@@ -313,5 +313,12 @@ mod tests {
             assert_eq!(parse_name(name), None, "{name}");
         }
         assert_eq!(parse_name("0000000000000010.committed"), Some(Offset(16)));
+    }
+
+    #[test]
+    fn snapshot_matches_its_sample() {
+        let mut samples = vltava_samples::Samples::new("coordinator-snapshot");
+        samples.bytes(snapshots().path(Offset(13)).display(), &encode(REPLICA, &snapshot(13)));
+        samples.check();
     }
 }

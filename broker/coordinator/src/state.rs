@@ -17,6 +17,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::format::Newer;
 use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp, TopicId, TopicName};
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::compression::Codec;
@@ -107,9 +108,9 @@ impl<S: CoordinatorShard> CoordinatorState<S> {
     }
 
     /// Applies the next committed record.
-    pub fn replay(&mut self, replayed: Replayed<'_>) {
+    pub fn replay(&mut self, replayed: Replayed<'_>) -> Result<(), Newer> {
         debug_assert!(self.leading.is_none(), "a leader's own records are applied as it commits");
-        self.shard.replay(replayed);
+        self.shard.replay(replayed)
     }
 
     /// Moves `applied` to `offset`: everything before it was replayed, or is no longer in the log.

@@ -28,6 +28,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use vltava_metadata::limits::UserLimits;
 use vltava_protocol::ErrorCode;
+use vltava_protocol::format::Newer;
 use vltava_protocol::ids::{Timestamp, TopicId, TopicName};
 use vltava_storage::bugs::{Bug, planted};
 
@@ -314,13 +315,11 @@ impl CoordinatorShard for TransactionShard {
         record.encode()
     }
 
-    fn replay(&mut self, replayed: Replayed<'_>) {
-        let Replayed::Record { key: Some(key), value, .. } = replayed else { return };
-        match TransactionRecord::decode(key, value) {
-            Ok(Some(TransactionRecord { id, value })) => self.ids.apply_committed(id, value),
-            Ok(None) => {}
-            Err(error) => tracing::warn!(%error, "cannot decode transaction record; skipping it"),
-        }
+    fn replay(&mut self, replayed: Replayed<'_>) -> Result<(), Newer> {
+        let Replayed::Record { key: Some(key), value, .. } = replayed else { return Ok(()) };
+        let TransactionRecord { id, value } = TransactionRecord::decode(key, value)?;
+        self.ids.apply_committed(id, value);
+        Ok(())
     }
 
     /// Open transactions get the rest of their timeout, and decided ones their markers.

@@ -1,6 +1,7 @@
 //! Reads and writes the primitive types in the records of coordinators.
 
 use bytes::{BufMut, BytesMut};
+use vltava_protocol::format::Newer;
 use vltava_protocol::record::varint::{put_unsigned, read_unsigned};
 
 use super::group::ids::TEXT_BYTES_MAX;
@@ -8,6 +9,15 @@ use super::group::ids::TEXT_BYTES_MAX;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed record")]
 pub struct DecodeError;
+
+impl DecodeError {
+    /// The error of a stored record with this key. Only this broker writes to the logs of coordinators, and
+    /// the batch had a correct checksum.
+    pub(crate) fn newer(key: &[u8]) -> Newer {
+        let code = Reader::new(key).i16().unwrap_or(-1);
+        Newer::new(format!("a record of type {code}"))
+    }
+}
 
 /// Reads primitives from the front of a slice.
 pub(crate) struct Reader<'a> {
@@ -56,10 +66,14 @@ impl<'a> Reader<'a> {
         self.array().map(uuid::Uuid::from_bytes)
     }
 
-    /// A version from 0 to `max`.
-    pub(crate) fn version(&mut self, max: i16) -> Result<i16, DecodeError> {
-        let version = self.i16()?;
-        if (0..=max).contains(&version) { Ok(version) } else { Err(DecodeError) }
+    /// Reads the version of a value, which must be `expected`.
+    pub(crate) fn version(&mut self, expected: i16) -> Result<(), DecodeError> {
+        if self.i16()? == expected { Ok(()) } else { Err(DecodeError) }
+    }
+
+    /// Returns `decoded` if nothing is left. More bytes would be fields of a newer version.
+    pub(crate) fn end<T>(&self, decoded: T) -> Result<T, DecodeError> {
+        if self.is_empty() { Ok(decoded) } else { Err(DecodeError) }
     }
 
     fn unsigned(&mut self) -> Result<u32, DecodeError> {
@@ -109,20 +123,6 @@ impl<'a> Reader<'a> {
         length.filter(|length| *length <= self.rest.len()).ok_or(DecodeError)
     }
 
-    /// Like [`array_length`](Self::array_length), with 0 for null.
-    pub(crate) fn nullable_array_length(&mut self) -> Result<usize, DecodeError> {
-        let is_null = if self.flexible {
-            self.rest.first() == Some(&0)
-        } else {
-            self.rest.first_chunk() == Some(&(-1_i32).to_be_bytes())
-        };
-        if is_null {
-            self.take(if self.flexible { 1 } else { 4 })?;
-            return Ok(0);
-        }
-        self.array_length()
-    }
-
     /// The tagged fields at the end of a flexible struct. Does nothing for other structs.
     pub(crate) fn tags(
         &mut self,
@@ -137,6 +137,11 @@ impl<'a> Reader<'a> {
             field(tag, self.take(bytes)?)?;
         }
         Ok(())
+    }
+
+    /// The end of a struct for which this version knows no tagged fields.
+    pub(crate) fn no_tags(&mut self) -> Result<(), DecodeError> {
+        self.tags(|_, _| Err(DecodeError))
     }
 }
 

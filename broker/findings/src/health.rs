@@ -26,6 +26,10 @@ pub enum ProblemKind {
     DiskFailed,
     /// Data on the disk is damaged.
     Damage,
+    /// Some records of a partition are damaged. It stays in service.
+    DamagedRecords,
+    /// A newer version has written data on the disk.
+    NewerData,
     /// Partitions are out of service until a restart.
     OutOfService,
     /// Consumer groups or transactions are unavailable.
@@ -57,7 +61,8 @@ impl ProblemKind {
     pub fn is_warning(self) -> bool {
         matches!(
             self,
-            Self::ProducersLost
+            Self::DamagedRecords
+                | Self::ProducersLost
                 | Self::NearPartitionLimit
                 | Self::LinksWithoutTls
                 | Self::SecurityFiles

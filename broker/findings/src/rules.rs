@@ -41,6 +41,7 @@ mod space;
 mod tokens;
 mod transactions;
 mod uneven;
+mod upgrade;
 mod waits;
 mod workers;
 
@@ -211,6 +212,7 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
     found.extend(limits::all(nodes, commands));
     found.extend(schemas::all(nodes, commands));
     found.extend(placement::apart_inputs(nodes, commands));
+    found.extend(upgrade::not_finalized(nodes, commands));
     found.extend(nodes::cluster(nodes, down, commands));
     effects::demote(&mut found);
     found.sort_unstable_by(|a, b| {
@@ -234,10 +236,11 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
     let is_full = node.problems.iter().any(|it| it.kind == ProblemKind::DiskFull);
     let id = node.node;
     let log = "journalctl -u vltava -n 100".to_owned();
+    let kernel_log = "dmesg --level=err,warn | tail -n 20".to_owned();
     let rule = match problem.kind {
         ProblemKind::DiskFull => Rule::DiskFull,
         ProblemKind::DiskFailed => Rule::DiskFailing,
-        ProblemKind::Damage => Rule::DataDamaged,
+        ProblemKind::Damage | ProblemKind::DamagedRecords => Rule::DataDamaged,
         _ => Rule::NodeProblem,
     };
     // Every node reports the same links.
@@ -264,10 +267,7 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
         ProblemKind::DiskFailed if is_full => return None,
         ProblemKind::DiskFailed => (
             format!("The disk of node {id} is failing"),
-            step(
-                "Check the kernel log for disk errors:",
-                "dmesg --level=err,warn | tail -n 20".to_owned(),
-            ),
+            step("Check the kernel log for disk errors:", kernel_log),
         ),
         ProblemKind::Damage => (
             format!("Data on node {id} is damaged"),
@@ -275,6 +275,14 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
                 "Stop the node, and check what is intact:",
                 format!("vltava log repair --data-dir {}", word(&node.disk.path)),
             ),
+        ),
+        ProblemKind::DamagedRecords => (
+            format!("Records on node {id} are damaged"),
+            step("Check the kernel log for disk errors:", kernel_log),
+        ),
+        ProblemKind::NewerData => (
+            format!("Node {id} has data of a newer version"),
+            step("Nothing is damaged: upgrade the node. For the partitions, see its log:", log),
         ),
         ProblemKind::OutOfService => (
             format!("Partitions on node {id} are out of service"),
@@ -286,10 +294,7 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
         ),
         ProblemKind::ProducersLost => (
             format!("Node {id} has lost the state of producers"),
-            step(
-                "No records were lost. Check the kernel log for disk errors:",
-                "dmesg --level=err,warn | tail -n 20".to_owned(),
-            ),
+            step("No records were lost. Check the kernel log for disk errors:", kernel_log),
         ),
         ProblemKind::NearPartitionLimit => (
             format!("Node {id} is close to its partition limit"),

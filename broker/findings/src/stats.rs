@@ -79,6 +79,19 @@ pub struct NodeStats {
     pub audit: AuditStats,
     pub alerting: AlertingStats,
     pub provider_outage: Option<ProviderOutage>,
+    pub upgrade: Option<PendingUpgrade>,
+}
+
+/// A node supports a newer version than its cluster has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PendingUpgrade {
+    pub cluster_version: u16,
+    pub supported_version: u16,
+    /// The whole days since the node was upgraded.
+    pub days: u32,
+    /// Whether the node's directory already requires a newer version than the cluster has.
+    pub is_stored: bool,
 }
 
 /// A node cannot fetch the identity provider's keys.

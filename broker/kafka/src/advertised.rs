@@ -12,7 +12,7 @@
 //!
 //! Traffic through a published port is external. Its source is a client behind the gateway, the gateway
 //! itself (a virtual machine's host), or this machine (rootless Podman). Other nodes are advertised with the
-//! addresses that they have registered.
+//! addresses that they have registered: with their external ones, if rule 2 applies to the client.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 

@@ -150,6 +150,9 @@ pub enum CloseCause {
     /// The client failed to log in, or its user was changed.
     #[error("{0}")]
     Login(String),
+    /// A test has asked for it.
+    #[error("an injected fault has discarded the response")]
+    Fault,
     /// A handler panicked, which is a bug.
     #[error("request panicked: {0}")]
     Panicked(String),

@@ -8,6 +8,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 #[cfg(feature = "otlp")]
 use std::sync::OnceLock;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
@@ -39,6 +40,7 @@ use vltava_protocol::record::validate::Validated;
 use self::response_budget::ResponseBudget;
 use self::response_cache::ResponseCache;
 use crate::connection::{Alarm, CloseCause, Part, Reply};
+use crate::handlers::faults::RequestFaults;
 use crate::server::{ClientConnection, Shutdown};
 use crate::sessions::fetch::FetchSessions;
 use crate::sessions::logins::Sessions;
@@ -73,6 +75,10 @@ pub struct Shared {
     /// The latest Metadata response with all topics. It depends on the version and on the address at which
     /// the client reaches this node.
     pub all_topics: ResponseCache<(i16, Option<Endpoint>)>,
+    /// Whether a request has waited for the first coordinators of groups, and of transactions.
+    pub awaited_coordinators: [AtomicBool; 2],
+    /// Only a node of a test cluster has them.
+    pub faults: Option<Arc<RequestFaults>>,
     #[cfg(feature = "otlp")]
     pub otlp: Otlp,
 }
@@ -93,6 +99,8 @@ impl Shared {
             patterns: Arc::new(Semaphore::new(cores.div_ceil(2))),
             sessions: Sessions::default(),
             all_topics: ResponseCache::default(),
+            awaited_coordinators: Default::default(),
+            faults: None,
             #[cfg(feature = "otlp")]
             otlp: Otlp::default(),
         }

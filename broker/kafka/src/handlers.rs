@@ -56,6 +56,7 @@ pub mod describe_transactions;
 pub mod describe_user_scram_credentials;
 pub mod elect_leaders;
 pub mod end_txn;
+pub mod faults;
 pub mod fetch;
 pub mod find_coordinator;
 pub mod get_telemetry_subscriptions;
@@ -91,6 +92,7 @@ mod telemetry;
 mod transactions;
 pub mod txn_offset_commit;
 pub mod unregister_broker;
+pub mod update_features;
 pub mod write_txn_markers;
 
 /// The maximum request size of most APIs.
@@ -235,6 +237,7 @@ pub static HANDLERS: &[Handler] = &[
     exclusive!(alter_partition_reassignments, decode_partitions).up_to(LIST_BYTES_MAX),
     exclusive!(list_partition_reassignments).up_to(LIST_BYTES_MAX),
     exclusive!(unregister_broker),
+    exclusive!(update_features),
     exclusive!(sasl_handshake),
     exclusive!(sasl_authenticate).watching_client(),
     exclusive!(describe_acls),

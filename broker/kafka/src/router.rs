@@ -154,7 +154,13 @@ impl Service for Router {
         traffic.received(frame.len());
         self.watches_client = handler.watches_client;
         self.throttle.count();
-        let begin = || (handler.begin)(self.context(handler, &head, traffic), body);
+        let begin = || {
+            let cx = self.context(handler, &head, traffic);
+            match &self.shared.faults {
+                None => (handler.begin)(cx, body),
+                Some(faults) => faults.begin(handler, cx, body),
+            }
+        };
         Some(self.throttle.start(handler.api.key, frame.len(), begin))
     }
 

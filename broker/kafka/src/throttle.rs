@@ -265,6 +265,7 @@ mod tests {
             SyncGroup: m::SyncGroupResponse,
             TxnOffsetCommit: m::TxnOffsetCommitResponse,
             UnregisterBroker: m::UnregisterBrokerResponse,
+            UpdateFeatures: m::UpdateFeaturesResponse,
         };
         let by_handler = [ApiKey::Produce, ApiKey::ApiVersions];
         let without = [

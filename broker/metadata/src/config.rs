@@ -5,7 +5,7 @@
 //! alike. Values are checked when they are set; the rest of the program reads plain fields.
 //!
 //! **Invariant:** every value that a [`settings::Settings`] or a committed metadata record holds has
-//! passed [`key::ConfigKey::normalize`], so reading it again cannot fail.
+//! passed [`key::ConfigKey::normalize`], so reading it again cannot fail. [`stored`] checks that for records.
 
 #[macro_use]
 mod table;
@@ -23,6 +23,7 @@ pub mod offset_reset;
 pub mod resource;
 pub mod settings;
 pub mod sources;
+pub mod stored;
 pub mod topic;
 pub mod unsupported;
 pub mod value;

@@ -13,6 +13,7 @@ use vltava_storage::node::MetadataReplica;
 
 use crate::ClusterVersion;
 use crate::config::layers::Overrides;
+use crate::config::stored::Stored;
 use crate::config::topic::PLACEMENT_FOLLOWS;
 use crate::config::{BrokerConfig, TopicConfig};
 use crate::image::{
@@ -34,6 +35,7 @@ pub mod quotas;
 mod reassign;
 pub mod security;
 pub mod statements;
+pub mod version;
 pub mod workers;
 
 pub use balance::{Balance, rebalance};
@@ -156,6 +158,7 @@ fn create_topic(
     let layers = image.layers(config.flags.node_id, &config.settings);
     let entries = topic.configs.iter().map(|(key, value)| (key.as_str(), value.as_deref()));
     let overrides = internal::with_fixed_config(name, TopicConfig::normalize(entries, &layers)?)?;
+    Stored::of_topic(&overrides).check_finalized(image.version)?;
     follow::check_setting(image, name, &overrides)?;
     let is_manual = !topic.assignments.is_empty();
     let mut placed =
@@ -404,12 +407,12 @@ pub fn raise_schema_id(image: &MetadataImage, highest: u32) -> Option<MetadataRe
     (highest > image.highest_schema_id).then_some(MetadataRecord::SchemaIds { highest })
 }
 
-/// The records that a starting node adds to the metadata: the cluster id and the controllers, if there are
-/// none yet, and the node itself, if it is new, or its address or its key has changed. A node that is being
-/// removed is rejected.
+/// The records that a starting node adds to the metadata: the id, the version and the controllers of the
+/// cluster, if there are none yet, and the node itself, if it is new, or its address or its key has changed.
+/// A node that is being removed is rejected.
 pub fn register(
     image: &MetadataImage,
-    cluster_id: &str,
+    (cluster_id, cluster_version): (&str, ClusterVersion),
     controllers: &[MetadataReplica],
     node: NodeId,
     info: &BrokerInfo,
@@ -420,7 +423,7 @@ pub fn register(
     let mut records = Vec::new();
     if image.cluster_id.is_empty() {
         records.push(MetadataRecord::Cluster { id: cluster_id.to_owned() });
-        records.push(MetadataRecord::Version { version: ClusterVersion::newest() });
+        records.push(MetadataRecord::Version { version: cluster_version });
     }
     let own = controllers.iter().find(|member| member.node == node.0);
     let mut members = image.controllers.members.clone();
@@ -439,19 +442,23 @@ pub fn register(
         records.push(with_voters(image, members));
     }
     if image.brokers.get(&node) != Some(info) {
-        let BrokerInfo { host, port, rack, version, listeners } = info.clone();
+        let BrokerInfo { host, port, rack, version, listeners, external } = info.clone();
         let node = node.0;
-        records.push(MetadataRecord::Broker { node, host, port, rack, version, listeners });
+        records.push(MetadataRecord::Broker {
+            node,
+            host,
+            port,
+            rack,
+            version,
+            listeners,
+            external,
+        });
+    }
+    let started = MetadataRecord::Started { node: node.0 };
+    if started.since() <= image.version {
+        records.push(started);
     }
     Ok(records)
-}
-
-/// Raises the cluster version once every node supports a newer one. From then on, the log may contain records
-/// of that version, and nodes that do not support it are rejected.
-pub fn raise_version(image: &MetadataImage) -> Vec<Decision<()>> {
-    let known = image.brokers.values().map(|info| info.version).min();
-    let newer = known.filter(|version| *version > image.version);
-    vec![Ok((newer.map(|version| MetadataRecord::Version { version }), ()))]
 }
 
 /// Adds a replica of group 0 for a node that has none, `has_lost` its replica, or has come back with another

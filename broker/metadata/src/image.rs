@@ -16,9 +16,9 @@ use vltava_storage::ids::{LogIndex, ReplicaId};
 use vltava_storage::node::MetadataReplica;
 use vltava_storage::state::{LogStart, Membership, ReplicaState, VoteState};
 
+use super::ClusterVersion;
 use super::records::MetadataRecord;
 use super::sharded::ShardedMap;
-use super::version::ClusterVersion;
 use crate::audit::Outbox;
 use crate::config::broker::HostPort;
 use crate::config::layers::{Layers, Overrides};
@@ -98,6 +98,8 @@ pub struct BrokerInfo {
     pub version: ClusterVersion,
     /// Where clients reach each of its listeners, by name, if it has several.
     pub listeners: BTreeMap<String, HostPort>,
+    /// The address for clients outside its networks, if that is another one.
+    pub external: Option<HostPort>,
 }
 
 /// Group 0 itself: a replica on each node, so that all have its log.
@@ -109,16 +111,6 @@ pub struct Controllers {
 }
 
 impl Controllers {
-    /// The nodes without the cluster's secret, if others have it. Their links do not use TLS.
-    pub fn without_secret(&self) -> Vec<NodeId> {
-        let (open, closed): (Vec<_>, Vec<_>) =
-            self.members.iter().partition(|member| member.key.is_empty());
-        if closed.is_empty() {
-            return Vec::new();
-        }
-        open.iter().map(|member| NodeId(member.node)).collect()
-    }
-
     /// Group 0 in the form of any other partition. The founders are omitted, since they are stored by the
     /// nodes themselves.
     pub fn partition(&self) -> PartitionImage {
@@ -295,7 +287,7 @@ pub enum Contradiction {
 pub struct MetadataImage {
     /// The cluster's id; empty before the first record.
     pub cluster_id: String,
-    /// The version that all nodes support.
+    /// The version whose formats may be written.
     pub version: ClusterVersion,
     pub brokers: Arc<BTreeMap<NodeId, BrokerInfo>>,
     pub controllers: Arc<Controllers>,
@@ -371,6 +363,20 @@ impl Default for MetadataImage {
 }
 
 impl MetadataImage {
+    /// The nodes without the cluster's secret, if others have it. Their links do not use TLS. That is unknown
+    /// of a member that has not registered.
+    pub fn without_secret(&self) -> Vec<NodeId> {
+        let (open, closed): (Vec<_>, Vec<_>) =
+            self.controllers.members.iter().partition(|member| member.key.is_empty());
+        if closed.is_empty() {
+            return Vec::new();
+        }
+        open.iter()
+            .map(|member| NodeId(member.node))
+            .filter(|it| self.brokers.contains_key(it))
+            .collect()
+    }
+
     /// The names of the paused pipelines.
     pub fn paused_pipelines(&self) -> BTreeSet<String> {
         let paused = self.resource_configs.iter().filter(|((kind, _), config)| {
@@ -450,8 +456,8 @@ impl MetadataImage {
                 }
                 self.version = version;
             }
-            MetadataRecord::Broker { node, host, port, rack, version, listeners } => {
-                let info = BrokerInfo { host, port, rack, version, listeners };
+            MetadataRecord::Broker { node, host, port, rack, version, listeners, external } => {
+                let info = BrokerInfo { host, port, rack, version, listeners, external };
                 Arc::make_mut(&mut self.brokers).insert(NodeId(node), info);
             }
             MetadataRecord::BrokerRemoved { node } => {
@@ -523,8 +529,8 @@ impl MetadataImage {
             }
             MetadataRecord::Audit { number, event } => self.outbox().insert(number, *event),
             MetadataRecord::AuditCopied { through } => self.outbox().remove_through(through),
-            // The follower looks for these records before it applies the log.
-            MetadataRecord::SkippedRecord { .. } => {}
+            // The follower looks for skipped records before it applies the log.
+            MetadataRecord::SkippedRecord { .. } | MetadataRecord::Started { .. } => {}
             MetadataRecord::SchemaIds { highest } => {
                 self.highest_schema_id = self.highest_schema_id.max(highest);
             }

@@ -22,8 +22,7 @@ pub mod shell;
 mod snapshot;
 pub mod statements;
 pub mod time;
-pub mod version;
 pub mod workers;
 
 pub use image::MetadataImage;
-pub use version::ClusterVersion;
+pub use vltava_protocol::version::{self, ClusterVersion};

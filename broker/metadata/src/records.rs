@@ -1,11 +1,11 @@
 //! The records of group 0's log.
 //!
-//! Each one is the value of an ordinary Kafka record: a JSON object, `{"v":4,"record":{...}}`. So `vltava log
+//! Each one is the value of an ordinary Kafka record: a JSON object, `{"v":5,"record":{...}}`. So `vltava log
 //! dump` shows the metadata, and there is no second format to maintain. `v` is the cluster version that
-//! introduced this kind of record, or one of its fields.
+//! introduced this kind of record, or one of its fields or settings.
 //!
 //! A record of a newer version stops the node that reads it, because skipping it would make the node's
-//! metadata differ from that of the others. Records with `"may_skip":true` are an exception.
+//! metadata differ from that of the others. So does a setting that the node does not know.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,10 +15,11 @@ use vltava_protocol::scram::ScramMechanism;
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::node::MetadataReplica;
 
-use super::version::ClusterVersion;
+use super::ClusterVersion;
 use crate::audit::Event;
 use crate::config::broker::HostPort;
 use crate::config::resource::ResourceKind;
+use crate::config::stored::Stored;
 use crate::quotas::{QuotaEntity, QuotaValues};
 use crate::security::acl::AclBinding;
 use crate::security::credentials::{ScramCredential, Secret};
@@ -34,7 +35,7 @@ pub enum MetadataRecord {
         /// Random, and never changes.
         id: String,
     },
-    /// All nodes support this version, so records of it may follow.
+    /// All nodes have stored this version in their directories, so its formats may be written.
     Version {
         /// Never lower than the version before.
         version: ClusterVersion,
@@ -53,6 +54,9 @@ pub enum MetadataRecord {
         /// Where clients reach each of its listeners, by name, if it has several.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         listeners: BTreeMap<String, HostPort>,
+        /// The address for clients outside its networks, if that is another one.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        external: Option<HostPort>,
     },
     /// A node was removed permanently.
     BrokerRemoved { node: i32 },
@@ -151,6 +155,8 @@ pub enum MetadataRecord {
     },
     /// The schema ids up to `highest` have been given, even if `_schemas` no longer has them.
     SchemaIds { highest: u32 },
+    /// A node has started. It changes nothing, and exists so that tests can upgrade to a new kind of record.
+    Started { node: i32 },
 }
 
 /// The complete state of a partition; see [`PartitionImage`](super::image::PartitionImage).
@@ -188,13 +194,14 @@ pub enum RecordError {
     /// A newer build wrote it.
     #[error("the record requires cluster version {0}; this build supports up to {newest}", newest = ClusterVersion::newest())]
     Newer(ClusterVersion),
+    /// It has this `name=value`, whose key or value this build does not know.
+    #[error("this build does not know the setting {0}: start the node with a newer one")]
+    Setting(String),
 }
 
 #[derive(Deserialize)]
 struct Preamble {
     v: ClusterVersion,
-    #[serde(default)]
-    may_skip: bool,
 }
 
 #[derive(Serialize)]
@@ -208,15 +215,86 @@ struct EnvelopeOut<'a> {
 struct EnvelopeIn {
     #[serde(rename = "v")]
     _version: ClusterVersion,
-    #[serde(rename = "may_skip", default)]
-    _may_skip: bool,
     record: MetadataRecord,
 }
 
 impl MetadataRecord {
-    /// The cluster version that introduced this kind of record.
+    /// The cluster version that introduced this kind of record with these fields and settings.
+    #[allow(
+        clippy::unneeded_field_pattern,
+        reason = "a new field must not compile without a version"
+    )]
     pub fn since(&self) -> ClusterVersion {
-        ClusterVersion::FIRST
+        let of_fields = match self {
+            Self::Cluster { id: _ }
+            | Self::Version { version: _ }
+            | Self::Broker {
+                node: _,
+                host: _,
+                port: _,
+                rack: _,
+                version: _,
+                listeners: _,
+                external: _,
+            }
+            | Self::BrokerRemoved { node: _ }
+            | Self::Topic { name: _, id: _, partitions: _, config: _ }
+            | Self::TopicState { name: _, id: _, partitions: _, config: _ }
+            | Self::Counters(_)
+            | Self::Partitions { id: _, added: _ }
+            | Self::Controllers { members: _, voters: _ }
+            | Self::Replicas {
+                id: _,
+                partition: _,
+                replicas: _,
+                target: _,
+                starts_empty: _,
+                replication_factor: _,
+            }
+            | Self::Apart { id: _, partitions: _ }
+            | Self::TopicConfig { id: _, config: _ }
+            | Self::TopicDeleted { id: _ }
+            | Self::BrokerConfig { node: _, config: _ }
+            | Self::ResourceConfig { kind: _, name: _, config: _ }
+            | Self::User { name: _, credentials: _ }
+            | Self::LoginSecret(_)
+            | Self::Acls { removed: _, added: _ }
+            | Self::Quota { entity: _, values: _ }
+            | Self::Statement { name: _, state: _ }
+            | Self::Worker { name: _, state: _ }
+            | Self::Audit { number: _, event: _ }
+            | Self::AuditCopied { through: _ }
+            | Self::Owned { user: _, topics: _, groups: _ }
+            | Self::SkippedRecord { offset: _ }
+            | Self::ProducerIds { next: _ }
+            | Self::SchemaIds { highest: _ } => ClusterVersion::FIRST,
+            Self::Started { node: _ } => ClusterVersion::NEXT,
+        };
+        self.settings().map_or(of_fields, |settings| settings.since().max(of_fields))
+    }
+
+    /// The settings in the record, if it is of a kind that has some.
+    pub fn settings(&self) -> Option<Stored<'_>> {
+        match self {
+            Self::Topic { config, .. }
+            | Self::TopicState { config, .. }
+            | Self::TopicConfig { config, .. } => Some(Stored::of_topic(config)),
+            Self::BrokerConfig { config, .. } => Some(Stored::of_broker(config)),
+            Self::ResourceConfig { kind, config, .. } => Some(Stored::of_resource(*kind, config)),
+            _ => None,
+        }
+    }
+
+    /// Checks that this build understands everything in the record.
+    pub fn check_supported(&self) -> Result<(), RecordError> {
+        let needed = if let Self::Version { version } = self { *version } else { self.since() };
+        if needed > ClusterVersion::newest() {
+            return Err(RecordError::Newer(needed));
+        }
+        match self.settings().and_then(Stored::first_unknown) {
+            Some(setting) => Err(RecordError::Setting(setting)),
+            None => Ok(()),
+        }
     }
 
     /// The value of the Kafka record.
@@ -228,25 +306,23 @@ impl MetadataRecord {
     /// Whether the value of a Kafka record is a metadata record with a secret.
     pub fn holds_secret(value: &[u8]) -> bool {
         let record = value.starts_with(b"{").then(|| Self::decode(value));
-        matches!(record, Some(Ok(Some(Self::User { .. } | Self::LoginSecret(_)))))
+        matches!(record, Some(Ok(Self::User { .. } | Self::LoginSecret(_))))
     }
 
-    /// Reads the value of a Kafka record. Returns `None` for a newer record that may be skipped.
-    pub fn decode(value: &[u8]) -> Result<Option<Self>, RecordError> {
+    /// Reads the value of a Kafka record.
+    pub fn decode(value: &[u8]) -> Result<Self, RecordError> {
         let json = |error: serde_json::Error| RecordError::Json(error.to_string());
         // The version is checked first, since a newer record may have any other content.
-        let Preamble { v, may_skip } = serde_json::from_slice(value).map_err(json)?;
+        let Preamble { v } = serde_json::from_slice(value).map_err(json)?;
         if v > ClusterVersion::newest() {
-            return if may_skip { Ok(None) } else { Err(RecordError::Newer(v)) };
+            return Err(RecordError::Newer(v));
         }
-        match serde_json::from_slice(value).map_err(json)? {
-            EnvelopeIn { record: Self::Version { version }, .. }
-                if version > ClusterVersion::newest() =>
-            {
-                Err(RecordError::Newer(version))
-            }
-            EnvelopeIn { record, .. } => Ok(Some(record)),
+        let EnvelopeIn { mut record, .. } = serde_json::from_slice(value).map_err(json)?;
+        if let Self::BrokerConfig { config, .. } = &mut record {
+            *config = Stored::of_broker(config).known_at(v);
         }
+        record.check_supported()?;
+        Ok(record)
     }
 }
 
@@ -266,18 +342,18 @@ mod tests {
     #[test]
     fn serialized_format_is_stable() {
         let text = [
-            r#"{"v":4,"record":{"Topic":{"name":"rivers","id":"ASNFZ4mrze_-3LqYdlQyEA","#,
+            r#"{"v":5,"record":{"Topic":{"name":"rivers","id":"ASNFZ4mrze_-3LqYdlQyEA","#,
             r#""partitions":[[[1000,1],[1001,2]],[[1002,2]]],"config":{"retention.ms":"5"}}}}"#,
         ]
         .concat();
         assert_eq!(String::from_utf8(topic().encode()).unwrap(), text);
-        assert_eq!(MetadataRecord::decode(text.as_bytes()), Ok(Some(topic())));
+        assert_eq!(MetadataRecord::decode(text.as_bytes()), Ok(topic()));
     }
 
     #[test]
     fn every_record_kind_round_trips() {
         let id = TopicId::ZERO;
-        let config: BTreeMap<_, _> = [("a".to_owned(), "b".to_owned())].into();
+        let one = |name: &str| BTreeMap::from([(name.to_owned(), "5".to_owned())]);
         for record in [
             MetadataRecord::Cluster { id: "c".into() },
             MetadataRecord::Version { version: ClusterVersion::newest() },
@@ -288,6 +364,7 @@ mod tests {
                 rack: None,
                 version: ClusterVersion::newest(),
                 listeners: [("TLS".to_owned(), ("h".to_owned(), 9093))].into(),
+                external: Some(("e".to_owned(), 19092)),
             },
             MetadataRecord::BrokerRemoved { node: 1 },
             topic(),
@@ -311,11 +388,15 @@ mod tests {
                 replication_factor: Some(3),
             },
             MetadataRecord::Partitions { id, added: vec![vec![(1003, 1)]] },
-            MetadataRecord::TopicConfig { id, config: config.clone() },
+            MetadataRecord::TopicConfig { id, config: one("retention.ms") },
             MetadataRecord::Apart { id, partitions: [0, 2].into() },
             MetadataRecord::TopicDeleted { id },
-            MetadataRecord::BrokerConfig { node: None, config: config.clone() },
-            MetadataRecord::ResourceConfig { kind: ResourceKind::Group, name: "g".into(), config },
+            MetadataRecord::BrokerConfig { node: None, config: one("plug.in") },
+            MetadataRecord::ResourceConfig {
+                kind: ResourceKind::Group,
+                name: "g".into(),
+                config: one("share.retry.delay.ms"),
+            },
             MetadataRecord::LoginSecret(Secret(vec![1, 2])),
             MetadataRecord::User { name: "u".into(), credentials: BTreeMap::new() },
             MetadataRecord::Acls { removed: Vec::new(), added: Vec::new() },
@@ -325,7 +406,7 @@ mod tests {
             MetadataRecord::SkippedRecord { offset: 7 },
             MetadataRecord::ProducerIds { next: 1000 },
         ] {
-            assert_eq!(MetadataRecord::decode(&record.encode()), Ok(Some(record)));
+            assert_eq!(MetadataRecord::decode(&record.encode()), Ok(record));
         }
     }
 
@@ -335,16 +416,30 @@ mod tests {
             ("", "cannot parse"),
             ("{}", "cannot parse"),
             (r#"{"v":99,"anything":true}"#, "version 99"),
-            (r#"{"v":4,"record":{"Version":{"version":99}}}"#, "version 99"),
-            (r#"{"v":4,"record":{"Ghost":{}}}"#, "Ghost"),
-            (r#"{"v":4,"record":{"ProducerIds":{"next":1,"more":2}}}"#, "more"),
-            (r#"{"v":4,"record":{"ProducerIds":{}}}"#, "next"),
-            (r#"{"v":4,"record":{"TopicDeleted":{"id":"short"}}}"#, "22"),
+            (r#"{"v":5,"record":{"Version":{"version":99}}}"#, "version 99"),
+            (r#"{"v":5,"record":{"Started":{"node":1}}}"#, "version 6"),
+            (r#"{"v":5,"record":{"Ghost":{}}}"#, "Ghost"),
+            (r#"{"v":5,"record":{"ProducerIds":{"next":1,"more":2}}}"#, "more"),
+            (r#"{"v":5,"record":{"ProducerIds":{}}}"#, "next"),
+            (r#"{"v":5,"record":{"TopicDeleted":{"id":"short"}}}"#, "22"),
         ] {
             let error = MetadataRecord::decode(text.as_bytes()).unwrap_err().to_string();
             assert!(error.contains(expected), "{text}: {error}");
         }
-        let newer = br#"{"v":99,"may_skip":true,"anything":true}"#;
-        assert_eq!(MetadataRecord::decode(newer), Ok(None));
+    }
+
+    #[test]
+    fn unknown_setting_is_an_error() {
+        for (name, value, expected) in [
+            ("cleanup.policies", "compact", "does not know the setting cleanup.policies=compact"),
+            ("cleanup.policy", "archive", "does not know the setting cleanup.policy=archive"),
+            ("compression.type", "none", "requires cluster version 6"),
+            ("internal.next.max.message.bytes", "1", "requires cluster version 6"),
+        ] {
+            let config = [(name.to_owned(), value.to_owned())].into();
+            let record = MetadataRecord::TopicConfig { id: TopicId::ZERO, config };
+            let error = MetadataRecord::decode(&record.encode()).unwrap_err().to_string();
+            assert!(error.contains(expected), "{name}={value}: {error}");
+        }
     }
 }

@@ -45,6 +45,7 @@ impl MetadataImage {
             rack: info.rack.clone(),
             version: info.version,
             listeners: info.listeners.clone(),
+            external: info.external.clone(),
         });
         let controllers = MetadataRecord::Controllers {
             members: self.controllers.members.clone(),
@@ -171,12 +172,13 @@ mod tests {
     fn image() -> MetadataImage {
         let mut image = MetadataImage::default();
         let id = |n| TopicId(uuid::Uuid::from_u128(n));
-        let config: std::collections::BTreeMap<_, _> = [("a".to_owned(), "b".to_owned())].into();
+        let one =
+            |name: &str| std::collections::BTreeMap::from([(name.to_owned(), "5".to_owned())]);
         let topic = |name: &str, n, replicas: &[u64]| MetadataRecord::Topic {
             name: name.into(),
             id: id(n),
             partitions: replicas.iter().map(|it| vec![(*it, 1), (it + 1, 2)]).collect(),
-            config: config.clone(),
+            config: one("retention.ms"),
         };
         let broker = |node| MetadataRecord::Broker {
             node,
@@ -185,6 +187,7 @@ mod tests {
             rack: Some("r".into()),
             version: ClusterVersion::newest(),
             listeners: [("TLS".to_owned(), ("h".to_owned(), 2))].into(),
+            external: Some(("e".to_owned(), 3)),
         };
         let moved = MetadataRecord::Replicas {
             id: id(1),
@@ -205,7 +208,7 @@ mod tests {
         let resource = MetadataRecord::ResourceConfig {
             kind: ResourceKind::Group,
             name: "g".into(),
-            config: config.clone(),
+            config: one("share.retry.delay.ms"),
         };
         let user = |name: &str| {
             let mechanism = ScramMechanism::Sha256;
@@ -233,8 +236,8 @@ mod tests {
             moved,
             lost,
             MetadataRecord::TopicDeleted { id: id(2) },
-            MetadataRecord::BrokerConfig { node: None, config: config.clone() },
-            MetadataRecord::BrokerConfig { node: Some(3), config: config.clone() },
+            MetadataRecord::BrokerConfig { node: None, config: one("log.retention.ms") },
+            MetadataRecord::BrokerConfig { node: Some(3), config: one("plug.in") },
             resource,
             MetadataRecord::LoginSecret(Secret(vec![1])),
             user("ada"),
@@ -258,7 +261,7 @@ mod tests {
         let image = image();
         let mut again = MetadataImage::default();
         for (offset, record) in (image.applied.0..).zip(image.snapshot()) {
-            let written = MetadataRecord::decode(&record.encode()).unwrap().unwrap();
+            let written = MetadataRecord::decode(&record.encode()).unwrap();
             again.apply(Offset(offset), written).unwrap();
         }
         again.applied = image.applied;

@@ -237,10 +237,18 @@ impl Access {
     pub fn leadership(&self, topic: &TopicImage, index: PartitionIndex) -> Leadership {
         let local = self.node.partitions.get_by_id(topic.id, index);
         let local = local.map(|local| local.leadership());
-        if let Some(local) = local.filter(|local| local.leader.is_some() || local.is_offline) {
+        let announced = self.node.peers.leaders.get(topic.id, index);
+        // An offline replica hears of no election, and a client may get its metadata from this node only.
+        let is_led_elsewhere = || {
+            let node = announced.as_ref().map(|leader| leader.node);
+            node.is_some_and(|node| node != self.node.node_id && self.node.peers.is_running(node))
+        };
+        let is_final =
+            |it: &Leadership| it.leader.is_some() || it.is_offline && !is_led_elsewhere();
+        if let Some(local) = local.filter(is_final) {
             return local;
         }
-        match self.node.peers.leaders.get(topic.id, index) {
+        match announced {
             Some(Leader { node, epoch, .. }) if self.node.peers.is_running(node) => {
                 Leadership { leader: Some(node), epoch, ..Leadership::UNKNOWN }
             }
@@ -342,10 +350,16 @@ impl Access {
     /// The address at which the caller reaches a node of the cluster.
     pub fn endpoint(&self, id: NodeId) -> Option<Endpoint> {
         let image = self.node.follower.image();
-        let BrokerInfo { host, port, rack, listeners, .. } = image.brokers.get(&id)?;
-        let (host, port) = match (&self.advertised, &self.listener) {
-            (Some(own), _) if id == self.node.node_id => HostPort::clone(own),
-            (_, Some(name)) if !listeners.is_empty() => listeners.get(&**name)?.clone(),
+        let BrokerInfo { host, port, rack, listeners, external, .. } = image.brokers.get(&id)?;
+        // A client that gets this node's external address needs those of the others, too.
+        let own_external =
+            image.brokers.get(&self.node.node_id).and_then(|it| it.external.as_ref());
+        let is_external = own_external.is_some() && self.advertised.as_deref() == own_external;
+        let (host, port) = match (&self.advertised, external, &self.listener) {
+            (Some(own), ..) if id == self.node.node_id => HostPort::clone(own),
+            // An address that two nodes have is a default, and leads to only one of them.
+            (_, Some(it), _) if is_external && Some(it) != own_external => it.clone(),
+            (.., Some(name)) if !listeners.is_empty() => listeners.get(&**name)?.clone(),
             _ => (host.clone(), *port),
         };
         Some(Endpoint { host, port, rack: rack.clone() })
@@ -590,6 +604,11 @@ impl<'a> Cluster<'a> {
     /// The replicas of group 0.
     pub fn controllers(&self) -> Arc<Controllers> {
         self.node.follower.image().controllers.clone()
+    }
+
+    /// The nodes whose links do not use TLS, although others' do.
+    pub fn without_secret(&self) -> Vec<NodeId> {
+        self.node.follower.image().without_secret()
     }
 
     /// The nodes whose clocks differ from most others'.

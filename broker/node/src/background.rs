@@ -4,5 +4,6 @@ pub mod audit;
 pub mod cleaner;
 pub mod leader_balance;
 pub mod registry;
+pub mod rollout;
 pub mod scrubber;
 pub mod threads;

@@ -17,7 +17,8 @@ const SETTLE_MS: i64 = 600_000;
 #[derive(Debug)]
 pub struct Clock {
     started: Instant,
-    started_at: Timestamp,
+    /// The steady time at `started`. Only tests change it.
+    started_at_ms: AtomicI64,
     /// How far tests have set the wall clock forward.
     jumped_ms: AtomicI64,
     /// Whether the wall clock, and whether the steady clock, disagrees with other nodes.
@@ -34,10 +35,9 @@ impl Default for Clock {
 impl Clock {
     /// A clock that is ahead of the system's from its start, for tests of machines whose clock is wrong.
     pub fn ahead_by(jumped_ms: i64) -> Self {
-        let started_at = Timestamp(system_time().0.saturating_add(jumped_ms));
         Self {
             started: Instant::now(),
-            started_at,
+            started_at_ms: AtomicI64::new(system_time().0.saturating_add(jumped_ms)),
             jumped_ms: AtomicI64::new(jumped_ms),
             is_doubted: AtomicBool::new(false),
             is_steady_doubted: AtomicBool::new(false),
@@ -53,7 +53,7 @@ impl Clock {
     /// jump of the wall clock must not expire all at once.
     pub fn steady(&self) -> Timestamp {
         let elapsed = i64::try_from(self.started.elapsed().as_millis()).unwrap_or(i64::MAX);
-        Timestamp(self.started_at.0.saturating_add(elapsed))
+        Timestamp(self.started_at_ms.load(Ordering::Relaxed).saturating_add(elapsed))
     }
 
     /// How long ago the clock was started.
@@ -86,6 +86,12 @@ impl Clock {
     /// Sets the wall clock forward, as an operator may do, for tests.
     pub fn jump(&self, ms: i64) {
         self.jumped_ms.fetch_add(ms, Ordering::Relaxed);
+    }
+
+    /// Sets both clocks forward, as if the time had passed, for tests. It wakes no task.
+    pub fn advance(&self, ms: i64) {
+        self.started_at_ms.fetch_add(ms, Ordering::Relaxed);
+        self.jump(ms);
     }
 }
 

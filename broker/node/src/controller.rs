@@ -17,7 +17,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use vltava_metadata::MetadataImage;
 use vltava_metadata::audit::Event;
 use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::config::no_effect_log::NoEffectLog;
@@ -33,6 +32,7 @@ use vltava_metadata::image::{BrokerInfo, TopicKind};
 use vltava_metadata::records::MetadataRecord;
 use vltava_metadata::security::acl::AclBinding;
 use vltava_metadata::security::credentials::Secret;
+use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicId, TopicName};
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
@@ -60,6 +60,7 @@ mod reconcile;
 mod schemas;
 mod statements;
 pub mod unclean;
+mod version;
 mod workers;
 
 /// How long a change waits for the leaders of new partitions. After that, it succeeds without them.
@@ -388,8 +389,9 @@ impl Controller {
         for member in controllers.iter_mut().filter(|it| it.directory_id == own.directory_id) {
             member.key = own.key.clone().unwrap_or_default();
         }
+        let cluster = (cluster_id, self.partitions.log_dir().version.cluster_version());
         let decide = |image: &MetadataImage| {
-            let records = decide::register(image, cluster_id, &controllers, own.node_id(), info);
+            let records = decide::register(image, cluster, &controllers, own.node_id(), info);
             records.map_or_else(
                 |refusal| vec![Err(refusal)],
                 |records| records.into_iter().map(|record| Ok((Some(record), ()))).collect(),
@@ -405,11 +407,15 @@ impl Controller {
         joining: &NodeIdentity,
         address: &str,
         has_lost: bool,
+        newest: ClusterVersion,
     ) -> Result<Vec<MetadataReplica>, ControlError> {
         let (node, directory_id) = (joining.node_id(), joining.directory_id.as_str());
         let is_another =
             |it: &MetadataReplica| it.directory_id != directory_id || !joining.has_key(&it.key);
         let decide = |image: &MetadataImage| {
+            if let Err(refusal) = decide::version::check_joining(image, node, newest) {
+                return vec![Err(refusal.into())];
+            }
             let mut members = image.controllers.members.iter();
             if let Some(known) = members.find(|it| it.node == node.0 && is_another(it)) {
                 let had = known.address.clone();
@@ -559,12 +565,7 @@ impl Controller {
             tracing::error!(%reason, "rejected a metadata change that no node could apply");
             return Err(ControlError::InvalidRecord(reason.to_string()));
         }
-        let version = image.version;
         let mut acks = Vec::with_capacity(records.len());
-        for record in records {
-            // A node that does not support this record would stop.
-            assert!(record.since() <= version, "{record:?} at {version}");
-        }
         for batch in audit::batches(records) {
             acks.push(self.append_batch(epoch, batch).await?);
         }

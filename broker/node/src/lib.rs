@@ -16,6 +16,7 @@ use vltava_protocol::ids::NodeId;
 
 use crate::access::validation::Validator;
 use crate::audit::Audit;
+use crate::background::rollout::Rollout;
 use crate::clock::Clock;
 use crate::controller::Controller;
 use crate::controller::follower::Follower;
@@ -50,6 +51,7 @@ pub mod statements;
 pub mod stream_port;
 pub mod tasks;
 pub mod telemetry;
+pub mod wakeups;
 pub mod workers;
 
 /// The parts of a running node in one value. It has no logic of its own: `vltava` creates it at the start,
@@ -76,6 +78,7 @@ pub struct Node {
     pub quotas: Arc<ClientQuotas>,
     pub audit: Audit,
     pub guesses: Guesses,
+    pub rollout: Rollout,
     /// The certificates, if a listener uses TLS.
     pub tls: Option<Arc<security::tls::TlsFiles>>,
     /// How this node authorizes callers.

@@ -20,10 +20,12 @@ use vltava_storage::state::{LostTail, ReplicaState};
 use vltava_storage::wal::{self, WalConfig, WalError};
 
 pub mod append_quota;
+pub mod version_file;
 
 use vltava_metadata::image::{PartitionImage, keeps_metadata};
 
 use self::append_quota::AppendQuota;
+use self::version_file::VersionFile;
 
 /// The minimum interval at which the epoch of a directory rises, by restarts and while a broker runs.
 const EPOCH_MS_MIN: u64 = 250;
@@ -61,6 +63,7 @@ pub struct LogDirConfig {
     /// The id for a new directory.
     pub directory_id: String,
     pub wal: WalConfig,
+    pub version: Arc<VersionFile>,
 }
 
 impl LogDirConfig {
@@ -71,6 +74,7 @@ impl LogDirConfig {
             boot_id: boot_id(),
             directory_id: TopicId(uuid::Uuid::new_v4()).to_string(),
             wal: WalConfig { salt, ..WalConfig::default() },
+            version: Arc::default(),
         }
     }
 }
@@ -82,6 +86,7 @@ pub struct LogDir {
     /// The queue to the disk's flusher.
     pub queue: Arc<FlushQueue>,
     pub append_quota: Arc<AppendQuota>,
+    pub version: Arc<VersionFile>,
     /// The error that currently keeps data from becoming durable, if any.
     pub flush_failure: Mutex<Option<String>>,
     /// Single replicas that had lost the state of their producers when they were opened.
@@ -116,7 +121,7 @@ pub struct OpenedLogDir {
 impl LogDir {
     /// Recovers the write-ahead files of `disk`.
     pub fn open(disk: Arc<dyn Disk>, config: LogDirConfig) -> Result<OpenedLogDir, LogDirError> {
-        let LogDirConfig { node_id, boot_id, directory_id, wal } = config;
+        let LogDirConfig { node_id, boot_id, directory_id, wal, version } = config;
         let recovered = wal::recover(disk.clone(), wal)?;
         let former = recovered.node.clone().unwrap_or_default();
         let is_new = former.cluster_id.is_empty() && recovered.replicas.is_empty();
@@ -147,6 +152,7 @@ impl LogDir {
             disk: disk.clone(),
             queue: queue.clone(),
             append_quota: AppendQuota::new(disk.clone(), queue.clone()),
+            version,
             flush_failure: Mutex::default(),
             lost_producers: Mutex::default(),
             boot_id,

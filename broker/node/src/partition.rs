@@ -30,14 +30,17 @@ use vltava_storage::read_view::{ReadView, ViewCell};
 use crate::log_dir::append_quota::AppendQuota;
 use crate::peers::Peers;
 use crate::telemetry::metrics::{RaftMetrics, Traffic};
+use crate::wakeups;
 
 pub mod admission;
 mod arrivals;
 pub mod committed;
 pub mod compaction;
+mod damage;
 pub mod inflater;
 mod leadership;
 mod peers;
+pub mod progress;
 pub mod successors;
 mod transactions;
 mod waiting;
@@ -102,6 +105,7 @@ pub struct Partition {
     compacted_replicas: Mutex<CompactedReplicas>,
     /// The bytes that a compaction needs and does not find on the disk, or 0.
     compaction_needs: AtomicU64,
+    damage: Mutex<Option<Box<damage::Damage>>>,
 }
 
 impl Partition {
@@ -142,6 +146,7 @@ impl Partition {
             succession: Mutex::default(),
             compacted_replicas: Mutex::default(),
             compaction_needs: AtomicU64::new(0),
+            damage: Mutex::default(),
         })
     }
 
@@ -480,11 +485,15 @@ impl Partition {
         if after.1 != before.1 {
             self.announce_log_start(after.1);
         }
-        // Under the lock, so that messages are sent in the order of the calls.
-        for peer in self.send(std::mem::take(&mut output.messages)) {
-            replica.report_unreachable(peer, &mut output);
+        if output.needs_flush {
+            wakeups::wake(replica.flush_queue());
         }
-        self.send(std::mem::take(&mut output.messages));
+        // Under the lock, so that messages are sent in the order of the calls.
+        for peer in self.send(&mut output) {
+            replica.report_unreachable(peer, &mut output);
+            wakeups::wake(replica.flush_queue());
+        }
+        self.send(&mut output);
         drop(replica);
         if !output.reads.is_empty() {
             self.read_cold(output.reads);

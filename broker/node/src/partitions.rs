@@ -74,6 +74,8 @@ pub struct Unopened {
     pub tp: TopicPartition,
     pub error: String,
     is_damaged: bool,
+    /// A newer version has written it.
+    pub is_newer: bool,
 }
 
 /// The run-time configuration that all topics inherit.
@@ -133,18 +135,35 @@ impl Partitions {
         self.registry.read().replicas.values().cloned().collect()
     }
 
-    /// Waits until the local replicas of a topic know their leader, so that its creator can use it at once;
-    /// at most for `timeout`.
+    /// Waits until the leaders of a topic's local replicas have announced themselves, so that its creator
+    /// can use it at once; at most for `timeout`. Between its election and then, a leader refuses requests.
     pub async fn await_leaders(&self, topic: TopicId, timeout: Duration) {
         let partitions: Vec<_> = {
             let registry = self.registry.read();
             let replicas = registry.names.get(&topic).and_then(|name| registry.topics.get(name));
             replicas.into_iter().flatten().flatten().cloned().collect()
         };
-        leaders_known(&partitions, timeout).await;
+        let announced = async {
+            for partition in &partitions {
+                let waiter = Waiter::new();
+                partition.watch(&waiter);
+                let is_out = || partition.leadership().is_offline || partition.is_retired();
+                let out_of_service = async {
+                    while !is_out() {
+                        waiter.notified().await;
+                    }
+                };
+                tokio::select! {
+                    () = self.peers.await_first_leader(topic, partition.tp().partition) => {}
+                    () = out_of_service => {}
+                }
+            }
+        };
+        // After a timeout, clients retry by themselves.
+        let _ = tokio::time::timeout(timeout, announced).await;
     }
 
-    /// As [`Partitions::await_leaders`], for all local replicas.
+    /// Waits until all local replicas know their leader, at most for `timeout`.
     pub async fn await_all_leaders(&self, timeout: Duration) {
         leaders_known(&self.all(), timeout).await;
     }
@@ -387,7 +406,8 @@ impl Partitions {
             OpenError::Recover(RecoverError::Damaged { .. } | RecoverError::ProducersLost)
                 | OpenError::OtherPartition(..)
         );
-        let missing = Unopened { topic_id, tp, error: error.to_string(), is_damaged };
+        let is_newer = matches!(error, OpenError::Recover(RecoverError::Newer(_)));
+        let missing = Unopened { topic_id, tp, error: error.to_string(), is_damaged, is_newer };
         if known.as_ref() != Some(&missing) {
             tracing::error!(
                 partition = %missing.tp, %replica, %error,
@@ -445,8 +465,8 @@ impl Partitions {
         replica.set_target(&image.target, &image.observers, log_config);
         let is_there = |node| self.peers.is_alive(node);
         let first = image.target.iter().find(|it| image.node_of(**it).is_some_and(is_there));
-        if first == Some(&identity.replica) {
-            replica.lead_first();
+        if let Some(first) = first {
+            replica.set_first_candidate(*first);
         }
         Ok(self.partition(identity, image, config, replica))
     }

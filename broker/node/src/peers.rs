@@ -21,9 +21,11 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use vltava_client::stream::Stream;
+use vltava_metadata::ClusterVersion;
+use vltava_protocol::format::Since;
 use vltava_protocol::ids::{NodeId, PartitionIndex, Timestamp, TopicId};
 use vltava_replication::leaders::{Leader, LeaderTable, NOBODY};
 use vltava_replication::replica::message::PeerMessage;
@@ -32,13 +34,15 @@ use vltava_storage::node::MetadataReplica;
 use vltava_streams::CrashNotes;
 
 use self::appends::Appends;
+use self::events::Events;
 use self::hello::{Hello, Purpose, Refusal};
 use self::identity::NodeIdentity;
 use self::keys::KeyIds;
 use self::liveness::{Heard, Pauses};
 use self::messages::{Heartbeat, HeartbeatResponse};
-use self::outbox::{Lane, Outbox};
+use self::outbox::{Lane, Outbox, Urgency};
 use self::reads::Reads;
+use self::request::pool::Pool;
 use self::tls::NodeTls;
 use crate::clock::Clock;
 use crate::tasks;
@@ -46,6 +50,8 @@ use crate::tasks;
 pub mod appends;
 mod clocks;
 pub mod directory_key;
+mod events;
+mod frame_writer;
 pub mod hello;
 pub mod identity;
 pub mod indirect;
@@ -75,10 +81,13 @@ pub struct Peers {
     own_id: NodeId,
     own: RwLock<NodeIdentity>,
     nodes: RwLock<BTreeMap<NodeId, Peer>>,
+    /// The addresses of `--peers`, which are tried before those in the metadata.
+    configured: RwLock<BTreeMap<NodeId, String>>,
     /// The leaders of all partitions.
     pub leaders: LeaderTable,
     /// Records at which pipelines have crashed other nodes. Received before anything else from a node.
     pub crashes: Arc<CrashNotes>,
+    events: Events,
     appends: Appends,
     reads: Reads,
     /// Nodes whose disks are full, possibly including this one. They should not lead any partition.
@@ -103,9 +112,10 @@ pub struct Peers {
 /// Another node.
 #[derive(Debug)]
 struct Peer {
-    /// Whether this node's metadata contains it. Otherwise, other nodes have confirmed that it is a member,
-    /// and it stays as long as it is connected.
-    is_named: bool,
+    /// Its address in this node's metadata, if that contains it. Otherwise, other nodes have
+    /// confirmed that it is a member, and it stays as long as it is connected.
+    named_at: Option<String>,
+    /// The address to dial: the stored one, the configured one, or the one that the node has reported.
     address: watch::Sender<String>,
     /// By lane.
     outboxes: [Arc<Outbox>; 3],
@@ -121,9 +131,9 @@ struct Peer {
     clock_ahead_ms: Mutex<Option<i64>>,
     /// Its last report of its secrets and authorities.
     keys: Mutex<Option<KeyIds>>,
-    /// Permits for connections that carry requests, and for those that carry reads.
-    requests: Arc<Semaphore>,
-    reads: Arc<Semaphore>,
+    /// The connections that carry requests, and those that carry reads.
+    requests: Arc<Pool>,
+    reads: Arc<Pool>,
 }
 
 /// The node that is expected at an address.
@@ -152,8 +162,10 @@ impl Peers {
             own_id: own.node_id(),
             own: RwLock::new(own),
             nodes: RwLock::default(),
+            configured: RwLock::default(),
             leaders: LeaderTable::default(),
             crashes,
+            events: Events::default(),
             appends: Appends::default(),
             reads: Reads::default(),
             full: RwLock::default(),
@@ -295,22 +307,36 @@ impl Peers {
         self.check(&found, expected).map(|()| stream)
     }
 
+    /// Sets the addresses of `--peers`. To be called before [`Peers::set_addresses`].
+    pub fn configure_addresses(&self, addresses: BTreeMap<NodeId, String>) {
+        *self.configured.write() = addresses;
+    }
+
     /// Connects to the nodes at these addresses, and closes the links to all others, except to new members
     /// that are not in the metadata yet.
+    ///
+    /// A configured address is tried first, so that nodes find each other after all of them have moved.
+    /// Only a change replaces the address that a node has reported for itself.
     pub fn set_addresses(self: &Arc<Self>, addresses: &BTreeMap<NodeId, String>) {
         let mut nodes = self.nodes.write();
         if *self.is_old_copy.borrow() {
             return;
         }
-        let is_new =
-            |peer: &Peer| !peer.is_named && peer.heard.lock().is_some_and(|heard| heard.is_alive());
+        let is_new = |peer: &Peer| {
+            peer.named_at.is_none() && peer.heard.lock().is_some_and(|heard| heard.is_alive())
+        };
         nodes.retain(|node, peer| addresses.contains_key(node) || is_new(peer));
-        for (node, address) in addresses.iter().filter(|(node, _)| **node != self.own_id) {
+        let configured = self.configured.read();
+        for (node, stored) in addresses.iter().filter(|(node, _)| **node != self.own_id) {
+            let address = configured.get(node).unwrap_or(stored);
             let peer = nodes.entry(*node).or_insert_with(|| self.connect(*node, address));
-            peer.is_named = true;
+            let before = peer.named_at.replace(stored.clone());
+            let is_changed = address == stored && before.is_some_and(|it| it != *stored);
             peer.address.send_if_modified(|known| {
-                let has_moved = known != address;
-                address.clone_into(known);
+                let has_moved = known != address && (is_changed || known.is_empty());
+                if has_moved {
+                    address.clone_into(known);
+                }
                 has_moved
             });
         }
@@ -326,7 +352,7 @@ impl Peers {
         };
         let links = [Lane::Control, Lane::Data, Lane::Chunks].map(link).into();
         Peer {
-            is_named: false,
+            named_at: None,
             links,
             address: sender,
             outboxes,
@@ -336,8 +362,8 @@ impl Peers {
             refusal: Mutex::default(),
             clock_ahead_ms: Mutex::default(),
             keys: Mutex::default(),
-            requests: Arc::new(Semaphore::new(listener::REQUESTS_MAX)),
-            reads: Arc::new(Semaphore::new(listener::READS_MAX)),
+            requests: Arc::new(Pool::new(listener::REQUESTS_MAX)),
+            reads: Arc::new(Pool::new(listener::READS_MAX)),
         }
     }
 
@@ -362,6 +388,7 @@ impl Peers {
         directory_epoch: u64,
         replica: ReplicaId,
         keys: KeyIds,
+        version: ClusterVersion,
     ) -> bool {
         let directory_id = {
             let mut own = self.own.write();
@@ -369,7 +396,9 @@ impl Peers {
             own.directory_id.clone()
         };
         let is_full = !self.has_space(self.own_id);
-        let heartbeat = Heartbeat { directory_id, directory_epoch, replica, is_full, keys };
+        let next_version = Since::new(version, true);
+        let heartbeat =
+            Heartbeat { directory_id, directory_epoch, replica, is_full, keys, next_version };
         let others: Vec<_> = self.nodes.read().keys().copied().collect();
         for node in others.into_iter().filter(|node| self.is_alive(*node)) {
             match self.ask(node, &heartbeat).await {
@@ -403,9 +432,14 @@ impl Peers {
         async move { is_old_copy.wait_for(|is_old_copy| *is_old_copy).await.is_ok() }
     }
 
+    /// Whether this node has left the cluster, because it runs on an older copy of its data.
+    pub fn has_left(&self) -> bool {
+        *self.is_old_copy.borrow()
+    }
+
     /// The reasons why other nodes refuse this one.
     pub fn refusals(&self) -> Vec<String> {
-        if *self.is_old_copy.borrow() {
+        if self.has_left() {
             return vec!["this is an outdated copy of the node's data: remove it".to_owned()];
         }
         let nodes = self.nodes.read();
@@ -418,15 +452,15 @@ impl Peers {
 
     /// Sends a message to a replica on `to`, without waiting. Returns false if the queue is full or there is
     /// no connection.
-    pub fn send(&self, to: NodeId, message: PeerMessage) -> bool {
+    pub fn send(&self, to: NodeId, message: PeerMessage, urgency: Urgency) -> bool {
         let nodes = self.nodes.read();
         let Some(peer) = nodes.get(&to) else { return false };
-        peer.outboxes[Lane::of(&message.body) as usize].push(message)
+        peer.outboxes[Lane::of(&message.body) as usize].push(message, urgency)
     }
 
     /// Announces to all nodes that this one leads a partition, or no longer does.
     pub fn announce(&self, leader: &Leader) {
-        if self.leaders.hear(leader.clone()) {
+        if self.hear_leader(leader.clone()) {
             for peer in self.nodes.read().values() {
                 peer.outboxes[Lane::Control as usize].announce([leader.clone()]);
             }
@@ -481,7 +515,7 @@ impl Peers {
             let mut heard = peer.heard.lock();
             heard.as_mut().is_some_and(|heard| heard.disconnect(was_paused, self.timeout()))
         });
-        nodes.retain(|other, peer| *other != node || peer.is_named);
+        nodes.retain(|other, peer| *other != node || peer.named_at.is_some());
         has_failed
     }
 

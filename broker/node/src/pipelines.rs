@@ -193,7 +193,7 @@ pub(crate) fn moves_running_task(request: &GroupRequest, pipeline: &Pipeline) ->
 }
 
 /// The producers of all tasks in the cluster, running or not: one for each partition of a changelog.
-pub(crate) fn task_producers(image: &MetadataImage) -> HashSet<ProducerId> {
+pub fn task_producers(image: &MetadataImage) -> HashSet<ProducerId> {
     let logs = image.topics().filter(|topic| topic.kind() == TopicKind::Changelog);
     let tasks = logs.flat_map(|log| (0..log.partitions.len() as i32).map(|index| (log.id, index)));
     tasks.map(|(log, index)| producer_of(log, PartitionIndex(index))).collect()

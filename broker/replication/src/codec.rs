@@ -9,9 +9,8 @@
 //! bulk     the batches, chunks and manifests that the heads name by their length, in that order
 //! ```
 //!
-//! All integers are big-endian; `length` counts what follows it. Unknown kinds of heads are skipped,
-//! and so are extra fields at the end of a head. So a newer node may send both, as long as the new
-//! kinds have no bulk data.
+//! All integers are big-endian; `length` counts what follows it. A frame with an unknown kind of head, or
+//! with more fields in a head, is refused as a whole: the other heads may depend on it.
 //!
 //! The frame's CRC-32 covers version, epoch, time and heads, and the 17 bytes of each batch that
 //! the batch's own CRC-32C does not cover. Other bulk data has a CRC-32 in its head. So damaged
@@ -26,6 +25,7 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use uuid::Uuid;
+use vltava_protocol::format::Newer;
 use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex, Timestamp, TopicId};
 use vltava_protocol::record::batch::{BATCH_PREFIX_BYTES, verify_crc};
 use vltava_storage::ids::{LogIndex, ReplicaId};
@@ -101,6 +101,9 @@ pub enum CodecError {
         what: &'static str,
         number: u8,
     },
+    /// The frame is intact, but has an unknown kind of head or an unknown field.
+    #[error(transparent)]
+    Newer(Newer),
     /// A membership change beyond [`CONF_CHANGE_BYTES_MAX`].
     #[error("membership change of {0} bytes is too long")]
     ConfChangeLength(u32),
@@ -197,15 +200,18 @@ pub fn decode(buffer: &mut BytesMut) -> Result<Option<PeerFrame>, CodecError> {
     hasher.update(&frame[HEADS_AT..bulk_at]);
     let mut reader =
         Reader { heads: frame.slice(HEADS_AT..bulk_at), bulk: frame.slice(bulk_at..), hasher };
-    let (mut messages, mut leaders) = (Vec::new(), Vec::new());
+    let (mut messages, mut leaders, mut unknown) = (Vec::new(), Vec::new(), None);
     while reader.heads.has_remaining() {
         let (kind, others) = reader.begin_head()?;
         match kind {
             kind::LEADER => leaders.push(reader.leader()?),
-            kind::REQUEST_VOTE..=kind::TAIL_REFILL | kind::SNAPSHOT_DECLINED => {
+            kind::REQUEST_VOTE..=kind::TAIL_REFILL | kind::SNAPSHOT_DECLINED | kind::REACHABLE => {
                 messages.push(reader.message(kind)?);
             }
-            _ => {}
+            _ => unknown = Some(kind),
+        }
+        if reader.heads.has_remaining() {
+            unknown = Some(kind);
         }
         reader.heads = others;
     }
@@ -214,6 +220,9 @@ pub fn decode(buffer: &mut BytesMut) -> Result<Option<PeerFrame>, CodecError> {
     }
     if reader.hasher.finalize() != crc {
         return Err(CodecError::Crc);
+    }
+    if let Some(kind) = unknown {
+        return Err(CodecError::Newer(Newer::new(format!("a frame with a head of kind {kind}"))));
     }
     Ok(Some(PeerFrame { broker_epoch, sent_at, messages, leaders }))
 }
@@ -263,6 +272,7 @@ mod kind {
     pub(super) const TAIL_REFILL: u8 = 14;
     pub(super) const LEADER: u8 = 15;
     pub(super) const SNAPSHOT_DECLINED: u8 = 16;
+    pub(super) const REACHABLE: u8 = 17;
 
     pub(super) const BATCH: u8 = 0;
     pub(super) const NOOP: u8 = 1;
@@ -279,6 +289,7 @@ fn kind_of(body: &PeerBody) -> u8 {
         PeerBody::Heartbeat { .. } => kind::HEARTBEAT,
         PeerBody::HeartbeatResponse { .. } => kind::HEARTBEAT_RESPONSE,
         PeerBody::TimeoutNow => kind::TIMEOUT_NOW,
+        PeerBody::Reachable => kind::REACHABLE,
         PeerBody::Snapshot { .. } => kind::SNAPSHOT,
         PeerBody::SnapshotDeclined { .. } => kind::SNAPSHOT_DECLINED,
         PeerBody::ChunkRequest { .. } => kind::CHUNK_REQUEST,
@@ -335,7 +346,7 @@ fn put_message(
             heads.put_u64(commit.0);
         }
         PeerBody::HeartbeatResponse { commit } => heads.put_u64(commit.0),
-        PeerBody::TimeoutNow => {}
+        PeerBody::TimeoutNow | PeerBody::Reachable => {}
         PeerBody::LogEndRequest { nonce, known } => {
             put_u64s(heads, &[*nonce, known.index.0, known.term]);
         }
@@ -498,6 +509,7 @@ impl Reader {
             }
             kind::HEARTBEAT_RESPONSE => PeerBody::HeartbeatResponse { commit: self.index()? },
             kind::TIMEOUT_NOW => PeerBody::TimeoutNow,
+            kind::REACHABLE => PeerBody::Reachable,
             kind::SNAPSHOT => {
                 let (index, last_term) = (self.index()?, self.u64()?);
                 PeerBody::Snapshot { index, last_term, manifest: self.bulk()? }

@@ -26,6 +26,8 @@ pub struct InSync {
     log_start_offset: Offset,
     /// The replicas of `nodes`. A node whose disk was replaced has a new replica.
     replicas: Vec<ReplicaId>,
+    /// Those of `replicas` that have reached the commit index in this epoch.
+    caught_up: Vec<ReplicaId>,
     lag_ticks_max: u32,
     /// The commit index at the last tick.
     committed: LogIndex,
@@ -75,6 +77,11 @@ impl InSync {
         &self.replicas
     }
 
+    /// The replicas in sync, without those that are only assumed to be, because the leader is new.
+    pub fn caught_up(&self) -> &[ReplicaId] {
+        &self.caught_up
+    }
+
     /// Updates the set, once per tick. Returns whether it has changed.
     pub fn tick(
         &mut self,
@@ -96,6 +103,14 @@ impl InSync {
         };
         let (replicas, nodes): (Vec<_>, Vec<_>) =
             assignment.iter().filter(is_in_sync).copied().unzip();
+        self.caught_up.retain(|replica| replicas.contains(replica));
+        // At the first tick there is no commit index to compare with.
+        for replica in replicas.iter().filter(|_| self.committed > LogIndex(0)) {
+            let is_behind = behind.iter().any(|it| it.replica == *replica);
+            if !is_behind && !self.caught_up.contains(replica) {
+                self.caught_up.push(*replica);
+            }
+        }
         (self.committed, self.behind) = (committed, behind);
         let has_changed = nodes != self.nodes;
         self.replicas = replicas;
@@ -153,6 +168,25 @@ mod tests {
             in_sync.tick(&replaced, &voters, &matched(9), LogIndex(9), |_| true),
             "an empty disk"
         );
+    }
+
+    #[test]
+    fn new_leader_counts_a_replica_as_caught_up_once_it_has_the_log() {
+        let assignment = [(ReplicaId(1), NodeId(1)), (ReplicaId(2), NodeId(2))];
+        let voters = [ReplicaId(1), ReplicaId(2)];
+        let mut in_sync = InSync::new(LeaderEpoch(2), 50, &assignment, &voters, |_| true);
+        for (has, committed, is_alive, expected) in [
+            (5, 9, true, false),
+            (8, 9, true, false),
+            (9, 12, true, true),
+            (10, 14, true, true),
+            (14, 14, false, false),
+        ] {
+            let matched = [(ReplicaId(1), LogIndex(committed)), (ReplicaId(2), LogIndex(has))];
+            in_sync.tick(&assignment, &voters, &matched, LogIndex(committed), |_| is_alive);
+            assert_eq!(in_sync.replicas().contains(&ReplicaId(2)), is_alive);
+            assert_eq!(in_sync.caught_up().contains(&ReplicaId(2)), expected, "{has}");
+        }
     }
 
     #[test]

@@ -61,6 +61,7 @@ mod membership;
 pub mod message;
 mod messaging;
 mod opening;
+mod output;
 mod pending;
 mod propose;
 pub mod raft_node;
@@ -73,55 +74,12 @@ mod unclean_recovery;
 mod unpersisted;
 pub mod vote_suspension;
 
+pub use output::{Answer, Output, TailLoss};
 pub use propose::{AppendInfo, AppendRefused, Conditions};
 pub use transactions::TransactionEnd;
 
 /// Ticks between two saves of the applied index, if it moved and nothing else saved it.
 const SAVE_COMMIT_TICKS: u32 = 50;
-
-/// Work that must be done outside the lock after calls. `W` is a waiter for a commit.
-#[derive(Debug)]
-pub struct Output<W> {
-    /// Messages to peers, in order per peer. They may be lost.
-    pub messages: Vec<PeerMessage>,
-    /// The answers for waiters that need not [wait](Replica::wait) any longer.
-    pub answers: Vec<(W, Answer)>,
-    /// Ranges to read into memory, and then to pass to [`Replica::on_read`].
-    pub reads: Vec<ColdRead>,
-    /// Losses that this replica has accepted, because too few voters of a page-cache topic kept their log.
-    pub losses: Vec<TailLoss>,
-}
-
-impl<W> Default for Output<W> {
-    fn default() -> Self {
-        let (messages, answers) = (Vec::new(), Vec::new());
-        Self { messages, answers, reads: Vec::new(), losses: Vec::new() }
-    }
-}
-
-/// The outcome of an append.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Answer {
-    /// The append is committed.
-    Committed,
-    /// This replica no longer leads, and may never learn whether the append will be committed.
-    LeaderChanged,
-    /// This replica is out of service.
-    Offline,
-}
-
-/// A log continues although committed batches after its end may be lost.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct TailLoss {
-    /// The last index that this replica knew to be committed.
-    pub known_committed: LogIndex,
-    /// The last committed index that certainly still exists. The log that continues may be longer, but with
-    /// uncommitted batches where this replica had committed ones.
-    pub end_index: LogIndex,
-    /// The offset after its last record. Acknowledged records from there on may be lost. `None` if only
-    /// another voter knows the offset.
-    pub end_offset: Option<Offset>,
-}
 
 /// Why a replica no longer takes part.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -185,6 +143,8 @@ pub struct Replica<W> {
     /// Boxed for the same reason.
     suspension: Option<Box<VoteSuspension>>,
     ticks_since_save: u32,
+    /// The replica that campaigns first, if this one was opened with an empty log.
+    first_candidate: Option<ReplicaId>,
     /// Ticks until this replica campaigns because the leader's node is down.
     campaign_in: Option<u32>,
     /// How often it still does so before it leaves elections to Raft.
@@ -205,6 +165,11 @@ impl<W> Replica<W> {
     /// The log as readers see it, even while the replica is fenced.
     pub fn view(&self) -> &Arc<ViewCell> {
         &self.view
+    }
+
+    /// The queue of the disk's flusher.
+    pub fn flush_queue(&self) -> &Arc<FlushQueue> {
+        &self.queue
     }
 
     /// The log. `None` if the replica is fenced or retired.
@@ -310,6 +275,8 @@ impl<W> Replica<W> {
         if !leaves_at_rest || self.away.contains(&from) {
             self.wake();
         }
+        output.answers_empty_append =
+            matches!(&message.body, PeerBody::Append { entries, .. } if entries.is_empty());
         let mut result = Ok(());
         self.guarded(output, |replica, output| result = replica.dispatch(message, output));
         if rests_too {
@@ -416,7 +383,9 @@ impl<W> Replica<W> {
             }
             let items = self.take_items(vote_changed);
             let needs_disk = items.iter().any(FlushItem::is_awaited);
-            let ticket = if needs_disk { self.push(items) } else { self.push_unawaited(items) };
+            output.needs_flush |= !items.is_empty();
+            let ticket =
+                if needs_disk { self.enqueue(items) } else { self.enqueue_unawaited(items) };
             self.unpersisted.note_membership(ticket, self.membership_since());
             self.active().advance(unfinished);
             let is_durable_at_once = !needs_disk && !self.unpersisted.has_steps();
@@ -592,20 +561,27 @@ impl<W> Replica<W> {
         }
     }
 
-    /// Queues items that nothing waits for. They share the ticket of the items before them.
-    fn push_unawaited(&mut self, items: Vec<FlushItem>) -> u64 {
-        if !items.is_empty() {
-            self.queue.push(items);
-        }
-        self.unpersisted.last_ticket()
+    /// Queues items and wakes the flusher. Returns their ticket.
+    fn push(&mut self, items: Vec<FlushItem>) -> u64 {
+        let ticket = self.enqueue(items);
+        self.queue.wake();
+        ticket
     }
 
-    fn push(&mut self, mut items: Vec<FlushItem>) -> u64 {
+    fn enqueue(&mut self, mut items: Vec<FlushItem>) -> u64 {
         let ticket = self.unpersisted.next_ticket();
         items.push(FlushItem::Ticket { replica: self.id, ticket });
-        self.queue.push(items);
+        self.queue.enqueue(items);
         self.note_mark();
         ticket
+    }
+
+    /// Queues items that nothing waits for. They share the ticket of the items before them.
+    fn enqueue_unawaited(&mut self, items: Vec<FlushItem>) -> u64 {
+        if !items.is_empty() {
+            self.queue.enqueue(items);
+        }
+        self.unpersisted.last_ticket()
     }
 
     fn tick_group(&mut self) {

@@ -1,5 +1,6 @@
 //! Describes this node and its cluster to nodes that are looking for their cluster.
 
+use vltava_metadata::ClusterVersion;
 use vltava_node::peers::messages::{DescribeNode, NodeDescription};
 use vltava_node::peers::request::PeerRefusal;
 
@@ -9,8 +10,15 @@ pub(super) async fn handle(
     cx: PeerContext<'_>,
     _: DescribeNode,
 ) -> Result<NodeDescription, PeerRefusal> {
-    let node = cx.service.partitions.log_dir().node();
+    let log_dir = cx.service.partitions.log_dir();
+    let node = log_dir.node();
+    let is_founding = node.cluster_id.is_empty();
     Ok(NodeDescription {
+        version: if is_founding {
+            ClusterVersion::newest()
+        } else {
+            log_dir.version.cluster_version()
+        },
         cluster_id: node.cluster_id,
         directory_id: node.directory_id,
         founders: cx.service.founders.clone(),

@@ -11,7 +11,7 @@ pub(super) async fn handle(
     cx: PeerContext<'_>,
     request: Heartbeat,
 ) -> Result<HeartbeatResponse, PeerRefusal> {
-    let Heartbeat { directory_id, directory_epoch, replica, is_full, keys } = request;
+    let Heartbeat { directory_id, directory_epoch, replica, is_full, keys, .. } = request;
     if directory_id != cx.from.directory_id {
         let reason = "a node may only send heartbeats for itself";
         return Err(PeerRefusal::new(ErrorCode::InvalidRequest, reason));

@@ -11,7 +11,7 @@ pub(super) async fn handle(
     cx: PeerContext<'_>,
     request: JoinCluster,
 ) -> Result<NodeDescription, PeerRefusal> {
-    let JoinCluster { node: joining, directory_id, address, has_lost } = request;
+    let JoinCluster { node: joining, directory_id, address, has_lost, newest } = request;
     let refused = |reason: String| PeerRefusal::new(ErrorCode::InvalidRequest, reason);
     if !is_directory_id(&directory_id) {
         return Err(refused("a node must name its directory id".to_owned()));
@@ -27,11 +27,12 @@ pub(super) async fn handle(
         )));
     }
     let controller = &cx.node()?.controller;
-    let joined = controller.admit(cx.from, &address, has_lost).await?;
+    let joined = controller.admit(cx.from, &address, has_lost, newest).await?;
     Ok(NodeDescription {
         cluster_id: own.cluster_id,
         directory_id: own.directory_id,
         founders: cx.service.founders.clone(),
         controllers: joined,
+        version: controller.image().version,
     })
 }

@@ -2,9 +2,10 @@
 //! its replica of group 0.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::net::TcpListener;
@@ -37,21 +38,53 @@ use vltava_storage::node::MetadataReplica;
 use vltava_storage::recovery::RecoverError;
 
 use super::founding::{self, Cluster, Exclusion};
+use super::obstacles::Obstacle;
+use super::stage::Stage;
 use super::{StartError, listeners};
 use crate::peer_handlers::PeerHandlers;
 
 /// The name of group 0's log in log lines. It is not a topic.
 const GROUP_ZERO_NAME: &str = "__cluster_metadata";
-/// The pause between the campaigns of the first founder. Together they last an election timeout, after which
-/// Raft takes over.
-const FIRST_CAMPAIGN_PAUSE: Duration = Duration::from_millis(10);
-const FIRST_CAMPAIGNS_MAX: u32 = 100;
+/// The pause between two attempts to listen at this node's host name.
+const RESOLVE_PAUSE: Duration = Duration::from_millis(500);
 /// The pause between two attempts to register.
 const REGISTER_PAUSE: Duration = Duration::from_millis(500);
 
 /// Binds the listener for other nodes, if there is one. Also returns the [address](own_address) at which they
 /// reach it.
-pub(super) fn bind(
+///
+/// If that is a host name in `--peers`, waits until it resolves to an address of this machine: the name of a
+/// new container may be published late, or still have the address of the previous one.
+pub(super) async fn bind(
+    config: &BrokerConfig,
+    policy: &Policy,
+    stage: &Stage,
+) -> Result<(Option<TcpListener>, String), StartError> {
+    let Flags { cluster, node_id, .. } = &config.flags;
+    let own = cluster.peers.get(node_id).filter(|_| cluster.listen_peers.is_none());
+    let is_name = own.is_some_and(|own| own.parse::<SocketAddr>().is_err());
+    let is_pending = |error: &StartError| match error {
+        StartError::PeerAddress { .. } => true,
+        StartError::Listen { source, .. } => source.kind() == io::ErrorKind::AddrNotAvailable,
+        _ => false,
+    };
+    let mut last_failure = String::new();
+    loop {
+        let failure = match bind_now(config, policy) {
+            Err(error) if is_name && is_pending(&error) => error.to_string(),
+            bound => return bound,
+        };
+        if failure != last_failure {
+            let text = "waiting until this node's name in --peers resolves to this machine";
+            tracing::warn!(failure, "{text}");
+            stage.set(text);
+            last_failure = failure;
+        }
+        tokio::time::sleep(RESOLVE_PAUSE).await;
+    }
+}
+
+fn bind_now(
     config: &BrokerConfig,
     policy: &Policy,
 ) -> Result<(Option<TcpListener>, String), StartError> {
@@ -71,7 +104,7 @@ pub(super) fn address(flags: &Flags) -> Result<Option<SocketAddr>, StartError> {
     let own = cluster.peers.get(&flags.node_id).ok_or(StartError::NotAmongPeers(flags.node_id))?;
     let unknown = |source| StartError::PeerAddress { address: own.clone(), source };
     let mut found = own.to_socket_addrs().map_err(unknown)?;
-    found.next().map(Some).ok_or_else(|| unknown(std::io::ErrorKind::NotFound.into()))
+    found.next().map(Some).ok_or_else(|| unknown(io::ErrorKind::NotFound.into()))
 }
 
 /// The address at which other nodes reach this one; empty if it does not listen for them.
@@ -121,6 +154,7 @@ pub(super) fn peers(
     let peers = Peers::new(own, clock.clone(), crashes, tls);
     peers.set_timeout_ms(config.cluster_node_timeout_ms.unsigned_abs());
     peers.learn_keys(&node.controllers);
+    peers.configure_addresses(config.flags.cluster.peers.clone());
     Ok(peers)
 }
 
@@ -158,11 +192,14 @@ pub(super) async fn take_part(
     peers: &Arc<Peers>,
     flags: &Flags,
     address: &str,
+    stage: &Stage,
 ) -> Result<(Cluster, Arc<Partition>), StartError> {
     let log_dir = partitions.log_dir();
     let mut lost = None;
     loop {
-        let cluster = founding::find(peers, &log_dir.node(), &flags.cluster, address).await?;
+        let cluster =
+            founding::find(peers, &log_dir.node(), &flags.cluster, address, stage).await?;
+        stage.set("loading the metadata and opening the partitions");
         let Some(replica) = own_replica(peers, &cluster) else {
             let is_there = cluster.controllers.iter().any(|it| it.node == peers.own_id().0);
             return Err(if is_there {
@@ -171,6 +208,7 @@ pub(super) async fn take_part(
                 StartError::exclusion(Exclusion::Removed, peers, log_dir).await
             });
         };
+        log_dir.version.raise(cluster.version).map_err(Obstacle::from)?;
         let has_others = cluster.controllers.len() > 1;
         let damage = match open_group_zero(partitions, peers, &cluster, replica) {
             Err(OpenError::Recover(damage @ RecoverError::Damaged { .. })) if has_others => {
@@ -183,11 +221,7 @@ pub(super) async fn take_part(
                         log_dir.delete(lost);
                     }
                     partitions.insert_group(partition.clone());
-                    partition.start();
-                    if has_others && cluster.is_founder && replica == cluster.controllers[0].replica
-                    {
-                        tasks::spawn(elect_first_leader(Arc::downgrade(&partition)));
-                    }
+                    start_group_zero(&partition, peers, &cluster);
                     return Ok((cluster, partition));
                 };
                 damage.to_string()
@@ -199,16 +233,23 @@ pub(super) async fn take_part(
     }
 }
 
-/// Makes the first founder campaign until the links to a majority are up, so that a new cluster does not
-/// wait for an election timeout. It is the first in the list, and not the first that is alive: at this
-/// point each node only sees itself, and their votes would split. A repeated pre-vote changes no state.
-async fn elect_first_leader(group_zero: Weak<Partition>) {
-    for _ in 0..FIRST_CAMPAIGNS_MAX {
-        if !group_zero.upgrade().is_some_and(|group| group.campaign_if_new()) {
-            return;
-        }
-        tokio::time::sleep(FIRST_CAMPAIGN_PAUSE).await;
+/// Starts this node's replica of group 0, which is the only one that may have to elect a leader before the
+/// links are up.
+fn start_group_zero(group_zero: &Arc<Partition>, peers: &Peers, cluster: &Cluster) {
+    if cluster.is_founder && cluster.controllers.len() > 1 {
+        // Not the first one that is alive: at this point each node only sees itself, and votes would split.
+        group_zero.set_first_candidate(cluster.controllers[0].replica);
     }
+    let mut links = peers.opened_links();
+    group_zero.start();
+    let group_zero = Arc::downgrade(group_zero);
+    tasks::spawn(async move {
+        while links.changed().await.is_ok()
+            && let Some(group_zero) = group_zero.upgrade()
+        {
+            group_zero.on_link_opened();
+        }
+    });
 }
 
 /// This node's replica of group 0.

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use uuid::Uuid;
+use vltava_metadata::ClusterVersion;
 use vltava_metadata::config::broker::ClusterFlags;
 use vltava_node::log_dir::LogDir;
 use vltava_node::peers::Peers;
@@ -23,6 +24,7 @@ use vltava_storage::ids::ReplicaId;
 use vltava_storage::node::{MetadataReplica, NodeState};
 
 use super::StartError;
+use super::stage::Stage;
 
 /// Bounds of the pause between two rounds of requests to the other founders. It doubles with each round.
 const ROUND_PAUSE_MIN: Duration = Duration::from_millis(5);
@@ -45,6 +47,9 @@ pub(super) struct Cluster {
     /// Whether this node creates the metadata log together with the other founders, or
     /// gets it from the cluster.
     pub(super) is_founder: bool,
+    /// The version that the data directory must have at least. A new cluster gets the newest one that all its
+    /// founders support.
+    pub(super) version: ClusterVersion,
 }
 
 /// The next step towards a cluster.
@@ -66,20 +71,29 @@ pub(super) async fn find(
     node: &NodeState,
     flags: &ClusterFlags,
     address: &str,
+    stage: &Stage,
 ) -> Result<Cluster, StartError> {
+    stage.set("looking for the other nodes");
     if !node.cluster_id.is_empty() {
         let controllers = known_controllers(node, address);
         let is_own = |it: &&MetadataReplica| it.directory_id == node.directory_id;
         if controllers.iter().find(is_own).is_some_and(|own| own.replica == MetadataReplica::LOST) {
             let others = controllers.iter().filter(|it| !is_own(it)).map(|it| it.address.as_str());
-            return join(peers, node, &others.collect::<Vec<_>>(), address).await;
+            let mut others: Vec<_> = others.collect();
+            // They may have moved.
+            for (other, configured) in &flags.peers {
+                if other.0 != node.node_id && !others.contains(&configured.as_str()) {
+                    others.push(configured);
+                }
+            }
+            return join(peers, node, &others, address, stage).await;
         }
-        let is_founder = node.is_founder;
-        return Ok(Cluster { id: node.cluster_id.clone(), controllers, is_founder });
+        let (is_founder, version) = (node.is_founder, ClusterVersion::FIRST);
+        return Ok(Cluster { id: node.cluster_id.clone(), controllers, is_founder, version });
     }
     if let Some(members) = &flags.join {
         let members: Vec<_> = members.split(',').map(str::trim).collect();
-        return join(peers, node, &members, address).await;
+        return join(peers, node, &members, address, stage).await;
     }
     if flags.peers.len() < 2 {
         if !address.is_empty() {
@@ -88,8 +102,13 @@ pub(super) async fn find(
                  and start it with an empty directory and --join"
             );
         }
-        let controllers = vec![own(node, address)];
-        return Ok(Cluster { id: node.directory_id.clone(), controllers, is_founder: true });
+        let (controllers, version) = (vec![own(node, address)], ClusterVersion::newest());
+        return Ok(Cluster {
+            id: node.directory_id.clone(),
+            controllers,
+            is_founder: true,
+            version,
+        });
     }
     let mut described = BTreeMap::new();
     let mut pause = ROUND_PAUSE_MIN;
@@ -112,17 +131,19 @@ pub(super) async fn find(
                 let first = std::iter::once(&flags.peers[&member]);
                 let members: Vec<_> =
                     first.chain(others.map(|(_, it)| it)).map(String::as_str).collect();
-                return join(peers, node, &members, address).await;
+                return join(peers, node, &members, address, stage).await;
             }
-            Step::Wait(missing) if round % REMIND_EVERY == 0 => {
-                tracing::info!(
-                    ?missing,
-                    "waiting for nodes that are unreachable, or have different --peers"
-                );
+            Step::Wait(missing) => {
+                let text = "waiting for nodes that are unreachable, or have different --peers";
+                let ids: Vec<_> = missing.iter().map(NodeId::to_string).collect();
+                stage.set(&format!("{text}: {}", ids.join(", ")));
+                if round % REMIND_EVERY == 0 {
+                    tracing::info!(?missing, "{text}");
+                }
             }
-            Step::Wait(_) => {}
         }
-        tokio::time::sleep(pause).await;
+        // The founder that starts last finds all others at once, and connects to them.
+        let _ = tokio::time::timeout(pause, peers.cluster_seen()).await;
         pause = (pause * 2).min(ROUND_PAUSE_MAX);
     }
     unreachable!("the rounds do not end")
@@ -231,18 +252,23 @@ fn next_step(
             leaves: false,
         });
         let controllers: Vec<_> = founders.collect();
-        Cluster { id: id_of(&controllers), controllers, is_founder: true }
+        let version =
+            described.values().map(|it| it.version).fold(ClusterVersion::newest(), Ord::min);
+        Cluster { id: id_of(&controllers), controllers, is_founder: true, version }
     });
     let older = described.iter().find(|(_, it)| !it.cluster_id.is_empty());
     match (older, founded) {
         (None, Some(founded)) => Step::Begin(founded),
         (None, None) => Step::Wait(missing),
-        (Some((_, older)), Some(founded)) if founded.id == older.cluster_id => Step::Begin(founded),
+        (Some((_, older)), Some(founded)) if founded.id == older.cluster_id => {
+            Step::Begin(Cluster { version: older.version, ..founded })
+        }
         // This node is a founder, but the others have started without it.
         (Some((_, older)), _) if older.controllers.iter().any(is_own) => Step::Begin(Cluster {
             id: older.cluster_id.clone(),
             controllers: older.controllers.clone(),
             is_founder: false,
+            version: older.version,
         }),
         (Some((member, _)), _) => Step::Join(*member),
     }
@@ -259,28 +285,34 @@ fn id_of(founders: &[MetadataReplica]) -> String {
 /// Asks these members in turn for admission, until one of them agrees. They may include this node, which
 /// refuses like any other that has no cluster yet.
 ///
-/// Fails if another node with this id stays alive.
+/// Fails if another node with this id stays alive, or if this build is too old for the cluster.
 async fn join(
     peers: &Peers,
     node: &NodeState,
     members: &[&str],
     address: &str,
+    stage: &Stage,
 ) -> Result<Cluster, StartError> {
+    stage.set("waiting for admission to the cluster; the log has the reason");
     let request = JoinCluster {
         node: NodeId(node.node_id),
         directory_id: node.directory_id.clone(),
         address: address.to_owned(),
         // A node that already has a cluster only asks if it has lost its replica.
         has_lost: !node.cluster_id.is_empty(),
+        newest: ClusterVersion::newest(),
     };
     // The last failure of each member, and when it first occurred.
     let mut failures = vec![(String::new(), Instant::now()); members.len()];
     loop {
         for (member, (last_failure, since)) in members.iter().zip(&mut failures) {
             let (failure, is_taken) = match peers.ask_at(member, &request).await {
-                Ok(NodeDescription { cluster_id, controllers, .. }) => {
+                Ok(NodeDescription { cluster_id, controllers, version, .. }) => {
                     tracing::info!(cluster = cluster_id, "joined");
-                    return Ok(Cluster { id: cluster_id, controllers, is_founder: false });
+                    return Ok(Cluster { id: cluster_id, controllers, is_founder: false, version });
+                }
+                Err(PeerError::Refused(it)) if it.code() == ErrorCode::UnsupportedVersion => {
+                    return Err(StartError::NotAdmitted(it.reason));
                 }
                 Err(PeerError::Refused(refusal)) => {
                     let is_taken = refusal.code() == ErrorCode::DuplicateBrokerRegistration;
@@ -293,7 +325,7 @@ async fn join(
                 (*last_failure, *since) = (failure, Instant::now());
             } else if is_taken && since.elapsed() >= TAKEN_MAX {
                 // Not earlier: the other node may have just died, and this one may be its replacement.
-                return Err(StartError::Taken(failure));
+                return Err(StartError::NotAdmitted(failure));
             }
         }
         tokio::time::sleep(JOIN_PAUSE).await;
@@ -318,6 +350,7 @@ mod tests {
             cluster_id: cluster.map(|it| it.id.clone()).unwrap_or_default(),
             directory_id: directory_id(n),
             controllers: cluster.map(|it| it.controllers.clone()).unwrap_or_default(),
+            version: cluster.map_or(ClusterVersion::NEXT, |it| it.version),
         }
     }
 
@@ -354,7 +387,8 @@ mod tests {
     #[test]
     fn a_node_that_was_alone_gets_an_address() {
         let addresses = |node: &NodeState, address| {
-            known_controllers(node, address).into_iter().map(|it| it.address).collect::<Vec<_>>()
+            let known = known_controllers(node, address);
+            known.into_iter().map(|it| it.address).collect::<Vec<_>>()
         };
         let mut node = node(1, 10);
         node.controllers = vec![own(&node, "")];

@@ -25,7 +25,7 @@ use vltava_node::access::Access;
 use vltava_node::access::handshakes::Handshakes;
 use vltava_node::limits::request_memory::RequestMemory;
 
-use super::{StartError, cluster};
+use super::{Faults, StartError, cluster};
 
 /// A listener and its bound socket.
 pub(super) type Bound = (TcpListener, Arc<Listener>);
@@ -70,7 +70,9 @@ pub(super) fn broker_info(
     let (host, port) = address(&listeners[0]);
     let named = listeners.iter().map(|bound| (bound.1.name.clone(), address(bound)));
     let listeners = if listeners.len() > 1 { named.collect() } else { BTreeMap::new() };
-    BrokerInfo { host, port, rack, version, listeners }
+    let flags = &config.flags;
+    let external = flags.advertise_external.clone().filter(|_| flags.advertise.is_none());
+    BrokerInfo { host, port, rack, version, listeners, external }
 }
 
 /// Refuses to start if any client on another machine would be a super user. Also warns if passwords for HTTP
@@ -103,6 +105,7 @@ pub(super) fn serve(
     listeners: Vec<Bound>,
     tls_of: impl Fn(&Listener, &Access) -> Option<Handshakes>,
     node: &Arc<Node>,
+    faults: &Faults,
 ) -> io::Result<Vec<(Arc<Listener>, Server)>> {
     let settings = &node.config;
     let at_most = |most: i32| usize::try_from(most).unwrap_or(0);
@@ -118,6 +121,7 @@ pub(super) fn serve(
     };
     let (seed, _) = uuid::Uuid::new_v4().as_u64_pair();
     let shared = Shared {
+        faults: faults.requests.clone(),
         #[cfg(feature = "otlp")]
         otlp: node.otlp.clone(),
         ..Shared::new(settings, node.limits.clone(), seed)

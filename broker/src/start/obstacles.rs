@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::process::{Resource, getrlimit};
 use vltava_metadata::config::topic::TopicConfig;
+use vltava_node::log_dir::version_file::{VersionError, VersionFile};
 use vltava_storage::disk::mapped::MappedDisk;
 use vltava_storage::paths::WAL_DIR;
 
@@ -31,14 +32,20 @@ pub enum Obstacle {
          has up to {needed}: start it with `ulimit -f unlimited`"
     )]
     FileSize { limit: u64, needed: u64 },
+    #[error(transparent)]
+    Version(#[from] VersionError),
 }
 
-/// Refuses a data directory of Apache Kafka, which would otherwise be taken for an empty one.
+/// Refuses a data directory of another version, or of Apache Kafka, which would otherwise be taken for an
+/// empty one. Writes nothing. A directory that cannot be read is reported when it is opened.
 pub(super) fn check_directory(dir: &Path) -> Result<(), Obstacle> {
+    match VersionFile::check(dir) {
+        Ok(()) | Err(VersionError::Io { .. }) => {}
+        Err(error) => return Err(error.into()),
+    }
     if dir.join(WAL_DIR).is_dir() {
         return Ok(());
     }
-    // A directory that cannot be read is reported when it is opened.
     let entries = read_dir(dir).into_iter().flatten().flatten();
     let mut found: Vec<_> = entries
         .filter_map(|entry| {
@@ -102,6 +109,7 @@ mod tests {
         assert!(refusal(dir.path()).unwrap().contains("it contains x-0/."));
         write(dir.path().join(KAFKA_FILE), "version=1").unwrap();
         assert!(refusal(dir.path()).unwrap().contains("it contains meta.properties."));
+        VersionFile::open(dir.path(), vltava_protocol::ids::Timestamp(0)).unwrap();
         create_dir(dir.path().join(WAL_DIR)).unwrap();
         assert_eq!(refusal(dir.path()), None, "it is ours");
     }

@@ -8,11 +8,13 @@ use vltava_metadata::config::broker::Flags;
 use vltava_node::Node;
 use vltava_node::access::Access;
 use vltava_node::access::handshakes::Handshakes;
+use vltava_node::security::tls::ListenerTls;
 use vltava_web::collect::Collector;
 use vltava_web::http::HttpServer;
 use vltava_web::rest::{SealedTopics, Served};
 use vltava_web::{admin, rest};
 
+use super::stage::Stage;
 use super::{StartError, listeners};
 
 /// Those that are configured.
@@ -27,10 +29,15 @@ pub(super) struct Pages {
 }
 
 impl Pages {
-    /// The sockets for [`serve`](Self::serve).
-    pub(super) fn bind(flags: &Flags) -> Result<[Option<TcpListener>; 3], StartError> {
+    /// Binds the sockets for [`serve`](Self::serve). The admin port responds from now on.
+    pub(super) fn bind(
+        flags: &Flags,
+        tls: Option<Arc<ListenerTls>>,
+    ) -> Result<([Option<TcpListener>; 3], Stage), StartError> {
         let listen = |address: Option<SocketAddr>| address.map(listeners::listen).transpose();
-        Ok([listen(flags.admin)?, listen(flags.http)?, listen(flags.registry)?])
+        let sockets = [listen(flags.admin)?, listen(flags.http)?, listen(flags.registry)?];
+        let stage = Stage::start(sockets[0].as_ref(), tls).map_err(StartError::Thread)?;
+        Ok((sockets, stage))
     }
 
     pub(super) fn serve(

@@ -25,7 +25,7 @@ pub(super) struct Tls {
     pub(super) issued: Option<Arc<IssuedCertificate>>,
     /// By the name of the listener.
     kafka: HashMap<String, Arc<ListenerTls>>,
-    http: Option<Arc<ListenerTls>>,
+    pub(super) http: Option<Arc<ListenerTls>>,
 }
 
 impl Tls {

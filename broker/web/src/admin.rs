@@ -4,7 +4,10 @@
 //! `/health` responds with 200 `ok` while the node serves clients, and otherwise with 503. Either way, it
 //! lists what is wrong, one problem per line.
 //!
-//! With an authorizer, all but `/health` needs a login and a right (`admin/guard.rs`).
+//! `/ready` is about this node alone: 200 `ready` once its replicas have caught up, and otherwise 503 with
+//! the reason. While the node starts, every path responds with 503 and what the start is doing.
+//!
+//! With an authorizer, all but these two need a login and a right (`admin/guard.rs`).
 
 use std::io;
 use std::sync::Arc;
@@ -19,9 +22,12 @@ use axum::routing::get;
 use axum::{Extension, Router};
 use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 use vltava_findings::health::HealthProblem;
 use vltava_node::Node;
 use vltava_node::access::handshakes::Handshakes;
+use vltava_node::background::rollout::unready_reason;
+use vltava_node::security::tls::ListenerTls;
 use vltava_node::tasks::spawn_blocking;
 use vltava_node::telemetry::metrics::Metrics;
 
@@ -30,7 +36,7 @@ pub use self::pipelines::forward::{Page, PipelineRequest};
 use crate::collect::{Collector, health_problems};
 use crate::console;
 use crate::http::login::HttpLogin;
-use crate::http::{HttpConfig, HttpServer, HttpShutdown, LINGER_TIMEOUT, ResponseMemory};
+use crate::http::{HttpConfig, HttpServer, HttpShutdown, HttpTls, LINGER_TIMEOUT, ResponseMemory};
 use crate::rest::SealedTopics;
 
 mod certificate_metrics;
@@ -78,19 +84,42 @@ pub fn start(
     let (access, login) = (collector.access().clone(), HttpLogin::default());
     let console = console::routes(collector.clone(), login.clone(), sealed);
     let pipelines = pipelines::routes(node, collector).merge(workers::routes(node, collector));
-    let metrics = Arc::clone(&node.metrics);
+    let (metrics, ready) = (Arc::clone(&node.metrics), ready_page(Arc::clone(node)));
     let (cluster_id, node) = (node.cluster_id.clone(), Arc::clone(node));
     let problems: HealthProblems = Arc::new(move || health_problems(&node));
     let guard = from_fn_with_state(Guard { access, login }, guard::authorize);
     let pages = pages(metrics, problems).merge(pipelines).layer(guard).merge(console);
-    serve(listener, pages, cluster_id, tls)
+    serve(listener, pages.merge(ready), cluster_id, tls.map(HttpTls::Running))
+}
+
+/// Serves `listener` while the node starts. Every request gets 503 and the current value of `stage`.
+pub fn start_early(
+    listener: TcpListener,
+    tls: Option<Arc<ListenerTls>>,
+    stage: watch::Receiver<String>,
+) -> io::Result<HttpServer> {
+    let page = move || {
+        let line = format!("{}\n", stage.borrow().as_str());
+        std::future::ready((StatusCode::SERVICE_UNAVAILABLE, line))
+    };
+    serve(listener, Router::new().fallback(page), String::new(), tls.map(HttpTls::Starting))
+}
+
+fn ready_page(node: Arc<Node>) -> Router {
+    let page = move || {
+        std::future::ready(match unready_reason(&node) {
+            None => (StatusCode::OK, "ready\n".to_owned()),
+            Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason + "\n"),
+        })
+    };
+    Router::new().route("/ready", get(page))
 }
 
 fn serve(
     listener: TcpListener,
     pages: Router,
     cluster_id: String,
-    tls: Option<Handshakes>,
+    tls: Option<HttpTls>,
 ) -> io::Result<HttpServer> {
     let config = HttpConfig {
         connections_max: connections_max(),
@@ -98,7 +127,7 @@ fn serve(
         write_timeout: WRITE_TIMEOUT,
         linger_timeout: LINGER_TIMEOUT,
         cluster_id,
-        urgent: Some("/health"),
+        urgent: &["/health", "/ready"],
         error_response: refuse,
         tls,
         responses: ResponseMemory::default(),

@@ -31,7 +31,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use vltava_client::stream::Stream;
 use vltava_node::access::handshakes::Handshakes;
 use vltava_node::limits::connections::{ConnectionLimit, Limit, Slot, SlotGuard};
-use vltava_node::security::tls::certificate_ended;
+use vltava_node::security::tls::{ListenerTls, certificate_ended};
 use vltava_node::tasks;
 use vltava_node::workers::CLUSTER_HEADER;
 
@@ -71,23 +71,32 @@ pub(crate) struct HttpConfig {
     pub(crate) linger_timeout: Duration,
     /// Requests that name this cluster in [`CLUSTER_HEADER`] are its own calls to workers, and are refused.
     pub(crate) cluster_id: String,
-    /// The path that the reserve connection serves.
-    pub(crate) urgent: Option<&'static str>,
+    /// The paths that the reserve connection serves.
+    pub(crate) urgent: &'static [&'static str],
     /// Formats a refusal the way the pages format their errors.
     pub(crate) error_response: fn(StatusCode, &'static str) -> Response<Body>,
     /// Set if the listener uses TLS.
-    pub(crate) tls: Option<Handshakes>,
+    pub(crate) tls: Option<HttpTls>,
     /// Memory for large responses, which the pages reserve.
     pub(crate) responses: ResponseMemory,
     /// Signals the shutdown of the listener to pages that wait.
     pub(crate) shutdown: HttpShutdown,
 }
 
+/// How a listener accepts TLS connections.
+#[derive(Clone, Debug)]
+pub(crate) enum HttpTls {
+    /// Certificates of clients are logins, which the node audits.
+    Running(Handshakes),
+    /// There is no node yet, and no page that needs a login.
+    Starting(Arc<ListenerTls>),
+}
+
 /// The client of a connection, by which connections are limited.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct Client {
     ip: IpAddr,
-    /// Whether this is the reserve connection, which only serves the urgent path.
+    /// Whether this is the reserve connection, which only serves the urgent paths.
     is_reserve: bool,
 }
 
@@ -199,7 +208,7 @@ impl Shared {
     /// The response to a request that does not reach the pages.
     fn refusal(&self, client: Client, request: &Request<Incoming>) -> Option<Response<Body>> {
         let refuse = self.config.error_response;
-        if client.is_reserve && self.config.urgent != Some(request.uri().path()) {
+        if client.is_reserve && !self.config.urgent.contains(&request.uri().path()) {
             let reason = "too many requests at a time: try again later";
             let mut response = refuse(StatusCode::SERVICE_UNAVAILABLE, reason);
             let headers = response.headers_mut();
@@ -228,8 +237,14 @@ async fn serve(stream: TcpStream, guard: SlotGuard<Client>, shared: Arc<Shared>)
     let config = &shared.config;
     let (stream, certificate) = match &config.tls {
         None => (Stream::Plain(stream), None),
-        Some(handshakes) => {
-            let accepting = handshakes.accept(stream, guard.slot().key.ip);
+        Some(tls) => {
+            let from = guard.slot().key.ip;
+            let accepting = async move {
+                match tls {
+                    HttpTls::Running(handshakes) => handshakes.accept(stream, from).await,
+                    HttpTls::Starting(tls) => tls.accept(stream).await,
+                }
+            };
             let accepted = tokio::select! {
                 accepted = tokio::time::timeout(config.header_timeout, accepting) => accepted,
                 // Otherwise unfinished handshakes would hold any number of descriptors.

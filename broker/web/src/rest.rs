@@ -42,7 +42,8 @@ pub(crate) use self::single::{Encoded, RecordWriter, SchemaChoice};
 use self::usage::Usage;
 use crate::http::login::HttpLogin;
 use crate::http::{
-    HttpConfig, HttpServer, HttpShutdown, LINGER_TIMEOUT, Requester, Reservation, ResponseMemory,
+    HttpConfig, HttpServer, HttpShutdown, HttpTls, LINGER_TIMEOUT, Requester, Reservation,
+    ResponseMemory,
 };
 
 mod body;
@@ -145,9 +146,9 @@ pub fn start(
         write_timeout: WRITE_TIMEOUT,
         linger_timeout: LINGER_TIMEOUT,
         cluster_id: access.cluster_id().to_owned(),
-        urgent: None,
+        urgent: &[],
         error_response: |status, reason| RestError::new(status, reason).into_response(),
-        tls,
+        tls: tls.map(HttpTls::Running),
         responses: ResponseMemory::default(),
         shutdown: HttpShutdown::default(),
     };

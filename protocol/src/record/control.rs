@@ -23,7 +23,9 @@ use super::batch::{
 use super::builder::{BatchBuilder, BatchFields};
 use super::compression::Codec;
 use super::record::{RecordError, Records};
+use crate::format::Newer;
 use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
+use crate::version::ClusterVersion;
 
 /// How a transaction ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
@@ -74,13 +76,8 @@ pub enum ControlError {
     #[error("malformed transaction marker")]
     Marker,
     /// The internal batch has an unknown kind or version.
-    #[error("internal batch of unknown kind {kind}, version {version}")]
-    Unknown {
-        /// The first byte of the payload.
-        kind: u8,
-        /// The second byte of the payload.
-        version: u8,
-    },
+    #[error(transparent)]
+    Newer(#[from] Newer),
 }
 
 impl EndTxnMarker {
@@ -170,18 +167,40 @@ pub enum InternalKind {
     /// Allows replicas to remove the tombstones before an offset. The body is
     /// [`InternalBatch::log_start_body`].
     DropTombstones = 5,
+    /// Has no body and no effect. It stands for the new kind of a later release, in tests of upgrades.
+    Next = 255,
 }
 
 impl InternalKind {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::Noop,
         Self::ConfChange,
         Self::ConfChangeV2,
         Self::LogStart,
         Self::Fence,
         Self::DropTombstones,
+        Self::Next,
     ];
     const VERSION: u8 = 0;
+
+    /// The kind with this number, if this build knows it.
+    pub fn from_code(code: u8) -> Option<Self> {
+        let kind = Self::ALL.into_iter().find(|kind| *kind as u8 == code);
+        kind.filter(|kind| kind.since() <= ClusterVersion::newest())
+    }
+
+    /// The cluster version from which on it may be written.
+    pub fn since(self) -> ClusterVersion {
+        match self {
+            Self::Noop
+            | Self::ConfChange
+            | Self::ConfChangeV2
+            | Self::LogStart
+            | Self::Fence
+            | Self::DropTombstones => ClusterVersion::FIRST,
+            Self::Next => ClusterVersion::NEXT,
+        }
+    }
 }
 
 /// Encodes and decodes internal batches.
@@ -241,12 +260,14 @@ impl InternalBatch {
         let Some(&[kind, version]) = batch[BATCH_HEADER_BYTES..].first_chunk() else {
             return Err(ControlError::Sort);
         };
-        let known = InternalKind::ALL.into_iter().find(|&known| known as u8 == kind);
-        match known {
+        match InternalKind::from_code(kind) {
             Some(known) if version == InternalKind::VERSION => {
                 Ok((known, batch.slice(BATCH_HEADER_BYTES + INTERNAL_PREFIX_BYTES..)))
             }
-            _ => Err(ControlError::Unknown { kind, version }),
+            _ => {
+                let what = format!("an internal batch of kind {kind}, version {version}");
+                Err(Newer::new(what).into())
+            }
         }
     }
 
@@ -325,7 +346,7 @@ mod tests {
 
     #[test]
     fn internal_batches_are_deterministic_and_span_nothing() {
-        for kind in InternalKind::ALL {
+        for kind in (0..=u8::MAX).filter_map(InternalKind::from_code) {
             let encode = |body: &[u8]| InternalBatch::encode(Offset(5), LeaderEpoch(4), kind, body);
             let batch = encode(b"body");
             assert_eq!(batch, encode(b"body"));
@@ -364,10 +385,16 @@ mod tests {
         assert_eq!(InternalBatch::parse(&longer), Err(ControlError::Sort));
         assert!(InternalBatch::parse(&batch.slice(..63)).is_err());
         assert!(InternalBatch::parse(&Bytes::new()).is_err());
+    }
 
-        let mut unknown = edited(BATCH_HEADER_BYTES, 9).to_vec();
-        BatchHeader::parse(&unknown).unwrap().seal(&mut unknown);
-        let unknown = InternalBatch::parse(&Bytes::from(unknown));
-        assert_eq!(unknown, Err(ControlError::Unknown { kind: 9, version: 0 }));
+    #[test]
+    fn internal_batch_of_unknown_kind_or_version_is_newer() {
+        for (kind, version) in [(9, 0), (0, 1), (InternalKind::Next as u8, 0)] {
+            let noop = InternalBatch::encode(Offset(0), LeaderEpoch(1), InternalKind::Noop, &[]);
+            let mut batch = [&noop[..BATCH_HEADER_BYTES], &[kind, version]].concat();
+            BatchHeader::parse(&batch).unwrap().seal(&mut batch);
+            let parsed = InternalBatch::parse(&batch.into());
+            assert!(matches!(parsed, Err(ControlError::Newer(_))), "{kind} {version}: {parsed:?}");
+        }
     }
 }

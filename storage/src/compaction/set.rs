@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
+use vltava_protocol::format::Newer;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
 use vltava_protocol::record::batch::verify_crc;
 
@@ -12,13 +13,12 @@ use crate::error::{ReadError, damaged};
 use crate::ids::{FileId, Generation, LogIndex, ReplicaId, SegmentId};
 use crate::index::SegmentIndex;
 use crate::paths::{index_file_name, list_file_name, replica_dir, segment_path};
-use crate::scan::{Access, WalkError, Walker};
+use crate::scan::{Access, WalkError, Walker, read_at};
 use crate::segment::{ManifestSegment, Segment};
 use crate::segment_file::SegmentFile;
-use crate::segment_header::SegmentHeader;
+use crate::segment_header::{HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::side_file::{self, Magic};
 
-const MAGIC: Magic = Magic(*b"VCPT");
 /// Where a segment is. So far, always in the replica's directory.
 const IN_DIRECTORY: u8 = 0;
 /// The most epochs and segments in a list.
@@ -64,7 +64,7 @@ impl CompactedSet {
     pub(crate) fn encode(&self) -> Bytes {
         let mut body = Vec::new();
         self.encode_body(&mut body);
-        side_file::encode(MAGIC, &body)
+        side_file::encode(Magic::CompactedList, &body)
     }
 
     pub(crate) fn encode_body(&self, body: &mut Vec<u8>) {
@@ -149,10 +149,12 @@ impl LoadedSet {
     ) -> Result<Self, ReadError> {
         let dir = replica_dir(replica);
         let first = SegmentId::compacted(list, 0);
-        let body = side_file::read(&**disk, &dir.join(list_file_name(list)), MAGIC)?;
-        let set = body.and_then(|mut body| CompactedSet::decode_body(&mut body));
-        let mut set =
-            set.ok_or_else(|| damaged(first, 0, &"the list of compacted segments is damaged"))?;
+        let path = dir.join(list_file_name(list));
+        let body = side_file::read(&**disk, &path, Magic::CompactedList)?;
+        let mut body =
+            body.ok_or_else(|| damaged(first, 0, &"the list of compacted segments is damaged"))?;
+        let set = CompactedSet::decode_body(&mut body).filter(|_| body.is_empty());
+        let mut set = set.ok_or_else(|| io::Error::from(Newer::new(path.display().to_string())))?;
         let deleted = (0..set.segments.len()).take_while(|at| set.end_of(*at) <= log_start).count();
         set.segments.drain(..deleted);
         let mut segments = Vec::with_capacity(set.segments.len());
@@ -192,6 +194,10 @@ pub(crate) fn open_segment(
         }
         file => Arc::new(SegmentFile { id, path, file: file? }),
     };
+    let stored_header = read_at(&file, 0, SEGMENT_HEADER_BYTES as usize)?;
+    if let Err(HeaderError::Newer(newer)) = SegmentHeader::decode(&stored_header) {
+        return Err(ReadError::Io(newer.at(file.path.display()).into()));
+    }
     let index_path = replica_dir(replica).join(index_file_name(id.segment));
     let is_right =
         |index: &SegmentIndex| index.end().position == end_position && index.end().offset == end;

@@ -42,6 +42,13 @@ impl FlushQueue {
     /// Appends items. The items of one replica must be pushed in the order of events. After a failed sync,
     /// items are dropped, because they would never complete.
     pub fn push(&self, items: impl IntoIterator<Item = FlushItem>) {
+        self.enqueue(items);
+        self.wake();
+    }
+
+    /// Like [`FlushQueue::push`], but the caller must call [`FlushQueue::wake`], once it has added all items
+    /// that should share a round.
+    pub fn enqueue(&self, items: impl IntoIterator<Item = FlushItem>) {
         let mut inner = self.inner.lock();
         if inner.poisoned {
             return;
@@ -52,7 +59,10 @@ impl FlushQueue {
         inner.bytes += bytes;
         let unwritten: u64 = inner.items.range(before..).map(unwritten_bytes_of).sum();
         inner.unwritten += unwritten;
-        drop(inner);
+    }
+
+    /// Wakes the thread in [`FlushQueue::wait`].
+    pub fn wake(&self) {
         self.filled.notify_one();
     }
 

@@ -68,7 +68,9 @@ impl Flusher {
         hurry: bool,
     ) -> Result<bool, Failure> {
         let config = self.wal.config();
-        let mut syncs = if hurry { usize::MAX } else { config.retired_segments_per_round };
+        // Each sync delays the round. But the file must be free for reuse when the current one is full.
+        let paced = if self.wal.has_just_rotated() { 1 } else { config.retired_segments_per_round };
+        let mut syncs = if hurry { usize::MAX } else { paced };
         let mut rows = if hurry { usize::MAX } else { config.retired_rows_per_round };
         let sequence = retirement.sequence;
         if self.entries.owed(sequence).next().is_some()

@@ -14,7 +14,7 @@ use crate::ids::{LogIndex, ReplicaId};
 use crate::paths::{index_file_name, parse_producers_file_name, producers_file_name, replica_dir};
 use crate::producers::ProducerTable;
 use crate::segment::Segment;
-use crate::side_file;
+use crate::side_file::{self, Magic};
 use crate::wal::Failure;
 
 /// How many durable producer snapshots are kept at or before the saved commit. Nothing below that commit is
@@ -56,7 +56,7 @@ fn write_index(disk: &dyn Disk, segment: &Arc<Segment>) -> io::Result<Arc<dyn Di
 fn write_producers(disk: &dyn Disk, snapshot: &ProducerSnapshot) -> io::Result<Arc<dyn DiskFile>> {
     let table = &snapshot.table;
     let path = replica_dir(snapshot.replica).join(producers_file_name(table.index));
-    if let Some(known) = side_file::read(disk, &path, ProducerTable::magic())?
+    if let Some(known) = side_file::read(disk, &path, Magic::Producers)?
         && ProducerTable::as_of(&known) == Some((table.index, table.epoch))
     {
         return disk.open(&path, 0);
@@ -78,7 +78,7 @@ pub(crate) fn remove_needless(disk: &dyn Disk, newest: &ProducerSnapshot) -> Res
             index <= newest.synced && kept.iter().all(|later| *later > newest.synced);
         if kept.len() < SAFE_SNAPSHOTS_MAX || is_last_resort {
             let path = dir.join(producers_file_name(index));
-            let whole = side_file::read(disk, &path, ProducerTable::magic());
+            let whole = side_file::read(disk, &path, Magic::Producers);
             // A snapshot that was truncated by a full disk does not replace another one.
             kept.extend(whole.map_err(Failure::Write)?.map(|_| index));
         }

@@ -54,6 +54,12 @@ impl PartitionLog {
         segment.index.read().internal_at(index)
     }
 
+    /// Whether the newest segment has an internal batch of this kind.
+    pub fn has_recent(&self, kind: InternalKind) -> bool {
+        let index = self.last_segment().index.read();
+        index.internal_between(0, u64::MAX).iter().any(|place| place.kind == kind)
+    }
+
     /// Whether reading from `index` on accesses only data that this process has written recently.
     pub fn is_resident(&self, index: LogIndex) -> bool {
         if let Some(entry) = self.ring.get(index) {

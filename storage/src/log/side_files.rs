@@ -11,6 +11,8 @@ use std::iter::once;
 use std::path::Path;
 use std::sync::Arc;
 
+use vltava_protocol::ids::LeaderEpoch;
+
 use super::{PartitionLog, transactions};
 use crate::control::Control;
 use crate::disk::{Disk, DiskFile, write_again};
@@ -24,7 +26,7 @@ use crate::producers::ProducerTable;
 use crate::scan::Access;
 use crate::segment::Segment;
 use crate::segments::walk_indexes;
-use crate::side_file;
+use crate::side_file::{self, Magic};
 
 /// A group's log starts after this index, which has no real batch.
 const VIRTUAL_INDEX: LogIndex = LogIndex(1);
@@ -133,6 +135,17 @@ impl PartitionLog {
     }
 }
 
+/// Reads a producer snapshot; `None` if it is missing or damaged. The error may contain a
+/// [`Newer`](vltava_protocol::format::Newer).
+pub(crate) fn read_snapshot(
+    disk: &dyn Disk,
+    path: &Path,
+) -> io::Result<Option<(LogIndex, LeaderEpoch, ProducerTable)>> {
+    let body = side_file::read(disk, path, Magic::Producers)?;
+    let decoded = body.map(ProducerTable::decode_body).transpose();
+    Ok(decoded.map_err(|newer| newer.at(path.display()))?)
+}
+
 /// The newest producer snapshot of this log at or before `last`: the last index that it includes, and the
 /// table. A snapshot from a truncated part of the log is detected, because index and epoch identify a batch
 /// and everything before it.
@@ -145,8 +158,7 @@ pub(crate) fn newest_snapshot(
     let snapshots = producer_snapshots(&**disk, dir)?;
     for index in snapshots.into_iter().rev().filter(|index| *index <= last) {
         let path = dir.join(producers_file_name(index));
-        let body = side_file::read(&**disk, &path, ProducerTable::magic())?;
-        if let Some((as_of, epoch, table)) = body.and_then(ProducerTable::decode_body)
+        if let Some((as_of, epoch, table)) = read_snapshot(&**disk, &path)?
             && as_of == index
             && epochs.at(index) == Some(epoch)
         {
@@ -215,7 +227,7 @@ fn replay_headers(
     walk_indexes(segments, from..last.next(), Access::Pread, |batch, walker| {
         let control = if batch.header.attributes.is_control() {
             let bytes = walker.bytes(batch.position, batch.header.size())?;
-            Control::of(batch.index, &batch.header, &bytes).ok().flatten()
+            Control::stored(&batch.header, &bytes)?
         } else {
             None
         };

@@ -186,7 +186,7 @@ mod tests {
             table.apply(&request(key, 70, 1, offset), None);
         }
         let file = table.encode(LogIndex(40), LeaderEpoch(3));
-        let (_, _, read) = ProducerTable::decode(&file).unwrap();
+        let (_, _, read) = ProducerTable::decode(&file).unwrap().unwrap();
         assert_eq!(read, table);
     }
 }

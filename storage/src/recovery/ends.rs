@@ -72,7 +72,7 @@ pub(super) fn ends_after(
             batches.push((place, visited.header.end_offset()));
             if visited.header.attributes.is_control() {
                 let bytes = walker.bytes(visited.position, visited.header.size())?;
-                let control = Control::of(visited.index, &visited.header, &bytes).ok().flatten();
+                let control = Control::stored(&visited.header, &bytes)?;
                 if let Some(control) = control {
                     ending.push(visited.index, control);
                 }

@@ -15,7 +15,8 @@ use crate::segment_file::SegmentFile;
 
 /// Adds the batches of a file to its index, up to `limit` or `length`. Verifies only headers below the
 /// position `durable`, checksums too above it and at the limit, and always that the epoch is in the list.
-/// Returns what is wrong with the bytes at the index's end, if the scan ended there for that reason.
+/// Returns what is wrong with the bytes at the index's end, if the scan ended there for that reason. An
+/// intact batch with unknown content is an error, because the caller would drop it.
 pub(crate) fn scan_batches(
     index: &mut SegmentIndex,
     file: &Arc<SegmentFile>,
@@ -73,10 +74,7 @@ fn next_batch(
     if !verify_crc(&bytes) {
         return Ok(Err("a batch fails its checksum".into()));
     }
-    Ok(match Control::of(at.index, &header, &bytes) {
-        Ok(control) => Ok((header, control)),
-        Err(error) => Err(error.to_string()),
-    })
+    Ok(Ok((header, Control::stored(&header, &bytes)?)))
 }
 
 /// Whether the file has anything but zeros after `position`.

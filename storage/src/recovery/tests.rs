@@ -1,9 +1,11 @@
 //! What recovery keeps, drops and rejects.
 
+use std::io::IoSlice;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use vltava_protocol::ids::{LeaderEpoch, Offset};
+use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader};
 use vltava_protocol::record::control::InternalKind;
 
 use super::RecoverError;
@@ -15,6 +17,7 @@ use crate::ids::{FileId, LogIndex, Place, ReplicaId, SegmentId};
 use crate::log::model::{Harness, REPLICA, client_batch, idempotent_batch, open_wal, small};
 use crate::paths::{index_file_name, replica_dir, segment_path};
 use crate::read_view::ReadView;
+use crate::segment_header::SEGMENT_HEADER_BYTES;
 use crate::side_file;
 use crate::slice::LogSlice;
 use crate::state::{ReplicaState, VoteState};
@@ -399,20 +402,62 @@ fn truncation_with_lost_producer_state_is_damage() {
     log.check();
 }
 
+/// Asserts that recovery reports a newer version, and changes no file.
+fn assert_newer(log: &Harness, case: &str) {
+    let disk = log.disk.crash();
+    let before = disk.tree();
+    let opened = log.try_reopen(&disk).map(|(_, report)| report);
+    assert!(matches!(opened, Err(RecoverError::Newer(_))), "{case}: {opened:?}");
+    assert!(disk.tree() == before, "{case}: a file has changed");
+}
+
 #[test]
-fn producer_snapshot_of_another_version_is_an_error() {
-    let (log, snapshots) = deleted_producers();
-    let newest = snapshots.last().unwrap();
-    let mut file = log.disk.tree()[newest].to_vec();
-    file[5] += 1;
-    let mut crc = crc32fast::Hasher::new();
-    crc.update(&file[..12]);
-    crc.update(&file[16..]);
-    file[12..16].copy_from_slice(&crc.finalize().to_be_bytes());
-    side_file::write(&log.disk, newest, &file.into()).unwrap();
-    match log.try_reopen(&log.disk.crash()) {
-        Err(RecoverError::Io(error)) => assert!(error.to_string().contains("format 2"), "{error}"),
-        other => panic!("{other:?}"),
+fn side_file_of_a_newer_version_is_refused_and_kept() {
+    // Another magic, another version, a flag, and a longer body.
+    let edits: [fn(&mut Vec<u8>); 4] =
+        [|file| file[0] = b'X', |file| file[5] += 1, |file| file[7] = 1, |file| file.push(0)];
+    for (case, edit) in edits.into_iter().enumerate() {
+        for extension in ["producers", "index"] {
+            let (log, _) = deleted_producers();
+            let mut files = log.disk.tree();
+            files.retain(|path, _| path.extension().is_some_and(|it| it == extension));
+            assert!(!files.is_empty(), "no {extension}");
+            for (path, file) in files {
+                let mut file = file.to_vec();
+                edit(&mut file);
+                let length = file.len() as u32 - 16;
+                file[8..12].copy_from_slice(&length.to_be_bytes());
+                let crc = crc32fast::hash(&[&file[..12], &file[16..]].concat());
+                file[12..16].copy_from_slice(&crc.to_be_bytes());
+                side_file::write(&log.disk, &path, &file.into()).unwrap();
+            }
+            assert_newer(&log, &format!("{extension} {case}"));
+        }
+    }
+}
+
+#[test]
+fn internal_batch_of_a_newer_version_is_neither_damage_nor_a_torn_tail() {
+    let known = InternalKind::DropTombstones as u8;
+    // Another kind, another version, and a body that does not fit the kind.
+    for payload in [[InternalKind::Next as u8, 0], [known, 1], [InternalKind::Fence as u8, 0]] {
+        for is_durable in [false, true] {
+            let mut log = Harness::new(1, small());
+            log.flush();
+            log.internal(InternalKind::DropTombstones, &[0; 8]).unwrap();
+            if is_durable {
+                log.flush();
+            }
+            let at = SEGMENT_HEADER_BYTES;
+            let mut batch = log.disk.tree()[&path(1)][at as usize..].to_vec();
+            let mut header = BatchHeader::parse(&batch).unwrap();
+            batch.truncate(header.size());
+            batch[BATCH_HEADER_BYTES..][..2].copy_from_slice(&payload);
+            header.seal(&mut batch);
+            let file = log.disk.open(&path(1), 1 << 20).unwrap();
+            file.write_at(at, &[IoSlice::new(&batch)]).unwrap();
+            assert_newer(&log, &format!("{payload:?} {is_durable}"));
+        }
     }
 }
 

@@ -4,6 +4,8 @@ use std::io::{self, IoSlice};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use vltava_protocol::format::Newer;
+
 use crate::compaction::{LoadedSet, open_segment};
 use crate::config::LogConfig;
 use crate::disk::{Disk, NoSpace, check_space};
@@ -48,6 +50,9 @@ pub enum InstallError {
         /// The start of the chunk.
         position: u64,
     },
+    /// This build cannot read the snapshot.
+    #[error(transparent)]
+    Newer(#[from] Newer),
     /// The received bytes do not match the manifest.
     #[error("segment {base_index} does not match the manifest at {position}: {reason}")]
     Damaged {
@@ -162,7 +167,7 @@ impl SnapshotInstall {
         }
         let compacted = self.check_compacted()?;
         let (index, epoch) = (self.manifest.index, self.manifest.epoch);
-        let snapshot = ProducerTable::decode(&self.manifest.producers)
+        let snapshot = ProducerTable::decode(&self.manifest.producers)?
             .filter(|(as_of, ..)| *as_of <= index)
             .map(|(as_of, _, table)| (as_of, table));
         let producers = replay_producers(snapshot, &segments, index).map_err(read_error)?;

@@ -27,17 +27,18 @@
 //! epochs = first_index u64, before i32, count u32 of { epoch i32, first_index u64, offset i64 }
 //! ```
 //!
-//! All numbers are big-endian. `state` and `node` may be longer than known here: later versions add fields at
-//! the end, and earlier ones ignore them. An unknown kind of record is an error and never skipped, because it
-//! might delete what an earlier record has written.
+//! All numbers are big-endian. Records are decoded only from rounds with a correct checksum, so an unknown
+//! kind, an unknown value or a longer row is [`Newer`]. Skipping a record could restore what it deletes, and
+//! an ignored field would be lost with the next checkpoint.
 
 use bytes::{Buf, BufMut, Bytes};
+use vltava_protocol::format::Newer;
 use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
 
 use crate::epochs::Epochs;
 use crate::ids::{FileId, Generation, LogIndex, Place, ReplicaId, SegmentId};
 use crate::node::{MetadataReplica, NodeState};
-use crate::segment_header::{HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader};
+use crate::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::state::{LogStart, LostTail, Membership, ReplicaState, VoteState};
 
 /// A change of the disk's content.
@@ -82,20 +83,6 @@ pub enum Record {
     },
     /// The new row of the node.
     Node(NodeState),
-}
-
-/// Why a round's payload cannot be decoded, although its checksum is correct.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum RecordError {
-    /// The kind of record is unknown.
-    #[error("record kind {0} is not known to this program")]
-    UnknownKind(u8),
-    /// A record is longer than the round, or contains an invalid value.
-    #[error("record of kind {0} is malformed")]
-    Malformed(u8),
-    /// The header of a segment is not valid.
-    #[error(transparent)]
-    Header(#[from] HeaderError),
 }
 
 const WRITE: u8 = 1;
@@ -150,23 +137,22 @@ impl Record {
     }
 
     /// Decodes a record from the front.
-    pub(super) fn decode(from: &mut Bytes) -> Result<Self, RecordError> {
-        let kind = from.try_get_u8().map_err(|_| RecordError::Malformed(0))?;
+    pub(super) fn decode(from: &mut Bytes) -> Result<Self, Newer> {
+        let kind = from.try_get_u8().unwrap_or(0);
         let record = match kind {
             WRITE => take_write(from),
-            CREATE => return take_create(from),
+            CREATE => take_create(from),
             SYNCED => take_file(from)
                 .and_then(|file| Some(Self::Synced { file, position: from.try_get_u64().ok()? })),
             DELETE => take_file(from).map(|file| Self::Delete { file }),
             STATE => take_replica(from).and_then(|replica| {
-                let state = take_state(&mut take_bytes(from)?)?;
-                Some(Self::State { replica, state })
+                Some(Self::State { replica, state: take_sized(from, take_state)? })
             }),
             FORGET => take_replica(from).map(|replica| Self::Forget { replica }),
-            NODE => take_bytes(from).and_then(|mut node| take_node(&mut node)).map(Self::Node),
-            unknown => return Err(RecordError::UnknownKind(unknown)),
+            NODE => take_sized(from, take_node).map(Self::Node),
+            _ => return Err(Newer::new(format!("a record of the unknown kind {kind}"))),
         };
-        record.ok_or(RecordError::Malformed(kind))
+        record.ok_or_else(|| Newer::new(format!("a record of kind {kind}")))
     }
 }
 
@@ -295,6 +281,12 @@ fn take_bytes(from: &mut Bytes) -> Option<Bytes> {
     (length <= from.len()).then(|| from.split_to(length))
 }
 
+/// Reads what [`put_sized`] has written. `take` must use all of it.
+fn take_sized<T>(from: &mut Bytes, take: fn(&mut Bytes) -> Option<T>) -> Option<T> {
+    let mut fields = take_bytes(from)?;
+    take(&mut fields).filter(|_| fields.is_empty())
+}
+
 fn take_text(from: &mut Bytes) -> Option<String> {
     String::from_utf8(take_bytes(from)?.into()).ok()
 }
@@ -307,10 +299,10 @@ fn take_write(from: &mut Bytes) -> Option<Record> {
     Some(Record::Write { file, position, bytes })
 }
 
-fn take_create(from: &mut Bytes) -> Result<Record, RecordError> {
+fn take_create(from: &mut Bytes) -> Option<Record> {
     let length = (SEGMENT_HEADER_BYTES as usize).min(from.len());
-    let header = SegmentHeader::decode(&from.split_to(length))?;
-    Ok(Record::Create { header })
+    let header = SegmentHeader::decode(&from.split_to(length)).ok()?;
+    Some(Record::Create { header })
 }
 
 fn take_node(from: &mut Bytes) -> Option<NodeState> {
@@ -521,31 +513,39 @@ mod tests {
 
     /// In both records, the second field is the length, after the kind, and in one case after an id.
     #[test]
-    fn fields_of_a_later_version_are_skipped() {
+    fn row_with_more_fields_is_newer() {
         for (sample, length_at) in [(&samples()[4], 9), (&samples()[7], 1)] {
             let mut longer = encoded(sample).to_vec();
             let length = longer.len() - length_at - 4;
             longer.extend_from_slice(b"more");
             let length = u32::try_from(length + 4).unwrap();
             longer[length_at..length_at + 4].copy_from_slice(&length.to_be_bytes());
-            let mut bytes = Bytes::from(longer);
-            assert_eq!(Record::decode(&mut bytes).as_ref(), Ok(sample));
-            assert!(bytes.is_empty());
+            assert!(Record::decode(&mut longer.into()).is_err(), "{sample:?}");
         }
     }
 
     #[test]
-    fn unknown_kinds_and_invalid_values_are_errors() {
-        let check = |bytes: &'static [u8], error| {
-            assert_eq!(Record::decode(&mut Bytes::from_static(bytes)), Err(error));
-        };
-        check(&[8], RecordError::UnknownKind(8));
-        check(&[0], RecordError::UnknownKind(0));
+    fn records_match_their_samples() {
+        let mut stored = vltava_samples::Samples::new("write-ahead-records");
+        let all: Vec<_> = samples().iter().map(encoded).collect();
+        for record in &all {
+            stored.bytes(format!("kind-{}", record[0]), record);
+        }
+        stored.check();
+        for kind in 0..=u8::MAX {
+            let error = Record::decode(&mut vec![kind].into()).unwrap_err().to_string();
+            let has_sample = all.iter().any(|record| record[0] == kind);
+            assert_eq!(has_sample, !error.contains("unknown kind"), "{error}");
+        }
+    }
+
+    #[test]
+    fn invalid_values_are_errors() {
         // An invalid flag, and an absurd number of memberships.
-        check(&[NODE, 0, 0, 0, 5, 0, 0, 0, 1, 2], RecordError::Malformed(NODE));
+        assert!(Record::decode(&mut vec![NODE, 0, 0, 0, 5, 0, 0, 0, 1, 2].into()).is_err());
         let mut state = encoded(&samples()[5]).to_vec();
         let memberships = 1 + 8 + 4 + 4 + 24 + 8 + 4 + 8;
         state[memberships..memberships + 4].copy_from_slice(&u32::MAX.to_be_bytes());
-        assert_eq!(Record::decode(&mut state.into()), Err(RecordError::Malformed(STATE)));
+        assert!(Record::decode(&mut state.into()).is_err());
     }
 }

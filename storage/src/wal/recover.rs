@@ -22,7 +22,7 @@ use bytes::Bytes;
 
 use super::file::{self, WalFile};
 use super::record::Record;
-use super::round::{RoundBuilder, RoundError, RoundFrame, RoundHeader, find_round};
+use super::round::{RoundBuilder, RoundFrame, RoundHeader, find_round};
 use super::{Failure, Wal, WalConfig, WalError};
 use crate::bugs::{Bug, planted};
 use crate::disk::{Disk, DiskFile, ignore_missing, write_again};
@@ -168,7 +168,7 @@ impl FileSet {
         let mut newest = None;
         for &sequence in sequences.iter().rev() {
             let content = read(disk, sequence)?;
-            let rounds = walk(&content, sequence)?;
+            let rounds = walk(&content, sequence);
             if let Some(last) = rounds.last() {
                 newest = Some((sequence, last.0));
                 break;
@@ -198,7 +198,7 @@ impl FileSet {
                 continue;
             }
             let content = read(disk, sequence)?;
-            let rounds = walk(&content, sequence)?;
+            let rounds = walk(&content, sequence);
             let end = rounds.last().map_or(0, |&(_, end)| end);
             let first = rounds.first().map(|(header, _)| header.number);
             if let (Some(expected), Some(first)) = (expected, first)
@@ -235,7 +235,7 @@ impl FileSet {
         let path = wal_path(sequence);
         let file = WalFile::open(disk, sequence).map_err(WalError::io("open", &path))?;
         let content = read(disk, sequence)?;
-        let ends: Vec<u64> = walk(&content, sequence)?.into_iter().map(|(_, end)| end).collect();
+        let ends: Vec<u64> = walk(&content, sequence).into_iter().map(|(_, end)| end).collect();
         let start = ends.iter().rev().nth(1).copied().unwrap_or(0);
         let end = ends.last().copied().unwrap_or(start);
         write_again(&*file.file, start, once(start..end)).map_err(WalError::io("write", &path))?;
@@ -306,7 +306,7 @@ fn visit_rounds(
 ) -> Result<(), WalError> {
     let content = read(disk, sequence)?;
     let mut position = 0;
-    for (_, end) in walk(&content, sequence)? {
+    for (_, end) in walk(&content, sequence) {
         let round = RoundFrame::read(&content, position).expect("walked over just now");
         visit(&round)?;
         position = end;
@@ -315,24 +315,18 @@ fn visit_rounds(
 }
 
 /// The header and the end of every valid round from the start of a file, in order.
-fn walk(content: &Bytes, sequence: u64) -> Result<Vec<(RoundHeader, u64)>, WalError> {
+fn walk(content: &Bytes, sequence: u64) -> Vec<(RoundHeader, u64)> {
     let mut rounds: Vec<(RoundHeader, u64)> = Vec::new();
     let mut position = 0;
     loop {
-        let round = match RoundFrame::read(content, position) {
-            Ok(round) => round,
-            Err(source @ RoundError::OtherVersion(_)) => {
-                return Err(WalError::OtherVersion { path: wal_path(sequence), source });
-            }
-            Err(RoundError::Nothing | RoundError::Torn) => return Ok(rounds),
-        };
+        let Ok(round) = RoundFrame::read(content, position) else { return rounds };
         let header = match rounds.last() {
             None if round.header.sequence == sequence => round.header,
             Some((before, _)) if round.follows(before) => round.header,
             Some((before, _)) if planted(Bug::StaleRoundResurrected) => {
                 RoundHeader { number: before.number + 1, ..*before }
             }
-            _ => return Ok(rounds),
+            _ => return rounds,
         };
         rounds.push((header, round.end));
         position = round.end;
@@ -462,7 +456,7 @@ impl Facts {
 
 fn records(path: &Path, round: &RoundFrame) -> Result<Vec<Record>, WalError> {
     let position = round.position;
-    round.records().map_err(|source| WalError::Record { path: path.into(), position, source })
+    round.records().map_err(|source| WalError::Newer { path: path.into(), position, source })
 }
 
 /// Applies the facts to the disk.

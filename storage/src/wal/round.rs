@@ -10,13 +10,15 @@
 //! A round is valid only if `sequence` is that of its file and `number` is one more than in the previous
 //! round: a recycled file is full of old rounds with correct checksums. `oldest` is the first file that is
 //! still needed. `salt` is a random number for the whole set of files, so that clients cannot forge a round,
-//! although their bytes are in the files unchanged.
+//! although their bytes are in the files unchanged. For the same reason, every later format keeps this
+//! header: the version of a round counts only if the round is valid.
 
 use std::io::IoSlice;
 
 use bytes::{Buf, BufMut, Bytes};
+use vltava_protocol::format::Newer;
 
-use super::record::{Record, RecordError};
+use super::record::Record;
 
 const MAGIC: u32 = u32::from_be_bytes(*b"VWAL");
 const VERSION: u16 = 2;
@@ -50,6 +52,8 @@ pub struct RoundHeader {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct RoundFrame {
     pub(super) header: RoundHeader,
+    /// The version, and the field after it.
+    format: (u16, u16),
     payload: Bytes,
     /// The start position in its file.
     pub(super) position: u64,
@@ -66,9 +70,6 @@ pub enum RoundError {
     /// It starts like a round, but its checksum does not match.
     #[error("the round is torn or damaged")]
     Torn,
-    /// Another version of this program wrote it.
-    #[error("write-ahead format {0}; this program reads format {VERSION}")]
-    OtherVersion(u16),
 }
 
 impl RoundFrame {
@@ -80,8 +81,7 @@ impl RoundFrame {
         if fields.get_u32() != MAGIC {
             return Err(RoundError::Nothing);
         }
-        let version = fields.get_u16();
-        fields.advance(2);
+        let format = (fields.get_u16(), fields.get_u16());
         let length = fields.get_u32() as usize;
         let crc = fields.get_u32();
         let payload =
@@ -93,9 +93,6 @@ impl RoundFrame {
         if hasher.finalize() != crc {
             return Err(RoundError::Torn);
         }
-        if version != VERSION {
-            return Err(RoundError::OtherVersion(version));
-        }
         let header = RoundHeader {
             sequence: fields.get_u64(),
             number: fields.get_u64(),
@@ -104,7 +101,7 @@ impl RoundFrame {
         };
         let payload = file.slice_ref(payload);
         let end = position + (ROUND_HEADER_BYTES + length) as u64;
-        Ok(Self { header, payload, position, end: end.next_multiple_of(ROUND_ALIGNMENT) })
+        Ok(Self { header, format, payload, position, end: end.next_multiple_of(ROUND_ALIGNMENT) })
     }
 
     /// Whether this round is the next one in the same file.
@@ -114,7 +111,10 @@ impl RoundFrame {
     }
 
     /// The records, in order.
-    pub(super) fn records(&self) -> Result<Vec<Record>, RecordError> {
+    pub(super) fn records(&self) -> Result<Vec<Record>, Newer> {
+        if self.format != (VERSION, 0) {
+            return Err(Newer::new(format!("a round of format {}", self.format.0)));
+        }
         let mut payload = self.payload.clone();
         let mut records = Vec::new();
         while !payload.is_empty() {
@@ -218,7 +218,7 @@ pub enum Dumped {
         position: u64,
         /// Its header.
         header: RoundHeader,
-        records: Result<Vec<Record>, RecordError>,
+        records: Result<Vec<Record>, Newer>,
     },
     /// No valid round until the next one or the end of the file. Zeros at the end are not reported.
     Gap {
@@ -328,7 +328,7 @@ mod tests {
         hasher.update(&bytes[..12]);
         hasher.update(&bytes[16..48]);
         bytes[CRC].copy_from_slice(&hasher.finalize().to_be_bytes());
-        assert_eq!(RoundFrame::read(&bytes.into(), 0), Err(RoundError::OtherVersion(3)));
+        assert!(RoundFrame::read(&bytes.into(), 0).unwrap().records().is_err());
     }
 
     #[test]
@@ -349,5 +349,15 @@ mod tests {
         let gap = Dumped::Gap { position: torn as u64, end: stale, error: RoundError::Torn };
         assert_eq!(dumped[1], gap);
         assert!(matches!(dumped[2], Dumped::Round { header, .. } if header.sequence == 1));
+    }
+
+    #[test]
+    fn round_matches_its_sample() {
+        let (mut samples, round) =
+            (vltava_samples::Samples::new("write-ahead-round"), build(&[write(3)], &HEADER));
+        samples.bytes("round", &round);
+        samples.check();
+        let read = RoundFrame::read(&round.into(), 0).unwrap();
+        assert_eq!((read.header, read.records()), (HEADER, Ok(vec![write(3)])));
     }
 }

@@ -169,8 +169,10 @@ fn newer_format_is_rejected() {
     let disk = SimDisk::new(1);
     let mut wal = two_files(&disk);
     wal.append(&RoundBuilder::raw(vec![99]), 1).unwrap();
-    let Err(WalError::Record { path, position, source }) = start(&disk) else { panic!("taken") };
-    assert_eq!((path, position, source), (wal_path(2), 1024, RecordError::UnknownKind(99)));
+    let before = disk.tree();
+    let Err(WalError::Newer { path, position, .. }) = start(&disk) else { panic!("taken") };
+    assert_eq!((path, position), (wal_path(2), 1024));
+    assert!(disk.tree() == before, "a file has changed");
 
     let disk = SimDisk::new(1);
     two_files(&disk);
@@ -182,10 +184,7 @@ fn newer_format_is_rejected() {
     crc.update(&bytes[16..48 + length]);
     bytes[12..16].copy_from_slice(&crc.finalize().to_be_bytes());
     overwrite(&disk, &wal_path(2), 512, &bytes);
-    assert!(matches!(
-        start(&disk),
-        Err(WalError::OtherVersion { source: RoundError::OtherVersion(3), .. })
-    ));
+    assert!(matches!(start(&disk), Err(WalError::Newer { position: 512, .. })));
 }
 
 #[test]

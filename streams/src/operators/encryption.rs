@@ -324,4 +324,14 @@ mod tests {
         assert!(matches!(Keys::parse("\na=AAAA"), Err(KeyError::Malformed(2))));
         assert!(matches!(Keys::parse("a b=AAAA"), Err(KeyError::Malformed(1))));
     }
+
+    #[test]
+    fn token_matches_its_sample_and_stored_field_decrypts() {
+        let mut samples = vltava_samples::Samples::new("sealed-fields");
+        samples.text("token", keys(&["a"]).token("card", "4111"));
+        // Each encryption has another nonce, so the stored one is decrypted instead.
+        let sealed = samples.stored_or("sealed", || keys(&["a"]).seal("card", "4111"));
+        assert_eq!(keys(&["a"]).open(&sealed).as_deref(), Some("4111"));
+        samples.check();
+    }
 }

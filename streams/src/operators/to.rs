@@ -151,6 +151,10 @@ where
         self.topic.clear();
         let named = (self.name)(record.shorten(), &mut self.topic);
         if !self.names.contains(&self.topic) {
+            // A record there could pass for a watermark.
+            if self.topic.starts_with(REPARTITION_PREFIX) {
+                return Err(next.fault(FaultCause::TopicName));
+            }
             if self.names.len() >= self.most {
                 let rest = self.rest.as_mut().ok_or_else(|| next.fault(FaultCause::TopicCount))?;
                 let output = rest.output.expect("`init` has opened it");

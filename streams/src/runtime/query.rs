@@ -16,7 +16,7 @@ use crate::repartition::is_repartition;
 use crate::runtime::blocking::{repeat, wait};
 use crate::runtime::pipeline::Pipeline;
 use crate::runtime::store_request::{
-    ForwardedRequest, PendingRequest, RowRange, StoreReply, StoreRequest, forwarded,
+    ForwardedRequest, PendingRequest, RowRange, StoreReply, StoreRequest, decode, forwarded,
 };
 use crate::state::changelog::{global_prefix, name_of, store_prefix};
 
@@ -111,8 +111,7 @@ impl Pipeline {
     /// Answers a request that the same pipeline has [forwarded](crate::log_access::LogAccess::ask) from
     /// another node. `None` if the task does not run here. Blocks like a query.
     pub fn answer(&self, question: &str) -> Option<String> {
-        // A newer version may send requests that this one does not support.
-        let ForwardedRequest { topic, partition, request } = serde_json::from_str(question).ok()?;
+        let ForwardedRequest { topic, partition, request } = decode(question)?;
         let tp = TopicPartition::new(TopicName::new(&topic), PartitionIndex(partition));
         let reply = self.ask_here(&tp, request, Instant::now() + TIMEOUT)?;
         Some(serde_json::to_string(&reply).expect("texts and numbers are JSON"))
@@ -203,7 +202,7 @@ impl Pipeline {
                 }
             };
             let mut ticket = self.access().ask(self.name(), &led, &forwarded(tp, request.clone()));
-            serde_json::from_str(&wait(&mut *ticket, end)?.ok()?).ok()
+            decode(&wait(&mut *ticket, end)?.ok()?)
         })
     }
 }

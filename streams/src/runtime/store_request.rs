@@ -2,7 +2,9 @@
 
 use std::sync::mpsc::SyncSender;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use vltava_protocol::format::{Newer, from_json};
 use vltava_protocol::ids::{Offset, Timestamp, TopicPartition};
 
 use crate::state::store::StateStore;
@@ -101,6 +103,15 @@ pub(crate) struct StoreReply {
     pub(crate) outcome: Option<Outcome>,
 }
 
+/// Decodes a request or a reply of another node, and logs one that has unknown content.
+pub(crate) fn decode<T: DeserializeOwned>(json: &str) -> Option<T> {
+    let log = |error: &serde_json::Error| {
+        let error = Newer::new(format!("a query or its reply ({error})"));
+        tracing::warn!(%error, "cannot decode a message from a node");
+    };
+    from_json(json.as_bytes()).inspect_err(log).ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -120,5 +131,13 @@ mod tests {
         assert_eq!(found(b"a", b"c", 2, false), b"ab");
         assert_eq!(found(b"a", b"c", 2, true), b"bc");
         assert_eq!(found(b"c", b"a", 9, false), b"");
+    }
+
+    #[test]
+    fn requests_and_replies_match_their_samples() {
+        let mut samples = vltava_samples::Samples::new("pipeline-queries");
+        samples.json::<ForwardedRequest>("request");
+        samples.json::<StoreReply>("reply");
+        samples.check();
     }
 }

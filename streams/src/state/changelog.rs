@@ -10,6 +10,7 @@
 //!          key: 0 | t                                    the task's time and its clocks
 //!          key: 0 | n                                    the size of the state
 //!          key: 0 | e                                    the sequence of the next event for a worker
+//!          key: 0 | g, h, k, r, v or x                   see the constants below
 //!          key: 1 | length u8 | store | key              a row of a store
 //!          key: 3 | due i64 | length u8 | store | key    a timer of a store
 //!          key: 4 | length u8 | store | key              a row of a global table
@@ -17,13 +18,18 @@
 //!          value: the row, or a null where it was removed
 //! output   key: 2 | partition i32 | first i64 | topic    value: the batch
 //! ```
+//!
+//! Values have no version. A release that changes one, or adds a kind of row, first writes a row with a new
+//! key to the changelog. Older builds stop the task at any key that they do not know, instead of misreading
+//! the rest. Such a release also raises the version of [checkpoints](super::checkpoint).
 
 use bytes::Bytes;
+use vltava_protocol::format::Newer;
 use vltava_protocol::ids::{
     CHANGELOG_PREFIX, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicName,
     TopicPartition,
 };
-use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, split_batches};
+use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, split_batches, verify_crc};
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::record::Records;
@@ -39,6 +45,8 @@ const OWN: u8 = 0;
 const STORE: u8 = 1;
 const OUTPUT: u8 = 2;
 const GLOBAL: u8 = 4;
+/// The second bytes of the keys of the task's own rows.
+const OWN_TAGS: &[u8] = b"deghknprstvwx";
 /// The size of rows and outputs at which an entry is written, even if the step could continue.
 pub(crate) const STEP_BYTES_MAX: usize = 4 << 20;
 
@@ -304,12 +312,33 @@ fn decode<'a>(
         let record = record.ok()?;
         let key = record.key?;
         if key.first() != Some(&OUTPUT) {
+            if !is_known(key) {
+                return None;
+            }
             on_row(key, record.value);
         } else if let Some(outputs) = &mut outputs {
             outputs.push(output_of(key, &entry.slice_ref(record.value?), header.base_offset)?);
         }
     }
     Some(())
+}
+
+/// Whether this version knows the kind of a row.
+fn is_known(key: &[u8]) -> bool {
+    match key {
+        [OWN, tag, ..] => OWN_TAGS.contains(tag),
+        [STORE | TIMER | GLOBAL | PARKED, ..] => true,
+        _ => false,
+    }
+}
+
+/// Why a read has an entry that cannot be decoded.
+pub(crate) fn why_unreadable(found: &[Bytes]) -> String {
+    let mut batches = found.iter().flat_map(split_batches);
+    if batches.all(|batch| batch.is_ok_and(|(_, bytes)| verify_crc(&bytes))) {
+        return Newer::new("its changelog").to_string();
+    }
+    "its changelog is damaged".to_owned()
 }
 
 fn output_of(key: &[u8], bytes: &Bytes, entry: Offset) -> Option<Output> {
@@ -364,5 +393,43 @@ mod tests {
             "sequences never return"
         );
         assert_eq!(found.get(&[&store_prefix("s")[..], b"k"].concat()), None);
+    }
+
+    #[test]
+    fn entry_with_an_unknown_row_is_newer() {
+        for key in [&[OWN, b'f'][..], &[OWN], &[6, 1]] {
+            let entry = encode(&StateStore::default(), [key].into_iter(), &[], Timestamp(1));
+            assert_eq!(replay(&entry, &mut StateStore::default(), &mut Vec::new()), None);
+            assert_eq!(changes(&entry, &mut Vec::new()), None);
+            let mut damaged = entry.to_vec();
+            damaged[BATCH_HEADER_BYTES + 2] ^= 1;
+            assert!(why_unreadable(&[entry]).contains("newer version"));
+            assert!(why_unreadable(&[damaged.into()]).contains("damaged"));
+        }
+    }
+
+    #[test]
+    fn entry_matches_its_sample() {
+        let (mut samples, mut rows) =
+            (vltava_samples::Samples::new("changelog"), StateStore::default());
+        let topic = TopicId::from_bits(0x0102_0304_0506_0708_090a);
+        let read = Position { offset: Offset(44), leader_epoch: LeaderEpoch(3) };
+        set_position(&mut rows, &tp("in"), topic, read);
+        rows.set_timer(Timestamp(5), &store_prefix("s"), b"k");
+        begin_clearing(&mut rows);
+        let outputs = [output(&mut rows, b"a")];
+        let keys = rows.behind(b"").map(|(key, _)| key);
+        samples.bytes("entry", &encode(&rows, keys, &outputs, Timestamp(1)));
+        for key in
+            [outputs[0].delivered(), times_prefix("s"), inbox_prefix("s"), global_prefix("s")]
+        {
+            samples.bytes("key", &key);
+        }
+        samples.text("own-rows", OWN_TAGS.escape_ascii());
+        let tags: Vec<_> = (0..=u8::MAX).filter(|tag| is_known(&[*tag, b't'])).collect();
+        samples.bytes("rows", &tags);
+        samples.text("topic", name_of("app", &tp("in").topic));
+        samples.text("producer", crate::state::output::producer_of(topic, PartitionIndex(2)));
+        samples.check();
     }
 }

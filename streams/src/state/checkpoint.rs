@@ -46,7 +46,7 @@ pub(crate) enum CheckpointError {
     Io(#[from] io::Error),
     #[error("its files are damaged: {0}")]
     Damaged(String),
-    #[error("it has the unknown version {0}")]
+    #[error("it has format {0}, and was written by a newer version of Vltava")]
     UnknownVersion(u8),
     #[error("a key of {0} bytes is too long for the disk, which takes {max}", max = u16::MAX)]
     KeyTooLong(usize),

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use vltava_protocol::format::{Newer, from_json};
 
 use crate::bugs::{Bug, planted};
 use crate::state::changelog::{RETURNING, SCHEMAS, clear_stores, inbox_prefix};
@@ -174,8 +175,7 @@ pub(crate) fn forget(
 
 fn known(rows: &StateStore) -> Result<BTreeMap<String, StoredSchema>, String> {
     let Some(row) = rows.get(SCHEMAS) else { return Ok(BTreeMap::new()) };
-    serde_json::from_slice(row)
-        .map_err(|_| "its state was written by another version of Vltava".to_owned())
+    from_json(row).map_err(|_| Newer::new("its state").to_string())
 }
 
 fn write(rows: &mut StateStore, known: &BTreeMap<String, StoredSchema>) {

@@ -17,7 +17,7 @@ use vltava_protocol::record::record::{Record as WireRecord, RecordError, Records
 use crate::crash_notes::TaskNotes;
 use crate::format::{Format, Malformed};
 use crate::record::{RawRecord, Record};
-use crate::repartition::{read_watermark, store_watermark};
+use crate::repartition::{is_newer, read_watermark, store_watermark};
 use crate::schemas::decoder::{DecodedParts, Decoder};
 use crate::state::timers::Timer;
 use crate::task::fields::{InputField, TypeCounts};
@@ -339,6 +339,10 @@ pub trait Processor<K: Format, V: Format>: Send {
             }
             run.current = raw.offset;
             if let Some(progress) = read_watermark(&raw).filter(|_| run.has_watermarks) {
+                if is_newer(progress) {
+                    run.stop = Some(Stop::NewerWatermark(raw.offset));
+                    return;
+                }
                 if run.is_first {
                     let from = batch.header.producer_id;
                     store_watermark(
@@ -504,6 +508,9 @@ pub enum Stop {
         /// What went wrong.
         reason: String,
     },
+    /// A watermark in a repartition topic has an unknown version. Without it, time would stand still.
+    #[error("the watermark at offset {0} was written by a newer version of Vltava")]
+    NewerWatermark(Offset),
     /// A batch of the log is corrupt.
     #[error("cannot read a batch of the log: {0}")]
     Batch(RecordError),

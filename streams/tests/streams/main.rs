@@ -12,6 +12,7 @@ mod mining;
 mod operators;
 mod patterns;
 mod runtime;
+mod samples;
 mod schemas;
 mod state;
 mod tables;

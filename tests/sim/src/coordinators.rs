@@ -243,7 +243,7 @@ impl<S: CoordinatorShard> Coordinator<S> {
         }
         let state = &mut self.state;
         let replayed = replay::visit::<ReplayError>(&view, state.applied(), |offset, replayed| {
-            state.replay(replayed);
+            state.replay(replayed)?;
             state.advance(offset.next());
             Ok(())
         });

@@ -29,13 +29,13 @@ use rand_chacha::ChaCha8Rng;
 use vltava_coordinator::group::config::ModernSettings;
 use vltava_coordinator::group::{GroupConfig, GroupRecord, GroupResponse, GroupShard, Token};
 use vltava_coordinator::replay;
-use vltava_coordinator::replay::ReplayError;
+use vltava_coordinator::replay::{ReplayError, Replayed};
 use vltava_coordinator::shard::CoordinatorShard;
 use vltava_metadata::MetadataImage;
 use vltava_metadata::config::resource::ResourceKind;
 use vltava_metadata::records::MetadataRecord;
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{LeaderEpoch, Offset, TopicId};
+use vltava_protocol::ids::{LeaderEpoch, Offset, ProducerId, TopicId};
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::log::Durability;
 
@@ -280,7 +280,10 @@ impl Groups {
             let mut shard = GroupShard::new(config(), 0);
             let view = log.view().read();
             if let Err(error) = replay::visit::<ReplayError>(&view, Offset::ZERO, |_, replayed| {
-                shard.replay(replayed);
+                // Only the world's last check writes with a producer id, and its records are not a group's.
+                if matches!(replayed, Replayed::Record { producer: ProducerId::NONE, .. }) {
+                    shard.replay(replayed)?;
+                }
                 Ok(())
             }) {
                 violated!("replica {id} cannot be replayed: {error}");

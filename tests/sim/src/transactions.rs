@@ -343,7 +343,9 @@ fn shard() -> TransactionShard {
         let (id, value) = (producer::name(number).into(), Some(Arc::new(metadata)));
         let (key, value) = TransactionShard::encode(&TransactionRecord { id, value });
         let (key, value) = (Some(&key[..]), value.as_deref());
-        shard.replay(Replayed::Record { producer: ProducerId::NONE, key, value });
+        shard
+            .replay(Replayed::Record { producer: ProducerId::NONE, key, value })
+            .expect("this build has written it");
     }
     shard
 }

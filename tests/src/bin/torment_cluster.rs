@@ -4,6 +4,8 @@
 //! ```text
 //! torment_cluster --minutes 60             new seeds
 //! torment_cluster --minutes 0 --seed 42    the steps of one round again, but with other timing
+//! torment_cluster --minutes 0 --upgrade    one round that upgrades, rolls back, upgrades and finalizes
+//! torment_cluster --binary ./vltava        a release binary as the nodes
 //! ```
 //!
 //! Each round has a new cluster and the next seed. It grows to five nodes and back: from one node with an odd
@@ -30,9 +32,15 @@ struct Arguments {
     /// The seed of the first round; random by default.
     #[arg(long)]
     seed: Option<u64>,
-    /// The steps of a round, in addition to those that add and remove nodes.
+    /// The steps of a round, in addition to those that add, remove or upgrade nodes.
     #[arg(long, default_value_t = 18)]
     steps: usize,
+    /// Upgrade three nodes, roll them back, upgrade them again and finalize, instead of adding nodes.
+    #[arg(long)]
+    upgrade: bool,
+    /// Run this `vltava` instead of the tests' own build. It has no pipelines in Rust, and no next version.
+    #[arg(long, value_name = "PATH", conflicts_with = "upgrade")]
+    binary: Option<String>,
     /// Run only the workload with this name, such as `pipeline`.
     #[arg(long)]
     only: Option<String>,
@@ -57,16 +65,20 @@ fn main() -> Result<ExitCode, Box<dyn std::error::Error>> {
 
 fn run(arguments: &Arguments) -> Tested {
     let end = Instant::now() + Duration::from_secs_f64(arguments.minutes * 60.0);
-    let binary = std::env::current_exe()?;
-    let binary = binary.to_str().ok_or("paths are UTF-8 here")?;
-    let binaries = Binaries { vltava: binary, pipelines: binary };
+    let own = std::env::current_exe()?;
+    let own = own.to_str().ok_or("paths are UTF-8 here")?;
+    let binaries = match &arguments.binary {
+        Some(vltava) => Binaries { vltava, pipelines: None },
+        None => Binaries { vltava: own, pipelines: Some(own) },
+    };
     let first = arguments.seed.unwrap_or_else(|| uuid::Uuid::new_v4().as_u64_pair().0 >> 16);
+    let plan = if arguments.upgrade { Schedule::upgrade } else { Schedule::new };
     if arguments.dry_run {
-        Schedule::new(first, arguments.steps).steps.iter().for_each(|step| println!("{step:?}"));
+        plan(first, arguments.steps).steps.iter().for_each(|step| println!("{step:?}"));
         return Ok(());
     }
     for seed in first.. {
-        let schedule = Schedule::new(seed, arguments.steps);
+        let schedule = plan(seed, arguments.steps);
         report::capture(|| torment::run(binaries, &schedule, arguments.only.as_deref()))?;
         if Instant::now() >= end {
             println!("seeds {first} to {seed} passed");

@@ -95,6 +95,13 @@ impl BrokerOptions {
         self
     }
 
+    /// Uses this address for the admin listener, so that a test knows it before the ready line.
+    #[must_use]
+    pub fn admin(mut self, address: &str) -> Self {
+        self.admin = address.into();
+        self
+    }
+
     /// Runs the broker on a host of a test network, and listens there.
     #[must_use]
     pub fn on_host(mut self, namespace: String, listen: String) -> Self {
@@ -288,6 +295,13 @@ impl Broker {
         self.options = self.options.clone().joining(member, listen_peers);
     }
 
+    /// Replaces the value of an option for the next start.
+    pub fn next_option(&mut self, option: &str, value: &str) {
+        let arguments = &mut self.options.arguments;
+        let at = arguments.iter().position(|it| it == option).expect("the option is set");
+        arguments[at + 1] = value.into();
+    }
+
     /// Resident memory in bytes; `None` for an external broker.
     pub fn resident_bytes(&self) -> Tested<Option<u64>> {
         self.status_bytes("VmRSS:")
@@ -345,8 +359,13 @@ impl Broker {
     ///
     /// Errors: it is not running.
     pub fn thaw(&self) -> Tested {
-        let process = self.process.as_ref().ok_or("no broker process to thaw")?;
-        Ok(kill_process(Pid::from_child(process), Signal::CONT)?)
+        self.signal(Signal::CONT)
+    }
+
+    /// Sends a signal, and does not wait for its effect.
+    pub fn signal(&self, signal: Signal) -> Tested {
+        let process = self.process.as_ref().ok_or("no broker process to signal")?;
+        Ok(kill_process(Pid::from_child(process), signal)?)
     }
 
     /// Sends SIGTERM and returns the exit status.

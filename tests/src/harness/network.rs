@@ -29,7 +29,7 @@ impl Network {
         let id = random.simple().to_string()[..6].to_owned();
         let network = Self { id, subnet: [10, 100 + first % 100, second], hosts };
         let bridge = network.bridge();
-        let own = format!("{}/24", network.address(TEST_HOST.into()));
+        let own = format!("{}/24", network.own_address());
         ip(&["link", "add", &bridge, "type", "bridge"])?;
         ip(&["addr", "add", &own, "dev", &bridge])?;
         ip(&["link", "set", &bridge, "up"])?;
@@ -58,6 +58,11 @@ impl Network {
     pub fn address(&self, host: usize) -> Ipv4Addr {
         let [a, b, c] = self.subnet;
         Ipv4Addr::new(a, b, c, host as u8)
+    }
+
+    /// The address of the test itself.
+    pub fn own_address(&self) -> Ipv4Addr {
+        self.address(TEST_HOST.into())
     }
 
     /// Cuts the link from one host to another. The opposite direction stays open.

@@ -124,6 +124,11 @@ impl Suite {
         self.area.truncate(outer);
     }
 
+    /// The full names of the tests that were added so far, of both tiers.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.tests.iter().map(|test| test.name.as_str())
+    }
+
     /// Adds a test.
     pub fn add(&mut self, name: &str, run: impl FnOnce() -> Tested + Send + 'static) -> &mut Test {
         self.tests.push(Test::new(format!("{}{name}", self.area), run));

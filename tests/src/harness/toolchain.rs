@@ -56,6 +56,12 @@ pub struct Java {
 }
 
 impl Java {
+    /// Adds a directory to the class path.
+    #[must_use]
+    pub fn with_classes(self, directory: &Path) -> Self {
+        Self { class_path: format!("{}:{}", directory.display(), self.class_path), ..self }
+    }
+
     /// A command that runs the class `main`; the caller adds the arguments.
     pub fn command(&self, main: &str) -> Command {
         let mut command = Command::new("java");
@@ -112,21 +118,27 @@ pub fn go_worker() -> Tested<PathBuf> {
     go_build(("go-worker", "spent"), &project, "spent.go", &[project.join("spent.go")])
 }
 
+/// The command `go` in `project`, with the modules and the build cache that all tests share.
+pub fn go_command(project: &Path) -> Tested<Command> {
+    let tools = paths::target()?.join("test-tools");
+    let mut go = Command::new("go");
+    go.current_dir(project).env("GOFLAGS", "-modcacherw -buildvcs=false -mod=readonly");
+    // Never download a newer toolchain: the installed one must work.
+    go.env("GOTOOLCHAIN", "local").env("GOMODCACHE", tools.join("go-modules"));
+    go.env("GOCACHE", tools.join("go-cache"));
+    Ok(go)
+}
+
 fn go_build(
     (name, program): (&str, &str),
     project: &Path,
     package: &str,
     sources: &[PathBuf],
 ) -> Tested<PathBuf> {
-    let tools = paths::target()?.join("test-tools");
-    let root = tools.join(name);
+    let root = paths::target()?.join("test-tools").join(name);
     let program = root.join(program);
     once(&root, sources, || {
-        let mut go = Command::new("go");
-        go.current_dir(project).env("GOFLAGS", "-modcacherw -buildvcs=false -mod=readonly");
-        // Never download a newer toolchain: the installed one must work.
-        go.env("GOTOOLCHAIN", "local").env("GOMODCACHE", tools.join("go-modules"));
-        go.env("GOCACHE", tools.join("go-cache"));
+        let mut go = go_command(project)?;
         // Without debug information and symbols, because linking takes half of the time.
         go.args(["build", "-ldflags=-s -w", "-o"]).arg(&program).arg(package);
         process::succeed(&mut go, b"", INSTALL_DEADLINE)?;

@@ -36,10 +36,11 @@ use crate::harness::{Failed, Tested, Worker, eventually};
 /// The programs that a round starts.
 #[derive(Clone, Copy, Debug)]
 pub struct Binaries<'a> {
-    /// Runs [`under_test::main`](crate::under_test::main): commands, and the brokers of the mirrors.
+    /// Has the command line of `vltava`: commands, and the brokers of the mirrors.
     pub vltava: &'a str,
-    /// Runs [`embedded::main`](crate::embedded::main): the nodes.
-    pub pipelines: &'a str,
+    /// Runs [`embedded::main`](crate::embedded::main): the nodes. Without it, they run `vltava`, and the
+    /// workload of the pipelines in Rust is left out.
+    pub pipelines: Option<&'a str>,
 }
 
 /// Runs one round on a new cluster, and prints its steps and what each workload has done. With
@@ -50,8 +51,8 @@ pub fn run(binaries: Binaries<'_>, schedule: &Schedule, only: Option<&str>) -> T
     let Schedule { seed, layout, steps } = schedule;
     println!("seed {seed}: {layout:?}, {} steps", steps.len());
     let joining = steps.iter().filter(|step| **step == Step::Grow).count();
-    let site = Arc::new(Site::new(binaries.vltava, layout.founders() + joining)?);
-    let mut nodes = Nodes::start(binaries.pipelines, &site, *layout)?;
+    let site = Arc::new(Site::new(binaries, layout.founders() + joining)?);
+    let mut nodes = Nodes::start(binaries.pipelines.unwrap_or(binaries.vltava), &site, *layout)?;
     run_on(&site, &mut nodes, steps, only).map_err(|failed| {
         let saved = nodes.save_logs(*seed).map(|path| path.display().to_string());
         let logs = saved.unwrap_or_else(|failed| format!("not saved: {}", message(&failed)));
@@ -93,6 +94,9 @@ impl Round<'_> {
             Step::Fault(fault) => self.inject(fault),
             Step::Command(command, fault) => self.command(command, fault),
             Step::RollingRestart => self.nodes.restart_one_by_one(),
+            Step::Upgrade { node } => self.nodes.upgrade(node),
+            Step::RollBack { node } => self.nodes.roll_back(node),
+            Step::RefusedRollBack { node } => self.nodes.fail_to_roll_back(node),
             Step::Grow => self.nodes.grow(),
             Step::DrainAndUndrain { node, fault } => {
                 self.command(Command::Drain { node }, fault)?;

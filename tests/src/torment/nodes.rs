@@ -8,19 +8,17 @@ use std::time::Duration;
 use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
 
 use super::schedule::{Fault, Layout, REPLICAS};
-use super::site::{PARTITIONS, Site};
+use super::site::{LOGIN_LIFETIME, PARTITIONS, Site};
 use super::{operator, watchdog};
-use crate::harness::{BrokerOptions, Cluster, Failed, PeerProxy, Tested, paths};
+use crate::harness::{BrokerOptions, Cluster, Failed, PeerProxy, Release, Tested, paths};
 
 /// Long enough for the watchdog to ask `vltava doctor`, and for its answer.
 const OUTAGE: Duration = watchdog::STALL.saturating_add(Duration::from_secs(15));
 
 /// Mostly shorter times than the defaults, so that a lost member or a compaction takes less than a stall.
-const SETTINGS: [(&str, &str); 13] = [
+const SETTINGS: [(&str, &str); 12] = [
     // All nodes and clients share one machine, which may be busy.
     ("cluster.node.timeout.ms", "3000"),
-    // Clients re-authenticate under load, and during the faults.
-    ("connections.max.reauth.ms", "30000"),
     ("group.consumer.heartbeat.interval.ms", "1000"),
     ("group.consumer.min.heartbeat.interval.ms", "1000"),
     ("group.consumer.min.session.timeout.ms", "10000"),
@@ -141,6 +139,23 @@ impl Nodes {
         Ok(())
     }
 
+    pub(super) fn upgrade(&mut self, node: usize) -> Tested {
+        self.await_in_sync()?;
+        self.terminate(node)?;
+        Release::Next.restart(self.cluster.node(node))
+    }
+
+    pub(super) fn roll_back(&mut self, node: usize) -> Tested {
+        self.check_running()?;
+        Release::Current.restart(self.cluster.node(node))
+    }
+
+    pub(super) fn fail_to_roll_back(&mut self, node: usize) -> Tested {
+        self.check_running()?;
+        Release::Current.check_refuses(self.cluster.node(node), "or later")?;
+        Release::Next.restart(self.cluster.node(node))
+    }
+
     pub(super) fn grow(&mut self) -> Tested {
         let node = self.cluster.join_with(|it, node| options(&self.site, it, node))?;
         self.members.push(node);
@@ -213,7 +228,11 @@ impl Nodes {
 fn options(site: &Site, options: BrokerOptions, node: usize) -> BrokerOptions {
     let addresses = &site.addresses[node - 1];
     let options = site.secure(options, addresses).argument("--http").argument(&addresses.http);
-    let options = site.webhook.configure(options).argument("--counts").argument("--parts");
+    let mut options = site.webhook.configure(options);
+    if site.has_rust_pipelines {
+        options = options.argument("--counts").argument("--parts");
+    }
     let options = options.set("num.partitions", &PARTITIONS.to_string());
+    let options = options.set("connections.max.reauth.ms", &LOGIN_LIFETIME.as_millis().to_string());
     SETTINGS.iter().fold(options, |options, (key, value)| options.set(key, value))
 }

@@ -46,6 +46,7 @@ impl Operator<'_> {
             Command::RecreateTopics => self.each(Change::Recreate, Self::recreate),
             Command::BalanceLeaders => self.vltava("cluster balance"),
             Command::ChangeSecret => self.change_secret(),
+            Command::Finalize => self.vltava("cluster finalize"),
             Command::Drain { node } => self.vltava(&format!("cluster drain {node}")),
             Command::Undrain { node } => self.vltava(&format!("cluster undrain {node}")),
         }

@@ -76,6 +76,8 @@ pub enum Command {
     BalanceLeaders,
     /// Adds a secret, and retires the old one.
     ChangeSecret,
+    /// Raises the cluster version.
+    Finalize,
     Drain {
         node: usize,
     },
@@ -93,6 +95,18 @@ pub enum Step {
     DrainAndUndrain {
         node: usize,
         fault: Option<Fault>,
+    },
+    /// The node is stopped with SIGTERM, and starts as the next release.
+    Upgrade {
+        node: usize,
+    },
+    /// The node is killed, and starts as the current release.
+    RollBack {
+        node: usize,
+    },
+    /// The same, but it must refuse its directory, and starts as the next release again.
+    RefusedRollBack {
+        node: usize,
     },
     /// The node with the next id joins.
     Grow,
@@ -115,14 +129,7 @@ impl Schedule {
     /// Draws `count` steps, besides those that add and remove nodes. An even seed starts with three nodes.
     pub fn new(seed: u64, count: usize) -> Self {
         let layout = if seed.is_multiple_of(2) { Layout::FromThree } else { Layout::FromOne };
-        let mut planner = Planner {
-            random: ChaCha8Rng::seed_from_u64(seed),
-            layout,
-            members: (1..=layout.founders()).collect(),
-            is_redundant: layout.founders() >= REPLICAS,
-            deck: Vec::new(),
-            steps: Vec::new(),
-        };
+        let mut planner = Planner::new(seed, layout);
         let resizes = 2 * (NODES_MAX - layout.founders());
         for stage in 0..=resizes {
             let until = |stage| count * stage / (resizes + 1);
@@ -134,6 +141,24 @@ impl Schedule {
             }
         }
         Self { seed, layout, steps: planner.steps }
+    }
+
+    /// Upgrades three nodes, kills them, rolls them back, upgrades them again, and finalizes. Draws `count`
+    /// other steps in between.
+    pub fn upgrade(seed: u64, count: usize) -> Self {
+        let mut planner = Planner::new(seed, Layout::FromThree);
+        let mut fixed = planner.for_each_node(|node| Step::Upgrade { node });
+        fixed.push(Step::Fault(Fault::KillAll));
+        fixed.extend(planner.for_each_node(|node| Step::RollBack { node }));
+        fixed.extend(planner.for_each_node(|node| Step::Upgrade { node }));
+        fixed.push(Step::Command(Command::Finalize, planner.fault()));
+        fixed.push(Step::RefusedRollBack { node: planner.node() });
+        for (stage, step) in fixed.iter().enumerate() {
+            planner.steps.push(*step);
+            let until = |stage| count * stage / fixed.len();
+            (until(stage)..until(stage + 1)).for_each(|_| planner.draw());
+        }
+        Self { seed, layout: planner.layout, steps: planner.steps }
     }
 }
 
@@ -202,6 +227,24 @@ struct Planner {
 }
 
 impl Planner {
+    fn new(seed: u64, layout: Layout) -> Self {
+        Self {
+            random: ChaCha8Rng::seed_from_u64(seed),
+            layout,
+            members: (1..=layout.founders()).collect(),
+            is_redundant: layout.founders() >= REPLICAS,
+            deck: Vec::new(),
+            steps: Vec::new(),
+        }
+    }
+
+    /// One step for each node, in a random order.
+    fn for_each_node(&mut self, step: fn(usize) -> Step) -> Vec<Step> {
+        let mut nodes = self.members.clone();
+        nodes.shuffle(&mut self.random);
+        nodes.into_iter().map(step).collect()
+    }
+
     fn draw(&mut self) {
         loop {
             for at in 0..self.deck.len() {

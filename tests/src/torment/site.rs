@@ -15,6 +15,7 @@ use rdkafka::ClientConfig;
 use tempfile::TempDir;
 use vltava_node::security::setup::Setup;
 
+use super::Binaries;
 use super::webhook::Webhook;
 use crate::harness::broker::Addresses;
 use crate::harness::{BrokerOptions, RawClient, Tested, paths, process};
@@ -23,11 +24,15 @@ use crate::harness::{BrokerOptions, RawClient, Tested, paths, process};
 pub(super) const PARTITIONS: i32 = crate::numbers::audit::PARTITIONS;
 /// How long a command may take.
 pub(super) const COMMAND_DEADLINE: Duration = Duration::from_mins(2);
+/// `connections.max.reauth.ms`: clients re-authenticate under load, and during the faults.
+pub(super) const LOGIN_LIFETIME: Duration = Duration::from_secs(30);
 pub(super) const PASSWORD: &str = "pencil";
 
 pub(super) struct Site {
     binary: String,
     keys: TempDir,
+    /// Whether the nodes run the pipelines of [`numbers`](crate::numbers).
+    pub has_rust_pipelines: bool,
     /// The client settings of the first user.
     pub admin_settings: PathBuf,
     /// By node id, from 1, including nodes that have not joined yet or were removed.
@@ -77,12 +82,19 @@ impl Topic {
 }
 
 impl Site {
-    pub(super) fn new(binary: &str, nodes: usize) -> Tested<Self> {
+    pub(super) fn new(binaries: Binaries<'_>, nodes: usize) -> Tested<Self> {
         let keys = paths::fresh("keys")?;
         let admin_settings = Setup::prepare(keys.path())?.client_settings();
         let addresses = (0..nodes).map(|_| Addresses::choose()).collect::<Tested<_>>()?;
-        let (binary, topics) = (binary.to_owned(), Mutex::default());
-        Ok(Self { binary, keys, admin_settings, addresses, webhook: Webhook::start()?, topics })
+        Ok(Self {
+            binary: binaries.vltava.to_owned(),
+            keys,
+            has_rust_pipelines: binaries.pipelines.is_some(),
+            admin_settings,
+            addresses,
+            webhook: Webhook::start()?,
+            topics: Mutex::default(),
+        })
     }
 
     /// Secures a broker with the keys of the cluster.

@@ -8,7 +8,7 @@ use vltava_sim::{groups, transactions};
 use vltava_tests::harness::Suite;
 
 /// The seeds of every test run.
-const SEEDS: Range<u64> = 0..8;
+const SEEDS: Range<u64> = 0..10;
 /// Seeds with which `simulate` has found a bug.
 const REGRESSION_SEEDS: &[u64] = &[];
 

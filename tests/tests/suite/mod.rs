@@ -7,11 +7,15 @@ mod clients;
 mod cluster;
 mod console;
 mod databases;
+mod dev_cluster;
+mod docs;
+mod golden;
 mod groups;
 mod hostile;
 mod http;
 mod machine;
 mod orders;
+mod packaging;
 mod pipelines;
 mod quotas;
 mod security;
@@ -58,11 +62,14 @@ pub(crate) fn main(tier: Tier) -> ExitCode {
     suite.add_area("cluster", cluster::add);
     suite.add_area("console", console::add);
     suite.add_area("databases", databases::add);
+    suite.add_area("dev_cluster", dev_cluster::add);
+    suite.add_area("golden", golden::add);
     suite.add_area("groups", groups::add);
     suite.add_area("hostile", hostile::add);
     suite.add_area("http", http::add);
     suite.add_area("machine", machine::add);
     suite.add_area("orders", orders::add);
+    suite.add_area("packaging", packaging::add);
     suite.add_area("pipelines", pipelines::add);
     suite.add_area("quotas", quotas::add);
     suite.add_area("security", security::add);
@@ -74,6 +81,7 @@ pub(crate) fn main(tier: Tier) -> ExitCode {
     suite.add_area("transactions", transactions::add);
     suite.add_area("validation", validation::add);
     suite.add_area("workers", workers::add);
+    suite.add_area("docs", docs::add);
     suite.run(tier)
 }
 

@@ -12,6 +12,7 @@ const LAYERS: [(&str, &[&str]); 2] = [("broker/node", NODE_LAYERS), ("streams", 
 
 const NODE_LAYERS: &[&str] = &[
     "tasks",
+    "wakeups",
     "clock",
     "limits",
     "security",

@@ -7,6 +7,7 @@ use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
 mod imports;
+mod installs;
 
 /// Aim for 600.
 const FILE_LINES_MAX: usize = 700;
@@ -16,8 +17,8 @@ const LINE_CHARS_MAX: usize = 110;
 const FUNCTION_LINES_MAX: usize = 100;
 /// The crates.
 const CRATES: [&str; 6] = ["benches", "broker", "protocol", "storage", "streams", "tests"];
-/// The only file with unsafe code.
-const UNSAFE_FILES: [&str; 1] = ["storage/src/disk/mapped.rs"];
+/// The only files with unsafe code.
+const UNSAFE_FILES: [&str; 2] = ["broker/cli/src/name_lookup.rs", "storage/src/disk/mapped.rs"];
 /// The only files that name the raft crate, so that it can be replaced.
 const RAFT_FILES: [&str; 3] = [
     "broker/replication/src/replica/raft_node.rs",
@@ -170,7 +171,7 @@ fn no_placeholders_or_ignored_tests_remain() {
 }
 
 #[test]
-fn unsafe_code_is_in_one_file() {
+fn unsafe_code_is_only_in_listed_files() {
     let words = ["unsafe {", "unsafe fn", "unsafe impl", "unsafe trait", "allow(unsafe_code"];
     check_words(&words, |path| {
         // The crate root must allow unsafe code for the module.
@@ -181,8 +182,12 @@ fn unsafe_code_is_in_one_file() {
 /// Platform-specific code is in a `linux.rs` and a `unix.rs`, one pair per crate.
 #[test]
 fn platform_is_selected_once_per_crate() {
-    let choices =
-        ["broker/kafka/src/connection.rs", "storage/src/disk.rs", "streams/src/runtime.rs"];
+    let choices = [
+        "broker/cli/src/dev_cluster/node.rs",
+        "broker/kafka/src/connection.rs",
+        "storage/src/disk.rs",
+        "streams/src/runtime.rs",
+    ];
     check_words(&["target_os"], |path| is_tidy(path) || choices.contains(&path));
 }
 
@@ -200,6 +205,7 @@ fn only_listed_files_of_the_product_read_the_environment() {
     let readers = [
         "broker/cli/src/serve.rs",
         "broker/cli/src/user.rs",
+        "broker/fixtures/rust/src/lib.rs",
         "broker/node/src/telemetry/otlp.rs",
         "broker/src/process.rs",
         "streams/src/windows/zone.rs",
@@ -217,6 +223,39 @@ fn only_listed_files_of_the_product_read_the_environment() {
             || path == "broker/web/build.rs"
             || readers.contains(&path)
             || test_modules.contains(&path)
+    });
+}
+
+/// Its values may change with the compiler, so they must stay inside the process. Others use `stable_hash`.
+#[test]
+fn only_listed_files_use_the_default_hasher() {
+    let users = [
+        "broker/node/src/statements/differences.rs",
+        "streams/src/operators/disorder.rs",
+        "streams/src/simulation/checker.rs",
+    ];
+    check_words(&["DefaultHasher"], |path| {
+        path.starts_with("tests/") || path.starts_with("benches/") || users.contains(&path)
+    });
+}
+
+/// `serve` passes on the faults of its `TestSetup`, which the shipped binary leaves at the default.
+#[test]
+fn only_dev_node_creates_faults_in_the_product() {
+    let creations =
+        ["Faults {", "RequestFaults::new(", "clock.advance(", "clock.jump(", "Clock::ahead_by("];
+    check(|source| {
+        let is_checked = source.path.starts_with("broker/")
+            && !source.is_test()
+            && source.path != "broker/src/dev_node.rs";
+        let lines = source.product_code().filter(|(_, line)| {
+            let is_definition = line.contains("struct ") || line.starts_with("impl ");
+            is_checked && !is_definition && creations.iter().any(|word| line.contains(word))
+        });
+        lines.map(|(number, _)| format!("{}:{number}: creates a fault", source.path)).collect()
+    });
+    check_words(&["dev_node::run("], |path| {
+        is_tidy(path) || path == "broker/cli/src/dev_cluster/node.rs"
     });
 }
 
@@ -274,6 +313,16 @@ fn guides_quote_the_tested_examples() {
         for part in parts {
             assert!(example.contains(part), "not in the example:\n{part}");
         }
+    }
+    let guide = read("docs/develop/testing.md");
+    for example in [
+        "tests/clients/fixtures/test_orders.py",
+        "tests/clients/fixtures/OrdersTest.java",
+        "tests/clients/fixtures/orders.test.js",
+        "tests/clients/fixtures/orders_test.go",
+        "tests/clients/fixtures/orders.rs",
+    ] {
+        assert!(guide.contains(&read(example)), "the guide does not quote {example}");
     }
     let guide = read("docs/develop/workers.md");
     assert!(guide.contains(&read("broker/examples/workers/spent.py")));

@@ -12,15 +12,15 @@ use crate::{Cli, ClientArgs};
 fn page_is_up_to_date() {
     let mut cli = Cli::command().disable_help_subcommand(true);
     cli.build();
-    let overview = cli.get_subcommands().map(|command| {
+    let commands = || cli.get_subcommands().filter(|command| !command.is_hide_set());
+    let overview = commands().map(|command| {
         let name = command.get_name();
         [format!("[`{name}`](#vltava-{name})"), about(command)]
     });
     let overview = table(["command", "purpose"], overview);
     let global = options(cli.get_arguments().filter(|option| option.is_global_set()));
     let connection = options(connection_options().get_arguments());
-    let sections: String =
-        cli.get_subcommands().map(|command| section(command, "vltava", "##")).collect();
+    let sections: String = commands().map(|command| section(command, "vltava", "##")).collect();
     let page = format!(
         "# Command line
 

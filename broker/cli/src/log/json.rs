@@ -22,6 +22,11 @@ pub(super) enum Entry<'a> {
         position: u64,
         error: &'a str,
     },
+    /// Intact data that this build cannot read.
+    Newer {
+        position: u64,
+        error: &'a str,
+    },
     /// The header of a segment.
     Segment {
         segment: u64,

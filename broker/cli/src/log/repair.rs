@@ -11,6 +11,7 @@ use std::sync::Arc;
 use clap::Args;
 use vltava_findings::text::plural;
 use vltava_metadata::image::keeps_metadata;
+use vltava_node::log_dir::version_file::VersionFile;
 use vltava_protocol::ids::Offset;
 use vltava_protocol::record::batch::{split_batches, verify_crc};
 use vltava_storage::disk::Disk;
@@ -60,10 +61,11 @@ pub(super) fn run(args: &RepairArgs) -> Result<(), CommandError> {
     }
     let disk = MappedDisk::open(&args.data_dir).map_err(CommandError::failed)?;
     let _lock = DirLock::acquire(disk.root()).map_err(CommandError::failed)?;
+    VersionFile::check(disk.root()).map_err(CommandError::failed)?;
     let disk: Arc<dyn Disk> = disk;
     let config = WalConfig::default();
     let recovered = wal::recover(disk.clone(), config).map_err(CommandError::failed)?;
-    let damaged = find(&disk, &recovered);
+    let damaged = find(&disk, &recovered)?;
     drop(recovered);
     if damaged.is_empty() {
         return output::line("no damaged logs found; `vltava log dump` checks every record");
@@ -108,8 +110,9 @@ pub(super) fn run(args: &RepairArgs) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Opens every log as the broker would.
-fn find(disk: &Arc<dyn Disk>, recovered: &Recovered) -> Vec<Damaged> {
+/// Opens every log as the broker would. Fails if a newer version has written one, because this build may
+/// then misjudge the others, too.
+fn find(disk: &Arc<dyn Disk>, recovered: &Recovered) -> Result<Vec<Damaged>, CommandError> {
     let mut damaged = Vec::new();
     for (&replica, state) in &recovered.replicas {
         let durable = recovered.durable_of(replica);
@@ -120,6 +123,13 @@ fn find(disk: &Arc<dyn Disk>, recovered: &Recovered) -> Vec<Damaged> {
                 (RecoverError::ProducersLost, Remedy::ForgetProducers(Box::new(log)))
             }
             Ok(_) => continue,
+            Err(RecoverError::Newer(newer)) => {
+                let dir = replica_dir(replica);
+                return Err(CommandError::Failed(format!(
+                    "cannot check the log {}: {newer}; use that version",
+                    dir.display()
+                )));
+            }
             // With older metadata, new topics would take over the logs of others.
             Err(error) if keeps_metadata(replica) => (error, Remedy::None),
             Err(error) => {
@@ -137,7 +147,7 @@ fn find(disk: &Arc<dyn Disk>, recovered: &Recovered) -> Vec<Damaged> {
         };
         damaged.push(Damaged { replica, error: error.to_string(), remedy });
     }
-    damaged
+    Ok(damaged)
 }
 
 /// Where to truncate a log with damage at this position.

@@ -6,7 +6,7 @@ use vltava_metadata::records::MetadataRecord;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
 use vltava_protocol::record::batch::{BatchHeader, verify_crc};
 use vltava_protocol::record::compression::Codec;
-use vltava_protocol::record::control::{InternalBatch, InternalKind};
+use vltava_protocol::record::control::{ControlError, InternalBatch, InternalKind};
 use vltava_protocol::record::record::Record;
 use vltava_storage::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
 
@@ -48,7 +48,12 @@ pub(super) fn dump(
         if let Some(wrong) = misplaced(&batch, &cursor) {
             printer.damage(cursor.position as u64, &wrong)?;
         }
-        printer.print(&batch_line(&batch, &bytes, &cursor))?;
+        match batch.is_internal().then(|| InternalBatch::parse(&bytes)) {
+            Some(Err(ControlError::Newer(newer))) => {
+                printer.newer(cursor.position as u64, &newer)?;
+            }
+            _ => printer.print(&batch_line(&batch, &bytes, &cursor))?,
+        }
         if shown != Shown::None && !batch.is_internal() {
             records(printer, &batch, &bytes, cursor.position, shown)?;
         }

@@ -11,9 +11,10 @@ use crate::CommandError;
 /// Returns false if the file is neither, or its checksum is wrong.
 pub(super) fn dump(printer: &mut Printer<'_>, content: &Bytes) -> Result<bool, CommandError> {
     match side_file(content) {
-        None => return Ok(false),
-        Some(SideFile::Index(index)) => printer.print(&index_line(&index))?,
-        Some(SideFile::Producers { index, epoch, producers }) => {
+        Ok(None) => return Ok(false),
+        Err(newer) => printer.newer(0, &newer)?,
+        Ok(Some(SideFile::Index(index))) => printer.print(&index_line(&index))?,
+        Ok(Some(SideFile::Producers { index, epoch, producers })) => {
             let listed = producers.iter().map(|(id, epoch, sequence)| Producer {
                 id: id.0,
                 epoch: epoch.0,

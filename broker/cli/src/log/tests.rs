@@ -46,7 +46,8 @@ fn noop(offset: i64) -> Bytes {
 fn shown(content: Vec<u8>, json: bool) -> (String, usize) {
     let mut out = Vec::new();
     let (file, progress) = (Path::new("f"), &mut Progress::none());
-    let mut printer = Printer { out: &mut out, file, json, damages: 0, progress, before: 0 };
+    let mut printer =
+        Printer { out: &mut out, file, json, damages: 0, has_newer: false, progress, before: 0 };
     dump(&mut printer, &content.into(), Shown::Records).unwrap();
     let damages = printer.damages;
     (String::from_utf8(out).unwrap(), damages)

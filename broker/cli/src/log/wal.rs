@@ -27,7 +27,7 @@ pub(super) fn dump(printer: &mut Printer<'_>, content: &Bytes) -> Result<(), Com
                 }
                 printer.print(&round_line(position, &header, stale))?;
                 match records {
-                    Err(error) => printer.damage(position, &error.to_string())?,
+                    Err(newer) => printer.newer(position, &newer)?,
                     Ok(_) if stale => {}
                     Ok(records) => {
                         for record in &records {

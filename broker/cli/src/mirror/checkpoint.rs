@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use vltava_client::{ClientError, ClusterTopic};
 use vltava_findings::mirror::CHECKPOINTS_GROUP;
+use vltava_protocol::format::{Newer, from_json};
 use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 
 use super::environment::Client;
@@ -119,8 +120,7 @@ impl Checkpoints {
         }
         self.saved.clear();
         for ((_, partition), saved) in saved {
-            if let Ok((origin, checkpoint)) =
-                serde_json::from_str::<(Origin, Checkpoint)>(&saved.metadata)
+            if let Some((origin, checkpoint)) = parse_saved("a checkpoint", &saved.metadata, parse)?
                 && origin.copy == copy.id
                 && *self.origin.get_or_insert(origin) == origin
                 && self
@@ -164,5 +164,41 @@ impl Checkpoints {
             self.saved = self.partitions.iter().map(|(at, it)| (*at, it.extent)).collect();
         }
         Ok(())
+    }
+}
+
+fn parse(text: &str) -> Option<(Origin, Checkpoint)> {
+    from_json(text.as_bytes()).ok()
+}
+
+/// Parses what a mirror has saved as the metadata of an offset. `None` if a tool has reset the offset, which
+/// leaves no metadata. Any other text is an error, because the next save would replace it.
+pub(super) fn parse_saved<T>(
+    what: &str,
+    metadata: &str,
+    parse: impl FnOnce(&str) -> Option<T>,
+) -> Result<Option<T>, Newer> {
+    let newer = || Newer::new(format!("{what} of the mirror"));
+    (!metadata.is_empty()).then(|| parse(metadata).ok_or_else(newer)).transpose()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checkpoint_matches_its_sample() {
+        let mut samples = vltava_samples::Samples::new("mirror-checkpoint");
+        samples.json::<(Origin, Checkpoint)>("checkpoint");
+        samples.check();
+    }
+
+    #[test]
+    fn checkpoint_with_an_unknown_field_is_newer() {
+        let origin = Origin { original: TopicId::ZERO, copy: TopicId::ZERO, is_created: true };
+        let known = serde_json::to_string(&(origin, Checkpoint::default())).unwrap();
+        let is_found = |text: &str| parse_saved("it", text, parse).map(|it| it.is_some());
+        assert_eq!((is_found(&known), is_found("")), (Ok(true), Ok(false)));
+        assert!(is_found(&known.replace("\"copied\"", "\"more\":1,\"copied\"")).is_err());
     }
 }

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use vltava_client::{ClientError, EARLIEST, FetchedBatches};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerId, Timestamp};
-use vltava_protocol::record::batch::{BatchError, BatchHeader, split_batches};
+use vltava_protocol::record::batch::{BatchError, BatchHeader, split_batches, verify_crc};
 use vltava_protocol::record::legacy::upgraded;
 use vltava_protocol::record::plain::{MIRROR, cut, empty, plain};
 use vltava_protocol::record::record::Record;
@@ -240,7 +240,13 @@ pub(super) fn committed(fetched: &FetchedBatches) -> Result<CommittedBatches, St
     let mut aborted = fetched.aborted.clone();
     for batch in split_batches(&upgraded(&fetched.batches).map_err(|error| error.to_string())?) {
         let (header, batch) = match batch {
-            Ok(whole) => whole,
+            Ok(whole) if verify_crc(&whole.1) => whole,
+            Ok((header, _)) => {
+                return Err(format!(
+                    "the batch at offset {} has a wrong checksum",
+                    header.base_offset
+                ));
+            }
             // The last batch may be cut off.
             Err(BatchError::Truncated { .. }) => break,
             // The topic went back to an old format. The next fetch begins there, and is converted.

@@ -487,4 +487,12 @@ mod tests {
         assert_eq!(parts, [(2, 2), (1, 3), (2, 5), (1, 6)]);
         assert!(done.iter().all(|it| it.batch.len() <= 1_000));
     }
+
+    #[test]
+    fn table_matches_its_sample() {
+        let mut samples = vltava_samples::Samples::new("mirror-offsets");
+        let text = "AAAAAAAAAAAAAAAAAAAAAw 7 0:0 61:50";
+        samples.text(GROUP, Table::parse(text).unwrap());
+        samples.check();
+    }
 }

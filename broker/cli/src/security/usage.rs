@@ -96,7 +96,9 @@ mod tests {
 
     #[test]
     fn node_without_a_report_lacks_the_new_secret() {
-        let changing = quorum(r#"[[1,{"secrets":["a","b"]}],[2,{"secrets":["a"]}],[3,null]]"#);
+        let changing = quorum(
+            r#"[[1,{"secrets":["a","b"],"authorities":[]}],[2,{"secrets":["a"],"authorities":[]}],[3,null]]"#,
+        );
         assert_eq!(lacking(&changing, Kind::Secret, "b"), [2, 3]);
         assert_eq!(lacking(&changing, Kind::Authority, "b"), [1, 2, 3]);
         assert_eq!(
@@ -106,7 +108,9 @@ mod tests {
               the new one, run vltava security retire-secret."
             ]
         );
-        let settled = quorum(r#"[[1,{"secrets":["a"]}],[2,{"secrets":["a"]}],[3,null]]"#);
+        let settled = quorum(
+            r#"[[1,{"secrets":["a"],"authorities":[]}],[2,{"secrets":["a"],"authorities":[]}],[3,null]]"#,
+        );
         assert_eq!(remarks(&settled), [""; 0]);
     }
 }

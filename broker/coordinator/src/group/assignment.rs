@@ -42,8 +42,6 @@ pub enum MemberState {
     UnrevokedPartitions,
     /// Other members must revoke partitions that it will get.
     UnreleasedPartitions,
-    /// Written by a newer broker.
-    Unknown,
 }
 
 impl MemberState {
@@ -52,17 +50,12 @@ impl MemberState {
             Self::Stable => 0,
             Self::UnrevokedPartitions => 1,
             Self::UnreleasedPartitions => 2,
-            Self::Unknown => 127,
         }
     }
 
-    pub(crate) fn from_code(code: i8) -> Self {
-        match code {
-            0 => Self::Stable,
-            1 => Self::UnrevokedPartitions,
-            2 => Self::UnreleasedPartitions,
-            _ => Self::Unknown,
-        }
+    pub(crate) fn from_code(code: i8) -> Option<Self> {
+        let all = [Self::Stable, Self::UnrevokedPartitions, Self::UnreleasedPartitions];
+        all.into_iter().find(|state| state.code() == code)
     }
 }
 
@@ -117,7 +110,6 @@ impl MemberAssignment {
                 let epoch = target.epoch.min(self.epoch + 1);
                 self.towards(epoch, target, owned, is_free)
             }
-            MemberState::Unknown => self.towards(target.epoch, target, owned, is_free),
         }
     }
 

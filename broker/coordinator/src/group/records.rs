@@ -1,17 +1,19 @@
 //! The records of `__consumer_offsets`, in Kafka's format, so that external tools can read them.
 //!
-//! A key starts with its type: 0 and 1 are an offset commit, 2 is the metadata of a classic group, and 1000
-//! is an offset that belongs to an open transaction. 1100 has the name of the user for whom a group counts.
-//! Other types belong to other protocols and newer brokers and are skipped. Those of modern groups are in
-//! [`modern`]. A value starts with its version; from version 4 on it is flexible (compact lengths, tagged
-//! fields). All versions can be read. The versions of Kafka 4.3 are written: 3 for a group, 4 for an offset,
-//! or 1 for an offset with its own expiration time (`OffsetCommitValue.json`, `GroupMetadataValue.json`).
+//! A key starts with its type: 1 is an offset commit, 2 is the metadata of a classic group, and 1000 is an
+//! offset that belongs to an open transaction. 1100 has the name of the user for whom a group counts. Those
+//! of modern groups are in [`modern`]. A value starts with its version. The versions are those that Kafka 4.3
+//! writes: 3 for a group, 4 for an offset, which is flexible (compact lengths, tagged fields), or 1 for an
+//! offset with its own expiration time (`OffsetCommitValue.json`, `GroupMetadataValue.json`).
+//!
+//! Unlike in Kafka, any other type, version or tag is [`Newer`]: the next change of the key would lose it.
 
 pub mod modern;
 
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use vltava_protocol::format::Newer;
 use vltava_protocol::ids::{
     LeaderEpoch, Offset, PartitionIndex, ProducerId, Timestamp, TopicId, TopicName, TopicPartition,
 };
@@ -23,7 +25,6 @@ use crate::wire::{
     DecodeError, Reader, put_bytes, put_compact_text, put_nullable_text, put_tag, put_text,
 };
 
-const OFFSET_COMMIT_KEYS: std::ops::RangeInclusive<i16> = 0..=1;
 const OFFSET_COMMIT_KEY: i16 = 1;
 const GROUP_METADATA_KEY: i16 = 2;
 /// A type of our own. Kafka's tools skip types that they do not know.
@@ -33,10 +34,6 @@ const OWNER_KEY: i16 = 1100;
 const OFFSET_COMMIT_WITH_EXPIRY: i16 = 1;
 const OFFSET_COMMIT: i16 = 4;
 const GROUP_METADATA: i16 = 3;
-/// From here on, both values are flexible.
-const FLEXIBLE: i16 = 4;
-/// The newest version of both values.
-const VERSION_MAX: i16 = 4;
 
 /// The tag of the topic id in an `OffsetCommitValue`.
 const TOPIC_ID_TAG: u32 = 0;
@@ -237,22 +234,24 @@ impl GroupRecord {
         }
     }
 
-    /// Reads a record; `None` if the type of the key is unknown. Everything is copied, so that the record
-    /// does not keep a batch in memory.
-    pub fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Option<Self>, DecodeError> {
-        let mut key = Reader::new(key);
-        match key.i16()? {
-            key_type if OFFSET_COMMIT_KEYS.contains(&key_type) => {
+    /// Reads a record. Everything is copied, so that the record does not keep a batch in memory.
+    pub fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Self, Newer> {
+        Self::read(Reader::new(key), value).map_err(|_| DecodeError::newer(key))
+    }
+
+    fn read(mut key: Reader<'_>, value: Option<&[u8]>) -> Result<Self, DecodeError> {
+        let record = match key.i16()? {
+            OFFSET_COMMIT_KEY => {
                 let group_id = key.text()?.into();
                 let topic = TopicName::new(key.text()?);
                 let tp = TopicPartition { topic, partition: PartitionIndex(key.i32()?) };
                 let value = value.map(CommittedOffset::decode).transpose()?;
-                Ok(Some(Self::Offset(OffsetKey { group_id, tp }, value)))
+                Self::Offset(OffsetKey { group_id, tp }, value)
             }
             GROUP_METADATA_KEY => {
                 let group_id = key.text()?.into();
                 let value = value.map(GroupMetadata::decode).transpose()?;
-                Ok(Some(Self::Group(group_id, value.map(Arc::new))))
+                Self::Group(group_id, value.map(Arc::new))
             }
             PENDING_OFFSET_KEY => {
                 let group_id = key.text()?.into();
@@ -260,21 +259,22 @@ impl GroupRecord {
                 let tp = TopicPartition { topic, partition: PartitionIndex(key.i32()?) };
                 let producer = ProducerId(key.i64()?);
                 let value = value.map(PendingOffset::decode).transpose()?;
-                Ok(Some(Self::Pending(PendingKey { group_id, tp, producer }, value)))
+                Self::Pending(PendingKey { group_id, tp, producer }, value)
             }
             OWNER_KEY => {
                 let user = |value: &[u8]| {
                     let name = value.strip_prefix(&0_i16.to_be_bytes()).ok_or(DecodeError)?;
                     str::from_utf8(name).map(Text::from).map_err(|_| DecodeError)
                 };
-                Ok(Some(Self::Owner(key.text()?.into(), value.map(user).transpose()?)))
+                Self::Owner(key.text()?.into(), value.map(user).transpose()?)
             }
             code => {
-                let Some(key) = ModernKey::decode(code, &mut key)? else { return Ok(None) };
+                let key = ModernKey::decode(code, &mut key)?;
                 let value = value.map(|value| key.decode_value(value)).transpose()?;
-                Ok(Some(Self::Modern(key, value)))
+                Self::Modern(key, value)
             }
-        }
+        };
+        key.end(record)
     }
 }
 
@@ -324,13 +324,17 @@ impl CommittedOffset {
 
     fn decode(value: &[u8]) -> Result<Self, DecodeError> {
         let mut value = Reader::new(value);
-        let version = value.version(VERSION_MAX)?;
-        value.flexible = version >= FLEXIBLE;
+        let has_expiry = match value.i16()? {
+            OFFSET_COMMIT_WITH_EXPIRY => true,
+            OFFSET_COMMIT => false,
+            _ => return Err(DecodeError),
+        };
+        value.flexible = !has_expiry;
         let offset = Offset(value.i64()?);
-        let leader_epoch = if version >= 3 { LeaderEpoch(value.i32()?) } else { LeaderEpoch::NONE };
+        let leader_epoch = if has_expiry { LeaderEpoch::NONE } else { LeaderEpoch(value.i32()?) };
         let metadata = value.text()?.into();
         let commit_timestamp = Timestamp(value.i64()?);
-        let expire_timestamp = if version == 1 { Timestamp(value.i64()?) } else { Timestamp::NONE };
+        let expire_timestamp = if has_expiry { Timestamp(value.i64()?) } else { Timestamp::NONE };
         let (mut topic_id, mut missed) = (TopicId::ZERO, None);
         value.tags(|tag, bytes| {
             if tag == TOPIC_ID_TAG {
@@ -338,15 +342,15 @@ impl CommittedOffset {
                 topic_id = TopicId(uuid::Uuid::from_bytes(bytes));
             } else if tag == MISSED_TAG {
                 let mut fields = Reader::new(bytes);
-                missed = Some(MissedRecords {
-                    records: fields.i64()?,
-                    counted_at: Timestamp(fields.i64()?),
-                    counted_to: Offset(fields.i64()?),
-                });
+                let (records, counted_at) = (fields.i64()?, Timestamp(fields.i64()?));
+                let counted_to = Offset(fields.i64()?);
+                missed = Some(fields.end(MissedRecords { records, counted_at, counted_to })?);
+            } else {
+                return Err(DecodeError);
             }
             Ok(())
         })?;
-        Ok(Self {
+        value.end(Self {
             offset,
             leader_epoch,
             metadata,
@@ -383,42 +387,32 @@ impl GroupMetadata {
 
     fn decode(value: &[u8]) -> Result<Self, DecodeError> {
         let mut value = Reader::new(value);
-        let version = value.version(VERSION_MAX)?;
-        value.flexible = version >= FLEXIBLE;
+        value.version(GROUP_METADATA)?;
         let protocol_type = value.text()?.into();
         let generation = value.i32()?;
         let protocol = value.nullable_text()?.map(Text::from);
         let leader = value.nullable_text()?.map(MemberId::from);
-        let state_timestamp = if version >= 2 { Timestamp(value.i64()?) } else { Timestamp::NONE };
+        let state_timestamp = Timestamp(value.i64()?);
         let mut members = Vec::new();
         for _ in 0..value.array_length()? {
-            members.push(MemberMetadata::decode(&mut value, version)?);
+            members.push(MemberMetadata::decode(&mut value)?);
         }
-        value.tags(|_, _| Ok(()))?;
-        Ok(Self { protocol_type, generation, protocol, leader, state_timestamp, members })
+        value.end(Self { protocol_type, generation, protocol, leader, state_timestamp, members })
     }
 }
 
 impl MemberMetadata {
-    fn decode(value: &mut Reader<'_>, version: i16) -> Result<Self, DecodeError> {
-        let member_id = value.text()?.into();
-        let instance_id = if version >= 3 { value.nullable_text()? } else { None };
-        let client_id = value.text()?.into();
-        let client_host = value.text()?.into();
-        let rebalance_timeout_ms = if version >= 1 { Some(value.i32()?) } else { None };
-        let session_timeout_ms = value.i32()?;
-        let member = Self {
-            member_id,
-            instance_id: instance_id.map(InstanceId::from),
-            client_id,
-            client_host,
-            rebalance_timeout_ms: rebalance_timeout_ms.unwrap_or(session_timeout_ms),
-            session_timeout_ms,
+    fn decode(value: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self {
+            member_id: value.text()?.into(),
+            instance_id: value.nullable_text()?.map(InstanceId::from),
+            client_id: value.text()?.into(),
+            client_host: value.text()?.into(),
+            rebalance_timeout_ms: value.i32()?,
+            session_timeout_ms: value.i32()?,
             subscription: Bytes::copy_from_slice(value.bytes()?),
             assignment: Bytes::copy_from_slice(value.bytes()?),
-        };
-        value.tags(|_, _| Ok(()))?;
-        Ok(member)
+        })
     }
 }
 

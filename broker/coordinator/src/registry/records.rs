@@ -66,7 +66,7 @@ struct ValueFields {
 }
 
 impl Key {
-    /// `None` for a kind of record that means nothing here, such as `NOOP`.
+    /// `None` for `NOOP`, which means nothing.
     pub(super) fn decode(bytes: &[u8]) -> Result<Option<Self>, String> {
         let KeyFields { keytype, subject, version, context } = parse(bytes, "key")?;
         let subject = subject.filter(|subject| !subject.is_empty());
@@ -77,7 +77,12 @@ impl Key {
             "CONTEXT" => context.map(Self::Context),
             "DELETE_SUBJECT" => Some(Self::DeleteSubject(subject.unwrap_or_default())),
             "CLEAR_SUBJECT" => Some(Self::ClearSubject(subject)),
-            _ => return Ok(None),
+            "NOOP" => return Ok(None),
+            _ => {
+                return Err(format!(
+                    "a record of type {keytype} was written by a newer version, or by another registry"
+                ));
+            }
         };
         key.map(Some).ok_or_else(|| format!("a key of type {keytype} lacks a field"))
     }

@@ -385,8 +385,9 @@ fn invalid_records_are_skipped_and_counted() {
     scene.append(&key("c"), Some(r#"{"id":9,"schemaType":"XML","schema":"<a/>"}"#));
     scene.append(&key("d"), Some("{}"));
     scene.append("not JSON", Some("{}"));
+    scene.append(r#"{"keytype":"NEWER","magic":0}"#, Some("{}"));
     assert_eq!(scene.all(), [("a".to_owned(), 1, 1, false)]);
-    assert_eq!(scene.registry.summary(NOW).skipped.map(|(count, _)| count), Some(4));
+    assert_eq!(scene.registry.summary(NOW).skipped.map(|(count, _)| count), Some(5));
     assert_eq!(scene.register("e", avro(r#""long""#)), Ok((1, 10)));
 }
 

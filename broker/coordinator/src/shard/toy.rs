@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashSet, VecDeque};
 
 use bytes::Bytes;
 use vltava_protocol::error_code::ErrorCode;
+use vltava_protocol::format::Newer;
 use vltava_protocol::ids::{ProducerId, Timestamp, TopicId, TopicName};
 
 use super::{CoordinatorShard, Effect, EffectOf, Token};
@@ -58,13 +59,14 @@ impl CoordinatorShard for Toy {
         (Bytes::from(key.clone()), Some(Bytes::from(value.clone())))
     }
 
-    fn replay(&mut self, replayed: Replayed<'_>) {
-        let Replayed::Record { key: Some(key), value, .. } = replayed else { return };
+    fn replay(&mut self, replayed: Replayed<'_>) -> Result<(), Newer> {
+        let Replayed::Record { key: Some(key), value, .. } = replayed else { return Ok(()) };
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         match value {
             Some(value) => self.committed.insert(text(key), text(value)),
             None => self.committed.remove(&text(key)),
         };
+        Ok(())
     }
 
     fn on_elected(&mut self, _: Timestamp, _: &mut Vec<EffectOf<Self>>) {

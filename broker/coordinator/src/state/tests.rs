@@ -118,7 +118,7 @@ fn deposed_leader_keeps_only_committed_state() {
     assert_eq!(replies.len(), 2, "it is lost once");
 
     // What another leader wrote in their place.
-    state.replay(toy::record(b"k", b"other"));
+    state.replay(toy::record(b"k", b"other")).unwrap();
     state.advance(Offset(2));
     state.on_elected(LeaderEpoch(5), NOW, &mut log, &mut replies);
     assert_eq!(&*state.shard().committed["k"], "other");

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use vltava_protocol::format::Newer;
 use vltava_protocol::ids::{
     PartitionIndex, ProducerEpoch, ProducerId, Timestamp, TopicId, TopicName,
 };
@@ -132,15 +133,16 @@ impl TransactionRecord {
         (key.freeze(), self.value.as_ref().map(|value| value.encode()))
     }
 
-    /// Reads a record; `None` if the type of the key is unknown.
-    pub fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Option<Self>, DecodeError> {
-        let mut key = Reader::new(key);
-        if key.i16()? != KEY {
-            return Ok(None);
-        }
+    /// Reads a record. An unknown type, version, state or tag is an error.
+    pub fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Self, Newer> {
+        Self::read(Reader::new(key), value).map_err(|_| DecodeError::newer(key))
+    }
+
+    fn read(mut key: Reader<'_>, value: Option<&[u8]>) -> Result<Self, DecodeError> {
+        key.version(KEY)?;
         let id = key.text()?.into();
         let value = value.map(TransactionMetadata::decode).transpose()?;
-        Ok(Some(Self { id, value: value.map(Arc::new) }))
+        key.end(Self { id, value: value.map(Arc::new) })
     }
 }
 
@@ -179,24 +181,23 @@ impl TransactionMetadata {
 
     fn decode(value: &[u8]) -> Result<Self, DecodeError> {
         let mut value = Reader::new(value);
-        value.flexible = value.version(VALUE)? >= 1;
+        value.version(VALUE)?;
+        value.flexible = true;
         let producer_id = ProducerId(value.i64()?);
         let producer_epoch = ProducerEpoch(value.i16()?);
         let timeout_ms = value.i32()?;
         let state = value.i8()?;
         let state = TransactionState::ALL.into_iter().find(|it| *it as i8 == state);
         let mut partitions = BTreeSet::new();
-        for _ in 0..value.nullable_array_length()? {
+        for _ in 0..value.array_length()? {
             let topic = TopicName::new(value.text()?);
             let count = value.array_length()?;
             let indexes = (0..count).map(|_| value.i32().map(PartitionIndex));
             let indexes = indexes.collect::<Result<Vec<_>, _>>()?;
             let mut id = TopicId::ZERO;
             value.tags(|tag, bytes| {
-                if tag == TOPIC_ID {
-                    let bytes = bytes.try_into().map_err(|_| DecodeError)?;
-                    id = TopicId(uuid::Uuid::from_bytes(bytes));
-                }
+                let bytes = bytes.try_into().ok().filter(|_| tag == TOPIC_ID).ok_or(DecodeError)?;
+                id = TopicId(uuid::Uuid::from_bytes(bytes));
                 Ok(())
             })?;
             let partition =
@@ -226,12 +227,13 @@ impl TransactionMetadata {
                 PREVIOUS_EPOCH => metadata.previous_epoch = ProducerEpoch(field.i16()?),
                 OWNER => {
                     metadata.owner = Some(str::from_utf8(bytes).map_err(|_| DecodeError)?.into());
+                    return Ok(());
                 }
-                _ => {}
+                _ => return Err(DecodeError),
             }
-            Ok(())
+            field.end(())
         })?;
-        Ok(metadata)
+        value.end(metadata)
     }
 }
 
@@ -267,34 +269,27 @@ mod tests {
             client_version: 2,
             owner: Some("shop".into()),
         };
-        for value in [Some(Arc::new(metadata)), None] {
+        let mut samples = vltava_samples::Samples::new("transaction-records");
+        let values = TransactionState::ALL
+            .map(|state| Some(Arc::new(TransactionMetadata { state, ..metadata.clone() })));
+        for value in values.into_iter().chain([None]) {
             let record = TransactionRecord { id: "pay".into(), value };
             let (key, value) = record.encode();
-            assert_eq!(TransactionRecord::decode(&key, value.as_deref()), Ok(Some(record)));
-            for length in 0..value.as_ref().map_or(0, Bytes::len) {
-                let cut = value.as_ref().map(|value| &value[..length]);
+            samples.record("transaction", &key, value.as_deref());
+            assert_eq!(TransactionRecord::decode(&key, value.as_deref()), Ok(record));
+            let Some(value) = value else { continue };
+            for length in 0..value.len() {
+                let cut = Some(&value[..length]);
                 assert!(TransactionRecord::decode(&key, cut).is_err(), "cut to {length}");
             }
+            // The version, the state, and the tag of the owner.
+            for at in [1, 16, value.len() - 6] {
+                let mut newer = value.to_vec();
+                newer[at] = 9;
+                assert!(TransactionRecord::decode(&key, Some(&newer)).is_err(), "byte {at}");
+            }
         }
-        assert_eq!(TransactionRecord::decode(&[0, 9, 0, 0], None), Ok(None));
-    }
-
-    /// As Kafka 3 writes it: version 0, without tagged fields, and without partitions.
-    #[test]
-    fn kafkas_version_0_is_decoded() {
-        let mut value = BytesMut::new();
-        value.put_i16(0);
-        value.put_i64(7);
-        value.put_i16(1);
-        value.put_i32(1000);
-        value.put_i8(0);
-        value.put_i32(-1);
-        value.put_i64(9);
-        value.put_i64(-1);
-        let (key, _) = TransactionRecord { id: "t".into(), value: None }.encode();
-        let read = TransactionRecord::decode(&key, Some(&value)).unwrap().unwrap();
-        let read = read.value.unwrap();
-        assert_eq!((read.producer_id, read.state), (ProducerId(7), TransactionState::Empty));
-        assert_eq!((read.partitions.len(), read.started), (0, Timestamp::NONE));
+        samples.check();
+        assert!(TransactionRecord::decode(&[0, 9, 0, 0], None).is_err());
     }
 }

@@ -89,7 +89,7 @@ impl Scene {
             let (key, value) = record.encode();
             let producer = ProducerId::NONE;
             let (key, value) = (Some(&key[..]), value.as_deref());
-            next.replay(Replayed::Record { producer, key, value });
+            next.replay(Replayed::Record { producer, key, value }).unwrap();
         }
         self.shard = next;
         self.work.clear();
@@ -467,7 +467,7 @@ impl Scene {
         let latest: BTreeMap<_, _> = records.map(TransactionRecord::encode).collect();
         let mut usage = BTreeMap::new();
         for (key, value) in latest {
-            let record = TransactionRecord::decode(&key, value.as_deref()).unwrap().unwrap();
+            let record = TransactionRecord::decode(&key, value.as_deref()).unwrap();
             let Some(state) = record.value else { continue };
             let Some(owner) = state.owner.as_deref() else { continue };
             *usage.entry((Limit::TransactionalIds, owner.to_owned())).or_default() += 1;

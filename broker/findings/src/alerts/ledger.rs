@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::hash::{DefaultHasher, Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
+use vltava_protocol::format::stable_hash;
 
 use crate::rules::{About, Finding, Level, Rule};
 
@@ -25,9 +25,7 @@ pub type Key = (Rule, About);
 
 /// When something was decided: milliseconds since the Unix epoch, and the node. For one alert, a later
 /// decision has a greater stamp than all that its node knows, whatever the clocks say.
-#[derive(
-    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
-)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 struct Stamp(i64, i32);
 
 /// A finding that is open, or has ended recently.
@@ -197,12 +195,18 @@ impl Ledger {
         }
     }
 
-    /// Equal for copies with the same decisions. Other builds may compute another one, and then exchange
-    /// their copies without need.
+    /// Equal for copies with the same decisions.
     pub fn digest(&self) -> u64 {
-        let mut hasher = DefaultHasher::new();
-        self.0.iter().for_each(|(key, alert)| (key, alert.stamps()).hash(&mut hasher));
-        hasher.finish()
+        let mut bytes = Vec::new();
+        for ((rule, about), alert) in &self.0 {
+            let (kind, name) = about.labels();
+            bytes.extend([rule.name(), kind, &name, ""].join("\0").into_bytes());
+            for Stamp(at_ms, node) in alert.stamps() {
+                bytes.extend(at_ms.to_be_bytes());
+                bytes.extend(node.to_be_bytes());
+            }
+        }
+        stable_hash(&[&bytes])
     }
 
     /// Removes alerts that ended long ago, and all finished ones if space is short. Returns the messages that

@@ -31,6 +31,7 @@ const HARMLESS: &[&str] = &[
     "vltava acl explain ",
     "vltava audit ",
     "vltava cluster explain",
+    "vltava cluster finalize --dry-run",
     "vltava cluster status",
     "vltava config describe ",
     "vltava consume ",

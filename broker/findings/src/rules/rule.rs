@@ -69,8 +69,8 @@ rules! {
     RecordsWithoutSchema [Warning]:
         "Records of a topic name a schema that the registry does not have, so consumers cannot decode \
          them. A sample of each partition is checked about once a minute.",
-    DataDamaged [Critical]:
-        "A log on the disk of a node is damaged.",
+    DataDamaged [Critical, Warning]:
+        "A log on the disk of a node is damaged. It is a warning if the partition stays in service.",
     DiskFailing [Critical]:
         "The disk of a node returns errors.",
     DiskFull [Critical]:
@@ -210,6 +210,9 @@ rules! {
     PipelineInputRemote [Info]:
         "A pipeline reads an input from other nodes, because topics that it reads together are \
          placed apart.",
+    UpgradeNotFinalized [Warning, Info]:
+        "A node has been running a newer release for a week, but the cluster version was not finalized. \
+         It is a warning, at once, if finalizing was interrupted.",
 }
 
 #[cfg(test)]

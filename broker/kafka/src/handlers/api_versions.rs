@@ -12,6 +12,7 @@
 //! Otherwise each client would ask for subscriptions, and librdkafka would log that.
 
 use vltava_metadata::ClusterVersion;
+use vltava_metadata::version::FEATURE;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::Offset;
@@ -35,7 +36,7 @@ const SOFTWARE_CHARS_MAX: usize = 80;
 /// The epoch of the finalized features if there are none yet.
 const FEATURES_EPOCH_UNKNOWN: i64 = -1;
 /// Kafka's features, each with the only level that is supported.
-const FEATURES: [(&str, i16); 4] = [
+pub(super) const FEATURES: [(&str, i16); 4] = [
     // The consumer protocol is on (KIP-848).
     ("group.version", 1),
     // Tools recognize a cluster's version by it: 4.4-IV2.
@@ -45,8 +46,6 @@ const FEATURES: [(&str, i16); 4] = [
     // Clients start a new epoch with each transaction (KIP-890).
     ("transaction.version", 2),
 ];
-/// The feature for the [`ClusterVersion`].
-const CLUSTER_VERSION: &str = "vltava.version";
 
 pub async fn handle(cx: &RequestContext, asked: AnyApiVersions) -> ApiVersionsResponse {
     if let Err(code) = check(cx, &asked) {
@@ -108,13 +107,13 @@ fn with_features(
     };
     let (oldest, newest) = (ClusterVersion::FIRST.0 as i16, ClusterVersion::newest().0 as i16);
     let mut features = FEATURES.map(|(name, level)| supported(name, level, level)).to_vec();
-    features.push(supported(CLUSTER_VERSION, oldest, newest));
+    features.push(supported(FEATURE, oldest, newest));
     let response = response.with_supported_features(features);
     let Some((version, applied)) = version else {
         return response.with_finalized_features_epoch(FEATURES_EPOCH_UNKNOWN);
     };
     let mut features = FEATURES.map(|(name, level)| finalized(name, level)).to_vec();
-    features.push(finalized(CLUSTER_VERSION, version.0 as i16));
+    features.push(finalized(FEATURE, version.0 as i16));
     response.with_finalized_features_epoch(applied.0).with_finalized_features(features)
 }
 

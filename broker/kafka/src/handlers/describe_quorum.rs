@@ -62,7 +62,7 @@ pub async fn handle(cx: &RequestContext, request: DescribeQuorumRequest) -> Desc
         .unknown_tagged_fields
         .extend(cluster.member_keys().map(|keys| (KEYS_TAG, keys.into())));
     if cx.api_version >= 2 {
-        let without_secret = cluster.controllers().without_secret();
+        let without_secret = cluster.without_secret();
         let remarks = [wrong_clocks(&cluster.wrong_clocks()), open_links(&without_secret)];
         let remarks: Vec<_> = remarks.into_iter().flatten().collect();
         response.with_error_message(Some(remarks.join("\n").into()))

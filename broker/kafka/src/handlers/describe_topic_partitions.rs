@@ -214,6 +214,7 @@ mod tests {
                 rack: None,
                 version: ClusterVersion::FIRST,
                 listeners: std::collections::BTreeMap::default(),
+                external: None,
             },
             topic("a", 1, 1),
             topic("b", 2, 3),

@@ -77,6 +77,27 @@ pub async fn start(cx: RequestContext, body: Bytes) -> Stage {
     }
 }
 
+/// Answers with an error, and reads nothing. Unless the error is about the session, it is that of every
+/// partition, including those that only the session names.
+pub(super) async fn fail(cx: RequestContext, request: FetchRequest, code: ErrorCode) -> Reply {
+    if matches!(
+        code,
+        ErrorCode::FetchSessionIdNotFound
+            | ErrorCode::InvalidFetchSessionEpoch
+            | ErrorCode::FetchSessionTopicIdError
+    ) {
+        return respond::refuse(&cx, code);
+    }
+    let turn = turn_of(&cx, &request).await;
+    match Fetch::open(cx, &request, turn) {
+        Ok(fetch) => {
+            let reads = fetch.targets.iter().map(|_| PartitionRead::failed(code)).collect();
+            fetch.answer(reads)
+        }
+        Err(reply) => reply,
+    }
+}
+
 /// A request that could not be answered at once.
 struct Begun {
     fetch: Fetch,

@@ -13,6 +13,7 @@
 //! coordinator of a transaction's offsets, and then hangs beyond its timeout. Kafka rarely shows that: it
 //! names the old coordinator until there is a new one.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -27,6 +28,7 @@ use vltava_protocol::messages::{
 };
 
 use super::groups::text;
+use super::metadata::FIRST_LEADERS_MAX;
 use crate::context::RequestContext;
 
 /// Key and versions.
@@ -146,10 +148,18 @@ fn is_share_key(key: &str) -> bool {
     !group.is_empty() && topic.parse::<TopicId>().is_ok() && partition.parse::<i32>().is_ok()
 }
 
-/// Creates the topic of the coordinators if it does not exist yet.
+/// Creates the topic of the coordinators if it does not exist yet, and gives it a moment to elect its first
+/// leaders: clients back off after an error.
 async fn create_topic(cx: &RequestContext, topic: &str) {
     if let Err(error) = cx.ensure_coordinators_topic(topic).await {
         tracing::warn!(topic, %error, "cannot create the coordinator topic");
+        return;
+    }
+    // Only once: otherwise a partition that stays without a leader would delay every request.
+    let awaited = &cx.shared.awaited_coordinators[usize::from(topic == TRANSACTIONS_TOPIC)];
+    if !awaited.load(Ordering::Relaxed) {
+        let _ = tokio::time::timeout(FIRST_LEADERS_MAX, cx.await_first_coordinators(topic)).await;
+        awaited.store(true, Ordering::Relaxed);
     }
 }
 

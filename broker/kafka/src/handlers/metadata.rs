@@ -44,7 +44,7 @@ const BEGINNING_MAX: Duration = Duration::from_secs(10);
 
 /// How long a request waits for the first leaders of a new topic, and the interval of the checks. librdkafka
 /// would only retry after a second.
-const FIRST_LEADERS_MAX: Duration = Duration::from_millis(500);
+pub(super) const FIRST_LEADERS_MAX: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The most partitions that are checked if a request is for all topics.
 const CHECKED_PARTITIONS_MAX: usize = 10_000;
@@ -141,7 +141,8 @@ async fn await_first_leaders(cx: &RequestContext, request: &MetadataRequest) {
     let _ = tokio::time::timeout(FIRST_LEADERS_MAX, are_led).await;
 }
 
-/// Whether a current or former leader is known for every partition of the requested topics.
+/// Whether a current or former leader has announced itself for every partition of the requested topics.
+/// Between its election and then, it would refuse the client.
 fn had_leaders(cx: &RequestContext, request: &MetadataRequest) -> bool {
     let metadata = cx.metadata();
     let mut all = Vec::new();
@@ -158,7 +159,7 @@ fn had_leaders(cx: &RequestContext, request: &MetadataRequest) -> bool {
         let mut partitions = (0..topic.partitions.len() as i32).map(PartitionIndex);
         partitions.all(|index| {
             let (leadership, in_sync) = cx.replication(topic, index);
-            leadership.leader.is_some() || leadership.is_offline || in_sync.is_some()
+            leadership.is_offline || in_sync.is_some()
         })
     })
 }
@@ -373,6 +374,7 @@ mod tests {
                 rack: None,
                 version: ClusterVersion::FIRST,
                 listeners: std::collections::BTreeMap::default(),
+                external: None,
             },
             topic("a", 1, vec![vec![(1000, 1)], vec![(1001, 1), (1002, 2)]]),
             topic("__consumer_offsets", 2, vec![vec![(1003, 2)]]),

@@ -19,6 +19,7 @@
 //! replace names from version 13.
 
 use std::borrow::Cow;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +30,7 @@ use vltava_metadata::security::{Operation, TopicKey};
 use vltava_node::partition::Partition;
 use vltava_node::partition::admission::{Acks, Appended, Writer};
 use vltava_node::telemetry::metrics::written::WrittenBatch;
+use vltava_node::wakeups;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicId};
@@ -54,6 +56,9 @@ pub const API: Api = Api::new(ApiKey::Produce, 3..=13).advertised_from(0);
 /// on a worker thread.
 const ENTRIES_MAX: usize = 100_000;
 const INLINE_ENTRIES_MAX: usize = 1000;
+/// Up to this size, the batches of a request are replicated and flushed together. In a larger request, the
+/// first ones are under way while the next are validated.
+const COALESCED_BYTES_MAX: usize = 256 << 10;
 /// The most errors of single records in a response. Each is far larger than a compressed record.
 const RECORD_ERRORS_MAX: usize = 10_000;
 /// First version that names topics by id.
@@ -97,13 +102,18 @@ pub async fn start(cx: RequestContext, body: Bytes) -> Stage {
     }
     let (shared, is_long) = (Arc::clone(&cx.shared), entries > INLINE_ENTRIES_MAX);
     let cx = if is_long { cx.into_long() } else { cx };
+    let is_small = body.len() <= COALESCED_BYTES_MAX;
     let work = async move {
         match decode_partitions(&cx, body) {
             Ok(request) => append_all(cx, request).await,
             Err(close) => Stage::Done(close),
         }
     };
-    if is_long { run_on_blocking_pool(shared, Box::pin(work)).await } else { work.await }
+    if is_long {
+        return run_on_blocking_pool(shared, Box::pin(work)).await;
+    }
+    let work = pin!(work);
+    if is_small { wakeups::coalesce_polls(work).await } else { work.await }
 }
 
 async fn append_all(cx: RequestContext, request: ProduceRequest) -> Stage {
@@ -149,6 +159,23 @@ async fn append_all(cx: RequestContext, request: ProduceRequest) -> Stage {
             }))
         }
         Err(_) => Stage::Done(respond::reply(&cx, topics)),
+    }
+}
+
+/// Answers with an error for every partition, and appends nothing.
+pub(super) fn fail(cx: &RequestContext, request: ProduceRequest, code: ErrorCode) -> Reply {
+    let refused = |data: &PartitionProduceData| Entry {
+        index: data.index,
+        partition: None,
+        outcome: Err(code.into()),
+    };
+    let topics = request.topic_data.into_iter().map(|topic| {
+        (topic.name, topic.topic_id, topic.partition_data.iter().map(refused).collect())
+    });
+    let topics: Topics = topics.collect();
+    match Acks::try_from(request.acks) {
+        Ok(Acks::None) => refusal_of(cx, &topics).unwrap_or(Reply::Silent),
+        _ => respond::reply(cx, topics),
     }
 }
 

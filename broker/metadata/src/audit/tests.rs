@@ -5,7 +5,7 @@ use crate::MetadataImage;
 use crate::records::MetadataRecord;
 
 fn apply(image: &mut MetadataImage, record: &MetadataRecord) {
-    let decoded = MetadataRecord::decode(&record.encode()).unwrap().unwrap();
+    let decoded = MetadataRecord::decode(&record.encode()).unwrap();
     image.apply(image.applied, decoded).unwrap();
 }
 

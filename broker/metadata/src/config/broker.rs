@@ -642,7 +642,7 @@ config_table! {
 /// The row of a broker's key.
 pub fn broker_key(name: &str) -> Option<&'static ConfigKey> {
     let at = BROKER_KEYS.binary_search_by(|key| key.name.cmp(name)).ok()?;
-    Some(&BROKER_KEYS[at])
+    Some(&BROKER_KEYS[at]).filter(|key| key.is_supported())
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use vltava_protocol::no_effect;
 use super::mute::{MUTES_MAX, Mute};
 use super::offset_reset::OffsetReset;
 use super::value::{ConfigType, ConfigValue, ConnectionsPerIp, words};
+use crate::ClusterVersion;
 
 /// Why a value or a set of values was refused, with Kafka's messages (`ConfigException`). The message is one
 /// line and names the key.
@@ -61,6 +62,17 @@ pub enum ConfigError {
         /// The other key.
         other: &'static str,
         other_value: String,
+    },
+    /// The key or its value is newer than the version of the cluster.
+    #[error(
+        "{setting} requires cluster version {since}, and the cluster has version {current}: upgrade \
+         all nodes, then run `vltava cluster finalize`"
+    )]
+    NotFinalized {
+        /// `name=value`.
+        setting: String,
+        since: ClusterVersion,
+        current: ClusterVersion,
     },
     /// The value requires a feature that does not exist here.
     #[error("{reason}")]
@@ -168,6 +180,10 @@ pub struct ConfigKey {
     pub synonyms: &'static [Synonym],
     /// Why the key has no effect, if it is only accepted: the end of a sentence, without its full stop.
     pub no_effect: Option<&'static str>,
+    /// The cluster version that introduced the key.
+    pub since: ClusterVersion,
+    /// Words that later cluster versions have added to those of the bound.
+    pub later_words: &'static [(&'static str, ClusterVersion)],
     /// What it means, in a sentence or two.
     pub doc: &'static str,
 }
@@ -184,6 +200,8 @@ pub const fn key(name: &'static str, default: &'static str) -> ConfigKey {
         flag: None,
         synonyms: &[],
         no_effect: None,
+        since: ClusterVersion::FIRST,
+        later_words: &[],
         doc: "",
     }
 }
@@ -240,6 +258,35 @@ impl ConfigKey {
     #[must_use]
     pub const fn no_effect(self, reason: &'static str) -> Self {
         Self { no_effect: Some(reason), ..self }
+    }
+
+    /// Can only be stored in the metadata from this cluster version on.
+    #[must_use]
+    pub const fn since(self, since: ClusterVersion) -> Self {
+        Self { since, ..self }
+    }
+
+    /// Also allows these words, each from a cluster version on.
+    #[must_use]
+    pub const fn later_words(self, later_words: &'static [(&'static str, ClusterVersion)]) -> Self {
+        Self { later_words, ..self }
+    }
+
+    /// Whether this build supports the cluster version that introduced the key.
+    pub fn is_supported(&self) -> bool {
+        self.since <= ClusterVersion::newest()
+    }
+
+    /// The cluster version that introduced the key with this normalized value.
+    pub fn value_since(&self, value: &str) -> ClusterVersion {
+        let later = self.later_words.iter().filter(|(word, _)| words(value).any(|it| it == *word));
+        later.map(|(_, since)| *since).fold(self.since, Ord::max)
+    }
+
+    /// The words of the bound, and the later ones that this build supports.
+    fn with_later(&self, first: &[&'static str]) -> Vec<&'static str> {
+        let later = self.later_words.iter().filter(|(_, since)| *since <= ClusterVersion::newest());
+        first.iter().copied().chain(later.map(|(word, _)| *word)).collect()
     }
 
     /// Whether the key has an effect.
@@ -333,10 +380,14 @@ impl ConfigKey {
                 high if high > 1.0 => Some(whole(above(1))),
                 _ => None,
             },
-            Bound::OneOf(allowed) => (!allowed.contains(&normal)).then(|| whole(one_of(allowed))),
-            Bound::Each(allowed) => {
+            Bound::OneOf(first) => {
+                let allowed = self.with_later(first);
+                (!allowed.contains(&normal)).then(|| whole(one_of(&allowed)))
+            }
+            Bound::Each(first) => {
+                let allowed = self.with_later(first);
                 let wrong = words(normal).find(|word| !allowed.contains(word))?;
-                Some((wrong.to_owned(), one_of(allowed)))
+                Some((wrong.to_owned(), one_of(&allowed)))
             }
             Bound::ThrottledReplicas => (!throttled_replicas(normal)).then(|| {
                 let rule = format!(
@@ -379,8 +430,8 @@ impl ConfigKey {
             Bound::Between(min, max) => format!("{min}..{max}"),
             Bound::GzipLevel => "1..9 or -1".to_owned(),
             Bound::Fraction => "0..1".to_owned(),
-            Bound::OneOf(words) => words.join("|"),
-            Bound::Each(words) => format!("list of {}", words.join(", ")),
+            Bound::OneOf(words) => self.with_later(words).join("|"),
+            Bound::Each(words) => format!("list of {}", self.with_later(words).join(", ")),
         }
     }
 }
@@ -389,7 +440,7 @@ impl ConfigKey {
 const SHOWN_CHARS_MAX: usize = 200;
 
 /// Formats an invalid value for a message: on one line, and with a limited length.
-fn shown(value: &str) -> String {
+pub(super) fn shown(value: &str) -> String {
     value.chars().take(SHOWN_CHARS_MAX).flat_map(char::escape_debug).collect()
 }
 

@@ -178,7 +178,7 @@ impl ResourceKind {
 
     /// The row of one of its keys.
     pub fn key(self, name: &str) -> Option<&'static ConfigKey> {
-        self.keys().iter().find(|key| key.name == name)
+        self.keys().iter().find(|key| key.name == name && key.is_supported())
     }
 
     /// Checks the configuration of a resource, and converts it to the form in which it is stored.

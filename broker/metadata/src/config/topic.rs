@@ -15,6 +15,7 @@ use super::layers::{Layers, Overrides};
 use super::no_effect::{ALL_AT_ONCE, GROWS, NO_JITTER, NO_THROTTLE, NO_TIERS, SYNCED, VOTES};
 use super::settings::Settings;
 use super::value::{CleanupPolicy, CompressionType, SchemaValidation, SubjectNameStrategy};
+use crate::ClusterVersion;
 
 /// Whether a topic accepts the dead letters of share groups (KIP-1191).
 pub const DEAD_LETTERS_ENABLED: &str = "errors.deadletterqueue.group.enable";
@@ -75,6 +76,7 @@ config_table! {
     /// How batches are stored: as the producer compressed them, or always with one codec.
     compression_type: CompressionType = key("compression.type", "producer")
         .bound(Bound::OneOf(CODECS))
+        .later_words(&[("none", ClusterVersion::NEXT)])
         .synonyms(&[same("compression.type")]);
     /// The level of zstd when compression.type is zstd.
     compression_zstd_level: i32 = key("compression.zstd.level", "3")
@@ -127,6 +129,9 @@ config_table! {
     index_interval_bytes: i32 = key("index.interval.bytes", "4096")
         .at_least(0)
         .synonyms(&[same("log.index.interval.bytes")]);
+    /// Replaces max.message.bytes for producers. It exists so that tests can upgrade to a new key.
+    internal_next_max_message_bytes: Option<i32> =
+        unset("internal.next.max.message.bytes").at_least(0).internal().since(ClusterVersion::NEXT);
     /// The size at which a segment is closed, without the lower bound of segment.bytes. For tests.
     internal_segment_bytes: Option<i32> = unset("internal.segment.bytes").at_least(1).internal();
     /// Leaders whose replication is throttled: partition:broker pairs, or * for all.
@@ -291,7 +296,9 @@ impl TopicConfig {
     /// The rules that batches of a Produce request of this version must pass.
     pub fn validation_rules(&self, produce_version: i16) -> ValidationRules {
         ValidationRules {
-            max_message_bytes: self.max_message_bytes,
+            max_message_bytes: self
+                .internal_next_max_message_bytes
+                .unwrap_or(self.max_message_bytes),
             max_decompressed_message_bytes: self.max_decompressed_message_bytes,
             segment_bytes: self.segment_size(),
             compression: self.recompression(),
@@ -349,7 +356,7 @@ fn check(overrides: &Overrides, layers: &Layers<'_>) -> Result<(), ConfigError> 
 /// The row of a topic's key.
 pub fn topic_key(name: &str) -> Option<&'static ConfigKey> {
     let at = TOPIC_KEYS.binary_search_by(|key| key.name.cmp(name)).ok()?;
-    Some(&TOPIC_KEYS[at])
+    Some(&TOPIC_KEYS[at]).filter(|key| key.is_supported())
 }
 
 #[cfg(test)]

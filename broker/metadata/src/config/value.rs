@@ -182,7 +182,7 @@ impl ConfigValue for CompressionType {
     fn read(text: Option<&str>) -> Option<Self> {
         Some(match text? {
             "producer" => Self::Producer,
-            "uncompressed" => Self::Fixed(Codec::None),
+            "uncompressed" | "none" => Self::Fixed(Codec::None),
             "gzip" => Self::Fixed(Codec::Gzip),
             "snappy" => Self::Fixed(Codec::Snappy),
             "lz4" => Self::Fixed(Codec::Lz4),

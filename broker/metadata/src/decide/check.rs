@@ -10,7 +10,7 @@ use vltava_storage::node::MetadataReplica;
 
 use super::{PARTITIONS_PER_REQUEST_MAX, PRODUCER_ID_BLOCK};
 use crate::image::{Contradiction, PartitionImage};
-use crate::records::MetadataRecord;
+use crate::records::{MetadataRecord, RecordError};
 use crate::{ClusterVersion, MetadataImage};
 
 /// The maximum number of new replica ids in one record. An id far ahead would use up all the ones before it.
@@ -35,8 +35,12 @@ pub enum InvalidRecord {
     ProducerIds(i64),
     #[error("only `vltava cluster recover` can skip a record")]
     SkippedRecord,
-    #[error("cluster version {0} is newer than this node supports")]
-    Version(ClusterVersion),
+    #[error(transparent)]
+    Unsupported(#[from] RecordError),
+    #[error(
+        "it requires cluster version {0}: upgrade all nodes, then run `vltava cluster finalize`"
+    )]
+    NotFinalized(ClusterVersion),
     #[error("only the metadata leader can write a metadata snapshot")]
     Snapshot,
 }
@@ -52,6 +56,11 @@ pub fn check(image: &MetadataImage, records: &[MetadataRecord]) -> Result<(), In
 }
 
 fn check_one(image: &MetadataImage, record: &MetadataRecord) -> Result<(), InvalidRecord> {
+    let since = record.since();
+    if since > image.version {
+        return Err(InvalidRecord::NotFinalized(since));
+    }
+    record.check_supported()?;
     match record {
         MetadataRecord::Topic { name, id, partitions, .. } => {
             let is_name = TopicName::validate(name).is_ok() && name != METADATA_TOPIC;
@@ -79,9 +88,6 @@ fn check_one(image: &MetadataImage, record: &MetadataRecord) -> Result<(), Inval
             Err(InvalidRecord::ProducerIds(*next))
         }
         MetadataRecord::SkippedRecord { .. } => Err(InvalidRecord::SkippedRecord),
-        MetadataRecord::Version { version } if *version > ClusterVersion::newest() => {
-            Err(InvalidRecord::Version(*version))
-        }
         MetadataRecord::TopicState { .. } | MetadataRecord::Counters(_) => {
             Err(InvalidRecord::Snapshot)
         }
@@ -184,6 +190,7 @@ mod tests {
                 rack,
                 version,
                 listeners: std::collections::BTreeMap::new(),
+                external: None,
             }
         };
         let records =
@@ -205,7 +212,15 @@ mod tests {
             starts_empty: false,
             replication_factor: None,
         };
+        let setting = |name: &str, value: &str| MetadataRecord::TopicConfig {
+            id: id(1),
+            config: [(name.to_owned(), value.to_owned())].into(),
+        };
         for (record, expected) in [
+            (MetadataRecord::Started { node: 1 }, "vltava cluster finalize"),
+            (setting("compression.type", "none"), "vltava cluster finalize"),
+            (setting("cleanup.policy", "archive"), "does not know the setting"),
+            (MetadataRecord::Version { version: ClusterVersion::NEXT }, "supports up to 5"),
             (MetadataRecord::TopicDeleted { id: id(9) }, "does not exist"),
             (topic(1, &[(1001, 1)]), "twice"),
             (topic(2, &[(1000, 1)]), "already in use"),

@@ -156,6 +156,9 @@ pub(super) fn alter(
             MetadataRecord::ResourceConfig { kind: *kind, name: name.clone(), config }
         }
     };
+    if let Some(settings) = record.settings() {
+        settings.check_finalized(image.version)?;
+    }
     Ok(((set_by(&record) != Some(&had)).then_some(record), ()))
 }
 

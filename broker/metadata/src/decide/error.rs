@@ -185,6 +185,9 @@ pub enum ControlError {
     /// A worker cannot be created, replaced or deleted.
     #[error("{0}")]
     Worker(super::workers::Refusal),
+    /// The cluster version cannot be changed, or a node does not support it.
+    #[error("{0}")]
+    Version(#[from] super::version::Refusal),
     /// The change would exceed a limit of its user, or of the cluster.
     #[error("{0}")]
     Limit(#[from] Exceeded),
@@ -289,6 +292,7 @@ impl ControlError {
             Self::RegistryPartitions => ErrorCode::InvalidPartitions,
             Self::DeletionDisabled => ErrorCode::TopicDeletionDisabled,
             Self::NoProducerIds | Self::Follow(_) => ErrorCode::UnknownServerError,
+            Self::Version(refusal) => refusal.code(),
             Self::IdTaken(..) => ErrorCode::DuplicateBrokerRegistration,
             Self::IdKept(..) => ErrorCode::BrokerNotAvailable,
             Self::InvalidRecord(_) => ErrorCode::InvalidRecord,

@@ -103,6 +103,7 @@ mod tests {
             rack: rack.map(str::to_owned),
             version: crate::ClusterVersion::FIRST,
             listeners: std::collections::BTreeMap::new(),
+            external: None,
         };
         racks.iter().enumerate().map(|(n, rack)| (NodeId(n as i32 + 1), info(*rack))).collect()
     }

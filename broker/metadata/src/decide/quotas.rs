@@ -196,7 +196,7 @@ mod tests {
         assert!(!apply(&mut image, change(&[("ip", "10.0.0.1")], &[(key, Some(5.0))])));
         let mut restored = MetadataImage::default();
         for record in image.snapshot() {
-            let record = MetadataRecord::decode(&record.encode()).unwrap().unwrap();
+            let record = MetadataRecord::decode(&record.encode()).unwrap();
             restored.apply(restored.applied, record).unwrap();
         }
         let quota = restored.quotas.of_address("10.0.0.1".parse().unwrap());

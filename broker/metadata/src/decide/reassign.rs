@@ -197,7 +197,9 @@ pub fn unregister(image: &MetadataImage, node: NodeId) -> Vec<Decision<()>> {
     if image.controllers.members.iter().any(|it| it.node == node.0 && it.leaves) {
         return vec![Ok((None, ()))];
     }
-    if !image.brokers.contains_key(&node) {
+    // A node that has failed while it joined is a member, but is not registered.
+    let is_registered = image.brokers.contains_key(&node);
+    if !is_registered && image.controllers.directory_id(node).is_none() {
         return vec![Err(ControlError::NoNode(node))];
     }
     let partitions = image.topics().flat_map(|topic| &topic.partitions);
@@ -208,7 +210,7 @@ pub fn unregister(image: &MetadataImage, node: NodeId) -> Vec<Decision<()>> {
     let mut members = image.controllers.members.clone();
     members.iter_mut().filter(|it| it.node == node.0).for_each(|it| it.leaves = true);
     vec![
-        Ok((Some(MetadataRecord::BrokerRemoved { node: node.0 }), ())),
+        Ok((is_registered.then_some(MetadataRecord::BrokerRemoved { node: node.0 }), ())),
         Ok((Some(with_voters(image, members)), ())),
     ]
 }
@@ -241,6 +243,7 @@ mod tests {
                 rack,
                 version,
                 listeners: std::collections::BTreeMap::new(),
+                external: None,
             }
         };
         let topic = MetadataRecord::Topic {
@@ -326,5 +329,20 @@ mod tests {
         let left = unregister(&image, NodeId(4));
         apply(&mut image, left);
         assert_eq!(image.brokers.len(), 3);
+    }
+
+    #[test]
+    fn member_that_has_not_registered_can_be_removed() {
+        let mut image = image();
+        for node in [1, 9] {
+            let admitted =
+                crate::decide::admit(&image, NodeId(node), &node.to_string(), "h:1", false);
+            apply(&mut image, vec![admitted.map(|(record, _)| (record, ()))]);
+        }
+        let leaving = unregister(&image, NodeId(9));
+        apply(&mut image, leaving);
+        let left = forget_leaving(&image, &image);
+        apply(&mut image, left);
+        assert_eq!((image.controllers.members.len(), image.brokers.len()), (1, 4));
     }
 }

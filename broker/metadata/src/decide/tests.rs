@@ -34,7 +34,15 @@ fn image(brokers: i32) -> MetadataImage {
         let version = ClusterVersion::FIRST;
         let record = {
             let listeners = BTreeMap::new();
-            MetadataRecord::Broker { node, host, port: 9092, rack: None, version, listeners }
+            MetadataRecord::Broker {
+                node,
+                host,
+                port: 9092,
+                rack: None,
+                version,
+                listeners,
+                external: None,
+            }
         };
         image.apply(image.applied, record).unwrap();
     }
@@ -349,6 +357,7 @@ fn a_node_registers_once_and_when_it_moves() {
         rack: Some("r".into()),
         version: ClusterVersion::FIRST,
         listeners: BTreeMap::new(),
+        external: None,
     };
     let member = |node: i32, directory_id: &str| MetadataReplica {
         replica: ReplicaId(node as u64),
@@ -358,25 +367,33 @@ fn a_node_registers_once_and_when_it_moves() {
         key: String::new(),
         leaves: false,
     };
-    let records = register(&image, "cluster", &[member(1, "a")], NodeId(1), &info(1)).unwrap();
+    let other = ("other", ClusterVersion::NEXT);
+    let records = register(
+        &image,
+        ("cluster", ClusterVersion::FIRST),
+        &[member(1, "a")],
+        NodeId(1),
+        &info(1),
+    )
+    .unwrap();
     // The cluster, its version, its controller, the node.
     assert_eq!(records.len(), 4);
     for record in records {
         image.apply(image.applied, record).unwrap();
     }
-    assert_eq!(register(&image, "other", &[], NodeId(1), &info(1)), Ok(vec![]));
-    assert_eq!(register(&image, "other", &[], NodeId(1), &info(2)).unwrap().len(), 1);
+    assert_eq!(register(&image, other, &[], NodeId(1), &info(1)), Ok(vec![]));
+    assert_eq!(register(&image, other, &[], NodeId(1), &info(2)).unwrap().len(), 1);
     // A node without the cluster's secret has no key. One key never replaces another.
     for (key, expected) in [("k", "k"), ("l", "k"), ("", ""), ("l", "l")] {
         let own = MetadataReplica { key: key.into(), ..member(1, "a") };
-        for record in register(&image, "other", &[own], NodeId(1), &info(1)).unwrap() {
+        for record in register(&image, other, &[own], NodeId(1), &info(1)).unwrap() {
             image.apply(image.applied, record).unwrap();
         }
         assert_eq!(image.controllers.members[0].key, expected);
     }
     let mut leaving = image.clone();
     Arc::make_mut(&mut leaving.controllers).members[0].leaves = true;
-    let refused = register(&leaving, "other", &[], NodeId(1), &info(2));
+    let refused = register(&leaving, other, &[], NodeId(1), &info(2));
     assert_eq!(refused, Err(ControlError::NoNode(NodeId(1))));
     assert_eq!(image.cluster_id, "cluster");
 

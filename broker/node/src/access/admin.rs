@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use vltava_client::security::random;
+use vltava_metadata::ClusterVersion;
 use vltava_metadata::config::resource::ResourceKind;
 use vltava_metadata::decide::configs::{ConfigChange, ConfigTarget};
 use vltava_metadata::decide::quotas::QuotaChange;
@@ -16,7 +17,7 @@ use vltava_metadata::security::credentials::Secret;
 use vltava_metadata::security::{Operation, Resource, TopicKey};
 use vltava_metadata::workers::Worker;
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{NodeId, Offset, TopicId, TopicName};
+use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, TopicId, TopicName};
 
 use super::{Access, Action, actions};
 use crate::controller::Controller;
@@ -100,6 +101,19 @@ impl Access {
         created.into_iter().collect()
     }
 
+    /// Waits until all partitions of a coordinators' topic have had a leader, if the topic exists. Another
+    /// request may just have created it. The caller must limit the time. Cancel-safe.
+    pub async fn await_first_coordinators(&self, name: &str) {
+        let image = self.node.follower.image();
+        let Some(topic) = image.topic(name) else { return };
+        // The image is published before the coordinators have applied it.
+        if self.node.follower.reached(image.applied).await.is_ok() {
+            for index in (0..topic.partitions.len() as i32).map(PartitionIndex) {
+                self.node.peers.await_first_leader(topic.id, index).await;
+            }
+        }
+    }
+
     pub async fn delete_topics(
         self,
         topics: Vec<TopicRef>,
@@ -144,6 +158,17 @@ impl Access {
     pub async fn unregister(self, node: NodeId) -> Result<(), ControlError> {
         let change = self.begin(|| Action::new("node.remove", "node", node));
         change.allowed_by(Self::check_cluster)?.commit(async |it| it.unregister(node).await).await
+    }
+
+    /// Raises the cluster version, after which no node can go back to a release without it.
+    pub async fn finalize(
+        self,
+        version: ClusterVersion,
+        validate_only: bool,
+    ) -> Result<(), ControlError> {
+        let describe = || Action::of_cluster("cluster.finalize").and("version", version.0);
+        let mut change = self.begin_if(!validate_only, describe).allowed_by(Self::check_cluster)?;
+        change.commit(async |it| it.finalize(version, validate_only).await).await
     }
 
     fn check_cluster(&self) -> Result<(), ErrorCode> {

@@ -280,7 +280,7 @@ impl<'a> Metadata<'a> {
         &self.image.cluster_id
     }
 
-    /// The version that all nodes support, and the offset up to which the metadata is applied.
+    /// The version of the cluster, and the offset up to which the metadata is applied.
     /// `None` until there is a cluster.
     pub fn version(&self) -> Option<(ClusterVersion, Offset)> {
         let MetadataImage { cluster_id, version, applied, .. } = &*self.image;

@@ -4,6 +4,7 @@
 //! there are no more, and only the leader that an offset is beyond the end. If the replica on this node
 //! cannot decide, or there is none, the read goes to the leader, on behalf of the same principal.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,7 +16,7 @@ use vltava_protocol::ids::{Offset, PartitionIndex, TopicId};
 use vltava_storage::read_view::ReadView;
 
 use super::Topic;
-use crate::partition::committed::read_committed;
+use crate::partition::committed::read_verified;
 use crate::partition::{Leadership, Partition, Waiter};
 use crate::peers::hello::Purpose;
 use crate::peers::request::{PeerApi, PeerError, PeerRequest};
@@ -173,11 +174,12 @@ impl Topic<'_> {
 
 /// Returns the batches from an offset on, as slices of the log's memory-mapped files.
 async fn batches(
-    partition: &Partition,
+    partition: &Arc<Partition>,
     view: ReadView,
     from: Offset,
 ) -> Result<Vec<Bytes>, ErrorCode> {
-    let reading = tasks::spawn_blocking(move || read_committed(&view, from, LOG_BYTES_MAX));
+    let read = Arc::clone(partition);
+    let reading = tasks::spawn_blocking(move || read_verified(&read, &view, from, LOG_BYTES_MAX));
     reading.await.expect("reading does not panic").map_err(|error| {
         tracing::warn!(partition = %partition.tp(), %error, "cannot read records");
         ErrorCode::KafkaStorageError

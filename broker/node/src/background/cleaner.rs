@@ -14,7 +14,6 @@ use vltava_storage::compaction::{CompactionError, KEY_BYTES, Pace};
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::log::{CompactionState, ReadError};
 
-use super::scrubber::on_damage;
 use crate::partition::Partition;
 use crate::peers::messages::ReportCompaction;
 use crate::{Node, tasks};
@@ -144,7 +143,7 @@ impl Cleaning {
                 ),
                 Ok(None) | Err(CompactionError::Ended) => {}
                 Err(CompactionError::Read(damage @ ReadError::Damaged { .. })) => {
-                    on_damage(&node, &partition, &damage.to_string());
+                    partition.on_damaged_records(&damage.to_string());
                 }
                 // Its topic was deleted.
                 Err(_) if node.partitions.by_replica(partition.replica_id()).is_none() => {}

@@ -1,13 +1,9 @@
 //! Periodically reads all logs and verifies their checksums. Disks lose bits silently, and in data that is
 //! rarely read, the damage would only be noticed when the last intact replica is gone.
-//!
-//! A damaged replica is taken out of service if all others are available. As after any other damage, they
-//! then fill a new one in its place. Otherwise, the replica stays in service and the damage is logged.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use vltava_protocol::ids::TopicId;
 use vltava_storage::ids::LogIndex;
 use vltava_storage::log::ReadError;
 
@@ -31,7 +27,7 @@ impl Scrubber {
             loop {
                 tokio::time::sleep(every).await;
                 for partition in node.partitions.all() {
-                    scrub(&node, partition).await;
+                    scrub(partition).await;
                 }
             }
         }))
@@ -44,7 +40,7 @@ impl Drop for Scrubber {
     }
 }
 
-async fn scrub(node: &Node, partition: Arc<Partition>) {
+async fn scrub(partition: Arc<Partition>) {
     // Later records are left to the next round. Otherwise, a busy partition would never be finished.
     let (mut next, end) = (LogIndex(0), partition.view().committed);
     while next <= end {
@@ -53,7 +49,7 @@ async fn scrub(node: &Node, partition: Arc<Partition>) {
         match read.await {
             Ok(Ok(Some(checked))) => next = checked.next(),
             Ok(Err(damage @ ReadError::Damaged { .. })) => {
-                return on_damage(node, &partition, &damage.to_string());
+                return partition.on_damaged_records(&damage.to_string());
             }
             // The partition is complete, or was deleted meanwhile. A failed disk is detected elsewhere.
             _ => return,
@@ -83,21 +79,4 @@ fn check(partition: &Partition, from: LogIndex) -> Result<Option<LogIndex>, Read
     }
     let batches = view.batches(range, READ_BYTES)?;
     Ok(batches.last().map(|(index, ..)| *index))
-}
-
-/// Handles damage that a read has found.
-pub fn on_damage(node: &Node, partition: &Partition, damage: &str) {
-    let tp = partition.tp();
-    let replicas = partition.replica_count();
-    let are_all_there = if partition.topic_id() == TopicId::ZERO {
-        partition.nodes().into_iter().all(|it| node.peers.is_alive(it))
-    } else {
-        let leader = node.peers.leaders.get(partition.topic_id(), tp.partition);
-        leader.is_some_and(|leader| leader.in_sync.len() == replicas)
-    };
-    if replicas > 1 && are_all_there {
-        partition.on_damage(damage);
-    } else {
-        tracing::error!(partition = %tp, damage, "found damaged records on disk");
-    }
 }

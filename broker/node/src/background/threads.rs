@@ -27,7 +27,7 @@ use crate::partitions::Partitions;
 use crate::pipelines::task_producers;
 use crate::stream_port::NodeLogs;
 use crate::telemetry::metrics::Metrics;
-use crate::{Node, tasks};
+use crate::{Node, tasks, wakeups};
 
 /// The tick interval of the Raft groups.
 const TICK: Duration = Duration::from_millis(100);
@@ -173,11 +173,13 @@ impl Flushing {
                     *log_dir.flush_failure.lock() = None;
                 }
                 self.flusher.node().inspect(|node| log_dir.on_saved(node));
-                for (replica, ticket) in &round.completed {
-                    if let Some(partition) = self.partitions.by_replica(*replica) {
-                        partition.on_durable(*ticket);
+                wakeups::coalesce(|| {
+                    for (replica, ticket) in &round.completed {
+                        if let Some(partition) = self.partitions.by_replica(*replica) {
+                            partition.on_durable(*ticket);
+                        }
                     }
-                }
+                });
                 let metrics = &self.metrics.flush;
                 metrics.rounds.inc();
                 metrics.items.inc_by(round.stats.items);
@@ -407,7 +409,8 @@ async fn send_heartbeats(node: &Node) {
     if node.controller.image().controllers.members.len() > 1 && !node.partitions.is_disk_failed() {
         let replica = node.controller.group_zero().replica_id();
         let keys = node.peers.own_keys(node.issued.as_deref());
-        if node.peers.send_heartbeats(log_dir.saved_epoch(), replica, keys).await {
+        let version = node.controller.image().version;
+        if node.peers.send_heartbeats(log_dir.saved_epoch(), replica, keys, version).await {
             node.controller.lose_metadata();
         }
         log_dir.raise_epoch();

@@ -62,8 +62,8 @@ impl FollowError {
         matches!(self, Self::Record(..) | Self::Contradiction(..) | Self::SkippedRecord)
     }
 
-    /// Whether an operator may have all nodes skip the record at `offset`. Records of a newer version must
-    /// not be skipped.
+    /// Whether an operator may have all nodes skip the record at `offset`. Records of a newer version, or
+    /// with an unknown setting, must not be skipped.
     pub fn is_skippable_at(&self, offset: Offset) -> bool {
         match self {
             Self::Contradiction(at, _) | Self::Record(at, RecordError::Json(_)) => *at == offset,
@@ -257,8 +257,7 @@ fn skipped_records(view: &ReadView, from: Offset) -> Result<BTreeSet<Offset>, Fo
         // Avoids parsing most records twice.
         let may_be = value.windows(SKIPPED_RECORD.len()).any(|part| part == SKIPPED_RECORD);
         if may_be
-            && let Ok(Some(MetadataRecord::SkippedRecord { offset })) =
-                MetadataRecord::decode(value)
+            && let Ok(MetadataRecord::SkippedRecord { offset }) = MetadataRecord::decode(value)
         {
             if offset < from.0 {
                 return Err(FollowError::SkippedRecord);
@@ -278,13 +277,7 @@ fn apply(
     let Replayed::Record { value, .. } = replayed else { return Ok(()) };
     let record = MetadataRecord::decode(value.unwrap_or_default())
         .map_err(|error| FollowError::Record(offset, error))?;
-    match record {
-        Some(record) => image
-            .apply(offset, record)
-            .map_err(|contradiction| FollowError::Contradiction(offset, contradiction)),
-        // A newer record that this build may ignore.
-        None => Ok(()),
-    }
+    image.apply(offset, record).map_err(|reason| FollowError::Contradiction(offset, reason))
 }
 
 impl std::fmt::Debug for Follower {
@@ -309,8 +302,6 @@ mod tests {
         let mut image = MetadataImage::default();
         let known = MetadataRecord::ProducerIds { next: 1000 }.encode();
         apply(&mut image, Offset(0), record(&known)).unwrap();
-        let skipped = br#"{"v":9,"may_skip":true,"record":{"Later":{}}}"#;
-        apply(&mut image, Offset(1), record(skipped)).unwrap();
         for (value, expected) in [
             (&known[..], "at offset 2: cannot allocate producer ids"),
             (

@@ -1,5 +1,5 @@
 //! Reconciliation: brings the cluster to the state that its metadata wants. It begins and finishes moves of
-//! partitions, replaces damaged replicas, and raises the cluster's version.
+//! partitions, and replaces damaged replicas.
 //!
 //! Every node reconciles the partitions that it leads or holds; the leader of group 0 does the rest.
 
@@ -12,6 +12,7 @@ use vltava_metadata::image::PartitionImage;
 use vltava_metadata::{MetadataImage, decide};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{NodeId, PartitionIndex};
+use vltava_protocol::record::InternalKind;
 use vltava_storage::ids::ReplicaId;
 
 use super::{Controller, refusal};
@@ -29,8 +30,12 @@ impl Controller {
     /// Makes one pass. Call this every few seconds.
     pub async fn reconcile(&self) {
         let image = self.image();
+        self.store_version(image.version).await;
         self.end_moves(&image).await;
         self.replace_damaged(&image).await;
+        if image.version >= InternalKind::Next.since() {
+            self.partitions.all().iter().for_each(|partition| partition.write_next_kind());
+        }
         let leads = self.group_zero.leadership().is_leader;
         if !leads {
             return;
@@ -40,12 +45,6 @@ impl Controller {
             && let Err(error) = self.change(|now| decide::forget_leaving(now, &image)).await
         {
             tracing::warn!(%error, "cannot remove a node from the metadata quorum yet");
-        }
-        if decide::raise_version(&image).iter().flatten().any(|(record, ())| record.is_some()) {
-            match self.change(decide::raise_version).await {
-                Ok(_) => tracing::info!("raised the cluster version: every node supports it"),
-                Err(error) => tracing::info!(%error, "cannot raise the cluster version yet"),
-            }
         }
         let view = self.group_zero.view();
         let records = (view.high_watermark.0 - view.log_start_offset.0) as usize;

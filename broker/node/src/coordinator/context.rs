@@ -228,6 +228,11 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         self.inner.lock().load_failure.as_ref().map(|load_failure| load_failure.message.clone())
     }
 
+    /// Makes the task read the clock again, and run the timers that are due.
+    pub fn wake(&self) {
+        self.waiter.notify();
+    }
+
     /// Stops the task. Parked requests get `NOT_COORDINATOR`.
     pub fn close(&self) {
         self.inner.lock().is_closed = true;
@@ -437,7 +442,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         {
             for (key, value) in &snapshot.entries {
                 let (producer, key, value) = (ProducerId::NONE, Some(&key[..]), Some(&value[..]));
-                self.inner.lock().state.replay(Replayed::Record { producer, key, value });
+                self.inner.lock().state.replay(Replayed::Record { producer, key, value })?;
             }
             at = snapshot.offset;
             let mut inner = self.inner.lock();
@@ -446,7 +451,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         }
         replay::visit::<ReplayError>(&view, at, |offset, replayed| {
             let mut inner = self.inner.lock();
-            inner.state.replay(replayed);
+            inner.state.replay(replayed).map_err(|newer| newer.at(format!("offset {offset}")))?;
             inner.state.advance(offset.next());
             Ok(())
         })?;

@@ -238,4 +238,13 @@ mod tests {
             assert_eq!(partition_for(key, partitions), expected, "{key} of {partitions}");
         }
     }
+
+    #[test]
+    fn partitions_of_keys_match_their_samples() {
+        let mut samples = vltava_samples::Samples::new("coordinator-partitions");
+        for key in ["orders", "objednávky", "\u{1f680}"] {
+            samples.text(key, partition_for(key, 1_000_003).unwrap());
+        }
+        samples.check();
+    }
 }

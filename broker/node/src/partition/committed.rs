@@ -1,8 +1,10 @@
 //! Reads for consumers that see only committed transactions.
 
+use std::io;
+
 use bytes::Bytes;
 use vltava_protocol::ids::{Offset, ProducerId};
-use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, split_batches};
+use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, split_batches, verify_crc};
 use vltava_storage::log::ReadError;
 use vltava_storage::read_view::{AbortedTransaction, ReadView};
 
@@ -31,6 +33,38 @@ pub fn read_committed(
         }
     }
     Ok(batches)
+}
+
+/// Like [`read_committed`], for readers that pass records on without their batch, so that nobody could detect
+/// damage later. The result ends before a batch with a wrong checksum. If that is the first one, it is an
+/// error, and the partition [handles it](Partition::on_damaged_records).
+pub fn read_verified(
+    partition: &Partition,
+    view: &ReadView,
+    from: Offset,
+    bytes_max: usize,
+) -> Result<Vec<Bytes>, ReadError> {
+    let mut slices = read_committed(view, from, bytes_max)?;
+    if truncate_at_damage(&mut slices) && slices.is_empty() {
+        let damage = format!("the batch with offset {from} has a wrong checksum");
+        partition.on_damaged_records(&damage);
+        return Err(io::Error::new(io::ErrorKind::InvalidData, damage).into());
+    }
+    Ok(slices)
+}
+
+/// Removes the first damaged batch and all later ones. Returns whether there was one.
+fn truncate_at_damage(slices: &mut Vec<Bytes>) -> bool {
+    for (at, slice) in slices.iter_mut().enumerate() {
+        let batches = split_batches(slice).map_while(Result::ok);
+        let intact: usize = batches.map_while(|(_, it)| verify_crc(&it).then_some(it.len())).sum();
+        if intact < slice.len() {
+            slice.truncate(intact);
+            slices.truncate(at + usize::from(intact > 0));
+            return true;
+        }
+    }
+    false
 }
 
 /// Whether a batch belongs to an aborted transaction.
@@ -93,6 +127,27 @@ mod tests {
     use vltava_protocol::record::{Attributes, BatchBuilder, BatchFields, Codec};
 
     use super::*;
+
+    #[test]
+    fn read_ends_before_the_batch_with_any_flipped_bit() {
+        /// The checksum covers neither the offset nor the leader epoch.
+        const UNCOVERED: [std::ops::Range<usize>; 2] = [0..8, 12..16];
+        let mut builder = BatchBuilder::new(Codec::None, None);
+        builder.append(Timestamp(0), None, Some(b"value"), &[]);
+        let batch = builder.build(&BatchFields::default()).unwrap();
+        let (size, log) = (batch.len(), batch.repeat(4));
+        let slices =
+            |log: &[u8]| log.chunks(2 * size).map(Bytes::copy_from_slice).collect::<Vec<_>>();
+        assert!(!truncate_at_damage(&mut slices(&log)));
+        let is_covered = |bit: &usize| UNCOVERED.iter().all(|it| !it.contains(&(bit / 8 % size)));
+        for bit in (0..8 * log.len()).filter(is_covered) {
+            let mut damaged = log.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            let mut read = slices(&damaged);
+            assert!(truncate_at_damage(&mut read), "bit {bit}");
+            assert_eq!(read, slices(&log[..bit / 8 / size * size]), "bit {bit}");
+        }
+    }
 
     #[test]
     fn aborted_batches_become_empty() {

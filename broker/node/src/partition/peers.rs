@@ -7,14 +7,15 @@ use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{NodeId, Offset, TopicId};
 use vltava_protocol::record::batch::BatchHeader;
 use vltava_replication::in_sync::InSync;
-use vltava_replication::replica::Replica;
-use vltava_replication::replica::message::{PeerBody, PeerMessage};
+use vltava_replication::replica::message::PeerBody;
 use vltava_replication::replica::raft_node::{ColdRead, RaftNode};
 use vltava_replication::replica::vote_suspension::LogEnd;
+use vltava_replication::replica::{Output, Replica};
 use vltava_storage::ids::{LogIndex, ReplicaId};
 
-use super::{AckFuture, Partition, wait};
+use super::{AckFuture, Partition, Sender, wait};
 use crate::peers::Peers;
+use crate::peers::outbox::Urgency;
 
 /// How many bytes of a log are read ahead for a follower that is far behind.
 const COLD_READ_BYTES: u64 = 1 << 20;
@@ -51,9 +52,14 @@ impl Partition {
         }
     }
 
-    /// Asks for votes now, if the group has never had a leader. Returns whether it still has none.
-    pub fn campaign_if_new(&self) -> bool {
-        self.drive(Replica::campaign_if_new)
+    /// See [`Replica::set_first_candidate`].
+    pub fn set_first_candidate(&self, first: ReplicaId) {
+        self.replica.lock().set_first_candidate(first);
+    }
+
+    /// See [`Replica::on_link_opened`].
+    pub fn on_link_opened(&self) {
+        self.drive(Replica::on_link_opened);
     }
 
     /// Lets the last one of two replicas lead alone if the metadata says that the other is permanently gone.
@@ -110,6 +116,12 @@ impl Partition {
             Ok(info) => Ok(wait(replica, &info, 1)),
             Err(refused) => Err(refused.code()),
         })
+    }
+
+    /// On a leader: writes the internal batch of the tests' cluster version, once per segment.
+    pub fn write_next_kind(&self) {
+        // The next call tries again.
+        let _ = self.drive(Replica::propose_next_kind);
     }
 
     /// The replicas whose votes count, as known to this one. During joint consensus, decisions also need a
@@ -187,20 +199,28 @@ impl Partition {
 
     /// Passes messages to the links. Returns the replicas whose entries could not be sent, so that Raft sends
     /// them again.
-    pub(super) fn send(&self, messages: Vec<PeerMessage>) -> Vec<ReplicaId> {
-        if messages.is_empty() {
+    pub(super) fn send(&self, output: &mut Output<Sender>) -> Vec<ReplicaId> {
+        if output.messages.is_empty() {
             return Vec::new();
         }
         let assignment = self.assignment.read();
         let newcomer = *self.newcomer.lock();
         let mut lost = Vec::new();
-        for message in messages {
+        for message in output.messages.drain(..) {
             let to = message.to;
+            let is_deferrable = match &message.body {
+                PeerBody::Append { entries, .. } => entries.is_empty(),
+                PeerBody::AppendResponse { reject, .. } => !reject && output.answers_empty_append,
+                _ => false,
+            };
+            // Requests wait until the local replica of an internal log has the commit index.
+            let is_deferrable = is_deferrable && !self.is_internal();
+            let urgency = if is_deferrable { Urgency::Deferrable } else { Urgency::Urgent };
             let has_entries =
                 matches!(&message.body, PeerBody::Append { entries, .. } if !entries.is_empty());
             let mut known = assignment.iter().chain(&newcomer);
             let host = known.find(|(replica, _)| *replica == to).map(|(_, node)| *node);
-            let is_sent = host.is_some_and(|host| self.peers.send(host, message));
+            let is_sent = host.is_some_and(|host| self.peers.send(host, message, urgency));
             if !is_sent && has_entries && !lost.contains(&to) {
                 lost.push(to);
             }

@@ -547,4 +547,24 @@ mod tests {
         drop(client);
         serving.await.unwrap().unwrap();
     }
+
+    #[test]
+    fn appends_and_answers_match_their_samples() {
+        let mut samples = vltava_samples::Samples::new("peer-appends");
+        for one in [append(None, b"a"), append(Some(5), b"a")] {
+            let mut bytes = BytesMut::new();
+            put_append(&mut bytes, 1, 2, &one);
+            bytes.put_slice(&one.batch);
+            samples.bytes("append", &bytes);
+        }
+        let refused = Refused { reason: "why".to_owned(), ..Refused::new(5, 6) };
+        for (id, result) in
+            [(1, Ok(Offset(7))), (2, Err(refused)), (3, Err(BEHIND)), (PING, Ok(Offset(0)))]
+        {
+            let mut bytes = BytesMut::new();
+            put_answer(&mut bytes, id, result);
+            samples.bytes("answer", &bytes);
+        }
+        samples.check();
+    }
 }

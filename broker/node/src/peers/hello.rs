@@ -4,6 +4,9 @@
 //! dialer      "VLTV" | length u32 | Hello as JSON
 //! listener    length u32 | Answer as JSON
 //! ```
+//!
+//! Only here are unknown fields ignored, because a dialer may not know the cluster's version yet. So a later
+//! release may add a field to offer something, but must not depend on it.
 
 use std::io;
 use std::time::Duration;

@@ -72,7 +72,7 @@ impl Peers {
             return false;
         };
         for announcement in announcements {
-            self.leaders.hear(announcement.into());
+            self.hear_leader(announcement.into());
         }
         true
     }

@@ -78,7 +78,12 @@ impl Intake {
             self.growing = None;
         }
         let limit = (self.capacity() - self.buffer.len()).min(READ_BYTES);
-        self.buffer.reserve(limit);
+        // While entries of earlier frames share the buffer, this allocates. So use up what is left first.
+        if !self.buffer.try_reclaim(limit)
+            && self.buffer.capacity() - self.buffer.len() <= limit / 4
+        {
+            self.buffer.reserve(limit);
+        }
         let is_inside = !self.buffer.is_empty();
         let mut limited = (&mut self.buffer).limit(limit);
         let reading = stream.read_buf(&mut limited);

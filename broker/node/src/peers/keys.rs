@@ -5,15 +5,15 @@ use std::future::pending;
 use serde::{Deserialize, Serialize};
 use vltava_protocol::ids::NodeId;
 
-use super::Peers;
 use super::identity::NodeIdentity;
 use super::messages::DescribeNode;
+use super::request::PeerError;
 use super::tls::{NodeTls, Presented};
+use super::{Expected, Peers};
 use crate::security::issued::IssuedCertificate;
 
 /// The ids of what a node authenticates with, the newest last. They reveal no key.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct KeyIds {
     /// The secrets of the cluster.
     pub secrets: Vec<String>,
@@ -60,10 +60,17 @@ impl Peers {
         loop {
             presented.outdated().await;
             // Boxed, because every connection has this future, and almost none gets here.
-            if !self.is_member(from) || Box::pin(self.ask(node, &DescribeNode)).await.is_err() {
+            if !self.is_member(from) || Box::pin(self.handshake(node)).await.is_err() {
                 tracing::warn!(%node, "closing a connection that was made with a retired secret");
                 return;
             }
         }
+    }
+
+    /// Sends a request to a node on a new connection. An open one may have been made with a retired secret.
+    async fn handshake(&self, node: NodeId) -> Result<(), PeerError> {
+        self.ask_expected(&self.address_of(node)?, Expected::Node(node), &DescribeNode)
+            .await
+            .map(drop)
     }
 }

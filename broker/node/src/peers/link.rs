@@ -3,18 +3,18 @@
 //! After a network failure, TCP retransmits less and less often, so a connection may stay silent for as
 //! long again as the failure lasted. So this task reconnects to a node that has fallen silent.
 
-use std::io::{self, IoSlice};
+use std::io;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use bytes::{Buf, Bytes};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::watch;
+use tokio::io::{AsyncReadExt, ReadHalf};
+use tokio::sync::{Mutex, watch};
+use tokio::time::MissedTickBehavior;
 use vltava_client::security::random;
 use vltava_client::stream::Stream;
 use vltava_protocol::ids::NodeId;
-use vltava_replication::codec::{PeerFrame, encode};
 
+use super::frame_writer::FrameWriter;
 use super::hello::{self, Hello, Purpose, Refusal};
 use super::intake::SILENT_TIMEOUTS;
 use super::outbox::{Lane, Outbox};
@@ -25,12 +25,10 @@ pub(super) const PING_EVERY: Duration = Duration::from_millis(100);
 /// Bounds of the pause between two attempts to connect.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// How long a socket may accept no data, and how long a node may take to send its first frame.
-const STALL_MAX: Duration = Duration::from_secs(10);
+/// How long a node may take to send its first frame.
+const FIRST_FRAME_MAX: Duration = Duration::from_secs(10);
 /// How often to check for silence.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// The maximum number of buffers per write.
-const SLICES_MAX: usize = 64;
 
 /// Runs until the task is aborted or the node stops.
 pub(super) async fn run(
@@ -53,20 +51,29 @@ pub(super) async fn run(
         let checked = dialed.and_then(|(stream, found)| {
             expecting.check(&found, Expected::Node(node)).map(|()| stream)
         });
+        let clock = expecting.clock.clone();
         drop(expecting);
         match checked {
             Ok(stream) => {
                 tracing::info!(%node, address = target, ?lane, "connected");
-                outbox.open();
-                if lane == Lane::Control
-                    && let Some(peers) = peers.upgrade()
-                {
-                    peers.on_answer(node, None);
-                    outbox.announce(peers.leaders.announced_by(peers.own_id()));
+                let (reader, writer) = tokio::io::split(stream);
+                let writer = Arc::new(Mutex::new(FrameWriter::new(writer, broker_epoch, clock)));
+                // Only this task sends chunks, because it throttles them.
+                outbox.open(if lane == Lane::Chunks {
+                    Weak::new()
+                } else {
+                    Arc::downgrade(&writer)
+                });
+                if let Some(peers) = peers.upgrade() {
+                    if lane == Lane::Control {
+                        peers.on_answer(node, None);
+                        outbox.announce(peers.leaders.announced_by(peers.own_id()));
+                    }
+                    peers.on_link_opened();
                 }
                 let begun = Instant::now();
                 let failure = tokio::select! {
-                    failure = carry(stream, broker_epoch, lane, &outbox, &peers) => failure,
+                    failure = carry(reader, &writer, lane, &outbox, &peers) => failure,
                     () = silence(&peers, node) => io::ErrorKind::TimedOut.into(),
                 };
                 outbox.close();
@@ -88,6 +95,9 @@ pub(super) async fn run(
                     if counts {
                         peers.on_answer(node, refusal);
                     }
+                    if lane == Lane::Control && refusal.is_none() {
+                        peers.try_other_address(node, &target);
+                    }
                 }
                 let failure = error.to_string();
                 if failure != last_failure && lane == Lane::Control && pause > PAUSE_MIN * 4 {
@@ -103,6 +113,27 @@ pub(super) async fn run(
     }
 }
 
+impl Peers {
+    /// Alternates between the configured and the stored address of a node after a failure: either may be
+    /// outdated, or not in use yet.
+    fn try_other_address(&self, node: NodeId, failed: &str) {
+        let (nodes, configured) = (self.nodes.read(), self.configured.read());
+        let Some((peer, configured)) = nodes.get(&node).zip(configured.get(&node)) else { return };
+        let other = match &peer.named_at {
+            Some(stored) if failed == configured && !stored.is_empty() => stored,
+            Some(stored) if failed == stored => configured,
+            _ => return,
+        };
+        // Without a notification, which would end the pause between two attempts.
+        peer.address.send_if_modified(|known| {
+            if known == failed {
+                other.clone_into(known);
+            }
+            false
+        });
+    }
+}
+
 /// Returns once the node has been silent for too long.
 async fn silence(peers: &Weak<Peers>, node: NodeId) {
     let begun = Instant::now();
@@ -112,7 +143,7 @@ async fn silence(peers: &Weak<Peers>, node: NodeId) {
         let is_silent = match peers.last_heard(node).map(|heard| heard.at).filter(|at| *at > begun)
         {
             Some(at) => at.elapsed() > SILENT_TIMEOUTS * peers.timeout(),
-            None => begun.elapsed() > STALL_MAX,
+            None => begun.elapsed() > FIRST_FRAME_MAX,
         };
         if is_silent && !peers.was_paused() {
             return;
@@ -122,22 +153,20 @@ async fn silence(peers: &Weak<Peers>, node: NodeId) {
 
 /// Sends messages until the connection fails. Returns the error.
 async fn carry(
-    stream: Stream,
-    broker_epoch: u64,
+    mut reader: ReadHalf<Stream>,
+    writer: &Mutex<FrameWriter>,
     lane: Lane,
     outbox: &Outbox,
     peers: &Weak<Peers>,
 ) -> io::Error {
-    let Some(clock) = peers.upgrade().map(|peers| peers.clock.clone()) else {
-        return io::ErrorKind::NotConnected.into();
-    };
-    let (mut reader, mut writer) = tokio::io::split(stream);
     // All links of a node start together. Avoid sending their pings at the same time.
-    let mut pause = PING_EVERY * u32::from(random::<1>()[0]) / 256;
+    let first = tokio::time::Instant::now() + PING_EVERY * u32::from(random::<1>()[0]) / 256;
+    let mut pings = tokio::time::interval_at(first, PING_EVERY);
+    pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        tokio::select! {
-            () = outbox.filled() => {}
-            () = tokio::time::sleep(pause), if lane == Lane::Control => pause = PING_EVERY,
+        let is_ping = tokio::select! {
+            () = outbox.filled() => false,
+            _ = pings.tick(), if lane == Lane::Control => true,
             // The other side sends nothing on this connection, but may close it.
             ended = reader.read_u8() => {
                 return match ended {
@@ -147,17 +176,12 @@ async fn carry(
                     Ok(_) => io::ErrorKind::InvalidData.into(),
                 };
             }
-        }
-        let (messages, leaders) = outbox.take();
-        if messages.is_empty() && leaders.is_empty() && lane != Lane::Control {
-            continue;
-        }
-        let pieces = encode(&PeerFrame { broker_epoch, sent_at: clock.now(), messages, leaders });
-        let bytes = pieces.iter().map(Bytes::len).sum();
-        if let Err(error) = write(&mut writer, pieces).await {
-            return error;
-        }
-        if lane == Lane::Chunks {
+        };
+        let bytes = match send_frame(outbox, writer, is_ping).await {
+            Ok(bytes) => bytes,
+            Err(error) => return error,
+        };
+        if lane == Lane::Chunks && bytes > 0 {
             let Some(pause) = peers.upgrade().map(|peers| peers.pause_after(bytes)) else {
                 continue;
             };
@@ -166,28 +190,16 @@ async fn carry(
     }
 }
 
-async fn write(
-    writer: &mut (impl AsyncWriteExt + Unpin),
-    mut pieces: Vec<Bytes>,
-) -> io::Result<()> {
-    let mut at = 0;
-    while at < pieces.len() {
-        let slices: Vec<_> =
-            pieces[at..].iter().take(SLICES_MAX).map(|piece| IoSlice::new(piece)).collect();
-        let written = tokio::time::timeout(STALL_MAX, writer.write_vectored(&slices)).await;
-        let mut written = written.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
-        if written == 0 {
-            return Err(io::ErrorKind::WriteZero.into());
-        }
-        while at < pieces.len() && written >= pieces[at].len() {
-            written -= pieces[at].len();
-            pieces[at] = Bytes::new();
-            at += 1;
-        }
-        if written > 0 {
-            pieces[at].advance(written);
-        }
-    }
-    let flushed = tokio::time::timeout(STALL_MAX, writer.flush()).await;
-    flushed.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+/// Completes what another thread has started, and sends the next frame. Only a ping may be empty. Returns the
+/// size of the frame in bytes.
+pub(super) async fn send_frame(
+    outbox: &Outbox,
+    writer: &Mutex<FrameWriter>,
+    is_ping: bool,
+) -> io::Result<usize> {
+    let mut writer = writer.lock().await;
+    let contents = outbox.take();
+    let is_empty = contents.messages.is_empty() && contents.leaders.is_empty();
+    let bytes = if is_empty && !is_ping { 0 } else { writer.start(contents) };
+    writer.complete().await.map(|()| bytes)
 }

@@ -27,7 +27,7 @@ use super::reads::{self, Read};
 use super::{Peers, hello, tls};
 use crate::limits::connections::{ActiveRequest, ConnectionLimit, Slot, SlotGuard};
 use crate::limits::request_memory::RequestMemory;
-use crate::tasks;
+use crate::{tasks, wakeups};
 
 /// The maximum number of connections that one member may use for requests. It has one more for each
 /// lane, one for appends, and one for the reads of pipelines.
@@ -271,7 +271,9 @@ async fn serve_connection(
 ) -> io::Result<()> {
     hello::write(&mut stream, &answer).await?;
     if let Answer::Refused(Refusal { reason, .. }) = answer {
-        if reason != NO_CLUSTER_YET {
+        if reason == NO_CLUSTER_YET {
+            shared.peers.on_cluster_seen();
+        } else {
             tracing::warn!(reason, "refused a connection from a node");
         }
         return Ok(());
@@ -349,10 +351,10 @@ async fn receive(
                 shared.peers.record_clock(from.0, sent_at);
             }
             for leader in leaders {
-                shared.peers.leaders.hear(leader);
+                shared.peers.hear_leader(leader);
             }
             if !messages.is_empty() {
-                shared.service.on_messages(from.0, messages);
+                wakeups::coalesce(|| shared.service.on_messages(from.0, messages));
             }
         }
         if lane != Lane::Control {

@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+use vltava_metadata::ClusterVersion;
 use vltava_metadata::records::MetadataRecord;
 use vltava_metadata::statements::Fence;
+use vltava_protocol::format::Since;
 use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, TopicId, TopicPartition};
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::node::MetadataReplica;
@@ -25,6 +27,7 @@ peer_request!(JoinCluster -> NodeDescription, Duration::from_secs(20));
 peer_request!(Heartbeat -> HeartbeatResponse, SHORT);
 peer_request!(AppendMetadata -> MetadataAppend, LONG);
 peer_request!(SkipMetadata -> (), LONG);
+peer_request!(StoreVersion -> (), LONG);
 peer_request!(DiscardMetadata -> (), SHORT);
 peer_request!(TransferLeadership -> bool, SHORT);
 peer_request!(LogEnds -> Vec<Option<(u64, u64)>>, LONG);
@@ -53,6 +56,9 @@ pub struct NodeDescription {
     pub founders: Vec<NodeId>,
     /// The replicas of the metadata, as far as the node knows them.
     pub controllers: Vec<MetadataReplica>,
+    /// The version that a member of its cluster must support. Until it has a cluster, the newest one that the
+    /// node supports.
+    pub version: ClusterVersion,
 }
 
 /// Sent by a node that wants to join the cluster, or that has lost its replica of the metadata.
@@ -62,6 +68,16 @@ pub struct JoinCluster {
     pub directory_id: String,
     pub address: String,
     pub has_lost: bool,
+    /// The newest cluster version that it supports.
+    pub newest: ClusterVersion,
+}
+
+/// Makes the receiver store a cluster version in its data directory, so that no older build starts there.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct StoreVersion {
+    pub version: ClusterVersion,
+    /// Only checks that the receiver supports it.
+    pub validate_only: bool,
 }
 
 /// The state of the sender, reported every few seconds.
@@ -73,8 +89,10 @@ pub struct Heartbeat {
     pub replica: ReplicaId,
     /// Whether its disk is too full to accept records.
     pub is_full: bool,
-    #[serde(default)]
     pub keys: KeyIds,
+    /// Has no effect. It stands for the new field of a later release, in tests of upgrades.
+    #[serde(default, skip_serializing_if = "Since::is_absent")]
+    pub next_version: Since<{ ClusterVersion::NEXT.0 }, bool>,
 }
 
 /// The response to a [`Heartbeat`].
@@ -150,13 +168,10 @@ pub struct PipelineState {
     /// Whether the node has the pipeline, running or paused.
     pub is_known: bool,
     /// Whether the node should lead the partitions of its tasks.
-    #[serde(default)]
     pub can_lead: bool,
     /// The number of input partitions whose tasks have started on the node.
-    #[serde(default)]
     pub active_inputs: usize,
     /// The changelogs of the tasks whose state the node is still restoring.
-    #[serde(default)]
     pub restoring: Vec<PartitionId>,
 }
 
@@ -189,7 +204,6 @@ pub struct CommitPipelineOffsets {
     pub pipeline: String,
     pub positions: Vec<(TopicIdPartition, Position)>,
     /// For a SQL pipeline: the commit is ignored if its statement has changed.
-    #[serde(default)]
     pub statement: Option<Fence>,
 }
 

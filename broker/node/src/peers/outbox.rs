@@ -1,15 +1,30 @@
 //! The queue of messages to another node on one lane. Adding a message never blocks, and the
 //! number of bytes is bounded.
+//!
+//! Small messages cost little more than their system calls and context switches. Two rules avoid those:
+//!
+//! - **On a busy link, a [deferrable](Urgency::Deferrable) message waits for the next frame**, at most
+//!   5 ms. Half of Raft's messages only spread a commit index. The order never changes.
+//! - **The thread that has filled the queue writes a small frame itself** ([`crate::wakeups`]). The link's
+//!   task writes large frames, those of a saturated link, and what the socket did not accept.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Notify;
-
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::{Instant, Sleep};
 use vltava_replication::codec::message_bytes;
 use vltava_replication::leaders::Leader;
 use vltava_replication::replica::message::{PeerBody, PeerMessage};
+
+use super::frame_writer::{Contents, FrameWriter};
+use crate::wakeups::{self, Consumer};
 
 /// The maximum number of queued bytes. An empty queue accepts a message of any size.
 const WAITING_BYTES_MAX: usize = 32 << 20;
@@ -17,6 +32,12 @@ const WAITING_BYTES_MAX: usize = 32 << 20;
 const FRAME_BYTES_FULL: usize = 1 << 20;
 /// The maximum number of leader changes in one frame.
 const FRAME_LEADERS_MAX: usize = 10_000;
+/// How long a deferrable message may wait. A link is busy while its urgent frames are closer together.
+const DEFER_MAX: Duration = Duration::from_millis(5);
+/// The largest frame that is written without the link's task.
+const INLINE_BYTES_MAX: usize = 64 << 10;
+/// If frames are closer together, the link's task writes them, because it combines those of many requests.
+const INLINE_INTERVAL_MIN: Duration = Duration::from_micros(200);
 
 /// The connection that a message takes. Votes and acknowledgements never wait behind data.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
@@ -38,20 +59,37 @@ impl Lane {
     }
 }
 
+/// Whether a message may wait for the next frame.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Urgency {
+    Urgent,
+    /// No acknowledgement to a client depends on it.
+    Deferrable,
+}
+
 /// A bounded, non-blocking queue of the messages to one node on one lane.
 #[derive(Debug, Default)]
 pub struct Outbox {
-    waiting: Mutex<Waiting>,
-    filled: Notify,
+    /// `None` without a connection.
+    waiting: Mutex<Option<Waiting>>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Waiting {
-    /// Whether there is a connection.
-    is_open: bool,
     messages: VecDeque<PeerMessage>,
     bytes: usize,
     leaders: Vec<Leader>,
+    /// Whether something must be sent now.
+    is_due: bool,
+    has_urgent: bool,
+    /// When the last frame with an urgent message was taken.
+    last_urgent: Option<Instant>,
+    /// Whether deferrable messages wait for `deferral`.
+    is_deferring: bool,
+    deferral: Pin<Box<Sleep>>,
+    /// The link's task, while it waits.
+    link: Option<Waker>,
+    writer: Weak<tokio::sync::Mutex<FrameWriter>>,
 }
 
 impl Waiting {
@@ -65,118 +103,150 @@ impl Waiting {
             self.bytes -= message_bytes(&old);
         }
     }
+
+    fn is_empty(&self) -> bool {
+        self.messages.is_empty() && self.leaders.is_empty()
+    }
+
+    fn poll_due(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.is_deferring && self.deferral.as_mut().poll(cx).is_ready() {
+            self.is_deferring = false;
+            self.is_due |= !self.is_empty();
+        }
+        if self.is_due {
+            return Poll::Ready(());
+        }
+        self.link = Some(cx.waker().clone());
+        Poll::Pending
+    }
+
+    fn take(&mut self) -> Contents {
+        if std::mem::take(&mut self.has_urgent) {
+            let now = Instant::now();
+            if self.last_urgent.replace(now).is_some_and(|last| now - last < DEFER_MAX) {
+                self.deferral.as_mut().reset(now + DEFER_MAX);
+                self.is_deferring = true;
+            }
+        }
+        let (mut messages, mut taken) = (Vec::new(), 0);
+        while taken < FRAME_BYTES_FULL
+            && let Some(message) = self.messages.pop_front()
+        {
+            taken += message_bytes(&message);
+            messages.push(message);
+        }
+        self.bytes -= taken;
+        let leaders = self.leaders.drain(..self.leaders.len().min(FRAME_LEADERS_MAX)).collect();
+        self.is_due = !self.is_empty();
+        Contents { messages, leaders }
+    }
+
+    /// The writer, if the calling thread should send the next frame itself.
+    fn inline_writer(&self) -> Option<OwnedMutexGuard<FrameWriter>> {
+        let is_saturated = self.last_urgent.is_some_and(|it| it.elapsed() < INLINE_INTERVAL_MIN);
+        if is_saturated || self.bytes > INLINE_BYTES_MAX || !self.leaders.is_empty() {
+            return None;
+        }
+        self.writer.upgrade()?.try_lock_owned().ok().filter(|writer| writer.is_idle())
+    }
 }
 
 impl Outbox {
     /// Adds a message. Returns false if there is no connection or the queue is full.
-    pub fn push(&self, message: PeerMessage) -> bool {
-        let mut waiting = self.waiting.lock();
+    pub fn push(self: &Arc<Self>, message: PeerMessage, urgency: Urgency) -> bool {
+        let mut guard = self.waiting.lock();
+        let Some(waiting) = &mut *guard else { return false };
         if let PeerBody::Chunk { .. } = message.body {
             waiting.drop_chunk(&message);
         }
         let bytes = message_bytes(&message);
-        let has_capacity = waiting.bytes == 0 || waiting.bytes + bytes <= WAITING_BYTES_MAX;
-        if !waiting.is_open || !has_capacity {
+        if waiting.bytes > 0 && waiting.bytes + bytes > WAITING_BYTES_MAX {
             return false;
         }
         waiting.bytes += bytes;
         waiting.messages.push_back(message);
-        drop(waiting);
-        self.filled.notify_one();
+        waiting.has_urgent |= urgency == Urgency::Urgent;
+        if urgency == Urgency::Urgent || !waiting.is_deferring {
+            waiting.is_due = true;
+            drop(guard);
+            wakeups::wake(self);
+        }
         true
     }
 
     /// Adds leader changes. Without a connection they are dropped, because the next connection
     /// begins with all leaders.
     pub fn announce(&self, leaders: impl IntoIterator<Item = Leader>) {
-        let mut waiting = self.waiting.lock();
-        if waiting.is_open {
+        if let Some(waiting) = &mut *self.waiting.lock() {
             waiting.leaders.extend(leaders);
-            drop(waiting);
-            self.filled.notify_one();
+            waiting.is_due = true;
         }
+        self.wake();
     }
 
     /// Starts empty with a new connection: messages for an earlier process of the other node are dropped.
-    pub fn open(&self) {
-        *self.waiting.lock() = Waiting { is_open: true, ..Waiting::default() };
+    /// While `writer` exists, other threads than that of the link's task may use it.
+    pub(super) fn open(&self, writer: Weak<tokio::sync::Mutex<FrameWriter>>) {
+        *self.waiting.lock() = Some(Waiting {
+            messages: VecDeque::new(),
+            bytes: 0,
+            leaders: Vec::new(),
+            is_due: false,
+            has_urgent: false,
+            last_urgent: None,
+            is_deferring: false,
+            deferral: Box::pin(tokio::time::sleep(DEFER_MAX)),
+            link: None,
+            writer,
+        });
     }
 
-    pub fn close(&self) {
-        *self.waiting.lock() = Waiting::default();
+    pub(super) fn close(&self) {
+        *self.waiting.lock() = None;
     }
 
-    /// Waits until there may be something to take. Cancel-safe.
-    pub async fn filled(&self) {
-        let is_empty = {
-            let waiting = self.waiting.lock();
-            waiting.messages.is_empty() && waiting.leaders.is_empty()
+    /// Waits until something must be taken, or the writer has an incomplete frame. Cancel-safe.
+    pub(super) async fn filled(&self) {
+        poll_fn(|cx| self.waiting.lock().as_mut().map_or(Poll::Pending, |it| it.poll_due(cx)))
+            .await;
+    }
+
+    /// Takes the contents of the next frame. The caller must hold the writer, which keeps frames in order.
+    pub(super) fn take(&self) -> Contents {
+        self.waiting.lock().as_mut().map(Waiting::take).unwrap_or_default()
+    }
+}
+
+impl Consumer for Outbox {
+    fn wake(&self) {
+        let link = self.waiting.lock().as_mut().and_then(|waiting| waiting.link.take());
+        link.into_iter().for_each(Waker::wake);
+    }
+
+    fn wake_or_run(&self) {
+        let mut guard = self.waiting.lock();
+        let Some(waiting) = guard.as_mut().filter(|waiting| waiting.is_due) else { return };
+        let Some(mut writer) = waiting.inline_writer() else {
+            drop(guard);
+            return self.wake();
         };
-        if is_empty {
-            self.filled.notified().await;
+        let was_deferring = waiting.is_deferring;
+        let contents = waiting.take();
+        // The link's task must start to wait for the end of the deferral.
+        let starts_deferring = waiting.is_deferring && !was_deferring;
+        drop(guard);
+        writer.start(contents);
+        writer.try_complete();
+        let is_complete = writer.is_idle();
+        drop(writer);
+        if !is_complete && let Some(waiting) = &mut *self.waiting.lock() {
+            waiting.is_due = true;
         }
-    }
-
-    /// Takes the contents of the next frame.
-    pub fn take(&self) -> (Vec<PeerMessage>, Vec<Leader>) {
-        let mut waiting = self.waiting.lock();
-        let (mut messages, mut taken) = (Vec::new(), 0);
-        while taken < FRAME_BYTES_FULL
-            && let Some(message) = waiting.messages.pop_front()
-        {
-            taken += message_bytes(&message);
-            messages.push(message);
+        if !is_complete || starts_deferring {
+            self.wake();
         }
-        waiting.bytes -= taken;
-        let count = waiting.leaders.len().min(FRAME_LEADERS_MAX);
-        (messages, waiting.leaders.drain(..count).collect())
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-    use vltava_storage::ids::{LogIndex, ReplicaId};
-
-    use super::*;
-
-    fn chunk(to: u64, bytes: usize) -> PeerMessage {
-        let data = Bytes::from(vec![0; bytes]);
-        let (index, base_index, position) = (LogIndex(1), LogIndex(1), 0);
-        let body = PeerBody::Chunk { index, base_index, position, data };
-        PeerMessage { from: ReplicaId(1), to: ReplicaId(to), term: 1, body }
-    }
-
-    #[test]
-    fn outbox_rejects_messages_when_closed_or_full() {
-        let outbox = Outbox::default();
-        assert!(!outbox.push(chunk(2, 1)));
-        outbox.open();
-        assert!(outbox.push(chunk(2, WAITING_BYTES_MAX)), "one is taken in any case");
-        assert!(!outbox.push(chunk(3, 1)));
-        assert_eq!(outbox.take().0.len(), 1);
-        assert!(outbox.push(chunk(3, 1)));
-        outbox.open();
-        assert!(outbox.take().0.is_empty(), "that was for an earlier connection");
-    }
-
-    #[test]
-    fn frame_size_is_bounded() {
-        let outbox = Outbox::default();
-        outbox.open();
-        (0..5).for_each(|to| assert!(outbox.push(chunk(to, FRAME_BYTES_FULL / 2))));
-        let taken: Vec<_> = (0..4).map(|_| outbox.take().0.len()).collect();
-        assert_eq!(taken, [2, 2, 1, 0]);
-    }
-
-    #[test]
-    fn chunk_requested_twice_is_sent_once() {
-        let outbox = Outbox::default();
-        outbox.open();
-        for (to, bytes) in [(2, 7), (3, 7), (2, 9)] {
-            assert!(outbox.push(chunk(to, bytes)));
-        }
-        assert_eq!(outbox.take().0, [chunk(3, 7), chunk(2, 9)]);
-        assert!(outbox.push(chunk(2, WAITING_BYTES_MAX)), "nothing is left");
-    }
-}
+mod tests;

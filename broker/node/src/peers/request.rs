@@ -6,8 +6,9 @@
 //! response   length u32 | Reply as JSON
 //! ```
 //!
-//! JSON lets later versions add fields. Each request contains the original caller, so that all nodes
-//! authorize the same principal.
+//! An unknown API, variant or field is refused, in requests and in responses: ignoring it could change the
+//! meaning of the rest. Each request contains the original caller, so that all nodes authorize the same
+//! principal.
 //!
 //! Only encoding and decoding are generic over the type of the request. Everything else works on raw JSON
 //! and is compiled once.
@@ -19,14 +20,18 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
+use vltava_client::stream::Stream;
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::security::Caller;
 use vltava_protocol::ErrorCode;
+use vltava_protocol::format::{Newer, from_json};
 use vltava_protocol::ids::NodeId;
 
-use super::hello::{self, Purpose};
+use self::pool::{Connection, Ends};
+use super::hello::{self, HELLO_MAX, Purpose};
 use super::{Expected, Peers};
 
+pub(super) mod pool;
 pub mod relay;
 
 /// The caller of the requests that a node sends on its own behalf.
@@ -85,6 +90,8 @@ pub enum PeerApi {
     ConsoleMeasure = 46,
     AbortTransaction = 47,
     ConsoleLogBounds = 48,
+    StoreVersion = 49,
+    ReportReplicas = 50,
 }
 
 /// A request to another node. Defined by the module that needs the response.
@@ -198,8 +205,7 @@ impl Peers {
         address: &str,
         request: &R,
     ) -> Result<R::Response, PeerError> {
-        let to = Destination::Address(address, Expected::Anybody);
-        decode(self.send_request(to, Encoded::new(THIS_NODE, request)?).await)
+        self.ask_expected(address, Expected::Anybody, request).await
     }
 
     /// Sends a request to whichever member of the cluster listens at an address.
@@ -208,7 +214,17 @@ impl Peers {
         address: &str,
         request: &R,
     ) -> Result<R::Response, PeerError> {
-        let to = Destination::Address(address, Expected::Member);
+        self.ask_expected(address, Expected::Member, request).await
+    }
+
+    /// Sends a request on a connection of its own.
+    pub(super) async fn ask_expected<R: PeerRequest>(
+        &self,
+        address: &str,
+        expected: Expected,
+        request: &R,
+    ) -> Result<R::Response, PeerError> {
+        let to = Destination::Address(address, expected);
         decode(self.send_request(to, Encoded::new(THIS_NODE, request)?).await)
     }
 
@@ -244,24 +260,48 @@ impl Peers {
     }
 
     async fn exchange(&self, to: Destination<'_>, request: &Encoded) -> io::Result<Reply> {
-        let (address, expected, _permit) = match to {
-            Destination::Address(address, expected) => (address.to_owned(), expected, None),
-            Destination::Node(node) => {
-                let address = self.address_of(node)?;
-                let permits = self.nodes.read().get(&node).map(|peer| match request.purpose {
-                    Purpose::Reads => peer.reads.clone(),
-                    _ => peer.requests.clone(),
-                });
-                let permits = permits.ok_or(io::ErrorKind::NotFound)?;
-                let permit = permits.acquire_owned().await.map_err(io::Error::other)?;
-                (address, Expected::Node(node), Some(permit))
+        match to {
+            Destination::Address(address, expected) => {
+                request.send(&mut self.dial(address, expected, request.purpose).await?).await
             }
+            Destination::Node(node) => self.exchange_with_node(node, request).await,
+        }
+    }
+
+    async fn exchange_with_node(&self, node: NodeId, request: &Encoded) -> io::Result<Reply> {
+        let pool = self.nodes.read().get(&node).map(|peer| match request.purpose {
+            Purpose::Reads => peer.reads.clone(),
+            _ => peer.requests.clone(),
+        });
+        let pool = pool.ok_or_else(|| io::Error::other(format!("node {node} is unknown")))?;
+        let _permit = pool.permit().await;
+        // A handshake shows within seconds whether a node is reachable, and an old connection does not.
+        if !self.is_alive(node) {
+            pool.clear();
+        }
+        let process = self.nodes.read().get(&node).and_then(|peer| peer.process.lock().clone());
+        let ends = Ends { own: self.own(), address: self.address_of(node)?, process };
+        let (reply, connection) = if let Some(mut connection) = pool.take(&ends) {
+            let reply = tokio::select! {
+                reply = request.send(&mut connection.stream) => reply?,
+                () = self.failure_of(node) => return Err(io::ErrorKind::TimedOut.into()),
+            };
+            (reply, connection)
+        } else {
+            let mut stream =
+                self.dial(&ends.address, Expected::Node(node), request.purpose).await?;
+            (request.send(&mut stream).await?, Connection::new(stream, ends))
         };
-        let mut frame = vec![request.api as u8];
-        serde_json::to_writer(&mut frame, &request.call)?;
-        let mut stream = self.dial(&address, expected, request.purpose).await?;
-        hello::write_bytes(&mut stream, &frame).await?;
-        hello::read(&mut stream).await
+        pool.put(connection);
+        Ok(reply)
+    }
+
+    /// Returns once a node is down, and a handshake with it would have timed out.
+    async fn failure_of(&self, node: NodeId) {
+        tokio::time::sleep(HELLO_MAX).await;
+        while self.is_alive(node) {
+            tokio::time::sleep(self.timeout()).await;
+        }
     }
 }
 
@@ -286,10 +326,25 @@ impl Encoded {
         let call = Call { by, request: to_raw_value(request)? };
         Ok(Self { api: R::API, purpose: R::PURPOSE, timeout: request.timeout(), call })
     }
+
+    async fn send(&self, stream: &mut Stream) -> io::Result<Reply> {
+        let mut frame = vec![self.api as u8];
+        serde_json::to_writer(&mut frame, &self.call)?;
+        hello::write_bytes(stream, &frame).await?;
+        hello::read(stream).await
+    }
 }
 
 fn decode<T: DeserializeOwned>(response: Result<Box<RawValue>, PeerError>) -> Result<T, PeerError> {
-    Ok(serde_json::from_slice(response?.get().as_bytes()).map_err(io::Error::from)?)
+    Ok(from_json(response?.get().as_bytes())
+        .map_err(|it| io::Error::from(newer("response", &it)))?)
+}
+
+/// Logs that a request or a response cannot be decoded. Many callers would only retry.
+pub fn newer(what: &str, error: &serde_json::Error) -> Newer {
+    let newer = Newer::new(format!("a {what} ({error})"));
+    tracing::warn!(error = %newer, "cannot decode a message from a node");
+    newer
 }
 
 fn forwarding_error(api: PeerApi, node: NodeId, error: PeerError) -> ErrorCode {
@@ -341,9 +396,14 @@ mod caller {
 
 #[cfg(test)]
 mod tests {
+    use vltava_metadata::ClusterVersion;
     use vltava_metadata::security::Principal;
+    use vltava_protocol::format::Since;
+    use vltava_storage::ids::ReplicaId;
 
     use super::*;
+    use crate::peers::keys::KeyIds;
+    use crate::peers::messages::Heartbeat;
 
     #[test]
     fn caller_survives_encoding_and_unknown_principal_is_rejected() {
@@ -361,5 +421,41 @@ mod tests {
         }
         let forged = br#"{"by":{"principal":"System:x","host":"::1"},"request":null}"#;
         assert!(serde_json::from_slice::<Call>(forged).is_err());
+    }
+
+    #[test]
+    fn envelopes_match_their_samples() {
+        let mut samples = vltava_samples::Samples::new("peer-envelopes");
+        let (host, request) = ("10.0.0.7".parse().unwrap(), || to_raw_value(&()).unwrap());
+        let user = Caller { principal: Principal::User("ada".into()), host };
+        for by in [Caller::anonymous(host), user, THIS_NODE] {
+            samples.text("call", serde_json::to_string(&Call { by, request: request() }).unwrap());
+        }
+        samples.json::<Reply>("reply");
+        samples.json::<hello::Hello>("hello");
+        samples.json::<hello::Answer>("answer");
+        samples.check();
+    }
+
+    #[test]
+    fn response_with_an_unknown_field_is_newer() {
+        let response = RawValue::from_string(r#"{"code":1,"reason":"","more":1}"#.into()).unwrap();
+        let error = decode::<PeerRefusal>(Ok(response)).unwrap_err().to_string();
+        assert!(error.contains("`more`") && error.contains("newer version"), "{error}");
+    }
+
+    #[test]
+    fn field_of_the_next_version_is_refused() {
+        let heartbeat = |version| Heartbeat {
+            directory_id: "d".to_owned(),
+            directory_epoch: 1,
+            replica: ReplicaId(1),
+            is_full: false,
+            keys: KeyIds::default(),
+            next_version: Since::new(version, true),
+        };
+        let is_read =
+            |version| decode::<Heartbeat>(Ok(to_raw_value(&heartbeat(version)).unwrap())).is_ok();
+        assert!(is_read(ClusterVersion::FIRST) && !is_read(ClusterVersion::NEXT));
     }
 }

@@ -95,7 +95,7 @@ async fn delayed_hello_is_not_mistaken_for_an_outdated_copy() {
         let handshake = tokio::time::timeout(TIMEOUT, accept_hello(&listener)).await;
         let (mut stream, hello) = handshake.expect("it reconnects");
         assert_eq!(hello.from.directory_epoch, epoch);
-        peers.send_heartbeats(2, ReplicaId(1), KeyIds::default()).await;
+        peers.send_heartbeats(2, ReplicaId(1), KeyIds::default(), ClusterVersion::FIRST).await;
         let refusal = Refusal { reason: String::new(), is_old_copy: true };
         hello::write(&mut stream, &Answer::Refused(refusal)).await.unwrap();
     }
@@ -264,6 +264,9 @@ async fn retired_secret_ends_connections_unless_their_node_has_a_current_one() {
     for _ in 0..10 {
         assert!(is_served(&mut of_member).await);
     }
+    // This connection is kept for further requests, and must not count as a proof of the next secret.
+    peers.heard(NodeId(2), 1);
+    peers.ask(NodeId(2), &DiscardMetadata).await.unwrap();
     first.change("bc");
     first.change("c");
     tokio::time::timeout(TIMEOUT, await_closed(&mut of_member)).await.unwrap();
@@ -321,4 +324,42 @@ async fn closing_an_older_connection_keeps_the_node_alive() {
     let ended = tokio::time::timeout(TIMEOUT, older.read_u8()).await.unwrap();
     assert!(ended.is_err(), "it was replaced");
     assert_eq!(service.gone.load(Ordering::Relaxed), 0);
+}
+
+/// Answers one request on a connection, and returns the connection.
+async fn answer(mut stream: TcpStream) -> TcpStream {
+    let mut intake = Intake::new(RequestMemory::new(None));
+    intake.frame(&mut stream, |_| usize::MAX).await.unwrap();
+    hello::write(&mut stream, &Ok::<_, PeerRefusal>(NodeDescription::default())).await.unwrap();
+    stream
+}
+
+#[tokio::test]
+async fn requests_reuse_a_connection_until_it_closes_or_one_of_its_ends_changes() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let peers = Peers::new(identity(1), Arc::default(), Arc::default(), None);
+    peers.set_addresses(&[(NodeId(2), listener.local_addr().unwrap().to_string())].into());
+    peers.heard(NodeId(2), 1);
+    let mut lanes = Vec::new();
+    for _ in 0..3 {
+        lanes.push(welcome(&listener).await);
+    }
+    let ask = || async { peers.ask(NodeId(2), &messages::DescribeNode).await.unwrap() };
+    let accept = || async { answer(welcome(&listener).await.0).await };
+    let (_, first) = tokio::join!(ask(), accept());
+    let (_, mut first) = tokio::join!(ask(), answer(first));
+
+    peers.listens_at("elsewhere:1");
+    let (_, mut second) = tokio::join!(ask(), accept());
+    assert!(first.read_u8().await.is_err());
+
+    tokio::io::AsyncWriteExt::shutdown(&mut second).await.unwrap();
+    // The runtime receives the end of the connection.
+    tokio::task::yield_now().await;
+    let (_, mut third) = tokio::join!(ask(), accept());
+    assert!(second.read_u8().await.is_err());
+
+    peers.add_member(&NodeIdentity { broker_epoch: 2, ..identity(2) });
+    tokio::join!(ask(), accept());
+    assert!(third.read_u8().await.is_err());
 }

@@ -36,6 +36,9 @@ impl Setup {
     /// elsewhere.
     pub fn prepare(dir: &Path) -> io::Result<Self> {
         std::fs::create_dir_all(dir)?;
+        // Nodes that share the directory may start together. Not every file system can lock a directory.
+        let directory = std::fs::OpenOptions::new().read(true).open(dir);
+        let _locked = directory.inspect(|directory| drop(directory.lock()));
         let setup = Self { dir: std::path::absolute(dir)? };
         Authority::create(&setup.dir, Clock::default().now()).map_err(io::Error::other)?;
         create(&setup.path(SECRET), &format!("{}\n", random_text()))?;
@@ -127,6 +130,19 @@ mod tests {
     use vltava_client::security::ClientSecurity;
 
     use super::*;
+
+    #[test]
+    fn concurrent_setups_get_the_same_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let prepare = || {
+            Setup::prepare(dir.path()).unwrap();
+            ["ca.pem", "ca.key", SECRET].map(|name| std::fs::read(dir.path().join(name)).unwrap())
+        };
+        let found = std::thread::scope(|scope| {
+            [(); 8].map(|()| scope.spawn(prepare)).map(|it| it.join().unwrap())
+        });
+        assert!(found.iter().all(|files| *files == found[0]));
+    }
 
     #[test]
     fn setup_keeps_existing_files() {

@@ -27,7 +27,7 @@ use super::remote::begin_read;
 use crate::Node;
 use crate::access::validation;
 use crate::partition::admission::{Appended, Writer};
-use crate::partition::committed::read_committed;
+use crate::partition::committed::read_verified;
 use crate::partition::{AckFuture, Partition, Waiter};
 use crate::peers::appends::{Append, AppendSession, Appending, Refused};
 use crate::peers::reads::Read;
@@ -117,8 +117,8 @@ impl PartitionAccess for ClusterPartition {
     }
 
     fn read(&self, from: Offset, bytes_max: usize) -> Result<Vec<Bytes>, ErrorCode> {
-        let view = self.local().ok_or(ErrorCode::NotLeaderOrFollower)?.view();
-        read_committed(&view, from, bytes_max).map_err(|error| read_code(&error))
+        let local = self.local().ok_or(ErrorCode::NotLeaderOrFollower)?;
+        read_verified(&local, &local.view(), from, bytes_max).map_err(|error| read_code(&error))
     }
 
     fn read_remote(&self, from: Position, bytes_max: usize) -> Box<dyn RemoteRead> {
@@ -319,6 +319,7 @@ mod tests {
 
     #[test]
     fn refusals_round_trip_between_nodes() {
+        let mut samples = vltava_samples::Samples::new("peer-append-refusals");
         for error in [
             AppendError::Fenced,
             AppendError::OutOfOrder { last: Sequence(7) },
@@ -327,7 +328,10 @@ mod tests {
             AppendError::Elsewhere(Some(NodeId(3))),
             AppendError::Invalid("MessageTooLarge".to_owned()),
         ] {
-            assert_eq!(of_the_wire(on_the_wire(error.clone())), error);
+            let refused = on_the_wire(error.clone());
+            samples.text(refused.code, format!("{} {:?}", refused.value, refused.reason));
+            assert_eq!(of_the_wire(refused), error);
         }
+        samples.check();
     }
 }

@@ -178,7 +178,15 @@ impl TestNode {
 
     fn add_node(&mut self, node: i32, host: &str, port: u16) {
         let (host, version, listeners) = (host.to_owned(), ClusterVersion::newest(), [].into());
-        self.apply(MetadataRecord::Broker { node, host, port, rack: None, version, listeners });
+        self.apply(MetadataRecord::Broker {
+            node,
+            host,
+            port,
+            rack: None,
+            version,
+            listeners,
+            external: None,
+        });
     }
 
     fn set(&mut self, state: Option<Worker>) {

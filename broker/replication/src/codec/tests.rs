@@ -57,6 +57,7 @@ fn bodies() -> Vec<PeerBody> {
         PeerBody::Heartbeat { commit: index(u64::MAX), rests: true },
         PeerBody::HeartbeatResponse { commit: index(0) },
         PeerBody::TimeoutNow,
+        PeerBody::Reachable,
         PeerBody::Snapshot { index: index(1), last_term: 2, manifest: Bytes::from_static(b"man") },
         PeerBody::SnapshotDeclined { index: index(1) },
         PeerBody::ChunkRequest { index: index(1), base_index: index(2), position: 3 },
@@ -122,7 +123,7 @@ fn every_kind_reads_back() {
         assert_eq!(decode(&mut bytes), Ok(Some(frame)));
         assert!(bytes.is_empty());
     }
-    assert_eq!(kinds.into_iter().collect::<Vec<_>>(), (1..=14).chain([16]).collect::<Vec<_>>());
+    assert_eq!(kinds.into_iter().collect::<Vec<_>>(), (1..=14).chain([16, 17]).collect::<Vec<_>>());
 }
 
 #[test]
@@ -184,25 +185,42 @@ fn hostile_frames_are_errors() {
     assert_eq!(decode(&mut heads), Err(CodecError::HeadsLength(u32::MAX)));
 }
 
-#[test]
-fn unknown_kinds_and_fields_are_skipped() {
-    let frame = frame_of(vec![message(PeerBody::HeartbeatResponse { commit: LogIndex(3) })]);
+/// A frame with one head and a correct checksum.
+fn frame_with(kind: u8, fields: &[u8]) -> BytesMut {
     let mut heads = BytesMut::new();
-    put_head(200, &mut heads, |heads| heads.put_slice(b"a new kind"));
-    put_head(kind::HEARTBEAT_RESPONSE, &mut heads, |heads| {
-        put_message(&frame.messages[0], heads, &mut Vec::new(), &mut crc32fast::Hasher::new());
-        heads.put_slice(b"a new field");
-    });
-    let mut bytes = BytesMut::from(&bytes_of(&frame)[..HEADS_AT]);
+    put_head(kind, &mut heads, |heads| heads.put_slice(fields));
+    let mut bytes = bytes_of(&frame_of(Vec::new()));
     let length = (HEADS_AT - LENGTH_BYTES + heads.len()) as u32;
     bytes[..LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
     bytes[CRC_AT + 4..].copy_from_slice(&(heads.len() as u32).to_be_bytes());
-    let mut crc = crc32fast::Hasher::new();
-    crc.update(&bytes[LENGTH_BYTES..CRC_AT]);
-    crc.update(&heads);
-    bytes[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.finalize().to_be_bytes());
+    let crc = crc32fast::hash(&[&bytes[LENGTH_BYTES..CRC_AT], &heads[..]].concat());
+    bytes[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_be_bytes());
     bytes.put_slice(&heads);
-    assert_eq!(decode(&mut bytes), Ok(Some(frame)));
+    bytes
+}
+
+#[test]
+fn head_with_more_fields_is_newer() {
+    assert!(matches!(decode(&mut frame_with(kind::TIMEOUT_NOW, &[1; 24])), Ok(Some(_))));
+    let longer = decode(&mut frame_with(kind::TIMEOUT_NOW, &[1; 25]));
+    assert!(matches!(longer, Err(CodecError::Newer(_))), "{longer:?}");
+}
+
+#[test]
+fn each_kind_of_head_has_a_sample_or_is_newer() {
+    let (mut samples, mut kinds) = (vltava_samples::Samples::new("frames"), Vec::new());
+    let frames = bodies().into_iter().map(|body| frame_of(vec![message(body)]));
+    for frame in frames.chain([PeerFrame { messages: Vec::new(), ..all() }]) {
+        let mut bytes = bytes_of(&frame);
+        kinds.push(bytes[HEADS_AT]);
+        samples.bytes(format!("kind-{}", bytes[HEADS_AT]), &bytes);
+        assert_eq!(decode(&mut bytes), Ok(Some(frame)));
+    }
+    samples.check();
+    for kind in 0..=u8::MAX {
+        let is_newer = matches!(decode(&mut frame_with(kind, &[])), Err(CodecError::Newer(_)));
+        assert_ne!(is_newer, kinds.contains(&kind), "kind {kind}");
+    }
 }
 
 /// Random heads behind a right checksum: what a peer with a bug, or without scruples, sends.

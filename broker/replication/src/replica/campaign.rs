@@ -1,6 +1,13 @@
 //! When a replica asks for votes before its election timeout.
+//!
+//! The replicas of a new group start at slightly different times, and those of a new cluster before their
+//! links are up. Messages are lost until then. So the others tell the first candidate when they are
+//! [reachable](PeerBody::Reachable), and a new group needs no tick to get a leader.
 
-use super::raft_node::RaftNode;
+use vltava_storage::ids::ReplicaId;
+
+use super::message::PeerBody;
+use super::raft_node::{RaftNode, Role};
 use super::{Output, Replica};
 
 /// Ticks between two attempts to take over from a leader whose node is gone.
@@ -9,26 +16,50 @@ const CAMPAIGN_PAUSE_TICKS: u32 = 2;
 const CAMPAIGNS_MAX: u32 = 10;
 
 impl<W> Replica<W> {
-    /// Makes this replica campaign as the first leader of its group, without waiting for an
-    /// election timeout. It repeats this for a while, because the others may not be running yet. No
-    /// effect if the log is not empty.
-    pub fn lead_first(&mut self) {
-        if self.has_empty_log() {
+    /// Names the replica that campaigns as soon as it has started, without waiting for an election timeout.
+    /// All replicas should name the same one, or their votes split. To be called before [`Replica::start`].
+    /// No effect if the log is not empty.
+    pub fn set_first_candidate(&mut self, first: ReplicaId) {
+        if !self.has_empty_log() {
+            return;
+        }
+        self.first_candidate = Some(first);
+        if first == self.id {
             self.campaign_in = Some(1);
             self.campaigns_left = CAMPAIGNS_MAX;
         }
     }
 
-    /// Campaigns now if the group has never had a leader. Returns whether it still has none.
-    pub fn campaign_if_new(&mut self, output: &mut Output<W>) -> bool {
-        // It takes part once its initial state is durable.
-        let Some(group) = self.group() else { return self.has_empty_log() };
-        let is_new = self.has_empty_log() && group.leader().is_none();
-        // Another campaign would start a new term, in which the pending votes do not count.
-        if is_new && !group.awaits_votes() {
-            self.campaign(output);
+    /// Handles a new link from this node to another one. Messages on it were dropped until now.
+    pub fn on_link_opened(&mut self, output: &mut Output<W>) {
+        self.wake();
+        self.guarded(output, |replica, _| replica.repeat_lost_messages());
+        self.report_reachable(output);
+    }
+
+    /// Asks the leader, or else the first candidate, to repeat its messages.
+    pub(super) fn report_reachable(&self, output: &mut Output<W>) {
+        let to = self.group().and_then(|group| group.leader().or(self.first_candidate));
+        if let Some(to) = to.filter(|to| *to != self.id) {
+            self.say(to, PeerBody::Reachable, output);
         }
-        is_new
+    }
+
+    /// A leader sends heartbeats, whose responses show what is missing. A first candidate repeats its
+    /// pre-vote, which changes no state. The group must be active.
+    pub(super) fn repeat_lost_messages(&mut self) {
+        let is_first = self.first_candidate == Some(self.id)
+            && self.has_empty_log()
+            && self.suspension.is_none();
+        let group = self.active();
+        // Another campaign would start a new term, in which the pending votes do not count.
+        let needs_votes =
+            group.leader().is_none() && !group.awaits_votes() && !group.is_lone_voter();
+        if group.role() == Role::Leader {
+            group.ping();
+        } else if is_first && needs_votes {
+            group.campaign();
+        }
     }
 
     fn has_empty_log(&self) -> bool {
@@ -74,3 +105,6 @@ impl<W> Replica<W> {
         };
     }
 }
+
+#[cfg(test)]
+mod tests;

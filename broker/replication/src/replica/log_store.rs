@@ -162,7 +162,10 @@ fn set_payload(entry: &mut Entry, batch: &Bytes) {
             entry.set_entry_type(EntryType::EntryConfChangeV2);
             entry.data = body;
         }
-        InternalKind::LogStart | InternalKind::Fence | InternalKind::DropTombstones => {
+        InternalKind::LogStart
+        | InternalKind::Fence
+        | InternalKind::DropTombstones
+        | InternalKind::Next => {
             entry.data = batch.clone();
         }
     }

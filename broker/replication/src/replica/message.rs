@@ -15,7 +15,7 @@ pub struct PeerMessage {
     pub body: PeerBody,
 }
 
-/// The content of a [`PeerMessage`]. The first group are Raft's own messages (Ongaro's dissertation, §3
+/// The content of a [`PeerMessage`]. The first group elects leaders and replicates (Ongaro's dissertation, §3
 /// and §9.6 for pre-votes), the second transfers snapshots, and the third handles lost tails.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PeerBody {
@@ -86,6 +86,9 @@ pub enum PeerBody {
     },
     /// Asks the follower to campaign at once, because leadership is transferred to it.
     TimeoutNow,
+    /// The sender has just joined its group, or got a link. Its leader, or the first candidate of a new
+    /// group, repeats now what may have been lost. Only a hint: Raft would repeat it some ticks later.
+    Reachable,
 
     /// The follower is so far behind that it must fetch the segments named in a manifest.
     Snapshot {

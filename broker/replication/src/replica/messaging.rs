@@ -82,6 +82,7 @@ impl<W> Replica<W> {
                 self.note_vote_for(from, output);
                 return self.active().step(message);
             }
+            PeerBody::Reachable => self.repeat_lost_messages(),
             PeerBody::TimeoutNow if self.suspension.is_some() => {}
             _ => return self.active().step(message),
         }

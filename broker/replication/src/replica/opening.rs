@@ -75,6 +75,7 @@ impl<W> Replica<W> {
             received: None,
             suspension: None,
             ticks_since_save: 0,
+            first_candidate: None,
             campaign_in: None,
             campaigns_left: 0,
             quiet_ticks: 0,
@@ -136,6 +137,7 @@ impl<W> Replica<W> {
                 self.state = State::Active(Box::new(group));
                 self.guarded(output, |_, _| {});
                 self.campaign_if_due(output);
+                self.report_reachable(output);
             }
             Err(panic) => {
                 self.fence(format!("panic in a new group: {}", panic_text(&*panic)), output);

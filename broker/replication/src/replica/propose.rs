@@ -235,6 +235,18 @@ impl<W> Replica<W> {
         Ok(info)
     }
 
+    /// Appends an [`InternalKind::Next`] if this replica leads, unless its newest segment has one. The
+    /// cluster's version must allow it.
+    pub fn propose_next_kind(&mut self, output: &mut Output<W>) -> Result<(), AppendRefused> {
+        let epoch = self.check_append()?;
+        let log = self.log_mut();
+        if !log.has_recent(InternalKind::Next) {
+            let written = log.write_ahead_internal(epoch, InternalKind::Next, &[]);
+            self.propose(written, output)?;
+        }
+        Ok(())
+    }
+
     /// Starts a leadership transfer.
     pub fn transfer_to(&mut self, target: ReplicaId, output: &mut Output<W>) {
         self.wake();

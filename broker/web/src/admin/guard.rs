@@ -3,6 +3,7 @@
 //! | page | right |
 //! | --- | --- |
 //! | `/health` | none; the reasons need that of `/metrics` |
+//! | `/ready` | none |
 //! | `/metrics` | describe the cluster |
 //! | `/pipelines` | a login; it lists those whose group the user may describe, or all with the cluster |
 //! | `/pipelines/{name}` | describe the group of this name; its topics, too, to see their names |

@@ -17,6 +17,7 @@ use vltava_findings::alerting::{AlertingStats, StoppedNode, WebhookFailure};
 use vltava_findings::alerts::Ledger;
 use vltava_node::peer_request;
 use vltava_node::tasks::{Tasks, spawn_blocking};
+use vltava_protocol::format::from_json;
 use vltava_protocol::ids::NodeId;
 
 use super::{Collector, QUERY_TIMEOUT};
@@ -62,11 +63,10 @@ impl Alerting {
     /// Reads the alerts from the data directory. Other nodes replace a copy that is lost.
     pub(super) fn load(data_dir: &Path) -> Self {
         let path = data_dir.join("alerts.json");
-        let read =
-            std::fs::read(&path).and_then(|text| Ok(serde_json::from_slice::<Ledger>(&text)?));
+        let read = std::fs::read(&path).and_then(|text| Ok(from_json::<Ledger>(&text)?));
         let ledger = read.unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(%error, path = %path.display(), "cannot read the alerts; some may be repeated");
+                tracing::warn!(%error, path = %path.display(), "cannot read the alerts, which are damaged or of a newer version; some may be repeated");
             }
             Ledger::default()
         });

@@ -1,5 +1,7 @@
 //! The problems of a node, for `/health` and the console.
 
+use std::sync::Arc;
+
 use vltava_findings::health::{HealthProblem, ProblemKind};
 use vltava_findings::text::plural;
 use vltava_node::Node;
@@ -71,7 +73,7 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
         let line = format!("the transactions of {partitions} are unavailable: {failure}");
         add(ProblemKind::Coordinators, line);
     }
-    let without_secret = node.follower.image().controllers.without_secret();
+    let without_secret = node.follower.image().without_secret();
     if !without_secret.is_empty() {
         let nodes = nodes_that(&without_secret, "has", "have");
         add(
@@ -80,18 +82,27 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
         );
     }
     let unopened = node.partitions.unopened();
-    if let Some(Unopened { tp, error, .. }) = unopened.first() {
+    if let Some(Unopened { tp, error, is_newer, .. }) = unopened.first() {
         let partitions = plural(unopened.len() as i64, "partition");
         let line = format!("{partitions} cannot be opened, first {tp}: {error}");
-        add(ProblemKind::DiskFailed, line);
+        add(if *is_newer { ProblemKind::NewerData } else { ProblemKind::DiskFailed }, line);
     }
     problems.extend(super::security_files::problems(node));
+    problems.extend(damaged_records(&others));
     problems.extend(lost_producers(node));
     problems.extend(node.tls.iter().flat_map(|it| certificates::problems(it, node.clock.now())));
     if let Some(line) = node.partitions.limit_warning() {
         problems.push(HealthProblem { kind: ProblemKind::NearPartitionLimit, line });
     }
     problems
+}
+
+/// Partitions that stay in service with damaged records.
+fn damaged_records(partitions: &[Arc<Partition>]) -> Option<HealthProblem> {
+    let mut damaged = partitions.iter().filter_map(|it| Some((it.tp(), it.damaged_records()?)));
+    let (first, damage) = damaged.next()?;
+    let line = format!("records of {first}{} are damaged: {damage}", and_more(damaged.count()));
+    Some(HealthProblem { kind: ProblemKind::DamagedRecords, line })
 }
 
 /// Partitions that have lost the state of producers whose records were deleted.

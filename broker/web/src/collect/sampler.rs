@@ -9,8 +9,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use vltava_findings::alerting::AlertingStats;
-use vltava_findings::stats::ProviderOutage;
 use vltava_findings::stats::{GroupKind, GroupStats, NodeStats, UnevenTopic, rounded};
+use vltava_findings::stats::{PendingUpgrade, ProviderOutage};
+use vltava_metadata::ClusterVersion;
 use vltava_metadata::image::{OFFSETS_TOPIC, PartitionImage, TopicImage, TopicKind};
 use vltava_node::Node;
 use vltava_node::partition::Partition;
@@ -163,10 +164,24 @@ impl Sampler {
             apart_inputs: super::placement::apart_inputs(node),
             workers: super::workers::calls(&window),
             provider_outage: provider_outage(node),
+            upgrade: pending_upgrade(node),
             audit: super::audit::stats(node),
             schemas: state.schemas.stats(&self.node, &partitions),
         });
     }
+}
+
+fn pending_upgrade(node: &Node) -> Option<PendingUpgrade> {
+    const DAY_MS: i64 = 86_400_000;
+    let (image, supported) = (node.follower.image(), ClusterVersion::newest());
+    let file = &node.partitions.log_dir().version;
+    let since = file.build_since();
+    (!image.cluster_id.is_empty() && image.version < supported).then(|| PendingUpgrade {
+        cluster_version: image.version.0,
+        supported_version: supported.0,
+        days: u32::try_from(node.clock.now().0.saturating_sub(since.0) / DAY_MS).unwrap_or(0),
+        is_stored: file.cluster_version() > image.version,
+    })
 }
 
 fn provider_outage(node: &Node) -> Option<ProviderOutage> {

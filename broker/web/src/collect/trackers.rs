@@ -1,7 +1,6 @@
 //! Shows each group that this node coordinates to its [`GroupTracker`], once per sample.
 
 use std::collections::{HashMap, HashSet};
-use std::hash::{DefaultHasher, Hash, Hasher};
 
 use vltava_coordinator::group::Group;
 use vltava_coordinator::group::ids::GroupId;
@@ -14,6 +13,7 @@ use vltava_findings::tracker::{
 use vltava_metadata::MetadataImage;
 use vltava_node::Node;
 use vltava_node::access::lag::lags;
+use vltava_protocol::format::stable_hash;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicPartition};
 
 use super::group_report::members;
@@ -124,9 +124,7 @@ fn observe(
 }
 
 fn member_hash(member_id: &str) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    member_id.hash(&mut hasher);
-    hasher.finish()
+    stable_hash(&[member_id.as_bytes()])
 }
 
 fn member(member_id: &str, client_id: &str) -> Member {

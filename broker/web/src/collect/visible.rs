@@ -115,6 +115,7 @@ pub(crate) fn hide_names(stats: &mut NodeStats, metadata: &Metadata<'_>) {
     stats.schemas = SchemaStats::default();
     stats.problems.clear();
     stats.provider_outage = None;
+    stats.upgrade = None;
     stats.alerting.webhook_failure = None;
     stats.audit = AuditStats::default();
     stats.disk = DiskStats::default();

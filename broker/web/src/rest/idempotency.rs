@@ -118,8 +118,6 @@ mod tests {
         let fields = first.fields(0);
         assert!(fields.producer_id.is_request(), "{fields:?}");
         assert!(fields.base_sequence.0 >= 0, "{fields:?}");
-        // The ids are in logs, so the hash must not change.
-        assert_eq!(fields.producer_id.0 - ProducerId::FIRST_OF_REQUESTS.0, 82_988_941_026_523_691);
         let other_body = key("order-1").with_body("application/json", b"{ }").fields(0);
         assert_eq!(other_body.producer_id, fields.producer_id);
         assert_ne!(other_body.base_sequence, fields.base_sequence);
@@ -142,5 +140,20 @@ mod tests {
             }
             assert_eq!(IdempotencyKey::of(&headers, &Principal::Anonymous).unwrap_err().code, 400);
         }
+    }
+
+    #[test]
+    fn identities_match_their_samples() {
+        let mut samples = vltava_samples::Samples::new("idempotency-keys");
+        let headers = [(HEADER.parse().unwrap(), "a".parse().unwrap())].into_iter().collect();
+        let user = IdempotencyKey::of(&headers, &Principal::User("ada".into())).unwrap().unwrap();
+        for (name, key) in [("anonymous", key("a")), ("user", user), ("object", user.of_object(1))]
+        {
+            let identity = key.with_body("application/json", b"{}");
+            let BatchFields { producer_id, base_sequence, .. } = identity.fields(2);
+            samples
+                .text(name, format!("{producer_id} {base_sequence} {}", identity.partition(1000)));
+        }
+        samples.check();
     }
 }

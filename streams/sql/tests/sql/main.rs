@@ -9,6 +9,7 @@ mod operators;
 mod options;
 mod plans;
 mod run;
+mod samples;
 mod schemas;
 mod support;
 mod warnings;

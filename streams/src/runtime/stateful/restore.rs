@@ -7,6 +7,7 @@
 
 use std::task::{Poll, Waker};
 
+use bytes::Bytes;
 use vltava_protocol::ids::Offset;
 
 use super::StatefulExecutor;
@@ -139,7 +140,7 @@ impl StatefulExecutor {
         let (rows, replay) = (self.task.state(), self.replaying.get_or_insert_default());
         for batches in &found {
             let Some(end) = changelog::replay(batches, rows, &mut replay.outputs) else {
-                return Err(self.on_unreadable());
+                return Err(self.on_unreadable(&found));
             };
             replay.at = Some(end);
             self.compactor.on_entry(batches.len());
@@ -230,7 +231,7 @@ impl StatefulExecutor {
                 }
                 Some(end.offset)
             });
-            let Some(end) = end else { return Err(self.on_unreadable()) };
+            let Some(end) = end else { return Err(self.on_unreadable(&found)) };
             replay.outputs_at = end;
         }
         self.drop_delivered()
@@ -243,8 +244,8 @@ impl StatefulExecutor {
         self.check_rows()
     }
 
-    fn on_unreadable(&mut self) -> Pause {
-        self.stop("its changelog cannot be read");
+    fn on_unreadable(&mut self, found: &[Bytes]) -> Pause {
+        self.stop(&changelog::why_unreadable(found));
         self.drop_rows();
         Pause::Woken
     }

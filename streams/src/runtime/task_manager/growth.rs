@@ -14,7 +14,7 @@ use vltava_protocol::ids::{PartitionIndex, TopicName, TopicPartition};
 use crate::log_access::{Ticket, Topic};
 use crate::runtime::shared::Shared;
 use crate::runtime::store_request::{
-    PendingRequest, RowRange, StoreReply, StoreRequest, forwarded,
+    PendingRequest, RowRange, StoreReply, StoreRequest, decode, forwarded,
 };
 use crate::state::changelog::STORE_ROWS;
 
@@ -103,9 +103,7 @@ impl Question {
                 Err(TryRecvError::Empty) => Poll::Pending,
                 reply => Poll::Ready(reply.ok()),
             },
-            Self::Elsewhere(ticket) => {
-                ticket.poll(waker).map(|reply| serde_json::from_str(&reply.ok()?).ok())
-            }
+            Self::Elsewhere(ticket) => ticket.poll(waker).map(|reply| decode(&reply.ok()?)),
         }
     }
 }

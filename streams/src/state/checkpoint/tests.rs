@@ -157,3 +157,11 @@ fn key_too_long_for_the_tree_is_an_error_only_when_written() {
     assert_eq!(tree.range(Bound::Included(&long), Bound::Unbounded).count(), 1);
     assert_eq!(tree.range(Bound::Unbounded, Bound::Excluded(&long)).count(), 1);
 }
+
+#[test]
+fn mark_matches_its_sample() {
+    let mut samples = vltava_samples::Samples::new("checkpoint");
+    samples.record("mark", MARK, Some(&mark(10).encode()));
+    samples.check();
+    assert_eq!(Mark::decode(&mark(10).encode()).unwrap(), mark(10));
+}

@@ -104,6 +104,7 @@ impl World {
             boot_id: machine.kernel.to_string(),
             directory_id: format!("{node}/{}", machine.kernel),
             wal: self.setup.wal_config(),
+            version: Arc::default(),
         };
         let opened = LogDir::open(Arc::new(machine.disk.clone()), config);
         let opened = opened.map_err(|error| match error {
@@ -225,8 +226,8 @@ impl World {
         };
         let queue = broker.log_dir.queue.clone();
         let mut replica = Replica::new(log, this.durability, group_config, queue);
-        if !self.is_scripted && this.target.first() == Some(&id) {
-            replica.lead_first();
+        if let Some(first) = this.target.first().filter(|_| !self.is_scripted) {
+            replica.set_first_candidate(*first);
         }
         if replica.abstains() {
             self.coverage.hit("page-cache replica abstains");

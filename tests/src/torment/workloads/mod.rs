@@ -26,7 +26,7 @@ use crate::harness::{Failed, Tested};
 
 /// The time between two requests of a client. The rates are low, because faults find more than load does,
 /// and because saturated processors stall workloads by themselves.
-const PAUSE: Duration = Duration::from_millis(500);
+const PAUSE: Duration = Duration::from_secs(1);
 
 /// Running clients, and the history of what the cluster has promised them.
 trait Workload: Send + Sync {
@@ -110,10 +110,13 @@ pub(super) struct Workloads(Vec<(&'static Kind, Box<dyn Workload>)>);
 
 impl Workloads {
     pub(super) fn start(site: &Site, only: Option<&str>) -> Tested<Self> {
-        if let Some(name) = only.filter(|name| KINDS.iter().all(|kind| kind.name != *name)) {
+        let kinds = KINDS
+            .iter()
+            .filter(|kind| site.has_rust_pipelines || kind.prefixes != pipeline::PREFIXES);
+        if let Some(name) = only.filter(|name| kinds.clone().all(|kind| kind.name != *name)) {
             return Err(format!("there is no workload {name}").into());
         }
-        let kinds = KINDS.iter().filter(|kind| only.is_none_or(|name| kind.name == name));
+        let kinds = kinds.filter(|kind| only.is_none_or(|name| kind.name == name));
         side_by_side(kinds.map(|kind| (kind, ())), |kind, ()| (kind.start)(site, kind.name))
             .map(Self)
     }

@@ -176,7 +176,7 @@ fn register_and_delete(
             registration.is_deleted = true;
         }
         ledger.lock().single.push(registration);
-        sleep(8 * PAUSE);
+        sleep(4 * PAUSE);
     }
     Ok(())
 }
@@ -231,7 +231,7 @@ fn write(
             Err(error) if load::is_transient(&error) => {}
             result => return Err(format!("the invalid value {invalid:?} gives {result:?}").into()),
         }
-        sleep(8 * PAUSE);
+        sleep(4 * PAUSE);
     }
     Ok(())
 }

@@ -97,13 +97,13 @@ fn text(path: &Path) -> Tested<&str> {
     Ok(path.to_str().ok_or("paths are UTF-8 here")?)
 }
 
-/// Runs the commands of the first example under "A pipeline". The last one waits for the pipeline.
+/// Runs the commands of the README's first example. The last one waits for the pipeline.
 fn readme() -> Tested {
     let (broker, root) =
         (Broker::start(BrokerOptions::new(BINARY))?, paths::tests_crate().join(".."));
     let readme = std::fs::read_to_string(root.join("README.md"))?;
-    let (_, section) = readme.split_once("\n## A pipeline\n").ok_or("no such section")?;
-    let example = section.split("```").nth(1).ok_or("no example")?.trim_end();
+    let example = readme.split("```").find(|block| block.starts_with("console\n"));
+    let example = example.ok_or("no example")?.trim_end();
     let steps: Vec<&str> = example.split("\n$ ").skip(1).collect();
     assert_eq!(steps.len(), 3);
     let vltava =

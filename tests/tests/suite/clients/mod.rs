@@ -11,6 +11,7 @@
 //! Two tests run a node of Apache Kafka, too, and move clients and topics between both.
 
 mod avro;
+mod fixtures;
 mod group;
 
 pub(super) mod library;
@@ -40,6 +41,7 @@ fn start_broker() -> Tested<Broker> {
 }
 
 pub(super) fn add(suite: &mut Suite) {
+    suite.add_area("fixtures", fixtures::add);
     let broker = Shared::new(8, start_broker);
     for library in LIBRARIES {
         add_library(suite, &broker, library);

@@ -77,7 +77,7 @@ pub(crate) fn defective_node() -> Tested {
     assert!(frames.get("Refused").is_some(), "{frames}");
     let heartbeat = |at: usize, epoch: &Value| {
         json!({ "directory_id": directory_ids[at], "directory_epoch": epoch, "replica": at + 1,
-                "is_full": false })
+                "is_full": false, "keys": { "secrets": [], "authorities": [] } })
     };
     let absurd = json!(ABSURD);
     for from in [&outsider, &second] {
@@ -167,6 +167,7 @@ fn extreme_requests() -> Vec<(PeerApi, Value)> {
         (PeerApi::ConsoleOutputs, json!([effect("written"), effect("passed")])),
         (PeerApi::ConsoleCharts, json!({ "key": u64::MAX, "span": span })),
         (PeerApi::ConsoleNode, Value::Null),
+        (PeerApi::ReportReplicas, Value::Null),
         (PeerApi::ConsoleMeasure, json!({ "marks": [[1, i64::MIN]] })),
         (
             PeerApi::ConsoleBrowse,

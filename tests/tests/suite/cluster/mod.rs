@@ -7,9 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use kafka_protocol::messages::{
-    ApiVersionsRequest, DescribeQuorumRequest, TopicName, describe_quorum_request,
-};
+use kafka_protocol::messages::{DescribeQuorumRequest, TopicName, describe_quorum_request};
 use kafka_protocol::protocol::StrBytes;
 use vltava_protocol::ErrorCode;
 use vltava_tests::harness::cluster::LoadedCluster;
@@ -20,8 +18,10 @@ use vltava_tests::harness::{
 
 use crate::suite::{BINARY, PlainTest, vltava};
 
+mod addresses;
 mod compaction;
 mod followers;
+mod formats;
 mod identity;
 mod lags;
 mod links;
@@ -32,6 +32,8 @@ mod racks;
 mod recovery;
 mod registry;
 mod reports;
+mod rollout;
+mod upgrade;
 
 const NODES: usize = 3;
 const FIVE: usize = 5;
@@ -42,7 +44,7 @@ const TIMEOUT: Duration = Duration::from_mins(2);
 const UNDER_LOAD: &[PlainTest] = &[
     ("five_nodes_survive_two_failures_at_once", two_of_five),
     ("rolling_restart_loses_nothing", rolling_restart),
-    ("rolling_upgrade_raises_the_cluster_version", upgrade),
+    ("upgrade_and_rollback_lose_nothing", upgrade::under_load),
     ("suspended_leader_is_replaced", frozen_leader),
     ("wiped_node_is_refilled_and_votes_again", wiped_disk),
     ("older_copy_of_a_disk_is_refused", older_copy),
@@ -65,6 +67,7 @@ const WITHOUT_LOAD: &[PlainTest] = &[
     ("transaction_open_at_a_loss_is_aborted", recovery::open_transaction),
     ("invalid_peer_requests_stop_no_node", identity::defective_node),
     ("node_can_be_stopped_as_soon_as_it_is_removed", moves::removed_one_by_one),
+    ("check_ids_counts_a_node_that_is_down", moves::ids_are_checked),
     ("duplicate_node_id_is_refused", identity::taken_id),
     ("first_node_of_a_grown_cluster_rejoins_with_an_empty_disk", identity::grown_cluster),
     ("wrong_clock_deletes_nothing", identity::wrong_clock),
@@ -82,8 +85,15 @@ const WITHOUT_LOAD: &[PlainTest] = &[
 ];
 
 pub(super) fn add(suite: &mut Suite) {
+    addresses::add(suite);
+    rollout::add(suite);
     suite.add("sigkill_of_each_node_loses_nothing", killed_nodes).takes(15, 80);
     suite.add("follower_lists_offsets_and_keeps_the_last_epoch", followers::responses);
+    suite.add("upgrade_of_one_node_waits_for_the_operator", upgrade::single_node);
+    suite.add("log_of_a_newer_version_is_not_repaired", formats::newer_batch);
+    suite.add("upgrade_with_interrupted_finalizing_is_reported", upgrade::interrupted);
+    suite.add("upgrade_decides_who_may_found_and_join", upgrade::founding_and_joining);
+    suite.add("upgrade_is_finalized_by_kafka_features", upgrade::kafka_tool).needs(&[Need::JAVA]);
     for (name, test) in UNDER_LOAD {
         suite.add(name, test).system().takes(15, 80);
     }
@@ -153,47 +163,6 @@ fn rolling_restart() -> Tested {
         busy.await_in_sync()?;
     }
     busy.finish().map(drop)
-}
-
-/// A feature of a new version is used once all nodes support it. From then on, a node with an older version
-/// stops following the metadata, and reports why.
-fn upgrade() -> Tested {
-    let newest = |broker: &mut Broker, version: i16| -> Tested {
-        assert!(broker.terminate()?.success());
-        broker.next_environment("VLTAVA_NEWEST_VERSION", &version.to_string());
-        broker.restart()
-    };
-    let is_at = |version: i16| {
-        move |cluster: &Cluster| Ok((cluster_version(cluster)? == version).then_some(()))
-    };
-    let mut busy = LoadedCluster::start(Cluster::start(BINARY, NODES)?)?;
-    let old = cluster_version(&busy.cluster)?;
-    let new = old + 1;
-    for node in 1..=NODES {
-        assert_eq!(cluster_version(&busy.cluster)?, old, "node {node} does not know another one");
-        newest(busy.cluster.node(node), new)?;
-        busy.await_progress()?;
-        busy.await_in_sync()?;
-    }
-    busy.cluster.await_that(is_at(new))?;
-    newest(busy.cluster.node(3), old)?;
-    let health = busy.cluster.get_admin(3, "/health")?;
-    let reason = format!("requires cluster version {new}; this build supports up to {old}");
-    assert!(health.contains(&reason), "{health}");
-    busy.await_progress()?;
-    newest(busy.cluster.node(3), new)?;
-    busy.await_in_sync()?;
-    busy.finish().map(drop)
-}
-
-/// The cluster version that all nodes support.
-fn cluster_version(cluster: &Cluster) -> Tested<i16> {
-    let hello = ApiVersionsRequest::default()
-        .with_client_software_name(StrBytes::from_static_str("vltava-tests"))
-        .with_client_software_version(StrBytes::from_static_str("1"));
-    let features = RawClient::connect(&cluster.bootstrap())?.call(3, &hello)?.finalized_features;
-    let version = features.iter().find(|feature| feature.name.as_str() == "vltava.version");
-    Ok(version.ok_or("a cluster has a version")?.max_version_level)
 }
 
 fn frozen_leader() -> Tested {

@@ -22,6 +22,30 @@ pub(crate) fn removed_one_by_one() -> Tested {
     requests::create_topic(&mut last, "alone", 1, &[]).map(drop)
 }
 
+/// A node counts until it is removed, also while it is down.
+pub(crate) fn ids_are_checked() -> Tested {
+    let mut cluster = Cluster::start(BINARY, NODES)?;
+    let is_complete = |status: &String| status.contains("No problems: any single node");
+    cluster.await_that(|it| Ok(Some(cluster_command(it, &["status"])?).filter(is_complete)))?;
+    let bootstrap = [3, 2, 1].map(|node| cluster.node(node).bootstrap().to_owned()).join(",");
+    let check = |below: &str| {
+        let mut command = vltava();
+        command.args(["cluster", "check-ids", "--below", below, "--bootstrap", &bootstrap]);
+        process::run(&mut command, b"", TIMEOUT)
+    };
+    assert_eq!(check("4")?.stdout, "all node ids are below 4\n");
+    cluster.node(3).kill9()?;
+    let refused = check("3")?;
+    assert_eq!(refused.status.code(), Some(1), "{refused:?}");
+    assert!(refused.stderr.contains("the cluster still has node 3."), "{refused:?}");
+    cluster.node(2).kill9()?;
+    cluster.node(1).kill9()?;
+    let passed = check("3")?;
+    assert!(passed.status.success(), "{passed:?}");
+    assert_eq!(passed.stdout, "no node answers, so nothing was checked\n");
+    Ok(())
+}
+
 /// A node is drained although no other node can take its replicas, and then gets them back. Clients and
 /// groups continue all the time, and at the end everything is as before.
 pub(crate) fn drained_and_back() -> Tested {

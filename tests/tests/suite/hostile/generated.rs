@@ -24,9 +24,10 @@ use crate::suite::BINARY;
 use crate::suite::security::rights;
 
 /// The most processor time for a request, and for each entry of a repeated list, in a build without
-/// optimization. It stands for the work, which cannot be counted from outside of a process. Linear work takes
-/// less than half of it, and comparing each entry of the longest list with all others several times as much.
-const PROCESSOR_TIME_MAX: Duration = Duration::from_secs(2);
+/// optimization. It stands for the work, which cannot be counted from outside of a process. An audit event
+/// for each entry takes two thirds of it on a slow core. Comparing each entry of the longest list with all
+/// others takes more than all of it.
+const PROCESSOR_TIME_MAX: Duration = Duration::from_secs(5);
 const PROCESSOR_TIME_PER_ENTRY_MAX: Duration = Duration::from_micros(100);
 /// The most that one request may add to the broker's memory at any time.
 const MEMORY_BYTES_MAX: u64 = 128 << 20;

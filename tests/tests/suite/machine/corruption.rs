@@ -52,6 +52,49 @@ pub(crate) fn metadata() -> Tested {
     Ok(())
 }
 
+/// The start does not read such a batch, and its records are still well-formed.
+pub(crate) fn value() -> Tested {
+    let mut broker = Broker::start(BrokerOptions::new(BINARY))?;
+    for value in ["first", "second", "third"] {
+        let line = format!("{{\"v\":\"{value}\"}}\n");
+        process::succeed(
+            vltava().args(["produce", "t", "--bootstrap", broker.bootstrap()]),
+            line.as_bytes(),
+            TIMEOUT,
+        )?;
+    }
+    broker.terminate()?;
+    change(&broker, b"second", b"SECOND")?;
+    broker.restart()?;
+    let admin = |arguments: &[&str]| {
+        process::run(vltava().args(arguments).args(["--admin", broker.admin()]), b"", TIMEOUT)
+    };
+    let consume = |topic: &str, count: &str| {
+        let mut command = vltava();
+        command.args(["consume", topic, "--from-beginning", "--max", count]);
+        process::run(command.args(["--bootstrap", broker.bootstrap()]), b"", TIMEOUT)
+    };
+    let consumed = consume("t", "3")?;
+    assert_eq!(consumed.stdout, "{\"v\":\"first\"}\n");
+    assert!(consumed.stderr.contains("the batch at offset 1 is damaged"), "{consumed:?}");
+
+    let created = admin(&["sql", "-c", "CREATE PIPELINE p AS INSERT INTO copies SELECT * FROM t"])?;
+    assert!(created.status.success(), "{created:?}");
+    assert!(consume("copies", "1")?.stdout.contains("first"));
+    eventually("doctor reports the damage", || {
+        Ok(admin(&["doctor"])?.stdout.contains("Records of t-0 are damaged"))
+    })?;
+    for (topic, is_complete) in [("t", false), ("copies", true)] {
+        let output = admin(&["sql", "-c", &format!("SELECT * FROM {topic}")])?;
+        assert!(
+            !output.stdout.contains("SECOND") && !output.stdout.contains("third"),
+            "{output:?}"
+        );
+        assert_eq!(output.status.success(), is_complete, "{output:?}");
+    }
+    Ok(())
+}
+
 /// A changed offset would cause a silent gap, or duplicate reads.
 pub(crate) fn offsets() -> Tested {
     let mut broker = Broker::start(BrokerOptions::new(BINARY))?;

@@ -33,6 +33,7 @@ const TESTS: &[PlainTest] = &[
     ("corrupt_metadata_prevents_the_start", corruption::metadata),
     ("truncated_log_is_readable_until_repaired", corruption::repair),
     ("records_before_a_corrupt_batch_are_served", corruption::while_running),
+    ("corrupt_record_is_reported_and_never_passed_on", corruption::value),
     ("missing_newest_segment_is_detected", corruption::gone),
     ("corrupt_group_offsets_are_reported", corruption::offsets),
     ("corrupt_producer_state_is_reported", corruption::producers),

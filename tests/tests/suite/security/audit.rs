@@ -68,7 +68,7 @@ fn find<'a>(events: &'a [Event], action: &str) -> Option<&'a Event> {
 
 /// Those that [`history`] does not make. Most of these calls fail, and are audited all the same.
 fn kafka_apis(broker: &Broker) -> Tested {
-    const CALLS: [(i16, &str, &str); 13] = [
+    const CALLS: [(i16, &str, &str); 14] = [
         (8, "offsets.set", "Group *"),
         (21, "records.delete", "Topic *"),
         // It has two calls.
@@ -81,6 +81,7 @@ fn kafka_apis(broker: &Broker) -> Tested {
         (47, "offsets.delete", "Group *"),
         (49, "quota.configure", "Cluster kafka-cluster"),
         (51, "user.delete-password", "Cluster kafka-cluster"),
+        (57, "cluster.finalize", "Cluster kafka-cluster"),
         (64, "node.remove", "Cluster kafka-cluster"),
         (92, "offsets.delete", "Group *"),
     ];

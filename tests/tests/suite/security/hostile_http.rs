@@ -36,6 +36,7 @@ const QUOTA_CHANGE: &str =
     r#"{"change":{"entity":{"user":{"exact":?}},"key":"request_percentage","value":"1"}}"#;
 const ROUTES: &[Route] = &[
     (Admin, "GET /health", "", ""),
+    (Admin, "GET /ready", "", ""),
     (Admin, "GET /metrics", "", ""),
     (Admin, "GET /groups/{name}", "", ""),
     (Admin, "GET /pipelines", "", ""),
@@ -311,6 +312,9 @@ impl Scene {
             json!({ "schemaType": "JSON", "schema": json!({ "title": TITLE }).to_string() });
         let line = format!("POST /subjects/{topic}-value/versions");
         assert_eq!(request(broker.http()?, &line, &[], schema.to_string())?.body, r#"{"id":1}"#);
+        eventually("the node is ready, which needs no login", || {
+            Ok(request(broker.admin(), "GET /ready", &[], "")?.status == 200)
+        })?;
         let clusters = request(broker.http()?, "GET /v3/clusters", &[], "")?.json()?;
         let cluster = clusters["data"][0]["cluster_id"].as_str().ok_or("no cluster id")?.to_owned();
         Ok(Self { broker, cluster, topic, group })

@@ -27,7 +27,7 @@ const RENEW: i8 = 4;
 /// The offset of a record, and how often it was delivered.
 pub(crate) type Delivery = (i64, i16);
 
-/// Reads the topic that has the name of its group, on a single broker. Dropping it is what the broker sees of
+/// Reads the topic that has the name of its group. Dropping it is what the broker sees of
 /// a killed process.
 pub(crate) struct Consumer {
     client: RawClient,
@@ -56,6 +56,11 @@ impl Consumer {
     /// Names another partition from now on. Those that it has fetched stay in its session.
     pub(crate) fn reading(self, partition: i32) -> Self {
         Self { partition, ..self }
+    }
+
+    /// Continues on a connection to the leader of its partition, which may not be the coordinator.
+    pub(crate) fn at(self, leader: RawClient) -> Self {
+        Self { client: leader, ..self }
     }
 
     /// Leaves the group, but not the share session.

@@ -7,12 +7,16 @@ use vltava_tests::torment::{self, Binaries};
 use crate::suite::{BINARY, PIPELINES_BINARY};
 
 pub(super) fn add(suite: &mut Suite) {
-    // It checks for progress, which nodes cannot make while other tests take the processor.
-    suite.add("all_workloads_survive_faults_and_an_operator", short_round).system().exclusive();
+    // They check for progress, which nodes cannot make on saturated processors. Without optimization, all
+    // workloads together saturate two slow cores.
+    let clients = || short_round(None, None);
+    suite.add("clients_and_sql_survive_faults_and_an_operator", clients).system().exclusive();
+    let pipelines = || short_round(Some(PIPELINES_BINARY), Some("pipeline"));
+    suite.add("rust_pipelines_survive_faults_and_an_operator", pipelines).system().exclusive();
 }
 
-fn short_round() -> Tested {
-    let binaries = Binaries { vltava: BINARY, pipelines: PIPELINES_BINARY };
+fn short_round(pipelines: Option<&str>, only: Option<&str>) -> Tested {
+    let binaries = Binaries { vltava: BINARY, pipelines };
     let steps = vec![
         Step::Command(Command::BalanceLeaders, None),
         Step::Command(Command::AddPartitions, None),
@@ -22,5 +26,5 @@ fn short_round() -> Tested {
             Some(Fault::Terminate { node: 1, ms: 2590 }),
         ),
     ];
-    torment::run(binaries, &Schedule { seed: 0, layout: Layout::FromThree, steps }, None)
+    torment::run(binaries, &Schedule { seed: 0, layout: Layout::FromThree, steps }, only)
 }

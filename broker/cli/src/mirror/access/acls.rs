@@ -195,3 +195,18 @@ fn hash(rule: &Acl) -> Hash {
 fn shown(rule: &Acl) -> String {
     format!("[{}]", decode(rule).map_or_else(|| format!("{rule:?}"), |rule| rule.to_string()))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hash_matches_its_sample() {
+        let [name, principal, host] = ["orders", "User:ada", "*"].map(str::to_owned);
+        let rule =
+            Acl { resource: 2, pattern: 3, name, principal, host, operation: 4, permission: 5 };
+        let mut samples = vltava_samples::Samples::new("mirror-acls");
+        samples.text("hash", hash(&rule));
+        samples.check();
+    }
+}

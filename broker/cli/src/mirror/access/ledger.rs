@@ -21,6 +21,7 @@ use vltava_protocol::ids::{Offset, PartitionIndex};
 use vltava_protocol::scram::ScramMechanism;
 
 use super::{Failure, Pass, failure, first_lines, is_allow, prefix};
+use crate::mirror::checkpoint::parse_saved;
 use crate::mirror::groups::TopicPartition;
 use crate::mirror::topics::has_code;
 
@@ -40,6 +41,12 @@ impl Hash {
         let json = serde_json::to_vec(item).expect("an item has no maps");
         let digest = ScramMechanism::Sha256.hash(&json);
         Self(digest[..12].iter().fold(0, |hash, byte| hash << 8 | u128::from(*byte)))
+    }
+}
+
+impl std::fmt::Display for Hash {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:024x}", self.0)
     }
 }
 
@@ -93,7 +100,11 @@ impl Ledger {
             if page.is_empty() {
                 break;
             }
-            recorded.extend(page.values().flat_map(|it| parse(&it.metadata)));
+            for saved in page.values() {
+                let hashes = parse_saved(&format!("the group {group}"), &saved.metadata, parse);
+                let hashes = hashes.map_err(|newer| Failure::Permanent(newer.to_string()))?;
+                recorded.extend(hashes.into_iter().flatten());
+            }
             self.pages.push(page.into_iter().map(|(tp, it)| (tp, it.metadata)).collect());
         }
         let is_obsolete = |item: &Hash| target.contains(item) && !source.contains(item);
@@ -169,7 +180,7 @@ impl Ledger {
     fn contents(&self) -> Vec<String> {
         let mut unplaced = self.own.clone();
         let kept = |page: &BTreeMap<_, String>| {
-            let hashes = page.values().flat_map(|metadata| parse(metadata));
+            let hashes = page.values().filter_map(|metadata| parse(metadata)).flatten();
             hashes.filter(|hash| unplaced.remove(hash)).take(HASHES_PER_PAGE).collect()
         };
         let mut pages: Vec<BTreeSet<Hash>> = self.pages.iter().map(kept).collect();
@@ -184,7 +195,7 @@ impl Ledger {
             pages[index].extend(std::iter::from_fn(|| unplaced.pop_first()).take(room));
         }
         let text = |page: BTreeSet<Hash>| {
-            page.iter().map(|hash| format!("{:024x}", hash.0)).collect::<Vec<_>>().join(" ")
+            page.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
         };
         pages.into_iter().map(text).collect()
     }
@@ -202,6 +213,6 @@ pub(super) fn report_doubts(pass: &mut Pass<'_>, items: &[String]) {
     pass.status.problems.extend(first_lines(items.iter().map(line).collect(), "such item"));
 }
 
-fn parse(metadata: &str) -> impl Iterator<Item = Hash> {
-    metadata.split(' ').filter_map(|word| u128::from_str_radix(word, 16).ok()).map(Hash)
+fn parse(metadata: &str) -> Option<Vec<Hash>> {
+    metadata.split(' ').map(|word| u128::from_str_radix(word, 16).ok().map(Hash)).collect()
 }

@@ -95,3 +95,17 @@ fn shown(entity: &Entity) -> String {
     };
     entity.iter().rev().map(part).collect::<Vec<_>>().join(" ")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hash_matches_its_sample() {
+        let entity = [("user".to_owned(), Some("ada".to_owned())), ("client-id".to_owned(), None)];
+        let key = (entity.into(), "producer_byte_rate".to_owned());
+        let mut samples = vltava_samples::Samples::new("mirror-quotas");
+        samples.text("hash", hash((&key, &1000.0)));
+        samples.check();
+    }
+}

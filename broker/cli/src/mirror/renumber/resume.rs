@@ -17,6 +17,7 @@ use super::super::topics::TopicCopy;
 use super::translate::between;
 use super::{Table, Tables, Writer};
 use crate::CommandError;
+use crate::mirror::checkpoint::parse_saved;
 
 /// How long another mirror may need for the batch that it is sending, and how often to check whether it has
 /// arrived.
@@ -146,9 +147,11 @@ async fn load_tables(
         let ends = target.list_offsets(&copy.target, &partitions, LATEST).await?;
         let with_table = |(partition, end)| {
             let known = known.get(&(copy.name.clone(), partition));
-            (partition, (end, known.and_then(|known| Table::parse(&known.metadata))))
+            let metadata = known.map_or("", |known| &known.metadata);
+            parse_saved("a table of offsets", metadata, Table::parse)
+                .map(|it| (partition, (end, it)))
         };
-        let saved: Vec<_> = ends.into_iter().map(with_table).collect();
+        let saved = ends.into_iter().map(with_table).collect::<Result<Vec<_>, _>>()?;
         let is_in_flight = |(_, (end, table)): &(_, (Offset, Option<Table>))| {
             table.as_ref().is_some_and(|table| table.last().copy > *end)
         };

@@ -237,7 +237,7 @@ impl ModernGroup {
         let has_a_step = match current.state {
             MemberState::UnrevokedPartitions => true,
             MemberState::UnreleasedPartitions => !self.waits_for_others(&member_id),
-            _ => false,
+            MemberState::Stable => false,
         };
         if current.epoch < self.epoch || has_a_step {
             self.call_back(&member_id, cx);

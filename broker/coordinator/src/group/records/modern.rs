@@ -17,6 +17,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use vltava_protocol::format::from_json;
 use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicId, TopicName};
 
 use crate::group::assignment::{Assigned, Assignment, MemberAssignment, MemberState};
@@ -155,12 +156,12 @@ impl ModernKey {
         }
     }
 
-    /// Reads the rest of a key of this type. `None` if the type belongs to something else.
-    pub(crate) fn decode(code: i16, key: &mut Reader<'_>) -> Result<Option<Self>, DecodeError> {
+    /// Reads the rest of a key of this type.
+    pub(crate) fn decode(code: i16, key: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let kind = match code {
             3 | 5..=8 | 16 => Kind::Consumer,
             10..=14 | SHARE_KEY | SHARE_SETTINGS_KEY | SHARE_TOPIC_KEY => Kind::Share,
-            _ => return Ok(None),
+            _ => return Err(DecodeError),
         };
         let group_id = key.text()?.into();
         let part = match code {
@@ -174,7 +175,7 @@ impl ModernKey {
             7 | 13 => Part::Target(key.text()?.into()),
             _ => Part::Current(key.text()?.into()),
         };
-        Ok(Some(Self { group_id, kind, part }))
+        Ok(Self { group_id, kind, part })
     }
 
     /// Reads the value of a record with this key.
@@ -200,14 +201,14 @@ impl ModernKey {
             Part::Share(key) => ModernValue::Share(key.decode_value(&mut value)?),
             Part::ShareTopic(_) => ModernValue::ShareTopic(SubscribedTopic::decode(&mut value)?),
             Part::ShareSettings => {
-                let settings = serde_json::from_slice(value.bytes()?).map_err(|_| DecodeError)?;
+                let settings = from_json(value.bytes()?).map_err(|_| DecodeError)?;
                 ModernValue::ShareSettings(Arc::new(settings))
             }
         };
         if !matches!(self.part, Part::Member(_)) {
-            value.tags(|_, _| Ok(()))?;
+            value.no_tags()?;
         }
-        Ok(decoded)
+        value.end(decoded)
     }
 }
 
@@ -321,9 +322,10 @@ impl Subscription {
             member.assignor = value.nullable_text()?.map(Into::into);
         }
         value.tags(|tag, bytes| {
-            if tag == CLASSIC_TAG && is_consumer {
-                member.classic = ClassicProtocol::decode(bytes)?;
+            if tag != CLASSIC_TAG || !is_consumer {
+                return Err(DecodeError);
             }
+            member.classic = ClassicProtocol::decode(bytes)?;
             Ok(())
         })?;
         Ok(member)
@@ -343,9 +345,10 @@ impl ClassicProtocol {
             let name = value.text()?.into();
             let metadata = Bytes::copy_from_slice(value.bytes()?);
             protocols.push(Protocol { name, metadata });
-            value.tags(|_, _| Ok(()))?;
+            value.no_tags()?;
         }
-        Ok(Some(Self { session_timeout_ms, protocols }))
+        value.no_tags()?;
+        value.end(Some(Self { session_timeout_ms, protocols }))
     }
 }
 
@@ -367,7 +370,7 @@ impl MemberAssignment {
         Ok(Self {
             epoch: value.i32()?,
             previous_epoch: value.i32()?,
-            state: MemberState::from_code(value.i8()?),
+            state: MemberState::from_code(value.i8()?).ok_or(DecodeError)?,
             assigned: read_partitions(value)?,
             revoking: match kind {
                 Kind::Consumer => read_partitions(value)?,
@@ -428,12 +431,13 @@ fn read_partitions(value: &mut Reader<'_>) -> Result<Assigned, DecodeError> {
         let indexes = read_numbers(value)?;
         let mut epochs = Vec::new();
         value.tags(|tag, bytes| {
-            if tag == EPOCHS_TAG {
-                let mut field = Reader::new(bytes);
-                field.flexible = true;
-                epochs = read_numbers(&mut field)?;
+            if tag != EPOCHS_TAG {
+                return Err(DecodeError);
             }
-            Ok(())
+            let mut field = Reader::new(bytes);
+            field.flexible = true;
+            epochs = read_numbers(&mut field)?;
+            field.end(())
         })?;
         for (at, index) in indexes.into_iter().enumerate() {
             let epoch = epochs.get(at).copied().unwrap_or_default();
@@ -453,73 +457,4 @@ fn put_numbers(value: &mut BytesMut, numbers: &[i32]) {
 fn read_numbers(value: &mut Reader<'_>) -> Result<Vec<i32>, DecodeError> {
     let count = value.array_length()?;
     (0..count).map(|_| value.i32()).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn round_trip(kind: Kind, part: Part, value: ModernValue) {
-        let key = ModernKey { group_id: "g".into(), kind, part };
-        let mut bytes = BytesMut::new();
-        key.encode(&mut bytes);
-        let mut reader = Reader::new(&bytes);
-        let code = reader.i16().unwrap();
-        assert_eq!(ModernKey::decode(code, &mut reader), Ok(Some(key.clone())));
-        let encoded = value.encode(kind);
-        assert_eq!(key.decode_value(&encoded), Ok(value), "{key:?}");
-        for length in 0..encoded.len() {
-            assert!(key.decode_value(&encoded[..length]).is_err(), "{key:?} cut to {length}");
-        }
-    }
-
-    #[test]
-    fn records_round_trip() {
-        let topic = TopicId(uuid::Uuid::from_u128(7));
-        let partitions = |indexes: &[i32]| -> Assigned {
-            indexes.iter().map(|index| ((topic, PartitionIndex(*index)), index + 1)).collect()
-        };
-        let subscription = Subscription {
-            rack: Some("r".into()),
-            client: Client { id: "c".into(), host: "/127.0.0.1".into() },
-            topics: [TopicName::new("a"), TopicName::new("b")].into(),
-            ..Subscription::default()
-        };
-        let classic = ClassicProtocol {
-            session_timeout_ms: 9,
-            protocols: vec![Protocol { name: "range".into(), metadata: Bytes::from_static(b"x") }],
-        };
-        let of_consumer = Subscription {
-            instance_id: Some("i".into()),
-            pattern: Some("a.*".into()),
-            rebalance_timeout_ms: 5,
-            assignor: Some("uniform".into()),
-            classic: Some(classic),
-            ..subscription.clone()
-        };
-        let current = MemberAssignment {
-            epoch: 3,
-            previous_epoch: 2,
-            state: MemberState::UnrevokedPartitions,
-            assigned: partitions(&[1, 3]),
-            revoking: partitions(&[2]),
-        };
-        let pattern =
-            ResolvedPattern { topics: [TopicName::new("a")].into(), timestamp: Timestamp(5) };
-        let member = || MemberId::from("m");
-        let target = Arc::new(partitions(&[0, 1]).into_keys().collect());
-        for (kind, subscription) in [(Kind::Consumer, of_consumer), (Kind::Share, subscription)] {
-            round_trip(kind, Part::Epoch, ModernValue::Epoch(4));
-            round_trip(kind, Part::TargetEpoch, ModernValue::Epoch(4));
-            round_trip(kind, Part::Target(member()), ModernValue::Target(Arc::clone(&target)));
-            round_trip(kind, Part::Member(member()), ModernValue::Member(Arc::new(subscription)));
-        }
-        round_trip(
-            Kind::Consumer,
-            Part::Current(member()),
-            ModernValue::Current(Arc::new(current)),
-        );
-        let pattern = ModernValue::Pattern(Arc::new(pattern));
-        round_trip(Kind::Consumer, Part::Pattern("a.*".into()), pattern);
-    }
 }

@@ -1,4 +1,18 @@
+use std::collections::BTreeSet;
+
+use vltava_samples::Samples;
+
+use super::modern::{ClassicProtocol, Part, ResolvedPattern, Subscription};
 use super::*;
+use crate::group::assignment::{Assigned, MemberAssignment, MemberState};
+use crate::group::client::{Client, Protocol};
+use crate::group::kind::Kind;
+use crate::group::share::partition::Progress;
+use crate::group::share::records::{ShareKey, SharePart, ShareValue};
+use crate::group::share::settings::ShareSettings;
+use crate::group::share::topics::SubscribedTopic;
+use crate::group::{CoordinatorShard, GroupConfig, GroupShard};
+use crate::replay::Replayed;
 
 fn offset(metadata: &str) -> CommittedOffset {
     CommittedOffset {
@@ -36,41 +50,130 @@ fn group() -> GroupMetadata {
     }
 }
 
-fn read_back(record: &GroupRecord) {
-    let (key, value) = record.encode();
-    assert_eq!(GroupRecord::decode(&key, value.as_deref()).as_ref(), Ok(&Some(record.clone())));
-    // Truncated records give an error, not a panic.
-    for end in 0..key.len() {
-        assert!(GroupRecord::decode(&key[..end], value.as_deref()).is_err());
-    }
-    for end in 0..value.as_ref().map_or(0, Bytes::len) {
-        let value = value.as_ref().map(|value| &value[..end]);
-        assert!(GroupRecord::decode(&key, value).is_err(), "{end}");
-    }
-}
-
-#[test]
-fn records_round_trip() {
+fn classic_records() -> Vec<GroupRecord> {
     let missed = MissedRecords { records: 3, counted_at: Timestamp(900), counted_to: Offset(5) };
-    for value in [
-        Some(CommittedOffset { missed: Some(missed), ..offset("m") }),
-        Some(offset("")),
-        Some(offset("metadata ř")),
-        Some(CommittedOffset { topic_id: TopicId(uuid::Uuid::from_u128(77)), ..offset("m") }),
-        None,
-    ] {
-        read_back(&GroupRecord::Offset(key(), value));
-    }
+    let tagged =
+        CommittedOffset { missed: Some(missed), topic_id: TopicId::from_bits(77), ..offset("ř") };
     // The version with an expiration time has no leader epoch.
     let expiring = CommittedOffset {
         leader_epoch: LeaderEpoch::NONE,
         expire_timestamp: Timestamp(2000),
         ..offset("m")
     };
-    read_back(&GroupRecord::Offset(key(), Some(expiring)));
     let empty = GroupMetadata { protocol: None, leader: None, members: Vec::new(), ..group() };
-    for value in [Some(group()), Some(empty), None] {
-        read_back(&GroupRecord::Group("g".into(), value.map(Arc::new)));
+    let pending_key = PendingKey { group_id: "g".into(), tp: key().tp, producer: ProducerId(8) };
+    let pending = PendingOffset { order: 1, started: Timestamp(2), offset: offset("") };
+    vec![
+        GroupRecord::Offset(key(), Some(offset(""))),
+        GroupRecord::Offset(key(), Some(tagged)),
+        GroupRecord::Offset(key(), Some(expiring)),
+        GroupRecord::Offset(key(), None),
+        GroupRecord::Group("g".into(), Some(Arc::new(group()))),
+        GroupRecord::Group("g".into(), Some(Arc::new(empty))),
+        GroupRecord::Pending(pending_key, Some(pending)),
+        GroupRecord::Owner("g".into(), Some("ada".into())),
+    ]
+}
+
+fn modern_parts(kind: Kind) -> Vec<(Part, ModernValue)> {
+    let (topic, is_consumer) = (TopicId::from_bits(7), kind == Kind::Consumer);
+    // A share group stores no epochs of assignments.
+    let partitions = |indexes: &[i32]| -> Assigned {
+        let epoch = i32::from(is_consumer);
+        indexes.iter().map(|index| ((topic, PartitionIndex(*index)), epoch)).collect()
+    };
+    let protocols = vec![Protocol { name: "range".into(), metadata: Bytes::from_static(b"x") }];
+    let subscription = Subscription {
+        rack: Some("r".into()),
+        client: Client { id: "c".into(), host: "/h".into() },
+        topics: [TopicName::new("a"), TopicName::new("b")].into(),
+        instance_id: is_consumer.then(|| "i".into()),
+        pattern: is_consumer.then(|| "a.*".into()),
+        rebalance_timeout_ms: is_consumer.into(),
+        assignor: is_consumer.then(|| "uniform".into()),
+        classic: is_consumer.then_some(ClassicProtocol { session_timeout_ms: 9, protocols }),
+    };
+    let member = || MemberId::from("m");
+    let target = Arc::new(partitions(&[0, 1]).into_keys().collect());
+    let mut parts = vec![
+        (Part::Epoch, ModernValue::Epoch(4)),
+        (Part::TargetEpoch, ModernValue::Epoch(5)),
+        (Part::Target(member()), ModernValue::Target(target)),
+        (Part::Member(member()), ModernValue::Member(Arc::new(subscription))),
+    ];
+    for state in (0..=i8::MAX).filter_map(MemberState::from_code) {
+        let (assigned, revoking) =
+            (partitions(&[1, 3]), partitions(&[2][..usize::from(is_consumer)]));
+        let current = MemberAssignment { epoch: 3, previous_epoch: 2, state, assigned, revoking };
+        parts.push((Part::Current(member()), ModernValue::Current(Arc::new(current))));
+    }
+    if is_consumer {
+        let pattern =
+            ResolvedPattern { topics: [TopicName::new("a")].into(), timestamp: Timestamp(5) };
+        parts.push((Part::Pattern("a.*".into()), ModernValue::Pattern(Arc::new(pattern))));
+        return parts;
+    }
+    let share = |part| Part::Share(ShareKey { partition: (topic, PartitionIndex(1)), part });
+    let progress = Progress { end: Offset(6), has_moved: true, ..Progress::default() };
+    let subscribed = SubscribedTopic { id: topic, older_partitions: 2 };
+    parts.extend([
+        (share(SharePart::Block(1)), ModernValue::Share(ShareValue::sample())),
+        (share(SharePart::Delta(2)), ModernValue::Share(ShareValue::sample())),
+        (share(SharePart::Progress), ModernValue::Share(ShareValue::Progress(progress))),
+        (Part::ShareSettings, ModernValue::ShareSettings(Arc::default())),
+        (Part::ShareTopic(TopicName::new("a")), ModernValue::ShareTopic(subscribed)),
+    ]);
+    parts
+}
+
+fn records() -> Vec<GroupRecord> {
+    let mut records = classic_records();
+    for kind in [Kind::Consumer, Kind::Share] {
+        for (part, value) in modern_parts(kind) {
+            let key = ModernKey { group_id: "g".into(), kind, part };
+            records.push(GroupRecord::Modern(key, Some(value)));
+        }
+    }
+    records
+}
+
+#[test]
+fn each_type_of_record_has_a_sample_or_is_newer() {
+    let (mut samples, mut types) = (Samples::new("group-records"), BTreeSet::new());
+    let mut keys = Vec::new();
+    for record in records() {
+        let (key, value) = record.encode();
+        let code = i16::from_be_bytes([key[0], key[1]]);
+        samples.record(format!("type-{code}"), &key, value.as_deref());
+        assert_eq!(GroupRecord::decode(&key, value.as_deref()), Ok(record));
+        types.insert(code);
+        keys.push(key.slice(2..));
+    }
+    samples.json::<ShareSettings>("share-settings");
+    samples.check();
+    for code in -1..2000_i16 {
+        let is_read = |rest: &Bytes| {
+            GroupRecord::decode(&[&code.to_be_bytes(), &rest[..]].concat(), None).is_ok()
+        };
+        assert_eq!(keys.iter().any(is_read), types.contains(&code), "type {code}");
+    }
+}
+
+#[test]
+fn shorter_or_longer_record_is_an_error() {
+    let changed = |bytes: &[u8]| {
+        let cut = (0..bytes.len()).map(|end| bytes[..end].to_vec());
+        cut.chain([[bytes, &[0]].concat()]).collect::<Vec<_>>()
+    };
+    // The name of an owner extends to the end of its value.
+    for record in records().iter().filter(|record| !matches!(record, GroupRecord::Owner(..))) {
+        let (key, value) = record.encode();
+        for key in changed(&key) {
+            assert!(GroupRecord::decode(&key, value.as_deref()).is_err(), "{record:?}: {key:?}");
+        }
+        for value in value.iter().flat_map(|value| changed(value)) {
+            assert!(GroupRecord::decode(&key, Some(&value)).is_err(), "{record:?}: {value:?}");
+        }
     }
 }
 
@@ -96,7 +199,7 @@ fn encoding_matches_kafkas_bytes() {
             b"\0\x03\0\0\0\0\0\0\xff\xff\xff\xff\0\0\x01\xa2\x0d\x6e\xcc\x54\0\0\0\0",
         ),
     ] {
-        let record = GroupRecord::decode(key, Some(value)).unwrap().unwrap();
+        let record = GroupRecord::decode(key, Some(value)).unwrap();
         let (key_again, value_again) = record.encode();
         assert_eq!((&key_again[..], value_again.as_deref()), (key, Some(value)));
     }
@@ -109,43 +212,23 @@ fn encoding_matches_kafkas_bytes() {
 }
 
 #[test]
-fn older_and_flexible_versions_are_read() {
-    let read =
-        |value: &[u8]| match GroupRecord::decode(b"\0\0\0\x01g\0\x01t\0\0\0\x02", Some(value)) {
-            Ok(Some(GroupRecord::Offset(at, Some(value)))) if at == key() => value,
-            other => panic!("{other:?}"),
-        };
-    let none = CommittedOffset { leader_epoch: LeaderEpoch::NONE, ..offset("m") };
-    let v0 = b"\0\0\0\0\0\0\0\0\0\x07\0\x01m\0\0\0\0\0\0\x03\xe8\0\0\0\0\0\0\0\0";
-    assert_eq!(read(v0), none);
-    let v3 = b"\0\x03\0\0\0\0\0\0\0\x07\0\0\0\x03\0\x01m\0\0\0\0\0\0\x03\xe8";
-    assert_eq!(read(v3), offset("m"));
-    let v4 = b"\0\x04\0\0\0\0\0\0\0\x07\0\0\0\x03\x02m\0\0\0\0\0\0\x03\xe8\x01\x09\x02xx";
-    assert_eq!(read(v4), offset("m"));
-
-    let read = |value: &[u8]| match GroupRecord::decode(b"\0\x02\0\x01g", Some(value)) {
-        Ok(Some(GroupRecord::Group(_, Some(value)))) => value,
-        other => panic!("{other:?}"),
+fn unknown_version_or_tag_stops_the_replay() {
+    let (key, known) = GroupRecord::Offset(key(), Some(offset("m"))).encode();
+    let known = known.unwrap();
+    let replay = |value: &[u8]| {
+        let mut shard = GroupShard::new(GroupConfig::default(), 0);
+        let (producer, key, value) = (ProducerId::NONE, Some(&key[..]), Some(value));
+        shard.replay(Replayed::Record { producer, key, value }).map_err(|it| it.to_string())
     };
-    let mut expected = group();
-    let v4 = b"\0\x04\x09consumer\0\0\0\x05\x06range\x02m\0\0\0\0\0\0\0\x09\x02\
-        \x02m\x02i\x02c\x03/h\0\0\0\x04\0\0\0\x06\x04sub\x04asg\0\0";
-    assert_eq!(*read(v4), expected);
-    expected.state_timestamp = Timestamp::NONE;
-    expected.members[0].instance_id = None;
-    expected.members[0].rebalance_timeout_ms = 6;
-    let v0 = b"\0\0\0\x08consumer\0\0\0\x05\0\x05range\0\x01m\0\0\0\x01\
-        \0\x01m\0\x01c\0\x02/h\0\0\0\x06\0\0\0\x03sub\0\0\0\x03asg";
-    assert_eq!(*read(v0), expected);
+    assert_eq!(replay(&known), Ok(()));
+    let newer = Err("a record of type 1 was written by a newer version of Vltava".to_owned());
+    assert_eq!(replay(&[b"\0\x05", &known[2..]].concat()), newer);
+    assert_eq!(replay(&[&known[..known.len() - 1], b"\x01\x09\x02xx"].concat()), newer);
 }
 
 #[test]
-fn unknown_keys_are_skipped_and_malformed_values_rejected() {
-    for key_type in [4_i16, 9, 15, 17, -1] {
-        assert_eq!(GroupRecord::decode(&key_type.to_be_bytes(), None), Ok(None));
-    }
+fn malformed_record_is_an_error() {
     let many = b"\0\x03\0\0\0\0\0\0\xff\xff\xff\xff\0\0\0\0\0\0\0\0\x7f\xff\xff\xff";
     assert!(GroupRecord::decode(b"\0\x02\0\x01g", Some(many)).is_err());
-    assert!(GroupRecord::decode(b"\0\x02\0\x01g", Some(b"\0\x05")).is_err());
     assert!(GroupRecord::decode(b"\0\x02\0\x01\xff", None).is_err());
 }

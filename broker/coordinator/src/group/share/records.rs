@@ -270,6 +270,9 @@ fn decode_changes(
     let mut block = 0;
     while !from.is_empty() {
         let flags = from.i8()?;
+        if flags & !(NEW_KEY | NO_KEY | NEW_STATE | NEW_BLOCK | NOT_OPEN) != 0 {
+            return Err(DecodeError);
+        }
         if flags & NEW_BLOCK != 0 {
             block = Some(from.i64()?).filter(|number| is_block(*number)).ok_or(DecodeError)?;
         }
@@ -337,4 +340,35 @@ fn decode_holder(
         known.push(Arc::new(Holder { member_id, session_generation, request }));
     }
     known.get(number).cloned().ok_or(DecodeError)
+}
+
+#[cfg(test)]
+impl ShareValue {
+    /// Changes with every flag, state and reason.
+    pub(crate) fn sample() -> Self {
+        let holder = Arc::new(Holder { member_id: "m".into(), session_generation: 1, request: 2 });
+        let (at, until) = (Timestamp(3), Timestamp(4));
+        let aside = |reason| RunState::SetAside { reason, at, is_copied: true };
+        let states = [
+            RunState::ready_at(at),
+            RunState::Ready { not_before: at, expired: Some(holder.clone()) },
+            RunState::Held { by: holder, since: at, until },
+            aside(Reason::Undeliverable),
+            aside(Reason::Rejected),
+            aside(Reason::InvalidDeliverAt),
+        ];
+        let run = |(last, state): (i64, RunState)| Run {
+            deliveries: 5,
+            uncounted_deliveries: 6,
+            batch_size_max: Some(7),
+            ..Run::new(Offset(last), (last % 2 == 0).then_some(8), state)
+        };
+        let runs: Vec<_> = (300..).zip(states).map(run).collect();
+        let changes = runs.iter().map(|run| (run.last, run.last, Some(run)));
+        let changes = changes.chain([(Offset(310), Offset(311), None)]);
+        let value = Self::of_changes(changes, &mut BytesMut::new()).unwrap();
+        let read: Vec<_> = value.changes().into_iter().filter_map(|it| it.run).collect();
+        assert_eq!(read, runs);
+        value
+    }
 }

@@ -64,7 +64,7 @@ impl Replica {
         let mut shard = GroupShard::new(config, now.0 as u64).with_limits(Arc::clone(limits));
         for (key, value) in &log {
             let (key, value) = (Some(&key[..]), Some(&value[..]));
-            shard.replay(Replayed::Record { producer: ProducerId::NONE, key, value });
+            shard.replay(Replayed::Record { producer: ProducerId::NONE, key, value }).unwrap();
         }
         let mut replica = Self { shard, log, appended: Vec::new(), refuses: false, now, tokens: 0 };
         replica.act(GroupShard::on_elected);
@@ -130,7 +130,7 @@ impl Replica {
         self.appended.iter().for_each(|(_, records)| write(&mut log, records));
         let (mut owners, mut stored) = (Vec::new(), BTreeMap::<GroupId, usize>::new());
         for (key, value) in &log {
-            let record = GroupRecord::decode(key, Some(value)).unwrap().unwrap();
+            let record = GroupRecord::decode(key, Some(value)).unwrap();
             *stored.entry(record.group_id().clone()).or_default() += match record.clone() {
                 GroupRecord::Offset(key, value) => value.unwrap().weight(&key),
                 GroupRecord::Group(key, value) => value.unwrap().weight(&key),

@@ -99,7 +99,7 @@ impl Queue {
     fn elect(&self) -> GroupShard {
         let mut shard = GroupShard::new(GroupConfig::default(), 0);
         for (key, value) in self.log.iter().flatten().map(GroupRecord::encode) {
-            shard.apply_committed(GroupRecord::decode(&key, value.as_deref()).unwrap().unwrap());
+            shard.apply_committed(GroupRecord::decode(&key, value.as_deref()).unwrap());
         }
         shard.on_elected(self.now, &mut Vec::new());
         shard

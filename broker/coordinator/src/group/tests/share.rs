@@ -115,7 +115,7 @@ impl History {
                         for record in &records {
                             let (key, value) = record.encode();
                             let read = GroupRecord::decode(&key, value.as_deref()).unwrap();
-                            assert_eq!(read.as_ref(), Some(record));
+                            assert_eq!(&read, record);
                         }
                         self.log.extend(records);
                         self.shard.on_committed(seq, self.now, &mut next);

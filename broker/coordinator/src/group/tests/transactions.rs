@@ -56,7 +56,9 @@ impl Scene {
         for record in &self.log {
             let (key, value) = record.encode();
             let producer = ProducerId::NONE;
-            shard.replay(Replayed::Record { producer, key: Some(&key), value: value.as_deref() });
+            shard
+                .replay(Replayed::Record { producer, key: Some(&key), value: value.as_deref() })
+                .unwrap();
         }
         shard.on_elected(Timestamp(0), &mut Vec::new());
         self.shard = shard;

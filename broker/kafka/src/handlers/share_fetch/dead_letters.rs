@@ -22,7 +22,7 @@ use vltava_metadata::security::{Caller, Operation};
 use vltava_node::access::Access;
 use vltava_node::access::dead_letters::CopyDenied;
 use vltava_node::partition::Partition;
-use vltava_node::partition::committed::read_committed;
+use vltava_node::partition::committed::read_verified;
 use vltava_node::tasks;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, ProducerEpoch, ProducerId, Sequence};
@@ -161,7 +161,7 @@ impl Copier {
             return Ok(None);
         }
         let mut inflated = Vec::new();
-        for slice in read_committed(view, aside.offset, 1)? {
+        for slice in read_verified(&self.from, view, aside.offset, 1)? {
             for batch in split_batches(&slice) {
                 let (header, batch) = batch?;
                 let records = header

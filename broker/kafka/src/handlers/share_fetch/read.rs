@@ -8,6 +8,7 @@ use vltava_coordinator::group::share::settings::ShareSettings;
 use vltava_coordinator::replay::ReplayError;
 use vltava_metadata::time;
 use vltava_node::partition::committed::read_committed;
+use vltava_protocol::format::stable_hash;
 use vltava_protocol::ids::{Offset, Timestamp};
 use vltava_protocol::record::batch::split_batches;
 use vltava_protocol::record::{BatchHeader, Headers, Record};
@@ -118,11 +119,10 @@ fn describe(offset: Offset, record: &Record<'_>, settings: &ShareSettings) -> Ne
     NewRecords { first: offset, last: offset, key, delivery_time }
 }
 
-/// FNV-1a. The hash is stored, so it must never change. Two keys with the same hash only wait for each other,
-/// and a producer that forges one could just as well use the key.
+/// Two keys with the same hash only wait for each other, and a producer that forges one could just as well
+/// use the key.
 fn hash(key: &[u8]) -> u64 {
-    let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
-    key.iter().fold(0xcbf2_9ce4_8422_2325, mix)
+    stable_hash(&[key])
 }
 
 fn delivery_time(headers: Headers<'_>) -> DeliveryTime {

@@ -43,6 +43,7 @@ impl Scene {
             rack,
             version,
             listeners: std::collections::BTreeMap::new(),
+            external: None,
         });
     }
 

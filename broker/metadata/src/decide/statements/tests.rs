@@ -25,7 +25,7 @@ fn apply<T>(image: &mut MetadataImage, decision: Decision<T>) -> Result<T, Refus
         other => panic!("{other}"),
     })?;
     if let Some(record) = record {
-        let record = MetadataRecord::decode(&record.encode()).unwrap().unwrap();
+        let record = MetadataRecord::decode(&record.encode()).unwrap();
         image.apply(image.applied, record).unwrap();
     }
     Ok(result)

@@ -203,3 +203,39 @@ fn get_view(frame: &mut Bytes) -> Result<View, TryGetError> {
         is_in_sync: true,
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn frames_match_their_samples() {
+        let mut samples = vltava_samples::Samples::new("peer-reads");
+        let from = Position { offset: Offset(3), leader_epoch: LeaderEpoch(4) };
+        let (topic, partition) = (TopicId::from_bits(1), PartitionIndex(2));
+        for request in
+            [Request::Read(6, Read { topic, partition, from, bytes_max: 5 }), Request::Cancel(6)]
+        {
+            let mut bytes = BytesMut::new();
+            request.put(&mut bytes);
+            samples.bytes("request", &bytes);
+            assert_eq!(Request::decode(&bytes[LENGTH_BYTES..]).unwrap(), request);
+        }
+        // Every response that the decoder knows, with distinct bytes in its fields.
+        for (kind, continuity) in
+            (0..=u8::MAX).flat_map(|kind| (0..=u8::MAX).map(move |it| (kind, it)))
+        {
+            if continuity > 0 && kind != RECORDS {
+                continue;
+            }
+            let mut frame: Vec<u8> = (0..70).collect();
+            (frame[8], frame[45]) = (kind, continuity);
+            let Some((id, response)) = decode_response(frame.into()).unwrap() else { continue };
+            let (mut bytes, batches) = encode_response(id, response.clone());
+            bytes.extend_from_slice(&batches.concat());
+            samples.bytes(format!("response-{kind}"), &bytes);
+            assert_eq!(take_response(&mut bytes).unwrap(), Some((id, response)));
+        }
+        samples.check();
+    }
+}

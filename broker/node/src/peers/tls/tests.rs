@@ -101,3 +101,13 @@ async fn nodes_connect_exactly_if_they_have_a_secret_in_common() {
     }
     assert!(outcomes.iter().all(|count| *count >= 10), "{outcomes:?}");
 }
+
+#[test]
+fn authority_of_a_secret_matches_its_sample() {
+    let mut samples = vltava_samples::Samples::new("node-authority");
+    let secrets = crate::security::secrets::parse(lines("a").as_bytes()).unwrap();
+    samples.text("id", secrets[0].id());
+    samples.bytes("key", &secrets[0].derive(AUTHORITY));
+    samples.text("name", NODE_NAME);
+    samples.check();
+}

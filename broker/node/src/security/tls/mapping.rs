@@ -1,8 +1,8 @@
 //! `ssl.principal.mapping.rules` (KIP-371): from the subject of a certificate to the name of a user.
 //!
 //! The patterns are Java's. A rule must give the name that it gives in Kafka, so whatever our regular
-//! expressions would read differently is translated or refused. Unlike in Kafka, text that is no rule and a
-//! reference to a missing group are errors.
+//! expressions would read differently is translated or refused. Text that is no rule and a reference to a
+//! missing group are errors.
 
 use std::str::{Chars, FromStr};
 

@@ -130,7 +130,8 @@ pub(super) fn into_raft(message: PeerMessage, commit_max: LogIndex) -> Message {
             raft.commit = commit.0;
         }
         PeerBody::TimeoutNow => raft.msg_type = MessageType::MsgTimeoutNow,
-        PeerBody::Snapshot { .. }
+        PeerBody::Reachable
+        | PeerBody::Snapshot { .. }
         | PeerBody::SnapshotDeclined { .. }
         | PeerBody::ChunkRequest { .. }
         | PeerBody::Chunk { .. }

@@ -1,9 +1,9 @@
 //! Measures the groups that this node coordinates: their lags, and how fast their offsets advance.
 
 use std::collections::HashMap;
-use std::hash::{DefaultHasher, Hash, Hasher};
 
 use vltava_node::Node;
+use vltava_protocol::format::stable_hash;
 
 use super::point::{Key, Kind, Metric, Values};
 use super::reading::GroupReading;
@@ -71,14 +71,18 @@ impl GroupMeter {
 impl Position {
     /// None if the group has no offsets, or the end of one of its partitions is unknown.
     fn of(group: &GroupProgress) -> Option<Self> {
-        let (mut hasher, mut end) = (DefaultHasher::new(), 0_i64);
+        let (mut partitions, mut end) = (0_u64, 0_i64);
         for partition in &group.partitions {
-            (&partition.tp, partition.committed.topic_id).hash(&mut hasher);
+            partitions = stable_hash(&[
+                &partitions.to_be_bytes(),
+                partition.tp.topic.as_bytes(),
+                &partition.tp.partition.0.to_be_bytes(),
+                partition.committed.topic_id.0.as_bytes(),
+            ]);
             end = end.saturating_add(partition.lag?.end_offset.0);
         }
         let is_empty = group.members == 0 && !group.is_unmanaged;
-        let position =
-            Self { partitions: hasher.finish(), end, lag: group.lag_records(), is_empty };
+        let position = Self { partitions, end, lag: group.lag_records(), is_empty };
         (!group.partitions.is_empty()).then_some(position)
     }
 

@@ -1,12 +1,12 @@
 //! Reads the counters that the partitions and the pipelines of this node have anyway.
 
 use std::collections::{HashMap, HashSet};
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::atomic::Ordering;
 
 use vltava_metadata::image::TopicKind;
 use vltava_node::Node;
 use vltava_node::telemetry::metrics::bucket_of;
+use vltava_protocol::format::stable_hash;
 use vltava_protocol::ids::TopicId;
 use vltava_streams::{Pipeline, PipelineStatus, TaskInfo};
 
@@ -91,9 +91,8 @@ fn pipeline_counts(pipeline: &Pipeline, status: &PipelineStatus) -> Counts {
     counts
 }
 
-/// The hash may differ between releases, which makes the lag unknown during an upgrade.
 fn task_lag(task: &TaskInfo) -> TaskLag {
-    let input = (&task.topic, task.partition, &task.sink);
-    let id = BuildHasherDefault::<DefaultHasher>::default().hash_one(input);
+    let sink = task.sink.as_deref().unwrap_or_default().as_bytes();
+    let id = stable_hash(&[task.topic.as_bytes(), b"\0", &task.partition.to_be_bytes(), sink]);
     (id, (!task.standby && !task.is_lag_unknown).then_some((task.lag, task.lag_ms)))
 }

@@ -24,7 +24,7 @@ use vltava_protocol::ErrorCode;
 use super::Ledger;
 use crate::harness::{RawClient, Tested, batch, load, requests};
 use crate::torment::message;
-use crate::torment::site::User;
+use crate::torment::site::{LOGIN_LIFETIME, PASSWORD, User};
 use crate::torment::workloads::PAUSE;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -57,6 +57,7 @@ struct Identity {
 /// A share session. It ends with its connection.
 struct Session {
     client: RawClient,
+    logged_in: Instant,
     partitions: Vec<i32>,
     epoch: i32,
 }
@@ -168,11 +169,17 @@ impl Member {
         let session = match self.sessions.entry(address.to_owned()) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => new.insert(Session {
+                logged_in: Instant::now(),
                 client: self.user.connect(address, TIMEOUT)?,
                 partitions,
                 epoch: 0,
             }),
         };
+        // If the login expired between a fetch and its acknowledgement, keys would wait for their locks.
+        if session.logged_in.elapsed() > LOGIN_LIFETIME / 2 {
+            session.logged_in = Instant::now();
+            session.client.log_in(&self.user.name, PASSWORD)?;
+        }
         let (fetched_at, mut has_records) = (self.ledger.lock().now(), false);
         for partition in session.fetch(&self.identity)? {
             let (index, code) = (partition.partition_index, partition.error_code);

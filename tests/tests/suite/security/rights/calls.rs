@@ -22,6 +22,7 @@ use kafka_protocol::messages::offset_fetch_request::{
 use kafka_protocol::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
+use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
 use kafka_protocol::messages::{
     AlterClientQuotasRequest, AlterConfigsRequest, AlterPartitionReassignmentsRequest,
     AlterUserScramCredentialsRequest, CreateAclsRequest, CreatePartitionsRequest,
@@ -33,8 +34,9 @@ use kafka_protocol::messages::{
     InitProducerIdRequest, JoinGroupRequest, LeaveGroupRequest, ListConfigResourcesRequest,
     ListGroupsRequest, ListPartitionReassignmentsRequest, OffsetCommitRequest, OffsetDeleteRequest,
     OffsetFetchRequest, OffsetForLeaderEpochRequest, SyncGroupRequest, UnregisterBrokerRequest,
-    alter_configs_request, alter_partition_reassignments_request, describe_producers_request,
-    describe_topic_partitions_request, incremental_alter_configs_request,
+    UpdateFeaturesRequest, alter_configs_request, alter_partition_reassignments_request,
+    describe_producers_request, describe_topic_partitions_request,
+    incremental_alter_configs_request,
 };
 use vltava_tests::harness::{RawBatch, RawClient, Tested, now_ms, requests};
 
@@ -104,6 +106,7 @@ pub(super) const ROWS: &[Row] = &[
     Row { key: 50, needs: &[DESCRIBE_CLUSTER], call: describe_user_scram_credentials },
     Row { key: 51, needs: &[ALTER_CLUSTER], call: alter_user_scram_credentials },
     Row { key: 55, needs: &[DESCRIBE_CLUSTER], call: describe_quorum },
+    Row { key: 57, needs: &[ALTER_CLUSTER], call: update_features },
     Row { key: 61, needs: &[READ_TOPIC], call: describe_producers },
     Row { key: 64, needs: &[ALTER_CLUSTER], call: unregister_broker },
     Row { key: 65, needs: &[DESCRIBE_ID], call: transactions::describe },
@@ -444,6 +447,14 @@ fn describe_producers(client: &mut RawClient, name: &str) -> Tested<Vec<i16>> {
 fn unregister_broker(client: &mut RawClient, _: &str) -> Tested<Vec<i16>> {
     let request = UnregisterBrokerRequest::default().with_broker_id(999.into());
     Ok(vec![client.call(0, &request)?.error_code])
+}
+
+/// To a version that does not exist.
+fn update_features(client: &mut RawClient, _: &str) -> Tested<Vec<i16>> {
+    let update = FeatureUpdateKey::default().with_feature("vltava.version".into());
+    let updates = vec![update.with_max_version_level(999)];
+    let request = UpdateFeaturesRequest::default().with_feature_updates(updates);
+    Ok(vec![client.call(2, &request)?.error_code])
 }
 
 fn list_config_resources(client: &mut RawClient, _: &str) -> Tested<Vec<i16>> {

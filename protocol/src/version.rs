@@ -4,28 +4,46 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use serde::{Deserialize, Serialize};
 
+/// The name of the cluster version among Kafka's features (KIP-584).
+pub const FEATURE: &str = "vltava.version";
+
 static NEWEST: AtomicU16 = AtomicU16::new(ClusterVersion::FIRST.0);
 
-/// The version of a cluster determines which kinds of metadata records may occur, and which of their fields.
+/// The version of a cluster determines which formats its nodes may write: to the metadata, to their disks,
+/// and to each other.
 ///
-/// It is stored in the cluster's metadata. It is raised once every node supports the new version, and never
-/// lowered.
+/// It is stored in the cluster's metadata. Only an operator raises it, and nothing lowers it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ClusterVersion(pub u16);
 
 impl ClusterVersion {
     /// The oldest version that this build supports, and that of a log that does not contain one yet.
-    pub const FIRST: Self = Self(4);
+    pub const FIRST: Self = Self(5);
+
+    /// The version after the newest one of this release. Only the tests' binary supports it, so that they can
+    /// upgrade to it: see [`Self::simulate_newest`].
+    pub const NEXT: Self = Self(6);
 
     /// The newest version that this build supports.
     pub fn newest() -> Self {
         Self(NEWEST.load(Ordering::Relaxed))
     }
 
+    /// The first release that supports this version. Builds before it learn the name from a data directory.
+    pub fn first_release(self) -> &'static str {
+        if self <= Self::FIRST { "1.0" } else { "1.1-test" }
+    }
+
     /// Makes this process act as a build with another newest version, for tests of upgrades.
     pub fn simulate_newest(version: Self) {
         NEWEST.store(version.0, Ordering::Relaxed);
+    }
+}
+
+impl Default for ClusterVersion {
+    fn default() -> Self {
+        Self::FIRST
     }
 }
 

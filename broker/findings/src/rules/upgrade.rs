@@ -1,0 +1,70 @@
+//! The reminder to finalize an upgrade.
+
+use super::{About, Commands, Finding, Level, Rule, step};
+use crate::stats::{NodeStats, PendingUpgrade};
+use crate::text::plural;
+
+/// An operator may want to observe a new release for this long.
+const DAYS_MIN: u32 = 7;
+
+pub(super) fn not_finalized(nodes: &[NodeStats], commands: &Commands) -> Option<Finding> {
+    let upgrades = nodes.iter().filter_map(|node| node.upgrade);
+    let stored = upgrades.clone().filter(|it| it.is_stored).count();
+    let PendingUpgrade { cluster_version, supported_version, days, .. } =
+        upgrades.max_by_key(|it| it.days)?;
+    // A node that is only behind with the metadata has stored the version, too. Others then have no upgrade.
+    let is_interrupted = stored > 0 && nodes.iter().all(|node| node.upgrade.is_some());
+    if !is_interrupted && days < DAYS_MIN {
+        return None;
+    }
+    let next = match nodes.iter().filter(|node| node.upgrade.is_none()).count() {
+        0 if is_interrupted => {
+            format!("Finalizing has begun, so {} can no longer go back", plural(stored, "node"))
+        }
+        0 => "Its new features are off, and nodes can still go back".to_owned(),
+        older => format!("The release is still missing on {}", plural(older, "node")),
+    };
+    Some(Finding {
+        level: if is_interrupted { Level::Warning } else { Level::Info },
+        rule: Rule::UpgradeNotFinalized,
+        title: "An upgrade is not finalized".to_owned(),
+        cause: format!(
+            "The cluster has version {cluster_version}, although a release with version \
+             {supported_version} has been running for {}. {next}.",
+            plural(days, "day")
+        ),
+        // Not the command itself: it cannot be undone.
+        steps: vec![step(
+            "Check that all nodes are upgraded. Without --dry-run, this ends the upgrade, and no node \
+             can go back:",
+            commands.plain("cluster finalize --dry-run"),
+        )],
+        about: About::Cluster,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn upgrade_is_reported_after_a_week() {
+        let cause = |days: [Option<u32>; 2]| {
+            let upgrade = |days| PendingUpgrade {
+                cluster_version: 5,
+                supported_version: 6,
+                days,
+                is_stored: false,
+            };
+            let nodes =
+                days.map(|it| NodeStats { upgrade: it.map(upgrade), ..NodeStats::default() });
+            not_finalized(&nodes, &Commands::default()).map(|finding| finding.cause)
+        };
+        assert_eq!(cause([None, None]), None);
+        assert_eq!(cause([Some(6), Some(6)]), None);
+        assert!(
+            cause([Some(7), Some(0)]).unwrap().contains("for 7 days. Its new features are off")
+        );
+        assert!(cause([None, Some(9)]).unwrap().ends_with("still missing on 1 node."));
+    }
+}

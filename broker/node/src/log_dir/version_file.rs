@@ -1,0 +1,209 @@
+//! The file `version` in a data directory: the cluster version that a build must support to open it.
+//!
+//! ```text
+//! {"cluster_version":5,"first_release":"1.0","build_version":5,"build_since_ms":1767225600000}
+//! ```
+//!
+//! It is written before anything else in a new directory, and replaced atomically. Every release must keep
+//! the first two fields, since older builds read them to explain their refusal. The others are optional.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use vltava_metadata::ClusterVersion;
+use vltava_protocol::ids::Timestamp;
+use vltava_storage::paths::WAL_DIR;
+
+use crate::security::setup::write_file;
+
+const NAME: &str = "version";
+
+/// The version of a data directory. The default has no file, for simulated disks.
+#[derive(Debug, Default)]
+pub struct VersionFile {
+    path: Option<PathBuf>,
+    /// Locked during a write.
+    writing: Mutex<()>,
+    content: Mutex<Content>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+struct Content {
+    cluster_version: ClusterVersion,
+    /// The first release that supports it.
+    first_release: String,
+    /// The newest version of the build that ran last, and when such a build first ran.
+    #[serde(default)]
+    build_version: ClusterVersion,
+    #[serde(default)]
+    build_since_ms: i64,
+}
+
+/// Why a build cannot use a data directory, or a cluster version.
+#[derive(Debug, thiserror::Error)]
+pub enum VersionError {
+    #[error(
+        "the data directory {} has cluster version {version}, and this build supports up to {}: use \
+         Vltava {release} or later. Nothing was changed",
+        dir.display(), ClusterVersion::newest()
+    )]
+    Newer { dir: PathBuf, version: ClusterVersion, release: String },
+    #[error(
+        "the data directory {} was written by a build before Vltava 1.0, or has lost its file `{NAME}`. \
+         Nothing was changed. If the file is lost, copy it from another node or from the newest backup, \
+         and start the newest release that has run here. Otherwise keep this directory, start on another \
+         one, and copy the records with `vltava mirror`", .0.display()
+    )]
+    Older(PathBuf),
+    #[error("cannot parse {}: {source}. Copy that file from another node, or from a backup", path.display())]
+    Invalid { path: PathBuf, source: serde_json::Error },
+    #[error("cannot access {}: {source}", path.display())]
+    Io { path: PathBuf, source: io::Error },
+    #[error("this build supports cluster versions up to {}, not {}", ClusterVersion::newest(), .0)]
+    Unsupported(ClusterVersion),
+}
+
+impl VersionFile {
+    /// Checks that this build can open a directory, which may be empty or missing. Writes nothing.
+    pub fn check(dir: &Path) -> Result<(), VersionError> {
+        read(dir).map(drop)
+    }
+
+    /// Like [`VersionFile::check`], and creates the file in a new directory. The caller must hold the lock of
+    /// the directory.
+    pub fn open(dir: &Path, now: Timestamp) -> Result<Self, VersionError> {
+        let (path, found) = (dir.join(NAME), read(dir)?);
+        let build_version = ClusterVersion::newest();
+        let content = match found {
+            Some(found) if found.build_version == build_version => found,
+            Some(found) => {
+                let content = Content { build_version, build_since_ms: now.0, ..found };
+                // A node must be able to start on a full disk.
+                if let Err(error) = write(&path, &content) {
+                    tracing::warn!(%error, "cannot store the time of the upgrade");
+                }
+                content
+            }
+            None => {
+                let cluster_version = ClusterVersion::FIRST;
+                let first_release = cluster_version.first_release().to_owned();
+                let content = Content {
+                    cluster_version,
+                    first_release,
+                    build_version,
+                    build_since_ms: now.0,
+                };
+                write(&path, &content)?;
+                content
+            }
+        };
+        Ok(Self { path: Some(path), writing: Mutex::default(), content: Mutex::new(content) })
+    }
+
+    /// Fails if this build does not support `version`.
+    pub fn check_supported(version: ClusterVersion) -> Result<(), VersionError> {
+        if version > ClusterVersion::newest() {
+            return Err(VersionError::Unsupported(version));
+        }
+        Ok(())
+    }
+
+    /// The version in the file. It is above that of the cluster while an operator finalizes.
+    pub fn cluster_version(&self) -> ClusterVersion {
+        self.content.lock().cluster_version
+    }
+
+    /// Since when the directory has been used by builds with the newest version of this one.
+    pub fn build_since(&self) -> Timestamp {
+        Timestamp(self.content.lock().build_since_ms)
+    }
+
+    /// Makes builds that do not support `version` refuse the directory. Blocks until that is durable.
+    pub fn raise(&self, version: ClusterVersion) -> Result<(), VersionError> {
+        Self::check_supported(version)?;
+        let _writing = self.writing.lock();
+        let mut content = self.content.lock().clone();
+        if version > content.cluster_version {
+            content.cluster_version = version;
+            version.first_release().clone_into(&mut content.first_release);
+            self.path.iter().try_for_each(|path| write(path, &content))?;
+            *self.content.lock() = content;
+            tracing::info!(%version, "stored the cluster version; older releases now refuse this directory");
+        }
+        Ok(())
+    }
+}
+
+/// The content of the file if this build supports it; `None` for a new directory.
+fn read(dir: &Path) -> Result<Option<Content>, VersionError> {
+    // In this order, because another process may be creating first the file and then the data.
+    let (has_data, path) = (dir.join(WAL_DIR).is_dir(), dir.join(NAME));
+    let content: Content = match std::fs::read(&path) {
+        Ok(bytes) => serde_json::from_slice(&bytes)
+            .map_err(|source| VersionError::Invalid { path, source })?,
+        Err(source) if source.kind() != io::ErrorKind::NotFound => {
+            return Err(VersionError::Io { path, source });
+        }
+        Err(_) if has_data => return Err(VersionError::Older(dir.to_owned())),
+        Err(_) => return Ok(None),
+    };
+    let version = content.cluster_version;
+    if version < ClusterVersion::FIRST {
+        return Err(VersionError::Older(dir.to_owned()));
+    }
+    if version > ClusterVersion::newest() {
+        let release = content.first_release.escape_debug().to_string();
+        return Err(VersionError::Newer { dir: dir.to_owned(), version, release });
+    }
+    Ok(Some(content))
+}
+
+fn write(path: &Path, content: &Content) -> Result<(), VersionError> {
+    let line = serde_json::to_string(content).expect("strings and numbers are JSON") + "\n";
+    write_file(path, 0o644, line.as_bytes())
+        .map_err(|source| VersionError::Io { path: path.to_owned(), source })
+}
+
+#[cfg(test)]
+#[allow(clippy::disallowed_methods, reason = "these files are those of other builds")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_directory_gets_the_file_once() {
+        let dir = tempfile::tempdir().unwrap();
+        for now in [7, 8] {
+            let file = VersionFile::open(dir.path(), Timestamp(now)).unwrap();
+            assert!(matches!(file.raise(ClusterVersion::NEXT), Err(VersionError::Unsupported(_))));
+        }
+        let expected =
+            r#"{"cluster_version":5,"first_release":"1.0","build_version":5,"build_since_ms":7}"#;
+        assert_eq!(std::fs::read_to_string(dir.path().join(NAME)).unwrap().trim(), expected);
+    }
+
+    #[test]
+    fn directory_of_another_version_is_refused_unchanged() {
+        for (content, expected) in [
+            (None, "before Vltava 1.0"),
+            (Some(r#"{"cluster_version":4,"first_release":"0.9"}"#), "before Vltava 1.0"),
+            (
+                Some(r#"{"cluster_version":9,"first_release":"1.4","more":[]}"#),
+                "Vltava 1.4 or later",
+            ),
+            (Some(""), "cannot parse"),
+            (Some(r#"{"first_release":"1.0"}"#), "cannot parse"),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join(NAME);
+            std::fs::create_dir(dir.path().join(WAL_DIR)).unwrap();
+            if let Some(content) = content {
+                std::fs::write(&path, content).unwrap();
+            }
+            let error = VersionFile::open(dir.path(), Timestamp(7)).unwrap_err().to_string();
+            assert!(error.contains(expected), "{content:?}: {error}");
+            assert_eq!(std::fs::read_to_string(&path).ok().as_deref(), content);
+        }
+    }
+}

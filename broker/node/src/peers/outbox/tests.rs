@@ -1,0 +1,145 @@
+use bytes::{Bytes, BytesMut};
+use rand::{RngExt, SeedableRng};
+use tokio::io::{AsyncReadExt, DuplexStream};
+use vltava_replication::codec::decode;
+use vltava_storage::ids::{LogIndex, ReplicaId};
+
+use super::*;
+use crate::clock::Clock;
+use crate::peers::link::send_frame;
+
+fn chunk(to: u64, bytes: usize) -> PeerMessage {
+    let data = Bytes::from(vec![0; bytes]);
+    let (index, base_index, position) = (LogIndex(1), LogIndex(1), 0);
+    let body = PeerBody::Chunk { index, base_index, position, data };
+    PeerMessage { from: ReplicaId(1), to: ReplicaId(to), term: 1, body }
+}
+
+#[tokio::test]
+async fn outbox_rejects_messages_when_closed_or_full() {
+    let outbox = Arc::<Outbox>::default();
+    assert!(!outbox.push(chunk(2, 1), Urgency::Urgent));
+    outbox.open(Weak::new());
+    assert!(outbox.push(chunk(2, WAITING_BYTES_MAX), Urgency::Urgent), "one is taken in any case");
+    assert!(!outbox.push(chunk(3, 1), Urgency::Urgent));
+    assert_eq!(outbox.take().messages.len(), 1);
+    assert!(outbox.push(chunk(3, 1), Urgency::Urgent));
+    outbox.open(Weak::new());
+    assert!(outbox.take().messages.is_empty(), "that was for an earlier connection");
+}
+
+#[tokio::test]
+async fn frame_size_is_bounded() {
+    let outbox = Arc::<Outbox>::default();
+    outbox.open(Weak::new());
+    (0..5).for_each(|to| assert!(outbox.push(chunk(to, FRAME_BYTES_FULL / 2), Urgency::Urgent)));
+    let taken: Vec<_> = (0..4).map(|_| outbox.take().messages.len()).collect();
+    assert_eq!(taken, [2, 2, 1, 0]);
+}
+
+#[tokio::test]
+async fn chunk_requested_twice_is_sent_once() {
+    let outbox = Arc::<Outbox>::default();
+    outbox.open(Weak::new());
+    for (to, bytes) in [(2, 7), (3, 7), (2, 9)] {
+        assert!(outbox.push(chunk(to, bytes), Urgency::Urgent));
+    }
+    assert_eq!(outbox.take().messages, [chunk(3, 7), chunk(2, 9)]);
+    assert!(outbox.push(chunk(2, WAITING_BYTES_MAX), Urgency::Urgent), "nothing is left");
+}
+
+/// An outbox with the task of its link, and the other end of a connection that buffers `capacity` bytes.
+fn connect(capacity: usize) -> (Arc<Outbox>, Receiver) {
+    let (near, stream) = tokio::io::duplex(capacity);
+    let writer = FrameWriter::new(near, 1, Arc::new(Clock::default()));
+    let (outbox, writer) = (Arc::<Outbox>::default(), Arc::new(tokio::sync::Mutex::new(writer)));
+    outbox.open(Arc::downgrade(&writer));
+    let link = outbox.clone();
+    drop(tokio::spawn(async move {
+        loop {
+            link.filled().await;
+            send_frame(&link, &writer, false).await.unwrap();
+        }
+    }));
+    (outbox, Receiver { stream, buffer: BytesMut::new() })
+}
+
+struct Receiver {
+    stream: DuplexStream,
+    buffer: BytesMut,
+}
+
+impl Receiver {
+    /// The addressees of the messages of the next frame.
+    async fn frame(&mut self) -> Vec<u64> {
+        loop {
+            if let Some(frame) = decode(&mut self.buffer).unwrap() {
+                return frame.messages.iter().map(|message| message.to.0).collect();
+            }
+            self.stream.read_buf(&mut self.buffer).await.unwrap();
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn deferrable_message_waits_only_on_a_busy_link() {
+    let (outbox, mut receiver) = connect(1 << 20);
+    let push = |to, urgency| assert!(wakeups::coalesce(|| outbox.push(chunk(to, 1), urgency)));
+    let millisecond = Duration::from_millis(1);
+    for (to, urgency) in [(1, Urgency::Urgent), (2, Urgency::Deferrable), (3, Urgency::Urgent)] {
+        tokio::time::sleep(millisecond).await;
+        let pushed = Instant::now();
+        push(to, urgency);
+        assert_eq!((receiver.frame().await, pushed.elapsed()), (vec![to], Duration::ZERO));
+    }
+    push(4, Urgency::Deferrable);
+    tokio::time::sleep(millisecond).await;
+    let pushed = Instant::now();
+    push(5, Urgency::Urgent);
+    assert_eq!(receiver.frame().await, [4, 5]);
+    push(6, Urgency::Deferrable);
+    assert_eq!((receiver.frame().await, pushed.elapsed()), (vec![6], DEFER_MAX));
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_of_one_scope_are_one_frame_that_needs_no_task() {
+    let (outbox, mut receiver) = connect(1 << 20);
+    wakeups::coalesce(|| {
+        (1..=3).for_each(|to| assert!(outbox.push(chunk(to, 1), Urgency::Urgent)));
+    });
+    assert!(outbox.take().messages.is_empty());
+    assert_eq!(receiver.frame().await, [1, 2, 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn random_messages_arrive_once_in_order_and_in_time() {
+    const MESSAGES: u64 = 300;
+    for seed in 0..20 {
+        let mut rng = rand::rngs::Xoshiro256PlusPlus::seed_from_u64(seed);
+        let (outbox, mut receiver) = connect([100, 5_000, 1 << 20][seed as usize % 3]);
+        let receiving = tokio::spawn(async move {
+            let mut received = Vec::new();
+            while received.len() < MESSAGES as usize {
+                received.extend(receiver.frame().await.into_iter().map(|to| (to, Instant::now())));
+            }
+            received
+        });
+        let mut deadlines = Vec::new();
+        for to in 1..=MESSAGES {
+            let (urgency, delay) =
+                [(Urgency::Urgent, Duration::ZERO), (Urgency::Deferrable, DEFER_MAX)]
+                    [rng.random_range(0..2)];
+            let bytes = if rng.random_ratio(1, 50) { 2 * INLINE_BYTES_MAX } else { 200 };
+            let push = || outbox.push(chunk(to, bytes), urgency);
+            assert!(if rng.random_ratio(3, 4) { wakeups::coalesce(push) } else { push() });
+            deadlines.push((to, Instant::now() + delay));
+            if rng.random_ratio(2, 3) {
+                tokio::time::sleep(Duration::from_millis(rng.random_range(1..7))).await;
+            }
+        }
+        let received = tokio::time::timeout(2 * DEFER_MAX, receiving).await.unwrap().unwrap();
+        for (received, (to, deadline)) in received.into_iter().zip(deadlines) {
+            assert!(received.0 == to && received.1 <= deadline, "seed {seed}, message {to}");
+        }
+    }
+}

@@ -1,0 +1,69 @@
+# docs/operate/kubernetes.md is the guide.
+
+# Required. The image in your registry, with its tag or digest.
+image: ""
+imagePullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# The number of nodes. Their ids start at 0. Drain and remove a node before you lower this.
+replicas: 3
+
+# Required. A Secret with the key cluster.secret, and with tlsSecret also admin.properties.
+# Each of its keys is a file in /etc/vltava/secret.
+existingSecret: ""
+
+# A Secret with the keys tls.crt, tls.key and ca.crt, which are files in /etc/vltava/tls. It turns on TLS, logins
+# and ACLs. Without it, every pod that reaches the cluster has full access.
+tlsSecret: ""
+
+# Access from outside Kubernetes, through one load balancer for each pod. It needs tlsSecret.
+external:
+  # Clients connect to POD.DOMAIN:9094. Empty means no access.
+  domain: ""
+  # Annotations of each Service. $(POD_NAME) in a value is replaced.
+  annotations: {}
+  # The networks that may connect, in CIDR notation. Empty means all.
+  sourceRanges: []
+
+# Serves the REST API and the schema registry on port 8082.
+restApi: false
+
+# Keys of `vltava settings`, such as num.partitions: 6. Quote numbers with more than 15 digits.
+settings: {}
+# More options of `vltava serve`, such as --log-json.
+extraArgs: []
+
+# The volume of each pod. Kubernetes does not allow changing these after the installation.
+storage:
+  size: 100Gi
+  # Empty means the default class.
+  className: ""
+
+# How long a stopping node continues to serve while its stop would make a partition unwritable.
+stopTimeoutSeconds: 600
+
+# No two pods run on hosts with the same value of this label. Empty allows that, which is only good for a trial.
+onePodPer: kubernetes.io/hostname
+
+clusterDomain: cluster.local
+
+resources:
+  requests:
+    cpu: 1
+    memory: 2Gi
+
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  # Otherwise the kubelet visits every file at every start.
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+
+podAnnotations: {}
+podLabels: {}
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""

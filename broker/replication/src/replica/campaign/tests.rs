@@ -1,0 +1,141 @@
+//! A new group of three replicas whose starts, links, messages and syncs come in any order, without ticks.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use vltava_protocol::ids::{LeaderEpoch, Offset};
+use vltava_storage::disk::Disk;
+use vltava_storage::disk::sim::SimDisk;
+use vltava_storage::flusher::{FlushQueue, Flusher};
+use vltava_storage::ids::LogIndex;
+use vltava_storage::log::{Durability, LogConfig, PartitionLog};
+use vltava_storage::state::{LogStart, Membership, ReplicaState, VoteState};
+use vltava_storage::wal::{self, WalConfig};
+
+use super::*;
+use crate::replica::message::PeerMessage;
+use crate::replica::raft_node::GroupConfig;
+
+const REPLICAS: [ReplicaId; 3] = [ReplicaId(1), ReplicaId(2), ReplicaId(3)];
+/// The index of the first leader's first entry.
+const FIRST_INDEX: LogIndex = LogIndex(2);
+
+/// One direction between two nodes. Appends have a link of their own.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Link {
+    from: ReplicaId,
+    to: ReplicaId,
+    is_data: bool,
+}
+
+enum Event {
+    Start(ReplicaId),
+    Open(Link),
+    Deliver(Link),
+    Durable(ReplicaId),
+}
+
+struct Group {
+    disk: Arc<dyn Disk>,
+    queue: Arc<FlushQueue>,
+    flusher: Flusher,
+    replicas: HashMap<ReplicaId, Replica<()>>,
+    /// The open links, with their messages in flight.
+    links: HashMap<Link, VecDeque<PeerMessage>>,
+    /// The completed tickets that each replica has not seen yet.
+    tickets: HashMap<ReplicaId, VecDeque<u64>>,
+    due: Vec<Event>,
+}
+
+impl Group {
+    fn new() -> Self {
+        let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(0));
+        let recovered = wal::recover(disk.clone(), WalConfig::default()).unwrap();
+        let queue = Arc::new(FlushQueue::default());
+        let flusher = Flusher::new(recovered, disk.clone(), queue.clone());
+        let mut due = Vec::from(REPLICAS.map(Event::Start));
+        for from in REPLICAS {
+            for to in REPLICAS.into_iter().filter(|to| *to != from) {
+                due.extend([false, true].map(|is_data| Event::Open(Link { from, to, is_data })));
+            }
+        }
+        let (replicas, links, tickets) = (HashMap::new(), HashMap::new(), HashMap::new());
+        Self { disk, queue, flusher, replicas, links, tickets, due }
+    }
+
+    fn create(&self, id: ReplicaId) -> Replica<()> {
+        let membership = Membership { voters: REPLICAS.into(), ..Membership::default() };
+        let (epoch_before, offset) = (LeaderEpoch(1), Offset::ZERO);
+        let state = ReplicaState {
+            vote: VoteState { term: 1, vote: 0, commit: LogIndex(1) },
+            log_start: LogStart { first_index: FIRST_INDEX, epoch_before, offset },
+            memberships: vec![(LogIndex(1), membership)],
+            ..ReplicaState::default()
+        };
+        let log = PartitionLog::create(self.disk.clone(), id, LogConfig::default(), state).unwrap();
+        Replica::new(log, Durability::Fsync, GroupConfig::default(), self.queue.clone())
+    }
+
+    fn handle(&mut self, event: &Event) {
+        match *event {
+            Event::Start(id) => {
+                let mut replica = self.create(id);
+                replica.set_first_candidate(REPLICAS[0]);
+                self.replicas.insert(id, replica);
+                self.drive(id, |replica, _| replica.start());
+            }
+            Event::Open(link) => {
+                self.links.insert(link, VecDeque::new());
+                self.drive(link.from, Replica::on_link_opened);
+            }
+            Event::Deliver(link) => {
+                let message = self.links.get_mut(&link).and_then(VecDeque::pop_front).unwrap();
+                self.drive(link.to, |replica, output| replica.step(message, output).unwrap());
+            }
+            Event::Durable(id) => {
+                let ticket = self.tickets.get_mut(&id).and_then(VecDeque::pop_front).unwrap();
+                self.drive(id, |replica, output| replica.on_durable(ticket, output));
+            }
+        }
+    }
+
+    /// Calls a replica, if it exists. Drops its messages for links that are not open.
+    fn drive(&mut self, id: ReplicaId, call: impl FnOnce(&mut Replica<()>, &mut Output<()>)) {
+        let Some(replica) = self.replicas.get_mut(&id) else { return };
+        let mut output = Output::default();
+        call(replica, &mut output);
+        for message in output.messages {
+            let is_data = matches!(message.body, PeerBody::Append { .. });
+            let link = Link { from: id, to: message.to, is_data };
+            if let Some(in_flight) = self.links.get_mut(&link) {
+                in_flight.push_back(message);
+                self.due.push(Event::Deliver(link));
+            }
+        }
+        for (id, ticket) in self.flusher.round().unwrap().completed {
+            self.tickets.entry(id).or_default().push_back(ticket);
+            self.due.push(Event::Durable(id));
+        }
+    }
+}
+
+#[test]
+fn new_group_commits_on_all_replicas_without_a_tick() {
+    for seed in 0..300 {
+        let (mut group, mut rng) = (Group::new(), ChaCha8Rng::seed_from_u64(seed));
+        while !group.due.is_empty() {
+            // Mostly the newest event, so that a start or a link can be many messages late.
+            let last = group.due.len() - 1;
+            let at = if rng.random_bool(0.5) { last } else { rng.random_range(0..=last) };
+            let event = group.due.remove(at);
+            group.handle(&event);
+        }
+        for id in REPLICAS {
+            let raft = group.replicas[&id].group().unwrap();
+            let state = (raft.leader(), raft.term(), raft.log().committed());
+            assert_eq!(state, (Some(REPLICAS[0]), 2, FIRST_INDEX), "seed {seed}, replica {id}");
+        }
+    }
+}

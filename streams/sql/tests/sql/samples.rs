@@ -1,0 +1,37 @@
+//! Compares the state of statements with the samples of the releases. A statement is stored as text, so
+//! every later release must also derive the same stores and rows from it.
+
+use vltava_protocol::ids::Timestamp;
+use vltava_samples::Samples;
+use vltava_sql::parse;
+use vltava_streams::testing::{TestDriver, TestRecord};
+
+use crate::support::{Cluster, START};
+
+#[test]
+fn state_of_statements_matches_its_samples() {
+    let (mut samples, mut cluster) = (Samples::new("sql"), Cluster::default());
+    cluster.create("a");
+    cluster.create("b");
+    // Each line has the name, the options and the query of a pipeline.
+    let pipelines = std::fs::read_to_string("tests/sql/samples.txt").unwrap();
+    for line in pipelines.lines() {
+        let [name, options, query] = line.split('|').collect::<Vec<_>>()[..] else {
+            panic!("{line}")
+        };
+        let text = format!("CREATE PIPELINE p {options} AS INSERT INTO out {query}");
+        let plan = parse(&text).and_then(|statements| cluster.plan(&statements[0]));
+        let plan = plan.unwrap_or_else(|error| panic!("{}", error.render(&text))).unwrap();
+        let mut driver = TestDriver::new(plan.topology("p", None).build().unwrap());
+        for (at, topic) in [(1, "b"), (2, "a"), (3, "a")] {
+            let value = format!(r#"{{"k":"k","n":{at}.5,"j":[1],"t":"2024-01-01T00:00:00Z"}}"#);
+            driver.send(topic, TestRecord::new("k", value).at(Timestamp(START.0 + at)));
+        }
+        let rows = driver.changelog_rows();
+        assert!(rows.iter().any(|(key, _)| key[0] != 0), "{name} has no state");
+        for (key, value) in rows {
+            samples.record(name, &key, Some(&value));
+        }
+    }
+    samples.check();
+}

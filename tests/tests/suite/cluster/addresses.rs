@@ -1,0 +1,119 @@
+//! Addresses that change, resolve late, or depend on where a client is, as with containers.
+
+use std::thread;
+
+use vltava_tests::harness::broker::stable_port;
+use vltava_tests::harness::{
+    Broker, BrokerOptions, Cluster, Need, Network, RawClient, Suite, Tested, paths, requests,
+};
+
+use super::NODES;
+use super::rollout::await_response;
+use crate::suite::BINARY;
+
+const EXTERNAL: &str = "VLTAVA_ADVERTISE_EXTERNAL";
+
+pub(super) fn add(suite: &mut Suite) {
+    suite.add("nodes_that_all_move_find_each_other_by_peers", moved).system().takes(8, 30);
+    suite.add("node_waits_for_its_own_name", late_name).needs(&[Need::Mounts]).takes(2, 30);
+    suite
+        .add("external_client_gets_the_external_address_of_every_node", external)
+        .needs(&[Need::Namespaces])
+        .takes(3, 50);
+    suite.add("pod_ignores_the_address_of_the_image", pod).needs(&[Need::Namespaces]).takes(2, 50);
+}
+
+/// The addresses that a client of `bootstrap` gets, by node id.
+fn advertised(bootstrap: &str) -> Tested<Vec<String>> {
+    let response = RawClient::connect(bootstrap)?.call(12, &requests::metadata_request(&[]))?;
+    let mut brokers = response.brokers;
+    brokers.sort_unstable_by_key(|broker| broker.node_id.0);
+    Ok(brokers.iter().map(|it| format!("{}:{}", it.host.as_str(), it.port)).collect())
+}
+
+/// Before that, one node gets the list while the others have not moved yet. Afterwards, one moves once more,
+/// and the `--peers` of the others become outdated.
+fn moved() -> Tested {
+    let mut cluster = Cluster::start(BINARY, NODES)?;
+    let [one, two, three, later] = [stable_port()?, stable_port()?, stable_port()?, stable_port()?];
+    let peers = |last| format!("1=127.0.0.1:{one},2=127.0.0.1:{two},3=127.0.0.1:{last}");
+    let early = format!("1=127.0.0.1:{},2=127.0.0.1:{two},3=127.0.0.1:{three}", stable_port()?);
+    cluster.node(1).next_option("--peers", &early);
+    cluster.node(1).restart()?;
+    await_response(cluster.node(1).admin(), 200, "ready")?;
+    for node in 1..=NODES {
+        cluster.node(node).kill9()?;
+        cluster.node(node).next_option("--peers", &peers(three));
+    }
+    cluster.restart(&[1, 2, 3])?;
+    cluster.node(3).next_option("--peers", &peers(later));
+    cluster.node(3).restart()?;
+    cluster.node(1).kill9()?;
+    // Node 2 needs node 3 for a majority.
+    cluster.node(2).restart()?;
+    await_response(cluster.node(2).admin(), 200, "ready")
+}
+
+/// The name first has the address of another machine.
+fn late_name() -> Tested {
+    let scratch = paths::fresh("hosts")?;
+    let hosts = scratch.path().join("hosts");
+    #[allow(clippy::disallowed_methods, reason = "the system's resolver reads it")]
+    let publish = |address: &str| std::fs::write(&hosts, format!("{address} pod.test\n"));
+    publish("203.0.113.7")?;
+    let admin = format!("127.0.0.1:{}", stable_port()?);
+    let mount = format!("mount --bind {} /etc/hosts && exec \"$0\" \"$@\"", hosts.display());
+    let options = BrokerOptions::new(BINARY)
+        .admin(&admin)
+        .environment("VLTAVA_PEERS", &format!("1=pod.test:{}", stable_port()?))
+        .after_shell(&format!("exec unshare --mount sh -c '{mount}' \"$0\" \"$@\""));
+    let starting = thread::spawn(|| Broker::start(options));
+    let reason = "waiting until this node's name in --peers resolves to this machine";
+    let waited = await_response(&admin, 503, reason);
+    publish("127.0.0.1")?;
+    let _broker = starting.join().map_err(|_| "the start panicked")??;
+    waited?;
+    await_response(&admin, 200, "ready")
+}
+
+/// Adds the listener `BRIDGE` on the test's own address in the network. A client that connects to it comes
+/// from the broker's own address, as through a port that rootless Podman publishes.
+fn with_bridge(options: BrokerOptions, network: &Network) -> BrokerOptions {
+    let listeners = format!("PLAINTEXT://127.0.0.1:0,BRIDGE://{}:0", network.own_address());
+    let protocols = "PLAINTEXT:PLAINTEXT,BRIDGE:PLAINTEXT";
+    options.set("listeners", &listeners).set("listener.security.protocol.map", protocols)
+}
+
+fn external() -> Tested {
+    let network = Network::new(0)?;
+    let mut cluster = Cluster::start_with(BINARY, NODES, |options, node| {
+        with_bridge(options, &network).environment(EXTERNAL, &format!("localhost:{node}9092"))
+    })?;
+    let bridge = cluster.node(2).listener("BRIDGE")?.to_owned();
+    let outside =
+        cluster.await_that(|_| Ok(Some(advertised(&bridge)?).filter(|it| it.len() == NODES)))?;
+    assert_eq!(outside, ["localhost:19092", "localhost:29092", "localhost:39092"]);
+    assert_eq!(advertised(cluster.node(2).bootstrap())?.join(","), cluster.bootstrap());
+    Ok(())
+}
+
+fn pod() -> Tested {
+    let network = Network::new(0)?;
+    for (is_pod, external, is_used) in [
+        (false, "localhost:9092", true),
+        (false, "", false),
+        (true, "localhost:9092", false),
+        (true, "broker.example:9092", true),
+    ] {
+        let mut options = with_bridge(BrokerOptions::new(BINARY), &network)
+            .environment("VLTAVA_ADVERTISE", "")
+            .environment(EXTERNAL, external);
+        if is_pod {
+            options = options.environment("KUBERNETES_SERVICE_HOST", "10.96.0.1");
+        }
+        let broker = Broker::start(options)?;
+        let bridge = broker.listener("BRIDGE")?;
+        assert_eq!(advertised(bridge)?, [if is_used { external } else { bridge }], "{is_pod}");
+    }
+    Ok(())
+}

@@ -1,0 +1,190 @@
+//! Opens the data directories that each minor release has written, and continues their work.
+//!
+//! ```text
+//! tests/testdata/golden/1.0/stopped.tar.zst   one node, stopped in order
+//!                           killed.tar.zst    one node, killed
+//!                           moving.tar.zst    three nodes, killed while a partition moves
+//!                           written.txt       what clients saw before that
+//!                           continued.txt     what they saw after the second half of the work
+//! ```
+//!
+//! Both listings are from a node that was never restarted, so they do not depend on the code under test.
+//! **The files of a release are never made again**: if a test fails, the build has broken the format promise.
+//! A new release adds its own:
+//!
+//! ```text
+//! VLTAVA_TEST_RELEASED_BINARY=/path/to/vltava cargo test --workspace --test system golden::record
+//! ```
+
+#![allow(clippy::disallowed_methods, reason = "it packs and unpacks data directories")]
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use vltava_tests::harness::{Failed, Need, Suite, Tested, now_ms, paths, process, until};
+
+use self::site::{Machine, Site};
+use crate::suite::BINARY;
+
+mod coordinators;
+mod listing;
+mod logs;
+mod pipelines;
+mod site;
+
+const TIMEOUT: Duration = Duration::from_mins(2);
+/// The timestamp of most records: 2026-01-01T00:00:00Z.
+const START_MS: i64 = 1_767_225_600_000;
+const TAR: &[Need] = &[Need::Program("tar", "tar")];
+
+/// The name of an archive, and its number of nodes.
+type Archive = (&'static str, usize);
+const STOPPED: Archive = ("stopped", 1);
+const KILLED: Archive = ("killed", 1);
+const MOVING: Archive = ("moving", 3);
+
+/// What the clients of an archive knew. Stored in it as `clients.json`.
+#[derive(Serialize, Deserialize)]
+struct Clients {
+    /// The wall clock and the kernel's boot id when the nodes stopped.
+    time_ms: i64,
+    boot_id: String,
+    idempotent_producer: (i64, i16),
+    members: coordinators::Members,
+}
+
+pub(super) fn add(suite: &mut Suite) {
+    let releases = std::fs::read_dir(root()).into_iter().flatten().flatten();
+    for release in releases.map(|entry| entry.path()) {
+        // A node that was stopped in order does not read the boot id.
+        for (archive, is_rebooted) in
+            [(STOPPED, true), (KILLED, false), (KILLED, true), (MOVING, false), (MOVING, true)]
+        {
+            let version = release.file_name().unwrap_or_default().to_string_lossy();
+            let boot = if is_rebooted { "after_a_reboot" } else { "without_a_reboot" };
+            let name = format!("{}_data_of_{version}_continues_{boot}", archive.0);
+            let release = release.clone();
+            let test = suite.add(&name, move || open(&release, archive, is_rebooted));
+            test.needs(TAR).takes(10 * archive.1 as u32, 80);
+        }
+    }
+    suite.add("release_of_this_build_has_archives", || {
+        let listing = root().join(minor(env!("CARGO_PKG_VERSION"))).join("continued.txt");
+        listing.exists().then_some(()).ok_or_else(|| format!("no {}", listing.display()).into())
+    });
+    if let Ok(binary) = std::env::var("VLTAVA_TEST_RELEASED_BINARY") {
+        suite.add("record", move || record(&binary)).needs(TAR).exclusive();
+    }
+}
+
+fn root() -> PathBuf {
+    paths::tests_crate().join("testdata/golden")
+}
+
+/// `1.2` for `1.2.3`.
+fn minor(version: &str) -> &str {
+    version.rsplit_once('.').map_or(version, |(minor, _)| minor)
+}
+
+/// Compares an archive with the listings: at first, after the rest of the work, and after an upgrade.
+fn open(release: &Path, (name, nodes): Archive, is_rebooted: bool) -> Tested {
+    let dir = paths::fresh("golden")?;
+    let tar = zstd::decode_all(&*std::fs::read(release.join(format!("{name}.tar.zst")))?)?;
+    process::succeed(Command::new("tar").arg("-xC").arg(dir.path()), &tar, TIMEOUT)?;
+    let clients: Clients =
+        serde_json::from_slice(&std::fs::read(dir.path().join("clients.json"))?)?;
+    let boot_id = if is_rebooted { "another boot" } else { &clients.boot_id };
+    let machine = Machine { ahead_ms: clients.time_ms - now_ms(), boot_id };
+    let mut site = Site::start(BINARY, dir.path(), nodes, Some(machine))?;
+    listing::expect(&site, &std::fs::read_to_string(release.join("written.txt"))?)?;
+    second_half(&site, &clients)?;
+    let continued = std::fs::read_to_string(release.join("continued.txt"))?;
+    listing::expect(&site, &continued)?;
+    if nodes > 1 {
+        logs::complete_move(&site)?;
+    }
+    site.restart_as_next_release()?;
+    site.run_until_success("cluster finalize")?;
+    site.restart_as_next_release()?;
+    listing::expect(&site, &continued)
+}
+
+fn first_half(site: &Site) -> Tested<Clients> {
+    site.configure()?;
+    let idempotent_producer = logs::write(site)?;
+    pipelines::create(site)?;
+    let members = coordinators::begin(site)?;
+    logs::post(site)?;
+    let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned();
+    Ok(Clients { time_ms: now_ms(), boot_id, idempotent_producer, members })
+}
+
+fn second_half(site: &Site, clients: &Clients) -> Tested {
+    logs::post(site)?;
+    logs::repeat_last_batch(site, clients.idempotent_producer)?;
+    coordinators::complete(site, &clients.members)?;
+    pipelines::complete(site)
+}
+
+/// Writes the files of the release of `binary`.
+fn record(binary: &str) -> Tested {
+    let version = process::succeed(Command::new(binary).arg("--version"), b"", TIMEOUT)?.stdout;
+    let release = root().join(minor(version.trim().trim_start_matches("vltava ")));
+    if release.exists() {
+        return Err(format!("{} exists, and must never change", release.display()).into());
+    }
+    let dir = paths::fresh("golden")?;
+    let site = Site::start(binary, dir.path(), 1, None)?;
+    let clients = first_half(&site)?;
+    let written = listing::settled(&site)?;
+    second_half(&site, &clients)?;
+    let mut files = vec![("continued.txt".to_owned(), listing::settled(&site)?.into_bytes())];
+    drop(site);
+    for archive in [STOPPED, KILLED, MOVING] {
+        files.push((format!("{}.tar.zst", archive.0), pack(binary, archive, &written)?));
+    }
+    files.push(("written.txt".to_owned(), written.into_bytes()));
+    std::fs::create_dir_all(&release)?;
+    files.iter().try_for_each(|(name, bytes)| Ok(std::fs::write(release.join(name), bytes)?))
+}
+
+fn pack(binary: &str, archive: Archive, written: &str) -> Tested<Vec<u8>> {
+    let (dir, out) = (paths::fresh("golden")?, paths::fresh("archive")?);
+    let mut site = Site::start(binary, dir.path(), archive.1, None)?;
+    let clients = first_half(&site)?;
+    listing::expect(&site, written)?;
+    if archive == MOVING {
+        logs::begin_move(&site)?;
+    }
+    if archive == STOPPED { site.terminate() } else { site.kill() }?;
+    let clients = serde_json::to_vec(&Clients { time_ms: now_ms(), ..clients })?;
+    std::fs::write(dir.path().join("clients.json"), clients)?;
+    // The only file with the path of the directory.
+    let settings = dir.path().join("keys/admin.properties");
+    let relative = std::fs::read_to_string(&settings)?.replace(&*dir.path().to_string_lossy(), ".");
+    std::fs::write(settings, relative)?;
+    let (mut tar, file) = (Command::new("tar"), out.path().join("tar"));
+    tar.args(["--sort=name", "--owner=0", "--group=0", "--numeric-owner", "--exclude=reserve"]);
+    process::succeed(tar.arg("-cf").arg(&file).arg("-C").arg(dir.path()).arg("."), b"", TIMEOUT)?;
+    let mut encoder = zstd::Encoder::new(Vec::new(), 15)?;
+    // The replicas of a log are far apart in the archive.
+    encoder.long_distance_matching(true)?;
+    std::io::copy(&mut std::fs::File::open(file)?, &mut encoder)?;
+    Ok(encoder.finish()?)
+}
+
+/// Repeats `step` until it succeeds, because nodes refuse requests while they elect leaders and load state.
+fn retry<T>(what: &str, mut step: impl FnMut() -> Tested<T>) -> Tested<T> {
+    let mut last = String::new();
+    let keep =
+        |failed: &Failed, last: &mut String| failed.message().unwrap_or_default().clone_into(last);
+    let value = until(what, || Ok(step().inspect_err(|it| keep(it, &mut last)).ok()));
+    value.map_err(|_| format!("{what}: {last}").into())
+}
+
+/// Turns the error code of a response into an error.
+fn check(code: i16) -> Tested {
+    (code == 0).then_some(()).ok_or_else(|| format!("error {code}").into())
+}
