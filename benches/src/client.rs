@@ -15,6 +15,7 @@ use vltava_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
 use vltava_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use vltava_protocol::messages::metadata_request::MetadataRequestTopic;
 use vltava_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
@@ -23,8 +24,9 @@ use vltava_protocol::messages::{
     CreateTopicsResponse, Decodable, DeleteTopicsRequest, DeleteTopicsResponse,
     DescribeLogDirsRequest, DescribeLogDirsResponse, Encodable, FindCoordinatorRequest,
     FindCoordinatorResponse, HeaderVersion, IncrementalAlterConfigsRequest,
-    IncrementalAlterConfigsResponse, ListOffsetsRequest, ListOffsetsResponse, OffsetCommitRequest,
-    OffsetCommitResponse, ProduceResponse, StrBytes, TopicName,
+    IncrementalAlterConfigsResponse, ListOffsetsRequest, ListOffsetsResponse, MetadataRequest,
+    MetadataResponse, OffsetCommitRequest, OffsetCommitResponse, ProduceResponse, StrBytes,
+    TopicName,
 };
 
 use crate::error::{BenchError, io_error};
@@ -36,7 +38,10 @@ const DELETE_TOPICS_VERSION: i16 = 5;
 const DESCRIBE_LOG_DIRS_VERSION: i16 = 4;
 const FIND_COORDINATOR_VERSION: i16 = 2;
 const LIST_OFFSETS_VERSION: i16 = 7;
+const METADATA_VERSION: i16 = 12;
 const OFFSET_COMMIT_VERSION: i16 = 8;
+/// The setting of a topic that keeps its records regardless of their age.
+const LASTING: (&str, &str) = ("retention.ms", "-1");
 /// `ListOffsetsRequest.LATEST_TIMESTAMP`.
 const LATEST: i64 = -1;
 /// `ConfigResource.Type.GROUP`.
@@ -78,6 +83,31 @@ impl Client {
         self.create_topic_with(name, partitions, replicas, Vec::new())
     }
 
+    /// Creates a topic in a cluster that keeps its records regardless of their age. Returns the leaders of
+    /// its partitions, in order.
+    pub(crate) fn create_led_topic(
+        &mut self,
+        name: &str,
+        partitions: i32,
+        replicas: i16,
+    ) -> Result<Vec<i32>, BenchError> {
+        self.create_topic_with(name, partitions, replicas, vec![setting(LASTING)])?;
+        let topic = MetadataRequestTopic::default().with_name(Some(topic_name(name)));
+        let request = MetadataRequest::default().with_topics(Some(vec![topic]));
+        let request = request.with_allow_auto_topic_creation(false);
+        until_served(|| {
+            let mut response: MetadataResponse =
+                self.call(ApiKey::Metadata, METADATA_VERSION, &request, "Metadata")?;
+            let mut topic = response.topics.pop().ok_or(BenchError::Malformed("Metadata"))?;
+            check("Metadata", Some(topic.error_code))?;
+            topic.partitions.sort_unstable_by_key(|it| it.partition_index);
+            let partitions = topic.partitions.iter();
+            partitions
+                .map(|it| check("Metadata", Some(it.error_code)).map(|()| it.leader_id.0))
+                .collect()
+        })
+    }
+
     fn create_topic_with(
         &mut self,
         name: &str,
@@ -114,7 +144,7 @@ impl Client {
         name: &str,
         partitions: i32,
     ) -> Result<(), BenchError> {
-        self.create_configured_topic(name, partitions, ("retention.ms", "-1"))
+        self.create_configured_topic(name, partitions, LASTING)
     }
 
     /// Like `create_ready_topic`, with one setting.
@@ -122,12 +152,9 @@ impl Client {
         &mut self,
         name: &str,
         partitions: i32,
-        (key, value): (&'static str, &'static str),
+        config: (&'static str, &'static str),
     ) -> Result<(), BenchError> {
-        let setting = CreatableTopicConfig::default()
-            .with_name(StrBytes::from_static_str(key))
-            .with_value(Some(StrBytes::from_static_str(value)));
-        self.create_topic_with(name, partitions, 1, vec![setting])?;
+        self.create_topic_with(name, partitions, 1, vec![setting(config)])?;
         until_served(|| self.end_offsets(name, partitions).map(drop))
     }
 
@@ -341,6 +368,12 @@ pub(crate) fn until_served<T>(
         }
         thread::sleep(ASK_AGAIN_AFTER);
     }
+}
+
+fn setting((key, value): (&'static str, &'static str)) -> CreatableTopicConfig {
+    CreatableTopicConfig::default()
+        .with_name(StrBytes::from_static_str(key))
+        .with_value(Some(StrBytes::from_static_str(value)))
 }
 
 /// A name in the type of the wire crate.

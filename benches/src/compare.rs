@@ -77,6 +77,9 @@ pub(crate) struct Options {
     /// Start no new run after this many minutes. The table shows what is missing.
     #[arg(long)]
     minutes: Option<u16>,
+    /// The duration of the small batches of `--cluster`, on each broker. They need 40 MiB of disk a second.
+    #[arg(long, default_value_t = 600, value_parser = clap::value_parser!(u32).range(1..=3600))]
+    seconds: u32,
     /// Only list the rows.
     #[arg(long)]
     list: bool,
@@ -93,7 +96,11 @@ impl Options {
         if self.only.is_empty() {
             return row.is_quick || !self.quick;
         }
-        self.only.iter().any(|part| row.name.contains(part.as_str()))
+        self.selects(row.name)
+    }
+
+    fn selects(&self, name: &str) -> bool {
+        self.only.is_empty() || self.only.iter().any(|part| name.contains(part.as_str()))
     }
 }
 
@@ -135,8 +142,12 @@ impl Plan<'_> {
 /// Runs the comparison, prints the table and writes the results.
 pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
     if options.cluster {
+        if options.list {
+            println!("{}\n{}", cluster::BASICS, cluster::SMALL_BATCHES);
+            return Ok(());
+        }
         let vltava = options.broker.clone().map_or_else(find_or_build, Ok)?;
-        return cluster::run(&vltava, &Kafka::fetch()?);
+        return cluster::run(options, &vltava, &Kafka::fetch()?);
     }
     let suite = if options.streams { &STREAMS } else { &BROKERS };
     let rows: Vec<&Row> = suite.rows.iter().filter(|row| options.takes(row)).collect();
@@ -191,6 +202,15 @@ fn drive(
     let cx = &plan.cx;
     let start = |kind: &Kind| Target::start(*kind, cx.tools);
     let targets = plan.kinds.iter().map(start).collect::<Result<Vec<_>, _>>()?;
+    // A JVM compiles what it runs often, so Kafka first gets each load once without being measured.
+    for kafka in targets.iter().filter(|target| target.kind() == Kind::Kafka) {
+        for (row, load) in loads {
+            eprintln!("warm-up: {}", row.name);
+            if let Err(error) = load.run(cx, kafka) {
+                results.fail(row, Kind::Kafka, format!("warm-up: {error}"));
+            }
+        }
+    }
     for repetition in 0..plan.repetitions {
         for (row, load) in loads {
             for target in turn(&targets, repetition) {

@@ -18,6 +18,7 @@ mod scale;
 mod schemas;
 mod secured;
 mod sql;
+mod start;
 mod table;
 mod transactions;
 mod vltava;
@@ -59,6 +60,8 @@ enum Command {
     Secured(secured::Options),
     /// Measure what SQL costs: beside the same pipelines in Rust, beside Flink SQL, and at rest.
     Sql(sql::Options),
+    /// Measure how soon a new cluster of three nodes delivers a consumer group's first record.
+    Start(start::Options),
     /// What the last `cargo bench` measured, best and median sample, limits and ours together.
     Table(table::Options),
     /// Measure how large the coordinators' topics are after a million transactions.
@@ -79,6 +82,7 @@ fn main() -> ExitCode {
         Command::Schemas(options) => schemas::run(&options).map_err(|error| error.to_string()),
         Command::Secured(options) => secured::run(&options).map_err(|error| error.to_string()),
         Command::Sql(options) => sql::run(&options).map_err(|error| error.to_string()),
+        Command::Start(options) => start::run(&options).map_err(|error| error.to_string()),
         Command::Table(options) => {
             table::run(&options).map_err(|error| format!("cannot read criterion's files: {error}"))
         }

@@ -139,6 +139,21 @@ impl Process {
         Ok(Duration::from_nanos(nanoseconds))
     }
 
+    /// The context switches so far of its running threads.
+    pub(crate) fn context_switches(&self) -> Result<f64, BenchError> {
+        let dir = format!("/proc/{}/task", self.child.id());
+        let mut switches = 0.0;
+        for thread in fs::read_dir(&dir).map_err(io_error(&dir))? {
+            let status = thread.map_err(io_error(&dir))?.path().join("status");
+            // The thread may have ended.
+            let status = fs::read_to_string(status).unwrap_or_default();
+            for field in ["voluntary_ctxt_switches:", "nonvoluntary_ctxt_switches:"] {
+                switches += number(&status, field).unwrap_or_default();
+            }
+        }
+        Ok(switches)
+    }
+
     fn status(&self, field: &str) -> Result<f64, BenchError> {
         let kibibytes = number(&self.proc("status")?, field);
         Ok(kibibytes.ok_or(BenchError::Malformed("status"))? * 1024.0)

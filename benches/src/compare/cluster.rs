@@ -15,11 +15,19 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{BaseProducer, BaseRecord, DeliveryResult, Producer, ProducerContext};
 use tempfile::TempDir;
 
+use super::Options;
 use super::kafka::Kafka;
+use super::target::Kind;
 use crate::client::{Client, until_served};
 use crate::error::{BenchError, foreign};
 use crate::process::{Process, free_port};
 use crate::vltava::scratch;
+
+mod small_batches;
+
+/// The names of the two parts, for `--only`.
+pub(super) const BASICS: &str = "throughput, latency, failover and idle time";
+pub(super) const SMALL_BATCHES: &str = "small batches, beside a consumer from the disk";
 
 const NODES: usize = 3;
 const PARTITIONS: i32 = 6;
@@ -30,6 +38,8 @@ const RECORD_BYTES: u64 = 1 << 10;
 /// of that load.
 const PERIOD: Duration = Duration::from_millis(10);
 const PACED: Duration = Duration::from_secs(8);
+/// How often the loads run before they are measured, so that a JVM has compiled its code.
+const WARM_UPS: usize = 3;
 /// The number of leaders that are killed, one after the other.
 const FAILOVERS: usize = 5;
 /// The time until idle clusters have settled, and how long they are observed after that.
@@ -37,13 +47,6 @@ const REST: Duration = Duration::from_secs(10);
 const IDLE: Duration = Duration::from_secs(10);
 /// The timeout for everything.
 const TIMEOUT: Duration = Duration::from_mins(2);
-
-/// The broker under test.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Kind {
-    Kafka,
-    PageCache,
-}
 
 /// The names of the figures, their units, and the promised ratio to Kafka's.
 const ROWS: [(&str, &str, &str); 6] = [
@@ -55,8 +58,19 @@ const ROWS: [(&str, &str, &str); 6] = [
     ("idle, 1,000 × 3 partitions", "% of a core, a node", "≤ 0.1"),
 ];
 
-/// Measures both and prints the table.
-pub(super) fn run(vltava: &Path, kafka: &Kafka) -> Result<(), BenchError> {
+/// Runs the parts that `options` select, and prints a table for each.
+pub(super) fn run(options: &Options, vltava: &Path, kafka: &Kafka) -> Result<(), BenchError> {
+    if options.selects(BASICS) {
+        basics(vltava, kafka)?;
+    }
+    if options.selects(SMALL_BATCHES) {
+        small_batches::run(options, vltava, kafka)?;
+    }
+    Ok(())
+}
+
+/// Measures Kafka and Vltava with the same guarantees.
+fn basics(vltava: &Path, kafka: &Kafka) -> Result<(), BenchError> {
     let of_kafka = measure(&mut Nodes::start(Kind::Kafka, vltava, kafka)?)?;
     let of_vltava = measure(&mut Nodes::start(Kind::PageCache, vltava, kafka)?)?;
     println!("| three nodes, three replicas | Kafka | Vltava page-cache | ratio | asked |");
@@ -73,6 +87,10 @@ pub(super) fn run(vltava: &Path, kafka: &Kafka) -> Result<(), BenchError> {
 }
 
 fn measure(nodes: &mut Nodes<'_>) -> Result<[f64; 6], BenchError> {
+    for _ in 0..WARM_UPS {
+        nodes.throughput()?;
+        nodes.latency()?;
+    }
     let (rate, cost) = nodes.throughput()?;
     let (p50, p99) = nodes.latency()?;
     let idle = nodes.idle("idle", 1_000)?;
@@ -114,7 +132,7 @@ impl<'a> Nodes<'a> {
         let dir = self.dirs[node].path();
         let process = match self.kind {
             Kind::Kafka => self.kafka.launch(dir)?,
-            Kind::PageCache => {
+            kind => {
                 let peer =
                     |(node, (_, port)): (usize, &(u16, u16))| format!("{node}=127.0.0.1:{port}");
                 let peers = (1..).zip(&self.ports).map(peer).collect::<Vec<_>>().join(",");
@@ -123,7 +141,9 @@ impl<'a> Nodes<'a> {
                 command.args(["--node-id", &(node + 1).to_string()]);
                 command.args(["--listen", &format!("127.0.0.1:{}", self.ports[node].0)]);
                 command.arg("--data-dir").arg(dir.join("data"));
-                command.args(["--set", "log.durability=page-cache"]);
+                if kind != Kind::Fsync {
+                    command.args(["--set", "log.durability=page-cache"]);
+                }
                 Process::start(&mut command)?
             }
         };

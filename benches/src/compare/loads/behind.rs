@@ -7,6 +7,7 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -17,12 +18,13 @@ use vltava_protocol::record::compression::Codec;
 
 use super::Cx;
 use super::reads::{BATCH_BYTES, forget};
+use crate::client::Client;
 use crate::compare::contents::fetch_frame;
 use crate::compare::pump::Pump;
 use crate::compare::target::Target;
 use crate::error::{BenchError, io_error};
 
-/// The time between two of its requests.
+/// The time between two of its requests, beside a single broker.
 const PACE: Duration = Duration::from_millis(25);
 /// The number of batches in a request: a mebibyte.
 const REQUEST_BATCHES: usize = (1 << 20) / BATCH_BYTES;
@@ -31,7 +33,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A running consumer.
 #[derive(Debug)]
-pub(super) struct Behind {
+pub(crate) struct Behind {
     topic: String,
     /// The consumer reads as long as this exists.
     life: Arc<()>,
@@ -43,27 +45,38 @@ impl Behind {
     pub(super) fn start(cx: &Cx<'_>, target: &Target) -> Result<Self, BenchError> {
         let topic = cx.topic();
         target.client()?.create_lasting_topic(&topic, 1)?;
+        Self::start_on(topic, (target.address(), target.dir()), cx.scale.bytes, PACE)
+    }
+
+    /// Like [`Behind::start`], for an empty partition that the node with this address and directory leads.
+    /// Fills it with `bytes`, and reads a mebibyte per `pace`.
+    pub(crate) fn start_on(
+        topic: String,
+        (address, dir): (SocketAddr, &Path),
+        bytes: u64,
+        pace: Duration,
+    ) -> Result<Self, BenchError> {
         let batch = fixtures::batch(BATCH_BYTES, Codec::None);
-        let requests = cx.scale.bytes as usize / batch.bytes.len();
+        let requests = bytes as usize / batch.bytes.len();
         let batches = std::slice::from_ref(&batch);
         let (partitions, acks, connections, window) = (1, -1, 1, 5);
         let pump = Pump { topic: &topic, partitions, acks, connections, window, requests, batches };
-        pump.run(target.address())?;
-        forget(target.dir())?;
+        pump.run(address)?;
+        forget(dir)?;
         let life = Arc::new(());
-        let (name, address, alive) = (topic.clone(), target.address(), Arc::downgrade(&life));
-        let reading = thread::spawn(move || read(&name, &batch, address, &alive));
+        let (name, alive) = (topic.clone(), Arc::downgrade(&life));
+        let reading = thread::spawn(move || read(&name, &batch, address, pace, &alive));
         Ok(Self { topic, life, reading })
     }
 
-    /// Stops the consumer. It must have read something.
-    pub(super) fn stop(self, target: &Target) -> Result<(), BenchError> {
+    /// Stops the consumer, and deletes its topic. It must have read something.
+    pub(crate) fn stop(self, client: &mut Client) -> Result<(), BenchError> {
         drop(self.life);
         let records = self.reading.join().expect("a reader does not panic")?;
         if records == 0 {
             return Err(BenchError::TooLong("a consumer far behind"));
         }
-        target.client()?.delete_topic(&self.topic)
+        client.delete_topic(&self.topic)
     }
 }
 
@@ -72,6 +85,7 @@ fn read(
     topic: &str,
     batch: &Batch,
     address: SocketAddr,
+    pace: Duration,
     alive: &Weak<()>,
 ) -> Result<u64, BenchError> {
     let mut socket = TcpStream::connect(address).map_err(io_error("cannot connect"))?;
@@ -81,7 +95,7 @@ fn read(
     let mut records = 0;
     while alive.strong_count() > 0 {
         thread::sleep(due.saturating_sub(start.elapsed()));
-        due = (due + PACE).max(start.elapsed());
+        due = (due + pace).max(start.elapsed());
         let offsets = std::iter::once((0, records as i64));
         let request = fetch_frame(topic, offsets, bytes_max, 0);
         socket.write_all(&request).map_err(io_error("cannot send"))?;

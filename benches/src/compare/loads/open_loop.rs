@@ -132,7 +132,7 @@ impl OpenLoop {
                 let [mut samples, received] = [latencies.acks(), latencies.received()];
                 samples.extend(received);
                 samples.push(Sample(Metric::RecordsCost, cost));
-                behind.map_or(Ok(()), |behind| behind.stop(target))?;
+                behind.map_or(Ok(()), |behind| behind.stop(&mut client))?;
                 target.settle()?;
                 if waits_for_sync {
                     self.add_rounds(cx, target.dir(), &mut rounds)?;
@@ -275,15 +275,15 @@ fn histogram(
     histogram
 }
 
-fn empty_histogram() -> Histogram<u64> {
+pub(crate) fn empty_histogram() -> Histogram<u64> {
     Histogram::new_with_max(LATENCY_US_MAX, DIGITS).expect("these bounds are valid")
 }
 
-fn microseconds(latency: Duration) -> u64 {
+pub(crate) fn microseconds(latency: Duration) -> u64 {
     (latency.as_micros() as u64).min(LATENCY_US_MAX)
 }
 
-fn milliseconds(histogram: &Histogram<u64>, quantile: f64) -> f64 {
+pub(crate) fn milliseconds(histogram: &Histogram<u64>, quantile: f64) -> f64 {
     histogram.value_at_quantile(quantile) as f64 / 1000.0
 }
 

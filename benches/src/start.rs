@@ -1,0 +1,103 @@
+//! The time from starting a test cluster of three nodes to the first record of a consumer group.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use rdkafka::config::ClientConfig;
+use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+use serde_json::Value;
+
+use crate::dialog::Dialog;
+use crate::error::{BenchError, foreign};
+use crate::figures::{Figures, milliseconds};
+use crate::process::Process;
+use crate::vltava::{find_or_build, scratch};
+
+const TOPIC: &str = "first";
+const CREATE: &str = r#"{"op":"topic","name":"first","partitions":3}"#;
+const CLOSE: &str = r#"{"op":"close"}"#;
+const DONE: &str = r#"{"ok":true}"#;
+/// The timeout for each step.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The steps of a run, with their promised limits in milliseconds.
+const STEPS: [(&str, Option<f64>); 3] = [
+    ("three nodes ready", None),
+    ("and a topic of three partitions created", None),
+    ("and a record produced, and consumed by a group", Some(1000.0)),
+];
+
+/// How to measure.
+#[derive(Debug, Args)]
+pub(crate) struct Options {
+    /// Print one JSON object instead of a table.
+    #[arg(long)]
+    json: bool,
+    /// The number of clusters.
+    #[arg(long, default_value_t = 11, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    runs: u16,
+    /// The broker to measure; by default `vltava` next to this program, which is built if it does not exist.
+    #[arg(long)]
+    broker: Option<PathBuf>,
+}
+
+/// Prints the median of each step, and the slowest run: a timer on the path may show only in some runs.
+pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
+    let binary = options.broker.clone().map_or_else(find_or_build, Ok)?;
+    let runs = (0..options.runs).map(|_| measure(&binary)).collect::<Result<Vec<_>, _>>()?;
+    let mut figures = Figures::default();
+    for (step, (name, bar)) in STEPS.into_iter().enumerate() {
+        let samples: Vec<_> = runs.iter().map(|run| milliseconds(run[step])).collect();
+        let slowest = samples.iter().copied().fold(0.0, f64::max);
+        figures.add(name, "ms", bar, samples);
+        figures.add("the same, slowest run", "ms", bar, vec![slowest]);
+    }
+    figures.print(options.json);
+    Ok(())
+}
+
+/// Returns the time from the start of the process to the end of each step.
+fn measure(binary: &Path) -> Result<[Duration; 3], BenchError> {
+    let dir = scratch()?;
+    let mut command = Command::new(binary);
+    command.args(["dev-cluster", "3", "--control", "--data-dir"]).arg(dir.path());
+    let started = Instant::now();
+    let mut process = Process::start_interactive(&mut command)?;
+    let mut dialog = Dialog::with(&mut process).expect("both ends are there");
+    let line = dialog.next(TIMEOUT).unwrap_or_default();
+    let first: Value = serde_json::from_str(&line).unwrap_or_default();
+    let Some(bootstrap) = first["bootstrap"].as_str() else {
+        return Err(BenchError::NotReady { said: format!("{line}{}", process.output_tail()) });
+    };
+    let ready = started.elapsed();
+    dialog.ask(CREATE, DONE, TIMEOUT)?;
+    let created = started.elapsed();
+    let consumed = first_record(bootstrap)?.duration_since(started);
+    dialog.ask(CLOSE, DONE, TIMEOUT)?;
+    Ok([ready, created, consumed])
+}
+
+/// Produces a record, and returns when a new group has received it.
+fn first_record(bootstrap: &str) -> Result<Instant, BenchError> {
+    let mut config = ClientConfig::new();
+    config.set("bootstrap.servers", bootstrap);
+    let producer: BaseProducer = config.create().map_err(foreign("creating a producer"))?;
+    let record = BaseRecord::<(), str>::to(TOPIC).payload("value");
+    producer.send(record).map_err(|(error, _)| foreign("producing")(error))?;
+    config.set("group.id", "group").set("auto.offset.reset", "earliest");
+    let consumer: BaseConsumer = config.create().map_err(foreign("creating a consumer"))?;
+    consumer.subscribe(&[TOPIC]).map_err(foreign("subscribing"))?;
+    let end = Instant::now() + TIMEOUT;
+    // A poll also returns after a rebalance.
+    while consumer.poll(TIMEOUT).transpose().map_err(foreign("consuming"))?.is_none() {
+        if Instant::now() > end {
+            return Err(BenchError::TooLong("the first record"));
+        }
+    }
+    let now = Instant::now();
+    producer.flush(TIMEOUT).map_err(foreign("flushing"))?;
+    Ok(now)
+}
