@@ -18,7 +18,7 @@ const DEADLINE: Duration = Duration::from_mins(1);
 pub(super) fn add(suite: &mut Suite) {
     suite.add("commands_and_mirror_log_in_with_tokens", tokens).takes(3, 30);
     suite.add("commands_log_in_with_a_certificate_and_read_its_renewal", certificates).takes(1, 40);
-    suite.add("commands_wait_for_quotas_and_say_so", quotas).takes(3, 20);
+    suite.add("commands_wait_for_quotas_and_say_so", quotas).takes(10, 10);
     suite.add("own_client_outlives_its_sessions_and_tokens", sessions).system().takes(5, 10);
 }
 
@@ -185,9 +185,10 @@ fn quotas() -> Tested {
     let on = |line: &str, input: &str| {
         succeed("", &format!("{line} --bootstrap {}", broker.bootstrap()), input)
     };
-    on("quota set --client-id vltava controller_mutation_rate=20", "")?;
-    // The first topic uses more than the quota, so the broker refuses the second one at first.
-    let created = on("topic create a b --partitions 25", "")?;
+    on("quota set --client-id vltava controller_mutation_rate=1", "")?;
+    // The first topic uses more than the quota, so the broker refuses the second one at first. The debt must
+    // outlast the creation, or the response has no throttle time.
+    let created = on("topic create a b --partitions 8", "")?;
     assert!(created.stderr.contains("throttles this client"), "{}", created.stderr);
     on("topic describe b", "")?;
 
