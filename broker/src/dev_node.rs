@@ -22,7 +22,7 @@ use vltava_kafka::handlers::faults::{Fault, Question, RequestFaults};
 use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::config::broker::{ClusterFlags, Flags};
 use vltava_metadata::config::settings::Settings;
-use vltava_metadata::decide::NewTopic;
+use vltava_metadata::decide::{ControlError, NewTopic};
 use vltava_metadata::image::TopicImage;
 use vltava_node::access::Access;
 use vltava_node::clock::Clock;
@@ -237,10 +237,7 @@ impl DevNode {
                     assignments: Vec::new(),
                     configs: settings.into_iter().map(|(key, value)| (key, Some(value))).collect(),
                 };
-                tasks::spawn(async move {
-                    let created = node.controller.create_topics(None, vec![topic], false).await;
-                    finish(outcome(created));
-                });
+                tasks::spawn(async move { finish(create_topic(&node, topic).await) });
             }
             (Call::CreateInternalTopic(name), Some(node)) => {
                 tasks::spawn(async move {
@@ -250,6 +247,19 @@ impl DevNode {
             (Call::RunTimers, Some(node)) => {
                 tasks::spawn(async move { finish(run_timers(&node).await.map(|()| None)) });
             }
+        }
+    }
+}
+
+/// Retries while the metadata has no leader, as right after a fault. The parent has the deadline.
+async fn create_topic(node: &Node, topic: NewTopic) -> Result<Option<View>, String> {
+    let (is_new, mut is_retry) = (node.follower.image().topic(&topic.name).is_none(), false);
+    loop {
+        let created = node.controller.create_topics(None, vec![topic.clone()], false).await;
+        match created[..] {
+            [Err(ControlError::TimedOut)] => is_retry = true,
+            [Err(ControlError::Exists(_))] if is_new && is_retry => return Ok(None),
+            _ => return outcome(created),
         }
     }
 }

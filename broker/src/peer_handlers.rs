@@ -26,6 +26,7 @@ use vltava_node::access::share::ShareRecords;
 use vltava_node::access::transaction::{AbortTransaction, VerifyTransaction};
 use vltava_node::audit::topic::AppendAudit;
 use vltava_node::background::rollout::ReportReplicas;
+use vltava_node::controller::repair::VerifyReplica;
 use vltava_node::coordinator::hanging::CheckTransactions;
 use vltava_node::coordinator::markers::WriteMarkers;
 use vltava_node::partitions::Partitions;
@@ -90,6 +91,7 @@ mod skip_metadata;
 mod statement_request;
 mod store_version;
 mod transfer_leadership;
+mod verify_replica;
 mod verify_transaction;
 mod write_markers;
 
@@ -195,6 +197,7 @@ static HANDLERS: &[Handler] = &[
     handler!(console, LogBounds),
     handler!(store_version, StoreVersion),
     handler!(report_replicas, ReportReplicas),
+    handler!(verify_replica, VerifyReplica),
 ];
 
 /// Provides this node's services to other nodes.

@@ -70,6 +70,7 @@ pub use vltava_web::rest::SealedTopics;
 use self::background::BackgroundTasks;
 use self::founding::{Cluster, Exclusion};
 use self::obstacles::Obstacle;
+pub use self::obstacles::check_directory;
 use self::pages::Pages;
 use self::tls::Tls;
 pub use crate::faults::Faults;

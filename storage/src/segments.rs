@@ -142,8 +142,8 @@ pub(crate) fn walk_indexes(
     Ok(())
 }
 
-/// The whole batches at `range`: at least one, then up to `max_bytes`. Checksums are verified for batches
-/// from the disk, because a follower would store what it gets.
+/// The whole batches at `range`: at least one, then up to `max_bytes`. Checksums are verified, also of recent
+/// batches: a follower would refuse a damaged one again and again.
 pub(crate) fn read_batches(
     segments: &[Arc<Segment>],
     range: Range<LogIndex>,
@@ -170,7 +170,7 @@ pub(crate) fn read_batches(
         }
         bytes += size as u64;
         let batch = walker.whole(visited.position, size)?;
-        if cold && !verify_crc(&batch) {
+        if !verify_crc(&batch) {
             bad = Some(visited);
             return Ok(false);
         }

@@ -69,6 +69,7 @@ struct Found {
     leaderless: u64,
     #[serde(default)]
     lacks_schemas: bool,
+    has_damage: bool,
 }
 
 /// Why the search of one request ended.
@@ -108,7 +109,7 @@ pub async fn run(args: FindArgs) -> Result<(), CommandError> {
     });
     let query = format!("budget={BUDGET_MS}&bytes={VALUE_BYTES}{}", given.collect::<String>());
     let (mut printed, mut searched) = (0, 0);
-    let (mut to, mut lacks_schemas) = (String::new(), false);
+    let (mut to, mut lacks_schemas, mut has_damage) = (String::new(), false, false);
     let mut seen = std::collections::HashSet::new();
     loop {
         let path = format!("/console/api/search?{query}{to}&limit={}", args.limit);
@@ -116,6 +117,7 @@ pub async fn run(args: FindArgs) -> Result<(), CommandError> {
         let found = read::<Found>(&args.admin, &answer)?;
         searched += found.scanned_records;
         lacks_schemas |= found.lacks_schemas;
+        has_damage |= found.has_damage;
         for json in found.matches {
             let record = Match::deserialize(&json).map_err(CommandError::failed)?;
             // The next request overlaps with what this one has searched.
@@ -149,6 +151,10 @@ pub async fn run(args: FindArgs) -> Result<(), CommandError> {
             }
             _ => break,
         }
+    }
+    if has_damage {
+        let reason = "not all records were searched: a log is damaged; see vltava doctor";
+        return Err(CommandError::failed(reason));
     }
     if lacks_schemas {
         let reason =

@@ -182,7 +182,9 @@ impl ClientArgs {
             output::warn(&format!("{problem}; using node {node} instead"));
         }
         if connectivity.is_in_minority() {
-            output::warn(&format!("{problem}; without a majority, answers may be out of date"));
+            output::warn(&format!(
+                "{problem}, half of the nodes or more; answers may be out of date"
+            ));
         }
         Ok(client)
     }

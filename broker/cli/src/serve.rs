@@ -254,6 +254,8 @@ fn secure(args: &ServeArgs) -> Result<Option<Setup>, CommandError> {
         Some(None | Some("" | "true" | "1")) => args.data_dir.join(setup::DIR),
         Some(Some(dir)) => dir.into(),
     };
+    // A directory that is refused must stay unchanged.
+    start::check_directory(&args.data_dir).map_err(CommandError::failed)?;
     let prepared = Setup::prepare(&dir);
     let what = dir.display().to_string();
     prepared.map(Some).map_err(|error| CommandError::Io { what, error })

@@ -83,6 +83,16 @@ pub enum ReplayError {
     Marker(Offset, ControlError),
 }
 
+impl ReplayError {
+    /// Whether the bytes on the disk differ from those that were written.
+    pub fn is_damage(&self) -> bool {
+        matches!(
+            self,
+            Self::Read(ReadError::Damaged { .. }) | Self::Batch(_) | Self::Damaged { .. }
+        )
+    }
+}
+
 /// Visits all committed records and markers from `from` on, in the order of the log. Stops at the first
 /// error of the visitor. Reads files, so it must run on a thread that may block.
 pub fn visit<E: From<ReplayError>>(

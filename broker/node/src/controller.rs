@@ -57,6 +57,7 @@ mod limits;
 pub mod producer_ids;
 mod quotas;
 mod reconcile;
+pub mod repair;
 mod schemas;
 mod statements;
 pub mod unclean;

@@ -36,7 +36,7 @@ pub mod admission;
 mod arrivals;
 pub mod committed;
 pub mod compaction;
-mod damage;
+pub mod damage;
 pub mod inflater;
 mod leadership;
 mod peers;
@@ -105,7 +105,7 @@ pub struct Partition {
     compacted_replicas: Mutex<CompactedReplicas>,
     /// The bytes that a compaction needs and does not find on the disk, or 0.
     compaction_needs: AtomicU64,
-    damage: Mutex<Option<Box<damage::Damage>>>,
+    integrity: Mutex<damage::Integrity>,
 }
 
 impl Partition {
@@ -146,7 +146,7 @@ impl Partition {
             succession: Mutex::default(),
             compacted_replicas: Mutex::default(),
             compaction_needs: AtomicU64::new(0),
-            damage: Mutex::default(),
+            integrity: Mutex::default(),
         })
     }
 
@@ -497,6 +497,10 @@ impl Partition {
         drop(replica);
         if !output.reads.is_empty() {
             self.read_cold(output.reads);
+        }
+        if output.has_failed_transfer {
+            // The follower may have refused damaged records.
+            self.verdict();
         }
         for (sender, answer) in output.answers {
             // The producer may be gone, but its batch remains in the log.

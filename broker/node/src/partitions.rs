@@ -318,7 +318,7 @@ impl Partitions {
         self.unopened.lock().values().cloned().collect()
     }
 
-    /// Local replicas that are damaged or have diverged from their group.
+    /// Local replicas that are damaged, in service or not, or have diverged from their group.
     pub fn damaged(&self) -> Vec<(TopicId, PartitionIndex, ReplicaId)> {
         let unopened = self.unopened.lock();
         let closed = unopened.iter().filter(|(_, it)| it.is_damaged);
@@ -326,8 +326,10 @@ impl Partitions {
             closed.map(|(replica, it)| (it.topic_id, it.tp.partition, *replica)).collect();
         drop(unopened);
         if !self.is_disk_failed() {
-            let fenced = self.all().into_iter().filter(|it| it.leadership().is_offline);
-            damaged.extend(fenced.map(|it| (it.topic_id(), it.tp().partition, it.replica_id())));
+            let open = self.all().into_iter();
+            let open =
+                open.filter(|it| it.leadership().is_offline || it.damaged_records().is_some());
+            damaged.extend(open.map(|it| (it.topic_id(), it.tp().partition, it.replica_id())));
         }
         damaged
     }

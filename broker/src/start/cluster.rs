@@ -18,7 +18,6 @@ use vltava_metadata::config::topic::TopicConfig;
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::image::{BrokerInfo, PartitionImage};
 use vltava_metadata::security::Policy;
-use vltava_node::background::scrubber::damage_of;
 use vltava_node::clock::Clock;
 use vltava_node::controller::Controller;
 use vltava_node::controller::follower::Follower;
@@ -216,7 +215,7 @@ pub(super) async fn take_part(
             }
             opened => {
                 let partition = opened?;
-                let Some(damage) = has_others.then(|| damage_of(&partition)).flatten() else {
+                let Some(damage) = has_others.then(|| partition.find_damage()).flatten() else {
                     if let Some(lost) = lost {
                         log_dir.delete(lost);
                     }

@@ -38,7 +38,7 @@ pub enum Obstacle {
 
 /// Refuses a data directory of another version, or of Apache Kafka, which would otherwise be taken for an
 /// empty one. Writes nothing. A directory that cannot be read is reported when it is opened.
-pub(super) fn check_directory(dir: &Path) -> Result<(), Obstacle> {
+pub fn check_directory(dir: &Path) -> Result<(), Obstacle> {
     match VersionFile::check(dir) {
         Ok(()) | Err(VersionError::Io { .. }) => {}
         Err(error) => return Err(error.into()),

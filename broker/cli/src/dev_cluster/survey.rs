@@ -93,6 +93,9 @@ impl Survey {
         if let Some(node) = self.starting.first() {
             return Err(format!("node {node} is not ready"));
         }
+        if self.views.is_empty() {
+            return Err("no node is running".to_owned());
+        }
         for (node, view) in &self.views {
             let reached = self.views.keys().filter(|it| are_linked(&self.cuts, *node, **it));
             let reached: BTreeSet<NodeId> = reached.copied().collect();
@@ -158,7 +161,8 @@ mod tests {
     fn unsettled_cluster_names_what_is_missing() {
         type Change = fn(&mut Survey);
         assert_eq!(settled().check_settled(), Ok(()));
-        let changes: [(Change, &str); 6] = [
+        let changes: [(Change, &str); 7] = [
+            (|it| it.views.clear(), "no node is running"),
             (|it| it.starting.push(NodeId(4)), "node 4 is not ready"),
             (|it| drop(it.views.remove(&NodeId(3))), "node 1 considers node 3 alive"),
             (|it| view(it, 2).alive.clear(), "node 2 considers node 1 down"),

@@ -7,8 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use vltava_metadata::decide::{Balance, ControlError, Damaged};
-use vltava_metadata::image::PartitionImage;
+use vltava_metadata::decide::{Balance, ControlError};
 use vltava_metadata::{MetadataImage, decide};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{NodeId, PartitionIndex};
@@ -32,7 +31,7 @@ impl Controller {
         let image = self.image();
         self.store_version(image.version).await;
         self.end_moves(&image).await;
-        self.replace_damaged(&image).await;
+        self.repair(&image).await;
         if image.version >= InternalKind::Next.since() {
             self.partitions.all().iter().for_each(|partition| partition.write_next_kind());
         }
@@ -143,41 +142,6 @@ impl Controller {
                 }
             }
         }
-    }
-
-    /// Replaces damaged replicas by new ones, where the group works without them.
-    async fn replace_damaged(&self, image: &MetadataImage) {
-        let mut damaged = self.partitions.damaged();
-        damaged.retain(|(topic, index, replica)| {
-            let partition = image.topic_by_id(*topic).and_then(|topic| topic.partition(*index));
-            partition.is_some_and(|it| self.others_have_it((*topic, *index, *replica), it))
-        });
-        if damaged.is_empty() {
-            return;
-        }
-        match self.change(|image| decide::replace(image, &damaged)).await {
-            Ok(_) => {
-                tracing::warn!(
-                    replicas = damaged.len(),
-                    "replacing damaged replicas with new copies from their leaders"
-                );
-                self.partitions.metrics().replicas_replaced.inc_by(damaged.len() as u64);
-            }
-            Err(error) => tracing::warn!(%error, "cannot replace damaged replicas yet"),
-        }
-    }
-
-    /// Whether this replica can be replaced without losing data, because another node leads. Of two replicas,
-    /// neither can lead alone, but each has everything that was acknowledged.
-    fn others_have_it(&self, damaged: Damaged, partition: &PartitionImage) -> bool {
-        let (topic, index, replica) = damaged;
-        let own = self.peers.own_id();
-        let is_other = |node: NodeId| node != own && self.peers.is_alive(node);
-        let leader = self.peers.leaders.get(topic, index);
-        let is_pair = partition.target.len() == 2 && partition.replicas.len() == 2;
-        partition.node_of(replica) == Some(own)
-            && (leader.is_some_and(|leader| is_other(leader.node))
-                || is_pair && partition.replicas.iter().any(|(_, node)| is_other(*node)))
     }
 }
 

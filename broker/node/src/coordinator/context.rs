@@ -419,7 +419,12 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         let followed = tasks::spawn_blocking(move || context.replay(from)).await;
         let failure = match followed {
             Ok(Ok(())) => return,
-            Ok(Err(error)) => error.to_string(),
+            Ok(Err(error)) => {
+                if error.is_damage() {
+                    self.partition.on_damaged_records(&error.to_string());
+                }
+                error.to_string()
+            }
             Err(panic) => panic.to_string(),
         };
         let partition = self.partition.tp();

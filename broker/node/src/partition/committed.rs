@@ -18,46 +18,76 @@ pub fn read_committed(
     from: Offset,
     bytes_max: usize,
 ) -> Result<Vec<Bytes>, ReadError> {
-    let slices = view.read(from, view.last_stable_offset, bytes_max, true)?;
-    let aborted = view.aborted(from, &slices);
-    let mut batches = Vec::with_capacity(slices.len());
-    for slice in slices {
-        if !slice.is_recent() {
-            slice.prefault()?;
-        }
-        let bytes = slice.bytes()?;
-        if aborted.is_empty() {
-            batches.push(bytes);
-        } else {
-            hide(&bytes, &aborted, &mut batches);
-        }
-    }
-    Ok(batches)
+    let (slices, aborted) = read(view, from, bytes_max)?;
+    Ok(without_aborted(slices, &aborted))
 }
 
 /// Like [`read_committed`], for readers that pass records on without their batch, so that nobody could detect
-/// damage later. The result ends before a batch with a wrong checksum. If that is the first one, it is an
-/// error, and the partition [handles it](Partition::on_damaged_records).
+/// damage later. The result ends before a damaged batch. If that is the first one, it is an error, and the
+/// partition [handles it](Partition::on_damaged_records).
 pub fn read_verified(
     partition: &Partition,
     view: &ReadView,
     from: Offset,
     bytes_max: usize,
 ) -> Result<Vec<Bytes>, ReadError> {
-    let mut slices = read_committed(view, from, bytes_max)?;
-    if truncate_at_damage(&mut slices) && slices.is_empty() {
-        let damage = format!("the batch with offset {from} has a wrong checksum");
-        partition.on_damaged_records(&damage);
-        return Err(io::Error::new(io::ErrorKind::InvalidData, damage).into());
-    }
-    Ok(slices)
+    let damage = match read(view, from, bytes_max) {
+        Ok((mut slices, aborted)) => {
+            if !truncate_at_damage(&mut slices) || !slices.is_empty() {
+                return Ok(without_aborted(slices, &aborted));
+            }
+            let damage = format!("the batch with offset {from} has a wrong checksum");
+            io::Error::new(io::ErrorKind::InvalidData, damage).into()
+        }
+        Err(damage @ ReadError::Damaged { .. }) => damage,
+        Err(error) => return Err(error),
+    };
+    partition.on_damaged_records(&damage.to_string());
+    Err(damage)
 }
 
-/// Removes the first damaged batch and all later ones. Returns whether there was one.
+fn read(
+    view: &ReadView,
+    from: Offset,
+    bytes_max: usize,
+) -> Result<(Vec<Bytes>, Vec<AbortedTransaction>), ReadError> {
+    let slices = view.read(from, view.last_stable_offset, bytes_max, true)?;
+    let mut bytes = Vec::with_capacity(slices.len());
+    for slice in &slices {
+        if !slice.is_recent() {
+            slice.prefault()?;
+        }
+        bytes.push(slice.bytes()?);
+    }
+    Ok((bytes, view.aborted(from, &slices)))
+}
+
+fn without_aborted(slices: Vec<Bytes>, aborted: &[AbortedTransaction]) -> Vec<Bytes> {
+    if aborted.is_empty() {
+        return slices;
+    }
+    let mut batches = Vec::with_capacity(slices.len());
+    for slice in &slices {
+        hide(slice, aborted, &mut batches);
+    }
+    batches
+}
+
+/// Removes the first batch that may be damaged, and all later ones. Returns whether there was one.
+///
+/// The checksum does not cover a batch's offset, so each must continue the one before. The log has checked
+/// the first batch against its index, and so it will check a batch that is removed here, in the next read.
 fn truncate_at_damage(slices: &mut Vec<Bytes>) -> bool {
+    let mut end = None;
     for (at, slice) in slices.iter_mut().enumerate() {
-        let batches = split_batches(slice).map_while(Result::ok);
-        let intact: usize = batches.map_while(|(_, it)| verify_crc(&it).then_some(it.len())).sum();
+        let intact_size = |(header, batch): (BatchHeader, Bytes)| {
+            let continues = end.is_none_or(|end| end == header.base_offset);
+            (continues && verify_crc(&batch)).then(|| {
+                end = Some(header.end_offset());
+                batch.len()
+            })
+        };
+        let intact: usize = split_batches(slice).map_while(Result::ok).map_while(intact_size).sum();
         if intact < slice.len() {
             slice.truncate(intact);
             slices.truncate(at + usize::from(intact > 0));
@@ -130,17 +160,22 @@ mod tests {
 
     #[test]
     fn read_ends_before_the_batch_with_any_flipped_bit() {
-        /// The checksum covers neither the offset nor the leader epoch.
-        const UNCOVERED: [std::ops::Range<usize>; 2] = [0..8, 12..16];
-        let mut builder = BatchBuilder::new(Codec::None, None);
-        builder.append(Timestamp(0), None, Some(b"value"), &[]);
-        let batch = builder.build(&BatchFields::default()).unwrap();
-        let (size, log) = (batch.len(), batch.repeat(4));
+        /// The checksum covers neither of these. A wrong epoch changes no record.
+        const OFFSET: std::ops::Range<usize> = 0..8;
+        const EPOCH: std::ops::Range<usize> = 12..16;
+        let batch = |offset| {
+            let mut builder = BatchBuilder::new(Codec::None, None);
+            builder.append(Timestamp(0), None, Some(b"value"), &[]);
+            let fields = BatchFields { base_offset: Offset(offset), ..BatchFields::default() };
+            builder.build(&fields).unwrap()
+        };
+        let (size, log) = (batch(0).len(), [0, 1, 2, 3].map(batch).concat());
         let slices =
             |log: &[u8]| log.chunks(2 * size).map(Bytes::copy_from_slice).collect::<Vec<_>>();
         assert!(!truncate_at_damage(&mut slices(&log)));
-        let is_covered = |bit: &usize| UNCOVERED.iter().all(|it| !it.contains(&(bit / 8 % size)));
-        for bit in (0..8 * log.len()).filter(is_covered) {
+        // The log checks the offset of the first batch.
+        for bit in (8 * OFFSET.end..8 * log.len()).filter(|bit| !EPOCH.contains(&(bit / 8 % size)))
+        {
             let mut damaged = log.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
             let mut read = slices(&damaged);

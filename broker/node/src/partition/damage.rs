@@ -1,45 +1,181 @@
-//! Damaged records that a read has found in an open log.
+//! Damaged records in an open log: finding them, and what is known about them.
 //!
-//! If all other replicas are available, this one is taken out of service, and they fill a new one in its
-//! place. Otherwise it may have the last copy of the other records: it stays in service, and the damage is
-//! reported.
+//! Such a replica stays in service, because it may have the last intact copy of its other records. The
+//! controller replaces it once another replica has been [verified](Partition::verdict).
 
-use vltava_protocol::ids::{Offset, TopicId};
+use std::sync::Weak;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
+use vltava_protocol::ids::{NodeId, Offset, TopicId};
+use vltava_protocol::record::batch::split_batches;
+use vltava_storage::ids::LogIndex;
+use vltava_storage::log::ReadError;
 
 use super::Partition;
+use super::committed::read_verified;
+use crate::tasks;
 
-/// Damage in a replica that stays in service.
-#[derive(Debug)]
-pub(super) struct Damage {
-    description: String,
-    /// The end of the log when it was found. A damaged batch cannot be trusted to name its own offsets.
-    before: Offset,
+/// How much a scan reads at a time.
+const SCAN_BYTES: usize = 1 << 20;
+/// How long a log counts as intact after a scan, and another node's replica as damaged after its report.
+const KNOWN_MAX: Duration = Duration::from_mins(1);
+
+/// Verifications read as fast as the disk allows, so they run one at a time.
+static VERIFYING: Semaphore = Semaphore::const_new(1);
+
+/// Whether a replica could refill another one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Verdict {
+    /// It votes, and a recent scan has verified all its records.
+    Intact,
+    /// It is in service with damaged records.
+    Damaged,
+    /// It is being verified or filled, is out of service, or does not answer.
+    Unknown,
+}
+
+/// What is known about the records of a partition's replicas. None of it survives a restart.
+#[derive(Debug, Default)]
+pub(super) struct Integrity {
+    /// The first damage, and the end of the log at that time: a damaged batch may misstate its own offsets.
+    damage: Option<(String, Offset)>,
+    is_verifying: bool,
+    verified_at: Option<Instant>,
+    /// The other nodes that have reported damage, and when.
+    damaged_nodes: Vec<(NodeId, Instant)>,
+}
+
+/// How far a scan is in the two parts of a log.
+#[derive(Clone, Copy, Debug)]
+struct Scan {
+    compacted: Offset,
+    replicated: LogIndex,
+    /// Later batches are left out. Otherwise, the scan of a busy partition would never end.
+    last: LogIndex,
 }
 
 impl Partition {
     /// Handles damage that a read has found. The caller must not hold the lock of the replica.
     pub fn on_damaged_records(&self, description: &str) {
-        let replicas = self.replica_count();
-        let are_all_available = if self.topic_id() == TopicId::ZERO {
-            self.nodes().into_iter().all(|it| self.peers.is_alive(it))
-        } else {
-            let leader = self.peers.leaders.get(self.topic_id(), self.tp().partition);
-            leader.is_some_and(|leader| leader.in_sync.len() == replicas)
-        };
-        if replicas > 1 && are_all_available {
+        if self.leadership().is_offline {
+            return;
+        }
+        // Every node verifies its metadata when it starts, so no other copy needs to be verified now.
+        let are_all_alive = || self.nodes().into_iter().all(|it| self.peers.is_alive(it));
+        if self.topic_id() == TopicId::ZERO && self.replica_count() > 1 && are_all_alive() {
             self.on_damage(description);
         } else if self.damaged_records().is_none() {
             tracing::error!(partition = %self.tp(), damage = description, "found damaged records on disk");
-            let damage =
-                Damage { description: description.to_owned(), before: self.view().log_end_offset };
-            *self.damage.lock() = Some(Box::new(damage));
+            let damage = (description.to_owned(), self.view().log_end_offset);
+            self.integrity.lock().damage = Some(damage);
         }
     }
 
     /// The first damage that was found since the node started, unless the log now starts after it.
     pub fn damaged_records(&self) -> Option<String> {
-        let damage = self.damage.lock();
-        let damage = damage.as_ref().filter(|it| self.view().log_start_offset < it.before)?;
-        Some(damage.description.clone())
+        let (description, before) = self.integrity.lock().damage.clone()?;
+        (self.view().log_start_offset < before).then_some(description)
+    }
+
+    /// Notes that the replica on another node is damaged, so that it is not made the leader.
+    pub fn note_damage_on(&self, node: NodeId) {
+        let nodes = &mut self.integrity.lock().damaged_nodes;
+        nodes.retain(|(other, at)| *other != node && at.elapsed() < KNOWN_MAX);
+        nodes.push((node, Instant::now()));
+    }
+
+    pub(super) fn is_damaged_on(&self, node: NodeId) -> bool {
+        let nodes = &self.integrity.lock().damaged_nodes;
+        nodes.iter().any(|(other, at)| *other == node && at.elapsed() < KNOWN_MAX)
+    }
+
+    /// Returns what is known about this replica. If that is nothing, starts to verify it in the background.
+    pub fn verdict(&self) -> Verdict {
+        let is_complete = self.voters().contains(&self.identity.replica);
+        if !is_complete || self.replica.lock().abstains() {
+            return Verdict::Unknown;
+        }
+        if self.damaged_records().is_some() {
+            return Verdict::Damaged;
+        }
+        let mut integrity = self.integrity.lock();
+        if integrity.verified_at.is_some_and(|at| at.elapsed() < KNOWN_MAX) {
+            return Verdict::Intact;
+        }
+        if !std::mem::replace(&mut integrity.is_verifying, true) {
+            self.peers.runtime().spawn(verify(self.own.clone()));
+        }
+        Verdict::Unknown
+    }
+
+    /// Reads the whole log, and returns the first error, if any. Blocks on the disk.
+    pub fn find_damage(&self) -> Option<ReadError> {
+        let mut scan = Some(self.begin_scan());
+        while let Some(at) = scan {
+            match self.scan_step(at) {
+                Ok(next) => scan = next,
+                Err(error) => return Some(error),
+            }
+        }
+        None
+    }
+
+    fn begin_scan(&self) -> Scan {
+        Scan { compacted: Offset::ZERO, replicated: LogIndex(0), last: self.view().committed }
+    }
+
+    /// Verifies some batches. Returns where to continue, or `None` at the end.
+    fn scan_step(&self, scan: Scan) -> Result<Option<Scan>, ReadError> {
+        let view = self.view();
+        let from = scan.compacted.max(view.log_start_offset);
+        if from < view.compacted_end {
+            let slices = read_verified(self, &view, from, SCAN_BYTES)?;
+            let last = slices.iter().flat_map(split_batches).flatten().last();
+            let compacted = last.map_or(view.compacted_end, |(header, _)| header.end_offset());
+            return Ok(Some(Scan { compacted, ..scan }));
+        }
+        let range = scan.replicated.max(view.first_index)..scan.last.min(view.committed).next();
+        if range.is_empty() {
+            return Ok(None);
+        }
+        let batches = view.batches(range, SCAN_BYTES as u64)?;
+        // What is compacted from now on was verified in the replicated log.
+        let compacted = Offset(i64::MAX);
+        Ok(batches.last().map(|(index, ..)| Scan { compacted, replicated: index.next(), ..scan }))
+    }
+}
+
+/// Verifies all records of a log, with a `pause` after each mebibyte, and [handles
+/// damage](Partition::on_damaged_records). Returns whether it has reached the end without an error.
+pub async fn scan(partition: &Weak<Partition>, pause: Duration) -> bool {
+    let Some(mut scan) = partition.upgrade().map(|it| it.begin_scan()) else { return false };
+    while let Some(partition) = partition.upgrade() {
+        let step = tasks::spawn_blocking(move || {
+            partition.scan_step(scan).inspect_err(|error| {
+                if let ReadError::Damaged { .. } = error {
+                    partition.on_damaged_records(&error.to_string());
+                }
+            })
+        });
+        match step.await {
+            Ok(Ok(Some(next))) => scan = next,
+            Ok(Ok(None)) => return true,
+            // Damage, or the partition was deleted. A failed disk is detected elsewhere.
+            Ok(Err(_)) | Err(_) => return false,
+        }
+        tokio::time::sleep(pause).await;
+    }
+    false
+}
+
+/// Ends by itself if the partition is dropped.
+async fn verify(partition: Weak<Partition>) {
+    let _turn = VERIFYING.acquire().await;
+    let is_intact = scan(&partition, Duration::ZERO).await;
+    if let Some(partition) = partition.upgrade() {
+        let mut integrity = partition.integrity.lock();
+        (integrity.is_verifying, integrity.verified_at) = (false, is_intact.then(Instant::now));
     }
 }

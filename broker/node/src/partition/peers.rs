@@ -163,8 +163,8 @@ impl Partition {
         self.in_sync.lock().as_ref().map_or(1, |in_sync| in_sync.nodes.len())
     }
 
-    /// The preferred leader, if it is in sync and not restoring a task's state, and this node has led in its
-    /// place for some time.
+    /// The preferred leader, if it is in sync, not damaged and not restoring a task's state, and this node
+    /// has led in its place for some time.
     pub fn preferred_transferee(&self) -> Option<NodeId> {
         let in_sync = self.in_sync.lock();
         let in_sync =
@@ -172,7 +172,8 @@ impl Partition {
         let preferred = self.assignment.read().first().map(|(_, node)| *node)?;
         let can_lead = preferred != self.peers.own_id()
             && in_sync.nodes.contains(&preferred)
-            && !self.is_restoring_on(preferred);
+            && !self.is_restoring_on(preferred)
+            && !self.is_damaged_on(preferred);
         can_lead.then_some(preferred)
     }
 

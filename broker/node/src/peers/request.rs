@@ -92,6 +92,7 @@ pub enum PeerApi {
     ConsoleLogBounds = 48,
     StoreVersion = 49,
     ReportReplicas = 50,
+    VerifyReplica = 51,
 }
 
 /// A request to another node. Defined by the module that needs the response.

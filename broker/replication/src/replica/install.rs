@@ -30,7 +30,8 @@ impl<W> Replica<W> {
                 None => sent.ended(peer, group.log_mut()),
             }
         }
-        for peer in sent.tick(group.log_mut()) {
+        for (peer, had_begun) in sent.tick(group.log_mut()) {
+            output.has_failed_transfer |= had_begun;
             group.report_snapshot(peer, false);
         }
         let Some(received) = &mut self.received else { return };

@@ -21,6 +21,8 @@ pub struct Output<W> {
     pub needs_flush: bool,
     /// The call handled an `Append` without entries, so its response acknowledges no new ones.
     pub answers_empty_append: bool,
+    /// A follower has fetched a snapshot, or a part of it, and has not installed it.
+    pub has_failed_transfer: bool,
 }
 
 impl<W> Default for Output<W> {
@@ -32,6 +34,7 @@ impl<W> Default for Output<W> {
             losses: Vec::new(),
             needs_flush: false,
             answers_empty_append: false,
+            has_failed_transfer: false,
         }
     }
 }

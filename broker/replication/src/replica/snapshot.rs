@@ -41,6 +41,8 @@ pub(super) struct SnapshotsSent {
 struct Sent {
     index: LogIndex,
     idle_ticks: u32,
+    /// Whether the peer has requested a chunk.
+    has_begun: bool,
     /// How far the peer's log matches, once it has installed the snapshot.
     matched: Option<LogIndex>,
 }
@@ -48,7 +50,7 @@ struct Sent {
 impl SnapshotsSent {
     /// Keeps the segments of the snapshot at `index`, which was offered to `peer`.
     pub(super) fn offered(&mut self, peer: ReplicaId, index: LogIndex, log: &mut PartitionLog) {
-        self.peers.insert(peer, Sent { index, idle_ticks: 0, matched: None });
+        self.peers.insert(peer, Sent { index, idle_ticks: 0, has_begun: false, matched: None });
         log.hold_for(peer);
     }
 
@@ -70,7 +72,7 @@ impl SnapshotsSent {
     ) -> PeerBody {
         let sent = self.peers.get_mut(&peer).filter(|sent| sent.index == index);
         let data = sent.and_then(|sent| {
-            sent.idle_ticks = 0;
+            (sent.idle_ticks, sent.has_begun) = (0, true);
             log.read_segment(base_index, position, CHUNK_BYTES_MAX).ok()
         });
         PeerBody::Chunk { index, base_index, position, data: data.unwrap_or_default() }
@@ -87,19 +89,19 @@ impl SnapshotsSent {
         }
     }
 
-    /// Returns the peers whose transfer has stalled, once per tick. Also stops keeping segments for peers
-    /// that make no progress after a snapshot.
-    pub(super) fn tick(&mut self, log: &mut PartitionLog) -> Vec<ReplicaId> {
+    /// Returns the peers whose transfer has stalled, and whether it had begun, once per tick. Also stops
+    /// keeping segments for peers that make no progress after a snapshot.
+    pub(super) fn tick(&mut self, log: &mut PartitionLog) -> Vec<(ReplicaId, bool)> {
         self.committed = log.committed();
         for sent in self.peers.values_mut() {
             sent.idle_ticks += 1;
         }
-        let idle = self.peers.iter().filter(|(_, sent)| sent.idle_ticks > STALL_TICKS_MAX);
-        let idle: Vec<_> = idle.map(|(peer, sent)| (*peer, sent.matched.is_none())).collect();
-        for (peer, _) in &idle {
-            self.ended(*peer, log);
-        }
-        idle.into_iter().filter(|(_, is_stalled)| *is_stalled).map(|(peer, _)| peer).collect()
+        let idle = self.peers.extract_if(.., |_, sent| sent.idle_ticks > STALL_TICKS_MAX);
+        let stalled = idle.filter_map(|(peer, sent)| {
+            log.release_for(peer);
+            sent.matched.is_none().then_some((peer, sent.has_begun))
+        });
+        stalled.collect()
     }
 
     /// Stops keeping segments for `peer`.

@@ -31,6 +31,7 @@ use vltava_protocol::ids::{Offset, ProducerId, Timestamp};
 use vltava_protocol::record::Records;
 use vltava_protocol::record::batch::{BatchHeader, split_batches};
 use vltava_protocol::record::partitioner::partition_of_key;
+use vltava_storage::log::ReadError;
 use vltava_storage::read_view::ReadView;
 
 pub(super) use self::filter::Filter;
@@ -89,6 +90,8 @@ pub struct SearchResult {
     pub(super) leaderless: u64,
     /// Whether records were searched only as bytes, because the registry did not answer.
     pub(super) lacks_schemas: bool,
+    /// Whether the search of a partition has ended at damaged records.
+    pub(super) has_damage: bool,
 }
 
 /// Why a search ended.
@@ -303,14 +306,22 @@ impl<'a> Searcher<'a> {
         let Some(step) = cursor.view.step_back(cursor.end, STEP_BYTES) else { return false };
         let from = step.from.max(cursor.start);
         let mut at = from;
-        while at < cursor.end {
+        'reads: while at < cursor.end {
             let read = cursor.view.read(at, cursor.end, STEP_BYTES as usize, true);
+            if let Err(damage @ ReadError::Damaged { .. }) = &read {
+                cursor.partition.on_damaged_records(&damage.to_string());
+                self.found.has_damage = true;
+            }
             let Ok(slices) = read else { return false };
             let before = at;
             let aborted = cursor.view.aborted(at, &slices);
             for slice in slices {
                 let Ok(bytes) = slice.read_once() else { return false };
                 for (header, batch) in split_batches(&bytes).flatten() {
+                    // The log checks the offset of the first batch of a read.
+                    if at > before && header.base_offset != at {
+                        continue 'reads;
+                    }
                     at = header.end_offset();
                     if !header.attributes.is_control() {
                         let transaction = hidden(&header, &aborted, &cursor.open);
@@ -442,6 +453,7 @@ impl SearchResult {
             all.reached_ms = all.reached_ms.max(part.reached_ms);
             all.ended = all.ended.max(part.ended);
             all.lacks_schemas |= part.lacks_schemas;
+            all.has_damage |= part.has_damage;
         }
         if all.matches.len() > limit {
             all.ended = all.ended.max(Ended::Limit);

@@ -20,6 +20,7 @@ use crate::suite::{BINARY, PlainTest, vltava};
 
 mod addresses;
 mod compaction;
+mod damage;
 mod followers;
 mod formats;
 mod identity;
@@ -86,6 +87,7 @@ const WITHOUT_LOAD: &[PlainTest] = &[
 
 pub(super) fn add(suite: &mut Suite) {
     addresses::add(suite);
+    damage::add(suite);
     rollout::add(suite);
     suite.add("sigkill_of_each_node_loses_nothing", killed_nodes).takes(15, 80);
     suite.add("follower_lists_offsets_and_keeps_the_last_epoch", followers::responses);

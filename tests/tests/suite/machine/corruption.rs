@@ -3,6 +3,7 @@
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use vltava_protocol::record::batch::BATCH_HEADER_BYTES;
 use vltava_tests::harness::{
     Broker, BrokerOptions, RawClient, Tested, batch, eventually, process, requests,
 };
@@ -14,17 +15,16 @@ use crate::suite::{BINARY, vltava};
 const CORRUPT_MESSAGE: i16 = 2;
 
 /// Changes the first occurrence of `from` in a segment.
-fn change(broker: &Broker, from: &[u8], to: &[u8]) -> Tested<PathBuf> {
+pub(crate) fn change(broker: &Broker, from: &[u8], to: &[u8]) -> Tested<PathBuf> {
     let mut changed = None;
     for replica in std::fs::read_dir(broker.data_dir().join("logs"))? {
         for file in std::fs::read_dir(replica?.path())? {
             let path = file?.path();
-            let mut bytes = std::fs::read(&path)?;
+            let bytes = std::fs::read(&path)?;
             let is_segment = path.extension().is_some_and(|extension| extension == "log");
             let found = bytes.windows(from.len()).position(|window| window == from);
             if let Some(at) = found.filter(|_| is_segment) {
-                bytes[at..at + to.len()].copy_from_slice(to);
-                std::fs::write(&path, &bytes)?;
+                std::fs::File::options().write(true).open(&path)?.write_all_at(to, at as u64)?;
                 changed = Some(path);
             }
         }
@@ -92,6 +92,27 @@ pub(crate) fn value() -> Tested {
         );
         assert_eq!(output.status.success(), is_complete, "{output:?}");
     }
+    Ok(())
+}
+
+/// No checksum covers the offset of a batch. A reader that trusts a higher one skips the records up to it.
+pub(crate) fn base_offset() -> Tested {
+    let broker = Broker::start(BrokerOptions::new(BINARY))?;
+    for value in ["1", "2", "3"] {
+        let mut command = vltava();
+        command.args(["produce", "t", "--value", &format!("{{\"v\":{value}}}")]);
+        process::succeed(command.args(["--bootstrap", broker.bootstrap()]), b"", TIMEOUT)?;
+    }
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    let second = requests::fetch(&mut client, "t", 1)?.records.ok_or("no records")?;
+    change(&broker, &second[..BATCH_HEADER_BYTES], &2_i64.to_be_bytes())?;
+    for arguments in [&["sql", "-c", "SELECT count(*) FROM t"][..], &["find", "needle"]] {
+        let mut command = vltava();
+        command.args(arguments).args(["--admin", broker.admin()]);
+        let output = process::run(&mut command, b"", TIMEOUT)?;
+        assert!(!output.status.success() && !output.stderr.contains("no match"), "{output:?}");
+    }
+    assert!(super::get_admin(&broker, "/health")?.contains("records of t-0 are damaged"));
     Ok(())
 }
 

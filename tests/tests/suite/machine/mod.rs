@@ -5,7 +5,7 @@
 //! Tests that need their own file system need root.
 #![allow(clippy::disallowed_methods, reason = "these tests do to files what a machine does")]
 
-mod corruption;
+pub(super) mod corruption;
 mod crash;
 mod limits;
 mod power_cut;
@@ -34,6 +34,7 @@ const TESTS: &[PlainTest] = &[
     ("truncated_log_is_readable_until_repaired", corruption::repair),
     ("records_before_a_corrupt_batch_are_served", corruption::while_running),
     ("corrupt_record_is_reported_and_never_passed_on", corruption::value),
+    ("corrupt_offset_of_a_batch_is_reported", corruption::base_offset),
     ("missing_newest_segment_is_detected", corruption::gone),
     ("corrupt_group_offsets_are_reported", corruption::offsets),
     ("corrupt_producer_state_is_reported", corruption::producers),

@@ -232,6 +232,7 @@ pub(super) fn read(
         // Clients report this error to the user, whereas they retry forever on the other one.
         Err(error @ ReadError::Damaged { .. }) => {
             warn!(partition = %partition.tp(), offset = %fetch.fetch_offset, %error, "damaged");
+            partition.on_damaged_records(&error.to_string());
             PartitionRead::failed(ErrorCode::CorruptMessage)
         }
         Err(error) => PartitionRead::failed(storage_failed(&error)),

@@ -1,0 +1,254 @@
+//! Replaces the damaged replicas of this node by new ones, which their leaders fill.
+//!
+//! ```text
+//! in service with damaged records ──> a follower ──> out of service ──> replaced
+//! ```
+//!
+//! **Invariant:** the files of a replica are deleted only after the replica that will refill it has verified
+//! all its records. Being in sync proves nothing: it may be damaged in another place.
+//!
+//! Each pass decides again from the answers of the other nodes. Nothing is stored.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use vltava_metadata::decide::Damaged;
+use vltava_metadata::image::PartitionImage;
+use vltava_metadata::{MetadataImage, decide};
+use vltava_protocol::ids::NodeId;
+use vltava_storage::ids::ReplicaId;
+
+use super::Controller;
+use crate::partition::damage::Verdict;
+use crate::peer_request;
+
+peer_request!(VerifyReplica -> Verdict, Duration::from_secs(3));
+
+/// Asks for the [verdict](crate::partition::Partition::verdict) on a replica. The sender's replica of that
+/// partition is damaged.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct VerifyReplica {
+    pub replica: ReplicaId,
+}
+
+/// What the node of a damaged replica knows about its partition.
+#[derive(Debug)]
+struct Situation {
+    own: NodeId,
+    is_in_service: bool,
+    /// The node that leads. Of two replicas, neither can lead alone, but each has all that was acknowledged:
+    /// then it is the other one.
+    source: Option<NodeId>,
+    are_all_in_sync: bool,
+    others: Vec<(NodeId, Verdict)>,
+}
+
+/// The next step for a damaged replica.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Step {
+    Wait,
+    /// To an intact replica, since a damaged leader can fill no other.
+    TransferLeadership,
+    /// Take it out of service.
+    Fence,
+    Replace,
+}
+
+impl Situation {
+    fn is_intact(&self, node: NodeId) -> bool {
+        self.others.contains(&(node, Verdict::Intact))
+    }
+
+    fn step(&self) -> Step {
+        // Of several damaged replicas, the one on the lowest node is first, so that a majority stays.
+        let stays = |(node, verdict): &(NodeId, Verdict)| match verdict {
+            Verdict::Intact => true,
+            Verdict::Damaged => *node > self.own,
+            Verdict::Unknown => false,
+        };
+        match self.source {
+            Some(source) if source == self.own && self.is_in_service => Step::TransferLeadership,
+            Some(source) if self.is_intact(source) && !self.is_in_service => Step::Replace,
+            Some(source)
+                if self.is_intact(source)
+                    && self.are_all_in_sync
+                    && self.others.iter().all(stays) =>
+            {
+                Step::Fence
+            }
+            _ => Step::Wait,
+        }
+    }
+}
+
+impl Controller {
+    /// Takes the next step for each damaged replica of this node.
+    pub(super) async fn repair(&self, image: &MetadataImage) {
+        let mut replaced = Vec::new();
+        for damaged @ (topic, index, replica) in self.partitions.damaged() {
+            let partition = image.topic_by_id(topic).and_then(|topic| topic.partition(index));
+            let Some(partition) = partition.filter(|it| it.node_of(replica).is_some()) else {
+                continue;
+            };
+            let local = self.partitions.by_replica(replica);
+            let local = local.filter(|it| !it.leadership().is_offline);
+            let situation = self.situation(damaged, partition, local.is_some()).await;
+            match (situation.step(), local) {
+                (Step::TransferLeadership, Some(local)) => {
+                    local.transfer_leadership(|node| situation.is_intact(node));
+                }
+                (Step::Fence, Some(local)) => {
+                    local.damaged_records().inspect(|damage| local.on_damage(damage));
+                }
+                (Step::Replace, _) => replaced.push(damaged),
+                _ => {}
+            }
+        }
+        if replaced.is_empty() {
+            return;
+        }
+        match self.change(|image| decide::replace(image, &replaced)).await {
+            Ok(_) => {
+                tracing::warn!(
+                    replicas = replaced.len(),
+                    "replacing damaged replicas with new copies from their leaders"
+                );
+                self.partitions.metrics().replicas_replaced.inc_by(replaced.len() as u64);
+            }
+            Err(error) => tracing::warn!(%error, "cannot replace damaged replicas yet"),
+        }
+    }
+
+    async fn situation(
+        &self,
+        (topic, index, _): Damaged,
+        partition: &PartitionImage,
+        is_in_service: bool,
+    ) -> Situation {
+        let (own, mut others) = (self.peers.own_id(), Vec::new());
+        for &(replica, node) in partition.replicas.iter().filter(|(_, node)| *node != own) {
+            let mut verdict = Verdict::Unknown;
+            if self.peers.is_alive(node) {
+                verdict = self.peers.ask(node, &VerifyReplica { replica }).await.unwrap_or(verdict);
+            }
+            others.push((node, verdict));
+        }
+        let leader = self.peers.leaders.get(topic, index);
+        let source = match others[..] {
+            [(other, _)] if partition.target.len() == 2 && !is_in_service => Some(other),
+            _ => leader.as_ref().map(|leader| leader.node),
+        };
+        let are_all_in_sync = leader.is_some_and(|it| it.in_sync.len() == partition.replicas.len());
+        Situation { own, is_in_service, source, are_all_in_sync, others }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use rand::{RngExt, SeedableRng};
+    use rand_chacha::ChaCha8Rng;
+
+    use super::*;
+
+    const RECORDS: u8 = 3;
+
+    #[derive(Clone, Copy, PartialEq, Debug, Default)]
+    enum State {
+        #[default]
+        Voting,
+        Fenced,
+        Empty,
+    }
+
+    #[derive(Clone, Debug, Default)]
+    struct Replica {
+        damaged: BTreeSet<u8>,
+        /// Whether a read or a scan has found the damage.
+        is_known: bool,
+        is_scanned: bool,
+        state: State,
+    }
+
+    impl Replica {
+        fn votes(&self) -> bool {
+            self.state == State::Voting
+        }
+
+        /// The first request only starts the scan.
+        fn verdict(&mut self) -> Verdict {
+            let was_scanned = self.votes() && std::mem::replace(&mut self.is_scanned, true);
+            self.is_known |= was_scanned && !self.damaged.is_empty();
+            match (was_scanned, self.is_known) {
+                (false, _) => Verdict::Unknown,
+                (true, true) => Verdict::Damaged,
+                (true, false) => Verdict::Intact,
+            }
+        }
+    }
+
+    /// One pass of the node `own`. The leader's list of in-sync replicas is always outdated.
+    fn pass(replicas: &mut [Replica], leader: &mut usize, own: usize) {
+        let node = |at: usize| NodeId(at as i32);
+        if replicas[own].state == State::Empty && replicas[*leader].damaged.is_empty() {
+            replicas[own] = Replica::default();
+        }
+        if !replicas[own].is_known {
+            return;
+        }
+        let others = replicas.iter_mut().enumerate().filter(|(at, _)| *at != own);
+        let others = others.map(|(at, replica)| (node(at), replica.verdict())).collect();
+        let situation = Situation {
+            own: node(own),
+            is_in_service: replicas[own].votes(),
+            source: Some(node(*leader)),
+            are_all_in_sync: true,
+            others,
+        };
+        match situation.step() {
+            Step::Wait => {}
+            Step::TransferLeadership => {
+                let intact = (0..replicas.len()).find(|at| situation.is_intact(node(*at)));
+                *leader = intact.unwrap_or(own);
+            }
+            Step::Fence => replicas[own].state = State::Fenced,
+            Step::Replace => replicas[own] = Replica { state: State::Empty, ..Replica::default() },
+        }
+    }
+
+    #[test]
+    fn repair_keeps_a_majority_and_every_intact_record_in_random_histories() {
+        let (mut repaired, mut kept) = (0, 0);
+        for seed in 0..500 {
+            let mut random = ChaCha8Rng::seed_from_u64(seed);
+            let mut replicas = vec![Replica::default(); random.random_range(2..=5)];
+            for replica in &mut replicas {
+                replica.damaged = (0..RECORDS).filter(|_| random.random_bool(0.3)).collect();
+                replica.is_known = !replica.damaged.is_empty() && random.random_bool(0.5);
+            }
+            let intact_records = |replicas: &[Replica]| -> Vec<u8> {
+                let has = |it: &Replica, record| {
+                    it.state != State::Empty && !it.damaged.contains(&record)
+                };
+                (0..RECORDS).filter(|record| replicas.iter().any(|it| has(it, *record))).collect()
+            };
+            let (before, mut leader) = (intact_records(&replicas), 0);
+            let is_noticed = replicas.iter().any(|it| it.is_known);
+            let has_source = replicas.iter().any(|it| it.damaged.is_empty());
+            for _ in 0..400 {
+                let own = random.random_range(0..replicas.len());
+                pass(&mut replicas, &mut leader, own);
+                assert_eq!(intact_records(&replicas), before, "seed {seed}");
+                assert!(replicas.iter().filter(|it| !it.votes()).count() <= 1, "seed {seed}");
+            }
+            assert!(replicas.iter().all(Replica::votes), "seed {seed}");
+            if is_noticed {
+                let is_repaired = replicas.iter().all(|it| it.damaged.is_empty());
+                assert_eq!(is_repaired, has_source, "seed {seed}");
+                *if is_repaired { &mut repaired } else { &mut kept } += 1;
+            }
+        }
+        assert!(repaired > 50 && kept > 50, "{repaired} repaired, {kept} kept");
+    }
+}

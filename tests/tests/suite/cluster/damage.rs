@@ -1,0 +1,96 @@
+//! Changed bytes in the records of replicas that stay in service.
+
+use vltava_tests::harness::{BrokerOptions, Cluster, RawClient, Suite, Tested, process, requests};
+
+use super::{NODES, TIMEOUT};
+use crate::suite::machine::corruption::change;
+use crate::suite::{BINARY, vltava};
+
+const TOPIC: &str = "t";
+const VALUES: [&str; 4] = ["value-0", "value-1", "value-2", "value-3"];
+
+pub(super) fn add(suite: &mut Suite) {
+    for (name, test) in [
+        ("two_damaged_replicas_are_refilled_from_the_third", two_of_three as fn() -> Tested),
+        ("replicas_stay_in_service_if_all_are_damaged", all_damaged),
+        ("damaged_leader_lets_another_replica_fill_a_new_disk", damaged_leader),
+    ] {
+        suite.add(name, test).system().takes(40, 10);
+    }
+}
+
+/// A cluster with one batch for each of [`VALUES`], and the first leader of that partition.
+fn filled(scrub_ms: &'static str) -> Tested<(Cluster, usize)> {
+    let options = move |it: BrokerOptions, _| it.set("log.scrub.interval.ms", scrub_ms);
+    let cluster = Cluster::start_with(BINARY, NODES, options)?;
+    VALUES.iter().try_for_each(|value| produce(&cluster, value))?;
+    await_intact(&cluster)?;
+    let leader = cluster.leader(TOPIC, 0)?;
+    Ok((cluster, leader))
+}
+
+fn produce(cluster: &Cluster, value: &str) -> Tested {
+    let mut command = vltava();
+    command.args(["produce", TOPIC, "--value", value, "--bootstrap", &cluster.bootstrap()]);
+    process::succeed(&mut command, b"", TIMEOUT).map(drop)
+}
+
+/// The number of [`VALUES`] that the node at `address` serves unchanged.
+fn intact_values(address: &str) -> Tested<usize> {
+    let records = requests::fetch(&mut RawClient::connect(address)?, TOPIC, 0)?.records;
+    let text = String::from_utf8_lossy(records.as_deref().unwrap_or_default()).into_owned();
+    Ok(VALUES.iter().filter(|value| text.contains(*value)).count())
+}
+
+fn await_intact(cluster: &Cluster) -> Tested {
+    for address in cluster.bootstrap().split(',') {
+        cluster.await_that(|_| Ok((intact_values(address)? == VALUES.len()).then_some(())))?;
+    }
+    cluster.await_in_sync(TOPIC, NODES)
+}
+
+/// Changes a different value on each of these nodes, while they run.
+fn damage(cluster: &mut Cluster, nodes: &[usize]) -> Tested {
+    for (node, value) in nodes.iter().zip(VALUES) {
+        change(cluster.node(*node), value.as_bytes(), b"V")?;
+    }
+    Ok(())
+}
+
+fn two_of_three() -> Tested {
+    let (mut cluster, leader) = filled("1000")?;
+    damage(&mut cluster, &[leader, leader % NODES + 1])?;
+    await_intact(&cluster)
+}
+
+/// Each replica has the only intact copy of what the others need. No replica may be given up for them.
+fn all_damaged() -> Tested {
+    let (mut cluster, _) = filled("1000")?;
+    // Otherwise, a node could verify its log before that is changed.
+    (1..=NODES).try_for_each(|node| cluster.node(node).freeze())?;
+    damage(&mut cluster, &[1, 2, 3])?;
+    (1..=NODES).try_for_each(|node| cluster.node(node).thaw())?;
+    for node in 1..=NODES {
+        let is_reported = |cluster: &Cluster| {
+            let health = cluster.get_admin(node, "/health")?;
+            Ok(health.contains("records of t-0 are damaged").then_some(()))
+        };
+        cluster.await_that(is_reported)?;
+    }
+    produce(&cluster, "later")?;
+    for (node, address) in (1..).zip(cluster.bootstrap().split(',')) {
+        assert!(cluster.metrics(node)?.contains("vltava_raft_groups_fenced_total 0"));
+        cluster.await_that(|_| Ok((intact_values(address)? == VALUES.len() - 1).then_some(())))?;
+    }
+    Ok(())
+}
+
+/// Nothing reads the damaged batch, except the transfer to the new disk.
+fn damaged_leader() -> Tested {
+    let (mut cluster, leader) = filled("3600000")?;
+    damage(&mut cluster, &[leader])?;
+    let wiped = leader % NODES + 1;
+    cluster.node(wiped).wipe()?;
+    cluster.node(wiped).restart()?;
+    await_intact(&cluster)
+}
