@@ -256,8 +256,8 @@ async fn create_topic(node: &Node, topic: NewTopic) -> Result<Option<View>, Stri
     let (is_new, mut is_retry) = (node.follower.image().topic(&topic.name).is_none(), false);
     loop {
         let created = node.controller.create_topics(None, vec![topic.clone()], false).await;
-        match created[..] {
-            [Err(ControlError::TimedOut)] => is_retry = true,
+        match &created[..] {
+            [Err(error)] if error.code() == ErrorCode::RequestTimedOut => is_retry = true,
             [Err(ControlError::Exists(_))] if is_new && is_retry => return Ok(None),
             _ => return outcome(created),
         }

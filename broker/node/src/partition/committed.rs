@@ -31,19 +31,14 @@ pub fn read_verified(
     from: Offset,
     bytes_max: usize,
 ) -> Result<Vec<Bytes>, ReadError> {
-    let damage = match read(view, from, bytes_max) {
-        Ok((mut slices, aborted)) => {
-            if !truncate_at_damage(&mut slices) || !slices.is_empty() {
-                return Ok(without_aborted(slices, &aborted));
-            }
-            let damage = format!("the batch with offset {from} has a wrong checksum");
-            io::Error::new(io::ErrorKind::InvalidData, damage).into()
-        }
-        Err(damage @ ReadError::Damaged { .. }) => damage,
-        Err(error) => return Err(error),
-    };
-    partition.on_damaged_records(&damage.to_string());
-    Err(damage)
+    let (mut slices, aborted) =
+        read(view, from, bytes_max).inspect_err(|error| partition.on_read_error(error))?;
+    if truncate_at_damage(&mut slices) && slices.is_empty() {
+        let damage = format!("the batch with offset {from} has a wrong checksum");
+        partition.on_damaged_records(&damage);
+        return Err(io::Error::new(io::ErrorKind::InvalidData, damage).into());
+    }
+    Ok(without_aborted(slices, &aborted))
 }
 
 fn read(

@@ -73,6 +73,13 @@ impl Partition {
         }
     }
 
+    /// The same for the error of a read, if it is damage.
+    pub(super) fn on_read_error(&self, error: &ReadError) {
+        if let ReadError::Damaged { .. } = error {
+            self.on_damaged_records(&error.to_string());
+        }
+    }
+
     /// The first damage that was found since the node started, unless the log now starts after it.
     pub fn damaged_records(&self) -> Option<String> {
         let (description, before) = self.integrity.lock().damage.clone()?;
@@ -153,11 +160,7 @@ pub async fn scan(partition: &Weak<Partition>, pause: Duration) -> bool {
     let Some(mut scan) = partition.upgrade().map(|it| it.begin_scan()) else { return false };
     while let Some(partition) = partition.upgrade() {
         let step = tasks::spawn_blocking(move || {
-            partition.scan_step(scan).inspect_err(|error| {
-                if let ReadError::Damaged { .. } = error {
-                    partition.on_damaged_records(&error.to_string());
-                }
-            })
+            partition.scan_step(scan).inspect_err(|error| partition.on_read_error(error))
         });
         match step.await {
             Ok(Ok(Some(next))) => scan = next,

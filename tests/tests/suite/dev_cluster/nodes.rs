@@ -24,6 +24,7 @@ pub(super) const TESTS: &[PlainTest] = &[
     ("paused_node_answers_only_after_resume", pause_resume),
     ("cut_leader_acknowledges_nothing_and_is_replaced", cut_heal),
     ("cut_of_one_direction_leaves_other_links", cut_one_direction),
+    ("topic_is_created_right_after_a_pause_of_the_metadata_leader", topic_after_pause),
     ("full_disk_refuses_records_also_after_a_restart", full_disk),
     ("failed_disk_moves_the_leader_and_needs_a_restart", failed_disk),
     ("clock_expires_records_and_transactions", clock),
@@ -126,6 +127,15 @@ fn cut_one_direction() -> Tested {
     let mut values = values(&cluster)?;
     values.dedup();
     assert_eq!(values, ["first"]);
+    cluster.close()
+}
+
+fn topic_after_pause() -> Tested {
+    let mut cluster = start(3)?;
+    // The lowest founder is the first leader.
+    cluster.send(json!({"op": "pause", "node": 1}))?;
+    cluster.send(json!({"op": "topic", "name": "later"}))?;
+    cluster.send(json!({"op": "resume", "node": 1}))?;
     cluster.close()
 }
 
