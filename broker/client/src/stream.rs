@@ -19,12 +19,17 @@ pub enum Stream {
 }
 
 impl Stream {
-    /// Whether the other side is on this machine.
-    pub fn is_local(&self) -> bool {
-        let socket = match self {
+    /// The TCP connection below it.
+    pub fn socket(&self) -> &TcpStream {
+        match self {
             Self::Plain(stream) => stream,
             Self::Tls(stream) => stream.get_ref().0,
-        };
+        }
+    }
+
+    /// Whether the other side is on this machine.
+    pub fn is_local(&self) -> bool {
+        let socket = self.socket();
         socket.peer_addr().is_ok_and(|peer| peer.ip().to_canonical().is_loopback())
     }
 }

@@ -15,6 +15,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -117,6 +118,8 @@ struct Peer {
     named_at: Option<String>,
     /// The address to dial: the stored one, the configured one, or the one that the node has reported.
     address: watch::Sender<String>,
+    /// Where a link has last reached it.
+    reached_at: Mutex<Option<SocketAddr>>,
     /// By lane.
     outboxes: [Arc<Outbox>; 3],
     links: Vec<JoinHandle<()>>,
@@ -295,7 +298,8 @@ impl Peers {
         }
     }
 
-    /// Connects to the `expected` node at an address.
+    /// Connects to the `expected` node at an address. If that name no longer resolves, uses the address of
+    /// the node's links: Kubernetes removes the names of an uninstalled release while its nodes still run.
     async fn dial(
         &self,
         address: &str,
@@ -303,8 +307,19 @@ impl Peers {
         purpose: Purpose,
     ) -> io::Result<Stream> {
         let hello = Hello::new(self.own(), purpose);
-        let (stream, found) = hello::dial(address, &hello, self.tls.as_ref()).await?;
+        let mut dialed = hello::dial(address, &hello, self.tls.as_ref()).await;
+        if dialed.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+            && let Some(reached_at) = self.reached_at(expected)
+        {
+            dialed = hello::dial(&reached_at.to_string(), &hello, self.tls.as_ref()).await;
+        }
+        let (stream, found) = dialed?;
         self.check(&found, expected).map(|()| stream)
+    }
+
+    fn reached_at(&self, expected: Expected) -> Option<SocketAddr> {
+        let Expected::Node(node) = expected else { return None };
+        *self.nodes.read().get(&node)?.reached_at.lock()
     }
 
     /// Sets the addresses of `--peers`. To be called before [`Peers::set_addresses`].
@@ -355,6 +370,7 @@ impl Peers {
             named_at: None,
             links,
             address: sender,
+            reached_at: Mutex::default(),
             outboxes,
             heard: Mutex::default(),
             relayed_at: Mutex::default(),

@@ -123,7 +123,8 @@ impl Hello {
     }
 }
 
-/// Connects to a node and performs the handshake. Returns the identity of the node.
+/// Connects to a node and performs the handshake. Returns the identity of the node. The error is `NotFound`
+/// if the name does not resolve.
 pub async fn dial(
     address: &str,
     hello: &Hello,
@@ -159,7 +160,8 @@ async fn open(address: &str, tls: Option<&NodeTls>) -> io::Result<Stream> {
 /// Limits the time for each address, because TCP repeats a failed attempt to connect less and less often.
 async fn connect(address: &str) -> io::Result<TcpStream> {
     let mut failure = io::ErrorKind::NotFound.into();
-    for address in tokio::net::lookup_host(address).await? {
+    let found = tokio::net::lookup_host(address).await;
+    for address in found.map_err(|error| io::Error::new(io::ErrorKind::NotFound, error))? {
         match tokio::time::timeout(CONNECT_MAX, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => {
                 stream.set_nodelay(true)?;

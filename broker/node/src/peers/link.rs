@@ -56,6 +56,7 @@ pub(super) async fn run(
         match checked {
             Ok(stream) => {
                 tracing::info!(%node, address = target, ?lane, "connected");
+                let reached_at = stream.socket().peer_addr().ok();
                 let (reader, writer) = tokio::io::split(stream);
                 let writer = Arc::new(Mutex::new(FrameWriter::new(writer, broker_epoch, clock)));
                 // Only this task sends chunks, because it throttles them.
@@ -65,6 +66,9 @@ pub(super) async fn run(
                     Arc::downgrade(&writer)
                 });
                 if let Some(peers) = peers.upgrade() {
+                    if let Some(peer) = peers.nodes.read().get(&node) {
+                        *peer.reached_at.lock() = reached_at;
+                    }
                     if lane == Lane::Control {
                         peers.on_answer(node, None);
                         outbox.announce(peers.leaders.announced_by(peers.own_id()));

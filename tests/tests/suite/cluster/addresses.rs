@@ -2,6 +2,7 @@
 
 use std::thread;
 
+use rustix::process::Signal;
 use vltava_tests::harness::broker::stable_port;
 use vltava_tests::harness::{
     Broker, BrokerOptions, Cluster, Need, Network, RawClient, Suite, Tested, paths, requests,
@@ -16,6 +17,10 @@ const EXTERNAL: &str = "VLTAVA_ADVERTISE_EXTERNAL";
 pub(super) fn add(suite: &mut Suite) {
     suite.add("nodes_that_all_move_find_each_other_by_peers", moved).system().takes(8, 30);
     suite.add("node_waits_for_its_own_name", late_name).needs(&[Need::Mounts]).takes(2, 30);
+    suite
+        .add("nodes_stop_together_after_their_names_are_removed", removed_names)
+        .needs(&[Need::Mounts])
+        .takes(20, 10);
     suite
         .add("external_client_gets_the_external_address_of_every_node", external)
         .needs(&[Need::Namespaces])
@@ -74,6 +79,45 @@ fn late_name() -> Tested {
     let _broker = starting.join().map_err(|_| "the start panicked")??;
     waited?;
     await_response(&admin, 200, "ready")
+}
+
+/// As in `helm uninstall`. The two last nodes first wait for the one that has stopped, for longer than they
+/// reuse connections. Then each must still learn that the other one is stopping.
+#[allow(clippy::disallowed_methods, reason = "the system's resolver reads these files")]
+fn removed_names() -> Tested {
+    let scratch = paths::fresh("hosts")?;
+    let (hosts, resolver) = (scratch.path().join("hosts"), scratch.path().join("resolv.conf"));
+    std::fs::write(&hosts, "127.0.0.1 pod.test\n")?;
+    // No server listens there, so a lookup fails at once.
+    std::fs::write(&resolver, "nameserver 127.0.0.9\n")?;
+    let mounts = format!(
+        "mount --bind {} /etc/hosts && mount --bind {} /etc/resolv.conf && exec \"$0\" \"$@\"",
+        hosts.display(),
+        resolver.display()
+    );
+    let mut cluster = Cluster::start_with(BINARY, NODES, move |options, _| {
+        options
+            .set("cluster.node.timeout.ms", "2500")
+            .environment("VLTAVA_STOP_TIMEOUT", "10m")
+            .after_shell(&format!("exec unshare --mount sh -c '{mounts}' \"$0\" \"$@\""))
+    })?;
+    let named =
+        |node| format!("{node}={}", cluster.peer_address(node).replace("127.0.0.1", "pod.test"));
+    let peers = (1..=NODES).map(named).collect::<Vec<_>>().join(",");
+    for node in 1..=NODES {
+        cluster.node(node).kill9()?;
+        cluster.node(node).next_option("--peers", &peers);
+    }
+    cluster.restart(&[1, 2, 3])?;
+    (1..=NODES).try_for_each(|node| await_response(cluster.node(node).admin(), 200, "ready"))?;
+    std::fs::write(&hosts, "")?;
+    for stopping in [&[3][..], &[1, 2]] {
+        stopping.iter().try_for_each(|node| cluster.node(*node).signal(Signal::TERM))?;
+        for node in stopping {
+            assert!(cluster.node(*node).await_exit()?.success());
+        }
+    }
+    Ok(())
 }
 
 /// Adds the listener `BRIDGE` on the test's own address in the network. A client that connects to it comes
