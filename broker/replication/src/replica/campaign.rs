@@ -1,7 +1,7 @@
 //! When a replica asks for votes before its election timeout.
 //!
 //! The replicas of a new group start at slightly different times, and those of a new cluster before their
-//! links are up. Messages are lost until then. So the others tell the first candidate when they are
+//! links are up. Messages are lost until then. So the others notify the first candidate when they are
 //! [reachable](PeerBody::Reachable), and a new group needs no tick to get a leader.
 
 use vltava_storage::ids::ReplicaId;

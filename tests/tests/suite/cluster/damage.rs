@@ -63,7 +63,7 @@ fn two_of_three() -> Tested {
     await_intact(&cluster)
 }
 
-/// Each replica has the only intact copy of what the others need. No replica may be given up for them.
+/// Each replica has the only intact copy of what the others need. None may be deleted.
 fn all_damaged() -> Tested {
     let (mut cluster, _) = filled("1000")?;
     // Otherwise, a node could verify its log before that is changed.

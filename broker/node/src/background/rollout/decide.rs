@@ -17,13 +17,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use vltava_protocol::ids::NodeId;
 
-/// What a node tells the others about its stop.
+/// What a node reports to the others about its stop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Intent {
-    /// It has not been told to stop.
+    /// It has not received a stop signal.
     #[default]
     Serving,
-    /// It has been told to stop, but partitions need it.
+    /// It has received a stop signal, but partitions need it.
     Waiting,
     /// It may leave at any moment.
     Claiming,
@@ -55,7 +55,7 @@ pub(super) struct Decision {
     pub(super) awaited: BTreeSet<NodeId>,
 }
 
-/// Decides for the node `own`, which has been told to stop. `intents` has all living nodes, and the intent
+/// Decides for the node `own`, which wants to stop. `intents` has all living nodes, and the intent
 /// that `own` had during the whole round.
 pub(super) fn decide(
     own: NodeId,
