@@ -139,7 +139,8 @@ fn measure(nodes: &Nodes<'_>, length: Duration) -> Result<Run, BenchError> {
     let wall = started.elapsed();
     let cores = nodes.processor_time()?.saturating_sub(processor).div_duration_f64(wall);
     let switches = (switches()? - switched) / wall.as_secs_f64() / NODES as f64;
-    behind.stop(&mut admin)?;
+    // Kafka closes a connection that has been idle for ten minutes.
+    behind.stop(&mut connect(0)?)?;
     Ok(Run { cores, switches, acks })
 }
 
