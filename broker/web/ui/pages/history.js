@@ -5,7 +5,7 @@ import { UNITS, percentOf, shareOf } from "../lib/axis.js";
 import { loadCharts } from "../lib/chart.js";
 import { h } from "../lib/dom.js";
 import { isUrgent, levelBadge } from "../lib/findings.js";
-import { DAY, MINUTE, duration, plural, when } from "../lib/format.js";
+import { DAY, MINUTE, SECOND, duration, plural, when } from "../lib/format.js";
 import { command, header, notice, section, toned } from "../lib/layout.js";
 import { link, prose } from "../lib/names.js";
 import { plot, timeAxis } from "../lib/plot.js";
@@ -21,7 +21,9 @@ const LEVELS = ["critical", "warning", "info"];
 /** A link that zooms in on a time. */
 function zoomLink(from, to, title) {
   const margin = Math.max(MARGIN_MS, (to - from) / 4);
-  const href = withQuery(fixed(from - margin, Math.min(to + margin, Math.max(to, Date.now()))));
+  // The end is rounded to seconds, and must stay after an event that has just happened.
+  const latest = Math.max(to + SECOND, Date.now());
+  const href = withQuery(fixed(from - margin, Math.min(to + margin, latest)));
   return h("a", { class: "button small", href, "aria-label": `Zoom in on: ${title}` }, "Zoom");
 }
 
