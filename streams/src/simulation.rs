@@ -23,9 +23,11 @@ use std::hash::{BuildHasher, Hasher};
 use std::io::Write;
 use std::panic::catch_unwind;
 use std::sync::Arc;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use vltava_protocol::ids::{Offset, Timestamp, TopicName, TopicPartition};
@@ -597,11 +599,14 @@ fn each_record_is_processed_exactly_once_under_faults() {
     };
     // Not with `eprintln`, which the test harness holds back until the end.
     let report = |line: String| writeln!(std::io::stderr(), "{line}").unwrap();
-    let mut failed = Vec::new();
-    for (done, seed) in seeds.iter().copied().enumerate() {
-        if seeds.len() > REPORTED_SEEDS && done % REPORTED_SEEDS == 0 {
-            let (all, failures) = (seeds.len(), failed.len());
-            report(format!("{done} of {all} seeds done, {failures} failed; the next is {seed}"));
+    let (queue, failed) = (Mutex::new(seeds.iter().copied().enumerate()), Mutex::new(Vec::new()));
+    let run_next = || {
+        let (started, seed) = queue.lock().next()?;
+        if seeds.len() > REPORTED_SEEDS && started % REPORTED_SEEDS == 0 {
+            let (all, failures) = (seeds.len(), failed.lock().len());
+            report(format!(
+                "{started} of {all} seeds started, {failures} failed; the next is {seed}"
+            ));
         }
         let result = catch_unwind(|| run(seed)).unwrap_or_else(|panic| {
             let program = draw_program(&mut ChaCha8Rng::seed_from_u64(seed));
@@ -611,9 +616,17 @@ fn each_record_is_processed_exactly_once_under_faults() {
             report(format!(
                 "VLTAVA_SIM_SEED={seed} cargo test --workspace --lib each_record_is: {wrong}"
             ));
-            failed.push(seed);
+            failed.lock().push(seed);
         }
-    }
+        Some(())
+    };
+    // A history shares nothing with those on other threads.
+    thread::scope(|scope| {
+        for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(|| while run_next().is_some() {});
+        }
+    });
+    let failed = failed.into_inner();
     assert!(failed.is_empty(), "these seeds fail: {failed:?}");
 }
 

@@ -22,10 +22,10 @@ use super::{Failed, RawClient, RawRecord, Tested, Worker, batch, now_ms, request
 const FLUSH_DEADLINE: Duration = Duration::from_mins(1);
 /// Kafka's error code: ask another node.
 const NOT_LEADER_OR_FOLLOWER: i16 = 6;
-/// A producer sends this many records to one partition, and then pauses: at most 400 records a second, in 100
+/// A producer sends this many records to one partition, and then pauses: at most 400 records a second, in 50
 /// batches. More would test nothing else, but take the processor from the tests that run beside it.
-const BURST: u64 = 4;
-const PAUSE: Duration = Duration::from_millis(10);
+const BURST: u64 = 8;
+const PAUSE: Duration = Duration::from_millis(20);
 
 /// One acknowledged record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,6 +60,8 @@ pub struct Shape {
     /// The number of partitions of each topic. It may grow while the load runs.
     pub partitions: Arc<AtomicI32>,
     pub producers: u32,
+    /// The number of records that a producer sends to one partition at a time.
+    pub burst: u64,
     /// The time between two bursts of a producer.
     pub pause: Duration,
 }
@@ -133,7 +135,7 @@ impl Load {
         producers: u32,
     ) -> Tested<Load> {
         let (topics, partitions) = (topics.to_vec(), Arc::new(partitions.into()));
-        let shape = Shape { topics, partitions, producers, pause: PAUSE };
+        let shape = Shape { topics, partitions, producers, burst: BURST, pause: PAUSE };
         Self::start_with(&producer_config(bootstrap), &shape)
     }
 
@@ -233,7 +235,7 @@ fn produce(
         for (topic, partition) in
             shape.topics.iter().flat_map(|it| (0..partitions).map(move |at| (it, at)))
         {
-            for number in first..first + BURST {
+            for number in first..first + shape.burst {
                 let value =
                     format!("{producer} {number} {}", "x".repeat(number as usize * 13 % 300));
                 let mut record =
@@ -251,7 +253,7 @@ fn produce(
             }
             std::thread::sleep(shape.pause);
         }
-        first += BURST;
+        first += shape.burst;
     }
     Ok(client.flush(FLUSH_DEADLINE)?)
 }

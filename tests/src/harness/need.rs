@@ -59,7 +59,7 @@ impl Need {
                 imported.map(drop).map_err(|_| Missing::Package("python3-venv"))
             }
             Self::Browser => {
-                toolchain::chromium().ok_or(Missing::Package("chromium"))?;
+                toolchain::chromium().ok_or(Missing::Package("chromium-headless-shell"))?;
                 Self::Python.check()
             }
             Self::Maven(_) => programs(&[("javac", "default-jdk-headless"), ("mvn", "maven")]),

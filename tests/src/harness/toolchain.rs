@@ -22,9 +22,9 @@ pub fn python() -> Tested<PathBuf> {
     python_with("python")
 }
 
-/// The name of the installed Chromium, if there is one.
+/// The name of the installed Chromium, if there is one. The headless shell is the fastest.
 pub(super) fn chromium() -> Option<&'static str> {
-    let names = ["chromium", "chromium-browser", "google-chrome"];
+    let names = ["chromium-headless-shell", "chromium", "chromium-browser", "google-chrome"];
     names.into_iter().find(|name| process::find(name).is_some())
 }
 
@@ -41,7 +41,9 @@ fn python_with(clients: &str) -> Tested<PathBuf> {
         let mut venv = Command::new("python3");
         process::succeed(venv.args(["-m", "venv"]).arg(&root), b"", INSTALL_DEADLINE)?;
         let mut pip = Command::new(&interpreter);
-        pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "-r"]);
+        pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check"]);
+        // Python compiles the few modules that are used when it imports them.
+        pip.args(["--no-compile", "-r"]);
         process::succeed(pip.arg(&requirements), b"", INSTALL_DEADLINE)?;
         Ok(())
     })?;
@@ -66,8 +68,9 @@ impl Java {
     pub fn command(&self, main: &str) -> Command {
         let mut command = Command::new("java");
         // Small and quick to start, because these programs run for seconds, several at a time.
-        command.args(["-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp"]);
-        command.arg(&self.class_path);
+        command.args(["-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xmn64m"]);
+        command.args(["-XX:+UnlockDiagnosticVMOptions", "-XX:-BytecodeVerificationRemote"]);
+        command.args(["-cp", &self.class_path]);
         command.arg(format!("-Dlog4j2.configurationFile={}", self.logging.display()));
         command.arg(main);
         command
@@ -119,12 +122,12 @@ pub fn go_worker() -> Tested<PathBuf> {
 }
 
 /// The command `go` in `project`, with the modules and the build cache that all tests share. It neither
-/// inlines nor writes debug information, which saves compile time.
+/// optimizes nor writes debug information, and collects garbage less often, which saves compile time.
 pub fn go_command(project: &Path) -> Tested<Command> {
     let tools = paths::target()?.join("test-tools");
     let mut go = Command::new("go");
-    let flags = "-modcacherw -buildvcs=false -mod=readonly '-gcflags=all=-dwarf=false -l'";
-    go.current_dir(project).env("GOFLAGS", flags);
+    let flags = "-modcacherw -buildvcs=false -mod=readonly '-gcflags=all=-dwarf=false -l -N'";
+    go.current_dir(project).env("GOFLAGS", flags).env("GOGC", "400");
     // Never download a newer toolchain: the installed one must work.
     go.env("GOTOOLCHAIN", "local").env("GOMODCACHE", tools.join("go-modules"));
     go.env("GOCACHE", tools.join("go-cache"));

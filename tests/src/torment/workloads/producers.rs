@@ -50,7 +50,7 @@ impl Producers {
         let (topics, partitions) = (vec![topic.name.clone()], Arc::clone(&topic.partitions));
         let load = Load::start_with(
             config,
-            &Shape { topics, partitions, producers: PRODUCERS, pause: 2 * PAUSE },
+            &Shape { topics, partitions, producers: PRODUCERS, burst: 4, pause: 2 * PAUSE },
         )?;
         let is_idempotent = config.get("enable.idempotence") == Some("true");
         Ok(Self { audit: Audit { bootstrap, topic: topic.clone(), is_idempotent }, topic, load })

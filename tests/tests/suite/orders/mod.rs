@@ -17,7 +17,7 @@ use super::databases::server::{Kind, Server};
 
 /// Generous: it can make a test fail, but never pass.
 const TIMEOUT: Duration = Duration::from_mins(3);
-const RATE: u64 = 200;
+const RATE: u64 = 100;
 const A_DAY_S: u64 = 86_400;
 const REVENUE: &str = "CREATE TABLE revenue (id VARCHAR(200) PRIMARY KEY, category VARCHAR(100), \
                        minute BIGINT, cents BIGINT)";
@@ -27,7 +27,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite
         .add("shop_writes_each_order_once_through_sigkill_of_its_database", with_database)
         .needs(&[Kind::MariaDb.need()])
-        .takes(130, 40);
+        .takes(130, 25);
     suite.add("page_works_in_a_browser", in_a_browser).needs(&[Need::Browser]).takes(25, 150);
 }
 

@@ -196,7 +196,8 @@ fn quotas() -> Tested {
     for _ in 0..3 {
         on("produce a --partition 0", &record)?;
     }
-    on("quota set --client-id vltava consumer_byte_rate=100000", "")?;
+    // Each record alone exceeds the quota, however much time passes between two fetches.
+    on("quota set --client-id vltava consumer_byte_rate=25000", "")?;
     let read = on("consume a --from-beginning --max-messages 3", "")?;
     assert_eq!(read.stdout, record.repeat(3));
     assert!(read.stderr.contains("after Fetch: it exceeds a quota"), "{}", read.stderr);
