@@ -11,8 +11,8 @@ use super::Need;
 use super::suite::{Limit, Test};
 
 /// How much of one core the estimates of the running tests may add up to. A test's load varies, so with 100
-/// the processor would be idle a third of the time.
-const CPU_PERCENT_PER_CORE: u32 = 140;
+/// the processor would often be idle.
+const CPU_PERCENT_PER_CORE: u32 = 120;
 
 /// A test, or the installation of something that tests need.
 pub(super) struct Job {

@@ -82,6 +82,15 @@ pub fn java() -> Tested<Java> {
     maven("java")
 }
 
+/// The command `mvn`, quiet, and with a Java virtual machine for short runs.
+pub fn maven_command() -> Command {
+    let mut maven = Command::new("mvn");
+    let options = std::env::var("MAVEN_OPTS").unwrap_or_default();
+    maven.env("MAVEN_OPTS", format!("{options} -XX:TieredStopAtLevel=1"));
+    maven.args(["--quiet", "--batch-mode"]);
+    maven
+}
+
 /// Compiles a Maven project in `tests/clients` once and returns its class path. It may consist of
 /// dependencies alone.
 pub fn maven(project: &str) -> Tested<Java> {
@@ -93,8 +102,8 @@ pub fn maven(project: &str) -> Tested<Java> {
     let mut sources = if programs.exists() { files(&programs, "java")? } else { Vec::new() };
     sources.push(project.join("pom.xml"));
     once(&root, &sources, || {
-        let mut maven = Command::new("mvn");
-        maven.args(["--quiet", "--batch-mode", "--file"]).arg(project.join("pom.xml"));
+        let mut maven = maven_command();
+        maven.arg("--file").arg(project.join("pom.xml"));
         maven.arg(format!("-Doutput.directory={}", root.display()));
         maven.args(["compile", "dependency:build-classpath"]);
         maven.arg(format!("-Dmdep.outputFile={}", class_path.display()));

@@ -90,9 +90,7 @@ fn python(project: &Path, archive: &Path) -> Tested<Runner> {
 fn java(project: &Path, archive: &Path) -> Tested<Runner> {
     let (java, fixture) = (toolchain::java()?, project.join("vltava-testing-java"));
     unpack(project, archive)?;
-    let mut maven = Command::new("mvn");
-    maven.env("MAVEN_OPTS", "-XX:+UseSerialGC -XX:TieredStopAtLevel=1").current_dir(&fixture);
-    succeed(maven.args(["--quiet", "--batch-mode", "compiler:compile"]))?;
+    succeed(toolchain::maven_command().arg("compiler:compile").current_dir(&fixture))?;
     let classes = fixture.join("target/classes");
     let java = java.with_classes(&classes);
     let mut javac = java.command("com.sun.tools.javac.Main");
