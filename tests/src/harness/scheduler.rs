@@ -10,10 +10,6 @@ use std::sync::Arc;
 use super::Need;
 use super::suite::{Limit, Test};
 
-/// How much of one core the estimates of the running tests may add up to. A test's load varies, so with 100
-/// the processor would often be idle.
-const CPU_PERCENT_PER_CORE: u32 = 120;
-
 /// A test, or the installation of something that tests need.
 pub(super) struct Job {
     pub(super) test: Test,
@@ -50,12 +46,7 @@ impl Scheduler {
         let mut ranked: Vec<_> = ranks.into_iter().zip(jobs.drain(..)).collect();
         ranked.sort_by_key(|(rank, _)| *rank);
         let pending = ranked.into_iter().map(|(_, job)| job).collect();
-        Self {
-            cpu_percent_max: cores * CPU_PERCENT_PER_CORE,
-            jobs_max,
-            pending,
-            running: Vec::new(),
-        }
+        Self { cpu_percent_max: cores * 100, jobs_max, pending, running: Vec::new() }
     }
 
     /// The job to start now, if any.
@@ -115,7 +106,7 @@ mod tests {
     fn longest_tests_start_first_until_the_processor_is_full() {
         let jobs = vec![
             job("short", |test| test.takes(1, 10)),
-            job("long", |test| test.takes(9, 200)),
+            job("long", |test| test.takes(9, 150)),
             job("medium", |test| test.takes(5, 100)),
         ];
         let mut scheduler = Scheduler::new(jobs, 2, usize::MAX);
