@@ -239,7 +239,9 @@ async function remove(bootstrap, groupId, topic) {
   console.log('ok delete group');
 
   await admin.deleteTopics({ topics: [topic] });
-  assert(!(await admin.listTopics()).includes(topic));
+  // Not `listTopics`: it fails if any topic has an error, such as a new one of another test without a leader yet.
+  const resources = [{ type: ConfigResourceTypes.TOPIC, name: topic }];
+  await assert.rejects(admin.describeConfigs({ resources }), { type: 'UNKNOWN_TOPIC_OR_PARTITION' });
   console.log('ok delete topic');
   await admin.disconnect();
 }
