@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use vltava_findings::group_report::GroupReport;
 use vltava_findings::mirror;
 use vltava_findings::stats::NodeStats;
+use vltava_metadata::image::OFFSETS_TOPIC;
 use vltava_metadata::security::{Operation, Resource, TopicKey};
 use vltava_node::peer_request;
 use vltava_protocol::error_code::ErrorCode;
@@ -181,6 +182,10 @@ impl Collector {
         name: &str,
         set_aside: SetAsideList,
     ) -> Result<GroupReport, ErrorCode> {
+        // The first group creates this topic. Until then, there are no coordinators to ask.
+        if self.shared.node.follower.image().topic(OFFSETS_TOPIC).is_none() {
+            return Err(ErrorCode::GroupIdNotFound);
+        }
         let missing = [ErrorCode::GroupIdNotFound, ErrorCode::GroupAuthorizationFailed];
         let missing = missing.map(ErrorCode::code);
         let mut error = ErrorCode::NotCoordinator;

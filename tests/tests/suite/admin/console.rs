@@ -31,7 +31,6 @@ pub(crate) const TESTS: &[BrokerTest] = &[
     ("record_page_lists_the_groups_that_read_it", record_page_lists_the_groups_that_read_it),
     ("topic_page_lists_consumers_and_producers", topic_page_lists_consumers_and_producers),
     ("action_is_previewed_before_it_runs", action_is_previewed_before_it_runs),
-    ("missing_resources_are_named", missing_resources_are_named),
     ("lists_are_limited", lists_are_limited),
     ("find_and_doctor_agree_with_the_console", find_and_doctor_agree_with_the_console),
 ];
@@ -302,7 +301,9 @@ fn action_is_previewed_before_it_runs(broker: &Broker) -> Tested {
     Ok(())
 }
 
-fn missing_resources_are_named(broker: &Broker) -> Tested {
+/// On a new broker, which has no coordinators yet.
+pub(super) fn missing_resources_are_named() -> Tested {
+    let broker = &Broker::start(BrokerOptions::new(BINARY))?;
     for (path, name) in [
         ("topics/no-such", "The topic no-such does not exist."),
         ("groups/no-such", "The group no-such does not exist."),
@@ -311,7 +312,10 @@ fn missing_resources_are_named(broker: &Broker) -> Tested {
     ] {
         assert_eq!(get_json(broker, path)?["error"], name, "{path}");
     }
-    Ok(())
+    requests::coordinator(broker.bootstrap(), "no-such")?;
+    eventually("the coordinator reports that the group is missing", || {
+        Ok(get_json(broker, "groups/no-such")?["error"] == "The group no-such does not exist.")
+    })
 }
 
 fn lists_are_limited(broker: &Broker) -> Tested {

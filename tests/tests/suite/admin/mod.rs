@@ -63,6 +63,7 @@ pub(super) fn add(suite: &mut Suite) {
             .add("uneven_partitions_are_reported", console::uneven_partitions)
             .system()
             .takes(20, 80);
+        suite.add("missing_resources_are_named", console::missing_resources_are_named);
         suite.add("each_node_answers_for_all", console::each_node_answers_for_all).takes(5, 30);
         suite
             .add("faulty_clients_are_reported", client_findings::are_reported)
