@@ -5,6 +5,7 @@
 //! and each producer's records must be in the order of their numbers.
 
 use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -26,6 +27,10 @@ const NOT_LEADER_OR_FOLLOWER: i16 = 6;
 /// batches. More would test nothing else, but take the processor from the tests that run beside it.
 const BURST: u64 = 8;
 const PAUSE: Duration = Duration::from_millis(20);
+/// With this many records of a partition in flight, an idempotent librdkafka sends no more, and spins while
+/// any are queued. So a producer holds them back until then, but at most [`HELD_BACK_MAX`].
+const IN_FLIGHT_MAX: u64 = 5;
+const HELD_BACK_MAX: u64 = 400;
 
 /// One acknowledged record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,9 +88,33 @@ pub fn producer_config(bootstrap: &str) -> ClientConfig {
     config
 }
 
+/// How far one producer is in one partition.
+struct Position {
+    /// The number of the next record.
+    next: u64,
+    /// The number of records without an acknowledgement.
+    pending: u64,
+}
+
 struct Context {
     topics: Arc<Vec<String>>,
     ledger: Arc<Mutex<Ledger>>,
+    /// By the index of the topic, and the partition.
+    positions: Mutex<HashMap<(usize, i32), Position>>,
+}
+
+impl Context {
+    /// The numbers of the records to send to a partition now: a burst and those that were held back, or none.
+    fn take_due(&self, place: (usize, i32), burst: Range<u64>) -> Range<u64> {
+        let mut positions = self.positions.lock().expect("no holder of the positions panics");
+        let position = positions.entry(place).or_insert(Position { next: burst.start, pending: 0 });
+        let count = burst.end - position.next;
+        if position.pending >= IN_FLIGHT_MAX && count <= HELD_BACK_MAX {
+            return 0..0;
+        }
+        position.pending += count;
+        std::mem::replace(&mut position.next, burst.end)..burst.end
+    }
 }
 
 impl ClientContext for Context {
@@ -114,6 +143,9 @@ impl ProducerContext for Context {
                 let record = Acknowledged { topic, partition, offset, producer, number, delay_ms };
                 ledger.acknowledged.push(record);
                 *ledger.counts.entry(partition).or_default() += 1;
+                let mut positions =
+                    self.positions.lock().expect("no holder of the positions panics");
+                positions.entry((topic, partition)).and_modify(|position| position.pending -= 1);
             }
         }
     }
@@ -145,7 +177,11 @@ impl Load {
         let ledger = Arc::new(Mutex::new(Ledger::default()));
         let mut workers = Vec::new();
         for producer in 0..shape.producers {
-            let context = Context { topics: Arc::clone(&topics), ledger: Arc::clone(&ledger) };
+            let context = Context {
+                topics: Arc::clone(&topics),
+                ledger: Arc::clone(&ledger),
+                positions: Mutex::default(),
+            };
             let (client, shape) = (polled(config.create_with_context(context)?), shape.clone());
             workers.push(Worker::spawn(move |stop| produce(&client, producer, &shape, stop)));
         }
@@ -232,10 +268,10 @@ fn produce(
     let mut first = 0_u64;
     'records: while !stop.load(Ordering::Relaxed) {
         let partitions = shape.partitions.load(Ordering::Relaxed);
-        for (topic, partition) in
-            shape.topics.iter().flat_map(|it| (0..partitions).map(move |at| (it, at)))
+        for place in (0..shape.topics.len()).flat_map(|it| (0..partitions).map(move |at| (it, at)))
         {
-            for number in first..first + shape.burst {
+            let (topic, partition) = (&shape.topics[place.0], place.1);
+            for number in client.context().take_due(place, first..first + shape.burst) {
                 let value =
                     format!("{producer} {number} {}", "x".repeat(number as usize * 13 % 300));
                 let mut record =
