@@ -1,6 +1,7 @@
 //! A cluster of several brokers, each in its own process.
 
 use std::io::{Read, Write};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 
 use super::broker::stable_port;
-use super::load::{self, Load};
+use super::load::{self, Load, Shape};
 use super::members::Members;
 use super::{
     Broker, BrokerOptions, Failed, Network, PeerProxy, RawClient, Tested, requests, until,
@@ -25,12 +26,21 @@ pub const RECOVERY_DEADLINE: Duration = Duration::from_mins(1);
 
 const REPLICAS_MAX: usize = 3;
 const PARTITIONS: i32 = 3;
-/// `offsets.topic.num.partitions`.
-const OFFSETS_PARTITIONS: usize = 50;
+/// The settings for the partitions of the coordinators' topics.
+const COORDINATOR_SETTINGS: [&str; 2] =
+    ["offsets.topic.num.partitions", "transaction.state.log.num.partitions"];
+/// Their value, unless a test sets another one: enough for every node to lead one. Each is a Raft group to
+/// start, to move and to keep alive, so more only cost time.
+const COORDINATOR_PARTITIONS: usize = 5;
+/// Their value in the product.
+const COORDINATOR_PARTITIONS_MAX: usize = 50;
 const PRODUCERS: u32 = 2;
+/// Each producer sends 25 batches a second. The load runs for the whole test, so it is light.
+const BURST: u64 = 8;
+const PAUSE: Duration = Duration::from_millis(40);
 const MEMBERS: usize = 2;
 /// How many records to wait for between two events.
-const SOME: usize = 200;
+const SOME: usize = 120;
 
 /// A running cluster. Dropping it kills its brokers.
 #[derive(Debug)]
@@ -48,6 +58,11 @@ impl Cluster {
     /// Errors: a broker does not become ready.
     pub fn start(binary: &str, nodes: usize) -> Tested<Self> {
         Self::start_with(binary, nodes, |options, _| options)
+    }
+
+    /// Like [`Cluster::start`], with as many coordinators as a cluster has by default.
+    pub fn start_with_all_coordinators(binary: &str, nodes: usize) -> Tested<Self> {
+        Self::start_with(binary, nodes, |it, _| with_coordinators(it, COORDINATOR_PARTITIONS_MAX))
     }
 
     /// Like [`Cluster::start`], with additional options for each node.
@@ -256,7 +271,7 @@ impl Cluster {
     /// Waits until the coordinator of every possible group responds.
     pub fn await_coordinators(&self) -> Tested {
         // One group for each partition of `__consumer_offsets`: the hash of a single letter is its code.
-        for letter in (b'A'..).take(OFFSETS_PARTITIONS).map(char::from) {
+        for letter in (b'A'..).take(COORDINATOR_PARTITIONS_MAX).map(char::from) {
             let group = GroupId(StrBytes::from_string(letter.to_string()));
             let request = DescribeGroupsRequest::default().with_groups(vec![group]);
             self.await_that(|cluster| {
@@ -316,7 +331,14 @@ impl LoadedCluster {
             requests::create_topic(&mut client, durability, PARTITIONS, &configs)
         };
         let topics = vec![create("fsync")?, create("page-cache")?];
-        let load = Load::start(&cluster.bootstrap(), &topics, PARTITIONS, PRODUCERS)?;
+        let shape = Shape {
+            topics: topics.clone(),
+            partitions: Arc::new(PARTITIONS.into()),
+            producers: PRODUCERS,
+            burst: BURST,
+            pause: PAUSE,
+        };
+        let load = Load::start_with(&load::producer_config(&cluster.bootstrap()), &shape)?;
         let group = requests::unique("readers");
         let members = Members::start(&cluster.bootstrap(), &group, &topics, MEMBERS)?;
         load.await_more(SOME, RECOVERY_DEADLINE)?;
@@ -369,6 +391,10 @@ impl LoadedCluster {
 }
 
 fn options(binary: &str, node: usize) -> Tested<BrokerOptions> {
-    let options = BrokerOptions::new(binary).stable_port()?;
-    Ok(options.argument("--node-id").argument(&node.to_string()))
+    let options = with_coordinators(BrokerOptions::new(binary), COORDINATOR_PARTITIONS);
+    Ok(options.stable_port()?.argument("--node-id").argument(&node.to_string()))
+}
+
+fn with_coordinators(options: BrokerOptions, partitions: usize) -> BrokerOptions {
+    COORDINATOR_SETTINGS.iter().fold(options, |it, key| it.set(key, &partitions.to_string()))
 }

@@ -73,7 +73,7 @@ pub fn member_config(bootstrap: &str, group: &str, protocol: Protocol) -> Client
         .set("group.id", group)
         .set("enable.auto.commit", "false")
         .set("auto.offset.reset", "earliest")
-        .set("fetch.wait.max.ms", "50")
+        .set("fetch.wait.max.ms", "200")
         .set("reconnect.backoff.ms", "20")
         .set("reconnect.backoff.max.ms", "200");
     match protocol {

@@ -18,7 +18,7 @@ use crate::harness::{
 const OUTAGE: Duration = watchdog::STALL.saturating_add(Duration::from_secs(15));
 
 /// Mostly shorter times than the defaults, so that a lost member or a compaction takes less than a stall.
-const SETTINGS: [(&str, &str); 13] = [
+const SETTINGS: [(&str, &str); 11] = [
     // All nodes and clients share one machine, which may be busy.
     ("cluster.node.timeout.ms", "3000"),
     ("group.consumer.heartbeat.interval.ms", "1000"),
@@ -29,9 +29,7 @@ const SETTINGS: [(&str, &str); 13] = [
     ("log.cleaner.backoff.ms", "500"),
     ("log.retention.check.interval.ms", "1000"),
     ("log.scrub.interval.ms", "5000"),
-    ("offsets.topic.num.partitions", "5"),
     ("transaction.abort.timed.out.transaction.cleanup.interval.ms", "2000"),
-    ("transaction.state.log.num.partitions", "5"),
     ("workers.allow", "http://127.0.0.1:*"),
 ];
 

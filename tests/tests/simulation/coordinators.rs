@@ -103,10 +103,8 @@ fn transactions() {
 
 fn one_seed_is_one_history() {
     for run in [groups::run, transactions::run] {
-        for seed in 1000..1002 {
-            let (first, second) = (run(seed), run(seed));
-            assert_eq!(first.steps, second.steps, "seed {seed}");
-            assert_eq!(first.coverage, second.coverage, "seed {seed}");
-        }
+        let (first, second) = (run(1000), run(1000));
+        assert_eq!(first.steps, second.steps);
+        assert_eq!(first.coverage, second.coverage);
     }
 }

@@ -15,6 +15,9 @@ pub(super) fn add(suite: &mut Suite) {
     scenarios.sort();
     for path in scenarios {
         let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        suite.add(&name, move || Ok(check(&path, is_blessed)?)).takes(1, 100);
+        // With a fault at each disk operation, it runs hundreds of times.
+        let text = std::fs::read_to_string(&path).expect("it is readable");
+        let seconds = if text.contains("-anywhere") { 20 } else { 1 };
+        suite.add(&name, move || Ok(check(&path, is_blessed)?)).takes(seconds, 100);
     }
 }

@@ -282,7 +282,7 @@ pub(crate) fn mirror_maker(broker: &Broker) -> Tested {
          offset.storage.replication.factor=1\nstatus.storage.replication.factor=1\n\
          config.storage.replication.factor=1\nrefresh.topics.interval.seconds=1\n\
          kafka.consumer.isolation.level=read_committed\n\
-         vltava.consumer.isolation.level=read_committed\n",
+         vltava.consumer.isolation.level=read_committed\nplugin.discovery=service_load\n",
         kafka.bootstrap(),
         broker.bootstrap()
     );

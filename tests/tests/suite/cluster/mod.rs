@@ -97,10 +97,10 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add("upgrade_decides_who_may_found_and_join", upgrade::founding_and_joining);
     suite.add("upgrade_is_finalized_by_kafka_features", upgrade::kafka_tool).needs(&[Need::JAVA]);
     for (name, test) in UNDER_LOAD {
-        suite.add(name, test).system().takes(15, 80);
+        suite.add(name, test).system().takes(15, 50);
     }
     for (name, test) in WITHOUT_LOAD {
-        suite.add(name, test).system().takes(8, 30);
+        suite.add(name, test).system().takes(8, 20);
     }
     for (name, test) in [
         ("isolated_leader_acknowledges_nothing", cut_off as fn(&Network) -> Tested),
@@ -110,12 +110,12 @@ pub(super) fn add(suite: &mut Suite) {
         suite
             .add(name, move || test(&Network::new(NODES)?))
             .needs(&[Need::Namespaces])
-            .takes(15, 70);
+            .takes(15, 50);
     }
     suite
         .add("node_with_a_full_disk_leads_nothing", moves::full_disk)
         .needs(&[Need::Mounts])
-        .takes(15, 70);
+        .takes(15, 50);
     suite
         .add("compacted_topic_survives_sigkill_and_stays_small", compaction::a_table_survives)
         .system()
@@ -129,7 +129,7 @@ pub(super) fn add(suite: &mut Suite) {
 }
 
 fn killed_nodes() -> Tested {
-    let mut busy = LoadedCluster::start(Cluster::start(BINARY, NODES)?)?;
+    let mut busy = LoadedCluster::start(Cluster::start_with_all_coordinators(BINARY, NODES)?)?;
     for node in [1, 2, 3, 1] {
         busy.cluster.node(node).kill9()?;
         busy.await_progress()?;
@@ -277,7 +277,7 @@ fn refuses(mut busy: LoadedCluster, copy: &Path) -> Tested {
 }
 
 fn joining() -> Tested {
-    let mut busy = LoadedCluster::start(Cluster::start(BINARY, NODES)?)?;
+    let mut busy = LoadedCluster::start(Cluster::start_with_all_coordinators(BINARY, NODES)?)?;
     let node = busy.cluster.join()?;
     let topic = {
         let mut client = RawClient::connect(busy.cluster.node(node).bootstrap())?;
@@ -294,7 +294,7 @@ fn joining() -> Tested {
 }
 
 fn leaving() -> Tested {
-    let mut busy = LoadedCluster::start(Cluster::start(BINARY, NODES)?)?;
+    let mut busy = LoadedCluster::start(Cluster::start_with_all_coordinators(BINARY, NODES)?)?;
     busy.cluster.join()?;
     let bootstrap = busy.cluster.node(2).bootstrap().to_owned();
     let cluster_command = |words: &[&str]| {

@@ -72,11 +72,11 @@ pub(super) fn add(suite: &mut Suite) {
         suite
             .add("requests_without_rights_are_bounded", generated::without_rights)
             .system()
-            .takes(80, 50);
+            .takes(50, 50);
         suite
             .add("requests_with_rights_are_bounded", generated::with_rights)
             .system()
-            .takes(80, 50);
+            .takes(50, 50);
     });
     suite.add_area("load", |suite| {
         for (name, test) in load::WITH_LIMITS {

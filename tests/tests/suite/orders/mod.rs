@@ -17,7 +17,7 @@ use super::databases::server::{Kind, Server};
 
 /// Generous: it can make a test fail, but never pass.
 const TIMEOUT: Duration = Duration::from_mins(3);
-const RATE: u64 = 100;
+const RATE: u64 = 40;
 const A_DAY_S: u64 = 86_400;
 const REVENUE: &str = "CREATE TABLE revenue (id VARCHAR(200) PRIMARY KEY, category VARCHAR(100), \
                        minute BIGINT, cents BIGINT)";
@@ -143,7 +143,7 @@ impl Shop {
                 let _ = server.try_run("shop", statement);
                 http::request(&self.admin, "POST /pipelines/orders/resume", &[], "")?;
             }
-            std::thread::sleep(Duration::from_millis(50));
+            std::thread::sleep(Duration::from_millis(500));
         }
     }
 

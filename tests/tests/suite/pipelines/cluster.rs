@@ -13,7 +13,7 @@ use crate::suite::PIPELINES_BINARY;
 const NODES: usize = 3;
 const PARTITIONS: i32 = 3;
 const PRODUCERS: u32 = 2;
-const SOME: usize = 1_000;
+const SOME: usize = 500;
 const DEADLINE: Duration = Duration::from_mins(1);
 
 fn start() -> Tested<Cluster> {

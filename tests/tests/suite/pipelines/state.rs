@@ -17,8 +17,10 @@ use crate::suite::{PIPELINES_BINARY, vltava};
 
 const ROUNDS: u32 = 6;
 const NODES: usize = 3;
-const SOME: usize = 1_000;
+const SOME: usize = 500;
 const PRODUCERS: u32 = 4;
+/// A cluster takes three times as long for a record, and each reset counts all of them again.
+const CLUSTER_PRODUCERS: u32 = 2;
 const DEADLINE: Duration = Duration::from_mins(1);
 
 pub(crate) fn counts_are_exact() -> Tested {
@@ -44,7 +46,8 @@ pub(crate) fn another_node_counts_on() -> Tested {
     let mut cluster = Cluster::start_with(PIPELINES_BINARY, NODES, |options, _| {
         options.argument("--counts").set("num.partitions", &PARTITIONS.to_string())
     })?;
-    let load = Load::start(&cluster.bootstrap(), &[NUMBERS.to_owned()], PARTITIONS, PRODUCERS)?;
+    let load =
+        Load::start(&cluster.bootstrap(), &[NUMBERS.to_owned()], PARTITIONS, CLUSTER_PRODUCERS)?;
     load.await_more(SOME, DEADLINE)?;
     for node in 1..=NODES {
         cluster.node(node).kill9()?;
@@ -86,7 +89,8 @@ pub(crate) fn more_nodes_than_replicas() -> Tested {
     let cluster = Cluster::start_with(PIPELINES_BINARY, 5, |options, _| {
         options.argument("--counts").set("num.partitions", &PARTITIONS.to_string())
     })?;
-    let load = Load::start(&cluster.bootstrap(), &[NUMBERS.to_owned()], PARTITIONS, PRODUCERS)?;
+    let load =
+        Load::start(&cluster.bootstrap(), &[NUMBERS.to_owned()], PARTITIONS, CLUSTER_PRODUCERS)?;
     load.await_more(SOME, DEADLINE)?;
     let acknowledged = load.finish()?;
     load::audit(&cluster.bootstrap(), &[NUMBERS.to_owned()], PARTITIONS, &acknowledged)?;

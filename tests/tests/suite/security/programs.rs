@@ -138,7 +138,7 @@ pub(crate) fn connect(broker: &Broker) -> Tested {
         let own = std::fs::read_to_string(settings)?;
         let mut worker = format!(
             "bootstrap.servers={}\noffset.storage.file.filename={settings}.offsets\nlisteners=http://127.0.0.1:0\n\
-             offset.flush.interval.ms=500\nplugin.discovery=only_scan\n",
+             offset.flush.interval.ms=500\nplugin.discovery=service_load\n",
             broker.listener("SASL_SSL")?
         );
         for converter in ["key.converter", "value.converter"] {

@@ -30,6 +30,8 @@ use crate::suite::BINARY;
 
 pub(crate) const PARTITIONS: i32 = 3;
 pub(crate) const DEADLINE: Duration = Duration::from_mins(3);
+/// Between two reads of a whole topic, while results are missing.
+pub(crate) const READ_INTERVAL: Duration = Duration::from_secs(1);
 const KEYS: usize = 10;
 pub(crate) const RECORDS: usize = 6_000;
 const ROUNDS: u32 = 8;
@@ -270,6 +272,7 @@ impl Scenario {
                 let text = format!("{found} of {count} results, {missing:?} is missing\n{nodes}");
                 return Err(Failed::from(text));
             }
+            std::thread::sleep(READ_INTERVAL);
         }
     }
 }

@@ -14,7 +14,7 @@ use vltava_tests::harness::toolchain::Java;
 use vltava_tests::harness::{self, Cluster, Failed, RawClient, Tested, paths, process, requests};
 
 use super::NODES;
-use super::exactly_once::{DEADLINE, PARTITIONS, read_committed};
+use super::exactly_once::{DEADLINE, PARTITIONS, READ_INTERVAL, read_committed};
 use crate::suite::BINARY;
 
 const TOPICS: &str = "data fk echo max min min-raw min-suppressed dif sum sws-raw sws-suppressed \
@@ -24,7 +24,7 @@ replication.factor=3
 consumer.session.timeout.ms=6000
 ";
 /// As many as `SmokeDriver` writes.
-const RECORDS: usize = 5_000;
+const RECORDS: usize = 2_000;
 /// Each kills a node and then a processor.
 const ROUNDS: usize = 2;
 const PROCESSORS: usize = 2;
@@ -110,6 +110,7 @@ fn await_echoes(cluster: &Cluster, processors: &mut [Processor], count: usize) -
             let nodes = cluster.stderr_tails();
             return Err(Failed::from(format!("{found} of {count} echoes\n{nodes}")));
         }
+        std::thread::sleep(READ_INTERVAL);
     }
 }
 

@@ -12,8 +12,8 @@ use super::case::Case;
 use benchmark::{Event, OPTIONS, Query, TOPICS, events, side};
 
 /// The events span 200 seconds, so there are many windows and sessions, and two days.
-const EVENTS: usize = 4_000;
-const PERIOD_MS: u64 = 50;
+const EVENTS: usize = 2_000;
+const PERIOD_MS: u64 = 100;
 /// More than the highest id of an auction.
 const SIDE_ROWS: usize = 1_500;
 

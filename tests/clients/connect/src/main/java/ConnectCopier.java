@@ -27,7 +27,7 @@ public final class ConnectCopier {
             "key.converter", "org.apache.kafka.connect.storage.StringConverter",
             "value.converter", "org.apache.kafka.connect.storage.StringConverter",
             "listeners", "http://127.0.0.1:" + freePort(),
-            "plugin.discovery", "only_scan"));
+            "plugin.discovery", "service_load"));
         settings.putAll(Map.of(
             "offset.storage.partitions", "3",
             "status.storage.partitions", "1",

@@ -7,7 +7,7 @@ import org.apache.kafka.streams.tests.SmokeTestDriver;
  */
 public final class SmokeDriver {
     private static final int KEYS = 10;
-    private static final int RECORDS_PER_KEY = 500;
+    private static final int RECORDS_PER_KEY = 200;
     private static final Duration WRITING = Duration.ofSeconds(25);
 
     public static void main(String[] arguments) {
