@@ -571,7 +571,8 @@ impl Outputs {
     pub(crate) fn count_at(&mut self, (from, operator): Outlet, record: &RawRecord<'_>) {
         let input = (operator != DEAD_LETTERS).then_some(from);
         let at = self.nodes.iter().position(|it| it.input == input && it.operator == operator);
-        debug_assert!(at.is_some(), "{} has no outlet {operator}", self.nodes[from.0].name);
+        #[cfg(test)]
+        assert!(at.is_some(), "{} has no outlet {operator}", self.nodes[from.0].name);
         if let Some(at) = at {
             self.outlets[at].count(record);
         }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 mod imports;
 mod installs;
+mod manifests;
 
 /// Aim for 600.
 const FILE_LINES_MAX: usize = 700;

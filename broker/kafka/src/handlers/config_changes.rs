@@ -116,14 +116,13 @@ pub async fn execute(
     let mut changes = Vec::new();
     for one in asked {
         let is_repeated = named[&one.resource] > 1;
-        let (kind, name) = one.resource.clone();
+        let (_, name) = one.resource.clone();
         match checked(one, is_repeated) {
             Ok((Target::Controller(target), replaces, operations)) => {
                 changes.push(ConfigChange { target, replaces, operations });
                 verdicts.push(None);
             }
             Ok((Target::Loggers, _, operations)) => {
-                debug_assert_eq!(kind, LOGGERS);
                 verdicts.push(Some(change_loggers(cx, &name, &operations, validate_only)));
             }
             Err(error) => verdicts.push(Some(Err(error))),
