@@ -182,14 +182,17 @@ impl Collector {
         name: &str,
         set_aside: SetAsideList,
     ) -> Result<GroupReport, ErrorCode> {
-        // The first group creates this topic. Until then, there are no coordinators to ask.
-        if self.shared.node.follower.image().topic(OFFSETS_TOPIC).is_none() {
-            return Err(ErrorCode::GroupIdNotFound);
-        }
         let missing = [ErrorCode::GroupIdNotFound, ErrorCode::GroupAuthorizationFailed];
         let missing = missing.map(ErrorCode::code);
-        let mut error = ErrorCode::NotCoordinator;
-        for part in self.query_all(Group { name: name.to_owned(), set_aside }).await.parts {
+        let responses = self.query_all(Group { name: name.to_owned(), set_aside }).await;
+        // The first group creates this topic. A node that is cut off or has failed may not know of it.
+        let follower = &self.shared.node.follower;
+        let has_no_groups = follower.image().topic(OFFSETS_TOPIC).is_none()
+            && follower.failure().is_none()
+            && responses.missing().is_empty();
+        let mut error =
+            if has_no_groups { ErrorCode::GroupIdNotFound } else { ErrorCode::NotCoordinator };
+        for part in responses.parts {
             match part {
                 Ok(report) => return Ok(report),
                 Err(code) if missing.contains(&code) => error = ErrorCode::GroupIdNotFound,
