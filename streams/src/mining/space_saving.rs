@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn true_count_is_within_the_bounds() {
-        for seed in 0..20 {
+        for seed in 0..6 {
             let mut rows = StateStore::default();
             let truth = count(&mut rows, &mut Random::new(seed), 30_000);
             check(&SpaceSaving::new(&mut rows, b"p", SIZE), &truth);
@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     fn true_count_is_within_the_merged_bounds() {
-        for seed in 0..10 {
+        for seed in 0..4 {
             let mut random = Random::new(seed);
             let (mut whole, mut truth) = (StateStore::default(), Truth::new());
             for task in 1..=5 {

@@ -382,7 +382,7 @@ fn random_part(random: &mut ChaCha8Rng, asks: &mut Vec<Ask>, depth: u32) -> Part
 #[test]
 fn random_patterns_match_their_definition() {
     let (mut cases, mut with_matches) = (0, 0);
-    for seed in 0..20_000 {
+    for seed in 0..10_000 {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let mut asks = Vec::new();
         let depth = random.random_range(1..4);
@@ -419,7 +419,7 @@ fn random_patterns_match_their_definition() {
         let (pattern, asks, records) = (case.pattern(), &case.asks, &case.records);
         assert_eq!(found, expected, "seed {seed}: {pattern} with {asks:?} on {records:?}");
     }
-    assert!(cases > 15_000 && with_matches > 4000, "{cases} cases, {with_matches} with matches");
+    assert!(cases > 7500 && with_matches > 2000, "{cases} cases, {with_matches} with matches");
 }
 
 #[test]

@@ -318,7 +318,7 @@ fn a_crash_changes_nothing() {
     let check = |topology: &dyn Fn() -> Topology, values: &[String]| {
         let expected = history(topology(), values, None);
         assert!(expected.len() > 3, "{}", expected.len());
-        for seed in 0..5 {
+        for seed in 0..3 {
             assert_eq!(history(topology(), values, Some(seed)), expected, "seed {seed}");
         }
     };

@@ -17,7 +17,7 @@ use rdkafka::message::Message;
 use rdkafka::producer::{BaseProducer, BaseRecord, DeliveryResult, Producer, ProducerContext};
 use rdkafka::types::RDKafkaErrorCode;
 
-use super::{Failed, RawClient, RawRecord, Tested, Worker, batch, now_ms, requests};
+use super::{Failed, RawClient, RawRecord, Tested, Worker, batch, eventually, now_ms, requests};
 
 /// How long the producers may take to deliver pending records once the broker is up.
 const FLUSH_DEADLINE: Duration = Duration::from_mins(1);
@@ -228,6 +228,18 @@ impl Load {
             std::thread::sleep(PAUSE);
         }
         Ok(())
+    }
+
+    /// Waits until `more` additional records are acknowledged in each partition that has any. Partitions with
+    /// the same index in several topics count as one.
+    pub fn await_more_in_each(&self, more: u64) -> Tested {
+        let before = self.counts();
+        eventually("every partition acknowledges records", || {
+            Ok(self
+                .counts()
+                .iter()
+                .all(|(at, now)| before.get(at).is_none_or(|it| *now >= it + more)))
+        })
     }
 
     /// Stops the producers, waits for pending records, and returns everything acknowledged.

@@ -79,7 +79,7 @@ impl Network {
     /// queue is full.
     pub fn slow_down(&self, host: usize) -> Tested {
         let space = self.namespace(host);
-        let limits = ["rate", "500kbit", "burst", "16kb", "latency", "300ms"];
+        let limits = ["rate", "200kbit", "burst", "8kb", "latency", "300ms"];
         tc(&[&["-n", &space, "qdisc", "replace", "dev", "eth0", "root", "tbf"], &limits[..]]
             .concat())
     }

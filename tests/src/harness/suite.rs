@@ -13,7 +13,7 @@ pub enum Tier {
     System,
 }
 
-/// One test. By default it is quick, takes a second, and uses half a core.
+/// One test. By default it is quick, takes a second, and uses a third of a core.
 pub struct Test {
     pub(super) name: String,
     pub(super) run: Box<dyn FnOnce() -> Tested + Send>,
@@ -36,7 +36,7 @@ impl Test {
             tier: Tier::Quick,
             needs: Vec::new(),
             seconds: 1,
-            cpu_percent: 50,
+            cpu_percent: 33,
             is_portable: false,
             limit: None,
         }

@@ -12,8 +12,8 @@ use kafka_protocol::protocol::StrBytes;
 use vltava_protocol::ErrorCode;
 use vltava_tests::harness::cluster::LoadedCluster;
 use vltava_tests::harness::{
-    Broker, BrokerOptions, Cluster, Need, Network, RawBatch, RawClient, Suite, Tested, load,
-    now_ms, process, requests,
+    Broker, BrokerOptions, Cluster, Need, Network, RawBatch, RawClient, Suite, Tested, eventually,
+    load, now_ms, process, requests,
 };
 
 use crate::suite::{BINARY, PlainTest, vltava};
@@ -91,8 +91,8 @@ pub(super) fn add(suite: &mut Suite) {
     rollout::add(suite);
     suite.add("sigkill_of_each_node_loses_nothing", killed_nodes).takes(15, 80);
     suite.add("follower_lists_offsets_and_keeps_the_last_epoch", followers::responses);
-    suite.add("upgrade_of_one_node_waits_for_the_operator", upgrade::single_node);
-    suite.add("log_of_a_newer_version_is_not_repaired", formats::newer_batch);
+    suite.add("upgrade_of_one_node_waits_for_the_operator", upgrade::single_node).takes(7, 15);
+    suite.add("log_of_a_newer_version_is_not_repaired", formats::newer_batch).takes(6, 15);
     suite.add("upgrade_with_interrupted_finalizing_is_reported", upgrade::interrupted);
     suite.add("upgrade_decides_who_may_found_and_join", upgrade::founding_and_joining);
     suite.add("upgrade_is_finalized_by_kafka_features", upgrade::kafka_tool).needs(&[Need::JAVA]);
@@ -171,7 +171,14 @@ fn frozen_leader() -> Tested {
     let mut busy = LoadedCluster::start(Cluster::start(BINARY, NODES)?)?;
     let leader = busy.cluster.leader(&busy.topics[0], 0)?;
     busy.cluster.node(leader).freeze()?;
-    // Until it is detected, clients that use it have to wait.
+    let other = busy.cluster.node(leader % NODES + 1).bootstrap().to_owned();
+    eventually("another node leads the partition", || {
+        let request = requests::metadata_request(&[&busy.topics[0]]);
+        let response = RawClient::connect(&other)?.call(12, &request)?;
+        let first = response.topics[0].partitions.iter().find(|it| it.partition_index == 0);
+        Ok(first.is_some_and(|it| it.leader_id.0 > 0 && it.leader_id.0 as usize != leader))
+    })?;
+    // Clients that have a request open at the suspended node wait for it. The others continue.
     busy.await_progress()?;
     busy.cluster.node(leader).thaw()?;
     busy.await_in_sync()?;
@@ -371,7 +378,8 @@ fn slow_links(network: &Network) -> Tested {
     let busy = LoadedCluster::start(Cluster::start_on(BINARY, NODES, network)?)?;
     for node in 1..=NODES {
         network.slow_down(node)?;
-        busy.await_progress()?;
+        // Long enough to fill the link's queue.
+        (0..3).try_for_each(|_| busy.await_progress())?;
         network.speed_up(node)?;
         busy.await_in_sync()?;
         busy.audit()?;

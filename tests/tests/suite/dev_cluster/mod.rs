@@ -19,7 +19,7 @@ const DELIVERY_DEADLINE: Duration = Duration::from_mins(2);
 
 pub(super) fn add(suite: &mut Suite) {
     for (name, test) in nodes::TESTS {
-        suite.add(name, test).takes(5, 30);
+        suite.add(name, test).takes(5, 20);
     }
     for (name, test) in requests::TESTS.iter().chain(lifecycle::TESTS) {
         suite.add(name, test).takes(1, 60);

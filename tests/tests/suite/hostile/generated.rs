@@ -5,8 +5,8 @@
 //! version that is served. Each request must stay within the bounds below, and the log must have no panic and
 //! no unescaped text of a client. A new API needs a row in `tests/fuzz/served.rs`.
 //!
-//! The variants with thousands of entries take most of the time, so a seeded sample of them is sent.
-//! `VLTAVA_TEST_SCALE=5` sends all.
+//! The variants with thousands of entries take most of the time. The longest form of each list is sent for
+//! the first example of every API, and a seeded sample of the others. `VLTAVA_TEST_SCALE=10` sends all.
 
 mod mutations;
 mod schema;
@@ -22,7 +22,7 @@ use vltava_metadata::shell::is_hidden;
 use vltava_protocol::frame::{FRAME_LENGTH_BYTES, parse_head};
 use vltava_tests::harness::{self, Broker, BrokerOptions, RawClient, Tested, requests};
 
-use self::mutations::{FEW, FORGED, Names, Value, Variant, encode, hostile_texts};
+use self::mutations::{FEW, FORGED, Names, VERY_MANY, Value, Variant, encode, hostile_texts};
 use self::schema::{Length, SCHEMAS, Schema};
 use super::costs;
 use crate::suite::BINARY;
@@ -39,8 +39,8 @@ const MEMORY_BYTES_MAX: u64 = 128 << 20;
 /// A request that repeats an entry may get the state that it names once, and a multiple of its own size.
 const STATE_BYTES_MAX: usize = 128 << 10;
 const AMPLIFICATION_MAX: usize = 50;
-/// One in this many of the variants with thousands of entries is sent.
-const SAMPLE: u32 = 5;
+/// The sample has one in this many variants.
+const SAMPLE: u32 = 10;
 const LOG_LINE_BYTES_MAX: usize = 16 << 10;
 /// These continue after their timeout. With a short one, their cost would be charged to a later request.
 const CHANGES_WITH_TIMEOUT: [ApiKey; 4] = [
@@ -86,12 +86,13 @@ fn attack_all(super_users: &str) -> Tested {
     let (mut failures, mut random) = (Vec::new(), ChaCha8Rng::seed_from_u64(harness::seed()));
     let share = harness::rounds(1).min(SAMPLE);
     for schema in SCHEMAS {
-        for example in examples(&mut admin, schema, &advertised)? {
-            for variant in requests_of(schema, &example) {
-                if variant.repeats > FEW && !random.random_ratio(share, SAMPLE) {
+        for (at, example) in examples(&mut admin, schema, &advertised)?.iter().enumerate() {
+            for variant in requests_of(schema, example) {
+                let is_required = variant.repeats <= FEW || at == 0 && variant.repeats == VERY_MANY;
+                if !is_required && !random.random_ratio(share, SAMPLE) {
                     continue;
                 }
-                if let Err(failed) = attack(&broker, &example, &variant) {
+                if let Err(failed) = attack(&broker, example, &variant) {
                     let (name, reason) = (schema.api().name, failed.message().unwrap_or_default());
                     failures
                         .push(format!("{name} v{}, {}: {reason}", example.version, variant.label));

@@ -80,7 +80,7 @@ pub(super) fn add(suite: &mut Suite) {
     });
     suite.add_area("load", |suite| {
         for (name, test) in load::WITH_LIMITS {
-            suite.add(name, test);
+            suite.add(name, test).takes(5, 20);
         }
         suite
             .add("thousands_of_idle_connections", load::thousands_of_idle_connections)

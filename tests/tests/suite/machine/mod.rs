@@ -33,11 +33,15 @@ const TESTS: &[PlainTest] = &[
     ("corrupt_metadata_prevents_the_start", corruption::metadata),
     ("truncated_log_is_readable_until_repaired", corruption::repair),
     ("records_before_a_corrupt_batch_are_served", corruption::while_running),
+    ("missing_newest_segment_is_detected", corruption::gone),
+    ("corrupt_producer_state_is_reported", corruption::producers),
+];
+
+/// Tests that mostly wait.
+const WAITING: &[PlainTest] = &[
     ("corrupt_record_is_reported_and_never_passed_on", corruption::value),
     ("corrupt_offset_of_a_batch_is_reported", corruption::base_offset),
-    ("missing_newest_segment_is_detected", corruption::gone),
     ("corrupt_group_offsets_are_reported", corruption::offsets),
-    ("corrupt_producer_state_is_reported", corruption::producers),
 ];
 
 const ON_VOLUMES: &[PlainTest] = &[
@@ -51,6 +55,9 @@ const ON_VOLUMES: &[PlainTest] = &[
 pub(super) fn add(suite: &mut Suite) {
     for (name, test) in TESTS {
         suite.add(name, test);
+    }
+    for (name, test) in WAITING {
+        suite.add(name, test).takes(10, 5);
     }
     for (name, test) in ON_VOLUMES {
         suite.add(name, test).needs(&[Need::Mounts]).takes(20, 10);

@@ -13,7 +13,7 @@ use crate::suite::PIPELINES_BINARY;
 const NODES: usize = 3;
 const PARTITIONS: i32 = 3;
 const PRODUCERS: u32 = 2;
-const SOME: usize = 500;
+const SOME: usize = 1_000;
 const DEADLINE: Duration = Duration::from_mins(1);
 
 fn start() -> Tested<Cluster> {
@@ -28,7 +28,7 @@ pub(crate) fn another_node_goes_on() -> Tested {
     load.await_more(SOME, DEADLINE)?;
     for node in 1..=NODES {
         cluster.node(node).kill9()?;
-        load.await_more(SOME, DEADLINE)?;
+        load.await_more_in_each(SOME as u64 / PARTITIONS as u64)?;
         cluster.node(node).restart()?;
         cluster.await_in_sync(NUMBERS, NODES)?;
     }

@@ -51,7 +51,7 @@ pub(crate) fn another_node_counts_on() -> Tested {
     load.await_more(SOME, DEADLINE)?;
     for node in 1..=NODES {
         cluster.node(node).kill9()?;
-        load.await_more(SOME, DEADLINE)?;
+        load.await_more_in_each(SOME as u64 / PARTITIONS as u64)?;
         cluster.node(node).restart()?;
         cluster.await_in_sync(NUMBERS, NODES)?;
         // Nothing is paused, so a resume must not restart anything, here or on other nodes.

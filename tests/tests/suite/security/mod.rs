@@ -81,8 +81,11 @@ pub(super) fn add(suite: &mut Suite) {
     tokens::add(suite);
     own_client::add(suite);
     audit::add(suite);
-    for (name, test) in hostile_http::TESTS.iter().chain(start::TESTS) {
-        suite.add(name, test).takes(1, 60);
+    for (name, test) in hostile_http::TESTS {
+        suite.add(name, test).takes(10, 80);
+    }
+    for (name, test) in start::TESTS {
+        suite.add(name, test);
     }
     for (name, test, project) in [
         (

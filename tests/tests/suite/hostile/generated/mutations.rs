@@ -11,7 +11,7 @@ pub(super) const FEW: usize = 200;
 /// The most topics, resources or partitions that some APIs accept in a request.
 const MANY: usize = 10_000;
 /// Enough to make quadratic work take many times as long as linear work.
-const VERY_MANY: usize = 30_000;
+pub(super) const VERY_MANY: usize = 30_000;
 /// The longest string that Kafka accepts.
 const LONG: usize = i16::MAX as usize;
 /// A line of the log that starts with this was written by a client.
