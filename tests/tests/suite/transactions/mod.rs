@@ -125,7 +125,8 @@ fn scenarios() -> Vec<(&'static str, Scenario)> {
 fn a_short_changelog(cluster: &Cluster) -> Tested {
     eventually("the changelog is compacted", || {
         let records = read_committed(&cluster.bootstrap(), "counter-counts-changelog")?;
-        Ok(records.values().sum::<usize>() < exactly_once::RECORDS / 2)
+        // The active segments are not compacted, and hold up to 1,200 records each.
+        Ok(records.values().sum::<usize>() < exactly_once::RECORDS * 2 / 3)
     })
 }
 
