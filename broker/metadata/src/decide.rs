@@ -49,6 +49,10 @@ pub use reassign::{
 /// (`ReplicationControlManager.MAX_PARTITIONS_PER_BATCH`).
 pub const PARTITIONS_PER_REQUEST_MAX: usize = 10_000;
 
+/// The maximum number of topics, partitions, users or other resources that one request may change
+/// (`QuorumController.MAX_RECORDS_PER_USER_OP`).
+pub const RESOURCES_PER_REQUEST_MAX: usize = 10_000;
+
 /// The number of producer ids that a node reserves at a time (`ProducerIdsBlock.PRODUCER_ID_BLOCK_SIZE`).
 pub const PRODUCER_ID_BLOCK: i64 = 1000;
 

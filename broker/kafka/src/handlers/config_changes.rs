@@ -4,8 +4,8 @@
 use std::collections::{HashMap, HashSet};
 
 use vltava_metadata::config::resource::ResourceKind;
-use vltava_metadata::decide::ControlError;
 use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
+use vltava_metadata::decide::{ControlError, RESOURCES_PER_REQUEST_MAX};
 use vltava_metadata::security::Operation;
 use vltava_node::access::{Access, Action};
 use vltava_node::telemetry::logging::loggers;
@@ -25,9 +25,6 @@ pub const LOGGERS: i8 = 8;
 pub const CLIENT_METRICS: i8 = 16;
 /// The resource type of a group (KIP-848).
 pub const GROUP: i8 = 32;
-
-/// The maximum number of resources in a request (`QuorumController.MAX_RECORDS_PER_USER_OP`).
-pub const RESOURCES_PER_REQUEST_MAX: usize = 10_000;
 
 /// The result of changing one resource.
 type Verdict = Result<(), ControlError>;

@@ -16,9 +16,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::Instant;
 use vltava_metadata::image::TopicKind;
 use vltava_metadata::security::Operation;
-use vltava_node::access::{Access, Action};
+use vltava_node::access::{Access, Action, Change};
 use vltava_node::partition::{AckFuture, Partition};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::api::{Api, ApiKey};
@@ -51,31 +52,17 @@ pub async fn handle(cx: &RequestContext, request: DeleteRecordsRequest) -> Delet
     let begun: Vec<_> = wanted
         .into_iter()
         .map(|((topic, partition), offset)| {
-            let change = cx.begin(|| {
-                let action = Action::new("records.delete", "topic", topic.as_str());
-                action.and("partition", partition.0)
-            });
-            ((topic, partition), begin(&change, topic, partition, offset), change)
+            ((topic, partition), begin(cx, topic, partition, offset))
         })
         .collect();
     let timeout = u64::try_from(request.timeout_ms).map(Duration::from_millis);
     let deadline = cx.begun + timeout.unwrap_or_default().max(TIMEOUT_MIN);
     let mut topics: Vec<DeleteRecordsTopicResult> = Vec::new();
-    for ((topic, partition), begun, mut change) in begun {
+    for ((topic, partition), begun) in begun {
         let result = match begun {
-            Ok((partition, start, ack)) => {
-                change.add("before_offset", || start.0);
-                let applied = async {
-                    ack.await?;
-                    partition.started_at(start).await;
-                    Ok(())
-                };
-                let committed = tokio::time::timeout_at(deadline, applied).await;
-                committed.unwrap_or(Err(ErrorCode::RequestTimedOut)).map(|()| start)
-            }
+            Ok(deletion) => deletion.finish(deadline).await,
             Err(code) => Err(code),
         };
-        change.finish(result.map(drop));
         let answer = answer(cx, partition, result);
         match topics.last_mut() {
             Some(last) if last.name == *topic => last.partitions.push(answer),
@@ -89,8 +76,54 @@ pub async fn handle(cx: &RequestContext, request: DeleteRecordsRequest) -> Delet
     DeleteRecordsResponse::default().with_topics(topics)
 }
 
-/// Appends the new log start of one partition.
+/// A new log start that is appended, but not yet committed.
+struct Deletion {
+    partition: Arc<Partition>,
+    start: Offset,
+    ack: AckFuture,
+    change: Change,
+}
+
+impl Deletion {
+    /// Waits until the new log start is in effect, and returns it.
+    async fn finish(self, deadline: Instant) -> Result<Offset, ErrorCode> {
+        let Self { partition, start, ack, change } = self;
+        let applied = async {
+            ack.await?;
+            partition.started_at(start).await;
+            Ok(())
+        };
+        let committed = tokio::time::timeout_at(deadline, applied).await;
+        let result = committed.unwrap_or(Err(ErrorCode::RequestTimedOut));
+        change.finish(result);
+        result.map(|()| start)
+    }
+}
+
+/// Begins the deletion in one partition. A failure is audited at once, so that a request holds audit events
+/// only for partitions that exist.
 fn begin(
+    access: &Access,
+    topic: &str,
+    partition: PartitionIndex,
+    offset: Offset,
+) -> Result<Deletion, ErrorCode> {
+    let describe = || Action::new("records.delete", "topic", topic).and("partition", partition.0);
+    let mut change = access.begin(describe);
+    match append(&change, topic, partition, offset) {
+        Ok((partition, start, ack)) => {
+            change.add("before_offset", || start.0);
+            Ok(Deletion { partition, start, ack, change })
+        }
+        Err(code) => {
+            change.finish(Err(code));
+            Err(code)
+        }
+    }
+}
+
+/// Appends the new log start of one partition.
+fn append(
     access: &Access,
     topic: &str,
     partition: PartitionIndex,

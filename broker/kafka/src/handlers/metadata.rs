@@ -78,6 +78,7 @@ pub async fn handle(cx: &RequestContext, request: MetadataRequest) -> Reply {
     let may_create = request.allow_auto_topic_creation && cx.config().auto_create_topics_enable;
     if may_create && !missing.is_empty() {
         let results = auto_create(cx, missing.clone()).await;
+        let mut failed = Vec::new();
         for (name, result) in missing.into_iter().zip(results) {
             match result {
                 // For an invalid name, `describe` returns the right error.
@@ -90,8 +91,12 @@ pub async fn handle(cx: &RequestContext, request: MetadataRequest) -> Reply {
                 Err(error @ ControlError::Limit(_)) => {
                     refused.insert(name, error.code());
                 }
-                Err(error) => warn!(topic = name, %error, "cannot auto-create topic"),
+                Err(error) => failed.push((name, error)),
             }
+        }
+        // One line for a request, which may name thousands.
+        if let [(topic, error), others @ ..] = &failed[..] {
+            warn!(topic, %error, other_topics = others.len(), "cannot auto-create topic");
         }
     }
     await_first_leaders(cx, &request).await;

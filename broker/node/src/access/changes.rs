@@ -9,7 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde_json::Value;
 use vltava_metadata::audit::{Event, Kind, Outcome};
-use vltava_metadata::decide::ControlError;
+use vltava_metadata::decide::{ControlError, RESOURCES_PER_REQUEST_MAX};
 use vltava_protocol::error_code::ErrorCode;
 
 use super::Access;
@@ -88,6 +88,9 @@ impl Access {
     /// Makes the changes of the metadata that `may` allows, and audits all unless `validate_only`. `change`
     /// must make one change of the metadata, whose last decisions are those on the items. The results are in
     /// the order of `items`.
+    ///
+    /// With more than [`RESOURCES_PER_REQUEST_MAX`] items, nothing is changed: each takes kilobytes until the
+    /// commit, but may take less than ten bytes in a request.
     pub(super) async fn change_each<T, R>(
         &self,
         items: Vec<T>,
@@ -96,6 +99,18 @@ impl Access {
         may: impl Fn(&Self, &T) -> Result<(), ErrorCode>,
         change: impl AsyncFnOnce(Controller, Vec<T>) -> Vec<Result<R, ControlError>>,
     ) -> Vec<Result<R, ControlError>> {
+        if items.len() > RESOURCES_PER_REQUEST_MAX {
+            let (principal, count, max) =
+                (&self.caller.principal, items.len(), RESOURCES_PER_REQUEST_MAX);
+            tracing::warn!(%principal, count, max, "cannot make so many changes in one request");
+            let refuse = |item: T| {
+                let attempt = self.begin_if(!validate_only, || describe(&item));
+                let attempt = attempt.allowed_by(|access| may(access, &item))?;
+                attempt.finish(Err(ErrorCode::PolicyViolation));
+                Err(ControlError::TooManyResources)
+            };
+            return items.into_iter().map(refuse).collect();
+        }
         let (mut verdicts, mut allowed, mut begun) = (Vec::new(), Vec::new(), Vec::new());
         for item in items {
             let attempt = self.begin_if(!validate_only, || describe(&item));

@@ -6,7 +6,8 @@
 //! no unescaped text of a client. A new API needs a row in `tests/fuzz/served.rs`.
 //!
 //! The variants with thousands of entries take most of the time. The longest form of each list is sent for
-//! the first example of every API, and a seeded sample of the others. `VLTAVA_TEST_SCALE=10` sends all.
+//! the first example of every API, and a seeded sample of the others. `VLTAVA_TEST_SCALE=10` sends all, and
+//! longer ones.
 
 mod mutations;
 mod schema;
@@ -70,6 +71,8 @@ pub(super) fn with_rights() -> Tested {
 fn attack_all(super_users: &str) -> Tested {
     let options = BrokerOptions::new(BINARY)
         .secured()
+        // Otherwise, a request that reuses the memory of an earlier one seems to need less.
+        .environment("MIMALLOC_PURGE_DELAY", "0")
         .set("super.users", super_users)
         .set("auto.create.topics.enable", "false")
         .set("group.initial.rebalance.delay.ms", "0")

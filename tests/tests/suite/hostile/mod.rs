@@ -4,6 +4,7 @@
 //! [`RESIDENT_BYTES_MAX`]. The expected error codes are Apache Kafka's: the same tests pass against it
 //! (`VLTAVA_TEST_BOOTSTRAP=host:port`), except for limits that only this broker has.
 
+mod changes;
 mod costs;
 mod fetch;
 mod frames;
@@ -64,6 +65,9 @@ pub(super) fn add(suite: &mut Suite) {
         }
     }
     suite.add("idempotence::idle_producer_expires", idempotence::idle_producer_expires);
+    suite
+        .add("changes::too_many_in_a_request_are_refused", changes::too_many_are_refused)
+        .takes(5, 100);
     let limited = Shared::new(2, costs::start_broker);
     for (name, test) in costs::TESTS {
         suite.add_with(&limited, &format!("costs::{name}"), test);

@@ -3,6 +3,7 @@
 
 use bytes::{Buf, BufMut};
 use vltava_protocol::record::varint::{put_unsigned, read_unsigned};
+use vltava_tests::harness;
 
 use super::schema::{Field, Length};
 
@@ -12,6 +13,8 @@ pub(super) const FEW: usize = 200;
 const MANY: usize = 10_000;
 /// Enough to make quadratic work take many times as long as linear work.
 pub(super) const VERY_MANY: usize = 30_000;
+/// Nearly the most entries with a name that a request can have. They are only sent with `VLTAVA_TEST_SCALE`.
+const MOST: usize = 125_000;
 /// The longest string that Kafka accepts.
 const LONG: usize = i16::MAX as usize;
 /// A line of the log that starts with this was written by a client.
@@ -187,6 +190,9 @@ impl Value {
                     repeated("many different", MANY, numbered(sample, MANY)),
                     repeated("very many different", VERY_MANY, numbered(sample, VERY_MANY)),
                 ];
+                if harness::rounds(1) > 1 {
+                    all.push(repeated("most different", MOST, numbered(sample, MOST)));
+                }
                 let entry = |it: Variant| Variant { bytes: list(1, &it.bytes), ..it };
                 all.extend(variants(sample).into_iter().map(entry));
                 all
