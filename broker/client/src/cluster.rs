@@ -169,11 +169,14 @@ impl Client {
         Ok(partitions.collect())
     }
 
-    /// Whether the disk of a node is too full for more records.
+    /// Whether the disk of a node is too full for more records. Errors: also if the disk has failed.
     pub async fn is_full(&mut self, node: NodeId) -> Result<bool, ClientError> {
         let request = DescribeLogDirsRequest::default().with_topics(Some(Vec::new()));
         let response = self.ask_node(node, Versions::of(4, 4), |_| request).await?;
-        Ok(response.results.iter().any(|dir| dir.error_code == 0 && dir.usable_bytes == 0))
+        for code in response.results.iter().map(|dir| dir.error_code).chain([response.error_code]) {
+            ClientError::check(|| format!("node {node}"), code, None)?;
+        }
+        Ok(response.results.iter().any(|dir| dir.usable_bytes == 0))
     }
 
     /// Elects a leader for all partitions that need it. Returns those for which one was elected.

@@ -20,8 +20,8 @@ pub(super) struct Status {
     /// An error if there is no controller.
     quorum: Result<Quorum, ClientError>,
     pub(super) moves: Vec<Move>,
-    /// Nodes whose disks are full.
-    full: Vec<NodeId>,
+    /// Whether the disk is full, for each node that has answered.
+    is_full: BTreeMap<NodeId, Result<bool, ClientError>>,
 }
 
 /// The partitions of one node.
@@ -66,7 +66,8 @@ struct NodeJson {
     load: Load,
     /// Whether it is a voter of the metadata log.
     votes: bool,
-    disk_full: bool,
+    /// `None` if the disk was not checked.
+    disk_full: Option<bool>,
 }
 
 pub(super) async fn run(args: &ClientArgs) -> Result<(), CommandError> {
@@ -81,7 +82,7 @@ pub(super) async fn run(args: &ClientArgs) -> Result<(), CommandError> {
             alive: status.is_up(*node),
             load: load(node),
             votes: voters.contains(node),
-            disk_full: status.full.contains(node),
+            disk_full: status.is_full.get(node).and_then(|it| it.as_ref().ok().copied()),
         };
         output::json(&StatusJson {
             nodes: nodes.iter().map(node).collect(),
@@ -132,14 +133,11 @@ impl Status {
         let mut view = client.cluster(None, false).await?;
         view.nodes =
             connectivity.nodes.iter().filter(|it| connectivity.is_up(it.id)).cloned().collect();
-        let mut full = Vec::new();
+        let mut is_full = BTreeMap::new();
         for node in connectivity.answers.keys() {
-            // A node that stops answering now shows up in the next status.
-            if client.is_full(*node).await.unwrap_or_default() {
-                full.push(*node);
-            }
+            is_full.insert(*node, client.is_full(*node).await);
         }
-        Ok(Self { connectivity, view, quorum, moves, full })
+        Ok(Self { connectivity, view, quorum, moves, is_full })
     }
 
     /// Fails if the status is incomplete, because there is no controller.
@@ -236,11 +234,15 @@ impl Status {
                 "Node {node} does not answer this client, so its links and its disk were not checked."
             ));
         }
-        for node in &self.full {
-            findings.push(format!(
-                "The disk of node {node} is full. Until space is freed, it accepts no records and leads only \
-                 partitions that no other node can lead."
-            ));
+        for (node, is_full) in &self.is_full {
+            match is_full {
+                Ok(false) => {}
+                Ok(true) => findings.push(format!(
+                    "The disk of node {node} is full. Until space is freed, it accepts no records and leads \
+                     only partitions that no other node can lead."
+                )),
+                Err(error) => findings.push(format!("The disk of node {node} was not checked: {error}")),
+            }
         }
         findings
     }
@@ -305,9 +307,8 @@ mod tests {
         ids.iter().copied().map(NodeId).collect()
     }
 
-    /// The findings about three nodes with one partition, from the nodes that each answering one does not
-    /// reach.
-    fn findings(answers: &[(i32, &[i32])], leader: Option<i32>, isr: &[i32]) -> Vec<String> {
+    /// The status of three nodes with one partition, from the nodes that each answering one does not reach.
+    fn status(answers: &[(i32, &[i32])], leader: Option<i32>, isr: &[i32]) -> Status {
         let node = |id| ClusterNode { id: NodeId(id), host: String::new(), port: 0, rack: None };
         let connectivity = Connectivity {
             cluster_id: String::new(),
@@ -334,13 +335,22 @@ mod tests {
             connectivity.nodes.iter().filter(|it| connectivity.is_up(it.id)).cloned().collect();
         let view = ClusterView { cluster_id: None, controller: None, nodes, topics: vec![topic] };
         let quorum = Ok(Quorum { voters: ids(&[1, 2, 3]), ..Quorum::default() });
-        Status { connectivity, view, quorum, moves: Vec::new(), full: Vec::new() }.findings()
+        let is_full = connectivity.answers.keys().map(|node| (*node, Ok(false))).collect();
+        Status { connectivity, view, quorum, moves: Vec::new(), is_full }
+    }
+
+    #[test]
+    fn disk_that_was_not_checked_is_reported() {
+        let mut status = status(&[(1, &[]), (2, &[]), (3, &[])], Some(1), &[1, 2, 3]);
+        assert_eq!(status.findings(), ["No problems: any single node can be stopped."]);
+        status.is_full.insert(NodeId(2), Err(ClientError::Missing("no answer".to_owned())));
+        assert_eq!(status.findings(), ["The disk of node 2 was not checked: no answer"]);
     }
 
     #[test]
     fn cut_link_is_not_reported_as_a_node_that_is_down() {
         assert_eq!(
-            findings(&[(3, &[]), (1, &[2]), (2, &[1])], Some(1), &[1, 3]),
+            status(&[(3, &[]), (1, &[2]), (2, &[1])], Some(1), &[1, 3]).findings(),
             [
                 "Nodes 1 and 2 are running, but cannot reach each other. Check the network between them.",
                 "Replicas out of sync: 1. Do not stop another node until they are in sync."
@@ -350,12 +360,12 @@ mod tests {
 
     #[test]
     fn node_is_down_only_if_a_majority_does_not_reach_it() {
-        let killed = findings(&[(1, &[3]), (2, &[3])], Some(1), &[1, 2]);
+        let killed = status(&[(1, &[3]), (2, &[3])], Some(1), &[1, 2]).findings();
         assert!(
             killed[0].starts_with("Node 3 is down. Under-replicated partitions: 1."),
             "{killed:?}"
         );
-        let alone = findings(&[(2, &[1, 3])], None, &[2]);
+        let alone = status(&[(2, &[1, 3])], None, &[2]).findings();
         assert!(alone[0].starts_with("Node 1 is down, or cut off from this client"), "{alone:?}");
         assert!(
             !alone.concat().contains("empty") && !alone.concat().contains("recover"),
