@@ -8,6 +8,9 @@ use crate::limits::MAX_DEPTH;
 
 /// A level of a schema takes up to four levels of JSON: record, fields, field, union.
 const MAX_JSON_DEPTH: usize = 4 * MAX_DEPTH;
+/// The most places for values in the arrays and objects of a tree. A place takes up to 56 bytes, but its
+/// value may take two in the text.
+const MAX_PLACES: usize = 1 << 20;
 
 /// A JSON value that borrows from its text.
 #[derive(Debug, Clone, PartialEq)]
@@ -58,7 +61,7 @@ impl<'a> Json<'a> {
 
     /// Also allows `/* */` and `//` comments, as Avro's Java library does in schemas.
     pub(crate) fn parse_with_comments(text: &'a str) -> Result<Self, SyntaxError> {
-        Parser { text, at: 0, comments: true }.whole(|parser| parser.value(0))
+        Parser { text, at: 0, comments: true, places: 0 }.whole(|parser| parser.value(0))
     }
 
     /// The last value of `key`, if this is an object. Takes time linear in its size.
@@ -95,6 +98,8 @@ pub(crate) struct Parser<'a> {
     pub(crate) text: &'a str,
     pub(crate) at: usize,
     comments: bool,
+    /// The capacity of all arrays and objects so far.
+    places: usize,
 }
 
 pub(crate) type Parsed<T> = Result<T, &'static str>;
@@ -102,7 +107,7 @@ pub(crate) type Parsed<T> = Result<T, &'static str>;
 impl<'a> Parser<'a> {
     pub(crate) fn new(text: &'a [u8]) -> Result<Self, SyntaxError> {
         match str::from_utf8(text) {
-            Ok(text) => Ok(Self { text, at: 0, comments: false }),
+            Ok(text) => Ok(Self { text, at: 0, comments: false, places: 0 }),
             Err(error) => Err(syntax_error(&text[..error.valid_up_to()], "not UTF-8")),
         }
     }
@@ -176,6 +181,7 @@ impl<'a> Parser<'a> {
             if !items.is_empty() && !self.take(b',') {
                 return Err("expected , or ]");
             }
+            self.reserve(&mut items)?;
             items.push(self.value(depth)?);
         }
         Ok(Json::Array(items))
@@ -195,9 +201,23 @@ impl<'a> Parser<'a> {
             if !self.take(b':') {
                 return Err("expected :");
             }
+            self.reserve(&mut entries)?;
             entries.push((key, self.value(depth)?));
         }
         Ok(Json::Object(entries))
+    }
+
+    /// Makes room for one more value in an array or an object.
+    fn reserve<T>(&mut self, values: &mut Vec<T>) -> Parsed<()> {
+        if values.len() == values.capacity() {
+            let more = values.len().max(4);
+            self.places += more;
+            if self.places > MAX_PLACES {
+                return Err("too many values");
+            }
+            values.reserve_exact(more);
+        }
+        Ok(())
     }
 
     /// The next string with its quotes, and whether it has escapes. Those are not checked yet.
@@ -252,5 +272,22 @@ impl<'a> Parser<'a> {
         let count = self.rest().iter().take_while(|byte| byte.is_ascii_digit()).count();
         self.at += count;
         if count == 0 { Err("expected a digit") } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tree_with_too_many_values_is_refused() {
+        let parse = |item: &str, count: usize| {
+            let text = format!("[{}0]", format!("{item},").repeat(count - 1));
+            Json::parse(text.as_bytes()).map(drop).map_err(|error| error.reason)
+        };
+        assert_eq!(parse("0", MAX_PLACES), Ok(()));
+        assert_eq!(parse("0", MAX_PLACES + 1), Err("too many values"));
+        assert_eq!(parse(r#"{"a":0}"#, 150_000), Ok(()));
+        assert_eq!(parse(r#"[[{"a":0}]]"#, 150_000), Err("too many values"));
     }
 }
