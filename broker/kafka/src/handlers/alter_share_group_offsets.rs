@@ -41,17 +41,13 @@ pub async fn handle(
 }
 
 fn action(request: &AlterShareGroupOffsetsRequest) -> Action {
-    let mut offsets = Vec::new();
-    for topic in &request.topics {
-        let name = topic.topic_name.as_str();
-        let partitions = topic.partitions.iter();
-        offsets.extend(
-            partitions.map(|it| format!("{name:.255}-{}={}", it.partition_index, it.start_offset)),
-        );
-    }
+    let offsets = request.topics.iter().flat_map(|topic| {
+        let (name, partitions) = (topic.topic_name.as_str(), topic.partitions.iter());
+        partitions.map(move |it| format!("{name:.255}-{}={}", it.partition_index, it.start_offset))
+    });
     let is_redrive = request.unknown_tagged_fields.contains_key(&REDRIVE_TAG);
     let name = if is_redrive { "records.redrive" } else { "offsets.set" };
-    Action::new(name, "group", request.group_id.as_str()).and("offsets", offsets)
+    Action::new(name, "group", request.group_id.as_str()).and("offsets", Action::list(offsets))
 }
 
 async fn alter(

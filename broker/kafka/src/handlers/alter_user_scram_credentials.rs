@@ -4,13 +4,11 @@
 //! `DUPLICATE_RESOURCE`, a credential to delete that does not exist `RESOURCE_NOT_FOUND`, an empty name or
 //! too few or many iterations `UNACCEPTABLE_CREDENTIAL` (`ScramControlManager`). The connections of a user
 //! whose credentials change are closed.
-//!
-//! If a request has more than 10,000 changes, each user gets `POLICY_VIOLATION`, and nothing is changed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use vltava_metadata::decide::ControlError;
 use vltava_metadata::decide::security::CredentialChanges;
-use vltava_metadata::decide::{ControlError, RESOURCES_PER_REQUEST_MAX};
 use vltava_metadata::security::credentials::{ITERATIONS_MAX, ITERATIONS_MIN, ScramCredential};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::api::{Api, ApiKey};
@@ -34,19 +32,6 @@ pub async fn handle(
     cx: &RequestContext,
     request: AlterUserScramCredentialsRequest,
 ) -> AlterUserScramCredentialsResponse {
-    let (count, max) =
-        (request.deletions.len() + request.upsertions.len(), RESOURCES_PER_REQUEST_MAX);
-    // Before the changes are grouped, which takes a kilobyte for each user.
-    if count > max {
-        tracing::warn!(count, max, "cannot change so many credentials in one request");
-        let deleted = request.deletions.iter().map(|it| &*it.name);
-        let names: BTreeSet<&str> =
-            deleted.chain(request.upsertions.iter().map(|it| &*it.name)).collect();
-        let error = ControlError::TooManyResources;
-        let refuse = |name| answer(cx, name, error.code(), Some(&error.to_string()));
-        let results = names.into_iter().map(refuse).collect();
-        return AlterUserScramCredentialsResponse::default().with_results(results);
-    }
     let users = by_user(&request);
     let valid = users
         .iter()
@@ -56,41 +41,35 @@ pub async fn handle(
     let altered = to_its_end(cx.access.clone().alter_users(valid)).await;
     let ended = || vec![Err(ControlError::Log(ErrorCode::NotController)); count];
     let mut altered = altered.unwrap_or_else(ended).into_iter();
-    let result = |(name, changes): (&str, Changes)| match changes {
-        Err((code, message)) => answer(cx, name, code, Some(message)),
-        Ok(_) => match altered.next().expect("a result for each user") {
-            Ok(()) => answer(cx, name, ErrorCode::None, None),
-            Err(error) => answer(cx, name, error.code(), Some(&error.to_string())),
-        },
+    let result = |(name, changes): (&str, Changes)| {
+        let (code, message) = match changes {
+            Err((code, message)) => (code, Some(message.to_owned())),
+            Ok(_) => match altered.next().expect("a result for each user") {
+                Ok(()) => (ErrorCode::None, None),
+                Err(error) => (error.code(), Some(error.to_string())),
+            },
+        };
+        cx.count(code);
+        AlterUserScramCredentialsResult::default()
+            .with_user(text(name))
+            .with_error_code(code.code())
+            .with_error_message(message.as_deref().map(text))
     };
     let results = users.into_iter().map(result).collect();
     AlterUserScramCredentialsResponse::default().with_results(results)
-}
-
-fn answer(
-    cx: &RequestContext,
-    user: &str,
-    code: ErrorCode,
-    message: Option<&str>,
-) -> AlterUserScramCredentialsResult {
-    cx.count(code);
-    AlterUserScramCredentialsResult::default()
-        .with_user(text(user))
-        .with_error_code(code.code())
-        .with_error_message(message.map(text))
 }
 
 fn by_user(request: &AlterUserScramCredentialsRequest) -> BTreeMap<&str, Changes> {
     const TWICE: &str = "A user credential cannot be altered twice in the same request";
     let mut users: BTreeMap<&str, Changes> = BTreeMap::new();
     let mut add = |name, mechanism: i8, change: Result<Option<ScramCredential>, _>| {
-        let user = users.entry(name).or_insert_with(|| Ok(CredentialChanges::new()));
+        let user = users.entry(name).or_insert_with(|| Ok(CredentialChanges::with_capacity(1)));
         let Ok(changes) = user else { return };
         let refusal = match (ScramMechanism::from_code(mechanism), change) {
             (None, _) => (ErrorCode::UnsupportedSaslMechanism, "Unknown SCRAM mechanism"),
             (_, Err(refusal)) => refusal,
-            (Some(mechanism), Ok(change)) if !changes.contains_key(&mechanism) => {
-                changes.insert(mechanism, change);
+            (Some(mechanism), Ok(change)) if changes.iter().all(|(it, _)| *it != mechanism) => {
+                changes.push((mechanism, change));
                 return;
             }
             _ => (ErrorCode::DuplicateResource, TWICE),

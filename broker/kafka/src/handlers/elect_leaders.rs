@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use vltava_metadata::MetadataImage;
 use vltava_metadata::image::TopicImage;
+use vltava_metadata::security::refusals::shortened;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_node::controller::unclean::PartitionKey;
 use vltava_protocol::ErrorCode;
@@ -148,7 +149,7 @@ async fn recover_metadata(cx: &RequestContext) -> Verdict {
 /// The result for a name that is not a topic: skips a metadata record if `offset` is given.
 async fn skip_record(cx: &RequestContext, name: &str, offset: Option<Offset>) -> Verdict {
     let Some(offset) = offset else {
-        let unknown = format!("No such topic as {name}");
+        let unknown = format!("No such topic as {}", shortened(name));
         return (ErrorCode::UnknownTopicOrPartition, Some(unknown));
     };
     match cx.skip_metadata(offset).await {

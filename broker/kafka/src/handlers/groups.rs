@@ -90,12 +90,13 @@ pub(super) fn any_succeeded(codes: impl IntoIterator<Item = ErrorCode>) -> Resul
 }
 
 /// Names each partition for the audit log, as `orders-0` followed by its `suffix`.
-pub(super) fn listed<T>(topics: &[ByTopic<T>], suffix: impl Fn(&T) -> String) -> Vec<String> {
-    let mut names = Vec::new();
-    for ByTopic { name, partitions, .. } in topics {
-        names.extend(partitions.iter().map(|(index, it)| format!("{name}-{index}{}", suffix(it))));
-    }
-    names
+pub(super) fn listed<T>(
+    topics: &[ByTopic<T>],
+    suffix: fn(&T) -> String,
+) -> impl Iterator<Item = String> {
+    topics.iter().flat_map(move |ByTopic { name, partitions, .. }| {
+        partitions.iter().map(move |(index, it)| format!("{name}-{index}{}", suffix(it)))
+    })
 }
 
 /// The client, as stored in the group.

@@ -65,7 +65,8 @@ pub async fn start(cx: RequestContext, request: AnyOffsetCommit) -> Stage {
         let response = encode(&cx, asked, codes);
         return Stage::Done(cx.reply(&response));
     }
-    let offsets = change.is_some().then(|| listed(&topics, |it| format!("={}", it.offset)));
+    let offsets =
+        change.is_some().then(|| Action::list(listed(&topics, |it| format!("={}", it.offset))));
     let retention = (cx.api_version <= RETENTION_UNTIL).then_some(request.retention_time_ms);
     let commit = request::OffsetCommitRequest {
         member_id: request.member_id.as_str().into(),

@@ -26,7 +26,7 @@ pub async fn handle(cx: &RequestContext, request: OffsetDeleteRequest) -> Offset
     let (outcomes, topics) = sort(&cx.metadata(), &request);
     let change = cx.begin(|| {
         let action = Action::new("offsets.delete", "group", request.group_id.as_str());
-        action.and("partitions", listed(&topics, |()| String::new()))
+        action.and("partitions", Action::list(listed(&topics, |()| String::new())))
     });
     let group = change.group(Operation::Delete, &request.group_id);
     let response = group.and_then(|group| group.submit(GroupRequest::OffsetDelete(topics)));

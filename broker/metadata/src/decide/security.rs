@@ -97,8 +97,9 @@ fn has_rules(record: &MetadataRecord) -> bool {
     matches!(record, MetadataRecord::Acls { removed, added } if !removed.is_empty() || !added.is_empty())
 }
 
-/// The new credentials of a user by mechanism; `None` deletes a credential.
-pub type CredentialChanges = BTreeMap<ScramMechanism, Option<ScramCredential>>;
+/// The new credentials of a user, at most one for each mechanism; `None` deletes a credential. As a map, they
+/// would take a kilobyte for each user in a request.
+pub type CredentialChanges = Vec<(ScramMechanism, Option<ScramCredential>)>;
 
 /// Changes users, each on its own (`ScramControlManager`). If the cluster has no login secret yet, `secret`
 /// is stored first. The last of the super users cannot be deleted.
@@ -132,7 +133,7 @@ pub fn alter_users(
 
 fn alter_user(image: &MetadataImage, name: &str, changes: &CredentialChanges) -> Decision<()> {
     let known = image.users.get(name).map(|user| user.credentials.clone()).unwrap_or_default();
-    let has_new_password = changes.values().any(Option::is_some);
+    let has_new_password = changes.iter().any(|(_, credential)| credential.is_some());
     // A new password replaces the old one, even if that was for another mechanism.
     let mut credentials = if has_new_password { BTreeMap::new() } else { known.clone() };
     for (mechanism, change) in changes {

@@ -65,6 +65,12 @@ impl Action {
         self.details[key] = value.into();
         self
     }
+
+    /// A detail that lists the entries of a request. It takes only one more than an event can keep, which
+    /// marks the event as truncated: a description can be a hundred times as large as its entry.
+    pub fn list(items: impl IntoIterator<Item = impl Into<Value>>) -> Value {
+        items.into_iter().take(details::VALUES_MAX + 1).collect()
+    }
 }
 
 pub(super) fn create_topic(topic: &NewTopic) -> Action {
@@ -106,7 +112,7 @@ pub(super) fn reassign(wanted: &Reassignment) -> Action {
 
 pub(super) fn elect_unclean(image: &MetadataImage, partitions: &[PartitionKey]) -> Action {
     let names = partitions.iter().map(|(id, index)| format!("{}-{index}", topic_name(image, *id)));
-    Action::of_cluster("partition.elect-unclean").and("partitions", names.collect::<Value>())
+    Action::of_cluster("partition.elect-unclean").and("partitions", Action::list(names))
 }
 
 pub(super) fn configure(change: &ConfigChange) -> Action {
@@ -156,8 +162,8 @@ pub(super) fn configure(change: &ConfigChange) -> Action {
 }
 
 pub(super) fn create_acls(rules: &[AclBinding]) -> Action {
-    let rules: Vec<_> = rules.iter().map(AclBinding::to_string).collect();
-    Action::of_cluster("acl.create").and("acls", rules)
+    Action::of_cluster("acl.create")
+        .and("acls", Action::list(rules.iter().map(AclBinding::to_string)))
 }
 
 pub(super) fn delete_acls(filters: &[AclFilter]) -> Action {
@@ -172,11 +178,11 @@ pub(super) fn delete_acls(filters: &[AclFilter]) -> Action {
         });
         Value::Object(details::members(filter))
     };
-    Action::of_cluster("acl.delete").and("filters", filters.iter().map(filter).collect::<Value>())
+    Action::of_cluster("acl.delete").and("filters", Action::list(filters.iter().map(filter)))
 }
 
 pub(super) fn alter_user((name, changes): &(String, CredentialChanges)) -> Action {
-    let is_set = changes.values().any(Option::is_some);
+    let is_set = changes.iter().any(|(_, credential)| credential.is_some());
     let mechanisms = changes.iter().filter(|(_, credential)| credential.is_some() == is_set);
     let mechanisms: Vec<_> = mechanisms.map(|(mechanism, _)| mechanism.name()).collect();
     let action = if is_set { "user.set-password" } else { "user.delete-password" };

@@ -60,11 +60,10 @@ impl GroupChange {
             Self::Redrive(topics) => ("records.redrive", topics),
             Self::Delete => return Action::new("group.delete", "group", group),
         };
-        let mut listed = Vec::new();
-        for (topic, offsets) in topics {
-            listed.extend(offsets.iter().map(|(index, at)| format!("{topic:.255}-{index}={at}")));
-        }
-        Action::new(name, "group", group).and("offsets", listed)
+        let listed = topics.iter().flat_map(|(topic, offsets)| {
+            offsets.iter().map(move |(index, at)| format!("{topic:.255}-{index}={at}"))
+        });
+        Action::new(name, "group", group).and("offsets", Action::list(listed))
     }
 }
 

@@ -4,6 +4,8 @@ use serde_json::{Map, Value};
 use vltava_metadata::audit::Outcome;
 use vltava_metadata::decide::statements::TEXT_BYTES_MAX;
 
+/// The most members of objects and items of lists in the details of an event.
+pub(crate) const VALUES_MAX: usize = 1024;
 /// What remains of a text even after the budget is used up. So a long one cannot hide those after it.
 const TEXT_BYTES_MIN: usize = 64;
 /// The longest key: that is the longest name of a topic.
@@ -21,7 +23,7 @@ struct Budget {
 pub(crate) fn limited(details: Map<String, Value>, result: Outcome) -> Map<String, Value> {
     let (values, text_bytes) = match result {
         // A text gets half of what is left, and that of a pipeline must fit.
-        Outcome::Ok | Outcome::Unknown => (1024, 2 * (TEXT_BYTES_MAX + KEY_BYTES_MAX)),
+        Outcome::Ok | Outcome::Unknown => (VALUES_MAX, 2 * (TEXT_BYTES_MAX + KEY_BYTES_MAX)),
         Outcome::Denied | Outcome::Failed => (16, 1 << 10),
     };
     let mut budget = Budget { values, text_bytes, is_exceeded: false };
@@ -77,6 +79,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::access::Action;
 
     fn limit(details: Value, result: Outcome) -> Value {
         let Value::Object(details) = details else { panic!("an object") };
@@ -98,6 +101,13 @@ mod tests {
         let limited = limit(json!({ "texts": texts }), Outcome::Ok);
         assert_eq!((&limited["texts"][30], &limited["truncated"]), (&json!("last"), &json!(true)));
         assert!(limited.to_string().len() < 135_000);
+    }
+
+    #[test]
+    fn endless_list_is_truncated() {
+        let limited = limit(json!({ "items": Action::list(0..) }), Outcome::Ok);
+        let items: Vec<_> = (0..VALUES_MAX - 1).collect();
+        assert_eq!(limited, json!({"items": items, "truncated": true}));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Requests with more changes than Kafka's controller accepts at once.
+//! Requests with very many changes. Each takes far more memory than its bytes, most of it for the audit log.
 
 use kafka_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
 use kafka_protocol::messages::alter_partition_reassignments_request::{
@@ -6,9 +6,12 @@ use kafka_protocol::messages::alter_partition_reassignments_request::{
 };
 use kafka_protocol::messages::alter_user_scram_credentials_request::ScramCredentialDeletion;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
+use kafka_protocol::messages::offset_delete_request::{
+    OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
+};
 use kafka_protocol::messages::{
     AlterClientQuotasRequest, AlterPartitionReassignmentsRequest, AlterUserScramCredentialsRequest,
-    CreatePartitionsRequest, DeleteTopicsRequest,
+    CreatePartitionsRequest, DeleteTopicsRequest, OffsetDeleteRequest,
 };
 use kafka_protocol::protocol::StrBytes;
 use vltava_tests::harness::{Broker, BrokerOptions, RawClient, Tested, eventually, requests};
@@ -18,6 +21,7 @@ use crate::suite::BINARY;
 /// Kafka's `QuorumController.MAX_RECORDS_PER_USER_OP`.
 const CHANGES_MAX: usize = 10_000;
 const UNKNOWN_TOPIC_OR_PARTITION: i16 = 3;
+const CLUSTER_AUTHORIZATION_FAILED: i16 = 31;
 const POLICY_VIOLATION: i16 = 44;
 const RESOURCE_NOT_FOUND: i16 = 91;
 const TIMEOUT_MS: i32 = 60_000;
@@ -56,6 +60,34 @@ pub(super) fn too_many_are_refused() -> Tested {
     eventually("one line reports all topics", || {
         Ok(broker.stderr()?.contains("other_topics=10000"))
     })
+}
+
+pub(super) fn missing_right_is_reported_before_the_limit() -> Tested {
+    let broker =
+        Broker::start(BrokerOptions::new(BINARY).secured().set("super.users", "User:admin"))?;
+    let names: Vec<_> = (0..=CHANGES_MAX).map(|number| number.to_string().into()).collect();
+    let codes = delete_credentials(&mut RawClient::connect(broker.bootstrap())?, &names)?;
+    assert!(codes == vec![CLUSTER_AUTHORIZATION_FAILED; names.len()], "{:?}", codes.first());
+    Ok(())
+}
+
+/// The description of each entry has the name of its topic, which the request has only once.
+pub(super) fn audit_details_are_bounded() -> Tested {
+    let broker = Broker::start(BrokerOptions::new(BINARY).secured())?;
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    let name = requests::create_topic(&mut client, &"x".repeat(200), 1, &[])?;
+    let topic = OffsetDeleteRequestTopic::default()
+        .with_name(requests::topic_name(&name))
+        .with_partitions(vec![OffsetDeleteRequestPartition::default(); 400_000]);
+    let request = OffsetDeleteRequest::default()
+        .with_group_id(StrBytes::from_static_str("group").into())
+        .with_topics(vec![topic]);
+    broker.take_peak_bytes()?;
+    let before = broker.resident_bytes()?.unwrap_or(0);
+    client.call(0, &request)?;
+    let grown = broker.take_peak_bytes()?.unwrap_or(0).saturating_sub(before);
+    assert!(grown < 64 << 20, "the request took {grown} bytes");
+    Ok(())
 }
 
 fn delete_topics(client: &mut RawClient, names: &[StrBytes]) -> Tested<Vec<i16>> {

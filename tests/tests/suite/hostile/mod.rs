@@ -65,9 +65,14 @@ pub(super) fn add(suite: &mut Suite) {
         }
     }
     suite.add("idempotence::idle_producer_expires", idempotence::idle_producer_expires);
-    suite
-        .add("changes::too_many_in_a_request_are_refused", changes::too_many_are_refused)
-        .takes(5, 100);
+    suite.add_area("changes", |suite| {
+        suite.add("too_many_are_refused", changes::too_many_are_refused);
+        suite.add("audit_details_are_bounded", changes::audit_details_are_bounded);
+        suite.add(
+            "missing_right_is_reported_before_the_limit",
+            changes::missing_right_is_reported_before_the_limit,
+        );
+    });
     let limited = Shared::new(2, costs::start_broker);
     for (name, test) in costs::TESTS {
         suite.add_with(&limited, &format!("costs::{name}"), test);
