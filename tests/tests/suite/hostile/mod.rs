@@ -41,6 +41,8 @@ const SLOW: &[&str] = &[
 pub(super) fn add(suite: &mut Suite) {
     // Few at a time, so that the flooding tests do not slow down the others too much.
     let broker = Shared::new(2, || Broker::start(BrokerOptions::new(BINARY)));
+    // One at a time, because the tests with bombs measure the memory of the whole broker.
+    let for_slow = Shared::new(1, || Broker::start(BrokerOptions::new(BINARY)));
     for (area, tests) in [
         ("frames", frames::TESTS),
         ("produce", produce::TESTS),
@@ -57,9 +59,11 @@ pub(super) fn add(suite: &mut Suite) {
     ] {
         for &(name, test) in tests {
             let name = format!("{area}::{name}");
+            let is_slow = SLOW.contains(&name.as_str());
+            let broker = if is_slow { &for_slow } else { &broker };
             let test =
-                suite.add_with(&broker, &name, move |broker| attack(broker, test)).portable(true);
-            if SLOW.contains(&name.as_str()) {
+                suite.add_with(broker, &name, move |broker| attack(broker, test)).portable(true);
+            if is_slow {
                 test.system().takes(10, 80);
             }
         }
