@@ -42,8 +42,8 @@ fn python_with(clients: &str) -> Tested<PathBuf> {
         process::succeed(venv.args(["-m", "venv"]).arg(&root), b"", INSTALL_DEADLINE)?;
         let mut pip = Command::new(&interpreter);
         pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check"]);
-        // Python compiles the few modules that are used when it imports them.
-        pip.args(["--no-compile", "-r"]);
+        // The clients run with `-B`, so each start would compile any module that pip has not compiled.
+        pip.args(["--compile", "-r"]);
         process::succeed(pip.arg(&requirements), b"", INSTALL_DEADLINE)?;
         Ok(())
     })?;
