@@ -219,6 +219,8 @@ impl Suite {
 
 #[cfg(test)]
 mod tests {
+    use std::panic::catch_unwind;
+
     use super::{Suite, Tested};
 
     fn zero_is_a_number() -> Tested {
@@ -235,5 +237,13 @@ mod tests {
         suite.add(zero_is_a_number);
         suite.add_case(is_a_number, "one", |test| test("1"));
         assert_eq!(suite.names().collect::<Vec<_>>(), ["zero_is_a_number", "is_a_number::one"]);
+    }
+
+    #[test]
+    fn closure_and_function_pointer_are_rejected() {
+        let suite = || Suite::new(module_path!());
+        let pointer: fn() -> Tested = zero_is_a_number;
+        assert!(catch_unwind(|| _ = suite().add(|| is_a_number("1"))).is_err());
+        assert!(catch_unwind(|| _ = suite().add(pointer)).is_err());
     }
 }
