@@ -37,7 +37,10 @@ fn metric(family: &str, (start, now): (u64, u64)) -> Option<Metric> {
     let (name, description) = family.lines().next()?.split_once(' ')?;
     let kind = family.lines().find_map(|line| line.strip_prefix("# TYPE ")?.split(' ').nth(1))?;
     let lines = family.lines().skip(1).filter(|line| !line.starts_with('#'));
-    let samples: Vec<Sample<'_>> = lines.filter_map(Sample::parse).collect();
+    let Some(samples) = lines.map(Sample::parse).collect::<Option<Vec<_>>>() else {
+        tracing::warn!(metric = name, "cannot parse a sample; the metric is not exported");
+        return None;
+    };
     let sample_name = samples.first()?.name;
     let number = |sample: Sample<'_>| NumberDataPoint {
         attributes: sample.attributes(),
