@@ -56,8 +56,8 @@ pub struct DevClusterArgs {
     #[arg(long, value_name = "PORT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=60_000))]
     port: Option<u16>,
-    /// Require TLS and a login on all ports. Client settings for --command-config are written to the data
-    /// directory.
+    /// Require logins, and TLS for Kafka clients and between nodes. Client settings for --command-config are
+    /// written to the data directory.
     #[arg(long)]
     secure: bool,
     /// For tests: read operations and faults from standard input, and reply to each, as lines of JSON.
