@@ -66,9 +66,12 @@ impl Binder<'_> {
             let is_filter = |op: &Op| matches!(op, Op::Filter(_));
             match &mut *rows.node.source {
                 Source::Nothing => return Err(needs_from(rows.node.span)),
-                // The record fails at once, where it is still whole, unless a condition may drop its group.
+                // A record whose group is NULL fails at once, where it is still whole, unless a condition may
+                // drop that group. The row of a table must not fail there, because it would stay in its old
+                // group. In both cases the NULL group is computed, and only its result fails.
                 Source::Aggregation(groups) if output.table.is_some() => {
-                    groups.needs_key = !rows.node.ops.iter().any(is_filter);
+                    let is_over_table = groups.input.rows.is_some();
+                    groups.needs_key = !is_over_table && !rows.node.ops.iter().any(is_filter);
                     if groups.input.key.slots.len() == 1 {
                         self.key_as_written(&mut groups.input, &groups.store);
                         output.table = Some(groups.input.key.clone());

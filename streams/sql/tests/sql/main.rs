@@ -12,5 +12,6 @@ mod run;
 mod samples;
 mod schemas;
 mod support;
+mod tables;
 mod warnings;
 mod workers;
