@@ -373,6 +373,11 @@ impl Program {
         self.sources.iter().map(|source| TopicName::new(&source.topic)).collect()
     }
 
+    /// The number of streams and tables that read a topic.
+    pub(crate) fn source_count(&self, topic: &TopicName) -> usize {
+        self.sources.iter().filter(|source| source.topic == topic.as_str()).count()
+    }
+
     /// The workers that it calls.
     pub fn workers(&self) -> BTreeSet<&str> {
         self.nodes.iter().filter_map(|node| node.worker.as_deref()).collect()

@@ -49,6 +49,8 @@ struct Input {
     next: Timestamp,
     /// The tables that are filled from it.
     tables: Vec<SourceTable>,
+    /// Only those tables read it, so a [`TableRepair`] corrects all effects of missed tombstones.
+    is_repairable: bool,
     /// No tombstone that was removed before this offset matters to the task's state.
     dropped: Offset,
     repair: Option<TableRepair>,
@@ -71,6 +73,7 @@ impl Inputs {
             let is_table = program.is_broadcast(topic) || is_first && is_repartition(topic);
             let (ahead, next) = (VecDeque::new(), Timestamp::NONE);
             let (tables, dropped) = (program.tables_of(topic), Offset::ZERO);
+            let is_repairable = tables.len() == program.source_count(topic);
             let [reader, probe] = [(); 2].map(|()| Reader::new(status.access().clone()));
             let (read_at, repair) = (None, None);
             Input {
@@ -84,6 +87,7 @@ impl Inputs {
                 ahead,
                 next,
                 tables,
+                is_repairable,
                 dropped,
                 repair,
             }
@@ -342,13 +346,18 @@ impl Input {
             // The task has read nothing, so it has no rows for those tombstones to delete.
             self.dropped = dropped;
         }
-        let has_missed = !batches.is_empty() && position.offset.max(self.dropped) < dropped;
+        let from = position.offset.max(self.dropped);
+        let has_missed = !batches.is_empty() && from < dropped;
         if has_missed && !planted(Bug::TableKeptOverDropped) {
             tracing::warn!(
-                pipeline, %source, from = %position.offset, to = %dropped,
+                pipeline, %source, %from, to = %dropped,
                 "compaction removed tombstones before they were read: tables of this topic drop \
                  those keys, other state does not"
             );
+            if !self.is_repairable {
+                // The log does not know how many of these offsets had tombstones, so this is an upper bound.
+                self.status.deleted_unread.add(from, dropped);
+            }
             self.dropped = dropped;
             if !self.tables.is_empty() {
                 self.repair = Some(TableRepair::new(self.tables.clone(), dropped));

@@ -194,7 +194,8 @@ pub struct TaskInfo {
     /// The offset of the record at which it has stopped, if that is in this input and not a sink's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed_offset: Option<i64>,
-    /// Records that were deleted before the task had read them.
+    /// Records that were deleted before the task had read them. This is an upper bound: it includes all
+    /// unread offsets at which compaction may have removed a tombstone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deleted_unread: Option<Missing>,
     /// Records that the task had read when their log lost its end. Their outputs are kept.

@@ -479,7 +479,8 @@ impl MissingRecords {
         *self.0.lock()
     }
 
-    fn add(&self, from: Offset, to: Offset) {
+    /// Counts the offsets between these two as missing records.
+    pub(crate) fn add(&self, from: Offset, to: Offset) {
         let missing = &mut *self.0.lock();
         let records = missing.map_or(0, |(records, _)| records) + from.0.abs_diff(to.0);
         *missing = Some((records, Instant::now()));

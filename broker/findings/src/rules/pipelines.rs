@@ -77,10 +77,15 @@ fn missing(pipeline: &PipelineStats, commands: &Commands) -> impl Iterator<Item 
     let shown = name(&pipeline.name);
     let records = |count: u64| plural(i64::try_from(count).unwrap_or(i64::MAX), "record");
     let (unread, lost) = (pipeline.deleted_unread, pipeline.lost_after_reading);
+    let see_partitions = "To see which partitions are affected:";
     let unread = (unread > 0).then(|| {
         (
-            format!("Pipeline {shown} has missed {}", records(unread)),
-            "This input was deleted before the pipeline read it, so its outputs are incomplete.",
+            format!("Pipeline {shown} has missed up to {}", records(unread)),
+            "Input was deleted before the pipeline read it, so its outputs may be incomplete. If compaction \
+             removed tombstones, its groups, rankings and joins still contain the deleted rows.",
+            "If a SQL pipeline writes a table, and its inputs still have all rows, as compacted topics do, \
+             run its statement again as `CREATE OR REPLACE PIPELINE … REBUILD`. To see the statement and \
+             the affected partitions:",
         )
     });
     let lost = (lost > 0).then(|| {
@@ -88,6 +93,7 @@ fn missing(pipeline: &PipelineStats, commands: &Commands) -> impl Iterator<Item 
             format!("Pipeline {shown} has read {} that the log lost later", records(lost)),
             "A source topic lost its newest records in a power failure or a recovery. The outputs that were \
              made from them remain.",
+            see_partitions,
         )
     });
     let recreated = (pipeline.recreated > 0).then(|| {
@@ -96,18 +102,19 @@ fn missing(pipeline: &PipelineStats, commands: &Commands) -> impl Iterator<Item 
             "The unread records of the old topic are lost. Those that the pipeline had read stay \
              in its state until a reset, including the rows of a table that the new topic does not \
              have.",
+            see_partitions,
         )
     });
     let about = About::Pipeline(pipeline.name.clone());
     let command = commands.about("pipeline describe", &pipeline.name);
     let all = [(Level::Warning, unread), (Level::Info, lost), (Level::Warning, recreated)];
     let all = all.into_iter().filter_map(|(level, found)| Some((level, found?)));
-    all.map(move |(level, (title, cause))| Finding {
+    all.map(move |(level, (title, cause, advice))| Finding {
         level,
         rule: Rule::RecordsMissed,
         title,
         cause: cause.to_owned(),
-        steps: vec![step("To see which partitions are affected:", command.clone())],
+        steps: vec![step(advice, command.clone())],
         about: about.clone(),
     })
 }
@@ -270,10 +277,11 @@ mod tests {
         assert_eq!(
             titles(&of(&lacking)),
             [
-                "W Pipeline `fulfilment` has missed 12 records",
+                "W Pipeline `fulfilment` has missed up to 12 records",
                 "I Pipeline `fulfilment` has read 1 record that the log lost later"
             ]
         );
+        assert!(of(&lacking)[0].steps[0].text.contains("REBUILD"));
         let found = of(&PipelineStats { recreated: 2, ..running.clone() });
         assert_eq!(
             titles(&found),

@@ -79,6 +79,33 @@ fn merge_of_topics_with_separate_changelogs_stops_the_pipeline() {
 }
 
 #[test]
+fn missed_tombstones_are_reported_unless_a_repair_corrects_the_state() {
+    let (log, threads) = (MemoryLog::new(&[("clicks", 1), ("accounts", 1)]), runtime());
+    let topology = || counts("clicks", Some("accounts"), None);
+    let write = || {
+        log.set("accounts", "k", Some("account"));
+        log.set("clicks", "k", Some("click"));
+    };
+    write();
+    let pipeline = start(topology(), &log, &threads);
+    until("the first count", || log.values("out").len() == 1);
+    drop(pipeline);
+    for _ in 0..3 {
+        write();
+    }
+    log.drop_tombstones("accounts", 3);
+    log.drop_tombstones("clicks", 3);
+    let pipeline = start(topology(), &log, &threads);
+    until("all counts", || log.values("out").len() == 4);
+    let tasks = pipeline.status().tasks;
+    let missed = |topic: &str| {
+        let task = tasks.iter().find(|task| task.topic == topic).unwrap();
+        task.deleted_unread.map(|missing| missing.records)
+    };
+    assert_eq!([missed("clicks"), missed("accounts")], [Some(2), None]);
+}
+
+#[test]
 fn table_with_other_partitions_stops_the_pipeline_until_they_fit() {
     let (log, threads) = (MemoryLog::new(&[("clicks", 2), ("accounts", 1)]), runtime());
     drop(start(counts("clicks", None, None), &log, &threads));

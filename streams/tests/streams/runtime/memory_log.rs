@@ -72,6 +72,7 @@ struct State {
     /// The first offset that is there.
     start: i64,
     end: i64,
+    tombstones_dropped: i64,
     /// The offsets after the end that an open transaction holds back.
     withheld: i64,
     /// Every append is refused with this.
@@ -262,6 +263,11 @@ impl MemoryLog {
     /// Removes all before an offset, as retention does.
     pub(crate) fn expire(&self, topic: &str, before: i64) {
         self.partition(topic, 0).unwrap().state.lock().start = before;
+    }
+
+    /// Reports that compaction has removed the tombstones before an offset.
+    pub(crate) fn drop_tombstones(&self, topic: &str, before: i64) {
+        self.partition(topic, 0).unwrap().state.lock().tombstones_dropped = before;
     }
 
     pub(crate) fn withhold(&self, topic: &str, offsets: i64) {
@@ -593,7 +599,7 @@ impl PartitionAccess for Replica {
         let state = self.0.state.lock();
         View {
             log_start_offset: Offset(state.start),
-            tombstones_dropped: Offset::ZERO,
+            tombstones_dropped: Offset(state.tombstones_dropped),
             high_watermark: Offset(state.end),
             leader_epoch: state.epoch(),
             role: match () {
