@@ -84,6 +84,11 @@ impl TopicKind {
     pub fn is_internal(self) -> bool {
         !matches!(self, Self::Data | Self::Schemas)
     }
+
+    /// Whether such a topic belongs to a pipeline. Clients cannot create one.
+    pub fn belongs_to_pipeline(self) -> bool {
+        matches!(self, Self::Changelog | Self::Repartition)
+    }
 }
 
 /// A node of the cluster.

@@ -2,7 +2,9 @@
 
 use clap::Args;
 use serde::Serialize;
+use vltava_client::{Client, LATEST};
 use vltava_metadata::image::TopicKind;
+use vltava_protocol::ids::Offset;
 
 use super::TOPICS_PER_REQUEST;
 use crate::progress::Progress;
@@ -26,12 +28,14 @@ struct DeletedJson<'a> {
 }
 
 pub(super) async fn run(args: DeleteArgs) -> Result<(), CommandError> {
-    // As Kafka's own tool does.
-    if let Some(own) = args.names.iter().find(|name| TopicKind::of(name).is_internal()) {
-        let refused = format!("topic {own} is internal and cannot be deleted");
-        return Err(CommandError::Failed(refused));
-    }
     let mut client = args.client.connect().await?;
+    // Kafka's own tool also rejects internal topics.
+    for name in args.names.iter().filter(|name| TopicKind::of(name).is_internal()) {
+        if !is_empty_changelog(&mut client, name).await? {
+            let reason = format!("topic {name} is internal and cannot be deleted");
+            return Err(CommandError::Failed(reason));
+        }
+    }
     let mut progress = Progress::items(args.names.len() as u64, "topics");
     let mut results = Vec::new();
     for names in args.names.chunks(TOPICS_PER_REQUEST) {
@@ -50,4 +54,16 @@ pub(super) async fn run(args: DeleteArgs) -> Result<(), CommandError> {
         }
     }
     failed
+}
+
+/// Whether a topic is a changelog that has never had a record. It holds no state, but stops its pipeline if
+/// that does not expect it. Nodes of release 1.0 let clients create such topics.
+async fn is_empty_changelog(client: &mut Client, name: &str) -> Result<bool, CommandError> {
+    if TopicKind::of(name) != TopicKind::Changelog {
+        return Ok(false);
+    }
+    let topic = client.topic(name, false).await?;
+    let partitions: Vec<_> = topic.partitions.iter().map(|partition| partition.index).collect();
+    let ends = client.list_offsets(&topic, &partitions, LATEST).await?;
+    Ok(partitions.iter().all(|partition| ends.get(partition) == Some(&Offset::ZERO)))
 }

@@ -73,7 +73,9 @@ pub async fn handle(cx: &RequestContext, request: MetadataRequest) -> Reply {
         let own = shared.map(|frame| frame.answering(cx.correlation_id).into_frame_of());
         return cx.reply_encoded(own);
     }
-    let missing = missing_topics(&cx.metadata(), &request, cx.api_version);
+    let mut missing = missing_topics(&cx.metadata(), &request, cx.api_version);
+    // Clients cannot create the topics of pipelines, so these are reported as unknown.
+    missing.retain(|name| !TopicKind::of(name).belongs_to_pipeline());
     let mut refused = HashMap::new();
     let may_create = request.allow_auto_topic_creation && cx.config().auto_create_topics_enable;
     if may_create && !missing.is_empty() {

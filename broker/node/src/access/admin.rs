@@ -51,14 +51,24 @@ impl Access {
         self.change_each(names, false, describe, may, create).await
     }
 
-    /// Checks the right to create this topic, or any topic of the cluster.
+    /// Checks the permission to create this topic, or any topic of the cluster. Only a node may create the
+    /// topics of pipelines, because a pipeline takes the existence of a changelog as evidence of state.
     fn check_creation(&self, topic: &str) -> Result<(), ErrorCode> {
         let key = TopicKey::Name(topic);
         let create = Operation::Create;
         self.metadata()
             .check_either((create, Resource::Cluster), (create, Resource::Topic(key)))?;
         // Another registry or a mirror creates `_schemas` like any topic.
-        if topic == SCHEMAS_TOPIC { Ok(()) } else { self.check_if_internal(key) }
+        if topic == SCHEMAS_TOPIC {
+            return Ok(());
+        }
+        self.check_if_internal(key)?;
+        if TopicKind::of(topic).belongs_to_pipeline() && !self.caller.is_system() {
+            let principal = &self.caller.principal;
+            tracing::warn!(%principal, topic, "rejecting a topic whose name is reserved for pipelines");
+            return Err(ErrorCode::PolicyViolation);
+        }
+        Ok(())
     }
 
     /// Checks the right to change a topic in this way.

@@ -34,7 +34,10 @@ pub(super) fn of_changelog(
         let other =
             others.find(|topic| access.topic(&name_of(&program.namespace, topic)).is_some())?;
         return Some(format!(
-            "{first} and {other} are joined or merged, but have separate changelogs from another version: {}",
+            "{first} and {other} are joined or merged, but have separate changelogs: if {} is empty, delete \
+             it with `vltava topic delete`, which keeps the state; otherwise it is from another \
+             version, so {}",
+            name_of(&program.namespace, other),
             choice()
         ));
     }

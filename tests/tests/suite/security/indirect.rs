@@ -11,6 +11,7 @@ use kafka_protocol::protocol::{Encodable, Request};
 use vltava_metadata::config::resource::DEAD_LETTER_TOPIC;
 use vltava_metadata::config::topic::{DEAD_LETTERS_ENABLED, PLACEMENT_FOLLOWS};
 use vltava_tests::harness::http::request;
+use vltava_tests::harness::sql::Sql;
 use vltava_tests::harness::{
     Broker, RawBatch, RawClient, Shared, Suite, Tested, eventually, now_ms, requests, until,
 };
@@ -24,6 +25,7 @@ use super::{PASSWORD, connect_as, delete_user, new_user, set_config, text};
 use crate::suite::share_groups::consumer::{Consumer, REJECT};
 
 pub(super) fn add(suite: &mut Suite, broker: &Shared<Broker>) {
+    suite.add_with(broker, client_cannot_create_the_topics_of_pipelines).takes(1, 30);
     suite.add_with(broker, permission_on_all_topics_does_not_change_internal_ones).takes(1, 30);
     suite.add_with(broker, permission_on_all_topics_does_not_move_them_by_a_setting).takes(1, 30);
     suite
@@ -57,6 +59,31 @@ fn produce_as(client: &mut RawClient, client_id: &str, topic: &str) -> Tested<i1
     Ok(response.responses[0].partition_responses[0].error_code)
 }
 
+/// Starts a pipeline whose input has a dot in its name. Returns the session of its owner, and its changelog.
+fn start_pipeline(broker: &Broker, name: &str) -> Tested<(Sql, String)> {
+    let admin = &mut RawClient::connect(broker.bootstrap())?;
+    let (input, owner) = (requests::create_topic(admin, "orders.v1", 1, &[])?, new_user(broker)?);
+    let mut rules = Rules::of(broker, &owner)?;
+    rules.allow(TOPIC, ALL)?;
+    rules.allow(GROUP, ALL)?;
+    let sql = Sql::at(broker.admin()).logged_in(&owner, PASSWORD);
+    sql.run(&format!("CREATE PIPELINE {name} AS INSERT INTO {name} SELECT * FROM \"{input}\""))?;
+    let changelog = format!("__streams.{name}.{input}");
+    eventually("the changelog exists", || Ok(!requests::topic_id(admin, &changelog)?.is_nil()))?;
+    Ok((sql, changelog))
+}
+
+fn client_cannot_create_the_topics_of_pipelines(broker: &Broker) -> Tested {
+    let admin = &mut RawClient::connect(broker.bootstrap())?;
+    for name in ["__streams.nobody.x", "__repartition.nobody.x", "__results.nobody.x"] {
+        let create = requests::create_topic_request(name, 1, &[]);
+        assert_eq!(admin.call(7, &create)?.topics[0].error_code, 44, "{name}");
+        let metadata = requests::metadata_request(&[name]).with_allow_auto_topic_creation(true);
+        assert_eq!(admin.call(12, &metadata)?.topics[0].error_code, 3, "{name}");
+    }
+    Ok(())
+}
+
 fn permission_on_all_topics_does_not_change_internal_ones(broker: &Broker) -> Tested {
     requests::coordinator(broker.bootstrap(), "any")?;
     let user = new_user(broker)?;
@@ -65,7 +92,7 @@ fn permission_on_all_topics_does_not_change_internal_ones(broker: &Broker) -> Te
     let client = &mut connect_as(broker, &user)?;
     assert_eq!(produce_as(client, "__admin_client", OFFSETS)?, 17);
 
-    let changelog = requests::unique("__streams.shop.orders");
+    let (sql, changelog) = start_pipeline(broker, "guarded")?;
     let create = requests::create_topic_request(&changelog, 1, &[]);
     let more = CreatePartitionsTopic::default().with_name(requests::topic_name(&changelog));
     let grow = CreatePartitionsRequest::default()
@@ -85,7 +112,8 @@ fn permission_on_all_topics_does_not_change_internal_ones(broker: &Broker) -> Te
     assert_eq!(change()?, [31; 4]);
     rules.allow(CLUSTER, ALTER)?;
     // No right allows the retention or the partitions, with which a pipeline would lose its state.
-    assert_eq!(change()?, [0, 40, 17, 0]);
+    assert_eq!(change()?, [44, 40, 17, 0]);
+    sql.run("DROP PIPELINE guarded")?;
     Ok(())
 }
 
@@ -162,16 +190,15 @@ fn await_blocked_dead_letters(broker: &Broker, group: &str, cause: Option<&str>)
 /// The changelog of the pipeline `shop` for the topic `orders.v1` begins like those of a pipeline
 /// `shop.orders` would.
 fn reset_of_a_similar_name_keeps_the_state_of_a_pipeline(broker: &Broker) -> Tested {
-    let (admin, shop) = (&mut RawClient::connect(broker.bootstrap())?, requests::unique("shop"));
-    let changelog = requests::create_topic(admin, &format!("__streams.{shop}.orders.v1"), 1, &[])?;
+    let (sql, changelog) = start_pipeline(broker, "shop")?;
+    let admin = &mut RawClient::connect(broker.bootstrap())?;
+    let id = requests::topic_id(admin, &changelog)?;
     let user = new_user(broker)?;
     Rules::of(broker, &user)?.allow(GROUP, DELETE)?;
-    let reset = |name: &str| {
-        let line = format!("POST /pipelines/{name}/reset");
-        request_as(broker, Listener::Admin, &line, &basic(&user, PASSWORD))
-    };
-    assert_eq!(reset(&format!("{shop}.orders"))?.status, 404);
-    assert_eq!(reset(&shop)?.json()?["deleted"][0], changelog);
+    let reset = "POST /pipelines/shop.orders/reset";
+    assert_eq!(request_as(broker, Listener::Admin, reset, &basic(&user, PASSWORD))?.status, 404);
+    assert_eq!(requests::topic_id(admin, &changelog)?, id);
+    sql.run("DROP PIPELINE shop")?;
     Ok(())
 }
 
