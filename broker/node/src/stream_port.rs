@@ -46,7 +46,8 @@ pub(crate) mod statement;
 const PIPELINES: Caller = Caller::system("pipelines");
 
 /// The configuration of changelogs, besides what the controller fixes for internal topics. An entry contains
-/// everything that a step has produced, and must fit into a segment.
+/// everything that a step has produced, and must fit into a segment. `vltava topic delete` recognizes the
+/// changelogs that pipelines have created by their limit for timestamps.
 const CHANGELOG_CONFIG: [(&str, &str); 4] = [
     ("compression.type", "producer"),
     ("max.message.bytes", "67108864"),

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use serde::Serialize;
+use vltava_client::admin::Resource;
 use vltava_client::{Client, LATEST};
 use vltava_metadata::image::TopicKind;
 use vltava_protocol::ids::Offset;
@@ -9,6 +10,9 @@ use vltava_protocol::ids::Offset;
 use super::TOPICS_PER_REQUEST;
 use crate::progress::Progress;
 use crate::{ClientArgs, CommandError, output, split_results};
+
+/// A setting that a pipeline gives to each changelog that it creates.
+const CHANGELOG_SETTING: &str = "message.timestamp.after.max.ms";
 
 /// `vltava topic delete`.
 #[derive(Debug, Args)]
@@ -31,7 +35,7 @@ pub(super) async fn run(args: DeleteArgs) -> Result<(), CommandError> {
     let mut client = args.client.connect().await?;
     // Kafka's own tool also rejects internal topics.
     for name in args.names.iter().filter(|name| TopicKind::of(name).is_internal()) {
-        if !is_empty_changelog(&mut client, name).await? {
+        if !is_stray_changelog(&mut client, name).await? {
             let reason = format!("topic {name} is internal and cannot be deleted");
             return Err(CommandError::Failed(reason));
         }
@@ -56,11 +60,17 @@ pub(super) async fn run(args: DeleteArgs) -> Result<(), CommandError> {
     failed
 }
 
-/// Whether a topic is a changelog that has never had a record. It holds no state, but stops its pipeline if
-/// that does not expect it. Nodes of release 1.0 let clients create such topics.
-async fn is_empty_changelog(client: &mut Client, name: &str) -> Result<bool, CommandError> {
+/// Whether a topic is a changelog that a client has created, as nodes of release 1.0 allow, and that has
+/// never had a record. It holds no state, but can stop its pipeline.
+async fn is_stray_changelog(client: &mut Client, name: &str) -> Result<bool, CommandError> {
     if TopicKind::of(name) != TopicKind::Changelog {
         return Ok(false);
+    }
+    // The changelog of an idle pipeline is empty too, but can get its first record at any moment.
+    for entries in client.describe_configs(&[Resource::Topic(name.to_owned())]).await? {
+        if entries?.iter().any(|entry| entry.name == CHANGELOG_SETTING && entry.source == "topic") {
+            return Ok(false);
+        }
     }
     let topic = client.topic(name, false).await?;
     let partitions: Vec<_> = topic.partitions.iter().map(|partition| partition.index).collect();

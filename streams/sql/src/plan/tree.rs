@@ -237,7 +237,7 @@ pub(crate) struct Aggregation {
     pub(crate) aggregates: Vec<AggregateCall>,
     pub(crate) window: Option<Window>,
     pub(crate) store: Store,
-    /// Whether a row whose only key is NULL fails.
+    /// Whether a row whose only key is NULL fails before it reaches its group.
     pub(crate) needs_key: bool,
 }
 

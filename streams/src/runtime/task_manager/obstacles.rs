@@ -34,9 +34,9 @@ pub(super) fn of_changelog(
         let other =
             others.find(|topic| access.topic(&name_of(&program.namespace, topic)).is_some())?;
         return Some(format!(
-            "{first} and {other} are joined or merged, but have separate changelogs: if {} is empty, delete \
-             it with `vltava topic delete`, which keeps the state; otherwise it is from another \
-             version, so {}",
+            "{first} and {other} are joined or merged, but have separate changelogs, {log} and {}: first try \
+             `vltava topic delete` on each, which keeps the state because it accepts only an empty \
+             changelog that a client has created; if it rejects both, they are from another version, so {}",
             name_of(&program.namespace, other),
             choice()
         ));

@@ -75,7 +75,7 @@ fn merge_of_topics_with_separate_changelogs_stops_the_pipeline() {
     separate.stream("views", (utf8(), raw())).count("views").to("out");
     drop(start(separate, &log, &threads));
     let pipeline = start(counts("clicks", None, Some("views")), &log, &threads);
-    assert_stopped(&pipeline, "have separate changelogs: if __streams.counts.views is empty");
+    assert_stopped(&pipeline, "changelogs, __streams.counts.clicks and __streams.counts.views");
 }
 
 #[test]

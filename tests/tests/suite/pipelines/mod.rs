@@ -20,6 +20,7 @@ use vltava_tests::harness::{Need, Suite};
 pub(super) fn add(suite: &mut Suite) {
     suite.add(state::counts_are_exact_through_sigkill).takes(20, 60);
     suite.add(reset::own_outputs_are_read_once_after_a_reset);
+    suite.add(reset::only_a_reset_deletes_the_changelog_that_a_pipeline_has_created).takes(2, 30);
     suite.add(compacted::missed_tombstone_deletes_its_row).takes(3, 30);
     suite.add(operators::results_of_operators_are_read_by_librdkafka).takes(5, 30);
     suite.add(fatal::fatal_record_is_skipped_after_two_crashes).takes(2, 50);

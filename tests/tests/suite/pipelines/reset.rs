@@ -1,18 +1,24 @@
-//! Resets a pipeline that reads its own output: new results are appended after the old ones, exactly once.
+//! Resets of pipelines, and the deletion of their changelogs.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use serde_json::{Value, json};
 use vltava::{Broker, Config};
-use vltava_streams::{Topology, raw};
+use vltava_protocol::ids::TopicName;
+use vltava_streams::{Host, Topology, raw, utf8};
 use vltava_tests::harness::batch::RawBatch;
-use vltava_tests::harness::{RawClient, Tested, load, now_ms, process, requests, until};
+use vltava_tests::harness::{
+    RawClient, Tested, eventually, load, now_ms, process, requests, until,
+};
 
+use super::state::request;
 use crate::suite::vltava;
 
 const SOME: i32 = 10;
 const DEADLINE: Duration = Duration::from_mins(1);
 
+/// New results are appended after the old ones, exactly once.
 pub(crate) fn own_outputs_are_read_once_after_a_reset() -> Tested {
     let (data, anywhere) = (tempfile::tempdir()?, SocketAddr::from(([127, 0, 0, 1], 0)));
     let broker =
@@ -34,6 +40,39 @@ pub(crate) fn own_outputs_are_read_once_after_a_reset() -> Tested {
     process::succeed(reset.args(["--bootstrap", &broker.bootstrap()]), b"", DEADLINE)?;
     send(&mut client, &first, 1, "after")?;
     assert_eq!(read_up_to(&mut client, &third, "after")?, 2 * SOME as usize + 1);
+    Ok(())
+}
+
+pub(crate) fn only_a_reset_deletes_the_changelog_that_a_pipeline_has_created() -> Tested {
+    const OWN: &str = "__streams.merged.clicks";
+    const STRAY: &str = "__streams.merged.views";
+    let (data, anywhere) = (tempfile::tempdir()?, SocketAddr::from(([127, 0, 0, 1], 0)));
+    let broker =
+        Broker::start(Config::new().data_dir(data.path()).listen(anywhere).admin(anywhere))?;
+    let topology = Topology::new("merged");
+    let [clicks, views] = ["clicks", "views"].map(|it| topology.stream(it, (utf8(), utf8())));
+    drop(clicks.boxed().merge(views).boxed().count("seen").to("out"));
+    let pipeline = topology.run_in(&broker)?;
+
+    // This is how a node of release 1.0 creates the topic for a Metadata request.
+    let _creation = broker.log_access().create_topic(&TopicName::new(STRAY), None, None);
+    eventually("the pipeline stops", || Ok(pipeline.status().state == "stopped"))?;
+    requests::await_leaders(&mut RawClient::connect(&broker.bootstrap())?, STRAY, 1)?;
+    let delete = |topic: &str| {
+        let mut command = vltava();
+        command.args(["topic", "delete", topic, "--bootstrap", &broker.bootstrap()]);
+        process::run(&mut command, b"", DEADLINE)
+    };
+    let rejected = delete(OWN)?;
+    assert!(rejected.stderr.contains("is internal"), "{}", rejected.stderr);
+    let deleted = delete(STRAY)?;
+    assert!(deleted.status.success(), "{}", deleted.stderr);
+    eventually("the pipeline continues", || Ok(pipeline.status().state == "running"))?;
+
+    drop(pipeline);
+    let admin = broker.admin_addr().ok_or("it has an admin listener")?.to_string();
+    let response: Value = serde_json::from_str(&request(&admin, "POST", "merged/reset")?)?;
+    assert_eq!(response["deleted"], json!([OWN]));
     Ok(())
 }
 
