@@ -32,11 +32,14 @@ use vltava_node::telemetry::metrics::Metrics;
 
 use self::guard::Guard;
 pub use self::pipelines::forward::{Page, PipelineRequest};
+use crate::collect::visible::shows_records;
 use crate::collect::{Collector, health_problems};
 use crate::console;
 use crate::http::login::HttpLogin;
 use crate::http::routing::get;
-use crate::http::{HttpConfig, HttpServer, HttpShutdown, HttpTls, LINGER_TIMEOUT, ResponseMemory};
+use crate::http::{
+    Exposure, HttpConfig, HttpServer, HttpShutdown, HttpTls, LINGER_TIMEOUT, ResponseMemory,
+};
 use crate::rest::SealedTopics;
 
 mod certificate_metrics;
@@ -87,9 +90,16 @@ pub fn start(
     let (metrics, ready) = (Arc::clone(&node.metrics), ready_page(Arc::clone(node)));
     let (cluster_id, node) = (node.cluster_id.clone(), Arc::clone(node));
     let problems: HealthProblems = Arc::new(move || health_problems(&node));
+    let exposure = if access.refuses() {
+        Exposure::Nothing
+    } else if shows_records(&access) {
+        Exposure::Everything
+    } else {
+        Exposure::Changes
+    };
     let guard = from_fn_with_state(Guard { access, login }, guard::authorize);
     let pages = pages(metrics, problems).merge(pipelines).layer(guard).merge(console);
-    serve(listener, pages.merge(ready), cluster_id, tls.map(HttpTls::Running))
+    serve(listener, pages.merge(ready), cluster_id, exposure, tls.map(HttpTls::Running))
 }
 
 /// Serves `listener` while the node starts. Every request gets 503 and the current value of `stage`.
@@ -102,7 +112,8 @@ pub fn start_early(
         let line = format!("{}\n", stage.borrow().as_str());
         std::future::ready((StatusCode::SERVICE_UNAVAILABLE, line))
     };
-    serve(listener, Router::new().fallback(page), String::new(), tls.map(HttpTls::Starting))
+    let pages = Router::new().fallback(page);
+    serve(listener, pages, String::new(), Exposure::Nothing, tls.map(HttpTls::Starting))
 }
 
 fn ready_page(node: Arc<Node>) -> Router {
@@ -119,6 +130,7 @@ fn serve(
     listener: TcpListener,
     pages: Router,
     cluster_id: String,
+    exposure: Exposure,
     tls: Option<HttpTls>,
 ) -> io::Result<HttpServer> {
     let config = HttpConfig {
@@ -127,6 +139,7 @@ fn serve(
         write_timeout: WRITE_TIMEOUT,
         linger_timeout: LINGER_TIMEOUT,
         cluster_id,
+        exposure,
         urgent: &["/health", "/ready"],
         error_response: refuse,
         tls,
@@ -225,7 +238,7 @@ mod tests {
             |(kind, line): &(_, &str)| HealthProblem { kind: *kind, line: (*line).into() };
         let health_problems = move || problems.iter().map(problem).collect();
         let pages = pages(Arc::default(), Arc::new(health_problems));
-        serve(listener, pages, String::new(), None).unwrap()
+        serve(listener, pages, String::new(), Exposure::Everything, None).unwrap()
     }
 
     #[tokio::test]
@@ -245,7 +258,7 @@ mod tests {
     async fn post_without_json_content_type_is_refused() {
         let pages = Router::new().route("/change", post(async || "done"));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let server = serve(listener, pages, String::new(), None).unwrap();
+        let server = serve(listener, pages, String::new(), Exposure::Everything, None).unwrap();
         for (content_type, is_served) in
             [("application/json", true), ("text/plain", false), ("", false)]
         {
@@ -265,7 +278,8 @@ mod tests {
     async fn start_with_login_page() -> HttpServer {
         let login = Router::new().route("/login", post(async |body: String| body));
         let pages = pages(Arc::default(), Arc::new(Vec::new)).merge(login);
-        serve(TcpListener::bind("127.0.0.1:0").await.unwrap(), pages, String::new(), None).unwrap()
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        serve(listener, pages, String::new(), Exposure::Everything, None).unwrap()
     }
 
     /// Sends the head of a request, and returns when the server waits for the body.

@@ -35,6 +35,7 @@ use vltava_node::security::tls::{ListenerTls, certificate_ended};
 use vltava_node::tasks;
 use vltava_node::workers::CLUSTER_HEADER;
 
+pub(crate) use self::origin_guard::Exposure;
 use self::requester::CurrentLogin;
 pub(crate) use self::requester::Requester;
 pub(crate) use self::response_memory::{Reservation, ResponseMemory};
@@ -72,6 +73,8 @@ pub(crate) struct HttpConfig {
     pub(crate) linger_timeout: Duration,
     /// Requests that name this cluster in [`CLUSTER_HEADER`] are its own calls to workers, and are refused.
     pub(crate) cluster_id: String,
+    /// What the pages offer without a login.
+    pub(crate) exposure: Exposure,
     /// The paths that the reserve connection serves.
     pub(crate) urgent: &'static [&'static str],
     /// Formats a refusal the way the pages format their errors.
@@ -225,7 +228,7 @@ impl Shared {
         if callers.any(|id| *id == self.config.cluster_id) {
             return Some(refuse(StatusCode::FORBIDDEN, "a cluster cannot be its own worker"));
         }
-        let reason = origin_guard::refusal(self.is_local, request.headers())?;
+        let reason = origin_guard::refusal(self.is_local, self.config.exposure, request)?;
         Some(refuse(StatusCode::FORBIDDEN, reason))
     }
 }

@@ -43,8 +43,8 @@ use self::usage::Usage;
 use crate::http::login::HttpLogin;
 use crate::http::routing::{get, post};
 use crate::http::{
-    HttpConfig, HttpServer, HttpShutdown, HttpTls, LINGER_TIMEOUT, Requester, Reservation,
-    ResponseMemory,
+    Exposure, HttpConfig, HttpServer, HttpShutdown, HttpTls, LINGER_TIMEOUT, Requester,
+    Reservation, ResponseMemory,
 };
 
 mod body;
@@ -147,6 +147,7 @@ pub fn start(
         write_timeout: WRITE_TIMEOUT,
         linger_timeout: LINGER_TIMEOUT,
         cluster_id: access.cluster_id().to_owned(),
+        exposure: if access.refuses() { Exposure::Nothing } else { Exposure::Everything },
         urgent: &[],
         error_response: |status, reason| RestError::new(status, reason).into_response(),
         tls: tls.map(HttpTls::Running),

@@ -84,7 +84,10 @@ pub(super) async fn add_security_headers(mut response: Response) -> Response {
     for (name, value) in [
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-        (header::REFERRER_POLICY, "no-referrer"),
+        // Over plain HTTP, the listener recognizes the requests of the console by their `Referer`.
+        (header::REFERRER_POLICY, "same-origin"),
+        // A page that opens the console must not keep its window, with which it could start searches.
+        (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),
         (header::CACHE_CONTROL, "no-cache"),
     ] {
         response.headers_mut().insert(name, HeaderValue::from_static(value));

@@ -103,7 +103,7 @@ impl HttpLogin {
         from: &Requester,
     ) -> Result<Caller, LoginFailure> {
         let login = self.login(access, headers, from).await?.or_else(|| {
-            Some(Login { access: access.clone(), user: from.certified(headers)?, expires: None })
+            Some(Login { access: access.clone(), user: from.certified()?, expires: None })
         });
         from.activate();
         let Some(login) = login else { return Ok(Caller::anonymous(from.ip())) };

@@ -12,7 +12,7 @@ use std::future::pending;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
-use axum::http::{Extensions, HeaderMap};
+use axum::http::Extensions;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use vltava_node::access::Access;
@@ -66,12 +66,9 @@ impl Requester {
         self.0.slot.key.ip
     }
 
-    /// The user of the connection's certificate, for a request with these headers. A browser also presents
-    /// its certificate for the pages of other sites, and those must not act as its user.
-    pub(super) fn certified(&self, headers: &HeaderMap) -> Option<LoggedIn> {
-        let site = headers.get("sec-fetch-site");
-        let is_own = site.is_none_or(|site| site == "same-origin" || site == "none");
-        self.0.certified.clone().filter(|_| is_own)
+    /// The user of the connection's certificate.
+    pub(super) fn certified(&self) -> Option<LoggedIn> {
+        self.0.certified.clone()
     }
 
     /// Protects the connection from eviction until the request ends.

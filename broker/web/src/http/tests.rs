@@ -19,6 +19,7 @@ fn config() -> HttpConfig {
         write_timeout: Duration::from_mins(10),
         linger_timeout: Duration::from_mins(10),
         cluster_id: "own".to_owned(),
+        exposure: Exposure::Everything,
         urgent: &["/health"],
         error_response: |status, reason| (status, reason).into_response(),
         tls: None,

@@ -65,6 +65,9 @@ fn page_has_a_content_security_policy(broker: &Broker) -> Tested {
     let (head, body) = request(broker, "GET", "/", "")?;
     assert!(head.starts_with("HTTP/1.0 200") && body.starts_with("<!doctype html>"), "{head}");
     assert!(head.contains("default-src 'none'; script-src 'self'"), "{head}");
+    for policy in ["referrer-policy", "cross-origin-opener-policy"] {
+        assert!(head.contains(&format!("{policy}: same-origin")), "{head}");
+    }
     let tag = head.lines().find_map(|line| line.strip_prefix("etag: ")).ok_or("no tag")?;
     let (head, body) = request(broker, "GET", "/", &format!("if-none-match: {tag}\r\n"))?;
     assert!(head.starts_with("HTTP/1.0 304") && body.is_empty(), "{head}");

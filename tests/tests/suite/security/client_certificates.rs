@@ -194,7 +194,7 @@ fn certificate_names_the_user_on_every_port() -> Tested {
         (pages, None, "/metrics", "", 401),
         (pages, None, "/health", "", 200),
         (pages, Some(&admin), "/metrics", wrong_password, 401),
-        (pages, Some(&admin), "/metrics", "Sec-Fetch-Site: cross-site\r\n", 401),
+        (pages, Some(&admin), "/metrics", "Sec-Fetch-Site: cross-site\r\n", 403),
         (rest, Some(&alice), "/topics/orders", "", 200),
         (rest, Some(&alice), "/topics/other", "", 404),
     ] {

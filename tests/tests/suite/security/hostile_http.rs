@@ -1,7 +1,8 @@
 //! Hostile requests to every HTTP route, by a user with no right or with one.
 //!
 //! Each part of a request is in turn long, deeply nested, and full of control characters. No response may be
-//! a server error, be much larger than its request, or contain what the user may not see.
+//! a server error, be much larger than its request, or contain what the user may not see. A foreign web
+//! page gets the same rejection from every route.
 
 use std::path::Path;
 
@@ -24,6 +25,7 @@ use super::{PASSWORD, new_user, secured_broker, text};
 pub(super) fn add(suite: &mut Suite) {
     suite.add(every_http_route_has_hostile_requests).takes(10, 80);
     suite.add(hostile_http_requests_get_small_responses_without_secrets).takes(10, 80);
+    suite.add(every_http_route_rejects_foreign_web_pages).takes(10, 80);
 }
 
 /// A listener, a method and a route, the parameters of its query, and a body with `?` for any JSON value.
@@ -412,6 +414,46 @@ fn hostile_http_requests_get_small_responses_without_secrets() -> Tested {
     let changes = registry.iter().flat_map(|(_, all)| all).filter(|it| !it.0.starts_with("GET"));
     for (line, body) in changes {
         harmless_response(broker.http()?, line, &[], body)?;
+    }
+    Ok(())
+}
+
+fn every_http_route_rejects_foreign_web_pages() -> Tested {
+    let scene = Scene::new()?;
+    let broker = &scene.broker;
+    let credentials = basic(&new_user(broker)?, PASSWORD);
+    let browser = ("user-agent", "Mozilla/5.0 (X11; Linux x86_64) Gecko/20100101 Firefox/140.0");
+    let pages: [&[(&str, &str)]; 8] = [
+        &[("sec-fetch-site", "cross-site"), ("sec-fetch-mode", "no-cors")],
+        &[("sec-fetch-site", "same-site"), ("sec-fetch-dest", "object")],
+        // A browser repeats a password that its user has typed for this listener.
+        &[("sec-fetch-site", "cross-site"), ("authorization", credentials.as_str())],
+        &[("origin", "null")],
+        &[("origin", "http://evil.example"), ("upgrade", "websocket")],
+        &[("host", "evil.example"), ("origin", "http://evil.example")],
+        &[("sec-fetch-site", "cross-site"), ("sec-fetch-dest", "document")],
+        &[browser],
+    ];
+    let link_targets = ["GET /", "GET /health", "GET /ready", "GET /metrics", "GET /openapi.json"];
+    for (listener, route, ..) in ROUTES.iter().chain(REGISTRY_ROUTES) {
+        let address = if *listener == Admin { broker.admin() } else { broker.http()? };
+        let line = scene.with_names(route);
+        // The last two are what a browser sends when its user follows a link.
+        let (embedded, links) = pages.split_at(pages.len() - 2);
+        let is_rejected = |headers: &[(&str, &str)]| -> Tested<bool> {
+            let response = request(address, &line, headers, "")?;
+            assert_eq!(response.header("access-control-allow-origin"), None, "{line}");
+            assert_eq!(response.header("set-cookie"), None, "{line}");
+            let has_reason =
+                ["web page", "Host header"].iter().any(|it| response.body.contains(it));
+            Ok(response.status == 403 && has_reason)
+        };
+        for &headers in embedded {
+            assert!(is_rejected(headers)?, "{line} {headers:?}");
+        }
+        for &headers in links {
+            assert_eq!(is_rejected(headers)?, !link_targets.contains(route), "{line} {headers:?}");
+        }
     }
     Ok(())
 }
