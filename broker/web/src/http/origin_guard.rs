@@ -59,8 +59,8 @@ pub(super) fn refusal<B>(
     if has_origin && !is_own("origin") {
         return Some(FOREIGN_PAGE);
     }
-    let is_get = *request.method() == Method::GET;
-    let is_link_target = is_get && LINK_TARGETS.contains(&request.uri().path());
+    let (is_get, path) = (*request.method() == Method::GET, request.uri().path());
+    let is_link_target = is_get && LINK_TARGETS.contains(&path);
     // Browsers send this header only over HTTPS and to loopback, where no page can rebind a name.
     if let Some(site) = headers.get("sec-fetch-site") {
         // A prefetch that a page has asked for may claim to come from the user.
@@ -76,7 +76,9 @@ pub(super) fn refusal<B>(
     let is_exposed = match exposure {
         Exposure::Nothing => false,
         Exposure::Changes => !is_get,
-        Exposure::Everything => true,
+        // A health check may send a browser's `User-Agent`. The console would be blank without its
+        // scripts, so `/` shows the reason instead.
+        Exposure::Everything => !is_link_target || path == "/",
     };
     if is_exposed && is_domain(host) {
         return Some(UNKNOWN_HOST);
@@ -179,7 +181,9 @@ mod tests {
             (Everything, "GET /topics", name, &page[..], Some(UNKNOWN_HOST)),
             (Everything, "GET /topics", name, &[BROWSER, ("sec-fetch-site", "same-origin")], None),
             (Everything, "POST /topics/a", name, &[("user-agent", "curl/8.5.0")], None),
+            (Everything, "GET /", name, &[BROWSER], Some(UNKNOWN_HOST)),
             (Everything, "GET /", address, &[BROWSER], None),
+            (Everything, "GET /health", name, &[BROWSER], None),
             (Changes, "GET /pipelines", name, &page, None),
             (Changes, "POST /pipelines/a/reset", name, &origin, Some(UNKNOWN_HOST)),
             (Nothing, "POST /console/api/login", name, &origin, None),
