@@ -105,6 +105,8 @@ pub struct GroupShard {
     timers: Timers,
     /// The last group that was checked for expired offsets, while a check is in progress.
     expiry_cursor: Option<GroupId>,
+    /// When this shard last began to lead.
+    elected_at: Timestamp,
     /// Whether the clock may be wrong.
     is_clock_doubted: bool,
     counters: Counters,
@@ -134,6 +136,7 @@ impl GroupShard {
             groups: BTreeMap::new(),
             timers: Timers::default(),
             expiry_cursor: None,
+            elected_at: Timestamp::NONE,
             is_clock_doubted: false,
             counters: Counters::default(),
             ended: EndedTransactions::default(),
@@ -317,6 +320,7 @@ impl CoordinatorShard for GroupShard {
     fn on_elected(&mut self, now: Timestamp, out: &mut Vec<Effect>) {
         assert!(!self.leading, "leads already");
         self.leading = true;
+        self.elected_at = now;
         self.schedule_expiry(now);
         for group_id in self.store.committed_groups() {
             self.restore(&group_id, now, out);

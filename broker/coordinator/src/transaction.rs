@@ -91,6 +91,8 @@ pub struct TransactionShard {
     accounts: Accounts,
     connections: Connections,
     timers: Timers<Timer>,
+    /// When this shard last began to lead.
+    elected_at: Timestamp,
     is_clock_doubted: bool,
 }
 
@@ -108,6 +110,7 @@ impl TransactionShard {
             accounts: Accounts::default(),
             connections: Connections::default(),
             timers: Timers::default(),
+            elected_at: Timestamp::NONE,
             is_clock_doubted: false,
         }
     }
@@ -281,17 +284,22 @@ impl TransactionShard {
         }
     }
 
-    /// Removes ids that were not used for long.
+    /// Removes ids that were not used for long. If that was already true when this coordinator took over, its
+    /// clock or an earlier one may be wrong, so the id is stored again with the current time instead.
     fn expire(&mut self, now: Timestamp, out: &mut Vec<Effect>) {
-        let is_expired = |metadata: &TransactionMetadata| {
+        let after_ms = self.expiry.after_ms;
+        let is_expired = |metadata: &TransactionMetadata, at: Timestamp| {
             let is_idle =
                 metadata.state != TransactionState::Ongoing && !metadata.state.is_prepared();
-            is_idle && now.0.saturating_sub(metadata.updated.0) >= self.expiry.after_ms
+            is_idle && at.0.saturating_sub(metadata.updated.0) >= after_ms
         };
         let ids = self.ids.range(&TransactionalId::default());
-        let expired = ids.filter(|(_, metadata)| is_expired(metadata));
-        for id in expired.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
-            self.append(id, None, now, out);
+        let expired = ids.filter(|(_, metadata)| is_expired(metadata, now));
+        let expired: Vec<_> = expired.map(|(id, it)| (id.clone(), Arc::clone(it))).collect();
+        for (id, metadata) in expired {
+            let renewed = is_expired(&metadata, self.elected_at)
+                .then(|| TransactionMetadata { updated: now, ..(*metadata).clone() });
+            self.append(id, renewed, now, out);
         }
     }
 
@@ -325,6 +333,7 @@ impl CoordinatorShard for TransactionShard {
     /// Open transactions get the rest of their timeout, and decided ones their markers.
     fn on_elected(&mut self, now: Timestamp, out: &mut Vec<Effect>) {
         self.leading = true;
+        self.elected_at = now;
         self.recount();
         self.schedule_expiry(now);
         let ids: Vec<_> = self

@@ -4,6 +4,9 @@
 //! commit of the offset, but only for topics that no member reads. For clients outside any group, it also
 //! starts at the commit. An OffsetCommit of an old version may set an expiration time instead
 //! (`ClassicGroup.offsetExpirationCondition`, `OffsetExpirationConditionImpl`, KIP-211).
+//!
+//! An offset whose period had ended before this coordinator took over may have its time from a wrong clock,
+//! or this coordinator's clock may be wrong. It is not deleted, but stored again with the current time.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -22,7 +25,7 @@ const LOOK_AT: usize = 10_000;
 /// When the retention period of a group's offsets starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Since {
-    /// When the group became empty.
+    /// When the group became empty, or when the offset was stored, if that was later.
     Emptied(Timestamp),
     /// When the offset was committed.
     Committed,
@@ -49,11 +52,21 @@ impl Since {
             _ if offset.expire_timestamp != Timestamp::NONE => {
                 return now >= offset.expire_timestamp;
             }
-            Self::Emptied(since) => since,
+            Self::Emptied(since) => since.max(offset.commit_timestamp),
             Self::Committed => offset.commit_timestamp,
         };
         now.0.saturating_sub(since.0) >= retention_ms
     }
+}
+
+/// The same offset, with a retention period that starts now.
+fn renewed(offset: &CommittedOffset, now: Timestamp) -> CommittedOffset {
+    let mut renewed = CommittedOffset { commit_timestamp: now, ..offset.clone() };
+    if offset.expire_timestamp != Timestamp::NONE {
+        let retention_ms = offset.expire_timestamp.0.saturating_sub(offset.commit_timestamp.0);
+        renewed.expire_timestamp = Timestamp(now.0.saturating_add(retention_ms.max(0)));
+    }
+    renewed
 }
 
 impl GroupShard {
@@ -79,9 +92,12 @@ impl GroupShard {
             }
             let before = records.len();
             let offsets = self.expired(group, now, &mut records);
+            let is_tombstone = |it: &&GroupRecord| matches!(it, GroupRecord::Offset(_, None));
+            let expired = records[before..].iter().filter(is_tombstone).count();
             looked += 1 + offsets;
-            self.counters.offsets_expired += (records.len() - before) as u64;
-            if group.is_idle() && group.expires() && offsets == records.len() - before {
+            self.counters.offsets_expired += expired as u64;
+            if group.is_idle() && group.expires() && offsets == expired {
+                tracing::info!(group = %group_id, offsets, "the group has expired");
                 records.extend(self.store.needed(group.tombstones()));
                 gone.push(group_id.clone());
             }
@@ -100,7 +116,8 @@ impl GroupShard {
         }
     }
 
-    /// Adds tombstones for the expired offsets of a group. Returns how many offsets the group has.
+    /// Adds the records that delete or renew the expired offsets of a group. Returns how many offsets the
+    /// group has.
     fn expired(&self, group: &Group, now: Timestamp, records: &mut Vec<GroupRecord>) -> usize {
         let since = Since::of(group);
         let retention_ms = self.config.offsets_retention_ms;
@@ -108,7 +125,9 @@ impl GroupShard {
         for (key, offset) in self.store.offsets_of(group.id()) {
             count += 1;
             if since.is_over(offset, now, retention_ms) && !group.reads(&key.tp.topic) {
-                records.push(GroupRecord::Offset(key.clone(), None));
+                let was_over = since.is_over(offset, self.elected_at, retention_ms);
+                let value = was_over.then(|| renewed(offset, now));
+                records.push(GroupRecord::Offset(key.clone(), value));
             }
         }
         count

@@ -397,6 +397,21 @@ fn unused_id_expires_at_the_next_check() {
 }
 
 #[test]
+fn id_that_is_overdue_at_a_failover_gets_one_more_period() {
+    let mut scene = Scene::new();
+    scene.ask(init(None, 7));
+    scene.now += 100 * EXPIRY.after_ms;
+    for _ in 0..2 {
+        scene.fail_over();
+        scene.advance(EXPIRY.after_ms as i32 / 2);
+        assert!(scene.shard.get("t").is_some());
+    }
+    scene.fail_over();
+    scene.advance(EXPIRY.after_ms as i32 / 2);
+    assert!(scene.shard.get("t").is_none(), "failovers do not restart the period");
+}
+
+#[test]
 fn error_codes_match_kafka() {
     let unknown = failed(ErrorCode::InvalidProducerIdMapping);
     let invalid = failed(ErrorCode::InvalidTxnState);

@@ -216,6 +216,33 @@ fn offsets_of_an_empty_group_expire_after_it_became_empty() {
     );
 }
 
+/// To the next coordinator, a month without a leader looks like a predecessor whose clock was a month behind.
+#[test]
+fn offsets_that_are_overdue_at_a_failover_get_one_more_period() {
+    play_with(
+        short(),
+        "
+        join a v=3         =>
+        +0                 => a joined 1 range leader=a members=a
+        sync a             => a sync []
+        offsets a t-0=1    => a offsets t-0=NONE
+        leave a            => leave NONE
+        offsets - t-0=2 keep=600000 group=h => - offsets t-0=NONE
+        lose               =>
+        +2592000000        =>
+        elect              =>
+        +360000            =>
+        lose               =>
+        elect              =>
+        +299999            =>
+        fetch              => fetch t-0=1
+        fetch group=h      => fetch t-0=2
+        +1                 =>
+        list               => list
+        ",
+    );
+}
+
 #[test]
 fn offsets_of_simple_group_expire_individually() {
     play_with(
