@@ -81,6 +81,7 @@ pub fn run(
             conditions: Mutex::default(),
             node: OnceLock::new(),
         });
+        dev.clock.ignore_majority();
         dev.apply(Some(setup.conditions));
         tasks::spawn(dev.clone().serve(input, questions));
         let running = tokio::select! {

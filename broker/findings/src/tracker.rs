@@ -59,8 +59,12 @@ pub struct GroupTracker {
 }
 
 impl GroupTracker {
-    /// Adds an observation. `now` is in milliseconds, by the clock of its times, and never decreases.
+    /// Adds an observation. `now` is in milliseconds, by the clock of its times. If that clock was set back,
+    /// the earlier observations are discarded.
     pub fn observe(&mut self, group: &Observation, now: i64) -> Diagnosis {
+        if self.observed.is_some_and(|(_, last)| now < last) {
+            *self = Self::default();
+        }
         let (first, last) = self.observed.unwrap_or((now, now));
         self.observed = Some((first, now));
         if now - last > GAP_MS {

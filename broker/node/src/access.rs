@@ -416,6 +416,9 @@ impl Access {
         (code, reason): (ErrorCode, Option<&str>),
         ahead_ms: i64,
     ) {
+        if code == ErrorCode::InvalidTimestamp && self.node.clock.is_doubted() {
+            return; // The cause may be this node's clock, which is reported instead.
+        }
         let topic = Topic { node: &self.node, caller: &self.caller, key: topic };
         let Ok(topic) = topic.image() else { return };
         traffic.refused(RefusedRecords {

@@ -1,6 +1,9 @@
 //! The clock: the only place in the broker that reads the time.
 //!
 //! All state machines take `now: Timestamp` as an argument, so that the simulator controls the time.
+//!
+//! A node whose machine has a wrong clock uses the time of the majority of the nodes instead, so that it
+//! neither stores wrong times nor compares correct ones with a wrong one.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, SystemTime};
@@ -8,6 +11,8 @@ use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
 use vltava_protocol::ids::Timestamp;
 
+/// Synchronized clocks differ by less than this, even if the report of one of them was delayed.
+pub(crate) const DIFFERENCE_MS_MAX: u64 = 120_000;
 /// The smallest change that counts as a jump. A synchronized clock drifts less between two checks.
 const JUMP_MS_MIN: u64 = 60_000;
 /// How long the clock is distrusted after a jump: time for an operator to notice and correct it.
@@ -21,9 +26,14 @@ pub struct Clock {
     started_at_ms: AtomicI64,
     /// How far tests have set the wall clock forward.
     jumped_ms: AtomicI64,
-    /// Whether the wall clock, and whether the steady clock, disagrees with other nodes.
+    /// How far the majority's time is ahead of the steady clock.
+    correction_ms: AtomicI64,
+    /// Whether a majority has confirmed the agreed time.
+    is_confirmed: AtomicBool,
+    /// Whether the time of other nodes is never adopted. Only tests set it.
+    is_independent: AtomicBool,
+    /// Whether the machine's clock disagrees with other nodes.
     is_doubted: AtomicBool,
-    is_steady_doubted: AtomicBool,
 }
 
 impl Default for Clock {
@@ -39,21 +49,68 @@ impl Clock {
             started: Instant::now(),
             started_at_ms: AtomicI64::new(system_time().0.saturating_add(jumped_ms)),
             jumped_ms: AtomicI64::new(jumped_ms),
+            correction_ms: AtomicI64::new(0),
+            is_confirmed: AtomicBool::new(false),
+            is_independent: AtomicBool::new(false),
             is_doubted: AtomicBool::new(false),
-            is_steady_doubted: AtomicBool::new(false),
         }
     }
 
-    /// The wall clock time, for timestamps that users see. It may jump at any time.
+    /// The wall clock time, for timestamps that users see: that of the machine, unless it is far from a time
+    /// that the majority has confirmed. It may jump at any time.
     pub fn now(&self) -> Timestamp {
+        let machine = self.machine();
+        if !self.is_confirmed.load(Ordering::Acquire) {
+            return machine;
+        }
+        let agreed = self.agreed();
+        if machine.0.abs_diff(agreed.0) > DIFFERENCE_MS_MAX { agreed } else { machine }
+    }
+
+    /// The time of the machine's clock, even if it is wrong. It is only for the comparison with other nodes.
+    pub(crate) fn machine(&self) -> Timestamp {
         Timestamp(system_time().0.saturating_add(self.jumped_ms.load(Ordering::Relaxed)))
     }
 
-    /// The wall clock time at the start, advanced monotonically: for sessions and other timeouts, which a
-    /// jump of the wall clock must not expire all at once.
+    /// The wall clock time at the start, advanced monotonically: for durations within this process,
+    /// which a jump of the wall clock must not end all at once. It is never corrected, so never store it.
     pub fn steady(&self) -> Timestamp {
         let elapsed = i64::try_from(self.started.elapsed().as_millis()).unwrap_or(i64::MAX);
         Timestamp(self.started_at_ms.load(Ordering::Relaxed).saturating_add(elapsed))
+    }
+
+    /// The steady time, corrected to that of the majority: the time of the coordinators, which store it. It
+    /// jumps only when the node [adopts another time](Self::follow_majority).
+    pub fn agreed(&self) -> Timestamp {
+        Timestamp(self.steady().0.saturating_add(self.correction_ms()))
+    }
+
+    /// How far the agreed time is ahead of the steady time.
+    pub(crate) fn correction_ms(&self) -> i64 {
+        self.correction_ms.load(Ordering::Relaxed)
+    }
+
+    /// Records how far the majority's time is ahead of the steady clock. Small differences are ignored.
+    pub fn follow_majority(&self, ahead_ms: i64) {
+        if self.is_independent.load(Ordering::Relaxed) {
+            return;
+        }
+        let step_ms = ahead_ms.saturating_sub(self.correction_ms());
+        if step_ms.unsigned_abs() > DIFFERENCE_MS_MAX {
+            self.correction_ms.store(ahead_ms, Ordering::Relaxed);
+            tracing::warn!(step_ms, "this node adopts the time of the majority of the nodes");
+        }
+        self.is_confirmed.store(true, Ordering::Release);
+    }
+
+    /// Returns to the machine's wall clock, because the cluster has no other nodes.
+    pub(crate) fn forget_majority(&self) {
+        self.is_confirmed.store(false, Ordering::Release);
+    }
+
+    /// Never adopts the time of other nodes, for tests that [advance](Self::advance) one node after another.
+    pub fn ignore_majority(&self) {
+        self.is_independent.store(true, Ordering::Relaxed);
     }
 
     /// How long ago the clock was started.
@@ -61,20 +118,14 @@ impl Clock {
         self.started.elapsed()
     }
 
-    /// Records whether the wall clock and the steady clock disagree with other nodes.
-    pub fn doubt(&self, is_doubted: bool, is_steady_doubted: bool) {
+    /// Records whether the machine's clock disagrees with other nodes.
+    pub fn doubt(&self, is_doubted: bool) {
         self.is_doubted.store(is_doubted, Ordering::Relaxed);
-        self.is_steady_doubted.store(is_steady_doubted, Ordering::Relaxed);
     }
 
-    /// Whether deletion by wall clock age is suspended.
+    /// Whether the time may be wrong. Then nothing is deleted by age, and no client is blamed for its clock.
     pub fn is_doubted(&self) -> bool {
         self.is_doubted.load(Ordering::Relaxed)
-    }
-
-    /// The same for the steady clock, which is never corrected.
-    pub fn is_steady_doubted(&self) -> bool {
-        self.is_steady_doubted.load(Ordering::Relaxed)
     }
 
     /// The time until the steady clock reaches `due`, at least a millisecond.

@@ -141,6 +141,25 @@ async fn waits_time_out_or_are_dropped_with_their_caller() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn correction_of_the_clock_reloads_the_shard_instead_of_running_its_timers() {
+    let dir = tempfile::tempdir().unwrap();
+    let toys = Toys::start(dir.path()).await;
+    toys.create().await;
+    let (context, clock) = (toys.context("a").await, toys.running.node().clock.clone());
+    let in_an_hour = Timestamp(clock.agreed().0 + 3_600_000);
+    let wait = context.submit(Ask::Wait(Some(in_an_hour))).unwrap();
+    let put = context.submit(Ask::Put("a", "1".to_owned())).unwrap();
+    clock.follow_majority(30 * 86_400_000);
+    context.wake();
+    assert!(matches!(put.wait().await, Ok(Ok(_))), "an append in flight completes");
+    assert_eq!(wait.wait().await.flatten(), Err(ErrorCode::NotCoordinator));
+    assert_eq!(toys.ask("a", Ask::Get("a")).await, Ok(Some("1".to_owned())));
+    let soon = Timestamp(clock.agreed().0 + 20);
+    assert_eq!(toys.ask("a", Ask::Wait(Some(soon))).await, Ok(None), "it has the new time");
+    toys.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn loading_begins_with_the_snapshot() {
     const KEYS: [&str; 3] = ["a", "c", "e"];
     let dir = tempfile::tempdir().unwrap();

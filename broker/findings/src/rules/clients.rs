@@ -62,13 +62,14 @@ fn refused(client: &ClientStats, commands: &Commands) -> Option<Finding> {
     let (cause, step) = match code {
         ErrorCode::InvalidTimestamp if *ahead_ms > 0 => (
             format!(
-                "Their timestamps are {} ahead. The client's clock is ahead, or the client sets \
-                 them on purpose, which message.timestamp.after.max.ms can allow",
+                "Their timestamps are {} ahead. The client's clock is ahead, the broker's is \
+                 behind, or the client sets them on purpose, which message.timestamp.after.max.ms \
+                 can allow",
                 duration(*ahead_ms)
             ),
             step(
                 format!(
-                    "Set the clock of {}. To see there whether it is synchronized:",
+                    "Check the clocks of the broker and of {}. To see whether one is synchronized:",
                     name(&client.address)
                 ),
                 "timedatectl".to_owned(),
@@ -155,7 +156,7 @@ fn non_json(client: &ClientStats, commands: &Commands) -> Option<Finding> {
 fn wrong_timestamps(client: &ClientStats, commands: &Commands) -> Option<Finding> {
     let WrongTimestamps { topic, age_ms, are_seconds } = client.wrong_timestamps.as_ref()?;
     let (shown, named, off) = (name(&client.client_id), name(topic), duration(age_ms.abs()));
-    let advice = "Unless it sets them on purpose, check the clock of";
+    let advice = "Unless it sets them on purpose, check the clocks of the broker and of";
     let clock = || step(format!("{advice} {}:", name(&client.address)), "timedatectl".to_owned());
     let (title, cause, step) = if *are_seconds {
         (

@@ -41,7 +41,7 @@ async fn list(
             Some(compiled.map_err(|_| ErrorCode::InvalidRegularExpression)?)
         }
     };
-    let (now, duration) = (cx.clock().steady(), request.duration_filter);
+    let (now, duration) = (cx.clock().agreed(), request.duration_filter);
     let states: HashSet<&str> = request.state_filters.iter().map(StrBytes::as_str).collect();
     let producers: HashSet<ProducerId> =
         request.producer_id_filters.iter().map(|id| (*id).into()).collect();

@@ -285,11 +285,12 @@ async fn append(
     })?;
     let by_producer =
         appended.log_append_time == Timestamp::NONE && validated.header.max_timestamp.0 >= 0;
+    let is_comparable = by_producer && !cx.clock().is_doubted();
     let written = WrittenBatch {
         tp: partition.tp(),
         offset: appended.base_offset,
         records: validated.header.record_count,
-        timestamp: by_producer.then_some(validated.header.max_timestamp),
+        timestamp: is_comparable.then_some(validated.header.max_timestamp),
         now,
     };
     cx.traffic.wrote(written, cx.clock().steady());

@@ -113,7 +113,7 @@ impl Cleaning {
         partitions: &[Arc<Partition>],
         done: &BTreeSet<ReplicaId>,
     ) -> Option<Arc<Partition>> {
-        let now = self.node.clock.now();
+        let now = compaction_time(&self.node);
         let others = partitions.iter().filter(|it| !done.contains(&it.replica_id()));
         let dirty = others.filter_map(|partition| {
             let state = partition.compaction_state(now)?;
@@ -126,7 +126,7 @@ impl Cleaning {
         let (node, is_ended) = (self.node.clone(), self.is_ended.clone());
         let tp = partition.tp().clone();
         let work = tasks::spawn_blocking(move || {
-            let (now, steady) = (node.clock.now(), node.clock.steady());
+            let (now, steady) = (compaction_time(&node), node.clock.steady());
             let keys_max = node.config.log_cleaner_dedupe_buffer_size as usize / KEY_BYTES;
             let bytes_per_second = node.config.log_cleaner_io_max_bytes_per_second;
             let mut pace = Throttle { bytes_per_second, is_ended, begun: Instant::now(), bytes: 0 };
@@ -172,6 +172,12 @@ impl Cleaning {
             }
         }
     }
+}
+
+/// The time at which the ages of records are taken. While the clock may be wrong it is 0, at which no record
+/// is older than a positive `min.compaction.lag.ms`.
+fn compaction_time(node: &Node) -> Timestamp {
+    if node.clock.is_doubted() { Timestamp(0) } else { node.clock.now() }
 }
 
 /// How urgently a log must be compacted; `None` if it need not be (`LogCleanerManager`).

@@ -11,6 +11,9 @@
 //!
 //! This lock is taken before the partition's, and never held across an await or a file read. Appends happen
 //! under it, so records are in the order of the decisions.
+//!
+//! A shard runs on the [agreed time](Clock::agreed), and never sees it jump. When the clock is corrected, the
+//! shard is deposed and takes over again, so its sessions and locks start anew as after a failover.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::future::Future;
@@ -71,6 +74,8 @@ struct Inner<S: CoordinatorShard> {
     parked: HashMap<Token, oneshot::Sender<S::Response>>,
     replies: Replies<S>,
     next_token: u64,
+    /// How far the shard's time is ahead of the steady clock. It does not change while the shard leads.
+    correction_ms: i64,
     /// The deadline that the task sleeps until.
     due: Option<Timestamp>,
     load_failure: Option<LoadFailure>,
@@ -81,7 +86,7 @@ struct Inner<S: CoordinatorShard> {
 struct LoadFailure {
     /// The leader epoch of the partition at that time.
     epoch: LeaderEpoch,
-    /// The time of the next attempt.
+    /// The steady time of the next attempt.
     retry_at: Timestamp,
     message: String,
 }
@@ -102,7 +107,7 @@ pub struct DeferredResponse<S: CoordinatorShard> {
 
 /// The next step of the task.
 enum Turn {
-    /// Sleep until woken, or until this deadline.
+    /// Sleep until woken, or until this steady time.
     Wait(Option<Timestamp>),
     /// Replay from this offset.
     Replay(Offset),
@@ -128,6 +133,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
             parked: HashMap::new(),
             replies: Vec::new(),
             next_token: 0,
+            correction_ms: clock.correction_ms(),
             due: None,
             load_failure: None,
             is_closed: false,
@@ -169,9 +175,9 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         sender: Sender<'_>,
         request: S::Request,
     ) -> Result<Response<S>, ErrorCode> {
-        let now = self.clock.steady();
         let mut guard = self.inner.lock();
         let inner = &mut *guard;
+        let now = self.now(inner);
         self.check(inner)?;
         if epoch.is_some_and(|epoch| inner.state.epoch() != Some(epoch)) {
             return Err(ErrorCode::NotCoordinator);
@@ -197,9 +203,9 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
     /// Removes the offsets of deleted topics, if the shard leads. A shard that is still loading keeps them
     /// until they expire, as in Kafka.
     pub fn on_topics_deleted(&self, topics: &BTreeMap<TopicName, TopicId>) {
-        let now = self.clock.steady();
         let mut guard = self.inner.lock();
         let inner = &mut *guard;
+        let now = self.now(inner);
         if self.check(inner).is_ok() {
             let mut log = ContextLog { partition: &self.partition, acks: &mut inner.acks };
             inner.state.on_topics_deleted(topics, now, &mut log, &mut inner.replies);
@@ -266,10 +272,24 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         }
     }
 
+    /// The time of the shard.
+    fn now(&self, inner: &Inner<S>) -> Timestamp {
+        Timestamp(self.clock.steady().0.saturating_add(inner.correction_ms))
+    }
+
+    /// Whether the clock was corrected, and the shard does not have the new time yet.
+    fn is_time_outdated(&self, inner: &Inner<S>) -> bool {
+        inner.correction_ms != self.clock.correction_ms()
+    }
+
     fn check(&self, inner: &Inner<S>) -> Result<(), ErrorCode> {
         let leadership = self.partition.leadership();
         if inner.is_closed || !leadership.is_leader {
             return Err(ErrorCode::NotCoordinator);
+        }
+        if self.is_time_outdated(inner) {
+            self.waiter.notify();
+            return Err(ErrorCode::CoordinatorLoadInProgress);
         }
         match inner.state.epoch() {
             Some(epoch) if epoch == leadership.epoch => Ok(()),
@@ -300,9 +320,9 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
 
     /// Handles everything that may have changed since the last turn.
     fn turn(self: &Arc<Self>, led_since: &mut Option<Instant>) -> Turn {
-        let now = self.clock.steady();
         let mut guard = self.inner.lock();
         let inner = &mut *guard;
+        let mut now = self.now(inner);
         self.drain_committed(inner, now);
         if inner.is_closed {
             inner.depose();
@@ -314,6 +334,15 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         {
             inner.depose();
         }
+        if self.is_time_outdated(inner) {
+            // The leader epoch stays the same, so a deposed shard would miss appends that commit later.
+            if !inner.acks.is_empty() {
+                return Turn::Wait(None);
+            }
+            inner.depose();
+            inner.correction_ms = self.clock.correction_ms();
+            now = self.now(inner);
+        }
         if inner.state.epoch().is_none() {
             inner.due = None;
             if let Some(turn) = self.catch_up(inner, leadership, led_since, now) {
@@ -321,14 +350,14 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
             }
         } else if inner.due.is_some_and(|due| due <= now) {
             let mut log = ContextLog { partition: &self.partition, acks: &mut inner.acks };
-            inner.state.doubt_clock(self.clock.is_steady_doubted());
+            inner.state.doubt_clock(self.clock.is_doubted());
             inner.state.on_time(now, &mut log, &mut inner.replies);
         }
         inner.deliver(None);
         self.start_work(inner);
         self.sweep(inner, now);
         inner.due = inner.state.next_deadline();
-        Turn::Wait(inner.due)
+        Turn::Wait(inner.due.map(|due| Timestamp(due.0.saturating_sub(inner.correction_ms))))
     }
 
     /// Keeps the log short.
@@ -376,7 +405,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         }
         if let Some(load_failure) = &inner.load_failure
             && load_failure.epoch == leadership.epoch
-            && now < load_failure.retry_at
+            && self.clock.steady() < load_failure.retry_at
         {
             return Some(Turn::Wait(Some(load_failure.retry_at)));
         }

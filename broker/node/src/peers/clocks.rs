@@ -1,6 +1,6 @@
 //! Detects wrong clocks. A leader whose clock is days ahead would consider all records and group offsets
 //! expired, and delete them on all nodes. So each frame between nodes contains the sender's time, and a
-//! node whose clock differs from most others deletes nothing by age.
+//! node whose clock differs from most others deletes nothing by age, and uses the majority's time.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -9,9 +9,8 @@ use std::time::Duration;
 use vltava_protocol::ids::{NodeId, Timestamp};
 
 use super::{Peer, Peers};
+use crate::clock::DIFFERENCE_MS_MAX;
 
-/// Synchronized clocks differ by less than this, even if a frame was delayed.
-const DIFFERENCE_MS_MAX: u64 = 120_000;
 /// How long a node waits for the time of others after its start, before it trusts its own clock.
 const CLOCK_REPORT_WAIT: Duration = Duration::from_mins(1);
 /// How long the clock of a node that is down still counts: long enough to correct a wrong clock, but not so
@@ -27,14 +26,18 @@ impl Peers {
         }
     }
 
-    /// Decides whether this node's clock is trusted. To be called periodically.
+    /// Decides whether this node's clock is trusted, and corrects its time. To be called periodically.
     pub fn check_clock(&self) {
-        let mut clocks = self.clocks();
+        let clocks = self.clocks();
         let has_others = !self.nodes.read().is_empty();
         let is_unheard = has_others && clocks.len() == 1 && self.clock.uptime() < CLOCK_REPORT_WAIT;
         let is_off = is_wrong(self.own_id, &clocks);
-        clocks.insert(self.own_id, 0);
-        self.clock.doubt(is_off || is_unheard, is_wrong(self.own_id, &clocks) || is_unheard);
+        if let Some(ahead_ms) = majority(&clocks) {
+            self.clock.follow_majority(ahead_ms);
+        } else if !has_others {
+            self.clock.forget_majority();
+        }
+        self.clock.doubt(is_off || is_unheard);
         match (self.is_clock_off.swap(is_off, Ordering::Relaxed), is_off) {
             (false, true) => tracing::warn!(
                 "this node's clock differs from the majority's by minutes or more; time-based \
@@ -64,7 +67,7 @@ impl Peers {
             peer.clock_ahead_ms.lock().filter(|_| counts)
         };
         let heard = nodes.iter().filter_map(|(node, peer)| Some((*node, ahead_ms(peer)?)));
-        let own = self.clock.now().0.saturating_sub(self.clock.steady().0);
+        let own = self.clock.machine().0.saturating_sub(self.clock.steady().0);
         heard.chain([(self.own_id, own)]).collect()
     }
 }
@@ -76,6 +79,14 @@ fn is_wrong(node: NodeId, clocks: &BTreeMap<NodeId, i64>) -> bool {
     let others = clocks.iter().filter(|(other, _)| **other != node);
     let differ = others.filter(|(_, other)| own.abs_diff(**other) > DIFFERENCE_MS_MAX).count();
     differ * 2 > clocks.len() - 1
+}
+
+/// The median of the clocks that are not wrong. `None` unless at least two agree.
+fn majority(clocks: &BTreeMap<NodeId, i64>) -> Option<i64> {
+    let trusted = clocks.iter().filter(|(node, _)| !is_wrong(**node, clocks));
+    let mut trusted: Vec<i64> = trusted.map(|(_, ahead_ms)| *ahead_ms).collect();
+    trusted.sort_unstable();
+    (trusted.len() > 1).then(|| trusted[trusted.len() / 2])
 }
 
 #[cfg(test)]

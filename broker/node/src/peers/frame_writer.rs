@@ -57,7 +57,7 @@ impl FrameWriter {
 
     /// Encodes a frame after those that are not complete. Returns its size in bytes.
     pub(super) fn start(&mut self, Contents { messages, leaders }: Contents) -> usize {
-        let (broker_epoch, sent_at) = (self.broker_epoch, self.clock.now());
+        let (broker_epoch, sent_at) = (self.broker_epoch, self.clock.machine());
         let pieces = encode(&PeerFrame { broker_epoch, sent_at, messages, leaders });
         let bytes = pieces.iter().map(Bytes::len).sum();
         self.unsent.extend(pieces.into_iter().filter(|piece| !piece.is_empty()));

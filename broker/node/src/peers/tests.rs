@@ -193,6 +193,37 @@ async fn the_clock_of_a_node_that_is_gone_for_an_hour_does_not_count() {
     assert!(peers.wrong_clocks().is_empty());
 }
 
+#[tokio::test]
+async fn node_with_a_wrong_clock_uses_the_time_of_the_majority() {
+    const MONTH_MS: i64 = 30 * 86_400_000;
+    for error_ms in [-MONTH_MS, MONTH_MS] {
+        let (correct, clock) = (Clock::default(), Arc::new(Clock::ahead_by(error_ms)));
+        let is_correct = |time: Timestamp| time.0.abs_diff(correct.now().0) < 60_000;
+        let peers = Peers::new(identity(1), clock.clone(), Arc::default(), None);
+        peers.set_addresses(&[2, 3].map(|id| (NodeId(id), String::new())).into());
+        let hear = |id| {
+            peers.heard(NodeId(id), 1);
+            peers.record_clock(NodeId(id), correct.now());
+            peers.check_clock();
+        };
+        hear(2);
+        assert!(clock.is_doubted() && !is_correct(clock.now()), "one node is not a majority");
+        hear(3);
+        assert!(is_correct(clock.now()) && is_correct(clock.agreed()));
+        assert!(clock.is_doubted() && peers.wrong_clocks() == [NodeId(1)]);
+
+        let correction_ms = clock.correction_ms();
+        clock.jump(-error_ms);
+        peers.check_clock();
+        assert!(!clock.is_doubted() && is_correct(clock.now()) && is_correct(clock.agreed()));
+        clock.jump(error_ms);
+        assert!(is_correct(clock.now()), "a jump has no effect even before the next check");
+        peers.check_clock();
+        assert_eq!(clock.correction_ms(), correction_ms);
+        assert!(!is_correct(clock.steady()), "the steady clock never jumps");
+    }
+}
+
 /// Counts how often a node was found to be gone, and does whatever it is asked.
 #[derive(Default)]
 struct Counting {

@@ -140,7 +140,7 @@ impl ClusterQuery for Transactions {
         let (node, metadata) = (&*collector.shared.node, collector.access.metadata());
         let sees = |resource: Resource<'_>| metadata.may(Operation::Describe, resource);
         let entry = |id: &str, transaction: &TransactionMetadata| {
-            TransactionEntry::new(id, transaction, node.node_id.0, node.clock.steady())
+            TransactionEntry::new(id, transaction, node.node_id.0, node.clock.agreed())
         };
         let (mut rows, mut shards) = (Vec::new(), Vec::new());
         for context in node.transactions.contexts() {

@@ -35,7 +35,7 @@ pub(super) fn report(
     set_aside: SetAsideList,
 ) -> Result<GroupReport, ErrorCode> {
     let context = node.groups.context_of(group)?;
-    let (now, metadata) = (node.clock.steady(), node.follower.image());
+    let (now, metadata) = (node.clock.agreed(), node.follower.image());
     let known = context.read(|shard| {
         let group = shard.group(group)?;
         let report = match group {
@@ -59,7 +59,7 @@ pub(super) fn report(
     let (mut report, mut progress) = known.ok_or(ErrorCode::GroupIdNotFound)?;
     measure(node, &mut progress.partitions, true);
     let last = report.rebalances.last().filter(|last| last.took_ms.is_none());
-    report.rebalancing_ms = last.map(|last| (node.clock.steady().0 - last.at_ms).max(0));
+    report.rebalancing_ms = last.map(|last| (node.clock.agreed().0 - last.at_ms).max(0));
     report.coordinator =
         CoordinatorReport { node: node.node_id.0, partition: context.partition().tp().partition.0 };
     report.is_pipeline = is_pipeline(node, group);

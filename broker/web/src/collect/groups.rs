@@ -38,7 +38,7 @@ pub(super) fn shards(node: &Node) -> Vec<i32> {
 pub(super) fn most_behind(node: &Node, trackers: &Trackers) -> (Vec<GroupProgress>, usize) {
     let mut groups = progress::groups(node, |_| true);
     measure(node, groups.iter_mut().flat_map(|group| &mut group.partitions), false);
-    let now = node.clock.steady();
+    let now = node.clock.agreed();
     let rank = |group: &GroupProgress| {
         (trackers.has_problem(&group.id) || group.missed_records(now) > 0, group.lag_records())
     };
@@ -71,7 +71,7 @@ pub(super) fn stats(
     trackers: &Trackers,
     window: &Window,
 ) -> GroupStats {
-    let (now, counts) = (node.clock.steady(), GroupCounts::of(group));
+    let (now, counts) = (node.clock.agreed(), GroupCounts::of(group));
     let mut stats = GroupStats {
         name: group.id.to_string(),
         state: group.state.to_owned(),

@@ -19,7 +19,7 @@ pub(super) fn report(node: &Node, topic: &str) -> Option<MirrorReport> {
     let known = context.read(|shard| GroupProgress::of(shard, &id, &metadata, is_wanted));
     let known = known.ok()??;
     let committed = &known.partitions.first()?.committed;
-    let age_ms = (node.clock.steady().0 - committed.commit_timestamp.0).max(0);
+    let age_ms = (node.clock.agreed().0 - committed.commit_timestamp.0).max(0);
     let state = serde_json::from_str(&committed.metadata).ok()?;
     (age_ms < EXPIRY_MS).then_some(MirrorReport { state, age_ms })
 }

@@ -34,7 +34,7 @@ impl Trackers {
     pub(super) fn update(&mut self, node: &Node, groups: &[GroupProgress]) {
         let (mut before, metadata) = (std::mem::take(&mut self.0), node.follower.image());
         let observe = |group| {
-            let now = node.clock.steady();
+            let now = node.clock.agreed();
             Some((group, now, observe(node, group, &metadata, now)?))
         };
         let observed: Vec<_> = groups.iter().filter_map(observe).collect();

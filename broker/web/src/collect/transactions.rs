@@ -22,7 +22,7 @@ const WRITERS_MAX: usize = 10_000;
 
 /// The oldest open transactions that this node coordinates.
 pub(super) fn stats(node: &Node) -> Vec<TransactionStats> {
-    let now = node.clock.steady();
+    let now = node.clock.agreed();
     let mut open = Vec::new();
     for context in node.transactions.contexts() {
         // Fails if another node coordinates them.
