@@ -162,6 +162,11 @@ impl ClassicGroup {
         self.state_since
     }
 
+    /// Treats an empty group as if it had become empty now.
+    pub(crate) fn restart_retention(&mut self, now: Timestamp) {
+        self.state_since = now;
+    }
+
     /// Changes the state.
     ///
     /// # Panics

@@ -5,8 +5,9 @@
 //! starts at the commit. An OffsetCommit of an old version may set an expiration time instead
 //! (`ClassicGroup.offsetExpirationCondition`, `OffsetExpirationConditionImpl`, KIP-211).
 //!
-//! An offset whose period had ended before this coordinator took over may have its time from a wrong clock,
-//! or this coordinator's clock may be wrong. It is not deleted, but stored again with the current time.
+//! A period that had ended before this coordinator took over may have its start from a wrong clock, or this
+//! coordinator's clock may be wrong. Nothing is deleted then: the record that holds the start, that of the
+//! empty group or that of the offset, is stored again with the current time.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -25,7 +26,7 @@ const LOOK_AT: usize = 10_000;
 /// When the retention period of a group's offsets starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Since {
-    /// When the group became empty, or when the offset was stored, if that was later.
+    /// When the group became empty.
     Emptied(Timestamp),
     /// When the offset was committed.
     Committed,
@@ -52,7 +53,7 @@ impl Since {
             _ if offset.expire_timestamp != Timestamp::NONE => {
                 return now >= offset.expire_timestamp;
             }
-            Self::Emptied(since) => since.max(offset.commit_timestamp),
+            Self::Emptied(since) => since,
             Self::Committed => offset.commit_timestamp,
         };
         now.0.saturating_sub(since.0) >= retention_ms
@@ -83,7 +84,7 @@ impl GroupShard {
             None => Bound::Unbounded,
         };
         let mut records = Vec::new();
-        let mut gone = Vec::new();
+        let (mut gone, mut overdue) = (Vec::new(), Vec::new());
         let mut looked = 0;
         let groups = self.groups.range::<GroupId, _>((from, Bound::Unbounded));
         for (group_id, group) in groups {
@@ -91,7 +92,9 @@ impl GroupShard {
                 continue; // A transaction may still commit offsets of the group.
             }
             let before = records.len();
-            let offsets = self.expired(group, now, &mut records);
+            let is_overdue = self.is_overdue(group);
+            let since = if is_overdue { Since::Emptied(now) } else { Since::of(group) };
+            let offsets = self.expired(group, since, now, &mut records);
             let is_tombstone = |it: &&GroupRecord| matches!(it, GroupRecord::Offset(_, None));
             let expired = records[before..].iter().filter(is_tombstone).count();
             looked += 1 + offsets;
@@ -100,10 +103,18 @@ impl GroupShard {
                 tracing::info!(group = %group_id, offsets, "the group has expired");
                 records.extend(self.store.needed(group.tombstones()));
                 gone.push(group_id.clone());
+            } else if is_overdue {
+                overdue.push(group_id.clone());
             }
             if looked >= LOOK_AT {
                 self.expiry_cursor = Some(group_id.clone());
                 break;
+            }
+        }
+        for group_id in overdue {
+            if let Some(Group::Classic(group)) = self.groups.get_mut(&group_id) {
+                group.restart_retention(now);
+                records.push(GroupRecord::Group(group_id, Some(group.store_assigned())));
             }
         }
         self.store.append_in_batches(records, out);
@@ -116,10 +127,21 @@ impl GroupShard {
         }
     }
 
+    /// Whether a group had been empty for the whole retention period when this coordinator took over.
+    fn is_overdue(&self, group: &Group) -> bool {
+        let Since::Emptied(since) = Since::of(group) else { return false };
+        self.elected_at.0.saturating_sub(since.0) >= self.config.offsets_retention_ms
+    }
+
     /// Adds the records that delete or renew the expired offsets of a group. Returns how many offsets the
     /// group has.
-    fn expired(&self, group: &Group, now: Timestamp, records: &mut Vec<GroupRecord>) -> usize {
-        let since = Since::of(group);
+    fn expired(
+        &self,
+        group: &Group,
+        since: Since,
+        now: Timestamp,
+        records: &mut Vec<GroupRecord>,
+    ) -> usize {
         let retention_ms = self.config.offsets_retention_ms;
         let mut count = 0;
         for (key, offset) in self.store.offsets_of(group.id()) {

@@ -209,8 +209,9 @@ fn offsets_of_an_empty_group_expire_after_it_became_empty() {
         +599999            =>
         fetch              => fetch t-0=1
         list               => list g:Empty:consumer
+        offsets - t-0=2    => - offsets t-0=NONE
         +1                 =>
-        log                => g:0[] g:1[a] t-0=1 g:2[] -t-0 -g
+        log                => g:0[] g:1[a] t-0=1 g:2[] t-0=2 -t-0 -g
         list               => list
         ",
     );
