@@ -5,6 +5,7 @@
 //! | variable | effect on `serve` |
 //! | --- | --- |
 //! | `VLTAVA_CLOCK_AHEAD_MS` | the wall clock is this far ahead |
+//! | `VLTAVA_CLOCK_JUMP_MS` | the wall clock jumps this far forward right after the start |
 //! | `VLTAVA_BOOT_ID` | replaces the kernel's boot id, as after a power failure |
 //! | `VLTAVA_NEWEST_VERSION` | the node acts as a build with this newest cluster version |
 
@@ -17,15 +18,19 @@ use vltava_metadata::ClusterVersion;
 use vltava_node::clock::Clock;
 
 pub(crate) const NEWEST_VERSION: &str = "VLTAVA_NEWEST_VERSION";
-const VARIABLES: [&str; 3] = ["VLTAVA_CLOCK_AHEAD_MS", "VLTAVA_BOOT_ID", NEWEST_VERSION];
+const VARIABLES: [&str; 4] =
+    ["VLTAVA_CLOCK_AHEAD_MS", "VLTAVA_CLOCK_JUMP_MS", "VLTAVA_BOOT_ID", NEWEST_VERSION];
 
 /// Runs the command that the arguments of this process name.
 pub fn main() -> ExitCode {
     simulate_version();
-    let [ahead_ms, boot_id, _] = VARIABLES.map(|name| std::env::var(name).ok());
-    let ahead_ms = ahead_ms.map_or(0, |ms| ms.parse().expect("tests set a number"));
+    let [ahead_ms, jump_ms, boot_id, _] = VARIABLES.map(|name| std::env::var(name).ok());
+    let number =
+        |ms: Option<String>| ms.map_or(0, |ms| ms.parse::<i64>().expect("tests set a number"));
+    let clock = Arc::new(Clock::ahead_by(number(ahead_ms)));
+    clock.jump(number(jump_ms));
     vltava_cli::main_with(TestSetup {
-        faults: Faults { clock: Arc::new(Clock::ahead_by(ahead_ms)), boot_id, ..Faults::default() },
+        faults: Faults { clock, boot_id, ..Faults::default() },
         variables: &VARIABLES,
     })
 }

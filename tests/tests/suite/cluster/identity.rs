@@ -4,13 +4,17 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Stdio;
 
+use kafka_protocol::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use kafka_protocol::messages::{GroupId, OffsetCommitRequest};
 use serde_json::{Value, json};
 use vltava_node::peers::request::PeerApi;
 use vltava_protocol::ErrorCode;
 use vltava_tests::harness::broker::stable_port;
 use vltava_tests::harness::{
-    Broker, BrokerOptions, Cluster, RawBatch, RawClient, Tested, eventually, now_ms, process,
-    requests,
+    Broker, BrokerOptions, Cluster, RawBatch, RawClient, Tested, eventually, members, now_ms,
+    process, requests,
 };
 
 use super::{NODES, TIMEOUT};
@@ -305,4 +309,64 @@ pub(crate) fn wrong_clock_deletes_nothing() -> Tested {
     let status = command(&["cluster", "status"])?.stdout;
     assert!(status.contains("on node 1: time-based deletion is suspended"), "{status}");
     Ok(())
+}
+
+/// Node 1 starts with a clock that is 30 days behind, and is then corrected. The offsets that it stores must
+/// not look expired to the next coordinator.
+pub(crate) fn corrected_clock_deletes_no_offsets() -> Tested {
+    const MONTH_MS: i64 = 30 * 86_400_000;
+    let mut cluster = Cluster::start_with(BINARY, NODES, |options, node| {
+        let error_ms = if node == 1 { MONTH_MS } else { 0 };
+        options
+            .set("offsets.topic.num.partitions", "3")
+            .set("offsets.retention.check.interval.ms", "100")
+            .environment("VLTAVA_CLOCK_AHEAD_MS", &(-error_ms).to_string())
+            .environment("VLTAVA_CLOCK_JUMP_MS", &error_ms.to_string())
+    })?;
+    let [first, second] = [1, 2].map(|node| cluster.node(node).bootstrap().to_owned());
+    let mut client = RawClient::connect(&second)?;
+    let kept = requests::create_topic(&mut client, "kept", 1, &[])?;
+    let brief = requests::create_topic(&mut client, "brief", 1, &[])?;
+    cluster.await_coordinators()?;
+    let group = cluster.await_that(|_| {
+        // One group for each partition of `__consumer_offsets`.
+        for group in ["A", "B", "C"] {
+            if commit(&mut RawClient::connect(&first)?, group, &kept, -1)? {
+                return Ok(Some(group));
+            }
+        }
+        let mut balance = vltava();
+        balance.args(["cluster", "balance", "--bootstrap", &second]);
+        process::succeed(&mut balance, b"", TIMEOUT).map(|_| None)
+    })?;
+    cluster.node(1).terminate()?;
+    cluster.node(1).restart()?;
+
+    // When this offset is gone, the next coordinator has checked the group for expiry.
+    cluster.await_that(|_| {
+        let mut coordinator = requests::coordinator(&second, group)?;
+        Ok(commit(&mut coordinator, group, &brief, 1)?.then_some(()))
+    })?;
+    let offset = |topic: &str| members::committed_offset(&second, group, topic);
+    cluster.await_that(|_| Ok((offset(&brief)? == -1).then_some(())))?;
+    assert_eq!(offset(&kept)?, 7, "deleted because of a wrong clock");
+    Ok(())
+}
+
+/// Commits offset 7 of partition 0, and returns whether that succeeded. A retention of -1 is the default.
+fn commit(
+    client: &mut RawClient,
+    group: &'static str,
+    topic: &str,
+    retention_ms: i64,
+) -> Tested<bool> {
+    let offsets = OffsetCommitRequestTopic::default()
+        .with_name(requests::topic_name(topic))
+        .with_partitions(vec![OffsetCommitRequestPartition::default().with_committed_offset(7)]);
+    let request = OffsetCommitRequest::default()
+        .with_group_id(GroupId(group.into()))
+        .with_retention_time_ms(retention_ms)
+        .with_topics(vec![offsets]);
+    // Later versions have no retention time.
+    Ok(client.call(4, &request)?.topics[0].partitions[0].error_code == 0)
 }

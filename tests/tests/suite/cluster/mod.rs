@@ -72,6 +72,7 @@ fn add_without_load(suite: &mut Suite) {
     suite.add(identity::duplicate_node_id_is_rejected).takes(8, 20);
     suite.add(identity::first_node_of_a_grown_cluster_rejoins_with_an_empty_disk).takes(8, 20);
     suite.add(identity::wrong_clock_deletes_nothing).takes(8, 20);
+    suite.add(identity::corrected_clock_deletes_no_offsets).takes(8, 20);
     suite.add(replica_with_a_missing_segment_is_replaced).takes(8, 20);
     suite.add(replica_with_a_flipped_bit_is_replaced).takes(8, 20);
     suite.add(racks::consumers_read_from_their_own_rack).takes(8, 20);
