@@ -189,7 +189,12 @@ impl Client {
             .with_topic_partitions(None)
             .with_timeout_ms(self.timeout_ms());
         let response = self.ask(Versions::of(1, 2), |_| request).await?;
-        ClientError::check(|| "leaders".to_owned(), response.error_code, None)?;
+        // Only the results of the partitions can have a message.
+        let topics = response.replica_election_results.iter();
+        let mut results = topics.flat_map(|topic| &topic.partition_result);
+        let failed = results.find(|result| result.error_code == response.error_code);
+        let reason = failed.and_then(|result| result.error_message.as_ref());
+        ClientError::check(|| "leaders".to_owned(), response.error_code, reason)?;
         let elected = response.replica_election_results.iter().flat_map(|topic| {
             let elected = topic.partition_result.iter().filter(|result| result.error_code == 0);
             elected.map(|result| (topic.topic.to_string(), PartitionIndex(result.partition_id)))

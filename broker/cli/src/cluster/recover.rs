@@ -17,6 +17,12 @@ use crate::output::PartitionJson;
 const NO_CONTROLLER: &str = "the cluster's metadata has no leader, because most of its voters are \
                              down. Start them with their disks. If the disks are lost permanently, \
                              --accept-loss --metadata recovers the metadata from this node";
+const METADATA_RECOVERED: &str = "The cluster continues with the metadata of this node. No topic was \
+                                  changed. Other running nodes may now exit. Start every node that still \
+                                  has its disk, again if it exits, and wait until it is ready. Then \
+                                  `vltava cluster recover` lists the partitions that still have no leader.";
+const METADATA_HAS_LEADER: &str = "Nothing was changed: the cluster's metadata has a leader. `vltava \
+                                   cluster recover` lists the partitions that have none.";
 /// How long a node that has just started may take to connect to the others.
 const LINK_WAIT: Duration = Duration::from_secs(5);
 /// Partitions that are listed.
@@ -28,9 +34,9 @@ pub struct RecoverArgs {
     /// Recover the partitions. Records that only the lost replicas had are lost.
     #[arg(long)]
     accept_loss: bool,
-    /// Also recover the cluster's metadata, from the node that this command connects to, after most of its
-    /// voters were lost. Only use this if they cannot come back with their disks: they would form a second
-    /// cluster.
+    /// Recover only the cluster's metadata, from the node that this command connects to, after most of its
+    /// voters were lost. No topic is changed. Only use this if they cannot come back with their metadata:
+    /// they would form a second cluster.
     #[arg(long, requires = "accept_loss")]
     metadata: bool,
     /// Skip a record of the cluster's metadata that stops all nodes. `vltava health` shows its offset.
@@ -66,18 +72,21 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), CommandError> {
     let waiting = "Waiting a few seconds, in case leaders can still be elected normally.";
     if args.metadata {
         report(waiting)?;
-        if client.recover_metadata().await? {
-            report(
-                "The cluster continues with the metadata of this node. Other running nodes now exit: restart \
-                 them with their disks, and the lost ones with empty disks. Then run this command again.",
-            )?;
+        let is_recovered = client.recover_metadata().await?;
+        if !args.client.json {
+            return output::line(if is_recovered {
+                METADATA_RECOVERED
+            } else {
+                METADATA_HAS_LEADER
+            });
         }
     }
     let view = client.cluster(None, false).await?;
     let found = leaderless(&view);
     let mut has_controller = view.controller.is_some();
     let mut recovered = Vec::new();
-    if has_controller && args.accept_loss && !found.is_empty() {
+    // The nodes that have lost only their metadata must return first: their replicas of topics are intact.
+    if has_controller && args.accept_loss && !args.metadata && !found.is_empty() {
         report(waiting)?;
         match client.elect_leaders(Election::Unclean).await {
             Ok(elected) => recovered = elected,
@@ -114,8 +123,9 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), CommandError> {
              others had are lost.",
         ),
         (true, false) => output::line(
-            "No running node has a replica of the partitions without a leader. Start the other nodes, with \
-             empty disks if necessary, and run this command again.",
+            "No running node has opened a replica with records of the partitions without a leader. Start the \
+             other nodes with their disks, wait until they are ready, and run this command again. Use an \
+             empty disk only for a node whose disk is lost permanently.",
         ),
         (true, true) => Ok(()),
     }

@@ -7,6 +7,9 @@
 //! the error is `PREFERRED_LEADER_NOT_AVAILABLE` for type 0 and `ELIGIBLE_LEADERS_NOT_AVAILABLE` for type 1
 //! (`ReplicationControlManager.electLeader`). A request without a positive timeout gets `REQUEST_TIMED_OUT`.
 //!
+//! An unclean election is rejected as a whole with `REPLICA_NOT_AVAILABLE` if it would abandon a replica that
+//! a running node has not opened. The results of the partitions without a leader then have the reason.
+//!
 //! Two unclean elections do not exist in Kafka. For partition 0 of `__cluster_metadata`, the cluster itself
 //! continues with the metadata of this node, if the metadata has no leader. For `__cluster_metadata@N`, all
 //! nodes skip the metadata record at offset N, if that record has stopped them.
@@ -68,7 +71,8 @@ pub async fn handle(cx: &RequestContext, request: ElectLeadersRequest) -> ElectL
         None
     };
     let mut recovered = BTreeSet::new();
-    if refusal.is_none() && kind == UNCLEAN {
+    let is_valid = refusal.is_none();
+    if is_valid && kind == UNCLEAN {
         match elect_unclean(cx, &request).await {
             Ok(elected) => recovered = elected,
             Err(error) => refusal = Some(error),
@@ -84,7 +88,7 @@ pub async fn handle(cx: &RequestContext, request: ElectLeadersRequest) -> ElectL
                 results.push(answer_topic(cx, topic, &election).await);
             }
         }
-        None if election.refusal.is_some() => {}
+        None if !is_valid => {}
         None => {
             let metadata = cx.metadata();
             let image = metadata.image(Operation::Alter, Resource::Cluster);
@@ -234,6 +238,9 @@ async fn elect(
     }
     let kind = election.kind;
     let leader = cx.leadership(topic, PartitionIndex(index)).leader;
+    if let (Some(refusal), None) = (&election.refusal, leader) {
+        return refusal.clone();
+    }
     let preferred = partition.replicas.first().map(|&(_, node)| node);
     if kind == PREFERRED
         && let Some(preferred) =

@@ -173,6 +173,13 @@ pub enum ControlError {
     /// A recovery would abandon a node that other nodes still reach.
     #[error("node {0} is running, and only the link to it is down: repair the network instead")]
     LinkDown(NodeId),
+    /// A recovery would abandon a replica that may have the longest log.
+    #[error(
+        "nothing was recovered, because node {node} is running, but has not reported its replica of \
+         {partition}, which may have more records than the others: wait until that node is ready. If it \
+         cannot open the replica, stop it, keep a copy of its data directory, and retry"
+    )]
+    ReplicaUnreported { node: NodeId, partition: String },
     /// All producer ids are used up.
     #[error("there are no producer ids left")]
     NoProducerIds,
@@ -295,6 +302,7 @@ impl ControlError {
             Self::Version(refusal) => refusal.code(),
             Self::IdTaken(..) => ErrorCode::DuplicateBrokerRegistration,
             Self::IdKept(..) => ErrorCode::BrokerNotAvailable,
+            Self::ReplicaUnreported { .. } => ErrorCode::ReplicaNotAvailable,
             Self::InvalidRecord(_) => ErrorCode::InvalidRecord,
             Self::TimedOut | Self::StillInQuorum(_) => ErrorCode::RequestTimedOut,
             Self::Denied(code) | Self::Log(code) | Self::User(code, _) => *code,

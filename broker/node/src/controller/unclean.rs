@@ -3,8 +3,10 @@
 //! Raft elects no leader without a majority, so only an operator can accept the loss of acknowledged records.
 //! Then the reachable replica with the longest log leads. New replicas on the same nodes replace all others,
 //! and the leader fills them. An old replica that returns has no vote.
+//!
+//! **Invariant:** no replica is abandoned on a running node that has not reported where its log ends.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use vltava_metadata::decide;
@@ -35,6 +37,48 @@ struct UncleanLeader {
     node: NodeId,
 }
 
+/// What is known about the log of a replica.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum ReplicaLog {
+    /// Its node is down.
+    Unreachable,
+    /// Its node is running, but has not opened it, cannot open it, or does not respond.
+    Unreported,
+    EndsAt(LogEnd),
+}
+
+/// What an unclean election does with a partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Choice {
+    Elect(UncleanLeader),
+    /// All replicas are in service, and none has any entries.
+    RestartEmpty,
+    /// This running node may have a longer log than those that were reported.
+    Reject(NodeId),
+    /// No replica in service has any entries, but another one may have.
+    StayLeaderless,
+}
+
+impl Choice {
+    fn among(replicas: &[(ReplicaId, NodeId, ReplicaLog)]) -> Self {
+        let reported = replicas.iter().filter_map(|&(replica, node, log)| match log {
+            ReplicaLog::EndsAt(end) => Some(UncleanLeader { end, replica, node }),
+            ReplicaLog::Unreachable | ReplicaLog::Unreported => None,
+        });
+        let Some(longest) = reported.max() else { return Self::StayLeaderless };
+        let node_with = |wanted| replicas.iter().find(|it| it.2 == wanted).map(|it| it.1);
+        if let Some(node) = node_with(ReplicaLog::Unreported) {
+            Self::Reject(node)
+        } else if longest.end.index > LogIndex(0) {
+            Self::Elect(longest)
+        } else if node_with(ReplicaLog::Unreachable).is_none() {
+            Self::RestartEmpty
+        } else {
+            Self::StayLeaderless
+        }
+    }
+}
+
 impl Controller {
     /// These partitions for a log line: `orders-0,orders-1`.
     fn names(&self, partitions: impl Iterator<Item = PartitionKey>) -> String {
@@ -45,9 +89,26 @@ impl Controller {
 
     /// Elects the replica with the longest log for each of these partitions, which have no leader. A
     /// partition starts empty if all its replicas can be reached, but none has any records.
+    ///
+    /// Changes nothing, and fails, if that would abandon a replica that a running node has not reported.
     pub async fn elect_unclean(&self, partitions: &[PartitionKey]) -> Result<(), ControlError> {
         self.check_links().await?;
-        let (leaders, lost) = self.choose_leaders(partitions).await;
+        let (mut leaders, mut lost) = (BTreeMap::new(), Vec::new());
+        for (key, choice) in self.choose(partitions).await {
+            match choice {
+                Choice::Elect(leader) => _ = leaders.insert(key, leader),
+                Choice::RestartEmpty => lost.push(key),
+                Choice::Reject(node) => {
+                    let partition = self.names(std::iter::once(key));
+                    tracing::warn!(
+                        %node, %partition,
+                        "rejecting an unclean election: a running node has not reported its replica"
+                    );
+                    return Err(ControlError::ReplicaUnreported { node, partition });
+                }
+                Choice::StayLeaderless => {}
+            }
+        }
         if !lost.is_empty() {
             tracing::error!(
                 count = lost.len(),
@@ -143,59 +204,59 @@ impl Controller {
             .on_damage("the metadata was recovered from another node, without this replica");
     }
 
-    /// Returns, for each partition, the replica with the longest log among those that can be reached. Also
-    /// returns the partitions whose replicas can all be reached, but have no entries.
-    async fn choose_leaders(
-        &self,
-        partitions: &[PartitionKey],
-    ) -> (BTreeMap<PartitionKey, UncleanLeader>, Vec<PartitionKey>) {
+    /// Asks the nodes of these partitions for the ends of their logs, and decides on each partition.
+    async fn choose(&self, partitions: &[PartitionKey]) -> Vec<(PartitionKey, Choice)> {
         let image = self.image();
-        let mut found: BTreeMap<PartitionKey, Vec<UncleanLeader>> = BTreeMap::new();
-        for node in image.brokers.keys().copied() {
-            for ((topic, index), end) in
-                partitions.iter().zip(self.log_ends_on(node, partitions).await)
-            {
-                let partition = image.topic_by_id(*topic).and_then(|topic| topic.partition(*index));
-                let replica = partition.and_then(|partition| partition.replica_on(node));
-                let (Some(replica), Some((term, last))) = (replica, end) else { continue };
-                let end = LogEnd { term, index: LogIndex(last) };
-                found.entry((*topic, *index)).or_default().push(UncleanLeader {
-                    end,
-                    replica,
-                    node,
-                });
-            }
+        let replicas_of = |(topic, index): PartitionKey| {
+            let partition = image.topic_by_id(topic).and_then(|topic| topic.partition(index));
+            partition.map(|partition| partition.replicas.clone()).unwrap_or_default()
+        };
+        let replicas: Vec<_> = partitions.iter().copied().map(replicas_of).collect();
+        let nodes: BTreeSet<NodeId> = replicas.iter().flatten().map(|(_, node)| *node).collect();
+        let mut logs = BTreeMap::new();
+        for node in nodes {
+            logs.insert(node, self.logs_on(node, partitions).await);
         }
-        let (mut leaders, mut lost) = (BTreeMap::new(), Vec::new());
-        for (key, found) in found {
-            let partition = image.topic_by_id(key.0).and_then(|topic| topic.partition(key.1));
-            let replicas = partition.map_or(0, |partition| partition.replicas.len());
-            match found.iter().max() {
-                Some(best) if best.end.index > LogIndex(0) => _ = leaders.insert(key, *best),
-                Some(_) if found.len() == replicas => lost.push(key),
-                _ => {}
-            }
+        let mut choices = Vec::new();
+        for (at, (key, replicas)) in partitions.iter().zip(replicas).enumerate() {
+            let with_log = |(replica, node): (ReplicaId, NodeId)| (replica, node, logs[&node][at]);
+            let replicas: Vec<_> = replicas.into_iter().map(with_log).collect();
+            choices.push((*key, Choice::among(&replicas)));
         }
-        (leaders, lost)
+        choices
     }
 
-    /// The ends of a node's logs; empty if it does not answer.
-    async fn log_ends_on(
-        &self,
-        node: NodeId,
-        partitions: &[PartitionKey],
-    ) -> Vec<Option<(u64, u64)>> {
-        if node == self.peers.own_id() {
-            return self.log_ends(partitions);
+    /// What a node reports about its logs, with one element for each partition.
+    async fn logs_on(&self, node: NodeId, partitions: &[PartitionKey]) -> Vec<ReplicaLog> {
+        let ends = if node == self.peers.own_id() {
+            self.log_ends(partitions)
+        } else if self.is_running_with_its_disk(node).await {
+            let ends = self.peers.ask(node, &LogEnds { of: partitions.to_vec() }).await;
+            ends.unwrap_or_else(|error| {
+                tracing::warn!(%node, %error, "cannot get the node's log end offsets");
+                Vec::new()
+            })
+        } else {
+            return vec![ReplicaLog::Unreachable; partitions.len()];
+        };
+        let log = |at: usize| match ends.get(at).copied().flatten() {
+            Some((term, last)) => ReplicaLog::EndsAt(LogEnd { term, index: LogIndex(last) }),
+            None => ReplicaLog::Unreported,
+        };
+        (0..partitions.len()).map(log).collect()
+    }
+
+    /// Whether a node is alive, or is still starting. A node that waits for a new copy of the metadata has no
+    /// links yet, but it describes itself.
+    async fn is_running_with_its_disk(&self, node: NodeId) -> bool {
+        if self.peers.is_alive(node) {
+            return true;
         }
-        if !self.peers.is_alive(node) {
-            return Vec::new();
-        }
-        let ends = self.peers.ask(node, &LogEnds { of: partitions.to_vec() }).await;
-        ends.unwrap_or_else(|error| {
-            tracing::warn!(%node, %error, "cannot get the node's log end offsets");
-            Vec::new()
-        })
+        let image = self.image();
+        let member = image.controllers.members.iter().find(|member| member.node == node.0);
+        let Some(member) = member else { return false };
+        let described = self.peers.ask_at(&member.address, &DescribeNode).await;
+        described.is_ok_and(|described| described.directory_id == member.directory_id)
     }
 
     async fn ask_to_recover(&self, node: NodeId, partitions: &[PartitionKey]) -> Vec<bool> {
@@ -230,5 +291,32 @@ impl Controller {
             Some(self.partitions.get_by_id(*topic, *index)?.recover_unclean(is_gone))
         };
         partitions.iter().map(|key| recover(key).unwrap_or_default()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn election_abandons_no_replica_that_a_running_node_has_not_reported() {
+        use ReplicaLog::{EndsAt, Unreachable, Unreported};
+        let end = |last| LogEnd { term: 2, index: LogIndex(last) };
+        let (empty, short, long) = (EndsAt(end(0)), EndsAt(end(5)), EndsAt(end(9)));
+        let third = UncleanLeader { end: end(9), replica: ReplicaId(3), node: NodeId(3) };
+        for (logs, expected) in [
+            ([Unreported, Unreported, long], Choice::Reject(NodeId(1))),
+            ([Unreachable, Unreported, long], Choice::Reject(NodeId(2))),
+            ([empty, empty, Unreported], Choice::Reject(NodeId(3))),
+            ([Unreachable, Unreachable, long], Choice::Elect(third)),
+            ([empty, short, long], Choice::Elect(third)),
+            ([empty, empty, empty], Choice::RestartEmpty),
+            ([empty, empty, Unreachable], Choice::StayLeaderless),
+            ([Unreported, Unreachable, Unreachable], Choice::StayLeaderless),
+        ] {
+            let replica = |id: u8, log| (ReplicaId(id.into()), NodeId(id.into()), log);
+            let replicas = [replica(1, logs[0]), replica(2, logs[1]), replica(3, logs[2])];
+            assert_eq!(Choice::among(&replicas), expected, "{logs:?}");
+        }
     }
 }

@@ -7,7 +7,7 @@ use vltava_tests::harness::{
     Cluster, RawBatch, RawClient, Tested, batch, load, now_ms, process, requests,
 };
 
-use super::{NODES, TIMEOUT, metadata_voters};
+use super::{NODES, TIMEOUT, flip_metadata, metadata_voters};
 use crate::suite::{BINARY, vltava};
 
 /// The first offset of a log that may have lost its end.
@@ -62,7 +62,7 @@ pub(crate) fn cluster_without_majority_recovers_after_accepted_loss() -> Tested 
     let refused = recover(&mut cluster, 1, &["--accept-loss"]).expect_err("it needs --metadata");
     let refused = refused.message().unwrap_or_default();
     assert!(refused.contains("--metadata"), "{refused}");
-    recover(&mut cluster, 1, &["--accept-loss", "--metadata"])?;
+    recover_everything(&mut cluster, 1)?;
     cluster.await_that(|cluster| is_whole(cluster, &topic, NODES))?;
     cluster.restart(&[2, 3])?;
     cluster.await_in_sync(&topic, NODES)?;
@@ -93,12 +93,35 @@ pub(crate) fn nodes_rejoin_after_their_loss_was_accepted() -> Tested {
     for node in others {
         cluster.node(node).kill9()?;
     }
-    recover(&mut cluster, 1, &["--accept-loss", "--metadata"])?;
+    recover_everything(&mut cluster, 1)?;
     come_back(&mut cluster, &others)?;
     cluster.await_in_sync(&topic, NODES)?;
     cluster.await_that(|it| Ok((metadata_voters(it)? == NODES).then_some(())))?;
     cluster.node(1).kill9()?;
     cluster.await_that(|cluster| is_whole(cluster, &topic, NODES))
+}
+
+/// Two of three nodes have damaged metadata, and records that the third one lacks. The recovery of the
+/// metadata leaves the topic alone, so it continues where it ended.
+pub(crate) fn recovery_of_the_metadata_loses_no_record_of_a_topic() -> Tested {
+    let mut cluster = Cluster::start(BINARY, NODES)?;
+    let topic = filled_topic(&cluster, 1)?;
+    let first = cluster.node(1).bootstrap().to_owned();
+    cluster.node(3).freeze()?;
+    let last = cluster.await_that(|_| write(&first, &topic, 0).map(Some))?;
+    let damaged = [1, 2];
+    for node in damaged {
+        cluster.node(node).terminate()?;
+        flip_metadata(cluster.node(node).data_dir())?;
+    }
+    cluster.node(3).thaw()?;
+    let reported = recover(&mut cluster, 3, &["--accept-loss", "--metadata"])?;
+    assert!(reported.contains("No topic was changed"), "{reported}");
+    cluster.restart(&damaged)?;
+    cluster.await_in_sync(&topic, NODES)?;
+    let next = cluster.await_that(|it| write(&it.bootstrap(), &topic, 0).map(Some))?;
+    assert!((last + 1..AFTER_A_LOSS).contains(&next), "{next} after {last}");
+    Ok(())
 }
 
 /// One node continues without what the others have decided and written since. Nothing is assigned twice: no
@@ -121,7 +144,7 @@ pub(crate) fn offsets_and_ids_are_not_reused_after_a_loss() -> Tested {
         cluster.node(node).kill9()?;
     }
     cluster.node(3).thaw()?;
-    recover(&mut cluster, 3, &["--accept-loss", "--metadata"])?;
+    recover_everything(&mut cluster, 3)?;
 
     let next = cluster.await_that(|_| write(&left, &topic, 0).map(Some))?;
     assert_eq!(next, AFTER_A_LOSS);
@@ -179,7 +202,7 @@ pub(crate) fn transaction_open_at_a_loss_is_aborted() -> Tested {
     for node in (1..=NODES).filter(|node| *node != left) {
         cluster.node(node).kill9()?;
     }
-    recover(&mut cluster, left, &["--accept-loss", "--metadata"])?;
+    recover_everything(&mut cluster, left)?;
     send()?;
     let refused = producer.commit_transaction(TIMEOUT);
     let is_abortable =
@@ -239,6 +262,12 @@ fn is_whole(cluster: &Cluster, topic: &str, partitions: usize) -> Tested<Option<
         }
     }
     Ok(Some(()))
+}
+
+/// Recovers the metadata from a node, and then the partitions.
+fn recover_everything(cluster: &mut Cluster, node: usize) -> Tested {
+    recover(cluster, node, &["--accept-loss", "--metadata"])?;
+    recover(cluster, node, &["--accept-loss"]).map(drop)
 }
 
 /// The output of `vltava cluster recover` on a node.
