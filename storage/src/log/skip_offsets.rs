@@ -7,15 +7,15 @@ use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use super::PartitionLog;
 use crate::error::AppendError;
 
-/// After a loss, a log continues at the next multiple of this. Consumers, groups and sinks that had read the
-/// lost records are past the log's end, but before that offset, so they miss nothing new.
+/// After a loss, a log continues this far after its end. Consumers, groups and sinks that had read the lost
+/// records are past the log's end, but before that offset, so they miss nothing new.
 pub const OFFSETS_SKIPPED: i64 = 1_000_000_000;
 // A single batch can span them all, and a segment can contain it.
 const _: () = assert!(OFFSETS_SKIPPED < i32::MAX as i64);
 
 /// The next offset of a log that ends at `end` and may have lost more.
 pub fn next_after_loss(end: Offset) -> Offset {
-    Offset((end.0 / OFFSETS_SKIPPED + 1) * OFFSETS_SKIPPED)
+    end + OFFSETS_SKIPPED
 }
 
 impl PartitionLog {
@@ -35,5 +35,20 @@ impl PartitionLog {
         self.append(index, epoch, &batch.expect("nothing is compressed"))?;
         self.sync_what_is_in_memory();
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn loss_skips_a_billion_offsets_and_passes_exactly_one_multiple_of_a_billion() {
+        for end in [0, 1, 999_999_995, 1_000_000_000, 7_999_999_999] {
+            let next = next_after_loss(Offset(end)).0;
+            assert_eq!(next - end, 1_000_000_000);
+            // Every release counts the losses of the metadata like this.
+            assert_eq!(next / OFFSETS_SKIPPED - end / OFFSETS_SKIPPED, 1);
+        }
     }
 }

@@ -1,8 +1,8 @@
 //! Allocation of ids in the metadata. No id is reused, not even after a loss of metadata.
 //!
-//! A log that has lost its end skips offsets ([`next_after_loss`]). So every node that reads it sees the loss
-//! at the same place, and skips ids of all kinds there. The lost records may have assigned them to replicas
-//! and producers that still exist.
+//! A log that has lost its end skips offsets ([`next_after_loss`]), and so passes a multiple of
+//! [`OFFSETS_SKIPPED`]. Every node that reads it sees the loss at that place, and skips ids of all kinds
+//! there. The lost records may have assigned them to replicas and producers that still exist.
 //!
 //! [`next_after_loss`]: vltava_storage::log::next_after_loss
 

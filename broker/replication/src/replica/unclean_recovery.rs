@@ -22,6 +22,13 @@ pub(super) fn is_before_loss(log: &PartitionLog, offset: Offset) -> bool {
     u64::try_from(step).is_ok_and(|step| step >= EPOCHS_AHEAD)
 }
 
+/// How many losses the offsets must skip, for a replica in `term` whose last entry has `last_term`. A replica
+/// that was still being filled after earlier recoveries knows their terms, but lacks the offsets that they
+/// skipped.
+fn losses_to_skip(last_term: u64, term: u64) -> u64 {
+    1 + term.saturating_sub(last_term) / EPOCHS_AHEAD
+}
+
 impl<W> Replica<W> {
     /// Becomes the only voter of a group of two, if the metadata says that the other voter's disk
     /// was replaced. Nothing is lost: the other replica will never vote again, and nothing was
@@ -77,7 +84,9 @@ impl<W> Replica<W> {
         // A term that no election can have reached came from a defective node, and could
         // leave no room for later ones.
         let is_wrong = group.term() > term.saturating_add(TERMS_AHEAD_MAX);
-        let term = EPOCHS_AHEAD + if is_wrong { term } else { group.term() };
+        let current_term = if is_wrong { term } else { group.term() };
+        let losses = losses_to_skip(term, current_term);
+        let term = current_term + EPOCHS_AHEAD;
         let end_offset = group.log().end_offset();
         tracing::error!(
             replica = %self.id, %end_offset,
@@ -87,7 +96,8 @@ impl<W> Replica<W> {
         let mut skipped = Ok(());
         self.begin_again(|log| {
             if !planted(Bug::OffsetsGivenTwice) {
-                skipped = log.skip_offsets();
+                // After a crash between two of these batches, the recovery is repeated, and skips more.
+                skipped = (0..losses).try_for_each(|_| log.skip_offsets());
             }
             if skipped.is_ok() {
                 let commit = log.last_index();
@@ -107,5 +117,17 @@ impl<W> Replica<W> {
         }
         self.answer(output);
         skipped.is_ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replica_that_lacks_earlier_recoveries_skips_their_offsets_too() {
+        for (last_term, term, expected) in [(7, 7, 1), (7, 30, 1), (7, 1008, 2), (7, 2009, 3)] {
+            assert_eq!(losses_to_skip(last_term, term), expected, "{last_term} {term}");
+        }
     }
 }

@@ -10,7 +10,7 @@ use vltava_tests::harness::{
 use super::{NODES, TIMEOUT, flip_metadata, metadata_voters};
 use crate::suite::{BINARY, vltava};
 
-/// The first offset of a log that may have lost its end.
+/// How many offsets a log skips if it may have lost its end.
 const AFTER_A_LOSS: i64 = 1_000_000_000;
 /// The number of records in each partition of a filled topic.
 const SOME: usize = 10;
@@ -147,7 +147,8 @@ pub(crate) fn offsets_and_ids_are_not_reused_after_a_loss() -> Tested {
     recover_everything(&mut cluster, 3)?;
 
     let next = cluster.await_that(|_| write(&left, &topic, 0).map(Some))?;
-    assert_eq!(next, AFTER_A_LOSS);
+    let kept = next - AFTER_A_LOSS;
+    assert!((1..=passed + 1).contains(&kept), "{next} after {passed}");
     let mut client = requests::leaders(&left, &topic, 1)?.remove(0);
     // A consumer that has read all lost records continues after them.
     let read = requests::fetch(&mut client, &topic, passed + 1)?;
