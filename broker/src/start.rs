@@ -93,9 +93,10 @@ const GROUP_ZERO_WAIT: Duration = Duration::from_secs(30);
 /// How long the start waits until the replicas have found their leaders, before clients can connect.
 const SETTLE_WAIT: Duration = Duration::from_secs(5);
 
-/// What an operator should do with a data directory that the cluster does not need any more.
-const ADVICE_REMOVE: &str =
-    "remove the data directory; the node then copies its data from the other nodes";
+/// What an operator should do with a data directory that the cluster does not accept any more.
+const ADVICE_MOVE: &str = "move the data directory aside and keep it, because it may have the only copy of a \
+     partition; `vltava log dump --records DIR/logs/*/*.log` prints its records. With an empty directory and \
+     --join, the node copies the partitions that other nodes have";
 const ADVICE_KEEP: &str = "keep the data directory for now: most of the other nodes are unreachable, and may lack some \
      of its data. Start them first";
 
@@ -202,7 +203,7 @@ impl StartError {
              and acknowledgements that it has sent since"
         );
         let out = Self::out(reason, peers, log_dir).await;
-        if matches!(out, Self::Out(_, ADVICE_REMOVE)) {
+        if matches!(out, Self::Out(_, ADVICE_MOVE)) {
             log_dir.forfeit();
         }
         out
@@ -210,7 +211,7 @@ impl StartError {
 
     async fn out(reason: String, peers: &Peers, log_dir: &LogDir) -> Self {
         let is_filled = founding::can_be_filled(peers, &log_dir.node()).await;
-        Self::Out(reason, if is_filled { ADVICE_REMOVE } else { ADVICE_KEEP })
+        Self::Out(reason, if is_filled { ADVICE_MOVE } else { ADVICE_KEEP })
     }
 }
 

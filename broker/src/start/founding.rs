@@ -101,7 +101,7 @@ pub(super) async fn find(
         if !address.is_empty() {
             tracing::warn!(
                 "creating a new cluster with only this node: if it belongs to an existing one, stop it, \
-                 and start it with an empty directory and --join"
+                 move its data directory aside and keep it, and start it with an empty one and --join"
             );
         }
         let (controllers, version) = (vec![own(node, address)], ClusterVersion::newest());

@@ -104,7 +104,8 @@ pub(super) fn run(args: &RepairArgs) -> Result<(), CommandError> {
     }
     if cuts.len() + without_producers < count {
         return Err(CommandError::failed(
-            "some logs cannot be repaired: delete their topics, or restore a backup",
+            "some logs cannot be repaired: keep a copy of the data directory, from which `vltava log dump \
+             --records` prints the intact records. Then delete their topics, or restore a backup",
         ));
     }
     Ok(())

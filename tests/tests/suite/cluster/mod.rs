@@ -260,6 +260,7 @@ fn refuses(mut busy: LoadedCluster, copy: &Path) -> Tested {
         let refused = busy.cluster.node(3).restart().expect_err("it was started from an old copy");
         let reason = refused.message().unwrap_or_default();
         assert!(reason.contains("an outdated copy of its data"), "{reason}");
+        assert!(!reason.contains("remove the data directory"), "{reason}");
     }
     busy.await_progress()?;
     busy.cluster.node(3).wipe()?;
