@@ -8,7 +8,8 @@
 //! (`ReplicationControlManager.electLeader`). A request without a positive timeout gets `REQUEST_TIMED_OUT`.
 //!
 //! An unclean election is rejected as a whole with `REPLICA_NOT_AVAILABLE` if it would abandon a replica that
-//! a running node has not opened. The results of the partitions without a leader then have the reason.
+//! a running node has not opened. The results of the partitions without a leader then have the reason. A
+//! request that names its partitions abandons replicas that a running node has out of service, as in Kafka.
 //!
 //! Two unclean elections do not exist in Kafka. For partition 0 of `__cluster_metadata`, the cluster itself
 //! continues with the metadata of this node, if the metadata has no leader. For `__cluster_metadata@N`, all
@@ -130,7 +131,7 @@ async fn elect_unclean(
         return Ok(BTreeSet::new());
     }
     let keys: Vec<_> = leaderless.iter().map(|(topic, index)| (topic.id, *index)).collect();
-    let elected = cx.elect_unclean(&keys).await;
+    let elected = cx.elect_unclean(&keys, request.topic_partitions.is_some()).await;
     elected.map_err(|error| (error.code(), Some(error.to_string())))?;
     await_leaders(&leaderless, is_led).await;
     let led = leaderless.iter().filter(|partition| is_led(partition));

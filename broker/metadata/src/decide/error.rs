@@ -170,14 +170,22 @@ pub enum ControlError {
     /// Another node has a longer metadata log and should be used for the recovery.
     #[error("node {0} has a longer metadata log: run the command on that node")]
     MetadataBehind(NodeId),
+    /// A live node has not said how long its metadata log is.
+    #[error(
+        "node {0} is running and may have a longer metadata log, but does not respond: wait until it is \
+         ready, or stop it if its metadata is lost"
+    )]
+    MetadataUnreported(NodeId),
     /// A recovery would abandon a node that other nodes still reach.
     #[error("node {0} is running, and only the link to it is down: repair the network instead")]
     LinkDown(NodeId),
     /// A recovery would abandon a replica that may have the longest log.
     #[error(
         "nothing was recovered, because node {node} is running, but has not reported its replica of \
-         {partition}, which may have more records than the others: wait until that node is ready. If it \
-         cannot open the replica, stop it, keep a copy of its data directory, and retry"
+         {partition}, which may have more records than the others: wait until that node is ready. If the \
+         replica is damaged, copy the node's data directory first. Then `kafka-leader-election.sh \
+         --election-type unclean` with --topic and --partition recovers this partition, and deletes that \
+         replica"
     )]
     ReplicaUnreported { node: NodeId, partition: String },
     /// All producer ids are used up.
@@ -302,7 +310,9 @@ impl ControlError {
             Self::Version(refusal) => refusal.code(),
             Self::IdTaken(..) => ErrorCode::DuplicateBrokerRegistration,
             Self::IdKept(..) => ErrorCode::BrokerNotAvailable,
-            Self::ReplicaUnreported { .. } => ErrorCode::ReplicaNotAvailable,
+            Self::ReplicaUnreported { .. } | Self::MetadataUnreported(_) => {
+                ErrorCode::ReplicaNotAvailable
+            }
             Self::InvalidRecord(_) => ErrorCode::InvalidRecord,
             Self::TimedOut | Self::StillInQuorum(_) => ErrorCode::RequestTimedOut,
             Self::Denied(code) | Self::Log(code) | Self::User(code, _) => *code,

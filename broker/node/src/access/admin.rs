@@ -320,9 +320,13 @@ impl Access {
 
     /// Elects leaders for partitions that have lost most of their replicas.
     /// Acknowledged records can be lost.
-    pub async fn elect_unclean(&self, partitions: &[PartitionKey]) -> Result<(), ControlError> {
+    pub async fn elect_unclean(
+        &self,
+        partitions: &[PartitionKey],
+        are_named: bool,
+    ) -> Result<(), ControlError> {
         let action = actions::elect_unclean(&self.node.follower.image(), partitions);
-        self.recover(action, self.controller().elect_unclean(partitions)).await
+        self.recover(action, self.controller().elect_unclean(partitions, are_named)).await
     }
 
     /// Recovers the cluster's metadata from this node's copy. What only other nodes had is lost.

@@ -4,7 +4,10 @@
 //! Then the reachable replica with the longest log leads. New replicas on the same nodes replace all others,
 //! and the leader fills them. An old replica that returns has no vote.
 //!
-//! **Invariant:** no replica is abandoned on a running node that has not reported where its log ends.
+//! **Invariant:** no replica is abandoned on a running node that has not reported where its log ends,
+//! unless that node has responded that the replica is out of service, and the operator has named the
+//! partition. Stopping such a node is no alternative: its intact replicas of other partitions would be
+//! abandoned, too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -14,8 +17,10 @@ use vltava_metadata::decide::ControlError;
 use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId};
 use vltava_replication::replica::vote_suspension::LogEnd;
 use vltava_storage::ids::{LogIndex, ReplicaId};
+use vltava_storage::node::MetadataReplica;
 
 use super::Controller;
+use crate::peers::membership;
 use crate::peers::messages::{DescribeNode, DiscardMetadata, LogEnds, RecoverUnclean};
 use crate::peers::request::THIS_NODE;
 
@@ -40,7 +45,7 @@ struct UncleanLeader {
 /// What is known about the log of a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ReplicaLog {
-    /// Its node is down.
+    /// Its node is down, or it is out of service and the operator has named its partition.
     Unreachable,
     /// Its node is running, but has not opened it, cannot open it, or does not respond.
     Unreported,
@@ -66,12 +71,10 @@ impl Choice {
             ReplicaLog::Unreachable | ReplicaLog::Unreported => None,
         });
         let Some(longest) = reported.max() else { return Self::StayLeaderless };
-        let node_with = |wanted| replicas.iter().find(|it| it.2 == wanted).map(|it| it.1);
-        if let Some(node) = node_with(ReplicaLog::Unreported) {
-            Self::Reject(node)
-        } else if longest.end.index > LogIndex(0) {
-            Self::Elect(longest)
-        } else if node_with(ReplicaLog::Unreachable).is_none() {
+        if longest.end.index > LogIndex(0) {
+            let unreported = replicas.iter().find(|(_, _, log)| *log == ReplicaLog::Unreported);
+            unreported.map_or(Self::Elect(longest), |(_, node, _)| Self::Reject(*node))
+        } else if replicas.iter().all(|(_, _, log)| matches!(log, ReplicaLog::EndsAt(_))) {
             Self::RestartEmpty
         } else {
             Self::StayLeaderless
@@ -91,10 +94,15 @@ impl Controller {
     /// partition starts empty if all its replicas can be reached, but none has any records.
     ///
     /// Changes nothing, and fails, if that would abandon a replica that a running node has not reported.
-    pub async fn elect_unclean(&self, partitions: &[PartitionKey]) -> Result<(), ControlError> {
+    /// With `are_named`, the operator has listed the partitions, and replicas out of service count as lost.
+    pub async fn elect_unclean(
+        &self,
+        partitions: &[PartitionKey],
+        are_named: bool,
+    ) -> Result<(), ControlError> {
         self.check_links().await?;
         let (mut leaders, mut lost) = (BTreeMap::new(), Vec::new());
-        for (key, choice) in self.choose(partitions).await {
+        for (key, choice) in self.choose(partitions, are_named).await {
             match choice {
                 Choice::Elect(leader) => _ = leaders.insert(key, leader),
                 Choice::RestartEmpty => lost.push(key),
@@ -152,7 +160,8 @@ impl Controller {
         Ok(())
     }
 
-    /// Recovers the cluster's metadata from this node's copy. Fails if another live node has a longer one.
+    /// Recovers the cluster's metadata from this node's copy. Fails if another live node has a longer one,
+    /// or may have.
     pub async fn recover_metadata(&self) -> Result<(), ControlError> {
         self.check_links().await?;
         let own = self.peers.own_id();
@@ -161,8 +170,11 @@ impl Controller {
         let others: Vec<_> = others.filter(|it| *it != own && self.peers.is_alive(*it)).collect();
         let end = self.log_ends(&[METADATA]);
         for node in &others {
-            let ends = self.peers.ask(*node, &LogEnds { of: vec![METADATA] }).await;
-            if ends.is_ok_and(|ends| ends > end) {
+            let ends = self.peers.ask(*node, &LogEnds { of: vec![METADATA] }).await.ok();
+            if ends.is_none() && !self.has_lost_its_metadata(*node).await {
+                return Err(ControlError::MetadataUnreported(*node));
+            }
+            if ends.is_some_and(|ends| ends > end) {
                 return Err(ControlError::MetadataBehind(*node));
             }
         }
@@ -181,6 +193,18 @@ impl Controller {
             }
         }
         Ok(())
+    }
+
+    /// Whether a node waits for a new copy of the metadata. It can be alive meanwhile, but reports no log.
+    async fn has_lost_its_metadata(&self, node: NodeId) -> bool {
+        let own = self.partitions.log_dir().node();
+        let Some(member) = own.controllers.iter().find(|it| it.node == node.0) else {
+            return false;
+        };
+        let members = membership::members_known_to(&self.peers, &own, member).await;
+        let is_lost =
+            |it: &MetadataReplica| it.node == node.0 && it.replica == MetadataReplica::LOST;
+        members.is_some_and(|members| members.iter().any(is_lost))
     }
 
     /// Fails if a node that seems to be down is running. Its partitions may have a leader that this node does
@@ -205,7 +229,11 @@ impl Controller {
     }
 
     /// Asks the nodes of these partitions for the ends of their logs, and decides on each partition.
-    async fn choose(&self, partitions: &[PartitionKey]) -> Vec<(PartitionKey, Choice)> {
+    async fn choose(
+        &self,
+        partitions: &[PartitionKey],
+        are_named: bool,
+    ) -> Vec<(PartitionKey, Choice)> {
         let image = self.image();
         let replicas_of = |(topic, index): PartitionKey| {
             let partition = image.topic_by_id(topic).and_then(|topic| topic.partition(index));
@@ -215,7 +243,7 @@ impl Controller {
         let nodes: BTreeSet<NodeId> = replicas.iter().flatten().map(|(_, node)| *node).collect();
         let mut logs = BTreeMap::new();
         for node in nodes {
-            logs.insert(node, self.logs_on(node, partitions).await);
+            logs.insert(node, self.logs_on(node, partitions, are_named).await);
         }
         let mut choices = Vec::new();
         for (at, (key, replicas)) in partitions.iter().zip(replicas).enumerate() {
@@ -227,7 +255,12 @@ impl Controller {
     }
 
     /// What a node reports about its logs, with one element for each partition.
-    async fn logs_on(&self, node: NodeId, partitions: &[PartitionKey]) -> Vec<ReplicaLog> {
+    async fn logs_on(
+        &self,
+        node: NodeId,
+        partitions: &[PartitionKey],
+        are_named: bool,
+    ) -> Vec<ReplicaLog> {
         let ends = if node == self.peers.own_id() {
             self.log_ends(partitions)
         } else if self.is_running_with_its_disk(node).await {
@@ -239,15 +272,16 @@ impl Controller {
         } else {
             return vec![ReplicaLog::Unreachable; partitions.len()];
         };
-        let log = |at: usize| match ends.get(at).copied().flatten() {
-            Some((term, last)) => ReplicaLog::EndsAt(LogEnd { term, index: LogIndex(last) }),
-            None => ReplicaLog::Unreported,
+        let log = |at: usize| match ends.get(at).copied() {
+            Some(Some((term, last))) => ReplicaLog::EndsAt(LogEnd { term, index: LogIndex(last) }),
+            Some(None) if are_named => ReplicaLog::Unreachable,
+            Some(None) | None => ReplicaLog::Unreported,
         };
         (0..partitions.len()).map(log).collect()
     }
 
-    /// Whether a node is alive, or is still starting. A node that waits for a new copy of the metadata has no
-    /// links yet, but it describes itself.
+    /// Whether a node is alive, or is still starting. A node that waits for a new copy of the metadata may
+    /// have no links yet, but it describes itself.
     async fn is_running_with_its_disk(&self, node: NodeId) -> bool {
         if self.peers.is_alive(node) {
             return true;
@@ -307,7 +341,7 @@ mod tests {
         for (logs, expected) in [
             ([Unreported, Unreported, long], Choice::Reject(NodeId(1))),
             ([Unreachable, Unreported, long], Choice::Reject(NodeId(2))),
-            ([empty, empty, Unreported], Choice::Reject(NodeId(3))),
+            ([empty, empty, Unreported], Choice::StayLeaderless),
             ([Unreachable, Unreachable, long], Choice::Elect(third)),
             ([empty, short, long], Choice::Elect(third)),
             ([empty, empty, empty], Choice::RestartEmpty),

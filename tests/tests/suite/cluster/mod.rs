@@ -65,6 +65,7 @@ fn add_without_load(suite: &mut Suite) {
     suite.add(recovery::cluster_without_majority_recovers_after_accepted_loss).takes(8, 20);
     suite.add(recovery::nodes_rejoin_after_their_loss_was_accepted).takes(8, 20);
     suite.add(recovery::recovery_of_the_metadata_loses_no_record_of_a_topic).takes(8, 20);
+    suite.add(recovery::damaged_replicas_are_abandoned_only_by_name).takes(8, 30);
     suite.add(recovery::offsets_and_ids_are_not_reused_after_a_loss).takes(8, 20);
     suite.add(recovery::transaction_open_at_a_loss_is_aborted).takes(8, 20);
     suite.add(identity::invalid_peer_requests_stop_no_node).takes(8, 20);
@@ -506,6 +507,23 @@ fn metadata_voters(cluster: &Cluster) -> Tested<usize> {
 
 /// Damages a segment of a stopped follower, and waits until it has everything again.
 fn heal(mut cluster: Cluster, damage: fn(&Path) -> std::io::Result<()>) -> Tested {
+    let topic = topic_with_segments(&cluster)?;
+    let victim = cluster.leader(&topic, 0)? % NODES + 1;
+    await_segments(&mut cluster, victim, &topic)?;
+    cluster.node(victim).terminate()?;
+    damage(&second_segment(cluster.node(victim).data_dir())?)?;
+    cluster.node(victim).restart()?;
+    let is_replaced = |cluster: &Cluster| {
+        let metrics = cluster.metrics(victim)?;
+        Ok(metrics.contains("vltava_raft_replicas_replaced_total 1").then_some(()))
+    };
+    cluster.await_that(is_replaced)?;
+    cluster.await_in_sync(&topic, NODES)?;
+    await_segments(&mut cluster, victim, &topic)
+}
+
+/// Creates a topic with one partition, whose records fill several segments.
+fn topic_with_segments(cluster: &Cluster) -> Tested<String> {
     let mut client = RawClient::connect(&cluster.bootstrap())?;
     let configs = [("segment.bytes", "1048576")];
     let topic = requests::create_topic(&mut client, "damaged", 1, &configs)?;
@@ -514,17 +532,23 @@ fn heal(mut cluster: Cluster, damage: fn(&Path) -> std::io::Result<()>) -> Teste
         let batch = RawBatch::of_size(100_000, now_ms()).encode();
         assert_eq!(requests::produce(&mut leader, &topic, batch)?.error_code, 0);
     }
-    let victim = cluster.leader(&topic, 0)? % NODES + 1;
-    // Followers serve reads, too. An in-sync replica may still be slightly behind.
-    let bootstrap = cluster.node(victim).bootstrap().to_owned();
-    let has_all = |_: &Cluster| {
+    Ok(topic)
+}
+
+/// Waits until a node has all records of a [`topic_with_segments`]. Followers serve reads, too, and an
+/// in-sync replica may still be slightly behind.
+fn await_segments(cluster: &mut Cluster, node: usize, topic: &str) -> Tested {
+    let bootstrap = cluster.node(node).bootstrap().to_owned();
+    cluster.await_that(|_| {
         let mut client = RawClient::connect(&bootstrap)?;
-        Ok((load::read(&mut client, &topic, 0)?.len() == 40).then_some(()))
-    };
-    cluster.await_that(has_all)?;
-    cluster.node(victim).terminate()?;
+        Ok((load::read(&mut client, topic, 0)?.len() == 40).then_some(()))
+    })
+}
+
+/// The file of the second segment of a [`topic_with_segments`].
+fn second_segment(data_dir: &Path) -> Tested<PathBuf> {
     let mut segments = Vec::new();
-    for replica in std::fs::read_dir(cluster.node(victim).data_dir().join("logs"))? {
+    for replica in std::fs::read_dir(data_dir.join("logs"))? {
         for file in std::fs::read_dir(replica?.path())? {
             let path = file?.path();
             let is_segment = path.extension().is_some_and(|extension| extension == "log");
@@ -532,15 +556,7 @@ fn heal(mut cluster: Cluster, damage: fn(&Path) -> std::io::Result<()>) -> Teste
         }
     }
     segments.sort();
-    damage(&segments[1])?;
-    cluster.node(victim).restart()?;
-    let is_replaced = |cluster: &Cluster| {
-        let metrics = cluster.metrics(victim)?;
-        Ok(metrics.contains("vltava_raft_replicas_replaced_total 1").then_some(()))
-    };
-    cluster.await_that(is_replaced)?;
-    cluster.await_in_sync(&topic, NODES)?;
-    cluster.await_that(has_all)
+    Ok(segments.swap_remove(1))
 }
 
 /// With two replicas, both are needed for every decision, and a replaced disk never votes.

@@ -1,13 +1,18 @@
 //! Most disks are lost permanently, and an operator continues with what is left.
 
+use kafka_protocol::messages::ElectLeadersRequest;
+use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
 use rdkafka::ClientConfig;
 use rdkafka::error::KafkaError;
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
 use vltava_tests::harness::{
-    Cluster, RawBatch, RawClient, Tested, batch, load, now_ms, process, requests,
+    Cluster, RawBatch, RawClient, Tested, batch, eventually, load, now_ms, process, requests,
 };
 
-use super::{NODES, TIMEOUT, flip_metadata, metadata_voters};
+use super::{
+    NODES, TIMEOUT, await_segments, flip_metadata, metadata_voters, second_segment,
+    topic_with_segments,
+};
 use crate::suite::{BINARY, vltava};
 
 /// How many offsets a log skips if it may have lost its end.
@@ -122,6 +127,35 @@ pub(crate) fn recovery_of_the_metadata_loses_no_record_of_a_topic() -> Tested {
     let next = cluster.await_that(|it| write(&it.bootstrap(), &topic, 0).map(Some))?;
     assert!((last + 1..AFTER_A_LOSS).contains(&next), "{next} after {last}");
     Ok(())
+}
+
+/// Two of three replicas are damaged, and may have records that the third one lacks. The recovery of all
+/// partitions is rejected, and that of the named partition continues from the third replica.
+pub(crate) fn damaged_replicas_are_abandoned_only_by_name() -> Tested {
+    let mut cluster = Cluster::start(BINARY, NODES)?;
+    let topic = topic_with_segments(&cluster)?;
+    (1..=NODES).try_for_each(|node| await_segments(&mut cluster, node, &topic))?;
+    for node in [1, 2] {
+        cluster.node(node).terminate()?;
+        std::fs::remove_file(second_segment(cluster.node(node).data_dir())?)?;
+    }
+    // If it still were the leader, the damaged replicas would be replaced without an operator.
+    cluster.node(3).kill9()?;
+    cluster.restart(&[1, 2, 3])?;
+    eventually("the metadata has a leader", || Ok(recover(&mut cluster, 3, &[]).is_ok()))?;
+    let rejected = recover(&mut cluster, 3, &["--accept-loss"]).expect_err("replicas are damaged");
+    let rejected = rejected.message().unwrap_or_default();
+    assert!(rejected.contains(&format!("has not reported its replica of {topic}-0")), "{rejected}");
+
+    let named = TopicPartitions::default().with_topic(requests::topic_name(&topic));
+    let unclean = ElectLeadersRequest::default()
+        .with_election_type(1)
+        .with_topic_partitions(Some(vec![named.with_partitions(vec![0])]))
+        .with_timeout_ms(requests::TIMEOUT_MS);
+    let response = RawClient::connect(cluster.node(3).bootstrap())?.call(2, &unclean)?;
+    assert_eq!(response.error_code, 0, "{response:?}");
+    cluster.await_in_sync(&topic, NODES)?;
+    await_segments(&mut cluster, 1, &topic)
 }
 
 /// One node continues without what the others have decided and written since. Nothing is assigned twice: no
