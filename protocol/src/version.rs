@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// The name of the cluster version among Kafka's features (KIP-584).
 pub const FEATURE: &str = "vltava.version";
 
-static NEWEST: AtomicU16 = AtomicU16::new(ClusterVersion::FIRST.0);
+static NEWEST: AtomicU16 = AtomicU16::new(ClusterVersion::V6.0);
 
 /// The version of a cluster determines which formats its nodes may write: to the metadata, to their disks,
 /// and to each other.
@@ -21,9 +21,12 @@ impl ClusterVersion {
     /// The oldest version that this build supports, and that of a log that does not contain one yet.
     pub const FIRST: Self = Self(5);
 
+    /// The version of release 1.1.
+    pub const V6: Self = Self(6);
+
     /// The version after the newest one of this release. Only the tests' binary supports it, so that they can
     /// upgrade to it: see [`Self::simulate_newest`].
-    pub const NEXT: Self = Self(6);
+    pub const NEXT: Self = Self(7);
 
     /// The newest version that this build supports.
     pub fn newest() -> Self {
@@ -32,7 +35,13 @@ impl ClusterVersion {
 
     /// The first release that supports this version. Builds before it learn the name from a data directory.
     pub fn first_release(self) -> &'static str {
-        if self <= Self::FIRST { "1.0" } else { "1.1-test" }
+        if self <= Self::FIRST {
+            "1.0"
+        } else if self == Self::V6 {
+            "1.1"
+        } else {
+            "1.2-test"
+        }
     }
 
     /// Makes this process act as a build with another newest version, for tests of upgrades.
