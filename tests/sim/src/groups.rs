@@ -68,6 +68,10 @@ const SESSION_MS: i32 = 3_000;
 const HEARTBEAT_MS: i32 = 150;
 /// How long a worker may have a record.
 const LOCK_MS: i32 = 1_000;
+/// In one of so many histories, a record that was given back waits for [`RETRY_DELAY_MS`]. Without a delay it
+/// is the oldest one that is due, so it comes first even if it does not block its key.
+const RETRY_DELAY_EVERY: u64 = 12;
+const RETRY_DELAY_MS: i32 = 5;
 /// Virtual microseconds between two rounds of coordinators and members.
 const SLICE: Time = TICK / 4;
 /// How long faults occur.
@@ -111,7 +115,7 @@ impl Groups {
     fn new(seed: u64) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x6f66_6673);
         let world = world(seed, &[Durability::Fsync], &mut rng);
-        let image = metadata();
+        let image = metadata(seed % RETRY_DELAY_EVERY == RETRY_DELAY_EVERY - 1);
         let metadata = || Arc::clone(&image);
         let mut members: Vec<Box<dyn Client>> = Vec::new();
         for number in 0..rng.random_range(2..6) {
@@ -332,7 +336,7 @@ fn config() -> GroupConfig {
 }
 
 /// The topics, and the settings of the share group.
-fn metadata() -> Arc<MetadataImage> {
+fn metadata(has_retry_delay: bool) -> Arc<MetadataImage> {
     let mut image = MetadataImage::default();
     let topic = |(name, id): (&str, TopicId), partitions| MetadataRecord::Topic {
         name: name.to_owned(),
@@ -340,8 +344,12 @@ fn metadata() -> Arc<MetadataImage> {
         partitions: vec![vec![(1, 1)]; partitions],
         config: BTreeMap::new(),
     };
-    let config =
-        [("share.order", "key".to_owned()), ("share.record.lock.duration.ms", LOCK_MS.to_string())];
+    let retry_delay_ms = if has_retry_delay { RETRY_DELAY_MS } else { 0 };
+    let config = [
+        ("share.order", "key".to_owned()),
+        ("share.record.lock.duration.ms", LOCK_MS.to_string()),
+        ("share.retry.delay.ms", retry_delay_ms.to_string()),
+    ];
     let config = MetadataRecord::ResourceConfig {
         kind: ResourceKind::Group,
         name: jobs::GROUP.to_owned(),
