@@ -69,6 +69,9 @@ pub enum Action {
     Cut { from: NodeId, to: NodeId, both: bool, lasts: Time },
     /// A node is isolated.
     Isolate { node: NodeId, lasts: Time },
+    /// The leader is isolated. A successor that is elected meanwhile is isolated before it has sent anything,
+    /// and gets batches that were still in transit. It returns `lasts` after the first one.
+    IsolateLeaders { group: GroupId, lasts: Time },
     /// All links get these faults.
     LinkFaults { link_faults: LinkFaults, lasts: Time },
 }
@@ -170,6 +173,9 @@ impl Plan {
             1 => scenarios::elections(&mut setup, length, &mut actions, &mut rng),
             2 => scenarios::failed_writes(&mut setup, length, &mut actions, &mut rng),
             3 => scenarios::forgetful_voters(&mut setup, length, &mut actions, &mut rng),
+            4 if rng.random_bool(0.5) => {
+                scenarios::returning_leaders(&mut setup, length, &mut actions, &mut rng);
+            }
             4 => scenarios::forgotten_snapshots(&mut setup, length, &mut actions, &mut rng),
             _ => {}
         }

@@ -244,6 +244,7 @@ pub struct World {
     pub(crate) known: BTreeMap<ReplicaId, Membership>,
     /// Groups whose learners are not promoted.
     pub(crate) unpromoted: BTreeSet<GroupId>,
+    isolated_leader: Option<faults::IsolatedLeader>,
     /// When a group's target last changed.
     pub(crate) retargeted: Vec<Time>,
     /// Voters whose machine lost the memory of a page-cache log, until they have been refilled.
@@ -302,6 +303,7 @@ impl World {
             memberships: Vec::new(),
             known: BTreeMap::new(),
             unpromoted: BTreeSet::new(),
+            isolated_leader: None,
             retargeted: Vec::new(),
             lossy: BTreeSet::new(),
             producers: Vec::new(),
@@ -491,6 +493,7 @@ impl World {
         for reply in std::mem::take(&mut self.acks) {
             self.acknowledge(reply);
         }
+        self.isolate_successor();
         for ((from, to), messages) in std::mem::take(&mut self.outbox) {
             self.send(from, to, messages);
         }

@@ -114,7 +114,8 @@ pub(super) fn forgetful_voters(
     actions: &mut Actions,
     rng: &mut ChaCha8Rng,
 ) {
-    let mut now = three_replicas_and_doubled_frames(setup, length, actions, rng);
+    let delay_max = rng.random_range(TICK..5 * TICK);
+    let mut now = three_replicas_and_doubled_frames(setup, length, actions, delay_max);
     setup.groups.iter_mut().for_each(|(_, durability)| *durability = Durability::PageCache);
     while now < length {
         now += rng.random_range(20 * TICK..30 * TICK);
@@ -143,40 +144,80 @@ pub(super) fn forgotten_snapshots(
     actions: &mut Actions,
     rng: &mut ChaCha8Rng,
 ) {
-    let mut now = three_replicas_and_doubled_frames(setup, length, actions, rng);
+    let delay_max = rng.random_range(TICK / 2..TICK);
+    let mut now = three_replicas_and_doubled_frames(setup, length, actions, delay_max);
     setup.groups.iter_mut().for_each(|(_, durability)| *durability = Durability::Fsync);
     setup.segment_bytes = 700;
+    // The first node is the first leader of every group.
+    let mut node: NodeId = 0;
     while now < length {
-        let node: NodeId = rng.random_range(0..setup.nodes);
-        let (apart, delay) = (rng.random_range(80 * TICK..100 * TICK), 15 * TICK);
-        actions.push((now, Action::Isolate { node, lasts: apart }));
+        let (apart, mute) = (rng.random_range(60 * TICK..80 * TICK), 5 * TICK);
+        // It hears the others before they hear it, because it responds only when the new term is durable.
+        for other in (0..setup.nodes).filter(|other| *other != node) {
+            actions.push((
+                now,
+                Action::Cut { from: other, to: node, both: false, lasts: apart - mute },
+            ));
+            actions.push((now, Action::Cut { from: node, to: other, both: false, lasts: apart }));
+        }
+        now += apart;
         for group in 0..setup.groups.len() {
-            for before in 1..8 {
-                let at = now + apart - before * 8 * TICK;
+            for before in 1..6 {
+                let at = now - before * 8 * TICK;
                 actions.push((at, Action::DeleteRecords { group, permille: 1000 }));
             }
         }
-        now += apart;
-        actions.push((now, Action::SlowDisk { node, delay, lasts: 20 * TICK }));
-        now += rng.random_range(2 * TICK..20 * TICK);
+        // The second offer can take twenty times as long as the first one.
+        let lasts = rng.random_range(15 * TICK..30 * TICK);
+        actions.push((now, Action::SlowDisk { node, delay: 20 * lasts, lasts }));
+        now += lasts;
         let (seed, down) = (rng.random(), rng.random_range(1..TICK));
         actions.push((now, Action::PowerCut { node, seed, down }));
         now += rng.random_range(10 * TICK..20 * TICK);
+        node = (node + rng.random_range(1..setup.nodes)) % setup.nodes;
     }
 }
 
-/// Sets up three replicas without any other faults. Returns the start time.
-fn three_replicas_and_doubled_frames(
+/// An isolated leader accepts batches. Its successor lacks them, and is isolated before it has replicated
+/// anything. Then the first one is elected again and commits them, so the successor must not have reported
+/// them as missing.
+pub(super) fn returning_leaders(
     setup: &mut Setup,
     length: Time,
     actions: &mut Actions,
     rng: &mut ChaCha8Rng,
-) -> Time {
+) {
+    three_replicas(setup, actions);
+    let mut now = 50 * TICK;
+    let lasts = rng.random_range(25 * TICK..35 * TICK);
+    while now + 2 * lasts < length {
+        let group = rng.random_range(0..setup.groups.len());
+        actions.push((now, Action::IsolateLeaders { group, lasts }));
+        for producer in 0..3 * setup.groups.len() {
+            let work = Action::Produce { producer, records: 1, value_bytes: 50 };
+            actions.extend([(now + TICK, work.clone()), (now + 2 * TICK, work)]);
+        }
+        now += 2 * lasts + rng.random_range(10 * TICK..30 * TICK);
+    }
+}
+
+/// Sets up three replicas without any faults.
+fn three_replicas(setup: &mut Setup, actions: &mut Actions) {
     setup.nodes = 3;
     setup.groups.iter_mut().for_each(|(nodes, _)| *nodes = (0..3).collect());
     actions.retain(|(_, action)| !action.is_fault());
-    let (delay_min, delay_max) = (100, rng.random_range(TICK..5 * TICK));
-    let link_faults = LinkFaults { delay_min, delay_max, loss_permille: 0, double_permille: 500 };
+}
+
+/// Sets up three replicas whose only fault is a network that doubles frames. Returns the start time.
+fn three_replicas_and_doubled_frames(
+    setup: &mut Setup,
+    length: Time,
+    actions: &mut Actions,
+    delay_max: Time,
+) -> Time {
+    three_replicas(setup, actions);
+    let link_faults =
+        LinkFaults { delay_min: 100, delay_max, loss_permille: 0, double_permille: 500 };
     let begin = 40 * TICK;
     actions.push((begin, Action::LinkFaults { link_faults, lasts: length }));
     begin

@@ -76,12 +76,8 @@ impl World {
     /// Sends a batch to a former leader while there is none, as a client may do. The next batch on the same
     /// connection arrives later, when that replica may have been elected.
     fn send_astray(&mut self, producer: usize) {
-        let Producer { group, acks, waiting, recent, .. } = &self.producers[producer];
-        let (group, second) = (*group, waiting.get(1).cloned());
-        // A producer that the log does not know may start with any sequence.
-        let Some(second) = second.filter(|_| *acks == Acks::All && !recent.is_empty()) else {
-            return;
-        };
+        let group = self.producers[producer].group;
+        let Some(batch) = self.straggler_of(producer) else { return };
         let lives = self.lives(group);
         let has_leader = lives.iter().any(|(_, _, live)| live.replica.leading().is_some());
         let lives: Vec<_> = lives.into_iter().map(|(node, id, _)| (node, id)).collect();
@@ -90,7 +86,26 @@ impl World {
         }
         let (node, replica) = lives[self.rng.random_range(0..lives.len())];
         let at = self.now + self.rng.random_range(0..20 * TICK);
-        self.schedule(at, Event::Straggler { producer, node, replica, batch: Box::new(second) });
+        self.schedule(at, Event::Straggler { producer, node, replica, batch });
+    }
+
+    /// Makes such batches of all producers of a group arrive at a replica now.
+    pub(super) fn send_stragglers(&mut self, group: GroupId, node: NodeId, replica: ReplicaId) {
+        for producer in 0..self.producers.len() {
+            if self.producers[producer].group == group
+                && let Some(batch) = self.straggler_of(producer)
+            {
+                self.schedule(self.now, Event::Straggler { producer, node, replica, batch });
+            }
+        }
+    }
+
+    /// The batch of a producer that may arrive without the one before it.
+    fn straggler_of(&self, producer: usize) -> Option<Box<Outgoing>> {
+        let Producer { acks, waiting, recent, .. } = &self.producers[producer];
+        // A producer that the log does not know may start with any sequence.
+        let second = waiting.get(1).filter(|_| *acks == Acks::All && !recent.is_empty());
+        second.cloned().map(Box::new)
     }
 
     /// Handles the arrival of such a batch. After a gap error, its producer does what librdkafka does: it

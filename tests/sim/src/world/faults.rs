@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rand::RngExt;
+use vltava_protocol::ids::LeaderEpoch;
 use vltava_replication::replica::Replica;
 use vltava_storage::disk::sim::{Fault, FaultPlan, SimDisk};
 use vltava_storage::ids::{FileId, ReplicaId};
@@ -18,6 +19,15 @@ use crate::plan::Action;
 
 /// How long after a change of its target a group may lose a replica permanently.
 const SETTLED_AFTER: Time = 50 * TICK;
+
+/// An isolated leader whose successor will be isolated too.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct IsolatedLeader {
+    group: GroupId,
+    epoch: LeaderEpoch,
+    since: Time,
+    lasts: Time,
+}
 
 impl World {
     pub(super) fn act(&mut self, action: Action) {
@@ -106,13 +116,8 @@ impl World {
                     self.cut(to, from, lasts);
                 }
             }
-            Action::Isolate { node, lasts } => {
-                self.coverage.hit("fault: isolation");
-                for other in (0..self.machines.len()).filter(|other| *other != node) {
-                    self.cut(node, other, lasts);
-                    self.cut(other, node, lasts);
-                }
-            }
+            Action::Isolate { node, lasts } => self.isolate(node, lasts),
+            Action::IsolateLeaders { group, lasts } => self.isolate_leader(group, lasts),
             Action::LinkFaults { link_faults, lasts } => {
                 self.coverage.hit("fault: bad network");
                 self.network.set_link_faults(link_faults);
@@ -139,6 +144,36 @@ impl World {
     fn cut(&mut self, from: NodeId, to: NodeId, lasts: Time) {
         self.network.cut(from, to);
         self.schedule(self.now + lasts, Event::Undo(Undo::Link(from, to)));
+    }
+
+    fn isolate(&mut self, node: NodeId, lasts: Time) {
+        self.coverage.hit("fault: isolation");
+        for other in (0..self.machines.len()).filter(|other| *other != node) {
+            self.cut(node, other, lasts);
+            self.cut(other, node, lasts);
+        }
+    }
+
+    fn isolate_leader(&mut self, group: GroupId, lasts: Time) {
+        let Some((node, _, epoch)) = self.leader(group) else { return };
+        self.isolate(node, lasts);
+        self.isolated_leader = Some(IsolatedLeader { group, epoch, since: self.now, lasts });
+    }
+
+    /// Isolates the successor of an isolated leader, if this event has elected one.
+    pub(super) fn isolate_successor(&mut self) {
+        let Some(IsolatedLeader { group, epoch, since, lasts }) = self.isolated_leader else {
+            return;
+        };
+        if self.now >= since + lasts {
+            self.isolated_leader = None;
+        } else if let Some((node, id, _)) = self.leader(group).filter(|(.., new)| *new > epoch) {
+            self.isolated_leader = None;
+            // The return of the first leader also restores its link to this node, which must be cut again.
+            self.isolate(node, since + lasts - self.now);
+            self.schedule(since + lasts, Event::Act(Box::new(Action::Isolate { node, lasts })));
+            self.send_stragglers(group, node, id);
+        }
     }
 
     /// Crashes the process; the page cache survives.
