@@ -139,9 +139,9 @@ mod tests {
         #[derive(Debug, Serialize, Deserialize)]
         struct Message {
             #[serde(default, skip_serializing_if = "Since::is_absent")]
-            known: Since<5, u8>,
+            known: Since<{ ClusterVersion::FIRST.0 }, u8>,
             #[serde(default, skip_serializing_if = "Since::is_absent")]
-            next: Since<6, u8>,
+            next: Since<{ ClusterVersion::NEXT.0 }, u8>,
         }
         let json = |cluster| {
             let message = Message { known: Since::new(cluster, 1), next: Since::new(cluster, 2) };
@@ -151,7 +151,7 @@ mod tests {
         let read: Message = from_json(&json(ClusterVersion::FIRST)).unwrap();
         assert_eq!((read.known.get(), read.next.get()), (Some(&1), None));
         let error = from_json::<Message>(&json(ClusterVersion::NEXT)).unwrap_err();
-        assert!(error.to_string().contains("cluster version 6"), "{error}");
+        assert!(error.to_string().contains("cluster version 7"), "{error}");
     }
 
     #[test]

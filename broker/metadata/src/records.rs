@@ -417,7 +417,7 @@ mod tests {
             ("{}", "cannot parse"),
             (r#"{"v":99,"anything":true}"#, "version 99"),
             (r#"{"v":5,"record":{"Version":{"version":99}}}"#, "version 99"),
-            (r#"{"v":5,"record":{"Started":{"node":1}}}"#, "version 6"),
+            (r#"{"v":5,"record":{"Started":{"node":1}}}"#, "version 7"),
             (r#"{"v":5,"record":{"Ghost":{}}}"#, "Ghost"),
             (r#"{"v":5,"record":{"ProducerIds":{"next":1,"more":2}}}"#, "more"),
             (r#"{"v":5,"record":{"ProducerIds":{}}}"#, "next"),
@@ -433,8 +433,8 @@ mod tests {
         for (name, value, expected) in [
             ("cleanup.policies", "compact", "does not know the setting cleanup.policies=compact"),
             ("cleanup.policy", "archive", "does not know the setting cleanup.policy=archive"),
-            ("compression.type", "none", "requires cluster version 6"),
-            ("internal.next.max.message.bytes", "1", "requires cluster version 6"),
+            ("compression.type", "none", "requires cluster version 7"),
+            ("internal.next.max.message.bytes", "1", "requires cluster version 7"),
         ] {
             let config = [(name.to_owned(), value.to_owned())].into();
             let record = MetadataRecord::TopicConfig { id: TopicId::ZERO, config };

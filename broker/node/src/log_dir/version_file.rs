@@ -1,7 +1,7 @@
 //! The file `version` in a data directory: the cluster version that a build must support to open it.
 //!
 //! ```text
-//! {"cluster_version":5,"first_release":"1.0","build_version":5,"build_since_ms":1767225600000}
+//! {"cluster_version":5,"first_release":"1.0","build_version":6,"build_since_ms":1767225600000}
 //! ```
 //!
 //! It is written before anything else in a new directory, and replaced atomically. Every release must keep
@@ -181,8 +181,28 @@ mod tests {
             assert!(matches!(file.raise(ClusterVersion::NEXT), Err(VersionError::Unsupported(_))));
         }
         let expected =
-            r#"{"cluster_version":5,"first_release":"1.0","build_version":5,"build_since_ms":7}"#;
+            r#"{"cluster_version":5,"first_release":"1.0","build_version":6,"build_since_ms":7}"#;
         assert_eq!(std::fs::read_to_string(dir.path().join(NAME)).unwrap().trim(), expected);
+    }
+
+    #[test]
+    fn directory_of_the_first_release_keeps_its_version_until_it_is_raised() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(NAME);
+        let stored = || std::fs::read_to_string(&path).unwrap();
+        let old =
+            r#"{"cluster_version":5,"first_release":"1.0","build_version":5,"build_since_ms":7}"#;
+        std::fs::write(&path, old).unwrap();
+
+        let file = VersionFile::open(dir.path(), Timestamp(8)).unwrap();
+        let opened =
+            r#"{"cluster_version":5,"first_release":"1.0","build_version":6,"build_since_ms":8}"#;
+        assert_eq!(stored().trim(), opened);
+
+        file.raise(ClusterVersion::V6).unwrap();
+        let raised =
+            r#"{"cluster_version":6,"first_release":"1.1","build_version":6,"build_since_ms":8}"#;
+        assert_eq!(stored().trim(), raised);
     }
 
     #[test]
