@@ -2,8 +2,8 @@
 //!
 //! In a test of an upgrade, old and new nodes share their code, so it cannot notice a changed format. These
 //! samples do. Each line has a name and a value. The samples of all cluster versions must be reproduced, and
-//! each value of a test must be among them. `VLTAVA_BLESS=1` adds missing lines to the highest version, and
-//! never changes or removes one.
+//! each value of a test must be among them. `VLTAVA_BLESS=1` adds missing lines to the directory of this
+//! build's newest version, and never changes or removes one.
 
 use std::fmt::{Display, Write as _};
 use std::io::Write as _;
@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use vltava_protocol::format::from_json;
+use vltava_protocol::version::ClusterVersion;
 
 mod generate;
 
@@ -86,8 +87,11 @@ impl Samples {
             self.failures.push(format!("the format has changed; no encoder writes: {line}"));
         }
         self.lines.retain(|line| !stored.lines().any(|stored| stored == line));
-        if self.failures.is_empty() && std::env::var_os("VLTAVA_BLESS").is_some() {
-            let path = versions().last().expect("there is a release").join(&self.file);
+        let is_blessed = std::env::var_os("VLTAVA_BLESS").is_some();
+        if is_blessed && self.failures.is_empty() && !self.lines.is_empty() {
+            let dir = releases().join(ClusterVersion::newest().to_string());
+            std::fs::create_dir_all(&dir).expect("the samples can be written");
+            let path = dir.join(&self.file);
             let file = std::fs::File::options().create(true).append(true).open(path);
             let mut file = file.expect("the samples can be written");
             for line in self.lines.drain(..) {

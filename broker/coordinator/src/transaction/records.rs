@@ -248,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_round_trip() {
+    fn records_round_trip_and_match_their_samples() {
         let id = |bits| TopicId::from_bits(bits);
         let partition = |topic: &str, bits, partition| TransactionPartition {
             topic: TopicName::new(topic),

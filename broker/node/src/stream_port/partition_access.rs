@@ -318,7 +318,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_round_trip_between_nodes() {
+    fn refusals_round_trip_and_match_their_samples() {
         let mut samples = vltava_samples::Samples::new("peer-append-refusals");
         for error in [
             AppendError::Fenced,
