@@ -42,6 +42,8 @@ pub fn is_asked_for() -> bool {
 #[derive(Debug, Clone)]
 pub struct BrokerOptions {
     binary: PathBuf,
+    /// Runs instead of `binary`.
+    substitute: Option<PathBuf>,
     arguments: Vec<String>,
     environment: Vec<(String, String)>,
     data_dir: Option<PathBuf>,
@@ -58,6 +60,7 @@ impl BrokerOptions {
     pub fn new(binary: impl AsRef<Path>) -> Self {
         BrokerOptions {
             binary: binary.as_ref().into(),
+            substitute: None,
             arguments: Vec::new(),
             environment: Vec::new(),
             data_dir: None,
@@ -84,9 +87,23 @@ impl BrokerOptions {
 
     /// Sets an environment variable of the broker.
     #[must_use]
-    pub fn environment(mut self, name: &str, value: &str) -> Self {
+    pub fn environment(self, name: &str, value: &str) -> Self {
+        let mut options = self.without_environment(name);
+        options.environment.push((name.into(), value.into()));
+        options
+    }
+
+    /// Removes an environment variable of the broker.
+    #[must_use]
+    pub fn without_environment(mut self, name: &str) -> Self {
         self.environment.retain(|(known, _)| known != name);
-        self.environment.push((name.into(), value.into()));
+        self
+    }
+
+    /// Runs another binary, such as that of an earlier release. `None` returns to the binary under test.
+    #[must_use]
+    pub fn substitute(mut self, binary: Option<PathBuf>) -> Self {
+        self.substitute = binary;
         self
     }
 
@@ -315,6 +332,11 @@ impl Broker {
         until("the broker exits", || process.exit_status())
     }
 
+    /// Changes the options for the next start.
+    pub fn next_options(&mut self, change: impl FnOnce(BrokerOptions) -> BrokerOptions) {
+        self.options = change(self.options.clone());
+    }
+
     /// Changes an environment variable for the next start.
     pub fn next_environment(&mut self, name: &str, value: &str) {
         self.options = self.options.clone().environment(name, value);
@@ -430,7 +452,8 @@ impl Broker {
         let stderr =
             File::options().create(true).read(true).append(true).open(self.stderr_path())?;
         let launcher = self.options.launcher.iter().map(OsStr::new);
-        let mut words = launcher.chain([self.options.binary.as_os_str()]);
+        let binary = self.options.substitute.as_ref().unwrap_or(&self.options.binary);
+        let mut words = launcher.chain([binary.as_os_str()]);
         let mut command = process::isolated(words.next().expect("the binary is one"));
         command
             .args(words)

@@ -9,12 +9,17 @@ use vltava_metadata::ClusterVersion;
 use super::{Broker, BrokerOptions, Failed, Tested};
 use crate::under_test::NEWEST_VERSION;
 
+/// The environment variable with the absolute path of a binary of release 1.0.
+const FIRST_BINARY: &str = "VLTAVA_TEST_FIRST_BINARY";
+
 /// The time of the last change and the content of each file and directory.
 type Files = BTreeMap<PathBuf, (SystemTime, Vec<u8>)>;
 
 /// What a broker supports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Release {
+    /// Release 1.0. The tests' binary acts as it, unless `VLTAVA_TEST_FIRST_BINARY` names the real one.
+    First,
     /// The same as the shipped binary.
     Current,
     /// Also [`ClusterVersion::NEXT`].
@@ -24,17 +29,26 @@ pub enum Release {
 impl Release {
     /// The newest cluster version that it supports.
     pub fn version(self) -> u16 {
-        ClusterVersion::NEXT.0 - u16::from(self == Self::Current)
+        match self {
+            Self::First => ClusterVersion::FIRST.0,
+            Self::Current => ClusterVersion::NEXT.0 - 1,
+            Self::Next => ClusterVersion::NEXT.0,
+        }
     }
 
     /// Makes a new broker run as this release.
     pub fn options(self, options: BrokerOptions) -> BrokerOptions {
-        options.environment(NEWEST_VERSION, &self.version().to_string())
+        match std::env::var_os(FIRST_BINARY) {
+            Some(binary) if self == Self::First => {
+                options.substitute(Some(binary.into())).without_environment(NEWEST_VERSION)
+            }
+            _ => options.substitute(None).environment(NEWEST_VERSION, &self.version().to_string()),
+        }
     }
 
     /// Restarts a broker as this release, from now on. Kills it first if it is running.
     pub fn restart(self, broker: &mut Broker) -> Tested {
-        broker.next_environment(NEWEST_VERSION, &self.version().to_string());
+        broker.next_options(|options| self.options(options));
         broker.restart()
     }
 

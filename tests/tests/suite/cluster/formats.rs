@@ -19,22 +19,22 @@ pub(super) fn log_of_a_newer_version_is_not_repaired() -> Tested {
         command.args(arguments.split(' ')).args(["--bootstrap", &bootstrap]);
         process::succeed(&mut command, input, TIMEOUT)
     };
-    let dump = |newest: &str| -> Tested<process::Output> {
+    let dump = |release: Release| -> Tested<process::Output> {
         let mut command = vltava();
-        command.env("VLTAVA_NEWEST_VERSION", newest).args(["log", "dump"]);
+        command.env("VLTAVA_NEWEST_VERSION", release.version().to_string()).args(["log", "dump"]);
         process::run(command.args(segments(&dir)?.keys()), b"", TIMEOUT)
     };
     let old_version = std::fs::read(dir.join("version"))?;
     Release::Next.restart(&mut broker)?;
     run("topic create t", b"")?;
     run("produce t", b"before\n")?;
-    assert!(dump("5")?.status.success(), "nothing is new before finalizing");
+    assert!(dump(Release::Current)?.status.success(), "nothing is new before finalizing");
     run("cluster finalize", b"")?;
-    eventually("the new batch", || Ok(dump("6")?.stdout.contains(" Next ")))?;
+    eventually("the new batch", || Ok(dump(Release::Next)?.stdout.contains(" Next ")))?;
     run("produce t", b"after\n")?;
     broker.kill9()?;
 
-    let dumped = dump("5")?;
+    let dumped = dump(Release::Current)?;
     assert!(dumped.stdout.contains(NEWER) && dumped.stderr.contains(NEWER), "{dumped:?}");
     assert!(!dumped.stdout.contains("DAMAGED"), "{dumped:?}");
     #[allow(clippy::disallowed_methods)] // An operator edits the directory.

@@ -45,7 +45,7 @@ const TIMEOUT: Duration = Duration::from_mins(2);
 fn add_under_load(suite: &mut Suite) {
     suite.add(five_nodes_survive_two_failures_at_once).takes(15, 50);
     suite.add(rolling_restart_loses_nothing).takes(15, 50);
-    suite.add(upgrade::upgrade_and_rollback_lose_nothing).takes(15, 50);
+    upgrade::add_under_load(suite);
     suite.add(suspended_leader_is_replaced).takes(15, 50);
     suite.add(wiped_node_is_refilled_and_votes_again).takes(15, 50);
     suite.add(older_copy_of_a_disk_is_rejected).takes(15, 50);

@@ -1,75 +1,111 @@
-//! Upgrades to the version that only the tests' binary supports, and back.
+//! Upgrades from release 1.0 to this build and to the version that only the tests' binary supports, and back.
+//!
+//! The tests' binary acts as release 1.0, unless the environment names a real one:
+//!
+//! ```text
+//! VLTAVA_TEST_FIRST_BINARY=/path/to/vltava cargo test --workspace --test system cluster::upgrade
+//! ```
 
 use std::path::Path;
 
 use kafka_protocol::messages::UpdateFeaturesRequest;
 use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
+use vltava_metadata::ClusterVersion;
 use vltava_tests::harness::broker::stable_port;
 use vltava_tests::harness::cluster::LoadedCluster;
 use vltava_tests::harness::tools::Tools;
 use vltava_tests::harness::{
-    Broker, BrokerOptions, Cluster, Failed, RawClient, Release, Tested, eventually, process,
+    Broker, BrokerOptions, Cluster, Failed, RawClient, Release, Suite, Tested, eventually, process,
 };
 
 use super::{NODES, TIMEOUT};
 use crate::suite::{BINARY, vltava};
 
-const TOO_NEW: &str = "has cluster version 6, and this build supports up to 5: use Vltava 1.1-test";
+/// Only [`Release::Next`] has them.
 const NEW_SETTINGS: [&str; 2] = ["internal.next.max.message.bytes=900000", "compression.type=none"];
 const WEEK_MS: i64 = 7 * 86_400_000;
 
+pub(super) fn add_under_load(suite: &mut Suite) {
+    for (case, old, new) in [
+        ("from_the_first_release", Release::First, Release::Current),
+        ("to_the_next_release", Release::Current, Release::Next),
+    ] {
+        suite
+            .add_case(upgrade_and_rollback_lose_nothing, case, move |test| test(old, new))
+            .takes(15, 50);
+    }
+}
+
 /// Upgrades, kills, rolls back, upgrades again and finalizes, while clients write and read.
-pub(super) fn upgrade_and_rollback_lose_nothing() -> Tested {
-    let mut busy = LoadedCluster::start(Cluster::start(BINARY, NODES)?)?;
-    let bootstrap = busy.cluster.bootstrap();
+fn upgrade_and_rollback_lose_nothing(old: Release, new: Release) -> Tested {
+    let cluster = Cluster::start_with(BINARY, NODES, |options, _| old.options(options))?;
+    let mut busy = LoadedCluster::start(cluster)?;
+    let (bootstrap, from, to) = (busy.cluster.bootstrap(), old.version(), new.version());
     for node in 1..=NODES {
-        upgrade(&mut busy, node)?;
+        upgrade(&mut busy, node, new)?;
         if node == 2 {
-            let reason = "node 3: this build supports cluster versions up to 5, not 6";
-            expect_failure(&bootstrap, "cluster finalize", reason)?;
+            let reason =
+                format!("node 3: this build supports cluster versions up to {from}, not {to}");
+            expect_failure(&bootstrap, "cluster finalize", &reason)?;
         }
     }
-    expect(&bootstrap, "cluster finalize --dry-run", "has version 5, and can be finalized to 6")?;
+    let possible = format!("has version {from}, and can be finalized to {to}");
+    expect(&bootstrap, "cluster finalize --dry-run", &possible)?;
 
-    // It has registered with version 6, and is rolled back while it is down.
+    // It has registered with the new version, and is rolled back while it is down.
     busy.cluster.node(1).kill9()?;
     let mut client = RawClient::connect(busy.cluster.node(2).bootstrap())?;
     eventually("the others have a controller, and refuse to finalize", || {
-        let message = finalize(&mut client, 6)?.ok_or("finalized without node 1")?;
+        let message = finalize(&mut client, to)?.ok_or("finalized without node 1")?;
         Ok(message.contains("node 1 does not respond"))
     })?;
     for node in 1..=NODES {
-        Release::Current.restart(busy.cluster.node(node))?;
+        old.restart(busy.cluster.node(node))?;
         busy.await_progress()?;
         busy.await_in_sync()?;
     }
-    expect(&bootstrap, "cluster finalize", "has version 5, and no node supports a newer one")?;
+    let unchanged = format!("has version {from}, and no node supports a newer one");
+    expect(&bootstrap, "cluster finalize", &unchanged)?;
     busy.audit()?;
 
-    (1..=NODES).try_for_each(|node| upgrade(&mut busy, node))?;
-    expect(&bootstrap, "cluster finalize", "from 5 to 6")?;
-    for (topic, setting) in busy.topics.iter().zip(NEW_SETTINGS) {
-        expect(&bootstrap, &format!("config alter topic {topic} --set {setting}"), "")?;
+    (1..=NODES).try_for_each(|node| upgrade(&mut busy, node, new))?;
+    expect(&bootstrap, "cluster finalize", &format!("from {from} to {to}"))?;
+    if new == Release::Next {
+        for (topic, setting) in busy.topics.iter().zip(NEW_SETTINGS) {
+            expect(&bootstrap, &format!("config alter topic {topic} --set {setting}"), "")?;
+        }
     }
     for node in 1..=NODES {
-        Release::Current.check_refuses(busy.cluster.node(node), TOO_NEW)?;
-        Release::Next.restart(busy.cluster.node(node))?;
+        old.check_refuses(busy.cluster.node(node), &too_new(old, new))?;
+        new.restart(busy.cluster.node(node))?;
         busy.await_progress()?;
         busy.await_in_sync()?;
     }
     busy.finish().map(drop)
 }
 
-fn upgrade(busy: &mut LoadedCluster, node: usize) -> Tested {
+fn upgrade(busy: &mut LoadedCluster, node: usize, new: Release) -> Tested {
     assert!(busy.cluster.node(node).terminate()?.success());
-    Release::Next.restart(busy.cluster.node(node))?;
+    new.restart(busy.cluster.node(node))?;
     busy.await_progress()?;
     busy.await_in_sync()
 }
 
-/// New records and settings are used only after finalizing, and a finding reminds of that.
+/// The message with which `old` rejects a directory that `new` has finalized.
+fn too_new(old: Release, new: Release) -> String {
+    let (supported, version) = (old.version(), ClusterVersion(new.version()));
+    format!(
+        "has cluster version {version}, and this build supports up to {supported}: use Vltava {} \
+         or later",
+        version.first_release()
+    )
+}
+
+/// New records and settings are used only after finalizing, and a finding reminds of that. The upgrade skips
+/// a release.
 pub(super) fn upgrade_of_one_node_waits_for_the_operator() -> Tested {
-    let mut broker = Broker::start(BrokerOptions::new(BINARY).stable_port()?)?;
+    let mut broker =
+        Broker::start(Release::First.options(BrokerOptions::new(BINARY).stable_port()?))?;
     let bootstrap = broker.bootstrap().to_owned();
     expect(&bootstrap, "topic create t", "")?;
     let alter = |setting: &str| format!("config alter topic t --set {setting}");
@@ -77,7 +113,7 @@ pub(super) fn upgrade_of_one_node_waits_for_the_operator() -> Tested {
     expect_failure(&bootstrap, &alter(NEW_SETTINGS[1]), "must be one of")?;
 
     Release::Next.restart(&mut broker)?;
-    let advice = "requires cluster version 6, and the cluster has version 5: upgrade all nodes, then \
+    let advice = "requires cluster version 7, and the cluster has version 5: upgrade all nodes, then \
                   run `vltava cluster finalize`";
     for setting in NEW_SETTINGS {
         expect_failure(&bootstrap, &alter(setting), advice)?;
@@ -89,19 +125,20 @@ pub(super) fn upgrade_of_one_node_waits_for_the_operator() -> Tested {
     eventually("the reminder", || is_reminded(&broker))?;
     assert!(!has_new_record(&broker.data_dir().join("logs"))?);
 
-    expect(&bootstrap, "cluster finalize", "from 5 to 6")?;
+    expect(&bootstrap, "cluster finalize", "from 5 to 7")?;
     eventually("the end of the reminder", || Ok(!is_reminded(&broker)?))?;
     let mut client = RawClient::connect(&bootstrap)?;
-    assert_eq!(finalize(&mut client, 6)?, None, "it can be repeated");
-    assert!(finalize(&mut client, 5)?.is_some_and(|it| it.contains("cannot lower")));
+    assert_eq!(finalize(&mut client, 7)?, None, "it can be repeated");
+    assert!(finalize(&mut client, 6)?.is_some_and(|it| it.contains("cannot lower")));
     for setting in NEW_SETTINGS {
         expect(&bootstrap, &alter(setting), "")?;
     }
-    Release::Current.check_refuses(&mut broker, TOO_NEW)?;
+    let reason = too_new(Release::Current, Release::Next);
+    Release::Current.check_refuses(&mut broker, &reason)?;
     let mut repair = vltava();
     repair.args(["log", "repair", "--execute", "--data-dir"]).arg(broker.data_dir());
     let repaired = process::run(&mut repair, b"", TIMEOUT)?;
-    assert!(repaired.stderr.contains(TOO_NEW), "{repaired:?}");
+    assert!(repaired.stderr.contains(&reason), "{repaired:?}");
 
     Release::Next.restart(&mut broker)?;
     assert!(has_new_record(&broker.data_dir().join("logs"))?);
@@ -114,7 +151,7 @@ pub(super) fn upgrade_of_one_node_waits_for_the_operator() -> Tested {
     std::fs::write(&file, r#"{"cluster_version":5,"first_release":"1.0"}"#)?;
     Release::Next.restart(&mut broker)?;
     eventually("the version is stored again", || {
-        Ok(std::fs::read_to_string(&file)?.contains(r#""cluster_version":6"#))
+        Ok(std::fs::read_to_string(&file)?.contains(r#""cluster_version":7"#))
     })?;
     std::fs::remove_file(&file)?;
     Release::Next.check_refuses(&mut broker, "before Vltava 1.0")
@@ -122,14 +159,14 @@ pub(super) fn upgrade_of_one_node_waits_for_the_operator() -> Tested {
 
 /// The node has stored the version, and has crashed before the cluster got it.
 pub(super) fn upgrade_with_interrupted_finalizing_is_reported() -> Tested {
-    let mut broker = Broker::start(BrokerOptions::new(BINARY))?;
+    let mut broker = Broker::start(Release::First.options(BrokerOptions::new(BINARY)))?;
     broker.kill9()?;
     #[allow(clippy::disallowed_methods, reason = "in place of a crash at the right moment")]
     std::fs::write(
         broker.data_dir().join("version"),
-        r#"{"cluster_version":6,"first_release":"1.1-test"}"#,
+        r#"{"cluster_version":6,"first_release":"1.1"}"#,
     )?;
-    Release::Next.restart(&mut broker)?;
+    Release::Current.restart(&mut broker)?;
     let doctor = process::run(vltava().args(["doctor", "--admin", broker.admin()]), b"", TIMEOUT)?;
     assert!(
         doctor.stdout.contains("UpgradeNotFinalized") && !doctor.status.success(),
@@ -141,33 +178,34 @@ pub(super) fn upgrade_with_interrupted_finalizing_is_reported() -> Tested {
 
 /// Founders of different releases agree on the older version. After finalizing, only the newer one can join.
 pub(super) fn upgrade_decides_who_may_found_and_join() -> Tested {
-    let mixed = |options, node| if node == 1 { Release::Next.options(options) } else { options };
+    let mixed = |options, node| if node == 2 { Release::First.options(options) } else { options };
     let mut cluster = Cluster::start_with(BINARY, 2, mixed)?;
     let bootstrap = cluster.bootstrap();
     expect_failure(&bootstrap, "cluster finalize", "node 2: this build supports")?;
     // The failed attempt has not kept node 1 from going back.
+    Release::First.restart(cluster.node(1))?;
     Release::Current.restart(cluster.node(1))?;
-    Release::Next.restart(cluster.node(1))?;
-    Release::Next.restart(cluster.node(2))?;
+    Release::Current.restart(cluster.node(2))?;
     expect(&bootstrap, "cluster finalize", "from 5 to 6")?;
 
     let address = format!("127.0.0.1:{}", stable_port()?);
-    let old = BrokerOptions::new(BINARY).argument("--node-id").argument("3");
+    let old =
+        Release::First.options(BrokerOptions::new(BINARY)).argument("--node-id").argument("3");
     let refused = Broker::start(old.joining(cluster.peer_address(1), &address));
     let refused = refused.err().ok_or("an old node has joined")?;
     let reason = "the cluster has version 6, and node 3 supports up to 5";
     assert!(refused.message().is_some_and(|it| it.contains(reason)), "{refused:?}");
-    let joined = cluster.join_with(|options, _| Release::Next.options(options))?;
-    Release::Current.check_refuses(cluster.node(joined), TOO_NEW)?;
+    let (joined, reason) = (cluster.join()?, too_new(Release::First, Release::Current));
+    Release::First.check_refuses(cluster.node(joined), &reason)?;
 
-    let mut new = Broker::start(Release::Next.options(BrokerOptions::new(BINARY)))?;
+    let mut new = Broker::start(BrokerOptions::new(BINARY))?;
     expect(new.bootstrap(), "cluster finalize", "has version 6, and no node")?;
-    Release::Current.check_refuses(&mut new, TOO_NEW)
+    Release::First.check_refuses(&mut new, &reason)
 }
 
 pub(super) fn upgrade_is_finalized_by_kafka_features() -> Tested {
-    let mut broker = Broker::start(BrokerOptions::new(BINARY))?;
-    Release::Next.restart(&mut broker)?;
+    let mut broker = Broker::start(Release::First.options(BrokerOptions::new(BINARY)))?;
+    Release::Current.restart(&mut broker)?;
     let mut tools = Tools::open(&broker, "features")?;
     for (command, is_success, level) in [
         ("upgrade --feature vltava.version=6 --dry-run", true, 5),
@@ -188,9 +226,9 @@ pub(super) fn upgrade_is_finalized_by_kafka_features() -> Tested {
 }
 
 /// Sends the request itself, without the checks of the command. Returns the error message, if any.
-fn finalize(client: &mut RawClient, version: i16) -> Tested<Option<String>> {
+fn finalize(client: &mut RawClient, version: u16) -> Tested<Option<String>> {
     let update = FeatureUpdateKey::default().with_feature("vltava.version".into());
-    let updates = vec![update.with_max_version_level(version)];
+    let updates = vec![update.with_max_version_level(version.cast_signed())];
     let response =
         client.call(1, &UpdateFeaturesRequest::default().with_feature_updates(updates))?;
     Ok((response.error_code != 0).then(|| response.error_message.unwrap_or_default().to_string()))
@@ -204,11 +242,11 @@ fn is_reminded(broker: &Broker) -> Tested<bool> {
     Ok(output.stdout.contains("UpgradeNotFinalized"))
 }
 
-/// Whether the metadata log has the kind of record that version 6 introduces.
+/// Whether the metadata log has the kind of record that [`Release::Next`] introduces.
 fn has_new_record(logs: &Path) -> Tested<bool> {
     for file in std::fs::read_dir(logs.join("0000000000000001"))? {
         let bytes = std::fs::read(file?.path())?;
-        if String::from_utf8_lossy(&bytes).contains(r#"{"v":6,"record":{"Started""#) {
+        if String::from_utf8_lossy(&bytes).contains(r#"{"v":7,"record":{"Started""#) {
             return Ok(true);
         }
     }

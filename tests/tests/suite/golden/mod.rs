@@ -23,7 +23,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use vltava_tests::harness::{Failed, Need, Suite, Tested, now_ms, paths, process, until};
+use vltava_tests::harness::{Failed, Need, Release, Suite, Tested, now_ms, paths, process, until};
 
 use self::site::{Machine, Site};
 use crate::suite::BINARY;
@@ -96,7 +96,8 @@ fn minor(version: &str) -> &str {
     version.rsplit_once('.').map_or(version, |(minor, _)| minor)
 }
 
-/// Compares an archive with the listings: at first, after the rest of the work, and after an upgrade.
+/// Compares an archive with the listings: at first, after the rest of the work, and after finalizing the
+/// version of this build and the next one.
 fn data_of_a_release_is_continued(
     release: &Path,
     (name, nodes): Archive,
@@ -109,6 +110,7 @@ fn data_of_a_release_is_continued(
         serde_json::from_slice(&std::fs::read(dir.path().join("clients.json"))?)?;
     let boot_id = if is_rebooted { "another boot" } else { &clients.boot_id };
     let machine = Machine { ahead_ms: clients.time_ms - now_ms(), boot_id };
+    let released_version = cluster_version(dir.path())?;
     let mut site = Site::start(BINARY, dir.path(), nodes, Some(machine))?;
     listing::expect(&site, &std::fs::read_to_string(release.join("written.txt"))?)?;
     second_half(&site, &clients)?;
@@ -117,10 +119,20 @@ fn data_of_a_release_is_continued(
     if nodes > 1 {
         logs::complete_move(&site)?;
     }
+    assert_eq!(cluster_version(dir.path())?, released_version, "only finalizing raises it");
+    site.run_until_success("cluster finalize")?;
+    assert_eq!(cluster_version(dir.path())?, u64::from(Release::Current.version()));
+    listing::expect(&site, &continued)?;
     site.restart_as_next_release()?;
     site.run_until_success("cluster finalize")?;
     site.restart_as_next_release()?;
     listing::expect(&site, &continued)
+}
+
+/// The cluster version in the data directory of the first node.
+fn cluster_version(dir: &Path) -> Tested<u64> {
+    let file: serde_json::Value = serde_json::from_slice(&std::fs::read(dir.join("1/version"))?)?;
+    Ok(file["cluster_version"].as_u64().ok_or("the file has no cluster version")?)
 }
 
 fn first_half(site: &Site) -> Tested<Clients> {
