@@ -339,7 +339,7 @@ impl Broker {
 
     /// Changes an environment variable for the next start.
     pub fn next_environment(&mut self, name: &str, value: &str) {
-        self.options = self.options.clone().environment(name, value);
+        self.next_options(|options| options.environment(name, value));
     }
 
     /// Makes the next start [join](BrokerOptions::joining) a cluster.
