@@ -17,12 +17,13 @@ use vltava_findings::group_report::{
     GroupReport, MemberReport, RebalanceReport, SharedReport, TopicReport,
 };
 use vltava_findings::overview::ShownFinding;
+use vltava_findings::rules::Commands;
 use vltava_findings::text::duration;
-use vltava_metadata::{shell, time};
+use vltava_metadata::time;
 use vltava_protocol::ids::Timestamp;
 
 use super::position::or_dash;
-use crate::{ClientArgs, CommandError, output};
+use crate::{ClientArgs, CommandError, DEFAULT_BOOTSTRAP, output};
 
 /// For a member with more partitions, only their number is shown.
 const PARTITIONS_SHOWN: usize = 12;
@@ -61,13 +62,18 @@ pub(super) async fn run(args: ExplainArgs) -> Result<(), CommandError> {
     if args.client.json {
         return json::print(&report, &facts, findings.as_deref());
     }
-    print(&report, &facts, findings.as_deref())
+    let mut commands = Commands::default();
+    if args.client.bootstrap != DEFAULT_BOOTSTRAP {
+        commands.bootstrap.clone_from(&args.client.bootstrap);
+    }
+    print(&report, &facts, findings.as_deref(), &commands)
 }
 
 fn print(
     report: &GroupReport,
     facts: &Facts,
     findings: Option<&[ShownFinding]>,
+    commands: &Commands,
 ) -> Result<(), CommandError> {
     let history = findings.is_some();
     let assignor = if report.protocol.is_empty() { "-" } else { &report.protocol };
@@ -82,14 +88,14 @@ fn print(
     for finding in findings.unwrap_or_default() {
         print_finding(finding)?;
     }
-    for sentence in facts.sentences(report) {
+    for sentence in facts.sentences(report, commands) {
         output::line(&format!("- {sentence}"))?;
     }
     if !facts.members.is_empty() {
         print_members(report, facts)?;
     }
     if !report.shared.is_empty() {
-        print_shared(report)?;
+        print_shared(report, commands)?;
     }
     if !report.rebalances.is_empty() {
         return print_rebalances(&report.rebalances);
@@ -151,7 +157,7 @@ fn print_members(report: &GroupReport, facts: &Facts) -> Result<(), CommandError
 }
 
 /// Prints the delivery state of a share group, and the records that it has set aside.
-fn print_shared(report: &GroupReport) -> Result<(), CommandError> {
+fn print_shared(report: &GroupReport, commands: &Commands) -> Result<(), CommandError> {
     let row = |shared: &SharedReport| {
         let place = format!("{}-{}", shared.topic, shared.partition);
         let numbers =
@@ -177,8 +183,8 @@ fn print_shared(report: &GroupReport) -> Result<(), CommandError> {
         return Ok(());
     }
     output::table(&["SET ASIDE", "OFFSET", "REASON", "DELIVERIES"], aside)?;
-    let group = shell::argument(&report.group);
-    output::line(&format!("to deliver them again: vltava group redrive {group}"))
+    let redrive = commands.about("group redrive", &report.group);
+    output::line(&format!("to deliver them again: {redrive}"))
 }
 
 fn print_rebalances(rebalances: &[RebalanceReport]) -> Result<(), CommandError> {

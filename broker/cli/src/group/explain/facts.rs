@@ -5,6 +5,7 @@ use vltava_client::group::share::SHARE;
 use vltava_findings::group_report::{
     BacklogReport, GroupReport, HeldReport, RebalanceReport, SharedReport,
 };
+use vltava_findings::rules::Commands;
 use vltava_findings::text::{duration, plural};
 
 /// The lag of one member, and its part in rebalances.
@@ -63,7 +64,7 @@ impl Facts {
     }
 
     /// The facts as text, one per line.
-    pub(super) fn sentences(&self, report: &GroupReport) -> Vec<String> {
+    pub(super) fn sentences(&self, report: &GroupReport, commands: &Commands) -> Vec<String> {
         let mut sentences = Vec::new();
         let unknown = report.offsets.iter().filter(|offset| offset.lag_records.is_none()).count()
             + report.shared.iter().filter(|shared| shared.is_lag_unknown).count();
@@ -109,7 +110,7 @@ impl Facts {
                 plural(report.undecided_records, "record")
             ));
         }
-        sentences.extend(report.shared.iter().flat_map(why_waiting));
+        sentences.extend(report.shared.iter().flat_map(|it| why_waiting(it, commands)));
         if report.members.is_empty() && report.lag_records > 0 {
             sentences.push("the group has no members".to_owned());
         } else if self.unread > 0 && !report.members.is_empty() {
@@ -130,15 +131,13 @@ impl Facts {
 }
 
 /// Why records of a share group are not delivered yet, or never will be.
-fn why_waiting(shared: &SharedReport) -> impl Iterator<Item = String> {
+fn why_waiting(shared: &SharedReport, commands: &Commands) -> impl Iterator<Item = String> {
     let SharedReport { topic, partition, delayed, .. } = shared;
     let full = "too many records are open, so no new ones are delivered";
     let behind = shared.longest_backlog.map(|BacklogReport { offset, records }| {
-        format!(
-            "offset {offset} blocks {} with the same key: \
-             vltava consume {topic} --partition {partition} --offset {offset} --max 1",
-            plural(records, "record")
-        )
+        let consume = format!("consume --partition {partition} --offset {offset} --max 1");
+        let (records, command) = (plural(records, "record"), commands.about(&consume, topic));
+        format!("offset {offset} blocks {records} with the same key: {command}")
     });
     let delayed = shared.next_due_in_ms.map(|ms| {
         format!("{} delayed; the next one is due in {}", plural(*delayed, "record"), duration(ms))
@@ -249,7 +248,7 @@ mod tests {
             "a rebalance is in progress for 20 s, waiting for a and 1 more: no member reads \
              until every member has rejoined or timed out",
         ];
-        assert_eq!(facts.sentences(&report), expected);
+        assert_eq!(facts.sentences(&report, &Commands::default()), expected);
     }
 
     #[test]
@@ -261,23 +260,42 @@ mod tests {
             ..GroupReport::default()
         };
         let facts = Facts::of(&report, true);
-        assert_eq!(facts.sentences(&report), ["the group has read all records"]);
+        assert_eq!(
+            facts.sentences(&report, &Commands::default()),
+            ["the group has read all records"]
+        );
 
         let grown = GroupReport { members: vec![member("a", &[0, 1])], ..report.clone() };
         let expected = [
             "the group has read all records where it has committed offsets",
             "assigned partitions without a committed offset: 1",
         ];
-        assert_eq!(facts.sentences(&grown), expected);
+        assert_eq!(facts.sentences(&grown, &Commands::default()), expected);
 
         let missed = GroupReport { missed_records: 5, ..report.clone() };
         let expected = "the group has missed 5 records: deleted before it committed them";
-        assert_eq!(facts.sentences(&missed), [expected]);
+        assert_eq!(facts.sentences(&missed, &Commands::default()), [expected]);
         let shared = vec![SharedReport { is_lag_unknown: true, ..SharedReport::default() }];
         let queue = GroupReport { shared, offsets: Vec::new(), ..report.clone() };
-        assert_eq!(facts.sentences(&queue), ["the lag of 1 partition is unknown"]);
+        assert_eq!(
+            facts.sentences(&queue, &Commands::default()),
+            ["the lag of 1 partition is unknown"]
+        );
         let offsets = vec![OffsetReport { lag_records: None, ..offset(Some("a"), 0, None) }];
         let unknown = GroupReport { offsets, ..report };
-        assert_eq!(facts.sentences(&unknown), ["the lag of 1 partition is unknown"]);
+        assert_eq!(
+            facts.sentences(&unknown, &Commands::default()),
+            ["the lag of 1 partition is unknown"]
+        );
+    }
+
+    #[test]
+    fn command_for_a_blocking_record_has_the_bootstrap_address() {
+        let longest_backlog = Some(BacklogReport { offset: 7, records: 2 });
+        let shared =
+            SharedReport { topic: "jobs".into(), longest_backlog, ..SharedReport::default() };
+        let commands = Commands { bootstrap: "kafka:9093".to_owned(), admin: String::new() };
+        let text: String = why_waiting(&shared, &commands).collect();
+        assert!(text.ends_with("--offset 7 --max 1 --bootstrap kafka:9093 jobs"), "{text}");
     }
 }
