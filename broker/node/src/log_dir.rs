@@ -33,10 +33,22 @@ const EPOCH_MS_MIN: u64 = 250;
 /// The reason why this node cannot use a directory. Nothing was written.
 #[derive(Debug, thiserror::Error)]
 pub enum LogDirError {
-    #[error("cannot recover the write-ahead files: {0}")]
+    #[error("cannot recover the write-ahead files: {0}{remedy}", remedy = wal_remedy(.0))]
     Wal(#[from] WalError),
     #[error("the data directory belongs to node {found}, not to node {configured}")]
     OtherNode { found: i32, configured: i32 },
+}
+
+/// What an operator can do about write-ahead files that a later start cannot recover either.
+fn wal_remedy(error: &WalError) -> &'static str {
+    match error {
+        WalError::Io { .. } | WalError::Newer { .. } => "",
+        WalError::Damaged { .. } | WalError::Missing(_) | WalError::Lost => {
+            "; keep the data directory: `vltava log dump --records DIR/logs/*/*.log` prints its records. If \
+             each of its partitions has a majority of its replicas on other nodes that are running, move the \
+             directory aside, and start the node with an empty one and --join"
+        }
+    }
 }
 
 /// The reason why the log of a replica could not be opened.
