@@ -73,7 +73,7 @@ pub struct Unopened {
     topic_id: TopicId,
     pub tp: TopicPartition,
     pub error: String,
-    is_damaged: bool,
+    pub is_damaged: bool,
     /// A newer version has written it.
     pub is_newer: bool,
 }

@@ -36,13 +36,17 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
         let line = format!("writes cannot be synced to disk: {failure}; retrying");
         add(ProblemKind::DiskFailed, line);
     }
+    if node.partitions.is_disk_failed() {
+        let line = "the disk has failed, and is offline until the node restarts";
+        add(ProblemKind::DiskFailed, line.to_owned());
+    }
     let (damaged, others): (Vec<_>, Vec<_>) =
         node.partitions.all().into_iter().partition(|it| it.damaged_from().is_some());
     if let Some((first, from)) = damaged.first().and_then(|it| Some((it, it.damaged_from()?))) {
         let more = and_more(damaged.len() - 1);
         let line = format!(
-            "{} is damaged from offset {from} on{more}: earlier records can be read, but nothing can be \
-             written; `vltava log repair` shows what is intact",
+            "partition {} is damaged from offset {from} on{more}: earlier records can be read, but nothing \
+             can be written; `vltava log repair` shows what is intact",
             first.tp()
         );
         add(ProblemKind::Damage, line);
@@ -82,12 +86,7 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
             format!("links without TLS: {nodes} no cluster.secret.file"),
         );
     }
-    let unopened = node.partitions.unopened();
-    if let Some(Unopened { tp, error, is_newer, .. }) = unopened.first() {
-        let partitions = plural(unopened.len() as i64, "partition");
-        let line = format!("{partitions} cannot be opened, first {tp}: {error}");
-        add(if *is_newer { ProblemKind::NewerData } else { ProblemKind::DiskFailed }, line);
-    }
+    problems.extend(unopened(node));
     problems.extend(super::security_files::problems(node));
     problems.extend(damaged_records(&others));
     problems.extend(lost_producers(node));
@@ -96,6 +95,25 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
         problems.push(HealthProblem { kind: ProblemKind::NearPartitionLimit, line });
     }
     problems
+}
+
+/// Replicas that cannot be opened, with one problem for each kind of cause.
+fn unopened(node: &Node) -> Vec<HealthProblem> {
+    let all = node.partitions.unopened();
+    let kind_of = |it: &Unopened| match (it.is_newer, it.is_damaged) {
+        (true, _) => ProblemKind::NewerData,
+        (false, true) => ProblemKind::Damage,
+        (false, false) => ProblemKind::DiskFailed,
+    };
+    let problem = |kind: ProblemKind| {
+        let mut replicas = all.iter().filter(|it| kind_of(it) == kind);
+        let Unopened { tp, error, .. } = replicas.next()?;
+        let partitions = plural(1 + replicas.count(), "partition");
+        let line = format!("{partitions} cannot be opened, first {tp}: {error}");
+        Some(HealthProblem { kind, line })
+    };
+    let kinds = [ProblemKind::NewerData, ProblemKind::Damage, ProblemKind::DiskFailed];
+    kinds.into_iter().filter_map(problem).collect()
 }
 
 /// Partitions that stay in service with damaged records.
@@ -113,8 +131,8 @@ fn lost_producers(node: &Node) -> Option<HealthProblem> {
     let first = lost.first()?.tp();
     let more = and_more(lost.len() - 1);
     let line = format!(
-        "{first}{more} lost the state of some producers with a damaged file: batches that they sent before \
-         this restart, and retry now, may be duplicated"
+        "partition {first}{more} lost the state of some producers with a damaged file: batches that they \
+         sent before this restart, and retry now, may be duplicated"
     );
     Some(HealthProblem { kind: ProblemKind::ProducersLost, line })
 }
