@@ -33,6 +33,7 @@ use vltava_metadata::limits::UserLimits;
 use vltava_metadata::live_config::LiveConfig;
 use vltava_metadata::security::Policy;
 use vltava_node::access::validation::Validator;
+use vltava_node::access::verdict::VerdictSource;
 use vltava_node::audit::Audit;
 use vltava_node::background::rollout::Rollout;
 use vltava_node::background::threads::Threads;
@@ -306,6 +307,7 @@ async fn start_node(
         audit: Audit::new(&config, clock.clone(), metrics.audit.clone()),
         guesses: Guesses::of(&config),
         rollout: Rollout::default(),
+        verdict: VerdictSource::default(),
         policy,
         tls_hosts: certificate::advertised(flags, &listeners, &own_address),
         identity_provider: IdentityProvider::start(&config).map_err(StartError::Tokens)?,

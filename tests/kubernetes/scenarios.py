@@ -52,11 +52,11 @@ def install(release, observer):
     observer.leaving.clear()
     assert len({pod.host for pod in release.brokers().values()}) == 3
     until("the Service has a name", lambda: release.host(NAME) in release.kubelet.network.published)
-    await_no_problems(release)
+    await_redundancy(release)
 
 
-def await_no_problems(release):
-    until("the cluster has no problems", lambda: "No problems" in release.vltava("cluster", "status"))
+def await_redundancy(release):
+    until("a node can be stopped", lambda: "any single node can be stopped" in release.vltava("cluster", "status"))
 
 
 def uninstall(release, observer):
@@ -183,7 +183,7 @@ def changes(kubelet, chart, directory):
         log(step.__name__.replace("_", " "))
         step(release, observer)
         reader.expect(writer.await_progress())
-        await_no_problems(release)
+        await_redundancy(release)
     acknowledged = writer.close()
     reader.close()
     read_again(release.internal_client(), acknowledged)

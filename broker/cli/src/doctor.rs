@@ -60,9 +60,7 @@ async fn fetch_overview(args: &DoctorArgs) -> Result<Overview, CommandError> {
 }
 
 fn print(overview: &Overview, lists_all: bool) -> Result<(), CommandError> {
-    let is_complete =
-        overview.unresponsive.is_empty() && overview.unconfirmed == 0 && !overview.is_restricted;
-    if overview.problems == 0 && is_complete {
+    if overview.is_clear() {
         output::line("No problems found.")?;
     }
     for finding in &overview.findings {
@@ -79,20 +77,7 @@ fn print(overview: &Overview, lists_all: bool) -> Result<(), CommandError> {
     if !lists_all && !others.is_empty() {
         output::line(&format!("With --all, it also shows {}.", others.join(" and ")))?;
     }
-    for node in &overview.unresponsive {
-        output::line(&format!("Node {node} does not respond, so its findings are missing."))?;
-    }
-    if overview.unconfirmed > 0 {
-        output::line(&format!(
-            "Still open, but ending or not checked again yet: {}. See the console's page Alerts.",
-            plural(overview.unconfirmed, "alert")
-        ))?;
-    }
-    if overview.is_restricted {
-        output::line(
-            "You lack permission to describe the cluster, so you see only some of its findings.",
-        )?;
-    }
+    overview.gaps().iter().try_for_each(|gap| output::line(gap))?;
     if overview.groups_omitted > 0 {
         let omitted = plural(overview.groups_omitted, "group");
         output::line(&format!(

@@ -9,7 +9,7 @@ use vltava_protocol::ids::{METADATA_TOPIC, NodeId, Offset, PartitionIndex};
 use vltava_protocol::messages::describe_quorum_request::{PartitionData, TopicData};
 use vltava_protocol::messages::describe_quorum_response::ReplicaState;
 use vltava_protocol::messages::elect_leaders_request::TopicPartitions;
-use vltava_protocol::messages::extensions::{KEYS_TAG, REGISTRY_TAG};
+use vltava_protocol::messages::extensions::{KEYS_TAG, REGISTRY_TAG, VERDICT_TAG};
 use vltava_protocol::messages::{
     DescribeClusterRequest, DescribeLogDirsRequest, DescribeQuorumRequest, ElectLeadersRequest,
     ListPartitionReassignmentsRequest, MetadataRequest, UnregisterBrokerRequest,
@@ -33,8 +33,6 @@ pub struct Quorum {
     pub voters: Vec<NodeId>,
     /// The nodes that only have a copy.
     pub observers: Vec<NodeId>,
-    /// What the leader reports to the operator, one sentence or two each.
-    pub remarks: Vec<String>,
     /// The ids of the secrets and authorities of each node, as JSON, if the leader has any.
     pub keys: Option<Bytes>,
 }
@@ -83,11 +81,9 @@ impl Client {
         let nodes = |states: &[ReplicaState]| {
             states.iter().map(|state| NodeId(state.replica_id.0)).collect()
         };
-        let remarks = response.error_message.as_deref().unwrap_or_default();
         Ok(Quorum {
             voters: nodes(&found.current_voters),
             observers: nodes(&found.observers),
-            remarks: remarks.lines().map(str::to_owned).collect(),
             keys: response.unknown_tagged_fields.get(&KEYS_TAG).cloned(),
         })
     }
@@ -123,6 +119,27 @@ impl Client {
         response.unknown_tagged_fields.remove(&REGISTRY_TAG).ok_or_else(|| {
             ClientError::Unsupported { address: self.bootstrap.clone(), api: "a schema registry" }
         })
+    }
+
+    /// Returns the verdict on the cluster's health as JSON, from the first broker. If that has none, as in
+    /// release 1.0, it asks the `others` in turn. If no broker has one, the error is `Unsupported`.
+    pub async fn verdict(&mut self, others: &[NodeId]) -> Result<Bytes, ClientError> {
+        let request = |_: i16| {
+            DescribeClusterRequest::default().with_unknown_tagged_field(VERDICT_TAG, Bytes::new())
+        };
+        let mut response = self.ask(Versions::of(0, 1), request).await?;
+        let mut others = others.iter();
+        loop {
+            ClientError::check(|| "the cluster".to_owned(), response.error_code, None)?;
+            if let Some(verdict) = response.unknown_tagged_fields.remove(&VERDICT_TAG) {
+                return Ok(verdict);
+            }
+            let Some(node) = others.next() else {
+                let address = self.bootstrap.clone();
+                return Err(ClientError::Unsupported { address, api: "requests for findings" });
+            };
+            response = self.ask_node(*node, Versions::of(0, 1), request).await?;
+        }
     }
 
     /// Returns the partitions that are being moved to other nodes.

@@ -1,7 +1,7 @@
 //! Diagnoses a cluster: what is wrong, what causes it, and which command helps.
 //!
 //! ```text
-//! stats of each node ──rules──> findings ──overview──> console, `vltava doctor`, alerts, metrics
+//! stats of each node ──rules──> findings ──overview──> console, `doctor`, `cluster status`, alerts, metrics
 //! ```
 //!
 //! **Invariant:** a finding is a pure function of the nodes' statistics, so everything that shows findings
@@ -23,5 +23,6 @@ pub mod schemas;
 pub mod stats;
 pub mod text;
 pub mod tracker;
+pub mod verdict;
 pub mod worker_report;
 pub mod workers;

@@ -10,6 +10,7 @@ use crate::stats::{
     ClientStats, GroupKind, GroupStats, NodeStats, PipelineNode, PipelineStats, PipelineWait,
     all_clients, rounded,
 };
+use crate::text::plural;
 
 /// Groups on the first page: those with the greatest lag.
 const GROUPS_SHOWN: usize = 50;
@@ -62,6 +63,34 @@ pub struct Overview {
     pub fullest_node: i32,
     /// For the disk that is full first.
     pub full_in_ms: Option<i64>,
+}
+
+impl Overview {
+    /// Whether all nodes were checked, and have no problem. Only then may a command say "No problems".
+    pub fn is_clear(&self) -> bool {
+        self.problems == 0 && self.gaps().is_empty()
+    }
+
+    /// The reasons why there may be more problems than it shows, one line each.
+    pub fn gaps(&self) -> Vec<String> {
+        let silent = |node| format!("Node {node} does not respond, so its findings are missing.");
+        let mut gaps: Vec<_> = self.unresponsive.iter().map(silent).collect();
+        let down = self.nodes_total.saturating_sub(self.nodes + self.unresponsive.len());
+        if down > 0 {
+            gaps.push(format!("Not checked: {} that cannot be reached.", plural(down, "node")));
+        }
+        if self.unconfirmed > 0 {
+            gaps.push(format!(
+                "Still open, but ending or not checked again yet: {}. See the console's page Alerts.",
+                plural(self.unconfirmed, "alert")
+            ));
+        }
+        if self.is_restricted {
+            let line = "You lack permission to describe the cluster, so you see only some of its findings.";
+            gaps.push(line.to_owned());
+        }
+        gaps
+    }
 }
 
 /// A finding with the state of its alert.
@@ -354,6 +383,14 @@ mod tests {
             (it.groups_total, it.groups_late, it.groups_unknown, it.groups_omitted),
             (3, 1, 1, 7)
         );
+    }
+
+    #[test]
+    fn overview_is_not_clear_while_a_node_is_stopped() {
+        let stopped = Overview { nodes: 2, nodes_total: 3, ..Overview::default() };
+        assert_eq!(stopped.gaps(), ["Not checked: 1 node that cannot be reached."]);
+        assert!(!stopped.is_clear());
+        assert!(Overview { nodes: 3, ..stopped }.is_clear());
     }
 
     #[test]

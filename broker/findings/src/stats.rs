@@ -80,6 +80,19 @@ pub struct NodeStats {
     pub alerting: AlertingStats,
     pub provider_outage: Option<ProviderOutage>,
     pub upgrade: Option<PendingUpgrade>,
+    /// It is never sent: the node that collects the statistics adds it.
+    #[serde(skip)]
+    pub observed: Observed,
+}
+
+/// What every node knows about another node, and about the cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Observed {
+    /// The node's clock differs from most others.
+    pub is_clock_wrong: bool,
+    /// The partitions of the cluster with one replica and with two, if it has more nodes than that.
+    pub single_replicas: usize,
+    pub two_replicas: usize,
 }
 
 /// A node supports a newer version than its cluster has.

@@ -64,6 +64,7 @@ pub mod statements;
 mod tokens;
 pub mod transaction;
 pub mod validation;
+pub mod verdict;
 mod workers;
 
 /// How long a leadership transfer may take, and how often to check whether it is complete.

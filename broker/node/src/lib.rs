@@ -15,6 +15,7 @@ use vltava_metadata::security::Policy;
 use vltava_protocol::ids::NodeId;
 
 use crate::access::validation::Validator;
+use crate::access::verdict::VerdictSource;
 use crate::audit::Audit;
 use crate::background::rollout::Rollout;
 use crate::clock::Clock;
@@ -79,6 +80,7 @@ pub struct Node {
     pub audit: Audit,
     pub guesses: Guesses,
     pub rollout: Rollout,
+    pub verdict: VerdictSource,
     /// The certificates, if a listener uses TLS.
     pub tls: Option<Arc<security::tls::TlsFiles>>,
     /// How this node authorizes callers.

@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use vltava_findings::alerts::{Check, Outcome, Policy, Tracker, Transition};
 use vltava_findings::mutes::mute_of;
 use vltava_findings::rules::{About, Commands, Finding, Level, Rule, findings, unresponsive_node};
+use vltava_metadata::ClusterVersion;
 use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_node::tasks::Tasks;
@@ -163,8 +164,7 @@ impl Checker {
     async fn check(&mut self, is_leader: bool) {
         let collector = self.collector.clone();
         let (access, by) = (collector.access(), collector.access().node_id().0);
-        let Responses { parts: mut nodes, down, unresponsive } =
-            collector.query_all(queries::Stats).await;
+        let Responses { parts: mut nodes, down, unresponsive } = collector.all_stats().await;
         if nodes.iter().all(|node| node.node != by) {
             // The query has logged its failure.
             return;
@@ -174,6 +174,10 @@ impl Checker {
             hide_records(node, |_| false);
         }
         let mut found = findings(&nodes, &down, &Commands::default());
+        // Alerts are copied to the other nodes, and release 1.0 does not know this rule.
+        if access.metadata().version().is_none_or(|(version, _)| version < ClusterVersion::V6) {
+            found.retain(|finding| finding.rule != Rule::RedundancyLow);
+        }
         let substitutes = nodes.iter().all(|node| by <= node.node)
             && found.iter().any(|finding| finding.rule == Rule::NodesMissing);
         if !is_leader && !substitutes {

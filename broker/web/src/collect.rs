@@ -67,6 +67,7 @@ mod time_lags;
 pub(crate) mod topics;
 mod trackers;
 mod transactions;
+mod verdict;
 pub(crate) mod visible;
 mod workers;
 
@@ -146,10 +147,10 @@ impl Collector {
             late_groups: Journal::new(data_dir),
             series: SeriesState::default(),
         };
-        Self {
-            access: Access::new(node.clone(), Caller::system("console")),
-            shared: Arc::new(shared),
-        }
+        let access = Access::new(node.clone(), Caller::system("console"));
+        let collector = Self { access, shared: Arc::new(shared) };
+        collector.serve_verdicts();
+        collector
     }
 
     /// The same collector for another caller.

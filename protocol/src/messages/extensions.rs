@@ -16,3 +16,6 @@ pub const REGISTRY_TAG: i32 = 10_002;
 
 /// In the response to `DescribeQuorum`: the ids of the secrets and authorities of each node, as JSON.
 pub const KEYS_TAG: i32 = 10_003;
+
+/// In DescribeCluster: empty, and in the response the verdict on the cluster's health, as JSON.
+pub const VERDICT_TAG: i32 = 10_004;

@@ -219,7 +219,7 @@ impl Nodes {
     fn await_redundant(&self) -> Tested {
         self.await_partitions(|it| [it.isr_nodes.len(), it.replica_nodes.len()] == [REPLICAS; 2])?;
         self.cluster.await_that(|_| match self.site.run("cluster status")? {
-            status if status.contains("No problems: any single node") => Ok(Some(())),
+            status if status.contains("any single node can be stopped") => Ok(Some(())),
             status => Err(status.into()),
         })
     }

@@ -1,5 +1,8 @@
 //! `vltava cluster status`: the state of the cluster, from the answers of all nodes. So it is the same
 //! whichever node the command connects to.
+//!
+//! Its problems are the findings that `vltava doctor` shows. Only outages and changes in progress are
+//! described here: a client may reach other nodes than any node does, and findings are up to seconds old.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +10,9 @@ use serde::Serialize;
 use vltava_client::cluster::{Move, Quorum};
 use vltava_client::connectivity::Connectivity;
 use vltava_client::{Client, ClientError, ClusterPartition, ClusterTopic, ClusterView};
-use vltava_protocol::ErrorCode;
+use vltava_findings::rules::{About, Finding};
+use vltava_findings::text::plural;
+use vltava_findings::verdict::{Verdict, is_outage};
 use vltava_protocol::ids::NodeId;
 
 use crate::security::usage::remarks;
@@ -21,8 +26,10 @@ pub(super) struct Status {
     /// An error if there is no controller.
     quorum: Result<Quorum, ClientError>,
     pub(super) moves: Vec<Move>,
-    /// Whether the disk is full, for each node that has answered.
-    is_full: BTreeMap<NodeId, Result<bool, ClientError>>,
+    /// Whether the disk is full, for each node that has reported it.
+    is_full: BTreeMap<NodeId, bool>,
+    /// The findings, or why there are none.
+    verdict: Result<Verdict, String>,
 }
 
 /// The partitions of one node.
@@ -57,6 +64,8 @@ struct StatusJson {
     nodes: Vec<NodeJson>,
     moving: usize,
     findings: Vec<String>,
+    /// Whether any single node can be stopped.
+    can_stop_node: bool,
 }
 
 #[derive(Serialize)]
@@ -83,7 +92,7 @@ pub(super) async fn run(args: &ClientArgs) -> Result<(), CommandError> {
             alive: status.is_up(*node),
             load: load(node),
             votes: voters.contains(node),
-            disk_full: status.is_full.get(node).and_then(|it| it.as_ref().ok().copied()),
+            disk_full: status.is_full.get(node).copied(),
         };
         output::json(&StatusJson {
             nodes: nodes.iter().map(node).collect(),
@@ -91,6 +100,7 @@ pub(super) async fn run(args: &ClientArgs) -> Result<(), CommandError> {
             cluster: view.cluster_id.clone(),
             moving: status.moves.len(),
             findings: status.findings(),
+            can_stop_node: status.is_stable() && view.nodes.len() > 2,
         })?;
         return status.finish();
     }
@@ -136,9 +146,14 @@ impl Status {
             connectivity.nodes.iter().filter(|it| connectivity.is_up(it.id)).cloned().collect();
         let mut is_full = BTreeMap::new();
         for node in connectivity.answers.keys() {
-            is_full.insert(*node, client.is_full(*node).await);
+            is_full.extend(client.is_full(*node).await.ok().map(|it| (*node, it)));
         }
-        Ok(Self { connectivity, view, quorum, moves, is_full })
+        let others: Vec<_> = connectivity.answers.keys().copied().collect();
+        let verdict = match client.verdict(&others).await {
+            Ok(json) => serde_json::from_slice(&json).map_err(|error| error.to_string()),
+            Err(error) => Err(error.to_string()),
+        };
+        Ok(Self { connectivity, view, quorum, moves, is_full, verdict })
     }
 
     /// Fails if the status is incomplete, because there is no controller.
@@ -166,9 +181,52 @@ impl Status {
 
     /// What an operator should know, one line each.
     pub(super) fn findings(&self) -> Vec<String> {
+        let mut findings = self.outages();
+        match &self.verdict {
+            Ok(verdict) => findings.extend(problems(verdict, !findings.is_empty())),
+            Err(error) => findings.push(format!(
+                "Disks, data and clients were not checked: {error}. Run vltava doctor."
+            )),
+        }
+        findings.extend(self.changes());
+        if self.is_stable() {
+            let is_clear = self.verdict.as_ref().is_ok_and(|it| it.overview.is_clear());
+            let conclusion = match (is_clear, self.view.nodes.len() > 2) {
+                (true, true) => "No problems: any single node can be stopped.",
+                (false, true) => {
+                    "No replica is missing or damaged: any single node can be stopped."
+                }
+                (true, false) => {
+                    "No problems. With three nodes, the cluster would survive the loss of one."
+                }
+                (false, false) => "With three nodes, the cluster would survive the loss of one.",
+            };
+            findings.push(conclusion.to_owned());
+        }
+        let loads = loads(&self.view.topics);
+        let is_unused = |node: &NodeId| !loads.is_empty() && !loads.contains_key(node);
+        for node in self.view.nodes.iter().map(|it| it.id).filter(is_unused) {
+            findings.push(format!(
+                "Node {node} has no partitions. Unless it is drained, it gets partitions of new topics, and \
+                 existing ones once another node has eight more."
+            ));
+        }
+        findings
+    }
+
+    /// Whether all nodes were checked, no replica is missing or unreliable, and no change is in progress.
+    fn is_stable(&self) -> bool {
+        let is_complete = |Verdict { overview, obstacles }: &Verdict| {
+            obstacles.is_empty() && overview.nodes == overview.nodes_total
+        };
+        self.verdict.as_ref().is_ok_and(is_complete)
+            && self.outages().is_empty()
+            && self.changes().is_empty()
+    }
+
+    /// The nodes, links, leaders and replicas that are missing now.
+    fn outages(&self) -> Vec<String> {
         let mut findings = self.about_nodes();
-        findings.extend(self.quorum.iter().flat_map(|quorum| quorum.remarks.clone()));
-        findings.extend(self.quorum.iter().flat_map(remarks));
         findings.extend(self.about_partitions());
         let votes = self.voters().iter().filter(|voter| self.is_up(**voter)).count();
         if self.quorum.is_err() {
@@ -181,25 +239,16 @@ impl Status {
                 "If one more voter fails, topics and configuration cannot be changed.".to_owned(),
             );
         }
-        findings.extend(pairs(&self.view));
-        if findings.is_empty() {
-            let healthy = match self.view.nodes.len() {
-                0..=2 => {
-                    "No problems. With three nodes, the cluster would survive the loss of one."
-                }
-                _ => "No problems: any single node can be stopped.",
-            };
-            findings.push(healthy.to_owned());
-        }
-        let loads = loads(&self.view.topics);
-        let is_unused = |node: &NodeId| !loads.is_empty() && !loads.contains_key(node);
-        for node in self.view.nodes.iter().map(|it| it.id).filter(is_unused) {
-            findings.push(format!(
-                "Node {node} has no partitions. Unless it is drained, it gets partitions of new topics, and \
-                 existing ones once another node has eight more."
-            ));
-        }
         findings
+    }
+
+    /// The rotations of secrets and the moves that are in progress.
+    fn changes(&self) -> Vec<String> {
+        let mut changes: Vec<_> = self.quorum.iter().flat_map(remarks).collect();
+        if !self.moves.is_empty() {
+            changes.push(format!("Partitions moving to other nodes: {}.", self.moves.len()));
+        }
+        changes
     }
 
     fn about_nodes(&self) -> Vec<String> {
@@ -232,40 +281,14 @@ impl Status {
         }
         for node in up.iter().filter(|node| !self.connectivity.answers.contains_key(node)) {
             findings.push(format!(
-                "Node {node} does not respond to this client, so its links and its disk were not \
-                 checked."
+                "Node {node} does not respond to this client, so its links were not checked."
             ));
-        }
-        for (node, is_full) in &self.is_full {
-            match is_full {
-                Ok(false) => {}
-                Ok(true) => findings.push(format!(
-                    "The disk of node {node} is full. Until space is freed, it accepts no records \
-                     and leads only partitions that no other node can lead."
-                )),
-                // `DescribeLogDirs` reports a full disk by its usable bytes, not by this error.
-                Err(ClientError::Refused { code, .. })
-                    if *code == ErrorCode::KafkaStorageError.code() =>
-                {
-                    findings.push(format!("The disk of node {node} has failed."));
-                }
-                Err(error) => {
-                    findings.push(format!("The disk of node {node} was not checked: {error}"));
-                }
-            }
         }
         findings
     }
 
     fn about_partitions(&self) -> Vec<String> {
         let mut findings = Vec::new();
-        let single = self.partitions().filter(|it| it.replicas.len() == 1).count();
-        if single > 0 && self.view.nodes.len() > 1 {
-            findings.push(format!(
-                "Partitions with a single replica: {single}. They are unavailable while its node is down, and \
-                 lost if its disk is. Add replicas with kafka-reassign-partitions.sh."
-            ));
-        }
         let leaderless: Vec<_> = self.partitions().filter(|it| it.leader.is_none()).collect();
         if !leaderless.is_empty() {
             findings.push(format!(
@@ -273,9 +296,12 @@ impl Status {
                 leaderless.len()
             ));
         }
-        let loads = loads(&self.view.topics);
-        let behind: usize =
-            loads.iter().filter(|(node, _)| self.is_up(**node)).map(|(_, load)| load.behind).sum();
+        // A single replica has no other one to catch up with.
+        let replicated = self.partitions().filter(|it| it.replicas.len() > 1);
+        let behind = replicated
+            .flat_map(|it| it.replicas.iter().filter(move |node| !it.isr.contains(node)))
+            .filter(|node| self.is_up(**node))
+            .count();
         if behind > 0 {
             let is_cut = !self.connectivity.cut_links().is_empty();
             let state = if is_cut { "out of sync" } else { "catching up" };
@@ -283,32 +309,35 @@ impl Status {
                 "Replicas {state}: {behind}. Do not stop another node until they are in sync."
             ));
         }
-        if !self.moves.is_empty() {
-            findings.push(format!("Partitions moving to other nodes: {}.", self.moves.len()));
-        }
         findings
     }
 }
 
-/// Partitions that are unavailable while one of their nodes is down. With two nodes, that cannot be avoided.
-fn pairs(view: &ClusterView) -> Option<String> {
-    let partitions = view.topics.iter().flat_map(|topic| &topic.partitions);
-    let pairs: Vec<_> = partitions.filter(|it| it.replicas.len() == 2).collect();
-    let nodes: BTreeSet<_> = pairs.iter().flat_map(|it| &it.replicas).collect();
-    let nodes: Vec<_> = nodes.into_iter().map(ToString::to_string).collect();
-    (!pairs.is_empty() && view.nodes.len() > 2).then(|| {
-        format!(
-            "Partitions with two replicas: {}. They accept no records while one of their nodes is down. \
-             Their nodes: {}.",
-            pairs.len(),
-            nodes.join(", ")
-        )
-    })
+/// The lines for a verdict. Problems of topics, groups and other subjects that clients name are only counted,
+/// so that no client can choose the text that a script waits for.
+fn problems(Verdict { overview, obstacles }: &Verdict, has_outages: bool) -> Vec<String> {
+    let others = overview.findings.iter().map(|it| &it.finding).filter(|it| {
+        matches!(it.about, About::Node(_) | About::Cluster) && !obstacles.contains(it)
+    });
+    let is_new = |it: &&Finding| !(has_outages && is_outage(it.rule));
+    let line = |it: &Finding| format!("{}. {}", it.title, it.cause);
+    let mut lines: Vec<_> = obstacles.iter().chain(others).filter(is_new).map(line).collect();
+    lines.extend(overview.gaps());
+    if overview.problems > 0 {
+        let problems = plural(overview.problems, "problem");
+        lines.push(format!("vltava doctor shows {problems}, with causes and remedies."));
+    }
+    lines
 }
 
 #[cfg(test)]
 mod tests {
     use vltava_client::ClusterNode;
+    use vltava_findings::health::{HealthProblem, ProblemKind};
+    use vltava_findings::overview::Cluster;
+    use vltava_findings::rules::Commands;
+    use vltava_findings::stats::{GroupStats, NodeStats, RecordLoss};
+    use vltava_findings::verdict::obstacles;
     use vltava_protocol::ids::{PartitionIndex, TopicId};
 
     use super::*;
@@ -345,25 +374,59 @@ mod tests {
             connectivity.nodes.iter().filter(|it| connectivity.is_up(it.id)).cloned().collect();
         let view = ClusterView { cluster_id: None, controller: None, nodes, topics: vec![topic] };
         let quorum = Ok(Quorum { voters: ids(&[1, 2, 3]), ..Quorum::default() });
-        let is_full = connectivity.answers.keys().map(|node| (*node, Ok(false))).collect();
-        Status { connectivity, view, quorum, moves: Vec::new(), is_full }
+        let (is_full, verdict) = (BTreeMap::new(), Ok(Verdict::default()));
+        Status { connectivity, view, quorum, moves: Vec::new(), is_full, verdict }
+    }
+
+    fn in_sync() -> Status {
+        status(&[(1, &[]), (2, &[]), (3, &[])], Some(1), &[1, 2, 3])
+    }
+
+    /// The output for a cluster that is in sync, if the statistics of node 2 are changed like this.
+    fn output_with(is_muted: bool, change: impl FnOnce(&mut NodeStats)) -> String {
+        let mut node = NodeStats { node: 2, ..NodeStats::default() };
+        change(&mut node);
+        let mut cluster = Cluster::new(vec![node], Vec::new(), &Commands::default());
+        for finding in &mut cluster.findings {
+            finding.is_muted = is_muted;
+        }
+        let obstacles = obstacles(&cluster);
+        let overview = cluster.overview(1, 1, Vec::new(), false);
+        Status { verdict: Ok(Verdict { overview, obstacles }), ..in_sync() }.findings().join("\n")
     }
 
     #[test]
-    fn disk_that_was_not_checked_is_reported() {
-        let mut status = status(&[(1, &[]), (2, &[]), (3, &[])], Some(1), &[1, 2, 3]);
-        assert_eq!(status.findings(), ["No problems: any single node can be stopped."]);
-        status.is_full.insert(NodeId(2), Err(ClientError::Missing("no answer".to_owned())));
-        assert_eq!(status.findings(), ["The disk of node 2 was not checked: no answer"]);
+    fn damage_forbids_a_stop_even_if_it_is_muted() {
+        assert_eq!(output_with(false, |_| {}), "No problems: any single node can be stopped.");
+        for kind in [ProblemKind::DamagedRecords, ProblemKind::DiskFailed, ProblemKind::DiskFull] {
+            for is_muted in [false, true] {
+                let problem = HealthProblem { kind, line: "a file is bad".to_owned() };
+                let text = output_with(is_muted, |node| node.problems.push(problem));
+                assert!(text.contains("node 2") && !text.contains("can be stopped"), "{text}");
+            }
+        }
+        let text = output_with(false, |node| node.observed.single_replicas = 4);
+        assert!(text.contains("single replica: 4") && !text.contains("can be stopped"), "{text}");
     }
 
     #[test]
-    fn failed_disk_is_reported_as_failed() {
-        let mut status = status(&[(1, &[]), (2, &[]), (3, &[])], Some(1), &[1, 2, 3]);
-        let code = ErrorCode::KafkaStorageError.code();
-        let error = ClientError::Refused { what: "node 2".to_owned(), code, message: None };
-        status.is_full.insert(NodeId(2), Err(error));
-        assert_eq!(status.findings(), ["The disk of node 2 has failed."]);
+    fn problem_of_a_group_or_a_clock_is_reported_but_allows_a_stop() {
+        let missed = Some(RecordLoss { records: 5, ..RecordLoss::default() });
+        let group = GroupStats { missed, ..GroupStats::default() };
+        for text in [
+            output_with(false, |node| node.groups.push(group)),
+            output_with(false, |node| node.observed.is_clock_wrong = true),
+        ] {
+            assert!(text.contains("shows 1 problem") && !text.contains("No problems"), "{text}");
+            assert!(text.ends_with("any single node can be stopped."), "{text}");
+        }
+    }
+
+    #[test]
+    fn findings_that_cannot_be_obtained_are_reported() {
+        let status = Status { verdict: Err("no response".to_owned()), ..in_sync() };
+        let expected = "Disks, data and clients were not checked: no response. Run vltava doctor.";
+        assert_eq!(status.findings(), [expected]);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use super::{About, Commands, Finding, Level, Rule, sentence, step};
 use crate::health::ProblemKind;
-use crate::stats::NodeStats;
+use crate::stats::{NodeStats, Observed};
 use crate::text::{count, duration, plain_list, plural};
 
 pub(super) fn cluster(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<Finding> {
@@ -18,6 +18,8 @@ pub(super) fn cluster(nodes: &[NodeStats], down: &[i32], commands: &Commands) ->
     found.extend(outage);
     found.extend(links(&cut, commands));
     found.extend(nodes.iter().filter_map(webhook));
+    found.extend(nodes.iter().filter_map(wrong_clock));
+    found.extend(nodes.first().and_then(|node| low_redundancy(node.observed, commands)));
     found
 }
 
@@ -40,6 +42,47 @@ fn nodes_are(nodes: &[i32]) -> String {
     let ids: Vec<_> = nodes.iter().map(i32::to_string).collect();
     let (noun, verb) = if ids.len() == 1 { ("Node", "is") } else { ("Nodes", "are") };
     format!("{noun} {} {verb}", plain_list(&ids))
+}
+
+fn wrong_clock(node: &NodeStats) -> Option<Finding> {
+    node.observed.is_clock_wrong.then(|| Finding {
+        level: Level::Warning,
+        rule: Rule::NodeProblem,
+        title: format!("The clock of node {} differs from the majority's", node.node),
+        cause: "The difference is minutes or more. Time-based deletion is suspended on that node until \
+                its clock is corrected."
+            .to_owned(),
+        steps: vec![step("To see whether its clock is synchronized:", "timedatectl".to_owned())],
+        about: About::Node(node.node),
+    })
+}
+
+fn low_redundancy(observed: Observed, commands: &Commands) -> Option<Finding> {
+    let Observed { single_replicas, two_replicas, .. } = observed;
+    let mut causes = Vec::new();
+    if single_replicas > 0 {
+        causes.push(format!(
+            "Partitions with a single replica: {single_replicas}. They are unavailable while its node is \
+             down, and lost if its disk is."
+        ));
+    }
+    if two_replicas > 0 {
+        causes.push(format!(
+            "Partitions with two replicas: {two_replicas}. They accept no records while one of their nodes \
+             is down."
+        ));
+    }
+    (!causes.is_empty()).then(|| Finding {
+        level: Level::Info,
+        rule: Rule::RedundancyLow,
+        title: "Some partitions have fewer than three replicas".to_owned(),
+        cause: causes.join(" "),
+        steps: vec![step(
+            "Add replicas with kafka-reassign-partitions.sh, or undrain a node. To see the nodes:",
+            commands.plain("cluster status"),
+        )],
+        about: About::Cluster,
+    })
 }
 
 fn webhook(node: &NodeStats) -> Option<Finding> {

@@ -195,6 +195,8 @@ fn no_finding_offers_a_command_that_loses_records() {
         if let Some(node) = nodes.first_mut() {
             let group = |at: usize| GroupStats { name: at.to_string(), ..random.value() };
             node.groups.extend((0..GROUPS).map(group));
+            // These are not deserialized.
+            (node.observed.is_clock_wrong, node.observed.single_replicas) = (true, 1);
         }
         let down: Vec<i32> = random.value();
         for finding in findings(&nodes, &down, &commands) {

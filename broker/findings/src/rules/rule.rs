@@ -103,7 +103,8 @@ rules! {
         "A certificate of a node, of its chain or of its truststore has less than 30 days and less than a \
          quarter of its lifetime left.",
     NodeProblem [Critical, Warning]:
-        "A node reports a problem on `/health` that no other rule covers.",
+        "A node reports a problem on `/health` that no other rule covers, or its clock differs from the \
+         majority's.",
     IdentityProviderUnavailable [Critical, Warning]:
         "A node cannot fetch the identity provider's keys. Tokens with a key that it does not have \
          cannot be verified.",
@@ -117,6 +118,9 @@ rules! {
          until the webhook accepts them.",
     NodeCatchingUp [Info]:
         "A node is up, but some of its replicas are not in sync.",
+    RedundancyLow [Info]:
+        "Partitions have only one or two replicas, although the cluster has more nodes. They cannot \
+         accept records while one of their nodes is down.",
     RegistryNotLoaded [Critical]:
         "A node cannot load the schema registry from the topic `_schemas`.",
     RegistryRecordsSkipped [Info]:

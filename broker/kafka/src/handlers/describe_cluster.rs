@@ -6,7 +6,8 @@
 //! Version 2 can include fenced brokers (KIP-1073). Here, these are the nodes that this one does not reach.
 //!
 //! With a tagged field of our own, it instead carries a call of the command line to the schema registry
-//! ([`schema_calls`]). Other brokers ignore that field, and the request has no effect there.
+//! ([`schema_calls`]), or requests the verdict on the cluster's health. Other brokers ignore these fields,
+//! and the request has no effect there.
 
 use vltava_metadata::security::Resource;
 use vltava_node::access::{Endpoint, schema_calls};
@@ -14,7 +15,7 @@ use vltava_protocol::ErrorCode;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::ids::NodeId;
 use vltava_protocol::messages::describe_cluster_response::DescribeClusterBroker;
-use vltava_protocol::messages::extensions::REGISTRY_TAG;
+use vltava_protocol::messages::extensions::{REGISTRY_TAG, VERDICT_TAG};
 use vltava_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse, StrBytes};
 
 use super::metadata::controller;
@@ -47,6 +48,13 @@ pub async fn handle(
         };
         return DescribeClusterResponse::default()
             .with_unknown_tagged_field(REGISTRY_TAG, answer.into());
+    }
+    if request.unknown_tagged_fields.contains_key(&VERDICT_TAG) {
+        return match cx.verdict().await {
+            Ok(verdict) => DescribeClusterResponse::default()
+                .with_unknown_tagged_field(VERDICT_TAG, verdict.into()),
+            Err(code) => refuse(code, code.name()),
+        };
     }
     let metadata = if request.include_fenced_brokers { cx.metadata() } else { cx.live_metadata() };
     let broker = |&id: &NodeId| {

@@ -4,8 +4,8 @@
 //! partition, or for more than this one, is `UNKNOWN_TOPIC_OR_PARTITION` for each partition
 //! (`KafkaRaftClient.handleDescribeQuorumRequest`). Voters are identified by their nodes. Version 2 includes
 //! the voters' addresses. These are the ones that clients connect to, since nodes have only one listener. If
-//! there is no error, the error message names the nodes whose clocks are wrong. A secured
-//! cluster adds a tagged field with the ids of its secrets and authorities.
+//! there is no error, the error message names the nodes whose clocks are wrong, for the commands of release
+//! 1.0. A secured cluster adds a tagged field with the ids of its secrets and authorities.
 
 use vltava_metadata::security::Operation;
 use vltava_node::access::{Cluster, Endpoint};

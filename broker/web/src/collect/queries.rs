@@ -143,7 +143,7 @@ impl ClusterQuery for Pipelines {
 impl Collector {
     /// The statistics of all nodes, without what the caller may not see.
     pub(crate) async fn visible_stats(&self) -> Responses<NodeStats> {
-        let mut responses = self.query_all(Stats).await;
+        let mut responses = self.all_stats().await;
         let (metadata, shows_records) =
             (self.access.metadata(), visible::shows_records(&self.access));
         let may_read = |topic: &str| metadata.may(Operation::Read, Resource::Topic(topic.into()));

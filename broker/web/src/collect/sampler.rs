@@ -10,7 +10,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use vltava_findings::alerting::AlertingStats;
 use vltava_findings::stats::{GroupKind, GroupStats, NodeStats, UnevenTopic, rounded};
-use vltava_findings::stats::{PendingUpgrade, ProviderOutage};
+use vltava_findings::stats::{Observed, PendingUpgrade, ProviderOutage};
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::image::{OFFSETS_TOPIC, PartitionImage, TopicImage, TopicKind};
 use vltava_node::Node;
@@ -165,6 +165,7 @@ impl Sampler {
             workers: super::workers::calls(&window),
             provider_outage: provider_outage(node),
             upgrade: pending_upgrade(node),
+            observed: Observed::default(),
             audit: super::audit::stats(node),
             schemas: state.schemas.stats(&self.node, &partitions),
         });
@@ -204,7 +205,7 @@ struct Survey<'a> {
     topics: HashMap<TopicName, TrafficCounts>,
     /// Bytes by topic.
     sizes: HashMap<TopicName, u64>,
-    /// Records by partition, of topics whose first partition is led here.
+    /// Records by partition.
     records: HashMap<TopicName, Vec<(PartitionIndex, i64)>>,
     growth: Vec<Growth>,
     behind: Vec<(i32, u64)>,
@@ -288,7 +289,8 @@ impl<'a> Survey<'a> {
         let image = self.node.follower.image();
         let find = |(topic, partitions): (&TopicName, &Vec<(PartitionIndex, i64)>)| {
             let total: i64 = partitions.iter().map(|(_, records)| records).sum();
-            let (partition, most) = partitions.iter().max_by_key(|(_, records)| *records)?;
+            let (partition, most) =
+                partitions.iter().max_by_key(|(index, records)| (*records, index.0))?;
             let share = *most as f64 / total.max(1) as f64;
             let is_uneven = partitions.len() > 1
                 && total >= UNEVEN_RECORDS_MIN
@@ -299,9 +301,9 @@ impl<'a> Survey<'a> {
             if !is_uneven || !is_complete() || window.records_in(topic) == 0.0 {
                 return None;
             }
-            // Only one node reports the topic.
-            let first = self.node.partitions.get(topic, PartitionIndex(0))?;
-            first.leadership().is_leader.then(|| UnevenTopic {
+            // Only one node reports the topic. Only leaders count writes, and this one gets the most.
+            let largest = self.node.partitions.get(topic, *partition)?;
+            largest.leadership().is_leader.then(|| UnevenTopic {
                 key: None,
                 topic: topic.to_string(),
                 partition: partition.0,

@@ -14,7 +14,7 @@ use vltava_findings::audit::AuditStats;
 use vltava_findings::group_report::GroupReport;
 use vltava_findings::rules::{About, Rule};
 use vltava_findings::schemas::SchemaStats;
-use vltava_findings::stats::{DiskStats, GroupStats, NodeStats, PipelineStats, WaitKind};
+use vltava_findings::stats::{DiskStats, GroupStats, NodeStats, Observed, PipelineStats, WaitKind};
 use vltava_metadata::image::TopicKind;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::statements::{base_name, namespace_of};
@@ -132,6 +132,7 @@ fn restrict_to_own_resources(stats: &mut NodeStats, metadata: &Metadata<'_>) {
         alerting,
         provider_outage,
         upgrade,
+        observed,
     } = stats;
 
     let may_describe = |resource: Resource<'_>| metadata.may(Operation::Describe, resource);
@@ -169,6 +170,7 @@ fn restrict_to_own_resources(stats: &mut NodeStats, metadata: &Metadata<'_>) {
     alerting.webhook_failure = None;
     *provider_outage = None;
     *upgrade = None;
+    *observed = Observed::default();
 }
 
 /// Removes the retention settings from a group's losses, unless the caller may see the topic's settings.

@@ -1,13 +1,11 @@
 //! The page *Alerts*: all findings with the state of their alerts, the mutes, and the changes of those.
 
-use std::collections::HashSet;
-
 use axum::extract::Query;
 use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 use vltava_findings::mutes;
 use vltava_findings::overview::ShownFinding;
-use vltava_findings::rules::{Finding, Level, Rule};
+use vltava_findings::rules::Rule;
 use vltava_findings::text::{duration, plural, sentence};
 use vltava_metadata::config::mute::{MUTES, Mute, MutedSubject, SUBJECT_KINDS, VALUE_BYTES_MAX};
 use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
@@ -19,8 +17,7 @@ use super::change::{self, Change, Effect, Preview};
 use super::context::{ConsoleState, RequestContext};
 use super::error::ApiError;
 use super::list::{ListParams, Page, ROWS_MAX};
-use crate::collect::history::{Event, EventKind};
-use crate::collect::visible;
+use crate::collect::history::Event;
 use crate::http::routing::get;
 
 pub(super) fn routes() -> Router<ConsoleState> {
@@ -94,7 +91,8 @@ async fn alerts(
         waiting: cx.collector.alerting().ledger.lock().due().len(),
         failure: failure.map(|failure| sentence(&failure.reason)),
     });
-    let unconfirmed = unconfirmed(&cx, &cluster.findings, &config.mutes(), now_ms);
+    let mut unconfirmed = cx.collector.unconfirmed(&cluster.findings);
+    unconfirmed.truncate(ROWS_MAX);
     let (muted, others): (Vec<_>, Vec<_>) =
         cluster.findings.into_iter().partition(|it| it.is_muted);
     let (problems, remarks): (Vec<_>, Vec<_>) =
@@ -127,26 +125,6 @@ async fn alerts(
 
 fn selected(mute: &Mute, findings: &[ShownFinding]) -> usize {
     findings.iter().filter(|finding| mutes::selects(mute, finding)).count()
-}
-
-/// The open problems that are not among the current findings, as far as the visitor may see them.
-pub(super) fn unconfirmed(
-    cx: &RequestContext,
-    current: &[ShownFinding],
-    all: &[Mute],
-    now_ms: i64,
-) -> Vec<Event> {
-    let current: HashSet<_> = current.iter().map(|finding| finding.key()).collect();
-    let is_listed = |finding: &Finding| {
-        finding.level != Level::Info
-            && !current.contains(&finding.key())
-            && mutes::mute_of(all, finding, now_ms).is_none()
-    };
-    let (ledger, metadata) = (cx.collector.alerting().ledger.lock(), cx.access().metadata());
-    let open = ledger.alerts().filter(|alert| alert.is_open() && is_listed(&alert.finding));
-    let events =
-        open.map(|it| Event::of_finding(EventKind::Opened, &it.finding, it.since_ms, now_ms));
-    events.filter_map(|event| visible::event(event, &metadata)).take(ROWS_MAX).collect()
 }
 
 /// The rule and the subject of a mute. Empty texts stand for all.

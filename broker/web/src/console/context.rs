@@ -9,15 +9,14 @@ use axum::http::{Extensions, header};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use vltava_findings::action::Action;
-use vltava_findings::mutes::mute_of;
 use vltava_findings::overview::Cluster;
 use vltava_findings::rules::{Commands, Step};
 use vltava_metadata::security::{Operation, Principal, Resource, TopicKey};
 use vltava_node::access::Access;
 
 use super::error::ApiError;
+use crate::collect::Collector;
 use crate::collect::visible::{RECORDS_HIDDEN, is_protected, shows_records};
-use crate::collect::{Collector, Responses};
 use crate::http::Requester;
 use crate::http::login::{HttpLogin, LoginFailure};
 use crate::rest::RecordWriter;
@@ -145,20 +144,12 @@ impl RequestContext {
 
     /// The statistics and findings that the user may see, and the ids of the nodes that did not respond.
     pub(super) async fn cluster(&self) -> (Cluster, Vec<i32>) {
-        let Responses { parts, unresponsive, down } = self.collector.visible_stats().await;
-        let mut cluster = Cluster::new(parts, down, &self.commands());
-        if cluster.findings.is_empty() {
-            return (cluster, unresponsive);
-        }
-        let (mutes, now_ms) = (self.access().live_config().mutes(), self.access().clock().now().0);
+        let commands = self.commands();
+        let (mut cluster, unresponsive) = self.collector.cluster(&commands).await;
         let may_mute = self.may_change(Operation::AlterConfigs, Resource::Cluster);
-        let ledger = self.collector.alerting().ledger.lock();
         for shown in &mut cluster.findings {
             self.remove_forbidden_actions(&mut shown.finding.steps);
-            let mute = mute_of(&mutes, &shown.finding, now_ms);
-            shown.since_ms = ledger.open(&shown.key()).map(|alert| alert.since_ms);
-            (shown.is_muted, shown.may_mute) = (mute.is_some(), may_mute);
-            shown.muted_until_ms = mute.and_then(|mute| mute.until_ms);
+            shown.may_mute = may_mute;
         }
         (cluster, unresponsive)
     }

@@ -7,9 +7,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use vltava_findings::overview::Overview;
 use vltava_metadata::image::TopicKind;
-use vltava_metadata::security::{Operation, Resource};
+use vltava_metadata::security::Operation;
 
-use super::alerts;
 use super::context::{ConsoleState, RequestContext};
 use super::list::{ListParams, ROWS_MAX};
 use crate::http::routing::get;
@@ -38,18 +37,8 @@ struct OverviewParams {
 
 async fn overview(cx: RequestContext, Query(params): Query<OverviewParams>) -> Response {
     let (cluster, unresponsive) = cx.cluster().await;
-    let metadata = cx.access().metadata();
-    let own = metadata.topics(Operation::Describe).filter(|topic| topic.kind() == TopicKind::Data);
-    let (topics, partitions) =
-        own.fold((0, 0), |(topics, all), topic| (topics + 1, all + topic.partitions.len()));
     let unanswered = [&unresponsive[..], &cluster.down].concat();
-    let (mutes, now_ms) = (cx.access().live_config().mutes(), cx.access().clock().now().0);
-    let unconfirmed = alerts::unconfirmed(&cx, &cluster.findings, &mutes, now_ms).len();
-    let overview = Overview {
-        unconfirmed,
-        is_restricted: !metadata.may(Operation::Describe, Resource::Cluster),
-        ..cluster.overview(topics, partitions, unresponsive, params.all)
-    };
+    let overview = cx.collector.overview(cluster, unresponsive, params.all);
     Json(OverviewPage { overview, unanswered }).into_response()
 }
 

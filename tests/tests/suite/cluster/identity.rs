@@ -307,7 +307,8 @@ pub(crate) fn wrong_clock_deletes_nothing() -> Tested {
     cluster.await_that(|_| Ok((start(&small, small_by_it)? > 0).then_some(())))?;
     assert_eq!(start(&kept, by_it)?, 0, "deleted by a wrong clock");
     let status = command(&["cluster", "status"])?.stdout;
-    assert!(status.contains("on node 1: time-based deletion is suspended"), "{status}");
+    assert!(status.contains("The clock of node 1 differs"), "{status}");
+    assert!(!status.contains("No problems"), "{status}");
     Ok(())
 }
 

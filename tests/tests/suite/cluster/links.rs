@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use vltava_tests::harness::cluster::LoadedCluster;
-use vltava_tests::harness::{BrokerOptions, Cluster, Tested, paths, process};
+use vltava_tests::harness::{BrokerOptions, Cluster, Tested, eventually, paths, process};
 
 use super::{NODES, TIMEOUT, copied};
 use crate::suite::{BINARY, vltava};
@@ -32,7 +32,7 @@ pub(crate) fn tls_between_nodes_is_enabled_under_load() -> Tested {
     let scratch = paths::fresh("secret")?;
     let file = write_secret(&scratch.path().join("cluster.secret"))?;
     let mut busy = LoadedCluster::start(Cluster::start(BINARY, NODES)?)?;
-    let named = "Without TLS to other nodes: ";
+    let named = "Links without TLS: ";
     assert!(!status(&mut busy.cluster)?.contains(named));
     for optional in ["true", "false"] {
         for node in 1..=NODES {
@@ -43,13 +43,14 @@ pub(crate) fn tls_between_nodes_is_enabled_under_load() -> Tested {
             broker.restart()?;
             busy.await_in_sync()?;
             if optional == "true" && node == 1 {
-                let status = status(&mut busy.cluster)?;
-                assert!(status.contains(&format!("{named}nodes 2, 3.")), "{status}");
+                eventually("the status names the nodes without TLS", || {
+                    Ok(status(&mut busy.cluster)?.contains(&format!("{named}nodes 2, 3 have")))
+                })?;
                 let health = busy.cluster.get_admin(1, "/health")?;
                 assert!(health.contains("links without TLS: nodes 2, 3"), "{health}");
             }
         }
-        assert!(!status(&mut busy.cluster)?.contains(named));
+        eventually("all links use TLS", || Ok(!status(&mut busy.cluster)?.contains(named)))?;
         busy.await_progress()?;
     }
     for node in 1..=NODES {

@@ -310,8 +310,9 @@ fn drained_node_can_be_removed() -> Tested {
             assert!(nodes.len() == NODES && !nodes.contains(&1), "{topic}: {nodes:?}");
         }
     }
-    let status = cluster_command(&["status"])?.stdout;
-    assert!(status.contains("No problems"), "{status}");
+    eventually("the status reports no missing replica", || {
+        Ok(cluster_command(&["status"])?.stdout.contains("any single node can be stopped"))
+    })?;
     let refused = cluster_command(&["drain", "9"]).expect_err("there is no such node");
     let reason = refused.message().unwrap_or_default();
     assert!(reason.contains("the cluster has no node 9"), "{reason}");

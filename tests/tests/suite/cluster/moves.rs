@@ -65,7 +65,7 @@ pub(crate) fn undrained_node_gets_its_replicas_back() -> Tested {
     busy.cluster.await_coordinators()?;
     busy.cluster.await_that(|cluster| {
         let status = cluster_command(cluster, &["status"])?;
-        Ok(status.contains("No problems: any single node can be stopped").then_some(()))
+        Ok(status.contains("any single node can be stopped").then_some(()))
     })?;
     busy.finish().map(drop)
 }
@@ -91,8 +91,8 @@ pub(crate) fn node_with_a_full_disk_leads_nothing() -> Tested {
     let filler = volume.fill()?;
     busy.cluster.await_that(|cluster| Ok((!leads(cluster)?).then_some(())))?;
     busy.await_progress()?;
-    let status = cluster_command(&busy.cluster, &["status"])?;
-    assert!(status.contains("The disk of node 1 is full"), "{status}");
+    let is_full = |status: &String| status.contains("The disk of node 1 is full");
+    busy.cluster.await_that(|it| Ok(Some(cluster_command(it, &["status"])?).filter(is_full)))?;
     volume.free(&filler)?;
     busy.await_in_sync()?;
     busy.cluster.await_that(|cluster| {

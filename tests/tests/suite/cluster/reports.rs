@@ -183,7 +183,7 @@ pub(super) fn reports_of_a_suspended_node_blame_no_other() -> Tested {
         Ok([1, 2].into_iter().all(|node| cluster.node(node).stderr_tail().lines().any(is_closed)))
     })?;
     cluster.node(3).thaw()?;
-    await_report(&mut cluster, 3, "cluster status", &["No problems"], &[])?;
+    await_report(&mut cluster, 3, "cluster status", &["any single node can be stopped"], &[])?;
     eventually("the node reports its pause", || {
         Ok(cluster.node(3).stderr_tail().contains("this node was suspended"))
     })?;

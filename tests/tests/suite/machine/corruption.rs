@@ -66,6 +66,8 @@ pub(super) fn corrupt_record_is_reported_and_never_passed_on() -> Tested {
     eventually("doctor reports the damage", || {
         Ok(admin(&["doctor"])?.stdout.contains("Records of t-0 are damaged"))
     })?;
+    let status = status(&broker)?;
+    assert!(status.contains("t-0 are damaged") && !status.contains("No problems"), "{status}");
     for (topic, is_complete) in [("t", false), ("copies", true)] {
         let output = admin(&["sql", "-c", &format!("SELECT * FROM {topic}")])?;
         assert!(
@@ -75,6 +77,12 @@ pub(super) fn corrupt_record_is_reported_and_never_passed_on() -> Tested {
         assert_eq!(output.status.success(), is_complete, "{output:?}");
     }
     Ok(())
+}
+
+fn status(broker: &Broker) -> Tested<String> {
+    let mut command = vltava();
+    command.args(["cluster", "status", "--bootstrap", broker.bootstrap()]);
+    Ok(process::succeed(&mut command, b"", TIMEOUT)?.stdout)
 }
 
 /// No checksum covers the offset of a batch. A reader that trusts a higher one skips the records up to it.
@@ -214,6 +222,10 @@ pub(super) fn truncated_log_is_readable_until_repaired() -> Tested {
     for part in [format!("{topic}-0 is damaged from offset {intact} on"), "log repair".into()] {
         assert!(reported.contains(&part), "{part} is not reported: {reported}");
     }
+    eventually("the status reports the damage, and nothing else", || {
+        let status = status(&broker)?;
+        Ok(status.contains(&format!("{topic}-0 is damaged")) && !status.contains("catching up"))
+    })?;
     let metrics = super::get_admin(&broker, "/metrics")?;
     assert!(metrics.contains("vltava_raft_groups_fenced_total 1"), "{metrics}");
     broker.terminate()?;

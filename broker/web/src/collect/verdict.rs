@@ -1,0 +1,105 @@
+//! The findings of the whole cluster, as a caller may see them. The console, `vltava doctor` and
+//! `vltava cluster status` all get them from here.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use vltava_findings::mutes::mute_of;
+use vltava_findings::overview::{Cluster, Overview, ShownFinding};
+use vltava_findings::rules::{Commands, Finding, Level};
+use vltava_findings::stats::{NodeStats, Observed};
+use vltava_findings::verdict::{Verdict, obstacles};
+use vltava_metadata::image::TopicKind;
+use vltava_metadata::security::{Operation, Resource};
+use vltava_node::access::Access;
+use vltava_node::access::verdict::PendingVerdict;
+use vltava_protocol::ids::NodeId;
+
+use super::history::{Event, EventKind};
+use super::queries::Stats;
+use super::{Collector, Responses, visible};
+
+impl Collector {
+    /// The statistics of all nodes, with what this node has observed. They are not filtered.
+    pub(crate) async fn all_stats(&self) -> Responses<NodeStats> {
+        let mut responses = self.query_all(Stats).await;
+        let node = &self.shared.node;
+        let (image, wrong_clocks) = (node.follower.image(), node.peers.wrong_clocks());
+        let count = |replicas: usize| {
+            let partitions = image.topics().flat_map(|topic| topic.partitions.iter());
+            let count = partitions.filter(|it| it.replicas.len() == replicas).count();
+            if image.controllers.members.len() > replicas { count } else { 0 }
+        };
+        let (single_replicas, two_replicas) = (count(1), count(2));
+        for part in &mut responses.parts {
+            let is_clock_wrong = wrong_clocks.contains(&NodeId(part.node));
+            part.observed = Observed { is_clock_wrong, single_replicas, two_replicas };
+        }
+        responses
+    }
+
+    /// The statistics and findings that the caller may see, and the ids of the nodes that did not respond.
+    pub(crate) async fn cluster(&self, commands: &Commands) -> (Cluster, Vec<i32>) {
+        let Responses { parts, unresponsive, down } = self.visible_stats().await;
+        let mut cluster = Cluster::new(parts, down, commands);
+        let (mutes, now_ms) = (self.access.live_config().mutes(), self.access.clock().now().0);
+        let ledger = self.alerting().ledger.lock();
+        for shown in &mut cluster.findings {
+            let mute = mute_of(&mutes, &shown.finding, now_ms);
+            shown.since_ms = ledger.open(&shown.key()).map(|alert| alert.since_ms);
+            shown.is_muted = mute.is_some();
+            shown.muted_until_ms = mute.and_then(|mute| mute.until_ms);
+        }
+        (cluster, unresponsive)
+    }
+
+    /// The open problems that are not among the current findings, as far as the caller may see them.
+    pub(crate) fn unconfirmed(&self, current: &[ShownFinding]) -> Vec<Event> {
+        let (mutes, now_ms) = (self.access.live_config().mutes(), self.access.clock().now().0);
+        let current: HashSet<_> = current.iter().map(|finding| finding.key()).collect();
+        let is_listed = |finding: &Finding| {
+            finding.level != Level::Info
+                && !current.contains(&finding.key())
+                && mute_of(&mutes, finding, now_ms).is_none()
+        };
+        let (ledger, metadata) = (self.alerting().ledger.lock(), self.access.metadata());
+        let open = ledger.alerts().filter(|alert| alert.is_open() && is_listed(&alert.finding));
+        let events =
+            open.map(|it| Event::of_finding(EventKind::Opened, &it.finding, it.since_ms, now_ms));
+        events.filter_map(|event| visible::event(event, &metadata)).collect()
+    }
+
+    /// The overview for a result of [`Self::cluster`]. `lists_all` adds remarks and muted findings.
+    pub(crate) fn overview(
+        &self,
+        cluster: Cluster,
+        unresponsive: Vec<i32>,
+        lists_all: bool,
+    ) -> Overview {
+        let metadata = self.access.metadata();
+        let own = metadata.topics(Operation::Describe).filter(|it| it.kind() == TopicKind::Data);
+        let (topics, partitions) =
+            own.fold((0, 0), |(topics, all), topic| (topics + 1, all + topic.partitions.len()));
+        let unconfirmed = self.unconfirmed(&cluster.findings).len();
+        Overview {
+            unconfirmed,
+            is_restricted: !metadata.may(Operation::Describe, Resource::Cluster),
+            ..cluster.overview(topics, partitions, unresponsive, lists_all)
+        }
+    }
+
+    /// Lets the node respond to `vltava cluster status`, as long as a clone of this collector exists.
+    pub(super) fn serve_verdicts(&self) {
+        let shared = Arc::downgrade(&self.shared);
+        self.shared.node.verdict.set(move |access: Access| -> PendingVerdict {
+            let collector = shared.upgrade().map(|shared| Self { access, shared });
+            Box::pin(async move {
+                let collector = collector?;
+                let (cluster, unresponsive) = collector.cluster(&Commands::default()).await;
+                let obstacles = obstacles(&cluster);
+                let overview = collector.overview(cluster, unresponsive, false);
+                serde_json::to_vec(&Verdict { overview, obstacles }).ok()
+            })
+        });
+    }
+}
