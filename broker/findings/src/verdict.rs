@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::overview::{Cluster, Overview};
-use crate::rules::{Finding, Level, Rule};
+use crate::rules::{About, Finding, Level, Rule};
 
 /// The verdict on the health of a cluster.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -15,9 +15,19 @@ pub struct Verdict {
     pub obstacles: Vec<Finding>,
 }
 
+impl Verdict {
+    /// Keeps only the findings about nodes and the cluster. The others are only counted, so the verdict names
+    /// no group, pipeline or client, and no client can choose the text that a script waits for.
+    pub fn new(mut overview: Overview, obstacles: Vec<Finding>) -> Self {
+        overview.groups.clear();
+        overview.findings.retain(|it| matches!(it.about, About::Node(_) | About::Cluster));
+        Self { overview, obstacles }
+    }
+}
+
 /// The findings that mean that a replica is missing or unreliable, so that the stop of another node could
-/// make data unavailable. Remarks and muted findings count, because a mute restores no replica. Findings about
-/// clients, groups and pipelines do not: a restart may be their remedy.
+/// make data unavailable. Remarks and muted findings count, because a mute restores no replica. Findings
+/// about clients, groups and pipelines do not: a restart may be their remedy.
 pub fn obstacles(cluster: &Cluster) -> Vec<Finding> {
     let is_obstacle = |finding: &&Finding| match finding.rule {
         Rule::DataDamaged
@@ -41,4 +51,24 @@ pub fn is_outage(rule: Rule) -> bool {
             | Rule::PartitionsLeaderless
             | Rule::NodeCatchingUp
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rules::Commands;
+    use crate::stats::{GroupStats, NodeStats, RecordLoss};
+
+    #[test]
+    fn problem_of_a_group_is_counted_without_any_name() {
+        let loss = RecordLoss { topic: "secret".to_owned(), records: 5, ..RecordLoss::default() };
+        let group =
+            GroupStats { name: "secret".to_owned(), missed: Some(loss), ..GroupStats::default() };
+        let node = NodeStats { groups: vec![group], ..NodeStats::default() };
+        let cluster = Cluster::new(vec![node], Vec::new(), &Commands::default());
+        let found = obstacles(&cluster);
+        let verdict = Verdict::new(cluster.overview(1, 1, Vec::new(), false), found);
+        assert_eq!(verdict.overview.problems, 1);
+        assert!(!format!("{verdict:?}").contains("secret"), "{verdict:?}");
+    }
 }

@@ -18,4 +18,4 @@ pub const REGISTRY_TAG: i32 = 10_002;
 pub const KEYS_TAG: i32 = 10_003;
 
 /// In DescribeCluster: empty, and in the response the verdict on the cluster's health, as JSON.
-pub const VERDICT_TAG: i32 = 10_004;
+pub const VERDICT_TAG: i32 = 10_005;

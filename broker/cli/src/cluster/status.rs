@@ -10,7 +10,7 @@ use serde::Serialize;
 use vltava_client::cluster::{Move, Quorum};
 use vltava_client::connectivity::Connectivity;
 use vltava_client::{Client, ClientError, ClusterPartition, ClusterTopic, ClusterView};
-use vltava_findings::rules::{About, Finding};
+use vltava_findings::rules::Finding;
 use vltava_findings::text::plural;
 use vltava_findings::verdict::{Verdict, is_outage};
 use vltava_protocol::ids::NodeId;
@@ -313,12 +313,10 @@ impl Status {
     }
 }
 
-/// The lines for a verdict. Problems of topics, groups and other subjects that clients name are only counted,
-/// so that no client can choose the text that a script waits for.
+/// The lines for a verdict. With `has_outages`, the status has already described the outages.
 fn problems(Verdict { overview, obstacles }: &Verdict, has_outages: bool) -> Vec<String> {
-    let others = overview.findings.iter().map(|it| &it.finding).filter(|it| {
-        matches!(it.about, About::Node(_) | About::Cluster) && !obstacles.contains(it)
-    });
+    let others =
+        overview.findings.iter().map(|it| &it.finding).filter(|it| !obstacles.contains(it));
     let is_new = |it: &&Finding| !(has_outages && is_outage(it.rule));
     let line = |it: &Finding| format!("{}. {}", it.title, it.cause);
     let mut lines: Vec<_> = obstacles.iter().chain(others).filter(is_new).map(line).collect();
@@ -392,7 +390,7 @@ mod tests {
         }
         let obstacles = obstacles(&cluster);
         let overview = cluster.overview(1, 1, Vec::new(), false);
-        Status { verdict: Ok(Verdict { overview, obstacles }), ..in_sync() }.findings().join("\n")
+        Status { verdict: Ok(Verdict::new(overview, obstacles)), ..in_sync() }.findings().join("\n")
     }
 
     #[test]

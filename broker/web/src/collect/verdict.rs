@@ -4,6 +4,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use tokio::sync::Semaphore;
 use vltava_findings::mutes::mute_of;
 use vltava_findings::overview::{Cluster, Overview, ShownFinding};
 use vltava_findings::rules::{Commands, Finding, Level};
@@ -18,6 +19,9 @@ use vltava_protocol::ids::NodeId;
 use super::history::{Event, EventKind};
 use super::queries::Stats;
 use super::{Collector, Responses, visible};
+
+/// Verdicts that a node computes at a time. Each holds the statistics of all nodes. Further ones wait.
+const VERDICTS_MAX: usize = 4;
 
 impl Collector {
     /// The statistics of all nodes, with what this node has observed. They are not filtered.
@@ -91,14 +95,17 @@ impl Collector {
     /// Lets the node respond to `vltava cluster status`, as long as a clone of this collector exists.
     pub(super) fn serve_verdicts(&self) {
         let shared = Arc::downgrade(&self.shared);
+        let permits = Arc::new(Semaphore::new(VERDICTS_MAX));
         self.shared.node.verdict.set(move |access: Access| -> PendingVerdict {
             let collector = shared.upgrade().map(|shared| Self { access, shared });
+            let permits = Arc::clone(&permits);
             Box::pin(async move {
+                let _permit = permits.acquire_owned().await.ok()?;
                 let collector = collector?;
                 let (cluster, unresponsive) = collector.cluster(&Commands::default()).await;
                 let obstacles = obstacles(&cluster);
                 let overview = collector.overview(cluster, unresponsive, false);
-                serde_json::to_vec(&Verdict { overview, obstacles }).ok()
+                serde_json::to_vec(&Verdict::new(overview, obstacles)).ok()
             })
         });
     }
