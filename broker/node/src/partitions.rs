@@ -70,7 +70,7 @@ pub struct Partitions {
 /// A replica that could not be opened, and the error.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Unopened {
-    topic_id: TopicId,
+    pub topic_id: TopicId,
     pub tp: TopicPartition,
     pub error: String,
     pub is_damaged: bool,

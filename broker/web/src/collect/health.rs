@@ -86,7 +86,7 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
             format!("links without TLS: {nodes} no cluster.secret.file"),
         );
     }
-    problems.extend(unopened(node));
+    problems.extend(unopened(&node.partitions.unopened()));
     problems.extend(super::security_files::problems(node));
     problems.extend(damaged_records(&others));
     problems.extend(lost_producers(node));
@@ -98,8 +98,7 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
 }
 
 /// Replicas that cannot be opened, with one problem for each kind of cause.
-fn unopened(node: &Node) -> Vec<HealthProblem> {
-    let all = node.partitions.unopened();
+fn unopened(all: &[Unopened]) -> Vec<HealthProblem> {
     let kind_of = |it: &Unopened| match (it.is_newer, it.is_damaged) {
         (true, _) => ProblemKind::NewerData,
         (false, true) => ProblemKind::Damage,
@@ -202,7 +201,26 @@ fn and_more(count: usize) -> String {
 
 #[cfg(test)]
 mod tests {
+    use vltava_protocol::ids::{TopicName, TopicPartition};
+
     use super::*;
+
+    #[test]
+    fn damaged_file_is_not_reported_as_a_failing_disk() {
+        let kinds = |damaged: &[bool]| {
+            let replica = |is_damaged: &bool| Unopened {
+                topic_id: TopicId::ZERO,
+                tp: TopicPartition::new(TopicName::new("t"), PartitionIndex(0)),
+                error: String::new(),
+                is_damaged: *is_damaged,
+                is_newer: false,
+            };
+            let replicas: Vec<_> = damaged.iter().map(replica).collect();
+            unopened(&replicas).iter().map(|problem| problem.kind).collect::<Vec<_>>()
+        };
+        assert_eq!(kinds(&[true, true]), [ProblemKind::Damage]);
+        assert_eq!(kinds(&[false, true]), [ProblemKind::Damage, ProblemKind::DiskFailed]);
+    }
 
     #[test]
     fn counts_agree_with_their_nouns_and_verbs() {

@@ -288,22 +288,14 @@ impl<'a> Survey<'a> {
     fn uneven(&self, window: &Window) -> Vec<UnevenTopic> {
         let image = self.node.follower.image();
         let find = |(topic, partitions): (&TopicName, &Vec<(PartitionIndex, i64)>)| {
-            let total: i64 = partitions.iter().map(|(_, records)| records).sum();
-            let (partition, most) =
-                partitions.iter().max_by_key(|(index, records)| (*records, index.0))?;
-            let share = *most as f64 / total.max(1) as f64;
-            let is_uneven = partitions.len() > 1
-                && total >= UNEVEN_RECORDS_MIN
-                && share >= UNEVEN_SHARE.min(UNEVEN_TIMES / partitions.len() as f64);
+            let leads = |index| {
+                self.node.partitions.get(topic, index).is_some_and(|it| it.leadership().is_leader)
+            };
+            let (partition, share) = oversized_partition(partitions, leads)?;
             // The sizes of partitions without a replica here are unknown.
             let is_complete =
-                || image.topic(topic).is_some_and(|it| it.partitions.len() == partitions.len());
-            if !is_uneven || !is_complete() || window.records_in(topic) == 0.0 {
-                return None;
-            }
-            // Only one node reports the topic. Only leaders count writes, and this one gets the most.
-            let largest = self.node.partitions.get(topic, *partition)?;
-            largest.leadership().is_leader.then(|| UnevenTopic {
+                image.topic(topic).is_some_and(|it| it.partitions.len() == partitions.len());
+            (is_complete && window.records_in(topic) > 0.0).then(|| UnevenTopic {
                 key: None,
                 topic: topic.to_string(),
                 partition: partition.0,
@@ -325,6 +317,21 @@ impl<'a> Survey<'a> {
     }
 }
 
+/// The partition that has far more records than the others, and its fraction of all, if this node `leads` it.
+/// So only one node reports a topic. Only leaders count writes, and this one gets the most.
+fn oversized_partition(
+    partitions: &[(PartitionIndex, i64)],
+    leads: impl Fn(PartitionIndex) -> bool,
+) -> Option<(PartitionIndex, f64)> {
+    let total: i64 = partitions.iter().map(|(_, records)| records).sum();
+    let (largest, most) = *partitions.iter().max_by_key(|(index, records)| (*records, index.0))?;
+    let share = most as f64 / total.max(1) as f64;
+    let is_uneven = partitions.len() > 1
+        && total >= UNEVEN_RECORDS_MIN
+        && share >= UNEVEN_SHARE.min(UNEVEN_TIMES / partitions.len() as f64);
+    (is_uneven && leads(largest)).then_some((largest, share))
+}
+
 /// Partitions of a topic that are led neither here, nor by another node that `is_up`.
 pub(super) fn leaderless(node: &Node, topic: &TopicImage, is_up: impl Fn(NodeId) -> bool) -> u64 {
     let is_led = |index| {
@@ -334,4 +341,21 @@ pub(super) fn leaderless(node: &Node, topic: &TopicImage, is_up: impl Fn(NodeId)
     };
     let partitions = (0..topic.partitions.len() as i32).map(PartitionIndex);
     partitions.filter(|index| !is_led(*index)).count() as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn uneven_topic_is_reported_by_the_leader_of_its_largest_partition() {
+        let reported = |records: [i64; 2], led: i32| {
+            let partitions = [(PartitionIndex(0), records[0]), (PartitionIndex(1), records[1])];
+            oversized_partition(&partitions, |index| index.0 == led).map(|(index, _)| index.0)
+        };
+        assert_eq!(reported([266, 138_926], 1), Some(1));
+        assert_eq!(reported([266, 138_926], 0), None);
+        assert_eq!(reported([100_000, 138_926], 1), None);
+        assert_eq!(reported([0, 999], 1), None);
+    }
 }
