@@ -10,7 +10,7 @@ use crate::suite::{BINARY, vltava};
 /// With fewer than three nodes, the metadata has one voter. It needs the removed node until that is settled.
 pub(crate) fn node_can_be_stopped_as_soon_as_it_is_removed() -> Tested {
     let mut cluster = Cluster::start(BINARY, NODES)?;
-    let is_complete = |status: &String| status.contains("No problems: any single node");
+    let is_complete = |status: &String| status.contains("any single node can be stopped");
     cluster.await_that(|it| Ok(Some(cluster_command(it, &["status"])?).filter(is_complete)))?;
     let mut own = RawClient::connect(cluster.node(1).bootstrap())?;
     let request = UnregisterBrokerRequest::default().with_broker_id(1.into());
@@ -25,7 +25,7 @@ pub(crate) fn node_can_be_stopped_as_soon_as_it_is_removed() -> Tested {
 /// A node counts until it is removed, also while it is down.
 pub(crate) fn check_ids_counts_a_node_that_is_down() -> Tested {
     let mut cluster = Cluster::start(BINARY, NODES)?;
-    let is_complete = |status: &String| status.contains("No problems: any single node");
+    let is_complete = |status: &String| status.contains("any single node can be stopped");
     cluster.await_that(|it| Ok(Some(cluster_command(it, &["status"])?).filter(is_complete)))?;
     let bootstrap = [3, 2, 1].map(|node| cluster.node(node).bootstrap().to_owned()).join(",");
     let check = |below: &str| {
