@@ -70,10 +70,10 @@ pub struct Partitions {
 /// A replica that could not be opened, and the error.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Unopened {
-    topic_id: TopicId,
+    pub topic_id: TopicId,
     pub tp: TopicPartition,
     pub error: String,
-    is_damaged: bool,
+    pub is_damaged: bool,
     /// A newer version has written it.
     pub is_newer: bool,
 }

@@ -36,13 +36,17 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
         let line = format!("writes cannot be synced to disk: {failure}; retrying");
         add(ProblemKind::DiskFailed, line);
     }
+    if node.partitions.is_disk_failed() {
+        let line = "the disk has failed, and is offline until the node restarts";
+        add(ProblemKind::DiskFailed, line.to_owned());
+    }
     let (damaged, others): (Vec<_>, Vec<_>) =
         node.partitions.all().into_iter().partition(|it| it.damaged_from().is_some());
     if let Some((first, from)) = damaged.first().and_then(|it| Some((it, it.damaged_from()?))) {
         let more = and_more(damaged.len() - 1);
         let line = format!(
-            "{} is damaged from offset {from} on{more}: earlier records can be read, but nothing can be \
-             written; `vltava log repair` shows what is intact",
+            "partition {} is damaged from offset {from} on{more}: earlier records can be read, but nothing \
+             can be written; `vltava log repair` shows what is intact",
             first.tp()
         );
         add(ProblemKind::Damage, line);
@@ -82,12 +86,7 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
             format!("links without TLS: {nodes} no cluster.secret.file"),
         );
     }
-    let unopened = node.partitions.unopened();
-    if let Some(Unopened { tp, error, is_newer, .. }) = unopened.first() {
-        let partitions = plural(unopened.len() as i64, "partition");
-        let line = format!("{partitions} cannot be opened, first {tp}: {error}");
-        add(if *is_newer { ProblemKind::NewerData } else { ProblemKind::DiskFailed }, line);
-    }
+    problems.extend(unopened(&node.partitions.unopened()));
     problems.extend(super::security_files::problems(node));
     problems.extend(damaged_records(&others));
     problems.extend(lost_producers(node));
@@ -96,6 +95,24 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
         problems.push(HealthProblem { kind: ProblemKind::NearPartitionLimit, line });
     }
     problems
+}
+
+/// Replicas that cannot be opened, with one problem for each kind of cause.
+fn unopened(all: &[Unopened]) -> Vec<HealthProblem> {
+    let kind_of = |it: &Unopened| match (it.is_newer, it.is_damaged) {
+        (true, _) => ProblemKind::NewerData,
+        (false, true) => ProblemKind::Damage,
+        (false, false) => ProblemKind::DiskFailed,
+    };
+    let problem = |kind: ProblemKind| {
+        let mut replicas = all.iter().filter(|it| kind_of(it) == kind);
+        let Unopened { tp, error, .. } = replicas.next()?;
+        let partitions = plural(1 + replicas.count(), "partition");
+        let line = format!("{partitions} cannot be opened, first {tp}: {error}");
+        Some(HealthProblem { kind, line })
+    };
+    let kinds = [ProblemKind::NewerData, ProblemKind::Damage, ProblemKind::DiskFailed];
+    kinds.into_iter().filter_map(problem).collect()
 }
 
 /// Partitions that stay in service with damaged records.
@@ -113,8 +130,8 @@ fn lost_producers(node: &Node) -> Option<HealthProblem> {
     let first = lost.first()?.tp();
     let more = and_more(lost.len() - 1);
     let line = format!(
-        "{first}{more} lost the state of some producers with a damaged file: batches that they sent before \
-         this restart, and retry now, may be duplicated"
+        "partition {first}{more} lost the state of some producers with a damaged file: batches that they \
+         sent before this restart, and retry now, may be duplicated"
     );
     Some(HealthProblem { kind: ProblemKind::ProducersLost, line })
 }
@@ -184,7 +201,26 @@ fn and_more(count: usize) -> String {
 
 #[cfg(test)]
 mod tests {
+    use vltava_protocol::ids::{TopicName, TopicPartition};
+
     use super::*;
+
+    #[test]
+    fn damaged_file_is_not_reported_as_a_failing_disk() {
+        let kinds = |damaged: &[bool]| {
+            let replica = |is_damaged: &bool| Unopened {
+                topic_id: TopicId::ZERO,
+                tp: TopicPartition::new(TopicName::new("t"), PartitionIndex(0)),
+                error: String::new(),
+                is_damaged: *is_damaged,
+                is_newer: false,
+            };
+            let replicas: Vec<_> = damaged.iter().map(replica).collect();
+            unopened(&replicas).iter().map(|problem| problem.kind).collect::<Vec<_>>()
+        };
+        assert_eq!(kinds(&[true, true]), [ProblemKind::Damage]);
+        assert_eq!(kinds(&[false, true]), [ProblemKind::Damage, ProblemKind::DiskFailed]);
+    }
 
     #[test]
     fn counts_agree_with_their_nouns_and_verbs() {

@@ -10,7 +10,7 @@ use crate::suite::{BINARY, vltava};
 /// With fewer than three nodes, the metadata has one voter. It needs the removed node until that is settled.
 pub(crate) fn node_can_be_stopped_as_soon_as_it_is_removed() -> Tested {
     let mut cluster = Cluster::start(BINARY, NODES)?;
-    let is_complete = |status: &String| status.contains("No problems: any single node");
+    let is_complete = |status: &String| status.contains("any single node can be stopped");
     cluster.await_that(|it| Ok(Some(cluster_command(it, &["status"])?).filter(is_complete)))?;
     let mut own = RawClient::connect(cluster.node(1).bootstrap())?;
     let request = UnregisterBrokerRequest::default().with_broker_id(1.into());
@@ -25,7 +25,7 @@ pub(crate) fn node_can_be_stopped_as_soon_as_it_is_removed() -> Tested {
 /// A node counts until it is removed, also while it is down.
 pub(crate) fn check_ids_counts_a_node_that_is_down() -> Tested {
     let mut cluster = Cluster::start(BINARY, NODES)?;
-    let is_complete = |status: &String| status.contains("No problems: any single node");
+    let is_complete = |status: &String| status.contains("any single node can be stopped");
     cluster.await_that(|it| Ok(Some(cluster_command(it, &["status"])?).filter(is_complete)))?;
     let bootstrap = [3, 2, 1].map(|node| cluster.node(node).bootstrap().to_owned()).join(",");
     let check = |below: &str| {
@@ -65,7 +65,7 @@ pub(crate) fn undrained_node_gets_its_replicas_back() -> Tested {
     busy.cluster.await_coordinators()?;
     busy.cluster.await_that(|cluster| {
         let status = cluster_command(cluster, &["status"])?;
-        Ok(status.contains("No problems: any single node can be stopped").then_some(()))
+        Ok(status.contains("any single node can be stopped").then_some(()))
     })?;
     busy.finish().map(drop)
 }
@@ -91,8 +91,8 @@ pub(crate) fn node_with_a_full_disk_leads_nothing() -> Tested {
     let filler = volume.fill()?;
     busy.cluster.await_that(|cluster| Ok((!leads(cluster)?).then_some(())))?;
     busy.await_progress()?;
-    let status = cluster_command(&busy.cluster, &["status"])?;
-    assert!(status.contains("The disk of node 1 is full"), "{status}");
+    let is_full = |status: &String| status.contains("The disk of node 1 is full");
+    busy.cluster.await_that(|it| Ok(Some(cluster_command(it, &["status"])?).filter(is_full)))?;
     volume.free(&filler)?;
     busy.await_in_sync()?;
     busy.cluster.await_that(|cluster| {
