@@ -5,7 +5,7 @@
 //! a broker's data files.
 //!
 //! **Invariant:** files only grow, and a position of a segment is written once. So a [`DiskFile::slice`]
-//! never changes.
+//! never changes, except that a [repair](crate::recovery::repair) restores the bytes of a damaged batch.
 
 use std::fmt;
 use std::io::{self, IoSlice};

@@ -256,6 +256,12 @@ impl SegmentIndex {
         self.entry_before(self.entries.partition_point(|e| u64::from(e.position) <= position))
     }
 
+    /// The first entry after `position`.
+    pub(crate) fn after_position(&self, position: u64) -> Option<BatchStart> {
+        let at = self.entries.partition_point(|e| u64::from(e.position) <= position);
+        (at < self.entries.len()).then(|| self.start_of(&self.entries.get(at)))
+    }
+
     /// The offset of the first entry at or after `position`, or the end offset.
     pub(crate) fn offset_after(&self, position: u64) -> Offset {
         let at = self.entries.partition_point(|e| u64::from(e.position) < position);

@@ -66,6 +66,7 @@ use crate::state::ReplicaState;
 
 mod ends;
 mod intact;
+pub mod repair;
 mod tail;
 
 use ends::{UncommittedEnd, check_last_batch, ends_after};

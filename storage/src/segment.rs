@@ -7,7 +7,8 @@
 //!
 //! **Invariant:** a position is written once. A segment is never shortened on disk: if a newer segment of its
 //! generation starts at an index inside it, it ends there, and its later bytes are no longer part of any log.
-//! So a [`LogSlice`](crate::slice::LogSlice) never changes.
+//! So a [`LogSlice`](crate::slice::LogSlice) never changes. Only a [repair](crate::recovery::repair) writes
+//! a position again, with its original bytes.
 
 use std::io;
 use std::path::PathBuf;

@@ -281,7 +281,8 @@ impl Map {
         // SAFETY: the map is read-only and shared. `slice` returns only bytes below `written`, which are in
         // the file, and our code never shortens a file, nor writes a position twice while a reader may have
         // it (see the invariants of this module and of `disk`). `DirLock` ensures that no other broker does
-        // either.
+        // either. The repair of a damaged batch writes its original bytes again, so it changes only bytes
+        // that the medium has already changed, and none of a batch that a reader has verified.
         let map = unsafe { MmapOptions::new().len(length).map(file)? };
         Ok(Self { bytes: Bytes::from_owner(map), is_listed: AtomicBool::new(false) })
     }

@@ -4,13 +4,16 @@ use std::io::IoSlice;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
 use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader};
 use vltava_protocol::record::control::InternalKind;
 
 use super::RecoverError;
+use super::repair::{LogFiles, Offered};
 use crate::config::{Durability, LogConfig};
 use crate::disk::Disk;
+use crate::disk::sim::SimDisk;
 use crate::error::{AppendError, ReadError};
 use crate::flush::FlushItem;
 use crate::ids::{FileId, LogIndex, Place, ReplicaId, SegmentId};
@@ -170,6 +173,112 @@ fn damaged_batch_prefix_is_always_detected() {
             }
         }
     }
+}
+
+/// The content of the three segments of [`two_epochs`].
+fn segment_bytes(disk: &SimDisk) -> [Bytes; 3] {
+    let tree = disk.tree();
+    [1, 2, 3].map(|segment| tree[&path(segment)].clone())
+}
+
+/// Fills all gaps for which `copy_of` has the batches. Returns the number of restored batches.
+fn repair(files: LogFiles, copy_of: impl Fn(LogIndex) -> Option<Bytes>) -> usize {
+    let (mut search, mut restored) = (files.search(), 0);
+    while !search.is_complete() {
+        let Some(mut gap) = search.step().unwrap() else { continue };
+        while let Some(copy) = copy_of(gap.wanted()) {
+            match gap.offer(copy).unwrap() {
+                Offered::Incomplete => continue,
+                Offered::Restored(batches) => restored += batches,
+                Offered::Rejected => {}
+            }
+            break;
+        }
+    }
+    restored
+}
+
+#[test]
+fn every_flipped_byte_is_repaired_from_another_replica() {
+    let ((source, _), (running, _)) = (two_epochs(), two_epochs());
+    let (intact, copies) = (segment_bytes(&source.disk), LogFiles::of(&source.log.view().read()));
+    let copy_of = |index| copies.batch(index).unwrap();
+    for (segment, bytes) in (1..).zip(&intact) {
+        for position in SEGMENT_HEADER_BYTES..bytes.len() as u64 {
+            let case = format!("segment {segment} at {position}");
+            assert!(running.disk.corrupt(&path(segment), position));
+            let stopped = running.disk.fork();
+            assert_eq!(repair(LogFiles::of(&running.log.view().read()), copy_of), 1, "{case}");
+            assert_eq!(segment_bytes(&running.disk), intact, "{case}");
+
+            // The same without an open log, and for every other byte without an index.
+            if position % 2 == 0 {
+                let _gone =
+                    stopped.remove(&replica_dir(REPLICA).join(index_file_name(SegmentId(segment))));
+            }
+            let (disk, row) = (Arc::new(stopped.clone()), running.row.clone());
+            let files = LogFiles::unopened(disk, REPLICA, row, &running.durable).unwrap();
+            let provided = (2..=running.last_index().0).map(LogIndex).filter(|index| {
+                let batch = files.batch(*index).unwrap();
+                assert!(batch.is_none() || batch == copy_of(*index), "{case}: a damaged copy");
+                batch.is_some()
+            });
+            assert!(provided.count() >= 5, "{case}: other segments are still provided");
+            assert_eq!(repair(files, copy_of), 1, "{case}");
+            let restarted = stopped.power_cut(position);
+            assert_eq!(segment_bytes(&restarted), intact, "{case}");
+            assert_eq!(running.try_reopen(&restarted).unwrap().1.end_index, running.last_index());
+        }
+    }
+}
+
+#[test]
+fn repair_writes_only_copies_that_fill_the_gap() {
+    let (log, places) = two_epochs();
+    let intact = segment_bytes(&log.disk);
+    let files = || LogFiles::of(&log.log.view().read());
+    let original = |index: LogIndex| log.batch_at(index).bytes.clone();
+    // Zeros cover the first batch of records, which has index 3, and the header of the next one.
+    let (first, second) = (places[1].1, places[2].1);
+    let zeros = vec![0; (second - first) as usize + BATCH_HEADER_BYTES];
+    let file = log.disk.open(&path(1), 1 << 20).unwrap();
+    file.write_at(first, &[IoSlice::new(&zeros)]).unwrap();
+    let damaged = segment_bytes(&log.disk);
+
+    // Another offset, another epoch, a wrong checksum, another length, and another number of records.
+    let edits: [fn(&mut BatchHeader, &mut Vec<u8>); 5] = [
+        |header, batch| BatchHeader { base_offset: Offset(9), ..*header }.write(batch),
+        |header, batch| BatchHeader { leader_epoch: LeaderEpoch(3), ..*header }.write(batch),
+        |_, batch| batch[100] ^= 1,
+        |header, batch| {
+            batch.push(0);
+            header.seal(batch);
+        },
+        |header, batch| BatchHeader { last_offset_delta: 1, ..*header }.seal(batch),
+    ];
+    for (case, edit) in edits.into_iter().enumerate() {
+        let mut batch = original(LogIndex(3)).to_vec();
+        edit(&mut BatchHeader::parse(&batch).unwrap(), &mut batch);
+        let wrong = Bytes::from(batch);
+        assert_eq!(repair(files(), |index| (index == LogIndex(3)).then(|| wrong.clone())), 0);
+        assert_eq!(segment_bytes(&log.disk), damaged, "case {case}");
+    }
+    // A batch that no replica has does not prevent the repair of a later one.
+    assert_eq!(repair(files(), |index| (index != LogIndex(3)).then(|| original(index))), 1);
+    assert_eq!(repair(files(), |index| Some(original(index))), 1);
+    assert_eq!(segment_bytes(&log.disk), intact);
+
+    // Without an index, only the third batch confirms the position of the first two.
+    file.write_at(first, &[IoSlice::new(&zeros)]).unwrap();
+    let _gone = log.disk.remove(&replica_dir(REPLICA).join(index_file_name(SegmentId(1))));
+    let unopened = || {
+        let disk = Arc::new(log.disk.clone());
+        LogFiles::unopened(disk, REPLICA, log.row.clone(), &log.durable).unwrap()
+    };
+    assert_eq!(repair(unopened(), |index| (index == LogIndex(3)).then(|| original(index))), 0);
+    assert_eq!(segment_bytes(&log.disk), damaged);
+    assert_eq!(repair(unopened(), |index| Some(original(index))), 2);
+    assert_eq!(segment_bytes(&log.disk), intact);
 }
 
 #[test]
