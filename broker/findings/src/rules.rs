@@ -278,7 +278,12 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
         ),
         ProblemKind::DamagedRecords => (
             format!("Records on node {id} are damaged"),
-            step("Check the kernel log for disk errors:", kernel_log),
+            step(
+                "Keep all nodes running with their data. Each batch is repaired from a replica that has \
+                 it intact. Compacted records need a replica without any damage, and so do all records \
+                 before cluster version 6. Check the kernel log for disk errors:",
+                kernel_log,
+            ),
         ),
         ProblemKind::NewerData => (
             format!("Node {id} has data of a newer version"),

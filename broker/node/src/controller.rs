@@ -92,6 +92,7 @@ pub struct Controller {
     appending: Arc<tokio::sync::Mutex<()>>,
     /// See [`Controller::auditing`].
     events: Arc<Vec<Event>>,
+    batch_repairs: Arc<repair::batches::BatchRepairs>,
 }
 
 impl Controller {
@@ -116,6 +117,7 @@ impl Controller {
             deciding: Arc::default(),
             appending: Arc::default(),
             events: Arc::default(),
+            batch_repairs: Arc::default(),
         }
     }
 

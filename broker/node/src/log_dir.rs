@@ -15,6 +15,7 @@ use vltava_storage::log::{LogConfig, LogError, PartitionLog};
 use vltava_storage::node::{MetadataReplica, NodeState};
 use vltava_storage::paths::replica_dir;
 use vltava_storage::read_view::ReadView;
+use vltava_storage::recovery::repair::LogFiles;
 use vltava_storage::recovery::{RecoverError, RecoveryReport};
 use vltava_storage::state::{LostTail, ReplicaState};
 use vltava_storage::wal::{self, WalConfig, WalError};
@@ -387,6 +388,20 @@ impl LogDir {
         let state = self.recovered.lock().replicas.get(&replica).cloned().unwrap_or_default();
         let durable = self.durable(replica);
         ReadView::before_damage(self.disk.clone(), replica, config, state, &durable, damage)
+    }
+
+    /// The files of a replica of `partition` that is not open, if they exist. Blocks on the disk.
+    pub fn unopened_files(
+        &self,
+        replica: ReplicaId,
+        partition: (TopicId, PartitionIndex),
+    ) -> Result<Option<LogFiles>, RecoverError> {
+        let state = self.recovered.lock().replicas.get(&replica).cloned();
+        let state = state.filter(|state| state.partition.is_none_or(|known| known == partition));
+        let durable = self.durable(replica);
+        state
+            .map(|state| LogFiles::unopened(self.disk.clone(), replica, state, &durable))
+            .transpose()
     }
 
     /// The durable length of each segment of a replica, according to recovery.

@@ -1,4 +1,5 @@
-//! Replaces the damaged replicas of this node by new ones, which their leaders fill.
+//! Repairs the damaged replicas of this node [batch by batch](batches). If that is not possible, or the
+//! cluster version is below 6, replaces them by new ones, which their leaders fill.
 //!
 //! ```text
 //! in service with damaged records ──> a follower ──> out of service ──> replaced
@@ -14,13 +15,16 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use vltava_metadata::decide::Damaged;
 use vltava_metadata::image::PartitionImage;
-use vltava_metadata::{MetadataImage, decide};
+use vltava_metadata::{ClusterVersion, MetadataImage, decide};
 use vltava_protocol::ids::NodeId;
 use vltava_storage::ids::ReplicaId;
 
+use self::batches::Attempt;
 use super::Controller;
 use crate::partition::damage::Verdict;
 use crate::peer_request;
+
+pub mod batches;
 
 peer_request!(VerifyReplica -> Verdict, Duration::from_secs(3));
 
@@ -59,7 +63,8 @@ impl Situation {
         self.others.contains(&(node, Verdict::Intact))
     }
 
-    fn step(&self) -> Step {
+    /// `awaits_batches` is whether single batches may still repair the replica.
+    fn step(&self, awaits_batches: bool) -> Step {
         // Of several damaged replicas, the one on the lowest node is first, so that a majority stays.
         let stays = |(node, verdict): &(NodeId, Verdict)| match verdict {
             Verdict::Intact => true,
@@ -68,6 +73,7 @@ impl Situation {
         };
         match self.source {
             Some(source) if source == self.own && self.is_in_service => Step::TransferLeadership,
+            _ if awaits_batches => Step::Wait,
             Some(source) if self.is_intact(source) && !self.is_in_service => Step::Replace,
             Some(source)
                 if self.is_intact(source)
@@ -85,7 +91,9 @@ impl Controller {
     /// Takes the next step for each damaged replica of this node.
     pub(super) async fn repair(&self, image: &MetadataImage) {
         let mut replaced = Vec::new();
-        for damaged @ (topic, index, replica) in self.partitions.damaged() {
+        let all_damaged = self.partitions.damaged();
+        self.batch_repairs.retain(&all_damaged);
+        for damaged @ (topic, index, replica) in all_damaged {
             let partition = image.topic_by_id(topic).and_then(|topic| topic.partition(index));
             let Some(partition) = partition.filter(|it| it.node_of(replica).is_some()) else {
                 continue;
@@ -93,7 +101,9 @@ impl Controller {
             let local = self.partitions.by_replica(replica);
             let local = local.filter(|it| !it.leadership().is_offline);
             let situation = self.situation(damaged, partition, local.is_some()).await;
-            match (situation.step(), local) {
+            let awaits_batches = image.version >= ClusterVersion::V6
+                && self.repair_batches(replica, partition, &situation);
+            match (situation.step(awaits_batches), local) {
                 (Step::TransferLeadership, Some(local)) => {
                     local.transfer_leadership(|node| situation.is_intact(node));
                 }
@@ -131,6 +141,23 @@ impl Controller {
         }
     }
 
+    /// Continues the repair of single batches. Returns whether it may still succeed.
+    fn repair_batches(
+        &self,
+        replica: ReplicaId,
+        partition: &PartitionImage,
+        situation: &Situation,
+    ) -> bool {
+        let others: Vec<_> =
+            partition.replicas.iter().copied().filter(|(other, _)| *other != replica).collect();
+        if others.is_empty() {
+            return false;
+        }
+        let has_source = others.iter().any(|(_, node)| situation.is_intact(*node));
+        let (partitions, peers) = (self.partitions.clone(), self.peers.clone());
+        self.batch_repairs.advance(Attempt { partitions, peers, replica, others }, has_source)
+    }
+
     async fn situation(
         &self,
         (topic, index, _): Damaged,
@@ -165,6 +192,8 @@ mod tests {
     use super::*;
 
     const RECORDS: u8 = 3;
+    /// This record is in the compacted part, so only a replacement repairs it.
+    const COMPACTED: u8 = 0;
 
     #[derive(Clone, Copy, PartialEq, Debug, Default)]
     enum State {
@@ -180,12 +209,18 @@ mod tests {
         /// Whether a read or a scan has found the damage.
         is_known: bool,
         is_scanned: bool,
+        /// Whether the last attempt to repair single batches has restored none.
+        is_exhausted: bool,
         state: State,
     }
 
     impl Replica {
         fn votes(&self) -> bool {
             self.state == State::Voting
+        }
+
+        fn has(&self, record: u8) -> bool {
+            self.state != State::Empty && !self.damaged.contains(&record)
         }
 
         /// The first request only starts the scan.
@@ -200,12 +235,24 @@ mod tests {
         }
     }
 
+    /// One attempt of the node `own` to repair single batches.
+    fn repair_batches(replicas: &mut [Replica], own: usize) {
+        let mut left = replicas[own].damaged.clone();
+        left.retain(|record| *record == COMPACTED || !replicas.iter().any(|it| it.has(*record)));
+        let replica = &mut replicas[own];
+        replica.is_exhausted = left == replica.damaged;
+        replica.is_known &= !left.is_empty() || !replica.votes();
+        replica.damaged = left;
+    }
+
     /// One pass of the node `own`. The leader's list of in-sync replicas is always outdated.
-    fn pass(replicas: &mut [Replica], leader: &mut usize, own: usize) {
+    fn pass(replicas: &mut [Replica], leader: &mut usize, own: usize, is_finalized: bool) {
         let node = |at: usize| NodeId(at as i32);
         if replicas[own].state == State::Empty && replicas[*leader].damaged.is_empty() {
             replicas[own] = Replica::default();
         }
+        // A scan that another node has started ends.
+        replicas[own].is_known |= replicas[own].is_scanned && !replicas[own].damaged.is_empty();
         if !replicas[own].is_known {
             return;
         }
@@ -218,7 +265,11 @@ mod tests {
             are_all_in_sync: true,
             others,
         };
-        match situation.step() {
+        let step = situation.step(is_finalized && !replicas[own].is_exhausted);
+        if is_finalized {
+            repair_batches(replicas, own);
+        }
+        match step {
             Step::Wait => {}
             Step::TransferLeadership => {
                 let intact = (0..replicas.len()).find(|at| situation.is_intact(node(*at)));
@@ -232,7 +283,8 @@ mod tests {
     #[test]
     fn repair_keeps_a_majority_and_every_intact_record_in_random_histories() {
         let (mut repaired, mut kept) = (0, 0);
-        for seed in 0..500 {
+        for seed in 0..1000 {
+            let is_finalized = seed >= 500;
             let mut random = ChaCha8Rng::seed_from_u64(seed);
             let mut replicas = vec![Replica::default(); random.random_range(2..=5)];
             for replica in &mut replicas {
@@ -240,24 +292,32 @@ mod tests {
                 replica.is_known = !replica.damaged.is_empty() && random.random_bool(0.5);
             }
             let intact_records = |replicas: &[Replica]| -> Vec<u8> {
-                let has = |it: &Replica, record| {
-                    it.state != State::Empty && !it.damaged.contains(&record)
-                };
-                (0..RECORDS).filter(|record| replicas.iter().any(|it| has(it, *record))).collect()
+                (0..RECORDS).filter(|record| replicas.iter().any(|it| it.has(*record))).collect()
             };
             let (before, mut leader) = (intact_records(&replicas), 0);
             let is_noticed = replicas.iter().any(|it| it.is_known);
-            let has_source = replicas.iter().any(|it| it.damaged.is_empty());
+            let is_repairable = replicas.iter().any(|it| it.damaged.is_empty())
+                || is_finalized && before.len() == usize::from(RECORDS);
+            let is_compacted_intact = replicas.iter().all(|it| it.has(COMPACTED));
             for _ in 0..400 {
                 let own = random.random_range(0..replicas.len());
-                pass(&mut replicas, &mut leader, own);
+                pass(&mut replicas, &mut leader, own, is_finalized);
                 assert_eq!(intact_records(&replicas), before, "seed {seed}");
                 assert!(replicas.iter().filter(|it| !it.votes()).count() <= 1, "seed {seed}");
+                if is_finalized && is_compacted_intact {
+                    assert!(
+                        replicas.iter().all(Replica::votes),
+                        "seed {seed}: needless replacement"
+                    );
+                }
             }
             assert!(replicas.iter().all(Replica::votes), "seed {seed}");
             if is_noticed {
                 let is_repaired = replicas.iter().all(|it| it.damaged.is_empty());
-                assert_eq!(is_repaired, has_source, "seed {seed}");
+                assert_eq!(is_repaired, is_repairable, "seed {seed}");
+                for record in before.iter().filter(|it| is_finalized && **it != COMPACTED) {
+                    assert!(replicas.iter().all(|it| it.has(*record)), "seed {seed}");
+                }
                 *if is_repaired { &mut repaired } else { &mut kept } += 1;
             }
         }

@@ -1,7 +1,8 @@
 //! Damaged records in an open log: finding them, and what is known about them.
 //!
 //! Such a replica stays in service, because it may have the last intact copy of its other records. The
-//! controller replaces it once another replica has been [verified](Partition::verdict).
+//! controller repairs its batches, or else replaces it once another replica has been
+//! [verified](Partition::verdict).
 
 use std::sync::Weak;
 use std::time::{Duration, Instant};
@@ -187,6 +188,19 @@ pub async fn scan(partition: &Weak<Partition>, pause: Duration) -> bool {
         tokio::time::sleep(pause).await;
     }
     false
+}
+
+/// Verifies a log with known damage again, and forgets the damage if all records are intact now.
+pub async fn verify_repaired(partition: &Partition) {
+    if partition.damaged_records().is_none() {
+        return;
+    }
+    let _turn = VERIFYING.acquire().await;
+    if scan(&partition.own, Duration::ZERO).await {
+        let mut integrity = partition.integrity.lock();
+        (integrity.damage, integrity.verified_at) = (None, Some(Instant::now()));
+        tracing::info!(partition = %partition.tp(), "all records are intact again");
+    }
 }
 
 /// Ends by itself if the partition is dropped.

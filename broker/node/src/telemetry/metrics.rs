@@ -110,6 +110,8 @@ pub struct RaftMetrics {
     pub groups_fenced: Counter,
     /// Damaged replicas that are refilled by others.
     pub replicas_replaced: Counter,
+    /// Damaged batches that were restored from other replicas.
+    pub batches_repaired: Counter,
 }
 
 /// The traffic of one partition, which owns these counters.
@@ -276,6 +278,11 @@ impl Metrics {
             "replicas_replaced",
             "Damaged replicas replaced with copies from other nodes",
             raft.replicas_replaced.clone(),
+        );
+        of.register(
+            "batches_repaired",
+            "Damaged batches restored with copies from other nodes",
+            raft.batches_repaired.clone(),
         );
     }
 }

@@ -1,5 +1,6 @@
-//! Changed bytes in the records of replicas that stay in service.
+//! Changed bytes in the records of replicas.
 
+use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, split_batches};
 use vltava_tests::harness::{
     BrokerOptions, Cluster, RawClient, Suite, Tested, eventually, process, requests,
 };
@@ -13,13 +14,19 @@ const VALUES: [&str; 4] = ["value-0", "value-1", "value-2", "value-3"];
 pub(super) fn add(suite: &mut Suite) {
     suite.add(two_damaged_replicas_are_refilled_from_the_third).takes(40, 10);
     suite.add(replicas_stay_in_service_if_all_are_damaged).takes(40, 10);
-    suite.add(damaged_leader_lets_another_replica_fill_a_new_disk).takes(40, 10);
+    suite.add(replicas_that_are_damaged_in_different_batches_repair_each_other).takes(40, 10);
+    suite.add(damaged_replicas_fill_a_new_disk_after_their_repair).takes(40, 10);
     suite.add(move_to_a_damaged_replica_waits_for_its_repair).takes(40, 10);
 }
 
 /// A cluster with one batch for each of [`VALUES`], and the first leader of that partition.
 fn filled(scrub_ms: &'static str) -> Tested<(Cluster, usize)> {
-    let options = move |it: BrokerOptions, _| it.set("log.scrub.interval.ms", scrub_ms);
+    filled_with(|options, _| options.set("log.scrub.interval.ms", scrub_ms))
+}
+
+fn filled_with(
+    options: impl Fn(BrokerOptions, usize) -> BrokerOptions,
+) -> Tested<(Cluster, usize)> {
     let cluster = Cluster::start_with(BINARY, NODES, options)?;
     VALUES.iter().try_for_each(|value| produce(&cluster, value))?;
     await_intact(&cluster)?;
@@ -55,18 +62,54 @@ fn damage(cluster: &mut Cluster, nodes: &[usize]) -> Tested {
     Ok(())
 }
 
+/// Before cluster version 6, only whole replicas are replaced.
 fn two_damaged_replicas_are_refilled_from_the_third() -> Tested {
-    let (mut cluster, leader) = filled("1000")?;
+    let (mut cluster, leader) = filled_with(|options, _| {
+        options.set("log.scrub.interval.ms", "1000").environment("VLTAVA_NEWEST_VERSION", "5")
+    })?;
     damage(&mut cluster, &[leader, leader % NODES + 1])?;
     await_intact(&cluster)
 }
 
-/// Each replica has the only intact copy of what the others need. None may be deleted.
+/// No replica is intact: first while they are in service, and then while none of them can be opened.
+fn replicas_that_are_damaged_in_different_batches_repair_each_other() -> Tested {
+    let (mut cluster, leader) = filled("1000")?;
+    let is_repaired = |cluster: &Cluster| -> Tested {
+        await_intact(cluster)?;
+        for node in 1..=NODES {
+            let is_healthy = |cluster: &Cluster| {
+                Ok((!cluster.get_admin(node, "/health")?.contains("damaged")).then_some(()))
+            };
+            cluster.await_that(is_healthy)?;
+            let metrics = cluster.metrics(node)?;
+            assert!(metrics.contains("vltava_raft_replicas_replaced_total 0"), "{metrics}");
+        }
+        Ok(())
+    };
+    damage(&mut cluster, &[1, 2, 3])?;
+    is_repaired(&cluster)?;
+
+    let mut client = RawClient::connect(cluster.node(leader).bootstrap())?;
+    let records = requests::fetch(&mut client, TOPIC, 0)?.records.unwrap_or_default();
+    for (node, (_, batch)) in (1..=NODES).zip(split_batches(&records).flatten()) {
+        cluster.node(node).terminate()?;
+        // The first byte of the base offset.
+        cluster.node(node).damage(&batch[..BATCH_HEADER_BYTES], &[1])?;
+    }
+    cluster.restart(&[1, 2, 3])?;
+    is_repaired(&cluster)?;
+    for node in 1..=NODES {
+        assert!(cluster.node(node).stderr()?.contains("cannot open the replica"));
+    }
+    produce(&cluster, "later")
+}
+
+/// No replica has the first batch intact, so none can be repaired, and none may be deleted.
 fn replicas_stay_in_service_if_all_are_damaged() -> Tested {
     let (mut cluster, _) = filled("1000")?;
     // Otherwise, a node could verify its log before that is changed.
     (1..=NODES).try_for_each(|node| cluster.node(node).freeze())?;
-    damage(&mut cluster, &[1, 2, 3])?;
+    (1..=NODES).try_for_each(|node| damage(&mut cluster, &[node]))?;
     (1..=NODES).try_for_each(|node| cluster.node(node).thaw())?;
     for node in 1..=NODES {
         let is_reported = |cluster: &Cluster| {
@@ -83,11 +126,11 @@ fn replicas_stay_in_service_if_all_are_damaged() -> Tested {
     Ok(())
 }
 
-/// Nothing reads the damaged batch, except the transfer to the new disk.
-fn damaged_leader_lets_another_replica_fill_a_new_disk() -> Tested {
+/// Nothing reads the damaged batches, except the transfer to the new disk. Neither of the others is intact.
+fn damaged_replicas_fill_a_new_disk_after_their_repair() -> Tested {
     let (mut cluster, leader) = filled("3600000")?;
-    damage(&mut cluster, &[leader])?;
     let wiped = leader % NODES + 1;
+    damage(&mut cluster, &[leader, wiped % NODES + 1])?;
     cluster.node(wiped).wipe()?;
     cluster.node(wiped).restart()?;
     await_intact(&cluster)

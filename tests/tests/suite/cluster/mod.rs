@@ -76,7 +76,7 @@ fn add_without_load(suite: &mut Suite) {
     suite.add(identity::wrong_clock_deletes_nothing).takes(8, 20);
     suite.add(identity::corrected_clock_deletes_no_offsets).takes(8, 20);
     suite.add(replica_with_a_missing_segment_is_replaced).takes(8, 20);
-    suite.add(replica_with_a_flipped_bit_is_replaced).takes(8, 20);
+    suite.add(replica_with_a_flipped_bit_is_repaired).takes(8, 20);
     suite.add(racks::consumers_read_from_their_own_rack).takes(8, 20);
     suite.add(racks::members_get_the_partitions_of_their_own_rack).takes(8, 20);
     suite.add(own_client::own_client_continues_without_its_first_broker).takes(8, 20);
@@ -413,13 +413,15 @@ fn min_insync_replicas_above_the_majority_is_enforced() -> Tested {
 
 /// A file is missing on one node: the others fill a new replica there, without an operator.
 fn replica_with_a_missing_segment_is_replaced() -> Tested {
-    heal(Cluster::start(BINARY, NODES)?, |segment| std::fs::remove_file(segment))
+    heal(Cluster::start(BINARY, NODES)?, "replicas_replaced", |segment| {
+        std::fs::remove_file(segment)
+    })
 }
 
-/// A bit flips in a file that no client reads: the scrubber finds it, and the replica is replaced.
-fn replica_with_a_flipped_bit_is_replaced() -> Tested {
+/// A bit flips in a file that no client reads: the scrubber finds it, and the batch is repaired.
+fn replica_with_a_flipped_bit_is_repaired() -> Tested {
     let often = |options: BrokerOptions, _| options.set("log.scrub.interval.ms", "1000");
-    heal(Cluster::start_with(BINARY, NODES, often)?, |segment| {
+    heal(Cluster::start_with(BINARY, NODES, often)?, "batches_repaired", |segment| {
         let file = File::options().read(true).write(true).open(segment)?;
         let (middle, mut byte) = (file.metadata()?.len() / 2, [0]);
         file.read_exact_at(&mut byte, middle)?;
@@ -505,19 +507,20 @@ fn metadata_voters(cluster: &Cluster) -> Tested<usize> {
     Err("nobody leads the metadata".into())
 }
 
-/// Damages a segment of a stopped follower, and waits until it has everything again.
-fn heal(mut cluster: Cluster, damage: fn(&Path) -> std::io::Result<()>) -> Tested {
+/// Damages a segment of a stopped follower, and waits until `metric` counts its repair and it has everything
+/// again.
+fn heal(mut cluster: Cluster, metric: &str, damage: fn(&Path) -> std::io::Result<()>) -> Tested {
     let topic = topic_with_segments(&cluster)?;
     let victim = cluster.leader(&topic, 0)? % NODES + 1;
     await_segments(&mut cluster, victim, &topic)?;
     cluster.node(victim).terminate()?;
     damage(&second_segment(cluster.node(victim).data_dir())?)?;
     cluster.node(victim).restart()?;
-    let is_replaced = |cluster: &Cluster| {
+    let is_repaired = |cluster: &Cluster| {
         let metrics = cluster.metrics(victim)?;
-        Ok(metrics.contains("vltava_raft_replicas_replaced_total 1").then_some(()))
+        Ok(metrics.contains(&format!("vltava_raft_{metric}_total 1")).then_some(()))
     };
-    cluster.await_that(is_replaced)?;
+    cluster.await_that(is_repaired)?;
     cluster.await_in_sync(&topic, NODES)?;
     await_segments(&mut cluster, victim, &topic)
 }
