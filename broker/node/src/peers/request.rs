@@ -93,7 +93,7 @@ pub enum PeerApi {
     StoreVersion = 49,
     ReportReplicas = 50,
     VerifyReplica = 51,
-    CopyBatch = 52,
+    CopyBatch = 53,
 }
 
 /// A request to another node. Defined by the module that needs the response.
