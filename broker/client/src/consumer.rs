@@ -16,10 +16,11 @@ use vltava_protocol::messages::list_offsets_request::{
 use vltava_protocol::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
-use vltava_protocol::record::batch::{BatchHeader, split_batches, verify_crc};
+use vltava_protocol::record::batch::{BatchError, BatchHeader, split_batches, verify_crc};
 use vltava_protocol::record::record::PayloadError;
 
 use super::connection::Versions;
+use super::offsets::plausible;
 use super::producer::by_leader;
 use super::waiting::Wait;
 use super::{Client, ClientError, ClusterTopic, text};
@@ -243,7 +244,8 @@ impl Client {
         Ok(consumed)
     }
 
-    /// Fetches batches as they are stored. Waits for `wait` at most if there are none.
+    /// Fetches batches as they are stored, up to the first one whose offset is implausible. Waits for `wait`
+    /// at most if there are none.
     pub async fn fetch_batches(
         &mut self,
         topic: &ClusterTopic,
@@ -260,10 +262,13 @@ impl Client {
             let what = || format!("fetch from {}", topic.name);
             ClientError::check(what, response.error_code, None)?;
             for answer in response.responses.iter().flat_map(|topic| &topic.partitions) {
+                let partition = PartitionIndex(answer.partition_index);
+                let position = positions.get(&partition).copied().unwrap_or(Offset::ZERO);
                 fetched.push(FetchedBatches {
-                    partition: PartitionIndex(answer.partition_index),
+                    partition,
                     error: answer.error_code,
-                    batches: answer.records.clone().unwrap_or_default(),
+                    batches: batches_in(answer, position)
+                        .map_err(|error| unreadable(&topic.name, partition, &error))?,
                     aborted: aborted_in(answer),
                     end: Offset(answer.high_watermark),
                     stable: Offset(answer.last_stable_offset),
@@ -365,16 +370,19 @@ impl Client {
             if positions.get(&partition).is_some_and(|position| undecided.contains(&position.0)) {
                 consumed.blocked.push(partition);
             }
-            let (Some(position), Some(records)) = (positions.get_mut(&partition), &answer.records)
-            else {
-                continue;
-            };
-            let aborted = aborted_in(answer);
-            read(partition, records, aborted, position, &mut consumed.records)
-                .map_err(|error| unreadable(&topic.name, partition, &error))?;
+            let Some(position) = positions.get_mut(&partition) else { continue };
+            let failed = |error: ReadError| unreadable(&topic.name, partition, &error);
+            let batches = batches_in(answer, *position).map_err(failed)?;
+            read(partition, &batches, aborted_in(answer), position, &mut consumed.records)
+                .map_err(failed)?;
         }
         Ok(())
     }
+}
+
+fn batches_in(answer: &PartitionData, position: Offset) -> Result<Bytes, ReadError> {
+    let batches = answer.records.clone().unwrap_or_default();
+    plausible(&batches, position, Offset(answer.high_watermark))
 }
 
 fn aborted_in(answer: &PartitionData) -> Aborted {
@@ -437,6 +445,25 @@ pub enum ReadError {
     /// With the base offset of the batch.
     #[error("the batch at offset {0} is damaged: its checksum is wrong")]
     Checksum(Offset),
+    /// A batch begins before the end of the previous one.
+    #[error("a batch is damaged: the offsets go back from {end} to {next}")]
+    Overlap {
+        /// The offset after the first of the two batches.
+        end: Offset,
+        /// The base offset of the second one.
+        next: Offset,
+    },
+    /// A batch skips offsets, and ends after the log.
+    #[error("a batch is damaged: it has offset {offset}, but the log ends at {high_watermark}")]
+    AfterEnd {
+        /// The base offset of the batch.
+        offset: Offset,
+        /// The high watermark in the response.
+        high_watermark: Offset,
+    },
+    /// The header of a batch is damaged.
+    #[error(transparent)]
+    Header(BatchError),
     /// The batch is intact, but its records are malformed.
     #[error(transparent)]
     Payload(#[from] PayloadError),
@@ -454,7 +481,13 @@ pub fn read(
 ) -> Result<(), ReadError> {
     let start = *position;
     for batch in split_batches(bytes) {
-        let Ok((header, batch)) = batch else { return Ok(()) };
+        let (header, batch) = match batch {
+            Ok(whole) => whole,
+            // The formats before Kafka 0.11 are not decoded, but they are not damaged either.
+            Err(BatchError::Truncated { .. } | BatchError::Magic(0 | 1)) => break,
+            Err(_) if *position > start => break,
+            Err(error) => return Err(ReadError::Header(error)),
+        };
         if !verify_crc(&batch) {
             return if *position > start {
                 Ok(())
@@ -532,5 +565,16 @@ mod tests {
             assert_eq!(values, [(11, &b"b"[..]), (12, &b"c"[..])]);
             assert_eq!(position, Offset(13));
         }
+    }
+
+    #[test]
+    fn negative_base_offset_is_an_error() {
+        let mut builder = BatchBuilder::new(Codec::None, None);
+        builder.append(Timestamp(7), None, Some(b"a"), &[]);
+        let mut bytes = builder.build(&BatchFields::default()).unwrap().to_vec();
+        bytes[0] ^= 0x80;
+        let (mut position, mut records) = (Offset::ZERO, Vec::new());
+        let found = read(PartitionIndex(0), &bytes.into(), Vec::new(), &mut position, &mut records);
+        assert!(matches!(found, Err(ReadError::Header(_))), "{found:?}");
     }
 }

@@ -18,6 +18,7 @@ mod error_text;
 pub mod features;
 pub mod group;
 pub mod http;
+mod offsets;
 mod producer;
 pub mod quotas;
 pub mod security;
