@@ -7,6 +7,7 @@ use vltava_protocol::ids::{Offset, ProducerId};
 use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, split_batches, verify_crc};
 use vltava_storage::log::ReadError;
 use vltava_storage::read_view::{AbortedTransaction, ReadView};
+use vltava_storage::slice::LogSlice;
 
 use super::Partition;
 
@@ -23,14 +24,38 @@ pub fn read_verified(
     from: Offset,
     bytes_max: usize,
 ) -> Result<Vec<Bytes>, ReadError> {
-    let (mut slices, aborted) =
+    let (slices, aborted) =
         read(view, from, bytes_max).inspect_err(|error| partition.on_read_error(error))?;
+    Ok(without_aborted(intact(partition, from, slices)?, &aborted))
+}
+
+/// Like [`read_verified`], for the console: reads the batches that begin before `limit`, including those of
+/// aborted transactions, which are returned too. Does not displace other data from the page cache.
+pub fn inspect_verified(
+    partition: &Partition,
+    view: &ReadView,
+    from: Offset,
+    limit: Offset,
+    bytes_max: usize,
+) -> Result<(Vec<Bytes>, Vec<AbortedTransaction>), ReadError> {
+    let slices = view.read(from, limit, bytes_max, true);
+    let slices = slices.inspect_err(|error| partition.on_read_error(error))?;
+    let bytes = slices.iter().map(LogSlice::read_once).collect::<io::Result<Vec<_>>>()?;
+    Ok((intact(partition, from, bytes)?, view.aborted(from, &slices)))
+}
+
+/// The batches before the first damaged one. If there are none, reports the damage and fails.
+fn intact(
+    partition: &Partition,
+    from: Offset,
+    mut slices: Vec<Bytes>,
+) -> Result<Vec<Bytes>, ReadError> {
     if truncate_at_damage(&mut slices) && slices.is_empty() {
         let damage = format!("the batch with offset {from} has a wrong checksum");
         partition.on_damaged_records(&damage);
         return Err(io::Error::new(io::ErrorKind::InvalidData, damage).into());
     }
-    Ok(without_aborted(slices, &aborted))
+    Ok(slices)
 }
 
 fn read(

@@ -15,6 +15,7 @@ mod pattern;
 mod view;
 
 use std::collections::BinaryHeap;
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -24,7 +25,7 @@ use vltava_metadata::image::{SCHEMAS_TOPIC, TopicKind};
 use vltava_metadata::security::Operation;
 use vltava_node::access::Access;
 use vltava_node::partition::Partition;
-use vltava_node::partition::committed::{hidden, open_transactions};
+use vltava_node::partition::committed::{hidden, inspect_verified, open_transactions};
 use vltava_node::peers::hello::Purpose;
 use vltava_node::peers::request::{PeerApi, PeerRequest};
 use vltava_protocol::ids::{Offset, ProducerId, Timestamp};
@@ -306,33 +307,27 @@ impl<'a> Searcher<'a> {
         let Some(step) = cursor.view.step_back(cursor.end, STEP_BYTES) else { return false };
         let from = step.from.max(cursor.start);
         let mut at = from;
-        'reads: while at < cursor.end {
-            let read = cursor.view.read(at, cursor.end, STEP_BYTES as usize, true);
-            if let Err(damage @ ReadError::Damaged { .. }) = &read {
-                cursor.partition.on_damaged_records(&damage.to_string());
-                self.found.has_damage = true;
-            }
-            let Ok(slices) = read else { return false };
+        while at < cursor.end {
+            let SearchCursor { partition, view, end, .. } = &*cursor;
+            let read = inspect_verified(partition, view, at, *end, STEP_BYTES as usize);
+            self.found.has_damage |= match &read {
+                Err(ReadError::Damaged { .. }) => true,
+                Err(ReadError::Io(error)) => error.kind() == ErrorKind::InvalidData,
+                _ => false,
+            };
+            let Ok((slices, aborted)) = read else { return false };
             let before = at;
-            let aborted = cursor.view.aborted(at, &slices);
-            for slice in slices {
-                let Ok(bytes) = slice.read_once() else { return false };
-                for (header, batch) in split_batches(&bytes).flatten() {
-                    // The log checks the offset of the first batch of a read.
-                    if at > before && header.base_offset != at {
-                        continue 'reads;
-                    }
-                    at = header.end_offset();
-                    if !header.attributes.is_control() {
-                        let transaction = hidden(&header, &aborted, &cursor.open);
-                        self.search_batch(cursor, from, &header, &batch, transaction);
-                    }
-                    if cancellation.is_cancelled()
-                        || Instant::now() >= self.abort_at
-                        || self.filter.is_too_costly()
-                    {
-                        return true;
-                    }
+            for (header, batch) in slices.iter().flat_map(split_batches).flatten() {
+                at = header.end_offset();
+                if !header.attributes.is_control() {
+                    let transaction = hidden(&header, &aborted, &cursor.open);
+                    self.search_batch(cursor, from, &header, &batch, transaction);
+                }
+                if cancellation.is_cancelled()
+                    || Instant::now() >= self.abort_at
+                    || self.filter.is_too_costly()
+                {
+                    return true;
                 }
             }
             if at == before {

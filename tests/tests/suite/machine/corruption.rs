@@ -74,6 +74,8 @@ pub(super) fn corrupt_record_is_reported_and_never_passed_on() -> Tested {
         );
         assert_eq!(output.status.success(), is_complete, "{output:?}");
     }
+    let found = admin(&["find", "SECOND"])?;
+    assert!(!found.status.success() && !found.stdout.contains("SECOND"), "{found:?}");
     Ok(())
 }
 

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use vltava_findings::stats::PipelineStats;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_node::partition::Partition;
+use vltava_node::partition::committed::inspect_verified;
 use vltava_node::peer_request;
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicName, TopicPartition};
 use vltava_protocol::record::batch::split_batches;
@@ -106,8 +107,9 @@ fn offset_of(partition: &Partition, id: RecordId) -> Option<Offset> {
     let mut end = view.high_watermark;
     for _ in 0..STEPS_MAX {
         let from = view.step_back(end, STEP_BYTES)?.from;
-        for slice in view.read(from, end, 4 * STEP_BYTES as usize, true).ok()? {
-            let bytes = slice.read_once().ok()?;
+        let (slices, _) =
+            inspect_verified(partition, &view, from, end, 4 * STEP_BYTES as usize).ok()?;
+        for bytes in slices {
             let found =
                 split_batches(&bytes).flatten().find_map(|(header, _)| id.offset_in(&header));
             if let Some(offset) = found {

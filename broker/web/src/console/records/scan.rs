@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use vltava_metadata::security::Operation;
 use vltava_node::access::Access;
 use vltava_node::partition::Partition;
-use vltava_node::partition::committed::{hidden, is_aborted, open_transactions};
+use vltava_node::partition::committed::{hidden, inspect_verified, is_aborted, open_transactions};
 use vltava_node::peers::hello::Purpose;
 use vltava_node::peers::request::{PeerApi, PeerRequest};
 use vltava_protocol::ids::{Offset, PartitionIndex, ProducerId, Timestamp, TopicId};
@@ -441,14 +441,10 @@ impl Source {
 
     /// The batches from the cut `from` on that begin before `until`: about `bytes`, but at least one.
     fn chunk(&self, from: i64, until: i64, bytes: usize) -> Option<Chunk> {
-        let slices = self.view.read(Offset(from), Offset(until), bytes, true).ok()?;
-        let mut batches = Vec::new();
-        for slice in &slices {
-            for batch in split_batches(&slice.read_once().ok()?) {
-                batches.push(batch.ok()?);
-            }
-        }
-        Some(Chunk { batches, aborted: self.view.aborted(Offset(from), &slices) })
+        let (slices, aborted) =
+            inspect_verified(&self.partition, &self.view, Offset(from), Offset(until), bytes)
+                .ok()?;
+        Some(Chunk { batches: slices.iter().flat_map(split_batches).flatten().collect(), aborted })
     }
 
     /// The last batches before a cut, but not before `floor`, and the cut at which they begin.
