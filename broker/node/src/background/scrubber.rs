@@ -1,37 +1,267 @@
 //! Periodically reads all logs and verifies their checksums. Disks lose bits silently, and in data that is
 //! rarely read, the damage would only be noticed when the last intact replica is gone.
+//!
+//! The scrubber saves its progress in `scrub.json`, so that a restart neither postpones the next round
+//! nor hides known damage. The file is a cache and is never synced: if it is unreadable, a round begins at
+//! once. It holds running time instead of dates, so a wrong clock has no effect.
 
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::partition::damage::scan;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+use vltava_protocol::format::from_json;
+use vltava_protocol::ids::Offset;
+use vltava_storage::ids::{LogIndex, ReplicaId};
+
+use crate::partition::damage::{resume_scan, scan};
+use crate::partitions::Partitions;
 use crate::{Node, tasks};
 
+/// In the data directory.
+const FILE_NAME: &str = "scrub.json";
 /// The pause after each mebibyte: at most 10 MiB per second.
 const PAUSE: Duration = Duration::from_millis(100);
+/// How often the progress is saved, and so how much of it a crash can lose.
+const SAVE_EVERY: Duration = Duration::from_secs(10);
 
-/// The background task that verifies the checksums of this node's logs. Dropping this stops the scrubber.
-#[derive(Debug)]
-pub struct Scrubber(tokio::task::JoinHandle<()>);
+/// The background tasks that verify the checksums of this node's logs. Dropping this stops the scrubber, and
+/// saves its progress.
+pub struct Scrubber {
+    shared: Arc<Shared>,
+    tasks: [JoinHandle<()>; 3],
+}
 
 impl Scrubber {
-    /// Starts the scrubber. It pauses for `log.scrub.interval.ms` before each round.
+    /// Starts the scrubber. A round begins when the node has run for `log.scrub.interval.ms` since the start
+    /// of the previous one.
     pub fn start(node: &Arc<Node>) -> Self {
-        let every = Duration::from_millis(node.config.log_scrub_interval_ms.unsigned_abs());
-        let node = Arc::clone(node);
-        Self(tasks::spawn(async move {
-            loop {
-                tokio::time::sleep(every).await;
-                for partition in node.partitions.all() {
-                    scan(&Arc::downgrade(&partition), PAUSE).await;
-                }
-            }
-        }))
+        let interval = Duration::from_millis(node.config.log_scrub_interval_ms.unsigned_abs());
+        let path = node.config.flags.data_dir.join(FILE_NAME);
+        let shared = Arc::new(Shared {
+            partitions: Arc::clone(&node.partitions),
+            progress: Mutex::new(Progress::load(&path)),
+            path,
+            has_save_failed: Mutex::new(false),
+        });
+        let tasks = [
+            tasks::spawn(Arc::clone(&shared).run_rounds(interval)),
+            tasks::spawn(Arc::clone(&shared).verify_suspects()),
+            tasks::spawn(Arc::clone(&shared).save_periodically()),
+        ];
+        Self { shared, tasks }
+    }
+}
+
+impl std::fmt::Debug for Scrubber {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Scrubber").finish_non_exhaustive()
     }
 }
 
 impl Drop for Scrubber {
     fn drop(&mut self) {
-        self.0.abort();
+        self.tasks.iter().for_each(JoinHandle::abort);
+        self.shared.save();
+    }
+}
+
+struct Shared {
+    partitions: Arc<Partitions>,
+    progress: Mutex<Progress>,
+    path: PathBuf,
+    /// Whether the last save has failed. The lock is held during a save.
+    has_save_failed: Mutex<bool>,
+}
+
+impl Shared {
+    async fn run_rounds(self: Arc<Self>, interval: Duration) {
+        loop {
+            let wait = self.progress.lock().until_due(interval);
+            tokio::time::sleep(wait).await;
+            let from = self.progress.lock().begin_round();
+            let mut partitions = self.partitions.all();
+            partitions.retain(|partition| partition.replica_id() >= from.replica);
+            partitions.sort_unstable_by_key(|partition| partition.replica_id());
+            for partition in partitions {
+                let replica = partition.replica_id();
+                let first = if replica == from.replica { from } else { Position::default() };
+                let start = (Offset(first.offset), LogIndex(first.index));
+                let on_step = |offset: Offset, index: LogIndex| {
+                    let position = Position { replica, offset: offset.0, index: index.0 };
+                    self.progress.lock().position = Some(position);
+                };
+                resume_scan(&Arc::downgrade(&partition), PAUSE, start, on_step).await;
+            }
+            let open: BTreeSet<_> =
+                self.partitions.all().iter().map(|it| it.replica_id()).collect();
+            self.progress.lock().end_round(&open);
+        }
+    }
+
+    /// Scans the replicas that were damaged before the start, without pauses. The finding itself is not
+    /// restored, because the replica may have been repaired since it was saved.
+    async fn verify_suspects(self: Arc<Self>) {
+        while self.has_suspects() {
+            for partition in self.partitions.all() {
+                let replica = partition.replica_id();
+                let is_suspect = self.progress.lock().damaged.contains(&replica);
+                if is_suspect {
+                    scan(&Arc::downgrade(&partition), Duration::ZERO).await;
+                    self.progress.lock().damaged.remove(&replica);
+                }
+            }
+            // The remaining replicas are not open yet, or were deleted.
+            tokio::time::sleep(SAVE_EVERY).await;
+        }
+    }
+
+    fn has_suspects(&self) -> bool {
+        !self.progress.lock().damaged.is_empty()
+    }
+
+    async fn save_periodically(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(SAVE_EVERY).await;
+            let shared = Arc::clone(&self);
+            // This fails only if the runtime is shutting down.
+            let _ = tasks::spawn_blocking(move || shared.save()).await;
+        }
+    }
+
+    /// Blocks on the disk.
+    fn save(&self) {
+        let mut has_failed = self.has_save_failed.lock();
+        // The suspects are read first: one that is removed meanwhile has its finding by then.
+        let mut progress = self.progress.lock().clone();
+        let damaged = self.partitions.all().into_iter().filter(|it| it.damaged_records().is_some());
+        progress.damaged.extend(damaged.map(|partition| partition.replica_id()));
+        let saved = progress.save(&self.path);
+        if let Err(error) = &saved
+            && !*has_failed
+        {
+            let path = self.path.display();
+            tracing::warn!(%path, %error, "cannot save the progress of the check of all records");
+        }
+        *has_failed = saved.is_err();
+    }
+}
+
+/// The content of the file.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Progress {
+    /// How long the node had run since the start of the last round, as of `counted_at`.
+    age_ms: u64,
+    #[serde(skip, default = "Instant::now")]
+    counted_at: Instant,
+    /// Where the current round continues; `None` between rounds.
+    position: Option<Position>,
+    /// The replicas with damaged records. In memory, only those that were not scanned since the start.
+    damaged: BTreeSet<ReplicaId>,
+}
+
+/// A position in a round, which scans the replicas in the order of their ids.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+struct Position {
+    replica: ReplicaId,
+    /// The next offset in the compacted part.
+    offset: i64,
+    /// The next index in the replicated log.
+    index: u64,
+}
+
+impl Progress {
+    fn new(position: Option<Position>) -> Self {
+        Self { age_ms: 0, counted_at: Instant::now(), position, damaged: BTreeSet::new() }
+    }
+
+    fn load(path: &Path) -> Self {
+        match std::fs::read(path).and_then(|text| Ok(from_json::<Self>(&text)?)) {
+            Ok(progress) => progress,
+            Err(error) if error.kind() == ErrorKind::NotFound => Self::new(None),
+            Err(error) => {
+                let path = path.display();
+                tracing::warn!(%path, %error, "cannot read the saved progress; checking all records now");
+                Self::new(Some(Position::default()))
+            }
+        }
+    }
+
+    #[allow(clippy::disallowed_methods, reason = "this file may be lost, unlike those of a log")]
+    fn save(mut self, path: &Path) -> io::Result<()> {
+        self.age_ms = u64::try_from(self.age().as_millis()).unwrap_or(u64::MAX);
+        let new = path.with_extension("new");
+        std::fs::write(&new, serde_json::to_vec(&self)?)?;
+        std::fs::rename(new, path)
+    }
+
+    fn age(&self) -> Duration {
+        Duration::from_millis(self.age_ms).saturating_add(self.counted_at.elapsed())
+    }
+
+    /// The time until a round begins or continues.
+    fn until_due(&self, interval: Duration) -> Duration {
+        if self.position.is_some() { Duration::ZERO } else { interval.saturating_sub(self.age()) }
+    }
+
+    /// Begins a round, unless one was interrupted. Returns its position.
+    fn begin_round(&mut self) -> Position {
+        if self.position.is_none() {
+            (self.age_ms, self.counted_at) = (0, Instant::now());
+        }
+        *self.position.get_or_insert_default()
+    }
+
+    /// Ends a round, and forgets the damage of replicas that are not `open`.
+    fn end_round(&mut self, open: &BTreeSet<ReplicaId>) {
+        self.position = None;
+        self.damaged.retain(|replica| open.contains(replica));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY: Duration = Duration::from_hours(24);
+    const WEEK: Duration = Duration::from_hours(7 * 24);
+
+    fn restarted(progress: Progress, path: &Path) -> Progress {
+        progress.save(path).unwrap();
+        Progress::load(path)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn daily_restarts_neither_postpone_nor_restart_a_round() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(FILE_NAME);
+        let mut progress = Progress::load(&path);
+        for days_left in (1..=7_u32).rev() {
+            assert_eq!(progress.until_due(WEEK), DAY * days_left);
+            tokio::time::advance(DAY).await;
+            progress = restarted(progress, &path);
+        }
+        assert_eq!(progress.until_due(WEEK), Duration::ZERO);
+        assert_eq!(progress.begin_round(), Position::default());
+
+        let position = Position { replica: ReplicaId(7), offset: i64::MAX, index: 9 };
+        progress.position = Some(position);
+        tokio::time::advance(DAY).await;
+        progress = restarted(progress, &path);
+        assert_eq!(progress.until_due(WEEK), Duration::ZERO);
+        assert_eq!(progress.begin_round(), position);
+        progress.end_round(&BTreeSet::new());
+        assert_eq!(restarted(progress, &path).until_due(WEEK), DAY * 6);
+    }
+
+    #[tokio::test]
+    async fn unreadable_file_begins_a_round_at_once() {
+        let empty = tempfile::NamedTempFile::new().unwrap();
+        assert_eq!(Progress::load(empty.path()).until_due(WEEK), Duration::ZERO);
     }
 }

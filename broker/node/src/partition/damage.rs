@@ -36,7 +36,8 @@ pub enum Verdict {
     Unknown,
 }
 
-/// What is known about the records of a partition's replicas. None of it survives a restart.
+/// What is known about the records of a partition's replicas. After a restart, the scrubber finds the
+/// damage again.
 #[derive(Debug, Default)]
 pub(super) struct Integrity {
     /// The first damage, and the end of the log at that time: a damaged batch may misstate its own offsets.
@@ -173,8 +174,21 @@ impl Partition {
 /// Verifies all records of a log, with a `pause` after each mebibyte, and [handles
 /// damage](Partition::on_damaged_records). Returns whether it has reached the end without an error.
 pub async fn scan(partition: &Weak<Partition>, pause: Duration) -> bool {
+    resume_scan(partition, pause, (Offset::ZERO, LogIndex(0)), |_, _| {}).await
+}
+
+/// Like [`scan`], but begins at `start`: an offset in the compacted part, and an index in the replicated log.
+/// Passes the current position to `on_step` before each read.
+pub async fn resume_scan(
+    partition: &Weak<Partition>,
+    pause: Duration,
+    start: (Offset, LogIndex),
+    mut on_step: impl FnMut(Offset, LogIndex),
+) -> bool {
     let Some(mut scan) = partition.upgrade().map(|it| it.begin_scan()) else { return false };
+    (scan.compacted, scan.replicated) = start;
     while let Some(partition) = partition.upgrade() {
+        on_step(scan.compacted, scan.replicated);
         let step = tasks::spawn_blocking(move || {
             partition.scan_step(scan).inspect_err(|error| partition.on_read_error(error))
         });

@@ -79,6 +79,32 @@ pub(super) fn corrupt_record_is_reported_and_never_passed_on() -> Tested {
     Ok(())
 }
 
+/// No client reads the damaged batch, and the node never runs for a whole interval of the scrubber.
+pub(super) fn scrubber_continues_after_a_restart() -> Tested {
+    let mut broker = Broker::start(BrokerOptions::new(BINARY))?;
+    for value in ["first", "second", "third"] {
+        let mut command = vltava();
+        command.args(["produce", "t", "--value", value, "--bootstrap", broker.bootstrap()]);
+        process::succeed(&mut command, b"", TIMEOUT)?;
+    }
+    broker.terminate()?;
+    broker.damage(b"second", b"SECOND")?;
+    let path = broker.data_dir().join("scrub.json");
+    // First a round is due. Then none is, so only the saved damage leads to a scan.
+    for age_ms in [604_800_000, 0] {
+        let mut saved: serde_json::Value = serde_json::from_slice(&std::fs::read(&path)?)?;
+        saved["age_ms"] = age_ms.into();
+        saved["position"] = serde_json::Value::Null;
+        std::fs::write(&path, saved.to_string())?;
+        broker.restart()?;
+        eventually("the damage is reported", || {
+            Ok(super::get_admin(&broker, "/health")?.contains("records of t-0 are damaged"))
+        })?;
+        broker.terminate()?;
+    }
+    Ok(())
+}
+
 /// No checksum covers the offset of a batch. A reader that trusts a higher one skips the records up to it.
 pub(super) fn corrupt_offset_of_a_batch_is_reported() -> Tested {
     let broker = Broker::start(BrokerOptions::new(BINARY))?;

@@ -36,6 +36,7 @@ pub(super) fn add(suite: &mut Suite) {
     // These tests mostly wait.
     suite.add(corruption::corrupt_record_is_reported_and_never_passed_on).takes(10, 5);
     suite.add(corruption::corrupt_offset_of_a_batch_is_reported).takes(10, 5);
+    suite.add(corruption::scrubber_continues_after_a_restart).takes(10, 5);
     suite.add(corruption::corrupt_group_offsets_are_reported).takes(10, 5);
     suite
         .add(space::acknowledged_records_survive_write_errors)
