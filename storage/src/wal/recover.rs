@@ -22,7 +22,7 @@ use bytes::Bytes;
 
 use super::file::{self, WalFile};
 use super::record::Record;
-use super::round::{RoundBuilder, RoundFrame, RoundHeader, find_round};
+use super::round::{RoundBuilder, RoundError, RoundFrame, RoundHeader, find_round};
 use super::{Failure, Wal, WalConfig, WalError};
 use crate::bugs::{Bug, planted};
 use crate::disk::{Disk, DiskFile, ignore_missing, write_again};
@@ -221,6 +221,13 @@ impl FileSet {
             {
                 let number = later.header.number;
                 return Err(WalError::Damaged { path: wal_path(sequence), position: end, number });
+            }
+            if sequence >= last.sequence && RoundFrame::read(&content, end) == Err(RoundError::Torn)
+            {
+                tracing::warn!(
+                    path = %wal_path(sequence).display(), position = end,
+                    "discarding the last write to the write-ahead files, which is incomplete or damaged"
+                );
             }
             expected = Some(number + 1);
         }
