@@ -453,7 +453,7 @@ pub enum ReadError {
         /// The base offset of the second one.
         next: Offset,
     },
-    /// A batch skips offsets, and ends after the log.
+    /// A batch skips offsets, and begins after the end of the log.
     #[error("a batch is damaged: it has offset {offset}, but the log ends at {high_watermark}")]
     AfterEnd {
         /// The base offset of the batch.

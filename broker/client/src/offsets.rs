@@ -2,7 +2,9 @@
 //! reader that trusts a damaged one skips all records up to it.
 //!
 //! A gap alone proves nothing, because compaction leaves gaps in Kafka. But a batch whose offset has changed
-//! usually overlaps a neighbor, or ends after the log.
+//! usually overlaps a neighbor, or begins after the log.
+
+use std::ops::RangeTo;
 
 use bytes::Bytes;
 use vltava_protocol::ids::Offset;
@@ -20,24 +22,29 @@ pub(crate) fn plausible(
     position: Offset,
     high_watermark: Offset,
 ) -> Result<Bytes, ReadError> {
-    // The latest batch: its start in `batches`, its offsets, and whether a gap precedes it.
-    let (mut start, mut offsets, mut follows_gap) = (0, position..position, false);
+    // The offsets of the latest batch, and whether a gap precedes it.
+    let (mut offsets, mut follows_gap) = (position..position, false);
+    // The bytes before the latest batch, if they advance the position. Otherwise, the reader would stall.
+    let mut earlier: Option<RangeTo<usize>> = None;
     let mut size = 0;
     for (header, batch) in split_batches(batches).map_while(Result::ok) {
         if size > 0 && header.base_offset < offsets.end {
             let error = ReadError::Overlap { end: offsets.end, next: header.base_offset };
-            return if start > 0 { Ok(batches.slice(..start)) } else { Err(error) };
+            return earlier.map(|earlier| batches.slice(earlier)).ok_or(error);
         }
         follows_gap = header.base_offset > offsets.end;
-        (start, offsets) = (size, header.base_offset..header.end_offset());
+        earlier = (offsets.end > position).then_some(..size);
+        offsets = header.base_offset..header.end_offset();
         size += batch.len();
     }
     if !follows_gap || offsets.end == high_watermark {
         Ok(batches.clone())
-    } else if start > 0 {
+    } else if let Some(earlier) = earlier {
         // No later batch confirms the last one. In the next response, it is the first.
-        Ok(batches.slice(..start))
-    } else if offsets.end > high_watermark {
+        Ok(batches.slice(earlier))
+    } else if offsets.start > high_watermark {
+        // Kafka takes the high watermark before it reads, so an intact batch may end after it. But
+        // compaction leaves no gap there.
         Err(ReadError::AfterEnd { offset: offsets.start, high_watermark })
     } else {
         Ok(batches.clone())
@@ -72,6 +79,7 @@ mod tests {
             (0, &[0, 18], Some(2)),
             (0, &[0, 8], Some(1)),
             (2, &[8], Some(1)),
+            (2, &[0, 8], Some(2)),
             // An offset that is too high.
             (0, &[0, 10, 4], Some(1)),
             (2, &[10, 4], None),
@@ -82,6 +90,7 @@ mod tests {
             (2, &[2, 0, 6], None),
             // Kafka may report a high watermark from before the read.
             (18, &[18, 20], Some(2)),
+            (10, &[20], Some(1)),
         ] {
             let batches: Vec<u8> = offsets.iter().copied().flat_map(batch).collect();
             let found = plausible(&batches.into(), Offset(position), Offset(20));
