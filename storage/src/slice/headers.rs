@@ -17,7 +17,7 @@ use crate::scan::read_at;
 const WINDOW_BYTES: usize = 8 << 10;
 /// After a batch of this size, only the next header is read, because a window would contain few others.
 const LARGE_BATCH_BYTES: usize = WINDOW_BYTES / 2;
-/// A recent slice up to this size is read through the map, which saves a system call. Other slices are read
+/// A recent slice below this size is read through the map, which saves a system call. Other slices are read
 /// with `pread`, which maps no pages, and for which an unreadable page is an error instead of a signal.
 const MAPPED_BYTES_MAX: usize = 128 << 10;
 
@@ -44,8 +44,11 @@ impl LogSlice {
     /// The number of bytes before the first damaged header, if there is one. `expected` is the base offset of
     /// the next batch, if it is known.
     fn find_damaged_header(&self, expected: &mut Option<Offset>) -> io::Result<Option<usize>> {
-        let is_mapped = self.recent && self.len() <= MAPPED_BYTES_MAX;
+        let is_mapped = self.recent && self.len() < MAPPED_BYTES_MAX;
         let mapped = is_mapped.then(|| self.bytes()).transpose()?;
+        if self.recent && !is_mapped {
+            self.reload_if_evicted()?;
+        }
         let mut buffer = [0; WINDOW_BYTES];
         // The starts of the previous and the current batch in the slice.
         let (mut previous, mut at) = (0, 0);
@@ -79,6 +82,14 @@ impl LogSlice {
         Ok(None)
     }
 
+    /// Recent data of a quiet partition may have left the page cache, and the caller does not check that.
+    /// Each header would then wait for the disk, whereas sending the slice reads it sequentially. One page is
+    /// probed, in the middle, because the read has already loaded the first one.
+    fn reload_if_evicted(&self) -> io::Result<()> {
+        let middle = self.range.start.midpoint(self.range.end);
+        if self.file.file.is_cached(middle..middle + 1) { Ok(()) } else { self.prefault() }
+    }
+
     /// Where the intact batches end, if the header at `at` is wrong. The damage may instead be in the length
     /// or the last offset of the batch at `previous`, and then its checksum is wrong.
     fn intact_before(&self, previous: usize, at: usize) -> io::Result<usize> {
@@ -97,7 +108,7 @@ mod tests {
     fn read_ends_before_any_damaged_offset_or_length() {
         const BATCHES: usize = 4;
         // Batches that share a window, that cross its end, and that are read one header at a time.
-        for (value_bytes, recent) in [(10, true), (10, false), (3000, false), (5000, false)] {
+        for (value_bytes, recent) in [(10, true), (10, false), (3000, false), (30_000, true)] {
             let mut log = Harness::new(1, LogConfig::default());
             let batch = client_batch(1, value_bytes, 1);
             for _ in 0..=BATCHES {
