@@ -3,7 +3,7 @@
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use vltava_protocol::record::batch::BATCH_HEADER_BYTES;
+use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, split_batches};
 use vltava_tests::harness::{
     Broker, BrokerOptions, RawClient, Tested, batch, eventually, process, requests,
 };
@@ -74,6 +74,34 @@ pub(super) fn corrupt_record_is_reported_and_never_passed_on() -> Tested {
         );
         assert_eq!(output.status.success(), is_complete, "{output:?}");
     }
+    let found = admin(&["find", "SECOND"])?;
+    assert!(!found.status.success() && !found.stdout.contains("SECOND"), "{found:?}");
+    Ok(())
+}
+
+/// No client reads the damaged batch, and the node never runs for a whole interval of the scrubber.
+pub(super) fn scrubber_continues_after_a_restart() -> Tested {
+    let mut broker = Broker::start(BrokerOptions::new(BINARY))?;
+    for value in ["first", "second", "third"] {
+        let mut command = vltava();
+        command.args(["produce", "t", "--value", value, "--bootstrap", broker.bootstrap()]);
+        process::succeed(&mut command, b"", TIMEOUT)?;
+    }
+    broker.terminate()?;
+    broker.damage(b"second", b"SECOND")?;
+    let path = broker.data_dir().join("scrub.json");
+    // First a round is due. Then none is, so only the saved damage leads to a scan.
+    for age_ms in [604_800_000, 0] {
+        let mut saved: serde_json::Value = serde_json::from_slice(&std::fs::read(&path)?)?;
+        saved["age_ms"] = age_ms.into();
+        saved["position"] = serde_json::Value::Null;
+        std::fs::write(&path, saved.to_string())?;
+        broker.restart()?;
+        eventually("the damage is reported", || {
+            Ok(super::get_admin(&broker, "/health")?.contains("records of t-0 are damaged"))
+        })?;
+        broker.terminate()?;
+    }
     Ok(())
 }
 
@@ -88,13 +116,16 @@ pub(super) fn corrupt_offset_of_a_batch_is_reported() -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     let second = requests::fetch(&mut client, "t", 1)?.records.ok_or("no records")?;
     broker.damage(&second[..BATCH_HEADER_BYTES], &2_i64.to_be_bytes())?;
+    let before = requests::fetch(&mut client, "t", 0)?.records.ok_or("no records")?;
+    assert_eq!(split_batches(&before).count(), 1, "the response ends before the damage");
+    assert!(super::get_admin(&broker, "/health")?.contains("records of t-0 are damaged"));
+    assert_eq!(requests::fetch(&mut client, "t", 1)?.error_code, CORRUPT_MESSAGE);
     for arguments in [&["sql", "-c", "SELECT count(*) FROM t"][..], &["find", "needle"]] {
         let mut command = vltava();
         command.args(arguments).args(["--admin", broker.admin()]);
         let output = process::run(&mut command, b"", TIMEOUT)?;
         assert!(!output.status.success() && !output.stderr.contains("no match"), "{output:?}");
     }
-    assert!(super::get_admin(&broker, "/health")?.contains("records of t-0 are damaged"));
     Ok(())
 }
 
