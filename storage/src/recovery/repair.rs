@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use vltava_protocol::ids::Offset;
-use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, verify_crc};
+use vltava_protocol::record::batch::{BatchHeader, verify_crc};
 
 use super::{RecoverError, Recovery, RecoveryReport};
 use crate::compaction::LoadedSet;
@@ -279,9 +279,9 @@ impl Gap {
         let next = after(at, &header);
         let is_indexed = part.is_indexed_as(next);
         let fits = header.size() == copy.len()
-            && part.belongs(&header, at)
+            && header.base_offset == at.offset
             // For its oldest batches, a row has only an upper bound of the epoch, which identifies nothing.
-            && part.epochs.at(at.index).is_some()
+            && part.epochs.at(at.index) == Some(header.leader_epoch)
             && next.position <= part.end_position.min(self.start.position + GAP_BYTES_MAX)
             && is_indexed != Some(false)
             && verify_crc(&copy);
@@ -289,7 +289,10 @@ impl Gap {
             return Ok(Offered::Rejected);
         }
         let mut walker = part.walker()?;
-        let stored = walker.bytes(at.position, BATCH_HEADER_BYTES)?;
+        let stored = walker.bytes(at.position, copy.len())?;
+        if is_another_batch(&stored, &copy) {
+            return Ok(Offered::Rejected);
+        }
         let is_confirmed = stored.get(CRC_RANGE) == copy.get(CRC_RANGE)
             || is_indexed == Some(true)
             || next.index == part.end_index
@@ -306,6 +309,17 @@ impl Gap {
         file.file.sync().map_err(RestoreError::Sync)?;
         Ok(Offered::Restored(self.copies.len()))
     }
+}
+
+/// Whether `stored` has a plausible header, but neither the checksum nor the content of `copy`. Then the copy
+/// is wrong, or these bytes are a truncated tail whose next segment is unreadable, and may be a last copy.
+fn is_another_batch(stored: &[u8], copy: &[u8]) -> bool {
+    let is_plausible = BatchHeader::parse(stored).is_ok_and(|header| {
+        i64::from(header.record_count) == i64::from(header.last_offset_delta) + 1
+    });
+    is_plausible
+        && stored.get(CRC_RANGE) != copy.get(CRC_RANGE)
+        && stored.get(CRC_RANGE.end..) != copy.get(CRC_RANGE.end..)
 }
 
 /// The start of the batch that follows the one with `header` at `at`.

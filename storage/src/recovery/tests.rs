@@ -282,6 +282,23 @@ fn repair_writes_only_copies_that_fill_the_gap() {
 }
 
 #[test]
+fn repair_never_overwrites_another_batch() {
+    // In the epoch, the damage leaves an intact batch of another leader, as in a truncated tail.
+    for position in [15, 100] {
+        let (log, places) = two_epochs();
+        assert!(log.disk.corrupt(&path(1), places[1].1 + position));
+        let before = segment_bytes(&log.disk);
+        // It has the right offset, epoch and length, and a valid checksum.
+        let mut other = log.batch_at(LogIndex(3)).bytes.to_vec();
+        other[101] ^= 1;
+        BatchHeader::parse(&other).unwrap().seal(&mut other);
+        let files = LogFiles::of(&log.log.view().read());
+        assert_eq!(repair(files, |_| Some(Bytes::from(other.clone()))), 0, "{position}");
+        assert_eq!(segment_bytes(&log.disk), before, "{position}");
+    }
+}
+
+#[test]
 fn a_damaged_epoch_above_the_durable_place_ends_the_log() {
     for position in 12..16 {
         let (mut log, places) = two_epochs();
