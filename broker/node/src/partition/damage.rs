@@ -204,7 +204,8 @@ pub async fn resume_scan(
     false
 }
 
-/// Verifies a log with known damage again, and forgets the damage if all records are intact now.
+/// Verifies a log with known damage again, and forgets the damage if all records are intact now. The
+/// scrubber's next save then omits the replica too.
 pub async fn verify_repaired(partition: &Partition) {
     if partition.damaged_records().is_none() {
         return;

@@ -168,7 +168,9 @@ impl Attempt {
                 %replica, offset = %gap.offset(),
                 "cannot repair a damaged batch from another replica yet; will retry"
             );
-        } else if let Some(partition) = self.partitions.by_replica(replica) {
+        }
+        // The remaining gaps may be before the start of the log, where they do no harm.
+        if let Some(partition) = self.partitions.by_replica(replica) {
             verify_repaired(&partition).await;
         }
         outcome
