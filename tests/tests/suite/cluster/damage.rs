@@ -24,6 +24,13 @@ fn filled(scrub_ms: &'static str) -> Tested<(Cluster, usize)> {
     filled_with(|options, _| options.set("log.scrub.interval.ms", scrub_ms))
 }
 
+/// The same at cluster version 5, where only whole replicas are replaced.
+fn filled_at_version_5() -> Tested<(Cluster, usize)> {
+    filled_with(|options, _| {
+        options.set("log.scrub.interval.ms", "1000").environment("VLTAVA_NEWEST_VERSION", "5")
+    })
+}
+
 fn filled_with(
     options: impl Fn(BrokerOptions, usize) -> BrokerOptions,
 ) -> Tested<(Cluster, usize)> {
@@ -62,11 +69,8 @@ fn damage(cluster: &mut Cluster, nodes: &[usize]) -> Tested {
     Ok(())
 }
 
-/// Before cluster version 6, only whole replicas are replaced.
 fn two_damaged_replicas_are_refilled_from_the_third() -> Tested {
-    let (mut cluster, leader) = filled_with(|options, _| {
-        options.set("log.scrub.interval.ms", "1000").environment("VLTAVA_NEWEST_VERSION", "5")
-    })?;
+    let (mut cluster, leader) = filled_at_version_5()?;
     damage(&mut cluster, &[leader, leader % NODES + 1])?;
     await_intact(&cluster)
 }
@@ -93,8 +97,11 @@ fn replicas_that_are_damaged_in_different_batches_repair_each_other() -> Tested 
     let records = requests::fetch(&mut client, TOPIC, 0)?.records.unwrap_or_default();
     for (node, (_, batch)) in (1..=NODES).zip(split_batches(&records).flatten()) {
         cluster.node(node).terminate()?;
-        // The first byte of the base offset.
-        cluster.node(node).damage(&batch[..BATCH_HEADER_BYTES], &[1])?;
+        let saved = std::fs::read_to_string(cluster.node(node).data_dir().join("scrub.json"))?;
+        assert!(saved.contains(r#""damaged":[]"#), "{saved}");
+        // The first byte of the base offset. A start reads it only if no index covers it.
+        let segment = cluster.node(node).damage(&batch[..BATCH_HEADER_BYTES], &[1])?;
+        std::fs::remove_file(segment.with_extension("index"))?;
     }
     cluster.restart(&[1, 2, 3])?;
     is_repaired(&cluster)?;
@@ -137,7 +144,7 @@ fn damaged_replicas_fill_a_new_disk_after_their_repair() -> Tested {
 }
 
 fn move_to_a_damaged_replica_waits_for_its_repair() -> Tested {
-    let (mut cluster, leader) = filled("1000")?;
+    let (mut cluster, leader) = filled_at_version_5()?;
     damage(&mut cluster, &[leader])?;
     let node = cluster.node(leader);
     eventually("the damage is found", || Ok(node.stderr()?.contains("found damaged records")))?;
