@@ -1,7 +1,8 @@
 //! Damaged records in an open log: finding them, and what is known about them.
 //!
 //! Such a replica stays in service, because it may have the last intact copy of its other records. The
-//! controller replaces it once another replica has been [verified](Partition::verdict).
+//! controller repairs its batches, or else replaces it once another replica has been
+//! [verified](Partition::verdict).
 
 use std::sync::Weak;
 use std::time::{Duration, Instant};
@@ -36,7 +37,8 @@ pub enum Verdict {
     Unknown,
 }
 
-/// What is known about the records of a partition's replicas. None of it survives a restart.
+/// What is known about the records of a partition's replicas. After a restart, the scrubber finds the
+/// damage again.
 #[derive(Debug, Default)]
 pub(super) struct Integrity {
     /// The first damage, and the end of the log at that time: a damaged batch may misstate its own offsets.
@@ -173,8 +175,21 @@ impl Partition {
 /// Verifies all records of a log, with a `pause` after each mebibyte, and [handles
 /// damage](Partition::on_damaged_records). Returns whether it has reached the end without an error.
 pub async fn scan(partition: &Weak<Partition>, pause: Duration) -> bool {
+    resume_scan(partition, pause, (Offset::ZERO, LogIndex(0)), |_, _| {}).await
+}
+
+/// Like [`scan`], but begins at `start`: an offset in the compacted part, and an index in the replicated log.
+/// Passes the current position to `on_step` before each read.
+pub async fn resume_scan(
+    partition: &Weak<Partition>,
+    pause: Duration,
+    start: (Offset, LogIndex),
+    mut on_step: impl FnMut(Offset, LogIndex),
+) -> bool {
     let Some(mut scan) = partition.upgrade().map(|it| it.begin_scan()) else { return false };
+    (scan.compacted, scan.replicated) = start;
     while let Some(partition) = partition.upgrade() {
+        on_step(scan.compacted, scan.replicated);
         let step = tasks::spawn_blocking(move || {
             partition.scan_step(scan).inspect_err(|error| partition.on_read_error(error))
         });
@@ -187,6 +202,20 @@ pub async fn scan(partition: &Weak<Partition>, pause: Duration) -> bool {
         tokio::time::sleep(pause).await;
     }
     false
+}
+
+/// Verifies a log with known damage again, and forgets the damage if all records are intact now. The
+/// scrubber's next save then omits the replica too.
+pub async fn verify_repaired(partition: &Partition) {
+    if partition.damaged_records().is_none() {
+        return;
+    }
+    let _turn = VERIFYING.acquire().await;
+    if scan(&partition.own, Duration::ZERO).await {
+        let mut integrity = partition.integrity.lock();
+        (integrity.damage, integrity.verified_at) = (None, Some(Instant::now()));
+        tracing::info!(partition = %partition.tp(), "all records are intact again");
+    }
 }
 
 /// Ends by itself if the partition is dropped.
