@@ -27,6 +27,7 @@ use vltava_node::access::transaction::{AbortTransaction, VerifyTransaction};
 use vltava_node::audit::topic::AppendAudit;
 use vltava_node::background::rollout::ReportReplicas;
 use vltava_node::controller::repair::VerifyReplica;
+use vltava_node::controller::unclean::DescribeLogs;
 use vltava_node::coordinator::hanging::CheckTransactions;
 use vltava_node::coordinator::markers::WriteMarkers;
 use vltava_node::partitions::Partitions;
@@ -66,6 +67,7 @@ mod change_group;
 mod check_transactions;
 mod commit_pipeline_offsets;
 mod console;
+mod describe_logs;
 mod describe_node;
 mod describe_pipeline;
 mod discard_metadata;
@@ -198,6 +200,7 @@ static HANDLERS: &[Handler] = &[
     handler!(store_version, StoreVersion),
     handler!(report_replicas, ReportReplicas),
     handler!(verify_replica, VerifyReplica),
+    handler!(describe_logs, DescribeLogs).up_to(LIST_BYTES_MAX),
 ];
 
 /// Provides this node's services to other nodes.

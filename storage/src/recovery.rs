@@ -64,10 +64,12 @@ use crate::segments::epochs_of;
 use crate::side_file;
 use crate::state::ReplicaState;
 
+mod cut;
 mod ends;
 mod intact;
 mod tail;
 
+pub use cut::{DamagedLog, IntactPart};
 use ends::{UncommittedEnd, check_last_batch, ends_after};
 use tail::has_content;
 pub(crate) use tail::scan_batches;

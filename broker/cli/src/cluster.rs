@@ -72,8 +72,8 @@ pub enum ClusterCommand {
     Finalize(FinalizeArgs),
     /// Recover partitions that have permanently lost most of their replicas.
     #[command(after_help = "Example:
-  vltava cluster recover                 # lists them, and changes nothing
-  vltava cluster recover --accept-loss")]
+  vltava cluster recover                 # prints the plan, and changes nothing
+  vltava cluster recover --accept-loss PLAN")]
     Recover(RecoverArgs),
 }
 

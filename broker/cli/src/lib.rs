@@ -5,6 +5,7 @@
 //! on several items tries all of them, prints those that succeeded, and reports the first failure. One that
 //! has waited for some seconds says on standard error what it waits for ([`waiting`]).
 
+mod accept_loss;
 pub mod acl;
 pub mod admin;
 pub mod alert;

@@ -37,10 +37,10 @@ pub enum LogCommand {
   vltava log dump --records --json vltava-data/logs/*/*.log
   vltava log dump vltava-data/wal/*")]
     Dump(DumpArgs),
-    /// Show the damaged logs of a stopped broker, and truncate them to their intact part (--execute).
+    /// Show the damaged logs of a stopped broker, and truncate them to their intact part (--accept-loss).
     #[command(after_help = "Examples:
   vltava log repair --data-dir /var/lib/vltava
-  vltava log repair --data-dir /var/lib/vltava --execute")]
+  vltava log repair --data-dir /var/lib/vltava --accept-loss PLAN")]
     Repair(repair::RepairArgs),
 }
 

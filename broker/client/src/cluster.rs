@@ -9,7 +9,7 @@ use vltava_protocol::ids::{METADATA_TOPIC, NodeId, Offset, PartitionIndex};
 use vltava_protocol::messages::describe_quorum_request::{PartitionData, TopicData};
 use vltava_protocol::messages::describe_quorum_response::ReplicaState;
 use vltava_protocol::messages::elect_leaders_request::TopicPartitions;
-use vltava_protocol::messages::extensions::{KEYS_TAG, REGISTRY_TAG};
+use vltava_protocol::messages::extensions::{KEYS_TAG, RECOVERY_TAG, REGISTRY_TAG};
 use vltava_protocol::messages::{
     DescribeClusterRequest, DescribeLogDirsRequest, DescribeQuorumRequest, ElectLeadersRequest,
     ListPartitionReassignmentsRequest, MetadataRequest, UnregisterBrokerRequest,
@@ -202,20 +202,29 @@ impl Client {
         Ok(elected.collect())
     }
 
-    /// If the cluster's metadata has no leader, continues with what the contacted node has of it. Returns
-    /// false if there is a leader.
-    pub async fn recover_metadata(&mut self) -> Result<bool, ClientError> {
-        self.elect_metadata(METADATA_TOPIC).await
+    /// Sends a call of `vltava cluster recover`, and returns the plan. Both are JSON. With a broker that
+    /// makes no plans, nothing is changed, and the error is `Unsupported`.
+    pub async fn call_recovery(&mut self, call: Bytes) -> Result<Bytes, ClientError> {
+        // A broker that skips the tag is asked for no partition.
+        let request = ElectLeadersRequest::default()
+            .with_topic_partitions(Some(Vec::new()))
+            .with_timeout_ms(self.timeout_ms())
+            .with_unknown_tagged_field(RECOVERY_TAG, call);
+        let mut response = self.ask(Versions::of(2, 2), |_| request).await?;
+        let body = response.unknown_tagged_fields.remove(&RECOVERY_TAG);
+        let reason = body.as_deref().filter(|body| response.error_code != 0 && !body.is_empty());
+        let reason = reason.map(|reason| text(&String::from_utf8_lossy(reason)));
+        ClientError::check(|| "the recovery".to_owned(), response.error_code, reason.as_ref())?;
+        body.ok_or_else(|| ClientError::Unsupported {
+            address: self.bootstrap.clone(),
+            api: "plans of a recovery",
+        })
     }
 
     /// Makes all nodes skip the metadata record at `offset`, which has stopped them.
     pub async fn skip_metadata(&mut self, offset: Offset) -> Result<(), ClientError> {
-        self.elect_metadata(&format!("{METADATA_TOPIC}@{offset}")).await.map(drop)
-    }
-
-    async fn elect_metadata(&mut self, name: &str) -> Result<bool, ClientError> {
-        let topic =
-            TopicPartitions::default().with_topic(text(name).into()).with_partitions(vec![0]);
+        let name = text(&format!("{METADATA_TOPIC}@{offset}"));
+        let topic = TopicPartitions::default().with_topic(name.into()).with_partitions(vec![0]);
         let request = ElectLeadersRequest::default()
             .with_election_type(Election::Unclean as i8)
             .with_topic_partitions(Some(vec![topic]))
@@ -228,12 +237,8 @@ impl Client {
                 "the response omits the metadata partition".to_owned(),
             ));
         };
-        if result.error_code == ErrorCode::ElectionNotNeeded.code() {
-            return Ok(false);
-        }
         let what = || "the cluster's metadata".to_owned();
-        ClientError::check(what, result.error_code, result.error_message.as_ref())?;
-        Ok(true)
+        ClientError::check(what, result.error_code, result.error_message.as_ref())
     }
 
     /// Removes a node from the cluster.

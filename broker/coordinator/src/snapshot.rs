@@ -142,6 +142,15 @@ impl Snapshots {
         Ok(Some(snapshot.offset))
     }
 
+    /// Removes all snapshots durably, before committed records of the log are discarded.
+    pub fn remove_all(&self) -> io::Result<()> {
+        let dir = self.dir();
+        for name in self.disk.list(&dir)?.iter().filter(|name| name.ends_with(EXTENSION)) {
+            ignore_missing(self.disk.remove(&dir.join(name)))?;
+        }
+        self.disk.sync_dir(&dir)
+    }
+
     fn write(&self, snapshot: &Snapshot) -> io::Result<()> {
         let dir = self.dir();
         let unfinished = dir.join(UNFINISHED);

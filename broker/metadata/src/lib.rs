@@ -16,6 +16,7 @@ pub mod limits;
 pub mod live_config;
 pub mod quotas;
 pub mod records;
+pub mod recovery;
 pub mod security;
 mod sharded;
 pub mod shell;

@@ -20,6 +20,7 @@ use vltava_storage::state::{LostTail, ReplicaState};
 use vltava_storage::wal::{self, WalConfig, WalError};
 
 pub mod append_quota;
+mod damaged;
 pub mod version_file;
 
 use vltava_metadata::image::{PartitionImage, keeps_metadata};

@@ -21,16 +21,18 @@ use vltava_protocol::ids::{
     NodeId, PartitionIndex, ProducerId, Timestamp, TopicId, TopicName, TopicPartition,
 };
 use vltava_replication::replica::Replica;
-use vltava_replication::replica::raft_node::GroupConfig;
 use vltava_storage::disk::LogsMax;
 use vltava_storage::ids::{Place, ReplicaId};
 use vltava_storage::recovery::RecoverError;
 
 use crate::clock::JumpWatch;
 use crate::log_dir::{LogDir, OpenError};
-use crate::partition::{Identity, Partition, Sender, Waiter, election_ticks};
+use crate::partition::{Identity, Partition, Sender, Waiter};
 use crate::peers::Peers;
 use crate::telemetry::metrics::RaftMetrics;
+
+pub mod intact;
+mod opening;
 
 /// How many partitions transfer their leadership at the same time.
 const TRANSFER_AT_ONCE: usize = 50;
@@ -63,6 +65,7 @@ pub struct Partitions {
     jumps: Mutex<JumpWatch>,
     /// Replicas that could not be opened.
     unopened: Mutex<BTreeMap<ReplicaId, Unopened>>,
+    intact_parts: intact::IntactParts,
     /// Whether the warning about too many partitions was logged.
     is_near_limit: AtomicBool,
 }
@@ -106,6 +109,7 @@ impl Partitions {
             producer_expiration_ms,
             jumps: Mutex::default(),
             unopened: Mutex::default(),
+            intact_parts: Mutex::default(),
             is_near_limit: AtomicBool::new(false),
         }
     }
@@ -456,21 +460,7 @@ impl Partitions {
         let log_config = config.log_config(self.producer_expiration_ms());
         let partition = (identity.topic_id, identity.tp.partition);
         let (log, _) = self.log_dir.open_log(identity.replica, partition, image, log_config)?;
-        let (seed, _) = uuid::Uuid::new_v4().as_u64_pair();
-        let group = GroupConfig {
-            seed,
-            election_ticks: election_ticks(&self.peers),
-            ..GroupConfig::default()
-        };
-        let queue = self.log_dir.queue.clone();
-        let mut replica = Replica::new(log, config.durability, group, queue);
-        replica.set_target(&image.target, &image.observers, log_config);
-        let is_there = |node| self.peers.is_alive(node);
-        let first = image.target.iter().find(|it| image.node_of(**it).is_some_and(is_there));
-        if let Some(first) = first {
-            replica.set_first_candidate(*first);
-        }
-        Ok(self.partition(identity, image, config, replica))
+        Ok(self.with_log(identity, image, config, log))
     }
 
     fn partition(

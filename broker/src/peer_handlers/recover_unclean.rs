@@ -9,5 +9,5 @@ pub(super) async fn handle(
     cx: PeerContext<'_>,
     request: RecoverUnclean,
 ) -> Result<Vec<bool>, PeerRefusal> {
-    Ok(cx.node()?.controller.recover_unclean(&request.partitions))
+    Ok(cx.node()?.controller.recover_unclean(&request.partitions).await)
 }

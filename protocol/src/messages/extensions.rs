@@ -16,3 +16,7 @@ pub const REGISTRY_TAG: i32 = 10_002;
 
 /// In the response to `DescribeQuorum`: the ids of the secrets and authorities of each node, as JSON.
 pub const KEYS_TAG: i32 = 10_003;
+
+/// In `ElectLeaders`: a call of `vltava cluster recover`, as JSON. In the response: the plan as JSON, or the
+/// message of the error.
+pub const RECOVERY_TAG: i32 = 10_004;

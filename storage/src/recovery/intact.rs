@@ -88,7 +88,7 @@ impl Recovery<'_> {
     }
 
     /// The segments of the row's generation with intact headers.
-    fn readable_segments(&self) -> Result<Vec<Found>, RecoverError> {
+    pub(super) fn readable_segments(&self) -> Result<Vec<Found>, RecoverError> {
         let mut names = self.disk.list(&self.dir())?;
         names.sort();
         let mut segments = Vec::new();

@@ -8,7 +8,7 @@ use vltava_protocol::ids::{LeaderEpoch, Offset};
 use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader};
 use vltava_protocol::record::control::InternalKind;
 
-use super::RecoverError;
+use super::{DamagedLog, RecoverError};
 use crate::config::{Durability, LogConfig};
 use crate::disk::Disk;
 use crate::error::{AppendError, ReadError};
@@ -106,6 +106,47 @@ fn batches_before_the_damage_are_readable() {
         }
         let (epoch, end) = view.end_offset_for_epoch(LeaderEpoch(1));
         assert_eq!((epoch, end), (LeaderEpoch(1), Offset(i64::MAX)), "nobody knows the end");
+    }
+}
+
+#[test]
+fn damaged_log_continues_from_its_intact_part() {
+    let (_, last_batch) = three_segments(config());
+    // Each segment has four records. Without a position, its file is missing.
+    for (segment, position, intact) in [
+        (1, Some(3), None),
+        (1, Some(last_batch + 150), Some(3)),
+        (2, Some(3), Some(4)),
+        (2, None, Some(4)),
+        (3, Some(last_batch + 150), Some(11)),
+        (3, None, Some(8)),
+    ] {
+        let (mut log, _) = three_segments(config());
+        log.commit(log.last_index());
+        log.flush();
+        if let Some(position) = position {
+            assert!(log.disk.corrupt(&path(segment), position));
+        } else {
+            log.disk.remove(&path(segment)).unwrap();
+            log.disk.sync_dir(&replica_dir(REPLICA)).unwrap();
+        }
+        let disk = log.disk.crash();
+        let damaged = DamagedLog {
+            disk: Arc::new(disk.clone()),
+            replica: REPLICA,
+            config: config(),
+            state: log.row.clone(),
+            durable: log.durable.clone(),
+        };
+        let part = damaged.intact_part().unwrap();
+        assert_eq!(part.map(|it| it.end_offset.0), intact, "{segment} {position:?}");
+        let Some(part) = part else { continue };
+        log.row = damaged.cut(part).unwrap().state().clone();
+        log.durable.clear();
+        let (reopened, _) = log.try_reopen(&disk.crash()).unwrap();
+        assert_eq!(reopened.end_offset(), part.end_offset, "{segment} {position:?}");
+        let all = reopened.batches(reopened.first_index()..part.last_index.next(), 1 << 20);
+        assert_eq!(all.unwrap().len() as i64, part.end_offset.0, "{segment} {position:?}");
     }
 }
 

@@ -1,43 +1,47 @@
 //! `vltava cluster recover`: recovers partitions from the replicas that are left, after most of them were
-//! lost for good.
+//! lost for good. It prints the node's plan, and with `--accept-loss` makes the node execute that plan.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
 use serde::Serialize;
-use vltava_client::cluster::Election;
 use vltava_client::waiting::Wait;
-use vltava_client::{ClientError, ClusterView};
+use vltava_client::{Client, ClientError};
+use vltava_metadata::recovery::{
+    Condition, PartitionPlan, Plan, RecoveryCall, Remedy, ReplicaFacts,
+};
 use vltava_protocol::ErrorCode;
-use vltava_protocol::ids::{NodeId, Offset, PartitionIndex};
+use vltava_protocol::ids::Offset;
 
 use super::{ClientArgs, CommandError, output};
+use crate::accept_loss::{self, AcceptLoss};
 use crate::output::PartitionJson;
 
 const NO_CONTROLLER: &str = "the cluster's metadata has no leader, because most of its voters are \
                              down. Start them with their disks. If the disks are lost permanently, \
-                             --accept-loss --metadata recovers the metadata from this node";
+                             --metadata shows how the metadata would be recovered from this node";
 const METADATA_RECOVERED: &str = "The cluster continues with the metadata of this node. No topic was \
                                   changed. Other running nodes may now exit. Start every node that still \
                                   has its disk, again if it exits, and wait until it is ready. Then \
                                   `vltava cluster recover` lists the partitions that still have no leader.";
 const METADATA_HAS_LEADER: &str = "Nothing was changed: the cluster's metadata has a leader. `vltava \
                                    cluster recover` lists the partitions that have none.";
+const NOTHING_TO_RECOVER: &str = "Nothing to recover: every partition has a leader.";
+const START_NODES: &str = "Start every node that still has its disk, wait until it is ready, and run this \
+                           command again. Use an empty disk only for a node whose disk is lost permanently.";
 /// How long a node that has just started may take to connect to the others.
 const LINK_WAIT: Duration = Duration::from_secs(5);
-/// Partitions that are listed.
-const SHOWN_MAX: usize = 20;
 
 /// `vltava cluster recover`.
 #[derive(Debug, Args)]
 pub struct RecoverArgs {
-    /// Recover the partitions. Records that only the lost replicas had are lost.
-    #[arg(long)]
-    accept_loss: bool,
+    #[command(flatten)]
+    loss: AcceptLoss,
     /// Recover only the cluster's metadata, from the node that this command connects to, after most of its
     /// voters were lost. No topic is changed. Only use this if they cannot come back with their metadata:
     /// they would form a second cluster.
-    #[arg(long, requires = "accept_loss")]
+    #[arg(long)]
     metadata: bool,
     /// Skip a record of the cluster's metadata that stops all nodes. `vltava health` shows its offset.
     #[arg(long, value_name = "OFFSET", conflicts_with = "metadata")]
@@ -46,89 +50,173 @@ pub struct RecoverArgs {
     client: ClientArgs,
 }
 
-/// A partition without a leader.
-struct Leaderless {
-    topic: String,
-    partition: PartitionIndex,
-    nodes: Vec<NodeId>,
-}
-
 /// The JSON of `vltava cluster recover`.
 #[derive(Serialize)]
-struct RecoveryJson {
+struct RecoveryJson<'a> {
     recovered: Vec<PartitionJson>,
     leaderless: Vec<PartitionJson>,
+    plan_id: String,
+    plan: &'a [PartitionPlan],
 }
 
 pub(super) async fn run(args: &RecoverArgs) -> Result<(), CommandError> {
     // The metadata is recovered from the very node that was given.
     let mut client = args.client.connect_directly().await?;
-    let report = |text| if args.client.json { Ok(()) } else { output::line(text) };
+    let report = |text: &str| if args.client.json { Ok(()) } else { output::line(text) };
     if let Some(offset) = args.skip_metadata {
         client.skip_metadata(Offset(offset)).await?;
         return report("All nodes skip the record from now on. Restart every node.");
     }
     check_links(&args.client).await?;
-    let waiting = "Waiting a few seconds, in case leaders can still be elected normally.";
-    if args.metadata {
-        report(waiting)?;
-        let is_recovered = client.recover_metadata().await?;
-        if !args.client.json {
-            return output::line(if is_recovered {
-                METADATA_RECOVERED
-            } else {
-                METADATA_HAS_LEADER
-            });
+    let mut plan = Plan::default();
+    if args.metadata || !leaderless(&mut client).await?.is_empty() {
+        report("Waiting a few seconds, in case leaders can still be elected normally.")?;
+        plan = call(&mut client, args, None).await?;
+    }
+    if !args.metadata {
+        // The metadata may have lost its leader meanwhile.
+        leaderless(&mut client).await?;
+    }
+    if !args.client.json {
+        plan.partitions.iter().try_for_each(print)?;
+    }
+    let has_effect = plan.partitions.iter().any(PartitionPlan::is_recovered);
+    let is_accepted = args.loss.accepts(&plan.id())?;
+    let is_executed = has_effect && is_accepted;
+    if is_executed {
+        check_reviewed(args, &plan)?;
+        call(&mut client, args, Some(plan.id())).await?;
+    }
+    let left = leaderless(&mut client).await;
+    // With --metadata, it is no error that the metadata has no leader.
+    let left = if args.metadata { left.unwrap_or_default() } else { left? };
+    let has_leader = |it: &PartitionPlan| !left.contains(&(it.topic.clone(), it.partition.0));
+    let is_done = |it: &&PartitionPlan| is_executed && it.is_recovered() && has_leader(it);
+    let recovered: Vec<_> = plan.partitions.iter().filter(is_done).collect();
+    if args.client.json {
+        let as_json = |topic: &String, partition| PartitionJson { topic: topic.clone(), partition };
+        let of_topics = recovered.iter().filter(|_| !args.metadata);
+        output::json(&RecoveryJson {
+            recovered: of_topics.map(|it| as_json(&it.topic, it.partition.0)).collect(),
+            leaderless: left.iter().map(|(topic, partition)| as_json(topic, *partition)).collect(),
+            plan_id: plan.id(),
+            plan: &plan.partitions,
+        })?;
+    } else if plan.partitions.is_empty() {
+        output::line(if args.metadata { METADATA_HAS_LEADER } else { NOTHING_TO_RECOVER })?;
+    } else if !is_executed {
+        output::line(&format!("Nothing was changed. {START_NODES}"))?;
+        if has_effect {
+            output::line("If no other disk can come back, this command executes the plan:")?;
+            output::line(&format!("  {}", accept_loss::command(&plan.id())))?;
+        }
+    } else if args.metadata {
+        output::line(METADATA_RECOVERED)?;
+    } else {
+        for partition in &recovered {
+            output::line(&format!("{} was recovered as planned.", partition.name()))?;
         }
     }
+    let is_unfinished = |it: &&PartitionPlan| it.action != Remedy::WaitForNode && !has_leader(it);
+    match plan.partitions.iter().find(is_unfinished).filter(|_| is_accepted) {
+        Some(partition) => Err(CommandError::Failed(format!(
+            "{} still has no leader: see the logs of its nodes, and run the command again without \
+             --accept-loss",
+            partition.name()
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Gets the plan from the node, which executes it if it has the id `accepted`.
+async fn call(
+    client: &mut Client,
+    args: &RecoverArgs,
+    accepted: Option<String>,
+) -> Result<Plan, CommandError> {
+    let call = RecoveryCall { metadata: args.metadata, accepted };
+    let call = serde_json::to_vec(&call).map_err(CommandError::failed)?;
+    match client.call_recovery(call.into()).await {
+        Ok(plan) => serde_json::from_slice(&plan).map_err(CommandError::failed),
+        Err(ClientError::Refused { code, .. })
+            if !args.metadata && code == ErrorCode::NotController.code() =>
+        {
+            Err(CommandError::Failed(NO_CONTROLLER.to_owned()))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Fails if the plan abandons a replica of unknown length on a running node, unless its id was given.
+fn check_reviewed(args: &RecoverArgs, plan: &Plan) -> Result<(), CommandError> {
+    let is_doubtful = |plan: &&PartitionPlan| {
+        plan.is_recovered() && plan.replicas.iter().any(|it| it.state == Condition::OutOfService)
+    };
+    match plan.partitions.iter().find(is_doubtful) {
+        Some(partition) if !args.metadata && !args.loss.has_id() => {
+            Err(CommandError::Failed(format!(
+                "nothing was changed, because a replica of {} is out of service, and may be the longest. To \
+             abandon it anyway, give the id of the plan: --accept-loss {}",
+                partition.name(),
+                plan.id()
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn print(plan: &PartitionPlan) -> Result<(), CommandError> {
+    output::line(&format!("{} has no leader:", plan.name()))?;
+    let row = |replica: &ReplicaFacts| {
+        let state = match replica.state {
+            Condition::InService => "in service",
+            Condition::Damaged => "damaged",
+            Condition::OutOfService => "out of service",
+            Condition::Unreported => "not reported",
+            Condition::NodeDown => "node is down",
+        };
+        let end = replica.end.map_or("unknown".to_owned(), |end| match end.offset {
+            _ if end.index == 0 => "empty".to_owned(),
+            Some(offset) => format!("offset {offset} (epoch {})", end.term),
+            None => format!("batch {} (epoch {})", end.index, end.term),
+        });
+        let fate = match plan.chosen_node {
+            Some(chosen) if chosen == replica.node => "continues",
+            _ if plan.is_recovered() => "abandoned",
+            _ => "unchanged",
+        };
+        vec![replica.node.to_string(), state.to_owned(), end, fate.to_owned()]
+    };
+    output::table(
+        &["NODE", "STATE", "INTACT END", "PLAN"],
+        plan.replicas.iter().map(row).collect(),
+    )?;
+    output::line(&match (plan.action, plan.lost_from) {
+        (Remedy::Continue, Some(offset)) => format!("Any records from offset {offset} on are lost."),
+        (Remedy::Continue, None) => "Any records after the chosen replica's end are lost.".to_owned(),
+        (Remedy::RestartEmpty, _) => "It restarts empty. All its records are lost.".to_owned(),
+        (Remedy::WaitForReport, _) => {
+            "It waits: a running node is still opening or verifying its replica, or does not respond."
+                .to_owned()
+        }
+        (Remedy::WaitForNode, _) => {
+            "It waits: only a node that is down may have records.".to_owned()
+        }
+    })?;
+    output::line("")
+}
+
+/// The partitions without a leader. Fails if the metadata has none.
+async fn leaderless(client: &mut Client) -> Result<BTreeSet<(String, i32)>, CommandError> {
     let view = client.cluster(None, false).await?;
-    let found = leaderless(&view);
-    let mut has_controller = view.controller.is_some();
-    let mut recovered = Vec::new();
-    // The nodes that have lost only their metadata must return first: their replicas of topics are intact.
-    if has_controller && args.accept_loss && !args.metadata && !found.is_empty() {
-        report(waiting)?;
-        match client.elect_leaders(Election::Unclean).await {
-            Ok(elected) => recovered = elected,
-            Err(ClientError::Refused { code, .. }) if code == ErrorCode::NotController.code() => {
-                has_controller = false;
-            }
-            Err(error) => return Err(error.into()),
-        }
-    }
-    if !has_controller {
+    if view.controller.is_none() {
         return Err(CommandError::Failed(NO_CONTROLLER.to_owned()));
     }
-    let is_recovered = |it: &&Leaderless| {
-        recovered.iter().any(|(topic, partition)| *topic == it.topic && *partition == it.partition)
-    };
-    let (recovered, left): (Vec<_>, Vec<_>) = found.iter().partition(is_recovered);
-    if args.client.json {
-        let as_json =
-            |it: &&Leaderless| PartitionJson { topic: it.topic.clone(), partition: it.partition.0 };
-        return output::json(&RecoveryJson {
-            recovered: recovered.iter().map(as_json).collect(),
-            leaderless: left.iter().map(as_json).collect(),
-        });
-    }
-    if found.is_empty() {
-        return output::line("Nothing to recover: every partition has a leader.");
-    }
-    list(&recovered, |name, _| format!("{name} was recovered from the replicas that are left"))?;
-    list(&left, |name, nodes| format!("{name} has no leader; its replicas are on nodes {nodes}"))?;
-    match (args.accept_loss, left.is_empty()) {
-        (false, _) => output::line(
-            "Start those nodes with their disks. If the disks are lost permanently, --accept-loss \
-             recovers each partition from the longest log that is left; records that only the \
-             others had are lost.",
-        ),
-        (true, false) => output::line(
-            "No running node has opened a replica with records of the partitions without a leader. Start the \
-             other nodes with their disks, wait until they are ready, and run this command again. Use an \
-             empty disk only for a node whose disk is lost permanently.",
-        ),
-        (true, true) => Ok(()),
-    }
+    let partitions = view.topics.iter().flat_map(|topic| {
+        let leaderless = topic.partitions.iter().filter(|it| it.leader.is_none());
+        leaderless.map(|it| (topic.name.clone(), it.index.0))
+    });
+    Ok(partitions.collect())
 }
 
 /// Fails if a node that seems to be down is running: its partitions need no recovery, and would lose records.
@@ -145,27 +233,5 @@ async fn check_links(args: &ClientArgs) -> Result<(), CommandError> {
             let advice = "repair the network, or stop the node that is lost";
             return Err(CommandError::Failed(format!("{problem}: {advice}")));
         }
-    }
-}
-
-fn leaderless(view: &ClusterView) -> Vec<Leaderless> {
-    let partitions = view.topics.iter().flat_map(|topic| {
-        topic.partitions.iter().filter(|it| it.leader.is_none()).map(|it| Leaderless {
-            topic: topic.name.clone(),
-            partition: it.index,
-            nodes: it.replicas.clone(),
-        })
-    });
-    partitions.collect()
-}
-
-fn list(some: &[&Leaderless], describe: impl Fn(&str, &str) -> String) -> Result<(), CommandError> {
-    for Leaderless { topic, partition, nodes } in some.iter().take(SHOWN_MAX) {
-        let nodes = nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-        output::line(&describe(&format!("{topic}-{partition}"), &nodes))?;
-    }
-    match some.len().saturating_sub(SHOWN_MAX) {
-        0 => Ok(()),
-        more => output::line(&format!("and {more} more")),
     }
 }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use clap::Args;
 use vltava_findings::text::plural;
 use vltava_metadata::image::keeps_metadata;
+use vltava_metadata::recovery::plan_id;
 use vltava_node::log_dir::version_file::VersionFile;
 use vltava_protocol::ids::Offset;
 use vltava_protocol::record::batch::{split_batches, verify_crc};
@@ -23,6 +24,7 @@ use vltava_storage::recovery::RecoverError;
 use vltava_storage::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use vltava_storage::wal::{self, Recovered, WalConfig};
 
+use crate::accept_loss::{self, AcceptLoss};
 use crate::{CommandError, output};
 
 /// `vltava log repair`.
@@ -31,7 +33,9 @@ pub struct RepairArgs {
     /// Data directory of a stopped broker.
     #[arg(long, value_name = "DIR", default_value = "./vltava-data")]
     data_dir: PathBuf,
-    /// Truncate the damaged logs. The records after the damage are lost.
+    #[command(flatten)]
+    loss: AcceptLoss,
+    /// The same as --accept-loss without an id.
     #[arg(long)]
     execute: bool,
 }
@@ -71,16 +75,19 @@ pub(super) fn run(args: &RepairArgs) -> Result<(), CommandError> {
         return output::line("no damaged logs found; `vltava log dump` checks every record");
     }
     let row = |log: &Damaged| {
-        let kept = match log.remedy {
-            Remedy::Truncate(_, end) => format!("before {end}"),
-            Remedy::ForgetProducers(_) => "all".to_owned(),
-            Remedy::None => "none".to_owned(),
+        let (kept, lost) = match log.remedy {
+            Remedy::Truncate(_, end) => (format!("before {end}"), format!("from {end} on")),
+            Remedy::ForgetProducers(_) => ("all".to_owned(), "none".to_owned()),
+            Remedy::None => ("cannot be repaired".to_owned(), "-".to_owned()),
         };
-        vec![replica_dir(log.replica).display().to_string(), kept, log.error.clone()]
+        vec![replica_dir(log.replica).display().to_string(), kept, lost, log.error.clone()]
     };
-    output::table(&["LOG", "RECORDS KEPT", "DAMAGE"], damaged.iter().map(row).collect())?;
-    if !args.execute {
-        return output::line("nothing was changed: --execute truncates these logs");
+    let rows: Vec<Vec<String>> = damaged.iter().map(row).collect();
+    let id = plan_id(rows.concat().join("\n").as_bytes());
+    output::table(&["LOG", "RECORDS KEPT", "RECORDS LOST", "DAMAGE"], rows)?;
+    if !args.loss.accepts(&id)? && !args.execute {
+        let command = accept_loss::command(&id);
+        return output::line(&format!("nothing was changed; to execute this plan, run: {command}"));
     }
     let count = damaged.len();
     let (mut cuts, mut without_producers) = (BTreeMap::new(), 0);

@@ -8,8 +8,8 @@
 //! (`ReplicationControlManager.electLeader`). A request without a positive timeout gets `REQUEST_TIMED_OUT`.
 //!
 //! An unclean election is rejected as a whole with `REPLICA_NOT_AVAILABLE` if it would abandon a replica that
-//! a running node has not opened. The results of the partitions without a leader then have the reason. A
-//! request that names its partitions abandons replicas that a running node has out of service, as in Kafka.
+//! a running node does not have in service. The results of the partitions without a leader then have the
+//! reason. A request with [`RECOVERY_TAG`] instead makes or executes a plan of `vltava cluster recover`.
 //!
 //! Two unclean elections do not exist in Kafka. For partition 0 of `__cluster_metadata`, the cluster itself
 //! continues with the metadata of this node, if the metadata has no leader. For `__cluster_metadata@N`, all
@@ -20,7 +20,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use vltava_metadata::MetadataImage;
+use vltava_metadata::decide::ControlError;
 use vltava_metadata::image::TopicImage;
+use vltava_metadata::recovery::{Plan, RecoveryCall};
 use vltava_metadata::security::refusals::shortened;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_node::controller::unclean::PartitionKey;
@@ -29,6 +31,7 @@ use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::ids::{METADATA_TOPIC, NodeId, Offset, PartitionIndex};
 use vltava_protocol::messages::elect_leaders_request::TopicPartitions;
 use vltava_protocol::messages::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
+use vltava_protocol::messages::extensions::RECOVERY_TAG;
 use vltava_protocol::messages::{
     ElectLeadersRequest, ElectLeadersResponse, StrBytes, TopicName as WireName,
 };
@@ -51,6 +54,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// An error code and its message.
 type Verdict = (ErrorCode, Option<String>);
 
+/// A partition with its topic.
+type Partition = (Arc<TopicImage>, PartitionIndex);
+
 /// The requested election.
 struct Election {
     kind: i8,
@@ -61,6 +67,15 @@ struct Election {
 }
 
 pub async fn handle(cx: &RequestContext, request: ElectLeadersRequest) -> ElectLeadersResponse {
+    if let Some(call) = request.unknown_tagged_fields.get(&RECOVERY_TAG) {
+        let (code, body) = match recover(cx, call).await {
+            Ok(plan) => (ErrorCode::None, plan.encode()),
+            Err((code, text)) => (code, text.unwrap_or_default().into_bytes()),
+        };
+        cx.count(code);
+        let response = ElectLeadersResponse::default().with_error_code(code.code());
+        return response.with_unknown_tagged_field(RECOVERY_TAG, body.into());
+    }
     let kind = request.election_type;
     let mut refusal = if let Err(code) = cx.cluster(Operation::Alter) {
         Some((code, None))
@@ -117,37 +132,93 @@ async fn elect_unclean(
     let is_asked = |topic: &TopicImage, index: i32| {
         request.topic_partitions.is_none() || asked.contains(&(topic.name.as_str(), index))
     };
-    let partitions = image.topics().flat_map(|topic| {
-        let indexes = (0..topic.partitions.len() as i32).filter(|index| is_asked(topic, *index));
-        indexes.map(|index| (topic.clone(), PartitionIndex(index)))
-    });
-    let is_led = |(topic, index): &(Arc<TopicImage>, PartitionIndex)| {
-        cx.leadership(topic, *index).leader.is_some()
-    };
-    let mut leaderless: Vec<_> = partitions.filter(|partition| !is_led(partition)).collect();
-    await_leaders(&leaderless, is_led).await;
-    leaderless.retain(|partition| !is_led(partition));
-    if leaderless.is_empty() {
+    await_leaders(cx, &leaderless(cx, image, is_asked)).await;
+    let found = leaderless(cx, image, is_asked);
+    if found.is_empty() {
         return Ok(BTreeSet::new());
     }
-    let keys: Vec<_> = leaderless.iter().map(|(topic, index)| (topic.id, *index)).collect();
-    let elected = cx.elect_unclean(&keys, request.topic_partitions.is_some()).await;
-    elected.map_err(|error| (error.code(), Some(error.to_string())))?;
-    await_leaders(&leaderless, is_led).await;
-    let led = leaderless.iter().filter(|partition| is_led(partition));
+    cx.elect_unclean(&keys(&found), None).await.map_err(|error| rejection(&error))?;
+    await_leaders(cx, &found).await;
+    let led = found.iter().filter(|partition| is_led(cx, partition));
     Ok(led.map(|(topic, index)| (topic.id, *index)).collect())
+}
+
+/// Makes the plan of a recovery, or executes it if the call has its id. The plan is empty if nothing needs a
+/// recovery.
+async fn recover(cx: &RequestContext, call: &[u8]) -> Result<Plan, Verdict> {
+    cx.cluster(Operation::Alter).map_err(|code| (code, None))?;
+    let call = RecoveryCall::decode(call).ok_or((ErrorCode::InvalidRequest, None))?;
+    let accepted = call.accepted.as_deref();
+    if call.metadata {
+        if accepted.is_none() {
+            // A leader that has lost its followers takes a while to notice.
+            tokio::time::sleep(ELECTION_MAX).await;
+        }
+        let plan = match (has_controller(cx), accepted) {
+            (true, None) => Ok(Plan::default()),
+            (true, Some(_)) => Err(ControlError::PlanChanged),
+            (false, None) => cx.plan_metadata_recovery().await,
+            (false, Some(_)) => cx.recover_metadata(accepted).await,
+        };
+        return plan.map_err(|error| rejection(&error));
+    }
+    let metadata = cx.metadata();
+    let image = metadata.image(Operation::Alter, Resource::Cluster).map_err(|code| (code, None))?;
+    let find = || leaderless(cx, image, |_, _| true);
+    if accepted.is_none() {
+        await_leaders(cx, &find()).await;
+        return cx.plan_recovery(&keys(&find())).await.map_err(|error| rejection(&error));
+    }
+    let mut found = find();
+    let plan =
+        cx.elect_unclean(&keys(&found), accepted).await.map_err(|error| rejection(&error))?;
+    let recovered = plan.partitions.iter().filter(|it| it.is_recovered());
+    let recovered: BTreeSet<_> = recovered.map(|it| (it.topic_id, it.partition)).collect();
+    found.retain(|(topic, index)| recovered.contains(&(topic.id, *index)));
+    await_leaders(cx, &found).await;
+    Ok(plan)
+}
+
+fn rejection(error: &ControlError) -> Verdict {
+    (error.code(), Some(error.to_string()))
+}
+
+/// The requested partitions that have no leader.
+fn leaderless(
+    cx: &RequestContext,
+    image: &MetadataImage,
+    is_asked: impl Fn(&TopicImage, i32) -> bool,
+) -> Vec<Partition> {
+    let mut found = Vec::new();
+    for topic in image.topics() {
+        let indexes = (0..topic.partitions.len() as i32).filter(|index| is_asked(topic, *index));
+        let partitions = indexes.map(|index| (topic.clone(), PartitionIndex(index)));
+        found.extend(partitions.filter(|partition| !is_led(cx, partition)));
+    }
+    found
+}
+
+fn is_led(cx: &RequestContext, (topic, index): &Partition) -> bool {
+    cx.leadership(topic, *index).leader.is_some()
+}
+
+fn keys(partitions: &[Partition]) -> Vec<PartitionKey> {
+    partitions.iter().map(|(topic, index)| (topic.id, *index)).collect()
+}
+
+fn has_controller(cx: &RequestContext) -> bool {
+    cx.controller_id().is_some_and(|leader| cx.is_alive(leader))
 }
 
 async fn recover_metadata(cx: &RequestContext) -> Verdict {
     // A leader that has lost its followers takes a while to notice.
     tokio::time::sleep(ELECTION_MAX).await;
-    let leader = cx.controller_id();
-    if leader.is_some_and(|leader| cx.is_alive(leader)) {
+    if has_controller(cx) {
         return (ErrorCode::ElectionNotNeeded, None);
     }
-    match cx.recover_metadata().await {
-        Ok(()) => (ErrorCode::None, None),
-        Err(error) => (error.code(), Some(error.to_string())),
+    match cx.recover_metadata(None).await {
+        Ok(_) => (ErrorCode::None, None),
+        Err(error) => rejection(&error),
     }
 }
 
@@ -169,9 +240,9 @@ fn offset_to_skip(asked: &TopicPartitions) -> Option<Offset> {
     offset.parse().ok().map(Offset)
 }
 
-async fn await_leaders<T>(partitions: &[T], is_led: impl Fn(&T) -> bool) {
+async fn await_leaders(cx: &RequestContext, partitions: &[Partition]) {
     let end = Instant::now() + ELECTION_MAX;
-    while !partitions.iter().all(&is_led) && Instant::now() < end {
+    while !partitions.iter().all(|it| is_led(cx, it)) && Instant::now() < end {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

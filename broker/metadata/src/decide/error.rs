@@ -181,13 +181,17 @@ pub enum ControlError {
     LinkDown(NodeId),
     /// A recovery would abandon a replica that may have the longest log.
     #[error(
-        "nothing was recovered, because node {node} is running, but has not reported its replica of \
-         {partition}, which may have more records than the others: wait until that node is ready. If the \
-         replica is damaged, copy the node's data directory first. Then `kafka-leader-election.sh \
-         --election-type unclean` with --topic and --partition recovers this partition, and deletes that \
-         replica"
+        "nothing was recovered, because node {node} is running, and its replica of {partition} is not in \
+         service, but may have more records than the others: wait until that node is ready. If the replica \
+         is damaged, `vltava cluster recover` shows what can be recovered"
     )]
     ReplicaUnreported { node: NodeId, partition: String },
+    /// The plan that an operator has accepted is no longer the one that a recovery would execute.
+    #[error(
+        "the replicas have changed since the plan was made: run the command without --accept-loss to see \
+         the current plan"
+    )]
+    PlanChanged,
     /// All producer ids are used up.
     #[error("there are no producer ids left")]
     NoProducerIds,
@@ -310,7 +314,7 @@ impl ControlError {
             Self::Version(refusal) => refusal.code(),
             Self::IdTaken(..) => ErrorCode::DuplicateBrokerRegistration,
             Self::IdKept(..) => ErrorCode::BrokerNotAvailable,
-            Self::ReplicaUnreported { .. } | Self::MetadataUnreported(_) => {
+            Self::ReplicaUnreported { .. } | Self::MetadataUnreported(_) | Self::PlanChanged => {
                 ErrorCode::ReplicaNotAvailable
             }
             Self::InvalidRecord(_) => ErrorCode::InvalidRecord,

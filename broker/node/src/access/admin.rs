@@ -12,6 +12,7 @@ use vltava_metadata::decide::{
     ControlError, CreatedTopic, MorePartitions, NewTopic, Reassignment, TopicRef, workers,
 };
 use vltava_metadata::image::{AUDIT_TOPIC, SCHEMAS_TOPIC, TopicKind};
+use vltava_metadata::recovery::Plan;
 use vltava_metadata::security::acl::AclBinding;
 use vltava_metadata::security::credentials::Secret;
 use vltava_metadata::security::{Operation, Resource, TopicKey};
@@ -318,21 +319,33 @@ impl Access {
         self.controller().allocate_producer_ids().await
     }
 
-    /// Elects leaders for partitions that have lost most of their replicas.
-    /// Acknowledged records can be lost.
+    /// Plans the recovery of partitions that have lost most of their replicas. Changes nothing.
+    pub async fn plan_recovery(&self, partitions: &[PartitionKey]) -> Result<Plan, ControlError> {
+        self.check_cluster().map_err(ControlError::Denied)?;
+        self.controller().plan_recovery(partitions).await
+    }
+
+    /// Plans the recovery of the cluster's metadata from this node's copy. Changes nothing.
+    pub async fn plan_metadata_recovery(&self) -> Result<Plan, ControlError> {
+        self.check_cluster().map_err(ControlError::Denied)?;
+        self.controller().plan_metadata_recovery().await
+    }
+
+    /// Elects leaders for partitions that have lost most of their replicas, by the plan with the id
+    /// `accepted`, if there is one. Acknowledged records can be lost.
     pub async fn elect_unclean(
         &self,
         partitions: &[PartitionKey],
-        are_named: bool,
-    ) -> Result<(), ControlError> {
+        accepted: Option<&str>,
+    ) -> Result<Plan, ControlError> {
         let action = actions::elect_unclean(&self.node.follower.image(), partitions);
-        self.recover(action, self.controller().elect_unclean(partitions, are_named)).await
+        self.recover(action, self.controller().elect_unclean(partitions, accepted)).await
     }
 
     /// Recovers the cluster's metadata from this node's copy. What only other nodes had is lost.
-    pub async fn recover_metadata(&self) -> Result<(), ControlError> {
-        self.recover(Action::of_cluster("metadata.recover"), self.controller().recover_metadata())
-            .await
+    pub async fn recover_metadata(&self, accepted: Option<&str>) -> Result<Plan, ControlError> {
+        let action = Action::of_cluster("metadata.recover");
+        self.recover(action, self.controller().recover_metadata(accepted)).await
     }
 
     /// Makes all nodes skip a metadata record that they cannot apply.
@@ -342,14 +355,14 @@ impl Access {
     }
 
     /// Runs a recovery. That is not a single change of the metadata, so its event is not committed with it.
-    async fn recover(
+    async fn recover<T>(
         &self,
         action: Action,
-        recovery: impl Future<Output = Result<(), ControlError>>,
-    ) -> Result<(), ControlError> {
+        recovery: impl Future<Output = Result<T, ControlError>>,
+    ) -> Result<T, ControlError> {
         let change = self.begin(|| action).allowed_by(Self::check_cluster)?;
         let result = recovery.await;
-        change.finish(result.as_ref().copied().map_err(ControlError::code));
+        change.finish(result.as_ref().map(drop).map_err(ControlError::code));
         result
     }
 }

@@ -149,7 +149,14 @@ impl Follower {
     /// Calls all subscribers again with the current image, to retry what failed before. Opens files, so do
     /// not call it on an async worker.
     pub fn repeat(&self) {
+        self.repeat_after(|_| {});
+    }
+
+    /// The same after `change`, which gets the image that the subscribers have applied. None of them runs
+    /// meanwhile.
+    pub fn repeat_after(&self, change: impl FnOnce(&MetadataImage)) {
         let followed = self.followed.lock();
+        change(&followed);
         self.notify(&followed, &followed);
     }
 

@@ -1,28 +1,31 @@
 //! Unclean elections (KIP-460), for partitions that have lost most of their replicas permanently.
 //!
 //! Raft elects no leader without a majority, so only an operator can accept the loss of acknowledged records.
-//! Then the reachable replica with the longest log leads. New replicas on the same nodes replace all others,
+//! Then the replica with the longest intact log leads. New replicas on the same nodes replace all others,
 //! and the leader fills them. An old replica that returns has no vote.
+//! Each recovery first makes a [`Plan`] from the reports of the nodes.
 //!
-//! **Invariant:** no replica is abandoned on a running node that has not reported where its log ends,
-//! unless that node has responded that the replica is out of service, and the operator has named the
-//! partition. Stopping such a node is no alternative: its intact replicas of other partitions would be
-//! abandoned, too.
+//! **Invariant:** no replica is abandoned on a running node that has not reported it. One that is out of
+//! service is abandoned or cut only by a plan that an operator has accepted. Stopping its node is no
+//! alternative: the intact replicas of other partitions there would be abandoned, too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use vltava_metadata::decide;
-use vltava_metadata::decide::ControlError;
-use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId};
-use vltava_replication::replica::vote_suspension::LogEnd;
-use vltava_storage::ids::{LogIndex, ReplicaId};
+use serde::{Deserialize, Serialize};
+use vltava_metadata::decide::{ControlError, Decision};
+use vltava_metadata::recovery::{Condition, IntactEnd, PartitionPlan, Plan, Remedy, ReplicaFacts};
+use vltava_metadata::{ClusterVersion, MetadataImage, decide};
+use vltava_protocol::ids::{METADATA_TOPIC, NodeId, PartitionIndex, TopicId};
+use vltava_storage::ids::ReplicaId;
 use vltava_storage::node::MetadataReplica;
 
 use super::Controller;
+use crate::partitions::intact::LogReport;
 use crate::peers::membership;
 use crate::peers::messages::{DescribeNode, DiscardMetadata, LogEnds, RecoverUnclean};
 use crate::peers::request::THIS_NODE;
+use crate::{peer_request, tasks};
 
 /// How long the new leaders may take to apply the metadata that makes them the only replicas.
 const FOLLOW_MAX: Duration = Duration::from_secs(10);
@@ -34,119 +37,123 @@ pub type PartitionKey = (TopicId, PartitionIndex);
 /// The key that stands for the log of group 0.
 const METADATA: PartitionKey = (TopicId::ZERO, PartitionIndex(0));
 
-/// The replica chosen to lead a partition.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-struct UncleanLeader {
-    end: LogEnd,
-    replica: ReplicaId,
-    node: NodeId,
-}
+peer_request!(DescribeLogs -> Vec<LogReport>, Duration::from_secs(10));
 
-/// What is known about the log of a replica.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum ReplicaLog {
-    /// Its node is down, or it is out of service and the operator has named its partition.
-    Unreachable,
-    /// Its node is running, but has not opened it, cannot open it, or does not respond.
-    Unreported,
-    EndsAt(LogEnd),
-}
-
-/// What an unclean election does with a partition.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Choice {
-    Elect(UncleanLeader),
-    /// All replicas are in service, and none has any entries.
-    RestartEmpty,
-    /// This running node may have a longer log than those that were reported.
-    Reject(NodeId),
-    /// No replica in service has any entries, but another one may have.
-    StayLeaderless,
-}
-
-impl Choice {
-    fn among(replicas: &[(ReplicaId, NodeId, ReplicaLog)]) -> Self {
-        let reported = replicas.iter().filter_map(|&(replica, node, log)| match log {
-            ReplicaLog::EndsAt(end) => Some(UncleanLeader { end, replica, node }),
-            ReplicaLog::Unreachable | ReplicaLog::Unreported => None,
-        });
-        let Some(longest) = reported.max() else { return Self::StayLeaderless };
-        if longest.end.index > LogIndex(0) {
-            let unreported = replicas.iter().find(|(_, _, log)| *log == ReplicaLog::Unreported);
-            unreported.map_or(Self::Elect(longest), |(_, node, _)| Self::Reject(*node))
-        } else if replicas.iter().all(|(_, _, log)| matches!(log, ReplicaLog::EndsAt(_))) {
-            Self::RestartEmpty
-        } else {
-            Self::StayLeaderless
-        }
-    }
+/// Requests the state and the intact end of the receiver's replica of each partition. It replaces [`LogEnds`]
+/// from cluster version 6 on.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct DescribeLogs {
+    pub of: Vec<PartitionKey>,
 }
 
 impl Controller {
-    /// These partitions for a log line: `orders-0,orders-1`.
-    fn names(&self, partitions: impl Iterator<Item = PartitionKey>) -> String {
+    /// Plans the recovery of these partitions, which have no leader. Changes nothing.
+    pub async fn plan_recovery(&self, partitions: &[PartitionKey]) -> Result<Plan, ControlError> {
+        self.check_links().await?;
         let image = self.image();
-        let name = |(topic, index)| Some(format!("{}-{index}", image.topic_by_id(topic)?.name));
-        partitions.filter_map(name).collect::<Vec<_>>().join(",")
+        // The order of the partitions is part of the plan's id, and must be the same on all nodes.
+        let find = |&(id, index): &PartitionKey| {
+            let topic = image.topic_by_id(id)?;
+            Some((topic.name.to_string(), (id, index), topic.partition(index)?.replicas.clone()))
+        };
+        let mut found: Vec<_> = partitions.iter().filter_map(find).collect();
+        found.sort_unstable();
+        let keys: Vec<_> = found.iter().map(|(_, key, _)| *key).collect();
+        let nodes: BTreeSet<NodeId> =
+            found.iter().flat_map(|(.., replicas)| replicas).map(|(_, node)| *node).collect();
+        let mut reports = BTreeMap::new();
+        for node in nodes {
+            let is_running =
+                node == self.peers.own_id() || self.is_running_with_its_disk(node).await;
+            if is_running {
+                reports.insert(node, self.logs_on(node, &keys).await);
+            }
+        }
+        let mut plan = Plan::default();
+        for (at, (topic, key, replicas)) in found.into_iter().enumerate() {
+            let facts = |(replica, node): (ReplicaId, NodeId)| {
+                facts_of(replica, node, reports.get(&node).map(Vec::as_slice), at)
+            };
+            plan.partitions.push(PartitionPlan::new(
+                topic,
+                key,
+                replicas.into_iter().map(facts).collect(),
+            ));
+        }
+        Ok(plan)
     }
 
-    /// Elects the replica with the longest log for each of these partitions, which have no leader. A
-    /// partition starts empty if all its replicas can be reached, but none has any records.
+    /// Recovers these partitions, which have no leader, and returns the plan that was executed.
     ///
-    /// Changes nothing, and fails, if that would abandon a replica that a running node has not reported.
-    /// With `are_named`, the operator has listed the partitions, and replicas out of service count as lost.
+    /// Changes nothing, and fails, if the plan does not have the id that an operator has `accepted`. Without
+    /// an id, it fails if a running node has a replica that is not in service.
     pub async fn elect_unclean(
         &self,
         partitions: &[PartitionKey],
-        are_named: bool,
-    ) -> Result<(), ControlError> {
-        self.check_links().await?;
-        let (mut leaders, mut lost) = (BTreeMap::new(), Vec::new());
-        for (key, choice) in self.choose(partitions, are_named).await {
-            match choice {
-                Choice::Elect(leader) => _ = leaders.insert(key, leader),
-                Choice::RestartEmpty => lost.push(key),
-                Choice::Reject(node) => {
-                    let partition = self.names(std::iter::once(key));
-                    tracing::warn!(
-                        %node, %partition,
-                        "rejecting an unclean election: a running node has not reported its replica"
-                    );
-                    return Err(ControlError::ReplicaUnreported { node, partition });
-                }
-                Choice::StayLeaderless => {}
-            }
+        accepted: Option<&str>,
+    ) -> Result<Plan, ControlError> {
+        let plan = self.plan_recovery(partitions).await?;
+        check_accepted(&plan, accepted)?;
+        let doubtful = plan.partitions.iter().find_map(|it| Some((it.doubtful_node()?, it.name())));
+        if let (None, Some((node, partition))) = (accepted, doubtful) {
+            tracing::warn!(
+                %node, %partition,
+                "rejecting an unclean election: a replica of a running node is not in service"
+            );
+            return Err(ControlError::ReplicaUnreported { node, partition });
         }
+        let with = |action: Remedy| -> Vec<&PartitionPlan> {
+            plan.partitions.iter().filter(|it| it.action == action).collect()
+        };
+        let (lost, continued) = (with(Remedy::RestartEmpty), with(Remedy::Continue));
         if !lost.is_empty() {
             tracing::error!(
-                count = lost.len(),
-                partitions = %self.names(lost.iter().copied()),
+                count = lost.len(), partitions = %names(&lost),
                 "no replica of these partitions has any records left; they restart empty"
             );
-            self.change(|image| decide::restart_empty(image, &lost)).await?;
+            let keys: Vec<_> = lost.iter().map(|it| (it.topic_id, it.partition)).collect();
+            self.change_as_planned(&lost, |image| decide::restart_empty(image, &keys)).await?;
         }
-        if leaders.is_empty() {
-            return Ok(());
+        if !continued.is_empty() {
+            self.continue_from_chosen(&continued).await?;
         }
-        let image = self.image();
+        Ok(plan)
+    }
+
+    /// Changes the metadata, unless it has other replicas than these plans by now.
+    async fn change_as_planned(
+        &self,
+        plans: &[&PartitionPlan],
+        decide: impl Fn(&MetadataImage) -> Vec<Decision<()>>,
+    ) -> Result<(), ControlError> {
+        let checked = |image: &MetadataImage| {
+            let is_current = plans.iter().all(|plan| {
+                let now =
+                    image.topic_by_id(plan.topic_id).and_then(|it| it.partition(plan.partition));
+                let planned = plan.replicas.iter().map(|it| (it.replica, it.node));
+                now.is_some_and(|now| now.replicas.iter().copied().eq(planned))
+            });
+            if is_current { decide(image) } else { vec![Err(ControlError::PlanChanged)] }
+        };
+        self.change(checked).await?.into_iter().collect()
+    }
+
+    /// Replaces all replicas except the chosen ones, and makes those lead.
+    async fn continue_from_chosen(&self, plans: &[&PartitionPlan]) -> Result<(), ControlError> {
         let mut abandoned = Vec::new();
-        for ((topic, index), leader) in &leaders {
-            let partition = image.topic_by_id(*topic).and_then(|topic| topic.partition(*index));
-            let replicas = partition.into_iter().flat_map(|partition| &partition.replicas);
-            let others = replicas.filter(|(replica, _)| *replica != leader.replica);
-            abandoned.extend(others.map(|(replica, _)| (*topic, *index, *replica)));
+        let mut waiting: BTreeMap<NodeId, Vec<PartitionKey>> = BTreeMap::new();
+        for plan in plans {
+            let Some(chosen) = plan.chosen_node else { continue };
+            let others = plan.replicas.iter().filter(|it| it.node != chosen);
+            abandoned.extend(others.map(|it| (plan.topic_id, plan.partition, it.replica)));
+            waiting.entry(chosen).or_default().push((plan.topic_id, plan.partition));
         }
         tracing::warn!(
-            count = leaders.len(),
-            partitions = %self.names(leaders.keys().copied()),
+            count = plans.len(), partitions = %names(plans),
             "unclean leader election requested by an operator; records that only other replicas \
              had are lost"
         );
-        self.change(|image| decide::replace(image, &abandoned)).await?;
-        let mut waiting: BTreeMap<NodeId, Vec<PartitionKey>> = BTreeMap::new();
-        for (key, leader) in leaders {
-            waiting.entry(leader.node).or_default().push(key);
-        }
+        self.change_as_planned(plans, |image| decide::replace(image, &abandoned)).await?;
         let deadline = Instant::now() + FOLLOW_MAX;
         while !waiting.is_empty() && Instant::now() < deadline {
             for (node, keys) in &mut waiting {
@@ -160,24 +167,53 @@ impl Controller {
         Ok(())
     }
 
-    /// Recovers the cluster's metadata from this node's copy. Fails if another live node has a longer one,
-    /// or may have.
-    pub async fn recover_metadata(&self) -> Result<(), ControlError> {
+    /// Plans to recover the cluster's metadata from this node's copy. Fails if another live node has a longer
+    /// one, or may have.
+    pub async fn plan_metadata_recovery(&self) -> Result<Plan, ControlError> {
         self.check_links().await?;
-        let own = self.peers.own_id();
-        let members = &self.image().controllers.members;
-        let others = members.iter().map(|member| NodeId(member.node));
-        let others: Vec<_> = others.filter(|it| *it != own && self.peers.is_alive(*it)).collect();
-        let end = self.log_ends(&[METADATA]);
-        for node in &others {
-            let ends = self.peers.ask(*node, &LogEnds { of: vec![METADATA] }).await.ok();
-            if ends.is_none() && !self.has_lost_its_metadata(*node).await {
-                return Err(ControlError::MetadataUnreported(*node));
+        let (own, image) = (self.peers.own_id(), self.image());
+        let own_end = LogReport::of(&self.group_zero).end;
+        let length = |end: Option<IntactEnd>| end.map(|end| (end.term, end.index));
+        let mut replicas = Vec::new();
+        for member in &image.controllers.members {
+            let node = NodeId(member.node);
+            let mut reports = None;
+            if node == own || self.peers.is_alive(node) {
+                reports = Some(self.logs_on(node, &[METADATA]).await);
             }
-            if ends.is_some_and(|ends| ends > end) {
-                return Err(ControlError::MetadataBehind(*node));
+            let mut facts = facts_of(member.replica, node, reports.as_deref(), 0);
+            if reports.is_some_and(|reports| reports.is_empty()) {
+                if !self.has_lost_its_metadata(node).await {
+                    return Err(ControlError::MetadataUnreported(node));
+                }
+                facts.state = Condition::OutOfService;
             }
+            if node != own && length(facts.end) > length(own_end) {
+                return Err(ControlError::MetadataBehind(node));
+            }
+            replicas.push(facts);
         }
+        let plan = PartitionPlan {
+            topic: METADATA_TOPIC.to_owned(),
+            topic_id: METADATA.0,
+            partition: METADATA.1,
+            replicas,
+            action: Remedy::Continue,
+            chosen_node: Some(own),
+            lost_from: own_end.and_then(|end| end.offset),
+        };
+        Ok(Plan { partitions: vec![plan] })
+    }
+
+    /// Recovers the cluster's metadata from this node's copy, and returns the plan that was executed. Changes
+    /// nothing, and fails, if an operator has `accepted` a plan with another id.
+    pub async fn recover_metadata(&self, accepted: Option<&str>) -> Result<Plan, ControlError> {
+        let plan = self.plan_metadata_recovery().await?;
+        check_accepted(&plan, accepted)?;
+        let own = self.peers.own_id();
+        let replicas = plan.partitions.iter().flat_map(|it| &it.replicas);
+        let others = replicas.filter(|it| it.node != own && it.state != Condition::NodeDown);
+        let others: Vec<_> = others.map(|it| it.node).collect();
         let replica = self.group_zero.replica_id();
         let deadline = Instant::now() + FOLLOW_MAX;
         while !self.group_zero.recover_unclean(|other| other != replica) {
@@ -192,7 +228,7 @@ impl Controller {
                 tracing::warn!(%node, %error, "cannot discard the node's metadata; restart that node");
             }
         }
-        Ok(())
+        Ok(plan)
     }
 
     /// Whether a node waits for a new copy of the metadata. It can be alive meanwhile, but reports no log.
@@ -228,56 +264,42 @@ impl Controller {
             .on_damage("the metadata was recovered from another node, without this replica");
     }
 
-    /// Asks the nodes of these partitions for the ends of their logs, and decides on each partition.
-    async fn choose(
-        &self,
-        partitions: &[PartitionKey],
-        are_named: bool,
-    ) -> Vec<(PartitionKey, Choice)> {
-        let image = self.image();
-        let replicas_of = |(topic, index): PartitionKey| {
-            let partition = image.topic_by_id(topic).and_then(|topic| topic.partition(index));
-            partition.map(|partition| partition.replicas.clone()).unwrap_or_default()
+    /// What a running node reports about its log of each partition; nothing if it does not respond.
+    async fn logs_on(&self, node: NodeId, partitions: &[PartitionKey]) -> Vec<LogReport> {
+        let of = partitions.to_vec();
+        if node == self.peers.own_id() {
+            return self.describe_logs(of).await;
+        }
+        let reports = if self.image().version >= ClusterVersion::V6 {
+            self.peers.ask(node, &DescribeLogs { of }).await
+        } else {
+            let report = |end: Option<(u64, u64)>| LogReport {
+                state: if end.is_some() { Condition::InService } else { Condition::OutOfService },
+                end: end.map(|(term, index)| IntactEnd { term, index, offset: None }),
+            };
+            let ends = self.peers.ask(node, &LogEnds { of }).await;
+            ends.map(|ends| ends.into_iter().map(report).collect())
         };
-        let replicas: Vec<_> = partitions.iter().copied().map(replicas_of).collect();
-        let nodes: BTreeSet<NodeId> = replicas.iter().flatten().map(|(_, node)| *node).collect();
-        let mut logs = BTreeMap::new();
-        for node in nodes {
-            logs.insert(node, self.logs_on(node, partitions, are_named).await);
-        }
-        let mut choices = Vec::new();
-        for (at, (key, replicas)) in partitions.iter().zip(replicas).enumerate() {
-            let with_log = |(replica, node): (ReplicaId, NodeId)| (replica, node, logs[&node][at]);
-            let replicas: Vec<_> = replicas.into_iter().map(with_log).collect();
-            choices.push((*key, Choice::among(&replicas)));
-        }
-        choices
+        reports.unwrap_or_else(|error| {
+            tracing::warn!(%node, %error, "cannot get the node's log end offsets");
+            Vec::new()
+        })
     }
 
-    /// What a node reports about its logs, with one element for each partition.
-    async fn logs_on(
-        &self,
-        node: NodeId,
-        partitions: &[PartitionKey],
-        are_named: bool,
-    ) -> Vec<ReplicaLog> {
-        let ends = if node == self.peers.own_id() {
-            self.log_ends(partitions)
-        } else if self.is_running_with_its_disk(node).await {
-            let ends = self.peers.ask(node, &LogEnds { of: partitions.to_vec() }).await;
-            ends.unwrap_or_else(|error| {
-                tracing::warn!(%node, %error, "cannot get the node's log end offsets");
-                Vec::new()
-            })
-        } else {
-            return vec![ReplicaLog::Unreachable; partitions.len()];
-        };
-        let log = |at: usize| match ends.get(at).copied() {
-            Some(Some((term, last))) => ReplicaLog::EndsAt(LogEnd { term, index: LogIndex(last) }),
-            Some(None) if are_named => ReplicaLog::Unreachable,
-            Some(None) | None => ReplicaLog::Unreported,
-        };
-        (0..partitions.len()).map(log).collect()
+    /// The state and the intact end of each partition here. Damaged logs are read, which can take long.
+    pub async fn describe_logs(&self, partitions: Vec<PartitionKey>) -> Vec<LogReport> {
+        let (controller, image) = (self.clone(), self.image());
+        let reports = tasks::spawn_blocking(move || {
+            let report = |key: PartitionKey| {
+                if key == METADATA {
+                    LogReport::of(&controller.group_zero)
+                } else {
+                    controller.partitions.report_log(&image, key)
+                }
+            };
+            partitions.into_iter().map(report).collect::<Vec<_>>()
+        });
+        reports.await.unwrap_or_default()
     }
 
     /// Whether a node is alive, or is still starting. A node that waits for a new copy of the metadata may
@@ -295,7 +317,7 @@ impl Controller {
 
     async fn ask_to_recover(&self, node: NodeId, partitions: &[PartitionKey]) -> Vec<bool> {
         if node == self.peers.own_id() {
-            return self.recover_unclean(partitions);
+            return self.recover_unclean(partitions).await;
         }
         let request = RecoverUnclean { partitions: partitions.to_vec() };
         self.peers.ask(node, &request).await.unwrap_or_default()
@@ -316,7 +338,24 @@ impl Controller {
 
     /// Recovers these partitions from the replicas on this node. Returns for each whether the recovery has
     /// started, which requires that the metadata on this node already excludes the other replicas.
-    pub fn recover_unclean(&self, partitions: &[PartitionKey]) -> Vec<bool> {
+    pub async fn recover_unclean(&self, partitions: &[PartitionKey]) -> Vec<bool> {
+        let is_out = |(topic, index): &PartitionKey| {
+            self.partitions.get_by_id(*topic, *index).is_none_or(|it| it.leadership().is_offline)
+        };
+        let damaged: Vec<_> = partitions.iter().copied().filter(is_out).collect();
+        if !damaged.is_empty() {
+            let controller = self.clone();
+            let cut = tasks::spawn_blocking(move || {
+                controller.follower.repeat_after(|image| {
+                    for key in damaged {
+                        controller.partitions.continue_damaged(image, key);
+                    }
+                });
+            });
+            if let Err(failure) = cut.await {
+                tracing::error!(%failure, "cannot continue from damaged logs");
+            }
+        }
         let image = self.image();
         let recover = |(topic, index): &PartitionKey| {
             let partition = image.topic_by_id(*topic)?.partition(*index)?;
@@ -328,29 +367,27 @@ impl Controller {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn election_abandons_no_replica_that_a_running_node_has_not_reported() {
-        use ReplicaLog::{EndsAt, Unreachable, Unreported};
-        let end = |last| LogEnd { term: 2, index: LogIndex(last) };
-        let (empty, short, long) = (EndsAt(end(0)), EndsAt(end(5)), EndsAt(end(9)));
-        let third = UncleanLeader { end: end(9), replica: ReplicaId(3), node: NodeId(3) };
-        for (logs, expected) in [
-            ([Unreported, Unreported, long], Choice::Reject(NodeId(1))),
-            ([Unreachable, Unreported, long], Choice::Reject(NodeId(2))),
-            ([empty, empty, Unreported], Choice::StayLeaderless),
-            ([Unreachable, Unreachable, long], Choice::Elect(third)),
-            ([empty, short, long], Choice::Elect(third)),
-            ([empty, empty, empty], Choice::RestartEmpty),
-            ([empty, empty, Unreachable], Choice::StayLeaderless),
-            ([Unreported, Unreachable, Unreachable], Choice::StayLeaderless),
-        ] {
-            let replica = |id: u8, log| (ReplicaId(id.into()), NodeId(id.into()), log);
-            let replicas = [replica(1, logs[0]), replica(2, logs[1]), replica(3, logs[2])];
-            assert_eq!(Choice::among(&replicas), expected, "{logs:?}");
+/// A replica in a plan. `reports` are those of its node, if that is running, and `at` is its place in them.
+fn facts_of(
+    replica: ReplicaId,
+    node: NodeId,
+    reports: Option<&[LogReport]>,
+    at: usize,
+) -> ReplicaFacts {
+    let LogReport { state, end } = match reports {
+        Some(reports) => {
+            reports.get(at).copied().unwrap_or(LogReport::unknown(Condition::Unreported))
         }
-    }
+        None => LogReport::unknown(Condition::NodeDown),
+    };
+    ReplicaFacts { replica, node, state, end }
+}
+
+fn check_accepted(plan: &Plan, accepted: Option<&str>) -> Result<(), ControlError> {
+    if accepted.is_some_and(|id| id != plan.id()) { Err(ControlError::PlanChanged) } else { Ok(()) }
+}
+
+/// These partitions for a log line: `orders-0,orders-1`.
+fn names(plans: &[&PartitionPlan]) -> String {
+    plans.iter().map(|it| it.name()).collect::<Vec<_>>().join(",")
 }

@@ -149,7 +149,7 @@ pub struct LogEnds {
 
 /// Recovers these partitions from the receiver's replicas and abandons all other replicas, on behalf of an
 /// operator. The response says for which partitions this has started. The receiver's metadata must already
-/// exclude the other replicas.
+/// exclude the other replicas. A damaged replica continues from the intact part that it has reported.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RecoverUnclean {
     pub partitions: Vec<PartitionId>,

@@ -30,7 +30,9 @@ impl<W> Replica<W> {
     ) -> Self {
         let id = log.replica();
         if log.state().has_parted {
-            return Self::damaged(id, DIVERGED.to_owned(), log.view().read(), queue);
+            let fenced_row = Some(Box::new(log.state().clone()));
+            let diverged = Self::damaged(id, DIVERGED.to_owned(), log.view().read(), queue);
+            return Self { fenced_row, ..diverged };
         }
         let suspension = log.state().vote_suspended.is_some().then(Box::default);
         let unpersisted = Unpersisted::new(log.state());
@@ -62,6 +64,7 @@ impl<W> Replica<W> {
             id,
             view,
             state,
+            fenced_row: None,
             queue,
             config: GroupConfig::default(),
             durability: Durability::Fsync,

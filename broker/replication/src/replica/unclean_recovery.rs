@@ -3,9 +3,10 @@
 use vltava_protocol::ids::Offset;
 use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::ids::ReplicaId;
-use vltava_storage::log::PartitionLog;
-use vltava_storage::state::{Membership, VoteState};
+use vltava_storage::log::{AppendError, PartitionLog};
+use vltava_storage::state::{Membership, ReplicaState, VoteState};
 
+use super::log_store::term_of;
 use super::message::Known;
 use super::raft_node::{Role, TERMS_AHEAD_MAX};
 use super::vote_suspension::LogEnd;
@@ -29,7 +30,40 @@ fn losses_to_skip(last_term: u64, term: u64) -> u64 {
     1 + term.saturating_sub(last_term) / EPOCHS_AHEAD
 }
 
+/// Makes a log that is in no group that of the only voter, with all its entries committed. Skips the offsets
+/// and the terms that the abandoned replicas may have used. After an error, the row is unchanged.
+pub fn continue_alone(log: &mut PartitionLog, current_term: u64) -> Result<(), AppendError> {
+    let (replica, end_offset) = (log.replica(), log.end_offset());
+    tracing::error!(
+        %replica, %end_offset,
+        "unclean recovery: a majority of the replicas is lost, and with it any records from this offset on"
+    );
+    let last_term = log.epoch_at(log.last_index()).map_or(0, term_of);
+    // A term that no election can have reached came from a defective node, and could
+    // leave no room for later ones.
+    let is_wrong = current_term > last_term.saturating_add(TERMS_AHEAD_MAX);
+    let current_term = if is_wrong { last_term } else { current_term };
+    if !planted(Bug::OffsetsGivenTwice) {
+        // After a crash between two of these batches, the recovery is repeated, and skips more.
+        (0..losses_to_skip(last_term, current_term)).try_for_each(|_| log.skip_offsets())?;
+    }
+    let commit = log.last_index();
+    log.commit_to(commit);
+    if is_wrong {
+        log.forget_terms();
+    }
+    log.save_vote(VoteState { term: current_term + EPOCHS_AHEAD, vote: 0, commit });
+    log.set_membership(commit, Membership { voters: vec![replica], ..Membership::default() });
+    log.suspend_vote(None);
+    Ok(())
+}
+
 impl<W> Replica<W> {
+    /// The last row of the log, if the replica was fenced while that was open.
+    pub fn fenced_row(&self) -> Option<&ReplicaState> {
+        self.fenced_row.as_deref()
+    }
+
     /// Becomes the only voter of a group of two, if the metadata says that the other voter's disk
     /// was replaced. Nothing is lost: the other replica will never vote again, and nothing was
     /// committed without this one.
@@ -81,35 +115,9 @@ impl<W> Replica<W> {
         });
         // A membership change among these entries must not be applied later, on top of the one made here.
         let Some(group) = self.group().filter(|group| !group.has_unapplied()) else { return false };
-        // A term that no election can have reached came from a defective node, and could
-        // leave no room for later ones.
-        let is_wrong = group.term() > term.saturating_add(TERMS_AHEAD_MAX);
-        let current_term = if is_wrong { term } else { group.term() };
-        let losses = losses_to_skip(term, current_term);
-        let term = current_term + EPOCHS_AHEAD;
-        let end_offset = group.log().end_offset();
-        tracing::error!(
-            replica = %self.id, %end_offset,
-            "unclean recovery: a majority of the replicas is lost, and with it any records from this offset on"
-        );
-        let alone = Membership { voters: vec![self.id], ..Membership::default() };
+        let current_term = group.term();
         let mut skipped = Ok(());
-        self.begin_again(|log| {
-            if !planted(Bug::OffsetsGivenTwice) {
-                // After a crash between two of these batches, the recovery is repeated, and skips more.
-                skipped = (0..losses).try_for_each(|_| log.skip_offsets());
-            }
-            if skipped.is_ok() {
-                let commit = log.last_index();
-                log.commit_to(commit);
-                if is_wrong {
-                    log.forget_terms();
-                }
-                log.save_vote(VoteState { term, vote: 0, commit });
-                log.set_membership(commit, alone);
-                log.suspend_vote(None);
-            }
-        });
+        self.begin_again(|log| skipped = continue_alone(log, current_term));
         if let Err(error) = &skipped {
             tracing::warn!(replica = %self.id, %error, "cannot write to the disk; postponing the recovery");
         } else {

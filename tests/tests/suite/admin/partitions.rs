@@ -3,6 +3,7 @@
 use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
 use kafka_protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsTopics;
 use kafka_protocol::messages::{ElectLeadersRequest, ListPartitionReassignmentsRequest};
+use vltava_protocol::messages::extensions::RECOVERY_TAG;
 use vltava_tests::harness::{Broker, RawBatch, RawClient, Shared, Suite, Tested, now_ms, requests};
 
 use super::calls::{Verdict, create_partitions, fine, grow, message_of, refused};
@@ -13,6 +14,7 @@ pub(super) fn add(suite: &mut Suite, broker: &Shared<Broker>) {
     suite.add_with(broker, partitions_are_added_in_every_version);
     suite.add_with(broker, zero_timeout_adds_no_partitions);
     suite.add_with(broker, no_election_is_needed);
+    suite.add_with(broker, invalid_recovery_calls_are_rejected);
     suite.add_with(broker, unknown_election_type_is_invalid_request);
     suite.add_with(broker, all_elections_leave_out_those_not_needed);
     suite.add_with(broker, nothing_is_reassigned);
@@ -171,6 +173,25 @@ fn results(
         }
     }
     all
+}
+
+fn invalid_recovery_calls_are_rejected(broker: &Broker) -> Tested {
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    let deep = "[".repeat(100_000);
+    for (call, expected) in [
+        ("", 42),
+        ("null", 42),
+        (r#"{"metadata":1}"#, 42),
+        (r#"{"metadata":false,"force":true}"#, 42),
+        (deep.as_str(), 42),
+        (r#"{"metadata":false,"accepted":"another plan"}"#, 9),
+        (r#"{"metadata":true,"accepted":""}"#, 9),
+    ] {
+        let request =
+            elect(1, None).with_unknown_tagged_field(RECOVERY_TAG, call.to_owned().into());
+        assert_eq!(client.call(2, &request)?.error_code, expected, "{call:.50}");
+    }
+    Ok(())
 }
 
 fn no_election_is_needed(broker: &Broker) -> Tested {

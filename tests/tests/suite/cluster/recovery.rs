@@ -1,18 +1,20 @@
 //! Most disks are lost permanently, and an operator continues with what is left.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
 use kafka_protocol::messages::ElectLeadersRequest;
-use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
 use rdkafka::ClientConfig;
 use rdkafka::error::KafkaError;
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
+use vltava_protocol::ErrorCode;
+use vltava_protocol::messages::extensions::RECOVERY_TAG;
 use vltava_tests::harness::{
     Cluster, RawBatch, RawClient, Tested, batch, eventually, load, now_ms, process, requests,
 };
 
-use super::{
-    NODES, TIMEOUT, await_segments, flip_metadata, metadata_voters, second_segment,
-    topic_with_segments,
-};
+use super::{NODES, TIMEOUT, flip_metadata, metadata_voters};
 use crate::suite::{BINARY, vltava};
 
 /// How many offsets a log skips if it may have lost its end.
@@ -129,33 +131,79 @@ pub(crate) fn recovery_of_the_metadata_loses_no_record_of_a_topic() -> Tested {
     Ok(())
 }
 
-/// Two of three replicas are damaged, and may have records that the third one lacks. The recovery of all
-/// partitions is rejected, and that of the named partition continues from the third replica.
-pub(crate) fn damaged_replicas_are_abandoned_only_by_name() -> Tested {
+/// One replica is damaged in its first batch, one in its last, and the third lacks most records. The partition
+/// continues from the intact part of the second, but only by a plan, and its damaged log is kept.
+pub(crate) fn partition_continues_from_the_intact_part_of_a_damaged_log() -> Tested {
+    const LAST: &[u8] = b"the last record";
     let mut cluster = Cluster::start(BINARY, NODES)?;
-    let topic = topic_with_segments(&cluster)?;
-    (1..=NODES).try_for_each(|node| await_segments(&mut cluster, node, &topic))?;
+    let topic = filled_topic(&cluster, 1)?;
+    let first = cluster.node(1).bootstrap().to_owned();
+    cluster.node(3).terminate()?;
+    let mut intact = 0;
+    for _ in 0..SOME {
+        intact = cluster.await_that(|_| write(&first, &topic, 0).map(Some))? + 1;
+    }
+    let mut command = vltava();
+    process::succeed(command.args(["produce", &topic, "--bootstrap", &first]), LAST, TIMEOUT)?;
     for node in [1, 2] {
         cluster.node(node).terminate()?;
-        std::fs::remove_file(second_segment(cluster.node(node).data_dir())?)?;
     }
-    // If it still were the leader, the damaged replicas would be replaced without an operator.
-    cluster.node(3).kill9()?;
+    let (unreadable, _) = find(&cluster.node(1).data_dir().join("logs"), LAST)?;
+    std::fs::remove_file(unreadable)?;
+    let (longest, position) = find(&cluster.node(2).data_dir().join("logs"), LAST)?;
+    File::options().write(true).open(longest)?.write_all_at(b"T", position)?;
     cluster.restart(&[1, 2, 3])?;
-    eventually("the metadata has a leader", || Ok(recover(&mut cluster, 3, &[]).is_ok()))?;
-    let rejected = recover(&mut cluster, 3, &["--accept-loss"]).expect_err("replicas are damaged");
-    let rejected = rejected.message().unwrap_or_default();
-    assert!(rejected.contains(&format!("has not reported its replica of {topic}-0")), "{rejected}");
 
-    let named = TopicPartitions::default().with_topic(requests::topic_name(&topic));
+    let plan = cluster.await_that(|_| {
+        let mut command = vltava();
+        command.args(["cluster", "recover", "--bootstrap", &first]);
+        let plan = process::succeed(&mut command, b"", TIMEOUT)?.stdout;
+        Ok(plan.contains("--accept-loss").then_some(plan))
+    })?;
+    let words = plan.split_whitespace().collect::<Vec<_>>().join(" ");
+    for part in [
+        "1 out of service unknown abandoned".to_owned(),
+        format!("2 damaged offset {intact} "),
+        format!("Any records from offset {intact} on are lost"),
+    ] {
+        assert!(words.contains(&part), "{part}: {plan}");
+    }
     let unclean = ElectLeadersRequest::default()
         .with_election_type(1)
-        .with_topic_partitions(Some(vec![named.with_partitions(vec![0])]))
+        .with_topic_partitions(None)
         .with_timeout_ms(requests::TIMEOUT_MS);
-    let response = RawClient::connect(cluster.node(3).bootstrap())?.call(2, &unclean)?;
-    assert_eq!(response.error_code, 0, "{response:?}");
+    let mut client = RawClient::connect(&first)?;
+    let outdated = r#"{"metadata":false,"accepted":"0000000000000000"}"#;
+    for request in
+        [unclean.clone().with_unknown_tagged_field(RECOVERY_TAG, outdated.into()), unclean]
+    {
+        assert_eq!(client.call(2, &request)?.error_code, ErrorCode::ReplicaNotAvailable.code());
+    }
+
+    let id = words.rsplit(' ').next().ok_or("the command ends with the id")?;
+    let reported = recover(&mut cluster, 3, &["--accept-loss", id])?;
+    assert!(reported.contains(&format!("{topic}-0 was recovered")), "{reported}");
     cluster.await_in_sync(&topic, NODES)?;
-    await_segments(&mut cluster, 1, &topic)
+    let next = cluster.await_that(|it| write(&it.bootstrap(), &topic, 0).map(Some))?;
+    assert_eq!(next, intact + AFTER_A_LOSS);
+    find(&cluster.node(2).data_dir().join("abandoned"), &LAST[1..])?;
+    cluster.node(2).kill9()?;
+    cluster.node(2).restart()?;
+    cluster.await_in_sync(&topic, NODES)
+}
+
+/// The segment in a directory of replicas that contains these bytes, and their position.
+fn find(replicas: &Path, text: &[u8]) -> Tested<(PathBuf, u64)> {
+    for replica in std::fs::read_dir(replicas)? {
+        for file in std::fs::read_dir(replica?.path())? {
+            let path = file?.path();
+            let bytes = std::fs::read(&path)?;
+            if let Some(at) = bytes.windows(text.len()).position(|window| window == text) {
+                return Ok((path, at as u64));
+            }
+        }
+    }
+    Err("no segment has the record".into())
 }
 
 /// One node continues without what the others have decided and written since. Nothing is assigned twice: no

@@ -230,7 +230,10 @@ pub(super) fn truncated_log_is_readable_until_repaired() -> Tested {
             "{reported}"
         );
     }
-    let reported = repair(&["--execute"])?.stdout;
+    assert!(repair(&["--accept-loss", "0000000000000000"]).is_err(), "that is another plan");
+    let plan = repair(&[])?.stdout;
+    let id = plan.split_whitespace().next_back().ok_or("the command ends with the id")?;
+    let reported = repair(&["--accept-loss", id])?.stdout;
     let kept = reported.split("before ").nth(1).and_then(|rest| rest.split_whitespace().next());
     let kept: i64 = kept.ok_or("an offset")?.parse()?;
     assert_eq!(kept, intact, "{reported}");

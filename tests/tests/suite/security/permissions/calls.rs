@@ -38,6 +38,7 @@ use kafka_protocol::messages::{
     describe_producers_request, describe_topic_partitions_request,
     incremental_alter_configs_request,
 };
+use vltava_protocol::messages::extensions::RECOVERY_TAG;
 use vltava_tests::harness::{RawBatch, RawClient, Tested, now_ms, requests};
 
 use super::super::text;
@@ -97,6 +98,7 @@ pub(super) const ROWS: &[Row] = &[
     Row { key: 37, needs: &[(TOPIC, ALTER, 29)], call: create_partitions },
     Row { key: 42, needs: &[DELETE_GROUP], call: delete_groups },
     Row { key: 43, needs: &[ALTER_CLUSTER], call: elect_leaders },
+    Row { key: 43, needs: &[ALTER_CLUSTER], call: plan_recovery },
     Row { key: 44, needs: &[(TOPIC, ALTER_CONFIGS, 29)], call: incremental_alter_configs },
     Row { key: 45, needs: &[ALTER_CLUSTER], call: alter_partition_reassignments },
     Row { key: 46, needs: &[DESCRIBE_CLUSTER], call: list_partition_reassignments },
@@ -368,6 +370,13 @@ fn elect_leaders(client: &mut RawClient, name: &str) -> Tested<Vec<i16>> {
     let request = ElectLeadersRequest::default()
         .with_topic_partitions(Some(vec![topic]))
         .with_timeout_ms(30_000);
+    Ok(vec![client.call(2, &request)?.error_code])
+}
+
+fn plan_recovery(client: &mut RawClient, _: &str) -> Tested<Vec<i16>> {
+    let call = r#"{"metadata":false,"accepted":null}"#;
+    let request =
+        ElectLeadersRequest::default().with_unknown_tagged_field(RECOVERY_TAG, call.into());
     Ok(vec![client.call(2, &request)?.error_code])
 }
 

@@ -1,0 +1,214 @@
+//! The plan of an unclean recovery: what is known about each replica, and what the recovery would do.
+//!
+//! A plan is a pure function of the facts, and its [id](Plan::id) is their hash. So a node that is given an
+//! id collects the facts again, and executes its own plan if that has the same id.
+
+use serde::{Deserialize, Serialize};
+use vltava_protocol::format::stable_hash;
+use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, TopicId};
+use vltava_storage::ids::ReplicaId;
+
+/// What a client sends in [`RECOVERY_TAG`](vltava_protocol::messages::extensions::RECOVERY_TAG).
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RecoveryCall {
+    /// Whether it concerns the cluster's metadata, or the partitions without a leader.
+    pub metadata: bool,
+    /// The id of the plan to execute. Without it, nothing is changed.
+    pub accepted: Option<String>,
+}
+
+impl RecoveryCall {
+    /// `None` if this is not the JSON of a call.
+    pub fn decode(json: &[u8]) -> Option<Self> {
+        vltava_protocol::format::from_json(json).ok()
+    }
+}
+
+/// What a recovery would do.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Plan {
+    pub partitions: Vec<PartitionPlan>,
+}
+
+impl Plan {
+    /// The plan as JSON.
+    pub fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("strings, numbers and lists are valid JSON")
+    }
+
+    /// A short text that changes with any fact of the plan.
+    pub fn id(&self) -> String {
+        plan_id(&self.encode())
+    }
+}
+
+/// The id of a plan with this description.
+pub fn plan_id(description: &[u8]) -> String {
+    format!("{:016x}", stable_hash(&[description]))
+}
+
+/// What a recovery would do with one partition.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PartitionPlan {
+    pub topic: String,
+    pub topic_id: TopicId,
+    pub partition: PartitionIndex,
+    pub replicas: Vec<ReplicaFacts>,
+    pub action: Remedy,
+    /// The node whose replica continues.
+    pub chosen_node: Option<NodeId>,
+    /// The first offset that is lost, if it is known. The last one never is: a lost disk may have had more
+    /// records than any replica that is left.
+    pub lost_from: Option<Offset>,
+}
+
+/// The result for a partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Remedy {
+    /// One replica continues with its intact records, and the others are abandoned.
+    Continue,
+    /// All nodes have responded, and none has any entries.
+    RestartEmpty,
+    /// Nothing: a running node may have a longer log than those that were reported.
+    WaitForReport,
+    /// Nothing: no replica is known to have any entries, but one that cannot be reached may have.
+    WaitForNode,
+}
+
+/// One replica in a plan.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ReplicaFacts {
+    pub replica: ReplicaId,
+    pub node: NodeId,
+    pub state: Condition,
+    /// `None` if it is unknown.
+    pub end: Option<IntactEnd>,
+}
+
+/// The state of a replica.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Condition {
+    /// Its log counts as a whole. Its records are not read for a plan.
+    InService,
+    /// It is out of service, and all its records before the end were verified.
+    Damaged,
+    /// It is out of service, and its node knows of no part that could continue.
+    OutOfService,
+    /// Its node is running, but has not opened it yet, or does not respond.
+    Unreported,
+    NodeDown,
+}
+
+/// The end of the intact part of a log. The greater one is the longer log, as in a Raft election.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct IntactEnd {
+    /// The term of the last batch.
+    pub term: u64,
+    /// The index of the last batch; 0 for a new replica that was never filled.
+    pub index: u64,
+    /// The offset after the last record. Other nodes report it from cluster version 6 on.
+    pub offset: Option<Offset>,
+}
+
+impl PartitionPlan {
+    /// Chooses the replica with the longest intact log. Among equal ones, one in service is preferred.
+    pub fn new(
+        topic: String,
+        (topic_id, partition): (TopicId, PartitionIndex),
+        replicas: Vec<ReplicaFacts>,
+    ) -> Self {
+        let has = |state| replicas.iter().any(|it| it.state == state);
+        let filled =
+            replicas.iter().filter_map(|it| Some((it, it.end.filter(|end| end.index > 0)?)));
+        let longest = filled.max_by_key(|(it, end)| {
+            (end.term, end.index, it.state == Condition::InService, it.replica)
+        });
+        let (action, chosen_node, lost_from) = match longest {
+            _ if has(Condition::Unreported) => (Remedy::WaitForReport, None, None),
+            Some((chosen, end)) => (Remedy::Continue, Some(chosen.node), end.offset),
+            None if has(Condition::NodeDown) => (Remedy::WaitForNode, None, None),
+            None => (Remedy::RestartEmpty, None, Some(Offset::ZERO)),
+        };
+        Self { topic, topic_id, partition, replicas, action, chosen_node, lost_from }
+    }
+
+    /// `orders-0`.
+    pub fn name(&self) -> String {
+        format!("{}-{}", self.topic, self.partition)
+    }
+
+    /// Whether the plan changes this partition.
+    pub fn is_recovered(&self) -> bool {
+        matches!(self.action, Remedy::Continue | Remedy::RestartEmpty)
+    }
+
+    /// A running node that may have records which the recovery would give up, although they could not be
+    /// compared with the chosen log. Only an operator who has seen the plan can accept that.
+    pub fn doubtful_node(&self) -> Option<NodeId> {
+        let is_known =
+            |it: &&ReplicaFacts| matches!(it.state, Condition::InService | Condition::NodeDown);
+        let has_records = |it: &ReplicaFacts| it.end.is_some_and(|end| end.index > 0);
+        let is_affected = self.is_recovered() || self.replicas.iter().any(has_records);
+        self.replicas.iter().find(|it| is_affected && !is_known(it)).map(|it| it.node)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Condition::{Damaged, InService, NodeDown, OutOfService, Unreported};
+    use super::*;
+
+    type Log = (Condition, Option<u64>);
+
+    fn plan(logs: [Log; 3]) -> PartitionPlan {
+        let facts = |((state, last), id): (Log, u8)| ReplicaFacts {
+            replica: ReplicaId(id.into()),
+            node: NodeId(id.into()),
+            state,
+            end: last.map(|index| IntactEnd { term: 2, index, offset: Some(Offset(index as i64)) }),
+        };
+        let key = (TopicId::ZERO, PartitionIndex(0));
+        PartitionPlan::new("t".to_owned(), key, logs.into_iter().zip(1..).map(facts).collect())
+    }
+
+    #[test]
+    fn longest_intact_log_continues_unless_a_running_node_has_not_reported() {
+        use Remedy::{Continue, RestartEmpty, WaitForNode, WaitForReport};
+        let (empty, short, long) =
+            ((InService, Some(0)), (InService, Some(5)), (InService, Some(9)));
+        let (down, silent, out) = ((NodeDown, None), (Unreported, None), (OutOfService, None));
+        // The action, the chosen node, the first lost offset, and the doubtful node.
+        for (logs, expected) in [
+            ([down, down, long], (Continue, Some(3), Some(9), None)),
+            ([empty, long, short], (Continue, Some(2), Some(9), None)),
+            ([empty, (Damaged, Some(9)), short], (Continue, Some(2), Some(9), Some(2))),
+            ([long, (Damaged, Some(9)), short], (Continue, Some(1), Some(9), Some(2))),
+            ([out, down, short], (Continue, Some(3), Some(5), Some(1))),
+            ([down, silent, long], (WaitForReport, None, None, Some(2))),
+            ([empty, empty, silent], (WaitForReport, None, None, None)),
+            ([empty, empty, down], (WaitForNode, None, None, None)),
+            ([empty, empty, empty], (RestartEmpty, None, Some(0), None)),
+            ([empty, empty, out], (RestartEmpty, None, Some(0), Some(3))),
+        ] {
+            let plan = plan(logs);
+            let (chosen, doubtful) = (plan.chosen_node.map(|it| it.0), plan.doubtful_node());
+            let lost_from = plan.lost_from.map(|it| it.0);
+            assert_eq!(
+                (plan.action, chosen, lost_from, doubtful.map(|it| it.0)),
+                expected,
+                "{logs:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn id_changes_with_a_replica_that_is_not_chosen() {
+        let long = (InService, Some(9));
+        let id = |other| Plan { partitions: vec![plan([long, other, long])] }.id();
+        assert_eq!(id((NodeDown, None)), id((NodeDown, None)));
+        assert_ne!(id((NodeDown, None)), id((InService, Some(0))));
+        assert_ne!(id((InService, Some(1))), id((InService, Some(0))));
+    }
+}

@@ -1,0 +1,153 @@
+//! The local replicas in an unclean recovery: where their intact records end, and how a damaged one continues
+//! from there.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use vltava_metadata::MetadataImage;
+use vltava_metadata::recovery::{Condition, IntactEnd};
+use vltava_protocol::ids::TopicPartition;
+use vltava_replication::replica::unclean_recovery::continue_alone;
+use vltava_storage::ids::ReplicaId;
+use vltava_storage::recovery::{DamagedLog, IntactPart, RecoverError};
+use vltava_storage::state::ReplicaState;
+
+use super::{Opened, Partitions};
+use crate::partition::{Identity, Partition};
+use crate::peers::messages::PartitionId;
+
+/// The intact parts of logs that are out of service, each with the row that the log had. Verifying a large
+/// log takes longer than a request may, so the next request must find the result.
+pub(super) type IntactParts = Mutex<BTreeMap<ReplicaId, (ReplicaState, IntactPart)>>;
+
+/// What a node knows about its replica of a partition.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct LogReport {
+    pub state: Condition,
+    pub end: Option<IntactEnd>,
+}
+
+impl LogReport {
+    /// The report of a replica whose end is unknown.
+    pub fn unknown(state: Condition) -> Self {
+        Self { state, end: None }
+    }
+
+    /// The report of an open replica, without reading its log.
+    pub fn of(partition: &Partition) -> Self {
+        let Some(end) = partition.raft_log_end() else {
+            let is_out = partition.leadership().is_offline;
+            return Self::unknown(if is_out {
+                Condition::OutOfService
+            } else {
+                Condition::Unreported
+            });
+        };
+        let offset = Some(partition.view().log_end_offset);
+        let end = IntactEnd { term: end.term, index: end.index.0, offset };
+        Self { state: Condition::InService, end: Some(end) }
+    }
+}
+
+impl Partitions {
+    /// Reports the local replica of a partition. Reads its whole log if it is damaged.
+    pub fn report_log(&self, image: &MetadataImage, key: PartitionId) -> LogReport {
+        let Some(log) = self.damaged_log(image, key) else {
+            if let Some(partition) = self.get_by_id(key.0, key.1) {
+                return LogReport::of(&partition);
+            }
+            // What a newer version has written must not be replaced.
+            let is_out = self.unopened.lock().values().any(|unopened| {
+                (unopened.topic_id, unopened.tp.partition) == key && !unopened.is_newer
+            });
+            return LogReport::unknown(if is_out {
+                Condition::OutOfService
+            } else {
+                Condition::Unreported
+            });
+        };
+        match self.intact_part(&log) {
+            Ok(Some(intact)) => {
+                let term = u64::try_from(intact.epoch.0).unwrap_or_default();
+                let (index, offset) = (intact.last_index.0, Some(intact.end_offset));
+                LogReport {
+                    state: Condition::Damaged,
+                    end: Some(IntactEnd { term, index, offset }),
+                }
+            }
+            Ok(None) => LogReport::unknown(Condition::OutOfService),
+            Err(RecoverError::Newer(_)) => LogReport::unknown(Condition::Unreported),
+            Err(error) => {
+                tracing::warn!(replica = %log.replica, %error, "cannot find the intact part of the log");
+                LogReport::unknown(Condition::OutOfService)
+            }
+        }
+    }
+
+    fn intact_part(&self, log: &DamagedLog) -> Result<Option<IntactPart>, RecoverError> {
+        // Locked meanwhile, so that a repeated request does not read the log again.
+        let mut parts = self.intact_parts.lock();
+        if let Some((_, intact)) = parts.get(&log.replica).filter(|(row, _)| *row == log.state) {
+            return Ok(Some(*intact));
+        }
+        let intact = log.intact_part()?;
+        parts.extend(intact.map(|intact| (log.replica, (log.state.clone(), intact))));
+        Ok(intact)
+    }
+
+    /// The local log of a partition, if it is fenced or damage kept it from opening, and the disk works.
+    fn damaged_log(&self, image: &MetadataImage, key: PartitionId) -> Option<DamagedLog> {
+        let topic = image.topic_by_id(key.0).filter(|_| !self.is_disk_failed())?;
+        let replica = topic.partition(key.1)?.replica_on(self.node)?;
+        let fenced = match self.by_replica(replica) {
+            Some(partition) if partition.leadership().is_offline => partition.fenced_row(),
+            None if self.unopened.lock().get(&replica).is_some_and(|it| it.is_damaged) => None,
+            _ => return None,
+        };
+        let config = self.effective(image, topic).log_config(self.producer_expiration_ms());
+        let log = self.log_dir.damaged_log(replica, fenced, config)?;
+        log.state.partition.is_none_or(|stored| stored == key).then_some(log)
+    }
+
+    /// Makes the damaged local replica of a partition its only voter, with the intact part that
+    /// [`Partitions::report_log`] has found. Does nothing until `image` excludes the other voters. Must not
+    /// run at the same time as [`Partitions::reconcile`].
+    pub fn continue_damaged(&self, image: &MetadataImage, key: PartitionId) -> Option<()> {
+        let damaged = self.damaged_log(image, key)?;
+        let (replica, topic) = (damaged.replica, image.topic_by_id(key.0)?);
+        let assigned = topic.partition(key.1)?;
+        let (_, members) = damaged.state.memberships.last()?;
+        let is_gone =
+            |id: ReplicaId| id.0 < image.next_replica_id && assigned.node_of(id).is_none();
+        if !members.voters.iter().chain(&members.outgoing).all(|id| *id == replica || is_gone(*id))
+        {
+            return None;
+        }
+        // It is removed, so that a failure is not repeated without a new plan.
+        let measured = self.intact_parts.try_lock()?.remove(&replica);
+        let (_, intact) = measured.filter(|(row, _)| *row == damaged.state)?;
+        let tp = TopicPartition { topic: topic.name.clone(), partition: key.1 };
+        let continued = self.log_dir.cut(&damaged, &tp, intact).and_then(|mut log| {
+            let term = log.state().vote.term;
+            continue_alone(&mut log, term).map_err(std::io::Error::other)?;
+            Ok(log)
+        });
+        let log = continued
+            .inspect_err(|error| {
+                tracing::error!(partition = %tp, %replica, %error, "cannot continue from the intact part of the log");
+            })
+            .ok()?;
+        self.log_dir.forget_found(replica);
+        self.unopened.lock().remove(&replica);
+        if let Some(fenced) = self.by_replica(replica) {
+            fenced.retire();
+        }
+        let config = Arc::new(self.effective(image, topic));
+        let identity = Identity { tp, topic_id: key.0, replica };
+        let partitions = vec![self.with_log(identity, assigned, &config, log)];
+        self.adopt(Opened { topic: topic.clone(), config, partitions }, Some(topic));
+        Some(())
+    }
+}

@@ -1,0 +1,122 @@
+//! Continues a damaged log from its intact part, after an operator has accepted the loss of the rest.
+//!
+//! As in every truncation, a new segment ends the older ones, and no byte of them is overwritten.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use vltava_protocol::ids::{LeaderEpoch, Offset};
+
+use super::{Chain, RecoverError, Recovery, RecoveryReport, scan_batches};
+use crate::compaction::LoadedSet;
+use crate::config::LogConfig;
+use crate::disk::Disk;
+use crate::ids::{LogIndex, Place, ReplicaId, SegmentId};
+use crate::index::{BatchStart, SegmentIndex};
+use crate::log::PartitionLog;
+use crate::paths::parse_segment_file_name;
+use crate::segment_header::SEGMENT_HEADER_BYTES;
+use crate::state::ReplicaState;
+
+/// A log that is out of service. The fields are the arguments of [`PartitionLog::recover`].
+#[derive(Debug)]
+pub struct DamagedLog {
+    pub disk: Arc<dyn Disk>,
+    pub replica: ReplicaId,
+    pub config: LogConfig,
+    pub state: ReplicaState,
+    pub durable: BTreeMap<SegmentId, u64>,
+}
+
+/// The end of the intact part of a log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct IntactPart {
+    /// The index of the last intact batch.
+    pub last_index: LogIndex,
+    /// The epoch of that batch.
+    pub epoch: LeaderEpoch,
+    /// The offset after that batch.
+    pub end_offset: Offset,
+}
+
+impl DamagedLog {
+    fn recovery(&self) -> Recovery<'_> {
+        Recovery {
+            disk: self.disk.clone(),
+            replica: self.replica,
+            config: self.config,
+            state: self.state.clone(),
+            durable: &self.durable,
+            report: RecoveryReport::default(),
+            flush_items: Vec::new(),
+            compacted: LoadedSet::default(),
+        }
+    }
+
+    /// Verifies every batch up to the first damage, and changes nothing. `None` if the damage is before the
+    /// start of the log or the end of its compacted part, so that the log cannot continue there.
+    pub fn intact_part(&self) -> Result<Option<IntactPart>, RecoverError> {
+        let mut recovery = self.recovery();
+        recovery.open_compacted()?;
+        let start = self.state.log_start;
+        let mut end: Option<BatchStart> = None;
+        for (found, limit) in recovery.effective(recovery.readable_segments()?).0 {
+            let joins = match end {
+                Some(end) => matches!(recovery.joins(&found.header, end), Ok(true)),
+                None => found.header.base_index <= start.first_index,
+            };
+            if !joins {
+                break;
+            }
+            let file = recovery.open(found.header.id)?;
+            let mut index = SegmentIndex::new(&found.header, self.config.index_interval_bytes);
+            scan_batches(&mut index, &file, found.length, limit, 0, &self.state.epochs)?;
+            end = Some(index.end());
+            if limit != Some(index.end().index) {
+                break;
+            }
+        }
+        let offset_min = start.offset.max(recovery.compacted.set.end);
+        let end = end.filter(|end| end.index >= start.first_index && end.offset >= offset_min);
+        Ok(end.map(|end| IntactPart {
+            last_index: end.index.prev(),
+            epoch: end.epoch_before,
+            end_offset: end.offset,
+        }))
+    }
+
+    /// Opens the log so that it ends after `intact`. **The segments after that are deleted.**
+    pub fn cut(&self, intact: IntactPart) -> Result<PartitionLog, RecoverError> {
+        let mut recovery = self.recovery();
+        let last = intact.last_index;
+        // The row is about to say that they are durable.
+        for found in recovery.readable_segments()? {
+            if found.header.base_index <= last {
+                recovery.open(found.header.id)?.file.sync()?;
+            }
+        }
+        let names = self.disk.list(&recovery.dir())?;
+        let listed = names.iter().filter_map(|name| parse_segment_file_name(name)).max();
+        let segment = listed.max(recovery.newest_durable()).unwrap_or_default().next();
+        let position = SEGMENT_HEADER_BYTES;
+        let (offset, epoch_before) = (intact.end_offset, intact.epoch);
+        let end = BatchStart { position, index: last.next(), offset, epoch_before };
+        recovery.create(&mut Chain::default(), segment, end)?;
+
+        // What is known about the discarded segments would make them count as damage again.
+        let nothing = BTreeMap::new();
+        let mut recovery = Recovery { durable: &nothing, ..recovery };
+        let state = &mut recovery.state;
+        state.durable = Some(Place { segment, position });
+        state.vote.commit = state.vote.commit.min(last);
+        state.has_parted = false;
+        let current = state.memberships.pop();
+        state.memberships.retain(|(from, _)| *from < last);
+        state.memberships.extend(current.map(|(from, members)| (from.min(last), members)));
+        let (log, report) = recovery.run()?;
+        if report.lost_producers {
+            log.accept_lost_producers()?;
+        }
+        Ok(log)
+    }
+}
