@@ -17,6 +17,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use vltava_metadata::MetadataImage;
 use vltava_metadata::audit::Event;
 use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::config::no_effect_log::NoEffectLog;
@@ -32,7 +33,6 @@ use vltava_metadata::image::{BrokerInfo, TopicKind};
 use vltava_metadata::records::MetadataRecord;
 use vltava_metadata::security::acl::AclBinding;
 use vltava_metadata::security::credentials::Secret;
-use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicId, TopicName};
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
@@ -46,11 +46,11 @@ use crate::partition::admission::Writer;
 use crate::partition::{AckFuture, Leadership, Partition, Waiter};
 use crate::partitions::Partitions;
 use crate::peers::Peers;
-use crate::peers::identity::NodeIdentity;
 use crate::peers::membership::members_known_to;
 use crate::peers::messages::{AppendMetadata, MetadataAppend, SkipMetadata};
 use crate::peers::request::PeerError;
 
+mod admission;
 mod audit;
 pub mod follower;
 mod limits;
@@ -73,8 +73,6 @@ const CONTROLLER_PAUSE: Duration = Duration::from_millis(50);
 /// and the pause between two checks.
 const LEAVE_WAIT: Duration = Duration::from_secs(20);
 const LEAVE_PAUSE: Duration = Duration::from_millis(200);
-/// How long a node must be gone before another machine may take its id: longer than a restart takes.
-const KEEPS_ID: Duration = Duration::from_mins(1);
 
 /// Makes changes to the cluster's metadata, one at a time, by appending records to group 0.
 #[derive(Clone, Debug)]
@@ -92,6 +90,7 @@ pub struct Controller {
     appending: Arc<tokio::sync::Mutex<()>>,
     /// See [`Controller::auditing`].
     events: Arc<Vec<Event>>,
+    waiting_nodes: Arc<admission::WaitingNodes>,
 }
 
 impl Controller {
@@ -116,6 +115,7 @@ impl Controller {
             deciding: Arc::default(),
             appending: Arc::default(),
             events: Arc::default(),
+            waiting_nodes: Arc::default(),
         }
     }
 
@@ -399,39 +399,6 @@ impl Controller {
             )
         };
         self.change(decide).await?.into_iter().collect()
-    }
-
-    /// Admits a node to the cluster, and returns all replicas of the metadata, including that of the node.
-    /// A node that `has_lost` its replica gets a new one.
-    pub async fn admit(
-        &self,
-        joining: &NodeIdentity,
-        address: &str,
-        has_lost: bool,
-        newest: ClusterVersion,
-    ) -> Result<Vec<MetadataReplica>, ControlError> {
-        let (node, directory_id) = (joining.node_id(), joining.directory_id.as_str());
-        let is_another =
-            |it: &MetadataReplica| it.directory_id != directory_id || !joining.has_key(&it.key);
-        let decide = |image: &MetadataImage| {
-            if let Err(refusal) = decide::version::check_joining(image, node, newest) {
-                return vec![Err(refusal.into())];
-            }
-            let mut members = image.controllers.members.iter();
-            if let Some(known) = members.find(|it| it.node == node.0 && is_another(it)) {
-                let had = known.address.clone();
-                if self.peers.is_alive(node) {
-                    return vec![Err(ControlError::IdTaken(node, had))];
-                }
-                // At the same address, it is the same node with another disk.
-                if had != address && self.peers.gone_for(node) < KEEPS_ID {
-                    return vec![Err(ControlError::IdKept(node, had))];
-                }
-            }
-            vec![decide::admit(image, node, directory_id, address, has_lost)]
-        };
-        let members = self.change(decide).await?;
-        members.into_iter().next().expect("one decision has one result")
     }
 
     /// Makes one change: decides on the newest image, appends the records, and waits until they are committed

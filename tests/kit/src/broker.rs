@@ -411,6 +411,14 @@ impl Broker {
         self.spawn()
     }
 
+    /// Restarts a broker that is not expected to become ready, and waits until it logs `text`.
+    pub fn restart_until_logged(&mut self, text: &str) -> Tested {
+        self.kill9()?;
+        let earlier = self.stderr()?.len();
+        self.launch()?;
+        until(text, || Ok(self.stderr()?[earlier..].contains(text).then_some(())))
+    }
+
     /// Everything that the broker wrote to standard error since its first start.
     pub fn stderr(&self) -> Tested<String> {
         Ok(std::fs::read_to_string(self.stderr_path())?)
@@ -426,7 +434,7 @@ impl Broker {
         self.scratch.path().join("stderr")
     }
 
-    fn spawn(&mut self) -> Tested {
+    fn launch(&mut self) -> Tested<&mut Process> {
         let stderr =
             File::options().create(true).read(true).append(true).open(self.stderr_path())?;
         let launcher = self.options.launcher.iter().map(OsStr::new);
@@ -440,8 +448,12 @@ impl Broker {
             .args(["--listen", &self.options.listen, "--admin", &self.options.admin])
             .args(&self.options.arguments)
             .envs(self.options.environment.iter().map(|(name, value)| (name, value)));
-        let process = self.process.insert(Process::start_with_stderr(&mut command, stderr)?);
+        Ok(self.process.insert(Process::start_with_stderr(&mut command, stderr)?))
+    }
+
+    fn spawn(&mut self) -> Tested {
         let deadline = self.options.deadline.unwrap_or(READY_DEADLINE);
+        let process = self.launch()?;
         let Ok(line) = process.await_line(deadline, |line| line.starts_with("vltava ready:"))
         else {
             let stderr = self.stderr_tail();

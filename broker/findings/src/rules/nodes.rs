@@ -129,14 +129,20 @@ fn leaderless(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Option<
         1 => ("1 partition has no leader".to_owned(), "it", "its"),
         more => (format!("{} partitions have no leader", count(more as i64)), "them", "their"),
     };
+    let mut cause =
+        format!("Clients cannot use {them} until a majority of {their} replicas is up.");
     if !down.is_empty() {
         title = format!("{} down, and {title}", nodes_are(down));
+        cause.push_str(
+            " A node that may have the last copy is not admitted with an empty data directory: if its \
+             process is running, check its log and its volume.",
+        );
     }
     Some(Finding {
         level: Level::Critical,
         rule: Rule::PartitionsLeaderless,
         title,
-        cause: format!("Clients cannot use {them} until a majority of {their} replicas is up."),
+        cause,
         steps: vec![step("To see their replicas:", commands.plain("cluster explain"))],
         about: About::Cluster,
     })

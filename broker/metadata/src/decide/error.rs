@@ -158,6 +158,14 @@ pub enum ControlError {
          node is permanently gone, retry later"
     )]
     IdKept(NodeId, String),
+    /// A node with an empty directory would replace one that may have the last copy of `count` partitions.
+    #[error(
+        "node {node} has an empty data directory, and its previous one may have the last copy of partitions \
+         without a leader ({count}, such as {first}): start all nodes with their disks, and check that \
+         their volumes are mounted. Only if the disk is lost permanently, leave node {node} running, and \
+         run `vltava cluster recover` with the address of node {member}"
+    )]
+    DiskNeeded { node: NodeId, first: String, count: usize, member: NodeId },
     /// The node still has replicas.
     #[error("node {node} still has {held} replica{}: move its partitions first", if *held == 1 { "" } else { "s" })]
     HasReplicas { node: NodeId, held: usize },
@@ -309,7 +317,7 @@ impl ControlError {
             Self::NoProducerIds | Self::Follow(_) => ErrorCode::UnknownServerError,
             Self::Version(refusal) => refusal.code(),
             Self::IdTaken(..) => ErrorCode::DuplicateBrokerRegistration,
-            Self::IdKept(..) => ErrorCode::BrokerNotAvailable,
+            Self::IdKept(..) | Self::DiskNeeded { .. } => ErrorCode::BrokerNotAvailable,
             Self::ReplicaUnreported { .. } | Self::MetadataUnreported(_) => {
                 ErrorCode::ReplicaNotAvailable
             }

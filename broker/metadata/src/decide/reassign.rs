@@ -137,28 +137,43 @@ pub fn replace(image: &MetadataImage, damaged: &[Damaged]) -> Vec<Decision<()>> 
 }
 
 /// Restarts partitions that have lost all data, with new empty replicas on the same nodes.
+///
+/// Each starts with a single founder, which alone decides how many offsets to skip, and then moves to its
+/// nodes. If none of them is alive, another node founds it: they may wait for admission until it has a
+/// leader.
 pub fn restart_empty(
     image: &MetadataImage,
     lost: &[(TopicId, PartitionIndex)],
+    is_alive: impl Fn(NodeId) -> bool,
 ) -> Vec<Decision<()>> {
-    let mut next = image.next_replica_id..;
-    let mut decide = |(id, index): &(TopicId, PartitionIndex)| {
-        let partition = image.topic_by_id(*id)?.partition(*index)?;
-        let assigned = partition.target.iter().filter_map(|replica| partition.node_of(*replica));
-        let replicas: Vec<_> = assigned.zip(&mut next).map(|(node, new)| (new, node.0)).collect();
-        let target = replicas.iter().map(|(replica, _)| *replica).collect();
-        let (id, partition) = (*id, index.0);
-        let (starts_empty, replication_factor) = (true, None);
-        Some(MetadataRecord::Replicas {
+    let alive: Vec<_> = image.brokers.keys().copied().filter(|node| is_alive(*node)).collect();
+    let mut substitutes = alive.iter().cycle();
+    let (mut image, mut decisions) = (image.clone(), Vec::new());
+    for &(id, index) in lost {
+        let partition = image.topic_by_id(id).and_then(|topic| topic.partition(index));
+        let Some(nodes) = partition.map(PartitionImage::target_nodes) else { continue };
+        let host = nodes.iter().find(|node| alive.contains(node)).or_else(|| substitutes.next());
+        let Some(host) = host else { continue };
+        let founder = image.next_replica_id;
+        let founded = MetadataRecord::Replicas {
             id,
-            partition,
-            replicas,
-            target,
-            starts_empty,
-            replication_factor,
-        })
-    };
-    lost.iter().map(|lost| Ok((decide(lost), ()))).collect()
+            partition: index.0,
+            replicas: vec![(founder, host.0)],
+            target: vec![founder],
+            starts_empty: true,
+            replication_factor: None,
+        };
+        image.apply(image.applied, founded.clone()).expect("the partition exists");
+        decisions.push(Ok((Some(founded), ())));
+        let topic = image.topic_by_id(id).expect("the topic exists");
+        let partition = topic.partition(index).expect("the partition exists");
+        let moved = begin(&image, topic, index, partition, &nodes);
+        if let Ok(Some(record)) = &moved {
+            image.apply(image.applied, record.clone()).expect("the partition exists");
+        }
+        decisions.push(moved.map(|record| (record, ())));
+    }
+    decisions
 }
 
 fn record(
@@ -316,6 +331,23 @@ mod tests {
         assert_eq!(state(&image), (vec![1, 2], vec![1002, 1001], true));
         let again = replace(&image, &[(id, PartitionIndex(0), ReplicaId(1000))]);
         assert_eq!(again, [Ok((None, ()))], "it is gone");
+    }
+
+    #[test]
+    fn lost_partition_restarts_on_one_live_node_and_moves_to_its_own() {
+        for (alive, nodes, target) in
+            [(2, vec![1, 2], vec![1003, 1002]), (4, vec![1, 2, 4], vec![1003, 1004])]
+        {
+            let mut image = image();
+            let lost = [(image.topic("t").unwrap().id, PartitionIndex(0))];
+            let restarted = restart_empty(&image, &lost, |node| node.0 == alive);
+            apply(&mut image, restarted);
+            assert_eq!(state(&image), (nodes, target, true));
+            let partition = &image.topic("t").unwrap().partitions[0];
+            assert_eq!(partition.founders, [ReplicaId(1002)]);
+            assert_eq!(partition.node_of(ReplicaId(1002)), Some(NodeId(alive)));
+            assert_eq!((partition.losses, partition.replication_factor), (1, 2));
+        }
     }
 
     #[test]

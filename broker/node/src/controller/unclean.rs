@@ -123,7 +123,8 @@ impl Controller {
                 partitions = %self.names(lost.iter().copied()),
                 "no replica of these partitions has any records left; they restart empty"
             );
-            self.change(|image| decide::restart_empty(image, &lost)).await?;
+            let is_alive = |node| self.peers.is_alive(node);
+            self.change(|image| decide::restart_empty(image, &lost, is_alive)).await?;
         }
         if leaders.is_empty() {
             return Ok(());
@@ -269,6 +270,8 @@ impl Controller {
                 tracing::warn!(%node, %error, "cannot get the node's log end offsets");
                 Vec::new()
             })
+        } else if self.waits_with_empty_directory(node) {
+            vec![Some((0, 0)); partitions.len()]
         } else {
             return vec![ReplicaLog::Unreachable; partitions.len()];
         };

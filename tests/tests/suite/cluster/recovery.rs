@@ -1,7 +1,10 @@
 //! Most disks are lost permanently, and an operator continues with what is left.
 
+use std::sync::OnceLock;
+
 use kafka_protocol::messages::ElectLeadersRequest;
 use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
+use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
 use rdkafka::ClientConfig;
 use rdkafka::error::KafkaError;
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
@@ -19,6 +22,8 @@ use crate::suite::{BINARY, vltava};
 const AFTER_A_LOSS: i64 = 1_000_000_000;
 /// The number of records in each partition of a filled topic.
 const SOME: usize = 10;
+/// A part of the reason why a node is not admitted.
+const EMPTY_DIRECTORY: &str = "has an empty data directory";
 
 /// A partition loses two of its three disks. It has no leader until an operator accepts the loss. Then the
 /// remaining records are available, and are copied to the new disks.
@@ -42,11 +47,18 @@ pub(crate) fn partition_without_majority_recovers_after_accepted_loss() -> Teste
     for node in &nodes {
         cluster.node(*node).wipe()?;
     }
-    cluster.restart(&nodes)?;
+    // Otherwise, a leader that has not noticed the loss yet would let the empty nodes join.
+    let is_settled = |it: &MetadataResponsePartition| {
+        let lost = it.replica_nodes.iter().filter(|node| nodes.contains(&(node.0 as usize)));
+        (it.leader_id.0 < 0) == (lost.count() == nodes.len())
+    };
+    cluster.await_that(|it| Ok(it.partitions(&topic)?.iter().all(is_settled).then_some(())))?;
     let name = format!("{topic}-{index}");
-    let reported = recover(&mut cluster, left, &[])?;
-    assert!(reported.contains(&format!("{name} has no leader")), "{reported}");
-    let reported = recover(&mut cluster, left, &["--accept-loss"])?;
+    eventually("the partition is listed", || {
+        let reported = recover(&mut cluster, left, &[]);
+        Ok(reported.is_ok_and(|it| it.contains(&format!("{name} has no leader"))))
+    })?;
+    let reported = accept_loss_of(&mut cluster, &nodes, left)?;
     assert!(reported.contains(&format!("{name} was recovered")), "{reported}");
     cluster.await_in_sync(&topic, NODES)?;
     cluster.await_that(|cluster| is_whole(cluster, &topic, LAST))
@@ -69,11 +81,10 @@ pub(crate) fn cluster_without_majority_recovers_after_accepted_loss() -> Tested 
     assert!(refused.contains("--metadata"), "{refused}");
     recover_everything(&mut cluster, 1)?;
     cluster.await_that(|cluster| is_whole(cluster, &topic, NODES))?;
-    cluster.restart(&[2, 3])?;
+    // Both replicas of one of the pairs were on the lost nodes.
+    accept_loss_of(&mut cluster, &[2, 3], 1)?;
     cluster.await_in_sync(&topic, NODES)?;
     cluster.await_that(|it| Ok((metadata_voters(it)? == NODES).then_some(())))?;
-    // Both replicas of this topic were on the lost nodes.
-    recover(&mut cluster, 1, &["--accept-loss"])?;
     cluster.await_in_sync(&pairs, 2)?;
     let mut offsets = Vec::new();
     for index in 0..3 {
@@ -86,6 +97,36 @@ pub(crate) fn cluster_without_majority_recovers_after_accepted_loss() -> Tested 
         let mut client = RawClient::connect(&cluster.bootstrap())?;
         requests::create_topic(&mut client, "later", 1, &[]).map(Some)
     })?;
+    Ok(())
+}
+
+/// A node starts once without its volume. Its only copy of a partition is served when the volume is back, and
+/// is given up only by an operator.
+pub(crate) fn empty_volume_costs_no_partition_with_a_single_replica() -> Tested {
+    let mut cluster = Cluster::start(BINARY, NODES)?;
+    let topic = requests::unique("lone");
+    let mut command = vltava();
+    command.args(["topic", "create", &topic, "--partitions", "1", "--replication-factor", "1"]);
+    process::succeed(command.args(["--bootstrap", &cluster.bootstrap()]), b"", TIMEOUT)?;
+    let write_one =
+        |cluster: &Cluster| cluster.await_that(|it| write(&it.bootstrap(), &topic, 0).map(Some));
+    assert_eq!(write_one(&cluster)?, 0);
+    let host = cluster.leader(&topic, 0)?;
+    let data = cluster.node(host).data_dir().to_owned();
+    let volume = data.with_extension("volume");
+    cluster.node(host).terminate()?;
+    std::fs::rename(&data, &volume)?;
+    cluster.node(host).restart_until_logged(EMPTY_DIRECTORY)?;
+    cluster.node(host).wipe()?;
+    std::fs::rename(&volume, &data)?;
+    cluster.node(host).restart()?;
+    assert_eq!(write_one(&cluster)?, 1, "the log continues");
+
+    cluster.node(host).wipe()?;
+    let reported = accept_loss_of(&mut cluster, &[host], host % NODES + 1)?;
+    assert!(reported.contains(&format!("{topic}-0 was recovered")), "{reported}");
+    cluster.await_that(|it| Ok((it.leader(&topic, 0)? == host).then_some(())))?;
+    assert_eq!(write_one(&cluster)?, AFTER_A_LOSS);
     Ok(())
 }
 
@@ -305,9 +346,34 @@ fn recover_everything(cluster: &mut Cluster, node: usize) -> Tested {
     recover(cluster, node, &["--accept-loss"]).map(drop)
 }
 
+/// Starts wiped nodes, which wait until their loss is accepted on the node `left`. Returns the output of that
+/// command.
+fn accept_loss_of(cluster: &mut Cluster, nodes: &[usize], left: usize) -> Tested<String> {
+    let reported = OnceLock::new();
+    let earlier = cluster.node(left).stderr()?.len();
+    cluster.in_parallel(|broker, node| {
+        if nodes.contains(&node) {
+            broker.restart()?;
+        } else if node == left {
+            eventually("the nodes wait for admission", || {
+                let log = broker.stderr()?.split_off(earlier);
+                Ok(nodes.iter().all(|it| log.contains(&format!("node {it} {EMPTY_DIRECTORY}"))))
+            })?;
+            let output = recover_at(broker.bootstrap(), &["--accept-loss"])?;
+            reported.get_or_init(|| output);
+        }
+        Ok(())
+    })?;
+    Ok(reported.into_inner().ok_or("the command has run")?)
+}
+
 /// The output of `vltava cluster recover` on a node.
 fn recover(cluster: &mut Cluster, node: usize, words: &[&str]) -> Tested<String> {
+    recover_at(cluster.node(node).bootstrap(), words)
+}
+
+fn recover_at(bootstrap: &str, words: &[&str]) -> Tested<String> {
     let mut command = vltava();
-    command.args(["cluster", "recover", "--bootstrap", cluster.node(node).bootstrap()]);
+    command.args(["cluster", "recover", "--bootstrap", bootstrap]);
     process::succeed(command.args(words), b"", TIMEOUT).map(|ended| ended.stdout)
 }

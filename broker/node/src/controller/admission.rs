@@ -1,0 +1,199 @@
+//! Admits nodes to the cluster.
+//!
+//! A node with an empty directory replaces the member with its id, whose directory is rejected from then on.
+//! But the directory may be empty only because a volume was not mounted.
+//!
+//! **Invariant:** a member is replaced only if all its partitions can continue without it. Until then, the
+//! node waits, and the member can return with its disk.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use vltava_metadata::decide::{self, ControlError};
+use vltava_metadata::image::PartitionImage;
+use vltava_metadata::{ClusterVersion, MetadataImage};
+use vltava_protocol::ids::{NodeId, PartitionIndex};
+use vltava_storage::ids::ReplicaId;
+use vltava_storage::node::MetadataReplica;
+
+use super::Controller;
+use crate::peers::identity::NodeIdentity;
+use crate::peers::messages::LogEnds;
+
+/// How long a node must be gone before another machine may take its id: longer than a restart takes.
+const KEEPS_ID: Duration = Duration::from_mins(1);
+/// How long a node counts as waiting after a rejection. It asks again every second, unless a member hangs.
+const WAITS_MAX: Duration = Duration::from_mins(1);
+
+/// When each node was last rejected because of its empty directory.
+#[derive(Debug, Default)]
+pub(super) struct WaitingNodes(Mutex<BTreeMap<NodeId, Instant>>);
+
+impl Controller {
+    /// Admits a node to the cluster, and returns all replicas of the metadata, including that of the node.
+    /// A node that `has_lost` its replica gets a new one.
+    pub async fn admit(
+        &self,
+        joining: &NodeIdentity,
+        address: &str,
+        has_lost: bool,
+        newest: ClusterVersion,
+    ) -> Result<Vec<MetadataReplica>, ControlError> {
+        let (node, directory_id) = (joining.node_id(), joining.directory_id.as_str());
+        let is_another =
+            |it: &MetadataReplica| it.directory_id != directory_id || !joining.has_key(&it.key);
+        let replaces = |image: &MetadataImage| {
+            image.controllers.directory_id(node).is_some_and(|known| known != directory_id)
+        };
+        let partners = if replaces(&self.image()) {
+            self.filled_partners(node).await
+        } else {
+            BTreeSet::new()
+        };
+        let decide = |image: &MetadataImage| {
+            if let Err(refusal) = decide::version::check_joining(image, node, newest) {
+                return vec![Err(refusal.into())];
+            }
+            let mut members = image.controllers.members.iter();
+            if let Some(known) = members.find(|it| it.node == node.0 && is_another(it)) {
+                let had = known.address.clone();
+                if self.peers.is_alive(node) {
+                    return vec![Err(ControlError::IdTaken(node, had))];
+                }
+                // At the same address, it is the same node with another disk.
+                if had != address && self.peers.gone_for(node) < KEEPS_ID {
+                    return vec![Err(ControlError::IdKept(node, had))];
+                }
+            }
+            if replaces(image)
+                && let Some(error) = self.disk_needed(image, node, &partners)
+            {
+                return vec![Err(error)];
+            }
+            vec![decide::admit(image, node, directory_id, address, has_lost)]
+        };
+        let members = self.change(decide).await?;
+        let members = members.into_iter().next().expect("one decision has one result");
+        if let Err(reason @ ControlError::DiskNeeded { .. }) = &members {
+            if !self.waits_with_empty_directory(node) {
+                tracing::warn!(%node, %reason, "a node with an empty data directory cannot join yet");
+            }
+            self.waiting_nodes.0.lock().insert(node, Instant::now());
+        }
+        members
+    }
+
+    /// Whether this node has recently rejected another one because of its empty directory, and has not heard
+    /// from it as a member since.
+    pub(super) fn waits_with_empty_directory(&self, node: NodeId) -> bool {
+        let rejected_for = self.waiting_nodes.0.lock().get(&node).map(Instant::elapsed);
+        rejected_for.is_some_and(|it| it < WAITS_MAX.min(self.peers.gone_for(node)))
+    }
+
+    /// The reason to keep the directory that `node` has in the metadata, if a partition may need it.
+    fn disk_needed(
+        &self,
+        image: &MetadataImage,
+        node: NodeId,
+        filled_partners: &BTreeSet<ReplicaId>,
+    ) -> Option<ControlError> {
+        let mut needing = Vec::new();
+        for topic in image.topics() {
+            for (index, partition) in (0..).zip(&topic.partitions) {
+                let leader = self.peers.leaders.get(topic.id, PartitionIndex(index));
+                let leader = leader.map(|it| it.node).filter(|it| self.peers.is_alive(*it));
+                if may_need(partition, node, leader, filled_partners) {
+                    needing.push((&topic.name, index));
+                }
+            }
+        }
+        let (topic, index) = needing.first()?;
+        let (first, count) = (format!("{topic}-{index}"), needing.len());
+        Some(ControlError::DiskNeeded { node, first, count, member: self.peers.own_id() })
+    }
+
+    /// The [partners](partner_of) of a node's replicas that are in service and have a log.
+    async fn filled_partners(&self, node: NodeId) -> BTreeSet<ReplicaId> {
+        let mut by_node: BTreeMap<NodeId, (Vec<_>, Vec<_>)> = BTreeMap::new();
+        let image = self.image();
+        for topic in image.topics() {
+            for (index, partition) in (0..).zip(&topic.partitions) {
+                if let Some((partner, host)) = partner_of(partition, node) {
+                    let (keys, partners) = by_node.entry(host).or_default();
+                    keys.push((topic.id, PartitionIndex(index)));
+                    partners.push(partner);
+                }
+            }
+        }
+        let mut filled = BTreeSet::new();
+        for (host, (keys, partners)) in by_node {
+            let ends = if host == self.peers.own_id() {
+                self.log_ends(&keys)
+            } else if self.peers.is_alive(host) {
+                self.peers.ask(host, &LogEnds { of: keys }).await.unwrap_or_default()
+            } else {
+                continue;
+            };
+            for (partner, end) in partners.into_iter().zip(ends) {
+                if end.is_some_and(|(_, last_index)| last_index > 0) {
+                    filled.insert(partner);
+                }
+            }
+        }
+        filled
+    }
+}
+
+/// Whether the replica on `node` may have acknowledged records that no other one has. A live `leader` has all
+/// of them.
+fn may_need(
+    partition: &PartitionImage,
+    node: NodeId,
+    leader: Option<NodeId>,
+    filled_partners: &BTreeSet<ReplicaId>,
+) -> bool {
+    let is_led = leader.is_some_and(|it| it != node && partition.replica_on(it).is_some());
+    let has_partner =
+        partner_of(partition, node).is_some_and(|(partner, _)| filled_partners.contains(&partner));
+    partition.replica_on(node).is_some() && !is_led && !has_partner
+}
+
+/// The other one of exactly two replicas. It cannot lead alone, but nothing was acknowledged without it.
+fn partner_of(partition: &PartitionImage, node: NodeId) -> Option<(ReplicaId, NodeId)> {
+    match partition.replicas[..] {
+        [first, second] if !partition.is_moving() && first.1 == node => Some(second),
+        [first, second] if !partition.is_moving() && second.1 == node => Some(first),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn disk_is_needed_unless_another_replica_has_all_acknowledged_records() {
+        let on = |nodes: &[u8]| {
+            let replica = |id: &u8| (ReplicaId((*id).into()), NodeId((*id).into()));
+            PartitionImage::new(nodes.iter().map(replica).collect())
+        };
+        let growing = PartitionImage { adding: vec![ReplicaId(2)], ..on(&[1, 2]) };
+        for (partition, leader, is_second_filled, expected) in [
+            (on(&[1]), None, false, true),
+            (on(&[1]), Some(2), false, true),
+            (on(&[2]), None, false, false),
+            (on(&[1, 2]), None, true, false),
+            (on(&[2, 1]), None, true, false),
+            (on(&[1, 2]), None, false, true),
+            (growing, None, true, true),
+            (on(&[1, 2, 3]), Some(2), false, false),
+            (on(&[1, 2, 3]), Some(1), true, true),
+            (on(&[1, 2, 3]), None, true, true),
+        ] {
+            let filled = is_second_filled.then_some(ReplicaId(2)).into_iter().collect();
+            let is_needed = may_need(&partition, NodeId(1), leader.map(NodeId), &filled);
+            assert_eq!(is_needed, expected, "{partition:?}, led by {leader:?}");
+        }
+    }
+}
