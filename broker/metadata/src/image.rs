@@ -37,6 +37,7 @@ pub const TRANSACTIONS_TOPIC: &str = "__transaction_state";
 pub const SCHEMAS_TOPIC: &str = "_schemas";
 
 mod ids;
+mod losses;
 mod owners;
 mod placement;
 
@@ -154,6 +155,8 @@ pub struct PartitionImage {
     pub replication_factor: usize,
     /// How often all data was lost and the group restarted with new founders.
     pub losses: u16,
+    /// How many billions of offsets the log may have used, besides one for each of the `losses`.
+    pub extra_billions: u32,
     /// A user has assigned it to other nodes than those of the topic that it follows, so it stays there.
     pub is_apart: bool,
 }
@@ -180,6 +183,7 @@ impl PartitionImage {
             observers: Vec::new(),
             adding: Vec::new(),
             losses: 0,
+            extra_billions: 0,
             is_apart: false,
         }
     }
@@ -489,25 +493,12 @@ impl MetadataImage {
                 starts_empty,
                 replication_factor,
             } => {
-                let topic = self.topic_by_id(id).ok_or(Contradiction::NoTopic(id))?;
-                let mut topic = TopicImage::clone(topic);
-                let place = usize::try_from(partition).ok();
-                let place = place.and_then(|place| topic.partitions.get_mut(place));
-                let place = place.ok_or(Contradiction::NoPartition(id, partition))?;
-                let target: Vec<_> = target.into_iter().map(ReplicaId).collect();
-                let founders =
-                    if starts_empty { target.clone() } else { std::mem::take(&mut place.founders) };
-                let mut moved = PartitionImage { founders, target, ..PartitionImage::of(replicas) };
-                moved.replication_factor =
-                    replication_factor.map_or(place.replication_factor, usize::from);
-                moved.losses = place.losses.saturating_add(u16::from(starts_empty));
-                moved.is_apart = place.is_apart;
-                let ids = moved.replicas.iter().map(|(replica, _)| *replica);
-                moved.adding = ids.filter(|replica| place.node_of(*replica).is_none()).collect();
-                *place = moved;
-                let moved = place.clone();
-                self.take_replica_ids(&[moved]);
-                self.topics.insert(topic.name.clone(), Arc::new(topic));
+                let target = target.into_iter().map(ReplicaId).collect();
+                let moved = PartitionImage { target, ..PartitionImage::of(replicas) };
+                self.set_replicas(id, partition, moved, starts_empty, replication_factor)?;
+            }
+            MetadataRecord::OffsetsUsed { id, partition, extra_billions } => {
+                self.raise_extra_billions(id, partition, extra_billions)?;
             }
             MetadataRecord::Apart { id, partitions } => self.set_apart(id, &partitions)?,
             MetadataRecord::TopicConfig { id, config } => self.set_topic_config(id, config)?,
@@ -548,6 +539,34 @@ impl MetadataImage {
             }
         }
         self.applied = offset.next();
+        Ok(())
+    }
+
+    /// Gives a partition the replicas and the target of `moved`.
+    fn set_replicas(
+        &mut self,
+        id: TopicId,
+        partition: i32,
+        mut moved: PartitionImage,
+        starts_empty: bool,
+        replication_factor: Option<u16>,
+    ) -> Result<(), Contradiction> {
+        let topic = self.topic_by_id(id).ok_or(Contradiction::NoTopic(id))?;
+        let mut topic = TopicImage::clone(topic);
+        let place = usize::try_from(partition).ok();
+        let place = place.and_then(|place| topic.partitions.get_mut(place));
+        let place = place.ok_or(Contradiction::NoPartition(id, partition))?;
+        moved.founders =
+            if starts_empty { moved.target.clone() } else { std::mem::take(&mut place.founders) };
+        moved.replication_factor = replication_factor.map_or(place.replication_factor, usize::from);
+        moved.losses = place.losses.saturating_add(u16::from(starts_empty));
+        moved.extra_billions = place.extra_billions;
+        moved.is_apart = place.is_apart;
+        let ids = moved.replicas.iter().map(|(replica, _)| *replica);
+        moved.adding = ids.filter(|replica| place.node_of(*replica).is_none()).collect();
+        self.take_replica_ids(std::slice::from_ref(&moved));
+        *place = moved;
+        self.topics.insert(topic.name.clone(), Arc::new(topic));
         Ok(())
     }
 
@@ -613,34 +632,6 @@ impl MetadataImage {
             if now.is_some_and(|now| now != member.directory_id) {
                 self.replace_replicas(NodeId(member.node));
             }
-        }
-    }
-
-    /// Replaces all replicas of a node that has lost its disk. If there was no other replica, the data is
-    /// lost, and the new replica restarts the group.
-    fn replace_replicas(&mut self, node: NodeId) {
-        let has_replica = |topic: &&Arc<TopicImage>| {
-            topic.partitions.iter().any(|partition| partition.replica_on(node).is_some())
-        };
-        let topics: Vec<_> = self.topics().filter(has_replica).cloned().collect();
-        for topic in topics {
-            let mut topic = TopicImage::clone(&topic);
-            for partition in &mut topic.partitions {
-                let Some(lost) = partition.replica_on(node) else { continue };
-                let new = ReplicaId(self.next_replica_id);
-                self.next_replica_id += 1;
-                for (replica, _) in &mut partition.replicas {
-                    *replica = if *replica == lost { new } else { *replica };
-                }
-                for replica in &mut partition.target {
-                    *replica = if *replica == lost { new } else { *replica };
-                }
-                if partition.replicas.len() == 1 {
-                    partition.founders = vec![new];
-                    partition.losses = partition.losses.saturating_add(1);
-                }
-            }
-            self.topics.insert(topic.name.clone(), Arc::new(topic));
         }
     }
 

@@ -102,6 +102,8 @@ pub enum MetadataRecord {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         replication_factor: Option<u16>,
     },
+    /// Raises the [upper bound](super::image::PartitionImage::offset_bound) of a partition's offsets.
+    OffsetsUsed { id: TopicId, partition: i32, extra_billions: u32 },
     /// All partitions of a topic that ignore its `placement.follows`, because a user has moved them.
     Apart { id: TopicId, partitions: BTreeSet<i32> },
     /// Replaces the whole configuration of a topic.
@@ -268,6 +270,7 @@ impl MetadataRecord {
             | Self::SkippedRecord { offset: _ }
             | Self::ProducerIds { next: _ }
             | Self::SchemaIds { highest: _ } => ClusterVersion::FIRST,
+            Self::OffsetsUsed { id: _, partition: _, extra_billions: _ } => ClusterVersion::V6,
             Self::Started { node: _ } => ClusterVersion::NEXT,
         };
         self.settings().map_or(of_fields, |settings| settings.since().max(of_fields))
@@ -389,6 +392,7 @@ mod tests {
             },
             MetadataRecord::Partitions { id, added: vec![vec![(1003, 1)]] },
             MetadataRecord::TopicConfig { id, config: one("retention.ms") },
+            MetadataRecord::OffsetsUsed { id, partition: 0, extra_billions: 3 },
             MetadataRecord::Apart { id, partitions: [0, 2].into() },
             MetadataRecord::TopicDeleted { id },
             MetadataRecord::BrokerConfig { node: None, config: one("plug.in") },

@@ -51,12 +51,7 @@ impl MetadataImage {
             members: self.controllers.members.clone(),
             voters: self.controllers.voters.clone(),
         };
-        let topics = self.topics().map(|topic| MetadataRecord::TopicState {
-            name: topic.name.to_string(),
-            id: topic.id,
-            partitions: topic.partitions.iter().map(PartitionState::from).collect(),
-            config: topic.config.clone(),
-        });
+        let topics = self.topics().flat_map(|topic| topic_records(topic));
         let cluster = (!self.cluster_config.is_empty()).then_some((None, &*self.cluster_config));
         let brokers_set = self.broker_configs.iter().map(|(node, config)| (Some(node.0), config));
         let configs = cluster.into_iter().chain(brokers_set);
@@ -112,7 +107,12 @@ impl MetadataImage {
     }
 
     /// Adds or replaces a topic. An unchanged one keeps its `Arc`, so that it does not look changed.
-    pub(super) fn set_topic(&mut self, topic: TopicImage) -> Result<(), Contradiction> {
+    pub(super) fn set_topic(&mut self, mut topic: TopicImage) -> Result<(), Contradiction> {
+        // These have records of their own.
+        let before = self.topic_by_id(topic.id).into_iter().flat_map(|it| &it.partitions);
+        for (partition, before) in topic.partitions.iter_mut().zip(before) {
+            partition.extra_billions = before.extra_billions;
+        }
         match self.topic_by_id(topic.id) {
             Some(known) if **known == topic => Ok(()),
             Some(_) => {
@@ -122,6 +122,23 @@ impl MetadataImage {
             None => self.add_topic(topic),
         }
     }
+}
+
+/// The state of a topic, and then the offset bounds that were raised.
+fn topic_records(topic: &TopicImage) -> Vec<MetadataRecord> {
+    let id = topic.id;
+    let mut records = vec![MetadataRecord::TopicState {
+        name: topic.name.to_string(),
+        id,
+        partitions: topic.partitions.iter().map(PartitionState::from).collect(),
+        config: topic.config.clone(),
+    }];
+    for (partition, &PartitionImage { extra_billions, .. }) in (0..).zip(&topic.partitions) {
+        if extra_billions > 0 {
+            records.push(MetadataRecord::OffsetsUsed { id, partition, extra_billions });
+        }
+    }
+    records
 }
 
 impl From<&PartitionImage> for PartitionState {
@@ -151,6 +168,7 @@ impl From<PartitionState> for PartitionImage {
             adding: ids(state.adding),
             replication_factor: state.replication_factor.into(),
             losses: state.losses,
+            extra_billions: 0,
             is_apart: state.is_apart,
         }
     }
@@ -234,6 +252,7 @@ mod tests {
             topic("a.b", 1, &[1000, 1002]),
             topic("gone", 2, &[1004]),
             moved,
+            MetadataRecord::OffsetsUsed { id: id(1), partition: 0, extra_billions: 4 },
             lost,
             MetadataRecord::TopicDeleted { id: id(2) },
             MetadataRecord::BrokerConfig { node: None, config: one("log.retention.ms") },

@@ -11,7 +11,7 @@ use vltava_storage::disk::{self, Disk};
 use vltava_storage::flush::FlushItem;
 use vltava_storage::flusher::{FlushQueue, Flusher};
 use vltava_storage::ids::{FileId, Place, ReplicaId, SegmentId};
-use vltava_storage::log::{LogConfig, LogError, PartitionLog};
+use vltava_storage::log::{AppendError, LogConfig, LogError, PartitionLog};
 use vltava_storage::node::{MetadataReplica, NodeState};
 use vltava_storage::paths::replica_dir;
 use vltava_storage::read_view::ReadView;
@@ -314,18 +314,20 @@ impl LogDir {
             let partition = Some(partition);
             let first = ReplicaState { partition, ..image.first_state(replica) };
             let mut log = PartitionLog::create(self.disk.clone(), replica, config, first)?;
-            // Skips the offsets that the lost log may have assigned. All founders do the same.
-            for _ in 0..if image.founders.contains(&replica) { image.losses } else { 0 } {
-                let skipped = log.skip_offsets();
-                skipped.map_err(|error| LogError::Io(std::io::Error::other(error)))?;
-            }
+            log.skip_offsets_to(image.first_offset(replica)).map_err(skip_error)?;
             return Ok((log, RecoveryReport::default()));
         };
         if let Some((topic, index)) = state.partition.filter(|known| *known != partition) {
             return Err(OpenError::OtherPartition(topic, index));
         }
         let has_others = image.replicas.len() > 1;
-        let opened = self.recover_log(replica, config, state, has_others)?;
+        let (mut log, report) = self.recover_log(replica, config, state, has_others)?;
+        if !has_others && log.skip_lost_tail(image.offset_bound()).map_err(skip_error)? {
+            tracing::warn!(
+                %replica, from = %report.end_offset, to = %log.end_offset(),
+                "the only replica may have lost its newest records; skipping their offsets"
+            );
+        }
         let mut recovered = self.recovered.lock();
         recovered.replicas.remove(&replica);
         if recovered.replicas.is_empty() {
@@ -333,7 +335,7 @@ impl LogDir {
             recovered.durable = BTreeMap::new();
         }
         drop(recovered);
-        Ok(opened)
+        Ok((log, report))
     }
 
     fn recover_log(
@@ -429,6 +431,10 @@ impl LogDir {
         self.recovered.lock().replicas.remove(&replica);
         self.queue.push(vec![FlushItem::Forget { replica, dir: replica_dir(replica) }]);
     }
+}
+
+fn skip_error(error: AppendError) -> LogError {
+    LogError::Io(std::io::Error::other(error))
 }
 
 /// The kernel's boot id. It changes at each reboot, which also empties the page cache.

@@ -3,9 +3,12 @@
 use vltava_protocol::ids::Offset;
 use vltava_protocol::record::Codec;
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
+use vltava_protocol::record::control::InternalKind;
 
 use super::PartitionLog;
 use crate::error::AppendError;
+use crate::ids::LogIndex;
+use crate::state::Membership;
 
 /// After a loss, a log continues this far after its end. Consumers, groups and sinks that had read the lost
 /// records are past the log's end, but before that offset, so they miss nothing new.
@@ -35,6 +38,37 @@ impl PartitionLog {
         self.append(index, epoch, &batch.expect("nothing is compressed"))?;
         self.sync_what_is_in_memory();
         Ok(())
+    }
+
+    /// [Skips offsets](Self::skip_offsets) until the log ends at `offset` or later.
+    pub fn skip_offsets_to(&mut self, offset: Offset) -> Result<(), AppendError> {
+        while self.tail.offset < offset {
+            self.skip_offsets()?;
+        }
+        Ok(())
+    }
+
+    /// Skips the offsets of a tail that the only replica of a partition may have lost, and at least those
+    /// before `bound`. Returns whether it has.
+    ///
+    /// Does nothing if the group has or is about to get another member: that one may have the lost batches,
+    /// with the same indexes and epoch as the new ones.
+    pub fn skip_lost_tail(&mut self, bound: Offset) -> Result<bool, AppendError> {
+        let Some(lost) = &self.state.vote_suspended else { return Ok(false) };
+        let alone = Membership { voters: vec![self.replica], ..Membership::default() };
+        let is_change = |index| {
+            let kind = self.internal_at(LogIndex(index));
+            matches!(kind, Some(InternalKind::ConfChange | InternalKind::ConfChangeV2))
+        };
+        let mut unapplied = self.state.vote.commit.0 + 1..=self.last_index().0;
+        if self.membership_at(LogIndex(u64::MAX)) != Some(&alone) || unapplied.any(is_change) {
+            return Ok(false);
+        }
+        // The tail may contain earlier skips. An epoch has started after each of them.
+        let newest_start = lost.epochs.starts().last().map(|start| start.first_offset);
+        let known_end = self.tail.offset.max(newest_start.unwrap_or(Offset::ZERO));
+        self.skip_offsets_to(next_after_loss(known_end).max(bound))?;
+        Ok(true)
     }
 }
 

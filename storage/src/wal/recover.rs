@@ -34,7 +34,7 @@ use crate::paths::{
     wal_path,
 };
 use crate::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
-use crate::state::ReplicaState;
+use crate::state::{LostTail, ReplicaState};
 
 /// The most segments that are open during redo.
 const OPEN_FILES_MAX: usize = 512;
@@ -93,7 +93,7 @@ pub fn recover(disk: Arc<dyn Disk>, config: WalConfig) -> Result<Recovered, WalE
 }
 
 /// Like [`recover`], but treats these logs as not durable after a given position: unreadable data there
-/// counts as a torn write, not as damage.
+/// counts as a torn write, not as damage. Their replicas continue like those that have lost the page cache.
 pub fn recover_cut(
     disk: Arc<dyn Disk>,
     config: WalConfig,
@@ -426,6 +426,8 @@ impl Facts {
     fn cut(&mut self, cuts: &BTreeMap<ReplicaId, Place>) {
         for (&replica, &place) in cuts {
             let Some(row) = self.rows.get_mut(&replica) else { continue };
+            // The commit index is saved lazily, so it may not reveal the loss.
+            row.vote_suspended = Some(Box::new(LostTail::of(row)));
             row.unsynced = true;
             row.durable = Some(place);
             for (id, position) in self.durable.iter_mut().filter(|(id, _)| id.replica == replica) {

@@ -11,7 +11,7 @@ use vltava_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use vltava_protocol::record::batch::{BATCH_PREFIX_BYTES, BatchHeader, crc32c, verify_crc};
 use vltava_protocol::record::control::{InternalBatch, InternalKind};
 use vltava_storage::ids::{LogIndex, ReplicaId};
-use vltava_storage::log::Durability;
+use vltava_storage::log::{Durability, OFFSETS_SKIPPED};
 
 pub mod tables;
 
@@ -152,9 +152,12 @@ impl Model {
             if known.bytes == *batch && known.epoch == epoch {
                 return Ok(());
             }
-            // After a loss, the log may continue with an older batch, from a tail that was not committed at
-            // the time.
-            if self.announced.is_none_or(|end| index <= end) || epoch == known.epoch {
+            if is_skip(batch) {
+                // The only replica has lost its tail, and continues after all offsets in it.
+                self.passed = Some((index, self.end_offset()));
+            } else if self.announced.is_none_or(|end| index <= end) || epoch == known.epoch {
+                // Only after a loss may the log continue with an older batch, from a tail that was not
+                // committed at the time.
                 violated!(
                     "replica {replica} committed another batch at index {index}: epoch {epoch}, \
                      {}; committed there was epoch {}, {}",
@@ -267,6 +270,11 @@ impl Model {
     pub fn has(&self, index: LogIndex, batch: &Bytes) -> bool {
         let known = self.entries.get((index.0 - FIRST) as usize);
         known.is_some_and(|known| known.bytes.is_empty() || known.bytes == *batch)
+    }
+
+    /// Whether offsets were skipped at `index`. A lost batch may have had the same index and epoch.
+    pub fn skips_at(&self, index: LogIndex) -> bool {
+        self.entries.get((index.0 - FIRST) as usize).is_some_and(|known| is_skip(&known.bytes))
     }
 
     /// Handles an operator's decision to give up everything committed after `agreed`. The remaining log has
@@ -507,6 +515,11 @@ impl Model {
         let mut skipped = self.entries.iter().filter(|entry| entry.bytes.is_empty());
         skipped.find(|entry| entry.base_offset <= offset && offset < entry.end_offset)
     }
+}
+
+/// Whether a batch skips offsets after a loss.
+fn is_skip(batch: &Bytes) -> bool {
+    BatchHeader::parse(batch).is_ok_and(|it| it.end_offset() - it.base_offset == OFFSETS_SKIPPED)
 }
 
 /// Describes a batch briefly.

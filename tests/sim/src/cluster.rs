@@ -188,6 +188,7 @@ impl Group {
             adding: Vec::new(),
             replication_factor: self.target.len(),
             losses: 0,
+            extra_billions: 0,
             is_apart: false,
         }
     }

@@ -354,6 +354,7 @@ fn shard() -> TransactionShard {
 fn is_committed(world: &World, group: GroupId, info: &AppendInfo) -> Option<bool> {
     let (_, id, _) = world.leader(group)?;
     let log = world.live(id)?.replica.log()?;
-    let is_there = log.epoch_at(info.index) == Some(info.epoch);
+    let is_there =
+        log.epoch_at(info.index) == Some(info.epoch) && !world.models[group].skips_at(info.index);
     if is_there && log.committed() < info.index { None } else { Some(is_there) }
 }

@@ -103,6 +103,30 @@ fn a_node_that_lost_its_disk_gets_new_replicas() {
 }
 
 #[test]
+fn partition_restarts_after_all_offsets_that_it_has_used() {
+    let (mut image, index) = (MetadataImage::default(), PartitionIndex(0));
+    apply(&mut image, topic("a", 1, &[1000])).unwrap();
+    assert_eq!(image.raise_offset_bound(id(1), index, Offset(1 << 40)), None, "not finalized");
+    apply(&mut image, MetadataRecord::Version { version: ClusterVersion::V6 }).unwrap();
+    let (mut end, mut records) = (Offset::ZERO, 0);
+    // The records that a leader has reported, and those that it has appended since.
+    for (reported, later) in [(7, 0), (0, 0), (999_999_990, 25), (0, 400_000_000), (1 << 40, 9)] {
+        if let Some(record) = image.raise_offset_bound(id(1), index, end + reported) {
+            apply(&mut image, record).unwrap();
+            records += 1;
+        }
+        end = end + reported + later;
+        assert!(image.topic("a").unwrap().partitions[0].offset_bound() >= end);
+        image.replace_replicas(NodeId(1));
+        let partition = &image.topic("a").unwrap().partitions[0];
+        let first = partition.first_offset(partition.founders[0]);
+        assert!(first >= end, "{first} after {end}");
+        end = first;
+    }
+    assert_eq!(records, 2);
+}
+
+#[test]
 fn a_log_that_contradicts_itself_is_refused() {
     let mut image = MetadataImage::default();
     apply(&mut image, topic("a", 1, &[1000])).unwrap();

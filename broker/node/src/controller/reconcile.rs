@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use vltava_metadata::decide::{Balance, ControlError};
+use vltava_metadata::decide::{Balance, ControlError, Decision};
 use vltava_metadata::{MetadataImage, decide};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{NodeId, PartitionIndex};
@@ -32,6 +32,7 @@ impl Controller {
         self.store_version(image.version).await;
         self.end_moves(&image).await;
         self.repair(&image).await;
+        self.raise_offset_bounds(&image).await;
         if image.version >= InternalKind::Next.since() {
             self.partitions.all().iter().for_each(|partition| partition.write_next_kind());
         }
@@ -62,6 +63,24 @@ impl Controller {
                 }
                 Err(error) => tracing::warn!(%error, "cannot move partitions yet"),
             }
+        }
+    }
+
+    /// Keeps the offset bounds of the partitions that this node leads ahead of their logs.
+    async fn raise_offset_bounds(&self, image: &MetadataImage) {
+        let led = self.partitions.all().into_iter().filter(|it| it.leadership().is_leader);
+        let ends: Vec<_> =
+            led.map(|it| (it.topic_id(), it.tp().partition, it.view().log_end_offset)).collect();
+        let raise = |image: &MetadataImage| -> Vec<Decision<()>> {
+            let records = ends
+                .iter()
+                .filter_map(|&(topic, index, end)| image.raise_offset_bound(topic, index, end));
+            records.map(|record| Ok((Some(record), ()))).collect()
+        };
+        if !raise(image).is_empty()
+            && let Err(error) = self.change(raise).await
+        {
+            tracing::warn!(%error, "cannot store the offset bounds of partitions yet");
         }
     }
 

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use vltava_metadata::decide;
 use vltava_metadata::decide::ControlError;
-use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId};
+use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, TopicId};
 use vltava_replication::replica::vote_suspension::LogEnd;
 use vltava_storage::ids::{LogIndex, ReplicaId};
 use vltava_storage::node::MetadataReplica;
@@ -181,7 +181,7 @@ impl Controller {
         }
         let replica = self.group_zero.replica_id();
         let deadline = Instant::now() + FOLLOW_MAX;
-        while !self.group_zero.recover_unclean(|other| other != replica) {
+        while !self.group_zero.recover_unclean(Offset::ZERO, |other| other != replica) {
             if Instant::now() >= deadline {
                 return Err(ControlError::TimedOut);
             }
@@ -325,7 +325,8 @@ impl Controller {
             let partition = image.topic_by_id(*topic)?.partition(*index)?;
             let is_gone =
                 |id: ReplicaId| id.0 < image.next_replica_id && partition.node_of(id).is_none();
-            Some(self.partitions.get_by_id(*topic, *index)?.recover_unclean(is_gone))
+            let local = self.partitions.get_by_id(*topic, *index)?;
+            Some(local.recover_unclean(partition.offset_bound(), is_gone))
         };
         partitions.iter().map(|key| recover(key).unwrap_or_default()).collect()
     }

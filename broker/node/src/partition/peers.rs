@@ -78,8 +78,12 @@ impl Partition {
 
     /// Unclean recovery: an operator has accepted the loss of the other replicas. See
     /// [`Replica::recover_unclean`].
-    pub fn recover_unclean(&self, is_gone: impl Fn(ReplicaId) -> bool) -> bool {
-        self.drive(|replica, output| replica.recover_unclean(is_gone, output))
+    pub fn recover_unclean(
+        &self,
+        offset_bound: Offset,
+        is_gone: impl Fn(ReplicaId) -> bool,
+    ) -> bool {
+        self.drive(|replica, output| replica.recover_unclean(offset_bound, is_gone, output))
     }
 
     /// Announces to all nodes that this one leads.

@@ -53,10 +53,11 @@ impl<W> Replica<W> {
 
     /// Becomes the only voter although other voters may have had more entries. An operator has given them
     /// up, and the metadata no longer contains any of them. From now on, the whole log of this replica
-    /// counts as committed. Offsets that the others may have used are skipped. Returns false if the
-    /// recovery is not possible yet.
+    /// counts as committed. Offsets that the others may have used are skipped, at least those before
+    /// `offset_bound`. Returns false if the recovery is not possible yet.
     pub fn recover_unclean(
         &mut self,
+        offset_bound: Offset,
         is_gone: impl Fn(ReplicaId) -> bool,
         output: &mut Output<W>,
     ) -> bool {
@@ -97,7 +98,9 @@ impl<W> Replica<W> {
         self.begin_again(|log| {
             if !planted(Bug::OffsetsGivenTwice) {
                 // After a crash between two of these batches, the recovery is repeated, and skips more.
-                skipped = (0..losses).try_for_each(|_| log.skip_offsets());
+                skipped = (0..losses)
+                    .try_for_each(|_| log.skip_offsets())
+                    .and_then(|()| log.skip_offsets_to(offset_bound));
             }
             if skipped.is_ok() {
                 let commit = log.last_index();

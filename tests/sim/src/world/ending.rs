@@ -1,6 +1,7 @@
 //! The end of a history: all faults end, and the cluster must recover by itself.
 
 use rand::RngExt;
+use vltava_protocol::ids::Offset;
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::log::{Durability, PartitionLog};
 
@@ -117,8 +118,9 @@ impl World {
                     let agreed = same.last().map_or(committed, |(index, ..)| *index);
                     self.models[*group].give_up(agreed, end);
                 }
-                let goes_on = self
-                    .drive(left, *id, |replica, output| replica.recover_unclean(is_gone, output));
+                let goes_on = self.drive(left, *id, |replica, output| {
+                    replica.recover_unclean(Offset::ZERO, is_gone, output)
+                });
                 let broker = self.machines[left].broker.as_mut();
                 if let Some(Slot::Open(live)) = broker.and_then(|it| it.slots.get_mut(id)) {
                     // It restarts at the operator's request.

@@ -239,7 +239,8 @@ pub(super) fn truncated_log_is_readable_until_repaired() -> Tested {
     let mut client = RawClient::connect(broker.bootstrap())?;
     requests::await_leaders(&mut client, &topic, 1)?;
     assert_eq!(vltava_tests::harness::load::read(&mut client, &topic, 0)?.len() as i64, kept);
-    assert_eq!(super::produce(&mut client, &topic, 100)?, Ok(kept));
+    // No new record gets the offset of a discarded one.
+    assert_eq!(super::produce(&mut client, &topic, 100)?, Ok(kept + 1_000_000_000));
     assert_eq!(health(&broker)?, "");
     broker.terminate()?;
     assert!(repair(&[])?.stdout.contains("no damaged logs found"));

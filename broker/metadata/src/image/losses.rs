@@ -1,0 +1,101 @@
+//! The loss of a node's disk, and the offsets that a partition skips after a loss.
+//!
+//! A log that is lost cannot tell where it ended. So the metadata has an upper bound of the offsets of each
+//! partition. Its leader raises the bound long before it is reached, which takes one record per billion
+//! offsets.
+
+use std::sync::Arc;
+
+use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, TopicId};
+use vltava_storage::ids::ReplicaId;
+use vltava_storage::log::OFFSETS_SKIPPED;
+
+use super::{Contradiction, MetadataImage, PartitionImage, TopicImage};
+use crate::records::MetadataRecord;
+
+impl PartitionImage {
+    /// No record of the partition has this offset or a higher one, if its leaders have
+    /// [raised the bound](MetadataImage::raise_offset_bound) in time.
+    pub fn offset_bound(&self) -> Offset {
+        billions(i64::from(self.losses) + i64::from(self.extra_billions) + 1)
+    }
+
+    /// The offset up to which a new log of `replica` skips, because lost logs may have used those before it.
+    pub fn first_offset(&self, replica: ReplicaId) -> Offset {
+        let losses = i64::from(self.losses);
+        if self.founders == [replica] {
+            billions(losses + i64::from(self.extra_billions))
+        } else if self.founders.contains(&replica) {
+            // Version 1.0 restarts a partition with several founders, whose logs must be the same.
+            billions(losses)
+        } else {
+            Offset::ZERO
+        }
+    }
+}
+
+impl MetadataImage {
+    /// The record that keeps the [bound](PartitionImage::offset_bound) of a partition half a billion ahead of
+    /// the `end` of its log, if one is needed and the cluster version allows it.
+    pub fn raise_offset_bound(
+        &self,
+        id: TopicId,
+        index: PartitionIndex,
+        end: Offset,
+    ) -> Option<MetadataRecord> {
+        let partition = self.topic_by_id(id)?.partition(index)?;
+        let used = end.0.saturating_add(OFFSETS_SKIPPED / 2) / OFFSETS_SKIPPED;
+        let extra_billions = u32::try_from(used - i64::from(partition.losses)).ok()?;
+        let record = MetadataRecord::OffsetsUsed { id, partition: index.0, extra_billions };
+        let is_needed = extra_billions > partition.extra_billions;
+        (is_needed && record.since() <= self.version).then_some(record)
+    }
+
+    pub(super) fn raise_extra_billions(
+        &mut self,
+        id: TopicId,
+        index: i32,
+        extra_billions: u32,
+    ) -> Result<(), Contradiction> {
+        let topic = self.topic_by_id(id).ok_or(Contradiction::NoTopic(id))?;
+        let partition = topic.partition(PartitionIndex(index));
+        if partition.ok_or(Contradiction::NoPartition(id, index))?.extra_billions < extra_billions {
+            let mut topic = TopicImage::clone(topic);
+            topic.partitions[index as usize].extra_billions = extra_billions;
+            self.topics.insert(topic.name.clone(), Arc::new(topic));
+        }
+        Ok(())
+    }
+
+    /// Replaces all replicas of a node that has lost its disk. If there was no other replica, the data is
+    /// lost, and the new replica restarts the group.
+    pub(super) fn replace_replicas(&mut self, node: NodeId) {
+        let has_replica = |topic: &&Arc<TopicImage>| {
+            topic.partitions.iter().any(|partition| partition.replica_on(node).is_some())
+        };
+        let topics: Vec<_> = self.topics().filter(has_replica).cloned().collect();
+        for topic in topics {
+            let mut topic = TopicImage::clone(&topic);
+            for partition in &mut topic.partitions {
+                let Some(lost) = partition.replica_on(node) else { continue };
+                let new = ReplicaId(self.next_replica_id);
+                self.next_replica_id += 1;
+                for (replica, _) in &mut partition.replicas {
+                    *replica = if *replica == lost { new } else { *replica };
+                }
+                for replica in &mut partition.target {
+                    *replica = if *replica == lost { new } else { *replica };
+                }
+                if partition.replicas.len() == 1 {
+                    partition.founders = vec![new];
+                    partition.losses = partition.losses.saturating_add(1);
+                }
+            }
+            self.topics.insert(topic.name.clone(), Arc::new(topic));
+        }
+    }
+}
+
+fn billions(count: i64) -> Offset {
+    Offset(count * OFFSETS_SKIPPED)
+}
