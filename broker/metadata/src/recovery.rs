@@ -99,6 +99,8 @@ pub enum Condition {
     /// Its node is running, but has not opened it yet, or does not respond.
     Unreported,
     NodeDown,
+    /// Its node has come back without its data, and waits to be admitted.
+    EmptyDirectory,
 }
 
 /// The end of the intact part of a log. The greater one is the longer log, as in a Raft election.
@@ -147,8 +149,12 @@ impl PartitionPlan {
     /// A running node that may have records which the recovery would give up, although they could not be
     /// compared with the chosen log. Only an operator who has seen the plan can accept that.
     pub fn doubtful_node(&self) -> Option<NodeId> {
-        let is_known =
-            |it: &&ReplicaFacts| matches!(it.state, Condition::InService | Condition::NodeDown);
+        let is_known = |it: &&ReplicaFacts| {
+            matches!(
+                it.state,
+                Condition::InService | Condition::NodeDown | Condition::EmptyDirectory
+            )
+        };
         let has_records = |it: &ReplicaFacts| it.end.is_some_and(|end| end.index > 0);
         let is_affected = self.is_recovered() || self.replicas.iter().any(has_records);
         self.replicas.iter().find(|it| is_affected && !is_known(it)).map(|it| it.node)

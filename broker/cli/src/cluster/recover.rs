@@ -174,6 +174,7 @@ fn print(plan: &PartitionPlan) -> Result<(), CommandError> {
             Condition::OutOfService => "out of service",
             Condition::Unreported => "not reported",
             Condition::NodeDown => "node is down",
+            Condition::EmptyDirectory => "node has an empty disk",
         };
         let end = replica.end.map_or("unknown".to_owned(), |end| match end.offset {
             _ if end.index == 0 => "empty".to_owned(),

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use vltava_metadata::decide::{ControlError, Decision};
 use vltava_metadata::recovery::{Condition, IntactEnd, PartitionPlan, Plan, Remedy, ReplicaFacts};
 use vltava_metadata::{ClusterVersion, MetadataImage, decide};
-use vltava_protocol::ids::{METADATA_TOPIC, NodeId, PartitionIndex, TopicId};
+use vltava_protocol::ids::{METADATA_TOPIC, NodeId, Offset, PartitionIndex, TopicId};
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::node::MetadataReplica;
 
@@ -67,6 +67,9 @@ impl Controller {
                 node == self.peers.own_id() || self.is_running_with_its_disk(node).await;
             if is_running {
                 reports.insert(node, self.logs_on(node, &keys).await);
+            } else if self.waits_with_empty_directory(node) {
+                reports
+                    .insert(node, vec![LogReport::unknown(Condition::EmptyDirectory); keys.len()]);
             }
         }
         let mut plan = Plan::default();
@@ -112,7 +115,9 @@ impl Controller {
                 "no replica of these partitions has any records left; they restart empty"
             );
             let keys: Vec<_> = lost.iter().map(|it| (it.topic_id, it.partition)).collect();
-            self.change_as_planned(&lost, |image| decide::restart_empty(image, &keys)).await?;
+            let is_alive = |node| self.peers.is_alive(node);
+            self.change_as_planned(&lost, |image| decide::restart_empty(image, &keys, is_alive))
+                .await?;
         }
         if !continued.is_empty() {
             self.continue_from_chosen(&continued).await?;
@@ -216,7 +221,7 @@ impl Controller {
         let others: Vec<_> = others.map(|it| it.node).collect();
         let replica = self.group_zero.replica_id();
         let deadline = Instant::now() + FOLLOW_MAX;
-        while !self.group_zero.recover_unclean(|other| other != replica) {
+        while !self.group_zero.recover_unclean(Offset::ZERO, |other| other != replica) {
             if Instant::now() >= deadline {
                 return Err(ControlError::TimedOut);
             }
@@ -361,7 +366,8 @@ impl Controller {
             let partition = image.topic_by_id(*topic)?.partition(*index)?;
             let is_gone =
                 |id: ReplicaId| id.0 < image.next_replica_id && partition.node_of(id).is_none();
-            Some(self.partitions.get_by_id(*topic, *index)?.recover_unclean(is_gone))
+            let local = self.partitions.get_by_id(*topic, *index)?;
+            Some(local.recover_unclean(partition.offset_bound(), is_gone))
         };
         partitions.iter().map(|key| recover(key).unwrap_or_default()).collect()
     }

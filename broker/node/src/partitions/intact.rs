@@ -131,7 +131,8 @@ impl Partitions {
         let tp = TopicPartition { topic: topic.name.clone(), partition: key.1 };
         let continued = self.log_dir.cut(&damaged, &tp, intact).and_then(|mut log| {
             let term = log.state().vote.term;
-            continue_alone(&mut log, term).map_err(std::io::Error::other)?;
+            continue_alone(&mut log, term, assigned.offset_bound())
+                .map_err(std::io::Error::other)?;
             Ok(log)
         });
         let log = continued

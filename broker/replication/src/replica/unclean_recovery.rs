@@ -31,8 +31,13 @@ fn losses_to_skip(last_term: u64, term: u64) -> u64 {
 }
 
 /// Makes a log that is in no group that of the only voter, with all its entries committed. Skips the offsets
-/// and the terms that the abandoned replicas may have used. After an error, the row is unchanged.
-pub fn continue_alone(log: &mut PartitionLog, current_term: u64) -> Result<(), AppendError> {
+/// and the terms that the abandoned replicas may have used, at least the offsets before `offset_bound`. After
+/// an error, the row is unchanged.
+pub fn continue_alone(
+    log: &mut PartitionLog,
+    current_term: u64,
+    offset_bound: Offset,
+) -> Result<(), AppendError> {
     let (replica, end_offset) = (log.replica(), log.end_offset());
     tracing::error!(
         %replica, %end_offset,
@@ -46,6 +51,7 @@ pub fn continue_alone(log: &mut PartitionLog, current_term: u64) -> Result<(), A
     if !planted(Bug::OffsetsGivenTwice) {
         // After a crash between two of these batches, the recovery is repeated, and skips more.
         (0..losses_to_skip(last_term, current_term)).try_for_each(|_| log.skip_offsets())?;
+        log.skip_offsets_to(offset_bound)?;
     }
     let commit = log.last_index();
     log.commit_to(commit);
@@ -87,10 +93,11 @@ impl<W> Replica<W> {
 
     /// Becomes the only voter although other voters may have had more entries. An operator has given them
     /// up, and the metadata no longer contains any of them. From now on, the whole log of this replica
-    /// counts as committed. Offsets that the others may have used are skipped. Returns false if the
-    /// recovery is not possible yet.
+    /// counts as committed. Offsets that the others may have used are skipped, at least those before
+    /// `offset_bound`. Returns false if the recovery is not possible yet.
     pub fn recover_unclean(
         &mut self,
+        offset_bound: Offset,
         is_gone: impl Fn(ReplicaId) -> bool,
         output: &mut Output<W>,
     ) -> bool {
@@ -117,7 +124,7 @@ impl<W> Replica<W> {
         let Some(group) = self.group().filter(|group| !group.has_unapplied()) else { return false };
         let current_term = group.term();
         let mut skipped = Ok(());
-        self.begin_again(|log| skipped = continue_alone(log, current_term));
+        self.begin_again(|log| skipped = continue_alone(log, current_term, offset_bound));
         if let Err(error) = &skipped {
             tracing::warn!(replica = %self.id, %error, "cannot write to the disk; postponing the recovery");
         } else {
