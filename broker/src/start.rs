@@ -281,7 +281,7 @@ async fn start_node(
     if cluster.controllers.len() == 1 {
         wait_for_leader(&group_zero).await?;
     }
-    let follower = Arc::new(Follower::new(group_zero.clone()));
+    let follower = Arc::new(Follower::new(group_zero.clone(), partitions.clone()));
     let serving = partitions.clone();
     let following = follower.start(move || serving.stop_serving());
     let can_follow = can_follow(&follower, &group_zero, &peers, &log_dir).await?;

@@ -50,6 +50,12 @@ pub trait Disk: Send + Sync + fmt::Debug {
     /// Renames a file within its directory, and replaces `to` if it exists.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
+    /// Gives a file a second name, in any directory. Fails with `AlreadyExists` if `to` exists. Only a disk
+    /// with logs needs this.
+    fn hard_link(&self, _from: &Path, _to: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Creates a directory and its parents; succeeds if it exists.
     fn create_dir(&self, path: &Path) -> io::Result<()>;
 

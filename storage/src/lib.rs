@@ -5,6 +5,7 @@
 //!
 //! [`log`] has the rules of a partition's log, [`flusher`] those of durability, and [`paths`] the files.
 
+pub mod abandoned;
 pub mod bugs;
 pub mod compaction;
 mod config;

@@ -10,6 +10,7 @@
 //! logs/{replica:016x}/{index:016x}.end        the log extended to here when its end became uncertain
 //! logs/{replica:016x}/{list:08x}.list         the compacted segments of the log
 //! logs/{replica:016x}/{segment:016x}.compacted  one of them; it has an index, too
+//! abandoned/{topic}-{partition}-{replica}/    the segments of a replica that may be the last copy
 //! ```
 
 use std::path::PathBuf;
@@ -21,6 +22,9 @@ pub const LOGS_DIR: &str = "logs";
 
 /// The directory of the write-ahead files.
 pub const WAL_DIR: &str = "wal";
+
+/// The directory of the [abandoned](crate::abandoned) replicas.
+pub const ABANDONED_DIR: &str = "abandoned";
 
 /// The directory of one replica.
 pub fn replica_dir(replica: ReplicaId) -> PathBuf {

@@ -41,7 +41,7 @@ mod owners;
 mod placement;
 
 pub use crate::security::acl::AUDIT_TOPIC;
-pub use ids::{FIRST_REPLICA_ID, IDS_SKIPPED, keeps_metadata};
+pub use ids::{FIRST_REPLICA_ID, IDS_SKIPPED, is_loss_between, keeps_metadata};
 pub(crate) use placement::followed_in;
 
 /// The purpose of a topic.

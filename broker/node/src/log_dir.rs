@@ -2,6 +2,7 @@
 //! access to open or delete the files of a replica goes through this module.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -19,10 +20,11 @@ use vltava_storage::recovery::{RecoverError, RecoveryReport};
 use vltava_storage::state::{LostTail, ReplicaState};
 use vltava_storage::wal::{self, WalConfig, WalError};
 
+pub mod abandoned;
 pub mod append_quota;
 pub mod version_file;
 
-use vltava_metadata::image::{PartitionImage, keeps_metadata};
+use vltava_metadata::image::PartitionImage;
 
 use self::append_quota::AppendQuota;
 use self::version_file::VersionFile;
@@ -97,6 +99,8 @@ pub struct LogDir {
     /// The state that was last passed to the flusher.
     node: Mutex<NodeState>,
     recovered: Mutex<Recovered>,
+    /// The directories of the abandoned replicas, and their sizes.
+    abandoned: Mutex<BTreeMap<PathBuf, u64>>,
 }
 
 /// The replicas that recovery found on the disk and that are not open yet.
@@ -164,6 +168,7 @@ impl LogDir {
                 lost_memory,
                 is_boot_saved: false,
             }),
+            abandoned: Mutex::new(abandoned::find(&*disk)),
         });
         log_dir.change_node(|_| {});
         let flusher = Flusher::new(recovered, disk, queue);
@@ -210,15 +215,6 @@ impl LogDir {
                 own.replica = MetadataReplica::LOST;
             }
         });
-    }
-
-    /// Deletes the files of lost replicas of the metadata.
-    pub fn delete_lost_controller(&self, present: ReplicaId) {
-        let is_lost = |it: &ReplicaId| keeps_metadata(*it) && *it != present;
-        let lost: Vec<_> = self.recovered.lock().replicas.keys().copied().filter(is_lost).collect();
-        for replica in lost {
-            self.delete(replica);
-        }
     }
 
     /// Checks and saves the epoch of a peer's directory. Returns `false` if the directory has reported a
@@ -394,34 +390,21 @@ impl LogDir {
         wal::durable_of(&self.recovered.lock().durable, replica)
     }
 
-    /// Deletes the recovered replicas that were deleted, according to `is_deleted` and the metadata up to
-    /// `followed`.
-    pub fn delete_found(&self, followed: Offset, is_deleted: impl Fn(ReplicaId) -> bool) {
-        let deleted: Vec<_> = {
-            let recovered = &mut *self.recovered.lock();
-            let gone = recovered.replicas.extract_if(.., |replica, _| is_deleted(*replica));
-            gone.map(|(replica, _)| replica).collect()
-        };
-        if !deleted.is_empty() {
-            self.save_followed(followed);
-        }
-        for replica in deleted {
-            tracing::info!(%replica, "deleting the replica of a deleted topic");
-            self.delete(replica);
-        }
+    /// Whether a replica that could not be opened has diverged from the group of `partition`, or belongs to
+    /// another one.
+    pub fn has_diverged(&self, replica: ReplicaId, partition: (TopicId, PartitionIndex)) -> bool {
+        self.recovered.lock().replicas.get(&replica).is_some_and(|state| {
+            state.has_parted || state.partition.is_some_and(|known| known != partition)
+        })
     }
 
-    /// Quarantines the recovered replicas that only lost metadata referred to. Their files are kept.
-    pub fn set_aside_found(&self, is_forgotten: impl Fn(ReplicaId) -> bool) {
+    /// Takes the replicas that recovery found and that will never be opened. Their files stay.
+    pub fn take_found(
+        &self,
+        is_gone: impl Fn(ReplicaId) -> bool,
+    ) -> Vec<(ReplicaId, ReplicaState)> {
         let recovered = &mut *self.recovered.lock();
-        for (replica, state) in recovered.replicas.extract_if(.., |id, _| is_forgotten(*id)) {
-            let (topic, partition) = state.partition.unwrap_or_default();
-            tracing::warn!(
-                %replica, %topic, %partition, dir = %replica_dir(replica).display(),
-                "this replica's topic is missing from the cluster's metadata; keeping its files \
-                 unused"
-            );
-        }
+        recovered.replicas.extract_if(.., |replica, _| is_gone(*replica)).collect()
     }
 
     /// Deletes a replica with all its files.

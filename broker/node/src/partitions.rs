@@ -2,7 +2,7 @@
 //!
 //! **Invariant:** only committed metadata creates or deletes a replica.
 //!
-//! Any other replica in the directory is left over from a deletion that a crash interrupted, and is removed.
+//! Any other replica in the directory is deleted or moved aside (see `removal`).
 //! A replica that cannot be opened because of a lack of file descriptors or space is retried. If it is
 //! damaged and the only one, its intact part can be read.
 
@@ -26,11 +26,14 @@ use vltava_storage::disk::LogsMax;
 use vltava_storage::ids::{Place, ReplicaId};
 use vltava_storage::recovery::RecoverError;
 
+use self::removal::Evidence;
 use crate::clock::JumpWatch;
 use crate::log_dir::{LogDir, OpenError};
 use crate::partition::{Identity, Partition, Sender, Waiter, election_ticks};
 use crate::peers::Peers;
 use crate::telemetry::metrics::RaftMetrics;
+
+mod removal;
 
 /// How many partitions transfer their leadership at the same time.
 const TRANSFER_AT_ONCE: usize = 50;
@@ -63,6 +66,7 @@ pub struct Partitions {
     jumps: Mutex<JumpWatch>,
     /// Replicas that could not be opened.
     unopened: Mutex<BTreeMap<ReplicaId, Unopened>>,
+    evidence: Mutex<Evidence>,
     /// Whether the warning about too many partitions was logged.
     is_near_limit: AtomicBool,
 }
@@ -106,6 +110,7 @@ impl Partitions {
             producer_expiration_ms,
             jumps: Mutex::default(),
             unopened: Mutex::default(),
+            evidence: Mutex::default(),
             is_near_limit: AtomicBool::new(false),
         }
     }
@@ -259,7 +264,7 @@ impl Partitions {
     /// `before` is the image that they currently match. A replica that cannot be opened is skipped and
     /// retried with the next call, while the node serves the others.
     pub fn reconcile(&self, before: &MetadataImage, image: &MetadataImage) {
-        self.delete_absent(before, image);
+        self.remove_absent(before, image);
         let layers =
             Layers { cluster: image.cluster_config.clone(), brokers: image.broker_configs.clone() };
         let inherited_changed = {
@@ -294,8 +299,7 @@ impl Partitions {
         }
         self.is_near_limit.store(warning.is_some(), Ordering::Relaxed);
         if !image.cluster_id.is_empty() {
-            self.log_dir.delete_found(image.applied, |replica| image.has_deleted(replica));
-            self.log_dir.set_aside_found(|replica| image.has_forgotten(replica));
+            self.remove_found(image);
             self.log_dir.save_boot();
         }
     }
@@ -518,59 +522,6 @@ impl Partitions {
         drop(registry);
         for partition in partitions {
             partition.start();
-        }
-    }
-
-    /// Local replicas that the newer image has moved to other nodes.
-    fn left_here(
-        &self,
-        before: &MetadataImage,
-        image: &MetadataImage,
-    ) -> Vec<(TopicName, usize, ReplicaId)> {
-        let mut left = Vec::new();
-        for topic in before.topics_unlike(image) {
-            let Some(now) = image.topic_by_id(topic.id) else { continue };
-            for (index, (before, now)) in topic.partitions.iter().zip(&now.partitions).enumerate() {
-                let replica = before.replica_on(self.node);
-                if let Some(replica) = replica.filter(|it| now.node_of(*it).is_none()) {
-                    left.push((topic.name.clone(), index, replica));
-                }
-            }
-        }
-        left
-    }
-
-    fn delete_absent(&self, before: &MetadataImage, image: &MetadataImage) {
-        let left: Vec<_> = self.left_here(before, image);
-        if !left.is_empty() || before.topics_gone_in(image).next().is_some() {
-            self.log_dir.save_followed(image.applied);
-        }
-        for (topic, index, replica) in left {
-            tracing::info!(%topic, partition = index, %replica, "deleted the replica: the partition has moved to other nodes");
-            let mut registry = self.registry.write();
-            if let Some(place) = registry.topics.get_mut(&topic).and_then(|it| it.get_mut(index)) {
-                *place = None;
-            }
-            let partition = registry.replicas.remove(&replica);
-            drop(registry);
-            if let Some(partition) = partition {
-                partition.retire();
-            }
-            self.unopened.lock().remove(&replica);
-            self.log_dir.delete(replica);
-        }
-        for topic in before.topics_gone_in(image) {
-            self.peers.leaders.forget(topic.id);
-            let mut registry = self.registry.write();
-            registry.topics.remove(&topic.name);
-            registry.names.remove(&topic.id);
-            for replica in topic.partitions.iter().filter_map(|it| it.replica_on(self.node)) {
-                if let Some(partition) = registry.replicas.remove(&replica) {
-                    partition.retire();
-                }
-                self.unopened.lock().remove(&replica);
-                self.log_dir.delete(replica);
-            }
         }
     }
 

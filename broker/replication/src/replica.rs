@@ -134,6 +134,7 @@ pub struct Replica<W> {
     /// The replicas that may take over when the leader is removed. `None`: any.
     transferees: Option<Box<[ReplicaId]>>,
     is_move_paused: bool,
+    has_diverged: bool,
     unpersisted: Unpersisted,
     pending: Pending<W>,
     sent: SnapshotsSent,
@@ -288,6 +289,7 @@ impl<W> Replica<W> {
         if let Err(refused @ MessageRefused::Diverged { .. }) = &result {
             // The replica must not vote after a restart either.
             self.with_log(PartitionLog::part);
+            self.has_diverged = true;
             self.fence(refused.to_string(), output);
         }
         result

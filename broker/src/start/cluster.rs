@@ -21,6 +21,7 @@ use vltava_metadata::security::Policy;
 use vltava_node::clock::Clock;
 use vltava_node::controller::Controller;
 use vltava_node::controller::follower::Follower;
+use vltava_node::log_dir::abandoned::GROUP_ZERO_NAME;
 use vltava_node::log_dir::{LogDir, OpenError};
 use vltava_node::partition::{Identity, Partition};
 use vltava_node::partitions::Partitions;
@@ -42,8 +43,6 @@ use super::stage::Stage;
 use super::{StartError, listeners};
 use crate::peer_handlers::PeerHandlers;
 
-/// The name of group 0's log in log lines. It is not a topic.
-const GROUP_ZERO_NAME: &str = "__cluster_metadata";
 /// The pause between two attempts to listen at this node's host name.
 const RESOLVE_PAUSE: Duration = Duration::from_millis(500);
 /// The pause between two attempts to register.
@@ -217,7 +216,7 @@ pub(super) async fn take_part(
                 let partition = opened?;
                 let Some(damage) = has_others.then(|| partition.find_damage()).flatten() else {
                     if let Some(lost) = lost {
-                        log_dir.delete(lost);
+                        log_dir.remove_lost_controller(lost, replica);
                     }
                     partitions.insert_group(partition.clone());
                     start_group_zero(&partition, peers, &cluster);
@@ -279,7 +278,7 @@ fn open_group_zero(
     }
     let tp = TopicPartition { topic: GROUP_ZERO_NAME.into(), partition: PartitionIndex(0) };
     let identity = Identity { tp, topic_id: TopicId::ZERO, replica };
-    log_dir.delete_lost_controller(replica);
+    log_dir.remove_lost_controllers(replica);
     let partition = partitions.open(identity, &image, &Arc::new(TopicConfig::of_metadata()))?;
     peers.learn_keys(&cluster.controllers);
     peers.set_addresses(&addresses(&cluster.controllers));

@@ -159,6 +159,11 @@ impl Disk for MappedDisk {
         fs::rename(self.resolve(from)?, self.resolve(to)?)
     }
 
+    fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let (from, to) = (self.resolve(from)?, self.resolve(to)?);
+        self.reserve.spend_on(|| fs::hard_link(&from, &to))
+    }
+
     fn create_dir(&self, path: &Path) -> io::Result<()> {
         let path = self.resolve(path)?;
         self.reserve.spend_on(|| fs::create_dir_all(&path))

@@ -361,6 +361,18 @@ impl Disk for SimDisk {
         if dir.lock().rename(&from_name, &to_name) { Ok(()) } else { Err(not_found(from)) }
     }
 
+    fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.change("create", to)?;
+        let content = self.file(from)?;
+        let (dir, name) = self.parent(to)?;
+        let mut dir = dir.lock();
+        if dir.entries.contains_key(&name) {
+            return Err(ErrorKind::AlreadyExists.into());
+        }
+        dir.link(&name, Node::File(content));
+        Ok(())
+    }
+
     fn create_dir(&self, path: &Path) -> io::Result<()> {
         self.change("create", path)?;
         let mut dir = self.root.clone();

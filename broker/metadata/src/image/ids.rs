@@ -29,6 +29,12 @@ pub fn keeps_metadata(replica: ReplicaId) -> bool {
     !(FIRST_REPLICA_ID..MORE_CONTROLLER_IDS).contains(&replica.0)
 }
 
+/// Whether metadata may have been lost between the assignments of two replica ids of group 0. The ids that
+/// lost records have assigned shorten the gap, so half of it counts.
+pub fn is_loss_between(older: ReplicaId, newer: ReplicaId) -> bool {
+    older.0.abs_diff(newer.0) > u64::from(IDS_SKIPPED / 2)
+}
+
 impl MetadataImage {
     /// Moves [`applied`](Self::applied) to `offset`, which must not be lower.
     pub fn reach(&mut self, offset: Offset) {
@@ -101,6 +107,7 @@ mod tests {
         assert_eq!(image.next_replica_id, replica + 1_000_000);
         assert_eq!(image.next_producer_id, producer + 1_000_000);
         assert!(keeps_metadata(ReplicaId(image.next_controller_id)));
+        assert!(is_loss_between(ReplicaId(3), ReplicaId(image.next_controller_id)));
         let lost = ReplicaId(replica + 5);
         assert!(image.has_forgotten(lost) && !image.has_deleted(lost), "its files stay");
     }

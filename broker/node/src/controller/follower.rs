@@ -23,6 +23,7 @@ use vltava_protocol::ids::Offset;
 use vltava_storage::read_view::ReadView;
 
 use crate::partition::{Partition, Waiter};
+use crate::partitions::Partitions;
 use crate::tasks;
 
 /// The pause before a failed read is retried.
@@ -81,6 +82,8 @@ impl From<ReplayError> for FollowError {
 /// Applies the committed metadata log on this node, and notifies subscribers of each new image.
 pub struct Follower {
     group_zero: Arc<Partition>,
+    /// They see each record, because an image does not show why a replica was removed.
+    partitions: Arc<Partitions>,
     /// The newest image.
     image: RwLock<Arc<MetadataImage>>,
     /// The last image that all subscribers have applied. Locked while they apply one; never across an await.
@@ -109,10 +112,11 @@ impl Drop for Following {
 }
 
 impl Follower {
-    pub fn new(group_zero: Arc<Partition>) -> Self {
+    pub fn new(group_zero: Arc<Partition>, partitions: Arc<Partitions>) -> Self {
         let progress = Progress { reached: Offset::ZERO, failure: None };
         Self {
             group_zero,
+            partitions,
             image: RwLock::default(),
             followed: Mutex::default(),
             subscribers: RwLock::default(),
@@ -226,8 +230,12 @@ impl Follower {
         let from = image.applied;
         let replayed = skipped_records(&view, from).and_then(|passed| {
             replay::visit(&view, from, |offset, replayed| {
-                let is_passed = passed.contains(&offset);
-                if is_passed { Ok(()) } else { apply(&mut image, offset, replayed) }
+                if passed.contains(&offset) {
+                    return Ok(());
+                }
+                apply(&mut image, offset, replayed, |image, record| {
+                    self.partitions.note_record(image, record);
+                })
             })
         });
         if replayed.is_ok() {
@@ -273,10 +281,12 @@ fn apply(
     image: &mut MetadataImage,
     offset: Offset,
     replayed: Replayed<'_>,
+    note: impl FnOnce(&MetadataImage, &MetadataRecord),
 ) -> Result<(), FollowError> {
     let Replayed::Record { value, .. } = replayed else { return Ok(()) };
     let record = MetadataRecord::decode(value.unwrap_or_default())
         .map_err(|error| FollowError::Record(offset, error))?;
+    note(image, &record);
     image.apply(offset, record).map_err(|reason| FollowError::Contradiction(offset, reason))
 }
 
@@ -301,7 +311,7 @@ mod tests {
     fn apply_error_names_the_offset() {
         let mut image = MetadataImage::default();
         let known = MetadataRecord::ProducerIds { next: 1000 }.encode();
-        apply(&mut image, Offset(0), record(&known)).unwrap();
+        apply(&mut image, Offset(0), record(&known), |_, _| {}).unwrap();
         for (value, expected) in [
             (&known[..], "at offset 2: cannot allocate producer ids"),
             (
@@ -309,7 +319,7 @@ mod tests {
                 "at offset 2: the record requires cluster version 9",
             ),
         ] {
-            let error = apply(&mut image, Offset(2), record(value)).unwrap_err();
+            let error = apply(&mut image, Offset(2), record(value), |_, _| {}).unwrap_err();
             assert!(error.to_string().contains(expected), "{error}");
             assert!(error.is_final());
         }

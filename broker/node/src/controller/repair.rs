@@ -84,6 +84,7 @@ impl Situation {
 impl Controller {
     /// Takes the next step for each damaged replica of this node.
     pub(super) async fn repair(&self, image: &MetadataImage) {
+        self.partitions.note_repairs(&[]);
         let mut replaced = Vec::new();
         for damaged @ (topic, index, replica) in self.partitions.damaged() {
             let partition = image.topic_by_id(topic).and_then(|topic| topic.partition(index));
@@ -112,13 +113,17 @@ impl Controller {
             return;
         }
         // A move may have removed the source since it was verified.
-        let replace = |now: &MetadataImage| {
+        let unchanged = |now: &MetadataImage| -> Vec<Damaged> {
             let unchanged = replaced.iter().filter(|((topic, index, _), judged)| {
                 now.topic_by_id(*topic).and_then(|topic| topic.partition(*index)) == Some(judged)
             });
-            decide::replace(now, &unchanged.map(|(damaged, _)| *damaged).collect::<Vec<_>>())
+            unchanged.map(|(damaged, _)| *damaged).collect()
         };
-        match self.change(replace).await {
+        // The source may lead because of an unclean election that this node has not applied yet.
+        if let Ok(newest) = self.newest_image().await {
+            self.partitions.note_repairs(&unchanged(&newest));
+        }
+        match self.change(|now| decide::replace(now, &unchanged(now))).await {
             Ok(made) if made.is_empty() => {}
             Ok(made) => {
                 tracing::warn!(

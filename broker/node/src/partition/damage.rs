@@ -86,6 +86,11 @@ impl Partition {
         (self.view().log_start_offset < before).then_some(description)
     }
 
+    /// Whether a leader lacks committed entries of this replica.
+    pub fn has_diverged(&self) -> bool {
+        self.replica.lock().has_diverged()
+    }
+
     /// Notes that the replica on another node is damaged, so that it is neither made the leader nor the only
     /// one that a move keeps.
     pub fn note_damage_on(&self, node: NodeId) {

@@ -30,7 +30,8 @@ impl<W> Replica<W> {
     ) -> Self {
         let id = log.replica();
         if log.state().has_parted {
-            return Self::damaged(id, DIVERGED.to_owned(), log.view().read(), queue);
+            let fenced = Self::damaged(id, DIVERGED.to_owned(), log.view().read(), queue);
+            return Self { has_diverged: true, ..fenced };
         }
         let suspension = log.state().vote_suspended.is_some().then(Box::default);
         let unpersisted = Unpersisted::new(log.state());
@@ -57,6 +58,11 @@ impl<W> Replica<W> {
         Self::in_state(id, State::Fenced(Fenced(reason)), view, queue)
     }
 
+    /// Whether a leader lacks committed entries of this replica.
+    pub fn has_diverged(&self) -> bool {
+        self.has_diverged
+    }
+
     fn in_state(id: ReplicaId, state: State, view: Arc<ViewCell>, queue: Arc<FlushQueue>) -> Self {
         Self {
             id,
@@ -69,6 +75,7 @@ impl<W> Replica<W> {
             observers: Box::default(),
             transferees: None,
             is_move_paused: false,
+            has_diverged: false,
             unpersisted: Unpersisted::new(&ReplicaState::default()),
             pending: Pending::default(),
             sent: SnapshotsSent::default(),

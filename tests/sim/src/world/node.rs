@@ -176,8 +176,14 @@ impl World {
             }
         }
         let Some(broker) = &mut self.machines[node].broker else { return };
-        broker.log_dir.delete_found(followed, |id| image.has_deleted(id));
-        broker.log_dir.set_aside_found(|id| image.has_forgotten(id));
+        let deleted = broker.log_dir.take_found(|id| image.has_deleted(id));
+        if !deleted.is_empty() {
+            broker.log_dir.save_followed(followed);
+        }
+        for (id, _) in deleted {
+            broker.log_dir.delete(id);
+        }
+        broker.log_dir.take_found(|id| image.has_forgotten(id));
         broker.log_dir.save_boot();
         for (group, id) in &here {
             let Some(Slot::Open(live)) = broker.slots.get_mut(id) else { continue };

@@ -1,0 +1,125 @@
+//! Abandoned replicas: those that the cluster no longer uses, and that may have the last copy of records.
+//!
+//! **Invariant:** the node never deletes anything in the directory `abandoned`. Only an operator does.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use vltava_metadata::image::{is_loss_between, keeps_metadata};
+use vltava_protocol::ids::PartitionIndex;
+use vltava_storage::abandoned::{KeepError, keep, size_bytes};
+use vltava_storage::disk::Disk;
+use vltava_storage::ids::ReplicaId;
+use vltava_storage::paths::{ABANDONED_DIR, replica_dir};
+
+use super::LogDir;
+
+/// The name of group 0's log in log lines and directories. It is not a topic.
+pub const GROUP_ZERO_NAME: &str = "__cluster_metadata";
+
+/// How many characters of a topic's name are used, so that the name of a directory has at most 255 bytes.
+const TOPIC_CHARS_MAX: usize = 200;
+
+impl LogDir {
+    /// Moves the segments of a replica that is out of service to `abandoned/TOPIC-PARTITION-REPLICA`, and
+    /// deletes the rest of it. After an error, the replica stays where it is, and the next start finds it
+    /// again. Blocks on the disk.
+    pub fn move_aside(&self, replica: ReplicaId, topic: &str, partition: PartitionIndex) {
+        match self.keep_copy(replica, topic, partition) {
+            Ok(()) => self.delete(replica),
+            Err(error) => {
+                let dir = replica_dir(replica);
+                tracing::error!(
+                    %topic, %partition, dir = %dir.display(), %error,
+                    "cannot move an abandoned replica aside; it stays in place until the next start"
+                );
+                self.recovered.lock().replicas.remove(&replica);
+                self.note_abandoned(dir);
+            }
+        }
+    }
+
+    /// Like [`LogDir::move_aside`], but the replica stays. Its log can then be truncated without a loss.
+    pub fn keep_copy(
+        &self,
+        replica: ReplicaId,
+        topic: &str,
+        partition: PartitionIndex,
+    ) -> Result<(), KeepError> {
+        let kept = keep(&*self.disk, replica, &dir_name(replica, topic, partition));
+        if matches!(kept, Err(KeepError::Sync(_))) {
+            self.queue.poison();
+        }
+        if let Some(dir) = kept? {
+            tracing::warn!(
+                %topic, %partition, dir = %dir.display(),
+                "keeping an abandoned replica, which may have records that no other replica has"
+            );
+            self.note_abandoned(dir);
+        }
+        Ok(())
+    }
+
+    /// Removes all replicas of the metadata that recovery found, except for the `present` one.
+    pub fn remove_lost_controllers(&self, present: ReplicaId) {
+        for (lost, _) in self.take_found(|replica| keeps_metadata(replica) && replica != present) {
+            self.remove_lost_controller(lost, present);
+        }
+    }
+
+    /// Removes a replica of the metadata that `present` has replaced. A quorum has assigned `present`, so it
+    /// has all committed records of `lost`, unless the metadata was recovered in between.
+    pub fn remove_lost_controller(&self, lost: ReplicaId, present: ReplicaId) {
+        if is_loss_between(lost, present) {
+            self.move_aside(lost, GROUP_ZERO_NAME, PartitionIndex(0));
+        } else {
+            self.delete(lost);
+        }
+    }
+
+    /// The directories of the abandoned replicas that no operator has deleted yet, with their sizes in bytes.
+    /// The paths are relative to the data directory.
+    pub fn abandoned(&self) -> BTreeMap<PathBuf, u64> {
+        let mut known = self.abandoned.lock();
+        if !known.is_empty()
+            && let Ok(names) = self.disk.list(Path::new(ABANDONED_DIR))
+        {
+            known.retain(|dir, _| match dir.strip_prefix(ABANDONED_DIR) {
+                Ok(name) => names.binary_search_by(|it| Path::new(it).cmp(name)).is_ok(),
+                Err(_) => true,
+            });
+        }
+        known.clone()
+    }
+
+    fn note_abandoned(&self, dir: PathBuf) {
+        let bytes = size_bytes(&*self.disk, &dir).unwrap_or_default();
+        self.abandoned.lock().insert(dir, bytes);
+    }
+}
+
+/// The abandoned replicas of earlier runs, with their sizes. The node also starts if they are unreadable.
+pub(super) fn find(disk: &dyn Disk) -> BTreeMap<PathBuf, u64> {
+    let names = disk.list(Path::new(ABANDONED_DIR)).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot list the abandoned replicas");
+        Vec::new()
+    });
+    let with_size = |name: String| {
+        let dir = Path::new(ABANDONED_DIR).join(name);
+        let bytes = size_bytes(disk, &dir).unwrap_or_default();
+        (dir, bytes)
+    };
+    names.into_iter().map(with_size).collect()
+}
+
+/// The name of a replica's directory in `abandoned`.
+pub fn dir_name(replica: ReplicaId, topic: &str, partition: PartitionIndex) -> String {
+    let is_plain = |letter: &char| letter.is_ascii_alphanumeric() || "._-".contains(*letter);
+    // A shell's `*` would skip a name that starts with a dot.
+    let letters = topic.chars().filter(is_plain).skip_while(|letter| *letter == '.');
+    let topic: String = letters.take(TOPIC_CHARS_MAX).collect();
+    format!("{topic}-{partition}-{}", replica.0)
+}
+
+#[cfg(test)]
+mod tests;

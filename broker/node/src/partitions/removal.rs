@@ -1,0 +1,245 @@
+//! Removes the local replicas that the metadata no longer contains.
+//!
+//! **Invariant:** a replica is deleted only on evidence that it is not the last copy of any record: its topic
+//! was deleted, a move has completed without it, or this node has replaced it after its source was verified.
+//! Every other replica is [moved aside](crate::log_dir::LogDir::move_aside).
+//!
+//! An image does not show why a replica has left, but the records before it do. A node replays them at every
+//! start, so nothing is stored. A snapshot of the metadata has no such evidence.
+
+use std::collections::BTreeMap;
+
+use vltava_metadata::MetadataImage;
+use vltava_metadata::decide::Damaged;
+use vltava_metadata::records::MetadataRecord;
+use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId};
+use vltava_storage::ids::ReplicaId;
+use vltava_storage::node::MetadataReplica;
+
+use super::Partitions;
+
+/// A partition: its topic's id, and its index.
+type PartitionKey = (TopicId, PartitionIndex);
+
+/// The local replicas whose records other replicas are known to have.
+#[derive(Debug, Default)]
+pub(super) struct Evidence {
+    /// Those that completed moves have left behind.
+    moved: BTreeMap<PartitionKey, Vec<ReplicaId>>,
+    /// The damaged ones that this node is replacing.
+    repaired: Vec<ReplicaId>,
+}
+
+impl Evidence {
+    /// Learns from a record that is about to be applied to `image`. If replicas are replaced after a move,
+    /// one that the move has left behind may be the last copy again.
+    fn learn(&mut self, own: NodeId, image: &MetadataImage, record: &MetadataRecord) {
+        match record {
+            MetadataRecord::Replicas { id, partition, replicas, starts_empty, .. } => {
+                let key = (*id, PartitionIndex(*partition));
+                let topic = image.topic_by_id(key.0);
+                let Some(was) = topic.and_then(|topic| topic.partition(key.1)) else { return };
+                let stays = |replica: &ReplicaId| replicas.iter().any(|(id, _)| *id == replica.0);
+                if was.replicas.iter().all(|(replica, _)| stays(replica)) {
+                    return;
+                }
+                let adds = replicas.iter().any(|(id, _)| was.node_of(ReplicaId(*id)).is_none());
+                if adds || *starts_empty || !was.target.iter().all(stays) {
+                    self.moved.remove(&key);
+                } else if let Some(left) = was.replica_on(own).filter(|replica| !stays(replica)) {
+                    self.moved.entry(key).or_default().push(left);
+                }
+            }
+            MetadataRecord::Controllers { members, .. } => {
+                let has_new_disk = |member: &MetadataReplica| {
+                    let known = image.controllers.directory_id(NodeId(member.node));
+                    known.is_some_and(|known| known != member.directory_id)
+                };
+                if members.iter().any(has_new_disk) {
+                    self.moved.clear();
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether a replica that `image` no longer contains may be deleted. This uses up the evidence.
+    fn allows_deletion(
+        &mut self,
+        image: &MetadataImage,
+        replica: ReplicaId,
+        key: PartitionKey,
+    ) -> bool {
+        let has_moved = self.moved.remove(&key).is_some_and(|left| left.contains(&replica));
+        let is_deleted = image.topic_by_id(key.0).is_none() && !image.has_forgotten(replica);
+        has_moved || is_deleted || self.repaired.contains(&replica)
+    }
+}
+
+impl Partitions {
+    /// Notes a committed metadata record before it is applied to `image`.
+    pub fn note_record(&self, image: &MetadataImage, record: &MetadataRecord) {
+        self.evidence.lock().learn(self.node, image, record);
+    }
+
+    /// Notes the damaged replicas whose sources are verified, in place of those of the last call. A replica
+    /// that has diverged from its group has records that its source lacks, so it does not count.
+    pub fn note_repairs(&self, damaged: &[Damaged]) {
+        let is_covered = |&(topic, index, replica): &Damaged| {
+            let has_diverged = self.by_replica(replica).is_some_and(|open| open.has_diverged())
+                || self.log_dir.has_diverged(replica, (topic, index));
+            !has_diverged
+        };
+        let covered = damaged.iter().copied().filter(is_covered);
+        let repaired = covered.map(|(_, _, replica)| replica).collect();
+        self.evidence.lock().repaired = repaired;
+    }
+
+    /// Removes the local replicas of `before` that `image` no longer contains.
+    pub(super) fn remove_absent(&self, before: &MetadataImage, image: &MetadataImage) {
+        let mut absent = Vec::new();
+        for topic in before.topics_unlike(image) {
+            let now = image.topic_by_id(topic.id);
+            for (index, partition) in (0..).zip(&topic.partitions) {
+                let index = PartitionIndex(index);
+                let now = now.and_then(|now| now.partition(index));
+                let is_absent =
+                    |replica: &ReplicaId| now.and_then(|it| it.node_of(*replica)).is_none();
+                if let Some(replica) = partition.replica_on(self.node).filter(is_absent) {
+                    absent.push((topic, index, replica));
+                }
+            }
+        }
+        if !absent.is_empty() || before.topics_gone_in(image).next().is_some() {
+            self.log_dir.save_followed(image.applied);
+        }
+        for topic in before.topics_gone_in(image) {
+            self.peers.leaders.forget(topic.id);
+            let mut registry = self.registry.write();
+            registry.topics.remove(&topic.name);
+            registry.names.remove(&topic.id);
+        }
+        for &(topic, index, replica) in &absent {
+            let mut registry = self.registry.write();
+            let replicas = registry.topics.get_mut(&topic.name);
+            if let Some(place) = replicas.and_then(|it| it.get_mut(index.0 as usize)) {
+                *place = None;
+            }
+            let partition = registry.replicas.remove(&replica);
+            drop(registry);
+            if let Some(partition) = partition {
+                partition.retire();
+            }
+            self.unopened.lock().remove(&replica);
+        }
+        // Only now, because this may wait for the disk, and none of them may serve clients meanwhile.
+        for (topic, index, replica) in absent {
+            self.remove_files(image, replica, (topic.id, index));
+        }
+    }
+
+    /// Removes the replicas that recovery found on the disk, and that `image` no longer contains.
+    pub(super) fn remove_found(&self, image: &MetadataImage) {
+        let is_gone = |replica| image.has_deleted(replica) || image.has_forgotten(replica);
+        let found = self.log_dir.take_found(is_gone);
+        if !found.is_empty() {
+            self.log_dir.save_followed(image.applied);
+        }
+        for (replica, state) in found {
+            match state.partition {
+                Some(key) => self.remove_files(image, replica, key),
+                None => self.log_dir.move_aside(replica, "unknown", PartitionIndex(0)),
+            }
+        }
+    }
+
+    fn remove_files(&self, image: &MetadataImage, replica: ReplicaId, key: PartitionKey) {
+        let (id, partition) = key;
+        let known = image.topic_by_id(id);
+        let topic = known.map_or_else(|| id.to_string(), |topic| topic.name.to_string());
+        let may_delete = self.evidence.lock().allows_deletion(image, replica, key);
+        if may_delete {
+            if known.is_some() {
+                tracing::info!(%topic, %partition, %replica, "deleting a moved or repaired replica");
+            }
+            self.log_dir.delete(replica);
+        } else if !self.is_disk_failed() {
+            self.log_dir.move_aside(replica, &topic, partition);
+            if self.is_disk_failed() {
+                self.on_disk_failed();
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_metadata::decide::{self, Decision};
+    use vltava_protocol::ids::Offset;
+    use vltava_storage::log::next_after_loss;
+
+    use super::*;
+
+    const KEY: PartitionKey = (TopicId(uuid::Uuid::from_u128(1)), PartitionIndex(0));
+    /// The replica on node 1. Node 2 has replica 1001.
+    const OWN: ReplicaId = ReplicaId(1000);
+
+    type Step = fn(&MetadataImage) -> Vec<MetadataRecord>;
+
+    fn records(decisions: Vec<Decision<()>>) -> Vec<MetadataRecord> {
+        decisions.into_iter().filter_map(|decision| decision.unwrap().0).collect()
+    }
+
+    /// Whether node 1 deletes its replica after these changes.
+    fn is_deleted(steps: &[Step]) -> bool {
+        let (mut image, mut evidence) = (MetadataImage::default(), Evidence::default());
+        let partitions = vec![vec![(1000, 1), (1001, 2)]];
+        let config = BTreeMap::new();
+        let topic = MetadataRecord::Topic { name: "t".into(), id: KEY.0, partitions, config };
+        image.apply(Offset(0), topic).unwrap();
+        for step in steps {
+            for record in step(&image) {
+                evidence.learn(NodeId(1), &image, &record);
+                image.apply(image.applied, record).unwrap();
+            }
+        }
+        assert!(image.has_deleted(OWN));
+        evidence.allows_deletion(&image, OWN, KEY)
+    }
+
+    #[test]
+    fn replica_is_deleted_only_after_a_move_or_with_its_topic() {
+        let begin: Step = |_| {
+            vec![MetadataRecord::Replicas {
+                id: KEY.0,
+                partition: 0,
+                replicas: vec![(1001, 2), (1000, 1)],
+                target: vec![1001],
+                starts_empty: false,
+                replication_factor: None,
+            }]
+        };
+        let finish: Step = |image| {
+            let seen = image.topic("t").unwrap().partitions[0].clone();
+            records(decide::finish(image, &[("t".into(), KEY.1, seen)]))
+        };
+        let elect: Step = |image| records(decide::replace(image, &[(KEY.0, KEY.1, OWN)]));
+        let restart: Step = |image| records(decide::restart_empty(image, &[KEY]));
+        let delete: Step = |_| vec![MetadataRecord::TopicDeleted { id: KEY.0 }];
+        assert!(is_deleted(&[begin, finish]));
+        assert!(is_deleted(&[delete]));
+        assert!(is_deleted(&[elect, delete]));
+        assert!(!is_deleted(&[elect]));
+        assert!(!is_deleted(&[restart]));
+        assert!(!is_deleted(&[begin, elect, finish]), "the move completes without its records");
+        assert!(!is_deleted(&[begin, restart]));
+        assert!(!is_deleted(&[begin, finish, restart]), "it is the last copy again");
+    }
+
+    #[test]
+    fn replica_of_a_topic_that_only_lost_metadata_knew_is_not_deleted() {
+        let mut image = MetadataImage::default();
+        image.reach(next_after_loss(Offset(5)));
+        assert!(!Evidence::default().allows_deletion(&image, OWN, KEY));
+    }
+}
