@@ -20,6 +20,8 @@ use crate::ids::ReplicaId;
 use crate::paths::{ABANDONED_DIR, replica_dir};
 use crate::segment_header::SEGMENT_HEADER_BYTES;
 
+type NamedFile = (String, Arc<dyn DiskFile>);
+
 /// Why the segments of a replica were not kept. The replica is unchanged, and must not be deleted.
 #[derive(Debug, thiserror::Error)]
 pub enum KeepError {
@@ -68,7 +70,7 @@ pub fn size_bytes(disk: &dyn Disk, dir: &Path) -> io::Result<u64> {
 }
 
 /// The segments in a directory that have more than a header, with their names.
-fn segments(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<(String, Arc<dyn DiskFile>)>> {
+fn segments(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<NamedFile>> {
     let mut segments = Vec::new();
     for name in disk.list(dir)? {
         let path = dir.join(&name);

@@ -23,7 +23,7 @@ pub const LOGS_DIR: &str = "logs";
 /// The directory of the write-ahead files.
 pub const WAL_DIR: &str = "wal";
 
-/// The directory of the [abandoned](crate::abandoned) replicas.
+/// The directory of the abandoned replicas.
 pub const ABANDONED_DIR: &str = "abandoned";
 
 /// The directory of one replica.

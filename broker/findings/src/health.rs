@@ -50,6 +50,8 @@ pub enum ProblemKind {
     CertificateExpiring,
     /// A keystore or a truststore has changed, and cannot be used.
     CertificateNotReloaded,
+    /// The node keeps replicas that the cluster no longer uses, and that may be the last copy.
+    ReplicasAbandoned,
     /// Reported by a newer node.
     #[serde(other)]
     Other,
@@ -63,6 +65,7 @@ impl ProblemKind {
             self,
             Self::DamagedRecords
                 | Self::ProducersLost
+                | Self::ReplicasAbandoned
                 | Self::NearPartitionLimit
                 | Self::LinksWithoutTls
                 | Self::SecurityFiles

@@ -21,6 +21,7 @@ use crate::overview::all_pipelines;
 use crate::stats::{GroupKind, NodeStats, all_clients};
 use crate::text::sentence;
 
+mod abandoned;
 mod audit;
 mod certificates;
 mod clients;
@@ -324,13 +325,13 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
         ProblemKind::CertificateInvalid
         | ProblemKind::CertificateExpiring
         | ProblemKind::CertificateNotReloaded => return certificates::finding(id, problem),
+        ProblemKind::ReplicasAbandoned => return Some(abandoned::finding(node, problem)),
         ProblemKind::Other => {
             (format!("Node {id} has a problem"), step("For details, see its log:", log))
         }
     };
-    let cause = sentence(&problem.line);
     let level = if problem.kind.is_warning() { Level::Warning } else { Level::Critical };
-    Some(Finding { level, rule, title, cause, steps: vec![step], about })
+    Some(Finding { level, rule, title, cause: sentence(&problem.line), steps: vec![step], about })
 }
 
 #[cfg(test)]

@@ -38,6 +38,7 @@ const HARMLESS: &[&str] = &[
     "vltava group describe ",
     "vltava group explain ",
     "vltava group redrive ",
+    "vltava log dump ",
     "vltava log repair ",
     "vltava pipeline describe ",
     "vltava pipeline resume ",

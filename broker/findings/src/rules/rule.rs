@@ -72,6 +72,9 @@ rules! {
     DataDamaged [Critical, Warning]:
         "A log on the disk of a node is damaged. The finding is a warning if the partition stays \
          in service.",
+    ReplicasAbandoned [Warning]:
+        "A node keeps replicas that the cluster no longer uses, usually after a recovery. They may have \
+         the only copy of some records. The finding ends when an operator deletes their directories.",
     DiskFailing [Critical]:
         "The disk of a node returns errors.",
     DiskFull [Critical]:

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use vltava_findings::health::{HealthProblem, ProblemKind};
-use vltava_findings::text::plural;
+use vltava_findings::text::{bytes, plural};
 use vltava_node::Node;
 use vltava_node::partition::{Leadership, Partition, PartitionStatus};
 use vltava_node::partitions::Unopened;
@@ -91,6 +91,7 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
     problems.extend(super::security_files::problems(node));
     problems.extend(damaged_records(&others));
     problems.extend(lost_producers(node));
+    problems.extend(abandoned_replicas(node));
     problems.extend(node.tls.iter().flat_map(|it| certificates::problems(it, node.clock.now())));
     if let Some(line) = node.partitions.limit_warning() {
         problems.push(HealthProblem { kind: ProblemKind::NearPartitionLimit, line });
@@ -117,6 +118,25 @@ fn lost_producers(node: &Node) -> Option<HealthProblem> {
          this restart, and retry now, may be duplicated"
     );
     Some(HealthProblem { kind: ProblemKind::ProducersLost, line })
+}
+
+/// The abandoned replicas on this node. Of many, the largest are named.
+fn abandoned_replicas(node: &Node) -> Option<HealthProblem> {
+    const NAMED_MAX: usize = 3;
+    let mut dirs = Vec::from_iter(node.partitions.log_dir().abandoned());
+    if dirs.is_empty() {
+        return None;
+    }
+    dirs.sort_by_key(|(_, size)| std::cmp::Reverse(*size));
+    let named = dirs.iter().take(NAMED_MAX).map(|(dir, _)| dir.display().to_string());
+    let line = format!(
+        "the data directory has {} of {}: {}{}",
+        plural(dirs.len(), "abandoned replica"),
+        bytes(dirs.iter().map(|(_, size)| size).sum()),
+        named.collect::<Vec<_>>().join(", "),
+        and_more(dirs.len().saturating_sub(NAMED_MAX))
+    );
+    Some(HealthProblem { kind: ProblemKind::ReplicasAbandoned, line })
 }
 
 /// Partitions without a leader, because other nodes are down or no election succeeds.

@@ -519,7 +519,9 @@ fn heal(mut cluster: Cluster, damage: fn(&Path) -> std::io::Result<()>) -> Teste
     };
     cluster.await_that(is_replaced)?;
     cluster.await_in_sync(&topic, NODES)?;
-    await_segments(&mut cluster, victim, &topic)
+    await_segments(&mut cluster, victim, &topic)?;
+    assert!(!cluster.node(victim).data_dir().join("abandoned").exists());
+    Ok(())
 }
 
 /// Creates a topic with one partition, whose records fill several segments.

@@ -67,6 +67,7 @@ pub(crate) fn undrained_node_gets_its_replicas_back() -> Tested {
         let status = cluster_command(cluster, &["status"])?;
         Ok(status.contains("No problems: any single node can be stopped").then_some(()))
     })?;
+    assert!(!busy.cluster.get_admin(3, "/health")?.contains("abandoned"));
     busy.finish().map(drop)
 }
 

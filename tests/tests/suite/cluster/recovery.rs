@@ -155,7 +155,19 @@ pub(crate) fn damaged_replicas_are_abandoned_only_by_name() -> Tested {
     let response = RawClient::connect(cluster.node(3).bootstrap())?.call(2, &unclean)?;
     assert_eq!(response.error_code, 0, "{response:?}");
     cluster.await_in_sync(&topic, NODES)?;
-    await_segments(&mut cluster, 1, &topic)
+    await_segments(&mut cluster, 1, &topic)?;
+
+    assert!(abandoned_batches(&mut cluster, 1, &format!("{topic}-0-"))? > 0);
+    let admin = cluster.node(1).admin().to_owned();
+    let is_reported = || -> Tested<bool> {
+        let mut doctor = vltava();
+        doctor.args(["doctor", "--all", "--admin", &admin]);
+        let output = process::run(&mut doctor, b"", TIMEOUT)?;
+        Ok(output.stdout.contains("Node 1 keeps abandoned replicas"))
+    };
+    eventually("the abandoned replica is reported", is_reported)?;
+    std::fs::remove_dir_all(cluster.node(1).data_dir().join("abandoned"))?;
+    eventually("the finding ends", || Ok(!is_reported()?))
 }
 
 /// One node continues without what the others have decided and written since. Nothing is assigned twice: no
@@ -199,6 +211,8 @@ pub(crate) fn offsets_and_ids_are_not_reused_after_a_loss() -> Tested {
     come_back(&mut cluster, &others)?;
     cluster.await_in_sync(&fresh, NODES)?;
     cluster.await_in_sync(&topic, NODES)?;
+    assert!(abandoned_batches(&mut cluster, 1, &format!("{topic}-0-"))? > SOME);
+    assert!(abandoned_batches(&mut cluster, 1, "__cluster_metadata-0-")? > 0);
     for node in 1..=NODES {
         let records = cluster
             .await_that(|it| Ok(Some(load::read_from_leader(&it.bootstrap(), &fresh, 0)?.1)))?;
@@ -247,6 +261,23 @@ pub(crate) fn transaction_open_at_a_loss_is_aborted() -> Tested {
     producer.begin_transaction()?;
     send()?;
     Ok(producer.commit_transaction(TIMEOUT)?)
+}
+
+/// How many batches `vltava log dump` prints of the abandoned replica whose directory starts with `prefix`.
+fn abandoned_batches(cluster: &mut Cluster, node: usize, prefix: &str) -> Tested<usize> {
+    let abandoned = cluster.node(node).data_dir().join("abandoned");
+    let mut command = vltava();
+    command.args(["log", "dump", "--json"]);
+    for dir in std::fs::read_dir(abandoned)? {
+        let dir = dir?;
+        if dir.file_name().to_string_lossy().starts_with(prefix) {
+            for file in std::fs::read_dir(dir.path())? {
+                command.arg(file?.path());
+            }
+        }
+    }
+    let dumped = process::succeed(&mut command, b"", TIMEOUT)?.stdout;
+    Ok(dumped.lines().filter(|line| line.contains("\"end_offset\"")).count())
 }
 
 /// Writes a record and returns its offset.

@@ -17,7 +17,8 @@ const INDEX: PartitionIndex = PartitionIndex(0);
 const DIR: &str = "abandoned/t-0-1000";
 
 fn open(disk: &SimDisk) -> OpenedLogDir {
-    let wal = WalConfig { first_file_bytes: 16 << 10, ..WalConfig::default() };
+    let wal =
+        WalConfig { first_file_bytes: 16 << 10, file_bytes: 64 << 10, ..WalConfig::default() };
     let config = LogDirConfig { wal, ..LogDirConfig::new(NodeId(1)) };
     LogDir::open(Arc::new(disk.clone()), config).unwrap()
 }
@@ -69,7 +70,7 @@ fn abandoned_replica_survives_a_failure_and_a_power_cut_at_every_operation() {
                 let listed = open(&disk).log_dir.abandoned();
                 assert_eq!(segments(&disk, DIR), written, "operation {op}, seed {seed}");
                 assert!(segments(&disk, "logs").is_empty(), "operation {op}, seed {seed}");
-                assert_eq!(listed, BTreeMap::from([(DIR.into(), written[0].len() as u64)]));
+                assert_eq!(listed, BTreeMap::from([(PathBuf::from(DIR), written[0].len() as u64)]));
             }
             if !has_failed {
                 break;
