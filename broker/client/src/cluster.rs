@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{METADATA_TOPIC, NodeId, Offset, PartitionIndex};
 use vltava_protocol::messages::describe_quorum_request::{PartitionData, TopicData};
 use vltava_protocol::messages::describe_quorum_response::ReplicaState;

@@ -32,6 +32,8 @@ const START_NODES: &str = "Start every node that still has its disk, wait until 
                            command again. Use an empty disk only for a node whose disk is lost permanently.";
 /// How long a node that has just started may take to connect to the others.
 const LINK_WAIT: Duration = Duration::from_secs(5);
+/// How long the recovered partitions may take to get their leaders.
+const LEADER_WAIT: Duration = Duration::from_secs(20);
 
 /// `vltava cluster recover`.
 #[derive(Debug, Args)]
@@ -86,6 +88,7 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), CommandError> {
     if is_executed {
         check_reviewed(args, &plan)?;
         call(&mut client, args, Some(plan.id())).await?;
+        await_leaders(&mut client, &plan).await;
     }
     let left = leaderless(&mut client).await;
     // With --metadata, it is no error that the metadata has no leader.
@@ -144,6 +147,20 @@ async fn call(
             Err(CommandError::Failed(NO_CONTROLLER.to_owned()))
         }
         Err(error) => Err(error.into()),
+    }
+}
+
+/// Waits for a while until the recovered partitions have leaders. The caller reports those that have none.
+async fn await_leaders(client: &mut Client, plan: &Plan) {
+    let mut wait = Wait::begin();
+    while let Ok(left) = leaderless(client).await {
+        let is_pending = |it: &PartitionPlan| {
+            it.is_recovered() && left.contains(&(it.topic.clone(), it.partition.0))
+        };
+        let problem = "a recovered partition has no leader yet";
+        if !plan.partitions.iter().any(is_pending) || !wait.retry(LEADER_WAIT, &problem).await {
+            return;
+        }
     }
 }
 

@@ -32,7 +32,7 @@ impl<W> Replica<W> {
         if log.state().has_parted {
             let fenced_row = Some(Box::new(log.state().clone()));
             let diverged = Self::damaged(id, DIVERGED.to_owned(), log.view().read(), queue);
-            return Self { fenced_row, ..diverged };
+            return Self { fenced_row, has_diverged: true, ..diverged };
         }
         let suspension = log.state().vote_suspended.is_some().then(Box::default);
         let unpersisted = Unpersisted::new(log.state());
@@ -59,6 +59,11 @@ impl<W> Replica<W> {
         Self::in_state(id, State::Fenced(Fenced(reason)), view, queue)
     }
 
+    /// Whether a leader lacks committed entries of this replica.
+    pub fn has_diverged(&self) -> bool {
+        self.has_diverged
+    }
+
     fn in_state(id: ReplicaId, state: State, view: Arc<ViewCell>, queue: Arc<FlushQueue>) -> Self {
         Self {
             id,
@@ -72,6 +77,7 @@ impl<W> Replica<W> {
             observers: Box::default(),
             transferees: None,
             is_move_paused: false,
+            has_diverged: false,
             unpersisted: Unpersisted::new(&ReplicaState::default()),
             pending: Pending::default(),
             sent: SnapshotsSent::default(),

@@ -1,7 +1,6 @@
 //! Most disks are lost permanently, and an operator continues with what is left.
 
 use std::fs::File;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
@@ -171,8 +170,8 @@ pub(crate) fn recovery_of_the_metadata_loses_no_record_of_a_topic() -> Tested {
     Ok(())
 }
 
-/// One replica is damaged in its first batch, one in its last, and the third lacks most records. The partition
-/// continues from the intact part of the second, but only by a plan, and its damaged log is kept.
+/// One replica has lost its segment, one is damaged in its last record, and the third lacks most records. The
+/// partition continues from the intact part of the second, but only by a plan, and no log is deleted.
 pub(crate) fn partition_continues_from_the_intact_part_of_a_damaged_log() -> Tested {
     const LAST: &[u8] = b"the last record";
     let mut cluster = Cluster::start(BINARY, NODES)?;
@@ -184,14 +183,15 @@ pub(crate) fn partition_continues_from_the_intact_part_of_a_damaged_log() -> Tes
         intact = cluster.await_that(|_| write(&first, &topic, 0).map(Some))? + 1;
     }
     let mut command = vltava();
-    process::succeed(command.args(["produce", &topic, "--bootstrap", &first]), LAST, TIMEOUT)?;
+    command.args(["produce", &topic, "--bootstrap", &first]);
+    process::succeed(&mut command, &[LAST, b" is cut off\n".as_slice()].concat(), TIMEOUT)?;
     for node in [1, 2] {
         cluster.node(node).terminate()?;
     }
     let (unreadable, _) = find(&cluster.node(1).data_dir().join("logs"), LAST)?;
     std::fs::remove_file(unreadable)?;
     let (longest, position) = find(&cluster.node(2).data_dir().join("logs"), LAST)?;
-    File::options().write(true).open(longest)?.write_all_at(b"T", position)?;
+    File::options().write(true).open(longest)?.set_len(position + LAST.len() as u64)?;
     cluster.restart(&[1, 2, 3])?;
 
     let plan = cluster.await_that(|_| {
@@ -226,10 +226,22 @@ pub(crate) fn partition_continues_from_the_intact_part_of_a_damaged_log() -> Tes
     cluster.await_in_sync(&topic, NODES)?;
     let next = cluster.await_that(|it| write(&it.bootstrap(), &topic, 0).map(Some))?;
     assert_eq!(next, intact + AFTER_A_LOSS);
-    find(&cluster.node(2).data_dir().join("abandoned"), &LAST[1..])?;
+    find(&cluster.node(2).data_dir().join("abandoned"), LAST)?;
     cluster.node(2).kill9()?;
     cluster.node(2).restart()?;
-    cluster.await_in_sync(&topic, NODES)
+    cluster.await_in_sync(&topic, NODES)?;
+
+    assert!(abandoned_batches(&mut cluster, 3, &format!("{topic}-0-"))? > 0);
+    let admin = cluster.node(3).admin().to_owned();
+    let is_reported = || -> Tested<bool> {
+        let mut doctor = vltava();
+        doctor.args(["doctor", "--all", "--admin", &admin]);
+        let output = process::run(&mut doctor, b"", TIMEOUT)?;
+        Ok(output.stdout.contains("Node 3 keeps abandoned replicas"))
+    };
+    eventually("the abandoned replica is reported", is_reported)?;
+    std::fs::remove_dir_all(cluster.node(3).data_dir().join("abandoned"))?;
+    eventually("the finding ends", || Ok(!is_reported()?))
 }
 
 /// The segment in a directory of replicas that contains these bytes, and their position.
@@ -287,6 +299,8 @@ pub(crate) fn offsets_and_ids_are_not_reused_after_a_loss() -> Tested {
     come_back(&mut cluster, &others)?;
     cluster.await_in_sync(&fresh, NODES)?;
     cluster.await_in_sync(&topic, NODES)?;
+    assert!(abandoned_batches(&mut cluster, 1, &format!("{topic}-0-"))? > SOME);
+    assert!(abandoned_batches(&mut cluster, 1, "__cluster_metadata-0-")? > 0);
     for node in 1..=NODES {
         let records = cluster
             .await_that(|it| Ok(Some(load::read_from_leader(&it.bootstrap(), &fresh, 0)?.1)))?;
@@ -335,6 +349,23 @@ pub(crate) fn transaction_open_at_a_loss_is_aborted() -> Tested {
     producer.begin_transaction()?;
     send()?;
     Ok(producer.commit_transaction(TIMEOUT)?)
+}
+
+/// How many batches `vltava log dump` prints of the abandoned replica whose directory starts with `prefix`.
+fn abandoned_batches(cluster: &mut Cluster, node: usize, prefix: &str) -> Tested<usize> {
+    let abandoned = cluster.node(node).data_dir().join("abandoned");
+    let mut command = vltava();
+    command.args(["log", "dump", "--json"]);
+    for dir in std::fs::read_dir(abandoned)? {
+        let dir = dir?;
+        if dir.file_name().to_string_lossy().starts_with(prefix) {
+            for file in std::fs::read_dir(dir.path())? {
+                command.arg(file?.path());
+            }
+        }
+    }
+    let dumped = process::succeed(&mut command, b"", TIMEOUT)?.stdout;
+    Ok(dumped.lines().filter(|line| line.contains("\"end_offset\"")).count())
 }
 
 /// Writes a record and returns its offset.
