@@ -25,7 +25,7 @@ impl AcceptLoss {
             Some(accepted) if accepted != CURRENT && accepted != id => {
                 Err(CommandError::Failed(format!(
                     "nothing was changed, because the facts have changed since the plan {accepted} was made: run \
-                 the command without --accept-loss to see the current plan"
+                     the command without --accept-loss to see the current plan"
                 )))
             }
             accepted => Ok(accepted.is_some()),

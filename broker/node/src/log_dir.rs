@@ -97,6 +97,8 @@ pub struct LogDir {
     boot_id: String,
     /// The durable value of [`NodeState::directory_epoch`].
     saved_epoch: AtomicU64,
+    /// The damaged replica whose row must become durable before its log is truncated.
+    awaited: Mutex<Option<ReplicaId>>,
     /// The state that was last passed to the flusher.
     node: Mutex<NodeState>,
     recovered: Mutex<Recovered>,
@@ -162,6 +164,7 @@ impl LogDir {
             lost_producers: Mutex::default(),
             boot_id,
             saved_epoch: AtomicU64::new(0),
+            awaited: Mutex::default(),
             node: Mutex::new(node),
             recovered: Mutex::new(Recovered {
                 replicas: recovered.replicas.clone(),

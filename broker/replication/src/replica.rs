@@ -42,7 +42,7 @@ use vltava_storage::flusher::FlushQueue;
 use vltava_storage::ids::{LogIndex, ReplicaId};
 use vltava_storage::log::{AppendError, Durability, PartitionLog};
 use vltava_storage::read_view::ViewCell;
-use vltava_storage::state::{Membership, ReplicaState};
+use vltava_storage::state::Membership;
 
 use self::message::{Payload, PeerBody, PeerEntry, PeerMessage};
 use self::pending::Pending;
@@ -124,8 +124,6 @@ pub struct Replica<W> {
     id: ReplicaId,
     view: Arc<ViewCell>,
     state: State,
-    /// The row of the log when the replica was fenced. An operator may continue from its intact part.
-    fenced_row: Option<Box<ReplicaState>>,
     queue: Arc<FlushQueue>,
     config: GroupConfig,
     durability: Durability,
@@ -229,9 +227,6 @@ impl<W> Replica<W> {
         let reason = reason.into();
         tracing::error!(replica = %self.id, %reason, "replica fenced");
         self.rouse_followers(output);
-        if let Some(log) = self.state.log() {
-            self.fenced_row = Some(Box::new(log.state().clone()));
-        }
         self.leave(State::Fenced(Fenced(reason)), output);
     }
 

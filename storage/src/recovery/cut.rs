@@ -85,19 +85,25 @@ impl DamagedLog {
         }))
     }
 
-    /// Opens the log so that it ends after `intact`. **The segments after that are deleted.**
-    pub fn cut(&self, intact: IntactPart) -> Result<PartitionLog, RecoverError> {
-        let mut recovery = self.recovery();
-        let last = intact.last_index;
+    /// Changes the row so that it names a segment that will never exist. With that row, the log is damaged
+    /// whatever [`DamagedLog::cut`] does to its files. With the old one, it could open after a crash, shorter
+    /// and without a sign of the loss, and a single voter would assign the discarded offsets again.
+    pub fn begin_cut(&mut self) -> Result<(), RecoverError> {
+        let recovery = self.recovery();
         // The row is about to say that they are durable.
         for found in recovery.readable_segments()? {
-            if found.header.base_index <= last {
-                recovery.open(found.header.id)?.file.sync()?;
-            }
+            recovery.open(found.header.id)?.file.sync()?;
         }
-        let names = self.disk.list(&recovery.dir())?;
-        let listed = names.iter().filter_map(|name| parse_segment_file_name(name)).max();
-        let segment = listed.max(recovery.newest_durable()).unwrap_or_default().next();
+        let segment = recovery.unused_segment()?;
+        self.state.durable = Some(Place { segment, position: SEGMENT_HEADER_BYTES });
+        Ok(())
+    }
+
+    /// Opens the log so that it ends after `intact`. **The segments after that are deleted.** The row of
+    /// [`DamagedLog::begin_cut`] must be durable, and the caller must save that of the result.
+    pub fn cut(&self, intact: IntactPart) -> Result<PartitionLog, RecoverError> {
+        let mut recovery = self.recovery();
+        let (last, segment) = (intact.last_index, recovery.unused_segment()?);
         let position = SEGMENT_HEADER_BYTES;
         let (offset, epoch_before) = (intact.end_offset, intact.epoch);
         let end = BatchStart { position, index: last.next(), offset, epoch_before };
@@ -118,5 +124,14 @@ impl DamagedLog {
             log.accept_lost_producers()?;
         }
         Ok(log)
+    }
+}
+
+impl Recovery<'_> {
+    /// An id above those of all segments that exist or are known to have existed.
+    fn unused_segment(&self) -> Result<SegmentId, RecoverError> {
+        let names = self.disk.list(&self.dir())?;
+        let listed = names.iter().filter_map(|name| parse_segment_file_name(name)).max();
+        Ok(listed.max(self.newest_durable()).unwrap_or_default().next())
     }
 }

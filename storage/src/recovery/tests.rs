@@ -124,6 +124,8 @@ fn damaged_log_continues_from_its_intact_part() {
         let (mut log, _) = three_segments(config());
         log.commit(log.last_index());
         log.flush();
+        // The commit index is saved lazily, so it may not reveal the loss.
+        log.row.vote.commit = LogIndex(0);
         if let Some(position) = position {
             assert!(log.disk.corrupt(&path(segment), position));
         } else {
@@ -131,7 +133,7 @@ fn damaged_log_continues_from_its_intact_part() {
             log.disk.sync_dir(&replica_dir(REPLICA)).unwrap();
         }
         let disk = log.disk.crash();
-        let damaged = DamagedLog {
+        let mut damaged = DamagedLog {
             disk: Arc::new(disk.clone()),
             replica: REPLICA,
             config: config(),
@@ -141,9 +143,15 @@ fn damaged_log_continues_from_its_intact_part() {
         let part = damaged.intact_part().unwrap();
         assert_eq!(part.map(|it| it.end_offset.0), intact, "{segment} {position:?}");
         let Some(part) = part else { continue };
-        log.row = damaged.cut(part).unwrap().state().clone();
+        damaged.begin_cut().unwrap();
+        let cut = damaged.cut(part).unwrap();
+        let disk = disk.crash();
+        log.row = damaged.state.clone();
+        let interrupted = log.try_reopen(&disk).map(drop);
+        assert!(matches!(interrupted, Err(RecoverError::Damaged { .. })), "{segment} {position:?}");
+        log.row = cut.state().clone();
         log.durable.clear();
-        let (reopened, _) = log.try_reopen(&disk.crash()).unwrap();
+        let (reopened, _) = log.try_reopen(&disk).unwrap();
         assert_eq!(reopened.end_offset(), part.end_offset, "{segment} {position:?}");
         let all = reopened.batches(reopened.first_index()..part.last_index.next(), 1 << 20);
         assert_eq!(all.unwrap().len() as i64, part.end_offset.0, "{segment} {position:?}");

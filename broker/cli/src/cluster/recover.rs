@@ -173,7 +173,7 @@ fn check_reviewed(args: &RecoverArgs, plan: &Plan) -> Result<(), CommandError> {
         Some(partition) if !args.metadata && !args.loss.has_id() => {
             Err(CommandError::Failed(format!(
                 "nothing was changed, because a replica of {} is out of service, and may be the longest. To \
-             abandon it anyway, give the id of the plan: --accept-loss {}",
+                 abandon it anyway, give the id of the plan: --accept-loss {}",
                 partition.name(),
                 plan.id()
             )))
@@ -221,6 +221,12 @@ fn print(plan: &PartitionPlan) -> Result<(), CommandError> {
             "It waits: only a node that is down may have records.".to_owned()
         }
     })?;
+    for replica in plan.replicas.iter().filter(|it| it.state == Condition::OutOfService) {
+        let node = replica.node;
+        output::line(&format!(
+            "Node {node} may have more records: see its log, and try a restart."
+        ))?;
+    }
     output::line("")
 }
 

@@ -169,14 +169,7 @@ async fn recover(cx: &RequestContext, call: &[u8]) -> Result<Plan, Verdict> {
         await_leaders(cx, &find()).await;
         return cx.plan_recovery(&keys(&find())).await.map_err(|error| rejection(&error));
     }
-    let mut found = find();
-    let plan =
-        cx.elect_unclean(&keys(&found), accepted).await.map_err(|error| rejection(&error))?;
-    let recovered = plan.partitions.iter().filter(|it| it.is_recovered());
-    let recovered: BTreeSet<_> = recovered.map(|it| (it.topic_id, it.partition)).collect();
-    found.retain(|(topic, index)| recovered.contains(&(topic.id, *index)));
-    await_leaders(cx, &found).await;
-    Ok(plan)
+    cx.elect_unclean(&keys(&find()), accepted).await.map_err(|error| rejection(&error))
 }
 
 fn rejection(error: &ControlError) -> Verdict {

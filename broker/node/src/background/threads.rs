@@ -173,6 +173,7 @@ impl Flushing {
                     *log_dir.flush_failure.lock() = None;
                 }
                 self.flusher.node().inspect(|node| log_dir.on_saved(node));
+                log_dir.on_completed(&round.completed);
                 wakeups::coalesce(|| {
                     for (replica, ticket) in &round.completed {
                         if let Some(partition) = self.partitions.by_replica(*replica) {

@@ -113,11 +113,6 @@ impl<S: CoordinatorShard> CoordinatorRuntime<S> {
         for index in (0..count).map(|index| PartitionIndex(index as i32)) {
             let here = self.partitions.get_by_id(id, index);
             let replica = here.as_ref().map(|partition| partition.replica_id());
-            // The recovery of a damaged replica opens it again, under the same id.
-            let known = contexts.all.get(index).map(|context| context.partition());
-            if known.zip(here.as_ref()).is_some_and(|(known, here)| !Arc::ptr_eq(known, here)) {
-                left.extend(contexts.all.assign(index, None, || unreachable!("it has no replica")));
-            }
             let open = || self.open(here.expect("it has a replica"));
             left.extend(contexts.all.assign(index, replica, open));
         }

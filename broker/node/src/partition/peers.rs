@@ -12,7 +12,6 @@ use vltava_replication::replica::raft_node::{ColdRead, RaftNode};
 use vltava_replication::replica::vote_suspension::LogEnd;
 use vltava_replication::replica::{Output, Replica};
 use vltava_storage::ids::{LogIndex, ReplicaId};
-use vltava_storage::state::ReplicaState;
 
 use super::{AckFuture, Partition, Sender, wait};
 use crate::peers::Peers;
@@ -75,11 +74,6 @@ impl Partition {
     pub fn raft_log_end(&self) -> Option<LogEnd> {
         let replica = self.replica.lock();
         replica.group().map(|_| replica.log_end())
-    }
-
-    /// See [`Replica::fenced_row`].
-    pub fn fenced_row(&self) -> Option<ReplicaState> {
-        self.replica.lock().fenced_row().cloned()
     }
 
     /// Unclean recovery: an operator has accepted the loss of the other replicas. See

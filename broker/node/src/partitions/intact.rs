@@ -1,5 +1,8 @@
 //! The local replicas in an unclean recovery: where their intact records end, and how a damaged one continues
 //! from there.
+//!
+//! **Invariant:** only a log that this process could not open is truncated. So no coordinator, task or
+//! registry has state in memory from the discarded records. A replica that was fenced later needs a restart.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,18 +12,16 @@ use serde::{Deserialize, Serialize};
 use vltava_metadata::MetadataImage;
 use vltava_metadata::recovery::{Condition, IntactEnd};
 use vltava_protocol::ids::TopicPartition;
-use vltava_replication::replica::unclean_recovery::continue_alone;
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::recovery::{DamagedLog, IntactPart, RecoverError};
-use vltava_storage::state::ReplicaState;
 
 use super::{Opened, Partitions};
 use crate::partition::{Identity, Partition};
 use crate::peers::messages::PartitionId;
 
-/// The intact parts of logs that are out of service, each with the row that the log had. Verifying a large
-/// log takes longer than a request may, so the next request must find the result.
-pub(super) type IntactParts = Mutex<BTreeMap<ReplicaId, (ReplicaState, IntactPart)>>;
+/// The intact parts of damaged logs. Verifying a large log takes longer than a request may, so the next
+/// request must find the result.
+pub(super) type IntactParts = Mutex<BTreeMap<ReplicaId, IntactPart>>;
 
 /// What a node knows about its replica of a partition.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -59,9 +60,9 @@ impl Partitions {
                 return LogReport::of(&partition);
             }
             // What a newer version has written must not be replaced.
-            let is_out = self.unopened.lock().values().any(|unopened| {
-                (unopened.topic_id, unopened.tp.partition) == key && !unopened.is_newer
-            });
+            let is_out = self
+                .assigned(image, key)
+                .is_some_and(|id| self.unopened.lock().get(&id).is_some_and(|it| !it.is_newer));
             return LogReport::unknown(if is_out {
                 Condition::OutOfService
             } else {
@@ -89,25 +90,30 @@ impl Partitions {
     fn intact_part(&self, log: &DamagedLog) -> Result<Option<IntactPart>, RecoverError> {
         // Locked meanwhile, so that a repeated request does not read the log again.
         let mut parts = self.intact_parts.lock();
-        if let Some((_, intact)) = parts.get(&log.replica).filter(|(row, _)| *row == log.state) {
+        if let Some(intact) = parts.get(&log.replica) {
             return Ok(Some(*intact));
         }
         let intact = log.intact_part()?;
-        parts.extend(intact.map(|intact| (log.replica, (log.state.clone(), intact))));
+        parts.extend(intact.map(|intact| (log.replica, intact)));
         Ok(intact)
     }
 
-    /// The local log of a partition, if it is fenced or damage kept it from opening, and the disk works.
+    /// This node's replica of a partition.
+    fn assigned(&self, image: &MetadataImage, key: PartitionId) -> Option<ReplicaId> {
+        image.topic_by_id(key.0)?.partition(key.1)?.replica_on(self.node)
+    }
+
+    /// The local log of a partition, if damage kept it from opening, and the disk works.
     fn damaged_log(&self, image: &MetadataImage, key: PartitionId) -> Option<DamagedLog> {
-        let topic = image.topic_by_id(key.0).filter(|_| !self.is_disk_failed())?;
-        let replica = topic.partition(key.1)?.replica_on(self.node)?;
-        let fenced = match self.by_replica(replica) {
-            Some(partition) if partition.leadership().is_offline => partition.fenced_row(),
-            None if self.unopened.lock().get(&replica).is_some_and(|it| it.is_damaged) => None,
-            _ => return None,
-        };
+        let (topic, replica) = (image.topic_by_id(key.0)?, self.assigned(image, key)?);
+        // A damaged single replica is registered, so that its intact part can be read.
+        let is_damaged = self.by_replica(replica).is_some_and(|it| it.leadership().is_offline)
+            || self.unopened.lock().get(&replica).is_some_and(|it| it.is_damaged);
+        if !is_damaged || self.is_disk_failed() {
+            return None;
+        }
         let config = self.effective(image, topic).log_config(self.producer_expiration_ms());
-        let log = self.log_dir.damaged_log(replica, fenced, config)?;
+        let log = self.log_dir.damaged_log(replica, config)?;
         log.state.partition.is_none_or(|stored| stored == key).then_some(log)
     }
 
@@ -126,24 +132,17 @@ impl Partitions {
             return None;
         }
         // It is removed, so that a failure is not repeated without a new plan.
-        let measured = self.intact_parts.try_lock()?.remove(&replica);
-        let (_, intact) = measured.filter(|(row, _)| *row == damaged.state)?;
+        let intact = self.intact_parts.try_lock()?.remove(&replica)?;
         let tp = TopicPartition { topic: topic.name.clone(), partition: key.1 };
-        let continued = self.log_dir.cut(&damaged, &tp, intact).and_then(|mut log| {
-            let term = log.state().vote.term;
-            continue_alone(&mut log, term, assigned.offset_bound())
-                .map_err(std::io::Error::other)?;
-            Ok(log)
-        });
+        let continued = self.log_dir.continue_from(damaged, &tp, intact, assigned.offset_bound());
         let log = continued
             .inspect_err(|error| {
                 tracing::error!(partition = %tp, %replica, %error, "cannot continue from the intact part of the log");
             })
             .ok()?;
-        self.log_dir.forget_found(replica);
         self.unopened.lock().remove(&replica);
-        if let Some(fenced) = self.by_replica(replica) {
-            fenced.retire();
+        if let Some(read_only) = self.by_replica(replica) {
+            read_only.retire();
         }
         let config = Arc::new(self.effective(image, topic));
         let identity = Identity { tp, topic_id: key.0, replica };

@@ -30,9 +30,8 @@ impl<W> Replica<W> {
     ) -> Self {
         let id = log.replica();
         if log.state().has_parted {
-            let fenced_row = Some(Box::new(log.state().clone()));
             let diverged = Self::damaged(id, DIVERGED.to_owned(), log.view().read(), queue);
-            return Self { fenced_row, has_diverged: true, ..diverged };
+            return Self { has_diverged: true, ..diverged };
         }
         let suspension = log.state().vote_suspended.is_some().then(Box::default);
         let unpersisted = Unpersisted::new(log.state());
@@ -69,7 +68,6 @@ impl<W> Replica<W> {
             id,
             view,
             state,
-            fenced_row: None,
             queue,
             config: GroupConfig::default(),
             durability: Durability::Fsync,

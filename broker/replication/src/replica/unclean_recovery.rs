@@ -4,7 +4,7 @@ use vltava_protocol::ids::Offset;
 use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::log::{AppendError, PartitionLog};
-use vltava_storage::state::{Membership, ReplicaState, VoteState};
+use vltava_storage::state::{Membership, VoteState};
 
 use super::log_store::term_of;
 use super::message::Known;
@@ -65,11 +65,6 @@ pub fn continue_alone(
 }
 
 impl<W> Replica<W> {
-    /// The last row of the log, if the replica was fenced while that was open.
-    pub fn fenced_row(&self) -> Option<&ReplicaState> {
-        self.fenced_row.as_deref()
-    }
-
     /// Becomes the only voter of a group of two, if the metadata says that the other voter's disk
     /// was replaced. Nothing is lost: the other replica will never vote again, and nothing was
     /// committed without this one.
