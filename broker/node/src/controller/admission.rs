@@ -47,7 +47,7 @@ impl Controller {
             image.controllers.directory_id(node).is_some_and(|known| known != directory_id)
         };
         let partners = if replaces(&self.image()) {
-            self.filled_partners(node).await
+            self.complete_partners(node).await
         } else {
             BTreeSet::new()
         };
@@ -96,14 +96,14 @@ impl Controller {
         &self,
         image: &MetadataImage,
         node: NodeId,
-        filled_partners: &BTreeSet<ReplicaId>,
+        complete_partners: &BTreeSet<ReplicaId>,
     ) -> Option<ControlError> {
         let mut needing = Vec::new();
         for topic in image.topics() {
             for (index, partition) in (0..).zip(&topic.partitions) {
                 let leader = self.peers.leaders.get(topic.id, PartitionIndex(index));
                 let leader = leader.map(|it| it.node).filter(|it| self.peers.is_alive(*it));
-                if may_need(partition, node, leader, filled_partners) {
+                if may_need(partition, node, leader, complete_partners) {
                     needing.push((&topic.name, index));
                 }
             }
@@ -113,35 +113,39 @@ impl Controller {
         Some(ControlError::DiskNeeded { node, first, count, member: self.peers.own_id() })
     }
 
-    /// The [partners](partner_of) of a node's replicas that are in service and have a log.
-    async fn filled_partners(&self, node: NodeId) -> BTreeSet<ReplicaId> {
-        let mut by_node: BTreeMap<NodeId, (Vec<_>, Vec<_>)> = BTreeMap::new();
+    /// The [partners](partner_of) of a node's replicas that are in service and vote. A learner may have only
+    /// a part of the log.
+    async fn complete_partners(&self, node: NodeId) -> BTreeSet<ReplicaId> {
+        let mut complete = BTreeSet::new();
+        let mut remote: BTreeMap<NodeId, (Vec<_>, Vec<_>)> = BTreeMap::new();
         let image = self.image();
         for topic in image.topics() {
-            for (index, partition) in (0..).zip(&topic.partitions) {
-                if let Some((partner, host)) = partner_of(partition, node) {
-                    let (keys, partners) = by_node.entry(host).or_default();
-                    keys.push((topic.id, PartitionIndex(index)));
+            for (index, partition) in (0..).map(PartitionIndex).zip(&topic.partitions) {
+                let Some((partner, host)) = partner_of(partition, node) else { continue };
+                if host == self.peers.own_id() {
+                    let local = self.partitions.by_replica(partner);
+                    complete.extend(local.is_some_and(|it| it.is_complete()).then_some(partner));
+                    continue;
+                }
+                // Only voters are in sync, and the last announcement outlasts its leader.
+                let announced = self.peers.leaders.get(topic.id, index);
+                let was_in_sync = announced.is_some_and(|it| it.in_sync.contains(&host));
+                if was_in_sync && self.peers.is_alive(host) {
+                    let (keys, partners) = remote.entry(host).or_default();
+                    keys.push((topic.id, index));
                     partners.push(partner);
                 }
             }
         }
-        let mut filled = BTreeSet::new();
-        for (host, (keys, partners)) in by_node {
-            let ends = if host == self.peers.own_id() {
-                self.log_ends(&keys)
-            } else if self.peers.is_alive(host) {
-                self.peers.ask(host, &LogEnds { of: keys }).await.unwrap_or_default()
-            } else {
-                continue;
-            };
+        for (host, (keys, partners)) in remote {
+            let ends = self.peers.ask(host, &LogEnds { of: keys }).await.unwrap_or_default();
             for (partner, end) in partners.into_iter().zip(ends) {
                 if end.is_some_and(|(_, last_index)| last_index > 0) {
-                    filled.insert(partner);
+                    complete.insert(partner);
                 }
             }
         }
-        filled
+        complete
     }
 }
 
@@ -151,15 +155,15 @@ fn may_need(
     partition: &PartitionImage,
     node: NodeId,
     leader: Option<NodeId>,
-    filled_partners: &BTreeSet<ReplicaId>,
+    complete_partners: &BTreeSet<ReplicaId>,
 ) -> bool {
     let is_led = leader.is_some_and(|it| it != node && partition.replica_on(it).is_some());
-    let has_partner =
-        partner_of(partition, node).is_some_and(|(partner, _)| filled_partners.contains(&partner));
+    let has_partner = partner_of(partition, node)
+        .is_some_and(|(partner, _)| complete_partners.contains(&partner));
     partition.replica_on(node).is_some() && !is_led && !has_partner
 }
 
-/// The other one of exactly two replicas. It cannot lead alone, but nothing was acknowledged without it.
+/// The other one of exactly two replicas. It cannot lead alone, but has all records if it votes.
 fn partner_of(partition: &PartitionImage, node: NodeId) -> Option<(ReplicaId, NodeId)> {
     match partition.replicas[..] {
         [first, second] if !partition.is_moving() && first.1 == node => Some(second),
@@ -179,7 +183,7 @@ mod tests {
             PartitionImage::new(nodes.iter().map(replica).collect())
         };
         let growing = PartitionImage { adding: vec![ReplicaId(2)], ..on(&[1, 2]) };
-        for (partition, leader, is_second_filled, expected) in [
+        for (partition, leader, is_second_complete, expected) in [
             (on(&[1]), None, false, true),
             (on(&[1]), Some(2), false, true),
             (on(&[2]), None, false, false),
@@ -191,8 +195,8 @@ mod tests {
             (on(&[1, 2, 3]), Some(1), true, true),
             (on(&[1, 2, 3]), None, true, true),
         ] {
-            let filled = is_second_filled.then_some(ReplicaId(2)).into_iter().collect();
-            let is_needed = may_need(&partition, NodeId(1), leader.map(NodeId), &filled);
+            let complete = is_second_complete.then_some(ReplicaId(2)).into_iter().collect();
+            let is_needed = may_need(&partition, NodeId(1), leader.map(NodeId), &complete);
             assert_eq!(is_needed, expected, "{partition:?}, led by {leader:?}");
         }
     }

@@ -116,8 +116,7 @@ impl Partition {
 
     /// Returns what is known about this replica. If that is nothing, starts to verify it in the background.
     pub fn verdict(&self) -> Verdict {
-        let is_complete = self.voters().contains(&self.identity.replica);
-        if !is_complete || self.replica.lock().abstains() {
+        if !self.is_complete() {
             return Verdict::Unknown;
         }
         if self.damaged_records().is_some() {

@@ -138,6 +138,11 @@ impl Partition {
         members.voters.iter().filter(counts).copied().collect()
     }
 
+    /// Whether this replica votes, and so is neither being filled nor has lost the end of its log.
+    pub fn is_complete(&self) -> bool {
+        self.voters().contains(&self.identity.replica) && !self.replica.lock().abstains()
+    }
+
     /// The end offset of each replica's log, if this leader knows it. Reads the log.
     pub fn replica_ends(&self) -> Vec<(ReplicaId, Option<Offset>)> {
         let matched = self.replica.lock().group().map_or_else(Vec::new, RaftNode::matched);
