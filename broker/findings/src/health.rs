@@ -50,7 +50,8 @@ pub enum ProblemKind {
     CertificateExpiring,
     /// A keystore or a truststore has changed, and cannot be used.
     CertificateNotReloaded,
-    /// The node keeps replicas that the cluster no longer uses, and that may be the last copy.
+    /// The node keeps replicas that the cluster no longer uses, and that may be the last copy. It is
+    /// reported from cluster version 6 on.
     ReplicasAbandoned,
     /// Reported by a newer node.
     #[serde(other)]

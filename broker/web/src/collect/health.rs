@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use vltava_findings::health::{HealthProblem, ProblemKind};
 use vltava_findings::text::{bytes, plural};
+use vltava_metadata::ClusterVersion;
 use vltava_node::Node;
 use vltava_node::partition::{Leadership, Partition, PartitionStatus};
 use vltava_node::partitions::Unopened;
@@ -136,7 +137,11 @@ fn abandoned_replicas(node: &Node) -> Option<HealthProblem> {
         named.collect::<Vec<_>>().join(", "),
         and_more(dirs.len().saturating_sub(NAMED_MAX))
     );
-    Some(HealthProblem { kind: ProblemKind::ReplicasAbandoned, line })
+    // Problems are sent to other nodes, and release 1.0 shows a kind that it does not know as critical. The
+    // rule `ReplicasAbandoned` follows only from this kind, so it is not sent before finalizing either.
+    let is_known = node.follower.image().version >= ClusterVersion::V6;
+    let kind = if is_known { ProblemKind::ReplicasAbandoned } else { ProblemKind::DamagedRecords };
+    Some(HealthProblem { kind, line })
 }
 
 /// Partitions without a leader, because other nodes are down or no election succeeds.
