@@ -1,8 +1,9 @@
 //! `vltava log repair`: truncates damaged logs.
 //!
 //! A replica with a damaged log is out of service. Its log is intact up to the damage: truncating it there
-//! discards the rest, and puts it back into service. A log that has lost its producer state, as have all
-//! other replicas, continues without it. The broker must be stopped.
+//! discards the rest, and puts it back into service. Its segments are kept as an abandoned replica. A log
+//! that has lost its producer state, as have all other replicas, continues without it. The broker must be
+//! stopped.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -14,11 +15,12 @@ use vltava_metadata::image::keeps_metadata;
 use vltava_node::log_dir::version_file::VersionFile;
 use vltava_protocol::ids::Offset;
 use vltava_protocol::record::batch::{split_batches, verify_crc};
+use vltava_storage::abandoned;
 use vltava_storage::disk::Disk;
 use vltava_storage::disk::mapped::{DirLock, MappedDisk};
 use vltava_storage::ids::{FileId, Place, ReplicaId, SegmentId};
 use vltava_storage::log::{LogConfig, PartitionLog};
-use vltava_storage::paths::{parse_segment_file_name, replica_dir, segment_path};
+use vltava_storage::paths::{ABANDONED_DIR, parse_segment_file_name, replica_dir, segment_path};
 use vltava_storage::recovery::RecoverError;
 use vltava_storage::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use vltava_storage::wal::{self, Recovered, WalConfig};
@@ -39,6 +41,8 @@ pub struct RepairArgs {
 /// A damaged log.
 struct Damaged {
     replica: ReplicaId,
+    /// The name under which its segments are kept.
+    name: String,
     error: String,
     remedy: Remedy,
 }
@@ -86,7 +90,10 @@ pub(super) fn run(args: &RepairArgs) -> Result<(), CommandError> {
     let (mut cuts, mut without_producers) = (BTreeMap::new(), 0);
     for log in damaged {
         match log.remedy {
-            Remedy::Truncate(place, _) => _ = cuts.insert(log.replica, place),
+            Remedy::Truncate(place, _) => {
+                keep_segments(&*disk, log.replica, &log.name)?;
+                cuts.insert(log.replica, place);
+            }
             Remedy::ForgetProducers(log) => {
                 log.accept_lost_producers().map_err(CommandError::failed)?;
                 without_producers += 1;
@@ -109,6 +116,22 @@ pub(super) fn run(args: &RepairArgs) -> Result<(), CommandError> {
         ));
     }
     Ok(())
+}
+
+/// Keeps the segments of a log as an abandoned replica, because records after the damage may be intact.
+fn keep_segments(disk: &dyn Disk, replica: ReplicaId, name: &str) -> Result<(), CommandError> {
+    let from = replica_dir(replica);
+    let from = from.display();
+    match abandoned::keep(disk, replica, name) {
+        Ok(Some(to)) => {
+            output::line(&format!("the segments of {from} are kept in {}", to.display()))
+        }
+        Ok(None) => Ok(()),
+        Err(error) => Err(CommandError::Failed(format!(
+            "cannot keep the segments of {from}, so no log was truncated: {error}. If the file system has \
+             no hard links, copy the files to {ABANDONED_DIR}/{name}, and repeat the command"
+        ))),
+    }
 }
 
 /// Opens every log as the broker would. Fails if a newer version has written one, because this build may
@@ -146,7 +169,10 @@ fn find(disk: &Arc<dyn Disk>, recovered: &Recovered) -> Result<Vec<Damaged>, Com
                 )
             }
         };
-        damaged.push(Damaged { replica, error: error.to_string(), remedy });
+        // Only the metadata has the name of the topic.
+        let (topic, index) = state.partition.unwrap_or_default();
+        let name = vltava_node::log_dir::abandoned::dir_name(replica, &topic.to_string(), index);
+        damaged.push(Damaged { replica, name, error: error.to_string(), remedy });
     }
     Ok(damaged)
 }

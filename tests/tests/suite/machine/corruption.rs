@@ -236,6 +236,14 @@ pub(super) fn truncated_log_is_readable_until_repaired() -> Tested {
     assert_eq!(kept, intact, "{reported}");
     assert!((10..40).contains(&kept), "{reported}");
     broker.restart()?;
+    // The discarded segments are kept, and reported until an operator deletes them.
+    let abandoned = broker.data_dir().join("abandoned");
+    let dir = std::fs::read_dir(&abandoned)?.next().ok_or("an abandoned replica")??.path();
+    for segment in &segments {
+        assert!(dir.join(segment.file_name().ok_or("a name")?).is_file(), "{}", segment.display());
+    }
+    assert!(super::get_admin(&broker, "/health")?.contains("1 abandoned replica"));
+    std::fs::remove_dir_all(abandoned)?;
     let mut client = RawClient::connect(broker.bootstrap())?;
     requests::await_leaders(&mut client, &topic, 1)?;
     assert_eq!(vltava_tests::harness::load::read(&mut client, &topic, 0)?.len() as i64, kept);
