@@ -97,7 +97,7 @@ impl Round<'_> {
             Step::Damage { replica, fault } => {
                 let topic = self.nodes.damage(replica)?;
                 fault.map_or(Ok(()), |fault| self.inject(fault))?;
-                self.nodes.await_intact(&topic)
+                self.nodes.await_repaired(&topic, fault.is_some())
             }
             Step::Upgrade { node } => self.nodes.upgrade(node),
             Step::RollBack { node } => self.nodes.roll_back(node),

@@ -138,13 +138,30 @@ impl Nodes {
         self.site.run(&format!("topic create {topic} --partitions 1"))?;
         self.site.run(&format!("produce {topic} --value {}", value_in(&topic)))?;
         self.await_intact(&topic)?;
+        self.await_redundant()?;
         let node = self.cluster.partitions(&topic)?[0].replica_nodes[replica].0 as usize;
         self.cluster.node(node).damage(value_in(&topic).as_bytes(), b"V")?;
         Ok(topic)
     }
 
+    /// Waits for the repair of [`Self::damage`]. A node whose repair a fault has interrupted may keep the
+    /// damaged replica, which the operator then deletes.
+    pub(super) fn await_repaired(&mut self, topic: &str, had_fault: bool) -> Tested {
+        self.await_intact(topic)?;
+        for node in self.members.iter().filter(|_| had_fault) {
+            let abandoned = self.cluster.node(*node).data_dir().join("abandoned");
+            for dir in std::fs::read_dir(abandoned).into_iter().flatten() {
+                let dir = dir?;
+                if dir.file_name().to_string_lossy().starts_with(topic) {
+                    std::fs::remove_dir_all(dir.path())?;
+                }
+            }
+        }
+        self.await_redundant()
+    }
+
     /// Waits until all replicas serve the record of [`Self::damage`] unchanged.
-    pub(super) fn await_intact(&self, topic: &str) -> Tested {
+    fn await_intact(&self, topic: &str) -> Tested {
         self.cluster.await_that(|cluster| {
             for node in &cluster.partitions(topic)?.first().ok_or("no partition")?.replica_nodes {
                 let address = &self.site.addresses[node.0 as usize - 1].plain;
@@ -153,8 +170,7 @@ impl Nodes {
                     .ok_or_else(|| format!("node {} lacks the intact record of {topic}", node.0))?;
             }
             Ok(Some(()))
-        })?;
-        self.await_redundant()
+        })
     }
 
     pub(super) fn restart_one_by_one(&mut self) -> Tested {

@@ -120,10 +120,12 @@ impl Controller {
             unchanged.map(|(damaged, _)| *damaged).collect()
         };
         // The source may lead because of an unclean election that this node has not applied yet.
-        if let Ok(newest) = self.newest_image().await {
+        let replace = async {
+            let newest = self.newest_image().await?;
             self.partitions.note_repairs(&unchanged(&newest));
-        }
-        match self.change(|now| decide::replace(now, &unchanged(now))).await {
+            self.change(|now| decide::replace(now, &unchanged(now))).await
+        };
+        match replace.await {
             Ok(made) if made.is_empty() => {}
             Ok(made) => {
                 tracing::warn!(

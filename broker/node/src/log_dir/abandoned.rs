@@ -2,7 +2,7 @@
 //!
 //! **Invariant:** the node never deletes anything in the directory `abandoned`. Only an operator does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use vltava_metadata::image::{is_loss_between, keeps_metadata};
@@ -78,18 +78,23 @@ impl LogDir {
     }
 
     /// The directories of the abandoned replicas that no operator has deleted yet, with their sizes in bytes.
-    /// The paths are relative to the data directory.
+    /// The paths are relative to the data directory. Blocks on the disk if there are any.
     pub fn abandoned(&self) -> BTreeMap<PathBuf, u64> {
-        let mut known = self.abandoned.lock();
+        // The lock is not held while the disk is read. A directory that is noted meanwhile is not judged.
+        let known: Vec<_> = self.abandoned.lock().keys().cloned().collect();
         if !known.is_empty()
             && let Ok(names) = self.disk.list(Path::new(ABANDONED_DIR))
         {
-            known.retain(|dir, _| match dir.strip_prefix(ABANDONED_DIR) {
-                Ok(name) => names.binary_search_by(|it| Path::new(it).cmp(name)).is_ok(),
-                Err(_) => true,
-            });
+            let present: BTreeSet<_> =
+                names.iter().map(|name| Path::new(ABANDONED_DIR).join(name)).collect();
+            let mut abandoned = self.abandoned.lock();
+            for dir in known {
+                if dir.starts_with(ABANDONED_DIR) && !present.contains(&dir) {
+                    abandoned.remove(&dir);
+                }
+            }
         }
-        known.clone()
+        self.abandoned.lock().clone()
     }
 
     fn note_abandoned(&self, dir: PathBuf) {

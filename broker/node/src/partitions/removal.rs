@@ -14,7 +14,6 @@ use vltava_metadata::decide::Damaged;
 use vltava_metadata::records::MetadataRecord;
 use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId};
 use vltava_storage::ids::ReplicaId;
-use vltava_storage::node::MetadataReplica;
 
 use super::Partitions;
 
@@ -51,12 +50,15 @@ impl Evidence {
                 }
             }
             MetadataRecord::Controllers { members, .. } => {
-                let has_new_disk = |member: &MetadataReplica| {
-                    let known = image.controllers.directory_id(NodeId(member.node));
-                    known.is_some_and(|known| known != member.directory_id)
-                };
-                if members.iter().any(has_new_disk) {
-                    self.moved.clear();
+                for member in members {
+                    let node = NodeId(member.node);
+                    let known = image.controllers.directory_id(node);
+                    if known.is_some_and(|known| known != member.directory_id) {
+                        self.moved.retain(|&(id, index), _| {
+                            let now = image.topic_by_id(id).and_then(|it| it.partition(index));
+                            now.is_some_and(|partition| partition.replica_on(node).is_none())
+                        });
+                    }
                 }
             }
             _ => {}
