@@ -176,6 +176,7 @@ impl Partitions {
 
 #[cfg(test)]
 mod tests {
+    use vltava_metadata::ClusterVersion;
     use vltava_metadata::decide::{self, Decision};
     use vltava_protocol::ids::Offset;
     use vltava_storage::log::next_after_loss;
@@ -198,7 +199,18 @@ mod tests {
         let partitions = vec![vec![(1000, 1), (1001, 2)]];
         let config = BTreeMap::new();
         let topic = MetadataRecord::Topic { name: "t".into(), id: KEY.0, partitions, config };
-        image.apply(Offset(0), topic).unwrap();
+        let broker = |node| MetadataRecord::Broker {
+            node,
+            host: "h".to_owned(),
+            port: 1,
+            rack: None,
+            version: ClusterVersion::FIRST,
+            listeners: BTreeMap::new(),
+            external: None,
+        };
+        for record in [broker(1), broker(2), topic] {
+            image.apply(image.applied, record).unwrap();
+        }
         for step in steps {
             for record in step(&image) {
                 evidence.learn(NodeId(1), &image, &record);
@@ -226,7 +238,7 @@ mod tests {
             records(decide::finish(image, &[("t".into(), KEY.1, seen)]))
         };
         let elect: Step = |image| records(decide::replace(image, &[(KEY.0, KEY.1, OWN)]));
-        let restart: Step = |image| records(decide::restart_empty(image, &[KEY]));
+        let restart: Step = |image| records(decide::restart_empty(image, &[KEY], |_| true));
         let delete: Step = |_| vec![MetadataRecord::TopicDeleted { id: KEY.0 }];
         assert!(is_deleted(&[begin, finish]));
         assert!(is_deleted(&[delete]));
