@@ -2,6 +2,7 @@
 //! access to open or delete the files of a replica goes through this module.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -11,7 +12,7 @@ use vltava_storage::disk::{self, Disk};
 use vltava_storage::flush::FlushItem;
 use vltava_storage::flusher::{FlushQueue, Flusher};
 use vltava_storage::ids::{FileId, Place, ReplicaId, SegmentId};
-use vltava_storage::log::{LogConfig, LogError, PartitionLog};
+use vltava_storage::log::{AppendError, LogConfig, LogError, PartitionLog};
 use vltava_storage::node::{MetadataReplica, NodeState};
 use vltava_storage::paths::replica_dir;
 use vltava_storage::read_view::ReadView;
@@ -20,10 +21,12 @@ use vltava_storage::recovery::{RecoverError, RecoveryReport};
 use vltava_storage::state::{LostTail, ReplicaState};
 use vltava_storage::wal::{self, WalConfig, WalError};
 
+pub mod abandoned;
 pub mod append_quota;
+mod damaged;
 pub mod version_file;
 
-use vltava_metadata::image::{PartitionImage, keeps_metadata};
+use vltava_metadata::image::PartitionImage;
 
 use self::append_quota::AppendQuota;
 use self::version_file::VersionFile;
@@ -107,9 +110,13 @@ pub struct LogDir {
     boot_id: String,
     /// The durable value of [`NodeState::directory_epoch`].
     saved_epoch: AtomicU64,
+    /// The damaged replica whose row must become durable before its log is truncated.
+    awaited: Mutex<Option<ReplicaId>>,
     /// The state that was last passed to the flusher.
     node: Mutex<NodeState>,
     recovered: Mutex<Recovered>,
+    /// The directories of the abandoned replicas, and their sizes.
+    abandoned: Mutex<BTreeMap<PathBuf, u64>>,
 }
 
 /// The replicas that recovery found on the disk and that are not open yet.
@@ -170,6 +177,7 @@ impl LogDir {
             lost_producers: Mutex::default(),
             boot_id,
             saved_epoch: AtomicU64::new(0),
+            awaited: Mutex::default(),
             node: Mutex::new(node),
             recovered: Mutex::new(Recovered {
                 replicas: recovered.replicas.clone(),
@@ -177,6 +185,7 @@ impl LogDir {
                 lost_memory,
                 is_boot_saved: false,
             }),
+            abandoned: Mutex::new(abandoned::find(&*disk)),
         });
         log_dir.change_node(|_| {});
         let flusher = Flusher::new(recovered, disk, queue);
@@ -223,15 +232,6 @@ impl LogDir {
                 own.replica = MetadataReplica::LOST;
             }
         });
-    }
-
-    /// Deletes the files of lost replicas of the metadata.
-    pub fn delete_lost_controller(&self, present: ReplicaId) {
-        let is_lost = |it: &ReplicaId| keeps_metadata(*it) && *it != present;
-        let lost: Vec<_> = self.recovered.lock().replicas.keys().copied().filter(is_lost).collect();
-        for replica in lost {
-            self.delete(replica);
-        }
     }
 
     /// Checks and saves the epoch of a peer's directory. Returns `false` if the directory has reported a
@@ -327,18 +327,20 @@ impl LogDir {
             let partition = Some(partition);
             let first = ReplicaState { partition, ..image.first_state(replica) };
             let mut log = PartitionLog::create(self.disk.clone(), replica, config, first)?;
-            // Skips the offsets that the lost log may have assigned. All founders do the same.
-            for _ in 0..if image.founders.contains(&replica) { image.losses } else { 0 } {
-                let skipped = log.skip_offsets();
-                skipped.map_err(|error| LogError::Io(std::io::Error::other(error)))?;
-            }
+            log.skip_offsets_to(image.first_offset(replica)).map_err(skip_error)?;
             return Ok((log, RecoveryReport::default()));
         };
         if let Some((topic, index)) = state.partition.filter(|known| *known != partition) {
             return Err(OpenError::OtherPartition(topic, index));
         }
         let has_others = image.replicas.len() > 1;
-        let opened = self.recover_log(replica, config, state, has_others)?;
+        let (mut log, report) = self.recover_log(replica, config, state, has_others)?;
+        if !has_others && log.skip_lost_tail(image.offset_bound()).map_err(skip_error)? {
+            tracing::warn!(
+                %replica, from = %report.end_offset, to = %log.end_offset(),
+                "the only replica may have lost its newest records; skipping their offsets"
+            );
+        }
         let mut recovered = self.recovered.lock();
         recovered.replicas.remove(&replica);
         if recovered.replicas.is_empty() {
@@ -346,7 +348,7 @@ impl LogDir {
             recovered.durable = BTreeMap::new();
         }
         drop(recovered);
-        Ok(opened)
+        Ok((log, report))
     }
 
     fn recover_log(
@@ -421,34 +423,21 @@ impl LogDir {
         wal::durable_of(&self.recovered.lock().durable, replica)
     }
 
-    /// Deletes the recovered replicas that were deleted, according to `is_deleted` and the metadata up to
-    /// `followed`.
-    pub fn delete_found(&self, followed: Offset, is_deleted: impl Fn(ReplicaId) -> bool) {
-        let deleted: Vec<_> = {
-            let recovered = &mut *self.recovered.lock();
-            let gone = recovered.replicas.extract_if(.., |replica, _| is_deleted(*replica));
-            gone.map(|(replica, _)| replica).collect()
-        };
-        if !deleted.is_empty() {
-            self.save_followed(followed);
-        }
-        for replica in deleted {
-            tracing::info!(%replica, "deleting the replica of a deleted topic");
-            self.delete(replica);
-        }
+    /// Whether a replica that could not be opened has diverged from the group of `partition`, or belongs to
+    /// another one.
+    pub fn has_diverged(&self, replica: ReplicaId, partition: (TopicId, PartitionIndex)) -> bool {
+        self.recovered.lock().replicas.get(&replica).is_some_and(|state| {
+            state.has_parted || state.partition.is_some_and(|known| known != partition)
+        })
     }
 
-    /// Quarantines the recovered replicas that only lost metadata referred to. Their files are kept.
-    pub fn set_aside_found(&self, is_forgotten: impl Fn(ReplicaId) -> bool) {
+    /// Takes the replicas that recovery found and that will never be opened. Their files stay.
+    pub fn take_found(
+        &self,
+        is_gone: impl Fn(ReplicaId) -> bool,
+    ) -> Vec<(ReplicaId, ReplicaState)> {
         let recovered = &mut *self.recovered.lock();
-        for (replica, state) in recovered.replicas.extract_if(.., |id, _| is_forgotten(*id)) {
-            let (topic, partition) = state.partition.unwrap_or_default();
-            tracing::warn!(
-                %replica, %topic, %partition, dir = %replica_dir(replica).display(),
-                "this replica's topic is missing from the cluster's metadata; keeping its files \
-                 unused"
-            );
-        }
+        recovered.replicas.extract_if(.., |replica, _| is_gone(*replica)).collect()
     }
 
     /// Deletes a replica with all its files.
@@ -456,6 +445,10 @@ impl LogDir {
         self.recovered.lock().replicas.remove(&replica);
         self.queue.push(vec![FlushItem::Forget { replica, dir: replica_dir(replica) }]);
     }
+}
+
+fn skip_error(error: AppendError) -> LogError {
+    LogError::Io(std::io::Error::other(error))
 }
 
 /// The kernel's boot id. It changes at each reboot, which also empties the page cache.

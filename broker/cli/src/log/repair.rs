@@ -1,8 +1,9 @@
 //! `vltava log repair`: truncates damaged logs.
 //!
 //! A replica with a damaged log is out of service. Its log is intact up to the damage: truncating it there
-//! discards the rest, and puts it back into service. A log that has lost its producer state, as have all
-//! other replicas, continues without it. The broker must be stopped.
+//! discards the rest, and puts it back into service. Its segments are kept as an abandoned replica. A log
+//! that has lost its producer state, as have all other replicas, continues without it. The broker must be
+//! stopped.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -11,18 +12,21 @@ use std::sync::Arc;
 use clap::Args;
 use vltava_findings::text::plural;
 use vltava_metadata::image::keeps_metadata;
+use vltava_metadata::recovery::plan_id;
 use vltava_node::log_dir::version_file::VersionFile;
 use vltava_protocol::ids::Offset;
 use vltava_protocol::record::batch::{split_batches, verify_crc};
+use vltava_storage::abandoned;
 use vltava_storage::disk::Disk;
 use vltava_storage::disk::mapped::{DirLock, MappedDisk};
 use vltava_storage::ids::{FileId, Place, ReplicaId, SegmentId};
 use vltava_storage::log::{LogConfig, PartitionLog};
-use vltava_storage::paths::{parse_segment_file_name, replica_dir, segment_path};
+use vltava_storage::paths::{ABANDONED_DIR, parse_segment_file_name, replica_dir, segment_path};
 use vltava_storage::recovery::RecoverError;
 use vltava_storage::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use vltava_storage::wal::{self, Recovered, WalConfig};
 
+use crate::accept_loss::{self, AcceptLoss};
 use crate::{CommandError, output};
 
 /// `vltava log repair`.
@@ -31,7 +35,9 @@ pub struct RepairArgs {
     /// Data directory of a stopped broker.
     #[arg(long, value_name = "DIR", default_value = "./vltava-data")]
     data_dir: PathBuf,
-    /// Truncate the damaged logs. The records after the damage are lost.
+    #[command(flatten)]
+    loss: AcceptLoss,
+    /// The same as --accept-loss without an id.
     #[arg(long)]
     execute: bool,
 }
@@ -39,6 +45,8 @@ pub struct RepairArgs {
 /// A damaged log.
 struct Damaged {
     replica: ReplicaId,
+    /// The name under which its segments are kept.
+    name: String,
     error: String,
     remedy: Remedy,
 }
@@ -71,22 +79,28 @@ pub(super) fn run(args: &RepairArgs) -> Result<(), CommandError> {
         return output::line("no damaged logs found; `vltava log dump` checks every record");
     }
     let row = |log: &Damaged| {
-        let kept = match log.remedy {
-            Remedy::Truncate(_, end) => format!("before {end}"),
-            Remedy::ForgetProducers(_) => "all".to_owned(),
-            Remedy::None => "none".to_owned(),
+        let (kept, lost) = match log.remedy {
+            Remedy::Truncate(_, end) => (format!("before {end}"), format!("from {end} on")),
+            Remedy::ForgetProducers(_) => ("all".to_owned(), "none".to_owned()),
+            Remedy::None => ("cannot be repaired".to_owned(), "-".to_owned()),
         };
-        vec![replica_dir(log.replica).display().to_string(), kept, log.error.clone()]
+        vec![replica_dir(log.replica).display().to_string(), kept, lost, log.error.clone()]
     };
-    output::table(&["LOG", "RECORDS KEPT", "DAMAGE"], damaged.iter().map(row).collect())?;
-    if !args.execute {
-        return output::line("nothing was changed: --execute truncates these logs");
+    let rows: Vec<Vec<String>> = damaged.iter().map(row).collect();
+    let id = plan_id(rows.concat().join("\n").as_bytes());
+    output::table(&["LOG", "RECORDS KEPT", "RECORDS LOST", "DAMAGE"], rows)?;
+    if !args.loss.accepts(&id)? && !args.execute {
+        let command = accept_loss::command(&id);
+        return output::line(&format!("nothing was changed; to execute this plan, run: {command}"));
     }
     let count = damaged.len();
     let (mut cuts, mut without_producers) = (BTreeMap::new(), 0);
     for log in damaged {
         match log.remedy {
-            Remedy::Truncate(place, _) => _ = cuts.insert(log.replica, place),
+            Remedy::Truncate(place, _) => {
+                keep_segments(&*disk, log.replica, &log.name)?;
+                cuts.insert(log.replica, place);
+            }
             Remedy::ForgetProducers(log) => {
                 log.accept_lost_producers().map_err(CommandError::failed)?;
                 without_producers += 1;
@@ -109,6 +123,22 @@ pub(super) fn run(args: &RepairArgs) -> Result<(), CommandError> {
         ));
     }
     Ok(())
+}
+
+/// Keeps the segments of a log as an abandoned replica, because records after the damage may be intact.
+fn keep_segments(disk: &dyn Disk, replica: ReplicaId, name: &str) -> Result<(), CommandError> {
+    let from = replica_dir(replica);
+    let from = from.display();
+    match abandoned::keep(disk, replica, name) {
+        Ok(Some(to)) => {
+            output::line(&format!("the segments of {from} are kept in {}", to.display()))
+        }
+        Ok(None) => Ok(()),
+        Err(error) => Err(CommandError::Failed(format!(
+            "cannot keep the segments of {from}, so no log was truncated: {error}. If the file system has \
+             no hard links, copy the files to {ABANDONED_DIR}/{name}, and repeat the command"
+        ))),
+    }
 }
 
 /// Opens every log as the broker would. Fails if a newer version has written one, because this build may
@@ -146,7 +176,10 @@ fn find(disk: &Arc<dyn Disk>, recovered: &Recovered) -> Result<Vec<Damaged>, Com
                 )
             }
         };
-        damaged.push(Damaged { replica, error: error.to_string(), remedy });
+        // Only the metadata has the name of the topic.
+        let (topic, index) = state.partition.unwrap_or_default();
+        let name = vltava_node::log_dir::abandoned::dir_name(replica, &topic.to_string(), index);
+        damaged.push(Damaged { replica, name, error: error.to_string(), remedy });
     }
     Ok(damaged)
 }

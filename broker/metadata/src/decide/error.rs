@@ -158,6 +158,14 @@ pub enum ControlError {
          node is permanently gone, retry later"
     )]
     IdKept(NodeId, String),
+    /// A node with an empty directory would replace one that may have the last copy of `count` partitions.
+    #[error(
+        "node {node} has an empty data directory, and its previous one may have the last copy of partitions \
+         without a leader ({count}, such as {first}): start all nodes with their disks, and check that \
+         their volumes are mounted. Only if the disk is lost permanently, leave node {node} running, and \
+         run `vltava cluster recover` with the address of node {member}"
+    )]
+    DiskNeeded { node: NodeId, first: String, count: usize, member: NodeId },
     /// The node still has replicas.
     #[error("node {node} still has {held} replica{}: move its partitions first", if *held == 1 { "" } else { "s" })]
     HasReplicas { node: NodeId, held: usize },
@@ -181,13 +189,17 @@ pub enum ControlError {
     LinkDown(NodeId),
     /// A recovery would abandon a replica that may have the longest log.
     #[error(
-        "nothing was recovered, because node {node} is running, but has not reported its replica of \
-         {partition}, which may have more records than the others: wait until that node is ready. If the \
-         replica is damaged, copy the node's data directory first. Then `kafka-leader-election.sh \
-         --election-type unclean` with --topic and --partition recovers this partition, and deletes that \
-         replica"
+        "nothing was recovered, because node {node} is running, and its replica of {partition} is not in \
+         service, but may have more records than the others: wait until that node is ready. If the replica \
+         is damaged, `vltava cluster recover` shows what can be recovered"
     )]
     ReplicaUnreported { node: NodeId, partition: String },
+    /// The plan that an operator has accepted is no longer the one that a recovery would execute.
+    #[error(
+        "the replicas have changed since the plan was made: run the command without --accept-loss to see \
+         the current plan"
+    )]
+    PlanChanged,
     /// All producer ids are used up.
     #[error("there are no producer ids left")]
     NoProducerIds,
@@ -309,8 +321,8 @@ impl ControlError {
             Self::NoProducerIds | Self::Follow(_) => ErrorCode::UnknownServerError,
             Self::Version(refusal) => refusal.code(),
             Self::IdTaken(..) => ErrorCode::DuplicateBrokerRegistration,
-            Self::IdKept(..) => ErrorCode::BrokerNotAvailable,
-            Self::ReplicaUnreported { .. } | Self::MetadataUnreported(_) => {
+            Self::IdKept(..) | Self::DiskNeeded { .. } => ErrorCode::BrokerNotAvailable,
+            Self::ReplicaUnreported { .. } | Self::MetadataUnreported(_) | Self::PlanChanged => {
                 ErrorCode::ReplicaNotAvailable
             }
             Self::InvalidRecord(_) => ErrorCode::InvalidRecord,

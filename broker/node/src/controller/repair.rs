@@ -90,6 +90,7 @@ impl Situation {
 impl Controller {
     /// Takes the next step for each damaged replica of this node.
     pub(super) async fn repair(&self, image: &MetadataImage) {
+        self.partitions.note_repairs(&[]);
         let mut replaced = Vec::new();
         let all_damaged = self.partitions.damaged();
         self.batch_repairs.retain(&all_damaged);
@@ -122,13 +123,19 @@ impl Controller {
             return;
         }
         // A move may have removed the source since it was verified.
-        let replace = |now: &MetadataImage| {
+        let unchanged = |now: &MetadataImage| -> Vec<Damaged> {
             let unchanged = replaced.iter().filter(|((topic, index, _), judged)| {
                 now.topic_by_id(*topic).and_then(|topic| topic.partition(*index)) == Some(judged)
             });
-            decide::replace(now, &unchanged.map(|(damaged, _)| *damaged).collect::<Vec<_>>())
+            unchanged.map(|(damaged, _)| *damaged).collect()
         };
-        match self.change(replace).await {
+        // The source may lead because of an unclean election that this node has not applied yet.
+        let replace = async {
+            let newest = self.newest_image().await?;
+            self.partitions.note_repairs(&unchanged(&newest));
+            self.change(|now| decide::replace(now, &unchanged(now))).await
+        };
+        match replace.await {
             Ok(made) if made.is_empty() => {}
             Ok(made) => {
                 tracing::warn!(

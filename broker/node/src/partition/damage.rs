@@ -88,6 +88,11 @@ impl Partition {
         (self.view().log_start_offset < before).then_some(description)
     }
 
+    /// Whether a leader lacks committed entries of this replica.
+    pub fn has_diverged(&self) -> bool {
+        self.replica.lock().has_diverged()
+    }
+
     /// Notes that the replica on another node is damaged, so that it is neither made the leader nor the only
     /// one that a move keeps.
     pub fn note_damage_on(&self, node: NodeId) {
@@ -118,8 +123,7 @@ impl Partition {
 
     /// Returns what is known about this replica. If that is nothing, starts to verify it in the background.
     pub fn verdict(&self) -> Verdict {
-        let is_complete = self.voters().contains(&self.identity.replica);
-        if !is_complete || self.replica.lock().abstains() {
+        if !self.is_complete() {
             return Verdict::Unknown;
         }
         if self.damaged_records().is_some() {

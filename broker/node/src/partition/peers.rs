@@ -78,8 +78,12 @@ impl Partition {
 
     /// Unclean recovery: an operator has accepted the loss of the other replicas. See
     /// [`Replica::recover_unclean`].
-    pub fn recover_unclean(&self, is_gone: impl Fn(ReplicaId) -> bool) -> bool {
-        self.drive(|replica, output| replica.recover_unclean(is_gone, output))
+    pub fn recover_unclean(
+        &self,
+        offset_bound: Offset,
+        is_gone: impl Fn(ReplicaId) -> bool,
+    ) -> bool {
+        self.drive(|replica, output| replica.recover_unclean(offset_bound, is_gone, output))
     }
 
     /// Announces to all nodes that this one leads.
@@ -132,6 +136,11 @@ impl Partition {
         let Some(members) = replica.group().map(RaftNode::membership) else { return Vec::new() };
         let counts = |id: &&ReplicaId| members.outgoing.is_empty() || members.outgoing.contains(id);
         members.voters.iter().filter(counts).copied().collect()
+    }
+
+    /// Whether this replica votes, and so is neither being filled nor has lost the end of its log.
+    pub fn is_complete(&self) -> bool {
+        self.voters().contains(&self.identity.replica) && !self.replica.lock().abstains()
     }
 
     /// The end offset of each replica's log, if this leader knows it. Reads the log.

@@ -93,6 +93,7 @@ pub enum PeerApi {
     StoreVersion = 49,
     ReportReplicas = 50,
     VerifyReplica = 51,
+    DescribeLogs = 52,
     CopyBatch = 53,
 }
 

@@ -3,9 +3,10 @@
 use vltava_protocol::ids::Offset;
 use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::ids::ReplicaId;
-use vltava_storage::log::PartitionLog;
+use vltava_storage::log::{AppendError, PartitionLog};
 use vltava_storage::state::{Membership, VoteState};
 
+use super::log_store::term_of;
 use super::message::Known;
 use super::raft_node::{Role, TERMS_AHEAD_MAX};
 use super::vote_suspension::LogEnd;
@@ -27,6 +28,40 @@ pub(super) fn is_before_loss(log: &PartitionLog, offset: Offset) -> bool {
 /// skipped.
 fn losses_to_skip(last_term: u64, term: u64) -> u64 {
     1 + term.saturating_sub(last_term) / EPOCHS_AHEAD
+}
+
+/// Makes a log that is in no group that of the only voter, with all its entries committed. Skips the offsets
+/// and the terms that the abandoned replicas may have used, at least the offsets before `offset_bound`. After
+/// an error, the row is unchanged.
+pub fn continue_alone(
+    log: &mut PartitionLog,
+    current_term: u64,
+    offset_bound: Offset,
+) -> Result<(), AppendError> {
+    let (replica, end_offset) = (log.replica(), log.end_offset());
+    tracing::error!(
+        %replica, %end_offset,
+        "unclean recovery: a majority of the replicas is lost, and with it any records from this offset on"
+    );
+    let last_term = log.epoch_at(log.last_index()).map_or(0, term_of);
+    // A term that no election can have reached came from a defective node, and could
+    // leave no room for later ones.
+    let is_wrong = current_term > last_term.saturating_add(TERMS_AHEAD_MAX);
+    let current_term = if is_wrong { last_term } else { current_term };
+    if !planted(Bug::OffsetsGivenTwice) {
+        // After a crash between two of these batches, the recovery is repeated, and skips more.
+        (0..losses_to_skip(last_term, current_term)).try_for_each(|_| log.skip_offsets())?;
+        log.skip_offsets_to(offset_bound)?;
+    }
+    let commit = log.last_index();
+    log.commit_to(commit);
+    if is_wrong {
+        log.forget_terms();
+    }
+    log.save_vote(VoteState { term: current_term + EPOCHS_AHEAD, vote: 0, commit });
+    log.set_membership(commit, Membership { voters: vec![replica], ..Membership::default() });
+    log.suspend_vote(None);
+    Ok(())
 }
 
 impl<W> Replica<W> {
@@ -53,10 +88,11 @@ impl<W> Replica<W> {
 
     /// Becomes the only voter although other voters may have had more entries. An operator has given them
     /// up, and the metadata no longer contains any of them. From now on, the whole log of this replica
-    /// counts as committed. Offsets that the others may have used are skipped. Returns false if the
-    /// recovery is not possible yet.
+    /// counts as committed. Offsets that the others may have used are skipped, at least those before
+    /// `offset_bound`. Returns false if the recovery is not possible yet.
     pub fn recover_unclean(
         &mut self,
+        offset_bound: Offset,
         is_gone: impl Fn(ReplicaId) -> bool,
         output: &mut Output<W>,
     ) -> bool {
@@ -81,35 +117,9 @@ impl<W> Replica<W> {
         });
         // A membership change among these entries must not be applied later, on top of the one made here.
         let Some(group) = self.group().filter(|group| !group.has_unapplied()) else { return false };
-        // A term that no election can have reached came from a defective node, and could
-        // leave no room for later ones.
-        let is_wrong = group.term() > term.saturating_add(TERMS_AHEAD_MAX);
-        let current_term = if is_wrong { term } else { group.term() };
-        let losses = losses_to_skip(term, current_term);
-        let term = current_term + EPOCHS_AHEAD;
-        let end_offset = group.log().end_offset();
-        tracing::error!(
-            replica = %self.id, %end_offset,
-            "unclean recovery: a majority of the replicas is lost, and with it any records from this offset on"
-        );
-        let alone = Membership { voters: vec![self.id], ..Membership::default() };
+        let current_term = group.term();
         let mut skipped = Ok(());
-        self.begin_again(|log| {
-            if !planted(Bug::OffsetsGivenTwice) {
-                // After a crash between two of these batches, the recovery is repeated, and skips more.
-                skipped = (0..losses).try_for_each(|_| log.skip_offsets());
-            }
-            if skipped.is_ok() {
-                let commit = log.last_index();
-                log.commit_to(commit);
-                if is_wrong {
-                    log.forget_terms();
-                }
-                log.save_vote(VoteState { term, vote: 0, commit });
-                log.set_membership(commit, alone);
-                log.suspend_vote(None);
-            }
-        });
+        self.begin_again(|log| skipped = continue_alone(log, current_term, offset_bound));
         if let Err(error) = &skipped {
             tracing::warn!(replica = %self.id, %error, "cannot write to the disk; postponing the recovery");
         } else {

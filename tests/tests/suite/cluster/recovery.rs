@@ -1,24 +1,29 @@
 //! Most disks are lost permanently, and an operator continues with what is left.
 
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
 use kafka_protocol::messages::ElectLeadersRequest;
-use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
+use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
 use rdkafka::ClientConfig;
 use rdkafka::error::KafkaError;
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
+use vltava_protocol::ErrorCode;
+use vltava_protocol::messages::extensions::RECOVERY_TAG;
 use vltava_tests::harness::{
     Cluster, RawBatch, RawClient, Tested, batch, eventually, load, now_ms, process, requests,
 };
 
-use super::{
-    NODES, TIMEOUT, await_segments, flip_metadata, metadata_voters, second_segment,
-    topic_with_segments,
-};
+use super::{NODES, TIMEOUT, flip_metadata, metadata_voters};
 use crate::suite::{BINARY, vltava};
 
 /// How many offsets a log skips if it may have lost its end.
 const AFTER_A_LOSS: i64 = 1_000_000_000;
 /// The number of records in each partition of a filled topic.
 const SOME: usize = 10;
+/// A part of the reason why a node is not admitted.
+const EMPTY_DIRECTORY: &str = "has an empty data directory";
 
 /// A partition loses two of its three disks. It has no leader until an operator accepts the loss. Then the
 /// remaining records are available, and are copied to the new disks.
@@ -42,11 +47,18 @@ pub(crate) fn partition_without_majority_recovers_after_accepted_loss() -> Teste
     for node in &nodes {
         cluster.node(*node).wipe()?;
     }
-    cluster.restart(&nodes)?;
+    // Otherwise, a leader that has not noticed the loss yet would let the empty nodes join.
+    let is_settled = |it: &MetadataResponsePartition| {
+        let lost = it.replica_nodes.iter().filter(|node| nodes.contains(&(node.0 as usize)));
+        (it.leader_id.0 < 0) == (lost.count() == nodes.len())
+    };
+    cluster.await_that(|it| Ok(it.partitions(&topic)?.iter().all(is_settled).then_some(())))?;
     let name = format!("{topic}-{index}");
-    let reported = recover(&mut cluster, left, &[])?;
-    assert!(reported.contains(&format!("{name} has no leader")), "{reported}");
-    let reported = recover(&mut cluster, left, &["--accept-loss"])?;
+    eventually("the partition is listed", || {
+        let reported = recover(&mut cluster, left, &[]);
+        Ok(reported.is_ok_and(|it| it.contains(&format!("{name} has no leader"))))
+    })?;
+    let reported = accept_loss_of(&mut cluster, &nodes, left)?;
     assert!(reported.contains(&format!("{name} was recovered")), "{reported}");
     cluster.await_in_sync(&topic, NODES)?;
     cluster.await_that(|cluster| is_whole(cluster, &topic, LAST))
@@ -69,11 +81,10 @@ pub(crate) fn cluster_without_majority_recovers_after_accepted_loss() -> Tested 
     assert!(refused.contains("--metadata"), "{refused}");
     recover_everything(&mut cluster, 1)?;
     cluster.await_that(|cluster| is_whole(cluster, &topic, NODES))?;
-    cluster.restart(&[2, 3])?;
+    // Both replicas of one of the pairs were on the lost nodes.
+    accept_loss_of(&mut cluster, &[2, 3], 1)?;
     cluster.await_in_sync(&topic, NODES)?;
     cluster.await_that(|it| Ok((metadata_voters(it)? == NODES).then_some(())))?;
-    // Both replicas of this topic were on the lost nodes.
-    recover(&mut cluster, 1, &["--accept-loss"])?;
     cluster.await_in_sync(&pairs, 2)?;
     let mut offsets = Vec::new();
     for index in 0..3 {
@@ -86,6 +97,36 @@ pub(crate) fn cluster_without_majority_recovers_after_accepted_loss() -> Tested 
         let mut client = RawClient::connect(&cluster.bootstrap())?;
         requests::create_topic(&mut client, "later", 1, &[]).map(Some)
     })?;
+    Ok(())
+}
+
+/// A node starts once without its volume. Its only copy of a partition is served when the volume is back, and
+/// is given up only by an operator.
+pub(crate) fn empty_volume_costs_no_partition_with_a_single_replica() -> Tested {
+    let mut cluster = Cluster::start(BINARY, NODES)?;
+    let topic = requests::unique("lone");
+    let mut command = vltava();
+    command.args(["topic", "create", &topic, "--partitions", "1", "--replication-factor", "1"]);
+    process::succeed(command.args(["--bootstrap", &cluster.bootstrap()]), b"", TIMEOUT)?;
+    let write_one =
+        |cluster: &Cluster| cluster.await_that(|it| write(&it.bootstrap(), &topic, 0).map(Some));
+    assert_eq!(write_one(&cluster)?, 0);
+    let host = cluster.leader(&topic, 0)?;
+    let data = cluster.node(host).data_dir().to_owned();
+    let volume = data.with_extension("volume");
+    cluster.node(host).terminate()?;
+    std::fs::rename(&data, &volume)?;
+    cluster.node(host).restart_until_logged(EMPTY_DIRECTORY)?;
+    cluster.node(host).wipe()?;
+    std::fs::rename(&volume, &data)?;
+    cluster.node(host).restart()?;
+    assert_eq!(write_one(&cluster)?, 1, "the log continues");
+
+    cluster.node(host).wipe()?;
+    let reported = accept_loss_of(&mut cluster, &[host], host % NODES + 1)?;
+    assert!(reported.contains(&format!("{topic}-0 was recovered")), "{reported}");
+    cluster.await_that(|it| Ok((it.leader(&topic, 0)? == host).then_some(())))?;
+    assert_eq!(write_one(&cluster)?, AFTER_A_LOSS);
     Ok(())
 }
 
@@ -129,33 +170,92 @@ pub(crate) fn recovery_of_the_metadata_loses_no_record_of_a_topic() -> Tested {
     Ok(())
 }
 
-/// Two of three replicas are damaged, and may have records that the third one lacks. The recovery of all
-/// partitions is rejected, and that of the named partition continues from the third replica.
-pub(crate) fn damaged_replicas_are_abandoned_only_by_name() -> Tested {
+/// One replica has lost its segment, one is damaged in its last record, and the third lacks most records. The
+/// partition continues from the intact part of the second, but only by a plan, and no log is deleted.
+pub(crate) fn partition_continues_from_the_intact_part_of_a_damaged_log() -> Tested {
+    const LAST: &[u8] = b"the last record";
     let mut cluster = Cluster::start(BINARY, NODES)?;
-    let topic = topic_with_segments(&cluster)?;
-    (1..=NODES).try_for_each(|node| await_segments(&mut cluster, node, &topic))?;
+    let topic = filled_topic(&cluster, 1)?;
+    let first = cluster.node(1).bootstrap().to_owned();
+    cluster.node(3).terminate()?;
+    let mut intact = 0;
+    for _ in 0..SOME {
+        intact = cluster.await_that(|_| write(&first, &topic, 0).map(Some))? + 1;
+    }
+    let mut command = vltava();
+    command.args(["produce", &topic, "--bootstrap", &first]);
+    process::succeed(&mut command, &[LAST, b" is cut off\n".as_slice()].concat(), TIMEOUT)?;
     for node in [1, 2] {
         cluster.node(node).terminate()?;
-        std::fs::remove_file(second_segment(cluster.node(node).data_dir())?)?;
     }
-    // If it still were the leader, the damaged replicas would be replaced without an operator.
-    cluster.node(3).kill9()?;
+    let (unreadable, _) = find(&cluster.node(1).data_dir().join("logs"), LAST)?;
+    std::fs::remove_file(unreadable)?;
+    let (longest, position) = find(&cluster.node(2).data_dir().join("logs"), LAST)?;
+    File::options().write(true).open(longest)?.set_len(position + LAST.len() as u64)?;
     cluster.restart(&[1, 2, 3])?;
-    eventually("the metadata has a leader", || Ok(recover(&mut cluster, 3, &[]).is_ok()))?;
-    let rejected = recover(&mut cluster, 3, &["--accept-loss"]).expect_err("replicas are damaged");
-    let rejected = rejected.message().unwrap_or_default();
-    assert!(rejected.contains(&format!("has not reported its replica of {topic}-0")), "{rejected}");
 
-    let named = TopicPartitions::default().with_topic(requests::topic_name(&topic));
+    let plan = cluster.await_that(|_| {
+        let mut command = vltava();
+        command.args(["cluster", "recover", "--bootstrap", &first]);
+        let plan = process::succeed(&mut command, b"", TIMEOUT)?.stdout;
+        Ok(plan.contains("--accept-loss").then_some(plan))
+    })?;
+    let words = plan.split_whitespace().collect::<Vec<_>>().join(" ");
+    for part in [
+        "1 out of service unknown abandoned".to_owned(),
+        format!("2 damaged offset {intact} "),
+        format!("Any records from offset {intact} on are lost"),
+    ] {
+        assert!(words.contains(&part), "{part}: {plan}");
+    }
     let unclean = ElectLeadersRequest::default()
         .with_election_type(1)
-        .with_topic_partitions(Some(vec![named.with_partitions(vec![0])]))
+        .with_topic_partitions(None)
         .with_timeout_ms(requests::TIMEOUT_MS);
-    let response = RawClient::connect(cluster.node(3).bootstrap())?.call(2, &unclean)?;
-    assert_eq!(response.error_code, 0, "{response:?}");
+    let mut client = RawClient::connect(&first)?;
+    let outdated = r#"{"metadata":false,"accepted":"0000000000000000"}"#;
+    for request in
+        [unclean.clone().with_unknown_tagged_field(RECOVERY_TAG, outdated.into()), unclean]
+    {
+        assert_eq!(client.call(2, &request)?.error_code, ErrorCode::ReplicaNotAvailable.code());
+    }
+
+    let id = words.rsplit(' ').next().ok_or("the command ends with the id")?;
+    let reported = recover(&mut cluster, 3, &["--accept-loss", id])?;
+    assert!(reported.contains(&format!("{topic}-0 was recovered")), "{reported}");
     cluster.await_in_sync(&topic, NODES)?;
-    await_segments(&mut cluster, 1, &topic)
+    let next = cluster.await_that(|it| write(&it.bootstrap(), &topic, 0).map(Some))?;
+    assert_eq!(next, intact + AFTER_A_LOSS);
+    find(&cluster.node(2).data_dir().join("abandoned"), LAST)?;
+    cluster.node(2).kill9()?;
+    cluster.node(2).restart()?;
+    cluster.await_in_sync(&topic, NODES)?;
+
+    assert!(abandoned_batches(&mut cluster, 3, &format!("{topic}-0-"))? > 0);
+    let admin = cluster.node(3).admin().to_owned();
+    let is_reported = || -> Tested<bool> {
+        let mut doctor = vltava();
+        doctor.args(["doctor", "--all", "--admin", &admin]);
+        let output = process::run(&mut doctor, b"", TIMEOUT)?;
+        Ok(output.stdout.contains("Node 3 keeps abandoned replicas"))
+    };
+    eventually("the abandoned replica is reported", is_reported)?;
+    std::fs::remove_dir_all(cluster.node(3).data_dir().join("abandoned"))?;
+    eventually("the finding ends", || Ok(!is_reported()?))
+}
+
+/// The segment in a directory of replicas that contains these bytes, and their position.
+fn find(replicas: &Path, text: &[u8]) -> Tested<(PathBuf, u64)> {
+    for replica in std::fs::read_dir(replicas)? {
+        for file in std::fs::read_dir(replica?.path())? {
+            let path = file?.path();
+            let bytes = std::fs::read(&path)?;
+            if let Some(at) = bytes.windows(text.len()).position(|window| window == text) {
+                return Ok((path, at as u64));
+            }
+        }
+    }
+    Err("no segment has the record".into())
 }
 
 /// One node continues without what the others have decided and written since. Nothing is assigned twice: no
@@ -199,6 +299,8 @@ pub(crate) fn offsets_and_ids_are_not_reused_after_a_loss() -> Tested {
     come_back(&mut cluster, &others)?;
     cluster.await_in_sync(&fresh, NODES)?;
     cluster.await_in_sync(&topic, NODES)?;
+    assert!(abandoned_batches(&mut cluster, 1, &format!("{topic}-0-"))? > SOME);
+    assert!(abandoned_batches(&mut cluster, 1, "__cluster_metadata-0-")? > 0);
     for node in 1..=NODES {
         let records = cluster
             .await_that(|it| Ok(Some(load::read_from_leader(&it.bootstrap(), &fresh, 0)?.1)))?;
@@ -247,6 +349,23 @@ pub(crate) fn transaction_open_at_a_loss_is_aborted() -> Tested {
     producer.begin_transaction()?;
     send()?;
     Ok(producer.commit_transaction(TIMEOUT)?)
+}
+
+/// How many batches `vltava log dump` prints of the abandoned replica whose directory starts with `prefix`.
+fn abandoned_batches(cluster: &mut Cluster, node: usize, prefix: &str) -> Tested<usize> {
+    let abandoned = cluster.node(node).data_dir().join("abandoned");
+    let mut command = vltava();
+    command.args(["log", "dump", "--json"]);
+    for dir in std::fs::read_dir(abandoned)? {
+        let dir = dir?;
+        if dir.file_name().to_string_lossy().starts_with(prefix) {
+            for file in std::fs::read_dir(dir.path())? {
+                command.arg(file?.path());
+            }
+        }
+    }
+    let dumped = process::succeed(&mut command, b"", TIMEOUT)?.stdout;
+    Ok(dumped.lines().filter(|line| line.contains("\"end_offset\"")).count())
 }
 
 /// Writes a record and returns its offset.
@@ -305,9 +424,34 @@ fn recover_everything(cluster: &mut Cluster, node: usize) -> Tested {
     recover(cluster, node, &["--accept-loss"]).map(drop)
 }
 
+/// Starts wiped nodes, which wait until their loss is accepted on the node `left`. Returns the output of that
+/// command.
+fn accept_loss_of(cluster: &mut Cluster, nodes: &[usize], left: usize) -> Tested<String> {
+    let reported = OnceLock::new();
+    let earlier = cluster.node(left).stderr()?.len();
+    cluster.in_parallel(|broker, node| {
+        if nodes.contains(&node) {
+            broker.restart()?;
+        } else if node == left {
+            eventually("the nodes wait for admission", || {
+                let log = broker.stderr()?.split_off(earlier);
+                Ok(nodes.iter().all(|it| log.contains(&format!("node {it} {EMPTY_DIRECTORY}"))))
+            })?;
+            let output = recover_at(broker.bootstrap(), &["--accept-loss"])?;
+            reported.get_or_init(|| output);
+        }
+        Ok(())
+    })?;
+    Ok(reported.into_inner().ok_or("the command has run")?)
+}
+
 /// The output of `vltava cluster recover` on a node.
 fn recover(cluster: &mut Cluster, node: usize, words: &[&str]) -> Tested<String> {
+    recover_at(cluster.node(node).bootstrap(), words)
+}
+
+fn recover_at(bootstrap: &str, words: &[&str]) -> Tested<String> {
     let mut command = vltava();
-    command.args(["cluster", "recover", "--bootstrap", cluster.node(node).bootstrap()]);
+    command.args(["cluster", "recover", "--bootstrap", bootstrap]);
     process::succeed(command.args(words), b"", TIMEOUT).map(|ended| ended.stdout)
 }

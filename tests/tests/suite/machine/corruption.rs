@@ -273,16 +273,28 @@ pub(super) fn truncated_log_is_readable_until_repaired() -> Tested {
             "{reported}"
         );
     }
-    let reported = repair(&["--execute"])?.stdout;
+    assert!(repair(&["--accept-loss", "0000000000000000"]).is_err(), "that is another plan");
+    let plan = repair(&[])?.stdout;
+    let id = plan.split_whitespace().next_back().ok_or("the command ends with the id")?;
+    let reported = repair(&["--accept-loss", id])?.stdout;
     let kept = reported.split("before ").nth(1).and_then(|rest| rest.split_whitespace().next());
     let kept: i64 = kept.ok_or("an offset")?.parse()?;
     assert_eq!(kept, intact, "{reported}");
     assert!((10..40).contains(&kept), "{reported}");
     broker.restart()?;
+    // The discarded segments are kept, and reported until an operator deletes them.
+    let abandoned = broker.data_dir().join("abandoned");
+    let dir = std::fs::read_dir(&abandoned)?.next().ok_or("an abandoned replica")??.path();
+    for segment in &segments {
+        assert!(dir.join(segment.file_name().ok_or("a name")?).is_file(), "{}", segment.display());
+    }
+    assert!(super::get_admin(&broker, "/health")?.contains("1 abandoned replica"));
+    std::fs::remove_dir_all(abandoned)?;
     let mut client = RawClient::connect(broker.bootstrap())?;
     requests::await_leaders(&mut client, &topic, 1)?;
     assert_eq!(vltava_tests::harness::load::read(&mut client, &topic, 0)?.len() as i64, kept);
-    assert_eq!(super::produce(&mut client, &topic, 100)?, Ok(kept));
+    // No new record gets the offset of a discarded one.
+    assert_eq!(super::produce(&mut client, &topic, 100)?, Ok(kept + 1_000_000_000));
     assert_eq!(health(&broker)?, "");
     broker.terminate()?;
     assert!(repair(&[])?.stdout.contains("no damaged logs found"));
