@@ -12,12 +12,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use vltava_protocol::ids::LeaderEpoch;
+use vltava_protocol::record::batch::verify_crc;
 
 use super::{PartitionLog, transactions};
 use crate::control::Control;
 use crate::disk::{Disk, DiskFile, write_again};
 use crate::epochs::Epochs;
-use crate::error::ReadError;
+use crate::error::{ReadError, damaged};
 use crate::flush::{FlushItem, ProducerSnapshot, SideFileChange};
 use crate::flusher::side_files::producer_snapshots;
 use crate::ids::{LogIndex, Place, SegmentId};
@@ -224,14 +225,23 @@ fn replay_headers(
     from: LogIndex,
     last: LogIndex,
 ) -> Result<(), ReadError> {
+    let mut bad = None;
     walk_indexes(segments, from..last.next(), Access::Pread, |batch, walker| {
         let control = if batch.header.attributes.is_control() {
             let bytes = walker.bytes(batch.position, batch.header.size())?;
+            if !verify_crc(&bytes) {
+                bad = Some(batch);
+                return Ok(false);
+            }
             Control::stored(&batch.header, &bytes)?
         } else {
             None
         };
         transactions::apply(table, &batch.header, control, None);
         Ok(true)
-    })
+    })?;
+    let Some(batch) = bad else { return Ok(()) };
+    let at = segments.partition_point(|segment| segment.header.base_index <= batch.index);
+    let segment = segments[at.saturating_sub(1)].header.id.segment;
+    Err(damaged(segment, batch.position, &"a control batch fails its checksum"))
 }

@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use vltava_protocol::ids::Offset;
-use vltava_protocol::record::batch::{BatchHeader, verify_crc};
+use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, verify_crc};
 
 use super::{RecoverError, Recovery, RecoveryReport};
 use crate::compaction::LoadedSet;
@@ -85,7 +85,7 @@ pub struct Gap {
 /// The result of [`Gap::offer`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Offered {
-    /// The copy does not belong there. The gap is unchanged.
+    /// The copy does not belong there, or would not undo the effects of the damage. The gap is unchanged.
     Rejected,
     /// The copy is accepted, but the gap continues. Nothing is written yet.
     Incomplete,
@@ -290,7 +290,7 @@ impl Gap {
         }
         let mut walker = part.walker()?;
         let stored = walker.bytes(at.position, copy.len())?;
-        if is_another_batch(&stored, &copy) {
+        if is_another_batch(&stored, &copy) || may_have_been_replayed(&stored, &copy) {
             return Ok(Offered::Rejected);
         }
         let is_confirmed = stored.get(CRC_RANGE) == copy.get(CRC_RANGE)
@@ -320,6 +320,15 @@ fn is_another_batch(stored: &[u8], copy: &[u8]) -> bool {
     is_plausible
         && stored.get(CRC_RANGE) != copy.get(CRC_RANGE)
         && stored.get(CRC_RANGE.end..) != copy.get(CRC_RANGE.end..)
+}
+
+/// Whether `stored` has the intact prefix of `copy`, but another producer, sequence, timestamp or attribute.
+/// A recovery or a truncation may have taken the state of producers from that header, because they verify
+/// only the prefix. That state would outlast the restored bytes, so the replica must be replaced.
+fn may_have_been_replayed(stored: &[u8], copy: &[u8]) -> bool {
+    let fields = CRC_RANGE.end..BATCH_HEADER_BYTES;
+    stored.get(..CRC_RANGE.start) == copy.get(..CRC_RANGE.start)
+        && stored.get(fields.clone()) != copy.get(fields)
 }
 
 /// The start of the batch that follows the one with `header` at `at`.

@@ -248,14 +248,22 @@ fn repair(files: LogFiles, copy_of: impl Fn(LogIndex) -> Option<Bytes>) -> usize
 }
 
 #[test]
-fn every_flipped_byte_is_repaired_from_another_replica() {
-    let ((source, _), (running, _)) = (two_epochs(), two_epochs());
+fn flipped_byte_is_repaired_unless_producer_state_may_depend_on_it() {
+    let ((source, places), (running, _)) = (two_epochs(), two_epochs());
     let (intact, copies) = (segment_bytes(&source.disk), LogFiles::of(&source.log.view().read()));
     let copy_of = |index| copies.batch(index).unwrap();
     for (segment, bytes) in (1..).zip(&intact) {
         for position in SEGMENT_HEADER_BYTES..bytes.len() as u64 {
             let case = format!("segment {segment} at {position}");
             assert!(running.disk.corrupt(&path(segment), position));
+            let is_replayed = |&(id, at): &(u64, u64)| {
+                id == segment && (at + 21..at + BATCH_HEADER_BYTES as u64).contains(&position)
+            };
+            if places.iter().any(is_replayed) {
+                assert_eq!(repair(LogFiles::of(&running.log.view().read()), copy_of), 0, "{case}");
+                assert!(running.disk.corrupt(&path(segment), position), "it is flipped back");
+                continue;
+            }
             let stopped = running.disk.fork();
             assert_eq!(repair(LogFiles::of(&running.log.view().read()), copy_of), 1, "{case}");
             assert_eq!(segment_bytes(&running.disk), intact, "{case}");
@@ -279,6 +287,22 @@ fn every_flipped_byte_is_repaired_from_another_replica() {
             assert_eq!(running.try_reopen(&restarted).unwrap().1.end_index, running.last_index());
         }
     }
+}
+
+#[test]
+fn damaged_control_batch_is_not_replayed() {
+    let (mut log, places) = two_epochs();
+    // The index files cover it, and without snapshots, all headers are replayed.
+    log.log.close();
+    log.flush();
+    let mut snapshots = log.disk.tree();
+    snapshots.retain(|path, _| path.extension().is_some_and(|it| it == "producers"));
+    for snapshot in snapshots.keys() {
+        log.disk.remove(snapshot).unwrap();
+    }
+    // A byte of the producer id.
+    assert!(log.disk.corrupt(&path(1), places[0].1 + 50));
+    assert!(matches!(log.try_reopen(&log.disk.crash()), Err(RecoverError::Damaged { .. })));
 }
 
 #[test]
