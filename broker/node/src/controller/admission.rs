@@ -18,17 +18,24 @@ use vltava_storage::ids::ReplicaId;
 use vltava_storage::node::MetadataReplica;
 
 use super::Controller;
+use super::repair::VerifyReplica;
+use crate::partition::damage::Verdict;
 use crate::peers::identity::NodeIdentity;
-use crate::peers::messages::LogEnds;
 
 /// How long a node must be gone before another machine may take its id: longer than a restart takes.
 const KEEPS_ID: Duration = Duration::from_mins(1);
 /// How long a node counts as waiting after a rejection. It asks again every second, unless a member hangs.
 const WAITS_MAX: Duration = Duration::from_mins(1);
 
-/// When each node was last rejected because of its empty directory.
+/// The last rejection of each node because of its empty directory.
 #[derive(Debug, Default)]
-pub(super) struct WaitingNodes(Mutex<BTreeMap<NodeId, Instant>>);
+pub(super) struct WaitingNodes(Mutex<BTreeMap<NodeId, Rejection>>);
+
+#[derive(Debug)]
+struct Rejection {
+    at: Instant,
+    complete_partners: BTreeSet<ReplicaId>,
+}
 
 impl Controller {
     /// Admits a node to the cluster, and returns all replicas of the metadata, including that of the node.
@@ -79,7 +86,8 @@ impl Controller {
             if !self.waits_with_empty_directory(node) {
                 tracing::warn!(%node, %reason, "a node with an empty data directory cannot join yet");
             }
-            self.waiting_nodes.0.lock().insert(node, Instant::now());
+            let rejection = Rejection { at: Instant::now(), complete_partners: partners };
+            self.waiting_nodes.0.lock().insert(node, rejection);
         }
         members
     }
@@ -87,7 +95,7 @@ impl Controller {
     /// Whether this node has recently rejected another one because of its empty directory, and has not heard
     /// from it as a member since.
     pub(super) fn waits_with_empty_directory(&self, node: NodeId) -> bool {
-        let rejected_for = self.waiting_nodes.0.lock().get(&node).map(Instant::elapsed);
+        let rejected_for = self.waiting_nodes.0.lock().get(&node).map(|it| it.at.elapsed());
         rejected_for.is_some_and(|it| it < WAITS_MAX.min(self.peers.gone_for(node)))
     }
 
@@ -113,37 +121,38 @@ impl Controller {
         Some(ControlError::DiskNeeded { node, first, count, member: self.peers.own_id() })
     }
 
-    /// The [partners](partner_of) of a node's replicas that are in service and vote. A learner may have only
-    /// a part of the log.
+    /// The [partners](partner_of) of a node's replicas that vote, and whose records are verified. A learner
+    /// may have only a part of the log, and a replica whose vote is suspended may have lost its end.
+    ///
+    /// The first call starts the verifications. Together they may take longer than a verdict is valid, so a
+    /// partner stays complete while the node waits, unless its own node stops.
     async fn complete_partners(&self, node: NodeId) -> BTreeSet<ReplicaId> {
-        let mut complete = BTreeSet::new();
-        let mut remote: BTreeMap<NodeId, (Vec<_>, Vec<_>)> = BTreeMap::new();
-        let image = self.image();
-        for topic in image.topics() {
-            for (index, partition) in (0..).map(PartitionIndex).zip(&topic.partitions) {
-                let Some((partner, host)) = partner_of(partition, node) else { continue };
-                if host == self.peers.own_id() {
-                    let local = self.partitions.by_replica(partner);
-                    complete.extend(local.is_some_and(|it| it.is_complete()).then_some(partner));
-                    continue;
-                }
-                // Only voters are in sync, and the last announcement outlasts its leader.
-                let announced = self.peers.leaders.get(topic.id, index);
-                let was_in_sync = announced.is_some_and(|it| it.in_sync.contains(&host));
-                if was_in_sync && self.peers.is_alive(host) {
-                    let (keys, partners) = remote.entry(host).or_default();
-                    keys.push((topic.id, index));
-                    partners.push(partner);
-                }
-            }
+        let mut verified = BTreeSet::new();
+        if self.waits_with_empty_directory(node)
+            && let Some(rejection) = self.waiting_nodes.0.lock().get(&node)
+        {
+            verified.clone_from(&rejection.complete_partners);
         }
-        for (host, (keys, partners)) in remote {
-            let ends = self.peers.ask(host, &LogEnds { of: keys }).await.unwrap_or_default();
-            for (partner, end) in partners.into_iter().zip(ends) {
-                if end.is_some_and(|(_, last_index)| last_index > 0) {
-                    complete.insert(partner);
-                }
+        let image = self.image();
+        let partitions = image.topics().flat_map(|topic| topic.partitions.iter());
+        let partners: Vec<_> = partitions.filter_map(|it| partner_of(it, node)).collect();
+        let (mut complete, mut silent) = (BTreeSet::new(), BTreeSet::new());
+        for (replica, host) in partners {
+            let is_own = host == self.peers.own_id();
+            if !is_own && (!self.peers.is_alive(host) || silent.contains(&host)) {
+                continue;
             }
+            let verdict = if verified.contains(&replica) {
+                Verdict::Intact
+            } else if is_own {
+                self.partitions.by_replica(replica).map_or(Verdict::Unknown, |it| it.verdict())
+            } else if let Ok(verdict) = self.peers.ask(host, &VerifyReplica { replica }).await {
+                verdict
+            } else {
+                silent.insert(host);
+                Verdict::Unknown
+            };
+            complete.extend((verdict == Verdict::Intact).then_some(replica));
         }
         complete
     }

@@ -16,6 +16,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(replicas_stay_in_service_if_all_are_damaged).takes(40, 10);
     suite.add(replicas_that_are_damaged_in_different_batches_repair_each_other).takes(40, 10);
     suite.add(damaged_replicas_fill_a_new_disk_after_their_repair).takes(40, 10);
+    suite.add(empty_directory_does_not_replace_the_partner_of_a_damaged_replica).takes(40, 10);
     suite.add(move_to_a_damaged_replica_waits_for_its_repair).takes(40, 10);
 }
 
@@ -141,6 +142,29 @@ fn damaged_replicas_fill_a_new_disk_after_their_repair() -> Tested {
     cluster.node(wiped).wipe()?;
     cluster.node(wiped).restart()?;
     await_intact(&cluster)
+}
+
+/// The node that starts without its volume has the only intact one of two replicas.
+fn empty_directory_does_not_replace_the_partner_of_a_damaged_replica() -> Tested {
+    let (mut cluster, leader) = filled("3600000")?;
+    let partner = leader % NODES + 1;
+    cluster.reassign(TOPIC, &[leader as i32, partner as i32])?;
+    cluster
+        .await_that(|it| Ok((it.partitions(TOPIC)?[0].replica_nodes.len() == 2).then_some(())))?;
+    let data = cluster.node(partner).data_dir().to_owned();
+    let volume = data.with_extension("volume");
+    cluster.node(partner).terminate()?;
+    std::fs::rename(&data, &volume)?;
+    cluster.await_that(|it| Ok((it.partitions(TOPIC)?[0].leader_id.0 < 0).then_some(())))?;
+    damage(&mut cluster, &[leader])?;
+    cluster.node(partner).restart_until_logged("has an empty data directory")?;
+    let node = cluster.node(leader);
+    eventually("the damage is found", || Ok(node.stderr()?.contains("found damaged records")))?;
+    cluster.node(partner).wipe()?;
+    std::fs::rename(&volume, &data)?;
+    cluster.node(partner).restart()?;
+    let address = cluster.node(leader).bootstrap().to_owned();
+    cluster.await_that(|_| Ok((intact_values(&address)? == VALUES.len()).then_some(())))
 }
 
 fn move_to_a_damaged_replica_waits_for_its_repair() -> Tested {
