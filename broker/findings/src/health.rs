@@ -2,6 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
+/// How the line about abandoned replicas begins. Before cluster version 6, only this distinguishes it from
+/// other problems of the kind [`ProblemKind::DamagedRecords`].
+pub const ABANDONED_LINE_START: &str = "the data directory has ";
+
 /// One problem of a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HealthProblem {

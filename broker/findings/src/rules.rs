@@ -187,7 +187,9 @@ impl Commands {
 pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<Finding> {
     let mut found = Vec::new();
     for node in nodes {
-        found.extend(node.problems.iter().filter_map(|problem| health(node, problem, commands)));
+        found.extend(node.problems.iter().filter_map(|problem| {
+            abandoned::finding(node, problem).or_else(|| health(node, problem, commands))
+        }));
         if node.problems.iter().all(|problem| problem.kind != ProblemKind::DiskFull) {
             found.extend(disks::filling(node.node, &node.disk, commands));
             found.extend(space::blocked(node));
@@ -330,8 +332,7 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
         ProblemKind::CertificateInvalid
         | ProblemKind::CertificateExpiring
         | ProblemKind::CertificateNotReloaded => return certificates::finding(id, problem),
-        ProblemKind::ReplicasAbandoned => return Some(abandoned::finding(node, problem)),
-        ProblemKind::Other => {
+        ProblemKind::ReplicasAbandoned | ProblemKind::Other => {
             (format!("Node {id} has a problem"), step("For details, see its log:", log))
         }
     };

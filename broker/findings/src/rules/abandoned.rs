@@ -3,14 +3,23 @@
 use vltava_metadata::shell::word;
 
 use super::{About, Finding, Level, Rule, sentence, step};
-use crate::health::HealthProblem;
+use crate::health::{ABANDONED_LINE_START, HealthProblem, ProblemKind};
 use crate::stats::NodeStats;
 
-pub(super) fn finding(node: &NodeStats, problem: &HealthProblem) -> Finding {
+/// `None` if the problem is not about abandoned replicas.
+pub(super) fn finding(node: &NodeStats, problem: &HealthProblem) -> Option<Finding> {
+    let rule = match problem.kind {
+        ProblemKind::ReplicasAbandoned => Rule::ReplicasAbandoned,
+        // Before finalizing, alerts may only have the rules that release 1.0 knows.
+        ProblemKind::DamagedRecords if problem.line.starts_with(ABANDONED_LINE_START) => {
+            Rule::NodeProblem
+        }
+        _ => return None,
+    };
     let dir = word(&format!("{}/abandoned", node.disk.path));
-    Finding {
+    Some(Finding {
         level: Level::Warning,
-        rule: Rule::ReplicasAbandoned,
+        rule,
         title: format!("Node {} keeps abandoned replicas", node.node),
         cause: format!(
             "{} They may have the only copy of some records. The node keeps them until you delete \
@@ -22,14 +31,13 @@ pub(super) fn finding(node: &NodeStats, problem: &HealthProblem) -> Finding {
             step("To print their records:", format!("vltava log dump --records {dir}/*/*")),
         ],
         about: About::Node(node.node),
-    }
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::tests::{of_node, titles};
     use super::*;
-    use crate::health::ProblemKind;
 
     #[test]
     fn abandoned_replicas_are_reported_with_the_command_that_prints_them() {
@@ -41,5 +49,14 @@ mod tests {
         let found = of_node(node);
         assert_eq!(titles(&found), ["W Node 2 keeps abandoned replicas"]);
         assert_eq!(found[0].steps[1].command, "vltava log dump --records /data/abandoned/*/*");
+    }
+
+    #[test]
+    fn abandoned_replicas_are_not_reported_as_damage_before_finalizing() {
+        let line = format!("{ABANDONED_LINE_START}1 abandoned replica");
+        let problems = vec![HealthProblem { kind: ProblemKind::DamagedRecords, line }];
+        let found = of_node(NodeStats { node: 2, problems, ..NodeStats::default() });
+        assert_eq!(titles(&found), ["W Node 2 keeps abandoned replicas"]);
+        assert_eq!(found[0].rule, Rule::NodeProblem);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use vltava_findings::health::{HealthProblem, ProblemKind};
+use vltava_findings::health::{ABANDONED_LINE_START, HealthProblem, ProblemKind};
 use vltava_findings::text::{bytes, plural};
 use vltava_metadata::ClusterVersion;
 use vltava_node::Node;
@@ -148,7 +148,7 @@ fn abandoned_replicas(node: &Node) -> Option<HealthProblem> {
     dirs.sort_by_key(|(_, size)| std::cmp::Reverse(*size));
     let named = dirs.iter().take(NAMED_MAX).map(|(dir, _)| dir.display().to_string());
     let line = format!(
-        "the data directory has {} of {}: {}{}",
+        "{ABANDONED_LINE_START}{} of {}: {}{}",
         plural(dirs.len(), "abandoned replica"),
         bytes(dirs.iter().map(|(_, size)| size).sum()),
         named.collect::<Vec<_>>().join(", "),
