@@ -275,7 +275,8 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
         ProblemKind::Damage => (
             format!("Data on node {id} is damaged"),
             step(
-                "Stop the node, and check what is intact:",
+                "If the partition has other replicas, keep all nodes running: they repair it, or \
+                 `vltava cluster recover` shows what is intact. Otherwise, stop the node, and check that:",
                 format!("vltava log repair --data-dir {}", word(&node.disk.path)),
             ),
         ),
@@ -294,7 +295,11 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
         ),
         ProblemKind::OutOfService => (
             format!("Partitions on node {id} are out of service"),
-            step("If the problem persists, restart the node. For the cause, see its log:", log),
+            step(
+                "If the problem persists, restart the node: without a leader that is intact, they return \
+                 only then, even if their damaged batches were repaired. For the cause, see its log:",
+                log,
+            ),
         ),
         ProblemKind::Coordinators => (
             format!("Coordinators on node {id} are unavailable"),
