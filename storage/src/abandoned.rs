@@ -8,8 +8,8 @@
 //! the write-ahead files. After a crash at any point, the steps are repeated. The write-ahead files know
 //! nothing of the new names, so no recovery creates or removes them, including that of an older version.
 //!
-//! A log may also stay in use: no segment is ever shortened or overwritten, so a truncation of the log
-//! removes nothing that was kept.
+//! A log may also stay in use: no segment is ever shortened, and only a repair writes a position again, with
+//! its original bytes. So a truncation of the log removes nothing that was kept.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

@@ -98,6 +98,12 @@ impl Partitions {
         Ok(intact)
     }
 
+    /// Forgets the intact part of a log, because a repair may have extended it. Blocks while a log is being
+    /// verified.
+    pub fn forget_intact_part(&self, replica: ReplicaId) {
+        self.intact_parts.lock().remove(&replica);
+    }
+
     /// This node's replica of a partition.
     fn assigned(&self, image: &MetadataImage, key: PartitionId) -> Option<ReplicaId> {
         image.topic_by_id(key.0)?.partition(key.1)?.replica_on(self.node)

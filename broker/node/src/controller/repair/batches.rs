@@ -246,6 +246,7 @@ fn offer(
                 "repaired damaged batches with copies from other replicas"
             );
             partitions.metrics().batches_repaired.inc_by(*batches as u64);
+            partitions.forget_intact_part(replica);
         }
         Err(RestoreError::Sync(error)) => {
             tracing::error!(%replica, %error, "cannot sync a repaired batch; taking the disk offline");
