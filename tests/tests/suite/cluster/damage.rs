@@ -131,6 +131,13 @@ fn replicas_stay_in_service_if_all_are_damaged() -> Tested {
         assert!(cluster.metrics(node)?.contains("vltava_raft_groups_fenced_total 0"));
         cluster.await_that(|_| Ok((intact_values(address)? == VALUES.len() - 1).then_some(())))?;
     }
+    let status = cluster.await_that(|cluster| {
+        let mut command = vltava();
+        command.args(["cluster", "status", "--bootstrap", &cluster.bootstrap()]);
+        let status = process::succeed(&mut command, b"", TIMEOUT)?.stdout;
+        Ok((status.matches("t-0 are damaged").count() >= NODES).then_some(status))
+    })?;
+    assert!(!status.contains("No problems") && !status.contains("can be stopped"), "{status}");
     Ok(())
 }
 
