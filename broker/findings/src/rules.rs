@@ -187,7 +187,9 @@ impl Commands {
 pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<Finding> {
     let mut found = Vec::new();
     for node in nodes {
-        found.extend(node.problems.iter().filter_map(|problem| health(node, problem, commands)));
+        found.extend(node.problems.iter().filter_map(|problem| {
+            abandoned::finding(node, problem).or_else(|| health(node, problem, commands))
+        }));
         if node.problems.iter().all(|problem| problem.kind != ProblemKind::DiskFull) {
             found.extend(disks::filling(node.node, &node.disk, commands));
             found.extend(space::blocked(node));
@@ -273,7 +275,8 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
         ProblemKind::Damage => (
             format!("Data on node {id} is damaged"),
             step(
-                "Stop the node, and check what is intact:",
+                "If the partition has other replicas, keep all nodes running: they repair it, or \
+                 `vltava cluster recover` shows what is intact. Otherwise, stop the node, and check that:",
                 format!("vltava log repair --data-dir {}", word(&node.disk.path)),
             ),
         ),
@@ -292,7 +295,11 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
         ),
         ProblemKind::OutOfService => (
             format!("Partitions on node {id} are out of service"),
-            step("If the problem persists, restart the node. For the cause, see its log:", log),
+            step(
+                "If the problem persists, restart the node: without a leader that is intact, they return \
+                 only then, even if their damaged batches were repaired. For the cause, see its log:",
+                log,
+            ),
         ),
         ProblemKind::Coordinators => (
             format!("Coordinators on node {id} are unavailable"),
@@ -330,8 +337,7 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
         ProblemKind::CertificateInvalid
         | ProblemKind::CertificateExpiring
         | ProblemKind::CertificateNotReloaded => return certificates::finding(id, problem),
-        ProblemKind::ReplicasAbandoned => return Some(abandoned::finding(node, problem)),
-        ProblemKind::Other => {
+        ProblemKind::ReplicasAbandoned | ProblemKind::Other => {
             (format!("Node {id} has a problem"), step("For details, see its log:", log))
         }
     };
