@@ -193,10 +193,13 @@ fn dump(printer: &mut Printer<'_>, content: &Bytes, shown: Shown) -> Result<(), 
         Ok(header) => segment::dump(printer, &header, content, shown),
         Err(HeaderError::NotASegment) if side::dump(printer, content)? => Ok(()),
         Err(HeaderError::NotASegment) => {
-            printer.damage(0, "not a log file, or its header is damaged")
+            let damage = "not a log file, or its header is damaged";
+            segment::dump_without_header(printer, damage, content, shown)
         }
         Err(HeaderError::Newer(newer)) => printer.newer(0, &newer),
-        Err(error @ HeaderError::Damaged) => printer.damage(0, &error.to_string()),
+        Err(error @ HeaderError::Damaged) => {
+            segment::dump_without_header(printer, &error.to_string(), content, shown)
+        }
     }
 }
 

@@ -47,7 +47,7 @@ pub(super) enum Entry<'a> {
     /// The end of a segment, with the index and the offset of the next batch.
     End {
         position: usize,
-        index: u64,
+        index: Option<u64>,
         offset: i64,
     },
     /// An incomplete batch at the end of a segment.
@@ -86,7 +86,8 @@ pub(super) enum Entry<'a> {
 #[derive(Default, Serialize)]
 pub(super) struct Batch {
     pub position: usize,
-    pub index: u64,
+    /// `None` after damage.
+    pub index: Option<u64>,
     pub bytes: usize,
     pub base_offset: i64,
     pub end_offset: i64,

@@ -1,4 +1,6 @@
 //! Shows a segment file, and checks that each batch continues the one before.
+//!
+//! After damage, it continues at the next valid batch, because the file may be the only copy of its records.
 
 use bytes::Bytes;
 use vltava_findings::text::plural;
@@ -18,9 +20,21 @@ use crate::output::{Data, to_json};
 /// The position in the file, and what the next batch must continue.
 struct Cursor {
     position: usize,
-    index: u64,
+    /// Batches do not store their index, so it is unknown after damage.
+    index: Option<u64>,
     offset: Offset,
     epoch: LeaderEpoch,
+}
+
+impl Cursor {
+    /// A cursor that expects `next`, the first valid batch after damage.
+    fn after_damage(position: usize, next: &BatchHeader) -> Self {
+        Self { position, index: None, offset: next.base_offset, epoch: next.leader_epoch }
+    }
+
+    fn index_text(&self) -> String {
+        self.index.map_or_else(|| "unknown".to_owned(), |index| index.to_string())
+    }
 }
 
 pub(super) fn dump(
@@ -30,21 +44,44 @@ pub(super) fn dump(
     shown: Shown,
 ) -> Result<(), CommandError> {
     printer.print(&header_line(header))?;
-    let mut cursor = Cursor {
+    let cursor = Cursor {
         position: SEGMENT_HEADER_BYTES as usize,
-        index: header.base_index.0,
+        index: Some(header.base_index.0),
         offset: header.base_offset,
         epoch: header.epoch_before,
     };
+    batches(printer, cursor, content, shown)
+}
+
+/// Reports that a file has no valid header, and shows its batches, if it has any.
+pub(super) fn dump_without_header(
+    printer: &mut Printer<'_>,
+    damage: &str,
+    content: &Bytes,
+    shown: Shown,
+) -> Result<(), CommandError> {
+    printer.damage(0, damage)?;
+    let Some((position, first)) = next_valid(content, 0) else { return Ok(()) };
+    let cursor = Cursor::after_damage(position.min(SEGMENT_HEADER_BYTES as usize), &first);
+    batches(printer, cursor, content, shown)
+}
+
+fn batches(
+    printer: &mut Printer<'_>,
+    mut cursor: Cursor,
+    content: &Bytes,
+    shown: Shown,
+) -> Result<(), CommandError> {
     while cursor.position < content.len() {
-        let rest = content.slice(cursor.position..);
-        let batch = BatchHeader::parse(&rest)
-            .ok()
-            .filter(|batch| batch.size() <= rest.len())
-            .map(|batch| (batch, rest.slice(..batch.size())));
-        let Some((batch, bytes)) = batch.filter(|(_, bytes)| verify_crc(bytes)) else {
-            return tail(printer, cursor.position, &rest);
+        let Some((position, batch)) = next_valid(content, cursor.position) else {
+            return tail(printer, cursor.position, &content[cursor.position..]);
         };
+        if position > cursor.position {
+            let what = format!("no valid batch up to position {position}");
+            printer.damage(cursor.position as u64, &what)?;
+            cursor = Cursor::after_damage(position, &batch);
+        }
+        let bytes = content.slice(position..position + batch.size());
         if let Some(wrong) = misplaced(&batch, &cursor) {
             printer.damage(cursor.position as u64, &wrong)?;
         }
@@ -59,17 +96,27 @@ pub(super) fn dump(
         }
         cursor = Cursor {
             position: cursor.position + batch.size(),
-            index: cursor.index + 1,
+            index: cursor.index.map(|index| index + 1),
             offset: batch.end_offset(),
             epoch: batch.leader_epoch,
         };
         printer.at(cursor.position);
     }
-    let end =
-        format!("  {:>10}  end: index {} offset {}", cursor.position, cursor.index, cursor.offset);
+    let index = cursor.index_text();
+    let end = format!("  {:>10}  end: index {index} offset {}", cursor.position, cursor.offset);
     let json =
         Entry::End { position: cursor.position, index: cursor.index, offset: cursor.offset.0 };
     printer.print(&Line { text: end, json })
+}
+
+/// The first batch with a correct checksum at or after `from`, and its position. It tries every position,
+/// because a damaged length could lead past intact batches.
+fn next_valid(content: &[u8], from: usize) -> Option<(usize, BatchHeader)> {
+    (from..content.len()).find_map(|position| {
+        let rest = &content[position..];
+        let batch = BatchHeader::parse(rest).ok()?;
+        verify_crc(rest.get(..batch.size())?).then_some((position, batch))
+    })
 }
 
 fn header_line(header: &SegmentHeader) -> Line<'static> {
@@ -112,7 +159,10 @@ fn batch_line(batch: &BatchHeader, bytes: &Bytes, cursor: &Cursor) -> Line<'stat
     };
     let start = format!(
         "  {:>10}  index {} epoch {} offset {}",
-        cursor.position, cursor.index, batch.leader_epoch, batch.base_offset
+        cursor.position,
+        cursor.index_text(),
+        batch.leader_epoch,
+        batch.base_offset
     );
     if batch.is_internal() {
         let what = internal(bytes);
@@ -211,17 +261,8 @@ fn record_line<'a>(batch: &BatchHeader, record: &Record<'a>, shown: Shown) -> Li
     Line { text, json }
 }
 
-/// Reports what follows the last valid batch: damage if there are valid batches after it, else a torn tail.
-fn tail(printer: &mut Printer<'_>, position: usize, rest: &Bytes) -> Result<(), CommandError> {
-    let is_batch = |start: &usize| {
-        let bytes = rest.slice(*start..);
-        let header = BatchHeader::parse(&bytes).ok().filter(|batch| batch.size() <= bytes.len());
-        header.is_some_and(|batch| verify_crc(&bytes[..batch.size()]))
-    };
-    if let Some(good) = (1..rest.len()).find(is_batch) {
-        let next = position + good;
-        return printer.damage(position as u64, &format!("no valid batch up to position {next}"));
-    }
+/// Reports what follows the last valid batch.
+fn tail(printer: &mut Printer<'_>, position: usize, rest: &[u8]) -> Result<(), CommandError> {
     let written = rest.iter().filter(|&&byte| byte != 0).count();
     let text = format!(
         "  {position:>10}  torn tail: {} without a complete batch, {written} of them nonzero",

@@ -111,6 +111,28 @@ fn damage_between_good_batches_is_found() {
 }
 
 #[test]
+fn records_after_a_flipped_bit_are_shown() {
+    let batches =
+        [(40, "a"), (41, "b"), (42, "c")].map(|(at, value)| batch(at, &[value], Codec::None));
+    let intact = segment(&batches);
+    let second = intact.len() - batches[2].len() - batches[1].len();
+    // The header of the segment, and the first batch.
+    for position in 0..second {
+        let mut content = intact.clone();
+        content[position] ^= 1;
+        let (text, _) = shown(content, false);
+        for (offset, value) in [(41, "b"), (42, "c")] {
+            let record = format!("offset {offset} time 9 key \"k\" value \"{value}\"");
+            assert!(text.contains(&record), "position {position}: {text}");
+        }
+    }
+    let mut content = intact;
+    content[0] ^= 1;
+    content[second] ^= 0x80;
+    check(content, 2, &["header is damaged", "no valid batch", "end: index unknown offset 43"]);
+}
+
+#[test]
 fn a_snapshot_of_producers_is_shown() {
     let table = vltava_storage::producers::ProducerTable::default();
     let file = table.encode(LogIndex(4), LeaderEpoch(2));
