@@ -76,4 +76,4 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Data on {{ $labels.instance }} is damaged"
-          description: "vltava log repair shows what is intact"
+          description: "vltava doctor names the partition and the remedy"

@@ -16,7 +16,7 @@ pub use self::nodes::unresponsive_node;
 pub use self::pipelines::restart_step;
 pub use self::rule::Rule;
 use crate::action::Action;
-use crate::health::{HealthProblem, ProblemKind};
+use crate::health::{HealthProblem, ProblemKind, REPLICATED_LINE_END};
 use crate::overview::all_pipelines;
 use crate::stats::{GroupKind, NodeStats, all_clients};
 use crate::text::sentence;
@@ -234,6 +234,22 @@ fn step(text: impl Into<String>, command: String) -> Step {
     Step::new(text, command)
 }
 
+/// The remedy for a damaged log. Only a single replica may be truncated: a majority of truncated replicas
+/// would assign the discarded offsets again.
+fn damage_step(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Step {
+    if problem.line.ends_with(REPLICATED_LINE_END) {
+        return step(
+            "Keep all nodes running with their data: the other replicas repair it. If the partition \
+             remains without a leader, check what is intact:",
+            commands.plain("cluster recover"),
+        );
+    }
+    step(
+        "Stop the node, and check what is intact:",
+        format!("vltava log repair --data-dir {}", word(&node.disk.path)),
+    )
+}
+
 /// A problem from `/health`, with a recommendation.
 fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Option<Finding> {
     let is_full = node.problems.iter().any(|it| it.kind == ProblemKind::DiskFull);
@@ -272,14 +288,9 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
             format!("The disk of node {id} is failing"),
             step("Check the kernel log for disk errors:", kernel_log),
         ),
-        ProblemKind::Damage => (
-            format!("Data on node {id} is damaged"),
-            step(
-                "If the partition has other replicas, keep all nodes running: they repair it, or \
-                 `vltava cluster recover` shows what is intact. Otherwise, stop the node, and check that:",
-                format!("vltava log repair --data-dir {}", word(&node.disk.path)),
-            ),
-        ),
+        ProblemKind::Damage => {
+            (format!("Data on node {id} is damaged"), damage_step(node, problem, commands))
+        }
         ProblemKind::DamagedRecords => (
             format!("Records on node {id} are damaged"),
             step(

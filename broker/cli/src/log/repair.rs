@@ -4,6 +4,9 @@
 //! discards the rest, and puts it back into service. Its segments are kept as an abandoned replica. A log
 //! that has lost its producer state, as have all other replicas, continues without it. The broker must be
 //! stopped.
+//!
+//! **Invariant:** a log with other replicas is never truncated. This command cannot know whether they have
+//! the discarded records, so it could neither keep their offsets from being used again, nor skip them.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -24,10 +27,15 @@ use vltava_storage::log::{LogConfig, PartitionLog};
 use vltava_storage::paths::{ABANDONED_DIR, parse_segment_file_name, replica_dir, segment_path};
 use vltava_storage::recovery::RecoverError;
 use vltava_storage::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
+use vltava_storage::state::Membership;
 use vltava_storage::wal::{self, Recovered, WalConfig};
 
 use crate::accept_loss::{self, AcceptLoss};
 use crate::{CommandError, output};
+
+const REPLICATED: &str = "a log with other replicas is not truncated, because its offsets could be used \
+                          again. Start all nodes with their data: the other replicas repair it. If its \
+                          partition remains without a leader, run `vltava cluster recover`";
 
 /// `vltava log repair`.
 #[derive(Debug, Args)]
@@ -56,6 +64,8 @@ enum Remedy {
     Truncate(Place, Offset),
     /// Its records are intact, but its producer state is lost: continue without it.
     ForgetProducers(Box<PartitionLog>),
+    /// The running cluster repairs or recovers it.
+    Replicated,
     /// It cannot be repaired.
     None,
 }
@@ -82,6 +92,7 @@ pub(super) fn run(args: &RepairArgs) -> Result<(), CommandError> {
         let (kept, lost) = match log.remedy {
             Remedy::Truncate(_, end) => (format!("before {end}"), format!("from {end} on")),
             Remedy::ForgetProducers(_) => ("all".to_owned(), "none".to_owned()),
+            Remedy::Replicated => ("has other replicas".to_owned(), "-".to_owned()),
             Remedy::None => ("cannot be repaired".to_owned(), "-".to_owned()),
         };
         vec![replica_dir(log.replica).display().to_string(), kept, lost, log.error.clone()]
@@ -89,11 +100,17 @@ pub(super) fn run(args: &RepairArgs) -> Result<(), CommandError> {
     let rows: Vec<Vec<String>> = damaged.iter().map(row).collect();
     let id = plan_id(rows.concat().join("\n").as_bytes());
     output::table(&["LOG", "RECORDS KEPT", "RECORDS LOST", "DAMAGE"], rows)?;
+    let count = damaged.iter().filter(|log| !matches!(log.remedy, Remedy::Replicated)).count();
+    if count == 0 {
+        return Err(CommandError::failed(REPLICATED));
+    }
+    if count < damaged.len() {
+        output::line(REPLICATED)?;
+    }
     if !args.loss.accepts(&id)? && !args.execute {
         let command = accept_loss::command(&id);
         return output::line(&format!("nothing was changed; to execute this plan, run: {command}"));
     }
-    let count = damaged.len();
     let (mut cuts, mut without_producers) = (BTreeMap::new(), 0);
     for log in damaged {
         match log.remedy {
@@ -105,7 +122,7 @@ pub(super) fn run(args: &RepairArgs) -> Result<(), CommandError> {
                 log.accept_lost_producers().map_err(CommandError::failed)?;
                 without_producers += 1;
             }
-            Remedy::None => {}
+            Remedy::Replicated | Remedy::None => {}
         }
     }
     wal::recover_cut(disk, config, &cuts).map_err(CommandError::failed)?;
@@ -149,6 +166,8 @@ fn find(disk: &Arc<dyn Disk>, recovered: &Recovered) -> Result<Vec<Damaged>, Com
         let durable = recovered.durable_of(replica);
         let (disk_of_log, config) = (disk.clone(), LogConfig::default());
         let opened = PartitionLog::recover(disk_of_log, replica, config, state.clone(), &durable);
+        let alone = Membership { voters: vec![replica], ..Membership::default() };
+        let is_alone = state.memberships.last().is_some_and(|(_, members)| *members == alone);
         let (error, remedy) = match opened {
             Ok((log, report)) if report.lost_producers => {
                 (RecoverError::ProducersLost, Remedy::ForgetProducers(Box::new(log)))
@@ -161,6 +180,7 @@ fn find(disk: &Arc<dyn Disk>, recovered: &Recovered) -> Result<Vec<Damaged>, Com
                     dir.display()
                 )));
             }
+            Err(error) if !is_alone => (error, Remedy::Replicated),
             // With older metadata, new topics would take over the logs of others.
             Err(error) if keeps_metadata(replica) => (error, Remedy::None),
             Err(error) => {

@@ -20,6 +20,18 @@ pub(super) fn of_node(node: NodeStats) -> Vec<Finding> {
 }
 
 #[test]
+fn only_a_single_replica_gets_the_advice_to_truncate_it() {
+    for (end, command) in
+        [("", "vltava log repair "), (REPLICATED_LINE_END, "vltava cluster recover")]
+    {
+        let line = format!("1 partition cannot be opened{end}");
+        let problems = vec![HealthProblem { kind: ProblemKind::Damage, line }];
+        let found = of_node(NodeStats { problems, ..NodeStats::default() });
+        assert!(found[0].steps[0].command.starts_with(command), "{found:?}");
+    }
+}
+
+#[test]
 fn node_that_is_down_is_reported_once() {
     let node =
         |behind: &[(i32, u64)]| NodeStats { behind: behind.to_vec(), ..NodeStats::default() };

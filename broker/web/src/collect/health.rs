@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
-use vltava_findings::health::{ABANDONED_LINE_START, HealthProblem, ProblemKind};
+use vltava_findings::health::{
+    ABANDONED_LINE_START, HealthProblem, ProblemKind, REPLICATED_LINE_END,
+};
 use vltava_findings::text::{bytes, plural};
-use vltava_metadata::ClusterVersion;
+use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_node::Node;
 use vltava_node::partition::{Leadership, Partition, PartitionStatus};
 use vltava_node::partitions::Unopened;
@@ -87,7 +89,7 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
             format!("links without TLS: {nodes} no cluster.secret.file"),
         );
     }
-    problems.extend(unopened(&node.partitions.unopened()));
+    problems.extend(unopened(&node.partitions.unopened(), &node.follower.image()));
     problems.extend(super::security_files::problems(node));
     problems.extend(damaged_records(&others));
     problems.extend(lost_producers(node));
@@ -100,7 +102,7 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
 }
 
 /// Replicas that cannot be opened, with one problem for each kind of cause.
-fn unopened(all: &[Unopened]) -> Vec<HealthProblem> {
+fn unopened(all: &[Unopened], image: &MetadataImage) -> Vec<HealthProblem> {
     let kind_of = |it: &Unopened| match (it.is_newer, it.is_damaged) {
         (true, _) => ProblemKind::NewerData,
         (false, true) => ProblemKind::Damage,
@@ -108,9 +110,13 @@ fn unopened(all: &[Unopened]) -> Vec<HealthProblem> {
     };
     let problem = |kind: ProblemKind| {
         let mut replicas = all.iter().filter(|it| kind_of(it) == kind);
-        let Unopened { tp, error, .. } = replicas.next()?;
+        let Unopened { topic_id, tp, error, .. } = replicas.next()?;
         let partitions = plural(1 + replicas.count(), "partition");
-        let line = format!("{partitions} cannot be opened, first {tp}: {error}");
+        let assigned = image.topic_by_id(*topic_id).and_then(|it| it.partition(tp.partition));
+        let is_replicated = assigned.is_some_and(|it| it.replicas.len() > 1);
+        let end =
+            if kind == ProblemKind::Damage && is_replicated { REPLICATED_LINE_END } else { "" };
+        let line = format!("{partitions} cannot be opened, first {tp}: {error}{end}");
         Some(HealthProblem { kind, line })
     };
     let kinds = [ProblemKind::NewerData, ProblemKind::Damage, ProblemKind::DiskFailed];
@@ -241,7 +247,8 @@ mod tests {
                 is_newer: false,
             };
             let replicas: Vec<_> = damaged.iter().map(replica).collect();
-            unopened(&replicas).iter().map(|problem| problem.kind).collect::<Vec<_>>()
+            let problems = unopened(&replicas, &MetadataImage::default());
+            problems.iter().map(|problem| problem.kind).collect::<Vec<_>>()
         };
         assert_eq!(kinds(&[true, true]), [ProblemKind::Damage]);
         assert_eq!(kinds(&[false, true]), [ProblemKind::Damage, ProblemKind::DiskFailed]);

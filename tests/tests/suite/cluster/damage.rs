@@ -104,6 +104,10 @@ fn replicas_that_are_damaged_in_different_batches_repair_each_other() -> Tested 
         let segment = cluster.node(node).damage(&batch[..BATCH_HEADER_BYTES], &[1])?;
         std::fs::remove_file(segment.with_extension("index"))?;
     }
+    let mut repair = vltava();
+    repair.args(["log", "repair", "--execute", "--data-dir"]).arg(cluster.node(1).data_dir());
+    let rejected = process::run(&mut repair, b"", TIMEOUT)?;
+    assert!(rejected.stderr.contains("`vltava cluster recover`"), "{rejected:?}");
     cluster.restart(&[1, 2, 3])?;
     is_repaired(&cluster)?;
     for node in 1..=NODES {
