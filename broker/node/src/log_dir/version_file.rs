@@ -41,6 +41,22 @@ struct Content {
     build_since_ms: i64,
 }
 
+impl Content {
+    /// The supported version that the other fields indicate, if `cluster_version` is not supported. The file
+    /// has no checksum, but a newer version comes with a newer release, and with a newer build.
+    fn version_before_damage(&self) -> Option<ClusterVersion> {
+        let mut supported = ClusterVersion::FIRST.0..=ClusterVersion::newest().0;
+        if supported.contains(&self.cluster_version.0)
+            || self.build_version > ClusterVersion::newest()
+        {
+            return None;
+        }
+        supported
+            .find(|it| ClusterVersion(*it).first_release() == self.first_release)
+            .map(ClusterVersion)
+    }
+}
+
 /// Why a build cannot use a data directory, or a cluster version.
 #[derive(Debug, thiserror::Error)]
 pub enum VersionError {
@@ -57,6 +73,12 @@ pub enum VersionError {
          one, and copy the records with `vltava mirror`", .0.display()
     )]
     Older(PathBuf),
+    #[error(
+        "{} is damaged: it has cluster version {found}, but names the release of version {expected}. Copy \
+         that file from another node or from a backup, or set its `cluster_version` to {expected}",
+        path.display()
+    )]
+    Damaged { path: PathBuf, found: ClusterVersion, expected: ClusterVersion },
     #[error("cannot parse {}: {source}. Copy that file from another node, or from a backup", path.display())]
     Invalid { path: PathBuf, source: serde_json::Error },
     #[error("cannot access {}: {source}", path.display())]
@@ -152,6 +174,9 @@ fn read(dir: &Path) -> Result<Option<Content>, VersionError> {
         Err(_) => return Ok(None),
     };
     let version = content.cluster_version;
+    if let Some(expected) = content.version_before_damage() {
+        return Err(VersionError::Damaged { path: dir.join(NAME), found: version, expected });
+    }
     if version < ClusterVersion::FIRST {
         return Err(VersionError::Older(dir.to_owned()));
     }
@@ -213,6 +238,12 @@ mod tests {
             (
                 Some(r#"{"cluster_version":9,"first_release":"1.4","more":[]}"#),
                 "Vltava 1.4 or later",
+            ),
+            (Some(r#"{"cluster_version":7,"first_release":"1.1"}"#), "`cluster_version` to 6"),
+            (Some(r#"{"cluster_version":4,"first_release":"1.0"}"#), "`cluster_version` to 5"),
+            (
+                Some(r#"{"cluster_version":7,"first_release":"1.0","build_version":7}"#),
+                "has cluster version 7, and this build supports",
             ),
             (Some(""), "cannot parse"),
             (Some(r#"{"first_release":"1.0"}"#), "cannot parse"),
