@@ -16,7 +16,7 @@ pub use self::nodes::unresponsive_node;
 pub use self::pipelines::restart_step;
 pub use self::rule::Rule;
 use crate::action::Action;
-use crate::health::{HealthProblem, ProblemKind};
+use crate::health::{HealthProblem, ProblemKind, REPLICATED_LINE_END};
 use crate::overview::all_pipelines;
 use crate::stats::{GroupKind, NodeStats, all_clients};
 use crate::text::sentence;
@@ -187,7 +187,9 @@ impl Commands {
 pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<Finding> {
     let mut found = Vec::new();
     for node in nodes {
-        found.extend(node.problems.iter().filter_map(|problem| health(node, problem, commands)));
+        found.extend(node.problems.iter().filter_map(|problem| {
+            abandoned::finding(node, problem).or_else(|| health(node, problem, commands))
+        }));
         if node.problems.iter().all(|problem| problem.kind != ProblemKind::DiskFull) {
             found.extend(disks::filling(node.node, &node.disk, commands));
             found.extend(space::blocked(node));
@@ -232,6 +234,22 @@ fn step(text: impl Into<String>, command: String) -> Step {
     Step::new(text, command)
 }
 
+/// The remedy for a damaged log. Only a single replica may be truncated: a majority of truncated replicas
+/// would assign the discarded offsets again.
+fn damage_step(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Step {
+    if problem.line.ends_with(REPLICATED_LINE_END) {
+        return step(
+            "Keep all nodes running with their data: the other replicas repair it. If the partition \
+             remains without a leader, check what is intact:",
+            commands.plain("cluster recover"),
+        );
+    }
+    step(
+        "Stop the node, and check what is intact:",
+        format!("vltava log repair --data-dir {}", word(&node.disk.path)),
+    )
+}
+
 /// A problem from `/health`, with a recommendation.
 fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Option<Finding> {
     let is_full = node.problems.iter().any(|it| it.kind == ProblemKind::DiskFull);
@@ -270,13 +288,9 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
             format!("The disk of node {id} is failing"),
             step("Check the kernel log for disk errors:", kernel_log),
         ),
-        ProblemKind::Damage => (
-            format!("Data on node {id} is damaged"),
-            step(
-                "Stop the node, and check what is intact:",
-                format!("vltava log repair --data-dir {}", word(&node.disk.path)),
-            ),
-        ),
+        ProblemKind::Damage => {
+            (format!("Data on node {id} is damaged"), damage_step(node, problem, commands))
+        }
         ProblemKind::DamagedRecords => (
             format!("Records on node {id} are damaged"),
             step(
@@ -292,7 +306,11 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
         ),
         ProblemKind::OutOfService => (
             format!("Partitions on node {id} are out of service"),
-            step("If the problem persists, restart the node. For the cause, see its log:", log),
+            step(
+                "If the problem persists, restart the node: without a leader that is intact, they return \
+                 only then, even if their damaged batches were repaired. For the cause, see its log:",
+                log,
+            ),
         ),
         ProblemKind::Coordinators => (
             format!("Coordinators on node {id} are unavailable"),
@@ -330,8 +348,7 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
         ProblemKind::CertificateInvalid
         | ProblemKind::CertificateExpiring
         | ProblemKind::CertificateNotReloaded => return certificates::finding(id, problem),
-        ProblemKind::ReplicasAbandoned => return Some(abandoned::finding(node, problem)),
-        ProblemKind::Other => {
+        ProblemKind::ReplicasAbandoned | ProblemKind::Other => {
             (format!("Node {id} has a problem"), step("For details, see its log:", log))
         }
     };
