@@ -250,21 +250,26 @@ fn damage_step(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -
     )
 }
 
+/// The rule under which a problem from `/health` is reported, and what the finding is about.
+fn rule_and_subject(kind: ProblemKind, node: &NodeStats) -> (Rule, About) {
+    let own = About::Node(node.node);
+    match kind {
+        ProblemKind::DiskFull => (Rule::DiskFull, own),
+        ProblemKind::DiskFailed => (Rule::DiskFailing, own),
+        ProblemKind::Damage | ProblemKind::DamagedRecords => (Rule::DataDamaged, own),
+        // Every node reports the same links.
+        ProblemKind::LinksWithoutTls => (Rule::NodeProblem, About::Cluster),
+        _ => (Rule::NodeProblem, own),
+    }
+}
+
 /// A problem from `/health`, with a recommendation.
 fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Option<Finding> {
     let is_full = node.problems.iter().any(|it| it.kind == ProblemKind::DiskFull);
     let id = node.node;
     let log = "journalctl -u vltava -n 100".to_owned();
     let kernel_log = "dmesg --level=err,warn | tail -n 20".to_owned();
-    let rule = match problem.kind {
-        ProblemKind::DiskFull => Rule::DiskFull,
-        ProblemKind::DiskFailed => Rule::DiskFailing,
-        ProblemKind::Damage | ProblemKind::DamagedRecords => Rule::DataDamaged,
-        _ => Rule::NodeProblem,
-    };
-    // Every node reports the same links.
-    let about =
-        if problem.kind == ProblemKind::LinksWithoutTls { About::Cluster } else { About::Node(id) };
+    let (rule, about) = rule_and_subject(problem.kind, node);
     let (title, step) = match problem.kind {
         ProblemKind::DiskFull => {
             let title = format!("The disk of node {id} is full");
