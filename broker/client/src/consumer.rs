@@ -33,6 +33,8 @@ const THROTTLED_PAUSE_MIN: Duration = Duration::from_millis(50);
 pub const EARLIEST: i64 = -2;
 /// The `ListOffsets` timestamp that stands for the end of the log.
 pub const LATEST: i64 = -1;
+/// The position of the magic byte, which is the same in all message formats.
+const MAGIC_AT: usize = 16;
 /// Only records of committed transactions are returned.
 const READ_COMMITTED: i8 = 1;
 /// Versions that name topics. Version 13 uses ids instead.
@@ -279,7 +281,7 @@ impl Client {
     }
 
     /// Returns the timestamp of the first record from `offset` on, or `None` if there is no such record
-    /// or the offset is out of range.
+    /// or the offset is out of range, or the record has a format from before Kafka 0.11.
     pub async fn timestamp_at(
         &mut self,
         topic: &ClusterTopic,
@@ -300,8 +302,10 @@ impl Client {
             && let Some(bytes) = &answer.records
         {
             let aborted = aborted_in(answer);
-            read(partition, bytes, aborted, &mut position, &mut records)
-                .map_err(|error| unreadable(&topic.name, partition, &error))?;
+            match read(partition, bytes, aborted, &mut position, &mut records) {
+                Ok(()) | Err(ReadError::OldFormat { .. }) => {}
+                Err(error) => return Err(unreadable(&topic.name, partition, &error)),
+            }
         }
         Ok(records.first().map(|record| record.timestamp))
     }
@@ -461,6 +465,17 @@ pub enum ReadError {
         /// The high watermark in the response.
         high_watermark: Offset,
     },
+    /// The next message has a format that is not decoded.
+    #[error(
+        "offset {offset} has a message format from before Kafka 0.11 (magic {magic}), which is not \
+         supported: read it with a Kafka client, or copy the topic with `vltava mirror`, which converts it"
+    )]
+    OldFormat {
+        /// The position of the reader.
+        offset: Offset,
+        /// The version of the format: 0 or 1.
+        magic: u8,
+    },
     /// The header of a batch is damaged.
     #[error(transparent)]
     Header(BatchError),
@@ -480,14 +495,19 @@ pub fn read(
     records: &mut Vec<ConsumedRecord>,
 ) -> Result<(), ReadError> {
     let start = *position;
+    let mut size = 0;
     for batch in split_batches(bytes) {
-        let (header, batch) = match batch {
-            Ok(whole) => whole,
-            // The formats before Kafka 0.11 are not decoded, but they are not damaged either.
-            Err(BatchError::Truncated { .. } | BatchError::Magic(0 | 1)) => break,
-            Err(_) if *position > start => break,
-            Err(error) => return Err(ReadError::Header(error)),
+        let (header, batch) = match (batch, bytes.get(size + MAGIC_AT).copied()) {
+            (Ok(whole), _) => whole,
+            (Err(_), _) if *position > start => break,
+            // An old message may be shorter than the header of a batch, and then seems to be cut off.
+            (Err(_), Some(magic @ (0 | 1))) => {
+                return Err(ReadError::OldFormat { offset: start, magic });
+            }
+            (Err(BatchError::Truncated { .. }), _) => break,
+            (Err(error), _) => return Err(ReadError::Header(error)),
         };
+        size += batch.len();
         if !verify_crc(&batch) {
             return if *position > start {
                 Ok(())
@@ -564,6 +584,23 @@ mod tests {
                 records.iter().map(|r| (r.offset.0, r.value.as_deref().unwrap())).collect();
             assert_eq!(values, [(11, &b"b"[..]), (12, &b"c"[..])]);
             assert_eq!(position, Offset(13));
+        }
+    }
+
+    #[test]
+    fn old_message_format_is_an_error_after_the_earlier_records() {
+        let mut builder = BatchBuilder::new(Codec::None, None);
+        builder.append(Timestamp(7), None, Some(b"a"), &[]);
+        let batch = builder.build(&BatchFields::default()).unwrap().to_vec();
+        for (magic, size) in [(0, 30), (1, 30), (1, 100)] {
+            let mut message = vec![0; size];
+            message[MAGIC_AT] = magic;
+            let bytes = Bytes::from([batch.clone(), message].concat());
+            let (mut position, mut records) = (Offset::ZERO, Vec::new());
+            read(PartitionIndex(0), &bytes, Vec::new(), &mut position, &mut records).unwrap();
+            let found = read(PartitionIndex(0), &bytes, Vec::new(), &mut position, &mut records);
+            assert!(matches!(found, Err(ReadError::OldFormat { .. })), "{found:?}");
+            assert_eq!((position, records.len()), (Offset(1), 1));
         }
     }
 
