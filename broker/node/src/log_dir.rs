@@ -107,6 +107,8 @@ pub struct LogDir {
     pub flush_failure: Mutex<Option<String>>,
     /// Single replicas that had lost the state of their producers when they were opened.
     pub lost_producers: Mutex<BTreeSet<ReplicaId>>,
+    /// Replicas that had damaged records before the start, and that the scrubber has not scanned since.
+    pub suspects: Mutex<BTreeSet<ReplicaId>>,
     boot_id: String,
     /// The durable value of [`NodeState::directory_epoch`].
     saved_epoch: AtomicU64,
@@ -175,6 +177,7 @@ impl LogDir {
             version,
             flush_failure: Mutex::default(),
             lost_producers: Mutex::default(),
+            suspects: Mutex::default(),
             boot_id,
             saved_epoch: AtomicU64::new(0),
             awaited: Mutex::default(),

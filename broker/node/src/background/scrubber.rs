@@ -49,6 +49,7 @@ impl Scrubber {
             path,
             has_save_failed: Mutex::new(false),
         });
+        shared.publish_suspects();
         let tasks = [
             tasks::spawn(Arc::clone(&shared).run_rounds(interval)),
             tasks::spawn(Arc::clone(&shared).verify_suspects()),
@@ -101,11 +102,12 @@ impl Shared {
             let open: BTreeSet<_> =
                 self.partitions.all().iter().map(|it| it.replica_id()).collect();
             self.progress.lock().end_round(&open);
+            self.publish_suspects();
         }
     }
 
-    /// Scans the replicas that were damaged before the start, without pauses. The finding itself is not
-    /// restored, because the replica may have been repaired since it was saved.
+    /// Scans the replicas that were damaged before the start, without pauses. Until then they are reported,
+    /// but not repaired or replaced, because they may have been repaired since the file was saved.
     async fn verify_suspects(self: Arc<Self>) {
         while self.has_suspects() {
             for partition in self.partitions.all() {
@@ -114,11 +116,17 @@ impl Shared {
                 if is_suspect {
                     scan(&Arc::downgrade(&partition), Duration::ZERO).await;
                     self.progress.lock().damaged.remove(&replica);
+                    self.publish_suspects();
                 }
             }
             // The remaining replicas are not open yet, or were deleted.
             tokio::time::sleep(SAVE_EVERY).await;
         }
+    }
+
+    fn publish_suspects(&self) {
+        let progress = self.progress.lock();
+        self.partitions.log_dir().suspects.lock().clone_from(&progress.damaged);
     }
 
     fn has_suspects(&self) -> bool {

@@ -91,6 +91,8 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
     }
     problems.extend(unopened(&node.partitions.unopened(), &node.follower.image()));
     problems.extend(super::security_files::problems(node));
+    // The suspects are read first: one that is removed meanwhile has its damage recorded by then.
+    problems.extend(suspects(node));
     problems.extend(damaged_records(&others));
     problems.extend(lost_producers(node));
     problems.extend(abandoned_replicas(node));
@@ -128,6 +130,20 @@ fn damaged_records(partitions: &[Arc<Partition>]) -> Option<HealthProblem> {
     let mut damaged = partitions.iter().filter_map(|it| Some((it.tp(), it.damaged_records()?)));
     let (first, damage) = damaged.next()?;
     let line = format!("records of {first}{} are damaged: {damage}", and_more(damaged.count()));
+    Some(HealthProblem { kind: ProblemKind::DamagedRecords, line })
+}
+
+/// Partitions whose damage from before the start is neither confirmed nor ruled out yet.
+fn suspects(node: &Node) -> Option<HealthProblem> {
+    let suspects = node.partitions.log_dir().suspects.lock().clone();
+    let open = suspects.into_iter().filter_map(|it| node.partitions.by_replica(it));
+    let mut unconfirmed = open.filter(|it| it.damaged_records().is_none());
+    let first = unconfirmed.next()?;
+    let line = format!(
+        "records of {}{} were damaged before the restart, and are being verified again",
+        first.tp(),
+        and_more(unconfirmed.count())
+    );
     Some(HealthProblem { kind: ProblemKind::DamagedRecords, line })
 }
 

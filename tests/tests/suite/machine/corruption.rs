@@ -99,6 +99,8 @@ pub(super) fn scrubber_continues_after_a_restart() -> Tested {
         saved["position"] = serde_json::Value::Null;
         std::fs::write(&path, saved.to_string())?;
         broker.restart()?;
+        let health = super::get_admin(&broker, "/health")?;
+        assert!(age_ms > 0 || health.contains("damaged"), "{health}");
         eventually("the damage is reported", || {
             Ok(super::get_admin(&broker, "/health")?.contains("records of t-0 are damaged"))
         })?;
