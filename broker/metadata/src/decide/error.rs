@@ -166,6 +166,13 @@ pub enum ControlError {
          run `vltava cluster recover` with the address of node {member}"
     )]
     DiskNeeded { node: NodeId, first: String, count: usize, member: NodeId },
+    /// A node with an empty directory waits for the verification of the other replica of `count` partitions.
+    #[error(
+        "node {node} has an empty data directory, and waits until the other replicas of its partitions \
+         ({count}, such as {first}) have verified their records: check that its volume is mounted, and keep \
+         all nodes running. If the wait does not end, run `vltava doctor`"
+    )]
+    PartnersUnverified { node: NodeId, first: String, count: usize },
     /// The node still has replicas.
     #[error("node {node} still has {held} replica{}: move its partitions first", if *held == 1 { "" } else { "s" })]
     HasReplicas { node: NodeId, held: usize },
@@ -321,7 +328,9 @@ impl ControlError {
             Self::NoProducerIds | Self::Follow(_) => ErrorCode::UnknownServerError,
             Self::Version(refusal) => refusal.code(),
             Self::IdTaken(..) => ErrorCode::DuplicateBrokerRegistration,
-            Self::IdKept(..) | Self::DiskNeeded { .. } => ErrorCode::BrokerNotAvailable,
+            Self::IdKept(..) | Self::DiskNeeded { .. } | Self::PartnersUnverified { .. } => {
+                ErrorCode::BrokerNotAvailable
+            }
             Self::ReplicaUnreported { .. } | Self::MetadataUnreported(_) | Self::PlanChanged => {
                 ErrorCode::ReplicaNotAvailable
             }

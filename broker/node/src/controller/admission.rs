@@ -37,6 +37,27 @@ struct Rejection {
     complete_partners: BTreeSet<ReplicaId>,
 }
 
+/// What is known about the [partners](partner_of) of a node's replicas.
+#[derive(Debug, Default)]
+struct Partners {
+    /// They vote, and their records are verified. A learner may have only a part of the log, and a replica
+    /// whose vote is suspended may have lost its end.
+    complete: BTreeSet<ReplicaId>,
+    /// Their nodes respond, but have no verdict yet.
+    pending: BTreeSet<ReplicaId>,
+}
+
+impl Partners {
+    fn add(&mut self, replica: ReplicaId, verdict: Verdict, was_complete: bool) {
+        let set = match verdict {
+            Verdict::Damaged => return,
+            Verdict::Unknown if !was_complete => &mut self.pending,
+            Verdict::Unknown | Verdict::Intact => &mut self.complete,
+        };
+        set.insert(replica);
+    }
+}
+
 impl Controller {
     /// Admits a node to the cluster, and returns all replicas of the metadata, including that of the node.
     /// A node that `has_lost` its replica gets a new one.
@@ -53,11 +74,8 @@ impl Controller {
         let replaces = |image: &MetadataImage| {
             image.controllers.directory_id(node).is_some_and(|known| known != directory_id)
         };
-        let partners = if replaces(&self.image()) {
-            self.complete_partners(node).await
-        } else {
-            BTreeSet::new()
-        };
+        let partners =
+            if replaces(&self.image()) { self.partners(node).await } else { Partners::default() };
         let decide = |image: &MetadataImage| {
             if let Err(refusal) = decide::version::check_joining(image, node, newest) {
                 return vec![Err(refusal.into())];
@@ -82,11 +100,14 @@ impl Controller {
         };
         let members = self.change(decide).await?;
         let members = members.into_iter().next().expect("one decision has one result");
-        if let Err(reason @ ControlError::DiskNeeded { .. }) = &members {
+        if let Err(
+            reason @ (ControlError::DiskNeeded { .. } | ControlError::PartnersUnverified { .. }),
+        ) = &members
+        {
             if !self.waits_with_empty_directory(node) {
                 tracing::warn!(%node, %reason, "a node with an empty data directory cannot join yet");
             }
-            let rejection = Rejection { at: Instant::now(), complete_partners: partners };
+            let rejection = Rejection { at: Instant::now(), complete_partners: partners.complete };
             self.waiting_nodes.0.lock().insert(node, rejection);
         }
         members
@@ -104,8 +125,28 @@ impl Controller {
         &self,
         image: &MetadataImage,
         node: NodeId,
-        complete_partners: &BTreeSet<ReplicaId>,
+        partners: &Partners,
     ) -> Option<ControlError> {
+        let expected = &partners.complete | &partners.pending;
+        if let Some((first, count)) = self.needing_disk(image, node, &expected) {
+            return Some(ControlError::DiskNeeded {
+                node,
+                first,
+                count,
+                member: self.peers.own_id(),
+            });
+        }
+        let (first, count) = self.needing_disk(image, node, &partners.complete)?;
+        Some(ControlError::PartnersUnverified { node, first, count })
+    }
+
+    /// The first of the partitions that [may need](may_need) the directory of `node`, and their number.
+    fn needing_disk(
+        &self,
+        image: &MetadataImage,
+        node: NodeId,
+        complete_partners: &BTreeSet<ReplicaId>,
+    ) -> Option<(String, usize)> {
         let mut needing = Vec::new();
         for topic in image.topics() {
             for (index, partition) in (0..).zip(&topic.partitions) {
@@ -117,44 +158,55 @@ impl Controller {
             }
         }
         let (topic, index) = needing.first()?;
-        let (first, count) = (format!("{topic}-{index}"), needing.len());
-        Some(ControlError::DiskNeeded { node, first, count, member: self.peers.own_id() })
+        Some((format!("{topic}-{index}"), needing.len()))
     }
 
-    /// The [partners](partner_of) of a node's replicas that vote, and whose records are verified. A learner
-    /// may have only a part of the log, and a replica whose vote is suspended may have lost its end.
-    ///
     /// The first call starts the verifications. Together they may take longer than a verdict is valid, so a
-    /// partner stays complete while the node waits, unless its own node stops.
-    async fn complete_partners(&self, node: NodeId) -> BTreeSet<ReplicaId> {
+    /// partner stays complete while the node waits, unless its own node stops or finds damage.
+    async fn partners(&self, node: NodeId) -> Partners {
         let mut verified = BTreeSet::new();
         if self.waits_with_empty_directory(node)
             && let Some(rejection) = self.waiting_nodes.0.lock().get(&node)
         {
             verified.clone_from(&rejection.complete_partners);
         }
+        let partners = self.ask_partners(node, &verified, &verified).await;
+        if verified.is_empty() || self.disk_needed(&self.image(), node, &partners).is_some() {
+            return partners;
+        }
+        // A request may start another verification, so it is repeated only just before the admission.
+        self.ask_partners(node, &partners.complete, &BTreeSet::new()).await
+    }
+
+    /// Requests the verdicts of all partners except the `skipped` ones.
+    async fn ask_partners(
+        &self,
+        node: NodeId,
+        verified: &BTreeSet<ReplicaId>,
+        skipped: &BTreeSet<ReplicaId>,
+    ) -> Partners {
         let image = self.image();
         let partitions = image.topics().flat_map(|topic| topic.partitions.iter());
-        let partners: Vec<_> = partitions.filter_map(|it| partner_of(it, node)).collect();
-        let (mut complete, mut silent) = (BTreeSet::new(), BTreeSet::new());
-        for (replica, host) in partners {
+        let replicas: Vec<_> = partitions.filter_map(|it| partner_of(it, node)).collect();
+        let (mut partners, mut silent) = (Partners::default(), BTreeSet::new());
+        for (replica, host) in replicas {
             let is_own = host == self.peers.own_id();
             if !is_own && (!self.peers.is_alive(host) || silent.contains(&host)) {
                 continue;
             }
-            let verdict = if verified.contains(&replica) {
-                Verdict::Intact
+            let verdict = if skipped.contains(&replica) {
+                Verdict::Unknown
             } else if is_own {
                 self.partitions.by_replica(replica).map_or(Verdict::Unknown, |it| it.verdict())
             } else if let Ok(verdict) = self.peers.ask(host, &VerifyReplica { replica }).await {
                 verdict
             } else {
                 silent.insert(host);
-                Verdict::Unknown
+                continue;
             };
-            complete.extend((verdict == Verdict::Intact).then_some(replica));
+            partners.add(replica, verdict, verified.contains(&replica));
         }
-        complete
+        partners
     }
 }
 
@@ -184,6 +236,20 @@ fn partner_of(partition: &PartitionImage, node: NodeId) -> Option<(ReplicaId, No
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn partner_stays_complete_unless_damage_is_found() {
+        for (verdict, was_complete, expected) in [
+            (Verdict::Intact, false, (1, 0)),
+            (Verdict::Unknown, false, (0, 1)),
+            (Verdict::Unknown, true, (1, 0)),
+            (Verdict::Damaged, true, (0, 0)),
+        ] {
+            let mut partners = Partners::default();
+            partners.add(ReplicaId(2), verdict, was_complete);
+            assert_eq!((partners.complete.len(), partners.pending.len()), expected, "{verdict:?}");
+        }
+    }
 
     #[test]
     fn disk_is_needed_unless_another_replica_has_all_acknowledged_records() {
