@@ -10,6 +10,11 @@ pub const ABANDONED_LINE_START: &str = "the data directory has ";
 /// a kind of its own, because release 1.0 would not report that as damage.
 pub const REPLICATED_LINE_END: &str = "; that partition has other replicas";
 
+/// How a line about background work that keeps failing begins. Its kind is
+/// [`ProblemKind::NearPartitionLimit`], the most harmless warning that release 1.0 knows: that release shows
+/// a new kind as critical.
+pub const FAILING_LINE_START: &str = "repeated attempts have failed to ";
+
 /// One problem of a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HealthProblem {

@@ -105,6 +105,8 @@ pub struct Partition {
     compacted_replicas: Mutex<CompactedReplicas>,
     /// The bytes that a compaction needs and does not find on the disk, or 0.
     compaction_needs: AtomicU64,
+    /// The compactions that have failed in a row, other than for space or damage.
+    compaction_failures: AtomicU64,
     integrity: Mutex<damage::Integrity>,
 }
 
@@ -146,6 +148,7 @@ impl Partition {
             succession: Mutex::default(),
             compacted_replicas: Mutex::default(),
             compaction_needs: AtomicU64::new(0),
+            compaction_failures: AtomicU64::new(0),
             integrity: Mutex::default(),
         })
     }

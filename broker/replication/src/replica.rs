@@ -140,6 +140,7 @@ pub struct Replica<W> {
     sent: SnapshotsSent,
     /// The last offered snapshot, if it did not fit on the disk: its index, and the bytes that it needs.
     declined: Option<(LogIndex, u64)>,
+    rejections: install::Rejections,
     /// Boxed, because it is rare and large, and there are thousands of replicas.
     received: Option<Box<SnapshotReceived>>,
     /// Boxed for the same reason.

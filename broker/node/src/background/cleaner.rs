@@ -70,7 +70,10 @@ impl Cleaning {
             partition.release_compacted(self.node.clock.steady());
         }
         let not_due = all.iter().filter(|partition| !done.contains(&partition.replica_id()));
-        not_due.for_each(|partition| partition.set_compaction_needs(None));
+        for partition in not_due {
+            partition.set_compaction_needs(None);
+            partition.note_compaction(false);
+        }
         let steady = self.node.clock.steady();
         let mut reports: BTreeMap<NodeId, Vec<(Arc<Partition>, Offset)>> = BTreeMap::new();
         for partition in &partitions {
@@ -124,7 +127,7 @@ impl Cleaning {
 
     async fn compact(&self, partition: Arc<Partition>) {
         let (node, is_ended) = (self.node.clone(), self.is_ended.clone());
-        let tp = partition.tp().clone();
+        let compacted = partition.clone();
         let work = tasks::spawn_blocking(move || {
             let (now, steady) = (compaction_time(&node), node.clock.steady());
             let keys_max = node.config.log_cleaner_dedupe_buffer_size as usize / KEY_BYTES;
@@ -150,12 +153,16 @@ impl Cleaning {
                 // A full disk, for example. The log stays in service, and the next pass retries.
                 Err(error) => {
                     tracing::warn!(partition = %partition.tp(), %error, "cannot compact the log yet");
+                    return true;
                 }
             }
+            false
         });
-        if let Err(failure) = work.await {
-            tracing::error!(partition = %tp, %failure, "cannot compact the log");
-        }
+        let has_failed = work.await.unwrap_or_else(|failure| {
+            tracing::error!(partition = %compacted.tp(), %failure, "cannot compact the log");
+            true
+        });
+        compacted.note_compaction(has_failed);
     }
 
     /// Reports to a leader how far these replicas have compacted their logs.

@@ -10,6 +10,9 @@ use vltava_storage::log::CompactionState;
 
 use super::{AckFuture, Partition, wait};
 
+/// After this many failed compactions in a row, the failure counts as lasting.
+const FAILURES_MAX: u64 = 5;
+
 /// The result of a compaction.
 #[derive(Clone, Copy, Debug)]
 pub struct CompactionResult {
@@ -44,6 +47,25 @@ impl Partition {
     /// Sets [`Partition::compaction_needs`].
     pub(crate) fn set_compaction_needs(&self, bytes: Option<u64>) {
         self.compaction_needs.store(bytes.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    /// Whether the compaction keeps failing, other than for space or damage.
+    pub fn keeps_failing_compaction(&self) -> bool {
+        self.compaction_failures.load(Ordering::Relaxed) >= FAILURES_MAX
+    }
+
+    /// Counts a failed compaction, or ends a series of them.
+    pub(crate) fn note_compaction(&self, has_failed: bool) {
+        if has_failed {
+            self.compaction_failures.fetch_add(1, Ordering::Relaxed);
+        } else {
+            self.compaction_failures.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether the local replica keeps rejecting snapshots, other than for space.
+    pub fn keeps_rejecting_snapshots(&self) -> bool {
+        self.replica.lock().keeps_rejecting_snapshots()
     }
 
     /// The disk space in bytes that the local replica needs to catch up, if it does not have it.

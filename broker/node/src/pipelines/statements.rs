@@ -76,6 +76,15 @@ impl Pipelines {
         statuses.into_values().collect()
     }
 
+    /// The number of rebuilds that have caught up, and whose switch this node cannot begin. They still run,
+    /// whereas a drop or a switch that keeps failing has the state `stopped`.
+    pub fn blocked_rebuilds(&self) -> usize {
+        let state = self.state.lock();
+        let StatementStates { all, obstacles, .. } = &state.statements;
+        let statements = obstacles.keys().filter_map(|name| all.get(name));
+        statements.filter(|it| it.phase == Phase::Running).count()
+    }
+
     /// Whether this state of a statement runs here, is known not to, or is over.
     pub fn has_settled(&self, fence: &Fence) -> bool {
         let state = self.state.lock();

@@ -74,7 +74,7 @@ fn waits(image: &MetadataImage, name: &str, statement: &Statement) -> bool {
 
 /// Works on a statement until it has changed, or another node is the keeper.
 async fn complete(node: Arc<Node>, fence: Fence) {
-    let mut last_success = Instant::now();
+    let mut first_failure: Option<Instant> = None;
     while is_keeper(&node) {
         let image = node.follower.image();
         let statement = fence.statement(&image.statements);
@@ -95,10 +95,10 @@ async fn complete(node: Arc<Node>, fence: Fence) {
                 switched
             }
         };
-        if result.is_ok() {
-            last_success = Instant::now();
-        }
-        let reason = result.err().filter(|_| last_success.elapsed() > FAILING_MAX);
+        // A single attempt may take long, so the time counts from the end of the first one that has failed.
+        first_failure = result.is_err().then(|| first_failure.unwrap_or_else(Instant::now));
+        let is_lasting = first_failure.is_some_and(|at| at.elapsed() > FAILING_MAX);
+        let reason = result.err().filter(|_| is_lasting);
         if node.pipelines.set_obstacle(&fence, reason.as_deref()) {
             tracing::warn!(pipeline = fence.name, reason, "cannot complete a drop or a rebuild");
         }

@@ -10,7 +10,39 @@ use super::{Output, Replica, State};
 use crate::replica::message::PeerBody;
 use crate::replica::snapshot::{ChunkOutcome, SnapshotReceived, Stalled};
 
+/// After this many rejected snapshots in a row, the failure counts as lasting.
+const REJECTIONS_MAX: u8 = 3;
+
+/// The snapshots that a replica could not read, write or verify since it last caught up with one.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Rejections {
+    /// The index of the last one.
+    index: u64,
+    count: u8,
+}
+
+impl Rejections {
+    fn count(self, committed: LogIndex) -> u8 {
+        if committed.0 < self.index { self.count } else { 0 }
+    }
+
+    fn add(&mut self, index: LogIndex, committed: LogIndex) {
+        *self = Self { index: index.0, count: self.count(committed).saturating_add(1) };
+    }
+}
+
 impl<W> Replica<W> {
+    /// Whether this replica cannot catch up, because it keeps rejecting snapshots that fit on its disk.
+    pub fn keeps_rejecting_snapshots(&self) -> bool {
+        self.log().is_some_and(|log| self.rejections.count(log.committed()) >= REJECTIONS_MAX)
+    }
+
+    fn note_rejection(&mut self, index: LogIndex) {
+        let Some(log) = self.log() else { return };
+        let committed = log.committed();
+        self.rejections.add(index, committed);
+    }
+
     /// The disk space in bytes that this replica needs to catch up, if it had to decline a snapshot.
     pub fn snapshot_needs(&self) -> Option<u64> {
         let (index, needed_bytes) = self.declined?;
@@ -80,13 +112,14 @@ impl<W> Replica<W> {
             Ok(decoded) => decoded,
             Err(error) => {
                 tracing::warn!(%from, %error, "cannot read the manifest of a snapshot");
-                return;
+                return self.note_rejection(index);
             }
         };
         let mut received =
             match SnapshotReceived::begin(from, term, last_term, manifest, decoded, log) {
                 Ok(received) => received,
                 Err(InstallError::NoSpace(error)) => {
+                    self.rejections = Rejections::default();
                     if self.declined.replace((index, error.needed_bytes)).is_none() {
                         tracing::warn!(replica = %self.id, %error, "cannot receive a snapshot");
                     }
@@ -94,7 +127,7 @@ impl<W> Replica<W> {
                 }
                 Err(error) => {
                     tracing::warn!(%from, %error, "cannot begin to receive a snapshot");
-                    return;
+                    return self.note_rejection(index);
                 }
             };
         self.declined = None;
@@ -138,6 +171,11 @@ impl<W> Replica<W> {
                 self.active().step_snapshot(from, term, snapshot);
             }
             ChunkOutcome::Failed => self.abandon_snapshot(),
+            ChunkOutcome::Rejected => {
+                let index = received.index();
+                self.note_rejection(index);
+                self.abandon_snapshot();
+            }
         }
     }
 
@@ -150,5 +188,20 @@ impl<W> Replica<W> {
         if let Some(received) = self.received.take() {
             received.abandon();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejections_count_until_the_replica_has_caught_up() {
+        let mut rejections = Rejections::default();
+        rejections.add(LogIndex(10), LogIndex(2));
+        rejections.add(LogIndex(12), LogIndex(2));
+        assert_eq!([2, 12].map(|it| rejections.count(LogIndex(it))), [2, 0]);
+        rejections.add(LogIndex(30), LogIndex(12));
+        assert_eq!(rejections.count(LogIndex(12)), 1);
     }
 }

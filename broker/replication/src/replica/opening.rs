@@ -80,6 +80,7 @@ impl<W> Replica<W> {
             pending: Pending::default(),
             sent: SnapshotsSent::default(),
             declined: None,
+            rejections: super::install::Rejections::default(),
             received: None,
             suspension: None,
             ticks_since_save: 0,

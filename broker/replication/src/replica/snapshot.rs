@@ -144,8 +144,10 @@ pub(super) enum ChunkOutcome {
     More,
     /// All segments are complete, checked and synced.
     Complete,
-    /// The transfer cannot continue.
+    /// The leader cannot continue the transfer.
     Failed,
+    /// This replica cannot write or verify what it has received.
+    Rejected,
 }
 
 impl SnapshotReceived {
@@ -199,7 +201,7 @@ impl SnapshotReceived {
         self.idle_ticks = 0;
         if let Err(error) = self.install.write_chunk(base_index, position, data) {
             tracing::warn!(from = %self.from, %error, "cannot write a chunk of a snapshot");
-            return ChunkOutcome::Failed;
+            return ChunkOutcome::Rejected;
         }
         match self.install.missing() {
             Some(_) => ChunkOutcome::More,
@@ -213,7 +215,7 @@ impl SnapshotReceived {
             Ok(()) => ChunkOutcome::Complete,
             Err(error) => {
                 tracing::warn!(from = %self.from, %error, "cannot verify a received snapshot");
-                ChunkOutcome::Failed
+                ChunkOutcome::Rejected
             }
         }
     }

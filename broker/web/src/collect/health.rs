@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use vltava_findings::health::{
-    ABANDONED_LINE_START, HealthProblem, ProblemKind, REPLICATED_LINE_END,
+    ABANDONED_LINE_START, FAILING_LINE_START, HealthProblem, ProblemKind, REPLICATED_LINE_END,
 };
 use vltava_findings::text::{bytes, plural};
 use vltava_metadata::{ClusterVersion, MetadataImage};
@@ -94,6 +94,7 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
     // The suspects are read first: one that is removed meanwhile has its damage recorded by then.
     problems.extend(suspects(node));
     problems.extend(damaged_records(&others));
+    problems.extend(failing_work(node, &others));
     problems.extend(lost_producers(node));
     problems.extend(abandoned_replicas(node));
     problems.extend(node.tls.iter().flat_map(|it| certificates::problems(it, node.clock.now())));
@@ -145,6 +146,27 @@ fn suspects(node: &Node) -> Option<HealthProblem> {
         and_more(unconfirmed.count())
     );
     Some(HealthProblem { kind: ProblemKind::DamagedRecords, line })
+}
+
+/// Background work that keeps failing. The log has the errors, and the names of the pipelines.
+fn failing_work(node: &Node, partitions: &[Arc<Partition>]) -> Option<HealthProblem> {
+    let named = |work: &str, is_failing: fn(&Partition) -> bool| {
+        let mut failing = partitions.iter().filter(|it| is_failing(it));
+        let first = failing.next()?.tp();
+        Some(format!("{work} partition {first}{}", and_more(failing.count())))
+    };
+    let mut failed = Vec::new();
+    // A full disk is the cause, and is reported as such.
+    if !node.partitions.log_dir().disk.is_short() {
+        failed.extend(named("compact", Partition::keeps_failing_compaction));
+        failed.extend(named("install a snapshot of", Partition::keeps_rejecting_snapshots));
+    }
+    let rebuilds = node.pipelines.blocked_rebuilds();
+    if rebuilds > 0 {
+        failed.push(format!("complete the rebuild of {}", plural(rebuilds, "SQL pipeline")));
+    }
+    let line = format!("{FAILING_LINE_START}{}", failed.join(", and to "));
+    (!failed.is_empty()).then_some(HealthProblem { kind: ProblemKind::NearPartitionLimit, line })
 }
 
 /// Partitions that have lost the state of producers whose records were deleted.
