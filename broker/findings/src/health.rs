@@ -10,11 +10,6 @@ pub const ABANDONED_LINE_START: &str = "the data directory has ";
 /// a kind of its own, because release 1.0 would not report that as damage.
 pub const REPLICATED_LINE_END: &str = "; that partition has other replicas";
 
-/// How a line about background work that keeps failing begins. Its kind is
-/// [`ProblemKind::NearPartitionLimit`], the most harmless warning that release 1.0 knows: that release shows
-/// a new kind as critical.
-pub const FAILING_LINE_START: &str = "repeated attempts have failed to ";
-
 /// One problem of a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HealthProblem {
@@ -66,6 +61,8 @@ pub enum ProblemKind {
     /// The node keeps replicas that the cluster no longer uses, and that may be the last copy. It is
     /// reported from cluster version 6 on.
     ReplicasAbandoned,
+    /// Background work, such as a compaction, keeps failing. It is reported from cluster version 6 on.
+    WorkFailing,
     /// Reported by a newer node.
     #[serde(other)]
     Other,
@@ -80,6 +77,7 @@ impl ProblemKind {
             Self::DamagedRecords
                 | Self::ProducersLost
                 | Self::ReplicasAbandoned
+                | Self::WorkFailing
                 | Self::NearPartitionLimit
                 | Self::LinksWithoutTls
                 | Self::SecurityFiles

@@ -356,7 +356,7 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
         ProblemKind::CertificateInvalid
         | ProblemKind::CertificateExpiring
         | ProblemKind::CertificateNotReloaded => return certificates::finding(id, problem),
-        ProblemKind::ReplicasAbandoned | ProblemKind::Other => {
+        ProblemKind::ReplicasAbandoned | ProblemKind::WorkFailing | ProblemKind::Other => {
             (format!("Node {id} has a problem"), step("For details, see its log:", log))
         }
     };

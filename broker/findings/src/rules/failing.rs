@@ -1,12 +1,12 @@
 //! The finding about background work that keeps failing on a node.
 
 use super::{About, Finding, Level, Rule, sentence, step};
-use crate::health::{FAILING_LINE_START, HealthProblem};
+use crate::health::{HealthProblem, ProblemKind};
 use crate::stats::NodeStats;
 
 /// `None` if the problem is not about such work.
 pub(super) fn finding(node: &NodeStats, problem: &HealthProblem) -> Option<Finding> {
-    problem.line.starts_with(FAILING_LINE_START).then(|| Finding {
+    (problem.kind == ProblemKind::WorkFailing).then(|| Finding {
         level: Level::Warning,
         rule: Rule::NodeProblem,
         title: format!("Background work on node {} keeps failing", node.node),
@@ -20,12 +20,11 @@ pub(super) fn finding(node: &NodeStats, problem: &HealthProblem) -> Option<Findi
 mod tests {
     use super::super::tests::{of_node, titles};
     use super::*;
-    use crate::health::ProblemKind;
 
     #[test]
     fn failing_work_is_a_warning_with_its_own_title() {
-        let line = format!("{FAILING_LINE_START}compact partition t-0");
-        let problems = vec![HealthProblem { kind: ProblemKind::NearPartitionLimit, line }];
+        let line = "repeated attempts have failed to compact partition t-0".to_owned();
+        let problems = vec![HealthProblem { kind: ProblemKind::WorkFailing, line }];
         let found = of_node(NodeStats { node: 2, problems, ..NodeStats::default() });
         assert_eq!(titles(&found), ["W Background work on node 2 keeps failing"]);
     }

@@ -153,7 +153,8 @@ impl Cleaning {
                 // A full disk, for example. The log stays in service, and the next pass retries.
                 Err(error) => {
                     tracing::warn!(partition = %partition.tp(), %error, "cannot compact the log yet");
-                    return true;
+                    // A lack of space has its own finding.
+                    return !matches!(error, CompactionError::NoSpace(_));
                 }
             }
             false

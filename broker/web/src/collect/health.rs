@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use vltava_findings::health::{
-    ABANDONED_LINE_START, FAILING_LINE_START, HealthProblem, ProblemKind, REPLICATED_LINE_END,
+    ABANDONED_LINE_START, HealthProblem, ProblemKind, REPLICATED_LINE_END,
 };
 use vltava_findings::text::{bytes, plural};
 use vltava_metadata::{ClusterVersion, MetadataImage};
@@ -150,6 +150,10 @@ fn suspects(node: &Node) -> Option<HealthProblem> {
 
 /// Background work that keeps failing. The log has the errors, and the names of the pipelines.
 fn failing_work(node: &Node, partitions: &[Arc<Partition>]) -> Option<HealthProblem> {
+    // Problems are sent to other nodes, and release 1.0 shows a kind that it does not know as critical.
+    if node.follower.image().version < ClusterVersion::V6 {
+        return None;
+    }
     let named = |work: &str, is_failing: fn(&Partition) -> bool| {
         let mut failing = partitions.iter().filter(|it| is_failing(it));
         let first = failing.next()?.tp();
@@ -165,8 +169,8 @@ fn failing_work(node: &Node, partitions: &[Arc<Partition>]) -> Option<HealthProb
     if rebuilds > 0 {
         failed.push(format!("complete the rebuild of {}", plural(rebuilds, "SQL pipeline")));
     }
-    let line = format!("{FAILING_LINE_START}{}", failed.join(", and to "));
-    (!failed.is_empty()).then_some(HealthProblem { kind: ProblemKind::NearPartitionLimit, line })
+    let line = format!("repeated attempts have failed to {}", failed.join(", and to "));
+    (!failed.is_empty()).then_some(HealthProblem { kind: ProblemKind::WorkFailing, line })
 }
 
 /// Partitions that have lost the state of producers whose records were deleted.
