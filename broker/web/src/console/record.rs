@@ -113,7 +113,7 @@ pub(super) async fn trace(
 ) -> Result<RecordTrace, ApiError> {
     let not_found = || {
         ApiError::NotFound(
-            "This record was not found: it was deleted or never written, or it is damaged."
+            "This record does not exist: it was deleted or never written, or it is damaged."
                 .to_owned(),
         )
     };
