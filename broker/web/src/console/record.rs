@@ -113,7 +113,7 @@ pub(super) async fn trace(
 ) -> Result<RecordTrace, ApiError> {
     let not_found = || {
         ApiError::NotFound(
-            "This record does not exist: it was deleted or never written, or it is damaged."
+            "This record is damaged, or it does not exist: it was deleted or never written."
                 .to_owned(),
         )
     };
