@@ -433,6 +433,24 @@ impl Broker {
         self.spawn()
     }
 
+    /// Like [`restart`](Self::restart), but does not wait until it [is ready](Self::is_ready).
+    pub fn begin_restart(&mut self) -> Tested {
+        self.kill9()?;
+        self.ready.clear();
+        self.launch().map(drop)
+    }
+
+    /// Whether it is running, and has printed its ready line.
+    pub fn is_ready(&mut self) -> Tested<bool> {
+        if !self.is_running()? {
+            return Ok(false);
+        }
+        if let Ok(line) = self.process()?.await_line(Duration::ZERO, is_ready_line) {
+            self.note_ready(line)?;
+        }
+        Ok(!self.ready.is_empty())
+    }
+
     /// Restarts a broker that is not expected to become ready, and waits until it logs `text`.
     pub fn restart_until_logged(&mut self, text: &str) -> Tested {
         self.kill9()?;
@@ -477,18 +495,25 @@ impl Broker {
     fn spawn(&mut self) -> Tested {
         let deadline = self.options.deadline.unwrap_or(READY_DEADLINE);
         let process = self.launch()?;
-        let Ok(line) = process.await_line(deadline, |line| line.starts_with("vltava ready:"))
-        else {
+        let Ok(line) = process.await_line(deadline, is_ready_line) else {
             let stderr = self.stderr_tail();
             // A summary of a failure has only its first lines.
             let last = stderr.lines().last().unwrap_or_default();
             let message = format!("no ready line from the broker; its last log line: {last}");
             return Err(Failed::from(format!("{message}\n{stderr}")));
         };
+        self.note_ready(line)
+    }
+
+    fn note_ready(&mut self, line: String) -> Tested {
         self.ready = line;
         self.bootstrap = self.listener("kafka")?.to_owned();
         Ok(())
     }
+}
+
+fn is_ready_line(line: &str) -> bool {
+    line.starts_with("vltava ready:")
 }
 
 impl Drop for Broker {

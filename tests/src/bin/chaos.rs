@@ -6,6 +6,7 @@
 //! chaos --minutes 0 --seed 42    the steps of one round again, but with other timing
 //! chaos --minutes 0 --upgrade    one round that upgrades, rolls back, upgrades and finalizes
 //! chaos --binary ./vltava        a release binary as the nodes
+//! chaos --disasters              more faults than replication tolerates, and an operator who follows advice
 //! ```
 //!
 //! Each round has a new cluster and the next seed. It grows to five nodes and back: from one node with an odd
@@ -16,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use vltava_tests::chaos::schedule::Schedule;
-use vltava_tests::chaos::{self, Binaries};
+use vltava_tests::chaos::{self, Binaries, disasters};
 use vltava_tests::harness::{Tested, broker, report};
 
 /// As in the shipped binary, because this program is also the nodes.
@@ -41,6 +42,9 @@ struct Arguments {
     /// Run this `vltava` instead of the tests' own build. It has no pipelines in Rust, and no next version.
     #[arg(long, value_name = "PATH", conflicts_with = "upgrade")]
     binary: Option<String>,
+    /// Cause disasters on three nodes, with `--steps` faults in a round, and follow the product's advice.
+    #[arg(long, conflicts_with_all = ["upgrade", "binary", "only"])]
+    disasters: bool,
     /// Run only the workload with this name, such as `pipeline`.
     #[arg(long)]
     only: Option<String>,
@@ -73,13 +77,22 @@ fn run(arguments: &Arguments) -> Tested {
     };
     let first = arguments.seed.unwrap_or_else(|| uuid::Uuid::new_v4().as_u64_pair().0 >> 16);
     let plan = if arguments.upgrade { Schedule::upgrade } else { Schedule::new };
+    let plan_disasters = |seed| disasters::schedule::Schedule::new(seed, arguments.steps);
     if arguments.dry_run {
-        plan(first, arguments.steps).steps.iter().for_each(|step| println!("{step:?}"));
+        if arguments.disasters {
+            plan_disasters(first).disasters.iter().for_each(|faults| println!("{faults:?}"));
+        } else {
+            plan(first, arguments.steps).steps.iter().for_each(|step| println!("{step:?}"));
+        }
         return Ok(());
     }
     for seed in first.. {
-        let schedule = plan(seed, arguments.steps);
-        report::capture(|| chaos::run(binaries, &schedule, arguments.only.as_deref()))?;
+        if arguments.disasters {
+            report::capture(|| disasters::run(own, &plan_disasters(seed)))?;
+        } else {
+            let schedule = plan(seed, arguments.steps);
+            report::capture(|| chaos::run(binaries, &schedule, arguments.only.as_deref()))?;
+        }
         if Instant::now() >= end {
             println!("seeds {first} to {seed} passed");
             break;

@@ -9,11 +9,13 @@
 //! | `workloads` | the clients, each with its checker; a new feature adds a file there |
 //! | `watchdog` | the check that `vltava doctor` names whatever makes no progress for 30 seconds |
 //! | `webhook` | the check of the alerts that the nodes send |
+//! | [`disasters`] | other rounds, with more faults than replication tolerates |
 //!
 //! After each step, every workload must continue on every partition, every group must have a coordinator,
 //! and every checker must accept the history so far. A round fails if a node exits by itself.
 #![allow(clippy::disallowed_methods, reason = "tests of real processes use real files and clocks")]
 
+pub mod disasters;
 mod nodes;
 mod operator;
 pub mod schedule;

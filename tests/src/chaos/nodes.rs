@@ -256,16 +256,19 @@ impl Nodes {
         self.members.iter().copied().filter(move |member| *member != node)
     }
 
-    /// Copies the whole logs to a directory that outlasts the run, and returns it.
-    pub(super) fn save_logs(&mut self, seed: u64) -> Tested<PathBuf> {
-        let directory = paths::target()?.join(format!("chaos/{seed}"));
-        std::fs::create_dir_all(&directory)?;
-        for node in 1..=self.cluster.len() {
-            let copy = directory.join(format!("node-{node}.log"));
-            std::fs::copy(self.cluster.node(node).stderr_path(), copy)?;
-        }
-        Ok(directory)
+    pub(super) fn save_logs(&self, seed: u64) -> Tested<PathBuf> {
+        save_logs(&self.cluster, seed)
     }
+}
+
+/// Copies the whole logs to a directory that outlasts the run, and returns it.
+pub(super) fn save_logs(cluster: &Cluster, seed: u64) -> Tested<PathBuf> {
+    let directory = paths::target()?.join(format!("chaos/{seed}"));
+    std::fs::create_dir_all(&directory)?;
+    for (broker, node) in cluster.brokers().iter().zip(1..) {
+        std::fs::copy(broker.stderr_path(), directory.join(format!("node-{node}.log")))?;
+    }
+    Ok(directory)
 }
 
 fn value_in(topic: &str) -> String {

@@ -1,4 +1,4 @@
-//! A short round of [`vltava_tests::chaos`]. The program `chaos` runs long ones.
+//! Short rounds of [`vltava_tests::chaos`]. The program `chaos` runs long ones.
 
 use vltava_tests::chaos::schedule::{Command, Fault, Layout, Schedule, Step};
 use vltava_tests::chaos::{self, Binaries};
@@ -6,11 +6,14 @@ use vltava_tests::harness::{Suite, Tested};
 
 use crate::suite::{BINARY, PIPELINES_BINARY};
 
+mod disasters;
+
 pub(super) fn add(suite: &mut Suite) {
     // They check for progress, which nodes cannot make on saturated processors. Without optimization, all
     // workloads together saturate two slow cores.
     suite.add(clients_and_sql_survive_faults_and_an_operator).exclusive();
     suite.add(rust_pipelines_survive_faults_and_an_operator).exclusive();
+    suite.add(disasters::advice_after_disasters_loses_only_what_a_plan_names).takes(40, 50);
 }
 
 fn clients_and_sql_survive_faults_and_an_operator() -> Tested {
