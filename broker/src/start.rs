@@ -37,7 +37,7 @@ use vltava_node::access::verdict::VerdictSource;
 use vltava_node::audit::Audit;
 use vltava_node::background::rollout::Rollout;
 use vltava_node::background::threads::Threads;
-use vltava_node::background::{audit, leader_balance};
+use vltava_node::background::{audit, leader_balance, scrubber};
 use vltava_node::clock::Clock;
 use vltava_node::controller::Controller;
 use vltava_node::controller::follower::{FollowError, Follower, Following};
@@ -475,7 +475,9 @@ fn open_directory(flags: &Flags, faults: &Faults) -> Result<(OpenedLogDir, DirLo
     }
     let mut config = LogDirConfig { version: version.into(), ..LogDirConfig::new(flags.node_id) };
     config.boot_id = faults.boot_id.clone().unwrap_or(config.boot_id);
-    Ok((LogDir::open(faults.disk(disk), config)?, lock))
+    let opened = LogDir::open(faults.disk(disk), config)?;
+    opened.log_dir.note_fenced(scrubber::fenced_replicas(&flags.data_dir));
+    Ok((opened, lock))
 }
 
 /// Whether this build supports all records of the metadata so far. If not, a newer build is needed. Until

@@ -11,7 +11,7 @@ use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, Timestamp, TopicId};
 use vltava_storage::disk::{self, Disk};
 use vltava_storage::flush::FlushItem;
 use vltava_storage::flusher::{FlushQueue, Flusher};
-use vltava_storage::ids::{FileId, Place, ReplicaId, SegmentId};
+use vltava_storage::ids::{FileId, LogIndex, Place, ReplicaId, SegmentId};
 use vltava_storage::log::{AppendError, LogConfig, LogError, PartitionLog};
 use vltava_storage::node::{MetadataReplica, NodeState};
 use vltava_storage::paths::replica_dir;
@@ -109,6 +109,9 @@ pub struct LogDir {
     pub lost_producers: Mutex<BTreeSet<ReplicaId>>,
     /// Replicas that had damaged records before the start, and that the scrubber has not scanned since.
     pub suspects: Mutex<BTreeSet<ReplicaId>>,
+    /// Replicas that were out of service at the last stop, and the batch at which their verification
+    /// continues.
+    fenced: Mutex<BTreeMap<ReplicaId, LogIndex>>,
     boot_id: String,
     /// The durable value of [`NodeState::directory_epoch`].
     saved_epoch: AtomicU64,
@@ -178,6 +181,7 @@ impl LogDir {
             flush_failure: Mutex::default(),
             lost_producers: Mutex::default(),
             suspects: Mutex::default(),
+            fenced: Mutex::default(),
             boot_id,
             saved_epoch: AtomicU64::new(0),
             awaited: Mutex::default(),
@@ -338,6 +342,11 @@ impl LogDir {
         }
         let has_others = image.replicas.len() > 1;
         let (mut log, report) = self.recover_log(replica, config, state, has_others)?;
+        // A move that removes replicas needs a leader to end. Its cancellation may remove the new replica
+        // that could not be filled, and then the log can stay in service with its damage.
+        if has_others && image.replicas.len() <= image.target.len() {
+            self.verify_fenced(&log)?;
+        }
         if !has_others && log.skip_lost_tail(image.offset_bound()).map_err(skip_error)? {
             tracing::warn!(
                 %replica, from = %report.end_offset, to = %log.end_offset(),

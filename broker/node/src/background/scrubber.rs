@@ -72,6 +72,13 @@ impl Drop for Scrubber {
     }
 }
 
+/// The replicas that were out of service when the node last saved its progress in `data_dir`.
+pub fn fenced_replicas(data_dir: &Path) -> BTreeSet<ReplicaId> {
+    // The scrubber reports an unreadable file when it starts.
+    let text = std::fs::read(data_dir.join(FILE_NAME)).unwrap_or_default();
+    from_json::<Progress>(&text).map(|progress| progress.fenced).unwrap_or_default()
+}
+
 struct Shared {
     partitions: Arc<Partitions>,
     progress: Mutex<Progress>,
@@ -149,6 +156,11 @@ impl Shared {
         let mut progress = self.progress.lock().clone();
         let damaged = self.partitions.all().into_iter().filter(|it| it.damaged_records().is_some());
         progress.damaged.extend(damaged.map(|partition| partition.replica_id()));
+        let is_fenced = |replica: &ReplicaId| {
+            self.partitions.by_replica(*replica).is_none_or(|it| it.leadership().is_offline)
+        };
+        let replicas = self.partitions.damaged().into_iter().map(|(.., replica)| replica);
+        progress.fenced = replicas.filter(is_fenced).collect();
         let saved = progress.save(&self.path);
         if let Err(error) = &saved
             && !*has_failed
@@ -171,6 +183,9 @@ struct Progress {
     position: Option<Position>,
     /// The replicas with damaged records. In memory, only those that were not scanned since the start.
     damaged: BTreeSet<ReplicaId>,
+    /// The replicas that are out of service. The next start verifies their logs before it opens them.
+    #[serde(default)]
+    fenced: BTreeSet<ReplicaId>,
 }
 
 /// A position in a round, which scans the replicas in the order of their ids.
@@ -185,7 +200,8 @@ struct Position {
 
 impl Progress {
     fn new(position: Option<Position>) -> Self {
-        Self { age_ms: 0, counted_at: Instant::now(), position, damaged: BTreeSet::new() }
+        let (damaged, fenced) = (BTreeSet::new(), BTreeSet::new());
+        Self { age_ms: 0, counted_at: Instant::now(), position, damaged, fenced }
     }
 
     fn load(path: &Path) -> Self {

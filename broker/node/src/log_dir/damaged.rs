@@ -7,7 +7,7 @@ use vltava_coordinator::snapshot::Snapshots;
 use vltava_protocol::ids::{Offset, TopicPartition};
 use vltava_replication::replica::unclean_recovery::continue_alone;
 use vltava_storage::flush::FlushItem;
-use vltava_storage::ids::ReplicaId;
+use vltava_storage::ids::{LogIndex, ReplicaId};
 use vltava_storage::log::{LogConfig, PartitionLog};
 use vltava_storage::recovery::{DamagedLog, IntactPart, RecoverError};
 use vltava_storage::state::ReplicaState;
@@ -17,8 +17,31 @@ use super::LogDir;
 /// How long the flusher may take to write a row.
 const FLUSH_MAX: Duration = Duration::from_secs(10);
 const FLUSH_PAUSE: Duration = Duration::from_millis(1);
+/// How much a verification reads at a time.
+const VERIFY_BYTES: u64 = 1 << 20;
 
 impl LogDir {
+    /// Notes the replicas that were out of service at the last stop, before any log is opened.
+    pub fn note_fenced(&self, replicas: impl IntoIterator<Item = ReplicaId>) {
+        self.fenced.lock().extend(replicas.into_iter().map(|replica| (replica, LogIndex(0))));
+    }
+
+    /// Verifies all batches of a log that was out of service at the last stop. Recovery does not read them,
+    /// so the replica could lead again, fail at the same batch, and never report its intact part. After an
+    /// error, the next call continues there. Blocks on the disk.
+    pub(super) fn verify_fenced(&self, log: &PartitionLog) -> Result<(), RecoverError> {
+        let replica = log.replica();
+        let Some(from) = self.fenced.lock().get(&replica).copied() else { return Ok(()) };
+        let (mut next, end) = (from.max(log.first_index()), log.last_index().next());
+        while next < end {
+            let batches = log.batches(next..end, VERIFY_BYTES)?;
+            next = batches.last().map_or(end, |(index, ..)| index.next());
+            self.fenced.lock().insert(replica, next);
+        }
+        self.fenced.lock().remove(&replica);
+        Ok(())
+    }
+
     /// The log of a replica that recovery found, unless it has been opened.
     pub fn damaged_log(&self, replica: ReplicaId, config: LogConfig) -> Option<DamagedLog> {
         let state = self.recovered.lock().replicas.get(&replica).cloned()?;

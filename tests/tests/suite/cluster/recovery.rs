@@ -194,19 +194,13 @@ pub(crate) fn partition_continues_from_the_intact_part_of_a_damaged_log() -> Tes
     File::options().write(true).open(longest)?.set_len(position + LAST.len() as u64)?;
     cluster.restart(&[1, 2, 3])?;
 
-    let plan = cluster.await_that(|_| {
-        let mut command = vltava();
-        command.args(["cluster", "recover", "--bootstrap", &first]);
-        let plan = process::succeed(&mut command, b"", TIMEOUT)?.stdout;
-        Ok(plan.contains("--accept-loss").then_some(plan))
-    })?;
-    let words = plan.split_whitespace().collect::<Vec<_>>().join(" ");
+    let plan = await_plan(&mut cluster, 1)?;
     for part in [
         "1 out of service unknown abandoned".to_owned(),
         format!("2 damaged offset {intact} "),
         format!("Any records from offset {intact} on are lost"),
     ] {
-        assert!(words.contains(&part), "{part}: {plan}");
+        assert!(plan.contains(&part), "{part}: {plan}");
     }
     let unclean = ElectLeadersRequest::default()
         .with_election_type(1)
@@ -220,7 +214,7 @@ pub(crate) fn partition_continues_from_the_intact_part_of_a_damaged_log() -> Tes
         assert_eq!(client.call(2, &request)?.error_code, ErrorCode::ReplicaNotAvailable.code());
     }
 
-    let id = words.rsplit(' ').next().ok_or("the command ends with the id")?;
+    let id = plan.rsplit(' ').next().ok_or("the command ends with the id")?;
     let reported = recover(&mut cluster, 3, &["--accept-loss", id])?;
     assert!(reported.contains(&format!("{topic}-0 was recovered")), "{reported}");
     cluster.await_in_sync(&topic, NODES)?;
@@ -242,6 +236,49 @@ pub(crate) fn partition_continues_from_the_intact_part_of_a_damaged_log() -> Tes
     eventually("the abandoned replica is reported", is_reported)?;
     std::fs::remove_dir_all(cluster.node(3).data_dir().join("abandoned"))?;
     eventually("the finding ends", || Ok(!is_reported()?))
+}
+
+/// One node is lost, one lacks most records, and the third is damaged where its start does not read. That
+/// replica leads until it reads the damage for the follower. After a restart, its intact part counts.
+pub(crate) fn intact_part_of_a_fenced_leader_counts_after_a_restart() -> Tested {
+    let mut cluster = Cluster::start(BINARY, NODES)?;
+    let topic = filled_topic(&cluster, 1)?;
+    let first = cluster.node(1).bootstrap().to_owned();
+    cluster.node(3).terminate()?;
+    let intact = cluster.await_that(|_| write(&first, &topic, 0).map(Some))? + 1;
+    let mut command = vltava();
+    command.args(["produce", &topic, "--bootstrap", &first]);
+    process::succeed(&mut command, b"in the middle\n", TIMEOUT)?;
+    cluster.await_that(|_| write(&first, &topic, 0).map(Some))?;
+    for node in [1, 2] {
+        cluster.node(node).terminate()?;
+    }
+    cluster.node(2).damage(b"in the middle", b"in the muddle")?;
+    cluster.restart(&[2, 3])?;
+    eventually("the leader finds the damage", || {
+        Ok(cluster.node(2).stderr()?.contains("replica fenced"))
+    })?;
+    cluster.node(2).terminate()?;
+    cluster.node(2).restart()?;
+
+    let plan = await_plan(&mut cluster, 2)?;
+    assert!(plan.contains(&format!("2 damaged offset {intact} ")), "{plan}");
+    let reported = recover(&mut cluster, 2, &["--accept-loss"])?;
+    assert!(reported.contains(&format!("{topic}-0 was recovered")), "{reported}");
+    let left = cluster.node(2).bootstrap().to_owned();
+    let next = cluster.await_that(|_| write(&left, &topic, 0).map(Some))?;
+    assert_eq!(next, intact + AFTER_A_LOSS);
+    Ok(())
+}
+
+/// Waits until a node has a plan that can be executed. Returns the words of the plan, which end with its id.
+fn await_plan(cluster: &mut Cluster, node: usize) -> Tested<String> {
+    let bootstrap = cluster.node(node).bootstrap().to_owned();
+    let plan = cluster.await_that(|_| {
+        let plan = recover_at(&bootstrap, &[])?;
+        Ok(plan.contains("--accept-loss").then_some(plan))
+    })?;
+    Ok(plan.split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
 /// The segment in a directory of replicas that contains these bytes, and their position.
