@@ -26,6 +26,7 @@ pub mod append_quota;
 mod damaged;
 pub mod version_file;
 
+use vltava_metadata::MetadataImage;
 use vltava_metadata::image::PartitionImage;
 
 use self::append_quota::AppendQuota;
@@ -68,6 +69,13 @@ pub enum OpenError {
          cluster's metadata"
     )]
     OtherPartition(TopicId, PartitionIndex),
+    /// See [`LogDir::check_not_deleted`].
+    #[error(
+        "its log is missing, and may have been moved or deleted by metadata that was lost; another \
+         node may keep it as an abandoned replica. If the partition has no leader, run \
+         `vltava cluster recover`"
+    )]
+    Deleted,
 }
 
 /// The parameters for opening a node's directory.
@@ -316,6 +324,21 @@ impl LogDir {
         if is_due {
             self.change_node(|node| node.boot_id.clone_from(&self.boot_id));
         }
+    }
+
+    /// Fails if this node may have deleted a replica that is not open, because of records that `image` has
+    /// lost. A new log with that id would assign its offsets again, and would have forgotten its votes.
+    pub fn check_not_deleted(
+        &self,
+        image: &MetadataImage,
+        replica: ReplicaId,
+    ) -> Result<(), OpenError> {
+        let has_deleted_any = self.node.lock().followed > Offset::ZERO;
+        let is_missing = !self.recovered.lock().replicas.contains_key(&replica);
+        if has_deleted_any && is_missing && image.predates_loss(replica) {
+            return Err(OpenError::Deleted);
+        }
+        Ok(())
     }
 
     /// Opens the log of a replica of `partition`, or creates it according to `image`. Can be retried after an

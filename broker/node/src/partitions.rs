@@ -382,7 +382,9 @@ impl Partitions {
                 replica,
             };
             let tp = identity.tp.clone();
-            let opened = match self.open(identity.clone(), partition, &config) {
+            let checked = self.log_dir.check_not_deleted(image, replica);
+            let opened = checked.and_then(|()| self.open(identity.clone(), partition, &config));
+            let opened = match opened {
                 Err(OpenError::Recover(damage @ RecoverError::Damaged { .. })) => {
                     self.open_damaged(identity, partition, &config, damage)
                 }
@@ -414,6 +416,7 @@ impl Partitions {
             error,
             OpenError::Recover(RecoverError::Damaged { .. } | RecoverError::ProducersLost)
                 | OpenError::OtherPartition(..)
+                | OpenError::Deleted
         );
         let is_newer = matches!(error, OpenError::Recover(RecoverError::Newer(_)));
         let missing = Unopened { topic_id, tp, error: error.to_string(), is_damaged, is_newer };

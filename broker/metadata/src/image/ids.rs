@@ -69,6 +69,11 @@ impl MetadataImage {
         self.unknown_ids.iter().any(|ids| ids.contains(&replica.0))
     }
 
+    /// Whether a replica was created before a loss of metadata, so that lost records may have removed it.
+    pub fn predates_loss(&self, replica: ReplicaId) -> bool {
+        self.unknown_ids.iter().any(|ids| replica.0 < ids.start)
+    }
+
     /// Keeps the next replica id above all that were ever assigned.
     pub(super) fn take_replica_ids(&mut self, partitions: &[PartitionImage]) {
         let ids = partitions.iter().flat_map(|partition| &partition.replicas);

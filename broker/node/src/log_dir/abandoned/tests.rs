@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use vltava_metadata::MetadataImage;
 use vltava_metadata::image::PartitionImage;
-use vltava_protocol::ids::{NodeId, TopicId};
+use vltava_protocol::ids::{NodeId, Offset, TopicId};
 use vltava_storage::disk::sim::{Fault, FaultPlan, SimDisk};
-use vltava_storage::log::LogConfig;
+use vltava_storage::log::{LogConfig, next_after_loss};
 use vltava_storage::wal::WalConfig;
 
 use super::*;
@@ -100,4 +101,24 @@ fn lost_metadata_is_kept_only_after_a_recovery() {
         log_dir.remove_lost_controllers(ReplicaId(present));
         assert_eq!(log_dir.abandoned().len(), kept);
     }
+}
+
+#[test]
+fn deleted_replica_is_not_created_again_after_a_loss_of_metadata() {
+    let disk = SimDisk::new(0);
+    drop(with_replica(&disk, REPLICA, 1));
+    let log_dir = open(&disk).log_dir;
+    let mut image = MetadataImage::default();
+    image.next_replica_id = REPLICA.0 + 2;
+    let before_loss = image.clone();
+    image.reach(next_after_loss(Offset(5)));
+    let may_open = |image: &MetadataImage, id| log_dir.check_not_deleted(image, id).is_ok();
+    assert!(may_open(&image, ReplicaId(REPLICA.0 + 1)), "this node has never deleted a replica");
+
+    log_dir.save_followed(Offset(9));
+    assert!(may_open(&image, REPLICA), "its log exists");
+    log_dir.delete(REPLICA);
+    assert!(!may_open(&image, REPLICA));
+    assert!(may_open(&before_loss, REPLICA));
+    assert!(may_open(&image, ReplicaId(image.next_replica_id)), "it is created after the loss");
 }
