@@ -60,6 +60,9 @@ pub struct PartitionPlan {
     /// The first offset that is lost, if it is known. The last one never is: a lost disk may have had more
     /// records than any replica that is left.
     pub lost_from: Option<Offset>,
+    /// The epoch of the last known leader. It distinguishes two outages whose other facts are the same,
+    /// although records were written in between.
+    pub last_leader_epoch: Option<i32>,
 }
 
 /// The result for a partition.
@@ -133,7 +136,17 @@ impl PartitionPlan {
             None if has(Condition::NodeDown) => (Remedy::WaitForNode, None, None),
             None => (Remedy::RestartEmpty, None, Some(Offset::ZERO)),
         };
-        Self { topic, topic_id, partition, replicas, action, chosen_node, lost_from }
+        let last_leader_epoch = None;
+        Self {
+            topic,
+            topic_id,
+            partition,
+            replicas,
+            action,
+            chosen_node,
+            lost_from,
+            last_leader_epoch,
+        }
     }
 
     /// `orders-0`.

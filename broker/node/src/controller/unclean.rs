@@ -77,11 +77,9 @@ impl Controller {
             let facts = |(replica, node): (ReplicaId, NodeId)| {
                 facts_of(replica, node, reports.get(&node).map(Vec::as_slice), at)
             };
-            plan.partitions.push(PartitionPlan::new(
-                topic,
-                key,
-                replicas.into_iter().map(facts).collect(),
-            ));
+            let planned = PartitionPlan::new(topic, key, replicas.into_iter().map(facts).collect());
+            let last_leader_epoch = self.peers.leaders.get(key.0, key.1).map(|it| it.epoch.0);
+            plan.partitions.push(PartitionPlan { last_leader_epoch, ..planned });
         }
         Ok(plan)
     }
@@ -206,6 +204,7 @@ impl Controller {
             action: Remedy::Continue,
             chosen_node: Some(own),
             lost_from: own_end.and_then(|end| end.offset),
+            last_leader_epoch: None,
         };
         Ok(Plan { partitions: vec![plan] })
     }

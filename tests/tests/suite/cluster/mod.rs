@@ -63,7 +63,7 @@ fn add_without_load(suite: &mut Suite) {
     suite.add(one_of_two_replicas_refills_the_other).takes(8, 20);
     suite.add(recovery::partition_without_majority_recovers_after_accepted_loss).takes(8, 20);
     suite.add(recovery::cluster_without_majority_recovers_after_accepted_loss).takes(8, 20);
-    suite.add(recovery::empty_volume_costs_no_partition_with_a_single_replica).takes(8, 30);
+    suite.add(recovery::empty_volume_costs_no_partition_with_a_single_replica).takes(20, 15);
     suite.add(recovery::nodes_rejoin_after_their_loss_was_accepted).takes(8, 20);
     suite.add(recovery::recovery_of_the_metadata_loses_no_record_of_a_topic).takes(8, 20);
     suite.add(recovery::partition_continues_from_the_intact_part_of_a_damaged_log).takes(20, 15);

@@ -117,13 +117,19 @@ pub(crate) fn empty_volume_costs_no_partition_with_a_single_replica() -> Tested 
     cluster.node(host).terminate()?;
     std::fs::rename(&data, &volume)?;
     cluster.node(host).restart_until_logged(EMPTY_DIRECTORY)?;
+    let other = host % NODES + 1;
+    let earlier = await_plan(&mut cluster, other)?;
+    let earlier_id = earlier.rsplit(' ').next().ok_or("the command ends with the id")?;
     cluster.node(host).wipe()?;
     std::fs::rename(&volume, &data)?;
     cluster.node(host).restart()?;
     assert_eq!(write_one(&cluster)?, 1, "the log continues");
 
     cluster.node(host).wipe()?;
-    let reported = accept_loss_of(&mut cluster, &[host], host % NODES + 1)?;
+    cluster.node(host).restart_until_logged(EMPTY_DIRECTORY)?;
+    let plan = await_plan(&mut cluster, other)?;
+    assert!(!plan.ends_with(earlier_id), "that plan would have lost fewer records: {plan}");
+    let reported = recover(&mut cluster, other, &["--accept-loss"])?;
     assert!(reported.contains(&format!("{topic}-0 was recovered")), "{reported}");
     cluster.await_that(|it| Ok((it.leader(&topic, 0)? == host).then_some(())))?;
     assert_eq!(write_one(&cluster)?, AFTER_A_LOSS);
