@@ -13,6 +13,8 @@ pub struct Verdict {
     pub overview: Overview,
     /// See [`obstacles`].
     pub obstacles: Vec<Finding>,
+    /// The nodes that run with an empty data directory, and wait for admission.
+    pub waiting_nodes: Vec<i32>,
 }
 
 impl Verdict {
@@ -21,7 +23,7 @@ impl Verdict {
     pub fn new(mut overview: Overview, obstacles: Vec<Finding>) -> Self {
         overview.groups.clear();
         overview.findings.retain(|it| matches!(it.about, About::Node(_) | About::Cluster));
-        Self { overview, obstacles }
+        Self { overview, obstacles, waiting_nodes: Vec::new() }
     }
 }
 

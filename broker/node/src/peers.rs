@@ -37,7 +37,7 @@ use vltava_streams::CrashNotes;
 use self::addresses::AddressHistory;
 use self::appends::Appends;
 use self::events::Events;
-use self::hello::{Hello, Purpose, Refusal};
+use self::hello::{Hello, NO_CLUSTER_YET, Purpose, Refusal};
 use self::identity::NodeIdentity;
 use self::keys::KeyIds;
 use self::liveness::{Heard, Pauses};
@@ -450,10 +450,17 @@ impl Peers {
         }
         let nodes = self.nodes.read();
         let refusal = |(node, peer): (&NodeId, &Peer)| {
-            let reason = peer.refusal.lock().clone()?;
+            let reason = peer.refusal.lock().clone().filter(|it| it != NO_CLUSTER_YET)?;
             Some(format!("node {node} rejected the connection: {reason}"))
         };
         nodes.iter().filter_map(refusal).collect()
+    }
+
+    /// The members at whose address a process with an empty data directory waits for admission.
+    pub fn waiting_nodes(&self) -> Vec<NodeId> {
+        let is_waiting = |peer: &Peer| peer.refusal.lock().as_deref() == Some(NO_CLUSTER_YET);
+        let nodes = self.nodes.read();
+        nodes.iter().filter(|(_, peer)| is_waiting(peer)).map(|(node, _)| *node).collect()
     }
 
     /// Sends a message to a replica on `to`, without waiting. Returns false if the queue is full or there is

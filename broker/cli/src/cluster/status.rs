@@ -114,7 +114,11 @@ pub(super) async fn run(args: &ClientArgs) -> Result<(), CommandError> {
             () if voters.contains(node) => "voter",
             () => "observer",
         };
-        let state = if known.is_some() { "up" } else { "down" };
+        let state = match known {
+            Some(_) => "up",
+            None if status.is_waiting(*node) => "waiting",
+            None => "down",
+        };
         vec![
             node.to_string(),
             state.to_owned(),
@@ -163,6 +167,11 @@ impl Status {
 
     fn is_up(&self, node: NodeId) -> bool {
         self.connectivity.is_up(node)
+    }
+
+    /// Whether a node runs with an empty data directory, and waits for admission.
+    fn is_waiting(&self, node: NodeId) -> bool {
+        self.verdict.as_ref().is_ok_and(|it| it.waiting_nodes.contains(&node.0))
     }
 
     fn voters(&self) -> &[NodeId] {
@@ -216,7 +225,7 @@ impl Status {
 
     /// Whether all nodes were checked, no replica is missing or unreliable, and no change is in progress.
     fn is_stable(&self) -> bool {
-        let is_complete = |Verdict { overview, obstacles }: &Verdict| {
+        let is_complete = |Verdict { overview, obstacles, .. }: &Verdict| {
             obstacles.is_empty() && overview.nodes == overview.nodes_total
         };
         self.verdict.as_ref().is_ok_and(is_complete)
@@ -257,6 +266,10 @@ impl Status {
         for node in &down {
             let held = || self.partitions().filter(|it| it.replicas.contains(node));
             findings.push(match held().filter(|it| it.leader.is_none()).count() {
+                _ if self.is_waiting(*node) => format!(
+                    "Node {node} runs with an empty data directory, and waits for admission; its log has the \
+                     reason. If its volume is not mounted, restart it with its disk."
+                ),
                 _ if up.len() <= down.len() => format!(
                     "Node {node} is down, or cut off from this client and from {}. Check its machine; if it \
                      is down, restart it with its disk.",
@@ -314,7 +327,7 @@ impl Status {
 }
 
 /// The lines for a verdict. With `has_outages`, the status has already described the outages.
-fn problems(Verdict { overview, obstacles }: &Verdict, has_outages: bool) -> Vec<String> {
+fn problems(Verdict { overview, obstacles, .. }: &Verdict, has_outages: bool) -> Vec<String> {
     let others =
         overview.findings.iter().map(|it| &it.finding).filter(|it| !obstacles.contains(it));
     let is_new = |it: &&Finding| !(has_outages && is_outage(it.rule));
@@ -436,6 +449,15 @@ mod tests {
                 "Replicas out of sync: 1. Do not stop another node until they are in sync."
             ]
         );
+    }
+
+    #[test]
+    fn node_that_waits_for_admission_is_not_reported_as_down() {
+        let verdict = Ok(Verdict { waiting_nodes: vec![3], ..Verdict::default() });
+        let status = Status { verdict, ..status(&[(1, &[3]), (2, &[3])], None, &[]) };
+        let text = status.findings().join("\n");
+        assert!(text.starts_with("Node 3 runs with an empty data directory"), "{text}");
+        assert!(!text.contains("is down"), "{text}");
     }
 
     #[test]

@@ -473,3 +473,13 @@ async fn requests_reuse_a_connection_until_it_closes_or_one_of_its_ends_changes(
     tokio::join!(ask(), accept());
     assert!(third.read_u8().await.is_err());
 }
+
+#[tokio::test]
+async fn node_with_an_empty_directory_is_waiting_and_rejects_nobody() {
+    let peers = Peers::new(identity(1), Arc::default(), Arc::default(), None);
+    peers.set_addresses(&[(NodeId(2), "127.0.0.1:1".to_owned())].into());
+    for (reason, expected) in [(NO_CLUSTER_YET, (1, 0)), ("another cluster", (0, 1))] {
+        peers.on_answer(NodeId(2), Some(&Refusal::new(reason.to_owned())));
+        assert_eq!((peers.waiting_nodes().len(), peers.refusals().len()), expected, "{reason}");
+    }
+}

@@ -105,7 +105,10 @@ impl Collector {
                 let (cluster, unresponsive) = collector.cluster(&Commands::default()).await;
                 let obstacles = obstacles(&cluster);
                 let overview = collector.overview(cluster, unresponsive, false);
-                serde_json::to_vec(&Verdict::new(overview, obstacles)).ok()
+                let waiting = collector.shared.node.peers.waiting_nodes();
+                let waiting_nodes = waiting.iter().map(|node| node.0).collect();
+                let verdict = Verdict { waiting_nodes, ..Verdict::new(overview, obstacles) };
+                serde_json::to_vec(&verdict).ok()
             })
         });
     }
