@@ -446,7 +446,10 @@ impl Peers {
     /// The reasons why other nodes refuse this one.
     pub fn refusals(&self) -> Vec<String> {
         if self.has_left() {
-            return vec!["this is an outdated copy of the node's data: remove it".to_owned()];
+            return vec![
+                "this is an outdated copy of the node's data: move it aside, and keep it"
+                    .to_owned(),
+            ];
         }
         let nodes = self.nodes.read();
         let refusal = |(node, peer): (&NodeId, &Peer)| {

@@ -101,7 +101,7 @@ pub(crate) fn cluster_without_majority_recovers_after_accepted_loss() -> Tested 
 }
 
 /// A node starts once without its volume. Its only copy of a partition is served when the volume is back, and
-/// is given up only by an operator.
+/// is abandoned only by an operator.
 pub(crate) fn empty_volume_costs_no_partition_with_a_single_replica() -> Tested {
     let mut cluster = Cluster::start(BINARY, NODES)?;
     let topic = requests::unique("lone");
