@@ -10,6 +10,9 @@ pub const ABANDONED_LINE_START: &str = "the data directory has ";
 /// a kind of its own, because release 1.0 would not report that as damage.
 pub const REPLICATED_LINE_END: &str = "; that partition has other replicas";
 
+/// How such a line ends if the only replica has no log, because lost metadata may have deleted it.
+pub const DELETED_LINE_END: &str = "run `vltava cluster recover`";
+
 /// One problem of a node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HealthProblem {

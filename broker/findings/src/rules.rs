@@ -16,7 +16,7 @@ pub use self::nodes::unresponsive_node;
 pub use self::pipelines::restart_step;
 pub use self::rule::Rule;
 use crate::action::Action;
-use crate::health::{HealthProblem, ProblemKind, REPLICATED_LINE_END};
+use crate::health::{DELETED_LINE_END, HealthProblem, ProblemKind, REPLICATED_LINE_END};
 use crate::overview::all_pipelines;
 use crate::stats::{GroupKind, NodeStats, all_clients};
 use crate::text::sentence;
@@ -246,6 +246,9 @@ fn damage_step(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -
              remains without a leader, check what is intact:",
             commands.plain("cluster recover"),
         );
+    }
+    if problem.line.ends_with(DELETED_LINE_END) {
+        return step("To see how the partition can continue:", commands.plain("cluster recover"));
     }
     step(
         "Stop the node, and check what is intact:",

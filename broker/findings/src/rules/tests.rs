@@ -21,9 +21,11 @@ pub(super) fn of_node(node: NodeStats) -> Vec<Finding> {
 
 #[test]
 fn only_a_single_replica_gets_the_advice_to_truncate_it() {
-    for (end, command) in
-        [("", "vltava log repair "), (REPLICATED_LINE_END, "vltava cluster recover")]
-    {
+    for (end, command) in [
+        ("", "vltava log repair "),
+        (REPLICATED_LINE_END, "vltava cluster recover"),
+        (DELETED_LINE_END, "vltava cluster recover"),
+    ] {
         let line = format!("1 partition cannot be opened{end}");
         let problems = vec![HealthProblem { kind: ProblemKind::Damage, line }];
         let found = of_node(NodeStats { problems, ..NodeStats::default() });

@@ -274,9 +274,16 @@ fn and_more(count: usize) -> String {
 
 #[cfg(test)]
 mod tests {
+    use vltava_findings::health::DELETED_LINE_END;
+    use vltava_node::log_dir::OpenError;
     use vltava_protocol::ids::{TopicName, TopicPartition};
 
     use super::*;
+
+    #[test]
+    fn error_of_a_deleted_replica_ends_as_the_findings_expect() {
+        assert!(OpenError::Deleted.to_string().ends_with(DELETED_LINE_END));
+    }
 
     #[test]
     fn damaged_file_is_not_reported_as_a_failing_disk() {
