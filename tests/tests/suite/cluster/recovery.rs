@@ -123,7 +123,10 @@ pub(crate) fn empty_volume_costs_no_partition_with_a_single_replica() -> Tested 
     cluster.node(host).wipe()?;
     std::fs::rename(&volume, &data)?;
     cluster.node(host).restart()?;
-    assert_eq!(write_one(&cluster)?, 1, "the log continues");
+    // Through the node that makes the plans, so that it has heard of the new leader.
+    let planner = cluster.node(other).bootstrap().to_owned();
+    let next = cluster.await_that(|_| write(&planner, &topic, 0).map(Some))?;
+    assert_eq!(next, 1, "the log continues");
 
     cluster.node(host).wipe()?;
     cluster.node(host).restart_until_logged(EMPTY_DIRECTORY)?;
