@@ -478,13 +478,16 @@ pub fn admit(
     if image.controllers.directory_id(node) == Some(directory_id) && !has_lost {
         return Ok((None, members));
     }
+    // The key belongs to the directory. A new directory registers its key later.
+    let same = members.iter().find(|it| it.node == node.0 && it.directory_id == directory_id);
+    let key = same.map(|it| it.key.clone()).unwrap_or_default();
     members.retain(|member| member.node != node.0);
     members.push(MetadataReplica {
         replica: ReplicaId(image.next_controller_id),
         node: node.0,
         directory_id: directory_id.to_owned(),
         address: address.to_owned(),
-        key: String::new(),
+        key,
         leaves: false,
     });
     Ok((Some(with_voters(image, members.clone())), members))

@@ -396,6 +396,10 @@ fn a_node_registers_once_and_when_it_moves() {
     let refused = register(&leaving, other, &[], NodeId(1), &info(2));
     assert_eq!(refused, Err(ControlError::NoNode(NodeId(1))));
     assert_eq!(image.cluster_id, "cluster");
+    for (directory_id, expected) in [("a", "l"), ("another", "")] {
+        let (_, members) = admit(&image, NodeId(1), directory_id, "h:1", true).unwrap();
+        assert_eq!(members[0].key, expected, "the key belongs to the directory");
+    }
 
     let mut admit = |node: i32, directory_id: &str, has_lost: bool| {
         let admitted = admit(&image, NodeId(node), directory_id, "h:1", has_lost);
