@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use vltava_client::waiting::Wait;
 use vltava_findings::text::plural;
 use vltava_metadata::shell::word;
 use vltava_node::clock::Clock;
@@ -165,7 +166,7 @@ impl RetireArgs {
         let mut client = self.client.connect().await?;
         let end = Instant::now() + client.timeout().min(REPORTS_WAIT);
         loop {
-            let lacking = usage::lacking(&client.quorum().await?, kind, id);
+            let lacking = usage::lacking(&client.quorum(Wait::begin()).await?, kind, id);
             if lacking.is_empty() {
                 return Ok(());
             }

@@ -57,13 +57,14 @@ pub enum Election {
 }
 
 impl Client {
-    /// Returns the metadata quorum, as reported by its leader.
-    pub async fn quorum(&mut self) -> Result<Quorum, ClientError> {
+    /// Returns the metadata quorum, as reported by its leader. The wait for an election continues `wait`, so
+    /// that the time that the caller has already spent counts.
+    pub async fn quorum(&mut self, mut wait: Wait) -> Result<Quorum, ClientError> {
         let partition = PartitionData::default().with_partition_index(0);
         let topic = TopicData::default().with_topic_name(text(METADATA_TOPIC).into());
         let topic = topic.with_partitions(vec![partition]);
         let request = DescribeQuorumRequest::default().with_topics(vec![topic]);
-        let (mut wait, limit) = (Wait::begin(), self.timeout().min(CONTROLLER_WAIT));
+        let limit = self.timeout().min(CONTROLLER_WAIT);
         let controller = loop {
             match self.cluster(Some(&[]), false).await?.controller {
                 Some(controller) => break controller,

@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 /// other problems of the kind [`ProblemKind::DamagedRecords`].
 pub const ABANDONED_LINE_START: &str = "the data directory has ";
 
+/// How a line of the kind [`ProblemKind::NodesMissing`] begins if it concerns the cluster's metadata.
+pub const METADATA_LINE_START: &str = "the metadata has no leader";
+
 /// How a line of the kind [`ProblemKind::Damage`] ends if its partition has more than one replica. It is not
 /// a kind of its own, because release 1.0 would not report that as damage.
 pub const REPLICATED_LINE_END: &str = "; that partition has other replicas";

@@ -12,15 +12,16 @@ use vltava_metadata::recovery::{
     Condition, PartitionPlan, Plan, RecoveryCall, Remedy, ReplicaFacts,
 };
 use vltava_protocol::ErrorCode;
-use vltava_protocol::ids::Offset;
+use vltava_protocol::ids::{METADATA_TOPIC, NodeId, Offset};
 
 use super::{ClientArgs, CommandError, output};
 use crate::accept_loss::{self, AcceptLoss};
 use crate::output::PartitionJson;
 
 const NO_CONTROLLER: &str = "the cluster's metadata has no leader, because most of its voters are \
-                             down. Start them with their disks. If the disks are lost permanently, \
-                             --metadata shows how the metadata would be recovered from this node";
+                             down, or have damaged metadata. Start them with their disks. If they log \
+                             such damage, or the disks are lost permanently, --metadata shows how the \
+                             metadata would be recovered from this node";
 const METADATA_RECOVERED: &str = "The cluster continues with the metadata of this node. No topic was \
                                   changed. Other running nodes may now exit. Start every node that still \
                                   has its disk, again if it exits, and wait until it is ready. Then \
@@ -108,7 +109,12 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), CommandError> {
     } else if plan.partitions.is_empty() {
         output::line(if args.metadata { METADATA_HAS_LEADER } else { NOTHING_TO_RECOVER })?;
     } else if !is_executed {
-        output::line(&format!("Nothing was changed. {START_NODES}"))?;
+        output::line("Nothing was changed.")?;
+        // Nodes with damaged metadata are running, and become ready only after the recovery.
+        let mut replicas = plan.partitions.iter().flat_map(|it| &it.replicas);
+        if !args.metadata || replicas.any(|it| it.state == Condition::NodeDown) {
+            output::line(START_NODES)?;
+        }
         if has_effect {
             output::line("If no other disk can come back, this command executes the plan:")?;
             output::line(&format!("  {}", accept_loss::command(&plan.id())))?;
@@ -222,12 +228,19 @@ fn print(plan: &PartitionPlan) -> Result<(), CommandError> {
         }
     })?;
     for replica in plan.replicas.iter().filter(|it| it.state == Condition::OutOfService) {
-        let node = replica.node;
-        output::line(&format!(
-            "Node {node} may have more records: see its log, and try a restart."
-        ))?;
+        output::line(&out_of_service(&plan.topic, replica.node))?;
     }
     output::line("")
+}
+
+/// The advice for a replica that is out of service. A restart finds the intact part of a topic's log, but
+/// never of the metadata.
+fn out_of_service(topic: &str, node: NodeId) -> String {
+    if topic == METADATA_TOPIC {
+        format!("Node {node} cannot use its metadata: see its log, and keep its data directory.")
+    } else {
+        format!("Node {node} may have more records: see its log, and try a restart.")
+    }
 }
 
 /// The partitions without a leader. Fails if the metadata has none.
@@ -257,5 +270,16 @@ async fn check_links(args: &ClientArgs) -> Result<(), CommandError> {
             let advice = "repair the network, or stop the node that is lost";
             return Err(CommandError::Failed(format!("{problem}: {advice}")));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restart_is_advised_only_for_the_replica_of_a_topic() {
+        let is_advised = |topic| out_of_service(topic, NodeId(1)).contains("restart");
+        assert_eq!(["orders", METADATA_TOPIC].map(is_advised), [true, false]);
     }
 }

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use vltava_client::cluster::{Move, Quorum};
 use vltava_client::connectivity::Connectivity;
+use vltava_client::waiting::Wait;
 use vltava_client::{Client, ClientError, ClusterPartition, ClusterTopic, ClusterView};
 use vltava_findings::rules::Finding;
 use vltava_findings::text::plural;
@@ -139,8 +140,9 @@ impl Status {
     /// Asks all nodes. Afterwards, the client uses the best connected one.
     pub(super) async fn of(client: &mut Client) -> Result<Self, CommandError> {
         let mut connectivity = client.connectivity().await?;
+        let wait = Wait::begin();
         client.ask_other_nodes(&mut connectivity, |_| true).await;
-        let (quorum, moves) = match client.quorum().await {
+        let (quorum, moves) = match client.quorum(wait).await {
             Ok(quorum) => (Ok(quorum), client.moves().await?),
             Err(error @ ClientError::Missing(_)) => (Err(error), Vec::new()),
             Err(error) => return Err(error.into()),

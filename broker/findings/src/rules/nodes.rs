@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::{About, Commands, Finding, Level, Rule, sentence, step};
-use crate::health::ProblemKind;
+use crate::health::{METADATA_LINE_START, ProblemKind};
 use crate::stats::{NodeStats, Observed};
 use crate::text::{count, duration, plain_list, plural};
 
@@ -155,12 +155,20 @@ fn no_election(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Option
             " If only the network has failed, the other side may still be serving clients.",
         );
     }
+    let mut steps = vec![step("To see what is affected:", commands.plain("cluster explain"))];
+    if line.starts_with(METADATA_LINE_START) {
+        steps.push(step(
+            "If most voters log that their metadata is damaged, they wait for each other. Keep their data \
+             directories, and recover the metadata from an intact node. To see the plan:",
+            commands.plain("cluster recover --metadata"),
+        ));
+    }
     Some(Finding {
         level: Level::Critical,
         rule: Rule::NodesMissing,
         title,
         cause,
-        steps: vec![step("To see what is affected:", commands.plain("cluster explain"))],
+        steps,
         about: About::Cluster,
     })
 }
@@ -285,6 +293,19 @@ mod tests {
             titles(&[node(2, &[1, 3])], &[1, 3]),
             ["Nodes 1 and 3 are unreachable, and no leader can be elected"]
         );
+    }
+
+    #[test]
+    fn only_metadata_without_a_leader_leads_to_the_plan_of_its_recovery() {
+        let offers_plan = |node: &NodeStats| {
+            let found = findings(std::slice::from_ref(node), &[], &Commands::default());
+            let mut steps = found.iter().flat_map(|it| &it.steps);
+            steps.any(|it| it.command == "vltava cluster recover --metadata")
+        };
+        let mut intact = node(3, &[1]);
+        assert!(!offers_plan(&intact));
+        intact.problems[0].line = format!("{METADATA_LINE_START}, although all nodes are up");
+        assert!(offers_plan(&intact));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use vltava_findings::health::{
-    ABANDONED_LINE_START, HealthProblem, ProblemKind, REPLICATED_LINE_END,
+    ABANDONED_LINE_START, HealthProblem, METADATA_LINE_START, ProblemKind, REPLICATED_LINE_END,
 };
 use vltava_findings::text::{bytes, plural};
 use vltava_metadata::{ClusterVersion, MetadataImage};
@@ -226,11 +226,12 @@ fn missing_leaders(node: &Node) -> Vec<String> {
     let mut problems = Vec::new();
     if is_leaderless(node.controller.group_zero()) {
         problems.push(if down.is_empty() {
-            "the metadata has no leader, although all nodes are up: nothing can be created or configured"
-                .to_owned()
+            format!(
+                "{METADATA_LINE_START}, although all nodes are up: nothing can be created or configured"
+            )
         } else {
             format!(
-                "the metadata has no leader while {nodes} unreachable: nothing can be created or configured"
+                "{METADATA_LINE_START} while {nodes} unreachable: nothing can be created or configured"
             )
         });
     }
