@@ -8,12 +8,15 @@ use clap::Args;
 use serde::Serialize;
 use vltava_client::waiting::Wait;
 use vltava_client::{Client, ClientError};
+use vltava_findings::rules::Rule;
+use vltava_findings::verdict::Verdict;
 use vltava_metadata::recovery::{
     Condition, PartitionPlan, Plan, RecoveryCall, Remedy, ReplicaFacts,
 };
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{METADATA_TOPIC, NodeId, Offset};
 
+use super::status::verdict;
 use super::{ClientArgs, CommandError, output};
 use crate::accept_loss::{self, AcceptLoss};
 use crate::output::PartitionJson;
@@ -28,7 +31,11 @@ const METADATA_RECOVERED: &str = "The cluster continues with the metadata of thi
                                   `vltava cluster recover` lists the partitions that still have no leader.";
 const METADATA_HAS_LEADER: &str = "Nothing was changed: the cluster's metadata has a leader. `vltava \
                                    cluster recover` lists the partitions that have none.";
-const NOTHING_TO_RECOVER: &str = "Nothing to recover: every partition has a leader.";
+const NOTHING_TO_RECOVER: &str = "Nothing to recover: every partition has a leader, and no node reports \
+                                  damage. This command does not verify any records.";
+const NO_PLAN: &str = "There is no plan, because every partition had a leader. But a leader that finds damage \
+                       in its log may step down. Run `vltava doctor`, and this command again, because of \
+                       these problems:";
 const START_NODES: &str = "Start every node that still has its disk, wait until it is ready, and run this \
                            command again. Use an empty disk only for a node whose disk is lost permanently.";
 /// How long a node that has just started may take to connect to the others.
@@ -60,6 +67,8 @@ struct RecoveryJson<'a> {
     leaderless: Vec<PartitionJson>,
     plan_id: String,
     plan: &'a [PartitionPlan],
+    /// Why a recovery may still be needed, although the plan is empty.
+    doubts: &'a [String],
 }
 
 pub(super) async fn run(args: &RecoverArgs) -> Result<(), CommandError> {
@@ -97,6 +106,10 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), CommandError> {
     let has_leader = |it: &PartitionPlan| !left.contains(&(it.topic.clone(), it.partition.0));
     let is_done = |it: &&PartitionPlan| is_executed && it.is_recovered() && has_leader(it);
     let recovered: Vec<_> = plan.partitions.iter().filter(is_done).collect();
+    let mut doubts = Vec::new();
+    if plan.partitions.is_empty() && !args.metadata {
+        doubts = doubts_about(verdict(&mut client, &[]).await, left.len());
+    }
     if args.client.json {
         let as_json = |topic: &String, partition| PartitionJson { topic: topic.clone(), partition };
         let of_topics = recovered.iter().filter(|_| !args.metadata);
@@ -105,7 +118,11 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), CommandError> {
             leaderless: left.iter().map(|(topic, partition)| as_json(topic, *partition)).collect(),
             plan_id: plan.id(),
             plan: &plan.partitions,
+            doubts: &doubts,
         })?;
+    } else if !doubts.is_empty() {
+        output::line(NO_PLAN)?;
+        doubts.iter().try_for_each(|doubt| output::line(&format!("  {doubt}")))?;
     } else if plan.partitions.is_empty() {
         output::line(if args.metadata { METADATA_HAS_LEADER } else { NOTHING_TO_RECOVER })?;
     } else if !is_executed {
@@ -135,6 +152,23 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), CommandError> {
         ))),
         None => Ok(()),
     }
+}
+
+/// The reasons why an empty plan may not last, one line each. `leaderless` is the number of partitions that
+/// have lost their leaders since it was made.
+fn doubts_about(verdict: Result<Verdict, String>, leaderless: usize) -> Vec<String> {
+    let mut doubts = match verdict {
+        Ok(Verdict { overview, obstacles, .. }) => {
+            let failures = obstacles.iter().filter(|it| it.rule != Rule::RedundancyLow);
+            let lines = failures.map(|it| format!("{}. {}", it.title, it.cause));
+            lines.chain(overview.gaps()).collect()
+        }
+        Err(error) => vec![format!("The replicas were not checked: {error}.")],
+    };
+    if leaderless > 0 {
+        doubts.push(format!("Partitions that have just lost their leaders: {leaderless}."));
+    }
+    doubts
 }
 
 /// Gets the plan from the node, which executes it if it has the id `accepted`.
@@ -275,7 +309,32 @@ async fn check_links(args: &ClientArgs) -> Result<(), CommandError> {
 
 #[cfg(test)]
 mod tests {
+    use vltava_findings::rules::{About, Finding, Level};
+
     use super::*;
+
+    #[test]
+    fn empty_plan_is_conclusive_only_if_all_nodes_report_no_damage_or_outage() {
+        let with = |rule| {
+            let (level, about) = (Level::Warning, About::Cluster);
+            let (title, cause, steps) = (String::new(), String::new(), Vec::new());
+            let obstacles = vec![Finding { level, rule, title, cause, steps, about }];
+            Verdict { obstacles, ..Verdict::default() }
+        };
+        let mut incomplete = Verdict::default();
+        incomplete.overview.unresponsive.push(2);
+        for (verdict, leaderless, expected) in [
+            (Ok(with(Rule::RedundancyLow)), 0, 0),
+            (Ok(with(Rule::DataDamaged)), 0, 1),
+            (Ok(with(Rule::NodeCatchingUp)), 0, 1),
+            (Ok(incomplete), 0, 1),
+            (Ok(Verdict::default()), 1, 1),
+            (Err("no response".to_owned()), 0, 1),
+        ] {
+            let doubts = doubts_about(verdict, leaderless);
+            assert_eq!(doubts.len(), expected, "{doubts:?}");
+        }
+    }
 
     #[test]
     fn restart_is_advised_only_for_the_replica_of_a_topic() {

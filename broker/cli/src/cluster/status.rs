@@ -155,10 +155,7 @@ impl Status {
             is_full.extend(client.is_full(*node).await.ok().map(|it| (*node, it)));
         }
         let others: Vec<_> = connectivity.answers.keys().copied().collect();
-        let verdict = match client.verdict(&others).await {
-            Ok(json) => serde_json::from_slice(&json).map_err(|error| error.to_string()),
-            Err(error) => Err(error.to_string()),
-        };
+        let verdict = verdict(client, &others).await;
         Ok(Self { connectivity, view, quorum, moves, is_full, verdict })
     }
 
@@ -326,6 +323,12 @@ impl Status {
         }
         findings
     }
+}
+
+/// The verdict of the client's first broker or of one of the `others`, or why there is none.
+pub(super) async fn verdict(client: &mut Client, others: &[NodeId]) -> Result<Verdict, String> {
+    let json = client.verdict(others).await.map_err(|error| error.to_string())?;
+    serde_json::from_slice(&json).map_err(|error| error.to_string())
 }
 
 /// The lines for a verdict. With `has_outages`, the status has already described the outages.
