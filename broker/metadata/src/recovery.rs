@@ -28,9 +28,18 @@ impl RecoveryCall {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Plan {
     pub partitions: Vec<PartitionPlan>,
+    /// The process that made the plan, if the last leader of a partition is unknown.
+    pub planner: Option<String>,
 }
 
 impl Plan {
+    /// The plan that the `process` of a node has made. A process that knows of no leader has seen none since
+    /// it started, so it distinguishes this outage from earlier ones in place of the leader's epoch.
+    pub fn new(partitions: Vec<PartitionPlan>, process: String) -> Self {
+        let lacks_epoch = partitions.iter().any(|it| it.last_leader_epoch.is_none());
+        Self { partitions, planner: lacks_epoch.then_some(process) }
+    }
+
     /// The plan as JSON.
     pub fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("strings, numbers and lists are valid JSON")
@@ -223,9 +232,19 @@ mod tests {
     }
 
     #[test]
+    fn id_depends_on_the_process_only_without_a_last_leader() {
+        let id = |last_leader_epoch, process: &str| {
+            let planned = plan([(NodeDown, None), (NodeDown, None), (InService, Some(9))]);
+            Plan::new(vec![PartitionPlan { last_leader_epoch, ..planned }], process.to_owned()).id()
+        };
+        assert_ne!(id(None, "first"), id(None, "restarted"));
+        assert_eq!(id(Some(2), "first"), id(Some(2), "restarted"));
+    }
+
+    #[test]
     fn id_changes_with_a_replica_that_is_not_chosen() {
         let long = (InService, Some(9));
-        let id = |other| Plan { partitions: vec![plan([long, other, long])] }.id();
+        let id = |other| Plan::new(vec![plan([long, other, long])], String::new()).id();
         assert_eq!(id((NodeDown, None)), id((NodeDown, None)));
         assert_ne!(id((NodeDown, None)), id((InService, Some(0))));
         assert_ne!(id((InService, Some(1))), id((InService, Some(0))));

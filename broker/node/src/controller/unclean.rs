@@ -72,16 +72,21 @@ impl Controller {
                     .insert(node, vec![LogReport::unknown(Condition::EmptyDirectory); keys.len()]);
             }
         }
-        let mut plan = Plan::default();
+        let mut plans = Vec::new();
         for (at, (topic, key, replicas)) in found.into_iter().enumerate() {
             let facts = |(replica, node): (ReplicaId, NodeId)| {
                 facts_of(replica, node, reports.get(&node).map(Vec::as_slice), at)
             };
             let planned = PartitionPlan::new(topic, key, replicas.into_iter().map(facts).collect());
             let last_leader_epoch = self.peers.leaders.get(key.0, key.1).map(|it| it.epoch.0);
-            plan.partitions.push(PartitionPlan { last_leader_epoch, ..planned });
+            plans.push(PartitionPlan { last_leader_epoch, ..planned });
         }
-        Ok(plan)
+        Ok(self.plan_of(plans))
+    }
+
+    fn plan_of(&self, partitions: Vec<PartitionPlan>) -> Plan {
+        let own = self.peers.own();
+        Plan::new(partitions, format!("{}/{}", own.directory_id, own.broker_epoch))
     }
 
     /// Recovers these partitions, which have no leader, and returns the plan that was executed.
@@ -206,7 +211,7 @@ impl Controller {
             lost_from: own_end.and_then(|end| end.offset),
             last_leader_epoch: None,
         };
-        Ok(Plan { partitions: vec![plan] })
+        Ok(self.plan_of(vec![plan]))
     }
 
     /// Recovers the cluster's metadata from this node's copy, and returns the plan that was executed. Changes

@@ -224,7 +224,7 @@ pub(crate) fn partition_continues_from_the_intact_part_of_a_damaged_log() -> Tes
     }
 
     let id = plan.rsplit(' ').next().ok_or("the command ends with the id")?;
-    let reported = recover(&mut cluster, 3, &["--accept-loss", id])?;
+    let reported = recover(&mut cluster, 1, &["--accept-loss", id])?;
     assert!(reported.contains(&format!("{topic}-0 was recovered")), "{reported}");
     cluster.await_in_sync(&topic, NODES)?;
     let next = cluster.await_that(|it| write(&it.bootstrap(), &topic, 0).map(Some))?;
