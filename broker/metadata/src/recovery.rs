@@ -15,6 +15,9 @@ pub struct RecoveryCall {
     pub metadata: bool,
     /// The id of the plan to execute. Without it, nothing is changed.
     pub accepted: Option<String>,
+    /// Asks only for the plan to skip the metadata record at this offset. Nothing is changed.
+    #[serde(default)]
+    pub skip: Option<Offset>,
 }
 
 impl RecoveryCall {
@@ -30,6 +33,8 @@ pub struct Plan {
     pub partitions: Vec<PartitionPlan>,
     /// The process that made the plan, if the last leader of a partition is unknown.
     pub planner: Option<String>,
+    /// The offset of the metadata record that would be skipped, and why it cannot be applied.
+    pub skipped: Option<(Offset, String)>,
 }
 
 impl Plan {
@@ -37,7 +42,7 @@ impl Plan {
     /// it started, so it distinguishes this outage from earlier ones in place of the leader's epoch.
     pub fn new(partitions: Vec<PartitionPlan>, process: String) -> Self {
         let lacks_epoch = partitions.iter().any(|it| it.last_leader_epoch.is_none());
-        Self { partitions, planner: lacks_epoch.then_some(process) }
+        Self { partitions, planner: lacks_epoch.then_some(process), skipped: None }
     }
 
     /// The plan as JSON.

@@ -31,6 +31,7 @@ use vltava_metadata::decide::{
 };
 use vltava_metadata::image::{BrokerInfo, TopicKind};
 use vltava_metadata::records::MetadataRecord;
+use vltava_metadata::recovery::Plan;
 use vltava_metadata::security::acl::AclBinding;
 use vltava_metadata::security::credentials::Secret;
 use vltava_protocol::ErrorCode;
@@ -496,17 +497,21 @@ impl Controller {
         Ok(MetadataAppend::Appended { end: self.group_zero.view().high_watermark })
     }
 
+    /// Plans to skip the metadata record at `offset`. Fails unless that record has stopped this node.
+    pub fn plan_skip(&self, offset: Offset) -> Result<Plan, ControlError> {
+        let Some(failure) = self.follower.failure() else {
+            let refused = "nothing to skip: this node can apply the whole metadata log";
+            return Err(ControlError::Request(refused.to_owned()));
+        };
+        let reason = failure.reason_to_skip(offset);
+        let reason = reason.ok_or_else(|| ControlError::Follow(failure.to_string()))?;
+        Ok(Plan { skipped: Some((offset, reason)), ..Plan::default() })
+    }
+
     /// Makes all nodes skip the metadata record at `offset`, which this node failed to apply. Nodes that
     /// have stopped there continue after a restart.
     pub async fn skip_record(&self, offset: Offset) -> Result<(), ControlError> {
-        match self.follower.failure() {
-            Some(failure) if failure.is_skippable_at(offset) => {}
-            Some(failure) => return Err(ControlError::Follow(failure.to_string())),
-            None => {
-                let refused = "nothing to skip: this node can apply the whole metadata log";
-                return Err(ControlError::Request(refused.to_owned()));
-            }
-        }
+        self.plan_skip(offset)?;
         let leadership = self.group_zero.leadership();
         if leadership.is_leader {
             let _appending = self.appending.lock().await;

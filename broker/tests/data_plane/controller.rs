@@ -164,6 +164,8 @@ async fn record_that_stops_the_node_can_be_skipped() {
 
     let (running, controller) = start(dir.path()).await;
     assert!(controller.skip_record(offset + 1).await.is_err(), "it is not in the way");
+    let (planned, reason) = controller.plan_skip(offset).unwrap().skipped.unwrap();
+    assert!(planned == offset && reason.ends_with("it does not exist"), "{planned}: {reason}");
     controller.skip_record(offset).await.unwrap();
     running.shutdown().await;
 

@@ -53,11 +53,28 @@ pub struct RecoverArgs {
     /// they would form a second cluster.
     #[arg(long)]
     metadata: bool,
-    /// Skip a record of the cluster's metadata that stops all nodes. `vltava health` shows its offset.
+    /// Plan to skip a record of the cluster's metadata that stops all nodes. `vltava health` shows its
+    /// offset.
     #[arg(long, value_name = "OFFSET", conflicts_with = "metadata")]
     skip_metadata: Option<i64>,
     #[command(flatten)]
     client: ClientArgs,
+}
+
+impl RecoverArgs {
+    /// Prints a line, unless the output is JSON.
+    fn report(&self, text: &str) -> Result<(), CommandError> {
+        if self.client.json { Ok(()) } else { output::line(text) }
+    }
+}
+
+/// The JSON of `vltava cluster recover --skip-metadata`.
+#[derive(Serialize)]
+struct SkipJson {
+    plan_id: String,
+    offset: i64,
+    reason: String,
+    skipped: bool,
 }
 
 /// The JSON of `vltava cluster recover`.
@@ -74,15 +91,13 @@ struct RecoveryJson<'a> {
 pub(super) async fn run(args: &RecoverArgs) -> Result<(), CommandError> {
     // The metadata is recovered from the very node that was given.
     let mut client = args.client.connect_directly().await?;
-    let report = |text: &str| if args.client.json { Ok(()) } else { output::line(text) };
-    if let Some(offset) = args.skip_metadata {
-        client.skip_metadata(Offset(offset)).await?;
-        return report("All nodes skip the record from now on. Restart every node.");
+    if args.skip_metadata.is_some() {
+        return skip_record(&mut client, args).await;
     }
     check_links(&args.client).await?;
     let mut plan = Plan::default();
     if args.metadata || !leaderless(&mut client).await?.is_empty() {
-        report("Waiting a few seconds, in case leaders can still be elected normally.")?;
+        args.report("Waiting a few seconds, in case leaders can still be elected normally.")?;
         plan = call(&mut client, args, None).await?;
     }
     if !args.metadata {
@@ -154,6 +169,31 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), CommandError> {
     }
 }
 
+/// Prints the plan to skip a metadata record, and executes it if it is accepted. The record is committed, so
+/// it cannot change in between.
+async fn skip_record(client: &mut Client, args: &RecoverArgs) -> Result<(), CommandError> {
+    let plan = call(client, args, None).await?;
+    let plan_id = plan.id();
+    let (offset, reason) =
+        plan.skipped.ok_or_else(|| CommandError::failed("the plan names no record to skip"))?;
+    args.report(&format!("The metadata record at offset {offset} cannot be applied: {reason}."))?;
+    args.report(
+        "If all nodes skip it, its change of the metadata is lost. Later records may depend on it.",
+    )?;
+    let skipped = args.loss.accepts(&plan_id)?;
+    if skipped {
+        client.skip_metadata(offset).await?;
+        args.report("All nodes skip the record from now on. Restart every node.")?;
+    } else {
+        args.report("Nothing was changed. This command executes the plan:")?;
+        args.report(&format!("  {}", accept_loss::command(&plan_id)))?;
+    }
+    if args.client.json {
+        output::json(&SkipJson { plan_id, offset: offset.0, reason, skipped })?;
+    }
+    Ok(())
+}
+
 /// The reasons why an empty plan may not last, one line each. `leaderless` is the number of partitions that
 /// have lost their leaders since it was made.
 fn doubts_about(verdict: Result<Verdict, String>, leaderless: usize) -> Vec<String> {
@@ -177,7 +217,8 @@ async fn call(
     args: &RecoverArgs,
     accepted: Option<String>,
 ) -> Result<Plan, CommandError> {
-    let call = RecoveryCall { metadata: args.metadata, accepted };
+    let skip = args.skip_metadata.map(Offset);
+    let call = RecoveryCall { metadata: args.metadata, accepted, skip };
     let call = serde_json::to_vec(&call).map_err(CommandError::failed)?;
     match client.call_recovery(call.into()).await {
         Ok(plan) => serde_json::from_slice(&plan).map_err(CommandError::failed),

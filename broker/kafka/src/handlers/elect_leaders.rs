@@ -148,6 +148,9 @@ async fn elect_unclean(
 async fn recover(cx: &RequestContext, call: &[u8]) -> Result<Plan, Verdict> {
     cx.cluster(Operation::Alter).map_err(|code| (code, None))?;
     let call = RecoveryCall::decode(call).ok_or((ErrorCode::InvalidRequest, None))?;
+    if let Some(offset) = call.skip {
+        return cx.plan_skip(offset).map_err(|error| rejection(&error));
+    }
     let accepted = call.accepted.as_deref();
     if call.metadata {
         if accepted.is_none() {

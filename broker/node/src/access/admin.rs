@@ -348,6 +348,12 @@ impl Access {
         self.recover(action, self.controller().recover_metadata(accepted)).await
     }
 
+    /// Plans to skip a metadata record that this node cannot apply. Changes nothing.
+    pub fn plan_skip(&self, offset: Offset) -> Result<Plan, ControlError> {
+        self.check_cluster().map_err(ControlError::Denied)?;
+        self.controller().plan_skip(offset)
+    }
+
     /// Makes all nodes skip a metadata record that they cannot apply.
     pub async fn skip_metadata(&self, offset: Offset) -> Result<(), ControlError> {
         let action = Action::of_cluster("metadata.skip").and("offset", offset.0);

@@ -43,8 +43,8 @@ pub enum FollowError {
     #[error("metadata log at offset {0}: {1}")]
     Record(Offset, RecordError),
     #[error(
-        "metadata log at offset {0}: {1}. `vltava cluster recover --skip-metadata {0}` makes all \
-         nodes skip that record"
+        "metadata log at offset {0}: {1}. `vltava cluster recover --skip-metadata {0}` prints a plan \
+         to skip that record"
     )]
     Contradiction(Offset, Contradiction),
     /// This node had already applied a record that the others have skipped.
@@ -63,12 +63,15 @@ impl FollowError {
         matches!(self, Self::Record(..) | Self::Contradiction(..) | Self::SkippedRecord)
     }
 
-    /// Whether an operator may have all nodes skip the record at `offset`. Records of a newer version, or
-    /// with an unknown setting, must not be skipped.
-    pub fn is_skippable_at(&self, offset: Offset) -> bool {
+    /// Why the record at `offset` cannot be applied, if an operator may have all nodes skip it. Records of a
+    /// newer version, or with an unknown setting, must not be skipped.
+    pub fn reason_to_skip(&self, offset: Offset) -> Option<String> {
         match self {
-            Self::Contradiction(at, _) | Self::Record(at, RecordError::Json(_)) => *at == offset,
-            _ => false,
+            Self::Contradiction(at, reason) if *at == offset => Some(reason.to_string()),
+            Self::Record(at, reason @ RecordError::Json(_)) if *at == offset => {
+                Some(reason.to_string())
+            }
+            _ => None,
         }
     }
 }
