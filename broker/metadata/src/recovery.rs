@@ -111,7 +111,8 @@ pub enum Condition {
     InService,
     /// It is out of service, and all its records before the end were verified.
     Damaged,
-    /// It is out of service, and its node knows of no part that could continue.
+    /// It is out of service, and its node knows of no part that could continue. Its end is empty if its node
+    /// has no log for it, and unknown otherwise.
     OutOfService,
     /// Its node is running, but has not opened it yet, or does not respond.
     Unreported,

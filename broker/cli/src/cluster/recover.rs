@@ -14,7 +14,7 @@ use vltava_metadata::recovery::{
     Condition, PartitionPlan, Plan, RecoveryCall, Remedy, ReplicaFacts,
 };
 use vltava_protocol::ErrorCode;
-use vltava_protocol::ids::{METADATA_TOPIC, NodeId, Offset};
+use vltava_protocol::ids::{METADATA_TOPIC, Offset};
 
 use super::status::verdict;
 use super::{ClientArgs, CommandError, output};
@@ -245,7 +245,7 @@ async fn await_leaders(client: &mut Client, plan: &Plan) {
     }
 }
 
-/// Fails if the plan abandons a replica of unknown length on a running node, unless its id was given.
+/// Fails if the plan abandons a replica that is out of service on a running node, unless its id was given.
 fn check_reviewed(args: &RecoverArgs, plan: &Plan) -> Result<(), CommandError> {
     let is_doubtful = |plan: &&PartitionPlan| {
         plan.is_recovered() && plan.replicas.iter().any(|it| it.state == Condition::OutOfService)
@@ -253,8 +253,8 @@ fn check_reviewed(args: &RecoverArgs, plan: &Plan) -> Result<(), CommandError> {
     match plan.partitions.iter().find(is_doubtful) {
         Some(partition) if !args.metadata && !args.loss.has_id() => {
             Err(CommandError::Failed(format!(
-                "nothing was changed, because a replica of {} is out of service, and may be the longest. To \
-                 abandon it anyway, give the id of the plan: --accept-loss {}",
+                "nothing was changed, because a replica of {} is out of service. To abandon it \
+                 anyway, give the id of the plan: --accept-loss {}",
                 partition.name(),
                 plan.id()
             )))
@@ -303,16 +303,19 @@ fn print(plan: &PartitionPlan) -> Result<(), CommandError> {
         }
     })?;
     for replica in plan.replicas.iter().filter(|it| it.state == Condition::OutOfService) {
-        output::line(&out_of_service(&plan.topic, replica.node))?;
+        output::line(&out_of_service(&plan.topic, replica))?;
     }
     output::line("")
 }
 
 /// The advice for a replica that is out of service. A restart finds the intact part of a topic's log, but
-/// never of the metadata.
-fn out_of_service(topic: &str, node: NodeId) -> String {
+/// neither that of the metadata nor a deleted log.
+fn out_of_service(topic: &str, replica: &ReplicaFacts) -> String {
+    let node = replica.node;
     if topic == METADATA_TOPIC {
         format!("Node {node} cannot use its metadata: see its log, and keep its data directory.")
+    } else if replica.end.is_some() {
+        format!("Node {node} no longer has its log. Another node may keep an abandoned replica.")
     } else {
         format!("Node {node} may have more records: see its log, and try a restart.")
     }
@@ -351,6 +354,9 @@ async fn check_links(args: &ClientArgs) -> Result<(), CommandError> {
 #[cfg(test)]
 mod tests {
     use vltava_findings::rules::{About, Finding, Level};
+    use vltava_metadata::recovery::IntactEnd;
+    use vltava_protocol::ids::NodeId;
+    use vltava_storage::ids::ReplicaId;
 
     use super::*;
 
@@ -378,8 +384,15 @@ mod tests {
     }
 
     #[test]
-    fn restart_is_advised_only_for_the_replica_of_a_topic() {
-        let is_advised = |topic| out_of_service(topic, NodeId(1)).contains("restart");
-        assert_eq!(["orders", METADATA_TOPIC].map(is_advised), [true, false]);
+    fn restart_is_advised_only_for_an_existing_log_of_a_topic() {
+        let deleted = Some(IntactEnd { term: 0, index: 0, offset: None });
+        for (topic, end, expected) in
+            [("orders", None, true), ("orders", deleted, false), (METADATA_TOPIC, None, false)]
+        {
+            let state = Condition::OutOfService;
+            let replica = ReplicaFacts { replica: ReplicaId(1), node: NodeId(1), state, end };
+            let advice = out_of_service(topic, &replica);
+            assert_eq!(advice.contains("restart"), expected, "{advice}");
+        }
     }
 }

@@ -60,14 +60,14 @@ impl Partitions {
                 return LogReport::of(&partition);
             }
             // What a newer version has written must not be replaced.
-            let is_out = self
-                .assigned(image, key)
-                .is_some_and(|id| self.unopened.lock().get(&id).is_some_and(|it| !it.is_newer));
-            return LogReport::unknown(if is_out {
-                Condition::OutOfService
-            } else {
-                Condition::Unreported
-            });
+            let is_out =
+                |id: &ReplicaId| self.unopened.lock().get(id).is_some_and(|it| !it.is_newer);
+            let Some(replica) = self.assigned(image, key).filter(is_out) else {
+                return LogReport::unknown(Condition::Unreported);
+            };
+            let is_deleted = self.log_dir.check_not_deleted(image, replica).is_err();
+            let end = is_deleted.then_some(IntactEnd { term: 0, index: 0, offset: None });
+            return LogReport { state: Condition::OutOfService, end };
         };
         match self.intact_part(&log) {
             Ok(Some(intact)) => {
