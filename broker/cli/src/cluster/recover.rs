@@ -25,10 +25,12 @@ const NO_CONTROLLER: &str = "the cluster's metadata has no leader, because most 
                              down, or have damaged metadata. Start them with their disks. If they log \
                              such damage, or the disks are lost permanently, --metadata shows how the \
                              metadata would be recovered from this node";
-const METADATA_RECOVERED: &str = "The cluster continues with the metadata of this node. No topic was \
-                                  changed. Other running nodes may now exit. Start every node that still \
-                                  has its disk, again if it exits, and wait until it is ready. Then \
-                                  `vltava cluster recover` lists the partitions that still have no leader.";
+const METADATA_RECOVERED: &str = "The cluster continues with the metadata of this node. Any changes that it \
+                                  lacked are lost, such as new topics, deletions, moves and settings. No \
+                                  partition was recovered. Other running nodes may now exit. Start every \
+                                  node that still has its disk, again if it exits, and wait until it is \
+                                  ready. Then `vltava cluster recover` lists the partitions that still \
+                                  have no leader.";
 const METADATA_HAS_LEADER: &str = "Nothing was changed: the cluster's metadata has a leader. `vltava \
                                    cluster recover` lists the partitions that have none.";
 const NOTHING_TO_RECOVER: &str = "Nothing to recover: every partition has a leader, and no node reports \
@@ -49,8 +51,8 @@ pub struct RecoverArgs {
     #[command(flatten)]
     loss: AcceptLoss,
     /// Recover only the cluster's metadata, from the node that this command connects to, after most of its
-    /// voters were lost. No topic is changed. Only use this if they cannot come back with their metadata:
-    /// they would form a second cluster.
+    /// voters were lost. Changes that this node lacks are lost. Only use this if those voters cannot come
+    /// back with their metadata: they would form a second cluster.
     #[arg(long)]
     metadata: bool,
     /// Plan to skip a record of the cluster's metadata that stops all nodes. `vltava health` shows its

@@ -171,7 +171,7 @@ pub(crate) fn recovery_of_the_metadata_loses_no_record_of_a_topic() -> Tested {
     }
     cluster.node(3).thaw()?;
     let reported = recover(&mut cluster, 3, &["--accept-loss", "--metadata"])?;
-    assert!(reported.contains("No topic was changed"), "{reported}");
+    assert!(reported.contains("No partition was recovered"), "{reported}");
     cluster.restart(&damaged)?;
     cluster.await_in_sync(&topic, NODES)?;
     let next = cluster.await_that(|it| write(&it.bootstrap(), &topic, 0).map(Some))?;
