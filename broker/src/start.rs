@@ -58,6 +58,8 @@ use vltava_node::security::issued::IssueError;
 use vltava_node::security::oauth::IdentityProvider;
 use vltava_node::security::tls::TlsError;
 use vltava_node::telemetry::metrics::Metrics;
+#[cfg(feature = "otlp")]
+use vltava_node::telemetry::otlp::Otlp;
 use vltava_node::workers::Workers;
 use vltava_node::{Node, tasks};
 use vltava_protocol::ids::NodeId;
@@ -293,7 +295,7 @@ async fn start_node(
     let markers = markers(&controller, &groups, &partitions, &peers, &clock);
     let node = Arc::new(Node {
         #[cfg(feature = "otlp")]
-        otlp: vltava_node::telemetry::otlp::Otlp::start(flags.node_id, &metrics, &clock),
+        otlp: Otlp::start(flags.node_id, &metrics, &clock, &log_dir.failures),
         node_id: flags.node_id,
         registry: RegistryRuntime::new(&controller, &partitions, &peers, &clock, &live_config),
         controller,

@@ -30,6 +30,8 @@ use crate::timeline_map::Seq;
 
 /// A sweep begins when the log has this many times its live records.
 const LOG_PER_LIVE: i64 = 4;
+/// After this many failed sweeps in a row, the failure counts as lasting.
+const FAILED_SWEEPS_MAX: u32 = 3;
 
 /// The log that a leading shard appends to. Records are in the order of the calls.
 pub trait Log {
@@ -71,6 +73,8 @@ struct Leading {
     sweep: Option<Sweep>,
     /// The next sweep begins when everything before this offset is applied.
     sweep_at: Offset,
+    /// The sweeps that have failed since the last complete one.
+    failed_sweeps: u32,
 }
 
 impl<S: CoordinatorShard> CoordinatorState<S> {
@@ -129,7 +133,7 @@ impl<S: CoordinatorShard> CoordinatorState<S> {
     ) {
         assert!(self.leading.is_none(), "elected twice");
         let (appends, sweep_at) = (VecDeque::new(), Offset::ZERO);
-        self.leading = Some(Leading { epoch, appends, sweep: None, sweep_at });
+        self.leading = Some(Leading { epoch, appends, sweep: None, sweep_at, failed_sweeps: 0 });
         self.shard.on_elected(now, &mut self.effects);
         self.execute(now, log, replies);
     }
@@ -240,12 +244,14 @@ impl<S: CoordinatorShard> CoordinatorState<S> {
                         tracing::warn!(
                             "cannot shorten the log of a coordinator: raise its max.message.bytes"
                         );
+                        self.note_failed_sweep();
                     }
                     self.end_sweep(worth);
                 }
                 None
             }
             Next::Finish => {
+                leading.failed_sweeps = 0;
                 self.end_sweep(worth);
                 Some(SweepStep::MoveLogStart(until))
             }
@@ -263,8 +269,21 @@ impl<S: CoordinatorShard> CoordinatorState<S> {
                 sweep.on_rows(rows);
                 self.expect_live(count);
             }
-            None => self.end_sweep(1),
+            None => {
+                self.note_failed_sweep();
+                self.end_sweep(1);
+            }
         }
+    }
+
+    /// Whether this leader repeatedly fails to shorten its log.
+    pub fn keeps_failing_sweeps(&self) -> bool {
+        self.leading.as_ref().is_some_and(|leading| leading.failed_sweeps >= FAILED_SWEEPS_MAX)
+    }
+
+    fn note_failed_sweep(&mut self) {
+        let leading = self.leading.as_mut().expect("only a leader sweeps");
+        leading.failed_sweeps = leading.failed_sweeps.saturating_add(1);
     }
 
     /// Postpones the next sweep until the log has `records` more records.

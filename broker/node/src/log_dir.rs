@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, Timestamp, TopicId};
@@ -31,6 +32,7 @@ use vltava_metadata::image::PartitionImage;
 
 use self::append_quota::AppendQuota;
 use self::version_file::VersionFile;
+use crate::telemetry::failures::Failures;
 
 /// The minimum interval at which the epoch of a directory rises, by restarts and while a broker runs.
 const EPOCH_MS_MIN: u64 = 250;
@@ -113,6 +115,8 @@ pub struct LogDir {
     pub version: Arc<VersionFile>,
     /// The error that currently keeps data from becoming durable, if any.
     pub flush_failure: Mutex<Option<String>>,
+    /// The failures of the node's background work.
+    pub failures: Arc<Failures>,
     /// Single replicas that had lost the state of their producers when they were opened.
     pub lost_producers: Mutex<BTreeSet<ReplicaId>>,
     /// Replicas that had damaged records before the start, and that the scrubber has not scanned since.
@@ -181,6 +185,7 @@ impl LogDir {
             node.directory_id = directory_id;
         }
         let queue = Arc::new(FlushQueue::default());
+        let failures = Arc::new(Failures::default());
         let log_dir = Arc::new(Self {
             disk: disk.clone(),
             queue: queue.clone(),
@@ -200,11 +205,19 @@ impl LogDir {
                 lost_memory,
                 is_boot_saved: false,
             }),
-            abandoned: Mutex::new(abandoned::find(&*disk)),
+            abandoned: Mutex::new(abandoned::find(&*disk, &failures)),
+            failures,
         });
         log_dir.change_node(|_| {});
         let flusher = Flusher::new(recovered, disk, queue);
         Ok(OpenedLogDir { log_dir, flusher })
+    }
+
+    /// See [`Failures::note`]. Does nothing while the disk is full, which is reported as such.
+    pub fn note_failure(&self, work: &'static str, interval: Duration) {
+        if !self.disk.is_short() {
+            self.failures.note(work, interval, Instant::now());
+        }
     }
 
     /// The state of the node as saved in this directory.

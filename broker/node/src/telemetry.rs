@@ -1,5 +1,6 @@
-//! What a node reports about itself: log lines, metrics and traces.
+//! What a node reports about itself: log lines, lasting failures, metrics and traces.
 
+pub mod failures;
 pub mod logging;
 pub mod metrics;
 #[cfg(feature = "otlp")]

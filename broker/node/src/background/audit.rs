@@ -63,13 +63,13 @@ async fn end_intervals(node: Arc<Node>) {
         sleep(interval).await;
         node.audit.end_interval();
         if node.controller.group_zero().leadership().is_leader {
-            apply_retention(&node).await;
+            apply_retention(&node, interval).await;
         }
     }
 }
 
 /// Gives the topic the retention that this node is configured with.
-async fn apply_retention(node: &Node) {
+async fn apply_retention(node: &Node, interval: Duration) {
     let (key, wanted) = ("retention.ms", node.config.audit_retention_ms.to_string());
     if node.follower.image().topic(AUDIT_TOPIC).is_none_or(|it| it.config.get(key) == Some(&wanted))
     {
@@ -88,6 +88,7 @@ async fn apply_retention(node: &Node) {
     let controller = node.controller.auditing(vec![event]);
     if let Some(Err(error)) = controller.alter_configs(None, vec![change], false).await.pop() {
         tracing::warn!(%error, "cannot apply audit.retention.ms yet");
+        node.partitions.log_dir().note_failure("apply audit.retention.ms", interval);
     }
 }
 

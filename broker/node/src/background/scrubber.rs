@@ -169,6 +169,9 @@ impl Shared {
             tracing::warn!(%path, %error, "cannot save the progress of the check of all records");
         }
         *has_failed = saved.is_err();
+        if *has_failed {
+            self.partitions.log_dir().note_failure("save scrub.json", SAVE_EVERY);
+        }
     }
 }
 

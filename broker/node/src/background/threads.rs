@@ -294,8 +294,9 @@ impl Housekeeper {
 /// Applies retention every `log.retention.check.interval.ms`, and more often while the disk is full. Also
 /// retries what has failed, such as opening replicas.
 async fn run_housekeeping(node: Arc<Node>) {
-    let every = node.config.log_retention_check_interval_ms.unsigned_abs();
-    let mut housekeeping = tokio::time::interval(Duration::from_millis(every));
+    let every = Duration::from_millis(node.config.log_retention_check_interval_ms.unsigned_abs());
+    let log_dir = node.partitions.log_dir();
+    let mut housekeeping = tokio::time::interval(every);
     let mut retrying = retries();
     let mut was_full = false;
     loop {
@@ -304,18 +305,21 @@ async fn run_housekeeping(node: Arc<Node>) {
             _ = retrying.tick() => false,
             () = filled(&node), if !was_full => false,
         };
-        was_full = node.partitions.log_dir().disk.is_short();
+        was_full = log_dir.disk.is_short();
         let node = Arc::clone(&node);
         let work = tasks::spawn_blocking(move || {
-            let disk = &node.partitions.log_dir().disk;
+            let log_dir = node.partitions.log_dir();
+            let disk = &log_dir.disk;
             if is_due || disk.is_short() {
                 node.partitions.housekeep(node.clock.now(), node.clock.steady());
-                node.groups.housekeep();
-                node.transactions.housekeep();
+                if node.groups.housekeep() + node.transactions.housekeep() > 0 {
+                    log_dir.note_failure("write the snapshot of a coordinator", every);
+                }
             }
             if !is_due {
                 if let Err(error) = disk.keep_reserve() {
                     tracing::warn!(%error, "cannot reserve space for when the disk is full");
+                    log_dir.note_failure("reserve disk space", RETRY_EVERY);
                 }
                 if !node.partitions.unopened().is_empty() {
                     node.follower.repeat();
@@ -324,6 +328,7 @@ async fn run_housekeeping(node: Arc<Node>) {
         });
         if let Err(failure) = work.await {
             tracing::error!(%failure, "housekeeping failed");
+            log_dir.note_failure("complete its housekeeping", every);
         }
     }
 }
@@ -373,6 +378,7 @@ async fn reconcile_cluster(node: Arc<Node>) {
         node.peers.note_space(node.node_id, was_full);
         if tokio::time::timeout(RECONCILE_MAX, node.controller.reconcile()).await.is_err() {
             tracing::warn!("cluster reconciliation timed out; retrying");
+            node.controller.note_failure("reconcile the cluster in time");
         }
         // Start the next moves as soon as the current ones are complete.
         let image = node.controller.image();

@@ -25,6 +25,9 @@ const SNAPSHOT_BATCH: usize = 100;
 /// How long a majority of the replicas of moved partitions may take to persist the new membership.
 const REMEMBER_MAX: Duration = Duration::from_secs(5);
 
+/// The longest time between two passes.
+const RECONCILE_EVERY: Duration = Duration::from_secs(5);
+
 impl Controller {
     /// Makes one pass. Call this every few seconds.
     pub async fn reconcile(&self) {
@@ -45,13 +48,17 @@ impl Controller {
             && let Err(error) = self.change(|now| decide::forget_leaving(now, &image)).await
         {
             tracing::warn!(%error, "cannot remove a node from the metadata quorum yet");
+            self.note_failure("remove a node from the metadata quorum");
         }
         let view = self.group_zero.view();
         let records = (view.high_watermark.0 - view.log_start_offset.0) as usize;
         if records > SNAPSHOT_AFTER_MIN.max(SNAPSHOT_AFTER_TIMES * image.snapshot_len()) {
             match self.cut_log().await {
                 Ok(()) => tracing::info!(records, "replaced the metadata log with a snapshot"),
-                Err(error) => tracing::warn!(%error, "cannot trim the metadata log yet"),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot trim the metadata log yet");
+                    self.note_failure("trim the metadata log");
+                }
             }
         }
         // Decided again on the newest image, or it could undo a reassignment that a user has just made.
@@ -61,8 +68,18 @@ impl Controller {
                 Ok(made) => {
                     tracing::info!(changes = made.len(), "moving partitions to other nodes");
                 }
-                Err(error) => tracing::warn!(%error, "cannot move partitions yet"),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot move partitions yet");
+                    self.note_failure("begin the move of a partition");
+                }
             }
+        }
+    }
+
+    /// Notes that a step of a pass has failed, unless the metadata has no leader, which is reported as such.
+    pub(crate) fn note_failure(&self, work: &'static str) {
+        if self.group_zero.leadership().leader.is_some() {
+            self.partitions.log_dir().note_failure(work, RECONCILE_EVERY);
         }
     }
 
@@ -81,6 +98,7 @@ impl Controller {
             && let Err(error) = self.change(raise).await
         {
             tracing::warn!(%error, "cannot store the offset bounds of partitions yet");
+            self.note_failure("store the offset bounds of partitions");
         }
     }
 
@@ -140,6 +158,9 @@ impl Controller {
                         |id: ReplicaId| id.0 < image.next_replica_id && !image.has_forgotten(id);
                     local.drop_lost_voter(|id| was_given(id) && partition.node_of(id).is_none());
                 }
+                if local.is_move_paused() {
+                    self.note_failure("move a partition that would keep only damaged replicas");
+                }
                 if partition.is_moving()
                     && local.is_as_targeted(partition)
                     // A record committed after the membership change proves that a majority
@@ -158,6 +179,7 @@ impl Controller {
                 Ok(_) => tracing::info!(partitions, "partition reassignment completed"),
                 Err(error) => {
                     tracing::warn!(partitions, %error, "cannot complete partition reassignment; will retry");
+                    self.note_failure("complete the move of a partition");
                 }
             }
         }

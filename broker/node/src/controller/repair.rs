@@ -144,7 +144,10 @@ impl Controller {
                 );
                 self.partitions.metrics().replicas_replaced.inc_by(made.len() as u64);
             }
-            Err(error) => tracing::warn!(%error, "cannot replace damaged replicas yet"),
+            Err(error) => {
+                tracing::warn!(%error, "cannot replace damaged replicas yet");
+                self.note_failure("replace damaged replicas");
+            }
         }
     }
 

@@ -59,6 +59,7 @@ impl Controller {
             && let Err(error) = (StoreVersion { version, validate_only: false }).execute(file).await
         {
             tracing::warn!(error, "cannot store the cluster version");
+            self.note_failure("store the cluster version");
         }
     }
 

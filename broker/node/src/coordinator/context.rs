@@ -234,6 +234,11 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
         self.inner.lock().load_failure.as_ref().map(|load_failure| load_failure.message.clone())
     }
 
+    /// See [`CoordinatorState::keeps_failing_sweeps`].
+    pub fn keeps_failing_sweeps(&self) -> bool {
+        self.inner.lock().state.keeps_failing_sweeps()
+    }
+
     /// Makes the task read the clock again, and run the timers that are due.
     pub fn wake(&self) {
         self.waiter.notify();
@@ -246,13 +251,14 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
     }
 
     /// Writes a snapshot of the committed state if enough records followed the last one. Does file I/O: call
-    /// it on a thread that may block.
-    pub fn housekeep(&self) {
-        let view = self.partition.view();
-        if let Err(error) = self.snapshots.renew(&view) {
+    /// it on a thread that may block. Returns false if it has failed.
+    pub fn housekeep(&self) -> bool {
+        let renewed = self.snapshots.renew(&self.partition.view());
+        if let Err(error) = &renewed {
             let partition = self.partition.tp();
             tracing::warn!(%partition, %error, "cannot write coordinator snapshot");
         }
+        renewed.is_ok()
     }
 
     /// Applies committed records and runs timers, until [`CoordinatorContext::close`].

@@ -170,11 +170,10 @@ impl<S: CoordinatorShard> CoordinatorRuntime<S> {
         &self.metrics
     }
 
-    /// Writes the snapshots that are due. Does file I/O: call it on a thread that may block.
-    pub fn housekeep(&self) {
-        for context in self.contexts() {
-            context.housekeep();
-        }
+    /// Writes the snapshots that are due, and returns how many have failed. Does file I/O: call it on a
+    /// thread that may block.
+    pub fn housekeep(&self) -> usize {
+        self.contexts().iter().filter(|context| !context.housekeep()).count()
     }
 
     /// Stops all tasks. Parked requests are answered, new ones are refused.

@@ -13,6 +13,7 @@ use vltava_storage::ids::ReplicaId;
 use vltava_storage::paths::{ABANDONED_DIR, replica_dir};
 
 use super::LogDir;
+use crate::telemetry::failures::Failures;
 
 /// The name of group 0's log in log lines and directories. It is not a topic.
 pub const GROUP_ZERO_NAME: &str = "__cluster_metadata";
@@ -104,9 +105,10 @@ impl LogDir {
 }
 
 /// The abandoned replicas of earlier runs, with their sizes. The node also starts if they are unreadable.
-pub(super) fn find(disk: &dyn Disk) -> BTreeMap<PathBuf, u64> {
+pub(super) fn find(disk: &dyn Disk, failures: &Failures) -> BTreeMap<PathBuf, u64> {
     let names = disk.list(Path::new(ABANDONED_DIR)).unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot list the abandoned replicas");
+        failures.note_final("list the abandoned replicas");
         Vec::new()
     });
     let with_size = |name: String| {

@@ -121,6 +121,11 @@ impl Partition {
             && self.assignment.read().iter().any(may_refill)
     }
 
+    /// Whether this node leads, and the move of the partition waits for the repair of a replica.
+    pub(crate) fn is_move_paused(&self) -> bool {
+        self.leadership().is_leader && self.replica.lock().is_move_paused()
+    }
+
     /// Returns what is known about this replica. If that is nothing, starts to verify it in the background.
     pub fn verdict(&self) -> Verdict {
         if !self.is_complete() {

@@ -35,6 +35,7 @@ use vltava_protocol::api::ApiKey;
 use vltava_protocol::ids::{NodeId, Timestamp, TopicPartition};
 use vltava_protocol::record::validate::Validated;
 
+use super::failures::Failures;
 use super::metrics::Metrics;
 use crate::clock::Clock;
 use crate::security::tls::http_client;
@@ -51,6 +52,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The broker waits this long for the last message.
 const END_WITHIN: Duration = Duration::from_secs(2);
 const METRICS_EVERY_MIN: Duration = Duration::from_secs(1);
+/// The name of the export among the [`Failures`].
+const EXPORT: &str = "export to the OpenTelemetry collector";
 /// The header with a trace context.
 const TRACE_PARENT: &[u8] = b"traceparent";
 
@@ -88,10 +91,15 @@ pub struct TraceParent {
 
 impl Otlp {
     /// Starts a thread that sends, if an endpoint is configured.
-    pub fn start(node: NodeId, metrics: &Arc<Metrics>, clock: &Arc<Clock>) -> Self {
-        let Some(endpoint) = endpoint() else { return Self::default() };
+    pub fn start(
+        node: NodeId,
+        metrics: &Arc<Metrics>,
+        clock: &Arc<Clock>,
+        failures: &Arc<Failures>,
+    ) -> Self {
+        let Some(endpoint) = endpoint(failures) else { return Self::default() };
         let (queue, spans) = sync_channel(WAITING_MAX);
-        let exporter = Exporter::new(endpoint, node, metrics, clock);
+        let exporter = Exporter::new(endpoint, node, metrics, clock, failures);
         let thread = std::thread::Builder::new().name("otlp".to_owned());
         let (ended, has_ended) = sync_channel(1);
         let run = move || {
@@ -100,6 +108,7 @@ impl Otlp {
         };
         if let Err(error) = thread.spawn(run) {
             tracing::error!(%error, "cannot start the OpenTelemetry thread; export is disabled");
+            failures.note_final(EXPORT);
             return Self::default();
         }
         let (requests, searches) = (PerSecond::default(), PerSecond::default());
@@ -163,7 +172,7 @@ impl Otlp {
 }
 
 /// The configured address, if it is one.
-fn endpoint() -> Option<String> {
+fn endpoint(failures: &Failures) -> Option<String> {
     let endpoint = env::var("OTEL_EXPORTER_OTLP_ENDPOINT").ok().filter(|it| !it.is_empty())?;
     let is_url = ["http://", "https://"].iter().any(|scheme| endpoint.starts_with(scheme));
     if !is_url || endpoint.parse::<Uri>().is_err() {
@@ -172,6 +181,7 @@ fn endpoint() -> Option<String> {
             "OTEL_EXPORTER_OTLP_ENDPOINT must be a URL like http://127.0.0.1:4318; export is \
              disabled"
         );
+        failures.note_final(EXPORT);
         return None;
     }
     Some(endpoint.trim_end_matches('/').to_owned())
@@ -257,10 +267,17 @@ struct Exporter {
     metrics_every: Duration,
     /// The kinds of data whose last export failed.
     failed: BTreeSet<&'static str>,
+    failures: Arc<Failures>,
 }
 
 impl Exporter {
-    fn new(endpoint: String, node: NodeId, metrics: &Arc<Metrics>, clock: &Arc<Clock>) -> Self {
+    fn new(
+        endpoint: String,
+        node: NodeId,
+        metrics: &Arc<Metrics>,
+        clock: &Arc<Clock>,
+        failures: &Arc<Failures>,
+    ) -> Self {
         let service = env::var("OTEL_SERVICE_NAME").unwrap_or_else(|_| "vltava".to_owned());
         let attributes = vec![
             text("service.name", &service),
@@ -276,6 +293,7 @@ impl Exporter {
             resource: Resource { attributes, ..Resource::default() },
             metrics_every: metrics_every(),
             failed: BTreeSet::new(),
+            failures: Arc::clone(failures),
         }
     }
 
@@ -317,7 +335,13 @@ impl Exporter {
             request = request.header(name, value);
         }
         let request = request.content_type("application/x-protobuf");
-        match request.send(message.encode_to_vec()) {
+        let sent = request.send(message.encode_to_vec());
+        if sent.is_err() {
+            // The metrics may be sent one round late, after traces that have timed out.
+            let interval = self.metrics_every + SEND_EVERY + TIMEOUT;
+            self.failures.note(EXPORT, interval, Instant::now());
+        }
+        match sent {
             Err(error) if self.failed.insert(what) => {
                 tracing::warn!(%error, "cannot export {what} to the OpenTelemetry collector");
             }

@@ -47,6 +47,11 @@ impl<W> Replica<W> {
         !std::mem::replace(&mut self.is_move_paused, is_paused) && is_paused
     }
 
+    /// Whether a move is incomplete and [paused](Self::pause_move).
+    pub fn is_move_paused(&self) -> bool {
+        self.is_move_paused && !self.is_as_targeted()
+    }
+
     /// The voters that the group should have. Empty if it keeps its own.
     pub fn target(&self) -> &[ReplicaId] {
         &self.target

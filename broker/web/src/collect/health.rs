@@ -1,6 +1,7 @@
 //! The problems of a node, for `/health` and the console.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use vltava_findings::health::{
     ABANDONED_LINE_START, HealthProblem, METADATA_LINE_START, ProblemKind, REPLICATED_LINE_END,
@@ -150,8 +151,9 @@ fn suspects(node: &Node) -> Option<HealthProblem> {
 
 /// Background work that keeps failing. The log has the errors, and the names of the pipelines.
 fn failing_work(node: &Node, partitions: &[Arc<Partition>]) -> Option<HealthProblem> {
+    let (image, log_dir) = (node.follower.image(), node.partitions.log_dir());
     // Problems are sent to other nodes, and release 1.0 shows a kind that it does not know as critical.
-    if node.follower.image().version < ClusterVersion::V6 {
+    if image.version < ClusterVersion::V6 {
         return None;
     }
     let named = |work: &str, is_failing: fn(&Partition) -> bool| {
@@ -161,7 +163,7 @@ fn failing_work(node: &Node, partitions: &[Arc<Partition>]) -> Option<HealthProb
     };
     let mut failed = Vec::new();
     // A full disk is the cause, and is reported as such.
-    if !node.partitions.log_dir().disk.is_short() {
+    if !log_dir.disk.is_short() {
         failed.extend(named("compact", Partition::keeps_failing_compaction));
         failed.extend(named("install a snapshot of", Partition::keeps_rejecting_snapshots));
     }
@@ -169,7 +171,16 @@ fn failing_work(node: &Node, partitions: &[Arc<Partition>]) -> Option<HealthProb
     if rebuilds > 0 {
         failed.push(format!("complete the rebuild of {}", plural(rebuilds, "SQL pipeline")));
     }
-    let line = format!("repeated attempts have failed to {}", failed.join(", and to "));
+    if node.groups.contexts().iter().any(|it| it.keeps_failing_sweeps())
+        || node.transactions.contexts().iter().any(|it| it.keeps_failing_sweeps())
+    {
+        failed.push("compact the log of a coordinator".to_owned());
+    }
+    if node.config.effective(&image.layers(node.node_id, &node.config.settings)).is_err() {
+        failed.push("apply the dynamic configuration".to_owned());
+    }
+    failed.extend(log_dir.failures.lasting(Instant::now()).into_iter().map(str::to_owned));
+    let line = format!("this node cannot {}", failed.join(", and cannot "));
     (!failed.is_empty()).then_some(HealthProblem { kind: ProblemKind::WorkFailing, line })
 }
 

@@ -153,6 +153,11 @@ impl Recording {
         }
         let added = store.lock().push(at_ms, point);
         self.files.save(&added);
+        if self.files.is_failing {
+            let interval = Duration::from_millis(STEP_MS.unsigned_abs());
+            let log_dir = self.collector.shared.node.partitions.log_dir();
+            log_dir.note_failure("save the charts", interval);
+        }
     }
 
     fn round(&self, responses: Responses<Reading>) -> Round {

@@ -20,7 +20,7 @@ const DIRECTORY: &str = "charts";
 pub(super) struct Files {
     dir: PathBuf,
     /// The last write has failed, and that is logged.
-    is_failing: bool,
+    pub(super) is_failing: bool,
 }
 
 impl Files {
