@@ -27,7 +27,6 @@ mod certificates;
 mod clients;
 mod disks;
 mod effects;
-mod failing;
 mod groups;
 mod jumps;
 mod limits;
@@ -189,9 +188,7 @@ pub fn findings(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Vec<F
     let mut found = Vec::new();
     for node in nodes {
         found.extend(node.problems.iter().filter_map(|problem| {
-            abandoned::finding(node, problem)
-                .or_else(|| failing::finding(node, problem))
-                .or_else(|| health(node, problem, commands))
+            abandoned::finding(node, problem).or_else(|| health(node, problem, commands))
         }));
         if node.problems.iter().all(|problem| problem.kind != ProblemKind::DiskFull) {
             found.extend(disks::filling(node.node, &node.disk, commands));
@@ -260,7 +257,6 @@ fn damage_step(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -
 fn rule_and_subject(kind: ProblemKind, node: &NodeStats) -> (Rule, About) {
     let own = About::Node(node.node);
     match kind {
-        ProblemKind::DiskFull => (Rule::DiskFull, own),
         ProblemKind::DiskFailed => (Rule::DiskFailing, own),
         ProblemKind::Damage | ProblemKind::DamagedRecords => (Rule::DataDamaged, own),
         // Every node reports the same links.
@@ -277,12 +273,7 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
     let kernel_log = "dmesg --level=err,warn | tail -n 20".to_owned();
     let (rule, about) = rule_and_subject(problem.kind, node);
     let (title, step) = match problem.kind {
-        ProblemKind::DiskFull => {
-            let title = format!("The disk of node {id} is full");
-            let (cause, steps) =
-                (disks::full_cause(&node.disk), disks::steps(&node.disk, commands));
-            return Some(Finding { level: Level::Critical, rule, title, cause, steps, about });
-        }
+        ProblemKind::DiskFull => return Some(disks::full(id, &node.disk, commands)),
         ProblemKind::Metadata => (
             format!("Node {id} cannot apply the cluster's metadata"),
             step("To see the nodes of the cluster:", commands.plain("cluster status")),
@@ -359,7 +350,11 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
         ProblemKind::CertificateInvalid
         | ProblemKind::CertificateExpiring
         | ProblemKind::CertificateNotReloaded => return certificates::finding(id, problem),
-        ProblemKind::ReplicasAbandoned | ProblemKind::WorkFailing | ProblemKind::Other => {
+        ProblemKind::WorkFailing => (
+            format!("Background work on node {id} keeps failing"),
+            step("For the cause, see its log:", "journalctl -u vltava".to_owned()),
+        ),
+        ProblemKind::ReplicasAbandoned | ProblemKind::Other => {
             (format!("Node {id} has a problem"), step("For details, see its log:", log))
         }
     };

@@ -53,13 +53,19 @@ pub(super) fn filling(node: i32, disk: &DiskStats, commands: &Commands) -> Optio
     })
 }
 
-/// The cause of the finding about a full disk.
-pub(super) fn full_cause(disk: &DiskStats) -> String {
-    format!(
-        "No records are accepted until space is freed. Topics take {} of its {}.",
-        bytes(disk.topic_bytes),
-        bytes(disk.total_bytes)
-    )
+pub(super) fn full(node: i32, disk: &DiskStats, commands: &Commands) -> Finding {
+    Finding {
+        level: Level::Critical,
+        rule: Rule::DiskFull,
+        title: format!("The disk of node {node} is full"),
+        cause: format!(
+            "No records are accepted until space is freed. Topics take {} of its {}.",
+            bytes(disk.topic_bytes),
+            bytes(disk.total_bytes)
+        ),
+        steps: steps(disk, commands),
+        about: About::Node(node),
+    }
 }
 
 /// How to find out what takes the space. Whether records may be deleted is the operator's decision.

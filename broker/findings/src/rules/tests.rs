@@ -34,6 +34,14 @@ fn only_a_single_replica_gets_the_advice_to_truncate_it() {
 }
 
 #[test]
+fn failing_work_is_a_warning_with_its_own_title() {
+    let line = "this node cannot compact partition t-0".to_owned();
+    let problems = vec![HealthProblem { kind: ProblemKind::WorkFailing, line }];
+    let found = of_node(NodeStats { node: 2, problems, ..NodeStats::default() });
+    assert_eq!(titles(&found), ["W Background work on node 2 keeps failing"]);
+}
+
+#[test]
 fn node_that_is_down_is_reported_once() {
     let node =
         |behind: &[(i32, u64)]| NodeStats { behind: behind.to_vec(), ..NodeStats::default() };
