@@ -9,8 +9,8 @@ pub const ABANDONED_LINE_START: &str = "the data directory has ";
 /// How a line of the kind [`ProblemKind::NodesMissing`] begins if it concerns the cluster's metadata.
 pub const METADATA_LINE_START: &str = "the metadata has no leader";
 
-/// How a line of the kind [`ProblemKind::Damage`] ends if its partition has more than one replica. It is not
-/// a kind of its own, because release 1.0 would not report that as damage.
+/// How the line of a [`ProblemKind::ReplicatedDamage`] ends. Before cluster version 6, only this
+/// distinguishes it from other problems of the kind [`ProblemKind::Damage`].
 pub const REPLICATED_LINE_END: &str = "; that partition has other replicas";
 
 /// How such a line ends if the only replica has no log, because lost metadata may have deleted it.
@@ -22,6 +22,22 @@ pub struct HealthProblem {
     pub kind: ProblemKind,
     /// The description, in one line.
     pub line: String,
+}
+
+impl HealthProblem {
+    /// The kind that the problem has from cluster version 6 on. Before that, nodes send only the kinds and
+    /// fields of release 1.0, which shows an unknown kind as critical, and rejects an unknown field.
+    pub(crate) fn exact_kind(&self) -> ProblemKind {
+        match self.kind {
+            ProblemKind::DamagedRecords if self.line.starts_with(ABANDONED_LINE_START) => {
+                ProblemKind::ReplicasAbandoned
+            }
+            ProblemKind::Damage if self.line.ends_with(REPLICATED_LINE_END) => {
+                ProblemKind::ReplicatedDamage
+            }
+            kind => kind,
+        }
+    }
 }
 
 /// The kind of a problem, which decides what to recommend.
@@ -69,6 +85,9 @@ pub enum ProblemKind {
     ReplicasAbandoned,
     /// Background work, such as a compaction, keeps failing. It is reported from cluster version 6 on.
     WorkFailing,
+    /// Like [`Self::Damage`], in a partition that has other replicas. It is reported from cluster version 6
+    /// on.
+    ReplicatedDamage,
     /// Reported by a newer node.
     #[serde(other)]
     Other,

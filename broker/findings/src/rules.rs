@@ -16,7 +16,7 @@ pub use self::nodes::unresponsive_node;
 pub use self::pipelines::restart_step;
 pub use self::rule::Rule;
 use crate::action::Action;
-use crate::health::{DELETED_LINE_END, HealthProblem, ProblemKind, REPLICATED_LINE_END};
+use crate::health::{DELETED_LINE_END, HealthProblem, ProblemKind};
 use crate::overview::all_pipelines;
 use crate::stats::{GroupKind, NodeStats, all_clients};
 use crate::text::sentence;
@@ -237,7 +237,7 @@ fn step(text: impl Into<String>, command: String) -> Step {
 /// The remedy for a damaged log. Only a single replica may be truncated: a majority of truncated replicas
 /// would assign the discarded offsets again.
 fn damage_step(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Step {
-    if problem.line.ends_with(REPLICATED_LINE_END) {
+    if problem.exact_kind() == ProblemKind::ReplicatedDamage {
         return step(
             "Keep all nodes running with their data: the other replicas repair it. If the partition \
              remains without a leader, check what is intact:",
@@ -258,7 +258,9 @@ fn rule_and_subject(kind: ProblemKind, node: &NodeStats) -> (Rule, About) {
     let own = About::Node(node.node);
     match kind {
         ProblemKind::DiskFailed => (Rule::DiskFailing, own),
-        ProblemKind::Damage | ProblemKind::DamagedRecords => (Rule::DataDamaged, own),
+        ProblemKind::Damage | ProblemKind::ReplicatedDamage | ProblemKind::DamagedRecords => {
+            (Rule::DataDamaged, own)
+        }
         // Every node reports the same links.
         ProblemKind::LinksWithoutTls => (Rule::NodeProblem, About::Cluster),
         _ => (Rule::NodeProblem, own),
@@ -290,7 +292,7 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
             format!("The disk of node {id} is failing"),
             step("Check the kernel log for disk errors:", kernel_log),
         ),
-        ProblemKind::Damage => {
+        ProblemKind::Damage | ProblemKind::ReplicatedDamage => {
             (format!("Data on node {id} is damaged"), damage_step(node, problem, commands))
         }
         ProblemKind::DamagedRecords => (

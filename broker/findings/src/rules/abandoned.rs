@@ -3,17 +3,15 @@
 use vltava_metadata::shell::word;
 
 use super::{About, Finding, Level, Rule, sentence, step};
-use crate::health::{ABANDONED_LINE_START, HealthProblem, ProblemKind};
+use crate::health::{HealthProblem, ProblemKind};
 use crate::stats::NodeStats;
 
 /// `None` if the problem is not about abandoned replicas.
 pub(super) fn finding(node: &NodeStats, problem: &HealthProblem) -> Option<Finding> {
-    let rule = match problem.kind {
-        ProblemKind::ReplicasAbandoned => Rule::ReplicasAbandoned,
+    let rule = match (problem.exact_kind(), problem.kind) {
+        (_, ProblemKind::ReplicasAbandoned) => Rule::ReplicasAbandoned,
         // Before finalizing, alerts may only have the rules that release 1.0 knows.
-        ProblemKind::DamagedRecords if problem.line.starts_with(ABANDONED_LINE_START) => {
-            Rule::NodeProblem
-        }
+        (ProblemKind::ReplicasAbandoned, _) => Rule::NodeProblem,
         _ => return None,
     };
     let dir = word(&format!("{}/abandoned", node.disk.path));
@@ -38,6 +36,7 @@ pub(super) fn finding(node: &NodeStats, problem: &HealthProblem) -> Option<Findi
 mod tests {
     use super::super::tests::{of_node, titles};
     use super::*;
+    use crate::health::ABANDONED_LINE_START;
 
     #[test]
     fn abandoned_replicas_are_reported_with_the_command_that_prints_them() {

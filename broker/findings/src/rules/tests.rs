@@ -1,6 +1,7 @@
 //! Helpers for the tests of all rules, and the tests that combine several.
 
 use super::*;
+use crate::health::REPLICATED_LINE_END;
 
 /// Titles, with a letter for the level.
 pub(super) fn titles(found: &[Finding]) -> Vec<String> {
@@ -21,13 +22,14 @@ pub(super) fn of_node(node: NodeStats) -> Vec<Finding> {
 
 #[test]
 fn only_a_single_replica_gets_the_advice_to_truncate_it() {
-    for (end, command) in [
-        ("", "vltava log repair "),
-        (REPLICATED_LINE_END, "vltava cluster recover"),
-        (DELETED_LINE_END, "vltava cluster recover"),
+    for (kind, end, command) in [
+        (ProblemKind::Damage, "", "vltava log repair "),
+        (ProblemKind::Damage, REPLICATED_LINE_END, "vltava cluster recover"),
+        (ProblemKind::ReplicatedDamage, "", "vltava cluster recover"),
+        (ProblemKind::Damage, DELETED_LINE_END, "vltava cluster recover"),
     ] {
         let line = format!("1 partition cannot be opened{end}");
-        let problems = vec![HealthProblem { kind: ProblemKind::Damage, line }];
+        let problems = vec![HealthProblem { kind, line }];
         let found = of_node(NodeStats { problems, ..NodeStats::default() });
         assert!(found[0].steps[0].command.starts_with(command), "{found:?}");
     }

@@ -118,8 +118,13 @@ fn unopened(all: &[Unopened], image: &MetadataImage) -> Vec<HealthProblem> {
         let partitions = plural(1 + replicas.count(), "partition");
         let assigned = image.topic_by_id(*topic_id).and_then(|it| it.partition(tp.partition));
         let is_replicated = assigned.is_some_and(|it| it.replicas.len() > 1);
-        let end =
-            if kind == ProblemKind::Damage && is_replicated { REPLICATED_LINE_END } else { "" };
+        let (kind, end) = match kind {
+            ProblemKind::Damage if is_replicated && image.version >= ClusterVersion::V6 => {
+                (ProblemKind::ReplicatedDamage, REPLICATED_LINE_END)
+            }
+            ProblemKind::Damage if is_replicated => (kind, REPLICATED_LINE_END),
+            _ => (kind, ""),
+        };
         let line = format!("{partitions} cannot be opened, first {tp}: {error}{end}");
         Some(HealthProblem { kind, line })
     };
