@@ -132,8 +132,8 @@ pub struct LogDir {
     /// The state that was last passed to the flusher.
     node: Mutex<NodeState>,
     recovered: Mutex<Recovered>,
-    /// The directories of the abandoned replicas, and their sizes.
-    abandoned: Mutex<BTreeMap<PathBuf, u64>>,
+    /// The directories of the abandoned replicas, and their sizes if those are known.
+    abandoned: Mutex<BTreeMap<PathBuf, Option<u64>>>,
 }
 
 /// The replicas that recovery found on the disk and that are not open yet.

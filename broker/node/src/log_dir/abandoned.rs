@@ -78,9 +78,10 @@ impl LogDir {
         }
     }
 
-    /// The directories of the abandoned replicas that no operator has deleted yet, with their sizes in bytes.
-    /// The paths are relative to the data directory. Blocks on the disk if there are any.
-    pub fn abandoned(&self) -> BTreeMap<PathBuf, u64> {
+    /// The directories of the abandoned replicas that no operator has deleted yet, with their sizes in bytes,
+    /// or `None` for an unreadable one. The paths are relative to the data directory. Blocks on the disk if
+    /// there are any.
+    pub fn abandoned(&self) -> BTreeMap<PathBuf, Option<u64>> {
         // The lock is not held while the disk is read. A directory that is noted meanwhile is not judged.
         let known: Vec<_> = self.abandoned.lock().keys().cloned().collect();
         if !known.is_empty()
@@ -99,13 +100,13 @@ impl LogDir {
     }
 
     fn note_abandoned(&self, dir: PathBuf) {
-        let bytes = size_bytes(&*self.disk, &dir).unwrap_or_default();
+        let bytes = size_bytes(&*self.disk, &dir).ok();
         self.abandoned.lock().insert(dir, bytes);
     }
 }
 
 /// The abandoned replicas of earlier runs, with their sizes. The node also starts if they are unreadable.
-pub(super) fn find(disk: &dyn Disk, failures: &Failures) -> BTreeMap<PathBuf, u64> {
+pub(super) fn find(disk: &dyn Disk, failures: &Failures) -> BTreeMap<PathBuf, Option<u64>> {
     let names = disk.list(Path::new(ABANDONED_DIR)).unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot list the abandoned replicas");
         failures.note_final("list the abandoned replicas");
@@ -113,7 +114,7 @@ pub(super) fn find(disk: &dyn Disk, failures: &Failures) -> BTreeMap<PathBuf, u6
     });
     let with_size = |name: String| {
         let dir = Path::new(ABANDONED_DIR).join(name);
-        let bytes = size_bytes(disk, &dir).unwrap_or_default();
+        let bytes = size_bytes(disk, &dir).ok();
         (dir, bytes)
     };
     names.into_iter().map(with_size).collect()

@@ -202,19 +202,20 @@ fn lost_producers(node: &Node) -> Option<HealthProblem> {
     Some(HealthProblem { kind: ProblemKind::ProducersLost, line })
 }
 
-/// The abandoned replicas on this node. Of many, the largest are named.
+/// The abandoned replicas on this node. Of many, the unreadable and the largest ones are named.
 fn abandoned_replicas(node: &Node) -> Option<HealthProblem> {
     const NAMED_MAX: usize = 3;
     let mut dirs = Vec::from_iter(node.partitions.log_dir().abandoned());
     if dirs.is_empty() {
         return None;
     }
-    dirs.sort_by_key(|(_, size)| std::cmp::Reverse(*size));
+    dirs.sort_by_key(|(_, size)| std::cmp::Reverse(size.unwrap_or(u64::MAX)));
+    let total: Option<u64> = dirs.iter().map(|(_, size)| *size).sum();
     let named = dirs.iter().take(NAMED_MAX).map(|(dir, _)| dir.display().to_string());
     let line = format!(
         "{ABANDONED_LINE_START}{} of {}: {}{}",
         plural(dirs.len(), "abandoned replica"),
-        bytes(dirs.iter().map(|(_, size)| size).sum()),
+        total.map_or_else(|| "unknown size".to_owned(), bytes),
         named.collect::<Vec<_>>().join(", "),
         and_more(dirs.len().saturating_sub(NAMED_MAX))
     );

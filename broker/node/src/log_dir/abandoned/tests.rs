@@ -71,7 +71,8 @@ fn abandoned_replica_survives_a_failure_and_a_power_cut_at_every_operation() {
                 let listed = open(&disk).log_dir.abandoned();
                 assert_eq!(segments(&disk, DIR), written, "operation {op}, seed {seed}");
                 assert!(segments(&disk, "logs").is_empty(), "operation {op}, seed {seed}");
-                assert_eq!(listed, BTreeMap::from([(PathBuf::from(DIR), written[0].len() as u64)]));
+                let size = Some(written[0].len() as u64);
+                assert_eq!(listed, BTreeMap::from([(PathBuf::from(DIR), size)]));
             }
             if !has_failed {
                 break;
@@ -90,6 +91,15 @@ fn abandoned_replica_is_listed_until_it_is_deleted_unless_it_is_empty() {
         disk.remove_dir(Path::new(DIR)).unwrap();
         assert!(log_dir.abandoned().is_empty());
     }
+}
+
+#[test]
+fn unreadable_abandoned_replica_has_no_size() {
+    let disk = SimDisk::new(0);
+    let log_dir = open(&disk).log_dir;
+    drop(disk.crash());
+    log_dir.note_abandoned(PathBuf::from(DIR));
+    assert_eq!(log_dir.abandoned(), BTreeMap::from([(PathBuf::from(DIR), None)]));
 }
 
 #[test]
