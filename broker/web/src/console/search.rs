@@ -313,7 +313,7 @@ impl<'a> Searcher<'a> {
             self.found.has_damage |= match &read {
                 Err(ReadError::Damaged { .. }) => true,
                 Err(ReadError::Io(error)) => error.kind() == ErrorKind::InvalidData,
-                _ => false,
+                _ => view.is_damaged,
             };
             let Ok((slices, aborted)) = read else { return false };
             let before = at;

@@ -28,6 +28,8 @@ pub(super) struct Page {
     has_older: bool,
     has_newer: bool,
     pub(super) unread: Vec<Unread>,
+    /// The partitions that were read, but whose logs end at a damaged batch.
+    damaged: Vec<i32>,
     gaps: Vec<Gap>,
     scanned_records: u64,
     /// Whether the page is not full because the time was over. The next one continues the search.
@@ -101,6 +103,7 @@ impl Page {
         for &(partition, position) in &query.positions {
             let found = partitions.binary_search_by_key(&partition, |it| it.lane.partition);
             let [low, high] = if let Ok(found) = found {
+                page.damaged.extend(reasons.contains_key(&partition).then_some(partition));
                 page.add_cuts(query.reading, &partitions[found]).map(Position::Before)
             } else {
                 let reason = reasons.get(&partition).copied().unwrap_or(UnreadReason::NoLeader);
@@ -143,5 +146,40 @@ impl Page {
             self.gaps.push(Gap { partition, reason, from: Some(lane.until), to: low });
         }
         [low, high]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_protocol::ids::TopicId;
+
+    use super::super::merge::{Direction, Lane};
+    use super::*;
+
+    #[test]
+    fn page_names_a_partition_whose_log_ends_at_damage() {
+        let query = Browse {
+            topic: TopicId::ZERO,
+            positions: (0..3).map(|partition| (partition, Position::End)).collect(),
+            reading: Reading::Older,
+            text: None,
+            key: None,
+            header: None,
+            is_committed: false,
+            limit: 1,
+            value_bytes: 1,
+        };
+        let read = |partition| {
+            let lane = Lane::new(partition, Direction::Older, 0, 0);
+            PartitionPart { lane, records: Vec::new(), start: 0, end: 0, gap: None }
+        };
+        let unread = |partition| Unread { partition, reason: UnreadReason::Unreadable };
+        let part = BrowsePart {
+            partitions: vec![read(0), read(1)],
+            unread: vec![unread(1), unread(2)],
+            ..BrowsePart::default()
+        };
+        let page = Page::new(&query, Parts { parts: vec![part], unanswered: Vec::new() });
+        assert_eq!((page.damaged, page.unread), (vec![1], vec![unread(2)]));
     }
 }

@@ -70,6 +70,7 @@ pub(super) enum Reading {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct BrowsePart {
     pub(super) partitions: Vec<PartitionPart>,
+    /// A partition whose log ends at damage is both here and in `partitions`.
     pub(super) unread: Vec<Unread>,
     pub(super) scanned_records: u64,
     pub(super) took_us: u64,
@@ -213,11 +214,11 @@ impl Scan<'_> {
         for ((source, mut lane), marks) in sources.into_iter().zip(lanes).zip(marks) {
             lane.restore(marks);
             let records = if source.is_unreadable { None } else { self.show(&source, &lane) };
-            let Some(records) = records else {
+            if records.is_none() || source.view.is_damaged {
                 let (partition, reason) = (lane.partition, UnreadReason::Unreadable);
                 self.part.unread.push(Unread { partition, reason });
-                continue;
-            };
+            }
+            let Some(records) = records else { continue };
             let (start, Source { end, gap, .. }) = (source.view.log_start_offset.0, source);
             self.part.partitions.push(PartitionPart { lane, records, start, end, gap });
         }

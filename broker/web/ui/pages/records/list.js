@@ -13,7 +13,7 @@ const NAMED_MAX = 8;
 const UNREAD = {
   no_leader: "no leader",
   unanswered: "no response from the leader",
-  unreadable: "cannot read the log",
+  unreadable: "the log is damaged or unreadable",
   out_of_time: "out of time",
 };
 export const TRANSACTIONS = { aborted: () => badge("Aborted", "warning"), undecided: () => badge("Undecided", "info") };
@@ -41,8 +41,11 @@ export function notices(page, query) {
   const onward = query.has("newer") || (isAscending(query) && !query.has("older")) ? "newer" : "older";
   const further = withQuery({ older: null, newer: null, record: null, [onward]: page[onward] });
   const times = page.skips === 1 ? "once" : `${count(page.skips)} times`;
+  const damaged = page.damaged.map((partition) => ({ partition }));
   const all = [
     missing && notice("warning", `The records of ${missing} are missing from this page.`),
+    damaged.length > 0 &&
+      notice("warning", `The records of ${partitions(damaged)} end at a damaged batch. Later ones cannot be shown.`),
     page.skips > 0 && notice("warning", `Following has skipped records ${times}. The list shows where.`),
     gapTexts(page.gaps).map((text) => notice("info", text)),
     page.lacks_schemas && notice("warning", "The schema registry does not respond, so some records are not decoded."),
