@@ -126,6 +126,22 @@ fn deposed_leader_keeps_only_committed_state() {
 }
 
 #[test]
+fn failed_sweeps_are_reported_until_one_completes() {
+    let mut log = ListLog::default();
+    let mut state = leading(&mut log);
+    for (rows, is_reported) in [(None, false), (None, false), (None, true), (Some(vec![]), false)] {
+        put(&mut state, 1, "a", &mut log);
+        state.on_committed(NOW, &mut log, &mut Vec::new());
+        let Some(SweepStep::ReadRows(until)) = state.sweep(Offset::ZERO, 1, NOW, &mut log) else {
+            panic!("no sweep has begun");
+        };
+        state.on_rows(until, rows);
+        state.sweep(Offset::ZERO, 1, NOW, &mut log);
+        assert_eq!(state.keeps_failing_sweeps(), is_reported);
+    }
+}
+
+#[test]
 fn only_a_leader_has_deadlines() {
     let mut log = ListLog::default();
     let mut state = leading(&mut log);

@@ -69,7 +69,7 @@ pub(super) fn full(node: i32, disk: &DiskStats, commands: &Commands) -> Finding 
 }
 
 /// How to find out what takes the space. Whether records may be deleted is the operator's decision.
-pub(super) fn steps(disk: &DiskStats, commands: &Commands) -> Vec<Step> {
+fn steps(disk: &DiskStats, commands: &Commands) -> Vec<Step> {
     let usage = step(
         "Enlarge the file system, or move other files off it. To see what takes its space:",
         format!("du -xh -d 3 \"$(stat -c %m {})\" | sort -h | tail", word(&disk.path)),
