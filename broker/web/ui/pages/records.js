@@ -54,6 +54,7 @@ function nothing(page, query, produce) {
     return { icon: "find", title, text: `${plural(page.scanned_records, "record")} examined.` };
   }
   if (page.has_older || page.has_newer) return { title: "No records here", text: "Try another page or position." };
+  if (page.damaged.length) return { icon: "warning", title: "No records before the damage" };
   return { title: "No records yet", text: "Produce one here, or from an application.", action: produce };
 }
 
