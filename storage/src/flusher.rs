@@ -48,7 +48,7 @@ pub struct Round {
     pub stats: RoundStats,
 }
 
-/// The work of a round, for metrics.
+/// The work of a round, for metrics and findings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RoundStats {
     /// The number of completed items.
@@ -59,6 +59,8 @@ pub struct RoundStats {
     pub wal_records: u64,
     /// The number of segments and side files that were synced in place.
     pub synced_in_place: u64,
+    /// Whether a deleted file could not be removed. The next round tries again.
+    pub has_failed_removal: bool,
 }
 
 /// Why a round did not complete.
@@ -267,6 +269,7 @@ impl Flusher {
         // Files that cannot be removed now are removed later; the items are durable in any case.
         if let Err(error) = self.entries.remove(&*self.disk) {
             tracing::warn!(%error, "cannot remove a deleted file");
+            stats.has_failed_removal = true;
         }
         Ok(Round { completed: plan.tickets.into_iter().collect(), stats })
     }

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{Notify, watch};
@@ -22,6 +22,7 @@ use vltava_node::limits::connections::{ConnectionLimit, SlotGuard};
 use vltava_node::limits::quotas::ClientQuotas;
 use vltava_node::security::tls::certificate_ended;
 use vltava_node::tasks;
+use vltava_node::telemetry::failures::Failures;
 use vltava_node::telemetry::metrics::ConnectionMetrics;
 
 use self::users::{Counted, UserConnections};
@@ -96,6 +97,8 @@ pub struct ListenerSecurity {
     pub login_timeout: Duration,
     /// Limits the rate of new connections (KIP-612).
     pub quotas: Option<Arc<ClientQuotas>>,
+    /// Where the listener notes that it cannot accept connections.
+    pub failures: Arc<Failures>,
 }
 
 /// A running listener. Dropping it aborts its connections; [`Self::shutdown_within`] lets them finish.
@@ -309,7 +312,7 @@ impl Acceptor {
                             sleep_unless_zero(pause).await;
                         }
                     }
-                    Err(error) => pause_after(&error).await,
+                    Err(error) => pause_after(&error, &self.security.failures).await,
                 },
             }
         }
@@ -526,7 +529,7 @@ fn report(peer: &ClientConnection, ended: &Ended, metrics: &ConnectionMetrics) {
 
 /// Pauses after a failed accept, so that other connections can end. An error of a single connection
 /// needs no pause.
-async fn pause_after(error: &io::Error) {
+async fn pause_after(error: &io::Error, failures: &Failures) {
     let of_one = [
         io::ErrorKind::ConnectionAborted,
         io::ErrorKind::ConnectionReset,
@@ -537,7 +540,9 @@ async fn pause_after(error: &io::Error) {
         return;
     }
     warn!(%error, "cannot accept connections; retrying");
-    tokio::time::sleep(Duration::from_millis(ACCEPT_PAUSE_MS)).await;
+    let pause = Duration::from_millis(ACCEPT_PAUSE_MS);
+    failures.note("accept connections of clients", pause, Instant::now());
+    tokio::time::sleep(pause).await;
 }
 
 #[cfg(test)]

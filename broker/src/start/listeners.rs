@@ -165,6 +165,7 @@ pub(super) fn serve(
             needs_login: listener.needs_login,
             login_timeout,
             quotas: Some(node.quotas.clone()),
+            failures: node.partitions.log_dir().failures.clone(),
         };
         let service = router(access.clone(), shared.clone(), listener.clone());
         let server = Server::start(socket, limited.clone(), connection.clone(), security, service)?;

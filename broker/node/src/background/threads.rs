@@ -33,6 +33,9 @@ use crate::{Node, tasks, wakeups};
 const TICK: Duration = Duration::from_millis(100);
 /// The pause before a failed flush round is retried.
 const FLUSH_RETRY: Duration = Duration::from_millis(200);
+/// The assumed time between two attempts to remove a file. Each flush round makes one, so it depends on the
+/// load.
+const REMOVAL_RETRY: Duration = Duration::from_mins(1);
 /// How often to reconcile the cluster, and to retry failed work, such as opening a replica.
 const RETRY_EVERY: Duration = Duration::from_secs(5);
 /// The same while partitions are moving.
@@ -171,6 +174,9 @@ impl Flushing {
                 let log_dir = self.partitions.log_dir();
                 if std::mem::take(&mut self.has_failed) {
                     *log_dir.flush_failure.lock() = None;
+                }
+                if round.stats.has_failed_removal {
+                    log_dir.note_failure("remove deleted files", REMOVAL_RETRY);
                 }
                 self.flusher.node().inspect(|node| log_dir.on_saved(node));
                 log_dir.on_completed(&round.completed);
@@ -335,8 +341,9 @@ async fn run_housekeeping(node: Arc<Node>) {
 
 /// Removes expired producers every `producer.id.expiration.check.interval.ms`.
 async fn expire_producers(node: Arc<Node>) {
-    let every = node.config.producer_id_expiration_check_interval_ms.unsigned_abs();
-    let mut checks = tokio::time::interval(Duration::from_millis(every.into()));
+    let every_ms = node.config.producer_id_expiration_check_interval_ms.unsigned_abs();
+    let (every, log_dir) = (Duration::from_millis(every_ms.into()), node.partitions.log_dir());
+    let mut checks = tokio::time::interval(every);
     checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         checks.tick().await;
@@ -347,6 +354,7 @@ async fn expire_producers(node: Arc<Node>) {
         });
         if let Err(failure) = work.await {
             tracing::error!(%failure, "cannot remove expired producers");
+            log_dir.note_failure("remove expired producers", every);
         }
     }
 }
@@ -361,6 +369,7 @@ async fn remove_unused_checkpoints(node: Arc<Node>) {
         let work = tasks::spawn_blocking(move || pipelines.remove_unused_checkpoints(&logs));
         if let Err(failure) = work.await {
             tracing::error!(%failure, "cannot delete unused checkpoints");
+            node.partitions.log_dir().note_failure("delete unused checkpoints", RETRY_EVERY);
         }
     }
 }

@@ -25,8 +25,8 @@ const SNAPSHOT_BATCH: usize = 100;
 /// How long a majority of the replicas of moved partitions may take to persist the new membership.
 const REMEMBER_MAX: Duration = Duration::from_secs(5);
 
-/// The longest time between two passes.
-const RECONCILE_EVERY: Duration = Duration::from_secs(5);
+/// The longest pause between two passes, which the transfers of leadership can take.
+const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 impl Controller {
     /// Makes one pass. Call this every few seconds.
@@ -79,7 +79,7 @@ impl Controller {
     /// Notes that a step of a pass has failed, unless the metadata has no leader, which is reported as such.
     pub(crate) fn note_failure(&self, work: &'static str) {
         if self.group_zero.leadership().leader.is_some() {
-            self.partitions.log_dir().note_failure(work, RECONCILE_EVERY);
+            self.partitions.log_dir().note_failure(work, PAUSE_MAX);
         }
     }
 

@@ -63,7 +63,7 @@ impl<T: Entry> Journal<T> {
         if let Some(opened) = &mut *file
             && let Err(error) = opened.write_all(text.as_bytes())
         {
-            tracing::debug!(%error, journal = T::NAME, "cannot write the history");
+            tracing::warn!(%error, journal = T::NAME, "cannot write the history");
             *file = None;
         }
     }

@@ -127,7 +127,10 @@ async fn record(collector: Collector) {
         recording = match added.await {
             Ok(recording) => recording,
             Err(error) if error.is_cancelled() => return,
-            Err(error) => return tracing::error!(%error, "cannot record the charts"),
+            Err(error) => {
+                collector.shared.node.partitions.log_dir().failures.note_final("record the charts");
+                return tracing::error!(%error, "cannot record the charts");
+            }
         };
         let wait_ms = STEP_MS - (now_ms() + INTERVAL_MS_MIN).rem_euclid(STEP_MS) + INTERVAL_MS_MIN;
         tokio::time::sleep(Duration::from_millis(wait_ms.unsigned_abs())).await;

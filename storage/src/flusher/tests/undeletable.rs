@@ -99,12 +99,14 @@ fn failed_removal_blocks_nothing_and_is_retried() {
     queue.push([created(&*disk, 1), created(&*disk, 2)]);
     flusher.round().unwrap();
     queue.push([FlushItem::Delete { id: gone, path: stays.clone() }]);
+    let mut has_failed_removal = false;
     for term in 1..200 {
         let vote = VoteState { term, ..VoteState::default() };
         let state = ReplicaState { vote, ..ReplicaState::default() };
         queue.push([FlushItem::State { replica: REPLICA, state }]);
-        flusher.round().unwrap();
+        has_failed_removal = flusher.round().unwrap().stats.has_failed_removal;
     }
+    assert!(has_failed_removal, "the last round still reports the failure");
     // The files that may be needed, the next one, and a spare one.
     let files = disk.list(Path::new(WAL_DIR)).unwrap().len();
     assert!(files <= config().files_max + 2, "{files} files");
