@@ -76,6 +76,8 @@ pub enum Bug {
     TombstoneOfOtherKind,
     /// The companions of a replica are kept when a later replica replaces it.
     StateOutlivesReplica,
+    /// The coordinators of a node keep the time that its machine had at the start, even if that was wrong.
+    ClockNeverCorrected,
     /// Compaction removes a record because of a later one that was aborted.
     AbortedKeyCounts,
     /// A replica removes tombstones although another one still has the records that they delete.

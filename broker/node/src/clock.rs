@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::Instant;
 use vltava_protocol::ids::Timestamp;
+use vltava_storage::bugs::{Bug, planted};
 
 /// Synchronized clocks differ by less than this, even if the report of one of them was delayed.
 pub(crate) const DIFFERENCE_MS_MAX: u64 = 120_000;
@@ -21,7 +22,8 @@ const SETTLE_MS: i64 = 600_000;
 /// A wall clock and a steady clock, both in milliseconds since the Unix epoch.
 #[derive(Debug)]
 pub struct Clock {
-    started: Instant,
+    /// `None` if the clock is [simulated](Self::simulated).
+    started: Option<Instant>,
     /// The steady time at `started`. Only tests change it.
     started_at_ms: AtomicI64,
     /// How far tests have set the wall clock forward.
@@ -46,7 +48,7 @@ impl Clock {
     /// A clock that is ahead of the system's from its start, for tests of machines whose clock is wrong.
     pub fn ahead_by(jumped_ms: i64) -> Self {
         Self {
-            started: Instant::now(),
+            started: Some(Instant::now()),
             started_at_ms: AtomicI64::new(system_time().0.saturating_add(jumped_ms)),
             jumped_ms: AtomicI64::new(jumped_ms),
             correction_ms: AtomicI64::new(0),
@@ -54,6 +56,11 @@ impl Clock {
             is_independent: AtomicBool::new(false),
             is_doubted: AtomicBool::new(false),
         }
+    }
+
+    /// A clock that changes only by [`advance`](Self::advance) and [`jump`](Self::jump), for the simulator.
+    pub fn simulated(now: Timestamp) -> Self {
+        Self { started: None, started_at_ms: AtomicI64::new(now.0), ..Self::ahead_by(now.0) }
     }
 
     /// The wall clock time, for timestamps that users see: that of the machine, unless it is far from a time
@@ -68,14 +75,15 @@ impl Clock {
     }
 
     /// The time of the machine's clock, even if it is wrong. It is only for the comparison with other nodes.
-    pub(crate) fn machine(&self) -> Timestamp {
-        Timestamp(system_time().0.saturating_add(self.jumped_ms.load(Ordering::Relaxed)))
+    pub fn machine(&self) -> Timestamp {
+        let system_ms = self.started.map_or(0, |_| system_time().0);
+        Timestamp(system_ms.saturating_add(self.jumped_ms.load(Ordering::Relaxed)))
     }
 
     /// The wall clock time at the start, advanced monotonically: for durations within this process,
     /// which a jump of the wall clock must not end all at once. It is never corrected, so never store it.
     pub fn steady(&self) -> Timestamp {
-        let elapsed = i64::try_from(self.started.elapsed().as_millis()).unwrap_or(i64::MAX);
+        let elapsed = i64::try_from(self.uptime().as_millis()).unwrap_or(i64::MAX);
         Timestamp(self.started_at_ms.load(Ordering::Relaxed).saturating_add(elapsed))
     }
 
@@ -92,7 +100,7 @@ impl Clock {
 
     /// Records how far the majority's time is ahead of the steady clock. Small differences are ignored.
     pub fn follow_majority(&self, ahead_ms: i64) {
-        if self.is_independent.load(Ordering::Relaxed) {
+        if self.is_independent.load(Ordering::Relaxed) || planted(Bug::ClockNeverCorrected) {
             return;
         }
         let step_ms = ahead_ms.saturating_sub(self.correction_ms());
@@ -115,7 +123,7 @@ impl Clock {
 
     /// How long ago the clock was started.
     pub fn uptime(&self) -> Duration {
-        self.started.elapsed()
+        self.started.map_or(Duration::ZERO, |started| started.elapsed())
     }
 
     /// Records whether the machine's clock disagrees with other nodes.

@@ -51,7 +51,7 @@ use crate::tasks;
 
 mod addresses;
 pub mod appends;
-mod clocks;
+pub mod clocks;
 pub mod directory_key;
 mod events;
 mod frame_writer;

@@ -4,6 +4,7 @@
 //! [`CoordinatorState`] over the same shard, over the replica's log.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
 
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
@@ -14,6 +15,7 @@ use vltava_coordinator::shard::{CoordinatorShard, Token};
 use vltava_coordinator::snapshot::Snapshot;
 use vltava_coordinator::state::{CoordinatorState, Log, Replies};
 use vltava_coordinator::sweep::SweepStep;
+use vltava_node::clock::Clock;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp};
 use vltava_protocol::record::validate::Validated;
@@ -76,13 +78,17 @@ pub(crate) struct Coordinators<S: CoordinatorShard> {
 
 /// The coordinator of a replica.
 pub(crate) struct Coordinator<S: CoordinatorShard> {
-    node: NodeId,
+    pub(crate) node: NodeId,
     boot: u64,
     seed: u64,
     make: fn(u64) -> S,
     pub(crate) state: CoordinatorState<S>,
     /// Its uncommitted appends, oldest first.
     info: VecDeque<AppendInfo>,
+    /// The clock of its broker. Without one, it uses [`now`].
+    clock: Option<Rc<Clock>>,
+    /// The correction of that clock which the shard's time includes.
+    correction_ms: i64,
 }
 
 /// What left a coordinator in one event.
@@ -124,10 +130,25 @@ impl<S: CoordinatorShard> Coordinators<S> {
             }
             if let Some(id) = opened {
                 let (seed, make) = (rng.random(), self.make);
-                let state = CoordinatorState::new(make(seed));
-                let info = VecDeque::new();
-                self.all.insert(id, Coordinator { node, boot, seed, make, state, info });
+                let coordinator = Coordinator {
+                    node,
+                    boot,
+                    seed,
+                    make,
+                    state: CoordinatorState::new(make(seed)),
+                    info: VecDeque::new(),
+                    clock: None,
+                    correction_ms: 0,
+                };
+                self.all.insert(id, coordinator);
             }
+        }
+    }
+
+    /// Gives each coordinator the clock of its node's broker.
+    pub(crate) fn use_clocks(&mut self, clock_of: impl Fn(NodeId) -> Rc<Clock>) {
+        for coordinator in self.all.values_mut() {
+            coordinator.clock = Some(clock_of(coordinator.node));
         }
     }
 
@@ -165,7 +186,10 @@ impl<S: CoordinatorShard> Coordinators<S> {
         world: &mut World,
     ) -> Result<Sent<S>, Violation> {
         self.event(id, world, |coordinator, world, replies| {
-            let (now, node) = (now(world), coordinator.node);
+            if coordinator.is_time_outdated() {
+                return;
+            }
+            let (now, node) = (coordinator.now(world), coordinator.node);
             let mut log = SimLog { world, node, id, info: &mut coordinator.info };
             coordinator.state.handle(token, request, now, &mut log, replies);
         })
@@ -207,7 +231,7 @@ impl<S: CoordinatorShard> Coordinator<S> {
         replies: &mut Replies<S>,
         coverage: &mut Coverage,
     ) {
-        let now = now(world);
+        let mut now = self.now(world);
         while let Some(front) = self.info.front() {
             let log = world.live(id).and_then(|live| live.replica.log());
             let Some(log) = log.filter(|log| log.committed() >= front.index) else { break };
@@ -226,11 +250,21 @@ impl<S: CoordinatorShard> Coordinator<S> {
             coverage.hit("coordinator deposed");
             self.lose(replies);
         }
+        if self.is_time_outdated() {
+            if !self.info.is_empty() {
+                return;
+            }
+            coverage.hit("coordinator adopted another time");
+            self.lose(replies);
+            self.correction_ms = self.clock_correction_ms();
+            now = self.now(world);
+        }
         let Some(view) = live.replica.log().map(|log| log.view().read()) else { return };
         let is_confirmed = live.replica.group().is_some_and(RaftNode::is_confirmed);
         if self.state.epoch().is_some() {
             if self.state.next_deadline().is_some_and(|due| due <= now) {
                 let mut log = SimLog { world, node: self.node, id, info: &mut self.info };
+                self.state.doubt_clock(self.clock.as_deref().is_some_and(Clock::is_doubted));
                 self.state.on_time(now, &mut log, replies);
             }
             return self.sweep(id, &view, world, coverage);
@@ -267,7 +301,7 @@ impl<S: CoordinatorShard> Coordinator<S> {
         world: &mut World,
         coverage: &mut Coverage,
     ) {
-        let (node, now) = (self.node, now(world));
+        let (node, now) = (self.node, self.now(world));
         let mut log = SimLog { world, node, id, info: &mut self.info };
         match self.state.sweep(view.log_start_offset, LOG_RECORDS_MIN, now, &mut log) {
             None => {}
@@ -282,6 +316,23 @@ impl<S: CoordinatorShard> Coordinator<S> {
                 });
             }
         }
+    }
+
+    /// The time of the shard.
+    fn now(&self, world: &World) -> Timestamp {
+        match &self.clock {
+            Some(clock) => Timestamp(clock.steady().0 + self.correction_ms),
+            None => now(world),
+        }
+    }
+
+    fn clock_correction_ms(&self) -> i64 {
+        self.clock.as_ref().map_or(0, |clock| clock.agreed().0 - clock.steady().0)
+    }
+
+    /// Whether the clock was corrected, and the shard does not have the new time yet.
+    fn is_time_outdated(&self) -> bool {
+        self.correction_ms != self.clock_correction_ms()
     }
 
     /// It leads, and all its appends are committed.
@@ -326,11 +377,12 @@ impl Log for SimLog<'_> {
     }
 }
 
-fn boot_of(world: &World, node: NodeId) -> Option<u64> {
+/// The number of the start of a node's broker, if that is running.
+pub(crate) fn boot_of(world: &World, node: NodeId) -> Option<u64> {
     world.machines[node].broker.as_ref().map(|broker| broker.boot)
 }
 
-/// The time of the coordinators.
+/// The time of the coordinators that have no clock.
 pub(crate) fn now(world: &World) -> Timestamp {
     Timestamp((world.now() / MICROS_PER_MS) as i64)
 }

@@ -52,7 +52,7 @@ use crate::network::Time;
 use crate::world::{TICK, World};
 
 mod classic;
-mod commits;
+pub(crate) mod commits;
 mod jobs;
 mod member;
 mod modern;

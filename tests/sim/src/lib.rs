@@ -2,13 +2,14 @@
 //! simulated disks and links. One seed is one history.
 //!
 //! [`plan`] turns a seed into faults, [`world`] runs them, and [`checker`] verifies the invariants.
-//! [`groups`] and [`transactions`] add coordinators and their clients. [`script`] runs hand-written
-//! scenarios.
+//! [`groups`] and [`transactions`] add coordinators and their clients, and [`expiry`] gives them wrong
+//! clocks. [`script`] runs hand-written scenarios.
 
 pub mod checker;
 pub mod cluster;
 pub mod coordinators;
 pub mod coverage;
+pub mod expiry;
 pub mod groups;
 pub mod network;
 pub mod plan;

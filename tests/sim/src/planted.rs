@@ -7,10 +7,10 @@ use vltava_storage::bugs::{Bug, plant};
 
 use crate::plan::Plan;
 use crate::simulate::run;
-use crate::{groups, transactions};
+use crate::{expiry, groups, transactions};
 
 /// All planted bugs, with their names.
-pub const BUGS: [(&str, Bug); 41] = [
+pub const BUGS: [(&str, Bug); 42] = [
     ("creation-missing-from-wal", Bug::CreationMissingFromWal),
     ("stale-round-resurrected", Bug::StaleRoundResurrected),
     ("cut-recovered-from-older-segment", Bug::CutRecoveredFromOlderSegment),
@@ -46,6 +46,7 @@ pub const BUGS: [(&str, Bug); 41] = [
     ("decision-without-name", Bug::DecisionWithoutName),
     ("tombstone-of-other-kind", Bug::TombstoneOfOtherKind),
     ("state-outlives-replica", Bug::StateOutlivesReplica),
+    ("clock-never-corrected", Bug::ClockNeverCorrected),
     ("offsets-given-twice", Bug::OffsetsGivenTwice),
     ("ids-given-twice", Bug::IdsGivenTwice),
     ("stale-epoch-commits", Bug::StaleEpochCommits),
@@ -69,6 +70,7 @@ pub fn hunt(bug: Bug, first: u64, seeds_max: u64) -> Option<Caught> {
     let caught = (0..seeds_max).find_map(|at| {
         let seed = first + at;
         let violation = match bug {
+            Bug::ClockNeverCorrected => expiry::run(seed).violation,
             Bug::StateOutlivesReplica
             | Bug::StaleEpochCommits
             | Bug::DeliveredBeforeCommit

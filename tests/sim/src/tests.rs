@@ -5,7 +5,7 @@
 
 use crate::coordinators::Outcome;
 use crate::plan::Plan;
-use crate::{groups, simulate, transactions};
+use crate::{expiry, groups, simulate, transactions};
 
 const FIRST_SEED: u64 = 1000;
 
@@ -32,6 +32,11 @@ fn groups_keep_their_invariants_and_repeat_their_history() {
 #[test]
 fn transactions_keep_their_invariants_and_repeat_their_history() {
     check_coordinators("transactions", transactions::run);
+}
+
+#[test]
+fn expiry_keeps_its_invariant_and_repeats_its_history() {
+    check_coordinators("expiry", expiry::run);
 }
 
 fn check_coordinators(subject: &str, run: fn(u64) -> Outcome) {

@@ -16,7 +16,7 @@ use clap::{Parser, ValueEnum};
 use vltava_sim::coverage::Coverage;
 use vltava_sim::plan::Plan;
 use vltava_sim::simulate::{Outcome, run, scenario, shrink};
-use vltava_sim::{coordinators, groups, transactions};
+use vltava_sim::{coordinators, expiry, groups, transactions};
 
 /// The fewest steps of a history that counts toward `--seeds`.
 const STEPS_MIN: u64 = 2000;
@@ -64,6 +64,8 @@ enum Subject {
     Groups,
     /// The coordinators of transactions, with producers and partitions.
     Transactions,
+    /// The expiry of offsets and transactional ids, with a wrong clock on one node.
+    Expiry,
 }
 
 fn main() -> ExitCode {
@@ -82,6 +84,7 @@ fn main() -> ExitCode {
         Subject::Logs => simulate(&arguments, first),
         Subject::Groups => coordinate(&arguments, first, groups::run),
         Subject::Transactions => coordinate(&arguments, first, transactions::run),
+        Subject::Expiry => coordinate(&arguments, first, expiry::run),
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use vltava_protocol::ids::{NodeId, Timestamp};
 
 use super::{Peer, Peers};
-use crate::clock::DIFFERENCE_MS_MAX;
+use crate::clock::{Clock, DIFFERENCE_MS_MAX};
 
 /// How long a node waits for the time of others after its start, before it trusts its own clock.
 const CLOCK_REPORT_WAIT: Duration = Duration::from_mins(1);
@@ -30,14 +30,7 @@ impl Peers {
     pub fn check_clock(&self) {
         let clocks = self.clocks();
         let has_others = !self.nodes.read().is_empty();
-        let is_unheard = has_others && clocks.len() == 1 && self.clock.uptime() < CLOCK_REPORT_WAIT;
-        let is_off = is_wrong(self.own_id, &clocks);
-        if let Some(ahead_ms) = majority(&clocks) {
-            self.clock.follow_majority(ahead_ms);
-        } else if !has_others {
-            self.clock.forget_majority();
-        }
-        self.clock.doubt(is_off || is_unheard);
+        let is_off = compare_clocks(&self.clock, self.own_id, &clocks, has_others);
         match (self.is_clock_off.swap(is_off, Ordering::Relaxed), is_off) {
             (false, true) => tracing::warn!(
                 "this node's clock differs from the majority's by minutes or more; time-based \
@@ -70,6 +63,25 @@ impl Peers {
         let own = self.clock.machine().0.saturating_sub(self.clock.steady().0);
         heard.chain([(self.own_id, own)]).collect()
     }
+}
+
+/// Corrects a node's clock, and decides whether it is in doubt. `clocks` has how far each known machine,
+/// including its own, is ahead of its steady clock. Returns whether its machine differs from most others.
+pub fn compare_clocks(
+    clock: &Clock,
+    own_id: NodeId,
+    clocks: &BTreeMap<NodeId, i64>,
+    has_others: bool,
+) -> bool {
+    let is_unheard = has_others && clocks.len() == 1 && clock.uptime() < CLOCK_REPORT_WAIT;
+    let is_off = is_wrong(own_id, clocks);
+    if let Some(ahead_ms) = majority(clocks) {
+        clock.follow_majority(ahead_ms);
+    } else if !has_others {
+        clock.forget_majority();
+    }
+    clock.doubt(is_off || is_unheard);
+    is_off
 }
 
 /// Whether a node's clock differs from most others. If there are only two and they

@@ -137,7 +137,7 @@ impl Commits {
 }
 
 /// Commits offsets. A generation of -1 is for those that are not members.
-pub(super) fn request(offsets: &Offsets, id: &MemberId, generation: i32) -> OffsetCommitRequest {
+pub(crate) fn request(offsets: &Offsets, id: &MemberId, generation: i32) -> OffsetCommitRequest {
     let topic = by_topic(offsets.iter().map(|(partition, offset)| {
         let (offset, leader_epoch) = (Offset(*offset), LeaderEpoch::NONE);
         (
