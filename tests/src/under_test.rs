@@ -6,11 +6,13 @@
 //! | --- | --- |
 //! | `VLTAVA_CLOCK_AHEAD_MS` | the wall clock is this far ahead |
 //! | `VLTAVA_CLOCK_JUMP_MS` | the wall clock jumps this far forward right after the start |
+//! | `VLTAVA_CLOCK_FILE` | the wall clock is further ahead by the changing number in this file |
 //! | `VLTAVA_BOOT_ID` | replaces the kernel's boot id, as after a power failure |
 //! | `VLTAVA_NEWEST_VERSION` | the node acts as a build with this newest cluster version |
 
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 
 use vltava::start::Faults;
 use vltava_cli::serve::TestSetup;
@@ -18,21 +20,45 @@ use vltava_metadata::ClusterVersion;
 use vltava_node::clock::Clock;
 
 pub(crate) const NEWEST_VERSION: &str = "VLTAVA_NEWEST_VERSION";
-const VARIABLES: [&str; 4] =
-    ["VLTAVA_CLOCK_AHEAD_MS", "VLTAVA_CLOCK_JUMP_MS", "VLTAVA_BOOT_ID", NEWEST_VERSION];
+pub(crate) const CLOCK_FILE: &str = "VLTAVA_CLOCK_FILE";
+const CLOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const VARIABLES: [&str; 5] =
+    ["VLTAVA_CLOCK_AHEAD_MS", "VLTAVA_CLOCK_JUMP_MS", CLOCK_FILE, "VLTAVA_BOOT_ID", NEWEST_VERSION];
 
 /// Runs the command that the arguments of this process name.
 pub fn main() -> ExitCode {
     simulate_version();
-    let [ahead_ms, jump_ms, boot_id, _] = VARIABLES.map(|name| std::env::var(name).ok());
+    let [ahead_ms, jump_ms, clock_file, boot_id, _] =
+        VARIABLES.map(|name| std::env::var(name).ok());
     let number =
         |ms: Option<String>| ms.map_or(0, |ms| ms.parse::<i64>().expect("tests set a number"));
-    let clock = Arc::new(Clock::ahead_by(number(ahead_ms)));
+    let in_file_ms = clock_file.as_deref().and_then(read_ms).unwrap_or(0);
+    let clock = Arc::new(Clock::ahead_by(number(ahead_ms) + in_file_ms));
     clock.jump(number(jump_ms));
+    if let Some(path) = clock_file {
+        let clock = Arc::clone(&clock);
+        std::thread::spawn(move || follow_file(&clock, &path, in_file_ms));
+    }
     vltava_cli::main_with(TestSetup {
         faults: Faults { clock, boot_id, ..Faults::default() },
         variables: &VARIABLES,
     })
+}
+
+/// Lets the wall clock jump whenever the number in a file changes.
+fn follow_file(clock: &Clock, path: &str, mut applied_ms: i64) {
+    loop {
+        std::thread::sleep(CLOCK_POLL_INTERVAL);
+        if let Some(ahead_ms) = read_ms(path) {
+            clock.jump(ahead_ms - applied_ms);
+            applied_ms = ahead_ms;
+        }
+    }
+}
+
+/// `None` if the file is missing, or empty because it is being written.
+fn read_ms(path: &str) -> Option<i64> {
+    std::fs::read_to_string(path).ok()?.parse().ok()
 }
 
 /// Makes this process act as the build that its environment names.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use super::ledger::{Ledger, VALUE_PREFIX, wait_briefly};
 use super::nodes::{Nodes, State, files};
 use super::schedule::{Fault, NODES, Target};
-use crate::harness::{Tested, broker};
+use crate::harness::{BrokerOptions, Tested, broker};
 
 /// The replicas of the cluster's metadata have lower ids.
 const FIRST_REPLICA_OF_A_TOPIC: u64 = 1000;
@@ -38,12 +38,17 @@ pub(super) fn inject(fault: Fault, nodes: &mut Nodes, ledger: &mut Ledger) -> Te
             node
         }
         Fault::Clock { node, ahead_ms, jumps } => {
-            let (at_start, later) = if jumps { (0, ahead_ms) } else { (ahead_ms, 0) };
-            set_clock(nodes, node, at_start, later);
+            if jumps {
+                return nodes.set_clock(node, ahead_ms);
+            }
+            nodes.stop(node)?;
+            nodes.set_clock(node, ahead_ms)?;
             node
         }
         Fault::Move { node } => {
             nodes.machine(node).peer_address = broker::stable_address()?;
+            let with_new_port = |it: BrokerOptions| it.stable_port().expect("a port is free");
+            nodes.cluster.node(node).next_options(with_new_port);
             let peers = nodes.machines.iter().zip(1..=NODES);
             let peers: Vec<_> = peers.map(|(it, id)| format!("{id}={}", it.peer_address)).collect();
             for other in 1..=NODES {
@@ -58,25 +63,20 @@ pub(super) fn inject(fault: Fault, nodes: &mut Nodes, ledger: &mut Ledger) -> Te
 
 /// Corrects the clocks, and returns the volumes of nodes that were admitted without them. Returns whether
 /// that has restarted a node.
-pub(super) fn end(nodes: &mut Nodes) -> Tested<bool> {
+pub(super) fn end(nodes: &mut Nodes, ledger: &mut Ledger) -> Tested<bool> {
     let mut has_restarted = false;
     for node in 1..=NODES {
         if nodes.machine(node).has_wrong_clock {
             nodes.note(&format!("the clock of node {node} is corrected"));
-            set_clock(nodes, node, 0, 0);
+            nodes.set_clock(node, 0)?;
+            // Other coordinators then judge the times that the node stores after the correction.
+            ledger.write_what_is_possible(nodes)?;
             nodes.restart(node)?;
             has_restarted = true;
         }
         has_restarted |= nodes.mount(node)?;
     }
     Ok(has_restarted)
-}
-
-fn set_clock(nodes: &mut Nodes, node: usize, ahead_ms: i64, jump_ms: i64) {
-    nodes.machine(node).has_wrong_clock = ahead_ms != 0 || jump_ms != 0;
-    let broker = nodes.cluster.node(node);
-    broker.next_environment("VLTAVA_CLOCK_AHEAD_MS", &ahead_ms.to_string());
-    broker.next_environment("VLTAVA_CLOCK_JUMP_MS", &jump_ms.to_string());
 }
 
 fn flip(
@@ -145,5 +145,8 @@ fn is_target(data: &Path, path: &Path, target: Target) -> bool {
         Target::WriteAhead => extension == "wal",
         Target::ScrubFile => path.ends_with("scrub.json"),
         Target::Version => path.ends_with("version"),
+        Target::NodeFile => {
+            replica.is_none() && extension != "wal" && !path.starts_with(data.join("abandoned"))
+        }
     }
 }

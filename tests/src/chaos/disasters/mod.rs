@@ -59,7 +59,7 @@ fn run_on(nodes: &mut Nodes, schedule: &Schedule) -> Tested {
             ledger.write_what_is_possible(nodes)?;
         }
         restore(nodes, &mut ledger, schedule.survivor)?;
-        if faults::end(nodes)? {
+        if faults::end(nodes, &mut ledger)? {
             restore(nodes, &mut ledger, schedule.survivor)?;
         }
     }

@@ -3,9 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use tempfile::TempDir;
+
 use super::schedule::NODES;
 use crate::harness::process::{self, Output};
-use crate::harness::{BrokerOptions, Cluster, Tested};
+use crate::harness::{BrokerOptions, Cluster, Tested, paths};
+use crate::under_test::CLOCK_FILE;
 
 const COMMAND_DEADLINE: Duration = Duration::from_mins(2);
 
@@ -48,6 +51,8 @@ pub(super) struct Nodes {
     /// By node id, from 1.
     pub machines: Vec<Machine>,
     binary: String,
+    /// Has a file for each node whose clock was set, named after its id.
+    clocks: TempDir,
     /// The data directories that the operator has moved aside.
     aside: Vec<PathBuf>,
     begun: Instant,
@@ -56,7 +61,10 @@ pub(super) struct Nodes {
 
 impl Nodes {
     pub(super) fn found(binary: &str) -> Tested<Self> {
-        let cluster = Cluster::start_with(binary, NODES, |options: BrokerOptions, _| {
+        let clocks = paths::fresh("clocks")?;
+        let cluster = Cluster::start_with(binary, NODES, |options: BrokerOptions, node| {
+            let clock = clocks.path().join(node.to_string());
+            let options = options.environment(CLOCK_FILE, &clock.to_string_lossy());
             SETTINGS.iter().fold(options, |options, (key, value)| options.set(key, value))
         })?;
         let machine = |node| Machine {
@@ -65,7 +73,15 @@ impl Nodes {
         };
         let machines = (1..=NODES).map(machine).collect();
         let (binary, begun) = (binary.to_owned(), Instant::now());
-        Ok(Self { cluster, machines, binary, aside: Vec::new(), begun, history: Vec::new() })
+        Ok(Self {
+            cluster,
+            machines,
+            binary,
+            clocks,
+            aside: Vec::new(),
+            begun,
+            history: Vec::new(),
+        })
     }
 
     /// Adds an event to the history.
@@ -83,6 +99,12 @@ impl Nodes {
 
     pub(super) fn data_dir(&self, node: usize) -> PathBuf {
         self.cluster.brokers()[node - 1].data_dir().to_owned()
+    }
+
+    /// Sets the clock of a machine, whether its node is running or not.
+    pub(super) fn set_clock(&mut self, node: usize, ahead_ms: i64) -> Tested {
+        self.machine(node).has_wrong_clock = ahead_ms != 0;
+        Ok(std::fs::write(self.clocks.path().join(node.to_string()), ahead_ms.to_string())?)
     }
 
     pub(super) fn state(&mut self, node: usize) -> Tested<State> {

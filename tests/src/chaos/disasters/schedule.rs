@@ -37,9 +37,9 @@ pub enum Fault {
     Unmount { node: usize },
     /// The node restarts with an empty directory, and its volume never returns.
     LoseDisk { node: usize },
-    /// The node restarts with a wrong clock. With `jumps`, it is correct when the process begins.
+    /// The node restarts with a wrong clock. With `jumps`, the clock changes without a restart.
     Clock { node: usize, ahead_ms: i64, jumps: bool },
-    /// The node restarts with another peer address.
+    /// The node restarts with other addresses for its peers and its clients.
     Move { node: usize },
 }
 
@@ -58,6 +58,8 @@ pub enum Target {
     Metadata,
     WriteAhead,
     Version,
+    /// Any file outside the replicas and the write-ahead files, such as a cache.
+    NodeFile,
 }
 
 impl Schedule {
@@ -99,6 +101,7 @@ fn fault(random: &mut ChaCha8Rng, survivor: usize, wrong_clock: usize) -> Fault 
         flip(victim, Target::Metadata),
         flip(victim, Target::WriteAhead),
         flip(victim, Target::Version),
+        flip(victim, Target::NodeFile),
     ];
     *faults.choose(random).expect("there are faults")
 }

@@ -12,6 +12,7 @@ pub(super) fn advice_after_disasters_loses_only_what_a_plan_names() -> Tested {
         vec![Fault::Stop { node: 1 }, Fault::LoseDisk { node: 2 }, Fault::Unmount { node: 3 }],
         vec![
             Fault::Clock { node: 1, ahead_ms: MONTH_MS, jumps: false },
+            Fault::Clock { node: 1, ahead_ms: -MONTH_MS, jumps: true },
             Fault::Move { node: 3 },
             Fault::Flip { node: 2, target: Target::Version, choice: 0 },
             Fault::Flip { node: 3, target: Target::Value, choice: 0 },
