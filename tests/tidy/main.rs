@@ -248,8 +248,14 @@ fn only_listed_files_use_the_default_hasher() {
 /// `serve` passes on the faults of its `TestSetup`, which the shipped binary leaves at the default.
 #[test]
 fn only_dev_node_creates_faults_in_the_product() {
-    let creations =
-        ["Faults {", "RequestFaults::new(", "clock.advance(", "clock.jump(", "Clock::ahead_by("];
+    let creations = [
+        "Faults {",
+        "RequestFaults::new(",
+        "clock.advance(",
+        "clock.jump(",
+        "Clock::ahead_by(",
+        "Clock::simulated(",
+    ];
     check(|source| {
         let is_checked = source.path.starts_with("broker/")
             && !source.is_test()
