@@ -211,7 +211,7 @@ impl Controller {
 }
 
 /// Whether the replica on `node` may have acknowledged records that no other one has. A live `leader` has all
-/// of them.
+/// of them. A partner must be complete even if it leads, which it does until it notices that it is alone.
 fn may_need(
     partition: &PartitionImage,
     node: NodeId,
@@ -219,9 +219,9 @@ fn may_need(
     complete_partners: &BTreeSet<ReplicaId>,
 ) -> bool {
     let is_led = leader.is_some_and(|it| it != node && partition.replica_on(it).is_some());
-    let has_partner = partner_of(partition, node)
-        .is_some_and(|(partner, _)| complete_partners.contains(&partner));
-    partition.replica_on(node).is_some() && !is_led && !has_partner
+    let has_other_copy = partner_of(partition, node)
+        .map_or(is_led, |(partner, _)| complete_partners.contains(&partner));
+    partition.replica_on(node).is_some() && !has_other_copy
 }
 
 /// The other one of exactly two replicas. It cannot lead alone, but has all records if it votes.
@@ -265,7 +265,9 @@ mod tests {
             (on(&[1, 2]), None, true, false),
             (on(&[2, 1]), None, true, false),
             (on(&[1, 2]), None, false, true),
-            (growing, None, true, true),
+            (on(&[1, 2]), Some(2), false, true),
+            (growing.clone(), None, true, true),
+            (growing, Some(2), false, false),
             (on(&[1, 2, 3]), Some(2), false, false),
             (on(&[1, 2, 3]), Some(1), true, true),
             (on(&[1, 2, 3]), None, true, true),
