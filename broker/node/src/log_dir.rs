@@ -378,9 +378,10 @@ impl LogDir {
         }
         let has_others = image.replicas.len() > 1;
         let (mut log, report) = self.recover_log(replica, config, state, has_others)?;
-        // A move that removes replicas needs a leader to end. Its cancellation may remove the new replica
-        // that could not be filled, and then the log can stay in service with its damage.
-        if has_others && image.replicas.len() <= image.target.len() {
+        // A move that only removes replicas needs a leader to end. It may be the cancellation that removes a
+        // new replica that could not be filled, and then the log can stay in service with its damage.
+        let only_removes = image.is_moving() && image.adding.is_empty();
+        if has_others && !only_removes {
             self.verify_fenced(&log)?;
         }
         if !has_others && log.skip_lost_tail(image.offset_bound()).map_err(skip_error)? {
@@ -522,5 +523,25 @@ mod tests {
         assert!(!log_dir.admit_epoch("other", 150, Timestamp(DAY)));
         assert!(log_dir.admit_epoch("other", 900, Timestamp(DAY + 1)), "it cannot be so high");
         assert!(log_dir.admit_epoch("other", 201, Timestamp(DAY + 1)), "that was forgotten");
+    }
+
+    #[test]
+    fn fenced_log_is_verified_unless_a_move_only_removes_replicas() {
+        let (old, new) = (ReplicaId(1000), ReplicaId(1001));
+        let both = PartitionImage::new(vec![(old, NodeId(1)), (new, NodeId(2))]);
+        let draining = PartitionImage { target: vec![new], adding: vec![new], ..both.clone() };
+        let canceled = PartitionImage { target: vec![old], ..both.clone() };
+        for (image, is_verified) in [(both, true), (draining, true), (canceled, false)] {
+            let dir = tempfile::tempdir().unwrap();
+            let disk = MappedDisk::open(dir.path()).unwrap();
+            let log_dir = LogDir::open(disk, LogDirConfig::new(NodeId(1))).unwrap().log_dir;
+            let key = (TopicId::ZERO, PartitionIndex(0));
+            let open = || log_dir.open_log(old, key, &image, LogConfig::default()).unwrap().0;
+            let state = open().state().clone();
+            log_dir.recovered.lock().replicas.insert(old, state);
+            log_dir.note_fenced([old]);
+            drop(open());
+            assert_eq!(log_dir.fenced.lock().is_empty(), is_verified, "{image:?}");
+        }
     }
 }
