@@ -416,11 +416,6 @@ impl LogDir {
                 return Err(RecoverError::ProducersLost.into());
             }
             log.accept_lost_producers().map_err(RecoverError::Io)?;
-            tracing::error!(
-                %replica,
-                "the producer state of deleted records is damaged or missing, and there is no \
-                 other replica; batches that producers retry may be duplicated"
-            );
             self.lost_producers.lock().insert(replica);
         }
         if report.torn_bytes > 0 || report.lost_commit.is_some() || report.lost_end.is_some() {

@@ -120,6 +120,11 @@ impl PartitionLog {
     /// [`lost_producers`](crate::recovery::RecoveryReport::lost_producers)) and that no other replica has
     /// them. From now on, the log continues as if there had been none.
     pub fn accept_lost_producers(&self) -> io::Result<()> {
+        tracing::error!(
+            replica = %self.replica,
+            "the producer state of deleted records is damaged or missing, and there is no \
+             other replica; batches that producers retry may be duplicated"
+        );
         let floor = self.segments[0].header.base_index.prev();
         self.write_snapshot(floor, &ProducerTable::default())?.sync()?;
         self.disk.sync_dir(&self.dir)
