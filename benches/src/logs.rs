@@ -66,7 +66,7 @@ impl Workbench {
 
 /// The state of a group's only voter.
 pub fn lone_voter() -> ReplicaState {
-    let membership = Membership { voters: vec![REPLICA], ..Membership::default() };
+    let membership = Membership::alone(REPLICA);
     ReplicaState {
         vote: VoteState { term: 1, vote: 0, commit: LogIndex(1) },
         log_start: LogStart {

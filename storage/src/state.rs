@@ -33,6 +33,13 @@ pub struct Membership {
     pub auto_leave: bool,
 }
 
+impl Membership {
+    /// A group with no other member than this voter.
+    pub fn alone(voter: ReplicaId) -> Self {
+        Self { voters: vec![voter], ..Self::default() }
+    }
+}
+
 /// The start of the log: everything before it was deleted, or never existed here.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LogStart {

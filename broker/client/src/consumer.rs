@@ -16,7 +16,9 @@ use vltava_protocol::messages::list_offsets_request::{
 use vltava_protocol::messages::offset_for_leader_epoch_request::{
     OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
-use vltava_protocol::record::batch::{BatchError, BatchHeader, split_batches, verify_crc};
+use vltava_protocol::record::batch::{
+    BatchError, BatchHeader, MAGIC_AT, split_batches, verify_crc,
+};
 use vltava_protocol::record::record::PayloadError;
 
 use super::connection::Versions;
@@ -33,8 +35,6 @@ const THROTTLED_PAUSE_MIN: Duration = Duration::from_millis(50);
 pub const EARLIEST: i64 = -2;
 /// The `ListOffsets` timestamp that stands for the end of the log.
 pub const LATEST: i64 = -1;
-/// The position of the magic byte, which is the same in all message formats.
-const MAGIC_AT: usize = 16;
 /// Only records of committed transactions are returned.
 const READ_COMMITTED: i8 = 1;
 /// Versions that name topics. Version 13 uses ids instead.

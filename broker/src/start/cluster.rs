@@ -21,7 +21,6 @@ use vltava_metadata::security::Policy;
 use vltava_node::clock::Clock;
 use vltava_node::controller::Controller;
 use vltava_node::controller::follower::Follower;
-use vltava_node::log_dir::abandoned::GROUP_ZERO_NAME;
 use vltava_node::log_dir::{LogDir, OpenError};
 use vltava_node::partition::{Identity, Partition};
 use vltava_node::partitions::Partitions;
@@ -32,7 +31,7 @@ use vltava_node::peers::listener::PeerListener;
 use vltava_node::peers::tls::NodeTls;
 use vltava_node::pipelines::crash_file;
 use vltava_node::tasks;
-use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId, TopicPartition};
+use vltava_protocol::ids::{METADATA_TOPIC, NodeId, PartitionIndex, TopicId, TopicPartition};
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::node::MetadataReplica;
 use vltava_storage::recovery::RecoverError;
@@ -276,7 +275,7 @@ fn open_group_zero(
     if !cluster.is_founder {
         image.founders = Vec::new();
     }
-    let tp = TopicPartition { topic: GROUP_ZERO_NAME.into(), partition: PartitionIndex(0) };
+    let tp = TopicPartition { topic: METADATA_TOPIC.into(), partition: PartitionIndex(0) };
     let identity = Identity { tp, topic_id: TopicId::ZERO, replica };
     log_dir.remove_lost_controllers(replica);
     let partition = partitions.open(identity, &image, &Arc::new(TopicConfig::of_metadata()))?;

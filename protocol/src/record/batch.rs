@@ -4,6 +4,8 @@
 //! It says nothing about the payload: batches from clients are checked by `validate`, those on
 //! disk by their checksum.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use super::compression::{Codec, CompressionError, INFLATED_BYTES_MAX, decompress};
@@ -18,6 +20,10 @@ pub const BATCH_OVERHEAD_BYTES: usize = 12;
 pub const BATCH_PREFIX_BYTES: usize = 16;
 /// The only supported format. Kafka 4 has dropped the formats 0 and 1.
 pub const MAGIC: i8 = 2;
+/// The position of the magic, which is the same in all formats.
+pub const MAGIC_AT: usize = BATCH_PREFIX_BYTES;
+/// The position of the checksum, which covers all bytes after it.
+pub const CRC_RANGE: Range<usize> = CRC_AT..ATTRIBUTES_AT;
 
 const CRC_AT: usize = 17;
 const ATTRIBUTES_AT: usize = 21;
@@ -310,7 +316,7 @@ impl BatchHeader {
         let prefix = Self::encode_prefix(self.base_offset, self.batch_length, self.leader_epoch);
         batch[..BATCH_PREFIX_BYTES].copy_from_slice(&prefix);
         batch[16..17].copy_from_slice(&self.magic.to_be_bytes());
-        batch[17..21].copy_from_slice(&self.crc.to_be_bytes());
+        batch[CRC_RANGE].copy_from_slice(&self.crc.to_be_bytes());
         batch[21..23].copy_from_slice(&self.attributes.0.to_be_bytes());
         batch[23..27].copy_from_slice(&self.last_offset_delta.to_be_bytes());
         batch[27..35].copy_from_slice(&self.base_timestamp.0.to_be_bytes());
@@ -331,7 +337,7 @@ impl BatchHeader {
         self.batch_length = i32::try_from(length).expect("builders bound a batch below 2 GiB");
         self.write(batch);
         self.crc = crc32c(&batch[ATTRIBUTES_AT..]);
-        batch[CRC_AT..ATTRIBUTES_AT].copy_from_slice(&self.crc.to_be_bytes());
+        batch[CRC_RANGE].copy_from_slice(&self.crc.to_be_bytes());
     }
 }
 

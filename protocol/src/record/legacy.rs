@@ -6,13 +6,12 @@
 use bytes::{Buf, Bytes, BytesMut};
 use crc_fast::crc32_iso_hdlc;
 
+use super::batch::MAGIC_AT;
 use super::builder::{BatchBuilder, BatchFields};
 use super::compression::{Codec, CompressionError, INFLATED_BYTES_MAX, decompress};
 use super::record::{Headers, Record};
 use crate::ids::{Offset, Timestamp};
 
-/// The position of the format in an entry of a message set, as in a batch.
-const MAGIC_AT: usize = 16;
 /// Checksum, format, attributes, and the sizes of key and value.
 const MESSAGE_BYTES_MIN: usize = 14;
 /// The position of the header's checksum in an LZ4 frame, as Kafka writes it.

@@ -55,7 +55,7 @@ impl PartitionLog {
     /// with the same indexes and epoch as the new ones.
     pub fn skip_lost_tail(&mut self, bound: Offset) -> Result<bool, AppendError> {
         let Some(lost) = &self.state.vote_suspended else { return Ok(false) };
-        let alone = Membership { voters: vec![self.replica], ..Membership::default() };
+        let alone = Membership::alone(self.replica);
         let is_change = |index| {
             let kind = self.internal_at(LogIndex(index));
             matches!(kind, Some(InternalKind::ConfChange | InternalKind::ConfChangeV2))

@@ -15,12 +15,11 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
-use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use vltava_protocol::ids::Offset;
-use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, verify_crc};
+use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, CRC_RANGE, verify_crc};
 
 use super::{RecoverError, Recovery, RecoveryReport};
 use crate::compaction::LoadedSet;
@@ -40,8 +39,6 @@ use crate::state::ReplicaState;
 const STEP_BYTES: u64 = 1 << 20;
 /// The largest gap that can be filled. Its copies are kept in memory, and any single batch fits.
 const GAP_BYTES_MAX: u64 = 128 << 20;
-/// The position of the checksum in a batch.
-const CRC_RANGE: Range<usize> = 17..21;
 const NO_LIMIT: LogIndex = LogIndex(u64::MAX);
 
 /// The segments of a replicated log that may be damaged. All reads block on the disk.

@@ -166,7 +166,7 @@ fn find(disk: &Arc<dyn Disk>, recovered: &Recovered) -> Result<Vec<Damaged>, Com
         let durable = recovered.durable_of(replica);
         let (disk_of_log, config) = (disk.clone(), LogConfig::default());
         let opened = PartitionLog::recover(disk_of_log, replica, config, state.clone(), &durable);
-        let alone = Membership { voters: vec![replica], ..Membership::default() };
+        let alone = Membership::alone(replica);
         let is_alone = state.memberships.last().is_some_and(|(_, members)| *members == alone);
         let (error, remedy) = match opened {
             Ok((log, report)) if report.lost_producers => {

@@ -64,6 +64,12 @@ impl MetadataImage {
             && !partitions.any(|partition| partition.node_of(replica).is_some())
     }
 
+    /// Whether a former member of the group of `partition` has left it for good. An id that is newer than
+    /// this image may belong to a live replica.
+    pub fn has_left(&self, partition: &PartitionImage, replica: ReplicaId) -> bool {
+        replica.0 < self.next_replica_id && partition.node_of(replica).is_none()
+    }
+
     /// Whether a replica may have been created by metadata that was lost.
     pub fn has_forgotten(&self, replica: ReplicaId) -> bool {
         self.unknown_ids.iter().any(|ids| ids.contains(&replica.0))

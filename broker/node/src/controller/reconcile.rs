@@ -12,7 +12,6 @@ use vltava_metadata::{MetadataImage, decide};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{NodeId, PartitionIndex};
 use vltava_protocol::record::InternalKind;
-use vltava_storage::ids::ReplicaId;
 
 use super::{Controller, refusal};
 
@@ -153,10 +152,10 @@ impl Controller {
                 }
                 let Some(local) = self.partitions.get_by_id(topic.id, index) else { continue };
                 if partition.target.len() == 2 {
-                    // A replica that is newer than this image is unknown to it, but may be alive.
-                    let was_given =
-                        |id: ReplicaId| id.0 < image.next_replica_id && !image.has_forgotten(id);
-                    local.drop_lost_voter(|id| was_given(id) && partition.node_of(id).is_none());
+                    // A replica that only lost metadata knew may be alive.
+                    local.drop_lost_voter(|id| {
+                        image.has_left(partition, id) && !image.has_forgotten(id)
+                    });
                 }
                 if local.is_move_paused() {
                     self.note_failure("move a partition that would keep only damaged replicas");

@@ -368,10 +368,9 @@ impl Controller {
         let image = self.image();
         let recover = |(topic, index): &PartitionKey| {
             let partition = image.topic_by_id(*topic)?.partition(*index)?;
-            let is_gone =
-                |id: ReplicaId| id.0 < image.next_replica_id && partition.node_of(id).is_none();
             let local = self.partitions.get_by_id(*topic, *index)?;
-            Some(local.recover_unclean(partition.offset_bound(), is_gone))
+            let bound = partition.offset_bound();
+            Some(local.recover_unclean(bound, |id| image.has_left(partition, id)))
         };
         partitions.iter().map(|key| recover(key).unwrap_or_default()).collect()
     }

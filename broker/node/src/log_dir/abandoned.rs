@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use vltava_metadata::image::{is_loss_between, keeps_metadata};
-use vltava_protocol::ids::PartitionIndex;
+use vltava_protocol::ids::{METADATA_TOPIC, PartitionIndex};
 use vltava_storage::abandoned::{KeepError, keep, size_bytes};
 use vltava_storage::disk::Disk;
 use vltava_storage::ids::ReplicaId;
@@ -14,9 +14,6 @@ use vltava_storage::paths::{ABANDONED_DIR, replica_dir};
 
 use super::LogDir;
 use crate::telemetry::failures::Failures;
-
-/// The name of group 0's log in log lines and directories. It is not a topic.
-pub const GROUP_ZERO_NAME: &str = "__cluster_metadata";
 
 /// How many characters of a topic's name are used, so that the name of a directory has at most 255 bytes.
 const TOPIC_CHARS_MAX: usize = 200;
@@ -72,7 +69,7 @@ impl LogDir {
     /// has all committed records of `lost`, unless the metadata was recovered in between.
     pub fn remove_lost_controller(&self, lost: ReplicaId, present: ReplicaId) {
         if is_loss_between(lost, present) {
-            self.move_aside(lost, GROUP_ZERO_NAME, PartitionIndex(0));
+            self.move_aside(lost, METADATA_TOPIC, PartitionIndex(0));
         } else {
             self.delete(lost);
         }

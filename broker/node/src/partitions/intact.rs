@@ -131,10 +131,8 @@ impl Partitions {
         let (replica, topic) = (damaged.replica, image.topic_by_id(key.0)?);
         let assigned = topic.partition(key.1)?;
         let (_, members) = damaged.state.memberships.last()?;
-        let is_gone =
-            |id: ReplicaId| id.0 < image.next_replica_id && assigned.node_of(id).is_none();
-        if !members.voters.iter().chain(&members.outgoing).all(|id| *id == replica || is_gone(*id))
-        {
+        let mut voters = members.voters.iter().chain(&members.outgoing);
+        if !voters.all(|id| *id == replica || image.has_left(assigned, *id)) {
             return None;
         }
         // It is removed, so that a failure is not repeated without a new plan.

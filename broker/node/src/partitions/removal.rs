@@ -12,19 +12,17 @@ use std::collections::BTreeMap;
 use vltava_metadata::MetadataImage;
 use vltava_metadata::decide::Damaged;
 use vltava_metadata::records::MetadataRecord;
-use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId};
+use vltava_protocol::ids::{NodeId, PartitionIndex};
 use vltava_storage::ids::ReplicaId;
 
 use super::Partitions;
-
-/// A partition: its topic's id, and its index.
-type PartitionKey = (TopicId, PartitionIndex);
+use crate::peers::messages::PartitionId;
 
 /// The local replicas whose records other replicas are known to have.
 #[derive(Debug, Default)]
 pub(super) struct Evidence {
     /// Those that completed moves have left behind.
-    moved: BTreeMap<PartitionKey, Vec<ReplicaId>>,
+    moved: BTreeMap<PartitionId, Vec<ReplicaId>>,
     /// The damaged ones that this node is replacing.
     repaired: Vec<ReplicaId>,
 }
@@ -70,7 +68,7 @@ impl Evidence {
         &mut self,
         image: &MetadataImage,
         replica: ReplicaId,
-        key: PartitionKey,
+        key: PartitionId,
     ) -> bool {
         let has_moved = self.moved.remove(&key).is_some_and(|left| left.contains(&replica));
         let is_deleted = image.topic_by_id(key.0).is_none() && !image.has_forgotten(replica);
@@ -155,7 +153,7 @@ impl Partitions {
         }
     }
 
-    fn remove_files(&self, image: &MetadataImage, replica: ReplicaId, key: PartitionKey) {
+    fn remove_files(&self, image: &MetadataImage, replica: ReplicaId, key: PartitionId) {
         let (id, partition) = key;
         let known = image.topic_by_id(id);
         let topic = known.map_or_else(|| id.to_string(), |topic| topic.name.to_string());
@@ -178,12 +176,12 @@ impl Partitions {
 mod tests {
     use vltava_metadata::ClusterVersion;
     use vltava_metadata::decide::{self, Decision};
-    use vltava_protocol::ids::Offset;
+    use vltava_protocol::ids::{Offset, TopicId};
     use vltava_storage::log::next_after_loss;
 
     use super::*;
 
-    const KEY: PartitionKey = (TopicId(uuid::Uuid::from_u128(1)), PartitionIndex(0));
+    const KEY: PartitionId = (TopicId(uuid::Uuid::from_u128(1)), PartitionIndex(0));
     /// The replica on node 1. Node 2 has replica 1001.
     const OWN: ReplicaId = ReplicaId(1000);
 

@@ -59,7 +59,7 @@ pub fn continue_alone(
         log.forget_terms();
     }
     log.save_vote(VoteState { term: current_term + EPOCHS_AHEAD, vote: 0, commit });
-    log.set_membership(commit, Membership { voters: vec![replica], ..Membership::default() });
+    log.set_membership(commit, Membership::alone(replica));
     log.suspend_vote(None);
     Ok(())
 }
