@@ -384,7 +384,9 @@ impl LogDir {
         if has_others && !only_removes {
             self.verify_fenced(&log)?;
         }
-        if !has_others && log.skip_lost_tail(image.offset_bound()).map_err(skip_error)? {
+        // The log's own membership decides: the metadata also names replicas that have not joined the group
+        // yet, or have left it.
+        if log.skip_lost_tail(image.offset_bound()).map_err(skip_error)? {
             tracing::warn!(
                 %replica, from = %report.end_offset, to = %log.end_offset(),
                 "the only replica may have lost its newest records; skipping their offsets"
@@ -537,6 +539,24 @@ mod tests {
             log_dir.note_fenced([old]);
             drop(open());
             assert_eq!(log_dir.fenced.lock().is_empty(), is_verified, "{image:?}");
+        }
+    }
+
+    #[test]
+    fn only_member_skips_its_lost_offsets_during_a_move() {
+        let (own, other) = (ReplicaId(1000), ReplicaId(1001));
+        let both = PartitionImage::new(vec![(own, NodeId(1)), (other, NodeId(2))]);
+        let moving = PartitionImage { founders: vec![own], adding: vec![other], ..both.clone() };
+        for (image, end) in [(moving, 1_000_000_000), (both, 0)] {
+            let dir = tempfile::tempdir().unwrap();
+            let disk = MappedDisk::open(dir.path()).unwrap();
+            let log_dir = LogDir::open(disk, LogDirConfig::new(NodeId(1))).unwrap().log_dir;
+            let key = (TopicId::ZERO, PartitionIndex(0));
+            let open = || log_dir.open_log(own, key, &image, LogConfig::default()).unwrap().0;
+            let mut state = open().state().clone();
+            state.vote_suspended = Some(Box::default());
+            log_dir.recovered.lock().replicas.insert(own, state);
+            assert_eq!(open().end_offset(), Offset(end), "{image:?}");
         }
     }
 }
