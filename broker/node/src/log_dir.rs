@@ -555,8 +555,11 @@ mod tests {
             let open = || log_dir.open_log(own, key, &image, LogConfig::default()).unwrap().0;
             let mut state = open().state().clone();
             state.vote_suspended = Some(Box::default());
+            state.memberships[0].0 = LogIndex(9);
             log_dir.recovered.lock().replicas.insert(own, state);
-            assert_eq!(open().end_offset(), Offset(end), "{image:?}");
+            let log = open();
+            assert_eq!(log.end_offset(), Offset(end), "{image:?}");
+            assert_eq!(log.membership_at(log.last_index()).is_some(), end > 0, "{image:?}");
         }
     }
 }

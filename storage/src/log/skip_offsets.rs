@@ -65,6 +65,11 @@ impl PartitionLog {
         if self.membership_at(LogIndex(u64::MAX)) != Some(&alone) || unapplied.any(is_change) {
             return Ok(false);
         }
+        // The tail may have contained the last membership change. Changes before its index would be ignored.
+        let last = self.last_index();
+        for (since, _) in &mut self.state.memberships {
+            *since = last.min(*since);
+        }
         // The tail may contain earlier skips. An epoch has started after each of them.
         let newest_start = lost.epochs.starts().last().map(|start| start.first_offset);
         let known_end = self.tail.offset.max(newest_start.unwrap_or(Offset::ZERO));
