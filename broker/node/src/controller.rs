@@ -51,7 +51,7 @@ use crate::peers::membership::members_known_to;
 use crate::peers::messages::{AppendMetadata, MetadataAppend, SkipMetadata};
 use crate::peers::request::PeerError;
 
-mod admission;
+pub mod admission;
 mod audit;
 pub mod follower;
 mod limits;

@@ -80,6 +80,18 @@ pub enum OpenError {
     Deleted,
 }
 
+impl OpenError {
+    /// Whether the replica must be repaired or replaced.
+    pub fn is_damage(&self) -> bool {
+        matches!(
+            self,
+            Self::Recover(RecoverError::Damaged { .. } | RecoverError::ProducersLost)
+                | Self::OtherPartition(..)
+                | Self::Deleted
+        )
+    }
+}
+
 /// The parameters for opening a node's directory.
 #[derive(Clone, Debug)]
 pub struct LogDirConfig {

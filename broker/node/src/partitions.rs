@@ -34,7 +34,7 @@ use crate::telemetry::metrics::RaftMetrics;
 
 pub mod intact;
 mod opening;
-mod removal;
+pub mod removal;
 
 /// How many partitions transfer their leadership at the same time.
 const TRANSFER_AT_ONCE: usize = 50;
@@ -412,12 +412,7 @@ impl Partitions {
             }
             return;
         };
-        let is_damaged = matches!(
-            error,
-            OpenError::Recover(RecoverError::Damaged { .. } | RecoverError::ProducersLost)
-                | OpenError::OtherPartition(..)
-                | OpenError::Deleted
-        );
+        let is_damaged = error.is_damage();
         let is_newer = matches!(error, OpenError::Recover(RecoverError::Newer(_)));
         let missing = Unopened { topic_id, tp, error: error.to_string(), is_damaged, is_newer };
         if known.as_ref() != Some(&missing) {

@@ -212,7 +212,7 @@ impl Controller {
 
 /// Whether the replica on `node` may have acknowledged records that no other one has. A live `leader` has all
 /// of them. A partner must be complete even if it leads, which it does until it notices that it is alone.
-fn may_need(
+pub fn may_need(
     partition: &PartitionImage,
     node: NodeId,
     leader: Option<NodeId>,

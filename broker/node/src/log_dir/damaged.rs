@@ -16,7 +16,6 @@ use super::LogDir;
 
 /// How long the flusher may take to write a row.
 const FLUSH_MAX: Duration = Duration::from_secs(10);
-const FLUSH_PAUSE: Duration = Duration::from_millis(1);
 /// How much a verification reads at a time.
 const VERIFY_BYTES: u64 = 1 << 20;
 
@@ -51,20 +50,22 @@ impl LogDir {
 
     /// Keeps the segments of the log as an abandoned replica, and opens it as that of the only voter. It ends
     /// after `intact`, and then skips at least the offsets before `offset_bound`. It counts as damaged until
-    /// the flush items of the result are durable, also after an error. Blocks on the disk.
+    /// the flush items of the result are durable, also after an error. Blocks on the disk, and calls
+    /// `pause` while it waits for the flusher.
     pub fn continue_from(
         &self,
         mut damaged: DamagedLog,
         tp: &TopicPartition,
         intact: IntactPart,
         offset_bound: Offset,
+        pause: impl FnMut(),
     ) -> Result<PartitionLog, RecoverError> {
         let replica = damaged.replica;
         self.keep_copy(replica, &tp.topic, tp.partition).map_err(io::Error::other)?;
         // They may include records after the damage, whose offsets are about to count as committed again.
         Snapshots::new(self.disk.clone(), self.queue.clone(), replica).remove_all()?;
         damaged.begin_cut()?;
-        self.save_row(replica, damaged.state.clone())?;
+        self.save_row(replica, damaged.state.clone(), pause)?;
         let mut log = damaged.cut(intact)?;
         let term = log.state().vote.term;
         continue_alone(&mut log, term, offset_bound).map_err(io::Error::other)?;
@@ -73,7 +74,12 @@ impl LogDir {
     }
 
     /// Replaces the row of a log that is not open, and blocks until it is durable.
-    fn save_row(&self, replica: ReplicaId, state: ReplicaState) -> io::Result<()> {
+    fn save_row(
+        &self,
+        replica: ReplicaId,
+        state: ReplicaState,
+        mut pause: impl FnMut(),
+    ) -> io::Result<()> {
         self.recovered.lock().replicas.insert(replica, state.clone());
         *self.awaited.lock() = Some(replica);
         // The tickets of an open replica are higher.
@@ -84,7 +90,7 @@ impl LogDir {
             if Instant::now() >= deadline {
                 return Err(io::ErrorKind::TimedOut.into());
             }
-            std::thread::sleep(FLUSH_PAUSE);
+            pause();
         }
         Ok(())
     }

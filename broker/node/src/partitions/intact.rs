@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,9 @@ use vltava_storage::recovery::{DamagedLog, IntactPart, RecoverError};
 use super::{Opened, Partitions};
 use crate::partition::{Identity, Partition};
 use crate::peers::messages::PartitionId;
+
+/// How often a truncation checks whether the flusher has written its row.
+const FLUSH_PAUSE: Duration = Duration::from_millis(1);
 
 /// The intact parts of damaged logs. Verifying a large log takes longer than a request may, so the next
 /// request must find the result.
@@ -34,6 +38,26 @@ impl LogReport {
     /// The report of a replica whose end is unknown.
     pub fn unknown(state: Condition) -> Self {
         Self { state, end: None }
+    }
+
+    /// The report of a replica that could not be opened, from the search for its intact part.
+    pub fn of_damaged(
+        replica: ReplicaId,
+        intact: Result<Option<IntactPart>, RecoverError>,
+    ) -> Self {
+        match intact {
+            Ok(Some(intact)) => {
+                let term = u64::try_from(intact.epoch.0).unwrap_or_default();
+                let (index, offset) = (intact.last_index.0, Some(intact.end_offset));
+                Self { state: Condition::Damaged, end: Some(IntactEnd { term, index, offset }) }
+            }
+            Ok(None) => Self::unknown(Condition::OutOfService),
+            Err(RecoverError::Newer(_)) => Self::unknown(Condition::Unreported),
+            Err(error) => {
+                tracing::warn!(%replica, %error, "cannot find the intact part of the log");
+                Self::unknown(Condition::OutOfService)
+            }
+        }
     }
 
     /// The report of an open replica, without reading its log.
@@ -69,22 +93,7 @@ impl Partitions {
             let end = is_deleted.then_some(IntactEnd { term: 0, index: 0, offset: None });
             return LogReport { state: Condition::OutOfService, end };
         };
-        match self.intact_part(&log) {
-            Ok(Some(intact)) => {
-                let term = u64::try_from(intact.epoch.0).unwrap_or_default();
-                let (index, offset) = (intact.last_index.0, Some(intact.end_offset));
-                LogReport {
-                    state: Condition::Damaged,
-                    end: Some(IntactEnd { term, index, offset }),
-                }
-            }
-            Ok(None) => LogReport::unknown(Condition::OutOfService),
-            Err(RecoverError::Newer(_)) => LogReport::unknown(Condition::Unreported),
-            Err(error) => {
-                tracing::warn!(replica = %log.replica, %error, "cannot find the intact part of the log");
-                LogReport::unknown(Condition::OutOfService)
-            }
-        }
+        LogReport::of_damaged(log.replica, self.intact_part(&log))
     }
 
     fn intact_part(&self, log: &DamagedLog) -> Result<Option<IntactPart>, RecoverError> {
@@ -138,7 +147,9 @@ impl Partitions {
         // It is removed, so that a failure is not repeated without a new plan.
         let intact = self.intact_parts.try_lock()?.remove(&replica)?;
         let tp = TopicPartition { topic: topic.name.clone(), partition: key.1 };
-        let continued = self.log_dir.continue_from(damaged, &tp, intact, assigned.offset_bound());
+        let pause = || std::thread::sleep(FLUSH_PAUSE);
+        let continued =
+            self.log_dir.continue_from(damaged, &tp, intact, assigned.offset_bound(), pause);
         let log = continued
             .inspect_err(|error| {
                 tracing::error!(partition = %tp, %replica, %error, "cannot continue from the intact part of the log");

@@ -20,17 +20,17 @@ use crate::peers::messages::PartitionId;
 
 /// The local replicas whose records other replicas are known to have.
 #[derive(Debug, Default)]
-pub(super) struct Evidence {
+pub struct Evidence {
     /// Those that completed moves have left behind.
     moved: BTreeMap<PartitionId, Vec<ReplicaId>>,
     /// The damaged ones that this node is replacing.
-    repaired: Vec<ReplicaId>,
+    pub repaired: Vec<ReplicaId>,
 }
 
 impl Evidence {
     /// Learns from a record that is about to be applied to `image`. If replicas are replaced after a move,
     /// one that the move has left behind may be the last copy again.
-    fn learn(&mut self, own: NodeId, image: &MetadataImage, record: &MetadataRecord) {
+    pub fn learn(&mut self, own: NodeId, image: &MetadataImage, record: &MetadataRecord) {
         match record {
             MetadataRecord::Replicas { id, partition, replicas, starts_empty, .. } => {
                 let key = (*id, PartitionIndex(*partition));
@@ -64,7 +64,7 @@ impl Evidence {
     }
 
     /// Whether a replica that `image` no longer contains may be deleted. This uses up the evidence.
-    fn allows_deletion(
+    pub fn allows_deletion(
         &mut self,
         image: &MetadataImage,
         replica: ReplicaId,
