@@ -91,6 +91,18 @@ pub enum Bug {
     OffsetsGivenTwice,
     /// After a loss, the metadata continues with the ids that it believes to be free.
     IdsGivenTwice,
+    /// An unclean election ignores a running node that has not opened its replica.
+    UnopenedReplicaIgnored,
+    /// A replica that a recovery abandons is deleted instead of moved aside.
+    AbandonedReplicaDeleted,
+    /// A node with an empty directory is admitted although its old one may have the last copy of records.
+    EmptyDirectoryAdmitted,
+    /// An unclean election does not count the intact part of a damaged log.
+    DamagedLogIgnored,
+    /// After a loss, a log continues at the next multiple of a billion, however close that is.
+    SkipEndsAtBillion,
+    /// The metadata does not learn how many billions of offsets a partition has used.
+    OffsetBoundNotRaised,
     /// A consumer may commit in any epoch.
     StaleEpochCommits,
     /// A worker of a share group gets records before it is committed that it has them.

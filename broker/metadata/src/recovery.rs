@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 use vltava_protocol::format::stable_hash;
 use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, TopicId};
+use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::ids::ReplicaId;
 
 /// What a client sends in [`RECOVERY_TAG`](vltava_protocol::messages::extensions::RECOVERY_TAG).
@@ -142,11 +143,15 @@ impl PartitionPlan {
         let has = |state| replicas.iter().any(|it| it.state == state);
         let filled =
             replicas.iter().filter_map(|it| Some((it, it.end.filter(|end| end.index > 0)?)));
+        let filled = filled
+            .filter(|(it, _)| !(planted(Bug::DamagedLogIgnored) && it.state == Condition::Damaged));
         let longest = filled.max_by_key(|(it, end)| {
             (end.term, end.index, it.state == Condition::InService, it.replica)
         });
         let (action, chosen_node, lost_from) = match longest {
-            _ if has(Condition::Unreported) => (Remedy::WaitForReport, None, None),
+            _ if has(Condition::Unreported) && !planted(Bug::UnopenedReplicaIgnored) => {
+                (Remedy::WaitForReport, None, None)
+            }
             Some((chosen, end)) => (Remedy::Continue, Some(chosen.node), end.offset),
             None if has(Condition::NodeDown) => (Remedy::WaitForNode, None, None),
             None => (Remedy::RestartEmpty, None, Some(Offset::ZERO)),

@@ -6,6 +6,7 @@ use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::control::InternalKind;
 
 use super::PartitionLog;
+use crate::bugs::{Bug, planted};
 use crate::error::AppendError;
 use crate::ids::LogIndex;
 use crate::state::Membership;
@@ -18,6 +19,9 @@ const _: () = assert!(OFFSETS_SKIPPED < i32::MAX as i64);
 
 /// The next offset of a log that ends at `end` and may have lost more.
 pub fn next_after_loss(end: Offset) -> Offset {
+    if planted(Bug::SkipEndsAtBillion) {
+        return Offset((end.0 / OFFSETS_SKIPPED + 1) * OFFSETS_SKIPPED);
+    }
     end + OFFSETS_SKIPPED
 }
 

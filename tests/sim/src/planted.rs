@@ -7,10 +7,10 @@ use vltava_storage::bugs::{Bug, plant};
 
 use crate::plan::Plan;
 use crate::simulate::run;
-use crate::{expiry, groups, transactions};
+use crate::{expiry, groups, recovery, transactions};
 
 /// All planted bugs, with their names.
-pub const BUGS: [(&str, Bug); 42] = [
+pub const BUGS: [(&str, Bug); 48] = [
     ("creation-missing-from-wal", Bug::CreationMissingFromWal),
     ("stale-round-resurrected", Bug::StaleRoundResurrected),
     ("cut-recovered-from-older-segment", Bug::CutRecoveredFromOlderSegment),
@@ -49,6 +49,12 @@ pub const BUGS: [(&str, Bug); 42] = [
     ("clock-never-corrected", Bug::ClockNeverCorrected),
     ("offsets-given-twice", Bug::OffsetsGivenTwice),
     ("ids-given-twice", Bug::IdsGivenTwice),
+    ("unopened-replica-ignored", Bug::UnopenedReplicaIgnored),
+    ("abandoned-replica-deleted", Bug::AbandonedReplicaDeleted),
+    ("empty-directory-admitted", Bug::EmptyDirectoryAdmitted),
+    ("damaged-log-ignored", Bug::DamagedLogIgnored),
+    ("skip-ends-at-billion", Bug::SkipEndsAtBillion),
+    ("offset-bound-not-raised", Bug::OffsetBoundNotRaised),
     ("stale-epoch-commits", Bug::StaleEpochCommits),
     ("delivered-before-commit", Bug::DeliveredBeforeCommit),
     ("locks-forgotten", Bug::LocksForgotten),
@@ -86,6 +92,12 @@ pub fn hunt(bug: Bug, first: u64, seeds_max: u64) -> Option<Caught> {
             | Bug::LateEndObeyed
             | Bug::VerificationNotCanceled
             | Bug::OpenTransactionExpired => transactions::run(seed).violation,
+            Bug::UnopenedReplicaIgnored
+            | Bug::AbandonedReplicaDeleted
+            | Bug::EmptyDirectoryAdmitted
+            | Bug::DamagedLogIgnored
+            | Bug::SkipEndsAtBillion
+            | Bug::OffsetBoundNotRaised => recovery::run(seed).violation,
             _ => run(&Plan::of_seed(seed), false).violation,
         };
         Some(Caught { seeds: at + 1, violation: violation?.0 })

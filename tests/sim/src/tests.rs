@@ -5,7 +5,7 @@
 
 use crate::coordinators::Outcome;
 use crate::plan::Plan;
-use crate::{expiry, groups, simulate, transactions};
+use crate::{expiry, groups, recovery, simulate, transactions};
 
 const FIRST_SEED: u64 = 1000;
 
@@ -37,6 +37,11 @@ fn transactions_keep_their_invariants_and_repeat_their_history() {
 #[test]
 fn expiry_keeps_its_invariant_and_repeats_its_history() {
     check_coordinators("expiry", expiry::run);
+}
+
+#[test]
+fn recoveries_keep_their_invariants_and_repeat_their_history() {
+    check_coordinators("recovery", recovery::run);
 }
 
 fn check_coordinators(subject: &str, run: fn(u64) -> Outcome) {

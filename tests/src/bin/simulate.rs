@@ -16,7 +16,7 @@ use clap::{Parser, ValueEnum};
 use vltava_sim::coverage::Coverage;
 use vltava_sim::plan::Plan;
 use vltava_sim::simulate::{Outcome, run, scenario, shrink};
-use vltava_sim::{coordinators, expiry, groups, transactions};
+use vltava_sim::{coordinators, expiry, groups, recovery, transactions};
 
 /// The fewest steps of a history that counts toward `--seeds`.
 const STEPS_MIN: u64 = 2000;
@@ -66,6 +66,8 @@ enum Subject {
     Transactions,
     /// The expiry of offsets and transactional ids, with a wrong clock on one node.
     Expiry,
+    /// Lost disks, damaged files, and an operator who accepts every plan of a recovery.
+    Recovery,
 }
 
 fn main() -> ExitCode {
@@ -85,10 +87,11 @@ fn main() -> ExitCode {
         Subject::Groups => coordinate(&arguments, first, groups::run),
         Subject::Transactions => coordinate(&arguments, first, transactions::run),
         Subject::Expiry => coordinate(&arguments, first, expiry::run),
+        Subject::Recovery => coordinate(&arguments, first, recovery::run),
     }
 }
 
-/// Runs histories of coordinators. Their scenarios are not shortened.
+/// Runs histories of coordinators or recoveries. Their scenarios are not shortened.
 fn coordinate(
     arguments: &Arguments,
     first: u64,

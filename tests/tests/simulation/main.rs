@@ -3,6 +3,7 @@
 
 mod coordinators;
 mod fuzz_frames;
+mod recovery;
 mod replication;
 mod scenarios;
 
@@ -18,6 +19,7 @@ fn main() -> ExitCode {
     let mut suite = Suite::new(module_path!());
     coordinators::add(&mut suite);
     fuzz_frames::add(&mut suite);
+    recovery::add(&mut suite);
     replication::add(&mut suite);
     scenarios::add(&mut suite);
     suite.run()

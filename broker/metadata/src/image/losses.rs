@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, TopicId};
+use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::log::OFFSETS_SKIPPED;
 
@@ -47,7 +48,8 @@ impl MetadataImage {
         let used = end.0.saturating_add(OFFSETS_SKIPPED / 2) / OFFSETS_SKIPPED;
         let extra_billions = u32::try_from(used - i64::from(partition.losses)).ok()?;
         let record = MetadataRecord::OffsetsUsed { id, partition: index.0, extra_billions };
-        let is_needed = extra_billions > partition.extra_billions;
+        let is_needed =
+            extra_billions > partition.extra_billions && !planted(Bug::OffsetBoundNotRaised);
         (is_needed && record.since() <= self.version).then_some(record)
     }
 

@@ -14,6 +14,7 @@ use vltava_metadata::decide::{self, ControlError};
 use vltava_metadata::image::PartitionImage;
 use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_protocol::ids::{NodeId, PartitionIndex};
+use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::node::MetadataReplica;
 
@@ -218,6 +219,9 @@ pub fn may_need(
     leader: Option<NodeId>,
     complete_partners: &BTreeSet<ReplicaId>,
 ) -> bool {
+    if planted(Bug::EmptyDirectoryAdmitted) {
+        return false;
+    }
     let is_led = leader.is_some_and(|it| it != node && partition.replica_on(it).is_some());
     let has_other_copy = partner_of(partition, node)
         .map_or(is_led, |(partner, _)| complete_partners.contains(&partner));

@@ -13,6 +13,7 @@ use vltava_metadata::MetadataImage;
 use vltava_metadata::decide::Damaged;
 use vltava_metadata::records::MetadataRecord;
 use vltava_protocol::ids::{NodeId, PartitionIndex};
+use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::ids::ReplicaId;
 
 use super::Partitions;
@@ -70,6 +71,9 @@ impl Evidence {
         replica: ReplicaId,
         key: PartitionId,
     ) -> bool {
+        if planted(Bug::AbandonedReplicaDeleted) {
+            return true;
+        }
         let has_moved = self.moved.remove(&key).is_some_and(|left| left.contains(&replica));
         let is_deleted = image.topic_by_id(key.0).is_none() && !image.has_forgotten(replica);
         has_moved || is_deleted || self.repaired.contains(&replica)

@@ -1,0 +1,48 @@
+//! Simulates disasters and their recoveries with fixed seeds. `simulate --of recovery` runs more of them.
+
+use std::ops::Range;
+
+use vltava_sim::coverage::Coverage;
+use vltava_sim::recovery;
+use vltava_tests::harness::Suite;
+
+/// The seeds of every test run.
+const SEEDS: Range<u64> = 0..60;
+/// Seeds with which `simulate` has found a bug.
+const REGRESSION_SEEDS: &[u64] = &[];
+
+/// What must have happened at least once across all seeds.
+const MUST_HAPPEN: &[&str] = &[
+    "fault: lost disk",
+    "fault: empty volume",
+    "fault: lost metadata",
+    "fault: bit in a segment",
+    "fault: bit in a write-ahead file",
+    "fault: bit in an index or another side file",
+    "volume returns",
+    "offsets near a multiple of a billion",
+    "empty directory waits",
+    "empty directory admitted",
+    "batches repaired",
+    "damaged replica replaced",
+    "replica moved aside",
+    "stale plan rejected",
+    "plan waits for a node",
+    "plan continues from a replica in service",
+    "plan continues from a damaged log",
+    "plan restarts the partition empty",
+];
+
+pub(super) fn add(suite: &mut Suite) {
+    suite.add(recoveries_violate_no_invariant).takes(20, 100);
+}
+
+fn recoveries_violate_no_invariant() {
+    let mut coverage = Coverage::default();
+    for seed in SEEDS.chain(REGRESSION_SEEDS.iter().copied()) {
+        let outcome = recovery::run(seed);
+        assert_eq!(outcome.violation, None, "simulate --of recovery --seeds 1 --seed {seed}");
+        coverage.add(&outcome.coverage);
+    }
+    assert_eq!(coverage.missing(MUST_HAPPEN), Vec::<&str>::new());
+}
