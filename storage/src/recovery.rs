@@ -22,8 +22,8 @@
 //!
 //! Payloads below the durable position are not read at a start, because that would be the whole disk.
 //! Consumers get them unchanged, with the checksum that they verify. Of the batches in a run that is sent to
-//! a consumer, a read verifies the prefix of the first one with the index, and
-//! [`verify_headers`](crate::slice::verify_headers) verifies the offsets and lengths of the others.
+//! a consumer, only the prefixes of the first and the last one are verified here. Batches that this process
+//! has recently written are still in memory, and are not verified either.
 //!
 //! **Segment ids only ascend.** The next id is one more than the highest in the directory. This is safe
 //! without storing ids: a file that the write-ahead files may refer to is removed only after a segment with a

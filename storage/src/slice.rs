@@ -11,10 +11,6 @@ use bytes::Bytes;
 use crate::ids::FileId;
 use crate::segment_file::SegmentFile;
 
-mod headers;
-
-pub use self::headers::verify_headers;
-
 /// Whole batches of one segment, none of them internal.
 ///
 /// The slice holds the file, so it stays valid and unchanged, whatever happens to the log: a position is

@@ -21,7 +21,6 @@ use crate::log::Followed;
 use crate::log::model::{Harness, Rng, small};
 use crate::manifest::SnapshotManifest;
 use crate::read_view::ReadView;
-use crate::slice::verify_headers;
 use crate::snapshot::SnapshotInstall;
 
 const KEYS: u64 = 9;
@@ -296,8 +295,7 @@ fn fetch(history: &History, manifest: &SnapshotManifest, seed: u64) -> Harness {
 fn read(view: &ReadView, from: Offset, end: Offset) -> Vec<(Offset, Written)> {
     let (mut at, mut found) = (from, Vec::new());
     while at < end {
-        let mut slices = view.read(at, end, 600, true).unwrap();
-        verify_headers(&mut slices).unwrap();
+        let slices = view.read(at, end, 600, true).unwrap();
         assert!(!slices.is_empty(), "stuck at {at} of {end}");
         let aborted = view.aborted(at, &slices);
         for slice in &slices {

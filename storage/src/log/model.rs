@@ -22,7 +22,6 @@ use crate::ids::{FileId, LogIndex, ReplicaId, SegmentId};
 use crate::paths::replica_dir;
 use crate::producers::ProducerTable;
 use crate::recovery::{RecoverError, RecoveryReport};
-use crate::slice::verify_headers;
 use crate::state::{LogStart, ReplicaState};
 use crate::wal::{self, WalConfig};
 
@@ -444,8 +443,7 @@ impl Harness {
                 })
                 .flat_map(|batch| batch.bytes.to_vec())
                 .collect();
-            let mut slices = view.read(from, high_watermark, usize::MAX, true).unwrap();
-            verify_headers(&mut slices).unwrap();
+            let slices = view.read(from, high_watermark, usize::MAX, true).unwrap();
             let got: Vec<u8> =
                 slices.iter().flat_map(|slice| slice.bytes().unwrap().to_vec()).collect();
             assert_eq!(got, wanted, "read from {from}");

@@ -13,9 +13,7 @@
 //!
 //! **Reads.** Consumers read up to the high watermark or the last stable offset. Records are not parsed.
 //! Slices that are neither recent nor in the page cache are loaded on the blocking pool before they are
-//! written to a socket. An error of any partition ends the wait. The headers of the batches are verified
-//! once, just before the response, which ends before a damaged one. A Fetch at that batch gets
-//! `CORRUPT_MESSAGE`.
+//! written to a socket. An error of any partition ends the wait.
 //!
 //! **Replicas.** The leader serves all consumers, and followers serve those that support it. A consumer that
 //! sends its rack is directed to a replica there (KIP-392). Replication does not use this API, so a request
@@ -305,11 +303,6 @@ impl Fetch {
             // The consumer then asks the leader. `OFFSET_OUT_OF_RANGE` would make some consumers reset their
             // offset.
             *read = PartitionRead::failed(ErrorCode::OffsetNotAvailable);
-        }
-        for (read, target) in reads.iter_mut().zip(&self.targets) {
-            if let Ok(partition) = target {
-                read.verify(partition);
-            }
         }
         // `_turn` is released when this function returns, after the reply is built.
         let Self { cx, context, targets, _turn, .. } = self;

@@ -7,7 +7,7 @@ use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset};
 use vltava_storage::log::ReadError;
 use vltava_storage::read_view::{AbortedTransaction, ReadView};
-use vltava_storage::slice::{LogSlice, verify_headers};
+use vltava_storage::slice::LogSlice;
 
 use crate::connection::Part;
 use crate::sessions::fetch::PartitionFetch;
@@ -129,22 +129,6 @@ impl PartitionRead {
         let mut cold = self.slices.iter().filter(|slice| !slice.is_recent());
         if let Err(error) = cold.try_for_each(LogSlice::prefault) {
             *self = Self::failed(storage_failed(&error.into()));
-        }
-    }
-
-    /// Ends the data before a batch with a damaged header, and reports it to the partition. If no data is
-    /// left, this becomes a failed read. The data must be in memory.
-    pub(super) fn verify(&mut self, partition: &Partition) {
-        match verify_headers(&mut self.slices) {
-            Ok(()) => {}
-            Err(error @ ReadError::Damaged { .. }) => {
-                partition.on_damaged_records(&error.to_string());
-                self.bytes = self.slices.iter().map(LogSlice::len).sum();
-                if self.slices.is_empty() {
-                    *self = Self::failed(ErrorCode::CorruptMessage);
-                }
-            }
-            Err(error) => *self = Self::failed(storage_failed(&error)),
         }
     }
 
