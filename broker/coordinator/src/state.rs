@@ -263,17 +263,14 @@ impl<S: CoordinatorShard> CoordinatorState<S> {
     pub fn on_rows(&mut self, until: Offset, rows: Option<Vec<Row>>) {
         let sweep = self.leading.as_mut().and_then(|leading| leading.sweep.as_mut());
         let Some(sweep) = sweep.filter(|sweep| sweep.until() == until) else { return };
-        match rows {
-            Some(rows) => {
-                let count = rows.len();
-                sweep.on_rows(rows);
-                self.expect_live(count);
-            }
-            None => {
-                self.note_failed_sweep();
-                self.end_sweep(1);
-            }
-        }
+        let Some(rows) = rows else {
+            self.note_failed_sweep();
+            self.end_sweep(1);
+            return;
+        };
+        let count = rows.len();
+        sweep.on_rows(rows);
+        self.expect_live(count);
     }
 
     /// Whether this leader repeatedly fails to shorten its log.

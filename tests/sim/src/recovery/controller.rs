@@ -164,7 +164,8 @@ impl Simulation {
         let replicas = partition_of(&self.metadata.image).replicas.iter().map(facts).collect();
         let planned = PartitionPlan::new(TOPIC.to_owned(), KEY, replicas);
         let last_leader_epoch = self.last_leader_epoch.map(|epoch| epoch.0);
-        Some(Plan { partitions: vec![PartitionPlan { last_leader_epoch, ..planned }] })
+        let partitions = vec![PartitionPlan { last_leader_epoch, ..planned }];
+        Some(Plan { partitions, ..Plan::default() })
     }
 
     pub(super) fn print_plan(&mut self) {
