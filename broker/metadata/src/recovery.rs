@@ -72,8 +72,8 @@ pub struct PartitionPlan {
     pub action: Remedy,
     /// The node whose replica continues.
     pub chosen_node: Option<NodeId>,
-    /// The first offset that is lost, if it is known. The last one never is: a lost disk may have had more
-    /// records than any replica that is left.
+    /// The end of the chosen log, if it is known. The last lost offset never is: a lost disk may have had
+    /// more records than any replica that is left. See also [`PartitionPlan::uncommitted_from`].
     pub lost_from: Option<Offset>,
     /// The epoch of the last known leader. It distinguishes two outages whose other facts are the same,
     /// although records were written in between.
@@ -131,6 +131,8 @@ pub struct IntactEnd {
     pub index: u64,
     /// The offset after the last record. Other nodes report it from cluster version 6 on.
     pub offset: Option<Offset>,
+    /// The offset after the last record that the replica knows to be committed. It is known if `offset` is.
+    pub high_watermark: Option<Offset>,
 }
 
 impl PartitionPlan {
@@ -179,6 +181,13 @@ impl PartitionPlan {
         matches!(self.action, Remedy::Continue | Remedy::RestartEmpty)
     }
 
+    /// The first offset of the chosen log that is not known to be committed, if it reports one. A later
+    /// leader may have acknowledged other records from there on, which the recovery would replace.
+    pub fn uncommitted_from(&self) -> Option<Offset> {
+        let end = self.replicas.iter().find(|it| Some(it.node) == self.chosen_node)?.end?;
+        end.high_watermark.filter(|_| end.high_watermark < end.offset)
+    }
+
     /// A running node that may have records which the recovery would give up, although they could not be
     /// compared with the chosen log. Only an operator who has seen the plan can accept that.
     pub fn doubtful_node(&self) -> Option<NodeId> {
@@ -206,7 +215,12 @@ mod tests {
             replica: ReplicaId(id.into()),
             node: NodeId(id.into()),
             state,
-            end: last.map(|index| IntactEnd { term: 2, index, offset: Some(Offset(index as i64)) }),
+            end: last.map(|index| IntactEnd {
+                term: 2,
+                index,
+                offset: Some(Offset(index as i64)),
+                high_watermark: Some(Offset(index.min(5) as i64)),
+            }),
         };
         let key = (TopicId::ZERO, PartitionIndex(0));
         PartitionPlan::new("t".to_owned(), key, logs.into_iter().zip(1..).map(facts).collect())
@@ -240,6 +254,13 @@ mod tests {
                 "{logs:?}"
             );
         }
+    }
+
+    #[test]
+    fn plan_names_the_uncommitted_records_of_the_chosen_log() {
+        let (down, committed) = ((NodeDown, None), (InService, Some(5)));
+        assert_eq!(plan([committed, down, (Damaged, Some(9))]).uncommitted_from(), Some(Offset(5)));
+        assert_eq!(plan([committed, down, down]).uncommitted_from(), None);
     }
 
     #[test]

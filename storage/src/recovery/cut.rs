@@ -37,6 +37,8 @@ pub struct IntactPart {
     pub epoch: LeaderEpoch,
     /// The offset after that batch.
     pub end_offset: Offset,
+    /// The offset after the last batch that is committed according to the row, which may lag.
+    pub high_watermark: Offset,
 }
 
 impl DamagedLog {
@@ -60,6 +62,7 @@ impl DamagedLog {
         recovery.open_compacted()?;
         let start = self.state.log_start;
         let mut end: Option<BatchStart> = None;
+        let (uncommitted, mut high_watermark) = (self.state.vote.commit.next(), Offset::ZERO);
         for (found, limit) in recovery.effective(recovery.readable_segments()?).0 {
             let joins = match end {
                 Some(end) => matches!(recovery.joins(&found.header, end), Ok(true)),
@@ -70,6 +73,11 @@ impl DamagedLog {
             }
             let file = recovery.open(found.header.id)?;
             let mut index = SegmentIndex::new(&found.header, self.config.index_interval_bytes);
+            let committed_limit = Some(limit.map_or(uncommitted, |it| it.min(uncommitted)));
+            scan_batches(&mut index, &file, found.length, committed_limit, 0, &self.state.epochs)?;
+            if index.end().index <= uncommitted {
+                high_watermark = index.end().offset;
+            }
             scan_batches(&mut index, &file, found.length, limit, 0, &self.state.epochs)?;
             end = Some(index.end());
             if limit != Some(index.end().index) {
@@ -82,6 +90,7 @@ impl DamagedLog {
             last_index: end.index.prev(),
             epoch: end.epoch_before,
             end_offset: end.offset,
+            high_watermark: high_watermark.max(offset_min),
         }))
     }
 

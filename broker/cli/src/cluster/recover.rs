@@ -40,6 +40,8 @@ const NO_PLAN: &str = "There is no plan, because every partition had a leader. B
                        these problems:";
 const START_NODES: &str = "Start every node that still has its disk, wait until it is ready, and run this \
                            command again. Use an empty disk only for a node whose disk is lost permanently.";
+const MAY_DIFFER: &str = "are not known to be committed. If a later leader has acknowledged other records \
+                          at those offsets, these are lost too.";
 /// How long a node that has just started may take to connect to the others.
 const LINK_WAIT: Duration = Duration::from_secs(5);
 /// How long the recovered partitions may take to get their leaders.
@@ -304,6 +306,13 @@ fn print(plan: &PartitionPlan) -> Result<(), CommandError> {
             "It waits: only a node that is down may have records.".to_owned()
         }
     })?;
+    if let Some(offset) = plan.uncommitted_from() {
+        output::line(&format!(
+            "The chosen replica's records from offset {offset} on {MAY_DIFFER}"
+        ))?;
+    } else if plan.action == Remedy::Continue && plan.lost_from.is_none() {
+        output::line(&format!("The chosen replica's last records {MAY_DIFFER}"))?;
+    }
     for replica in plan.replicas.iter().filter(|it| it.state == Condition::OutOfService) {
         output::line(&out_of_service(&plan.topic, replica))?;
     }
@@ -387,7 +396,7 @@ mod tests {
 
     #[test]
     fn restart_is_advised_only_for_an_existing_log_of_a_topic() {
-        let deleted = Some(IntactEnd { term: 0, index: 0, offset: None });
+        let deleted = Some(IntactEnd { term: 0, index: 0, offset: None, high_watermark: None });
         for (topic, end, expected) in
             [("orders", None, true), ("orders", deleted, false), (METADATA_TOPIC, None, false)]
         {

@@ -284,7 +284,12 @@ impl Controller {
         } else {
             let report = |end: Option<(u64, u64)>| LogReport {
                 state: if end.is_some() { Condition::InService } else { Condition::OutOfService },
-                end: end.map(|(term, index)| IntactEnd { term, index, offset: None }),
+                end: end.map(|(term, index)| IntactEnd {
+                    term,
+                    index,
+                    offset: None,
+                    high_watermark: None,
+                }),
             };
             let ends = self.peers.ask(node, &LogEnds { of }).await;
             ends.map(|ends| ends.into_iter().map(report).collect())

@@ -49,7 +49,9 @@ impl LogReport {
             Ok(Some(intact)) => {
                 let term = u64::try_from(intact.epoch.0).unwrap_or_default();
                 let (index, offset) = (intact.last_index.0, Some(intact.end_offset));
-                Self { state: Condition::Damaged, end: Some(IntactEnd { term, index, offset }) }
+                let high_watermark = Some(intact.high_watermark);
+                let end = IntactEnd { term, index, offset, high_watermark };
+                Self { state: Condition::Damaged, end: Some(end) }
             }
             Ok(None) => Self::unknown(Condition::OutOfService),
             Err(RecoverError::Newer(_)) => Self::unknown(Condition::Unreported),
@@ -70,8 +72,9 @@ impl LogReport {
                 Condition::Unreported
             });
         };
-        let offset = Some(partition.view().log_end_offset);
-        let end = IntactEnd { term: end.term, index: end.index.0, offset };
+        let view = partition.view();
+        let (offset, high_watermark) = (Some(view.log_end_offset), Some(view.high_watermark));
+        let end = IntactEnd { term: end.term, index: end.index.0, offset, high_watermark };
         Self { state: Condition::InService, end: Some(end) }
     }
 }
@@ -90,7 +93,12 @@ impl Partitions {
                 return LogReport::unknown(Condition::Unreported);
             };
             let is_deleted = self.log_dir.check_not_deleted(image, replica).is_err();
-            let end = is_deleted.then_some(IntactEnd { term: 0, index: 0, offset: None });
+            let end = is_deleted.then_some(IntactEnd {
+                term: 0,
+                index: 0,
+                offset: None,
+                high_watermark: None,
+            });
             return LogReport { state: Condition::OutOfService, end };
         };
         LogReport::of_damaged(log.replica, self.intact_part(&log))

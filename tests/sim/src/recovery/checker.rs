@@ -2,7 +2,8 @@
 //!
 //! 1. The product never deletes the last intact copy of an acknowledged record.
 //! 2. Every leader has each acknowledged record, unless an accepted plan has named its offset.
-//! 3. A plan gives up no record that a running node has before the first damage of its log.
+//! 3. A plan gives up no record that a running node has before the first damage of its log, unless it
+//!    advises restarting that node.
 //! 4. The offsets of acknowledged records only rise, so none is assigned twice.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -181,19 +182,21 @@ impl Checker {
 
     /// Notes the losses in a plan that was printed when `written` records had been written.
     ///
-    /// Returns how many records are lost although the plan does not name them. If the chosen log ends with
-    /// uncommitted records, a later leader may have acknowledged others at the same offsets.
+    /// Returns how many records are replaced by uncommitted ones of the chosen log. That is only allowed for
+    /// those of a later leader, at offsets that the plan names.
     pub(super) fn on_accepted(&mut self, plan: &PartitionPlan, written: u32) -> usize {
         let chosen = plan.replicas.iter().find(|it| Some(it.node) == plan.chosen_node);
         let last_term = chosen.and_then(|it| it.end).map(|end| end.term);
-        let mut unnamed = 0;
+        let mut replaced = 0;
         for Record { number, info } in self.acknowledged.values().filter(|it| it.number < written) {
             if plan.lost_from.is_some_and(|from| info.base_offset >= from) {
                 self.given_up.insert(*number);
-            } else if last_term.is_some_and(|term| info.epoch.0 as u64 > term) {
-                unnamed += usize::from(self.given_up.insert(*number));
+            } else if last_term.is_some_and(|term| info.epoch.0 as u64 > term)
+                && plan.uncommitted_from().is_some_and(|from| info.base_offset >= from)
+            {
+                replaced += usize::from(self.given_up.insert(*number));
             }
         }
-        unnamed
+        replaced
     }
 }

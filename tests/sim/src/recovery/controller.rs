@@ -187,14 +187,15 @@ impl Simulation {
             return Ok(());
         }
         for facts in &printed.replicas {
-            // The product reads the log of a replica that was fenced only after a restart.
-            if self.member(facts.node).is_some_and(|it| !it.is_fenced()) {
+            // The log of a fenced replica is read only after a restart, which the plan must advise.
+            let advises_restart = facts.state == Condition::OutOfService && facts.end.is_none();
+            if self.member(facts.node).is_some_and(|it| !(it.is_fenced() && advises_restart)) {
                 let disk = &self.machines[facts.node.0 as usize].disk;
                 self.checker.check_plan(printed, facts.replica, disk)?;
             }
         }
         if self.checker.on_accepted(printed, written) > 0 {
-            self.coverage.hit("records lost before the offset in the plan");
+            self.coverage.hit("uncommitted records replace acknowledged ones");
         }
         if let (Remedy::Continue, Some(chosen)) = (current.action, current.chosen_node) {
             return self.continue_from(current, chosen);

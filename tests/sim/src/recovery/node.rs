@@ -237,8 +237,10 @@ impl Broker {
         }
         match self.replica.as_ref().filter(|it| it.group().is_some()) {
             Some(replica) => {
-                let (end, offset) = (replica.log_end(), replica.view().read().log_end_offset);
-                let end = IntactEnd { term: end.term, index: end.index.0, offset: Some(offset) };
+                let (end, view) = (replica.log_end(), replica.view().read());
+                let (offset, high_watermark) =
+                    (Some(view.log_end_offset), Some(view.high_watermark));
+                let end = IntactEnd { term: end.term, index: end.index.0, offset, high_watermark };
                 LogReport { state: Condition::InService, end: Some(end) }
             }
             None if self.is_out_of_service() => LogReport::unknown(Condition::OutOfService),

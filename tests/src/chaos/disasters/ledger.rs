@@ -76,6 +76,8 @@ struct Record {
     batch: Bytes,
     /// Whether an accepted plan has given it up.
     is_in_plan: bool,
+    /// Whether an accepted plan has said that an uncommitted record may have its offset.
+    is_replaceable: bool,
     /// Whether a bit was flipped in one of its copies.
     is_flipped: bool,
     /// Whether a fault has taken its last intact copy.
@@ -184,6 +186,7 @@ impl Ledger {
             value,
             batch,
             is_in_plan: false,
+            is_replaceable: false,
             is_flipped: false,
             is_destroyed: false,
         });
@@ -237,6 +240,13 @@ impl Ledger {
         }
     }
 
+    /// Notes that a plan has kept records from an offset on that were not known to be committed.
+    pub(super) fn accept_replacement(&mut self, partition: &str, from: i64) {
+        for record in &mut self.records {
+            record.is_replaceable |= record.partition.name() == partition && record.offset >= from;
+        }
+    }
+
     /// The partition of a replica's directory. One without any of the records counts as an internal one.
     pub(super) fn partition_in(&self, replica: &Path) -> String {
         let segments = read_all(&segments(replica));
@@ -267,7 +277,7 @@ impl Ledger {
             let start = format!("offset {} ", record.offset);
             let mut lines = dump.lines().map(str::trim_start);
             let is_dumped = lines.any(|it| it.starts_with(&start) && it.contains(&record.value));
-            if !record.is_in_plan && !record.is_flipped {
+            if !record.is_in_plan && !record.is_replaceable && !record.is_flipped {
                 return Ok(Some(format!("{} is unreadable, and was in no plan", record.name())));
             }
             if !record.is_destroyed && !is_dumped {
@@ -288,6 +298,7 @@ impl Ledger {
                 match leader.as_mut().and_then(|leader| record.fetch(leader)) {
                     None => unreadable.push(record),
                     Some(value) if value == record.value.as_bytes() => {}
+                    Some(_) if record.is_replaceable => unreadable.push(record),
                     Some(other) => {
                         let other = String::from_utf8_lossy(&other);
                         return Err(format!("{other:?} has replaced {}", record.name()).into());

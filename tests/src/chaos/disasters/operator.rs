@@ -150,6 +150,9 @@ impl Operator {
                 partition = name;
             } else if line.ends_with(" are lost.") {
                 ledger.accept_loss(partition, number_after(line, "from offset ").unwrap_or(0));
+            } else if line.contains(" are not known to be committed.") {
+                let from = number_after(line, "from offset ").unwrap_or(0);
+                ledger.accept_replacement(partition, from);
             }
         }
         Ok(())
