@@ -37,10 +37,11 @@ pub(crate) fn plausible(
         offsets = header.base_offset..header.end_offset();
         size += batch.len();
     }
-    if !follows_gap || offsets.end == high_watermark {
+    if !follows_gap {
         Ok(batches.clone())
     } else if let Some(earlier) = earlier {
-        // No later batch confirms the last one. In the next response, it is the first.
+        // No later batch confirms the last one, and a damaged one may also end at the high watermark. In the
+        // next response it is the first, which a node verifies.
         Ok(batches.slice(earlier))
     } else if offsets.start > high_watermark {
         // Kafka takes the high watermark before it reads, so an intact batch may end after it. But
@@ -76,7 +77,8 @@ mod tests {
             (0, &[], Some(0)),
             // Gaps from compaction.
             (0, &[4, 8, 10], Some(3)),
-            (0, &[0, 18], Some(2)),
+            (0, &[0, 18], Some(1)),
+            (2, &[18], Some(1)),
             (0, &[0, 8], Some(1)),
             (2, &[8], Some(1)),
             (2, &[0, 8], Some(2)),
