@@ -39,6 +39,8 @@ pub struct IntactPart {
     pub end_offset: Offset,
     /// The offset after the last batch that is committed according to the row, which may lag.
     pub high_watermark: Offset,
+    /// The position after the last intact batch, for [`recover_cut`](crate::wal::recover_cut).
+    pub place: Place,
 }
 
 impl DamagedLog {
@@ -61,11 +63,11 @@ impl DamagedLog {
         let mut recovery = self.recovery();
         recovery.open_compacted()?;
         let start = self.state.log_start;
-        let mut end: Option<BatchStart> = None;
+        let mut end: Option<(SegmentId, BatchStart)> = None;
         let (uncommitted, mut high_watermark) = (self.state.vote.commit.next(), Offset::ZERO);
         for (found, limit) in recovery.effective(recovery.readable_segments()?).0 {
             let joins = match end {
-                Some(end) => matches!(recovery.joins(&found.header, end), Ok(true)),
+                Some((_, end)) => matches!(recovery.joins(&found.header, end), Ok(true)),
                 None => found.header.base_index <= start.first_index,
             };
             if !joins {
@@ -79,18 +81,19 @@ impl DamagedLog {
                 high_watermark = index.end().offset;
             }
             scan_batches(&mut index, &file, found.length, limit, 0, &self.state.epochs)?;
-            end = Some(index.end());
+            end = Some((found.header.id.segment, index.end()));
             if limit != Some(index.end().index) {
                 break;
             }
         }
         let offset_min = start.offset.max(recovery.compacted.set.end);
-        let end = end.filter(|end| end.index >= start.first_index && end.offset >= offset_min);
-        Ok(end.map(|end| IntactPart {
+        let end = end.filter(|(_, end)| end.index >= start.first_index && end.offset >= offset_min);
+        Ok(end.map(|(segment, end)| IntactPart {
             last_index: end.index.prev(),
             epoch: end.epoch_before,
             end_offset: end.offset,
             high_watermark: high_watermark.max(offset_min),
+            place: Place { segment, position: end.position },
         }))
     }
 

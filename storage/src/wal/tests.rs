@@ -6,7 +6,11 @@ use std::sync::Arc;
 
 use super::*;
 use crate::disk::sim::SimDisk;
-use crate::ids::ReplicaId;
+use crate::ids::{FileId, ReplicaId, SegmentId};
+use crate::log::model::{Harness, REPLICA, client_batch, small};
+use crate::log::{LogConfig, PartitionLog};
+use crate::paths::segment_path;
+use crate::recovery::DamagedLog;
 use crate::state::{ReplicaState, VoteState};
 
 const CONFIG: WalConfig = WalConfig {
@@ -200,4 +204,39 @@ fn failed_round_is_never_recovered_with_its_retry() {
     wal.rotate().unwrap();
     wal.append(&row(3), 1).unwrap();
     assert_eq!(term(&start(&disk).unwrap()), 3);
+}
+
+#[test]
+fn cut_log_ends_at_its_first_damaged_batch_for_every_set_of_damaged_batches() {
+    const BATCHES: u64 = 6;
+    // Each segment has four batches of one record.
+    let (config, batch) = (LogConfig { segment_bytes: 1200, ..small() }, client_batch(1, 200, 1));
+    for set in 1..1_u64 << BATCHES {
+        let mut log = Harness::with_wal(1, config);
+        for _ in 0..BATCHES {
+            log.produce(&batch).unwrap();
+        }
+        log.commit(log.last_index());
+        log.flush();
+        // After this start, the write-ahead files no longer restore the batches.
+        let disk = log.disk.crash();
+        let before = start(&disk).unwrap();
+        for at in (0..BATCHES).filter(|at| set & (1 << at) != 0) {
+            let path = segment_path(FileId { replica: REPLICA, segment: SegmentId(1 + at / 4) });
+            assert!(disk.corrupt(&path, 64 + at % 4 * batch.len() as u64 + 150));
+        }
+        let disk: Arc<dyn Disk> = Arc::new(disk.crash());
+        let (state, durable) = (before.replicas[&REPLICA].clone(), before.durable_of(REPLICA));
+        let damaged = DamagedLog { disk: disk.clone(), replica: REPLICA, config, state, durable };
+        let plan = damaged.intact_part().unwrap().unwrap();
+        assert_eq!(plan.end_offset.0, i64::from(set.trailing_zeros()), "{set:06b}");
+
+        recover_cut(disk.clone(), CONFIG, &[(REPLICA, plan.place)].into()).unwrap();
+        let after = recover(disk.clone(), CONFIG).unwrap();
+        let (state, durable) = (after.replicas[&REPLICA].clone(), after.durable_of(REPLICA));
+        let (cut, _) = PartitionLog::recover(disk, REPLICA, config, state, &durable).unwrap();
+        assert_eq!(cut.end_offset(), plan.end_offset, "{set:06b}");
+        let kept = cut.batches(cut.first_index()..cut.last_index().next(), u64::MAX).unwrap();
+        assert_eq!(kept.len() as i64, plan.end_offset.0, "{set:06b}");
+    }
 }

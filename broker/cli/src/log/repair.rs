@@ -1,9 +1,8 @@
 //! `vltava log repair`: truncates damaged logs.
 //!
-//! A replica with a damaged log is out of service. Its log is intact up to the damage: truncating it there
-//! discards the rest, and puts it back into service. Its segments are kept as an abandoned replica. A log
-//! that has lost its producer state, as have all other replicas, continues without it. The broker must be
-//! stopped.
+//! A replica with a damaged log is out of service. Truncating it at the first damaged batch discards the
+//! rest, and puts it back into service. Its segments are kept as an abandoned replica. A log that has lost
+//! its producer state, as have all other replicas, continues without it. The broker must be stopped.
 //!
 //! **Invariant:** a log with other replicas is never truncated. This command cannot know whether they have
 //! the discarded records, so it could neither keep their offsets from being used again, nor skip them.
@@ -17,16 +16,13 @@ use vltava_findings::text::plural;
 use vltava_metadata::image::keeps_metadata;
 use vltava_metadata::recovery::plan_id;
 use vltava_node::log_dir::version_file::VersionFile;
-use vltava_protocol::ids::Offset;
-use vltava_protocol::record::batch::{split_batches, verify_crc};
 use vltava_storage::abandoned;
 use vltava_storage::disk::Disk;
 use vltava_storage::disk::mapped::{DirLock, MappedDisk};
-use vltava_storage::ids::{FileId, Place, ReplicaId, SegmentId};
+use vltava_storage::ids::ReplicaId;
 use vltava_storage::log::{LogConfig, PartitionLog};
-use vltava_storage::paths::{ABANDONED_DIR, parse_segment_file_name, replica_dir, segment_path};
-use vltava_storage::recovery::RecoverError;
-use vltava_storage::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
+use vltava_storage::paths::{ABANDONED_DIR, replica_dir};
+use vltava_storage::recovery::{DamagedLog, IntactPart, RecoverError};
 use vltava_storage::state::Membership;
 use vltava_storage::wal::{self, Recovered, WalConfig};
 
@@ -36,6 +32,11 @@ use crate::{CommandError, output};
 const REPLICATED: &str = "a log with other replicas is not truncated, because its offsets could be used \
                           again. Start all nodes with their data: the other replicas repair it. If its \
                           partition remains without a leader, run `vltava cluster recover`";
+const UNREPAIRABLE: &str = "some logs cannot be repaired: keep a copy of the data directory, from which \
+                            `vltava log dump --records` prints the intact records. Then delete their \
+                            topics, or restore a backup. Damaged metadata needs a backup";
+/// How much of the metadata is verified at a time.
+const VERIFY_BYTES: u64 = 1 << 20;
 
 /// `vltava log repair`.
 #[derive(Debug, Args)]
@@ -60,8 +61,8 @@ struct Damaged {
 }
 
 enum Remedy {
-    /// Truncate it here. Also the offset after the last record that is kept.
-    Truncate(Place, Offset),
+    /// Truncate it after this part.
+    Truncate(IntactPart),
     /// Its records are intact, but its producer state is lost: continue without it.
     ForgetProducers(Box<PartitionLog>),
     /// The running cluster repairs or recovers it.
@@ -90,7 +91,9 @@ pub(super) fn run(args: &RepairArgs) -> Result<(), CommandError> {
     }
     let row = |log: &Damaged| {
         let (kept, lost) = match log.remedy {
-            Remedy::Truncate(_, end) => (format!("before {end}"), format!("from {end} on")),
+            Remedy::Truncate(IntactPart { end_offset: end, .. }) => {
+                (format!("before {end}"), format!("from {end} on"))
+            }
             Remedy::ForgetProducers(_) => ("all".to_owned(), "none".to_owned()),
             Remedy::Replicated => ("has other replicas".to_owned(), "-".to_owned()),
             Remedy::None => ("cannot be repaired".to_owned(), "-".to_owned()),
@@ -107,6 +110,9 @@ pub(super) fn run(args: &RepairArgs) -> Result<(), CommandError> {
     if count < damaged.len() {
         output::line(REPLICATED)?;
     }
+    if damaged.iter().all(|log| matches!(log.remedy, Remedy::Replicated | Remedy::None)) {
+        return Err(CommandError::failed(UNREPAIRABLE));
+    }
     if !args.loss.accepts(&id)? && !args.execute {
         let command = accept_loss::command(&id);
         return output::line(&format!("nothing was changed; to execute this plan, run: {command}"));
@@ -114,9 +120,9 @@ pub(super) fn run(args: &RepairArgs) -> Result<(), CommandError> {
     let (mut cuts, mut without_producers) = (BTreeMap::new(), 0);
     for log in damaged {
         match log.remedy {
-            Remedy::Truncate(place, _) => {
+            Remedy::Truncate(intact) => {
                 keep_segments(&*disk, log.replica, &log.name)?;
-                cuts.insert(log.replica, place);
+                cuts.insert(log.replica, intact.place);
             }
             Remedy::ForgetProducers(log) => {
                 log.accept_lost_producers().map_err(CommandError::failed)?;
@@ -134,10 +140,7 @@ pub(super) fn run(args: &RepairArgs) -> Result<(), CommandError> {
         ))?;
     }
     if cuts.len() + without_producers < count {
-        return Err(CommandError::failed(
-            "some logs cannot be repaired: keep a copy of the data directory, from which `vltava log dump \
-             --records` prints the intact records. Then delete their topics, or restore a backup",
-        ));
+        return Err(CommandError::failed(UNREPAIRABLE));
     }
     Ok(())
 }
@@ -166,6 +169,15 @@ fn find(disk: &Arc<dyn Disk>, recovered: &Recovered) -> Result<Vec<Damaged>, Com
         let durable = recovered.durable_of(replica);
         let (disk_of_log, config) = (disk.clone(), LogConfig::default());
         let opened = PartitionLog::recover(disk_of_log, replica, config, state.clone(), &durable);
+        // A start also reads the batches of the metadata.
+        let opened = opened.and_then(|(log, report)| {
+            let (mut next, end) = (log.first_index(), log.last_index().next());
+            while keeps_metadata(replica) && next < end {
+                let batches = log.batches(next..end, VERIFY_BYTES)?;
+                next = batches.last().map_or(end, |(index, ..)| index.next());
+            }
+            Ok((log, report))
+        });
         let alone = Membership::alone(replica);
         let is_alone = state.memberships.last().is_some_and(|(_, members)| *members == alone);
         let (error, remedy) = match opened {
@@ -183,18 +195,18 @@ fn find(disk: &Arc<dyn Disk>, recovered: &Recovered) -> Result<Vec<Damaged>, Com
             Err(error) if !is_alone => (error, Remedy::Replicated),
             // With older metadata, new topics would take over the logs of others.
             Err(error) if keeps_metadata(replica) => (error, Remedy::None),
-            Err(error) => {
-                let truncation = match &error {
-                    RecoverError::Damaged { segment, position, .. } => {
-                        truncation(&**disk, replica, *segment, *position)
-                    }
-                    _ => None,
+            // Opening a log verifies few batches, so an earlier one may be damaged, too.
+            Err(error @ RecoverError::Damaged { .. }) => {
+                let log = DamagedLog {
+                    disk: disk.clone(),
+                    replica,
+                    config,
+                    state: state.clone(),
+                    durable,
                 };
-                (
-                    error,
-                    truncation.map_or(Remedy::None, |(place, end)| Remedy::Truncate(place, end)),
-                )
+                (error, log.intact_part().ok().flatten().map_or(Remedy::None, Remedy::Truncate))
             }
+            Err(error) => (error, Remedy::None),
         };
         // Only the metadata has the name of the topic.
         let (topic, index) = state.partition.unwrap_or_default();
@@ -202,35 +214,4 @@ fn find(disk: &Arc<dyn Disk>, recovered: &Recovered) -> Result<Vec<Damaged>, Com
         damaged.push(Damaged { replica, name, error: error.to_string(), remedy });
     }
     Ok(damaged)
-}
-
-/// Where to truncate a log with damage at this position.
-fn truncation(
-    disk: &dyn Disk,
-    replica: ReplicaId,
-    segment: SegmentId,
-    position: u64,
-) -> Option<(Place, Offset)> {
-    if position >= SEGMENT_HEADER_BYTES {
-        let end = end_before(disk, FileId { replica, segment }, position)?;
-        return Some((Place { segment, position }, end));
-    }
-    // The whole segment is damaged. The one before it becomes the last, and recovery finds its end.
-    let names = disk.list(&replica_dir(replica)).ok()?;
-    let segments = names.iter().filter_map(|name| parse_segment_file_name(name));
-    let before = segments.filter(|id| *id < segment).max()?;
-    let end = end_before(disk, FileId { replica, segment: before }, u64::MAX)?;
-    Some((Place { segment: before, position: SEGMENT_HEADER_BYTES }, end))
-}
-
-/// The offset after the last valid batch of a segment before `limit`.
-fn end_before(disk: &dyn Disk, id: FileId, limit: u64) -> Option<Offset> {
-    let file = disk.open(&segment_path(id), 0).ok()?;
-    let mut content = vec![0; usize::try_from(file.len().ok()?.min(limit)).ok()?];
-    file.read_at(0, &mut content).ok()?;
-    let header = SegmentHeader::decode(&content).ok()?;
-    let batches = bytes::Bytes::from(content).slice(SEGMENT_HEADER_BYTES as usize..);
-    let valid = split_batches(&batches).map_while(Result::ok);
-    let valid = valid.take_while(|(_, bytes)| verify_crc(bytes));
-    Some(valid.last().map_or(header.base_offset, |(batch, _)| batch.end_offset()))
 }

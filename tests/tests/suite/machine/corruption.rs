@@ -31,6 +31,10 @@ pub(super) fn corrupt_metadata_prevents_the_start() -> Tested {
     for reported in [name_of(&changed)?, "is damaged at position", "checksum"] {
         assert!(message.contains(reported), "{reported} is not reported: {message}");
     }
+    let mut repair = vltava();
+    repair.args(["log", "repair", "--data-dir"]).arg(broker.data_dir());
+    let plan = process::run(&mut repair, b"", TIMEOUT)?;
+    assert!(!plan.status.success() && plan.stderr.contains("needs a backup"), "{plan:?}");
     Ok(())
 }
 
