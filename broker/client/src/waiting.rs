@@ -11,6 +11,8 @@ use tokio::time::Instant;
 
 /// Longer than an election, and than the initial delay of a rebalance.
 const REPORTED_AFTER: Duration = Duration::from_secs(4);
+/// A node delays its response to `ElectLeaders` for five seconds, in case leaders are elected normally.
+const ELECTION_REPORTED_AFTER: Duration = Duration::from_secs(10);
 /// The pause between two attempts.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
@@ -72,10 +74,11 @@ pub(crate) async fn for_step<F: Future>(
     step: F,
 ) -> Option<F::Output> {
     let mut step = std::pin::pin!(step);
-    if let Ok(done) = tokio::time::timeout(limit.min(REPORTED_AFTER), &mut step).await {
+    let usual = if what == "ElectLeaders" { ELECTION_REPORTED_AFTER } else { REPORTED_AFTER };
+    if let Ok(done) = tokio::time::timeout(limit.min(usual), &mut step).await {
         return Some(done);
     }
-    let rest = limit.checked_sub(REPORTED_AFTER).filter(|rest| !rest.is_zero())?;
+    let rest = limit.checked_sub(usual).filter(|rest| !rest.is_zero())?;
     report_wait(&format!("{address} has not responded to {what}"));
     tokio::time::timeout(rest, step).await.ok()
 }

@@ -298,8 +298,9 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
         ProblemKind::DamagedRecords => (
             format!("Records on node {id} are damaged"),
             step(
-                "Keep all nodes running with their data. Each batch is repaired from a replica that has \
-                 it intact. Compacted records need a replica without any damage, and so do all records \
+                "Keep all nodes running with their data. A batch is repaired only if another replica has it \
+                 intact, so never on a single broker: there, move its readers past it, or restore a \
+                 backup. Compacted records need a replica without any damage, and so do all records \
                  before cluster version 6. Check the kernel log for disk errors:",
                 kernel_log,
             ),

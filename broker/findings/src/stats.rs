@@ -86,13 +86,15 @@ pub struct NodeStats {
 }
 
 /// What every node knows about another node, and about the cluster.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Observed {
     /// The node's clock differs from most others.
     pub is_clock_wrong: bool,
     /// The partitions of the cluster with one replica and with two, if it has more nodes than that.
     pub single_replicas: usize,
     pub two_replicas: usize,
+    /// The nodes that run with an empty data directory, and wait for admission.
+    pub waiting_nodes: Vec<i32>,
 }
 
 /// A node supports a newer version than its cluster has.

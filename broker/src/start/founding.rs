@@ -297,6 +297,11 @@ fn id_of(founders: &[MetadataReplica]) -> String {
     TopicId(Uuid::from_u128(all)).to_string()
 }
 
+/// The advice for a node that cannot be admitted, because the metadata cannot be changed.
+const NO_LEADER: &str = "If this persists, the cluster's metadata has no leader: start the other nodes with \
+                         their disks. If most of them have lost their disks permanently, or have damaged \
+                         metadata, run `vltava cluster recover --metadata` on an intact node for a plan";
+
 /// Asks these members in turn for admission, until one of them agrees. They may include this node, which
 /// refuses like any other that has no cluster yet.
 ///
@@ -328,6 +333,9 @@ async fn join(
                 }
                 Err(PeerError::Refused(it)) if it.code() == ErrorCode::UnsupportedVersion => {
                     return Err(StartError::NotAdmitted(it.reason));
+                }
+                Err(PeerError::Refused(it)) if it.code() == ErrorCode::NotController => {
+                    (format!("{}. {NO_LEADER}", it.reason), false)
                 }
                 Err(PeerError::Refused(refusal)) => {
                     let is_taken = refusal.code() == ErrorCode::DuplicateBrokerRegistration;

@@ -148,7 +148,8 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), CommandError> {
         output::line("Nothing was changed.")?;
         // Nodes with damaged metadata are running, and become ready only after the recovery.
         let mut replicas = plan.partitions.iter().flat_map(|it| &it.replicas);
-        if !args.metadata || replicas.any(|it| it.state == Condition::NodeDown) {
+        let absent = [Condition::NodeDown, Condition::EmptyDirectory];
+        if !args.metadata || replicas.any(|it| absent.contains(&it.state)) {
             output::line(START_NODES)?;
         }
         if has_effect {

@@ -19,7 +19,7 @@ pub(super) fn cluster(nodes: &[NodeStats], down: &[i32], commands: &Commands) ->
     found.extend(links(&cut, commands));
     found.extend(nodes.iter().filter_map(webhook));
     found.extend(nodes.iter().filter_map(wrong_clock));
-    found.extend(nodes.first().and_then(|node| low_redundancy(node.observed, commands)));
+    found.extend(nodes.first().and_then(|node| low_redundancy(&node.observed, commands)));
     found
 }
 
@@ -44,6 +44,22 @@ fn nodes_are(nodes: &[i32]) -> String {
     format!("{noun} {} {verb}", plain_list(&ids))
 }
 
+fn is_waiting(nodes: &[NodeStats], node: i32) -> bool {
+    nodes.iter().any(|it| it.observed.waiting_nodes.contains(&node))
+}
+
+/// `Node 2 is down, node 3 is waiting for admission`. `state` describes the nodes that do not wait.
+fn absent(nodes: &[NodeStats], down: &[i32], state: &str) -> String {
+    let (waiting, others): (Vec<i32>, Vec<i32>) =
+        down.iter().partition(|it| is_waiting(nodes, **it));
+    let waits = format!("{} waiting for admission", nodes_are(&waiting));
+    match (others.is_empty(), waiting.is_empty()) {
+        (true, _) => waits,
+        (_, true) => format!("{} {state}", nodes_are(&others)),
+        _ => format!("{} {state}, {}", nodes_are(&others), waits.to_lowercase()),
+    }
+}
+
 fn wrong_clock(node: &NodeStats) -> Option<Finding> {
     node.observed.is_clock_wrong.then(|| Finding {
         level: Level::Warning,
@@ -57,8 +73,8 @@ fn wrong_clock(node: &NodeStats) -> Option<Finding> {
     })
 }
 
-fn low_redundancy(observed: Observed, commands: &Commands) -> Option<Finding> {
-    let Observed { single_replicas, two_replicas, .. } = observed;
+fn low_redundancy(observed: &Observed, commands: &Commands) -> Option<Finding> {
+    let Observed { single_replicas, two_replicas, .. } = *observed;
     let mut causes = Vec::new();
     if single_replicas > 0 {
         causes.push(format!(
@@ -148,7 +164,7 @@ fn no_election(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Option
     let (_, line) = problems.collect::<Option<Vec<_>>>()?.into_iter().min()?;
     let (mut title, mut cause) = ("No leader can be elected".to_owned(), sentence(line));
     if !down.is_empty() {
-        title = format!("{} unreachable, and no leader can be elected", nodes_are(down));
+        title = format!("{}, and no leader can be elected", absent(nodes, down, "unreachable"));
     }
     if nodes.len() <= down.len() {
         cause.push_str(
@@ -183,7 +199,7 @@ fn leaderless(nodes: &[NodeStats], down: &[i32], commands: &Commands) -> Option<
     let mut cause =
         format!("Clients cannot use {them} until a majority of {their} replicas is up.");
     if !down.is_empty() {
-        title = format!("{} down, and {title}", nodes_are(down));
+        title = format!("{}, and {title}", absent(nodes, down, "down"));
         cause.push_str(
             " A node that may have the last copy is not admitted with an empty data directory: if its \
              process is running, check its log and its volume.",
@@ -223,7 +239,14 @@ fn replication(
         let is_down = down.contains(&node);
         let stops = nodes.iter().flat_map(|it| &it.alerting.stopped).filter(|it| it.node == node);
         let stop = stops.min_by_key(|stop| stop.ago_ms).filter(|_| is_down);
-        let (title, cause, advice) = if let Some(stop) = stop {
+        let (title, cause, advice) = if is_down && is_waiting(nodes, node) {
+            let cause = format!(
+                "It runs with an empty data directory; its log has the reason. {partitions}."
+            );
+            let advice =
+                "If its volume is not mounted, restart it with its disk. To see what is affected:";
+            (format!("Node {node} is waiting for admission"), cause, advice)
+        } else if let Some(stop) = stop {
             let cause = format!(
                 "The node was shut down cleanly, and may take {} to restart. {partitions}.",
                 duration(stop.grace_ms)
@@ -292,6 +315,18 @@ mod tests {
         assert_eq!(
             titles(&[node(2, &[1, 3])], &[1, 3]),
             ["Nodes 1 and 3 are unreachable, and no leader can be elected"]
+        );
+    }
+
+    #[test]
+    fn node_that_waits_for_admission_is_not_called_down() {
+        let mut nodes = [node(1, &[]), node(2, &[])];
+        nodes[0].observed.waiting_nodes = vec![3];
+        assert_eq!(titles(&nodes, &[3]), ["Node 3 is waiting for admission"]);
+        nodes[0].alerting.lasting_leaderless = 1;
+        assert_eq!(
+            titles(&nodes[..1], &[2, 3]),
+            ["Node 2 is down, node 3 is waiting for admission, and 1 partition has no leader"]
         );
     }
 

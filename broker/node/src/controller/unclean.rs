@@ -196,6 +196,9 @@ impl Controller {
                 }
                 facts.state = Condition::OutOfService;
             }
+            if facts.state == Condition::NodeDown && self.peers.waiting_nodes().contains(&node) {
+                facts.state = Condition::EmptyDirectory;
+            }
             if node != own && length(facts.end) > length(own_end) {
                 return Err(ControlError::MetadataBehind(node));
             }
@@ -221,7 +224,8 @@ impl Controller {
         check_accepted(&plan, accepted)?;
         let own = self.peers.own_id();
         let replicas = plan.partitions.iter().flat_map(|it| &it.replicas);
-        let others = replicas.filter(|it| it.node != own && it.state != Condition::NodeDown);
+        let absent = [Condition::NodeDown, Condition::EmptyDirectory];
+        let others = replicas.filter(|it| it.node != own && !absent.contains(&it.state));
         let others: Vec<_> = others.map(|it| it.node).collect();
         let replica = self.group_zero.replica_id();
         let deadline = Instant::now() + FOLLOW_MAX;

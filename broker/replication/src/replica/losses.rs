@@ -118,8 +118,9 @@ impl<W> Replica<W> {
         };
         let loss = TailLoss { known_committed: known.committed, end_index, end_offset };
         tracing::error!(
-            replica = %self.id, %leader, ?loss,
-            "too few voters kept their log: acknowledged records after this offset are lost"
+            replica = %self.id, %leader, end_offset = end_offset.map(|it| it.0), end_index = end_index.0,
+            known_committed = known.committed.0,
+            "no replica has the complete log: any acknowledged records from this offset on are lost"
         );
         output.losses.push(loss);
     }

@@ -37,7 +37,9 @@ impl Collector {
         let (single_replicas, two_replicas) = (count(1), count(2));
         for part in &mut responses.parts {
             let is_clock_wrong = wrong_clocks.contains(&NodeId(part.node));
-            part.observed = Observed { is_clock_wrong, single_replicas, two_replicas };
+            let waiting_nodes = node.peers.waiting_nodes().iter().map(|it| it.0).collect();
+            part.observed =
+                Observed { is_clock_wrong, single_replicas, two_replicas, waiting_nodes };
         }
         responses
     }
