@@ -27,6 +27,7 @@ pub mod append_quota;
 mod damaged;
 pub mod version_file;
 
+pub use vltava_coordinator::snapshot::Snapshots;
 use vltava_metadata::MetadataImage;
 use vltava_metadata::image::PartitionImage;
 

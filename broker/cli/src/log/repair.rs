@@ -15,6 +15,7 @@ use clap::Args;
 use vltava_findings::text::plural;
 use vltava_metadata::image::keeps_metadata;
 use vltava_metadata::recovery::plan_id;
+use vltava_node::log_dir::Snapshots;
 use vltava_node::log_dir::version_file::VersionFile;
 use vltava_storage::abandoned;
 use vltava_storage::disk::Disk;
@@ -122,6 +123,9 @@ pub(super) fn run(args: &RepairArgs) -> Result<(), CommandError> {
         match log.remedy {
             Remedy::Truncate(intact) => {
                 keep_segments(&*disk, log.replica, &log.name)?;
+                // They may include discarded records, whose offsets are about to count as committed again.
+                let snapshots = Snapshots::new(disk.clone(), Arc::default(), log.replica);
+                snapshots.remove_all().map_err(CommandError::failed)?;
                 cuts.insert(log.replica, intact.place);
             }
             Remedy::ForgetProducers(log) => {

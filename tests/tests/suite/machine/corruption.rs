@@ -264,6 +264,9 @@ pub(super) fn truncated_log_is_readable_until_repaired() -> Tested {
     assert!(metrics.contains("vltava_raft_groups_fenced_total 1"), "{metrics}");
     broker.terminate()?;
     let data_dir = broker.data_dir().to_str().ok_or("paths are UTF-8 here")?.to_owned();
+    // A coordinator would load the discarded records from it.
+    let snapshot = segments[0].with_file_name("0000000000000028.committed");
+    std::fs::write(&snapshot, b"")?;
     let repair = |more: &[&str]| {
         let mut command = vltava();
         command.args(["log", "repair", "--data-dir", &data_dir]).args(more);
@@ -279,7 +282,9 @@ pub(super) fn truncated_log_is_readable_until_repaired() -> Tested {
     assert!(repair(&["--accept-loss", "0000000000000000"]).is_err(), "that is another plan");
     let plan = repair(&[])?.stdout;
     let id = plan.split_whitespace().next_back().ok_or("the command ends with the id")?;
+    assert!(snapshot.exists(), "a plan changes nothing");
     let reported = repair(&["--accept-loss", id])?.stdout;
+    assert!(!snapshot.exists(), "{reported}");
     let kept = reported.split("before ").nth(1).and_then(|rest| rest.split_whitespace().next());
     let kept: i64 = kept.ok_or("an offset")?.parse()?;
     assert_eq!(kept, intact, "{reported}");
