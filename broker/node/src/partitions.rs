@@ -30,6 +30,7 @@ use crate::clock::JumpWatch;
 use crate::log_dir::{LogDir, OpenError};
 use crate::partition::{Identity, Partition, Sender, Waiter};
 use crate::peers::Peers;
+use crate::peers::messages::PartitionId;
 use crate::telemetry::metrics::RaftMetrics;
 
 pub mod intact;
@@ -69,6 +70,7 @@ pub struct Partitions {
     unopened: Mutex<BTreeMap<ReplicaId, Unopened>>,
     intact_parts: intact::IntactParts,
     evidence: Mutex<Evidence>,
+    leavers: Mutex<BTreeMap<ReplicaId, PartitionId>>,
     /// Whether the warning about too many partitions was logged.
     is_near_limit: AtomicBool,
 }
@@ -114,6 +116,7 @@ impl Partitions {
             unopened: Mutex::default(),
             intact_parts: Mutex::default(),
             evidence: Mutex::default(),
+            leavers: Mutex::default(),
             is_near_limit: AtomicBool::new(false),
         }
     }

@@ -35,6 +35,7 @@ impl Controller {
         self.end_moves(&image).await;
         self.repair(&image).await;
         self.raise_offset_bounds(&image).await;
+        self.remove_leavers().await;
         if image.version >= InternalKind::Next.since() {
             self.partitions.all().iter().for_each(|partition| partition.write_next_kind());
         }

@@ -29,7 +29,7 @@ pub mod batches;
 peer_request!(VerifyReplica -> Verdict, Duration::from_secs(3));
 
 /// Asks for the [verdict](crate::partition::Partition::verdict) on a replica. The sender's replica of that
-/// partition is damaged.
+/// partition, if it still has one, is damaged.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct VerifyReplica {
     pub replica: ReplicaId,

@@ -18,6 +18,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(damaged_replicas_fill_a_new_disk_after_their_repair).takes(40, 10);
     suite.add(empty_directory_does_not_replace_the_partner_of_a_damaged_replica).takes(40, 10);
     suite.add(move_to_a_damaged_replica_waits_for_its_repair).takes(40, 10);
+    suite.add(replica_that_leaves_only_damaged_ones_is_moved_aside).takes(40, 10);
 }
 
 /// A cluster with one batch for each of [`VALUES`], and the first leader of that partition.
@@ -186,4 +187,16 @@ fn move_to_a_damaged_replica_waits_for_its_repair() -> Tested {
     let address = node.bootstrap().to_owned();
     cluster.reassign(TOPIC, &[leader as i32])?;
     cluster.await_that(|_| Ok((intact_values(&address)? == VALUES.len()).then_some(())))
+}
+
+/// The move completes, because nothing has read the damaged batch of the follower that remains.
+fn replica_that_leaves_only_damaged_ones_is_moved_aside() -> Tested {
+    let (mut cluster, leader) = filled("3600000")?;
+    let remaining = leader % NODES + 1;
+    damage(&mut cluster, &[remaining])?;
+    cluster.reassign(TOPIC, &[remaining as i32])?;
+    let node = cluster.node(leader);
+    eventually("the intact replica is kept", || {
+        Ok(node.stderr()?.contains("keeping an abandoned replica"))
+    })
 }
