@@ -88,6 +88,9 @@ pub enum ProblemKind {
     /// Like [`Self::Damage`], in a partition that has other replicas. It is reported from cluster version 6
     /// on.
     ReplicatedDamage,
+    /// Retention and compaction of topics are paused after a loss of metadata. It is reported from cluster
+    /// version 6 on.
+    CleanupPaused,
     /// Reported by a newer node.
     #[serde(other)]
     Other,
@@ -103,6 +106,7 @@ impl ProblemKind {
                 | Self::ProducersLost
                 | Self::ReplicasAbandoned
                 | Self::WorkFailing
+                | Self::CleanupPaused
                 | Self::NearPartitionLimit
                 | Self::LinksWithoutTls
                 | Self::SecurityFiles

@@ -253,6 +253,15 @@ fn damage_step(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -
     )
 }
 
+/// The title and the remedy of a [`ProblemKind::CleanupPaused`]. Only the operator knows the right values, so
+/// the command changes nothing.
+fn cleanup_paused(commands: &Commands) -> (String, Step) {
+    let advice = "Correct the cluster's defaults first. Then set the retention and the cleanup policy of each \
+                  topic in one `vltava config alter topic NAME --set KEY=VALUE`: any change resumes both, \
+                  even to the same value. To see the topics:";
+    ("Retention and compaction are paused".to_owned(), step(advice, commands.plain("topic list")))
+}
+
 /// The rule under which a problem from `/health` is reported, and what the finding is about.
 fn rule_and_subject(kind: ProblemKind, node: &NodeStats) -> (Rule, About) {
     let own = About::Node(node.node);
@@ -261,8 +270,10 @@ fn rule_and_subject(kind: ProblemKind, node: &NodeStats) -> (Rule, About) {
         ProblemKind::Damage | ProblemKind::ReplicatedDamage | ProblemKind::DamagedRecords => {
             (Rule::DataDamaged, own)
         }
-        // Every node reports the same links.
-        ProblemKind::LinksWithoutTls => (Rule::NodeProblem, About::Cluster),
+        // Every node reports the same links and topics.
+        ProblemKind::LinksWithoutTls | ProblemKind::CleanupPaused => {
+            (Rule::NodeProblem, About::Cluster)
+        }
         _ => (Rule::NodeProblem, own),
     }
 }
@@ -357,6 +368,7 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
             format!("Background work on node {id} keeps failing"),
             step("For the cause, see its log:", "journalctl -u vltava".to_owned()),
         ),
+        ProblemKind::CleanupPaused => cleanup_paused(commands),
         ProblemKind::ReplicasAbandoned | ProblemKind::Other => {
             (format!("Node {id} has a problem"), step("For details, see its log:", log))
         }

@@ -246,9 +246,16 @@ pub struct TopicImage {
     pub partitions: Vec<PartitionImage>,
     /// The configuration of this topic alone, normalized.
     pub config: Overrides,
+    /// Lost metadata may have changed its settings, so neither retention nor compaction removes records.
+    /// The next change of its configuration ends that.
+    pub is_unconfirmed: bool,
 }
 
 impl TopicImage {
+    fn new(name: String, id: TopicId, partitions: Vec<PartitionImage>, config: Overrides) -> Self {
+        Self { name: name.into(), id, partitions, config, is_unconfirmed: false }
+    }
+
     pub fn kind(&self) -> TopicKind {
         TopicKind::of(&self.name)
     }
@@ -474,11 +481,11 @@ impl MetadataImage {
             }
             MetadataRecord::Topic { name, id, partitions, config } => {
                 let partitions = partitions.into_iter().map(PartitionImage::of).collect();
-                self.add_topic(TopicImage { name: name.into(), id, partitions, config })?;
+                self.add_topic(TopicImage::new(name, id, partitions, config))?;
             }
             MetadataRecord::TopicState { name, id, partitions, config } => {
                 let partitions = partitions.into_iter().map(PartitionImage::from).collect();
-                self.set_topic(TopicImage { name: name.into(), id, partitions, config })?;
+                self.set_topic(TopicImage::new(name, id, partitions, config))?;
             }
             MetadataRecord::Counters(counters) => self.set_counters(counters),
             MetadataRecord::Partitions { id, added } => self.add_partitions(id, added)?,
@@ -500,6 +507,7 @@ impl MetadataImage {
             MetadataRecord::OffsetsUsed { id, partition, extra_billions } => {
                 self.raise_extra_billions(id, partition, extra_billions)?;
             }
+            MetadataRecord::Unconfirmed { id } => self.set_unconfirmed(id)?,
             MetadataRecord::Apart { id, partitions } => self.set_apart(id, &partitions)?,
             MetadataRecord::TopicConfig { id, config } => self.set_topic_config(id, config)?,
             MetadataRecord::TopicDeleted { id } => self.delete_topic(id)?,

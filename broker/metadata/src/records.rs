@@ -104,6 +104,8 @@ pub enum MetadataRecord {
     },
     /// Raises the [upper bound](super::image::PartitionImage::offset_bound) of a partition's offsets.
     OffsetsUsed { id: TopicId, partition: i32, extra_billions: u32 },
+    /// Follows the `TopicState` of an [unconfirmed](super::image::TopicImage::is_unconfirmed) topic.
+    Unconfirmed { id: TopicId },
     /// All partitions of a topic that ignore its `placement.follows`, because a user has moved them.
     Apart { id: TopicId, partitions: BTreeSet<i32> },
     /// Replaces the whole configuration of a topic.
@@ -270,7 +272,8 @@ impl MetadataRecord {
             | Self::SkippedRecord { offset: _ }
             | Self::ProducerIds { next: _ }
             | Self::SchemaIds { highest: _ } => ClusterVersion::FIRST,
-            Self::OffsetsUsed { id: _, partition: _, extra_billions: _ } => ClusterVersion::V6,
+            Self::OffsetsUsed { id: _, partition: _, extra_billions: _ }
+            | Self::Unconfirmed { id: _ } => ClusterVersion::V6,
             Self::Started { node: _ } => ClusterVersion::NEXT,
         };
         self.settings().map_or(of_fields, |settings| settings.since().max(of_fields))

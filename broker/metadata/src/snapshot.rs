@@ -109,6 +109,7 @@ impl MetadataImage {
     /// Adds or replaces a topic. An unchanged one keeps its `Arc`, so that it does not look changed.
     pub(super) fn set_topic(&mut self, mut topic: TopicImage) -> Result<(), Contradiction> {
         // These have records of their own.
+        topic.is_unconfirmed = self.topic_by_id(topic.id).is_some_and(|it| it.is_unconfirmed);
         let before = self.topic_by_id(topic.id).into_iter().flat_map(|it| &it.partitions);
         for (partition, before) in topic.partitions.iter_mut().zip(before) {
             partition.extra_billions = before.extra_billions;
@@ -124,7 +125,7 @@ impl MetadataImage {
     }
 }
 
-/// The state of a topic, and then the offset bounds that were raised.
+/// The state of a topic, and then what losses have added to it.
 fn topic_records(topic: &TopicImage) -> Vec<MetadataRecord> {
     let id = topic.id;
     let mut records = vec![MetadataRecord::TopicState {
@@ -133,6 +134,7 @@ fn topic_records(topic: &TopicImage) -> Vec<MetadataRecord> {
         partitions: topic.partitions.iter().map(PartitionState::from).collect(),
         config: topic.config.clone(),
     }];
+    records.extend(topic.is_unconfirmed.then_some(MetadataRecord::Unconfirmed { id }));
     for (partition, &PartitionImage { extra_billions, .. }) in (0..).zip(&topic.partitions) {
         if extra_billions > 0 {
             records.push(MetadataRecord::OffsetsUsed { id, partition, extra_billions });
@@ -270,6 +272,7 @@ mod tests {
         ] {
             image.apply(image.applied, record).unwrap();
         }
+        image.version = ClusterVersion::V6;
         image.reach(next_after_loss(image.applied));
         image.apply(image.applied, topic("later", 3, &[image.next_replica_id])).unwrap();
         image

@@ -369,7 +369,7 @@ impl Partitions {
     }
 
     fn open_topic(&self, image: &MetadataImage, topic: &Arc<TopicImage>) -> Opened {
-        let config = Arc::new(self.effective(image, topic));
+        let config = Arc::new(topic.config_in_force(self.effective(image, topic)));
         let mut partitions = Vec::new();
         for (index, partition) in topic.partitions.iter().enumerate() {
             let Some(replica) = partition.replica_on(self.node) else { continue };
@@ -492,7 +492,8 @@ impl Partitions {
         let count = topic.partitions.len();
         let replicas = registry.topics.entry(topic.name.clone()).or_default();
         replicas.resize(count, None);
-        let was = was.filter(|was| was.config == topic.config);
+        let was = was
+            .filter(|was| was.config == topic.config && was.is_unconfirmed == topic.is_unconfirmed);
         let was = |index: usize| was.and_then(|was| was.partitions.get(index));
         for (index, (partition, image)) in replicas.iter().zip(&topic.partitions).enumerate() {
             if let Some(partition) = partition

@@ -31,6 +31,11 @@ const METADATA_RECOVERED: &str = "The cluster continues with the metadata of thi
                                   node that still has its disk, again if it exits, and wait until it is \
                                   ready. Then `vltava cluster recover` lists the partitions that still \
                                   have no leader.";
+const OLD_SETTINGS: &str = "Older settings may return, such as a shorter retention or another cleanup policy. \
+                            From cluster version 6 on, retention and compaction of your topics therefore \
+                            pause until you confirm their settings, as `vltava doctor` explains. Before \
+                            that version, the older settings apply at once and may delete records: copy \
+                            the data directories first.";
 const METADATA_HAS_LEADER: &str = "Nothing was changed: the cluster's metadata has a leader. `vltava \
                                    cluster recover` lists the partitions that have none.";
 const NOTHING_TO_RECOVER: &str = "Nothing to recover: every partition has a leader, and no node reports \
@@ -112,6 +117,9 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), CommandError> {
         plan.partitions.iter().try_for_each(print)?;
     }
     let has_effect = plan.partitions.iter().any(PartitionPlan::is_recovered);
+    if args.metadata && has_effect {
+        args.report(OLD_SETTINGS)?;
+    }
     let is_accepted = args.loss.accepts(&plan.id())?;
     let is_executed = has_effect && is_accepted;
     if is_executed {

@@ -88,9 +88,9 @@ fn check_one(image: &MetadataImage, record: &MetadataRecord) -> Result<(), Inval
             Err(InvalidRecord::ProducerIds(*next))
         }
         MetadataRecord::SkippedRecord { .. } => Err(InvalidRecord::SkippedRecord),
-        MetadataRecord::TopicState { .. } | MetadataRecord::Counters(_) => {
-            Err(InvalidRecord::Snapshot)
-        }
+        MetadataRecord::TopicState { .. }
+        | MetadataRecord::Unconfirmed { .. }
+        | MetadataRecord::Counters(_) => Err(InvalidRecord::Snapshot),
         _ => Ok(()),
     }
 }

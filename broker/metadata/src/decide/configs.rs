@@ -159,7 +159,10 @@ pub(super) fn alter(
     if let Some(settings) = record.settings() {
         settings.check_finalized(image.version)?;
     }
-    Ok(((set_by(&record) != Some(&had)).then_some(record), ()))
+    // Even the same values confirm the settings of a topic.
+    let confirms = matches!(&change.target, ConfigTarget::Topic(name)
+        if image.topic(name).is_some_and(|topic| topic.is_unconfirmed));
+    Ok(((confirms || set_by(&record) != Some(&had)).then_some(record), ()))
 }
 
 /// Logs the keys in a change that have no effect. `image` must include the change.

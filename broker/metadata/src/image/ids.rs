@@ -51,6 +51,7 @@ impl MetadataImage {
         self.next_producer_id = self.next_producer_id.saturating_add_unsigned(skipped);
         let controllers = self.next_controller_id.max(MORE_CONTROLLER_IDS);
         self.next_controller_id = controllers.saturating_add(skipped);
+        self.doubt_settings();
     }
 
     /// Whether a replica that was found on disk was deleted: its id was assigned, and no partition has it any

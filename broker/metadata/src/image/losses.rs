@@ -1,4 +1,4 @@
-//! The loss of a node's disk, and the offsets that a partition skips after a loss.
+//! The loss of a node's disk or of metadata, and the offsets that a partition skips after a loss.
 //!
 //! A log that is lost cannot tell where it ended. So the metadata has an upper bound of the offsets of each
 //! partition. Its leader raises the bound long before it is reached, which takes one record per billion
@@ -11,7 +11,9 @@ use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::log::OFFSETS_SKIPPED;
 
-use super::{Contradiction, MetadataImage, PartitionImage, TopicImage};
+use super::{Contradiction, MetadataImage, PartitionImage, TopicImage, TopicKind};
+use crate::ClusterVersion;
+use crate::config::TopicConfig;
 use crate::records::MetadataRecord;
 
 impl PartitionImage {
@@ -31,6 +33,24 @@ impl PartitionImage {
             billions(losses)
         } else {
             Offset::ZERO
+        }
+    }
+}
+
+impl TopicImage {
+    /// The settings for its replicas: the `effective` ones, with limits that remove no record while it is
+    /// unconfirmed. The cleanup policy stays, because it also decides which requests are valid.
+    pub fn config_in_force(&self, effective: TopicConfig) -> TopicConfig {
+        if !self.is_unconfirmed {
+            return effective;
+        }
+        TopicConfig {
+            retention_ms: -1,
+            retention_bytes: -1,
+            min_compaction_lag_ms: i64::MAX,
+            max_compaction_lag_ms: i64::MAX,
+            delete_retention_ms: i64::MAX,
+            ..effective
         }
     }
 }
@@ -64,6 +84,28 @@ impl MetadataImage {
         if partition.ok_or(Contradiction::NoPartition(id, index))?.extra_billions < extra_billions {
             let mut topic = TopicImage::clone(topic);
             topic.partitions[index as usize].extra_billions = extra_billions;
+            self.topics.insert(topic.name.clone(), Arc::new(topic));
+        }
+        Ok(())
+    }
+
+    /// Marks the topics of clients as [unconfirmed](TopicImage::is_unconfirmed) after a loss of metadata.
+    /// Snapshots of earlier cluster versions cannot store that.
+    pub(super) fn doubt_settings(&mut self) {
+        if self.version < ClusterVersion::V6 {
+            return;
+        }
+        let of_clients = self.topics().filter(|topic| topic.kind() == TopicKind::Data);
+        let ids: Vec<_> = of_clients.map(|topic| topic.id).collect();
+        for id in ids {
+            self.set_unconfirmed(id).expect("the topic exists");
+        }
+    }
+
+    pub(super) fn set_unconfirmed(&mut self, id: TopicId) -> Result<(), Contradiction> {
+        let topic = self.topic_by_id(id).ok_or(Contradiction::NoTopic(id))?;
+        if !topic.is_unconfirmed {
+            let topic = TopicImage { is_unconfirmed: true, ..TopicImage::clone(topic) };
             self.topics.insert(topic.name.clone(), Arc::new(topic));
         }
         Ok(())

@@ -59,7 +59,7 @@ impl MetadataImage {
         config: Overrides,
     ) -> Result<(), Contradiction> {
         let before = self.topic_by_id(id).cloned().ok_or(Contradiction::NoTopic(id))?;
-        let topic = TopicImage { config, ..TopicImage::clone(&before) };
+        let topic = TopicImage { config, is_unconfirmed: false, ..TopicImage::clone(&before) };
         self.remove_follower(&before);
         self.add_follower(&topic);
         self.topics.insert(topic.name.clone(), Arc::new(topic));

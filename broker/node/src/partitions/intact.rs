@@ -167,7 +167,7 @@ impl Partitions {
         if let Some(read_only) = self.by_replica(replica) {
             read_only.retire();
         }
-        let config = Arc::new(self.effective(image, topic));
+        let config = Arc::new(topic.config_in_force(self.effective(image, topic)));
         let identity = Identity { tp, topic_id: key.0, replica };
         let partitions = vec![self.with_log(identity, assigned, &config, log)];
         self.adopt(Opened { topic: topic.clone(), config, partitions }, Some(topic));

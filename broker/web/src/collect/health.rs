@@ -98,6 +98,7 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
     problems.extend(failing_work(node, &others));
     problems.extend(lost_producers(node));
     problems.extend(abandoned_replicas(node));
+    problems.extend(paused_cleanup(&node.follower.image()));
     problems.extend(node.tls.iter().flat_map(|it| certificates::problems(it, node.clock.now())));
     if let Some(line) = node.partitions.limit_warning() {
         problems.push(HealthProblem { kind: ProblemKind::NearPartitionLimit, line });
@@ -224,6 +225,18 @@ fn abandoned_replicas(node: &Node) -> Option<HealthProblem> {
     let is_known = node.follower.image().version >= ClusterVersion::V6;
     let kind = if is_known { ProblemKind::ReplicasAbandoned } else { ProblemKind::DamagedRecords };
     Some(HealthProblem { kind, line })
+}
+
+/// Topics whose settings nobody has confirmed since a loss of metadata.
+fn paused_cleanup(image: &MetadataImage) -> Option<HealthProblem> {
+    let mut paused = image.topics().filter(|topic| topic.is_unconfirmed);
+    let first = &paused.next()?.name;
+    let line = format!(
+        "lost metadata may have changed the settings of {}, first {first}: retention and compaction are \
+         paused until the settings are confirmed, so the disks may fill up",
+        plural(1 + paused.count(), "topic")
+    );
+    Some(HealthProblem { kind: ProblemKind::CleanupPaused, line })
 }
 
 /// Partitions without a leader, because other nodes are down or no election succeeds.

@@ -176,7 +176,13 @@ pub(crate) fn recovery_of_the_metadata_loses_no_record_of_a_topic() -> Tested {
     cluster.await_in_sync(&topic, NODES)?;
     let next = cluster.await_that(|it| write(&it.bootstrap(), &topic, 0).map(Some))?;
     assert!((last + 1..AFTER_A_LOSS).contains(&next), "{next} after {last}");
-    Ok(())
+    assert!(reported.contains("pause until you confirm their settings"), "{reported}");
+    cluster.await_that(|cluster| {
+        let mut doctor = vltava();
+        doctor.args(["doctor", "--all", "--admin", cluster.node(3).admin()]);
+        let found = process::run(&mut doctor, b"", TIMEOUT)?.stdout;
+        Ok(found.contains("Retention and compaction are paused").then_some(()))
+    })
 }
 
 /// One replica has lost its segment, one is damaged in its last record, and the third lacks most records. The

@@ -2,8 +2,10 @@
 
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::TopicId;
+use vltava_storage::log::next_after_loss;
 
 use super::*;
+use crate::ClusterVersion;
 use crate::config::broker::{ClusterFlags, Flags};
 use crate::config::settings::Settings;
 
@@ -205,5 +207,26 @@ fn setting_the_content_of_dead_letters_changes_their_owner() {
         change.set_dead_letter_owner(caller);
         let owner = change.operations.into_iter().find(|(key, _)| key == DEAD_LETTER_OWNER);
         assert_eq!(owner.map(|it| it.1), is_owner.then(|| set(caller)), "{key}");
+    }
+}
+
+#[test]
+fn loss_of_metadata_pauses_cleanup_until_the_settings_are_confirmed() {
+    let limits = |image: &MetadataImage| {
+        let (topic, settings) = (image.topic("t").unwrap(), Settings::default());
+        let effective = TopicConfig::effective(&topic.config, &image.layers(NodeId(1), &settings));
+        let config = topic.config_in_force(effective);
+        (config.retention_ms, config.min_compaction_lag_ms)
+    };
+    let (running, paused) = ((5, 0), (-1, i64::MAX));
+    for (version, expected) in [(ClusterVersion::FIRST, running), (ClusterVersion::V6, paused)] {
+        let mut image = image();
+        image.version = version;
+        for _ in 0..2 {
+            image.reach(next_after_loss(image.applied));
+            assert_eq!(limits(&image), expected);
+            decide(&mut image, topic("t"), false, &[("retention.ms", set("5"))]).unwrap();
+            assert_eq!(limits(&image), running);
+        }
     }
 }
