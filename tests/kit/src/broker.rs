@@ -275,6 +275,11 @@ impl Broker {
         self.bootstrap.parse().expect("the ready line has an IP address and a port")
     }
 
+    /// The value of `--listen`. With a stable port, it is the broker's address even before it is ready.
+    pub fn listen_address(&self) -> &str {
+        &self.options.listen
+    }
+
     /// `host:port` of the admin listener, or `off`.
     pub fn admin(&self) -> &str {
         self.listener("admin").unwrap_or("off")

@@ -211,7 +211,7 @@ impl Nodes {
         let arguments = line.strip_prefix("vltava ").ok_or("not a command of vltava")?;
         let mut command = process::isolated("sh");
         command.arg("-c").arg(format!("exec \"$0\" {arguments}")).arg(&self.binary);
-        command.env("VLTAVA_BOOTSTRAP", self.cluster.brokers()[node - 1].bootstrap());
+        command.env("VLTAVA_BOOTSTRAP", self.cluster.brokers()[node - 1].listen_address());
         process::run(&mut command, b"", COMMAND_DEADLINE)
     }
 

@@ -14,7 +14,7 @@ use crate::harness::Tested;
 const REPEAT_AFTER: usize = 20;
 
 pub(super) struct Operator {
-    /// The node whose file `version` is intact.
+    /// The node whose metadata and file `version` are intact.
     survivor: usize,
     checks: usize,
     /// The advice that was followed recently.
@@ -42,6 +42,10 @@ impl Operator {
         let are_started = states.iter().zip(&nodes.machines).all(|(state, machine)| {
             *state == State::Ready || (*state == State::Waiting && machine.volume.is_none())
         });
+        if ready.is_empty() && are_started {
+            // Without a majority, a node with intact metadata is not ready, but it responds to commands.
+            self.recover(nodes, ledger, self.survivor)?;
+        }
         if ready.is_empty() || !are_started {
             return Ok(Some(format!("the nodes are {states:?}")));
         }
