@@ -1,4 +1,4 @@
-//! Reports whether a local replica is intact, to a node whose own replica of that partition is damaged.
+//! Reports whether a local replica is intact. If the sender has a replica of that partition, it is damaged.
 
 use vltava_node::controller::repair::VerifyReplica;
 use vltava_node::partition::damage::Verdict;

@@ -25,6 +25,8 @@ impl Controller {
             let remove = move || partitions.remove_leaver(&image, replica, key, verdict);
             if !matches!(tasks::spawn_blocking(remove).await, Ok(true)) {
                 self.note_failure("verify the remaining replicas of a moved partition");
+            } else if self.partitions.leavers_are_gone() {
+                tracing::info!("no moved replica is left to verify");
             }
         }
     }

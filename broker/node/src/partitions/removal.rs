@@ -135,6 +135,10 @@ impl Partitions {
         self.leavers.lock().clone()
     }
 
+    pub(crate) fn leavers_are_gone(&self) -> bool {
+        self.leavers.lock().is_empty()
+    }
+
     /// Removes one of the [leavers](Self::leavers) if the `verdict` on the remaining replicas or newer
     /// metadata has ended its wait. Returns whether it has. Blocks on the disk.
     pub(crate) fn remove_leaver(

@@ -163,6 +163,14 @@ fn empty_directory_does_not_replace_the_partner_of_a_damaged_replica() -> Tested
     cluster.reassign(TOPIC, &[leader as i32, partner as i32])?;
     cluster
         .await_that(|it| Ok((it.partitions(TOPIC)?[0].replica_nodes.len() == 2).then_some(())))?;
+    // The node that has left verifies both replicas. A verdict is valid for a minute, or until a restart.
+    let left = cluster.node(partner % NODES + 1);
+    eventually("the replicas are verified", || {
+        Ok(left.stderr()?.contains("no moved replica is left to verify"))
+    })?;
+    cluster.node(leader).terminate()?;
+    cluster.node(leader).restart()?;
+    cluster.await_in_sync(TOPIC, 2)?;
     let data = cluster.node(partner).data_dir().to_owned();
     let volume = data.with_extension("volume");
     cluster.node(partner).terminate()?;
