@@ -58,7 +58,7 @@ pub(super) fn inject(fault: Fault, nodes: &mut Nodes, ledger: &mut Ledger) -> Te
         }
     };
     nodes.restart(restarted)?;
-    wait_briefly(|| Ok(nodes.state(restarted)? != State::Starting))
+    wait_briefly(|| Ok(!matches!(nodes.state(restarted)?, State::Starting | State::Fetching)))
 }
 
 /// Corrects the clocks, and returns the volumes of nodes that were admitted without them. Returns whether

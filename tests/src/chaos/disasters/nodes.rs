@@ -30,6 +30,8 @@ pub(super) enum State {
     Starting,
     /// The other nodes have not admitted it yet, or are no majority.
     Waiting,
+    /// It was admitted, but has no copy of the metadata yet.
+    Fetching,
     Ready,
 }
 
@@ -121,7 +123,11 @@ impl Nodes {
         let log = self.log(node)?;
         let is_waiting = log.rfind("cannot join the cluster yet") > log.rfind(" joined")
             || log.contains("cannot register yet");
-        Ok(if is_waiting { State::Waiting } else { State::Starting })
+        if is_waiting {
+            return Ok(State::Waiting);
+        }
+        let is_fetching = log.contains("waiting for the cluster's metadata");
+        Ok(if is_fetching { State::Fetching } else { State::Starting })
     }
 
     pub(super) fn ready(&mut self) -> Tested<Vec<usize>> {

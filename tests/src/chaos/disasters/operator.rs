@@ -42,11 +42,11 @@ impl Operator {
         let are_started = states.iter().zip(&nodes.machines).all(|(state, machine)| {
             *state == State::Ready || (*state == State::Waiting && machine.volume.is_none())
         });
-        if ready.is_empty() && are_started {
-            // Without a majority, a node with intact metadata is not ready, but it responds to commands.
-            self.recover(nodes, ledger, self.survivor)?;
-        }
         if ready.is_empty() || !are_started {
+            if states.iter().all(|it| matches!(it, State::Waiting | State::Fetching | State::Ready))
+            {
+                self.restore_majority(nodes, ledger)?;
+            }
             return Ok(Some(format!("the nodes are {states:?}")));
         }
         self.checks += 1;
@@ -73,7 +73,7 @@ impl Operator {
     /// Starts a node that is down, after the remedy in its exit message.
     fn keep_running(&self, nodes: &mut Nodes, node: usize) -> Tested {
         match nodes.state(node)? {
-            State::Starting | State::Ready => return Ok(()),
+            State::Starting | State::Fetching | State::Ready => return Ok(()),
             // Its log says to check that its volume is mounted.
             State::Waiting => return nodes.mount(node).map(drop),
             State::Stopped => nodes.note(&format!("the operator starts node {node}")),
@@ -91,6 +91,21 @@ impl Operator {
             }
         }
         nodes.restart(node)
+    }
+
+    /// Recovers the metadata if it has no leader, because no node becomes ready without one. The survivor
+    /// responds to commands even if it is not ready.
+    fn restore_majority(&mut self, nodes: &mut Nodes, ledger: &mut Ledger) -> Tested {
+        if !nodes.run(self.survivor, "vltava cluster recover")?.stderr.contains("--metadata") {
+            return Ok(());
+        }
+        // The advice is to start the voters with their disks first.
+        for node in 1..=NODES {
+            if nodes.mount(node)? {
+                return Ok(());
+            }
+        }
+        self.recover(nodes, ledger, self.survivor)
     }
 
     /// Follows the steps of a finding of `vltava doctor`. Returns whether that has restarted a node.
