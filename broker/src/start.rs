@@ -371,10 +371,33 @@ async fn observe_metadata(
     follower.subscribe(move |before, image| workers.follow(before, image));
     node.pipelines.observe(follower);
     if !cluster.is_founder {
-        registering.await_admission(follower, controller.group_zero().replica_id()).await;
+        let replica = controller.group_zero().replica_id();
+        tokio::select! {
+            biased;
+            () = registering.await_admission(follower, replica) => {}
+            // A recovery of the metadata abandons the replica that this node is waiting for.
+            error = lost_metadata(node, || cluster.controllers.len()) => return Err(error),
+        }
     }
     partitions.await_all_leaders(SETTLE_WAIT).await;
     Ok(registering)
+}
+
+/// See [`RunningNode::lost_metadata`]. `members` returns the number of nodes in the cluster.
+async fn lost_metadata(node: &Node, members: impl Fn() -> usize) -> StartError {
+    let Node { controller, partitions, .. } = node;
+    let waiter = Waiter::new();
+    controller.group_zero().watch(&waiter);
+    let is_lost = || {
+        controller.group_zero().leadership().is_offline
+            && !partitions.is_disk_failed()
+            && members() > 1
+    };
+    while !is_lost() {
+        waiter.notified().await;
+    }
+    partitions.log_dir().lose_controller();
+    StartError::LostMetadata
 }
 
 /// What calls workers, for a node that listens at these addresses.
@@ -565,19 +588,7 @@ impl RunningNode {
     /// Completes if this node's metadata is damaged and other nodes have it. The node must then be
     /// restarted, and gets a new replica. Cancel-safe.
     pub async fn lost_metadata(&self) -> StartError {
-        let Node { controller, partitions, .. } = &*self.node;
-        let waiter = Waiter::new();
-        controller.group_zero().watch(&waiter);
-        let is_lost = || {
-            controller.group_zero().leadership().is_offline
-                && !partitions.is_disk_failed()
-                && controller.image().controllers.members.len() > 1
-        };
-        while !is_lost() {
-            waiter.notified().await;
-        }
-        partitions.log_dir().lose_controller();
-        StartError::LostMetadata
+        lost_metadata(&self.node, || self.node.controller.image().controllers.members.len()).await
     }
 
     /// Stops the node in order: refuses new requests, answers the pending ones, closes the logs, and marks
