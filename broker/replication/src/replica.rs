@@ -362,7 +362,12 @@ impl<W> Replica<W> {
         }));
         if let Err(panic) = outcome {
             output.messages.truncate(sent);
-            self.fence(format!("panic in the group: {}", panic_text(&*panic)), output);
+            let damage = match &self.state {
+                State::Active(group) => group.take_damage(),
+                _ => None,
+            };
+            let describe = || format!("panic in the group: {}", panic_text(&*panic));
+            self.fence(damage.unwrap_or_else(describe), output);
         }
         self.answer(output);
     }

@@ -107,6 +107,12 @@ impl LogStore {
     fn fill_internal(&self, entry: &mut Entry) -> raft::Result<()> {
         let index = LogIndex(entry.index);
         let batches = self.log.batches(index..index.next(), u64::MAX);
+        if let Err(damage @ ReadError::Damaged { .. }) = &batches {
+            // Raft panics at any error here. Damage is no bug, so this leaves raft without reporting a panic,
+            // and the replica is fenced for that damage.
+            self.damage.borrow_mut().get_or_insert_with(|| damage.to_string());
+            std::panic::resume_unwind(Box::new(damage.to_string()));
+        }
         let batches = batches.map_err(|error| self.unavailable(&error))?;
         let (_, _, batch) = batches.into_iter().next().ok_or_else(not_here)?;
         set_payload(entry, &batch);
