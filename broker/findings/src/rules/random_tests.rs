@@ -32,6 +32,7 @@ const HARMLESS: &[&str] = &[
     "vltava audit ",
     "vltava cluster explain",
     "vltava cluster finalize --dry-run",
+    "vltava cluster recover",
     "vltava cluster status",
     "vltava config describe ",
     "vltava consume ",
@@ -48,13 +49,14 @@ const HARMLESS: &[&str] = &[
     "vltava topic alter --config placement.follows=",
     "vltava topic alter --config retention.bytes=-1 ",
     "vltava topic describe ",
+    "vltava topic list",
     "vltava topic explain ",
     "vltava txn describe ",
     "vltava txn list ",
     "vltava worker describe ",
 ];
 /// `consume --group` commits offsets.
-const LOSING_OPTIONS: [&str; 2] = ["--execute", "vltava consume --group"];
+const LOSING_OPTIONS: [&str; 3] = ["--accept-loss", "--execute", "vltava consume --group"];
 const NUMBERS: [u32; 12] = [0, 0, 1, 2, 3, 10, 29, 100, 20_000, 100_000, 5_000_000, 200_000_000];
 
 /// Deserializes any type into a random value.
