@@ -69,6 +69,7 @@ impl Partition {
 }
 
 /// An acknowledged record, alone in its batch.
+#[expect(clippy::struct_excessive_bools, reason = "these facts are independent of each other")]
 struct Record {
     partition: Partition,
     offset: i64,

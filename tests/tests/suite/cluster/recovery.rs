@@ -177,9 +177,10 @@ pub(crate) fn recovery_of_the_metadata_loses_no_record_of_a_topic() -> Tested {
     let next = cluster.await_that(|it| write(&it.bootstrap(), &topic, 0).map(Some))?;
     assert!((last + 1..AFTER_A_LOSS).contains(&next), "{next} after {last}");
     assert!(reported.contains("pause until you confirm their settings"), "{reported}");
-    cluster.await_that(|cluster| {
+    let admin = cluster.node(3).admin().to_owned();
+    cluster.await_that(|_| {
         let mut doctor = vltava();
-        doctor.args(["doctor", "--all", "--admin", cluster.node(3).admin()]);
+        doctor.args(["doctor", "--all", "--admin", &admin]);
         let found = process::run(&mut doctor, b"", TIMEOUT)?.stdout;
         Ok(found.contains("Retention and compaction are paused").then_some(()))
     })
