@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, Timestamp, TopicId};
+use vltava_replication::replica::unclean_recovery::continue_after_lost_tail;
 use vltava_storage::disk::{self, Disk};
 use vltava_storage::flush::FlushItem;
 use vltava_storage::flusher::{FlushQueue, Flusher};
@@ -399,7 +400,7 @@ impl LogDir {
         }
         // The log's own membership decides: the metadata also names replicas that have not joined the group
         // yet, or have left it.
-        if log.skip_lost_tail(image.offset_bound()).map_err(skip_error)? {
+        if continue_after_lost_tail(&mut log, image.offset_bound()).map_err(skip_error)? {
             tracing::warn!(
                 %replica, from = %report.end_offset, to = %log.end_offset(),
                 "the only replica may have lost its newest records; skipping their offsets"
@@ -556,11 +557,11 @@ mod tests {
     }
 
     #[test]
-    fn only_member_skips_its_lost_offsets_during_a_move() {
+    fn only_member_skips_its_lost_offsets_and_epochs_during_a_move() {
         let (own, other) = (ReplicaId(1000), ReplicaId(1001));
         let both = PartitionImage::new(vec![(own, NodeId(1)), (other, NodeId(2))]);
         let moving = PartitionImage { founders: vec![own], adding: vec![other], ..both.clone() };
-        for (image, end) in [(moving, 1_000_000_000), (both, 0)] {
+        for (image, end, term) in [(moving, 1_000_000_000, 1001), (both, 0, 1)] {
             let dir = tempfile::tempdir().unwrap();
             let disk = MappedDisk::open(dir.path()).unwrap();
             let log_dir = LogDir::open(disk, LogDirConfig::new(NodeId(1))).unwrap().log_dir;
@@ -572,6 +573,7 @@ mod tests {
             log_dir.recovered.lock().replicas.insert(own, state);
             let log = open();
             assert_eq!(log.end_offset(), Offset(end), "{image:?}");
+            assert_eq!(log.state().vote.term, term, "{image:?}");
             assert_eq!(log.membership_at(log.last_index()).is_some(), end > 0, "{image:?}");
         }
     }

@@ -14,10 +14,10 @@ use super::{Output, Replica};
 
 /// How many epochs an unclean recovery skips. The replicas that were abandoned may still run, and may
 /// elect a leader of their own before they learn of the recovery. Clients must consider the leader
-/// here to be the newer one.
+/// here to be the newer one. Transactions and pipelines recognize a loss by this step.
 const EPOCHS_AHEAD: u64 = 1000;
 
-/// Whether the log has gone through an unclean recovery since the record at `offset` was written.
+/// Whether the log may have lost its end since the record at `offset` was written.
 pub(super) fn is_before_loss(log: &PartitionLog, offset: Offset) -> bool {
     let step = log.epoch_step_after(offset);
     u64::try_from(step).is_ok_and(|step| step >= EPOCHS_AHEAD)
@@ -62,6 +62,20 @@ pub fn continue_alone(
     log.set_membership(commit, Membership::alone(replica));
     log.suspend_vote(None);
     Ok(())
+}
+
+/// [Skips the offsets](PartitionLog::skip_lost_tail) of a tail that the only replica may have lost, and as
+/// many terms as an unclean recovery. Returns whether it has. The log must be in no group.
+pub fn continue_after_lost_tail(
+    log: &mut PartitionLog,
+    offset_bound: Offset,
+) -> Result<bool, AppendError> {
+    let has_skipped = log.skip_lost_tail(offset_bound)?;
+    if has_skipped {
+        let VoteState { term, commit, .. } = log.state().vote;
+        log.save_vote(VoteState { term: term + EPOCHS_AHEAD, vote: 0, commit });
+    }
+    Ok(has_skipped)
 }
 
 impl<W> Replica<W> {
