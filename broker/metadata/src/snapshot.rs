@@ -22,7 +22,9 @@ impl MetadataImage {
     pub fn snapshot_len(&self) -> usize {
         let others = self.brokers.len() + self.resource_configs.len() + self.users.len();
         let others = others + self.audit.len() + self.quotas.len();
-        self.topic_count() + self.statements.len() + self.workers.len() + others
+        let partitions = self.topics().flat_map(|topic| &topic.partitions);
+        let bounds = partitions.filter(|partition| partition.extra_billions > 0).count();
+        self.topic_count() + bounds + self.statements.len() + self.workers.len() + others
     }
 
     /// The records that turn an empty image into this one.

@@ -51,6 +51,7 @@ impl MetadataImage {
         self.next_producer_id = self.next_producer_id.saturating_add_unsigned(skipped);
         let controllers = self.next_controller_id.max(MORE_CONTROLLER_IDS);
         self.next_controller_id = controllers.saturating_add(skipped);
+        self.widen_offset_bounds(u32::try_from(losses).unwrap_or(u32::MAX));
         self.doubt_settings();
     }
 

@@ -16,6 +16,10 @@ use crate::ClusterVersion;
 use crate::config::TopicConfig;
 use crate::records::MetadataRecord;
 
+/// How far a loss of metadata raises the bound of every partition. The lost records may have raised it, or
+/// restarted the partition. Each billion costs an empty batch when the partition is recovered.
+const BILLIONS_PER_METADATA_LOSS: u32 = 4;
+
 impl PartitionImage {
     /// No record of the partition has this offset or a higher one, if its leaders have
     /// [raised the bound](MetadataImage::raise_offset_bound) in time.
@@ -87,6 +91,22 @@ impl MetadataImage {
             self.topics.insert(topic.name.clone(), Arc::new(topic));
         }
         Ok(())
+    }
+
+    /// Raises the bounds of all partitions after `losses` of metadata. Snapshots of earlier cluster versions
+    /// cannot store that.
+    pub(super) fn widen_offset_bounds(&mut self, losses: u32) {
+        if self.version < ClusterVersion::V6 {
+            return;
+        }
+        let margin = BILLIONS_PER_METADATA_LOSS.saturating_mul(losses);
+        let topics: Vec<_> = self.topics().map(|topic| TopicImage::clone(topic)).collect();
+        for mut topic in topics {
+            for partition in &mut topic.partitions {
+                partition.extra_billions = partition.extra_billions.saturating_add(margin);
+            }
+            self.topics.insert(topic.name.clone(), Arc::new(topic));
+        }
     }
 
     /// Marks the topics of clients as [unconfirmed](TopicImage::is_unconfirmed) after a loss of metadata.

@@ -1,5 +1,7 @@
 //! Builds images from sequences of records.
 
+use vltava_storage::log::{OFFSETS_SKIPPED, next_after_loss};
+
 use super::*;
 
 fn id(n: u128) -> TopicId {
@@ -124,6 +126,23 @@ fn partition_restarts_after_all_offsets_that_it_has_used() {
         end = first;
     }
     assert_eq!(records, 2);
+}
+
+#[test]
+fn partition_restarts_after_a_skip_that_only_lost_metadata_knew() {
+    for (is_finalized, losses, billions) in [(false, 1, 1), (true, 1, 5), (true, 2, 9)] {
+        let mut image = MetadataImage::default();
+        apply(&mut image, topic("a", 1, &[1000])).unwrap();
+        if is_finalized {
+            apply(&mut image, MetadataRecord::Version { version: ClusterVersion::V6 }).unwrap();
+        }
+        image.reach((0..losses).fold(image.applied, |end, _| next_after_loss(end)));
+        image.replace_replicas(NodeId(1));
+        let partition = &image.topic("a").unwrap().partitions[0];
+        let first = partition.first_offset(partition.founders[0]);
+        assert_eq!(first, Offset(billions * OFFSETS_SKIPPED), "{is_finalized} {losses}");
+        assert_eq!(image.snapshot_len(), 1 + usize::from(is_finalized), "the bound is a record");
+    }
 }
 
 #[test]

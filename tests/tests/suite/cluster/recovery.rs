@@ -20,6 +20,8 @@ use crate::suite::{BINARY, vltava};
 
 /// How many offsets a log skips if it may have lost its end.
 const AFTER_A_LOSS: i64 = 1_000_000_000;
+/// The same after a loss of metadata, which raises the offset bounds.
+const AFTER_LOST_METADATA: i64 = 5 * AFTER_A_LOSS;
 /// The number of records in each partition of a filled topic.
 const SOME: usize = 10;
 /// A part of the reason why a node is not admitted.
@@ -90,7 +92,7 @@ pub(crate) fn cluster_without_majority_recovers_after_accepted_loss() -> Tested 
     for index in 0..3 {
         offsets.push(cluster.await_that(|it| write(&it.bootstrap(), &pairs, index).map(Some))?);
     }
-    assert!(offsets.contains(&AFTER_A_LOSS), "{offsets:?}");
+    assert!(offsets.contains(&AFTER_LOST_METADATA), "{offsets:?}");
     cluster.node(1).kill9()?;
     cluster.await_that(|cluster| is_whole(cluster, &topic, NODES))?;
     cluster.await_that(|cluster| {
@@ -334,7 +336,7 @@ pub(crate) fn offsets_and_ids_are_not_reused_after_a_loss() -> Tested {
     recover_everything(&mut cluster, 3)?;
 
     let next = cluster.await_that(|_| write(&left, &topic, 0).map(Some))?;
-    let kept = next - AFTER_A_LOSS;
+    let kept = next - AFTER_LOST_METADATA;
     assert!((1..=passed + 1).contains(&kept), "{next} after {passed}");
     let mut client = requests::leaders(&left, &topic, 1)?.remove(0);
     // A consumer that has read all lost records continues after them.
