@@ -6,6 +6,11 @@ use vltava_metadata::shell::word;
 
 use crate::CommandError;
 
+/// Part of every plan that may discard the marker of a transaction.
+pub(crate) const OPEN_TRANSACTIONS: &str = "A transaction that is open at the end of the kept records may be \
+                                            aborted, even if it was committed. Consumers with \
+                                            read_committed then skip its records.";
+
 /// `--accept-loss [PLAN]`.
 #[derive(Debug, Args)]
 pub(crate) struct AcceptLoss {

@@ -133,6 +133,8 @@ pub struct IntactEnd {
     pub offset: Option<Offset>,
     /// The offset after the last record that the replica knows to be committed. It is known if `offset` is.
     pub high_watermark: Option<Offset>,
+    /// Every transaction that began before this offset has ended. Only a replica in service knows it.
+    pub last_stable_offset: Option<Offset>,
 }
 
 impl PartitionPlan {
@@ -181,10 +183,15 @@ impl PartitionPlan {
         matches!(self.action, Remedy::Continue | Remedy::RestartEmpty)
     }
 
+    /// The end of the log that continues.
+    pub fn chosen_end(&self) -> Option<IntactEnd> {
+        self.replicas.iter().find(|it| Some(it.node) == self.chosen_node)?.end
+    }
+
     /// The first offset of the chosen log that is not known to be committed, if it reports one. A later
     /// leader may have acknowledged other records from there on, which the recovery would replace.
     pub fn uncommitted_from(&self) -> Option<Offset> {
-        let end = self.replicas.iter().find(|it| Some(it.node) == self.chosen_node)?.end?;
+        let end = self.chosen_end()?;
         end.high_watermark.filter(|_| end.high_watermark < end.offset)
     }
 
@@ -220,6 +227,7 @@ mod tests {
                 index,
                 offset: Some(Offset(index as i64)),
                 high_watermark: Some(Offset(index.min(5) as i64)),
+                last_stable_offset: (state == InService).then_some(Offset(index.min(3) as i64)),
             }),
         };
         let key = (TopicId::ZERO, PartitionIndex(0));

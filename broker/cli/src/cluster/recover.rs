@@ -322,10 +322,26 @@ fn print(plan: &PartitionPlan) -> Result<(), CommandError> {
     } else if plan.action == Remedy::Continue && plan.lost_from.is_none() {
         output::line(&format!("The chosen replica's last records {MAY_DIFFER}"))?;
     }
+    if let Some(warning) = open_transactions(plan) {
+        output::line(&warning)?;
+    }
     for replica in plan.replicas.iter().filter(|it| it.state == Condition::OutOfService) {
         output::line(&out_of_service(&plan.topic, replica))?;
     }
     output::line("")
+}
+
+/// The warning for a chosen log that may end within a transaction.
+fn open_transactions(plan: &PartitionPlan) -> Option<String> {
+    let end = plan.chosen_end().filter(|_| plan.topic != METADATA_TOPIC)?;
+    match end.last_stable_offset {
+        None => Some(accept_loss::OPEN_TRANSACTIONS.to_owned()),
+        Some(offset) if Some(offset) == end.offset => None,
+        Some(offset) => Some(format!(
+            "{} This can affect records from offset {offset} on.",
+            accept_loss::OPEN_TRANSACTIONS
+        )),
+    }
 }
 
 /// The advice for a replica that is out of service. A restart finds the intact part of a topic's log, but
@@ -375,7 +391,7 @@ async fn check_links(args: &ClientArgs) -> Result<(), CommandError> {
 mod tests {
     use vltava_findings::rules::{About, Finding, Level};
     use vltava_metadata::recovery::IntactEnd;
-    use vltava_protocol::ids::NodeId;
+    use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId};
     use vltava_storage::ids::ReplicaId;
 
     use super::*;
@@ -404,8 +420,36 @@ mod tests {
     }
 
     #[test]
+    fn plan_warns_of_open_transactions_unless_the_chosen_log_has_none() {
+        let warning = |topic: &str, stable: Option<i64>| {
+            let (offset, last_stable_offset) = (Some(Offset(5)), stable.map(Offset));
+            let end = Some(IntactEnd {
+                term: 1,
+                index: 2,
+                offset,
+                high_watermark: offset,
+                last_stable_offset,
+            });
+            let state = Condition::InService;
+            let replica = ReplicaFacts { replica: ReplicaId(1), node: NodeId(1), state, end };
+            let key = (TopicId::ZERO, PartitionIndex(0));
+            open_transactions(&PartitionPlan::new(topic.to_owned(), key, vec![replica]))
+        };
+        assert!(warning("orders", Some(0)).unwrap().ends_with("from offset 0 on."));
+        assert_eq!(warning("orders", None).unwrap(), accept_loss::OPEN_TRANSACTIONS);
+        assert_eq!(warning("orders", Some(5)), None);
+        assert_eq!(warning(METADATA_TOPIC, None), None);
+    }
+
+    #[test]
     fn restart_is_advised_only_for_an_existing_log_of_a_topic() {
-        let deleted = Some(IntactEnd { term: 0, index: 0, offset: None, high_watermark: None });
+        let deleted = Some(IntactEnd {
+            term: 0,
+            index: 0,
+            offset: None,
+            high_watermark: None,
+            last_stable_offset: None,
+        });
         for (topic, end, expected) in
             [("orders", None, true), ("orders", deleted, false), (METADATA_TOPIC, None, false)]
         {

@@ -114,6 +114,9 @@ pub(super) fn run(args: &RepairArgs) -> Result<(), CommandError> {
     if damaged.iter().all(|log| matches!(log.remedy, Remedy::Replicated | Remedy::None)) {
         return Err(CommandError::failed(UNREPAIRABLE));
     }
+    if damaged.iter().any(|log| matches!(log.remedy, Remedy::Truncate(_))) {
+        output::line(accept_loss::OPEN_TRANSACTIONS)?;
+    }
     if !args.loss.accepts(&id)? && !args.execute {
         let command = accept_loss::command(&id);
         return output::line(&format!("nothing was changed; to execute this plan, run: {command}"));

@@ -293,6 +293,7 @@ impl Controller {
                     index,
                     offset: None,
                     high_watermark: None,
+                    last_stable_offset: None,
                 }),
             };
             let ends = self.peers.ask(node, &LogEnds { of }).await;

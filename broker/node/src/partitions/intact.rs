@@ -50,7 +50,8 @@ impl LogReport {
                 let term = u64::try_from(intact.epoch.0).unwrap_or_default();
                 let (index, offset) = (intact.last_index.0, Some(intact.end_offset));
                 let high_watermark = Some(intact.high_watermark);
-                let end = IntactEnd { term, index, offset, high_watermark };
+                let end =
+                    IntactEnd { term, index, offset, high_watermark, last_stable_offset: None };
                 Self { state: Condition::Damaged, end: Some(end) }
             }
             Ok(None) => Self::unknown(Condition::OutOfService),
@@ -74,7 +75,13 @@ impl LogReport {
         };
         let view = partition.view();
         let (offset, high_watermark) = (Some(view.log_end_offset), Some(view.high_watermark));
-        let end = IntactEnd { term: end.term, index: end.index.0, offset, high_watermark };
+        let end = IntactEnd {
+            term: end.term,
+            index: end.index.0,
+            offset,
+            high_watermark,
+            last_stable_offset: Some(view.last_stable_offset),
+        };
         Self { state: Condition::InService, end: Some(end) }
     }
 }
@@ -98,6 +105,7 @@ impl Partitions {
                 index: 0,
                 offset: None,
                 high_watermark: None,
+                last_stable_offset: None,
             });
             return LogReport { state: Condition::OutOfService, end };
         };

@@ -240,7 +240,13 @@ impl Broker {
                 let (end, view) = (replica.log_end(), replica.view().read());
                 let (offset, high_watermark) =
                     (Some(view.log_end_offset), Some(view.high_watermark));
-                let end = IntactEnd { term: end.term, index: end.index.0, offset, high_watermark };
+                let end = IntactEnd {
+                    term: end.term,
+                    index: end.index.0,
+                    offset,
+                    high_watermark,
+                    last_stable_offset: Some(view.last_stable_offset),
+                };
                 LogReport { state: Condition::InService, end: Some(end) }
             }
             None if self.is_out_of_service() => LogReport::unknown(Condition::OutOfService),

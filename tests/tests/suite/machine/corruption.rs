@@ -282,6 +282,7 @@ pub(super) fn truncated_log_is_readable_until_repaired() -> Tested {
     assert!(repair(&["--accept-loss", "0000000000000000"]).is_err(), "that is another plan");
     let plan = repair(&[])?.stdout;
     let id = plan.split_whitespace().next_back().ok_or("the command ends with the id")?;
+    assert!(plan.contains("may be aborted, even if it was committed"), "{plan}");
     assert!(snapshot.exists(), "a plan changes nothing");
     let reported = repair(&["--accept-loss", id])?.stdout;
     assert!(!snapshot.exists(), "{reported}");
