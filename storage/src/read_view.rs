@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::RwLock;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
+use vltava_protocol::record::batch::BatchHeader;
 
 use crate::bugs::{Bug, planted};
 use crate::error::{ReadError, damaged};
@@ -251,9 +252,10 @@ impl ReadView {
     ) -> Result<Option<Part>, ReadError> {
         let begin = segment.index.read().before_offset(from.max(segment.header.base_offset));
         let mut cursor = self.cursor(segment, begin)?;
+        let is_needed = |header: &BatchHeader| header.end_offset() > from && !header.is_internal();
         let first = loop {
-            let Some(header) = cursor.here()? else { return Ok(None) };
-            if header.end_offset() > from && !header.is_internal() {
+            let Some(header) = cursor.here_if(is_needed)? else { return Ok(None) };
+            if is_needed(&header) {
                 break header;
             }
             cursor.pass(&header);

@@ -73,19 +73,29 @@ impl<'a> BatchCursor<'a> {
 
     /// The header of the current batch; `None` at the end.
     pub(crate) fn here(&mut self) -> Result<Option<BatchHeader>, ReadError> {
+        self.here_if(|_| true)
+    }
+
+    /// Like [`Self::here`], but a wrong offset or epoch is corrected if the batch is not needed, so that it
+    /// does not hide the batches after it. A wrong size or count still fails at the next needed or last one.
+    pub(crate) fn here_if(
+        &mut self,
+        is_needed: impl Fn(&BatchHeader) -> bool,
+    ) -> Result<Option<BatchHeader>, ReadError> {
         let BatchStart { position, index, offset, epoch_before } = self.at;
         if index >= self.end.index {
             return Ok(None);
         }
-        let header =
+        let stored =
             self.walker.header(position).map_err(|error| walk_error(self.segment, error))?;
         let begins = self.epochs.last().filter(|start| start.first_index == index);
         let epoch = begins.map_or(epoch_before, |start| start.epoch);
+        let header = BatchHeader { base_offset: offset, leader_epoch: epoch, ..stored };
+        let starts_right = stored.base_offset == offset && stored.leader_epoch == epoch;
         let is_last = index.next() == self.end.index;
         let ends_right = position + header.size() as u64 == self.end.position
             && header.end_offset() == self.end.offset;
-        if header.base_offset != offset || header.leader_epoch != epoch || (is_last && !ends_right)
-        {
+        if (!starts_right && is_needed(&header)) || (is_last && !ends_right) {
             let reason = "the offset or epoch of a batch does not match the index";
             return Err(damaged(self.segment.header.id.segment, position, &reason));
         }

@@ -675,3 +675,18 @@ fn an_idle_sealed_segment_costs_no_descriptor() {
     drop(slices);
     assert_eq!(open(&log), 1);
 }
+
+#[test]
+fn damaged_offset_or_epoch_does_not_hide_later_batches() {
+    for position in (0..8).chain(12..16) {
+        let (mut log, _) = three_segments(LogConfig { index_interval_bytes: 4096, ..config() });
+        log.commit(log.last_index());
+        log.flush();
+        assert!(log.disk.corrupt(&path(1), 64 + position));
+        let view = log.log.view().read().clone();
+        let read = |offset| view.read(Offset(offset), Offset(99), usize::MAX, true);
+        assert!(matches!(read(0), Err(ReadError::Damaged { .. })), "{position}");
+        let bytes: usize = read(1).unwrap().iter().map(LogSlice::len).sum();
+        assert_eq!(bytes, 11 * client_batch(1, 200, 1).len(), "{position}");
+    }
+}

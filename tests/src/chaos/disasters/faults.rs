@@ -123,6 +123,7 @@ fn flip(
         nodes.note(&format!("bit {bit} of byte {at} of {}", path.strip_prefix(&data)?.display()));
     }
     ledger.note_destroyed(nodes, &before, true);
+    ledger.note_flipped_epoch(&std::fs::read(path).unwrap_or_default(), at, &before);
     Ok(())
 }
 

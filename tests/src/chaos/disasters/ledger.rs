@@ -34,6 +34,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Where the magic byte of a batch is. A node changes nothing from there on.
 const MAGIC_AT: usize = 16;
+/// Where the leader epoch of a batch is. It ends at the magic byte.
+const EPOCH_AT: usize = 12;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Partition {
@@ -228,6 +230,17 @@ impl Ledger {
         for ((record, before), after) in self.records.iter_mut().zip(before).zip(after) {
             record.is_flipped |= is_flip && after < *before;
             record.is_destroyed |= after == 0 && *before > 0;
+        }
+    }
+
+    /// Notes a flip at `at` in a file if it has hit the epoch of a record, which its copies do not show.
+    pub(super) fn note_flipped_epoch(&mut self, file: &[u8], at: usize, copies: &[usize]) {
+        for (record, copies) in self.records.iter_mut().zip(copies) {
+            let starts = (EPOCH_AT..MAGIC_AT).filter_map(|within| at.checked_sub(within));
+            let mut batches = starts.filter_map(|it| file.get(it..it + record.batch.len()));
+            let is_hit = batches.any(|batch| record.is_in(batch));
+            record.is_flipped |= is_hit;
+            record.is_destroyed |= is_hit && *copies == 1;
         }
     }
 
