@@ -133,7 +133,8 @@ pub struct LogDir {
     pub failures: Arc<Failures>,
     /// Single replicas that had lost the state of their producers when they were opened.
     pub lost_producers: Mutex<BTreeSet<ReplicaId>>,
-    /// Replicas that had damaged records before the start, and that the scrubber has not scanned since.
+    /// Replicas that had damaged records before the start, or were out of service and have opened without
+    /// verification, and that the scrubber has not scanned since.
     pub suspects: Mutex<BTreeSet<ReplicaId>>,
     /// Replicas that were out of service at the last stop, and the batch at which their verification
     /// continues.
@@ -397,6 +398,8 @@ impl LogDir {
         let only_removes = image.is_moving() && image.adding.is_empty();
         if has_others && !only_removes {
             self.verify_fenced(&log)?;
+        } else if self.fenced.lock().contains_key(&replica) {
+            self.suspects.lock().insert(replica);
         }
         // The log's own membership decides: the metadata also names replicas that have not joined the group
         // yet, or have left it.
@@ -553,6 +556,7 @@ mod tests {
             log_dir.note_fenced([old]);
             drop(open());
             assert_eq!(log_dir.fenced.lock().is_empty(), is_verified, "{image:?}");
+            assert_eq!(log_dir.suspects.lock().contains(&old), !is_verified, "{image:?}");
         }
     }
 

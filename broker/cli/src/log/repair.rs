@@ -7,7 +7,7 @@
 //! **Invariant:** a log with other replicas is never truncated. This command cannot know whether they have
 //! the discarded records, so it could neither keep their offsets from being used again, nor skip them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -15,6 +15,7 @@ use clap::Args;
 use vltava_findings::text::plural;
 use vltava_metadata::image::keeps_metadata;
 use vltava_metadata::recovery::plan_id;
+use vltava_node::background::scrubber::unloadable_replicas;
 use vltava_node::log_dir::Snapshots;
 use vltava_node::log_dir::version_file::VersionFile;
 use vltava_storage::abandoned;
@@ -36,7 +37,10 @@ const REPLICATED: &str = "a log with other replicas is not truncated, because it
 const UNREPAIRABLE: &str = "some logs cannot be repaired: keep a copy of the data directory, from which \
                             `vltava log dump --records` prints the intact records. Then delete their \
                             topics, or restore a backup. Damaged metadata needs a backup";
-/// How much of the metadata is verified at a time.
+const NOTHING_FOUND: &str = "no damaged logs found among those checked: every log opens, but older records \
+                             were verified only in the metadata, and in the uncompacted part of logs that a \
+                             coordinator could not load. `vltava log dump` checks every record";
+/// How much of a log is verified at a time.
 const VERIFY_BYTES: u64 = 1 << 20;
 
 /// `vltava log repair`.
@@ -85,10 +89,10 @@ pub(super) fn run(args: &RepairArgs) -> Result<(), CommandError> {
     let disk: Arc<dyn Disk> = disk;
     let config = WalConfig::default();
     let recovered = wal::recover(disk.clone(), config).map_err(CommandError::failed)?;
-    let damaged = find(&disk, &recovered)?;
+    let damaged = find(&disk, &recovered, &unloadable_replicas(&args.data_dir))?;
     drop(recovered);
     if damaged.is_empty() {
-        return output::line("no damaged logs found; `vltava log dump` checks every record");
+        return output::line(NOTHING_FOUND);
     }
     let row = |log: &Damaged| {
         let (kept, lost) = match log.remedy {
@@ -170,16 +174,22 @@ fn keep_segments(disk: &dyn Disk, replica: ReplicaId, name: &str) -> Result<(), 
 
 /// Opens every log as the broker would. Fails if a newer version has written one, because this build may
 /// then misjudge the others, too.
-fn find(disk: &Arc<dyn Disk>, recovered: &Recovered) -> Result<Vec<Damaged>, CommandError> {
+fn find(
+    disk: &Arc<dyn Disk>,
+    recovered: &Recovered,
+    unloadable: &BTreeSet<ReplicaId>,
+) -> Result<Vec<Damaged>, CommandError> {
     let mut damaged = Vec::new();
     for (&replica, state) in &recovered.replicas {
         let durable = recovered.durable_of(replica);
         let (disk_of_log, config) = (disk.clone(), LogConfig::default());
         let opened = PartitionLog::recover(disk_of_log, replica, config, state.clone(), &durable);
-        // A start also reads the batches of the metadata.
+        // A start also reads the batches of the metadata, and a coordinator those after its snapshot. If the
+        // coordinator can load, a truncation would only lose records.
+        let is_read = keeps_metadata(replica) || unloadable.contains(&replica);
         let opened = opened.and_then(|(log, report)| {
             let (mut next, end) = (log.first_index(), log.last_index().next());
-            while keeps_metadata(replica) && next < end {
+            while is_read && next < end {
                 let batches = log.batches(next..end, VERIFY_BYTES)?;
                 next = batches.last().map_or(end, |(index, ..)| index.next());
             }

@@ -49,7 +49,7 @@ impl Scrubber {
             path,
             has_save_failed: Mutex::new(false),
         });
-        shared.publish_suspects();
+        node.partitions.log_dir().suspects.lock().extend(&shared.progress.lock().damaged);
         let tasks = [
             tasks::spawn(Arc::clone(&shared).run_rounds(interval)),
             tasks::spawn(Arc::clone(&shared).verify_suspects()),
@@ -74,9 +74,18 @@ impl Drop for Scrubber {
 
 /// The replicas that were out of service when the node last saved its progress in `data_dir`.
 pub fn fenced_replicas(data_dir: &Path) -> BTreeSet<ReplicaId> {
+    saved(data_dir).map(|progress| progress.fenced).unwrap_or_default()
+}
+
+/// The replicas whose damage kept a coordinator from loading when the node last saved its progress.
+pub fn unloadable_replicas(data_dir: &Path) -> BTreeSet<ReplicaId> {
+    saved(data_dir).map(|progress| progress.unloadable).unwrap_or_default()
+}
+
+fn saved(data_dir: &Path) -> Option<Progress> {
     // The scrubber reports an unreadable file when it starts.
     let text = std::fs::read(data_dir.join(FILE_NAME)).unwrap_or_default();
-    from_json::<Progress>(&text).map(|progress| progress.fenced).unwrap_or_default()
+    from_json(&text).ok()
 }
 
 struct Shared {
@@ -108,36 +117,26 @@ impl Shared {
             }
             let open: BTreeSet<_> =
                 self.partitions.all().iter().map(|it| it.replica_id()).collect();
-            self.progress.lock().end_round(&open);
-            self.publish_suspects();
+            self.progress.lock().position = None;
+            self.partitions.log_dir().suspects.lock().retain(|replica| open.contains(replica));
         }
     }
 
     /// Scans the replicas that were damaged before the start, without pauses. Until then they are reported,
     /// but not repaired or replaced, because they may have been repaired since the file was saved.
     async fn verify_suspects(self: Arc<Self>) {
-        while self.has_suspects() {
-            for partition in self.partitions.all() {
-                let replica = partition.replica_id();
-                let is_suspect = self.progress.lock().damaged.contains(&replica);
-                if is_suspect {
+        let suspects = &self.partitions.log_dir().suspects;
+        loop {
+            let replicas = suspects.lock().clone();
+            for replica in replicas {
+                if let Some(partition) = self.partitions.by_replica(replica) {
                     scan(&Arc::downgrade(&partition), Duration::ZERO).await;
-                    self.progress.lock().damaged.remove(&replica);
-                    self.publish_suspects();
+                    suspects.lock().remove(&replica);
                 }
             }
-            // The remaining replicas are not open yet, or were deleted.
+            // A replica may open later, and may only then become a suspect.
             tokio::time::sleep(SAVE_EVERY).await;
         }
-    }
-
-    fn publish_suspects(&self) {
-        let progress = self.progress.lock();
-        self.partitions.log_dir().suspects.lock().clone_from(&progress.damaged);
-    }
-
-    fn has_suspects(&self) -> bool {
-        !self.progress.lock().damaged.is_empty()
     }
 
     async fn save_periodically(self: Arc<Self>) {
@@ -152,8 +151,9 @@ impl Shared {
     /// Blocks on the disk.
     fn save(&self) {
         let mut has_failed = self.has_save_failed.lock();
-        // The suspects are read first: one that is removed meanwhile has its finding by then.
         let mut progress = self.progress.lock().clone();
+        // The suspects are read first: one that is removed meanwhile has its finding by then.
+        progress.damaged.clone_from(&self.partitions.log_dir().suspects.lock());
         let damaged = self.partitions.all().into_iter().filter(|it| it.damaged_records().is_some());
         progress.damaged.extend(damaged.map(|partition| partition.replica_id()));
         let is_fenced = |replica: &ReplicaId| {
@@ -161,6 +161,8 @@ impl Shared {
         };
         let replicas = self.partitions.damaged().into_iter().map(|(.., replica)| replica);
         progress.fenced = replicas.filter(is_fenced).collect();
+        let unloadable = self.partitions.all().into_iter().filter(|it| it.is_unloadable());
+        progress.unloadable = unloadable.map(|partition| partition.replica_id()).collect();
         let saved = progress.save(&self.path);
         if let Err(error) = &saved
             && !*has_failed
@@ -184,11 +186,14 @@ struct Progress {
     counted_at: Instant,
     /// Where the current round continues; `None` between rounds.
     position: Option<Position>,
-    /// The replicas with damaged records. In memory, only those that were not scanned since the start.
+    /// The replicas with damaged records.
     damaged: BTreeSet<ReplicaId>,
     /// The replicas that are out of service. The next start verifies their logs before it opens them.
     #[serde(default)]
     fenced: BTreeSet<ReplicaId>,
+    /// The replicas whose damage keeps a coordinator from loading. `vltava log repair` verifies their logs.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    unloadable: BTreeSet<ReplicaId>,
 }
 
 /// A position in a round, which scans the replicas in the order of their ids.
@@ -203,8 +208,8 @@ struct Position {
 
 impl Progress {
     fn new(position: Option<Position>) -> Self {
-        let (damaged, fenced) = (BTreeSet::new(), BTreeSet::new());
-        Self { age_ms: 0, counted_at: Instant::now(), position, damaged, fenced }
+        let (damaged, fenced, unloadable) = Default::default();
+        Self { age_ms: 0, counted_at: Instant::now(), position, damaged, fenced, unloadable }
     }
 
     fn load(path: &Path) -> Self {
@@ -243,12 +248,6 @@ impl Progress {
         }
         *self.position.get_or_insert_default()
     }
-
-    /// Ends a round, and forgets the damage of replicas that are not `open`.
-    fn end_round(&mut self, open: &BTreeSet<ReplicaId>) {
-        self.position = None;
-        self.damaged.retain(|replica| open.contains(replica));
-    }
 }
 
 #[cfg(test)]
@@ -282,7 +281,7 @@ mod tests {
         progress = restarted(progress, &path);
         assert_eq!(progress.until_due(WEEK), Duration::ZERO);
         assert_eq!(progress.begin_round(), position);
-        progress.end_round(&BTreeSet::new());
+        progress.position = None;
         assert_eq!(restarted(progress, &path).until_due(WEEK), DAY * 6);
     }
 

@@ -452,6 +452,7 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
     async fn replay_committed(self: &Arc<Self>, from: Offset) {
         let context = self.clone();
         let followed = tasks::spawn_blocking(move || context.replay(from)).await;
+        self.partition.set_unloadable(matches!(&followed, Ok(Err(error)) if error.is_damage()));
         let failure = match followed {
             Ok(Ok(())) => return,
             Ok(Err(error)) => {

@@ -43,6 +43,8 @@ pub enum Verdict {
 pub(super) struct Integrity {
     /// The first damage, and the end of the log at that time: a damaged batch may misstate its own offsets.
     damage: Option<(String, Offset)>,
+    /// The last load of the coordinator has failed because of damage.
+    is_unloadable: bool,
     is_verifying: bool,
     verified_at: Option<Instant>,
     /// The other replicas whose nodes have reported damage, and when.
@@ -86,6 +88,15 @@ impl Partition {
     pub fn damaged_records(&self) -> Option<String> {
         let (description, before) = self.integrity.lock().damage.clone()?;
         (self.view().log_start_offset < before).then_some(description)
+    }
+
+    /// Notes whether damage has made the last load of the partition's coordinator fail.
+    pub(crate) fn set_unloadable(&self, is_unloadable: bool) {
+        self.integrity.lock().is_unloadable = is_unloadable;
+    }
+
+    pub(crate) fn is_unloadable(&self) -> bool {
+        self.integrity.lock().is_unloadable
     }
 
     /// Whether a leader lacks committed entries of this replica.

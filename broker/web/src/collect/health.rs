@@ -69,14 +69,23 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
         let line = format!("{failed} no records, because a file cannot be written");
         add(ProblemKind::DiskFailed, line);
     }
-    let broken: Vec<_> = node.groups.contexts().iter().filter_map(|it| it.failure()).collect();
+    let broken: Vec<_> = node
+        .groups
+        .contexts()
+        .iter()
+        .filter_map(|it| Some(load_failure(it.partition(), &it.failure()?)))
+        .collect();
     if let Some(failure) = broken.first() {
         let partitions = plural(broken.len() as i64, "coordinator partition");
         let line = format!("the consumer groups of {partitions} are unavailable: {failure}");
         add(ProblemKind::Coordinators, line);
     }
-    let broken: Vec<_> =
-        node.transactions.contexts().iter().filter_map(|it| it.failure()).collect();
+    let broken: Vec<_> = node
+        .transactions
+        .contexts()
+        .iter()
+        .filter_map(|it| Some(load_failure(it.partition(), &it.failure()?)))
+        .collect();
     if let Some(failure) = broken.first() {
         let partitions = plural(broken.len() as i64, "coordinator partition");
         let line = format!("the transactions of {partitions} are unavailable: {failure}");
@@ -104,6 +113,12 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
         problems.push(HealthProblem { kind: ProblemKind::NearPartitionLimit, line });
     }
     problems
+}
+
+/// Why a coordinator cannot load. The remedy depends on whether its partition has other replicas.
+fn load_failure(partition: &Partition, failure: &str) -> String {
+    let end = if partition.replica_count() > 1 { REPLICATED_LINE_END } else { "" };
+    format!("{failure}{end}")
 }
 
 /// Replicas that cannot be opened, with one problem for each kind of cause.

@@ -145,7 +145,7 @@ pub(super) fn corrupt_group_offsets_are_reported() -> Tested {
     let mut broker = Broker::start(BrokerOptions::new(BINARY))?;
     let mut client = RawClient::connect(broker.bootstrap())?;
     let topic = requests::create_topic(&mut client, "read", 1, &[])?;
-    for offset in 0..2 {
+    for offset in 0..3 {
         assert_eq!(super::produce(&mut client, &topic, 100)?, Ok(offset));
     }
     let consume = |broker: &Broker| {
@@ -165,7 +165,16 @@ pub(super) fn corrupt_group_offsets_are_reported() -> Tested {
         let reported = health(&broker)?;
         Ok(reported.contains("groups of 1 coordinator partition are")
             && reported.contains("checksum"))
-    })
+    })?;
+    broker.terminate()?;
+    let mut repair = vltava();
+    repair.args(["log", "repair", "--execute", "--data-dir"]).arg(broker.data_dir());
+    let reported = process::succeed(&mut repair, b"", TIMEOUT)?.stdout;
+    assert!(reported.contains("1 log will be truncated"), "{reported}");
+    broker.restart()?;
+    let output = consume(&broker)?;
+    assert!(output.status.success(), "{}", output.stderr);
+    Ok(())
 }
 
 /// A topic with forty records in segments of up to ten. Returns the segments in the order of their offsets.
