@@ -59,7 +59,7 @@ impl<W> Replica<W> {
             }
             match matched.iter().find(|(member, _)| *member == peer) {
                 Some((_, matched)) => sent.follows(peer, *matched, group.log_mut()),
-                None => sent.ended(peer, group.log_mut()),
+                None => output.has_failed_transfer |= sent.ended(peer, group.log_mut()),
             }
         }
         for (peer, had_begun) in sent.tick(group.log_mut()) {

@@ -39,6 +39,7 @@ impl<W> Replica<W> {
                     || group.log().config().durability != group.durability()
                     || self.suspension.is_some()
                     || !self.is_as_targeted()
+                    || !self.sent.peers().is_empty()
             }
             State::Opening { has_ticked, .. } => !has_ticked,
             State::Fenced(_) | State::Retired | State::Taken => false,

@@ -104,11 +104,12 @@ impl SnapshotsSent {
         stalled.collect()
     }
 
-    /// Stops keeping segments for `peer`.
-    pub(super) fn ended(&mut self, peer: ReplicaId, log: &mut PartitionLog) {
-        if self.peers.remove(&peer).is_some() {
-            log.release_for(peer);
-        }
+    /// Stops keeping segments for `peer`. Returns whether it has requested a chunk, and has not installed the
+    /// snapshot.
+    pub(super) fn ended(&mut self, peer: ReplicaId, log: &mut PartitionLog) -> bool {
+        let Some(sent) = self.peers.remove(&peer) else { return false };
+        log.release_for(peer);
+        sent.has_begun && sent.matched.is_none()
     }
 
     /// Stops keeping segments, because this replica no longer leads.

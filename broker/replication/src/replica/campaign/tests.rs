@@ -139,3 +139,22 @@ fn new_group_commits_on_all_replicas_without_a_tick() {
         }
     }
 }
+
+#[test]
+fn transfer_to_a_removed_replica_has_failed_only_if_it_had_begun() {
+    let (mut group, removed) = (Group::new(), ReplicaId(4));
+    while let Some(event) = group.due.pop() {
+        group.handle(&event);
+    }
+    let leader = group.replicas.get_mut(&REPLICAS[0]).unwrap();
+    for has_begun in [false, true] {
+        let log = leader.state.log_mut().unwrap();
+        leader.sent.offered(removed, FIRST_INDEX, log);
+        if has_begun {
+            leader.sent.chunk(removed, FIRST_INDEX, FIRST_INDEX, 0, log);
+        }
+        let mut output = Output::default();
+        leader.tick(|_| false, &mut output);
+        assert_eq!(output.has_failed_transfer, has_begun);
+    }
+}
