@@ -11,6 +11,11 @@ pub(crate) const OPEN_TRANSACTIONS: &str = "A transaction that is open at the en
                                             aborted, even if it was committed. Consumers with \
                                             read_committed then skip its records.";
 
+/// Part of every plan that may discard the end of a pipeline's changelog.
+pub(crate) const REPEATED_OUTPUTS: &str = "If the changelog of a pipeline loses records, its task processes \
+                                           their input again and repeats their outputs. Later steps and \
+                                           other readers may count those twice.";
+
 /// `--accept-loss [PLAN]`.
 #[derive(Debug, Args)]
 pub(crate) struct AcceptLoss {

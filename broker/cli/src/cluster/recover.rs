@@ -10,6 +10,7 @@ use vltava_client::waiting::Wait;
 use vltava_client::{Client, ClientError};
 use vltava_findings::rules::Rule;
 use vltava_findings::verdict::Verdict;
+use vltava_metadata::image::TopicKind;
 use vltava_metadata::recovery::{
     Condition, PartitionPlan, Plan, RecoveryCall, Remedy, ReplicaFacts,
 };
@@ -324,6 +325,9 @@ fn print(plan: &PartitionPlan) -> Result<(), CommandError> {
     }
     if let Some(warning) = open_transactions(plan) {
         output::line(&warning)?;
+    }
+    if plan.is_recovered() && TopicKind::of(&plan.topic) == TopicKind::Changelog {
+        output::line(accept_loss::REPEATED_OUTPUTS)?;
     }
     for replica in plan.replicas.iter().filter(|it| it.state == Condition::OutOfService) {
         output::line(&out_of_service(&plan.topic, replica))?;

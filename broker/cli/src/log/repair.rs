@@ -120,6 +120,7 @@ pub(super) fn run(args: &RepairArgs) -> Result<(), CommandError> {
     }
     if damaged.iter().any(|log| matches!(log.remedy, Remedy::Truncate(_))) {
         output::line(accept_loss::OPEN_TRANSACTIONS)?;
+        output::line(accept_loss::REPEATED_OUTPUTS)?;
     }
     if !args.loss.accepts(&id)? && !args.execute {
         let command = accept_loss::command(&id);
