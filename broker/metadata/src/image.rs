@@ -209,8 +209,8 @@ impl PartitionImage {
         }
         let voters = if planted(Bug::FounderForgotten) { &self.target } else { &self.founders };
         let membership = Membership { voters: voters.clone(), ..Membership::default() };
-        let epoch =
-            LeaderEpoch(VIRTUAL_EPOCH.0 + EPOCHS_AHEAD * i32::from(self.losses.min(LOSSES_MAX)));
+        let losses = self.losses.saturating_add(self.forgotten_losses(replica)).min(LOSSES_MAX);
+        let epoch = LeaderEpoch(VIRTUAL_EPOCH.0 + EPOCHS_AHEAD * i32::from(losses));
         ReplicaState {
             vote: VoteState { term: epoch.0 as u64, vote: 0, commit: VIRTUAL_INDEX },
             log_start: LogStart {

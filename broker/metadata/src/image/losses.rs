@@ -11,7 +11,7 @@ use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::log::OFFSETS_SKIPPED;
 
-use super::{Contradiction, MetadataImage, PartitionImage, TopicImage, TopicKind};
+use super::{Contradiction, IDS_SKIPPED, MetadataImage, PartitionImage, TopicImage, TopicKind};
 use crate::ClusterVersion;
 use crate::config::TopicConfig;
 use crate::records::MetadataRecord;
@@ -38,6 +38,19 @@ impl PartitionImage {
         } else {
             Offset::ZERO
         }
+    }
+
+    /// How many restarts lost metadata may have forgotten before `replica` became the only founder. Its log
+    /// skips their epochs.
+    ///
+    /// The margin is part of `extra_billions`. But those also grow with the records, and would soon exhaust
+    /// the epochs of a task's producer. So the founder's id, which skips at each loss of metadata, limits it.
+    pub(super) fn forgotten_losses(&self, replica: ReplicaId) -> u16 {
+        if self.founders != [replica] {
+            return 0;
+        }
+        let margin = replica.0 / u64::from(IDS_SKIPPED / BILLIONS_PER_METADATA_LOSS);
+        u16::try_from(margin.min(u64::from(self.extra_billions))).unwrap_or(u16::MAX)
     }
 }
 

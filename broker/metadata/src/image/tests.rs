@@ -126,6 +126,9 @@ fn partition_restarts_after_all_offsets_that_it_has_used() {
         end = first;
     }
     assert_eq!(records, 2);
+    let partition = &image.topic("a").unwrap().partitions[0];
+    let term = partition.first_state(partition.founders[0]).vote.term;
+    assert_eq!(term, 500_001, "only the restarts use up epochs");
 }
 
 #[test]
@@ -141,6 +144,8 @@ fn partition_restarts_after_a_skip_that_only_lost_metadata_knew() {
         let partition = &image.topic("a").unwrap().partitions[0];
         let first = partition.first_offset(partition.founders[0]);
         assert_eq!(first, Offset(billions * OFFSETS_SKIPPED), "{is_finalized} {losses}");
+        let epoch = partition.first_state(partition.founders[0]).log_start.epoch_before;
+        assert_eq!(i64::from(epoch.0), 1 + billions * 100_000, "{is_finalized} {losses}");
         assert_eq!(image.snapshot_len(), 1 + usize::from(is_finalized), "the bound is a record");
     }
 }
