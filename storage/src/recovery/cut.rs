@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use vltava_protocol::ids::{LeaderEpoch, Offset};
+use vltava_protocol::record::control::InternalKind;
 
 use super::{Chain, RecoverError, Recovery, RecoveryReport, scan_batches};
 use crate::compaction::LoadedSet;
@@ -41,6 +42,8 @@ pub struct IntactPart {
     pub high_watermark: Offset,
     /// The position after the last intact batch, for [`recover_cut`](crate::wal::recover_cut).
     pub place: Place,
+    /// It contains a membership change that the row lacks, so the log may have more members than it names.
+    pub has_unapplied_change: bool,
 }
 
 impl DamagedLog {
@@ -65,6 +68,7 @@ impl DamagedLog {
         let start = self.state.log_start;
         let mut end: Option<(SegmentId, BatchStart)> = None;
         let (uncommitted, mut high_watermark) = (self.state.vote.commit.next(), Offset::ZERO);
+        let mut has_unapplied_change = false;
         for (found, limit) in recovery.effective(recovery.readable_segments()?).0 {
             let joins = match end {
                 Some((_, end)) => matches!(recovery.joins(&found.header, end), Ok(true)),
@@ -81,6 +85,10 @@ impl DamagedLog {
                 high_watermark = index.end().offset;
             }
             scan_batches(&mut index, &file, found.length, limit, 0, &self.state.epochs)?;
+            has_unapplied_change |= index.internal_between(0, u64::MAX).iter().any(|batch| {
+                batch.index >= uncommitted
+                    && matches!(batch.kind, InternalKind::ConfChange | InternalKind::ConfChangeV2)
+            });
             end = Some((found.header.id.segment, index.end()));
             if limit != Some(index.end().index) {
                 break;
@@ -94,6 +102,7 @@ impl DamagedLog {
             end_offset: end.offset,
             high_watermark: high_watermark.max(offset_min),
             place: Place { segment, position: end.position },
+            has_unapplied_change,
         }))
     }
 

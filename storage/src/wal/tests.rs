@@ -4,6 +4,8 @@ use std::io::IoSlice;
 use std::path::Path;
 use std::sync::Arc;
 
+use vltava_protocol::record::control::InternalKind;
+
 use super::*;
 use crate::disk::sim::SimDisk;
 use crate::ids::{FileId, ReplicaId, SegmentId};
@@ -238,5 +240,21 @@ fn cut_log_ends_at_its_first_damaged_batch_for_every_set_of_damaged_batches() {
         assert_eq!(cut.end_offset(), plan.end_offset, "{set:06b}");
         let kept = cut.batches(cut.first_index()..cut.last_index().next(), u64::MAX).unwrap();
         assert_eq!(kept.len() as i64, plan.end_offset.0, "{set:06b}");
+    }
+}
+
+#[test]
+fn intact_part_reports_a_membership_change_after_the_saved_commit() {
+    let mut log = Harness::new(1, small());
+    log.internal(InternalKind::ConfChangeV2, &[1]).unwrap();
+    let change = log.last_index();
+    log.produce(&client_batch(1, 200, 1)).unwrap();
+    log.flush();
+    for (commit, expected) in [(change.prev(), true), (change, false)] {
+        log.row.vote.commit = commit;
+        let (state, durable) = (log.row.clone(), log.durable.clone());
+        let disk = Arc::new(log.disk.clone());
+        let damaged = DamagedLog { disk, replica: REPLICA, config: small(), state, durable };
+        assert_eq!(damaged.intact_part().unwrap().unwrap().has_unapplied_change, expected);
     }
 }

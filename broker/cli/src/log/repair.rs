@@ -222,7 +222,12 @@ fn find(
                     state: state.clone(),
                     durable,
                 };
-                (error, log.intact_part().ok().flatten().map_or(Remedy::None, Remedy::Truncate))
+                match log.intact_part() {
+                    // The next start would apply the change, and so could not skip the discarded offsets.
+                    Ok(Some(intact)) if intact.has_unapplied_change => (error, Remedy::Replicated),
+                    Ok(Some(intact)) => (error, Remedy::Truncate(intact)),
+                    Ok(None) | Err(_) => (error, Remedy::None),
+                }
             }
             Err(error) => (error, Remedy::None),
         };
