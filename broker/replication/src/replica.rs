@@ -288,12 +288,16 @@ impl<W> Replica<W> {
             self.wake();
         }
         if let Err(refused @ MessageRefused::Diverged { .. }) = &result {
-            // The replica must not vote after a restart either.
-            self.with_log(PartitionLog::part);
-            self.has_diverged = true;
-            self.fence(refused.to_string(), output);
+            self.fence_diverged(refused.to_string(), output);
         }
         result
+    }
+
+    /// Fences a replica whose log differs from its leader's. It must not vote after a restart either.
+    fn fence_diverged(&mut self, reason: String, output: &mut Output<W>) {
+        self.with_log(PartitionLog::part);
+        self.has_diverged = true;
+        self.fence(reason, output);
     }
 
     /// Handles the completion of all flush items up to `ticket`.
@@ -388,6 +392,11 @@ impl<W> Replica<W> {
                 Ok(()) => {}
                 // A retry would find the same damage.
                 Err(AppendError::Damaged(damage)) => return self.fence(damage.to_string(), output),
+                // Raft cannot tell a batch that skips offsets from the lost batch with its index and term.
+                Err(error @ AppendError::Mismatch { .. }) => {
+                    let reason = format!("the log has diverged from the leader's: {error}");
+                    return self.fence_diverged(reason, output);
+                }
                 Err(error) => return self.begin_again_after(&error),
             }
             let items = self.take_items(vote_changed);

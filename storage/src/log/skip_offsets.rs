@@ -57,7 +57,7 @@ impl PartitionLog {
     ///
     /// Does nothing if the group has or is about to get another member: that one may have the lost batches,
     /// with the same indexes and epoch as the new ones. A former member may have them too. If it joins
-    /// again, it cannot append the batch after the skipped offsets, so it acknowledges no newer record.
+    /// again, it cannot append the batch after the skipped offsets, and is then replaced.
     pub fn skip_lost_tail(&mut self, bound: Offset) -> Result<bool, AppendError> {
         let Some(lost) = &self.state.vote_suspended else { return Ok(false) };
         let alone = Membership::alone(self.replica);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
+use vltava_protocol::record::control::{InternalBatch, InternalKind};
 use vltava_storage::disk::Disk;
 use vltava_storage::disk::sim::SimDisk;
 use vltava_storage::flusher::{FlushQueue, Flusher};
@@ -15,7 +16,7 @@ use vltava_storage::state::{LogStart, Membership, ReplicaState, VoteState};
 use vltava_storage::wal::{self, WalConfig};
 
 use super::*;
-use crate::replica::message::PeerMessage;
+use crate::replica::message::{Payload, PeerEntry, PeerMessage};
 use crate::replica::raft_node::GroupConfig;
 
 const REPLICAS: [ReplicaId; 3] = [ReplicaId(1), ReplicaId(2), ReplicaId(3)];
@@ -138,6 +139,27 @@ fn new_group_commits_on_all_replicas_without_a_tick() {
             assert_eq!(state, (Some(REPLICAS[0]), 2, FIRST_INDEX), "seed {seed}, replica {id}");
         }
     }
+}
+
+#[test]
+fn follower_that_lacks_skipped_offsets_is_fenced_as_diverged() {
+    let mut group = Group::new();
+    while let Some(event) = group.due.pop() {
+        group.handle(&event);
+    }
+    let batch = InternalBatch::encode(Offset(1 << 30), LeaderEpoch(2), InternalKind::Fence, &[]);
+    let entry = PeerEntry { index: FIRST_INDEX.next(), term: 2, payload: Payload::Batch(batch) };
+    let body = PeerBody::Append {
+        prev_index: FIRST_INDEX,
+        prev_term: 2,
+        commit: FIRST_INDEX,
+        durability: Durability::Fsync,
+        entries: vec![entry],
+    };
+    let [from, to, _] = REPLICAS;
+    let follower = group.replicas.get_mut(&to).unwrap();
+    follower.step(PeerMessage { from, to, term: 2, body }, &mut Output::default()).unwrap();
+    assert!(follower.has_diverged() && follower.fenced().is_some());
 }
 
 #[test]
