@@ -124,6 +124,9 @@ fn flip(
     }
     ledger.note_destroyed(nodes, &before, true);
     ledger.note_flipped_epoch(&std::fs::read(path).unwrap_or_default(), at, &before);
+    if path.extension().is_some_and(|it| it == "log") {
+        ledger.note_flipped_header(path, bytes, at);
+    }
     Ok(())
 }
 

@@ -3,9 +3,11 @@
 //! - A record that is intact on any disk is readable at its offset, or `vltava log dump` prints it from an
 //!   abandoned replica or from a directory that was moved aside.
 //! - A record is unreadable only if an accepted plan has named it, or if a bit of its own batch was flipped.
+//!   The exception is a record behind a [`Barrier`], which `vltava log dump` must print from that segment.
 //! - No offset has two different records.
 //! - A committed offset is lost only by a plan for `__consumer_offsets`.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -36,6 +38,22 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const MAGIC_AT: usize = 16;
 /// Where the leader epoch of a batch is. It ends at the magic byte.
 const EPOCH_AT: usize = 12;
+/// The fields that lead from a batch to the next one: its length, its magic byte and its offset delta.
+const BLOCKING_FIELDS: [Range<usize>; 3] = [8..12, 16..17, 23..27];
+/// Where the first batch of a segment is.
+const FIRST_BATCH_AT: usize = 64;
+/// The first batch that begins this far after an entry of a segment's index gets the next entry.
+const INDEX_INTERVAL_BYTES: usize = 4096;
+
+/// A batch with a flip in one of the [`BLOCKING_FIELDS`]. Unless a replica has it intact, fetches of the next
+/// batches fail, up to the next entry of the index.
+struct Barrier {
+    segment: PathBuf,
+    /// Its bytes before the flip.
+    batch: Vec<u8>,
+    /// Where the blocked batches begin, including those that are written later.
+    blocked: Range<usize>,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Partition {
@@ -115,6 +133,7 @@ impl Record {
 pub(super) struct Ledger {
     partitions: Vec<Partition>,
     records: Vec<Record>,
+    barriers: Vec<Barrier>,
     /// The groups whose commit was acknowledged.
     groups: Vec<String>,
     /// Counts all writes, so that each has its own value or group.
@@ -244,6 +263,39 @@ impl Ledger {
         }
     }
 
+    /// Notes a flip at `at` in a segment that had these `bytes`, if it has made a [`Barrier`].
+    pub(super) fn note_flipped_header(&mut self, segment: &Path, bytes: &[u8], at: usize) {
+        let (mut start, mut entry) = (FIRST_BATCH_AT, FIRST_BATCH_AT);
+        while start <= at
+            && let Some(length) = bytes.get(start + 8..).and_then(<[u8]>::first_chunk::<4>)
+        {
+            if start - entry >= INDEX_INTERVAL_BYTES {
+                entry = start;
+            }
+            let end = start + EPOCH_AT + u32::from_be_bytes(*length) as usize;
+            if at < end && BLOCKING_FIELDS.iter().any(|field| field.contains(&(at - start))) {
+                self.barriers.push(Barrier {
+                    segment: segment.to_owned(),
+                    batch: bytes[start..end.min(bytes.len())].to_vec(),
+                    blocked: end..entry + INDEX_INTERVAL_BYTES,
+                });
+            }
+            start = end;
+        }
+    }
+
+    /// The segments in which a record is behind a [`Barrier`] that no replica can repair.
+    fn blocking_segments(&self, nodes: &Nodes, record: &Record) -> Vec<PathBuf> {
+        let used = read_all(&nodes.used_segments());
+        let blocks = |Barrier { segment, batch, blocked }: &&Barrier| {
+            let bytes = std::fs::read(segment).unwrap_or_default();
+            let end = bytes.len().min(blocked.end + record.batch.len() - 1);
+            bytes.get(blocked.start..end).is_some_and(|it| record.is_in(it))
+                && used.iter().all(|it| memchr::memmem::find(it, batch).is_none())
+        };
+        self.barriers.iter().filter(blocks).map(|it| it.segment.clone()).collect()
+    }
+
     /// Notes that a plan has given up what a partition, such as `two-0`, has so far from an offset on.
     pub(super) fn accept_loss(&mut self, partition: &str, from: i64) {
         if partition.starts_with(OFFSETS_TOPIC) {
@@ -286,12 +338,19 @@ impl Ledger {
             }
         }
         let unreadable = self.unreadable(&bootstrap)?;
-        let dump = if unreadable.is_empty() { String::new() } else { nodes.dump_kept()? };
+        let kept = if unreadable.is_empty() {
+            String::new()
+        } else {
+            nodes.dump(&nodes.kept_segments())?
+        };
         for record in unreadable {
+            let blocking = self.blocking_segments(nodes, record);
+            let is_blocked = !blocking.is_empty();
+            let dump = if is_blocked { nodes.dump(&blocking)? } else { kept.clone() };
             let start = format!("offset {} ", record.offset);
             let mut lines = dump.lines().map(str::trim_start);
             let is_dumped = lines.any(|it| it.starts_with(&start) && it.contains(&record.value));
-            if !record.is_in_plan && !record.is_replaceable && !record.is_flipped {
+            if !record.is_in_plan && !record.is_replaceable && !record.is_flipped && !is_blocked {
                 return Ok(Some(format!("{} is unreadable, and was in no plan", record.name())));
             }
             if !record.is_destroyed && !is_dumped {

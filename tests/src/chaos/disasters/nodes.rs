@@ -205,10 +205,14 @@ impl Nodes {
         dirs.flat_map(|dir| segments(&dir)).collect()
     }
 
+    /// The segments of the replicas that the nodes use.
+    pub(super) fn used_segments(&self) -> Vec<PathBuf> {
+        (1..=NODES).flat_map(|node| segments(&self.data_dir(node).join("logs"))).collect()
+    }
+
     /// The segments on all disks.
     pub(super) fn all_segments(&self) -> Vec<PathBuf> {
-        let in_use = (1..=NODES).flat_map(|node| segments(&self.data_dir(node).join("logs")));
-        in_use.chain(self.kept_segments()).collect()
+        [self.used_segments(), self.kept_segments()].concat()
     }
 
     /// Runs a line that begins with `vltava` in a shell, with a node as the default for `--bootstrap`. It may
@@ -221,10 +225,10 @@ impl Nodes {
         process::run(&mut command, b"", COMMAND_DEADLINE)
     }
 
-    /// What `vltava log dump --records` prints of the [kept segments](Self::kept_segments).
-    pub(super) fn dump_kept(&self) -> Tested<String> {
+    /// What `vltava log dump --records` prints of these segments.
+    pub(super) fn dump(&self, segments: &[PathBuf]) -> Tested<String> {
         let mut command = process::isolated(&self.binary);
-        command.args(["log", "dump", "--records"]).args(self.kept_segments());
+        command.args(["log", "dump", "--records"]).args(segments);
         Ok(process::run(&mut command, b"", COMMAND_DEADLINE)?.stdout)
     }
 }
