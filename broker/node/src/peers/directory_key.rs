@@ -61,7 +61,14 @@ impl DirectoryKey {
             write_file(&path, 0o600, key.expect("the system has randomness").as_ref())?;
         }
         let key = Ed25519KeyPair::from_pkcs8(&std::fs::read(&path)?);
-        key.map(Self).map_err(|error| io::Error::other(format!("{}: {error}", path.display())))
+        key.map(Self).map_err(|error| {
+            io::Error::other(format!(
+                "{} is damaged ({error}). Do not delete it, because the other nodes would reject a new \
+                 key. Restore that file from a backup of this directory. Without one, keep the \
+                 directory, and see \"A damaged key\" in docs/operate/troubleshooting.md",
+                path.display()
+            ))
+        })
     }
 
     /// The public key, as the metadata has it.
