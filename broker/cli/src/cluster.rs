@@ -166,15 +166,7 @@ async fn drain(args: &NodeArgs) -> Result<(), CommandError> {
             has_hinted = true;
         }
     }
-    output::line(&format!("node {node} is empty"))?;
-    if fewer > 0 {
-        output::line(&format!(
-            "Node {node} keeps the files of the partitions that have lost a replica until the remaining \
-             replicas are verified. Do not remove it or delete its data directory before it logs \"no \
-             moved replica is left to verify\", and vltava doctor reports no abandoned replicas on it."
-        ))?;
-    }
-    Ok(())
+    output::line(&format!("node {node} is empty"))
 }
 
 async fn remove(args: &NodeArgs) -> Result<(), CommandError> {

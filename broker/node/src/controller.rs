@@ -54,7 +54,6 @@ use crate::peers::request::PeerError;
 pub mod admission;
 mod audit;
 pub mod follower;
-mod leavers;
 mod limits;
 pub mod producer_ids;
 mod quotas;

@@ -389,9 +389,11 @@ impl Partition {
         };
         let (role, progress) = self.drive_locked(replica, |replica, output| {
             replica.end_rest();
+            let is_moving = !replica.is_as_targeted();
+            let awaits_repair = is_moving && self.would_keep_only_damage(replica.target());
             let must_wait =
-                !replica.is_as_targeted() && self.would_keep_only_damage(replica.target());
-            if replica.pause_move(must_wait) {
+                awaits_repair || is_moving && self.awaits_verification(replica, is_away);
+            if replica.pause_move(must_wait) && awaits_repair {
                 tracing::warn!(
                     partition = %self.tp(),
                     "cannot continue the move until a damaged replica that it keeps is repaired"

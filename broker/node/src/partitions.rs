@@ -30,7 +30,6 @@ use crate::clock::JumpWatch;
 use crate::log_dir::{LogDir, OpenError};
 use crate::partition::{Identity, Partition, Sender, Waiter};
 use crate::peers::Peers;
-use crate::peers::messages::PartitionId;
 use crate::telemetry::metrics::RaftMetrics;
 
 pub mod intact;
@@ -70,7 +69,6 @@ pub struct Partitions {
     unopened: Mutex<BTreeMap<ReplicaId, Unopened>>,
     intact_parts: intact::IntactParts,
     evidence: Mutex<Evidence>,
-    leavers: Mutex<BTreeMap<ReplicaId, PartitionId>>,
     /// Whether the warning about too many partitions was logged.
     is_near_limit: AtomicBool,
 }
@@ -116,7 +114,6 @@ impl Partitions {
             unopened: Mutex::default(),
             intact_parts: Mutex::default(),
             evidence: Mutex::default(),
-            leavers: Mutex::default(),
             is_near_limit: AtomicBool::new(false),
         }
     }

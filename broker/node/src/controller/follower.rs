@@ -241,9 +241,6 @@ impl Follower {
         let replayed = skipped_records(&view, from).and_then(|passed| {
             replay::visit(&view, from, |offset, replayed| {
                 if passed.contains(&offset) {
-                    // An error may end the replay before the record that marks this one.
-                    let mark = MetadataRecord::SkippedRecord { offset: offset.0 };
-                    self.partitions.note_record(&image, &mark);
                     return Ok(());
                 }
                 apply(&mut image, offset, replayed, |image, record| {

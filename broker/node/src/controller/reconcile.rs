@@ -35,12 +35,18 @@ impl Controller {
         self.end_moves(&image).await;
         self.repair(&image).await;
         self.raise_offset_bounds(&image).await;
-        self.remove_leavers().await;
         if image.version >= InternalKind::Next.since() {
             self.partitions.all().iter().for_each(|partition| partition.write_next_kind());
         }
         let leads = self.group_zero.leadership().is_leader;
         if !leads {
+            return;
+        }
+        // A damaged log cannot fill the replica of a new node.
+        if self.group_zero.damaged_records().is_some()
+            && !self.group_zero.is_as_targeted(&image.controllers.partition())
+            && self.group_zero.transfer_leadership(|_| true)
+        {
             return;
         }
         if image.controllers.members.iter().any(|member| member.leaves)
@@ -159,7 +165,7 @@ impl Controller {
                     });
                 }
                 if local.is_move_paused() {
-                    self.note_failure("move a partition that would keep only damaged replicas");
+                    self.note_failure("verify or repair the replicas that a move keeps");
                 }
                 if partition.is_moving()
                     && local.is_as_targeted(partition)

@@ -108,7 +108,10 @@ impl Controller {
                 (Step::TransferLeadership, Some(local)) => {
                     local.transfer_leadership(|node| situation.is_intact(node));
                 }
-                (Step::Fence, Some(local)) => {
+                // During a move to a single replica, the other one of two voters could never lead again.
+                (Step::Fence, Some(local))
+                    if partition.target.len() > 1 || local.voters().len() > 2 =>
+                {
                     let Some(damage) = local.damaged_records() else { continue };
                     local.on_damage(&damage);
                     // In the same pass: of two replicas, neither leads until then, so a move that begins in

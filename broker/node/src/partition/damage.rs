@@ -11,11 +11,12 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use vltava_protocol::ids::{NodeId, Offset, TopicId};
 use vltava_protocol::record::batch::split_batches;
+use vltava_replication::replica::Replica;
 use vltava_storage::ids::{LogIndex, ReplicaId};
 use vltava_storage::log::ReadError;
 
-use super::Partition;
 use super::committed::read_verified;
+use super::{Partition, Sender};
 use crate::tasks;
 
 /// How much a scan reads at a time.
@@ -66,9 +67,13 @@ impl Partition {
         if self.leadership().is_offline {
             return;
         }
-        // Every node verifies its metadata when it starts, so no other copy needs to be verified now.
-        let are_all_alive = || self.nodes().into_iter().all(|it| self.peers.is_alive(it));
-        if self.topic_id() == TopicId::ZERO && self.replica_count() > 1 && are_all_alive() {
+        // Every node verifies its metadata when it starts, so no other copy needs to be verified now. But a
+        // majority may need this one while another node is down, or is still being filled.
+        let is_dispensable = || {
+            self.nodes().into_iter().all(|it| self.peers.is_alive(it))
+                && self.replica.lock().is_as_targeted()
+        };
+        if self.topic_id() == TopicId::ZERO && self.replica_count() > 1 && is_dispensable() {
             self.on_damage(description);
         } else if self.damaged_records().is_none() {
             tracing::error!(partition = %self.tp(), damage = description, "found damaged records on disk");
@@ -132,16 +137,35 @@ impl Partition {
             && self.assignment.read().iter().any(may_refill)
     }
 
-    /// Whether this node leads, and the move of the partition waits for the repair of a replica.
+    /// Whether this leader is about to remove another voter without filling a replica, and its own log is not
+    /// verified yet. Such a move reads no records, so the voter may have the last intact copy of one.
+    pub(super) fn awaits_verification(
+        &self,
+        replica: &Replica<Sender>,
+        is_away: impl Fn(ReplicaId) -> bool,
+    ) -> bool {
+        if self.topic_id() == TopicId::ZERO || replica.leading().is_none() {
+            return false;
+        }
+        let (target, voters) = (replica.target(), replica.membership().voters);
+        let only_removes = target.iter().all(|it| voters.contains(it))
+            && voters.iter().any(|it| *it != self.identity.replica && !target.contains(it));
+        // Without a majority of the target, the move cannot continue, and each verification would expire.
+        let present = target.iter().filter(|it| !is_away(**it)).count();
+        only_removes && (2 * present <= target.len() || self.verdict_on_log() != Verdict::Intact)
+    }
+
+    /// Whether this node leads, and the move of the partition waits for a verification or a repair.
     pub(crate) fn is_move_paused(&self) -> bool {
         self.leadership().is_leader && self.replica.lock().is_move_paused()
     }
 
     /// Returns what is known about this replica. If that is nothing, starts to verify it in the background.
     pub fn verdict(&self) -> Verdict {
-        if !self.is_complete() {
-            return Verdict::Unknown;
-        }
+        if self.is_complete() { self.verdict_on_log() } else { Verdict::Unknown }
+    }
+
+    fn verdict_on_log(&self) -> Verdict {
         if self.damaged_records().is_some() {
             return Verdict::Damaged;
         }

@@ -4,13 +4,11 @@
 //! was deleted, a move has completed without it, or this node has replaced it after its source was verified.
 //! Every other replica is [moved aside](crate::log_dir::LogDir::move_aside).
 //!
-//! A move that fills a new replica reads every record. Any other move reads none, so the replica that it
-//! leaves behind stays on the disk until the remaining ones are verified.
-//!
 //! An image does not show why a replica has left, but the records before it do. A node replays them at every
-//! start, so nothing is stored. A snapshot of the metadata has no such evidence.
+//! start, so nothing is stored. A snapshot of the metadata has no such evidence, not even for a topic that it
+//! lacks: the record that created the topic may have been skipped.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, HashSet};
 
 use vltava_metadata::MetadataImage;
 use vltava_metadata::decide::Damaged;
@@ -20,7 +18,6 @@ use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::ids::ReplicaId;
 
 use super::Partitions;
-use crate::partition::damage::Verdict;
 use crate::peers::messages::PartitionId;
 
 /// The local replicas whose records other replicas are known to have.
@@ -30,10 +27,6 @@ pub struct Evidence {
     moved: BTreeMap<PartitionId, Vec<ReplicaId>>,
     /// The damaged ones that this node is replacing.
     pub repaired: Vec<ReplicaId>,
-    /// Those of `moved` whose records have not been read from another replica yet.
-    unverified: BTreeSet<ReplicaId>,
-    /// Whether a record was skipped. It may have created a topic, whose absence then proves nothing.
-    has_skipped: bool,
     deleted_topics: HashSet<TopicId>,
 }
 
@@ -55,16 +48,11 @@ impl Evidence {
                     self.moved.remove(&key);
                 } else if let Some(left) = was.replica_on(own).filter(|replica| !stays(replica)) {
                     self.moved.entry(key).or_default().push(left);
-                    if !was.adding.iter().any(|filled| was.target.contains(filled)) {
-                        self.unverified.insert(left);
-                    }
                 }
             }
             MetadataRecord::TopicDeleted { id } => {
                 self.deleted_topics.insert(*id);
-                self.moved.retain(|(topic, _), _| topic != id);
             }
-            MetadataRecord::SkippedRecord { .. } => self.has_skipped = true,
             MetadataRecord::Controllers { members, .. } => {
                 for member in members {
                     let node = NodeId(member.node);
@@ -81,12 +69,6 @@ impl Evidence {
         }
     }
 
-    /// Whether a verification of the remaining replicas would allow the deletion of this one.
-    fn awaits_verification(&self, replica: ReplicaId, key: PartitionId) -> bool {
-        self.unverified.contains(&replica)
-            && self.moved.get(&key).is_some_and(|left| left.contains(&replica))
-    }
-
     /// Whether a replica that `image` no longer contains may be deleted. This uses up the evidence.
     pub fn allows_deletion(
         &mut self,
@@ -97,16 +79,10 @@ impl Evidence {
         if planted(Bug::AbandonedReplicaDeleted) {
             return true;
         }
-        let mut left = self.moved.remove(&key).unwrap_or_default();
-        let is_unverified = self.unverified.remove(&replica);
-        let has_moved = left.contains(&replica) && !is_unverified;
-        left.retain(|other| *other != replica);
-        if !left.is_empty() {
-            self.moved.insert(key, left);
-        }
-        let is_deleted = image.topic_by_id(key.0).is_none()
-            && !image.has_forgotten(replica)
-            && (!self.has_skipped || self.deleted_topics.contains(&key.0));
+        let has_moved = self.moved.remove(&key).is_some_and(|left| left.contains(&replica));
+        let is_deleted = self.deleted_topics.contains(&key.0)
+            && image.topic_by_id(key.0).is_none()
+            && !image.has_forgotten(replica);
         has_moved || is_deleted || self.repaired.contains(&replica)
     }
 }
@@ -128,41 +104,6 @@ impl Partitions {
         let covered = damaged.iter().copied().filter(is_covered);
         let repaired = covered.map(|(_, _, replica)| replica).collect();
         self.evidence.lock().repaired = repaired;
-    }
-
-    /// The replicas that have left their partitions, and wait for the verification of the remaining ones.
-    pub(crate) fn leavers(&self) -> BTreeMap<ReplicaId, PartitionId> {
-        self.leavers.lock().clone()
-    }
-
-    pub(crate) fn leavers_are_gone(&self) -> bool {
-        self.leavers.lock().is_empty()
-    }
-
-    /// Removes one of the [leavers](Self::leavers) if the `verdict` on the remaining replicas or newer
-    /// metadata has ended its wait. Returns whether it has. Blocks on the disk.
-    pub(crate) fn remove_leaver(
-        &self,
-        image: &MetadataImage,
-        replica: ReplicaId,
-        key: PartitionId,
-        verdict: Verdict,
-    ) -> bool {
-        let mut evidence = self.evidence.lock();
-        let is_outdated =
-            evidence.deleted_topics.contains(&key.0) && image.topic_by_id(key.0).is_some();
-        if is_outdated || verdict == Verdict::Unknown && evidence.awaits_verification(replica, key)
-        {
-            return false;
-        }
-        if verdict == Verdict::Intact {
-            evidence.unverified.remove(&replica);
-        }
-        drop(evidence);
-        if self.leavers.lock().remove(&replica).is_some() {
-            self.remove_files(image, replica, key);
-        }
-        true
     }
 
     /// Removes the local replicas of `before` that `image` no longer contains.
@@ -204,7 +145,7 @@ impl Partitions {
         }
         // Only now, because this may wait for the disk, and none of them may serve clients meanwhile.
         for (topic, index, replica) in absent {
-            self.remove_or_wait(image, replica, (topic.id, index));
+            self.remove_files(image, replica, (topic.id, index));
         }
     }
 
@@ -217,19 +158,9 @@ impl Partitions {
         }
         for (replica, state) in found {
             match state.partition {
-                Some(key) => self.remove_or_wait(image, replica, key),
+                Some(key) => self.remove_files(image, replica, key),
                 None => self.log_dir.move_aside(replica, "unknown", PartitionIndex(0)),
             }
-        }
-    }
-
-    fn remove_or_wait(&self, image: &MetadataImage, replica: ReplicaId, key: PartitionId) {
-        let waits = self.evidence.lock().awaits_verification(replica, key);
-        if waits {
-            tracing::info!(%replica, "keeping a moved replica until the remaining ones are verified");
-            self.leavers.lock().insert(replica, key);
-        } else {
-            self.remove_files(image, replica, key);
         }
     }
 
@@ -256,7 +187,7 @@ impl Partitions {
 mod tests {
     use vltava_metadata::ClusterVersion;
     use vltava_metadata::decide::{self, Decision};
-    use vltava_protocol::ids::Offset;
+    use vltava_protocol::ids::{Offset, TopicId};
     use vltava_storage::log::next_after_loss;
 
     use super::*;
@@ -271,14 +202,8 @@ mod tests {
         decisions.into_iter().filter_map(|decision| decision.unwrap().0).collect()
     }
 
-    /// Whether node 1 deletes its replica after these changes, if the remaining replicas are intact.
+    /// Whether node 1 deletes its replica after these changes.
     fn is_deleted(steps: &[Step]) -> bool {
-        let (image, mut evidence) = after(steps);
-        evidence.unverified.clear();
-        evidence.allows_deletion(&image, OWN, KEY)
-    }
-
-    fn after(steps: &[Step]) -> (MetadataImage, Evidence) {
         let (mut image, mut evidence) = (MetadataImage::default(), Evidence::default());
         let partitions = vec![vec![(1000, 1), (1001, 2)]];
         let config = BTreeMap::new();
@@ -292,7 +217,7 @@ mod tests {
             listeners: BTreeMap::new(),
             external: None,
         };
-        for record in [broker(1), broker(2), broker(3), topic] {
+        for record in [broker(1), broker(2), topic] {
             image.apply(image.applied, record).unwrap();
         }
         for step in steps {
@@ -302,7 +227,7 @@ mod tests {
             }
         }
         assert!(image.has_deleted(OWN));
-        (image, evidence)
+        evidence.allows_deletion(&image, OWN, KEY)
     }
 
     #[test]
@@ -332,41 +257,21 @@ mod tests {
         assert!(!is_deleted(&[begin, elect, finish]), "the move completes without its records");
         assert!(!is_deleted(&[begin, restart]));
         assert!(!is_deleted(&[begin, finish, restart]), "it is the last copy again");
-
-        let begin_filling: Step = |_| {
-            vec![MetadataRecord::Replicas {
-                id: KEY.0,
-                partition: 0,
-                replicas: vec![(1001, 2), (1002, 3), (1000, 1)],
-                target: vec![1001, 1002],
-                starts_empty: false,
-                replication_factor: None,
-            }]
-        };
-        for (steps, waits) in [
-            (&[begin, finish][..], true),
-            (&[begin, finish, delete][..], false),
-            (&[begin_filling, finish][..], false),
-        ] {
-            let (image, mut evidence) = after(steps);
-            assert_eq!(evidence.awaits_verification(OWN, KEY), waits);
-            assert_eq!(evidence.allows_deletion(&image, OWN, KEY), !waits);
-        }
-    }
-
-    #[test]
-    fn absent_topic_does_not_count_as_deleted_after_a_skipped_record() {
-        let (image, mut evidence) = (MetadataImage::default(), Evidence::default());
-        evidence.learn(NodeId(1), &image, &MetadataRecord::SkippedRecord { offset: 7 });
-        assert!(!evidence.allows_deletion(&image, OWN, KEY));
-        evidence.learn(NodeId(1), &image, &MetadataRecord::TopicDeleted { id: KEY.0 });
-        assert!(evidence.allows_deletion(&image, OWN, KEY));
     }
 
     #[test]
     fn replica_of_a_topic_that_only_lost_metadata_knew_is_not_deleted() {
-        let mut image = MetadataImage::default();
+        let (mut image, mut evidence) = (MetadataImage::default(), Evidence::default());
         image.reach(next_after_loss(Offset(5)));
-        assert!(!Evidence::default().allows_deletion(&image, OWN, KEY));
+        evidence.learn(NodeId(1), &image, &MetadataRecord::TopicDeleted { id: KEY.0 });
+        assert!(!evidence.allows_deletion(&image, OWN, KEY));
+    }
+
+    #[test]
+    fn absent_topic_counts_as_deleted_only_after_the_record_of_its_deletion() {
+        let (image, mut evidence) = (MetadataImage::default(), Evidence::default());
+        assert!(!evidence.allows_deletion(&image, OWN, KEY));
+        evidence.learn(NodeId(1), &image, &MetadataRecord::TopicDeleted { id: KEY.0 });
+        assert!(evidence.allows_deletion(&image, OWN, KEY));
     }
 }

@@ -5,7 +5,7 @@ use vltava_tests::harness::{
     BrokerOptions, Cluster, RawClient, Suite, Tested, eventually, process, requests,
 };
 
-use super::{NODES, TIMEOUT};
+use super::{NODES, TIMEOUT, flip_metadata, metadata_quorum};
 use crate::suite::{BINARY, vltava};
 
 const TOPIC: &str = "t";
@@ -18,7 +18,8 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(damaged_replicas_fill_a_new_disk_after_their_repair).takes(40, 10);
     suite.add(empty_directory_does_not_replace_the_partner_of_a_damaged_replica).takes(40, 10);
     suite.add(move_to_a_damaged_replica_waits_for_its_repair).takes(40, 10);
-    suite.add(replica_that_leaves_only_damaged_ones_is_moved_aside).takes(40, 10);
+    suite.add(move_that_only_removes_replicas_first_repairs_unknown_damage).takes(40, 10);
+    suite.add(leader_with_damaged_metadata_lets_another_voter_fill_a_new_node).takes(40, 10);
 }
 
 /// A cluster with one batch for each of [`VALUES`], and the first leader of that partition.
@@ -163,11 +164,7 @@ fn empty_directory_does_not_replace_the_partner_of_a_damaged_replica() -> Tested
     cluster.reassign(TOPIC, &[leader as i32, partner as i32])?;
     cluster
         .await_that(|it| Ok((it.partitions(TOPIC)?[0].replica_nodes.len() == 2).then_some(())))?;
-    // The node that has left verifies both replicas. A verdict is valid for a minute, or until a restart.
-    let left = cluster.node(partner % NODES + 1);
-    eventually("the replicas are verified", || {
-        Ok(left.stderr()?.contains("no moved replica is left to verify"))
-    })?;
+    // The move has verified the leader's log. A verdict is valid for a minute, or until a restart.
     cluster.node(leader).terminate()?;
     cluster.node(leader).restart()?;
     cluster.await_in_sync(TOPIC, 2)?;
@@ -197,14 +194,26 @@ fn move_to_a_damaged_replica_waits_for_its_repair() -> Tested {
     cluster.await_that(|_| Ok((intact_values(&address)? == VALUES.len()).then_some(())))
 }
 
-/// The move completes, because nothing has read the damaged batch of the follower that remains.
-fn replica_that_leaves_only_damaged_ones_is_moved_aside() -> Tested {
+/// Nothing has read the damaged batch of the follower that remains.
+fn move_that_only_removes_replicas_first_repairs_unknown_damage() -> Tested {
     let (mut cluster, leader) = filled("3600000")?;
     let remaining = leader % NODES + 1;
     damage(&mut cluster, &[remaining])?;
     cluster.reassign(TOPIC, &[remaining as i32])?;
+    let address = cluster.node(remaining).bootstrap().to_owned();
+    cluster.await_that(|_| Ok((intact_values(&address)? == VALUES.len()).then_some(())))
+}
+
+/// The new node becomes ready only if the damaged voter stays until the intact one has filled it.
+fn leader_with_damaged_metadata_lets_another_voter_fill_a_new_node() -> Tested {
+    let (mut cluster, _) = filled("1000")?;
+    let (leader, _) = metadata_quorum(&cluster)?;
+    let wiped = leader % NODES + 1;
+    cluster.node(wiped).terminate()?;
     let node = cluster.node(leader);
-    eventually("the intact replica is kept", || {
-        Ok(node.stderr()?.contains("keeping an abandoned replica"))
-    })
+    eventually("the stop is noticed", || Ok(node.stderr()?.contains("the node is unreachable")))?;
+    flip_metadata(node.data_dir())?;
+    eventually("the damage is found", || Ok(node.stderr()?.contains("found damaged records")))?;
+    cluster.node(wiped).wipe()?;
+    cluster.node(wiped).restart()
 }

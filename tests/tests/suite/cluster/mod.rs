@@ -495,6 +495,11 @@ fn flip_metadata(data_dir: &Path) -> Tested {
 
 /// The number of metadata voters.
 fn metadata_voters(cluster: &Cluster) -> Tested<usize> {
+    Ok(metadata_quorum(cluster)?.1)
+}
+
+/// The leader of the metadata, and the number of its voters.
+fn metadata_quorum(cluster: &Cluster) -> Tested<(usize, usize)> {
     let partition = describe_quorum_request::PartitionData::default().with_partition_index(0);
     let topic = describe_quorum_request::TopicData::default()
         .with_topic_name(TopicName(StrBytes::from_static_str("__cluster_metadata")))
@@ -504,7 +509,7 @@ fn metadata_voters(cluster: &Cluster) -> Tested<usize> {
         let Ok(mut client) = RawClient::connect(node) else { continue };
         let group = client.call(1, &request)?.topics.remove(0).partitions.remove(0);
         if group.error_code == 0 {
-            return Ok(group.current_voters.len());
+            return Ok((group.leader_id.0 as usize, group.current_voters.len()));
         }
     }
     Err("nobody leads the metadata".into())
