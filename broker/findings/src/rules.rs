@@ -16,7 +16,7 @@ pub use self::nodes::unresponsive_node;
 pub use self::pipelines::restart_step;
 pub use self::rule::Rule;
 use crate::action::Action;
-use crate::health::{DELETED_LINE_END, HealthProblem, ProblemKind, REPLICATED_LINE_END};
+use crate::health::{DELETED_LINE_END, HealthProblem, ProblemKind};
 use crate::overview::all_pipelines;
 use crate::stats::{GroupKind, NodeStats, all_clients};
 use crate::text::sentence;
@@ -253,19 +253,6 @@ fn damage_step(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -
     )
 }
 
-/// The remedy for a coordinator that cannot load. The other replicas of a damaged log repair it.
-fn coordinator_step(
-    node: &NodeStats,
-    problem: &HealthProblem,
-    commands: &Commands,
-    log: String,
-) -> Step {
-    if problem.line.contains(" is damaged") && !problem.line.ends_with(REPLICATED_LINE_END) {
-        return damage_step(node, problem, commands);
-    }
-    step("For details, see its log:", log)
-}
-
 /// The title and the remedy of a [`ProblemKind::CleanupPaused`]. Only the operator knows the right values, so
 /// the command changes nothing.
 fn cleanup_paused(commands: &Commands) -> (String, Step) {
@@ -343,7 +330,7 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
         ),
         ProblemKind::Coordinators => (
             format!("Coordinators on node {id} are unavailable"),
-            coordinator_step(node, problem, commands, log),
+            step("If it is damage, follow the finding about that. For details, see its log:", log),
         ),
         ProblemKind::ProducersLost => (
             format!("Node {id} has lost the state of producers"),

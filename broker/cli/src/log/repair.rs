@@ -38,8 +38,8 @@ const UNREPAIRABLE: &str = "some logs cannot be repaired: keep a copy of the dat
                             `vltava log dump --records` prints the intact records. Then delete their \
                             topics, or restore a backup. Damaged metadata needs a backup";
 const NOTHING_FOUND: &str = "no damaged logs found among those checked: every log opens, but older records \
-                             were verified only in the metadata, and in the uncompacted part of logs that a \
-                             coordinator could not load. `vltava log dump` checks every record";
+                             were verified only in the metadata, and in logs whose truncation would let a \
+                             coordinator or the schema registry load. `vltava log dump` checks every record";
 /// How much of a log is verified at a time.
 const VERIFY_BYTES: u64 = 1 << 20;
 
@@ -185,8 +185,8 @@ fn find(
         let durable = recovered.durable_of(replica);
         let (disk_of_log, config) = (disk.clone(), LogConfig::default());
         let opened = PartitionLog::recover(disk_of_log, replica, config, state.clone(), &durable);
-        // A start also reads the batches of the metadata, and a coordinator those after its snapshot. If the
-        // coordinator can load, a truncation would only lose records.
+        // A start also reads the batches of the metadata, and loads the coordinators and the schema registry.
+        // If those can load, a truncation would only lose records.
         let is_read = keeps_metadata(replica) || unloadable.contains(&replica);
         let opened = opened.and_then(|(log, report)| {
             let (mut next, end) = (log.first_index(), log.last_index().next());

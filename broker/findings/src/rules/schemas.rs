@@ -46,7 +46,7 @@ fn not_loaded(node: i32, failure: &str, commands: &Commands) -> Finding {
             printable(failure)
         ),
         steps: vec![step(
-            "To see the leader and the other replicas:",
+            "If it is damage, follow the finding about that. To see the leader and the other replicas:",
             commands.about("topic describe", SCHEMAS_TOPIC),
         )],
         about: About::Node(node),

@@ -1,6 +1,7 @@
 //! Helpers for the tests of all rules, and the tests that combine several.
 
 use super::*;
+use crate::health::REPLICATED_LINE_END;
 
 /// Titles, with a letter for the level.
 pub(super) fn titles(found: &[Finding]) -> Vec<String> {
@@ -21,15 +22,12 @@ pub(super) fn of_node(node: NodeStats) -> Vec<Finding> {
 
 #[test]
 fn only_a_single_replica_gets_the_advice_to_truncate_it() {
-    let replicated = format!(": a.log is damaged{REPLICATED_LINE_END}");
     for (kind, end, command) in [
         (ProblemKind::Damage, "", "vltava log repair "),
         (ProblemKind::Damage, REPLICATED_LINE_END, "vltava cluster recover"),
         (ProblemKind::ReplicatedDamage, "", "vltava cluster recover"),
         (ProblemKind::Damage, DELETED_LINE_END, "vltava cluster recover"),
-        (ProblemKind::Coordinators, ": a.log is damaged", "vltava log repair "),
-        (ProblemKind::Coordinators, replicated.as_str(), "journalctl "),
-        (ProblemKind::Coordinators, ": permission denied", "journalctl "),
+        (ProblemKind::Coordinators, ": a.log is damaged", "journalctl "),
     ] {
         let line = format!("1 partition cannot be opened{end}");
         let problems = vec![HealthProblem { kind, line }];

@@ -77,7 +77,7 @@ pub fn fenced_replicas(data_dir: &Path) -> BTreeSet<ReplicaId> {
     saved(data_dir).map(|progress| progress.fenced).unwrap_or_default()
 }
 
-/// The replicas whose damage kept a coordinator from loading when the node last saved its progress.
+/// The replicas that needed a truncation for their state to load when the node last saved its progress.
 pub fn unloadable_replicas(data_dir: &Path) -> BTreeSet<ReplicaId> {
     saved(data_dir).map(|progress| progress.unloadable).unwrap_or_default()
 }
@@ -161,7 +161,7 @@ impl Shared {
         };
         let replicas = self.partitions.damaged().into_iter().map(|(.., replica)| replica);
         progress.fenced = replicas.filter(is_fenced).collect();
-        let unloadable = self.partitions.all().into_iter().filter(|it| it.is_unloadable());
+        let unloadable = self.partitions.all().into_iter().filter(|it| it.needs_truncation());
         progress.unloadable = unloadable.map(|partition| partition.replica_id()).collect();
         let saved = progress.save(&self.path);
         if let Err(error) = &saved
@@ -191,7 +191,7 @@ struct Progress {
     /// The replicas that are out of service. The next start verifies their logs before it opens them.
     #[serde(default)]
     fenced: BTreeSet<ReplicaId>,
-    /// The replicas whose damage keeps a coordinator from loading. `vltava log repair` verifies their logs.
+    /// The replicas that need a truncation for their state to load. `vltava log repair` verifies their logs.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     unloadable: BTreeSet<ReplicaId>,
 }

@@ -451,16 +451,14 @@ impl<S: CoordinatorShard> CoordinatorContext<S> {
     /// Replays up to the high watermark.
     async fn replay_committed(self: &Arc<Self>, from: Offset) {
         let context = self.clone();
-        let followed = tasks::spawn_blocking(move || context.replay(from)).await;
-        self.partition.set_unloadable(matches!(&followed, Ok(Err(error)) if error.is_damage()));
-        let failure = match followed {
+        let followed = tasks::spawn_blocking(move || {
+            let result = context.replay(from);
+            context.partition.on_load(&result);
+            result
+        });
+        let failure = match followed.await {
             Ok(Ok(())) => return,
-            Ok(Err(error)) => {
-                if error.is_damage() {
-                    self.partition.on_damaged_records(&error.to_string());
-                }
-                error.to_string()
-            }
+            Ok(Err(error)) => error.to_string(),
             Err(panic) => panic.to_string(),
         };
         let partition = self.partition.tp();

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
+use vltava_coordinator::replay::ReplayError;
 use vltava_protocol::ids::{NodeId, Offset, TopicId};
 use vltava_protocol::record::batch::split_batches;
 use vltava_replication::replica::Replica;
@@ -44,12 +45,18 @@ pub enum Verdict {
 pub(super) struct Integrity {
     /// The first damage, and the end of the log at that time: a damaged batch may misstate its own offsets.
     damage: Option<(String, Offset)>,
-    /// The last load of the coordinator has failed because of damage.
-    is_unloadable: bool,
+    /// The part whose damage has made the last load of a coordinator or of the schema registry fail.
+    unloadable: Option<LogPart>,
     is_verifying: bool,
     verified_at: Option<Instant>,
     /// The other replicas whose nodes have reported damage, and when.
     damaged_replicas: Vec<(ReplicaId, Instant)>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum LogPart {
+    Compacted,
+    Replicated,
 }
 
 /// How far a scan is in the two parts of a log.
@@ -95,13 +102,32 @@ impl Partition {
         (self.view().log_start_offset < before).then_some(description)
     }
 
-    /// Notes whether damage has made the last load of the partition's coordinator fail.
-    pub(crate) fn set_unloadable(&self, is_unloadable: bool) {
-        self.integrity.lock().is_unloadable = is_unloadable;
+    /// Notes the result of loading a coordinator or the schema registry from this log. Blocks on the disk.
+    pub(crate) fn on_load(&self, result: &Result<(), ReplayError>) {
+        let damage = result.as_ref().err().filter(|error| error.is_damage());
+        if let Some(damage) = damage {
+            self.on_damaged_records(&damage.to_string());
+        }
+        let known = self.integrity.lock().unloadable;
+        let part = damage.map(|_| known.unwrap_or_else(|| self.first_damaged_part()));
+        self.integrity.lock().unloadable = part;
     }
 
-    pub(crate) fn is_unloadable(&self) -> bool {
-        self.integrity.lock().is_unloadable
+    /// Where a log that is known to be damaged has its first damage.
+    fn first_damaged_part(&self) -> LogPart {
+        let only_compacted = Scan { last: LogIndex(0), ..self.begin_scan() };
+        if self.first_error(only_compacted).is_some() {
+            LogPart::Compacted
+        } else {
+            LogPart::Replicated
+        }
+    }
+
+    /// Whether damage keeps the partition's state from loading, and `vltava log repair` is the remedy. That
+    /// command truncates neither the compacted part, nor a log that has other replicas.
+    pub fn needs_truncation(&self) -> bool {
+        let part = self.integrity.lock().unloadable;
+        part == Some(LogPart::Replicated) && self.replica_count() == 1
     }
 
     /// Whether a leader lacks committed entries of this replica.
@@ -181,7 +207,11 @@ impl Partition {
 
     /// Reads the whole log, and returns the first error, if any. Blocks on the disk.
     pub fn find_damage(&self) -> Option<ReadError> {
-        let mut scan = Some(self.begin_scan());
+        self.first_error(self.begin_scan())
+    }
+
+    fn first_error(&self, start: Scan) -> Option<ReadError> {
+        let mut scan = Some(start);
         while let Some(at) = scan {
             match self.scan_step(at) {
                 Ok(next) => scan = next,

@@ -135,12 +135,9 @@ impl LocalCopy {
     }
 
     fn load(&self, partition: &Partition) -> Result<(), String> {
-        let loaded = self.replay(partition).map_err(|error| {
-            if error.is_damage() {
-                partition.on_damaged_records(&error.to_string());
-            }
-            error.to_string()
-        });
+        let result = self.replay(partition);
+        partition.on_load(&result);
+        let loaded = result.map_err(|error| error.to_string());
         let failure = loaded.clone().err();
         let before = std::mem::replace(&mut self.state.write().failure, failure.clone());
         if let Some(failure) = failure.filter(|_| before.is_none()) {

@@ -69,23 +69,14 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
         let line = format!("{failed} no records, because a file cannot be written");
         add(ProblemKind::DiskFailed, line);
     }
-    let broken: Vec<_> = node
-        .groups
-        .contexts()
-        .iter()
-        .filter_map(|it| Some(load_failure(it.partition(), &it.failure()?)))
-        .collect();
+    let broken: Vec<_> = node.groups.contexts().iter().filter_map(|it| it.failure()).collect();
     if let Some(failure) = broken.first() {
         let partitions = plural(broken.len() as i64, "coordinator partition");
         let line = format!("the consumer groups of {partitions} are unavailable: {failure}");
         add(ProblemKind::Coordinators, line);
     }
-    let broken: Vec<_> = node
-        .transactions
-        .contexts()
-        .iter()
-        .filter_map(|it| Some(load_failure(it.partition(), &it.failure()?)))
-        .collect();
+    let broken: Vec<_> =
+        node.transactions.contexts().iter().filter_map(|it| it.failure()).collect();
     if let Some(failure) = broken.first() {
         let partitions = plural(broken.len() as i64, "coordinator partition");
         let line = format!("the transactions of {partitions} are unavailable: {failure}");
@@ -115,12 +106,6 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
     problems
 }
 
-/// Why a coordinator cannot load. The remedy depends on whether its partition has other replicas.
-fn load_failure(partition: &Partition, failure: &str) -> String {
-    let end = if partition.replica_count() > 1 { REPLICATED_LINE_END } else { "" };
-    format!("{failure}{end}")
-}
-
 /// Replicas that cannot be opened, with one problem for each kind of cause.
 fn unopened(all: &[Unopened], image: &MetadataImage) -> Vec<HealthProblem> {
     let kind_of = |it: &Unopened| match (it.is_newer, it.is_damaged) {
@@ -148,12 +133,17 @@ fn unopened(all: &[Unopened], image: &MetadataImage) -> Vec<HealthProblem> {
     kinds.into_iter().filter_map(problem).collect()
 }
 
-/// Partitions that stay in service with damaged records.
-fn damaged_records(partitions: &[Arc<Partition>]) -> Option<HealthProblem> {
-    let mut damaged = partitions.iter().filter_map(|it| Some((it.tp(), it.damaged_records()?)));
-    let (first, damage) = damaged.next()?;
-    let line = format!("records of {first}{} are damaged: {damage}", and_more(damaged.count()));
-    Some(HealthProblem { kind: ProblemKind::DamagedRecords, line })
+/// Open partitions with damaged records, with one problem for each remedy.
+fn damaged_records(partitions: &[Arc<Partition>]) -> Vec<HealthProblem> {
+    let problem = |(kind, needs_truncation): (ProblemKind, bool)| {
+        let alike = partitions.iter().filter(|it| it.needs_truncation() == needs_truncation);
+        let mut damaged = alike.filter_map(|it| Some((it.tp(), it.damaged_records()?)));
+        let (first, damage) = damaged.next()?;
+        let line = format!("records of {first}{} are damaged: {damage}", and_more(damaged.count()));
+        Some(HealthProblem { kind, line })
+    };
+    let kinds = [(ProblemKind::Damage, true), (ProblemKind::DamagedRecords, false)];
+    kinds.into_iter().filter_map(problem).collect()
 }
 
 /// Partitions whose damage from before the start is neither confirmed nor ruled out yet.

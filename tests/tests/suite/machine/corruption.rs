@@ -158,7 +158,17 @@ pub(super) fn corrupt_group_offsets_are_reported() -> Tested {
         let output = consume(&broker)?;
         assert!(output.status.success(), "{}", output.stderr);
     }
+    let register = |broker: &Broker, subject: &str| {
+        let mut command = vltava();
+        command.args(["schema", "register", subject, "-", "--type", "avro"]);
+        command.args(["--bootstrap", broker.bootstrap()]);
+        process::succeed(&mut command, br#""string""#, TIMEOUT)
+    };
+    for subject in ["earlier", "damaged-subject", "later"] {
+        register(&broker, subject)?;
+    }
     broker.terminate()?;
+    broker.damage(b"damaged-subject", b"D")?;
     broker.damage(b"readers-of-it", b"readers-of-IT")?;
     broker.restart()?;
     eventually("/health reports it", || {
@@ -166,12 +176,19 @@ pub(super) fn corrupt_group_offsets_are_reported() -> Tested {
         Ok(reported.contains("groups of 1 coordinator partition are")
             && reported.contains("checksum"))
     })?;
+    eventually("doctor advises the repair", || {
+        let doctor = ["doctor", "--all", "--admin", broker.admin()];
+        let reported = process::run(vltava().args(doctor), b"", TIMEOUT)?.stdout;
+        Ok(reported.contains("cannot load the schema registry")
+            && reported.contains("vltava log repair --data-dir"))
+    })?;
     broker.terminate()?;
     let mut repair = vltava();
     repair.args(["log", "repair", "--execute", "--data-dir"]).arg(broker.data_dir());
     let reported = process::succeed(&mut repair, b"", TIMEOUT)?.stdout;
-    assert!(reported.contains("1 log will be truncated"), "{reported}");
+    assert!(reported.contains("2 logs will be truncated"), "{reported}");
     broker.restart()?;
+    register(&broker, "later")?;
     let output = consume(&broker)?;
     assert!(output.status.success(), "{}", output.stderr);
     Ok(())
