@@ -61,6 +61,8 @@ pub struct RoundStats {
     pub synced_in_place: u64,
     /// Whether a deleted file could not be removed. The next round tries again.
     pub has_failed_removal: bool,
+    /// Whether an index or a producer snapshot could not be written or removed. That is not tried again.
+    pub has_failed_side_file: bool,
 }
 
 /// Why a round did not complete.
@@ -281,9 +283,16 @@ impl Flusher {
             plan.side_files.iter().map(|side_file| replica_dir(side_file.replica())).collect();
         let mut files: Vec<_> = plan.written.iter().map(|file| Arc::clone(file)).collect();
         for (side_file, dir) in plan.side_files.iter().zip(&replica_dirs) {
-            if let Some(file) = side_files::apply(&*self.disk, side_file) {
-                files.push(file);
-                dirs.insert(dir);
+            match side_files::apply(&*self.disk, side_file) {
+                Ok(Some(file)) => {
+                    files.push(file);
+                    dirs.insert(dir);
+                }
+                Ok(None) => {}
+                Err(error) => {
+                    tracing::warn!(replica = %side_file.replica(), %error, "cannot write an index or a producer snapshot");
+                    stats.has_failed_side_file = true;
+                }
             }
         }
         for segment in &plan.segments {
@@ -310,6 +319,7 @@ impl Flusher {
             match side_files::remove_needless(&*self.disk, newest) {
                 Err(Failure::Write(error)) => {
                     tracing::warn!(replica = %newest.replica, %error, "cannot remove old producer snapshots");
+                    stats.has_failed_side_file = true;
                 }
                 done => done?,
             }

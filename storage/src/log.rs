@@ -129,6 +129,7 @@ pub struct PartitionLog {
     holds: Vec<Hold>,
     /// The last applied log start entry. The first index may not move past the batch after it.
     floor_limit: LogIndex,
+    is_deletion_blocked: bool,
     flush_items: Vec<FlushItem>,
     write_back: WriteBack,
     view: Arc<ViewCell>,
@@ -275,6 +276,7 @@ impl PartitionLog {
             dir: replica_dir(replica),
             config,
             floor_limit: state.log_start.first_index.prev(),
+            is_deletion_blocked: false,
             saved_commit: state.vote.commit,
             state,
             segments,

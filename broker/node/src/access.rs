@@ -38,6 +38,7 @@ use crate::partition::{Leadership, Partition};
 use crate::peers::keys::{KeyIds, MemberKeys};
 use crate::peers::messages::TransferLeadership;
 use crate::pipelines::moves_running_task;
+use crate::telemetry::failures::Failures;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::metrics::clients::{ClientTraffic, RefusedRecords};
 
@@ -485,6 +486,10 @@ impl Access {
 
     pub fn node_id(&self) -> NodeId {
         self.node.node_id
+    }
+
+    pub fn failures(&self) -> Arc<Failures> {
+        Arc::clone(&self.node.partitions.log_dir().failures)
     }
 
     pub fn metrics(&self) -> &Metrics {

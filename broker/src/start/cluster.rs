@@ -352,7 +352,8 @@ pub(super) fn listen(
     });
     let founders = flags.cluster.peers.keys().copied().collect();
     let handlers = PeerHandlers::new(partitions, peers, address, founders);
-    let start = |listener| PeerListener::start(listener, peers.clone(), handlers.clone());
+    let failures = partitions.log_dir().failures.clone();
+    let start = |listener| PeerListener::start(listener, peers.clone(), handlers.clone(), failures);
     (listener.map(start), handlers)
 }
 

@@ -28,6 +28,7 @@ use vltava_node::access::handshakes::Handshakes;
 use vltava_node::background::rollout::unready_reason;
 use vltava_node::security::tls::ListenerTls;
 use vltava_node::tasks::spawn_blocking;
+use vltava_node::telemetry::failures::Failures;
 use vltava_node::telemetry::metrics::Metrics;
 
 use self::guard::Guard;
@@ -99,7 +100,8 @@ pub fn start(
     };
     let guard = from_fn_with_state(Guard { access, login }, guard::authorize);
     let pages = pages(metrics, problems).merge(pipelines).layer(guard).merge(console);
-    serve(listener, pages.merge(ready), cluster_id, exposure, tls.map(HttpTls::Running))
+    let tls = tls.map(HttpTls::Running);
+    serve(listener, pages.merge(ready), cluster_id, exposure, tls, collector.access().failures())
 }
 
 /// Serves `listener` while the node starts. Every request gets 503 and the current value of `stage`.
@@ -113,7 +115,8 @@ pub fn start_early(
         std::future::ready((StatusCode::SERVICE_UNAVAILABLE, line))
     };
     let pages = Router::new().fallback(page);
-    serve(listener, pages, String::new(), Exposure::Nothing, tls.map(HttpTls::Starting))
+    let tls = tls.map(HttpTls::Starting);
+    serve(listener, pages, String::new(), Exposure::Nothing, tls, Arc::default())
 }
 
 fn ready_page(node: Arc<Node>) -> Router {
@@ -132,6 +135,7 @@ fn serve(
     cluster_id: String,
     exposure: Exposure,
     tls: Option<HttpTls>,
+    failures: Arc<Failures>,
 ) -> io::Result<HttpServer> {
     let config = HttpConfig {
         connections_max: connections_max(),
@@ -144,6 +148,7 @@ fn serve(
         error_response: refuse,
         tls,
         responses: ResponseMemory::default(),
+        failures,
         shutdown: HttpShutdown::default(),
     };
     let pages = pages.layer(Extension(config.shutdown.clone())).layer(from_fn(receive_json));

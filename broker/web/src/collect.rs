@@ -20,6 +20,7 @@ use vltava_node::Node;
 use vltava_node::access::Access;
 use vltava_node::peers::request::PeerRequest;
 use vltava_node::tasks::{Tasks, spawn_blocking};
+use vltava_node::telemetry::failures::ON_DEMAND;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, TopicPartition};
 use vltava_streams::{InputRecord, Outcome};
@@ -277,11 +278,11 @@ impl Collector {
         }
         let shared = self.shared.clone();
         let written = spawn_blocking(move || {
-            shared.events.write(&new.events);
-            shared.late_groups.write(&new.late);
+            shared.events.write(&new.events).and(shared.late_groups.write(&new.late))
         });
-        if let Err(error) = written.await {
-            tracing::error!(%error, "cannot write the history");
+        if let Err(error) = written.await.unwrap_or_else(|panic| Err(panic.into())) {
+            tracing::warn!(%error, "cannot write the history");
+            self.shared.node.partitions.log_dir().note_failure("write the history", ON_DEMAND);
         }
     }
 }

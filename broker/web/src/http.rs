@@ -33,6 +33,7 @@ use vltava_node::access::handshakes::Handshakes;
 use vltava_node::limits::connections::{ConnectionLimit, Limit, Slot, SlotGuard};
 use vltava_node::security::tls::{ListenerTls, certificate_ended};
 use vltava_node::tasks;
+use vltava_node::telemetry::failures::Failures;
 use vltava_node::workers::CLUSTER_HEADER;
 
 pub(crate) use self::origin_guard::Exposure;
@@ -83,6 +84,8 @@ pub(crate) struct HttpConfig {
     pub(crate) tls: Option<HttpTls>,
     /// Memory for large responses, which the pages reserve.
     pub(crate) responses: ResponseMemory,
+    /// Where the listener notes that it cannot accept connections.
+    pub(crate) failures: Arc<Failures>,
     /// Signals the shutdown of the listener to pages that wait.
     pub(crate) shutdown: HttpShutdown,
 }
@@ -187,6 +190,8 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept HTTP connections");
+                let now = std::time::Instant::now();
+                shared.config.failures.note("accept HTTP connections", ACCEPT_PAUSE, now);
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }

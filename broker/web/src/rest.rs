@@ -152,6 +152,7 @@ pub fn start(
         error_response: |status, reason| RestError::new(status, reason).into_response(),
         tls: tls.map(HttpTls::Running),
         responses: ResponseMemory::default(),
+        failures: access.failures(),
         shutdown: HttpShutdown::default(),
     };
     let api = Api::new(access, sealed, config.responses.clone(), config.shutdown.clone());

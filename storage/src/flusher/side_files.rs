@@ -22,18 +22,17 @@ use crate::wal::Failure;
 const SAFE_SNAPSHOTS_MAX: usize = 2;
 
 /// Handles a request of a log. Returns the file that must be synced, with its directory.
-pub(crate) fn apply(disk: &dyn Disk, side_file: &SideFileChange) -> Option<Arc<dyn DiskFile>> {
-    let done = match side_file {
+pub(crate) fn apply(
+    disk: &dyn Disk,
+    side_file: &SideFileChange,
+) -> io::Result<Option<Arc<dyn DiskFile>>> {
+    match side_file {
         SideFileChange::Index(segment) => write_index(disk, segment).map(Some),
         SideFileChange::Producers(snapshot) => write_producers(disk, snapshot).map(Some),
         SideFileChange::NoProducersFrom(replica, from) => {
             remove_producers(disk, *replica, |index| index >= *from).map(|()| None)
         }
-    };
-    done.unwrap_or_else(|error| {
-        tracing::warn!(replica = %side_file.replica(), %error, "cannot write an index or a producer snapshot");
-        None
-    })
+    }
 }
 
 fn write_index(disk: &dyn Disk, segment: &Arc<Segment>) -> io::Result<Arc<dyn DiskFile>> {

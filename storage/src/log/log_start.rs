@@ -34,6 +34,7 @@ impl PartitionLog {
     /// compacted part replaces. Segments that must be kept for now (see [`PartitionLog::hold_for`],
     /// or because a producer snapshot could not be written) are deleted by a later call.
     pub fn advance_floor(&mut self) {
+        self.is_deletion_blocked = false;
         self.limit_holds();
         if !self.holds.is_empty() {
             return;
@@ -62,6 +63,7 @@ impl PartitionLog {
         let floor = self.segments[gone].header.base_index.prev();
         if let Err(error) = self.keep_producers(floor) {
             tracing::warn!(dir = %self.dir.display(), %error, "cannot write a producer snapshot; keeping the deleted segments");
+            self.is_deletion_blocked = true;
             // On a full disk, removing these files makes room for it; they would be deleted with their
             // segments anyway.
             for segment in &self.segments[..gone] {
@@ -89,6 +91,12 @@ impl PartitionLog {
             view.first_index = first.base_index;
             view.segments = segments;
         });
+    }
+
+    /// Whether the last [`PartitionLog::advance_floor`] kept segments, because it could not write a producer
+    /// snapshot.
+    pub fn is_deletion_blocked(&self) -> bool {
+        self.is_deletion_blocked
     }
 
     /// Starts a new segment if the last one has records, so that they can be deleted or compacted.

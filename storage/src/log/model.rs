@@ -211,7 +211,7 @@ impl Harness {
                 }
                 FlushItem::SideFile(side_file) => {
                     let dir = replica_dir(side_file.replica());
-                    if let Some(file) = side_files::apply(&self.disk, &side_file) {
+                    if let Ok(Some(file)) = side_files::apply(&self.disk, &side_file) {
                         file.sync().unwrap();
                     }
                     self.disk.sync_dir(&dir).unwrap();

@@ -391,15 +391,18 @@ fn deleted_segments_are_removed_after_a_producer_snapshot() {
     for fault in [Fault::Io, Fault::Full] {
         let (mut log, index, offset) = deletes_a_producers_batch(1);
         // As if the snapshots had failed too when the segments were finished.
-        side_files::apply(&log.disk, &SideFileChange::NoProducersFrom(REPLICA, LogIndex(0)));
+        side_files::apply(&log.disk, &SideFileChange::NoProducersFrom(REPLICA, LogIndex(0)))
+            .unwrap();
         log.disk.fail(FaultPlan::from(log.disk.op_count(), fault));
         for _ in 0..2 {
             log.log.apply_log_start(index, offset);
             assert_eq!(log.log.first_index(), LogIndex(2), "{fault:?}");
+            assert!(log.log.is_deletion_blocked());
         }
         log.disk.heal();
         log.log_start = offset;
         log.log.advance_floor();
+        assert!(!log.log.is_deletion_blocked());
         assert!(log.log.first_index() > LogIndex(2));
         log.flush();
         let disk = log.disk.power_cut(3);
@@ -415,11 +418,12 @@ fn deleted_segments_are_removed_after_a_producer_snapshot() {
 fn what_was_never_synced_keeps_no_producers() {
     for seed in 0..20 {
         let (mut log, index, offset) = deletes_a_producers_batch(seed);
-        side_files::apply(&log.disk, &SideFileChange::NoProducersFrom(REPLICA, LogIndex(0)));
+        side_files::apply(&log.disk, &SideFileChange::NoProducersFrom(REPLICA, LogIndex(0)))
+            .unwrap();
         log.log.close();
         for item in log.log.take_flush_items() {
             if let FlushItem::SideFile(change) = item {
-                side_files::apply(&log.disk, &change);
+                side_files::apply(&log.disk, &change).unwrap();
             }
         }
         log.reopen(log.disk.crash());

@@ -26,6 +26,7 @@ use crate::log_dir::append_quota::AppendQuota;
 use crate::partitions::Partitions;
 use crate::pipelines::task_producers;
 use crate::stream_port::NodeLogs;
+use crate::telemetry::failures::ON_DEMAND;
 use crate::telemetry::metrics::Metrics;
 use crate::{Node, tasks, wakeups};
 
@@ -178,6 +179,9 @@ impl Flushing {
                 if round.stats.has_failed_removal {
                     log_dir.note_failure("remove deleted files", REMOVAL_RETRY);
                 }
+                if round.stats.has_failed_side_file {
+                    log_dir.note_failure("write indexes or producer snapshots", ON_DEMAND);
+                }
                 self.flusher.node().inspect(|node| log_dir.on_saved(node));
                 log_dir.on_completed(&round.completed);
                 wakeups::coalesce(|| {
@@ -320,6 +324,9 @@ async fn run_housekeeping(node: Arc<Node>) {
                 node.partitions.housekeep(node.clock.now(), node.clock.steady());
                 if node.groups.housekeep() + node.transactions.housekeep() > 0 {
                     log_dir.note_failure("write the snapshot of a coordinator", every);
+                }
+                if node.partitions.all().iter().any(|it| it.is_deletion_blocked()) {
+                    log_dir.note_failure("delete old segments", every);
                 }
             }
             if !is_due {

@@ -6,7 +6,7 @@ use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, Timestamp};
 use vltava_storage::compaction::{CompactionError, Pace};
 use vltava_storage::ids::ReplicaId;
-use vltava_storage::log::CompactionState;
+use vltava_storage::log::{CompactionState, PartitionLog};
 
 use super::{AckFuture, Partition, wait};
 
@@ -66,6 +66,11 @@ impl Partition {
     /// Whether the local replica keeps rejecting snapshots, other than for space.
     pub fn keeps_rejecting_snapshots(&self) -> bool {
         self.replica.lock().keeps_rejecting_snapshots()
+    }
+
+    /// See [`PartitionLog::is_deletion_blocked`].
+    pub(crate) fn is_deletion_blocked(&self) -> bool {
+        self.replica.lock().log().is_some_and(PartitionLog::is_deletion_blocked)
     }
 
     /// The disk space in bytes that the local replica needs to catch up, if it does not have it.

@@ -4,7 +4,7 @@
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -27,6 +27,7 @@ use super::reads::{self, Read};
 use super::{Peers, hello, tls};
 use crate::limits::connections::{ActiveRequest, ConnectionLimit, Slot, SlotGuard};
 use crate::limits::request_memory::RequestMemory;
+use crate::telemetry::failures::Failures;
 use crate::{tasks, wakeups};
 
 /// The maximum number of connections that one member may use for requests. It has one more for each
@@ -122,7 +123,12 @@ struct Shared<S> {
 }
 
 impl PeerListener {
-    pub fn start(listener: TcpListener, peers: Arc<Peers>, service: Arc<impl PeerService>) -> Self {
+    pub fn start(
+        listener: TcpListener,
+        peers: Arc<Peers>,
+        service: Arc<impl PeerService>,
+        failures: Arc<Failures>,
+    ) -> Self {
         let shared = Arc::new(Shared {
             connections: ConnectionLimit::default(),
             memory: RequestMemory::new(Some(MEMORY_BYTES)),
@@ -154,6 +160,7 @@ impl PeerListener {
                     }
                     Err(error) => {
                         tracing::warn!(%error, "cannot accept a node's connection");
+                        failures.note("accept connections of nodes", ACCEPT_PAUSE, Instant::now());
                         tokio::time::sleep(ACCEPT_PAUSE).await;
                     }
                 }

@@ -283,7 +283,7 @@ async fn listen_with(
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let peers = Peers::new(identity(1), Arc::default(), Arc::default(), tls);
-    (PeerListener::start(listener, peers.clone(), service.clone()), peers, address)
+    (PeerListener::start(listener, peers.clone(), service.clone(), Arc::default()), peers, address)
 }
 
 #[tokio::test]
@@ -354,7 +354,7 @@ async fn retired_secret_ends_connections_unless_their_node_has_a_current_one() {
     peers.set_addresses(&[(NodeId(2), socket.local_addr().unwrap().to_string())].into());
     peers.add_member(&NodeIdentity { key: Some(member.tls.public_key()), ..identity(2) });
     let second = Peers::new(identity(2), Arc::default(), Arc::default(), tls);
-    let _second = PeerListener::start(socket, second, service.clone());
+    let _second = PeerListener::start(socket, second, service.clone(), Arc::default());
     let dial = async |node, tls: &TestTls| {
         let hello = Hello::new(identity(node), Purpose::Requests);
         hello::dial(&address, &hello, Some(&tls.tls)).await.unwrap().0

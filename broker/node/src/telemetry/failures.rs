@@ -14,6 +14,8 @@ const FAILURES_MIN: u32 = 3;
 const LENGTH_MIN: Duration = Duration::from_mins(2);
 /// The time that an attempt may take, in addition to the interval between attempts.
 const ATTEMPT_MAX: Duration = Duration::from_secs(15);
+/// The assumed interval of work that is done on demand, and is not repeated after a failure.
+pub const ON_DEMAND: Duration = Duration::from_hours(1);
 
 /// The failures of one node's background work. A kind of work is named by the words that follow "cannot".
 #[derive(Debug, Default)]

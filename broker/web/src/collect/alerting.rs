@@ -51,8 +51,8 @@ peer_request!(AnnounceStop -> (), ANNOUNCE_TIMEOUT);
 pub(crate) struct Alerting {
     pub(crate) ledger: Mutex<Ledger>,
     path: PathBuf,
-    /// The digest of the file's content. Held while it is written.
-    saved: Mutex<u64>,
+    /// The digest of the file's content, or `None` if the last write has failed. Held while it is written.
+    saved: Mutex<Option<u64>>,
     /// The recent stops of other nodes.
     stops: Mutex<BTreeMap<NodeId, Stop>>,
     /// Since when the webhook fails, and the reason of the last failure.
@@ -71,7 +71,7 @@ impl Alerting {
             Ledger::default()
         });
         Self {
-            saved: Mutex::new(ledger.digest()),
+            saved: Mutex::new(Some(ledger.digest())),
             ledger: Mutex::new(ledger),
             path,
             stops: Mutex::default(),
@@ -94,18 +94,23 @@ impl Alerting {
         Some(WebhookFailure { for_ms: since.elapsed().as_millis() as i64, waiting, reason })
     }
 
-    /// Blocks. A failure is not retried before the next change: a full disk has its own finding.
-    fn save(&self) {
+    /// Returns whether the file is up to date. Logs only the first of consecutive failures. Blocks.
+    fn save(&self) -> bool {
         let mut saved = self.saved.lock();
         let ledger = self.ledger.lock().clone();
         let digest = ledger.digest();
-        if std::mem::replace(&mut *saved, digest) == digest {
-            return;
+        if *saved == Some(digest) {
+            return true;
         }
         let text = serde_json::to_vec(&ledger).expect("alerts are valid JSON");
-        if let Err(error) = replace(&self.path, &text) {
+        let written = replace(&self.path, &text);
+        if let Err(error) = &written
+            && saved.is_some()
+        {
             tracing::warn!(%error, "cannot write the alerts; a restart may repeat some");
         }
+        *saved = written.is_ok().then_some(digest);
+        saved.is_some()
     }
 }
 
@@ -147,8 +152,9 @@ impl Collector {
     pub async fn on_exchange(&self, request: ExchangeAlerts) -> Option<Ledger> {
         if let Some(theirs) = request.ledger {
             self.alerting().ledger.lock().merge(theirs);
-            self.save_alerts().await;
         }
+        // This also repeats a write that has failed.
+        self.save_alerts().await;
         let ledger = self.alerting().ledger.lock();
         (ledger.digest() != request.digest).then(|| ledger.clone())
     }
@@ -186,8 +192,15 @@ impl Collector {
 
     async fn save_alerts(&self) {
         let shared = self.shared.clone();
-        if let Err(error) = spawn_blocking(move || shared.alerting.save()).await {
+        let saving = spawn_blocking(move || shared.alerting.save());
+        let is_saved = saving.await.unwrap_or_else(|error| {
             tracing::error!(%error, "cannot write the alerts");
+            false
+        });
+        if !is_saved {
+            let interval_ms = self.access.live_config().findings_check_interval_ms;
+            let interval = Duration::from_millis(interval_ms.unsigned_abs().into());
+            self.shared.node.partitions.log_dir().note_failure("save alerts.json", interval);
         }
     }
 
@@ -249,6 +262,17 @@ impl Collector {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn failed_write_is_repeated_without_a_change() {
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path().join("missing");
+        let alerting = Alerting::load(&dir);
+        *alerting.saved.lock() = Some(!Ledger::default().digest());
+        assert_eq!([alerting.save(), alerting.save()], [false, false]);
+        std::fs::create_dir(&dir).unwrap();
+        assert!(alerting.save() && alerting.path.exists());
+    }
 
     #[test]
     fn grace_is_renewed_only_after_the_node_has_run_for_a_while() {

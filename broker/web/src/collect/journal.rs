@@ -43,29 +43,20 @@ impl<T: Entry> Journal<T> {
     }
 
     /// Writes entries. If the disk is full, they are lost: the log has the findings, too.
-    pub(super) fn write(&self, entries: &[T]) {
+    pub(super) fn write(&self, entries: &[T]) -> io::Result<()> {
         if entries.is_empty() {
-            return;
+            return Ok(());
         }
         let mut file = self.file.lock();
-        if file.is_none() {
-            match self.open() {
-                Ok(opened) => *file = Some(opened),
-                Err(error) => {
-                    return tracing::warn!(%error, journal = T::NAME, "cannot open the history");
-                }
-            }
-        }
+        // After a failure, the file is opened again.
+        let mut opened = file.take().map_or_else(|| self.open(), Ok)?;
         let lines = entries
             .iter()
             .map(|entry| serde_json::to_string(entry).expect("an entry is valid JSON"));
         let text: String = lines.map(|line| line + "\n").collect();
-        if let Some(opened) = &mut *file
-            && let Err(error) = opened.write_all(text.as_bytes())
-        {
-            tracing::warn!(%error, journal = T::NAME, "cannot write the history");
-            *file = None;
-        }
+        opened.write_all(text.as_bytes())?;
+        *file = Some(opened);
+        Ok(())
     }
 
     fn open(&self) -> io::Result<RollingFileAppender> {
@@ -123,15 +114,16 @@ mod tests {
         let about = About::Topic("orders".to_owned());
         let event =
             |at_ms| Event::of_change(about.clone(), "orders was created\n".to_owned(), at_ms);
-        journal.write(&[event(1), event(2)]);
+        journal.write(&[event(1), event(2)]).unwrap();
         let again = Journal::new(dir.path());
-        again.write(&[event(3)]);
+        again.write(&[event(3)]).unwrap();
         assert_eq!(again.read(&(2..=9)), [event(3), event(2)]);
         assert_eq!(again.read(&(0..=2)), [event(2), event(1)]);
         let path = std::fs::read_dir(dir.path().join("findings")).unwrap().next().unwrap().unwrap();
         let mut file = std::fs::OpenOptions::new().append(true).open(path.path()).unwrap();
         file.write_all(b"{\"at_ms\": 4, \"wh\xc3").unwrap();
-        Journal::new(dir.path()).write(&[event(5)]);
+        assert!(Journal::new(&path.path()).write(&[event(4)]).is_err(), "a file is no directory");
+        Journal::new(dir.path()).write(&[event(5)]).unwrap();
         assert_eq!(again.read(&(3..=9)), [event(5), event(3)], "a torn line is skipped");
     }
 }

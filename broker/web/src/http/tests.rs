@@ -24,6 +24,7 @@ fn config() -> HttpConfig {
         error_response: |status, reason| (status, reason).into_response(),
         tls: None,
         responses: ResponseMemory::default(),
+        failures: Arc::default(),
         shutdown: HttpShutdown::default(),
     }
 }

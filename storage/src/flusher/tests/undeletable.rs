@@ -8,10 +8,10 @@ use vltava_protocol::ids::{LeaderEpoch, Offset};
 
 use crate::disk::sim::SimDisk;
 use crate::disk::{Disk, DiskFile};
-use crate::flush::FlushItem;
+use crate::flush::{FlushItem, SideFileChange};
 use crate::flusher::{FlushQueue, Flusher};
 use crate::ids::{FileId, Generation, LogIndex, ReplicaId, SegmentId};
-use crate::paths::{WAL_DIR, replica_dir, segment_path};
+use crate::paths::{WAL_DIR, producers_file_name, replica_dir, segment_path};
 use crate::segment_file::SegmentFile;
 use crate::segment_header::SegmentHeader;
 use crate::state::{ReplicaState, VoteState};
@@ -85,6 +85,21 @@ fn header(id: FileId) -> SegmentHeader {
         base_offset: Offset(0),
         epoch_before: LeaderEpoch(1),
     }
+}
+
+#[test]
+fn round_completes_and_reports_a_failed_change_of_a_side_file() {
+    let stays = replica_dir(REPLICA).join(producers_file_name(LogIndex(2)));
+    let disk: Arc<dyn Disk> =
+        Arc::new(UndeletableFile { disk: SimDisk::new(1), stays: stays.clone() });
+    let queue = Arc::new(FlushQueue::default());
+    let recovered = recover(disk.clone(), config()).unwrap();
+    let mut flusher = Flusher::new(recovered, disk.clone(), queue.clone());
+    queue.push([created(&*disk, 1)]);
+    assert!(!flusher.round().unwrap().stats.has_failed_side_file);
+    disk.create(&stays, 1).unwrap();
+    queue.push([FlushItem::SideFile(SideFileChange::NoProducersFrom(REPLICA, LogIndex(0)))]);
+    assert!(flusher.round().unwrap().stats.has_failed_side_file);
 }
 
 #[test]
