@@ -114,7 +114,7 @@ impl Partition {
     /// Creates a partition for a replica. It joins its group with [`Partition::start`].
     pub fn new(
         identity: Identity,
-        assignment: &[(ReplicaId, NodeId)],
+        image: &PartitionImage,
         peers: Arc<Peers>,
         config: Arc<TopicConfig>,
         replica: Replica<Sender>,
@@ -123,11 +123,13 @@ impl Partition {
     ) -> Arc<Self> {
         let view = replica.view().clone();
         let leadership = Leadership { epoch: view.read().leader_epoch, ..Leadership::UNKNOWN };
+        let mut integrity = damage::Integrity::default();
+        integrity.follow(image);
         Arc::new_cyclic(|own| Self {
             identity,
             own: own.clone(),
             peers,
-            assignment: RwLock::new(assignment.into()),
+            assignment: RwLock::new(image.replicas.clone().into()),
             newcomer: Mutex::default(),
             view,
             append_quota,
@@ -149,7 +151,7 @@ impl Partition {
             compacted_replicas: Mutex::default(),
             compaction_needs: AtomicU64::new(0),
             compaction_failures: AtomicU64::new(0),
-            integrity: Mutex::default(),
+            integrity: Mutex::new(integrity),
         })
     }
 
@@ -315,7 +317,10 @@ impl Partition {
         if **self.assignment.read() != *image.replicas {
             *self.assignment.write() = image.replicas.clone().into();
         }
-        self.drive(|replica, _| replica.set_target(&image.target, &image.observers, log_config));
+        self.drive(|replica, _| {
+            self.integrity.lock().follow(image);
+            replica.set_target(&image.target, &image.observers, log_config);
+        });
         *self.config.write() = config;
     }
 

@@ -473,7 +473,7 @@ impl Partitions {
     ) -> Arc<Partition> {
         Partition::new(
             identity,
-            &image.replicas,
+            image,
             self.peers.clone(),
             config.clone(),
             replica,

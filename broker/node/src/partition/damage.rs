@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use vltava_coordinator::replay::ReplayError;
+use vltava_metadata::image::PartitionImage;
 use vltava_protocol::ids::{NodeId, Offset, TopicId};
 use vltava_protocol::record::batch::split_batches;
 use vltava_replication::replica::Replica;
@@ -51,6 +52,18 @@ pub(super) struct Integrity {
     verified_at: Option<Instant>,
     /// The other replicas whose nodes have reported damage, and when.
     damaged_replicas: Vec<(ReplicaId, Instant)>,
+    /// The replicas that the current move removes without reading their records from another one.
+    unread_leavers: Vec<ReplicaId>,
+}
+
+impl Integrity {
+    /// Notes which replicas may leave only after a verification. A move that fills a replica has read all
+    /// records, and a replica that `image` lacks has none that could still be used.
+    pub(super) fn follow(&mut self, image: &PartitionImage) {
+        let fills = image.adding.iter().any(|it| image.target.contains(it));
+        let all = image.replicas.iter().map(|(replica, _)| *replica);
+        self.unread_leavers = all.filter(|it| !fills && !image.target.contains(it)).collect();
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -174,8 +187,9 @@ impl Partition {
             return false;
         }
         let (target, voters) = (replica.target(), replica.membership().voters);
-        let only_removes = target.iter().all(|it| voters.contains(it))
-            && voters.iter().any(|it| *it != self.identity.replica && !target.contains(it));
+        let is_other_voter = |it: &ReplicaId| *it != self.identity.replica && voters.contains(it);
+        let has_leaver = self.integrity.lock().unread_leavers.iter().any(is_other_voter);
+        let only_removes = has_leaver && target.iter().all(|it| voters.contains(it));
         // Without a majority of the target, the move cannot continue, and each verification would expire.
         let present = target.iter().filter(|it| !is_away(**it)).count();
         only_removes && (2 * present <= target.len() || self.verdict_on_log() != Verdict::Intact)
@@ -299,5 +313,25 @@ async fn verify(partition: Weak<Partition>) {
     if let Some(partition) = partition.upgrade() {
         let mut integrity = partition.integrity.lock();
         (integrity.is_verifying, integrity.verified_at) = (false, is_intact.then(Instant::now));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replica_leaves_without_a_verification_if_the_move_fills_another() {
+        let [first, second, third] = [1, 2, 3].map(ReplicaId);
+        let all = vec![(first, NodeId(1)), (second, NodeId(2)), (third, NodeId(3))];
+        let (target, mut integrity) = (vec![first, second], Integrity::default());
+        let mut image = PartitionImage { target, ..PartitionImage::new(all) };
+        for (adding, expected) in
+            [(vec![], vec![third]), (vec![second], vec![]), (vec![third], vec![third])]
+        {
+            image.adding = adding;
+            integrity.follow(&image);
+            assert_eq!(integrity.unread_leavers, expected);
+        }
     }
 }
