@@ -173,14 +173,14 @@ impl RegistryRuntime {
         let Some(partition) = self.copy.partition() else { return };
         if self.copy.catch_up(&partition).await.is_ok()
             && partition.leadership().is_leader
-            && let Err(error) = self.store_highest_id().await
+            && let Err(error) = self.store_highest_id(self.copy.highest_id()).await
         {
             tracing::debug!(?error, "cannot store the highest schema id");
         }
     }
 
-    async fn store_highest_id(&self) -> Result<(), Failure> {
-        let stored = self.controller.raise_schema_id(self.copy.highest_id()).await;
+    async fn store_highest_id(&self, id: u32) -> Result<(), Failure> {
+        let stored = self.controller.raise_schema_id(id).await;
         stored.map_err(|error| Failure::NotDone(format!("cannot store the highest id: {error}")))
     }
 
@@ -276,7 +276,13 @@ impl RegistryRuntime {
             let (decision, at) = self.copy.read(|it, applied| (decide(it, highest_id), applied));
             let Some(Decision { records, response }) = decision? else { return Ok(None) };
             if removes_ids {
-                self.store_highest_id().await?;
+                self.store_highest_id(highest_id).await?;
+            }
+            // A single replica may be truncated. With more, a registration needs no leader of the metadata.
+            if let Response::Version(new) = &response
+                && leader.is_only_replica()
+            {
+                self.store_highest_id(new.id).await?;
             }
             leader.append(at, &records).await?;
             Ok(Some(response))

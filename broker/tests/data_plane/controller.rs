@@ -10,6 +10,9 @@ use vltava_metadata::config::settings::Settings;
 use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
 use vltava_metadata::decide::{ControlError, NewTopic, TopicRef};
 use vltava_metadata::records::MetadataRecord;
+use vltava_metadata::security::Caller;
+use vltava_node::access::Access;
+use vltava_node::access::schemas::Definition;
 use vltava_node::controller::Controller;
 use vltava_protocol::ids::{NodeId, TopicId};
 
@@ -196,5 +199,19 @@ async fn snapshot_replaces_the_log() {
     assert!(after.topics().eq(before.topics()), "{after:?}");
     assert_eq!(after.next_replica_id, before.next_replica_id);
     assert!(controller.create_topics(None, vec![topic("b", 1)], false).await[0].is_ok());
+    running.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn single_replica_stores_a_schema_id_before_it_responds() {
+    let dir = tempfile::tempdir().unwrap();
+    let (running, controller) = start(dir.path()).await;
+    let schemas = Access::new(running.node().clone(), Caller::system("test")).schemas();
+    for name in ["string", "long"] {
+        let definition = Definition { schema: format!("\"{name}\""), ..Definition::default() };
+        let registered = schemas.register(name, definition.into()).await.unwrap();
+        assert_eq!(controller.image().highest_schema_id, registered.id);
+    }
+    drop(schemas);
     running.shutdown().await;
 }

@@ -51,6 +51,10 @@ impl<'a> Leader<'a> {
         self.partition.config().follows_registry
     }
 
+    pub(super) fn is_only_replica(&self) -> bool {
+        self.partition.replica_count() == 1
+    }
+
     fn check(&self) -> Result<(), Failure> {
         self.partition.leadership().check(self.epoch).map_err(|_| not_leader())
     }
