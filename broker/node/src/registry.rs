@@ -278,13 +278,13 @@ impl RegistryRuntime {
             if removes_ids {
                 self.store_highest_id(highest_id).await?;
             }
+            leader.append(at, &records).await?;
             // A single replica may be truncated. With more, a registration needs no leader of the metadata.
             if let Response::Version(new) = &response
                 && leader.is_only_replica()
             {
                 self.store_highest_id(new.id).await?;
             }
-            leader.append(at, &records).await?;
             Ok(Some(response))
         };
         let written = tokio::time::timeout(WRITE_TIMEOUT, write).await;
