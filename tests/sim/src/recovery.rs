@@ -256,20 +256,26 @@ impl Simulation {
         let was_running = self.machines[at].broker.is_some();
         self.stop(at);
         let wants_segment = self.rng.random_bool(0.7);
-        let mut files: Vec<_> = self.machines[at].disk.tree().into_iter().collect();
+        let before = self.machines[at].disk.tree();
+        let mut files: Vec<_> = before.iter().collect();
         files.retain(|(path, _)| !wants_segment || checker::is_segment(path));
         if !files.is_empty() {
             // A start finds damage mostly at the end of a log.
             let is_at_end = wants_segment && self.rng.random_bool(0.5);
             let chosen =
                 if is_at_end { files.len() - 1 } else { self.rng.random_range(0..files.len()) };
-            let (path, content) = &files[chosen];
+            let (path, content) = files[chosen];
             let last = content.iter().rposition(|byte| *byte != 0).unwrap_or_default() as u64;
             let first = if is_at_end { last.saturating_sub(80) } else { 0 };
             let position = self.rng.random_range(first..=last);
             if self.machines[at].disk.corrupt(path, position) {
                 self.coverage.hit(flip_name(path));
-                self.checker.on_flip(path, position);
+                // A log that has continued shares its files with its abandoned copy, as hard links.
+                for (name, after) in self.machines[at].disk.tree() {
+                    if before.get(&name) != Some(&after) {
+                        self.checker.on_flip(&name, position);
+                    }
+                }
                 self.checker.on_destruction(self.checker.intact_on(self.disks()));
             }
         }

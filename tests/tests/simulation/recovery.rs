@@ -9,7 +9,10 @@ use vltava_tests::harness::Suite;
 /// The seeds of every test run.
 const SEEDS: Range<u64> = 0..60;
 /// Seeds with which `simulate` has found a bug.
-const REGRESSION_SEEDS: &[u64] = &[];
+const REGRESSION_SEEDS: &[u64] = &[
+    // A bit flips in an abandoned segment that is a hard link to one in use.
+    138_411_543_538_410,
+];
 
 /// What must have happened at least once across all seeds.
 const MUST_HAPPEN: &[&str] = &[
