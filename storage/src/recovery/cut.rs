@@ -8,7 +8,8 @@ use std::sync::Arc;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
 use vltava_protocol::record::control::InternalKind;
 
-use super::{Chain, RecoverError, Recovery, RecoveryReport, scan_batches};
+use super::tail::highest_end;
+use super::{Chain, Found, RecoverError, Recovery, RecoveryReport, scan_batches};
 use crate::compaction::LoadedSet;
 use crate::config::LogConfig;
 use crate::disk::Disk;
@@ -40,6 +41,9 @@ pub struct IntactPart {
     pub end_offset: Offset,
     /// The offset after the last batch that is committed according to the row, which may lag.
     pub high_watermark: Offset,
+    /// The highest offset that the row and the readable headers show, including those after the damage. The
+    /// headers are not verified, so it is only an estimate of where the log ended.
+    pub estimated_end: Offset,
     /// The position after the last intact batch, for [`recover_cut`](crate::wal::recover_cut).
     pub place: Place,
     /// It contains a membership change that the row lacks, so the log may have more members than it names.
@@ -69,7 +73,9 @@ impl DamagedLog {
         let mut end: Option<(SegmentId, BatchStart)> = None;
         let (uncommitted, mut high_watermark) = (self.state.vote.commit.next(), Offset::ZERO);
         let mut has_unapplied_change = false;
-        for (found, limit) in recovery.effective(recovery.readable_segments()?).0 {
+        let segments = recovery.readable_segments()?;
+        let estimated_end = recovery.estimate_end(&segments);
+        for (found, limit) in recovery.effective(segments).0 {
             let joins = match end {
                 Some((_, end)) => matches!(recovery.joins(&found.header, end), Ok(true)),
                 None => found.header.base_index <= start.first_index,
@@ -101,6 +107,7 @@ impl DamagedLog {
             epoch: end.epoch_before,
             end_offset: end.offset,
             high_watermark: high_watermark.max(offset_min),
+            estimated_end,
             place: Place { segment, position: end.position },
             has_unapplied_change,
         }))
@@ -149,6 +156,20 @@ impl DamagedLog {
 }
 
 impl Recovery<'_> {
+    /// See [`IntactPart::estimated_end`]. Reads only the segment with the highest offsets.
+    fn estimate_end(&self, segments: &[Found]) -> Offset {
+        let newest_epoch = self.state.epochs.starts().last();
+        let by_row = newest_epoch.map_or(Offset::ZERO, |start| start.first_offset);
+        let Some(last) = segments.iter().max_by_key(|found| found.header.base_offset) else {
+            return by_row;
+        };
+        let base = last.header.base_offset;
+        // An unreadable sector after the damage must not cost the intact part.
+        let by_headers =
+            self.open(last.header.id).and_then(|it| highest_end(it, last.length, base));
+        by_headers.unwrap_or(base).max(by_row)
+    }
+
     /// An id above those of all segments that exist or are known to have existed.
     fn unused_segment(&self) -> Result<SegmentId, RecoverError> {
         let names = self.disk.list(&self.dir())?;

@@ -3,7 +3,10 @@
 use std::io;
 use std::sync::Arc;
 
-use vltava_protocol::record::batch::{BatchHeader, verify_crc};
+use vltava_protocol::ids::Offset;
+use vltava_protocol::record::batch::{
+    BATCH_HEADER_BYTES, BatchHeader, MAGIC, MAGIC_AT, verify_crc,
+};
 
 use super::TAIL_CHUNK_BYTES;
 use crate::control::Control;
@@ -12,6 +15,10 @@ use crate::ids::LogIndex;
 use crate::index::{BatchStart, SegmentIndex};
 use crate::scan::{Access, WalkError, Walker, read_at};
 use crate::segment_file::SegmentFile;
+use crate::segment_header::SEGMENT_HEADER_BYTES;
+
+/// How many bytes are searched at a time for the next header.
+const SEARCH_BYTES: usize = 1024;
 
 /// Adds the batches of a file to its index, up to `limit` or `length`. Verifies only headers below the
 /// position `durable`, checksums too above it and at the limit, and always that the epoch is in the list.
@@ -75,6 +82,32 @@ fn next_batch(
         return Ok(Err("a batch fails its checksum".into()));
     }
     Ok(Ok((header, Control::stored(&header, &bytes)?)))
+}
+
+/// The highest end offset in the plausible headers of a segment that starts at `base`. After a damaged batch,
+/// whose length may be wrong, the next header is found by its magic byte.
+pub(super) fn highest_end(file: Arc<SegmentFile>, length: u64, base: Offset) -> io::Result<Offset> {
+    let mut walker = Walker::new(file, length, Access::Pread);
+    let (mut position, mut end) = (SEGMENT_HEADER_BYTES, base);
+    while position + BATCH_HEADER_BYTES as u64 <= length {
+        match walker.header(position) {
+            // The offsets of a segment, relative to its start, fit an `i32`.
+            Ok(header) if i32::try_from(header.last_offset() - base).is_ok() => {
+                end = end.max(header.end_offset());
+                if verify_crc(&walker.bytes(position, header.size())?) {
+                    position += header.size() as u64;
+                    continue;
+                }
+            }
+            Err(WalkError::Io(error)) => return Err(error),
+            Ok(_) | Err(WalkError::Bad { .. }) => {}
+        }
+        position += 1;
+        let ahead = walker.bytes(position + MAGIC_AT as u64, SEARCH_BYTES)?;
+        let magic = ahead.iter().position(|byte| [*byte] == MAGIC.to_be_bytes());
+        position += magic.unwrap_or(ahead.len()) as u64;
+    }
+    Ok(end)
 }
 
 /// Whether the file has anything but zeros after `position`.

@@ -121,6 +121,7 @@ fn damaged_log_continues_from_its_intact_part() {
         (1, Some(last_batch + 150), Some(3)),
         (2, Some(3), Some(4)),
         (2, None, Some(4)),
+        (3, Some(64 + 16), Some(8)),
         (3, Some(last_batch + 150), Some(11)),
         (3, None, Some(8)),
     ] {
@@ -146,6 +147,8 @@ fn damaged_log_continues_from_its_intact_part() {
         let part = damaged.intact_part().unwrap();
         assert_eq!(part.map(|it| it.end_offset.0), intact, "{segment} {position:?}");
         let Some(part) = part else { continue };
+        let end = if (segment, position) == (3, None) { 8 } else { 12 };
+        assert_eq!(part.estimated_end, Offset(end), "{segment} {position:?}");
         damaged.begin_cut().unwrap();
         let cut = damaged.cut(part).unwrap();
         let disk = disk.crash();

@@ -12,6 +12,8 @@ const SEEDS: Range<u64> = 0..60;
 const REGRESSION_SEEDS: &[u64] = &[
     // A bit flips in an abandoned segment that is a hard link to one in use.
     138_411_543_538_410,
+    // Before cluster version 6, a damaged log has a billion offsets after its intact part.
+    138_411_543_536_838,
 ];
 
 /// What must have happened at least once across all seeds.

@@ -8,7 +8,7 @@ use vltava_protocol::ids::{Offset, TopicPartition};
 use vltava_replication::replica::unclean_recovery::continue_alone;
 use vltava_storage::flush::FlushItem;
 use vltava_storage::ids::{LogIndex, ReplicaId};
-use vltava_storage::log::{LogConfig, PartitionLog};
+use vltava_storage::log::{LogConfig, OFFSETS_SKIPPED, PartitionLog};
 use vltava_storage::recovery::{DamagedLog, IntactPart, RecoverError};
 use vltava_storage::state::ReplicaState;
 
@@ -68,6 +68,9 @@ impl LogDir {
         self.save_row(replica, damaged.state.clone(), pause)?;
         let mut log = damaged.cut(intact)?;
         let term = log.state().vote.term;
+        // Before cluster version 6, the metadata does not raise its bound. This one has the same margin, for
+        // the records that only other replicas had.
+        let offset_bound = offset_bound.max(intact.estimated_end + OFFSETS_SKIPPED / 2);
         continue_alone(&mut log, term, offset_bound).map_err(io::Error::other)?;
         self.recovered.lock().replicas.remove(&replica);
         Ok(log)
