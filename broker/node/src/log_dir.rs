@@ -392,6 +392,7 @@ impl LogDir {
             return Err(OpenError::OtherPartition(topic, index));
         }
         let has_others = image.replicas.len() > 1;
+        let offset_bound = image.offset_bound().max(self.bound_of_discarded(replica, config));
         let (mut log, report) = self.recover_log(replica, config, state, has_others)?;
         // A move that only removes replicas needs a leader to end. It may be the cancellation that removes a
         // new replica that could not be filled, and then the log can stay in service with its damage.
@@ -403,7 +404,7 @@ impl LogDir {
         }
         // The log's own membership decides: the metadata also names replicas that have not joined the group
         // yet, or have left it.
-        if continue_after_lost_tail(&mut log, image.offset_bound()).map_err(skip_error)? {
+        if continue_after_lost_tail(&mut log, offset_bound).map_err(skip_error)? {
             tracing::warn!(
                 %replica, from = %report.end_offset, to = %log.end_offset(),
                 "the only replica may have lost its newest records; skipping their offsets"

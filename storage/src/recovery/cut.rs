@@ -113,6 +113,12 @@ impl DamagedLog {
         }))
     }
 
+    /// Returns [`IntactPart::estimated_end`] without a search for the intact part.
+    pub fn estimated_end(&self) -> Result<Offset, RecoverError> {
+        let recovery = self.recovery();
+        Ok(recovery.estimate_end(&recovery.readable_segments()?))
+    }
+
     /// Changes the row so that it names a segment that will never exist. With that row, the log is damaged
     /// whatever [`DamagedLog::cut`] does to its files. With the old one, it could open after a crash, shorter
     /// and without a sign of the loss, and a single voter would assign the discarded offsets again.

@@ -48,6 +48,14 @@ impl LogDir {
         Some(DamagedLog { disk, replica, config, state, durable })
     }
 
+    /// A bound of the offsets that `vltava log repair` has discarded. Opening the log removes them from its
+    /// files, so this must be called first. Blocks on the disk.
+    pub(super) fn bound_of_discarded(&self, replica: ReplicaId, config: LogConfig) -> Offset {
+        let log = self.damaged_log(replica, config).filter(|it| it.state.vote_suspended.is_some());
+        // If the segments cannot be read, opening the log reports that.
+        log.and_then(|it| it.estimated_end().ok()).map_or(Offset::ZERO, bound_above)
+    }
+
     /// Keeps the segments of the log as an abandoned replica, and opens it as that of the only voter. It ends
     /// after `intact`, and then skips at least the offsets before `offset_bound`. It counts as damaged until
     /// the flush items of the result are durable, also after an error. Blocks on the disk, and calls
@@ -68,9 +76,7 @@ impl LogDir {
         self.save_row(replica, damaged.state.clone(), pause)?;
         let mut log = damaged.cut(intact)?;
         let term = log.state().vote.term;
-        // Before cluster version 6, the metadata does not raise its bound. This one has the same margin, for
-        // the records that only other replicas had.
-        let offset_bound = offset_bound.max(intact.estimated_end + OFFSETS_SKIPPED / 2);
+        let offset_bound = offset_bound.max(bound_above(intact.estimated_end));
         continue_alone(&mut log, term, offset_bound).map_err(io::Error::other)?;
         self.recovered.lock().replicas.remove(&replica);
         Ok(log)
@@ -101,5 +107,56 @@ impl LogDir {
     /// Notes the tickets that a round of the flusher has completed.
     pub fn on_completed(&self, tickets: &[(ReplicaId, u64)]) {
         self.awaited.lock().take_if(|awaited| tickets.contains(&(*awaited, 0)));
+    }
+}
+
+/// Before cluster version 6, the metadata does not raise its bound of the offsets. This one has the same
+/// margin, for the records that the estimate misses.
+fn bound_above(estimated_end: Offset) -> Offset {
+    estimated_end + OFFSETS_SKIPPED / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use vltava_metadata::image::PartitionImage;
+    use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId};
+    use vltava_storage::disk::sim::SimDisk;
+    use vltava_storage::wal::{WalConfig, recover_cut};
+
+    use super::*;
+    use crate::log_dir::LogDirConfig;
+
+    #[test]
+    fn repaired_log_skips_the_offsets_after_its_damage() {
+        let (replica, key) = (ReplicaId(1000), (TopicId::ZERO, PartitionIndex(0)));
+        let image = PartitionImage::new(vec![(replica, NodeId(1))]);
+        let (disk, config) = (SimDisk::new(1), LogConfig::default());
+        let wal =
+            WalConfig { first_file_bytes: 16 << 10, file_bytes: 64 << 10, ..WalConfig::default() };
+        let start = |disk: &SimDisk| {
+            let config = LogDirConfig { wal, ..LogDirConfig::new(NodeId(1)) };
+            LogDir::open(Arc::new(disk.clone()), config).unwrap()
+        };
+        let mut opened = start(&disk);
+        let (mut log, _) = opened.log_dir.open_log(replica, key, &image, config).unwrap();
+        log.skip_offsets_to(Offset(2 * OFFSETS_SKIPPED)).unwrap();
+        opened.log_dir.queue.push(log.take_flush_items());
+        opened.flusher.round().unwrap();
+
+        // After this start, the write-ahead files no longer restore the batches.
+        let disk = disk.crash();
+        let damaged = start(&disk).log_dir.damaged_log(replica, config).unwrap();
+        let mut paths = disk.tree().into_keys();
+        let segment = paths.find(|path| path.extension().is_some_and(|it| it == "log")).unwrap();
+        // This is in a timestamp of the first batch.
+        assert!(disk.corrupt(&segment, 64 + 30));
+        let intact = damaged.intact_part().unwrap().unwrap();
+        assert_eq!(intact.end_offset, Offset::ZERO);
+        recover_cut(Arc::new(disk.clone()), wal, &[(replica, intact.place)].into()).unwrap();
+
+        let (log, _) = start(&disk).log_dir.open_log(replica, key, &image, config).unwrap();
+        assert_eq!(log.end_offset(), Offset(3 * OFFSETS_SKIPPED));
     }
 }
