@@ -243,7 +243,7 @@ mod tests {
             |(kind, line): &(_, &str)| HealthProblem { kind: *kind, line: (*line).into() };
         let health_problems = move || problems.iter().map(problem).collect();
         let pages = pages(Arc::default(), Arc::new(health_problems));
-        serve(listener, pages, String::new(), Exposure::Everything, None).unwrap()
+        serve(listener, pages, String::new(), Exposure::Everything, None, Arc::default()).unwrap()
     }
 
     #[tokio::test]
@@ -263,7 +263,9 @@ mod tests {
     async fn post_without_json_content_type_is_refused() {
         let pages = Router::new().route("/change", post(async || "done"));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let server = serve(listener, pages, String::new(), Exposure::Everything, None).unwrap();
+        let server =
+            serve(listener, pages, String::new(), Exposure::Everything, None, Arc::default())
+                .unwrap();
         for (content_type, is_served) in
             [("application/json", true), ("text/plain", false), ("", false)]
         {
@@ -284,7 +286,7 @@ mod tests {
         let login = Router::new().route("/login", post(async |body: String| body));
         let pages = pages(Arc::default(), Arc::new(Vec::new)).merge(login);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        serve(listener, pages, String::new(), Exposure::Everything, None).unwrap()
+        serve(listener, pages, String::new(), Exposure::Everything, None, Arc::default()).unwrap()
     }
 
     /// Sends the head of a request, and returns when the server waits for the body.
