@@ -491,6 +491,10 @@ config_table! {
     sasl_oauthbearer_jwks_endpoint_url: Option<String> = unset("sasl.oauthbearer.jwks.endpoint.url");
     /// The claim with the scopes of a token.
     _: String = key("sasl.oauthbearer.scope.claim.name", "scope").no_effect(ONLY_ACLS);
+    /// A file with a token that the node sends when it fetches the identity provider's keys, as Kubernetes
+    /// requires. It is sent only to the issuer's host and port. Not a Kafka setting.
+    sasl_oauthbearer_server_bearer_token_location: Option<String> =
+        unset("sasl.oauthbearer.server.bearer.token.location");
     /// The minimum session length of a Kafka client whose token is about to expire, so that it has time to
     /// get a new one. Not a Kafka setting.
     sasl_oauthbearer_session_min_ms: i32 =

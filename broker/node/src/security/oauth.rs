@@ -71,7 +71,10 @@ impl IdentityProvider {
                 .to_owned());
         }
         let truststore = config.sasl_oauthbearer_truststore_location.as_deref();
-        let source = Source::new(&issuer, keys_url, truststore)?;
+        let mut source = Source::new(&issuer, keys_url, truststore)?;
+        if let Some(path) = &config.sasl_oauthbearer_server_bearer_token_location {
+            source = source.with_token(&issuer, path)?;
+        }
         let store = Arc::new(KeyStore::new(source, config.flags.data_dir.join(COPY_FILE)));
         let millis = |ms: i64| Duration::from_millis(ms.unsigned_abs());
         let schedule = Schedule {

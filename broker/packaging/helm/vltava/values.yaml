@@ -63,6 +63,10 @@ podSecurityContext:
   seccompProfile:
     type: RuntimeDefault
 
+# Gives the brokers a token for the API server, and its CA. They need both only to verify the tokens of service
+# accounts (docs/operate/oauth.md).
+automountServiceAccountToken: false
+
 podAnnotations: {}
 podLabels: {}
 nodeSelector: {}

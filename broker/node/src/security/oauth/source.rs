@@ -2,7 +2,8 @@
 //! Discovery 1.0), or from a file.
 //!
 //! Whoever can change these responses can log in as anybody. So they need HTTPS, except on loopback, and
-//! redirects are not followed. Everything here blocks.
+//! redirects are not followed. The node's own token is sent only to the scheme, host and port of the
+//! configured issuer, and never appears in an error. Everything here blocks.
 
 use std::io::Read;
 use std::net::IpAddr;
@@ -24,6 +25,9 @@ const DOCUMENT_BYTES_MAX: u64 = 1 << 20;
 /// How long a request may take.
 const REQUEST_MAX: Duration = Duration::from_secs(10);
 const DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
+/// Kubernetes serves its keys only with the second type.
+const MEDIA_TYPES: &str = "application/json, application/jwk-set+json";
+const TOKEN_SETTING: &str = "sasl.oauthbearer.server.bearer.token.location";
 
 /// Where the keys come from.
 #[derive(Debug)]
@@ -31,6 +35,15 @@ pub(super) struct Source {
     location: Location,
     /// The authorities of the provider's certificate. The file is read for each request.
     truststore: Option<PathBuf>,
+    token: Option<TokenFile>,
+}
+
+/// The token with which this node authenticates to the issuer.
+#[derive(Debug)]
+struct TokenFile {
+    /// The file is read for each request, because Kubernetes renews it.
+    path: PathBuf,
+    issuer: Uri,
 }
 
 #[derive(Debug)]
@@ -65,9 +78,28 @@ impl Source {
             })?;
             Location::Discovery { issuer: issuer.to_owned(), document }
         };
-        let source = Self { location, truststore: truststore.map(PathBuf::from) };
+        let source = Self { location, truststore: truststore.map(PathBuf::from), token: None };
         source.authorities()?;
         Ok(source)
+    }
+
+    /// Authenticates the requests to the issuer with the token in a file. An error names the setting.
+    pub(super) fn with_token(self, issuer: &str, path: &str) -> Result<Self, String> {
+        let issuer = secure_url(issuer)
+            .map_err(|rule| format!("{TOKEN_SETTING} needs an issuer that is a URL: {rule}"))?;
+        let token = TokenFile { path: path.into(), issuer };
+        let is_used = match &self.location {
+            Location::Discovery { document: url, .. } | Location::Url(url) => token.is_for(url),
+            Location::File(_) => false,
+        };
+        if !is_used {
+            return Err(format!(
+                "{TOKEN_SETTING}: the token is sent only to the issuer, so \
+                 sasl.oauthbearer.jwks.endpoint.url must have the issuer's host and port"
+            ));
+        }
+        token.read()?;
+        Ok(Self { token: Some(token), ..self })
     }
 
     /// The URL at which a fetch starts.
@@ -113,11 +145,21 @@ impl Source {
         if is_loopback(url) {
             config = config.proxy(None);
         }
-        let request = config.build().new_agent().get(url).header("accept", "application/json");
+        let mut request = config.build().new_agent().get(url).header("accept", MEDIA_TYPES);
+        let token = self.token.as_ref().filter(|token| token.is_for(url));
+        if let Some(token) = token {
+            request = request.header("authorization", format!("Bearer {}", token.read()?));
+        }
         let response = request.call().map_err(|error| explain(&error))?;
         let status = response.status();
         if status.is_redirection() {
             return Err(format!("HTTP status {status}; redirects are not followed"));
+        }
+        if token.is_none() && matches!(status.as_u16(), 401 | 403) {
+            return Err(format!(
+                "HTTP status {status}; the request had no token ({TOKEN_SETTING}, which is sent \
+                 only to the issuer's host and port)"
+            ));
         }
         if !status.is_success() {
             return Err(format!("HTTP status {status}"));
@@ -138,6 +180,27 @@ impl Source {
             return Err(refuse(&"it contains no PEM certificate"));
         }
         Ok(RootCerts::new_with_certs(&all))
+    }
+}
+
+impl TokenFile {
+    fn is_for(&self, url: &Uri) -> bool {
+        let origin = |url: &Uri| {
+            let is_https = url.scheme_str() == Some("https");
+            let port = url.port_u16().unwrap_or(if is_https { 443 } else { 80 });
+            (is_https, url.host().map(str::to_ascii_lowercase), port)
+        };
+        origin(url) == origin(&self.issuer)
+    }
+
+    fn read(&self) -> Result<String, String> {
+        let reject = |reason: &str| format!("{TOKEN_SETTING}: {}: {reason}", self.path.display());
+        let text = std::fs::read_to_string(&self.path).map_err(|it| reject(&it.to_string()))?;
+        let token = text.trim();
+        if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(reject("expected one token of printable ASCII characters"));
+        }
+        Ok(token.to_owned())
     }
 }
 
@@ -186,7 +249,7 @@ fn is_loopback(url: &Uri) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
+    use std::io::{BufRead, BufReader, Write};
     use std::net::TcpListener;
 
     use super::*;
@@ -225,6 +288,57 @@ mod tests {
         for (responses, expected) in cases {
             let error = discover(responses).unwrap_err();
             assert!(error.contains(expected), "{error} lacks {expected}");
+        }
+    }
+
+    /// Responds to one request with this status and body. Returns the lines of the request, in lower case.
+    fn respond(listener: &TcpListener, status: u16, body: &str) -> Vec<String> {
+        let (mut socket, _) = listener.accept().unwrap();
+        let lines = BufReader::new(&socket).lines().map(|it| it.unwrap().to_lowercase());
+        let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+        let length = body.len();
+        write!(socket, "HTTP/1.1 {status} X\r\ncontent-length: {length}\r\n\r\n{body}").unwrap();
+        head
+    }
+
+    #[test]
+    #[allow(clippy::disallowed_methods, reason = "Kubernetes writes this file")]
+    fn current_token_is_sent_to_the_issuer_and_not_to_the_host_that_it_names() {
+        let servers = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let urls = servers.each_ref().map(|it| format!("http://{}", it.local_addr().unwrap()));
+        let (issuer, file) = (urls[0].as_str(), tempfile::NamedTempFile::new().unwrap());
+        std::fs::write(file.path(), "initial").unwrap();
+        let source = Source::new(issuer, None, None).unwrap();
+        let source = source.with_token(issuer, file.path().to_str().unwrap()).unwrap();
+        for (token, server, status) in [("first", 0, 200), ("second", 1, 403)] {
+            std::fs::write(file.path(), format!("{token}\n")).unwrap();
+            let document = serde_json::json!({ "issuer": issuer, "jwks_uri": urls[server] });
+            let (discovery, keys, fetched) = std::thread::scope(|scope| {
+                let fetch = scope.spawn(|| source.fetch());
+                let discovery = respond(&servers[0], 200, &document.to_string());
+                (discovery, respond(&servers[server], status, "{}"), fetch.join().unwrap())
+            });
+            assert!(discovery.contains(&format!("authorization: bearer {token}")));
+            assert!(keys.iter().any(|line| line.contains("application/jwk-set+json")));
+            assert_eq!(keys.iter().any(|line| line.contains(token)), server == 0, "{keys:?}");
+            assert_eq!(fetched.is_err_and(|error| error.contains("had no token")), server == 1);
+        }
+    }
+
+    #[test]
+    fn token_needs_keys_at_the_host_and_port_of_the_issuer() {
+        for (issuer, keys_url, expected) in [
+            ("https://id.example", "https://ID.example:443/keys", "expected one token"),
+            ("https://id.example", "https://id.example:6443/keys", "only to the issuer"),
+            ("https://id.example", "https://id.example.org/keys", "only to the issuer"),
+            ("https://id.example", "https://other.example/id.example", "only to the issuer"),
+            ("https://localhost:8443", "http://localhost:8443/keys", "only to the issuer"),
+            ("https://id.example", "file:/etc/keys.json", "only to the issuer"),
+            ("http://id.example", "https://id.example/keys", "an issuer that is a URL"),
+        ] {
+            let source = Source::new(issuer, Some(keys_url), None).unwrap();
+            let error = source.with_token(issuer, "/dev/null").unwrap_err();
+            assert!(error.contains(expected), "{keys_url}: {error}");
         }
     }
 

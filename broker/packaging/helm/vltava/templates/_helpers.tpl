@@ -59,7 +59,6 @@ app.kubernetes.io/component: broker
 
 {{/* What the pods of the brokers and of the job have in common. */}}
 {{- define "vltava.pod" -}}
-automountServiceAccountToken: false
 # Kubernetes would set variables such as VLTAVA_PORT, which the broker takes for settings.
 enableServiceLinks: false
 securityContext: {{ toJson .Values.podSecurityContext }}

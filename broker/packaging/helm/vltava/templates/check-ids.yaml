@@ -29,6 +29,7 @@ spec:
       {{- end }}
     spec:
       {{- include "vltava.pod" . | nindent 6 }}
+      automountServiceAccountToken: false
       restartPolicy: Never
       containers:
         - name: check-ids

@@ -24,6 +24,7 @@ spec:
       {{- end }}
     spec:
       {{- include "vltava.pod" . | nindent 6 }}
+      automountServiceAccountToken: {{ .Values.automountServiceAccountToken | default false }}
       terminationGracePeriodSeconds: {{ add .Values.stopTimeoutSeconds 60 }}
       {{- with .Values.onePodPer }}
       affinity:
