@@ -474,6 +474,10 @@ config_table! {
         key("sasl.oauthbearer.clock.skew.seconds", "30").between(0, 3600);
     /// The audiences of this cluster. The claim `aud` of a token must have one of them.
     sasl_oauthbearer_expected_audience: Vec<String> = key("sasl.oauthbearer.expected.audience", "");
+    /// The clients whose tokens are accepted without an audience, as in the claim `client_id`. A token that
+    /// has an audience must have an expected one. Not a Kafka setting.
+    sasl_oauthbearer_expected_client_ids: Vec<String> =
+        key("sasl.oauthbearer.expected.client.ids", "");
     /// The identity provider, exactly as in the claim `iss` of its tokens. If this is set, clients can log in
     /// with tokens.
     sasl_oauthbearer_expected_issuer: Option<String> = unset("sasl.oauthbearer.expected.issuer");

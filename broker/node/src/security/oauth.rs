@@ -53,11 +53,13 @@ impl IdentityProvider {
     pub fn start(config: &BrokerConfig) -> Result<Option<Self>, String> {
         let keys_url = config.sasl_oauthbearer_jwks_endpoint_url.as_deref();
         let audiences = config.sasl_oauthbearer_expected_audience.clone();
+        let client_ids = config.sasl_oauthbearer_expected_client_ids.clone();
+        let has_recipient = !audiences.is_empty() || !client_ids.is_empty();
         let listeners = config.listeners().expect("they were checked with the other keys");
         let mechanisms = listeners.iter().filter_map(|it| config.explicit_mechanisms(&it.name));
         let is_offered = mechanisms.flatten().any(|name| name == "OAUTHBEARER");
         let Some(issuer) = config.sasl_oauthbearer_expected_issuer.clone() else {
-            if keys_url.is_some() || !audiences.is_empty() || is_offered {
+            if keys_url.is_some() || has_recipient || is_offered {
                 return Err("sasl.oauthbearer.expected.issuer is not set".to_owned());
             }
             return Ok(None);
@@ -65,9 +67,10 @@ impl IdentityProvider {
         if issuer.is_empty() {
             return Err("sasl.oauthbearer.expected.issuer is empty".to_owned());
         }
-        if audiences.is_empty() {
+        if !has_recipient {
             return Err("sasl.oauthbearer.expected.audience is not set: without it, tokens for \
-                        any other service would be accepted"
+                        any other service would be accepted. If the provider's tokens have no \
+                        audience, set sasl.oauthbearer.expected.client.ids"
                 .to_owned());
         }
         let truststore = config.sasl_oauthbearer_truststore_location.as_deref();
@@ -85,6 +88,7 @@ impl IdentityProvider {
         let expected = Expected {
             issuer,
             audiences,
+            client_ids,
             name_claim: config.sasl_oauthbearer_sub_claim_name.clone(),
             skew_ms: i64::from(config.sasl_oauthbearer_clock_skew_seconds) * 1000,
         };

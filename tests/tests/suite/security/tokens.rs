@@ -107,7 +107,9 @@ fn expect_stream_closed(mut stream: Stream) {
 fn token_has_the_permissions_of_its_user_and_bad_ones_get_one_response() -> Tested {
     let (issuer, foreign) = (Issuer::start(HOUR * 24)?, Issuer::start(HOUR)?);
     let mechanisms = "listener.name.sasl_plaintext.sasl.enabled.mechanisms";
-    let broker = Broker::start(options(&issuer).set(mechanisms, "OAUTHBEARER"))?;
+    let settings = options(&issuer).set("sasl.oauthbearer.expected.client.ids", "app");
+    let broker = Broker::start(settings.set(mechanisms, "OAUTHBEARER"))?;
+    log_in(&broker, &issuer.token_with("app", &json!({ "aud": null, "client_id": "app" })))?;
     let topic = requests::create_topic(&mut RawClient::connect(broker.bootstrap())?, "t", 1, &[])?;
     let token = issuer.token("ada");
     let (mut client, response) = present(&broker, &token)?;
@@ -133,6 +135,7 @@ fn token_has_the_permissions_of_its_user_and_bad_ones_get_one_response() -> Test
         (forged, "signature is invalid"),
         (foreign.token("ada"), "is not sasl.oauthbearer.expected.issuer"),
         (issuer.token_with("ada", &json!({ "exp": 1 })), "the token of ada expired"),
+        (issuer.token_with("ada", &json!({ "aud": null })), "the token has no audience"),
         (issuer.token(" admin"), "user is invalid"),
     ] {
         let (mut client, response) = present(&broker, &token)?;

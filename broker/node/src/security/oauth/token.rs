@@ -34,6 +34,11 @@ pub enum TokenError {
     Signature,
     #[error("the token's audience {0} is not in sasl.oauthbearer.expected.audience")]
     Audience(String),
+    #[error(
+        "the token has no audience, and its client_id {0} is not in \
+         sasl.oauthbearer.expected.client.ids"
+    )]
+    Client(String),
     #[error("the token's claim {0} is missing, or has the wrong type")]
     Claim(String),
     #[error("the token of {user} expired {seconds} s ago")]
@@ -64,6 +69,8 @@ impl TokenError {
 pub(super) struct Expected {
     pub(super) issuer: String,
     pub(super) audiences: Vec<String>,
+    /// The clients whose tokens need no audience.
+    pub(super) client_ids: Vec<String>,
     /// The claim with the user's name.
     pub(super) name_claim: String,
     pub(super) skew_ms: i64,
@@ -105,12 +112,22 @@ impl Expected {
         self.read(&claims, key.ok_or(TokenError::Signature)?)
     }
 
-    fn read(&self, claims: &Value, key: &Key) -> Result<Verified, TokenError> {
-        let audience = &claims["aud"];
+    /// Checks that a token is meant for this cluster. A client id never replaces an audience that is present.
+    fn check_recipient(&self, claims: &Value) -> Result<(), TokenError> {
+        let (audience, client) = (&claims["aud"], &claims["client_id"]);
+        if audience.is_null() {
+            let is_listed = self.client_ids.iter().any(|own| client == own.as_str());
+            return if is_listed { Ok(()) } else { Err(TokenError::Client(client.to_string())) };
+        }
         let audiences = audience.as_array().map_or(std::slice::from_ref(audience), Vec::as_slice);
         if !self.audiences.iter().any(|own| audiences.iter().any(|it| it == own.as_str())) {
             return Err(TokenError::Audience(audience.to_string()));
         }
+        Ok(())
+    }
+
+    fn read(&self, claims: &Value, key: &Key) -> Result<Verified, TokenError> {
+        self.check_recipient(claims)?;
         let missing = |name: &str| TokenError::Claim(name.to_owned());
         // Seconds, perhaps with a fraction. The conversion saturates.
         let time = |name: &str| {

@@ -105,7 +105,10 @@ pub(super) fn incomplete_token_settings_prevent_the_start() -> Tested {
     let scratch = paths::fresh("token-settings")?;
     let issuer = "sasl.oauthbearer.expected.issuer=https://id.example";
     let audience = "sasl.oauthbearer.expected.audience=vltava";
-    let cases: [(&[&str], &str); 4] = [
+    let client = "sasl.oauthbearer.expected.client.ids=app";
+    let token = "sasl.oauthbearer.server.bearer.token.location=/dev/null";
+    let cases: [(&[&str], &str); 5] = [
+        (&[issuer, client, token], "expected one token"),
         (&["sasl.enabled.mechanisms=OAUTHBEARER"], "expected.issuer is not set"),
         (&[issuer], "expected.audience is not set"),
         (&["sasl.oauthbearer.expected.issuer=http://id.example", audience], "expected https://"),

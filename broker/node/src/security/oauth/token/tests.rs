@@ -18,6 +18,7 @@ fn check(token: &str, keys: &[Key]) -> Result<String, TokenError> {
     let expected = Expected {
         issuer: "https://id.example".to_owned(),
         audiences: vec!["other".to_owned(), "vltava".to_owned()],
+        client_ids: vec!["app".to_owned()],
         name_claim: "sub".to_owned(),
         skew_ms: 30_000,
     };
@@ -113,7 +114,14 @@ fn claims_decide_whether_a_signed_token_is_valid() {
         (json!({ "iat": null }), "the token's claim iat is missing"),
         (json!({ "sub": null }), "the token's claim sub is missing"),
         (json!({ "sub": ["ada"] }), "the token's claim sub is missing"),
-        (json!({ "aud": null }), "the token's audience null"),
+        (json!({ "aud": null }), "the token has no audience, and its client_id null"),
+        (json!({ "aud": null, "client_id": "app" }), "ada"),
+        (json!({ "aud": null, "client_id": "vltava" }), "the token has no audience"),
+        (json!({ "aud": null, "client_id": ["app"] }), "the token has no audience"),
+        (json!({ "aud": "web", "client_id": "app" }), "the token's audience \"web\""),
+        (json!({ "aud": "app", "client_id": "app" }), "the token's audience \"app\""),
+        (json!({ "aud": [], "client_id": "app" }), "the token's audience []"),
+        (json!({ "client_id": "other" }), "ada"),
         (json!({ "aud": [] }), "the token's audience []"),
         (json!({ "aud": "vltava2" }), "the token's audience \"vltava2\""),
         (json!({ "iss": null }), "the token's issuer null"),
