@@ -10,7 +10,8 @@ use x509_cert::certificate::{CertificateInner, Raw, TbsCertificateInner};
 use x509_cert::der::oid::ObjectIdentifier;
 use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
 use x509_cert::der::{Any, AnyRef, Decode, Encode, Reader, SliceReader, Tag};
-use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage};
+use x509_cert::ext::pkix::name::GeneralName;
+use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, SubjectAltName};
 use x509_cert::spki::AlgorithmIdentifierOwned;
 use x509_cert::time::Validity;
 
@@ -53,6 +54,17 @@ impl<'a> Certificate<'a> {
     /// The encoded `Name` of its subject.
     pub fn subject(&self) -> &'a [u8] {
         self.subject
+    }
+
+    /// The URI among its alternative names, if there is exactly one.
+    pub fn only_uri(&self) -> Option<String> {
+        let (_, names) = self.fields.get::<SubjectAltName>().ok()??;
+        let mut uris = names.0.iter().filter_map(|name| match name {
+            GeneralName::UniformResourceIdentifier(uri) => Some(uri.to_string()),
+            _ => None,
+        });
+        let first = uris.next()?;
+        uris.next().is_none().then_some(first)
     }
 
     pub fn serial_number(&self) -> &[u8] {

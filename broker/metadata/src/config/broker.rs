@@ -557,8 +557,9 @@ config_table! {
     ssl_keystore_location: Option<Vec<String>> = unset("ssl.keystore.location");
     /// The format of the files in `ssl.keystore.location`.
     _: String = key("ssl.keystore.type", "PEM").no_effect(PEM_ONLY);
-    /// How the subject of a client's certificate becomes a user name: `RULE:pattern/replacement/[LU]` or
-    /// `DEFAULT`, separated by commas. The first rule that matches applies. Can be set for one listener.
+    /// How a client's certificate becomes a user name: `RULE:pattern/replacement/[LU]` or `DEFAULT` for its
+    /// subject, or `SPIFFE:domain` for its SPIFFE ID, separated by commas. The first rule that matches
+    /// applies. Can be set for one listener.
     ssl_principal_mapping_rules: String = key("ssl.principal.mapping.rules", "DEFAULT");
     /// A PEM file with the certificate authorities that issue client certificates. It is read again when it
     /// changes. Can be set for one listener.

@@ -79,7 +79,7 @@ pub(super) fn names_from_certificates_equal_kafkas() -> Tested {
             let der = subject(&mut random);
             writeln!(input, "{} {}", STANDARD.encode(&der), STANDARD.encode(&text))?;
             let subject = distinguished_name(&der).ok_or("a valid subject is refused")?;
-            expected.push((text.clone(), rules.apply(&subject), subject));
+            expected.push((text.clone(), rules.apply(&subject, None), subject));
         }
     }
     let mut java = toolchain::java()?.command("PrincipalNames");

@@ -28,7 +28,7 @@ use super::keystore::{Keystore, SUPPORTED_KEYS};
 use super::mapping::MappingRules;
 use super::provider;
 use super::subject::distinguished_name;
-use super::summary::{expiry, subject_of};
+use super::summary::{client_of, expiry};
 use super::truststore::Truststore;
 use super::watched::Watched;
 use crate::clock::Clock;
@@ -130,11 +130,12 @@ impl Clients {
         let Some(rules) = &self.rules else { return Ok(None) };
         let subject = distinguished_name(certificate.subject());
         let subject = subject.ok_or("the subject of the client's certificate is malformed")?;
-        let name = rules.apply(&subject);
-        let name = name
-            .ok_or_else(|| format!("no rule of ssl.principal.mapping.rules matches {subject}"))?;
+        let name = rules.apply(&subject, certificate.only_uri().as_deref());
+        let client = client_of(certificate);
+        let name =
+            name.ok_or_else(|| format!("no rule of ssl.principal.mapping.rules matches {client}"))?;
         LoggedIn::external(&name, Proof::Certificate).map(Some).map_err(|error| {
-            format!("the certificate of {subject} names the user {name:?}: {error}")
+            format!("the certificate of {client} names the user {name:?}: {error}")
         })
     }
 }
@@ -220,7 +221,7 @@ fn refusal(reason: String) -> Error {
 
 /// The refusal of a client whose signature of the handshake is not valid.
 fn unproven(der: &CertificateDer<'_>) -> Error {
-    let subject = Certificate::parse(der).map(|it| subject_of(&it)).unwrap_or_default();
+    let subject = Certificate::parse(der).map(|it| client_of(&it)).unwrap_or_default();
     refusal(format!(
         "the client does not have the key of the certificate of {subject}, or that key is not \
          {SUPPORTED_KEYS}"

@@ -3,6 +3,8 @@
 //! The patterns are Java's. A rule must give the name that it gives in Kafka, so whatever our regular
 //! expressions would read differently is translated or refused. Text that is no rule and a reference to a
 //! missing group are errors.
+//!
+//! `SPIFFE:domain` is our own rule. No other rule reads the URI of a certificate.
 
 use std::str::{Chars, FromStr};
 
@@ -25,6 +27,8 @@ pub struct MappingRules(Vec<Rule>);
 enum Rule {
     Default,
     Replace(Box<Replacement>),
+    /// Accepts the SPIFFE IDs of this trust domain as names.
+    Spiffe(String),
 }
 
 #[derive(Debug)]
@@ -64,16 +68,29 @@ impl FromStr for MappingRules {
 }
 
 impl MappingRules {
-    /// The name that the first matching rule gives a subject. A subject with a line end matches none.
-    pub fn apply(&self, subject: &str) -> Option<String> {
+    /// The name that the first matching rule gives a certificate with this subject and, if it has exactly
+    /// one, this URI. A subject with a line end matches none.
+    pub fn apply(&self, subject: &str, uri: Option<&str>) -> Option<String> {
         if subject.contains(LINE_ENDS) {
             return None;
         }
         self.0.iter().find_map(|rule| match rule {
             Rule::Default => Some(subject.to_owned()),
             Rule::Replace(rule) => rule.whole.is_match(subject).then(|| rule.apply(subject)),
+            Rule::Spiffe(domain) => uri.filter(|uri| is_workload(uri, domain)).map(str::to_owned),
         })
     }
+}
+
+/// Whether a URI is the SPIFFE ID of a workload in a trust domain. The syntax allows one spelling of each ID.
+fn is_workload(uri: &str, domain: &str) -> bool {
+    let is_segment = |it: &str| !["", ".", ".."].contains(&it) && it.chars().all(is_spiffe_char);
+    let parts = uri.strip_prefix("spiffe://").and_then(|rest| rest.split_once('/'));
+    parts.is_some_and(|(own, path)| own == domain && path.split('/').all(is_segment))
+}
+
+fn is_spiffe_char(character: char) -> bool {
+    character.is_ascii_alphanumeric() || ".-_".contains(character)
 }
 
 impl Replacement {
@@ -106,9 +123,16 @@ impl Replacement {
 
 /// Parses the rule at the start of a text. Returns it with the rest.
 fn first_rule(text: &str) -> Result<(Rule, &str), String> {
-    const EXPECTED: &str = "expected DEFAULT or RULE:pattern/replacement/[LU]";
+    const EXPECTED: &str = "expected DEFAULT or RULE:pattern/replacement/[LU] or SPIFFE:domain";
     let (rule, rest) = if let Some(rest) = text.strip_prefix("DEFAULT") {
         (Rule::Default, rest)
+    } else if let Some(text) = text.strip_prefix("SPIFFE:") {
+        let rest = text.trim_start_matches(|it: char| is_spiffe_char(it) && !it.is_uppercase());
+        let domain = &text[..text.len() - rest.len()];
+        if domain.is_empty() {
+            return Err("expected a trust domain in lower case after SPIFFE:".to_owned());
+        }
+        (Rule::Spiffe(domain.to_owned()), rest)
     } else {
         let (pattern, rest) = text.strip_prefix("RULE:").and_then(until_slash).ok_or(EXPECTED)?;
         let (replacement, rest) = until_slash(rest).ok_or(EXPECTED)?;
@@ -293,9 +317,30 @@ mod tests {
             ("DEFAULT", "CN=a\n", None),
             ("", "CN=a", None),
         ] {
-            let name = rules.parse::<MappingRules>().unwrap().apply(subject);
+            let name = rules.parse::<MappingRules>().unwrap().apply(subject, None);
             assert_eq!(name.as_deref(), expected, "{rules} on {subject}");
         }
+    }
+
+    #[test]
+    fn spiffe_rule_matches_only_workloads_of_its_trust_domain() {
+        let rules: MappingRules = "SPIFFE:a.example, SPIFFE:b.example".parse().unwrap();
+        for (uri, is_accepted) in [
+            ("spiffe://a.example/ns/shop/sa/Billing_1", true),
+            ("spiffe://b.example/x", true),
+            ("spiffe://a.example", false),
+            ("spiffe://a.example/", false),
+            ("spiffe://a.example.org/x", false),
+            ("spiffe://a.example@c.example/x", false),
+            ("spiffe://c.example/a.example/x", false),
+            ("spiffe://a.example/x/../y", false),
+            ("spiffe://a.example/%78", false),
+            ("https://a.example/x", false),
+        ] {
+            let name = rules.apply("O=SPIRE,C=US", Some(uri));
+            assert_eq!(name.as_deref(), is_accepted.then_some(uri), "{uri}");
+        }
+        assert_eq!(rules.apply("spiffe://a.example/x", None), None);
     }
 
     #[test]
@@ -303,6 +348,9 @@ mod tests {
         for (rules, reason) in [
             ("RULE:CN=(.*)/$1", "expected DEFAULT or RULE"),
             ("RULE:a/b/X", "expected DEFAULT or RULE"),
+            ("SPIFFE:", "expected a trust domain"),
+            ("SPIFFE:*", "expected a trust domain"),
+            ("SPIFFE:acme.example/ns", "or SPIFFE:domain"),
             ("DEFAULT,default", "at: default"),
             ("RULE:(a)/$2/", "must name a group"),
             ("RULE:(?!a).*/b/", "look-around"),

@@ -85,6 +85,12 @@ pub(super) fn subject_of(certificate: &Certificate<'_>) -> String {
     subject.unwrap_or_else(|| "(no subject)".to_owned())
 }
 
+/// The subject and the URI of a client's certificate, for messages. With SPIFFE, only the URI identifies it.
+pub(super) fn client_of(certificate: &Certificate<'_>) -> String {
+    let uri = certificate.only_uri().map(|uri| format!(" with the URI {}", uri.escape_debug()));
+    subject_of(certificate) + &uri.unwrap_or_default()
+}
+
 /// The period includes its last second (RFC 5280, section 4.1.2.5).
 pub(super) fn expiry(validity: Validity) -> Timestamp {
     Timestamp(timestamp(validity.not_after).0 + 1000)

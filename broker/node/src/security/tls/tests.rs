@@ -83,7 +83,7 @@ impl Site {
 
     fn listener(&self, files: &TlsFiles, is_required: bool) -> Arc<ListenerTls> {
         let truststore = self.dir.path().join("ca.pem").display().to_string();
-        let mapping_rules = Some("RULE:CN=(.*)/$1/".to_owned());
+        let mapping_rules = Some("SPIFFE:acme,RULE:CN=(.*)/$1/".to_owned());
         files.listener(Some(&ClientAuth { is_required, truststore, mapping_rules })).unwrap()
     }
 
@@ -192,6 +192,13 @@ async fn client_is_named_by_a_trusted_certificate_or_refused_with_the_reason() {
     let team = sign(authority(valid("team")), Some(&site.authority));
     let old_team = sign(authority(site.params("team", -2, -1)), Some(&site.authority));
     let for_servers = only_for(ExtendedKeyUsagePurpose::ServerAuth, valid("ada"));
+    let with_uris = |uris: &[&str]| {
+        let mut params = valid("");
+        params.distinguished_name = rcgen::DistinguishedName::new();
+        params.subject_alt_names =
+            uris.iter().map(|uri| rcgen::SanType::URI(uri.parse().unwrap())).collect();
+        sign(params, Some(&site.authority)).both()
+    };
     let trusted = [site.authority.pem.as_str(), &pinned.pem, &test_data("authority.pem")];
     site.write("ca.pem", &trusted.concat());
     let files = site.open().unwrap();
@@ -218,6 +225,9 @@ async fn client_is_named_by_a_trusted_certificate_or_refused_with_the_reason() {
         (site.issue("ANONYMOUS", -1, 1).both(), Err("names the user")),
         (site.issue("*", -1, 1).both(), Err("names the user")),
         (site.issue("a\nb", -1, 1).both(), Err("no rule")),
+        (with_uris(&["spiffe://acme/ada"]), Ok("spiffe://acme/ada")),
+        (with_uris(&["spiffe://other/ada"]), Err("(no subject) with the URI spiffe://other/ada")),
+        (with_uris(&["spiffe://acme/ada", "spiffe://acme/admin"]), Err("no rule")),
     ] {
         for version in [&TLS12, &TLS13] {
             match (handshake(&listener, &site.client(&keystore, version)).await, expected) {

@@ -18,7 +18,7 @@ use x509_cert::der::oid::db::rfc5280::{ID_CE_NAME_CONSTRAINTS, ID_KP_CLIENT_AUTH
 
 use super::pem::{File, Store};
 use super::subject::distinguished_name;
-use super::summary::{Role, Summary, check_validity, subject_of};
+use super::summary::{Role, Summary, check_validity, client_of};
 use super::{TRUSTSTORE, provider};
 
 /// The most certificates that a client may send, as in Java (`jdk.tls.maxCertificateChainLength`).
@@ -78,7 +78,7 @@ impl Truststore {
         let certificate = Certificate::parse(der).ok_or("the client's certificate is malformed")?;
         match self.check(der, &certificate, intermediates, now) {
             Ok(()) => Ok(certificate),
-            Err(reason) => Err(format!("the certificate of {} {reason}", subject_of(&certificate))),
+            Err(reason) => Err(format!("the certificate of {} {reason}", client_of(&certificate))),
         }
     }
 
