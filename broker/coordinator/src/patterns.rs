@@ -49,12 +49,12 @@ pub fn check_length(text: &str) -> Result<(), PatternError> {
     if text.len() > PATTERN_BYTES_MAX { Err(PatternError::TooLong(text.len())) } else { Ok(()) }
 }
 
-/// Compiles an expression that must match a whole name. Clients write expressions for Java or RE2. Both
-/// support quotes (`\Q…\E`), which Java's `Pattern.quote` writes.
+/// Compiles an expression that must match a whole name. Its syntax is RE2's, as in Kafka. That includes
+/// quotes (`\Q…\E`), which Java's `Pattern.quote` writes.
 pub fn for_names(pattern: &str) -> Result<Matcher, PatternError> {
     check_length(pattern)?;
     // Alone, because `a)|(b` would be valid inside the group.
-    let pattern = checked(&unquoted(pattern))?;
+    let pattern = checked(&from_re2(pattern))?;
     Matcher::new(&format!("^(?:{pattern})$"))
 }
 
@@ -116,24 +116,81 @@ fn lazy_dfa(
     DFA::builder().configure(config).build_from_nfa(nfa).map_err(invalid)
 }
 
-/// Escapes the text between `\Q` and `\E`.
-fn unquoted(mut rest: &str) -> String {
+/// Translates RE2's syntax, by escaping the characters that are special only for our parser.
+fn from_re2(mut rest: &str) -> String {
     let mut pattern = String::with_capacity(rest.len());
-    while let Some((before, escaped)) = rest.split_once('\\') {
-        pattern.push_str(before);
-        if let Some(quote) = escaped.strip_prefix('Q') {
-            let (quoted, after) = quote.split_once(r"\E").unwrap_or((quote, ""));
-            regex_syntax::escape_into(quoted, &mut pattern);
-            rest = after;
-        } else {
-            // The escaped character may be a backslash, which starts no quote.
-            let mut after = escaped.chars();
-            pattern.push('\\');
-            pattern.extend(after.next());
-            rest = after.as_str();
+    while let Some(token) = next_token(&mut rest) {
+        match token {
+            r"\Q" => {
+                let (quoted, after) = rest.split_once(r"\E").unwrap_or((rest, ""));
+                regex_syntax::escape_into(quoted, &mut pattern);
+                rest = after;
+            }
+            "[" => translate_class(&mut rest, &mut pattern),
+            "{" if !starts_with_bounds(rest) => pattern.push_str(r"\{"),
+            _ => pattern.push_str(token),
         }
     }
-    pattern + rest
+    pattern
+}
+
+/// Translates a class, after its opening bracket. RE2 has neither nested classes nor set operations, and a
+/// hyphen is literal unless it is between two single characters. So `[\w-.]` is valid.
+fn translate_class(rest: &mut &str, pattern: &mut String) {
+    let push = |pattern: &mut String, token: &str| match token {
+        "[" | "]" | "-" | "&" | "~" => pattern.extend(["\\", token]),
+        _ => pattern.push_str(token),
+    };
+    pattern.push_str(if rest.starts_with('^') { "[^" } else { "[" });
+    *rest = rest.strip_prefix('^').unwrap_or(*rest);
+    let start = pattern.len();
+    while let Some(token) = next_token(rest) {
+        if token == "]" && pattern.len() > start {
+            pattern.push(']');
+            return;
+        }
+        if let Some((name, after)) = rest.split_once(":]")
+            && token == "["
+            && name.starts_with(':')
+        {
+            pattern.extend(["[", name, ":]"]);
+            *rest = after;
+            continue;
+        }
+        push(pattern, token);
+        let escaped = token.strip_prefix('\\').unwrap_or_default();
+        let is_class = escaped.starts_with(['d', 'D', 's', 'S', 'w', 'W', 'p', 'P']);
+        if let Some(after) = rest.strip_prefix('-').filter(|it| !is_class && !it.starts_with(']')) {
+            *rest = after;
+            pattern.push('-');
+            push(pattern, next_token(rest).unwrap_or_default());
+        }
+    }
+}
+
+/// Removes the first character or escape sequence from a text, and returns it.
+fn next_token<'a>(rest: &mut &'a str) -> Option<&'a str> {
+    let text = *rest;
+    let characters = match text.as_bytes() {
+        [] => return None,
+        [b'\\', b'p' | b'P' | b'x', b'{', ..] => {
+            text.chars().take_while(|it| *it != '}').count() + 1
+        }
+        [b'\\', b'x', ..] => 4,
+        [b'\\', b'p' | b'P', ..] => 3,
+        [b'\\', ..] => 2,
+        _ => 1,
+    };
+    let (token, after) = text.split_at(text.chars().take(characters).map(char::len_utf8).sum());
+    *rest = after;
+    // Our parser would read these as word boundaries.
+    Some(if matches!(token, r"\<" | r"\>") { &token[1..] } else { token })
+}
+
+/// Whether the text after a brace continues a repetition, such as `{2,3}`.
+fn starts_with_bounds(text: &str) -> bool {
+    text.starts_with(|it: char| it.is_ascii_digit())
+        && text.trim_start_matches(|it: char| it.is_ascii_digit() || it == ',').starts_with('}')
 }
 
 /// Parses an expression without expanding its classes, and checks its depth and its case folding. Returns it
@@ -230,6 +287,40 @@ mod tests {
         );
     }
 
+    /// The expected results are those of RE2/J 1.8, which Kafka uses.
+    #[test]
+    fn pattern_for_names_has_the_syntax_of_re2() {
+        for (pattern, name, expected) in [
+            (r"^orders[\w-.]+", "orders-a.b", true),
+            (r"[\d-z]+", "1-z", true),
+            (r"[\d-z]", "a", false),
+            (r"[\pL-.]+", "a-.", true),
+            (r"[\p{Lu}-.]+", "A-.", true),
+            ("[a-c-e]+", "b-e", true),
+            ("[a-c-e]", "d", false),
+            ("[+--]", ",", true),
+            ("[--/]", ".", true),
+            ("[a-]+", "a-", true),
+            ("[a-z&&b]", "c", true),
+            ("[a~~a]", "a", true),
+            ("[a[]+", "a[", true),
+            ("[a-z&&[^b]]", "c", false),
+            ("[]a]+", "a]", true),
+            ("[^]a]", "b", true),
+            ("[[:digit:]-_]+", "1-_", true),
+            (r"[\x41-\x43-z]+", "B-z", true),
+            (r"[\x41-\x43-z]", "a", false),
+            (r"[\x{41}-C]", "B", true),
+            ("a|b{", "a", true),
+            ("a{,2}", "a{,2}", true),
+            ("a{1,2}b{2}", "aabb", true),
+            (r"\<a[\>]", "<a>", true),
+        ] {
+            let mut matcher = for_names(pattern).unwrap();
+            assert_eq!(matcher.is_match(name.as_bytes()), Ok(expected), "{pattern} on {name}");
+        }
+    }
+
     #[test]
     fn search_finds_the_first_match_with_ascii_word_boundaries() {
         for (pattern, text, expected) in [
@@ -260,7 +351,9 @@ mod tests {
     #[test]
     fn invalid_or_too_deep_pattern_is_refused() {
         let deep = format!("{}a{}", "(".repeat(60), ")".repeat(60));
-        for pattern in ["(", "a)|(b", "a\\", r"\p{Nothing}", "a{1000000}", &deep] {
+        for pattern in
+            ["(", "[a", "[z-a]", r"[a-\d]", "a)|(b", "a\\", r"\p{Nothing}", "a{1000000}", &deep]
+        {
             assert!(matches!(for_names(pattern), Err(PatternError::Invalid(_))), "{pattern}");
         }
     }
@@ -273,11 +366,14 @@ mod tests {
             ("(?i)", r"[\s\S]", 100, PatternError::TooManyClasses),
             ("", r"(?i:\p{Any})", 17, PatternError::TooManyClasses),
             ("(?x)( ?i)", r"[\s\S]", 17, PatternError::TooManyClasses),
-            ("(?i)", r"[[^a][^b][^c]]", 5, PatternError::TooManyClasses),
-            ("(?i)", r"[\S&&\D&&\W]", 4, PatternError::TooManyClasses),
         ] {
             let pattern = start.to_owned() + &part.repeat(count);
             assert_eq!(for_names(&pattern).err(), Some(error), "{start}{part}");
+        }
+        // Only a search has nested classes and set operations.
+        for classes in ["[[^a][^b][^c]]", r"[\S&&\D&&\W]"] {
+            let pattern = format!("(?i){}", classes.repeat(5));
+            assert_eq!(for_search(&pattern).err(), Some(PatternError::TooManyClasses), "{classes}");
         }
     }
 }
