@@ -149,8 +149,8 @@ fn translate_class(rest: &mut &str, pattern: &mut String) {
             pattern.push(']');
             return;
         }
-        if let Some((name, after)) = rest.split_once(":]")
-            && token == "["
+        if token == "["
+            && let Some((name, after)) = rest.split_once(":]")
             && name.starts_with(':')
         {
             pattern.extend(["[", name, ":]"]);
