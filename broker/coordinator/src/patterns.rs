@@ -49,12 +49,19 @@ pub fn check_length(text: &str) -> Result<(), PatternError> {
     if text.len() > PATTERN_BYTES_MAX { Err(PatternError::TooLong(text.len())) } else { Ok(()) }
 }
 
-/// Compiles an expression that must match a whole name. Its syntax is RE2's, as in Kafka. That includes
-/// quotes (`\Q…\E`), which Java's `Pattern.quote` writes.
+/// Compiles an expression that must match a whole name. Clients write expressions for Java or RE2. Both
+/// support quotes (`\Q…\E`), which Java's `Pattern.quote` writes.
+///
+/// Only an expression that our parser rejects is read in RE2's syntax. Groups and client metrics store their
+/// expressions, so one that release 1.0 accepts must keep its meaning, as `[a-z&&[^b]]` does.
 pub fn for_names(pattern: &str) -> Result<Matcher, PatternError> {
     check_length(pattern)?;
+    let pattern = unquoted(pattern);
     // Alone, because `a)|(b` would be valid inside the group.
-    let pattern = checked(&from_re2(pattern))?;
+    let pattern = match checked(&pattern) {
+        Err(PatternError::Invalid(_)) => checked(&from_re2(&pattern)),
+        result => result,
+    }?;
     Matcher::new(&format!("^(?:{pattern})$"))
 }
 
@@ -116,16 +123,31 @@ fn lazy_dfa(
     DFA::builder().configure(config).build_from_nfa(nfa).map_err(invalid)
 }
 
+/// Escapes the text between `\Q` and `\E`.
+fn unquoted(mut rest: &str) -> String {
+    let mut pattern = String::with_capacity(rest.len());
+    while let Some((before, escaped)) = rest.split_once('\\') {
+        pattern.push_str(before);
+        if let Some(quote) = escaped.strip_prefix('Q') {
+            let (quoted, after) = quote.split_once(r"\E").unwrap_or((quote, ""));
+            regex_syntax::escape_into(quoted, &mut pattern);
+            rest = after;
+        } else {
+            // The escaped character may be a backslash, which starts no quote.
+            let mut after = escaped.chars();
+            pattern.push('\\');
+            pattern.extend(after.next());
+            rest = after.as_str();
+        }
+    }
+    pattern + rest
+}
+
 /// Translates RE2's syntax, by escaping the characters that are special only for our parser.
 fn from_re2(mut rest: &str) -> String {
     let mut pattern = String::with_capacity(rest.len());
     while let Some(token) = next_token(&mut rest) {
         match token {
-            r"\Q" => {
-                let (quoted, after) = rest.split_once(r"\E").unwrap_or((rest, ""));
-                regex_syntax::escape_into(quoted, &mut pattern);
-                rest = after;
-            }
             "[" => translate_class(&mut rest, &mut pattern),
             "{" if !starts_with_bounds(rest) => pattern.push_str(r"\{"),
             _ => pattern.push_str(token),
@@ -287,9 +309,23 @@ mod tests {
         );
     }
 
-    /// The expected results are those of RE2/J 1.8, which Kafka uses.
     #[test]
-    fn pattern_for_names_has_the_syntax_of_re2() {
+    fn pattern_that_release_1_0_accepts_keeps_its_meaning() {
+        for (pattern, name, other) in [
+            ("[a-z&&[^b]]", "c", "b"),
+            ("[a-z--b]", "c", "b"),
+            ("[a[0-9]]", "1", "1]"),
+            (r"[\Qa-z\E]", "-", "b"),
+            (r"\<a\>", "a", "<a>"),
+        ] {
+            let mut matcher = for_names(pattern).unwrap();
+            let results = [name, other].map(|text| matcher.is_match(text.as_bytes()));
+            assert_eq!(results, [Ok(true), Ok(false)], "{pattern}");
+        }
+    }
+
+    #[test]
+    fn pattern_for_names_may_have_the_syntax_of_re2() {
         for (pattern, name, expected) in [
             (r"^orders[\w-.]+", "orders-a.b", true),
             (r"[\d-z]+", "1-z", true),
@@ -298,13 +334,11 @@ mod tests {
             (r"[\p{Lu}-.]+", "A-.", true),
             ("[a-c-e]+", "b-e", true),
             ("[a-c-e]", "d", false),
-            ("[+--]", ",", true),
-            ("[--/]", ".", true),
+            (r"[\d-.+--]", ",", true),
             ("[a-]+", "a-", true),
-            ("[a-z&&b]", "c", true),
-            ("[a~~a]", "a", true),
+            (r"[\w-.&&~~]+", "a&~", true),
+            (r"\Q[a]{\E[\w-.]", "[a]{.", true),
             ("[a[]+", "a[", true),
-            ("[a-z&&[^b]]", "c", false),
             ("[]a]+", "a]", true),
             ("[^]a]", "b", true),
             ("[[:digit:]-_]+", "1-_", true),
@@ -366,14 +400,11 @@ mod tests {
             ("(?i)", r"[\s\S]", 100, PatternError::TooManyClasses),
             ("", r"(?i:\p{Any})", 17, PatternError::TooManyClasses),
             ("(?x)( ?i)", r"[\s\S]", 17, PatternError::TooManyClasses),
+            ("(?i)", r"[[^a][^b][^c]]", 5, PatternError::TooManyClasses),
+            ("(?i)", r"[\S&&\D&&\W]", 4, PatternError::TooManyClasses),
         ] {
             let pattern = start.to_owned() + &part.repeat(count);
             assert_eq!(for_names(&pattern).err(), Some(error), "{start}{part}");
-        }
-        // Only a search has nested classes and set operations.
-        for classes in ["[[^a][^b][^c]]", r"[\S&&\D&&\W]"] {
-            let pattern = format!("(?i){}", classes.repeat(5));
-            assert_eq!(for_search(&pattern).err(), Some(PatternError::TooManyClasses), "{classes}");
         }
     }
 }
