@@ -221,7 +221,7 @@ impl CallWriter {
         self.body.extend(END);
         let id = format!("{}-{:016x}", self.first_id, stable_hash(&[&self.body]));
         let headers = vec![("content-type", "application/json".to_owned())];
-        Some((CallRequest { id, headers, body: self.body.into() }, self.counts))
+        Some((CallRequest { id, headers, body: self.body.into(), is_repeated: false }, self.counts))
     }
 }
 
@@ -253,7 +253,7 @@ pub fn push_request(
     headers.extend(key.map(|key| ("vltava-key", percent_encoded(&encodings.0.plain(key)))));
     headers.extend(event.value.is_none().then(|| ("vltava-tombstone", "true".to_owned())));
     let body = encodings.1.plain(event.value.unwrap_or_default()).into();
-    CallRequest { id: event.id.to_owned(), headers, body }
+    CallRequest { id: event.id.to_owned(), headers, body, is_repeated: false }
 }
 
 /// Escapes all but the unreserved characters of RFC 3986.

@@ -467,6 +467,7 @@ impl World {
             let mut state = self.cluster.0.lock();
             state.has_mid_turn_faults = false;
             (state.service.down, state.service.broken, state.service.is_slow) = (0, 0, false);
+            state.service.jammed = 0;
             state.now + RECOVERY_MS_MAX
         };
         let mut checked = None;

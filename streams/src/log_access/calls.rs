@@ -13,6 +13,8 @@ pub struct CallRequest {
     pub headers: Vec<(&'static str, String)>,
     /// The body.
     pub body: Bytes,
+    /// An earlier call with one of its events has met an outage: see [`CallError::Declined`]. It is not sent.
+    pub is_repeated: bool,
 }
 
 /// A call in progress. Its result is the body of a response with a status of 2xx. Dropping it cancels the
@@ -27,6 +29,10 @@ pub enum CallError {
     /// 502 to 504, or this node cannot or may not call the worker.
     #[error("{0}")]
     Outage(String),
+    /// A [repeated](CallRequest::is_repeated) call has the status of an outage, although the last outage is
+    /// over. An event may be the cause, so it is isolated as after a failure. But it never fails.
+    #[error("{0}")]
+    Declined(String),
     /// An event may be the cause: any other status, a timeout, a connection that ends before the response, or
     /// a response that is too large.
     #[error("{0}")]

@@ -1,7 +1,8 @@
 //! The simulated workers, and each node's calls to them.
 //!
 //! `count` is keyed. It draws random numbers, so no call can be repeated with the same result. `log` gets
-//! pushes. Both answer late or never, are down, or fail everything; and `count` dies of some records.
+//! pushes. Both answer late or never, are down, or fail everything; and `count` dies of some records, or
+//! responds with status 502 to each call that has one of some others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,6 +34,8 @@ pub(super) struct Service {
     pub(super) down: u64,
     /// They fail all calls until this time.
     pub(super) broken: u64,
+    /// Until this time, `count` responds with status 502 to calls that have a [jam](is_jam).
+    pub(super) jammed: u64,
     /// They answer late or never.
     pub(super) is_slow: bool,
     /// By node and worker.
@@ -52,6 +55,7 @@ struct Caller {
     /// Each with the time at which it is answered.
     open: Vec<(u64, Answer, Slot)>,
     next_probe: u64,
+    is_in_outage: bool,
     waiting: Vec<Waker>,
 }
 
@@ -81,12 +85,25 @@ pub(super) fn is_refused(value: &str) -> bool {
     number_of(value) % 50 == 7
 }
 
+/// Whether this record can make `count` seem unavailable.
+pub(super) fn is_jam(value: &str) -> bool {
+    number_of(value) % 25 == 11
+}
+
+fn has_jam(request: &CallRequest) -> bool {
+    let call: Value = serde_json::from_slice(&request.body).unwrap();
+    let items = call["items"].as_array().unwrap().iter();
+    let mut events = items.flat_map(|item| item["events"].as_array().unwrap());
+    events.any(|event| event["value"].as_str().is_some_and(is_jam))
+}
+
 impl Service {
     pub(super) fn new(seed: u64) -> Self {
         Self {
             random: ChaCha8Rng::seed_from_u64(seed + 2),
             down: 0,
             broken: 0,
+            jammed: 0,
             is_slow: false,
             callers: BTreeMap::new(),
             events: BTreeMap::new(),
@@ -112,20 +129,27 @@ impl Service {
             return None;
         }
         let request = request()?;
+        let is_declined = request.is_repeated && !caller.is_in_outage;
         self.calls += 1;
         let failure = |text: &str| Err(CallError::Failure(text.to_owned()));
         let mut answer = match () {
-            () if now < self.down => {
-                caller.next_probe = now + PROBE_MS;
-                Err(CallError::Outage("connection refused".to_owned()))
-            }
+            () if now < self.down => Err(CallError::Outage("connection refused".to_owned())),
             () if now < self.broken && worker != "log" && self.random.random() => {
                 Ok("<html>".into())
             }
             () if now < self.broken => failure("status 500"),
             () if worker == "log" => Ok(self.log(&request)),
+            () if now < self.jammed && has_jam(&request) => {
+                let status = "status 502".to_owned();
+                Err(if is_declined {
+                    CallError::Declined(status)
+                } else {
+                    CallError::Outage(status)
+                })
+            }
             () => self.count(&request).map_or(failure("connection reset"), Ok),
         };
+        let is_outage = matches!(answer, Err(CallError::Outage(_)));
         let mut delay = self.random.random_range(0..20);
         if self.is_slow && self.random.random_ratio(1, 10) {
             delay = self.random.random_range(0..2000);
@@ -133,13 +157,17 @@ impl Service {
             (delay, answer) = (TIMEOUT_MS, failure("timeout"));
         }
         let (slot, caller) = (Slot::default(), self.callers.get_mut(&(node, worker.to_owned()))?);
+        caller.is_in_outage = is_outage;
+        if is_outage {
+            caller.next_probe = now + PROBE_MS;
+        }
         caller.open.push((now + delay, answer, slot.clone()));
         Some(Box::new(slot))
     }
 
     /// Delivers the answers that are due, and wakes those that wait for a free call.
     pub(super) fn answer(&mut self, now: u64) {
-        for Caller { open, next_probe, waiting } in self.callers.values_mut() {
+        for Caller { open, next_probe, waiting, .. } in self.callers.values_mut() {
             open.retain(|(_, _, slot)| Arc::strong_count(&slot.0) > 1);
             for (_, answer, slot) in open.extract_if(.., |(due, _, _)| *due <= now) {
                 let (place, waker) = &mut *slot.0.lock();

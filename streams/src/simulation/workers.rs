@@ -19,7 +19,7 @@ use vltava_protocol::ids::{PartitionIndex, TopicPartition};
 use super::checker::Plain;
 use super::disks::Disks;
 use super::programs::{self, Found, GRACE, Program};
-use super::service::{is_poison, is_refused, number_of};
+use super::service::{is_jam, is_poison, is_refused, number_of};
 use super::{World, number_in};
 use crate::bugs::{Bug, plant};
 use crate::runtime::status::TaskInfo;
@@ -105,6 +105,7 @@ impl World {
         match self.random.random_range(0..1000) {
             0 => state.service.down = until,
             1 => state.service.broken = until,
+            2 | 3 => state.service.jammed = until,
             _ => {}
         }
     }
@@ -142,6 +143,24 @@ impl World {
         if let Some(inbox) = inboxes.into_iter().find(|inbox| inbox.events > most(&inbox.step)) {
             self.cluster.0.lock().checker.fail(format!("an inbox is too large: {inbox:?}"));
         }
+    }
+
+    /// Checks that each record has its result, unless it is a jam or follows one with the same key. Returns
+    /// the number of the first jam of each key.
+    fn check_progress(&self) -> Result<BTreeSet<u64>, String> {
+        let Found { traces, outputs, .. } = self.found();
+        let (mut jams, mut free) = (BTreeMap::new(), Vec::new());
+        for record in &traces {
+            if is_jam(&record.value) {
+                jams.entry(&record.key).or_insert(number_of(&record.value));
+            } else if !jams.contains_key(&record.key) && !is_refused(&record.value) {
+                free.push(record);
+            }
+        }
+        let results = outputs.iter().filter(|it| !it.value.starts_with("timer"));
+        let expected = by_key(free.into_iter(), record_in);
+        ensure(by_key(results, record_in) == expected, "a jam delays other keys")?;
+        Ok(jams.into_values().collect())
     }
 
     /// Returns what is wrong or missing, if anything.
@@ -307,5 +326,30 @@ fn event_that_kills_its_worker_fails_only_while_others_succeed() {
     assert!(!has_failed(&world));
     pass(&mut world, 70, 40);
     assert!(has_failed(&world));
+    assert_eq!(world.check_calls(), Ok(()));
+}
+
+#[test]
+fn events_that_get_status_502_delay_only_their_keys_and_never_fail() {
+    let mut world = calm();
+    // After an outage, all keys are in the same call.
+    world.cluster.0.lock().service.down = u64::MAX;
+    world.cluster.0.lock().service.jammed = u64::MAX;
+    pass(&mut world, 40, 40);
+    world.cluster.0.lock().service.down = 0;
+    pass(&mut world, 30, 0);
+    world.check_progress().unwrap();
+    // The record 40 would kill the worker. With other traffic, an event with status 500 would now fail.
+    world.sent += 1;
+    for _ in 0..10 {
+        pass(&mut world, 15, 2);
+    }
+    let (jams, waiting) = (world.check_progress().unwrap(), task(&world));
+    let shown = inbox(&waiting).failing.iter();
+    let origins: BTreeSet<_> = shown.filter_map(|event| event.origin.clone()).collect();
+    assert_eq!(origins, jams.iter().take(1).map(|number| format!("in/0/{number}")).collect());
+    assert_eq!(waiting.waits.map(|wait| wait.reason), Some(WaitReason::Event));
+    world.cluster.0.lock().service.jammed = 0;
+    pass(&mut world, 60, 0);
     assert_eq!(world.check_calls(), Ok(()));
 }

@@ -77,7 +77,7 @@ impl Workers {
             });
             match result {
                 Ok(()) => apply(task, call),
-                Err(CallError::Outage(_)) => {
+                Err(CallError::Outage(_) | CallError::Declined(_)) => {
                     inboxes.put_back(call);
                     continue;
                 }

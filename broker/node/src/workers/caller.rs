@@ -163,7 +163,7 @@ impl Caller {
         let worker = &self.name;
         match result {
             _ if !has_changed => {}
-            Err(Error { is_outage: true, reason, quote }) => {
+            Err(Error { is_outage: true, reason, quote, .. }) => {
                 tracing::warn!(%worker, reason = format!("{reason}{quote}"), "cannot call a worker");
             }
             _ => tracing::info!(%worker, "a worker is available again"),
@@ -175,11 +175,21 @@ impl Turn {
     /// Dropping the future cancels the call.
     pub(super) async fn call(mut self, request: CallRequest) -> Result<Answer, Error> {
         let started = Instant::now();
-        let result = match &self.caller.client {
+        let mut result = match &self.caller.client {
             Ok(client) => client.call(&request).await,
             Err(error) => Err(Error::outage(&format!("invalid URL: {error}"))),
         };
         let pass = self.pass.take().expect("a turn has one call");
+        // A regular pass shows that the outage which these events have met is over. If they began another
+        // one, a single event could delay all tasks that call the worker.
+        if let Err(error) = &mut result
+            && error.has_outage_status
+            && request.is_repeated
+            && pass == Pass::Regular
+            && self.caller.state.lock().stats.successes > 0
+        {
+            error.is_outage = false;
+        }
         self.caller.finish(pass, result.as_ref().map(|_| started.elapsed()));
         result
     }

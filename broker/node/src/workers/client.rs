@@ -47,6 +47,8 @@ pub(super) struct Answer {
 #[derive(Debug)]
 pub(super) struct Error {
     pub(super) is_outage: bool,
+    /// The worker has responded with the status of an outage, which an event may have caused.
+    pub(super) has_outage_status: bool,
     /// For the statistics, which other users and alerts get, too.
     pub(super) reason: String,
     /// The start of the body, after a colon. It may have parts of records.
@@ -210,10 +212,11 @@ async fn refusal(response: Response<Incoming>, secrets: &Secrets) -> Error {
     if status.is_redirection() {
         reason.push_str(", and redirects are not followed");
     }
-    Error { is_outage: is_outage(status), reason, quote }
+    let is_outage = is_outage(status);
+    Error { is_outage, has_outage_status: is_outage, reason, quote }
 }
 
-/// Whether a status is about the worker, its route or its credentials, and not about the events.
+/// Whether a status is normally about the worker, its route or its credentials, and not about the events.
 fn is_outage(status: StatusCode) -> bool {
     matches!(status.as_u16(), 300..=399 | 401 | 403 | 404 | 429 | 502..=504)
 }
@@ -231,7 +234,8 @@ impl Error {
     }
 
     fn failure(reason: &str) -> Self {
-        Self { is_outage: false, reason: printable(reason), quote: String::new() }
+        let (reason, quote) = (printable(reason), String::new());
+        Self { is_outage: false, has_outage_status: false, reason, quote }
     }
 
     fn broken(error: &hyper::Error) -> Self {
@@ -241,7 +245,11 @@ impl Error {
 }
 
 impl From<Error> for CallError {
-    fn from(Error { is_outage, reason, quote }: Error) -> Self {
-        if is_outage { Self::Outage(reason + &quote) } else { Self::Failure(reason + &quote) }
+    fn from(Error { is_outage, has_outage_status, reason, quote }: Error) -> Self {
+        match (is_outage, has_outage_status) {
+            (true, _) => Self::Outage(reason + &quote),
+            (false, true) => Self::Declined(reason + &quote),
+            (false, false) => Self::Failure(reason + &quote),
+        }
     }
 }

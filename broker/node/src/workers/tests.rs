@@ -226,7 +226,12 @@ async fn call(client: &Client) -> String {
 
 fn request() -> CallRequest {
     let headers = vec![("content-type", "application/json".to_owned())];
-    CallRequest { id: "id-1".to_owned(), headers, body: Bytes::from_static(b"{}") }
+    CallRequest {
+        id: "id-1".to_owned(),
+        headers,
+        body: Bytes::from_static(b"{}"),
+        is_repeated: false,
+    }
 }
 
 fn shown(result: Result<Bytes, CallError>) -> String {
@@ -234,6 +239,7 @@ fn shown(result: Result<Bytes, CallError>) -> String {
         Ok(body) if body.len() > 100 => format!("{} bytes", body.len()),
         Ok(body) => String::from_utf8(body.into()).unwrap(),
         Err(CallError::Outage(reason)) => format!("outage: {reason}"),
+        Err(CallError::Declined(reason)) => format!("declined: {reason}"),
         Err(CallError::Failure(reason)) => format!("failure: {reason}"),
     }
 }
@@ -420,6 +426,26 @@ async fn outage_and_failures_are_reported_until_a_call_succeeds() {
     }
     let stats = node.workers.stats().remove(0);
     assert_eq!((stats.successes, stats.failures, stats.unavailable, stats.in_flight), (1, 1, 1, 0));
+}
+
+#[tokio::test]
+async fn repeated_call_begins_no_outage_once_another_call_has_succeeded() {
+    let bad = "HTTP/1.0 502 X\r\n\r\n";
+    let server = Server::start([bad, bad, OK, bad, bad].map(Step::Close).into()).await;
+    let node = TestNode::with(Worker::at(server.url()));
+    for (is_repeated, expected) in [
+        (true, "outage: status 502"),
+        (true, "outage: status 502"),
+        (false, "ok"),
+        (true, "declined: status 502"),
+        (false, "outage: status 502"),
+    ] {
+        let mut make = || Some(CallRequest { is_repeated, ..request() });
+        let mut ask = |waker: &Waker| node.workers.call("w", waker, &mut make);
+        let mut ticket = poll_fn(|cx| ask(cx.waker()).map_or(Poll::Pending, Poll::Ready)).await;
+        assert_eq!(shown(poll_fn(|cx| ticket.poll(cx.waker())).await), expected);
+        assert_eq!(node.workers.outage("w").is_some(), expected.starts_with("outage"));
+    }
 }
 
 #[tokio::test]

@@ -120,9 +120,9 @@ impl StatefulExecutor {
                     .extend(inboxes.isolate(call).map(|it| it.failed(reason.clone())));
             }
             CallError::Outage(_) => inboxes.on_outage(call, self.now),
-            CallError::Failure(reason) => {
+            CallError::Declined(_) | CallError::Failure(_) => {
                 let successes = successes.load(Ordering::Relaxed);
-                self.calls.answered.extend(inboxes.on_failure(call, reason, successes, self.now));
+                self.calls.answered.extend(inboxes.on_failure(call, &error, successes, self.now));
             }
         }
         // The text may quote a record.
@@ -220,7 +220,7 @@ impl StatefulExecutor {
         let ((events, bytes), step) = (inbox.size(), &inbox.step);
         let (outage, error) = match self.calls.errors.get(&at).cloned() {
             Some(CallError::Outage(reason)) => (Some(reason), None),
-            Some(CallError::Failure(reason)) => (None, Some(reason)),
+            Some(CallError::Declined(reason) | CallError::Failure(reason)) => (None, Some(reason)),
             None => (None, None),
         };
         let outage = self.pipeline.access().outage(&step.worker).or(outage);

@@ -12,7 +12,7 @@ use crate::bugs::{Bug, planted};
 use crate::contract::{
     CallEvent, CallItem, CallWriter, InvalidAnswer, ItemAnswer, Update, push_request, read_answer,
 };
-use crate::log_access::calls::CallRequest;
+use crate::log_access::calls::{CallError, CallRequest};
 use crate::state::store::{Key, StateStore};
 
 /// The events of a call. It owns their lanes: it must be applied, or be returned to its inbox.
@@ -136,7 +136,7 @@ impl Inboxes {
                 (Body::Items(writer), lanes.events_max())
             }
         };
-        let (mut items, mut taken) = (VecDeque::new(), 0);
+        let (mut items, mut taken, mut is_repeated) = (VecDeque::new(), 0, false);
         while let Some((_, lane)) = self.all[at].lanes.first() {
             events_max = events_max.min(lane.events_max);
             let mut request =
@@ -146,6 +146,7 @@ impl Inboxes {
                 break;
             }
             taken += events.len();
+            is_repeated |= lane.suspects > 0;
             let lane = self.all[at].lanes.take_first()?;
             items.push_back(Item { lane, events, answer: ItemAnswer::default() });
         }
@@ -153,6 +154,7 @@ impl Inboxes {
             Body::Items(writer) => writer.finish().unzip(),
             Body::Push(request) => request.map(|request| (request, vec![1])).unzip(),
         };
+        let request = request.map(|request| CallRequest { is_repeated, ..request });
         let call = Call { inbox: at, items, counts: counts.unwrap_or_default() };
         (taken > 0).then_some((call, request))
     }
@@ -176,8 +178,15 @@ impl Inboxes {
 
     /// Returns the events of a call that has met an outage.
     pub(crate) fn on_outage(&mut self, call: Call, now: Instant) {
+        self.suspect(&call);
         self.all[call.inbox].lanes.on_outage(now);
         self.put_back(call);
+    }
+
+    fn suspect(&mut self, call: &Call) {
+        for item in &call.items {
+            self.all[call.inbox].lanes.suspect(&item.lane, item.events.len());
+        }
     }
 
     /// Handles any other failure. `successes` counts the answered calls of the step on this node. Returns the
@@ -185,16 +194,19 @@ impl Inboxes {
     pub(crate) fn on_failure(
         &mut self,
         call: Call,
-        reason: &str,
+        error: &CallError,
         successes: u64,
         now: Instant,
     ) -> Option<Call> {
+        if matches!(error, CallError::Declined(_)) {
+            self.suspect(&call);
+        }
         self.all[call.inbox].lanes.on_failure(successes, now);
         let call = self.isolate(call)?;
         let Inbox { step, lanes, .. } = &mut self.all[call.inbox];
         let Item { lane, events, .. } = call.items.front()?;
-        let failures = lanes.on_failure_alone((lane, events[0].0), reason, successes, now)?;
-        let reason = format!("worker {} has failed it {failures} times: {reason}", step.worker);
+        let failures = lanes.on_failure_alone((lane, events[0].0), error, successes, now)?;
+        let reason = format!("worker {} has failed it {failures} times: {error}", step.worker);
         Some(call.failed(reason))
     }
 

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use crate::bugs::{Bug, planted};
 use crate::contract::CALL_EVENTS_MAX;
+use crate::log_access::calls::CallError;
 use crate::state::store::Key;
 
 /// An event fails after this many failures alone, each after a successful call, and over this time.
@@ -45,6 +46,9 @@ pub(crate) struct Lanes {
     /// The number of failures since the last success, and the count of successes at that time.
     streak: (u32, u64),
     paused_until: Option<Instant>,
+    /// The last call has met an outage. The next ones have a single event, from each lane in turn, so that no
+    /// event can make all of them fail.
+    is_probing: bool,
 }
 
 #[derive(Debug)]
@@ -53,6 +57,8 @@ pub(super) struct Lane {
     pub(super) events: VecDeque<u64>,
     /// The most events of any call that it is in. Halving it isolates the event that makes calls fail.
     pub(super) events_max: usize,
+    /// The number of its first events that were in a call which met an outage, or was declined.
+    pub(super) suspects: usize,
 }
 
 /// The failures of an event in calls of its own.
@@ -77,6 +83,7 @@ impl Default for Lanes {
             events_max: CALL_EVENTS_MAX,
             streak: (0, 0),
             paused_until: None,
+            is_probing: false,
         }
     }
 }
@@ -86,7 +93,7 @@ impl Lanes {
     pub(super) fn add(&mut self, key: Key, sequence: u64) {
         let lane = self.all.entry(key).or_insert_with_key(|key| {
             self.ready.push_back(key.clone());
-            Lane { events: VecDeque::new(), events_max: CALL_EVENTS_MAX }
+            Lane { events: VecDeque::new(), events_max: CALL_EVENTS_MAX, suspects: 0 }
         });
         lane.events.push_back(sequence);
     }
@@ -106,7 +113,7 @@ impl Lanes {
     }
 
     pub(super) fn events_max(&self) -> usize {
-        self.events_max
+        if self.is_probing { 1 } else { self.events_max }
     }
 
     /// The next lane for a call.
@@ -127,6 +134,8 @@ impl Lanes {
             self.failing.remove(&sequence);
         }
         lane.events_max = CALL_EVENTS_MAX;
+        lane.suspects = lane.suspects.saturating_sub(events);
+        self.is_probing = false;
     }
 
     /// Makes a lane ready that was in a call.
@@ -154,10 +163,19 @@ impl Lanes {
     /// from becoming a busy loop.
     pub(super) fn on_outage(&mut self, now: Instant) {
         self.paused_until = Some(now + DELAY_MIN);
+        self.is_probing = true;
+    }
+
+    /// Notes that one of the first events of a lane may be what makes the worker seem unavailable.
+    pub(super) fn suspect(&mut self, key: &Key, events: usize) {
+        if let Some(lane) = self.all.get_mut(key) {
+            lane.suspects = lane.suspects.max(events);
+        }
     }
 
     /// Call this after any other failure. `successes` counts the answered calls of the step on this node.
     pub(super) fn on_failure(&mut self, successes: u64, now: Instant) {
+        self.is_probing = false;
         let before = if self.streak.1 == successes { self.streak.0 } else { 0 };
         self.streak = (before.saturating_add(1), successes);
         if let Some(beyond) = before.checked_sub(STREAK_FREE) {
@@ -180,17 +198,18 @@ impl Lanes {
     pub(super) fn on_failure_alone(
         &mut self,
         (key, sequence): (&Key, u64),
-        reason: &str,
+        error: &CallError,
         successes: u64,
         now: Instant,
     ) -> Option<u32> {
         let first =
             || Failing { failures: 0, since: now, reason: String::new(), blamed: None, successes };
         let failing = self.failing.entry(sequence).or_insert_with(first);
-        reason.clone_into(&mut failing.reason);
+        failing.reason = error.to_string();
         failing.failures = failing.failures.saturating_add(1);
         // If nothing else has succeeded, the worker may be the cause.
-        if failing.successes != successes || planted(Bug::BlamedWithoutSuccess) {
+        let is_to_blame = failing.successes != successes || planted(Bug::BlamedWithoutSuccess);
+        if is_to_blame && matches!(error, CallError::Failure(_)) {
             failing.successes = successes;
             let (times, since) = failing.blamed.get_or_insert((0, now));
             *times += 1;
