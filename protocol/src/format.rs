@@ -64,6 +64,11 @@ impl<const VERSION: u16, T> Since<VERSION, T> {
         self.0.as_ref()
     }
 
+    /// Like [`Self::get`], to change the value.
+    pub fn get_mut(&mut self) -> Option<&mut T> {
+        self.0.as_mut()
+    }
+
     /// Whether the field must be left out.
     pub fn is_absent(&self) -> bool {
         self.0.is_none()

@@ -16,6 +16,7 @@ use vltava_protocol::ids::{
     LeaderEpoch, NodeId, Offset, PartitionIndex, Sequence, Timestamp, TopicId, TopicName,
     TopicPartition,
 };
+use vltava_protocol::version::ClusterVersion;
 
 use self::calls::{CallRequest, CallTicket};
 use self::remote::{ReadError, RemoteRead};
@@ -119,6 +120,11 @@ pub trait LogAccess: Send + Sync {
     /// Why a worker cannot be called at the moment, if it cannot. For display only.
     fn outage(&self, _worker: &str) -> Option<String> {
         Some("this host calls no workers".to_owned())
+    }
+
+    /// The version of the cluster, which determines the fields of a status.
+    fn cluster_version(&self) -> ClusterVersion {
+        ClusterVersion::newest()
     }
 
     /// Reports that a response with a status of 2xx has broken the contract. For display only.

@@ -21,6 +21,7 @@ use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{
     NodeId, Offset, PartitionIndex, Timestamp, TopicId, TopicName, TopicPartition,
 };
+use vltava_protocol::version::ClusterVersion;
 use vltava_streams::CrashNotes;
 use vltava_streams::log_access::calls::{CallRequest, CallTicket};
 use vltava_streams::log_access::schemas::{NoSchema, SchemaRequest, SchemaTicket};
@@ -310,6 +311,10 @@ impl LogAccess for NodeLogs {
     fn outage(&self, worker: &str) -> Option<String> {
         let node = self.node.upgrade()?;
         self.check_worker(&node, worker).err().or_else(|| node.workers.outage(worker))
+    }
+
+    fn cluster_version(&self) -> ClusterVersion {
+        self.node.upgrade().map_or(ClusterVersion::FIRST, |node| node.follower.image().version)
     }
 
     fn on_invalid_answer(&self, worker: &str, _: &str) {

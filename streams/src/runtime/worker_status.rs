@@ -1,6 +1,7 @@
 //! What the steps of a task that call a worker are waiting for.
 
 use serde::{Deserialize, Serialize};
+use vltava_protocol::format::Since;
 
 /// The inbox of one step in one task: the events whose results are not applied yet.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
@@ -29,6 +30,16 @@ pub struct InboxStatus {
     /// The oldest event that has failed in a call of its own, or the one at which the task has stopped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failing: Option<FailingEvent>,
+    /// The next ones that have failed in calls of their own, up to 20. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Since::is_absent")]
+    pub also_failing: Since<6, Vec<FailingEvent>>,
+}
+
+impl InboxStatus {
+    /// The events in `failing` and in `also_failing`.
+    pub fn failing_events(&self) -> impl Iterator<Item = &FailingEvent> {
+        self.failing.iter().chain(self.also_failing.get().into_iter().flatten())
+    }
 }
 
 /// An event that holds back the later ones of its key.

@@ -345,11 +345,25 @@ fn events_that_get_status_502_delay_only_their_keys_and_never_fail() {
         pass(&mut world, 15, 2);
     }
     let (jams, waiting) = (world.check_progress().unwrap(), task(&world));
-    let shown = inbox(&waiting).failing.iter();
+    let shown = inbox(&waiting).failing_events();
     let origins: BTreeSet<_> = shown.filter_map(|event| event.origin.clone()).collect();
-    assert_eq!(origins, jams.iter().take(1).map(|number| format!("in/0/{number}")).collect());
+    assert_eq!(origins, jams.iter().map(|number| format!("in/0/{number}")).collect());
     assert_eq!(waiting.waits.map(|wait| wait.reason), Some(WaitReason::Event));
     world.cluster.0.lock().service.jammed = 0;
     pass(&mut world, 60, 0);
     assert_eq!(world.check_calls(), Ok(()));
+}
+
+#[test]
+fn all_events_that_fail_alone_are_shown() {
+    let mut world = calm();
+    // Each of these records kills the worker, so each key has one failing event.
+    for number in 0..10 {
+        world.sent = 40 + 150 * number;
+        pass(&mut world, 1, 1);
+    }
+    pass(&mut world, 30, 0);
+    let keys: BTreeSet<_> = world.committed("in").into_iter().map(|it| it.key).collect();
+    assert!(keys.len() > 1);
+    assert_eq!(inbox(&task(&world)).failing_events().count(), keys.len());
 }

@@ -92,7 +92,7 @@ fn problems(pipeline: &str, task: &TaskInfo, inbox: &InboxStatus) -> Vec<String>
     lines.extend(
         inbox.outage.iter().map(|it| format!("{source} cannot call worker {worker}: {it}")),
     );
-    if let Some(FailingEvent { id, origin, failures, ms, error }) = &inbox.failing {
+    for FailingEvent { id, origin, failures, ms, error } in inbox.failing_events() {
         let origin = origin.as_ref().map(|origin| format!(" ({origin})")).unwrap_or_default();
         lines.push(format!(
             "{source}: worker {worker} has failed event {id}{origin} {} in {}: {error}",
@@ -104,7 +104,8 @@ fn problems(pipeline: &str, task: &TaskInfo, inbox: &InboxStatus) -> Vec<String>
             shell::argument(pipeline),
             shell::word(id)
         ));
-    } else if let Some(error) = &inbox.error {
+    }
+    if let (None, Some(error)) = (&inbox.failing, &inbox.error) {
         lines.push(format!("{source}: the last call to worker {worker} has failed: {error}"));
     }
     lines

@@ -9,6 +9,7 @@ use std::task::{Poll, Waker};
 use std::time::Instant;
 
 use bytes::Bytes;
+use vltava_protocol::format::Since;
 use vltava_protocol::ids::{PartitionIndex, TopicPartition};
 
 use super::StatefulExecutor;
@@ -21,6 +22,9 @@ use crate::task::inbox::call::Call;
 use crate::task::inbox::event::TIMER;
 use crate::task::inbox::{Inbox, InboxLimits};
 use crate::task::processor::Stop;
+
+/// The most events in [`InboxStatus::also_failing`].
+const ALSO_FAILING_MAX: usize = 20;
 
 /// The calls of a task within one leadership.
 #[derive(Default)]
@@ -224,6 +228,13 @@ impl StatefulExecutor {
             None => (None, None),
         };
         let outage = self.pipeline.access().outage(&step.worker).or(outage);
+        let mut others = self.failing_in(inbox);
+        let failing = (!others.is_empty()).then(|| others.remove(0));
+        let also_failing = if others.is_empty() {
+            Since::default()
+        } else {
+            Since::new(self.pipeline.access().cluster_version(), others)
+        };
         InboxStatus {
             step: self.pipeline.program().nodes()[step.node].name.clone(),
             worker: step.worker.clone(),
@@ -234,26 +245,34 @@ impl StatefulExecutor {
             is_full: inbox.is_full(self.task.inboxes().limits),
             outage: outage.filter(|_| events > 0),
             error: error.filter(|_| events > 0),
-            failing: self.failing_in(inbox),
+            failing,
+            also_failing,
         }
     }
 
-    fn failing_in(&self, inbox: &Inbox) -> Option<FailingEvent> {
-        let (inboxes, failing) = (self.task.inboxes(), inbox.lanes.failing());
-        let (sequence, error) = match self.task.stopped() {
-            Some(Stop::Event { id, reason, .. }) => (inboxes.sequence_of(id)?, reason),
-            _ => failing.map(|(sequence, failing)| (sequence, &failing.reason))?,
-        };
+    /// The event at which the task has stopped, or else the oldest ones that have failed alone.
+    fn failing_in(&self, inbox: &Inbox) -> Vec<FailingEvent> {
+        if let Some(Stop::Event { id, reason, .. }) = self.task.stopped() {
+            let sequence = self.task.inboxes().sequence_of(id);
+            return Vec::from_iter(sequence.and_then(|it| self.failing_event(inbox, it, reason)));
+        }
+        let oldest = inbox.lanes.failing().iter().take(1 + ALSO_FAILING_MAX);
+        oldest
+            .filter_map(|(sequence, it)| self.failing_event(inbox, *sequence, &it.reason))
+            .collect()
+    }
+
+    fn failing_event(&self, inbox: &Inbox, sequence: u64, error: &str) -> Option<FailingEvent> {
         let event = inbox.event(self.task.known(), sequence)?;
         let (topic, partition) =
             (String::from_utf8_lossy(event.topic), self.inputs.first().tp.partition);
-        let failing = failing.filter(|(first, _)| *first == sequence).map(|(_, failing)| failing);
+        let failing = inbox.lanes.failing().get(&sequence);
         Some(FailingEvent {
-            id: inboxes.id(sequence),
+            id: self.task.inboxes().id(sequence),
             origin: (!event.is(TIMER)).then(|| format!("{topic}/{partition}/{}", event.offset)),
             failures: failing.map_or(1, |failing| failing.failures),
             ms: failing.map_or(0, |failing| (self.now - failing.since).as_millis() as u64),
-            error: error.clone(),
+            error: error.to_owned(),
         })
     }
 }

@@ -223,9 +223,9 @@ impl Lanes {
         None
     }
 
-    /// The oldest event that has failed alone.
-    pub(crate) fn failing(&self) -> Option<(u64, &Failing)> {
-        self.failing.first_key_value().map(|(sequence, failing)| (*sequence, failing))
+    /// The events that have failed alone, by sequence.
+    pub(crate) fn failing(&self) -> &BTreeMap<u64, Failing> {
+        &self.failing
     }
 }
 

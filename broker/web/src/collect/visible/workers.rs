@@ -77,11 +77,15 @@ pub(super) fn hide_in_status(
             if let Some(denial) = &denial {
                 replace(&mut inbox.outage, denial);
             }
-            if let Some(reason) = denial.as_deref().or((!sees_records).then_some(ERROR_HIDDEN)) {
+            let hidden = denial.as_deref().or((!sees_records).then_some(ERROR_HIDDEN));
+            if let Some(reason) = hidden {
                 replace(&mut inbox.error, reason);
-                inbox.failing.iter_mut().for_each(|event| reason.clone_into(&mut event.error));
             }
-            if let Some(event) = &mut inbox.failing {
+            let others = inbox.also_failing.get_mut().into_iter().flatten();
+            for event in inbox.failing.iter_mut().chain(others) {
+                if let Some(reason) = hidden {
+                    reason.clone_into(&mut event.error);
+                }
                 let topic = |origin: &str| origin.split('/').next().unwrap_or_default().to_owned();
                 event.origin.take_if(|origin| !sees_pipeline_topic(&topic(origin), metadata));
             }
@@ -149,6 +153,7 @@ mod tests {
                     "step": "s", "worker": "score", "events": 1, "bytes": 1, "oldest_ms": 0, "calls": 0,
                     "outage": "cannot connect to 10.0.0.7", "error": "card 4111",
                     "failing": { "id": "a", "origin": "cards/0/1", "failures": 1, "ms": 0, "error": "4111" },
+                    "also_failing": [{ "id": "b", "origin": "cards/0/2", "failures": 1, "ms": 0, "error": "4111" }],
                 }],
             }],
         });
