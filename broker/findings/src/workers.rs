@@ -47,8 +47,9 @@ pub struct PipelineWorker {
     pub worker: String,
     /// Records that reach these steps.
     pub records_per_s: f64,
-    /// Events that wait for their results, and the age of the oldest one.
+    /// Events that wait for their results, including the records that tasks have yet to read on the way.
     pub events: u64,
+    /// The age of the oldest event in an inbox.
     pub oldest_ms: i64,
     /// Some task reads nothing until the worker has answered.
     pub is_full: bool,

@@ -1,5 +1,6 @@
 //! What a pipeline and its tasks have done so far, for metrics, tools and the pipeline itself.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
@@ -53,6 +54,10 @@ pub struct PipelineStatus {
     /// restart, it continues at theirs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub group_taken: bool,
+    /// By worker: the offsets that this node's tasks have yet to read on the way to it. With the events in
+    /// the inboxes, they are its backlog. It is not serialized, so a report of several nodes lacks it.
+    #[serde(skip)]
+    pub unread: BTreeMap<String, u64>,
 }
 
 /// The statement that defines a SQL pipeline.
@@ -268,8 +273,14 @@ impl PipelineStatus {
             error: sink.error(),
             ..info(&sink.task)
         }));
-        let state = shared.state.lock();
         let all = shared.program().nodes();
+        let unread = |worker: String| {
+            let topics = shared.program().topics_before(&worker);
+            let is_before = |task: &&TaskInfo| topics.iter().any(|it| it.as_str() == task.topic);
+            (worker, tasks.iter().filter(is_before).map(TaskInfo::unread).sum::<u64>())
+        };
+        let unread = all.iter().filter_map(|node| node.worker.clone()).map(unread).collect();
+        let state = shared.state.lock();
         let micros = |at: usize, meter: &Meter| {
             let followers = all.iter().zip(&state.meters);
             let followers = followers.filter(|(node, _)| node.input == Some(ProcessorId(at)));
@@ -316,6 +327,7 @@ impl PipelineStatus {
             turnaround_us: Quantiles::of(&state.turnaround),
             busy_seconds: state.busy.as_secs_f64(),
             group_taken: state.is_group_taken,
+            unread,
             tasks,
         }
     }
@@ -330,6 +342,16 @@ impl TaskInfo {
     /// Whether it has been unable to continue for more than ten seconds.
     pub fn is_waiting(&self) -> bool {
         self.waits.as_ref().is_some_and(Wait::is_long)
+    }
+
+    /// The part of its lag that is neither in progress nor in an inbox, if it runs operators on this node.
+    fn unread(&self) -> u64 {
+        if self.standby || self.sink.is_some() {
+            return 0;
+        }
+        let events: u64 = self.inboxes.iter().map(|inbox| inbox.events).sum();
+        let in_progress = (self.position - self.committable_offset).max(0);
+        u64::try_from(self.lag - in_progress).unwrap_or(0).saturating_sub(events)
     }
 
     fn of(task: &TaskStatus, logs: &dyn LogAccess, now: Instant) -> Self {

@@ -290,6 +290,16 @@ fn outage_is_reported_with_its_backlog() {
     assert_eq!((world.check_calls(), world.check_status(), task(&world).lag), (Ok(()), Ok(()), 0));
 }
 
+#[test]
+fn backlog_includes_the_records_before_a_full_inbox() {
+    let mut world = calm();
+    world.cluster.0.lock().service.down = u64::MAX;
+    pass(&mut world, 110, 100);
+    let status = world.processes[0].as_ref().unwrap().pipeline.status_at(world.now());
+    let events = inbox(&task(&world)).events;
+    assert_eq!((events, status.unread["count"]), (INBOX.events as u64, 100 - events));
+}
+
 /// Returns what is wrong after the workers have failed all calls for an hour.
 fn broken_for_an_hour() -> Result<(), String> {
     let mut world = calm();

@@ -32,6 +32,15 @@ impl Program {
         firsts
     }
 
+    /// The inputs of the tasks that call a worker, and of all tasks whose records reach those.
+    pub(crate) fn topics_before(&self, worker: &str) -> BTreeSet<TopicName> {
+        let steps = self.nodes.iter().filter(|node| node.worker.as_deref() == Some(worker));
+        let read = steps.filter_map(|node| self.read_before(node));
+        let firsts = read.filter_map(|topic| self.group_of(&topic).first().cloned());
+        let firsts = firsts.flat_map(|first| self.upstream(&first, Links::Named));
+        firsts.flat_map(|first| self.read_with(&first).to_vec()).collect()
+    }
+
     /// The first topics of the tasks whose records reach those with this first topic, including itself.
     fn upstream(&self, first: &TopicName, links: Links) -> BTreeSet<TopicName> {
         let (mut found, mut next) = (BTreeSet::new(), vec![first.clone()]);

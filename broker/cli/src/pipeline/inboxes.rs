@@ -82,7 +82,7 @@ pub(super) fn describe(status: &PipelineStatus) -> Result<(), CommandError> {
             inboxes.iter().filter(|it| it.is_full).count().to_string(),
         ]
     };
-    let header = ["NODE", "WORKER", "BACKLOG", "OLDEST", "OPEN CALLS", "FULL INBOXES"];
+    let header = ["NODE", "WORKER", "IN INBOXES", "OLDEST", "OPEN CALLS", "FULL INBOXES"];
     output::table(&header, steps.into_iter().map(row).collect())
 }
 

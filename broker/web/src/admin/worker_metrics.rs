@@ -34,16 +34,21 @@ const WORKER_METRICS: &[WorkerMetric] = &[
     }),
 ];
 
-/// Name, help and value of a gauge of all inboxes that a pipeline has for a worker.
-type InboxMetric = (&'static str, &'static str, fn(&[&InboxStatus]) -> f64);
+/// Name, help and value of a gauge of all inboxes that a pipeline has for a worker, and of the unread records
+/// before them.
+type InboxMetric = (&'static str, &'static str, fn(&[&InboxStatus], u64) -> f64);
 
 const INBOX_METRICS: &[InboxMetric] = &[
-    ("pipeline_worker_backlog_events", "Events that wait for their results from a worker", |all| {
-        all.iter().map(|it| it.events).sum::<u64>() as f64
-    }),
-    ("pipeline_worker_backlog_seconds", "Age of the oldest event that waits for a worker", |all| {
-        all.iter().map(|it| it.oldest_ms).max().unwrap_or(0) as f64 / 1e3
-    }),
+    (
+        "pipeline_worker_backlog_events",
+        "Events that wait for a worker, including unread records",
+        |all, unread| (all.iter().map(|it| it.events).sum::<u64>() + unread) as f64,
+    ),
+    (
+        "pipeline_worker_backlog_seconds",
+        "Age of the oldest event that waits for a worker",
+        |all, _| all.iter().map(|it| it.oldest_ms).max().unwrap_or(0) as f64 / 1e3,
+    ),
 ];
 
 impl Collector for WorkerMetrics {
@@ -91,19 +96,19 @@ pub(super) fn encode_backlogs(
     encoder: &mut DescriptorEncoder<'_>,
     pipelines: &[PipelineStatus],
 ) -> fmt::Result {
-    let mut backlogs: BTreeMap<(&str, &str), Vec<&InboxStatus>> = BTreeMap::new();
+    let mut backlogs: BTreeMap<(&str, &str), (Vec<&InboxStatus>, u64)> = BTreeMap::new();
     for pipeline in pipelines {
-        for worker in pipeline.nodes.iter().filter_map(|node| node.worker.as_deref()) {
+        for (worker, unread) in &pipeline.unread {
             let tasks = pipeline.tasks.iter().filter(|task| !task.standby);
-            let inboxes = tasks.flat_map(|task| &task.inboxes).filter(|it| it.worker == worker);
-            backlogs.insert((&pipeline.name, worker), inboxes.collect());
+            let inboxes = tasks.flat_map(|task| &task.inboxes).filter(|it| it.worker == *worker);
+            backlogs.insert((&pipeline.name, worker), (inboxes.collect(), *unread));
         }
     }
     for (name, help, value) in INBOX_METRICS {
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-        for ((pipeline, worker), inboxes) in &backlogs {
+        for ((pipeline, worker), (inboxes, unread)) in &backlogs {
             let labels = [("pipeline", *pipeline), ("worker", *worker)];
-            ConstGauge::new(value(inboxes)).encode(family.encode_family(&labels)?)?;
+            ConstGauge::new(value(inboxes, *unread)).encode(family.encode_family(&labels)?)?;
         }
     }
     Ok(())

@@ -42,6 +42,9 @@ pub(super) fn backlogs(status: &PipelineStatus, rates: &[PipelineNode]) -> Vec<P
             PipelineWorker { records_per_s: rates.records_per_s, ..of(worker) }.add_to(&mut all);
         }
     }
+    for (worker, unread) in &status.unread {
+        PipelineWorker { events: *unread, ..of(worker) }.add_to(&mut all);
+    }
     for task in status.tasks.iter().filter(|task| !task.standby) {
         task.inboxes.iter().for_each(|inbox| of_inbox(inbox).add_to(&mut all));
         if let Some(wait) = task.waits.as_ref().filter(|it| is_for_worker(it) && it.is_long()) {

@@ -101,12 +101,11 @@ fn worker_is_created_replaced_and_deleted_under_a_pipeline() -> Tested {
     eventually("the flow has the backlog", || {
         Ok(shop.page("/console/api/flow")?.json()?["pipelines"][0]["workers"][0]["events"] == 2)
     })?;
-    let metrics = shop.page("/metrics")?.body;
     for line in [
         r#"vltava_worker_unavailable{worker="spent"} 1"#,
         r#"vltava_pipeline_worker_backlog_events{pipeline="shop",worker="spent"} 2"#,
     ] {
-        assert!(metrics.contains(line), "no {line} in {metrics}");
+        eventually(line, || Ok(shop.page("/metrics")?.body.contains(line)))?;
     }
     let reset = format!("pipeline reset shop --to-current --bootstrap {}", shop.0.bootstrap());
     shop.refuses(&reset, "would discard 2 events")?;
