@@ -8,11 +8,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use vltava_protocol::ids::{Offset, Timestamp, TopicName, TopicPartition};
 
 use super::{StreamTask, panic_reason};
-use crate::contract::{EventResult, Output};
+use crate::contract::{EventResult, ItemAnswer, Output};
 use crate::record::RawRecord;
 use crate::state::store::{Key, StateStore};
 use crate::state::timers::Timer;
-use crate::task::inbox::call::{Call, Item};
+use crate::task::inbox::call::{Call, Item, TIMER_REPEATS_MAX};
 use crate::task::inbox::event::{Event, SKIPPED};
 use crate::task::inbox::{Inboxes, Usage};
 use crate::task::outputs::failures::take_failure;
@@ -60,6 +60,10 @@ impl StreamTask {
         {
             let now = self.outputs.time;
             self.outputs.begin_record();
+            if let Some(reason) = self.why_rejected(call.inbox, &item) {
+                let results = vec![Err(reason); item.answer.results.len()];
+                item.answer = ItemAnswer { results, ..ItemAnswer::default() };
+            }
             self.stop = self.apply_events(call.inbox, &mut item, now).err();
             self.outputs.time = now;
             if self.stop.is_some() {
@@ -71,6 +75,19 @@ impl StreamTask {
         self.leave();
         self.outputs.begin_record();
         call.items.is_empty()
+    }
+
+    /// Why nothing of the answer to an item may be applied, so that its events fail.
+    fn why_rejected(&mut self, at: usize, item: &Item) -> Option<String> {
+        let (inboxes, rows) = (&mut self.outputs.inboxes, &self.outputs.state);
+        if inboxes.count_repeat(at, rows, item) {
+            return Some(format!(
+                "the worker has responded to this timer more than {TIMER_REPEATS_MAX} times in a row \
+                 with a wake_at that is not later"
+            ));
+        }
+        let limit = self.outputs.failures.state_bytes_max?;
+        inboxes.exceeds(at, rows, item, limit).then(|| FaultCause::StateLimit(limit).to_string())
     }
 
     /// Removes the events of an item, and emits their outputs. After a stop, all of that is rolled back.

@@ -118,6 +118,8 @@ pub(crate) struct Inbox {
     /// The number and the size of the events that are not indexed yet.
     unindexed: (usize, usize),
     pub(crate) lanes: Lanes,
+    /// By lane: how often in a row the response to its timer has set a timer that is not later.
+    repeats: BTreeMap<Key, u32>,
 }
 
 /// What is needed of an event without reading its row.
@@ -300,6 +302,7 @@ impl Inbox {
             bytes: 0,
             unindexed: (0, 0),
             lanes: Lanes::default(),
+            repeats: BTreeMap::new(),
         }
     }
 

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use vltava_streams::log_access::calls::CallError;
 use vltava_streams::testing::{TestDriver, TestRecord};
 use vltava_streams::{
-    BuildError, Keys, ORIGIN_HEADER, OnFault, REASON_HEADER, Stop, Timestamp, Topology, int64,
-    nullable, utf8, worker,
+    BuildError, Keys, Limits, ORIGIN_HEADER, OnFault, REASON_HEADER, Stop, Timestamp, Topology,
+    int64, nullable, utf8, worker,
 };
 
 use crate::ms;
@@ -84,6 +84,42 @@ fn keyed_worker_keeps_state_and_one_timer_across_failovers() {
         driver.advance(ms(pause));
     }
     assert_eq!(values(&mut driver, "out"), ["3 at 220", "1 at 520"]);
+}
+
+fn keyed(task_state_bytes: Option<usize>) -> TestDriver {
+    let t = Topology::new("t").on_fault(OnFault::DeadLetter("errors".to_owned()));
+    let t = t.limits(Limits { task_state_bytes, ..Limits::default() });
+    t.stream("in", (utf8(), utf8())).call_keyed("n", worker("w"), (utf8(), utf8())).to("out");
+    TestDriver::new(t.build().unwrap())
+}
+
+#[test]
+fn timer_that_is_always_set_to_the_same_time_fails() {
+    let mut calls = 0;
+    let mut driver = keyed(None).worker("w", move |item| {
+        calls += 1;
+        assert!(calls < 200, "the timer is repeated forever");
+        json!({ "wake_at": item["events"][0]["time"], "results": [[{ "value": "" }]] })
+    });
+    driver.send("in", TestRecord::new("k", ""));
+    (0..110).for_each(|_| driver.advance(ms(1)));
+    let errors = driver.read("errors");
+    assert_eq!((driver.read("out").len(), errors.len()), (1 + 100, 1));
+    assert!(errors[0].header_text(REASON_HEADER).unwrap().contains("wake_at that is not later"));
+}
+
+#[test]
+fn responses_to_a_backlog_keep_the_state_limit() {
+    let mut driver = keyed(Some(10_000));
+    for key in 0..20 {
+        driver.send("in", TestRecord::new(key.to_string(), ""));
+    }
+    let mut driver = driver
+        .worker("w", |_| json!({ "state": "x".repeat(1000), "results": [[{ "value": "" }]] }));
+    driver.advance(ms(1));
+    let (results, errors) = (driver.read("out").len(), driver.read("errors"));
+    assert!((5..10).contains(&results) && results + errors.len() == 20, "{results}");
+    assert!(errors[0].header_text(REASON_HEADER).unwrap().contains("limit of 10000 bytes"));
 }
 
 #[test]

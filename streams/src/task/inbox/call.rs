@@ -15,6 +15,9 @@ use crate::contract::{
 use crate::log_access::calls::{CallError, CallRequest};
 use crate::state::store::{Key, StateStore};
 
+/// How often in a row the response to a timer may set a timer that is not later, and so is due at once.
+pub(crate) const TIMER_REPEATS_MAX: u32 = 100;
+
 /// The events of a call. It owns their lanes: it must be applied, or be returned to its inbox.
 #[derive(Debug)]
 pub(crate) struct Call {
@@ -231,6 +234,32 @@ impl Inboxes {
             rows.put(&key, Some(&row));
             true
         })
+    }
+
+    /// Call this for each item before it is applied. Returns whether it exceeds [`TIMER_REPEATS_MAX`].
+    pub(crate) fn count_repeat(&mut self, at: usize, rows: &StateStore, item: &Item) -> bool {
+        let inbox = &mut self.all[at];
+        let before = inbox.repeats.remove(&item.lane).unwrap_or(0);
+        let ([(sequence, _)], Update::Set(wake_at)) = (&item.events[..], &item.answer.wake_at)
+        else {
+            return false;
+        };
+        let event = inbox.event(rows, *sequence);
+        let is_repeat = event.is_some_and(|it| it.is(TIMER) && *wake_at <= it.timestamp);
+        if is_repeat && before < TIMER_REPEATS_MAX {
+            inbox.repeats.insert(item.lane.clone(), before + 1);
+            return false;
+        }
+        is_repeat
+    }
+
+    /// Whether the state of an item would grow, and the task's state would then exceed `limit`. The inboxes
+    /// do not count, so that a backlog does not make its own events fail.
+    pub(crate) fn exceeds(&self, at: usize, rows: &StateStore, item: &Item, limit: usize) -> bool {
+        let Update::Set(state) = &item.answer.state else { return false };
+        let before = rows.get(&self.all[at].state_row(&item.lane[1..])).map_or(0, <[u8]>::len);
+        let waiting: usize = self.all.iter().map(|inbox| inbox.size().1).sum();
+        state.len() > before && rows.bytes().saturating_sub(waiting + before) + state.len() > limit
     }
 
     /// Removes the row of an event, and returns it unless it is a timer that is no longer set.
