@@ -265,6 +265,11 @@ impl PipelineStatus {
         self.tasks.is_empty() || self.tasks.iter().any(|task| task.is_lag_unknown)
     }
 
+    /// The number of events in the inboxes of its tasks.
+    pub fn events(&self) -> u64 {
+        self.tasks.iter().flat_map(|task| &task.inboxes).map(|inbox| inbox.events).sum()
+    }
+
     pub(crate) fn of(shared: &Shared, now: Instant) -> Self {
         let info = |task: &TaskStatus| TaskInfo::of(task, shared.access().as_ref(), now);
         let mut tasks: Vec<_> = shared.tasks().iter().map(|task| info(task)).collect();

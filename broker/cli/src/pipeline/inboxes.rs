@@ -36,19 +36,26 @@ pub(super) async fn skip(SkipArgs { name, id, list }: SkipArgs) -> Result<(), Co
 }
 
 /// Fails if events of a paused pipeline wait for a worker. Its committed offsets are past their records, so a
-/// reset would lose them even with `--to-current`.
-pub(super) async fn check_empty(admin: &str, before: &PipelineStatus) -> Result<(), CommandError> {
+/// reset would lose them even with `--to-current`. If that `is_accepted`, it only prints their number.
+pub(super) async fn check_empty(
+    admin: &str,
+    before: &PipelineStatus,
+    is_accepted: bool,
+) -> Result<(), CommandError> {
     if before.nodes.iter().all(|node| node.worker.is_none()) {
         return Ok(());
     }
     let path = format!("/pipelines/{}", percent_encoded(&before.name));
     let status: PipelineStatus = read(admin, &get(admin, &path, TIMEOUT).await?)?;
-    let events: u64 = status.tasks.iter().flat_map(|task| &task.inboxes).map(|it| it.events).sum();
-    let waiting = match events {
+    let waiting = match status.events() {
         0 if !status.is_lag_unknown() => return Ok(()),
         0 => "an unknown number of events".to_owned(),
-        _ => plural(events, "event"),
+        events => plural(events, "event"),
     };
+    if is_accepted {
+        output::warn(&format!("the reset discards {waiting} in the backlog of a worker"));
+        return Ok(());
+    }
     Err(CommandError::Failed(format!(
         "the reset would discard {waiting} in the backlog of a worker, whose records are before \
          the committed offsets: let the worker respond first, or add --force. Nothing was changed"

@@ -101,9 +101,7 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
     };
     change_state(&admin, &name, "pause").await?;
     let planned = async {
-        if !force && !target.is_earliest() {
-            super::inboxes::check_empty(&admin, &status).await?;
-        }
+        super::inboxes::check_empty(&admin, &status, force || target.is_earliest()).await?;
         plan_all(&mut connected, &name, &sources, &target).await
     };
     let planned = planned.await.and_then(|moved| {

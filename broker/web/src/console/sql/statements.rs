@@ -352,13 +352,33 @@ impl Runner<'_> {
     }
 
     fn drop_pipeline(&mut self, name: &Name, if_exists: bool) -> Result<(), Stop> {
+        let discarded = self.events_to_discard(&name.text)?;
         let existed =
             self.session.complete(self.session.access().drop_statement(name, if_exists))??;
         self.say(format!(
             "pipeline {} {}",
             name.text,
             if existed { "dropped" } else { "does not exist" }
-        ))
+        ))?;
+        let Some(events) = discarded.filter(|_| existed) else { return Ok(()) };
+        self.session.send(&Line::Warning(format!("discarded {events} that waited for a worker")))
+    }
+
+    /// The events in the inboxes of a statement, as a text with their number. `None` if there are none.
+    fn events_to_discard(&self, name: &str) -> Result<Option<String>, Stop> {
+        let metadata = self.session.access().metadata();
+        if metadata.visible_statement(name).is_none_or(|it| it.uses.workers.is_empty()) {
+            return Ok(None);
+        }
+        let (reports, _) =
+            self.session.wait(self.session.collector.pipeline_reports(Some(name.to_owned())))?;
+        let status = reports.first().map(|report| &report.status);
+        Ok(match status.map_or((0, true), |it| (it.events(), it.is_lag_unknown())) {
+            (0, false) => None,
+            (0, true) => Some("an unknown number of events".to_owned()),
+            (events, false) => Some(plural(events, "event")),
+            (events, true) => Some(format!("at least {}", plural(events, "event"))),
+        })
     }
 
     fn set_paused(&mut self, name: &Name, is_paused: bool) -> Result<(), Stop> {

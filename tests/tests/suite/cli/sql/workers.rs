@@ -1,6 +1,7 @@
 //! Workers in queries, dry runs and replacements.
 
 use serde_json::{Value, json};
+use vltava_tests::harness::sql::Sql;
 use vltava_tests::harness::{Tested, eventually, http};
 
 use super::{broker_with_orders, run, sql, succeed};
@@ -56,6 +57,21 @@ pub(super) fn query_calls_workers_only_if_asked_and_never_pushes() -> Tested {
     let created = succeed(&broker, &[], &PUSH.replace("crm", "later"))?;
     assert!(created.contains("Its records will wait: worker later does not exist."), "{created}");
     refuses(&["--yes"], PUSH, "rows that wait for a worker would go elsewhere")?;
+    succeed(
+        &broker,
+        &[],
+        "CREATE PIPELINE lost AS INSERT INTO WORKER absent SELECT id FROM orders",
+    )?;
+    let mut events = 0;
+    eventually("all orders wait for the worker", || {
+        let report = Sql::at(broker.admin()).report("lost")?;
+        let tasks = report["tasks"].as_array().ok_or("no tasks")?;
+        let waiting = |task: &Value| task["inboxes"][0]["events"].as_u64();
+        events = tasks.iter().filter_map(waiting).sum::<u64>();
+        Ok(events > 1 && tasks.iter().all(|task| waiting(task) == task["lag"].as_u64()))
+    })?;
+    let warning = sql(&broker, &[], "DROP PIPELINE lost")?.stderr;
+    assert!(warning.contains(&format!("{events} events that waited for a worker")), "{warning}");
     create("later", &crm)?;
     eventually("the row is pushed", || {
         Ok(pushes.try_iter().any(|(_, body)| body == br#"{"twice":4}"#))
