@@ -347,7 +347,7 @@ fn events_that_get_status_502_delay_only_their_keys_and_never_fail() {
     world.cluster.0.lock().service.jammed = u64::MAX;
     pass(&mut world, 40, 40);
     world.cluster.0.lock().service.down = 0;
-    pass(&mut world, 30, 0);
+    pass(&mut world, 60, 0);
     world.check_progress().unwrap();
     // The record 40 would kill the worker. With other traffic, an event with status 500 would now fail.
     world.sent += 1;
@@ -358,7 +358,7 @@ fn events_that_get_status_502_delay_only_their_keys_and_never_fail() {
     let shown = inbox(&waiting).failing_events();
     let origins: BTreeSet<_> = shown.filter_map(|event| event.origin.clone()).collect();
     assert_eq!(origins, jams.iter().map(|number| format!("in/0/{number}")).collect());
-    assert_eq!(waiting.waits.map(|wait| wait.reason), Some(WaitReason::Event));
+    assert_eq!(inbox(&waiting).outage, None);
     world.cluster.0.lock().service.jammed = 0;
     pass(&mut world, 60, 0);
     assert_eq!(world.check_calls(), Ok(()));

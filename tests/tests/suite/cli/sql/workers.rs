@@ -60,7 +60,7 @@ pub(super) fn query_calls_workers_only_if_asked_and_never_pushes() -> Tested {
     succeed(
         &broker,
         &[],
-        "CREATE PIPELINE lost AS INSERT INTO WORKER absent SELECT id FROM orders",
+        "CREATE PIPELINE lost AS INSERT INTO WORKER nobody SELECT id FROM orders",
     )?;
     let mut events = 0;
     eventually("all orders wait for the worker", || {
