@@ -161,6 +161,7 @@ pub enum FaultCause {
     TooMuch,
     #[error("it matches more than {0} records of the other stream")]
     TooManyMatches(u32),
+    // The finding `PipelineRejects` recognizes the start of this text in dead letters.
     #[error("it would add to the state of its task, which has reached the limit of {0} bytes")]
     StateLimit(usize),
     #[error("its time is before 1970, which a timestamp cannot be")]

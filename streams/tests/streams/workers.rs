@@ -119,7 +119,12 @@ fn responses_to_a_backlog_keep_the_state_limit() {
     driver.advance(ms(1));
     let (results, errors) = (driver.read("out").len(), driver.read("errors"));
     assert!((5..10).contains(&results) && results + errors.len() == 20, "{results}");
-    assert!(errors[0].header_text(REASON_HEADER).unwrap().contains("limit of 10000 bytes"));
+    assert!(
+        errors[0]
+            .header_text(REASON_HEADER)
+            .unwrap()
+            .starts_with("it would add to the state of its task")
+    );
 }
 
 #[test]

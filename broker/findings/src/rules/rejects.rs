@@ -5,6 +5,9 @@ use super::{About, Commands, Finding, Level, Rule, Step, step};
 use crate::stats::{PipelineNode, PipelineStats};
 use crate::text::{name, plural, printable};
 
+/// The start of the reason in the dead letter of a record that has failed at the limit of the state.
+const STATE_LIMIT_REASON: &str = "it would add to the state of its task";
+
 pub(super) fn pipeline(pipeline: &PipelineStats, commands: &Commands) -> Vec<Finding> {
     let late = pipeline.nodes.iter().filter_map(|node| late(pipeline, node, commands));
     late.chain(rejects(pipeline, commands)).collect()
@@ -34,7 +37,14 @@ fn rejects(pipeline: &PipelineStats, commands: &Commands) -> Option<Finding> {
     let because =
         if reasons.is_empty() { String::new() } else { format!(": {}", reasons.join(", ")) };
     let describe = |text| step(text, commands.about("pipeline describe", &pipeline.name));
+    // These records are valid, and all later ones will fail too.
+    let is_full = pipeline.reasons.iter().any(|(reason, _)| reason.starts_with(STATE_LIMIT_REASON));
     let step = match &pipeline.dead_letter_topic {
+        Some(topic) if is_full => consume(
+            "Raise the limit of its state (`state_limit` in SQL), or keep less state. To see them:",
+            topic,
+            commands,
+        ),
         Some(topic) => {
             consume("Fix their producer. To see them, with the reasons:", topic, commands)
         }
@@ -49,7 +59,7 @@ fn rejects(pipeline: &PipelineStats, commands: &Commands) -> Option<Finding> {
         plural(per_minute, "record")
     );
     Some(Finding {
-        level: Level::Info,
+        level: if is_full { Level::Warning } else { Level::Info },
         rule: Rule::PipelineRejects,
         title,
         cause: format!("That is {share:.1} % of its input{because}."),
@@ -144,6 +154,16 @@ mod tests {
         }
         let nodes = vec![PipelineNode { late_per_s: 0.0, ..window }];
         assert_eq!(of_two_nodes(&PipelineStats { nodes, ..PipelineStats::default() }), []);
+    }
+
+    #[test]
+    fn records_that_fail_at_the_state_limit_are_a_warning() {
+        for (reason, level) in [("not JSON", Level::Info), (STATE_LIMIT_REASON, Level::Warning)] {
+            let reasons = vec![(reason.to_owned(), 1)];
+            let found =
+                of_two_nodes(&PipelineStats { rejects_per_s: 1.0, reasons, ..Default::default() });
+            assert_eq!(found[0].level, level);
+        }
     }
 
     #[test]

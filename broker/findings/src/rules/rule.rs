@@ -178,8 +178,9 @@ rules! {
     SchemaMeaningChanged [Warning]:
         "A new version of a subject has changed a unit or a scale, which compatibility levels accept. \
          Consumers may misread values. The finding stays for a day, or until the next version.",
-    PipelineRejects [Info]:
-        "A pipeline rejects records, or fails to process them.",
+    PipelineRejects [Warning, Info]:
+        "A pipeline rejects records, or fails to process them. \
+         It is a warning if its dead letters show that its state is at the limit.",
     PipelineRecordsLate [Info]:
         "Records arrive too late for a pipeline's windows, so they are missing from the results.",
     UserAtLimit [Warning, Info]:
