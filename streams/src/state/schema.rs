@@ -62,10 +62,20 @@ pub(crate) fn is_inbox(shape: &str) -> bool {
     matches!(shape.split(' ').next(), Some("call" | "push"))
 }
 
-/// Whether events wait for a worker in a store.
-fn has_events(rows: &StateStore, name: &str, shape: &str) -> bool {
-    (is_inbox(shape) || shape.starts_with("call_keyed "))
-        && rows.at(&inbox_prefix(name)).next().is_some()
+/// The number of events that wait for a worker in a store.
+fn events_in(rows: &StateStore, name: &str, shape: &str) -> usize {
+    if !is_inbox(shape) && !shape.starts_with("call_keyed ") {
+        return 0;
+    }
+    rows.at(&inbox_prefix(name)).count()
+}
+
+/// Logs the number of events that are discarded with a store, if it has any.
+fn warn_of_events(rows: &StateStore, pipeline: &str, store: &str, shape: &str) {
+    let events = events_in(rows, store, shape);
+    if events > 0 {
+        tracing::warn!(pipeline, store, events, "discarding events that wait for a worker");
+    }
 }
 
 /// Compares the stored schemas with those of the program, and updates them. An error says why the task cannot
@@ -80,6 +90,7 @@ pub(crate) fn reconcile(
     let (mut leaving, mut returning_stores) = (Vec::new(), Vec::new());
     for (name, StoredSchema { shape, is_away }) in &before {
         let is_forgotten = wanted.forgotten.contains(name) || planted(Bug::OthersForgotten);
+        let events = || events_in(rows, name, shape);
         match wanted.here.get(name) {
             Some(wanted) if is_same(shape, wanted) => {
                 returning_stores.extend(is_away.then(|| name.clone()));
@@ -89,11 +100,13 @@ pub(crate) fn reconcile(
                 gone.push(name.clone());
                 known.remove(name);
             }
-            _ if is_inbox(shape) && !has_events(rows, name, shape) => _ = known.remove(name),
-            None if has_events(rows, name, shape) => {
+            _ if is_inbox(shape) && events() == 0 => _ = known.remove(name),
+            _ if events() > 0 => {
                 return Err(format!(
-                    "records wait for a worker in the store {name:?}, which these tasks no longer have: run \
-                     the former version until it has sent them, or discard them with {}",
+                    "records wait for a worker in the store {name:?} ({} in this task), which these tasks \
+                     no longer have in that form: run the former version until it has sent them, or \
+                     discard them and the store with {}",
+                    events(),
                     forgetting(wanted.pipeline, name)
                 ));
             }
@@ -141,6 +154,9 @@ pub(crate) fn reconcile(
         let here = || StoredSchema { shape: shape.clone(), is_away: false };
         known.entry(name.clone()).or_insert_with(here);
     }
+    for name in &gone {
+        warn_of_events(rows, wanted.pipeline, name, &before[name].shape);
+    }
     if !gone.is_empty() {
         clear_stores(rows, &gone);
     }
@@ -168,6 +184,7 @@ pub(crate) fn forget(
             wanted.pipeline
         ));
     }
+    warn_of_events(rows, wanted.pipeline, name, shape);
     known.remove(name);
     write(rows, &known);
     clear_stores(rows, &[name.to_owned()]);

@@ -218,7 +218,8 @@ fn step_can_be_removed_only_when_no_event_waits() {
         t.build().unwrap()
     };
     let mut driver = backlog(shouting(OnFault::Stop), &["a"]);
-    assert!(driver.upgrade(without()).unwrap_err().contains("records wait for a worker"));
+    let reason = driver.upgrade(without()).unwrap_err();
+    assert!(reason.contains("records wait for a worker") && reason.contains("(1 in this task)"));
     let mut driver = driver.worker("w", upper);
     driver.advance(ms(1));
     assert_eq!((values(&mut driver, "out").len(), driver.upgrade(without())), (1, Ok(())));
