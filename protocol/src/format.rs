@@ -13,6 +13,10 @@ use crate::version::ClusterVersion;
 
 mod strict;
 
+/// The start of the reason in the dead letter of a record that has failed at the limit of its task's state.
+/// Findings recognize it, also in the dead letters that other releases have written, so it must not change.
+pub const STATE_LIMIT_REASON: &str = "it would add to the state of its task";
+
 /// Data that is intact, but has content that this build does not know. It is not damage: it must not be
 /// skipped, truncated, repaired or replaced.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -10,6 +10,7 @@ use std::fmt;
 use std::panic::Location;
 use std::time::Instant;
 
+use vltava_protocol::format::STATE_LIMIT_REASON;
 use vltava_protocol::ids::{Offset, Timestamp, TopicPartition};
 use vltava_protocol::record::batch::BatchHeader;
 use vltava_protocol::record::record::{Record as WireRecord, RecordError, Records};
@@ -161,8 +162,7 @@ pub enum FaultCause {
     TooMuch,
     #[error("it matches more than {0} records of the other stream")]
     TooManyMatches(u32),
-    // The finding `PipelineRejects` recognizes the start of this text in dead letters.
-    #[error("it would add to the state of its task, which has reached the limit of {0} bytes")]
+    #[error("{STATE_LIMIT_REASON}, which has reached the limit of {0} bytes")]
     StateLimit(usize),
     #[error("its time is before 1970, which a timestamp cannot be")]
     Timestamp,

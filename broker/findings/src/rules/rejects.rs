@@ -1,12 +1,11 @@
 //! Findings about the records that a pipeline rejects, and about those that are too late. Each is about
 //! the sum of all nodes.
 
+use vltava_protocol::format::STATE_LIMIT_REASON;
+
 use super::{About, Commands, Finding, Level, Rule, Step, step};
 use crate::stats::{PipelineNode, PipelineStats};
 use crate::text::{name, plural, printable};
-
-/// The start of the reason in the dead letter of a record that has failed at the limit of the state.
-const STATE_LIMIT_REASON: &str = "it would add to the state of its task";
 
 pub(super) fn pipeline(pipeline: &PipelineStats, commands: &Commands) -> Vec<Finding> {
     let late = pipeline.nodes.iter().filter_map(|node| late(pipeline, node, commands));
