@@ -31,6 +31,13 @@ pub(super) async fn finish(FinishArgs { pipeline, until }: FinishArgs) -> Result
         output::warn(&format!(
             "{name} has not finished yet, still waiting: `vltava pipeline describe` shows its progress"
         ));
+        let status = serde_json::from_slice::<PipelineStatus>(&answer.body).unwrap_or_default();
+        if status.nodes.iter().any(|node| node.operator == "call_keyed") {
+            output::warn(
+                "each timer that is due needs a call to its worker, so this does not end while a worker \
+                 keeps setting timers faster than it responds to them. An interrupt ends only this command",
+            );
+        }
     }
     while answer.status == ACCEPTED {
         answer = post(&list.admin, &path, CHANGE_TIMEOUT).await?;
