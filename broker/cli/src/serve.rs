@@ -15,7 +15,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use vltava::process::{self, StopSignals};
 use vltava::start::{self, Faults, SealedTopics, StartError};
 use vltava_metadata::config::BrokerConfig;
-use vltava_metadata::config::broker::{ClusterFlags, Flags, HostPort, address};
+use vltava_metadata::config::broker::{ClusterFlags, Flags, HostPort, address, host_and_port};
 use vltava_metadata::config::settings::Settings;
 use vltava_metadata::config::sources::{Collected, SettingsFile};
 use vltava_metadata::time::short_duration_ms;
@@ -243,7 +243,7 @@ async fn serve(
         let is_anywhere = address.ip().is_unspecified();
         let own = if is_anywhere { "localhost".to_owned() } else { address.ip().to_string() };
         let (host, port) = advertised.unwrap_or((own, address.port()));
-        output::lines(&instructions(&setup, &format!("{host}:{port}")))?;
+        output::lines(&instructions(&setup, &host_and_port(&host, port)))?;
     }
     let stdin_ended = stdin_ended(args.until_stdin_ends);
     process::run(running, signals, args.stop_timeout, stdin_ended).await.map_err(refused)

@@ -6,10 +6,11 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use rustix::net::sockopt::set_ipv6_v6only;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{Notify, watch};
 use tokio::task::{Id, JoinHandle, JoinSet};
@@ -111,9 +112,29 @@ pub struct Server {
 }
 
 /// Binds `addr` early, so that a port in use is detected before anything else starts. Port 0
-/// selects a free port.
+/// selects a free port. `[::]` means all addresses of both families, or those of IPv4 on a machine without
+/// IPv6.
 pub fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
-    let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    bind_with(addr, TcpSocket::new_v6)
+}
+
+fn bind_with(
+    mut addr: SocketAddr,
+    new_v6: fn() -> io::Result<TcpSocket>,
+) -> io::Result<TcpListener> {
+    let socket = if addr.is_ipv4() {
+        TcpSocket::new_v4()?
+    } else if addr.ip() != Ipv6Addr::UNSPECIFIED {
+        new_v6()?
+    } else if let Ok(socket) = new_v6() {
+        // The default depends on the system and its settings.
+        set_ipv6_v6only(&socket, false)?;
+        socket
+    } else {
+        info!(port = addr.port(), "IPv6 is not available, so this port accepts only IPv4");
+        addr.set_ip(Ipv4Addr::UNSPECIFIED.into());
+        TcpSocket::new_v4()?
+    };
     // Connections of an earlier process in TIME_WAIT must not block the port.
     socket.set_reuseaddr(true)?;
     socket.bind(addr)?;
@@ -306,7 +327,9 @@ impl Acceptor {
                 }
                 () = changed(&mut self.limits) => {}
                 accepted = listener.accept(), if has_capacity => match accepted {
-                    Ok((socket, addr)) => {
+                    Ok((socket, mut addr)) => {
+                        // On `[::]`, a client with IPv4 has an address such as `::ffff:10.0.0.1`.
+                        addr.set_ip(addr.ip().to_canonical());
                         if let Some((delay, pause)) = self.charge(addr) {
                             self.admit(socket, addr, delay, &make);
                             sleep_unless_zero(pause).await;

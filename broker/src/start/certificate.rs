@@ -89,7 +89,7 @@ mod tests {
         let config = BrokerConfig::new(flags, settings).unwrap();
         assert_eq!(
             hosts(&config.flags, &[&config.listeners().unwrap()[0]]),
-            ["all", "outside", "named", "fd00:0::1", "0.0.0.0", "10.0.0.1", "10.0.0.2"]
+            ["all", "outside", "named", "fd00:0::1", "::", "10.0.0.1", "10.0.0.2"]
         );
     }
 }

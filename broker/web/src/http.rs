@@ -36,7 +36,7 @@ use vltava_node::tasks;
 use vltava_node::telemetry::failures::Failures;
 use vltava_node::workers::CLUSTER_HEADER;
 
-pub(crate) use self::origin_guard::Exposure;
+pub(crate) use self::origin_guard::{Exposure, name_of};
 use self::requester::CurrentLogin;
 pub(crate) use self::requester::Requester;
 pub(crate) use self::response_memory::{Reservation, ResponseMemory};

@@ -14,6 +14,7 @@ use vltava_client::{Client, ClientError, ClusterPartition, ClusterTopic, Cluster
 use vltava_findings::rules::Finding;
 use vltava_findings::text::plural;
 use vltava_findings::verdict::{Verdict, is_outage};
+use vltava_metadata::config::broker::host_and_port;
 use vltava_protocol::ids::NodeId;
 
 use crate::security::usage::remarks;
@@ -108,7 +109,7 @@ pub(super) async fn run(args: &ClientArgs) -> Result<(), CommandError> {
     let row = |node: &NodeId| {
         let Load { leads, replicas, behind } = load(node);
         let known = view.nodes.iter().find(|it| it.id == *node);
-        let address = known.map_or("-".to_owned(), |it| format!("{}:{}", it.host, it.port));
+        let address = known.map_or("-".to_owned(), |it| host_and_port(&it.host, it.port));
         let role = match () {
             () if status.quorum.is_err() => "-",
             () if view.controller == Some(*node) => "leader",

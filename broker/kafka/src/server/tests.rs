@@ -114,6 +114,17 @@ async fn a_port_in_use_is_an_error_at_bind() {
     server.shutdown_within(TIMEOUT).await;
 }
 
+#[tokio::test]
+async fn wildcard_of_ipv6_accepts_ipv4_with_and_without_ipv6() {
+    let without_ipv6: fn() -> io::Result<TcpSocket> = || Err(rustix::io::Errno::AFNOSUPPORT.into());
+    let all = "[::]:0".parse().unwrap();
+    for listener in [bind(all), bind_with(all, without_ipv6)] {
+        let listener = listener.unwrap();
+        TcpStream::connect(("127.0.0.1", listener.local_addr().unwrap().port())).await.unwrap();
+    }
+    assert!(bind_with("[::1]:0".parse().unwrap(), without_ipv6).is_err());
+}
+
 #[test]
 fn log_lines_show_a_bounded_client_id() {
     let addr = "127.0.0.1:1".parse().unwrap();

@@ -8,7 +8,7 @@
 use vltava_protocol::record::batch::TimestampType;
 use vltava_storage::log::Durability;
 
-pub use self::flags::{ClusterFlags, Flags, HostPort, address};
+pub use self::flags::{ClusterFlags, Flags, HostPort, address, host_and_port};
 use super::key::{Bound, ConfigKey, Synonym, Unit, key, unset};
 use super::no_effect::{
     ALL_AT_ONCE, ALL_PROTOCOLS, BUFFERS, CLEANS, CORES, FIXED, GROWS, MAJORITY, NO_JITTER,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use super::broker::{BrokerConfig, HostPort, address};
+use super::broker::{BrokerConfig, HostPort, address, host_and_port};
 use super::key::ConfigError;
 
 /// One listener.
@@ -138,10 +138,9 @@ impl BrokerConfig {
                     return Err(refuse(rule.to_owned()));
                 }
             };
-            let host = if host.is_empty() { "0.0.0.0" } else { host };
-            let bracketed = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
+            let host = if host.is_empty() { "::" } else { host };
             listeners.push(Listener {
-                listen: address(&format!("{bracketed}:{port}")).map_err(refuse)?,
+                listen: address(&host_and_port(host, port)).map_err(refuse)?,
                 advertise,
                 name: name.to_owned(),
                 is_encrypted,
@@ -257,6 +256,7 @@ mod tests {
         ]);
         let [only] = &all.unwrap()[..] else { panic!() };
         assert_eq!((&*only.name, only.listen.port(), &only.advertise), ("PLAINTEXT", 9092, &None));
+        assert_eq!(only.listen.to_string(), "[::]:9092");
     }
 
     #[test]

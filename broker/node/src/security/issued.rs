@@ -217,9 +217,13 @@ fn names(hosts: &[String]) -> Vec<String> {
 /// The address at which most others reach this machine.
 pub fn routed_address() -> Option<IpAddr> {
     // This sends nothing: connecting a datagram socket only selects a route.
-    let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
-    socket.connect("192.0.2.1:9").ok()?;
-    Some(socket.local_addr().ok()?.ip())
+    [("0.0.0.0:0", "192.0.2.1:9"), ("[::]:0", "[2001:db8::1]:9")].into_iter().find_map(
+        |(from, to)| {
+            let socket = UdpSocket::bind(from).ok()?;
+            socket.connect(to).ok()?;
+            Some(socket.local_addr().ok()?.ip())
+        },
+    )
 }
 
 /// The addresses in the tables of Linux, without those that are only valid on one link.

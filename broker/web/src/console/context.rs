@@ -11,14 +11,15 @@ use serde_json::{Value, json};
 use vltava_findings::action::Action;
 use vltava_findings::overview::Cluster;
 use vltava_findings::rules::{Commands, Step};
+use vltava_metadata::config::broker::host_and_port;
 use vltava_metadata::security::{Operation, Principal, Resource, TopicKey};
 use vltava_node::access::Access;
 
 use super::error::ApiError;
 use crate::collect::Collector;
 use crate::collect::visible::{RECORDS_HIDDEN, is_protected, shows_records};
-use crate::http::Requester;
 use crate::http::login::{HttpLogin, LoginFailure};
+use crate::http::{Requester, name_of};
 use crate::rest::RecordWriter;
 
 /// The default addresses of commands, which can be omitted.
@@ -167,9 +168,7 @@ impl RequestContext {
         let own = metadata.brokers().get(&self.access().node_id());
         let bootstrap = own.map_or_else(String::new, |own| {
             let is_wildcard = own.host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
-            let name =
-                if is_wildcard { host.rsplit_once(':').map_or(host, |it| it.0) } else { &own.host };
-            format!("{name}:{}", own.port)
+            host_and_port(if is_wildcard { name_of(host) } else { &own.host }, own.port)
         });
         let unless = |address: String, defaults: [&str; 2]| {
             if defaults.contains(&&*address) { String::new() } else { address }

@@ -6,6 +6,7 @@ use vltava_findings::action::Action;
 use vltava_findings::overview::{Cluster, ShownFinding};
 use vltava_findings::rules::About;
 use vltava_findings::stats::NodeStats;
+use vltava_metadata::config::broker::host_and_port;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_node::peer_request;
 use vltava_protocol::ids::NodeId;
@@ -117,7 +118,7 @@ async fn nodes(cx: RequestContext) -> Json<ClusterPage> {
         let (node, info) = (member.node, metadata.brokers().get(&NodeId(member.node)));
         NodeRow {
             node,
-            address: info.map(|info| format!("{}:{}", info.host, info.port)),
+            address: info.map(|info| host_and_port(&info.host, info.port)),
             peer_address: member.address.clone(),
             rack: info.and_then(|info| info.rack.clone()),
             is_up: !cluster.down.contains(&node),

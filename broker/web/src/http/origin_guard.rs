@@ -97,7 +97,7 @@ fn host_of(url: &str) -> Option<&str> {
 }
 
 /// The name or the address in a `Host` header, without port and brackets.
-fn name_of(host: &str) -> &str {
+pub(crate) fn name_of(host: &str) -> &str {
     let name = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|digit| digit.is_ascii_digit()) => name,
         _ => host,

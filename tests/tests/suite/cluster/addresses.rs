@@ -1,5 +1,6 @@
 //! Addresses that change, resolve late, or depend on where a client is, as with containers.
 
+use std::net::TcpListener;
 use std::thread;
 
 use rand::seq::{IndexedRandom, SliceRandom};
@@ -29,6 +30,7 @@ pub(super) fn add(suite: &mut Suite) {
         .add(external_client_gets_the_external_address_of_every_node)
         .needs(&[Need::Namespaces])
         .takes(3, 50);
+    suite.add(listener_without_a_host_serves_both_families).takes(2, 30);
     suite.add(pod_ignores_the_address_of_the_image).needs(&[Need::Namespaces]).takes(2, 50);
 }
 
@@ -38,6 +40,17 @@ fn advertised(bootstrap: &str) -> Tested<Vec<String>> {
     let mut brokers = response.brokers;
     brokers.sort_unstable_by_key(|broker| broker.node_id.0);
     Ok(brokers.iter().map(|it| format!("{}:{}", it.host.as_str(), it.port)).collect())
+}
+
+/// Each client gets an address of its own family. On a machine without IPv6, the broker must still serve IPv4.
+fn listener_without_a_host_serves_both_families() -> Tested {
+    let broker = Broker::start(BrokerOptions::new(BINARY).set("listeners", "PLAINTEXT://:0"))?;
+    let port = broker.address().port();
+    assert_eq!(advertised(&format!("127.0.0.1:{port}"))?, [format!("127.0.0.1:{port}")]);
+    if TcpListener::bind("[::1]:0").is_ok() {
+        assert_eq!(advertised(&format!("[::1]:{port}"))?, [format!("::1:{port}")]);
+    }
+    Ok(())
 }
 
 /// Before that, one node gets the list while the others have not moved yet. Afterwards, one moves once more,

@@ -1,6 +1,7 @@
 //! The settings of the process, which come from the flags of `vltava serve`.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 
@@ -10,6 +11,11 @@ use crate::config::settings::Settings;
 
 /// The host and the port that clients connect to.
 pub type HostPort = (String, u16);
+
+/// `HOST:PORT`, with an IPv6 address in brackets.
+pub fn host_and_port(host: &str, port: impl Display) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
 
 /// Parses an address to listen on. Resolves a name.
 pub fn address(text: &str) -> Result<SocketAddr, String> {
@@ -63,7 +69,8 @@ pub(super) fn add_flags(settings: &mut Settings, flags: &Flags) {
         if let Some((host, port)) = &flags.advertise
             && settings.get("advertised.listeners").is_none()
         {
-            settings.insert("advertised.listeners", format!("PLAINTEXT://{host}:{port}"));
+            let address = host_and_port(host, port);
+            settings.insert("advertised.listeners", format!("PLAINTEXT://{address}"));
         }
     }
 }

@@ -29,11 +29,11 @@ app.kubernetes.io/component: broker
 
 {{/* The settings of a broker as JSON: those of the user, and those that must match the manifests. */}}
 {{- define "vltava.settings" -}}
-{{- $fixed := dict "listeners" "PLAINTEXT://0.0.0.0:9092" "cluster.secret.file" "/etc/vltava/secret/cluster.secret" }}
+{{- $fixed := dict "listeners" "PLAINTEXT://[::]:9092" "cluster.secret.file" "/etc/vltava/secret/cluster.secret" }}
 {{- $_ := set $fixed "http.ssl.enable" (not (empty .Values.tlsSecret)) }}
 {{- $settings := dict }}
 {{- if .Values.tlsSecret }}
-  {{- $_ := set $fixed "listeners" "SASL_SSL://0.0.0.0:9092" }}
+  {{- $_ := set $fixed "listeners" "SASL_SSL://[::]:9092" }}
   {{- $_ := set $fixed "ssl.keystore.location" "/etc/vltava/tls/tls.crt,/etc/vltava/tls/tls.key" }}
   {{- $_ := set $fixed "cluster.first.user.file" "/etc/vltava/secret/admin.properties" }}
   {{- $_ := set $fixed "authorizer.class.name" "org.apache.kafka.metadata.authorizer.StandardAuthorizer" }}
@@ -41,7 +41,7 @@ app.kubernetes.io/component: broker
 {{- end }}
 {{- with .Values.external.domain }}
   {{- $_ := required "external.domain needs tlsSecret: the cluster would be open to everybody" $.Values.tlsSecret }}
-  {{- $_ := set $fixed "listeners" "SASL_SSL://0.0.0.0:9092,EXTERNAL://0.0.0.0:9094" }}
+  {{- $_ := set $fixed "listeners" "SASL_SSL://[::]:9092,EXTERNAL://[::]:9094" }}
   {{- $_ := set $fixed "listener.security.protocol.map" "SASL_SSL:SASL_SSL,EXTERNAL:SASL_SSL" }}
   {{- $_ := set $fixed "advertised.listeners" (printf "EXTERNAL://$(POD_NAME).%s:9094" .) }}
 {{- end }}

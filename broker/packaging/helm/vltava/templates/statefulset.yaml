@@ -45,11 +45,11 @@ spec:
             - --data-dir=/data/vltava
             - --advertise={{ $host }}:9092
             # Not the pod's name, which may not resolve yet.
-            - --listen-peers=0.0.0.0:9093
-            - --admin=0.0.0.0:9644
+            - "--listen-peers=[::]:9093"
+            - "--admin=[::]:9644"
             - --stop-timeout={{ .Values.stopTimeoutSeconds }}s
             {{- if .Values.restApi }}
-            - --http=0.0.0.0:8082
+            - "--http=[::]:8082"
             {{- end }}
             {{- range $key, $value := include "vltava.settings" . | fromJson }}
             {{- /* Helm would print a large number as 1e+09. */}}
