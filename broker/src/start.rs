@@ -265,7 +265,7 @@ async fn start_node(
     let listeners = listeners::bind(&config, &policy)?;
     let clock = faults.clock.clone();
     let tls = Tls::open(&config, &listeners, &clock)?;
-    let (pages, stage) = Pages::bind(flags, tls.http.clone())?;
+    let (pages, stage) = Pages::bind(&config, tls.http.clone())?;
     let (peer_listener, own_address) = cluster::bind(&config, &policy, &stage).await?;
     stage.set("recovering the data directory");
     let (OpenedLogDir { log_dir, flusher }, lock) = open_directory(flags, &faults)?;

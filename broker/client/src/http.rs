@@ -188,7 +188,6 @@ async fn connect<'a>(
         Some(address) => (address, true),
         None => (address.strip_prefix("http://").unwrap_or(address), false),
     };
-    let address = address.trim_end_matches('/');
     let tls = tls.filter(|_| is_encrypted);
     if is_encrypted && tls.is_none() {
         return Err(refusal(address, "https:// needs security.protocol=SSL or SASL_SSL"));
@@ -229,6 +228,19 @@ async fn send(
     }
 }
 
+/// Splits the address of a listener behind a reverse proxy from its path. Adds the port of its scheme.
+fn split_path(url: &str) -> (String, &str) {
+    let start = url.find("://").map_or(0, |at| at + "://".len());
+    let (address, path) = url.split_at(url[start..].find('/').map_or(url.len(), |at| start + at));
+    let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    let port = match &url[..start] {
+        "http://" if !has_port => ":80",
+        "https://" if !has_port => ":443",
+        _ => "",
+    };
+    (format!("{address}{port}"), path.trim_end_matches('/'))
+}
+
 /// Also returns the time in `Retry-After`.
 async fn send_once(
     method: &str,
@@ -240,11 +252,12 @@ async fn send_once(
 ) -> Result<(StreamingResponse, Option<Duration>), ClientError> {
     let authorization = authorization(security, limit).await?;
     let tls = security.tls.as_ref();
-    let (address, stream) = connect(address, limit, tls, authorization.is_some()).await?;
+    let (address, prefix) = split_path(address);
+    let (address, stream) = connect(&address, limit, tls, authorization.is_some()).await?;
     let authorization = authorization.map(|value| format!("authorization: {value}\r\n"));
     let authorization = authorization.unwrap_or_default();
     let request = format!(
-        "{method} {path} HTTP/1.0\r\nhost: {address}\r\n{authorization}\
+        "{method} {prefix}{path} HTTP/1.0\r\nhost: {address}\r\n{authorization}\
          content-type: application/json\r\ncontent-length: {}\r\n\r\n{json}",
         json.len()
     );
@@ -304,6 +317,18 @@ pub fn percent_encoded(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn addresses_may_have_a_path() {
+        for (url, address, path) in [
+            ("a:9644/", "a:9644", ""),
+            ("https://a/b/c/", "https://a:443", "/b/c"),
+            ("http://[::1]/b", "http://[::1]:80", "/b"),
+            ("https://[::1]:8443", "https://[::1]:8443", ""),
+        ] {
+            assert_eq!(split_path(url), (address.to_owned(), path));
+        }
+    }
 
     #[test]
     fn http_responses_are_parsed() {

@@ -11,6 +11,7 @@
 mod table;
 
 pub mod broker;
+pub mod console_url;
 pub mod describe;
 pub mod key;
 pub mod layers;

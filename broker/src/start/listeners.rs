@@ -76,7 +76,7 @@ pub(super) fn broker_info(
 }
 
 /// Refuses to start if any client on another machine would be a super user. Also warns if passwords for HTTP
-/// are not encrypted.
+/// are not encrypted, or if a reverse proxy leads to a console without logins.
 fn check_anonymous(
     config: &BrokerConfig,
     policy: &Policy,
@@ -96,6 +96,10 @@ fn check_anonymous(
     let is_readable = |address: SocketAddr| !address.ip().is_loopback() && !config.http_ssl_enable;
     if policy.is_enforced && pages.any(|(_, address)| is_readable(address)) {
         tracing::warn!("HTTP passwords are sent unencrypted: set http.ssl.enable");
+    }
+    let is_open = !policy.is_enforced || policy.super_users.contains(Principal::Anonymous.name());
+    if is_open && !config.console_url.is_empty() {
+        tracing::warn!("console.url needs no login: the reverse proxy must authenticate its users");
     }
     Ok(())
 }

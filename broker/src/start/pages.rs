@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tokio::net::TcpListener;
-use vltava_metadata::config::broker::Flags;
+use vltava_metadata::config::BrokerConfig;
 use vltava_node::Node;
 use vltava_node::access::Access;
 use vltava_node::access::handshakes::Handshakes;
@@ -31,12 +31,13 @@ pub(super) struct Pages {
 impl Pages {
     /// Binds the sockets for [`serve`](Self::serve). The admin port responds from now on.
     pub(super) fn bind(
-        flags: &Flags,
+        config: &BrokerConfig,
         tls: Option<Arc<ListenerTls>>,
     ) -> Result<([Option<TcpListener>; 3], Stage), StartError> {
+        let flags = &config.flags;
         let listen = |address: Option<SocketAddr>| address.map(listeners::listen).transpose();
         let sockets = [listen(flags.admin)?, listen(flags.http)?, listen(flags.registry)?];
-        let stage = Stage::start(sockets[0].as_ref(), tls).map_err(StartError::Thread)?;
+        let stage = Stage::start(sockets[0].as_ref(), config, tls).map_err(StartError::Thread)?;
         Ok((sockets, stage))
     }
 

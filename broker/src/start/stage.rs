@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::net::TcpListener;
 use tokio::sync::watch;
+use vltava_metadata::config::BrokerConfig;
 use vltava_node::security::tls::ListenerTls;
 use vltava_web::admin;
 use vltava_web::http::HttpServer;
@@ -25,12 +26,13 @@ impl Stage {
     /// Serves a duplicate of the `admin` socket, so that no connection is refused when the pages take over.
     pub(super) fn start(
         admin: Option<&TcpListener>,
+        config: &BrokerConfig,
         tls: Option<Arc<ListenerTls>>,
     ) -> io::Result<Self> {
         let (text, receiver) = watch::channel("starting".to_owned());
         let serve = |listener: &TcpListener| {
             let duplicate = TcpListener::from_std(listener.as_fd().try_clone_to_owned()?.into())?;
-            admin::start_early(duplicate, tls, receiver)
+            admin::start_early(duplicate, config, tls, receiver)
         };
         Ok(Self { text, server: admin.map(serve).transpose()? })
     }

@@ -23,6 +23,8 @@ use rustix::process::{Resource, getrlimit};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use vltava_findings::health::HealthProblem;
+use vltava_metadata::config::BrokerConfig;
+use vltava_metadata::config::console_url::ConsoleUrl;
 use vltava_node::Node;
 use vltava_node::access::handshakes::Handshakes;
 use vltava_node::background::rollout::unready_reason;
@@ -98,15 +100,17 @@ pub fn start(
     } else {
         Exposure::Changes
     };
+    let proxied = proxied_url(access.config());
     let guard = from_fn_with_state(Guard { access, login }, guard::authorize);
     let pages = pages(metrics, problems).merge(pipelines).layer(guard).merge(console);
-    let tls = tls.map(HttpTls::Running);
-    serve(listener, pages.merge(ready), cluster_id, exposure, tls, collector.access().failures())
+    let (tls, failures) = (tls.map(HttpTls::Running), collector.access().failures());
+    serve(listener, pages.merge(ready), cluster_id, exposure, proxied, tls, failures)
 }
 
 /// Serves `listener` while the node starts. Every request gets 503 and the current value of `stage`.
 pub fn start_early(
     listener: TcpListener,
+    config: &BrokerConfig,
     tls: Option<Arc<ListenerTls>>,
     stage: watch::Receiver<String>,
 ) -> io::Result<HttpServer> {
@@ -115,8 +119,12 @@ pub fn start_early(
         std::future::ready((StatusCode::SERVICE_UNAVAILABLE, line))
     };
     let pages = Router::new().fallback(page);
-    let tls = tls.map(HttpTls::Starting);
-    serve(listener, pages, String::new(), Exposure::Nothing, tls, Arc::default())
+    let (proxied, tls) = (proxied_url(config), tls.map(HttpTls::Starting));
+    serve(listener, pages, String::new(), Exposure::Nothing, proxied, tls, Arc::default())
+}
+
+fn proxied_url(config: &BrokerConfig) -> Option<ConsoleUrl> {
+    config.proxied_console().expect("it was checked with the other keys")
 }
 
 fn ready_page(node: Arc<Node>) -> Router {
@@ -134,6 +142,7 @@ fn serve(
     pages: Router,
     cluster_id: String,
     exposure: Exposure,
+    proxied: Option<ConsoleUrl>,
     tls: Option<HttpTls>,
     failures: Arc<Failures>,
 ) -> io::Result<HttpServer> {
@@ -144,6 +153,7 @@ fn serve(
         linger_timeout: LINGER_TIMEOUT,
         cluster_id,
         exposure,
+        proxied,
         urgent: &["/health", "/ready"],
         error_response: refuse,
         tls,
@@ -243,7 +253,8 @@ mod tests {
             |(kind, line): &(_, &str)| HealthProblem { kind: *kind, line: (*line).into() };
         let health_problems = move || problems.iter().map(problem).collect();
         let pages = pages(Arc::default(), Arc::new(health_problems));
-        serve(listener, pages, String::new(), Exposure::Everything, None, Arc::default()).unwrap()
+        serve(listener, pages, String::new(), Exposure::Everything, None, None, Arc::default())
+            .unwrap()
     }
 
     #[tokio::test]
@@ -264,7 +275,7 @@ mod tests {
         let pages = Router::new().route("/change", post(async || "done"));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let server =
-            serve(listener, pages, String::new(), Exposure::Everything, None, Arc::default())
+            serve(listener, pages, String::new(), Exposure::Everything, None, None, Arc::default())
                 .unwrap();
         for (content_type, is_served) in
             [("application/json", true), ("text/plain", false), ("", false)]
@@ -286,7 +297,8 @@ mod tests {
         let login = Router::new().route("/login", post(async |body: String| body));
         let pages = pages(Arc::default(), Arc::new(Vec::new)).merge(login);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        serve(listener, pages, String::new(), Exposure::Everything, None, Arc::default()).unwrap()
+        serve(listener, pages, String::new(), Exposure::Everything, None, None, Arc::default())
+            .unwrap()
     }
 
     /// Sends the head of a request, and returns when the server waits for the body.

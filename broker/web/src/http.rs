@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::{Body, HttpBody};
-use axum::http::{HeaderValue, Request, Response, StatusCode, header};
+use axum::http::{HeaderValue, Request, Response, StatusCode, Uri, header};
 use bytes::Bytes;
 use hyper::body::{Frame, Incoming, SizeHint};
 use hyper::server::conn::http1;
@@ -29,6 +29,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use vltava_client::stream::Stream;
+use vltava_metadata::config::console_url::ConsoleUrl;
 use vltava_node::access::handshakes::Handshakes;
 use vltava_node::limits::connections::{ConnectionLimit, Limit, Slot, SlotGuard};
 use vltava_node::security::tls::{ListenerTls, certificate_ended};
@@ -76,6 +77,8 @@ pub(crate) struct HttpConfig {
     pub(crate) cluster_id: String,
     /// What the pages offer without a login.
     pub(crate) exposure: Exposure,
+    /// The address of the pages behind a reverse proxy.
+    pub(crate) proxied: Option<ConsoleUrl>,
     /// The paths that the reserve connection serves.
     pub(crate) urgent: &'static [&'static str],
     /// Formats a refusal the way the pages format their errors.
@@ -233,8 +236,18 @@ impl Shared {
         if callers.any(|id| *id == self.config.cluster_id) {
             return Some(refuse(StatusCode::FORBIDDEN, "a cluster cannot be its own worker"));
         }
-        let reason = origin_guard::refusal(self.is_local, self.config.exposure, request)?;
+        let (exposure, proxied) = (self.config.exposure, self.config.proxied.as_ref());
+        let reason = origin_guard::refusal(self.is_local, exposure, proxied, request)?;
         Some(refuse(StatusCode::FORBIDDEN, reason))
+    }
+
+    /// The target of a request without the path of `console.url`, if it has that. A proxy that removes the
+    /// path itself usually also decodes `%2F`, which splits a name that contains a slash.
+    fn unprefixed(&self, request: &Request<Incoming>) -> Option<Uri> {
+        let url = self.config.proxied.as_ref()?;
+        let host = request.headers().get(header::HOST)?.to_str().ok()?;
+        let rest = request.uri().path_and_query()?.as_str().strip_prefix(url.path.as_str())?;
+        if url.has_host(host) && rest.starts_with('/') { rest.parse().ok() } else { None }
     }
 }
 
@@ -280,6 +293,9 @@ async fn serve(stream: TcpStream, guard: SlotGuard<Client>, shared: Arc<Shared>)
     let service = service_fn(|mut request: Request<Incoming>| {
         let requester = Requester::new(slot.clone(), login.clone(), certified.clone());
         request.extensions_mut().insert(requester.clone());
+        if let Some(uri) = shared.unprefixed(&request) {
+            *request.uri_mut() = uri;
+        }
         let response = match shared.refusal(slot.key, &request) {
             Some(refusal) => Err(refusal),
             None => Ok(pages.call(request)),

@@ -148,6 +148,7 @@ pub fn start(
         linger_timeout: LINGER_TIMEOUT,
         cluster_id: access.cluster_id().to_owned(),
         exposure: if access.refuses() { Exposure::Nothing } else { Exposure::Everything },
+        proxied: None,
         urgent: &[],
         error_response: |status, reason| RestError::new(status, reason).into_response(),
         tls: tls.map(HttpTls::Running),

@@ -112,4 +112,5 @@ addEventListener("refresh", show);
 document.addEventListener("visibilitychange", () => {
   if (!document.hidden && !isPaused && shown.path !== null && shown.isLive !== false) show();
 });
+document.querySelector("#not-loaded").remove();
 show();

@@ -1,6 +1,7 @@
 """Uses the console as a person would, in headless Chromium, and fails on what a person would notice.
 
-Each module `tasks/AREA.py` gets a broker of its own, with the users `admin` and `guest`. It may have:
+Each module `tasks/AREA.py` gets a broker of its own, with the users `admin` and `guest`, behind nginx (`proxy.py`).
+It may have:
 
     SETTINGS = {"num.partitions": "2"}      settings of the broker
     def prepare(node)                       creates topics and the like; `guest` has no rights until `node.allow`
@@ -18,6 +19,7 @@ import traceback
 from contextlib import ExitStack
 from pathlib import Path
 
+import proxy
 from node import Node
 from pages import browser_at, failures, watched_tab
 from visitor import Visitor
@@ -37,7 +39,10 @@ def run_area(browser, area, options):
     module = importlib.import_module(f"tasks.{area}")
     with ExitStack() as stack:
         directory = stack.enter_context(tempfile.TemporaryDirectory())
-        node = stack.enter_context(Node(options.vltava, directory, getattr(module, "SETTINGS", {})))
+        port = stack.enter_context(proxy.reserved_port())
+        settings = {"console.url": proxy.url_at(port), **getattr(module, "SETTINGS", {})}
+        node = stack.enter_context(Node(options.vltava, directory, settings))
+        proxy.start(node, port)
         node.vltava("user", "add", "guest")
         getattr(module, "prepare", lambda _: None)(node)
         arguments = {"node": node}

@@ -36,6 +36,7 @@ class Node:
 
     def __init__(self, binary, directory, settings):
         self.binary, self.directory, self.processes = binary, Path(directory), []
+        self.url = settings.get("console.url")
         self.log = self.directory / "log"
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith("VLTAVA_")}
         options = [f"--set={key}={value}" for key, value in {**SETTINGS, **settings}.items()]
@@ -51,7 +52,7 @@ class Node:
             properties = (self.directory / "data/security/admin.properties").read_text()
             self.admin_password = re.search(r'password="(.*?)"', properties)[1]
             self.bootstrap, self.admin = addresses["kafka"].split(",")[0], addresses["admin"]
-            self.url, self.http = f"http://{self.admin}/", f"http://{addresses['http']}/"
+            self.url, self.http = self.url or f"http://{self.admin}/", f"http://{addresses['http']}/"
         except BaseException:
             self.__exit__()
             raise
@@ -96,6 +97,7 @@ class Node:
     def api(self, path):
         """`GET /console/api/PATH` as `admin`."""
         login = base64.b64encode(f"admin:{self.admin_password}".encode()).decode()
-        request = urllib.request.Request(f"{self.url}console/api/{path}", headers={"authorization": f"Basic {login}"})
+        url = f"http://{self.admin}/console/api/{path}"
+        request = urllib.request.Request(url, headers={"authorization": f"Basic {login}"})
         with urllib.request.urlopen(request, timeout=DEADLINE_S) as response:
             return json.load(response)

@@ -22,7 +22,12 @@ DEADLINE_S = int(os.environ.get("DEADLINE_S", 60))
 # The browser logs these requests if they are refused, which a page is expected to handle. It may load the icon at any
 # time, also while a task has stopped the broker.
 REFUSABLE = r"/console/api/|/sql$|/favicon.ico$|/icon.svg$"
-ARGUMENTS = ["--no-sandbox", "--disable-gpu", "--disable-smooth-scrolling"]
+# The name of the reverse proxy in the documentation. Its certificate is self-signed.
+PROXY_HOST = "ops.example"
+ARGUMENTS = [
+    "--no-sandbox", "--disable-gpu", "--disable-smooth-scrolling", "--no-proxy-server", "--ignore-certificate-errors",
+    f"--host-resolver-rules=MAP {PROXY_HOST} 127.0.0.1",
+]
 failures = []
 
 

@@ -127,6 +127,9 @@ config_table! {
     /// Whether the console shows records even if other machines can reach the admin listener and no login is
     /// required. Not a Kafka setting.
     console_records_public: bool = key("console.records.public", "false");
+    /// The address at which browsers reach the console through a reverse proxy, such as
+    /// `https://ops.example/vltava/`. Not a Kafka setting.
+    console_url: String = key("console.url", "");
     /// The listeners of Kafka's controllers. They are not opened, because nodes have their own port.
     controller_listener_names: Option<Vec<String>> = unset("controller.listener.names");
     /// The addresses at which Kafka's controllers are found.

@@ -173,9 +173,12 @@ impl RequestContext {
         let unless = |address: String, defaults: [&str; 2]| {
             if defaults.contains(&&*address) { String::new() } else { address }
         };
+        let proxied = self.access().config().proxied_console().ok().flatten();
+        let proxied = proxied.filter(|url| url.has_host(host));
+        let admin = proxied.map_or_else(|| host.to_owned(), |url| url.origin + url.path.as_str());
         Commands {
             bootstrap: unless(bootstrap, DEFAULT_BOOTSTRAP),
-            admin: unless(host.to_owned(), DEFAULT_ADMIN),
+            admin: unless(admin, DEFAULT_ADMIN),
         }
     }
 }

@@ -14,22 +14,27 @@
 //! loopback. There, a rebinding page passes as one of them if the browser lets it replace `User-Agent` in a
 //! GET. Only TLS or logins prevent that.
 //!
+//! The operator owns the name in `console.url`, so no page can rebind it. Under that name, only pages of
+//! exactly that origin are our own. `X-Forwarded-Host` is never trusted, since a rebinding page can set it.
+//!
 //! A plain form sends no `Origin` in old browsers, so whatever changes something must also insist on a
 //! content type that no form can send.
 
 use std::net::IpAddr;
 
 use axum::http::{HeaderMap, Method, Request, header};
+use vltava_metadata::config::console_url::ConsoleUrl;
 
 /// The pages that other sites may link to. They take no parameters and contain no records.
 const LINK_TARGETS: [&str; 5] = ["/", "/health", "/ready", "/metrics", "/openapi.json"];
 
-const FOREIGN_HOST: &str = "the Host header does not name this machine";
+const FOREIGN_HOST: &str = "the Host header does not name this machine: \
+    for a console behind a reverse proxy, set console.url";
 const FOREIGN_PAGE: &str = "requests from other web pages are rejected";
 const UNKNOWN_PAGE: &str = "this request may come from another web page: \
     use HTTPS, localhost, or a client that is not a browser";
 const UNKNOWN_HOST: &str = "this host name may belong to another web page: \
-    in a browser, use HTTPS or the IP address, or enable logins";
+    in a browser, use HTTPS or the IP address, enable logins, or set console.url";
 
 /// What a listener offers to a client without a login, and thus to a page that uses DNS rebinding.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,19 +47,27 @@ pub(crate) enum Exposure {
     Everything,
 }
 
-/// Why a request is rejected, if it is. `is_local` is whether the listener is bound to loopback.
+/// Why a request is rejected, if it is. `is_local` is whether the listener is bound to loopback, and
+/// `proxied` is its address behind a reverse proxy.
 pub(super) fn refusal<B>(
     is_local: bool,
     exposure: Exposure,
+    proxied: Option<&ConsoleUrl>,
     request: &Request<B>,
 ) -> Option<&'static str> {
     let headers = request.headers();
     // HTTP/1.0 probes may send no Host; browsers always do.
     let host = text(headers, "host").unwrap_or("localhost");
-    if is_local && !is_loopback(host) {
+    let is_configured = proxied.is_some_and(|url| url.has_host(host));
+    if is_local && !is_loopback(host) && !is_configured {
         return Some(FOREIGN_HOST);
     }
-    let is_own = |name: &str| text(headers, name).and_then(host_of) == Some(host);
+    let is_own = |name: &str| {
+        let Some(page) = text(headers, name) else { return false };
+        let rest = proxied.and_then(|url| page.strip_prefix(url.origin.as_str()));
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+            || (!is_configured && host_of(page) == Some(host))
+    };
     let has_origin = headers.contains_key(header::ORIGIN);
     if has_origin && !is_own("origin") {
         return Some(FOREIGN_PAGE);
@@ -80,7 +93,7 @@ pub(super) fn refusal<B>(
         // scripts, so `/` shows the reason instead.
         Exposure::Everything => !is_link_target || path == "/",
     };
-    if is_exposed && is_domain(host) {
+    if is_exposed && is_domain(host) && !is_configured {
         return Some(UNKNOWN_HOST);
     }
     // A page can omit its `Referer`, but cannot forge it.
@@ -134,14 +147,14 @@ mod tests {
 
     #[test]
     fn loopback_listener_accepts_only_its_own_names() {
-        let check = |host: &str| refusal(true, Everything, &request("GET /", host, &[]));
+        let check = |host: &str| refusal(true, Everything, None, &request("GET /", host, &[]));
         for host in ["localhost:9644", "127.0.0.1:9644", "[::1]:9644", "[::1]"] {
             assert_eq!(check(host), None, "{host}");
         }
         for host in ["evil.example:9644", "10.0.0.1", "0.0.0.0:9644", ""] {
             assert_eq!(check(host), Some(FOREIGN_HOST), "{host}");
         }
-        assert_eq!(refusal(true, Everything, &Request::new(())), None);
+        assert_eq!(refusal(true, Everything, None, &Request::new(())), None);
     }
 
     #[test]
@@ -168,7 +181,32 @@ mod tests {
             ("GET /topics", &[("user-agent", "node"), ("sec-fetch-mode", "cors")], None),
         ] {
             let request = request(line, "node:9644", headers);
-            assert_eq!(refusal(false, Everything, &request), expected, "{line} {headers:?}");
+            assert_eq!(refusal(false, Everything, None, &request), expected, "{line} {headers:?}");
+        }
+    }
+
+    #[test]
+    fn only_the_configured_origin_is_accepted_behind_a_proxy() {
+        let url = ConsoleUrl::parse("http://ops.example:8080/vltava/");
+        let from = |page: &'static str| [BROWSER, ("origin", page)];
+        let after = |page: &'static str| [BROWSER, ("referer", page)];
+        let forwarded = [BROWSER, ("x-forwarded-host", "ops.example:8080")];
+        for (host, headers, expected) in [
+            ("ops.example:8080", from("http://ops.example:8080"), None),
+            ("ops.example", from("http://ops.example:8080"), None),
+            ("127.0.0.1:9644", from("http://ops.example:8080"), None),
+            ("localhost:9644", from("http://localhost:9644"), None),
+            ("ops.example", after("http://ops.example:8080/vltava/"), None),
+            ("ops.example", from("http://ops.example"), Some(FOREIGN_PAGE)),
+            ("ops.example", from("https://ops.example:8080"), Some(FOREIGN_PAGE)),
+            ("ops.example", after("http://ops.example:8080@evil.example/"), Some(UNKNOWN_PAGE)),
+            ("ops.example", [BROWSER, ("sec-fetch-site", "same-site")], Some(FOREIGN_PAGE)),
+            ("127.0.0.1:9644", after("http://evil.example:8080/"), Some(UNKNOWN_PAGE)),
+            ("evil.example:8080", forwarded, Some(FOREIGN_HOST)),
+        ] {
+            let request = request("GET /topics", host, &headers);
+            let refusal = refusal(true, Everything, url.as_ref(), &request);
+            assert_eq!(refusal, expected, "{host} {headers:?}");
         }
     }
 
@@ -189,7 +227,7 @@ mod tests {
             (Nothing, "POST /console/api/login", name, &origin, None),
         ] {
             let request = request(line, host, headers);
-            assert_eq!(refusal(false, exposure, &request), expected, "{exposure:?} {line}");
+            assert_eq!(refusal(false, exposure, None, &request), expected, "{exposure:?} {line}");
         }
     }
 }

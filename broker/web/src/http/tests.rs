@@ -20,6 +20,7 @@ fn config() -> HttpConfig {
         linger_timeout: Duration::from_mins(10),
         cluster_id: "own".to_owned(),
         exposure: Exposure::Everything,
+        proxied: None,
         urgent: &["/health"],
         error_response: |status, reason| (status, reason).into_response(),
         tls: None,

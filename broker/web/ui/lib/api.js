@@ -1,7 +1,7 @@
 // Sends requests to the node that serves the console.
 //
 // An error response throws an `Error` with `isFromBroker`, `status`, `field` (of a form, if any) and `needsLogin`.
-// If there is no response, the error has `isOffline`.
+// If there is no response, or a proxy reports that it got none, the error has `isOffline`.
 import { parameters } from "./address.js";
 import { credentials } from "./session.js";
 
@@ -55,6 +55,7 @@ async function read(response) {
   const text = await response.text().catch(offline);
   // A proxy, or a layer before the console, does not respond with JSON.
   const isJson = response.headers.get("content-type")?.includes("json");
+  if (!isJson && [502, 504].includes(status)) offline();
   const body = isJson ? JSON.parse(text) : null;
   if (ok) return body;
   const isPlain = response.headers.get("content-type")?.startsWith("text/plain");

@@ -50,9 +50,9 @@ def task_guest_sees_only_the_traffic_of_the_topic(guest):
         guest.sees("You may not see")
 
 
-def task_crosshair_reads_values_and_gaps_and_zooms(admin):
+def task_crosshair_reads_values_and_gaps_and_zooms(node, admin):
     def fixed(route):
-        real = route.fetch().json()
+        real = node.api(route.request.url.partition("/console/api/")[2])
         time = {"from_ms": START_MS, "to_ms": START_MS + 100_000, "start_ms": START_MS, "step_ms": 10_000}
         route.fulfill(json={**real, **time, "series": dict.fromkeys(real["series"], RATES), "not_kept": 2})
 

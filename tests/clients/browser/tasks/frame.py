@@ -53,9 +53,9 @@ def task_refresh_keeps_the_focus_and_the_filter(admin):
     expect(admin.main.get_by_role("searchbox")).to_have_value("pay")
 
 
-def task_page_names_the_nodes_that_did_not_answer(admin):
+def task_page_names_the_nodes_that_did_not_answer(node, admin):
     def without_nodes(route):
-        route.fulfill(json={**route.fetch().json(), "unanswered": [2, 3]})
+        route.fulfill(json={**node.api("overview"), "unanswered": [2, 3]})
 
     admin.tab.route("**/api/overview", without_nodes)
     admin.open("")
@@ -63,6 +63,14 @@ def task_page_names_the_nodes_that_did_not_answer(admin):
     admin.tab.unroute_all(behavior="wait")
     admin.open("sql")
     expect(admin.tab.locator("#banners")).to_be_empty()
+
+
+def task_page_says_why_it_is_empty_without_its_scripts(node, admin):
+    tab = admin.tab.context.new_page()
+    tab.route("**/app.js", lambda route: route.fulfill(status=403))
+    tab.goto(node.url)
+    expect(tab.get_by_text("console.url")).to_be_visible()
+    tab.close()
 
 
 def task_page_says_that_figures_are_old_while_the_node_hangs(node, admin):

@@ -395,7 +395,7 @@ pub(super) fn each_node_responds_for_all() -> Tested {
     eventually("the missing node is reported", || is_reported(cluster.node(1)))
 }
 
-/// Does the tasks of all areas in a browser: `tests/clients/browser/console.py`.
+/// Does the tasks of all areas in a browser, behind nginx: `tests/clients/browser/console.py`.
 pub(super) fn browser_can_use_all_pages() -> Tested {
     let (browser, python) = toolchain::browser()?;
     let script = paths::tests_crate().join("clients/browser/console.py");

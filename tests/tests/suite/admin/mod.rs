@@ -59,7 +59,14 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(console::missing_resources_are_named);
     suite.add(console::each_node_responds_for_all).takes(5, 30);
     suite.add(client_findings::faulty_clients_are_reported).takes(60, 10);
-    suite.add(console::browser_can_use_all_pages).needs(&[Need::Browser]).takes(200, 100);
+    suite
+        .add(console::browser_can_use_all_pages)
+        .needs(&[
+            Need::Browser,
+            Need::Program("nginx", "nginx"),
+            Need::Program("openssl", "openssl"),
+        ])
+        .takes(200, 100);
     suite.add(alerts::finding_reaches_webhook_log_and_metrics).takes(20, 5);
     suite.add(drill::drill_gets_one_alert_for_each_incident).needs(&[Need::Python]).takes(60, 50);
     suite.add(delivery::alert_is_repeated_until_the_webhook_accepts_it).takes(3, 20);
