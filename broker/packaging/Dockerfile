@@ -33,6 +33,6 @@ VOLUME /data
 ENV PATH=/usr/local/bin
 ENV VLTAVA_DATA_DIR=/data VLTAVA_LISTEN=0.0.0.0:9092 VLTAVA_ADVERTISE_EXTERNAL=localhost:9092
 EXPOSE 9092
-HEALTHCHECK --start-period=60s CMD ["vltava", "health"]
+HEALTHCHECK --start-period=60s CMD ["vltava", "health", "--admin=127.0.0.1:9644"]
 ENTRYPOINT ["vltava"]
 CMD ["serve"]

@@ -254,18 +254,18 @@ pub fn start_with_faults(
 }
 
 async fn start_node(
-    config: BrokerConfig,
+    mut config: BrokerConfig,
     sealed: SealedTopics,
     faults: Faults,
 ) -> Result<RunningNode, StartError> {
-    let config = Arc::new(config);
-    let flags = &config.flags;
-    obstacles::check_directory(&flags.data_dir)?;
+    obstacles::check_directory(&config.flags.data_dir)?;
     let policy = Policy::of(&config);
     let listeners = listeners::bind(&config, &policy)?;
     let clock = faults.clock.clone();
     let tls = Tls::open(&config, &listeners, &clock)?;
-    let (pages, stage) = Pages::bind(&config, tls.http.clone())?;
+    let (pages, stage) = Pages::bind(&mut config, tls.http.clone())?;
+    let config = Arc::new(config);
+    let flags = &config.flags;
     let (peer_listener, own_address) = cluster::bind(&config, &policy, &stage).await?;
     stage.set("recovering the data directory");
     let (OpenedLogDir { log_dir, flusher }, lock) = open_directory(flags, &faults)?;

@@ -11,6 +11,8 @@ use super::{CommandError, security};
 
 pub use vltava_client::http::percent_encoded;
 
+pub(crate) mod locate;
+
 pub async fn get(address: &str, path: &str, limit: Duration) -> Result<HttpResponse, ClientError> {
     http::get(address, path, limit, security()).await
 }

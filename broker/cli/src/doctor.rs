@@ -7,7 +7,7 @@ use vltava_findings::overview::{Overview, ShownFinding};
 use vltava_findings::text::{duration, plural};
 
 use super::{CommandError, output};
-use crate::admin::{get, read};
+use crate::admin::{get, locate, read};
 
 /// Longer than a broker waits for the other ones.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -24,8 +24,8 @@ Examples:
   vltava doctor --admin broker.example:9644 --json"
 )]
 pub struct DoctorArgs {
-    /// Admin listener of any broker. It diagnoses the whole cluster.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9644")]
+    /// Admin listener of any broker. It diagnoses the whole cluster. `VLTAVA_BOOTSTRAP` changes the default.
+    #[arg(long, value_name = "HOST:PORT", default_value = locate::default_address())]
     admin: String,
     /// Also print informational findings and muted findings.
     #[arg(long)]

@@ -10,7 +10,7 @@ use vltava_metadata::time;
 use vltava_protocol::ids::Timestamp;
 
 use super::{CommandError, output};
-use crate::admin::{get, percent_encoded, read};
+use crate::admin::{get, locate, percent_encoded, read};
 
 /// How long each request searches.
 const BUDGET_MS: u64 = 5_000;
@@ -50,8 +50,8 @@ pub struct FindArgs {
     #[arg(long, visible_alias = "max", value_name = "N", default_value_t = 50)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=500))]
     limit: u16,
-    /// Admin listener of any broker. It searches the whole cluster.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9644")]
+    /// Admin listener of any broker. It searches the whole cluster. `VLTAVA_BOOTSTRAP` changes the default.
+    #[arg(long, value_name = "HOST:PORT", default_value = locate::default_address())]
     admin: String,
     /// Print JSON, one record per line.
     #[arg(long)]

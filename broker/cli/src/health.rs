@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 
 use super::{CommandError, output};
-use crate::admin::get;
+use crate::admin::{get, locate};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -14,8 +14,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 #[command(after_help = "Example:
   vltava health --admin 127.0.0.1:9644")]
 pub struct HealthArgs {
-    /// Admin listener of the broker.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9644")]
+    /// Admin listener of the broker. `VLTAVA_BOOTSTRAP` changes the default.
+    #[arg(long, value_name = "HOST:PORT", default_value = locate::default_address())]
     admin: String,
     /// Check only whether this node has started and caught up.
     #[arg(long)]

@@ -296,7 +296,7 @@ pub fn main() -> ExitCode {
 
 /// Like [`main`], for the programs of the tests.
 pub fn main_with(test: serve::TestSetup) -> ExitCode {
-    let cli = Cli::parse();
+    let mut cli = Cli::parse();
     // A broker may be about to create the file that the environment names.
     let is_broker =
         matches!(cli.command, Command::Serve(_) | Command::DevCluster(_) | Command::DevNode);
@@ -305,6 +305,15 @@ pub fn main_with(test: serve::TestSetup) -> ExitCode {
             Ok(security) => drop(SECURITY.set(security)),
             Err(error) => return fail(&error),
         }
+    }
+    if !is_broker
+        && let Some(bootstrap) = admin::locate::bootstrap_of(&Cli::command().get_matches())
+    {
+        if let Err(error) = run(admin::locate::set_default(&bootstrap)) {
+            return fail(&error);
+        }
+        // `--admin` has another default now.
+        cli = Cli::parse();
     }
     let done = match cli.command {
         Command::Serve(args) => serve::run(&args, test),

@@ -13,7 +13,7 @@ use vltava_streams::{
 };
 
 use super::{CommandError, output};
-use crate::admin::{error_of, get, percent_encoded, post, read};
+use crate::admin::{error_of, get, locate, percent_encoded, post, read};
 
 mod event_time;
 mod fields;
@@ -89,8 +89,8 @@ pub enum PipelineCommand {
 /// `vltava pipeline list`, and the options that the other subcommands share.
 #[derive(Debug, Args)]
 pub struct ListArgs {
-    /// Admin listener of any broker.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9644")]
+    /// Admin listener of any broker. `VLTAVA_BOOTSTRAP` changes the default.
+    #[arg(long, value_name = "HOST:PORT", default_value = locate::default_address())]
     pub(crate) admin: String,
     /// Print JSON instead of tables.
     #[arg(long)]
@@ -145,8 +145,8 @@ pub struct QueryArgs {
     /// Last key of a range.
     #[arg(long, value_name = "KEY", conflicts_with = "key")]
     to: Option<String>,
-    /// Admin listener of any broker.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9644")]
+    /// Admin listener of any broker. `VLTAVA_BOOTSTRAP` changes the default.
+    #[arg(long, value_name = "HOST:PORT", default_value = locate::default_address())]
     admin: String,
 }
 

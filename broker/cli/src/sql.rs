@@ -11,6 +11,7 @@ use vltava_sql::answer::{ROWS_MAX, Request};
 use self::printer::Printer;
 use self::response::Ending;
 use super::{CommandError, output};
+use crate::admin::locate;
 
 mod completion;
 mod printer;
@@ -95,8 +96,8 @@ struct CommonArgs {
     /// Let queries and dry runs call the workers whose responses they need. They never push to one.
     #[arg(long)]
     call_workers: bool,
-    /// Admin listener of any broker. It reads the whole cluster.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9644")]
+    /// Admin listener of any broker. It reads the whole cluster. `VLTAVA_BOOTSTRAP` changes the default.
+    #[arg(long, value_name = "HOST:PORT", default_value = locate::default_address())]
     admin: String,
     /// Print JSON, one row per line.
     #[arg(long)]

@@ -8,7 +8,9 @@ use vltava_protocol::ids::{METADATA_TOPIC, NodeId, Offset, PartitionIndex};
 use vltava_protocol::messages::describe_quorum_request::{PartitionData, TopicData};
 use vltava_protocol::messages::describe_quorum_response::ReplicaState;
 use vltava_protocol::messages::elect_leaders_request::TopicPartitions;
-use vltava_protocol::messages::extensions::{KEYS_TAG, RECOVERY_TAG, REGISTRY_TAG, VERDICT_TAG};
+use vltava_protocol::messages::extensions::{
+    ADMIN_TAG, KEYS_TAG, RECOVERY_TAG, REGISTRY_TAG, VERDICT_TAG,
+};
 use vltava_protocol::messages::{
     DescribeClusterRequest, DescribeLogDirsRequest, DescribeQuorumRequest, ElectLeadersRequest,
     ListPartitionReassignmentsRequest, MetadataRequest, UnregisterBrokerRequest,
@@ -140,6 +142,18 @@ impl Client {
             };
             response = self.ask_node(*node, Versions::of(0, 1), request).await?;
         }
+    }
+
+    /// Returns the id of the cluster, and the first broker's value of [`ADMIN_TAG`]. Release 1.0 and other
+    /// brokers have none.
+    pub async fn admin_listener(&mut self) -> Result<(String, Option<String>), ClientError> {
+        let request =
+            DescribeClusterRequest::default().with_unknown_tagged_field(ADMIN_TAG, Bytes::new());
+        let response = self.ask(Versions::of(0, 1), |_| request).await?;
+        ClientError::check(|| "the cluster".to_owned(), response.error_code, None)?;
+        let url = response.unknown_tagged_fields.get(&ADMIN_TAG);
+        let url = url.map(|url| String::from_utf8_lossy(url).into_owned());
+        Ok((response.cluster_id.to_string(), url))
     }
 
     /// Returns the partitions that are being moved to other nodes.

@@ -29,14 +29,16 @@ pub(super) struct Pages {
 }
 
 impl Pages {
-    /// Binds the sockets for [`serve`](Self::serve). The admin port responds from now on.
+    /// Binds the sockets for [`serve`](Self::serve). The admin port responds from now on, and `config` gets its
+    /// actual number, for which commands ask.
     pub(super) fn bind(
-        config: &BrokerConfig,
+        config: &mut BrokerConfig,
         tls: Option<Arc<ListenerTls>>,
     ) -> Result<([Option<TcpListener>; 3], Stage), StartError> {
         let flags = &config.flags;
         let listen = |address: Option<SocketAddr>| address.map(listeners::listen).transpose();
         let sockets = [listen(flags.admin)?, listen(flags.http)?, listen(flags.registry)?];
+        config.flags.admin = sockets[0].as_ref().and_then(|socket| socket.local_addr().ok());
         let stage = Stage::start(sockets[0].as_ref(), config, tls).map_err(StartError::Thread)?;
         Ok((sockets, stage))
     }

@@ -23,3 +23,7 @@ pub const RECOVERY_TAG: i32 = 10_004;
 
 /// In DescribeCluster: empty, and in the response the verdict on the cluster's health, as JSON.
 pub const VERDICT_TAG: i32 = 10_005;
+
+/// In DescribeCluster: empty, and in the response the admin listener of the broker, as `http://IP:PORT`,
+/// `https://IP:PORT` or `off`.
+pub const ADMIN_TAG: i32 = 10_006;

@@ -23,6 +23,7 @@ use vltava_metadata::time;
 use vltava_protocol::ids::Timestamp;
 
 use super::position::or_dash;
+use crate::admin::locate;
 use crate::{ClientArgs, CommandError, DEFAULT_BOOTSTRAP, output};
 
 /// For a member with more partitions, only their number is shown.
@@ -35,7 +36,7 @@ const GUESSED_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct ExplainArgs {
     /// Name of the group.
     group: String,
-    /// Admin listener of any broker. By default, port 9644 of the bootstrap broker is tried.
+    /// Admin listener of any broker. By default, that of the bootstrap broker is tried.
     #[arg(long, value_name = "HOST:PORT")]
     admin: Option<String>,
     #[command(flatten)]
@@ -45,14 +46,15 @@ pub struct ExplainArgs {
 pub(super) async fn run(args: ExplainArgs) -> Result<(), CommandError> {
     let mut client = args.client.connect().await?;
     let group = client.describe_group(&args.group).await?;
-    let from_admin = match (&args.admin, admin::default_address(&client)) {
-        (Some(address), _) => Some(admin::report(address, client.timeout(), &group).await?),
-        // The address was only guessed, so a failure is fine.
-        (None, Some(address)) => {
-            let limit = client.timeout().min(GUESSED_TIMEOUT);
-            admin::report(&address, limit, &group).await.ok()
+    let from_admin = if let Some(address) = &args.admin {
+        Some(admin::report(address, client.timeout(), &group).await?)
+    } else {
+        // Other brokers have no admin listener, so a failure is fine.
+        let limit = client.timeout().min(GUESSED_TIMEOUT);
+        match locate::address(&mut client, limit).await {
+            Ok(address) => admin::report(&address, limit, &group).await.ok(),
+            Err(_) => None,
         }
-        (None, None) => None,
     };
     let (report, findings) = match from_admin {
         Some((report, findings)) => (report, Some(findings)),

@@ -14,7 +14,7 @@ use vltava_protocol::ids::{Timestamp, TopicName};
 use vltava_streams::{PARTIAL_HEADER, PipelineStatus};
 
 use super::{CHANGE_TIMEOUT, TIMEOUT, change_state, headline, read};
-use crate::admin::{get, percent_encoded, post};
+use crate::admin::{get, locate, percent_encoded, post};
 use crate::group::reset::{
     OffsetJson, ReadFrom, Reset, TargetArgs, as_json, execute, plan_all, table,
 };
@@ -36,8 +36,8 @@ pub struct ResetArgs {
     /// with --drop-outputs those whose input is skipped or no longer exists.
     #[arg(long)]
     force: bool,
-    /// Admin listener of any broker.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9644")]
+    /// Admin listener of any broker. `VLTAVA_BOOTSTRAP` changes the default.
+    #[arg(long, value_name = "HOST:PORT", default_value = locate::default_address())]
     admin: String,
     #[command(flatten)]
     client: ClientArgs,
@@ -58,18 +58,13 @@ struct Removed {
     deleted: Vec<String>,
 }
 
-#[derive(Deserialize)]
-struct Cluster {
-    cluster_id: Option<String>,
-}
-
 pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
     let ResetArgs { name, target, drop_outputs, force, admin, client } = args;
     let path = format!("/pipelines/{}", percent_encoded(&name));
     let known = get(&admin, &path, TIMEOUT).await?;
     let mut connected = client.connect().await?;
-    let cluster: Cluster = read(&admin, &get(&admin, "/console/api/cluster", TIMEOUT).await?)?;
-    if connected.cluster(Some(&[]), false).await?.cluster_id != cluster.cluster_id {
+    let cluster_id = locate::cluster_id(&admin, TIMEOUT).await?;
+    if connected.cluster(Some(&[]), false).await?.cluster_id != cluster_id {
         let (here, there) = (&client.bootstrap, &admin);
         let reason = format!(
             "{here} and {there} belong to different clusters: check --bootstrap and --admin"

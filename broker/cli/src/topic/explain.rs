@@ -6,7 +6,7 @@ use clap::Args;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::admin::{get, percent_encoded, read};
+use crate::admin::{get, locate, percent_encoded, read};
 use crate::{CommandError, output};
 
 /// Longer than a broker waits for the other ones.
@@ -17,8 +17,8 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 pub struct ExplainArgs {
     /// Name of the topic.
     name: String,
-    /// Admin listener of any broker.
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9644")]
+    /// Admin listener of any broker. `VLTAVA_BOOTSTRAP` changes the default.
+    #[arg(long, value_name = "HOST:PORT", default_value = locate::default_address())]
     admin: String,
     /// Print JSON instead of text.
     #[arg(long)]

@@ -7,7 +7,8 @@
 //!
 //! With a tagged field of our own, it instead carries a call of the command line to the schema registry
 //! ([`schema_calls`]), or requests the verdict on the cluster's health. Other brokers ignore these fields,
-//! and the request has no effect there.
+//! and the request has no effect there. A third field adds the address of this node's admin listener to the
+//! response.
 
 use vltava_metadata::security::Resource;
 use vltava_node::access::{Endpoint, schema_calls};
@@ -15,7 +16,7 @@ use vltava_protocol::ErrorCode;
 use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::ids::NodeId;
 use vltava_protocol::messages::describe_cluster_response::DescribeClusterBroker;
-use vltava_protocol::messages::extensions::{REGISTRY_TAG, VERDICT_TAG};
+use vltava_protocol::messages::extensions::{ADMIN_TAG, REGISTRY_TAG, VERDICT_TAG};
 use vltava_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse, StrBytes};
 
 use super::metadata::controller;
@@ -73,6 +74,13 @@ pub async fn handle(
         .with_brokers(metadata.brokers().keys().filter_map(broker).collect());
     if request.include_cluster_authorized_operations {
         response.cluster_authorized_operations = metadata.operations(Resource::Cluster);
+    }
+    if request.unknown_tagged_fields.contains_key(&ADMIN_TAG) {
+        let config = cx.config();
+        let scheme = if config.http_ssl_enable { "https" } else { "http" };
+        let url =
+            config.flags.admin.map_or_else(|| "off".to_owned(), |it| format!("{scheme}://{it}"));
+        response.unknown_tagged_fields.insert(ADMIN_TAG, url.into());
     }
     response
 }

@@ -322,7 +322,7 @@ fn group_in_use_is_not_changed() -> Tested {
 
 /// If the admin listener is not available, only the Kafka protocol is left.
 fn group_is_explained_by_the_protocol() -> Tested {
-    let broker = broker()?;
+    let broker = Broker::start(options().admin("off"))?;
     let topic = topic(&broker, "2", 10)?;
     let group = requests::unique("explained");
     let reader = Running::consumer(&broker, &topic, &group)?;

@@ -30,6 +30,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add_portable(commands::add_portable);
     suite.add_portable(configs::add_portable);
     suite.add_portable(groups::add_portable);
+    suite.add(one_variable_selects_the_cluster_of_all_commands).takes(3, 30);
     commands::add(suite);
     groups::add(suite);
     load::add(suite);
@@ -154,6 +155,32 @@ fn unknown_key_in_a_file_is_named() -> Tested {
 #[allow(clippy::disallowed_methods, reason = "a user's configuration file")]
 fn write(path: &std::path::Path, text: &str) -> Tested {
     Ok(std::fs::write(path, text)?)
+}
+
+fn one_variable_selects_the_cluster_of_all_commands() -> Tested {
+    let mut broker = Broker::start(BrokerOptions::new(BINARY))?;
+    let run = |bootstrap: &str, line: &str| {
+        let mut command = vltava();
+        command.args(line.split(' ')).env("VLTAVA_BOOTSTRAP", bootstrap);
+        process::run(&mut command, b"SHOW TOPICS", COMMAND_DEADLINE)
+    };
+    for line in
+        ["topic create rivers", "topic explain rivers", "pipeline list", "worker list", "health"]
+    {
+        let output = run(broker.bootstrap(), line)?;
+        assert!(output.status.success(), "{line}: {}", output.stderr);
+    }
+    assert!(run(broker.bootstrap(), "sql")?.stdout.contains("rivers"));
+
+    // Without an admin listener, no command may fall back to the default address.
+    broker.next_options(|options| options.admin("off"));
+    broker.restart()?;
+    for line in ["sql", "doctor", "find a", "pipeline query a b", "pipeline reset a --to-earliest"]
+    {
+        let stderr = run(broker.bootstrap(), line)?.stderr;
+        assert!(stderr.contains("cannot find the admin listener"), "{line}: {stderr}");
+    }
+    Ok(())
 }
 
 fn port_in_use_is_named() -> Tested {

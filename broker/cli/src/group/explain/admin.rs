@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use serde::Deserialize;
+use vltava_client::ClientError;
 use vltava_client::group::GroupDescription;
-use vltava_client::{Client, ClientError};
 use vltava_findings::group_report::{ErrorReport, GroupReport};
 use vltava_findings::overview::ShownFinding;
 
@@ -12,20 +12,12 @@ use super::foreign;
 use crate::CommandError;
 use crate::admin::{get, percent_encoded};
 
-const DEFAULT_PORT: u16 = 9644;
-
 #[derive(Deserialize)]
 struct Response {
     #[serde(flatten)]
     report: GroupReport,
     #[serde(default)]
     findings: Vec<ShownFinding>,
-}
-
-/// The address of the broker's admin listener, unless it was configured otherwise.
-pub(super) fn default_address(client: &Client) -> Option<String> {
-    let (host, _) = client.bootstrap().rsplit_once(':')?;
-    Some(format!("{host}:{DEFAULT_PORT}"))
 }
 
 /// The report on `group`, and the findings about it. If its members differ from the described ones, the

@@ -1,0 +1,125 @@
+//! Finds the admin listener of the cluster that `VLTAVA_BOOTSTRAP` or `--bootstrap` names.
+//!
+//! **Invariant:** an address is used only after its listener has reported the id of that cluster. Behind a
+//! forwarded port, the address that a broker reports can lead to another cluster.
+
+use std::net::SocketAddr;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use clap::ArgMatches;
+use clap::parser::ValueSource;
+use serde::Deserialize;
+use vltava_client::Client;
+
+use super::{get, read};
+use crate::{CommandError, output, security};
+
+const DEFAULT_ADDRESS: &str = "127.0.0.1:9644";
+/// Longer than a broker waits for the other ones.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The address that [`set_default`] has found.
+static LOCATED: OnceLock<String> = OnceLock::new();
+
+#[derive(Deserialize)]
+struct Cluster {
+    cluster_id: Option<String>,
+}
+
+/// The default of `--admin`.
+pub(crate) fn default_address() -> &'static str {
+    LOCATED.get().map_or(DEFAULT_ADDRESS, String::as_str)
+}
+
+/// The brokers that determine `--admin`, if the command has that option and it was not given.
+pub(crate) fn bootstrap_of(mut matches: &ArgMatches) -> Option<String> {
+    while let Some((_, below)) = matches.subcommand() {
+        matches = below;
+    }
+    let has = |name: &str, source: ValueSource| {
+        matches.ids().any(|id| id.as_str() == name) && matches.value_source(name) == Some(source)
+    };
+    if !has("admin", ValueSource::DefaultValue) {
+        return None;
+    }
+    if has("bootstrap", ValueSource::CommandLine) {
+        return matches.get_one::<String>("bootstrap").cloned();
+    }
+    let bootstrap = std::env::var_os("VLTAVA_BOOTSTRAP");
+    if bootstrap.is_none()
+        && std::env::var_os("VLTAVA_ADMIN").is_some_and(|it| it != DEFAULT_ADDRESS)
+    {
+        output::warn(&format!(
+            "using {DEFAULT_ADDRESS}: VLTAVA_ADMIN is only for `vltava serve`; set VLTAVA_BOOTSTRAP or --admin"
+        ));
+    }
+    bootstrap.map(|it| it.to_string_lossy().into_owned())
+}
+
+/// Makes the admin listener of the cluster at `bootstrap` the default of `--admin`.
+pub(crate) async fn set_default(bootstrap: &str) -> Result<(), CommandError> {
+    let located = async {
+        let mut client = Client::connect_with(bootstrap, TIMEOUT, security().clone()).await?;
+        address(&mut client, TIMEOUT).await
+    };
+    let located = located.await.map_err(|error| {
+        let advice = "Name it with --admin";
+        CommandError::Failed(format!(
+            "cannot find the admin listener of {bootstrap}: {error}. {advice}"
+        ))
+    })?;
+    LOCATED.get_or_init(|| located);
+    Ok(())
+}
+
+/// The address of the admin listener of the client's first broker.
+pub(crate) async fn address(client: &mut Client, limit: Duration) -> Result<String, CommandError> {
+    let (id, reported) = client.admin_listener().await?;
+    let address = reachable_address(client.bootstrap(), reported.as_deref())
+        .ok_or_else(|| CommandError::failed("the broker has none"))?;
+    if cluster_id(&address, limit).await? != Some(id) {
+        return Err(CommandError::Failed(format!("{address} belongs to another cluster")));
+    }
+    Ok(address)
+}
+
+/// The id of the cluster that an admin listener belongs to.
+pub(crate) async fn cluster_id(
+    address: &str,
+    limit: Duration,
+) -> Result<Option<String>, CommandError> {
+    let cluster: Cluster = read(address, &get(address, "/console/api/cluster", limit).await?)?;
+    Ok(cluster.cluster_id)
+}
+
+/// Where a client of `broker` reaches the listener that it has `reported`, unless that is off.
+fn reachable_address(broker: &str, reported: Option<&str>) -> Option<String> {
+    // Release 1.0 reports nothing.
+    let (scheme, listener) = reported.unwrap_or("http://0.0.0.0:9644").split_once("://")?;
+    let (listener, (host, _)) = (listener.parse::<SocketAddr>().ok()?, broker.rsplit_once(':')?);
+    Some(match scheme {
+        // The certificate is known to be valid for this host.
+        "https" => format!("https://{host}:{}", listener.port()),
+        _ if listener.ip().is_unspecified() => format!("{host}:{}", listener.port()),
+        _ => listener.to_string(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listener_is_reached_at_the_host_of_its_broker() {
+        for (broker, reported, expected) in [
+            ("a:1", Some("http://127.0.0.1:2"), Some("127.0.0.1:2")),
+            ("[fd00::1]:1", Some("http://[::]:2"), Some("[fd00::1]:2")),
+            ("a:1", Some("https://10.0.0.1:2"), Some("https://a:2")),
+            ("a:1", Some("off"), None),
+            ("a:1", None, Some("a:9644")),
+        ] {
+            assert_eq!(reachable_address(broker, reported).as_deref(), expected, "{reported:?}");
+        }
+    }
+}
