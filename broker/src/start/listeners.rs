@@ -99,7 +99,9 @@ fn check_anonymous(
     }
     let is_open = !policy.is_enforced || policy.super_users.contains(Principal::Anonymous.name());
     if is_open && !config.console_url.is_empty() {
-        tracing::warn!("console.url needs no login: the reverse proxy must authenticate its users");
+        tracing::warn!(
+            "the console needs no login: the proxy at console.url must authenticate its users"
+        );
     }
     Ok(())
 }

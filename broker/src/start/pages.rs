@@ -29,8 +29,8 @@ pub(super) struct Pages {
 }
 
 impl Pages {
-    /// Binds the sockets for [`serve`](Self::serve). The admin port responds from now on, and `config` gets its
-    /// actual number, for which commands ask.
+    /// Binds the sockets for [`serve`](Self::serve). The admin port responds from now on, and `config` gets
+    /// its actual number, for which commands ask.
     pub(super) fn bind(
         config: &mut BrokerConfig,
         tls: Option<Arc<ListenerTls>>,

@@ -51,7 +51,8 @@ pub(crate) fn bootstrap_of(mut matches: &ArgMatches) -> Option<String> {
         && std::env::var_os("VLTAVA_ADMIN").is_some_and(|it| it != DEFAULT_ADDRESS)
     {
         output::warn(&format!(
-            "using {DEFAULT_ADDRESS}: VLTAVA_ADMIN is only for `vltava serve`; set VLTAVA_BOOTSTRAP or --admin"
+            "using {DEFAULT_ADDRESS}: VLTAVA_ADMIN is only for `vltava serve`; \
+             set VLTAVA_BOOTSTRAP or --admin"
         ));
     }
     bootstrap.map(|it| it.to_string_lossy().into_owned())

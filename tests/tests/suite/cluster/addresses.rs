@@ -42,7 +42,7 @@ fn advertised(bootstrap: &str) -> Tested<Vec<String>> {
     Ok(brokers.iter().map(|it| format!("{}:{}", it.host.as_str(), it.port)).collect())
 }
 
-/// Each client gets an address of its own family. On a machine without IPv6, the broker must still serve IPv4.
+/// Each client gets an address of its own family. A machine without IPv6 must still serve IPv4.
 fn listener_without_a_host_serves_both_families() -> Tested {
     let broker = Broker::start(BrokerOptions::new(BINARY).set("listeners", "PLAINTEXT://:0"))?;
     let port = broker.address().port();
