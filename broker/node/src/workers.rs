@@ -78,8 +78,9 @@ impl Workers {
         clock: Arc<Clock>,
     ) -> Result<Self, String> {
         let allowed = config.worker_allow_list().expect("it was checked with the other keys");
+        let is_proxied = !config.console_url.is_empty();
         Ok(Self {
-            guard: Arc::new(Guard::new(config.flags.node_id, allowed, listeners)),
+            guard: Arc::new(Guard::new(config.flags.node_id, allowed, listeners, is_proxied)),
             tls: connection::tls(config.workers_truststore_location.as_ref().map(Path::new))?,
             secrets_dir: config.workers_secrets_dir.as_ref().map(PathBuf::from),
             memory: AnswerMemory::default(),

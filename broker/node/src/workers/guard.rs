@@ -14,6 +14,8 @@ pub(super) struct Guard {
     allowed: AllowList,
     /// All addresses at which this node listens.
     listeners: Vec<SocketAddr>,
+    /// Whether other machines reach this node through a reverse proxy, even if it listens on loopback.
+    is_proxied: bool,
     cluster: Mutex<Arc<Cluster>>,
 }
 
@@ -27,8 +29,13 @@ struct Cluster {
 }
 
 impl Guard {
-    pub(super) fn new(node: NodeId, allowed: AllowList, listeners: Vec<SocketAddr>) -> Self {
-        Self { node, allowed, listeners, cluster: Mutex::default() }
+    pub(super) fn new(
+        node: NodeId,
+        allowed: AllowList,
+        listeners: Vec<SocketAddr>,
+        is_proxied: bool,
+    ) -> Self {
+        Self { node, allowed, listeners, is_proxied, cluster: Mutex::default() }
     }
 
     pub(super) fn follow(&self, before: &MetadataImage, image: &MetadataImage) {
@@ -59,6 +66,7 @@ impl Guard {
     /// Checks a URL against the allow-list.
     pub(super) fn permit(&self, url: &WorkerUrl) -> Result<Permit, String> {
         let is_isolated = self.cluster.lock().is_single
+            && !self.is_proxied
             && self.listeners.iter().all(|listener| listener.ip().to_canonical().is_loopback());
         self.allowed.permit(url, is_isolated).map_err(|reason| self.refusal(&reason))
     }
@@ -112,5 +120,21 @@ impl Guard {
 
     fn refusal(&self, reason: &str) -> String {
         format!("not allowed on node {}: {reason}", self.node)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_behind_a_proxy_may_not_call_its_own_machine() {
+        let url: WorkerUrl = "http://127.0.0.1:8000/".parse().unwrap();
+        for is_proxied in [false, true] {
+            let listeners = vec!["127.0.0.1:9644".parse().unwrap()];
+            let guard = Guard::new(NodeId(1), AllowList::default(), listeners, is_proxied);
+            *guard.cluster.lock() = Arc::new(Cluster { is_single: true, ..Cluster::default() });
+            assert_eq!(guard.permit(&url).is_err(), is_proxied);
+        }
     }
 }
