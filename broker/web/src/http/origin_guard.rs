@@ -16,6 +16,7 @@
 //!
 //! The operator owns the name in `console.url`, so no page can rebind it. Under that name, only pages of
 //! exactly that origin are our own. `X-Forwarded-Host` is never trusted, since a rebinding page can set it.
+//! A proxy that replaces `Host` hides rebinding, so the console must not work behind one.
 //!
 //! A plain form sends no `Origin` in old browsers, so whatever changes something must also insist on a
 //! content type that no form can send.
@@ -58,15 +59,16 @@ pub(super) fn refusal<B>(
     let headers = request.headers();
     // HTTP/1.0 probes may send no Host; browsers always do.
     let host = text(headers, "host").unwrap_or("localhost");
-    let is_configured = proxied.is_some_and(|url| url.has_host(host));
+    let proxied = proxied.filter(|url| url.has_host(host));
+    let is_configured = proxied.is_some();
     if is_local && !is_loopback(host) && !is_configured {
         return Some(FOREIGN_HOST);
     }
     let is_own = |name: &str| {
         let Some(page) = text(headers, name) else { return false };
-        let rest = proxied.and_then(|url| page.strip_prefix(url.origin.as_str()));
+        let Some(url) = proxied else { return host_of(page) == Some(host) };
+        let rest = page.strip_prefix(url.origin.as_str());
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-            || (!is_configured && host_of(page) == Some(host))
     };
     let has_origin = headers.contains_key(header::ORIGIN);
     if has_origin && !is_own("origin") {
@@ -194,7 +196,7 @@ mod tests {
         for (host, headers, expected) in [
             ("ops.example:8080", from("http://ops.example:8080"), None),
             ("ops.example", from("http://ops.example:8080"), None),
-            ("127.0.0.1:9644", from("http://ops.example:8080"), None),
+            ("127.0.0.1:9644", from("http://ops.example:8080"), Some(FOREIGN_PAGE)),
             ("localhost:9644", from("http://localhost:9644"), None),
             ("ops.example", after("http://ops.example:8080/vltava/"), None),
             ("ops.example", from("http://ops.example"), Some(FOREIGN_PAGE)),
