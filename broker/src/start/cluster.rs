@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use vltava_metadata::MetadataImage;
 use vltava_metadata::config::BrokerConfig;
-use vltava_metadata::config::broker::{Flags, HostPort};
+use vltava_metadata::config::broker::{Flags, HostPort, host_and_port};
 use vltava_metadata::config::topic::TopicConfig;
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::image::{BrokerInfo, PartitionImage};
@@ -113,7 +113,7 @@ fn own_address(flags: &Flags, listener: Option<&TcpListener>) -> Result<String, 
     match (local, &flags.advertise) {
         (None, _) => Ok(String::new()),
         (Some(local), _) if !local.ip().is_unspecified() => Ok(local.to_string()),
-        (Some(local), Some((host, _))) => Ok(format!("{host}:{}", local.port())),
+        (Some(local), Some((host, _))) => Ok(host_and_port(host, local.port())),
         (Some(local), None) => Err(StartError::Anywhere(local)),
     }
 }

@@ -14,7 +14,8 @@ pub type HostPort = (String, u16);
 
 /// `HOST:PORT`, with an IPv6 address in brackets.
 pub fn host_and_port(host: &str, port: impl Display) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    let needs_brackets = host.contains(':') && !host.starts_with('[');
+    if needs_brackets { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 /// Parses an address to listen on. Resolves a name.
