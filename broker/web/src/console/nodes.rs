@@ -32,7 +32,7 @@ pub struct Process {
 
 peer_request!(ProcessQuery -> Process, QUERY_TIMEOUT, ConsoleNode);
 
-/// `GET /console/api/cluster`. `vltava pipeline reset` reads the id.
+/// `GET /console/api/cluster`. Commands read the id to verify that they have reached the right cluster.
 #[derive(Debug, Default, Serialize)]
 struct ClusterPage {
     cluster_id: String,
