@@ -7,12 +7,14 @@ use std::collections::BTreeMap;
 
 use vltava_protocol::ids::{Offset, TopicPartition};
 use vltava_protocol::record::record::{Header, Headers};
+use vltava_schemas::MessageId;
 use vltava_schemas::wire::SchemaKey;
-use vltava_schemas::{MessageId, Schema};
 
 use crate::log_access::schemas::{NoSchema, Registered};
+use encoded::{Encoded, Side};
 
 pub(crate) mod decoder;
+pub(crate) mod encoded;
 pub(crate) mod encoder;
 
 /// The most schemas that a task keeps. With one more, it asks for all of them again.
@@ -21,13 +23,36 @@ const KNOWN_MAX: usize = 1000;
 /// The schemas of the records that a task has read.
 #[derive(Default, Debug)]
 pub struct Schemas {
-    known: BTreeMap<SchemaKey, Known>,
+    /// By the topic for which their records were written.
+    known: BTreeMap<String, BTreeMap<(Side, SchemaKey), Known>>,
     /// What cannot be had, as far as the records of one batch are concerned. An import may add it later.
-    missing: BTreeMap<SchemaKey, NoSchema>,
+    missing: BTreeMap<Lookup, NoSchema>,
     /// That batch, by its partition and its first offset.
     batch: Option<(TopicPartition, Offset)>,
     /// The schema that the next record of that batch needs.
-    wanted: Option<SchemaKey>,
+    wanted: Option<Lookup>,
+}
+
+/// What identifies a schema in the registry.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Lookup {
+    pub(crate) key: SchemaKey,
+    side: Side,
+    topic: String,
+}
+
+impl Lookup {
+    fn of(encoded: &Encoded<'_>, topic: &str) -> Self {
+        Self {
+            key: encoded.key(),
+            side: encoded.side(),
+            topic: encoded.written_for(topic).to_owned(),
+        }
+    }
+
+    pub(crate) fn subject(&self) -> String {
+        self.side.subject(&self.topic)
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -38,24 +63,31 @@ struct Known {
 }
 
 impl Schemas {
-    /// The schema with this id. The task has that of the record that it is processing, if it exists.
-    pub fn get(&self, id: u32) -> Option<&Schema> {
-        self.known.get(&SchemaKey::Id(id)).map(|known| &*known.registered.schema)
+    /// The schema of a key or value of the record that the task is processing, which it has read from
+    /// `topic`. The error says why the record fails.
+    pub fn get(&self, encoded: &Encoded<'_>, topic: &str) -> Result<&Registered, String> {
+        self.known_or_reason(encoded, topic).map(|known| &known.registered)
     }
 
-    /// Why a record fails whose `part`, the key or the value, names a schema that the task does not have.
-    pub fn absence(&self, part: &str, key: SchemaKey) -> String {
-        match self.missing.get(&key) {
-            Some(NoSchema::Missing) | None => {
-                format!("its {part} names the schema {key}, which does not exist")
+    fn find(&self, encoded: &Encoded<'_>, topic: &str) -> Option<&Known> {
+        self.known.get(encoded.written_for(topic))?.get(&(encoded.side(), encoded.key()))
+    }
+
+    fn known_or_reason(&self, encoded: &Encoded<'_>, topic: &str) -> Result<&Known, String> {
+        let (part, key) = (encoded.side().name(), encoded.key());
+        self.find(encoded, topic).ok_or_else(|| {
+            match self.missing.get(&Lookup::of(encoded, topic)) {
+                Some(NoSchema::Missing) | None => {
+                    format!("its {part} names the schema {key}, which does not exist")
+                }
+                Some(reason) => format!("cannot get the schema {key} of its {part}: {reason}"),
             }
-            Some(reason) => format!("cannot get the schema {key} of its {part}: {reason}"),
-        }
+        })
     }
 
     /// The schema for which the task waits, and the input whose record has named it.
-    pub(crate) fn wanted(&self) -> Option<(SchemaKey, &TopicPartition)> {
-        self.wanted.zip(self.batch.as_ref().map(|(source, _)| source))
+    pub(crate) fn wanted(&self) -> Option<(&Lookup, &TopicPartition)> {
+        self.wanted.as_ref().zip(self.batch.as_ref().map(|(source, _)| source))
     }
 
     /// Ends the wait, because the task has moved to another record.
@@ -65,32 +97,34 @@ impl Schemas {
 
     /// Ends the wait with the answer of the registry. After an error, the record fails.
     pub(crate) fn answer(&mut self, found: Result<Registered, NoSchema>) {
-        let Some(key) = self.wanted.take() else { return };
-        if self.known.len() + self.missing.len() >= KNOWN_MAX {
+        let Some(lookup) = self.wanted.take() else { return };
+        if self.known.values().map(BTreeMap::len).sum::<usize>() + self.missing.len() >= KNOWN_MAX {
             self.known.clear();
             self.missing.clear();
         }
         let registered = match found {
             Ok(registered) => registered,
-            Err(reason) => return self.missing.extend([(key, reason)]),
+            Err(reason) => return self.missing.extend([(lookup, reason)]),
         };
         let columns = registered.schema.columns(MessageId::FIRST).filter(|all| all.len() == 1);
         let only_field = columns.map(|mut all| all.remove(0).name);
         let known = Known { registered, only_field };
-        self.known.insert(SchemaKey::Id(known.registered.id), known.clone());
-        self.known.insert(key, known);
+        let of_topic = self.known.entry(lookup.topic).or_default();
+        of_topic.insert((lookup.side, SchemaKey::Id(known.registered.id)), known.clone());
+        of_topic.insert((lookup.side, lookup.key), known);
     }
 
     /// Whether the registry has answered for a record of this batch. If not, the task waits from now on.
-    fn require(&mut self, key: SchemaKey, source: &TopicPartition, batch: Offset) -> bool {
-        if self.known.contains_key(&key) {
+    fn require(&mut self, encoded: &Encoded<'_>, source: &TopicPartition, batch: Offset) -> bool {
+        if self.find(encoded, source.topic.as_str()).is_some() {
             return true;
         }
         if self.batch.as_ref().is_none_or(|it| (&it.0, it.1) != (source, batch)) {
             self.batch = Some((source.clone(), batch));
             self.missing.clear();
         }
-        self.wanted = Some(key).filter(|key| !self.missing.contains_key(key));
+        self.wanted = Some(Lookup::of(encoded, source.topic.as_str()))
+            .filter(|it| !self.missing.contains_key(it));
         self.wanted.is_none()
     }
 }

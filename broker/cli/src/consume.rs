@@ -23,7 +23,6 @@ use vltava_streams::{KeyError, Keys};
 
 use super::progress::Progress;
 use super::schema::decode::RecordDecoder;
-use super::schema::registry::UsedSchema;
 use super::{ClientArgs, CommandError, output};
 use format::{Format, Shown};
 
@@ -145,7 +144,7 @@ struct Printer {
     /// `None` with --raw.
     decoder: Option<RecordDecoder>,
     /// The schemas that were named on the terminal; `None` without one.
-    named: Option<Vec<UsedSchema>>,
+    named: Option<Vec<String>>,
     keys: Option<Keys>,
     left: u64,
     idle_max: Option<Duration>,
@@ -216,10 +215,10 @@ impl Printer {
         let value_schema =
             decoder.decode(client, &mut record, Side::Value).await.map_err(advise)?;
         if let (Some(named), Some(schema)) = (&mut self.named, &value_schema)
-            && !named.contains(schema)
+            && !named.contains(&schema.to_string())
         {
             output::warn(&format!("schema {schema}"));
-            named.push(schema.clone());
+            named.push(schema.to_string());
         }
         Ok(Shown { record, key_schema, value_schema })
     }

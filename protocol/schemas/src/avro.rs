@@ -41,6 +41,8 @@ pub(crate) struct AvroSchema {
     pub(crate) steps: usize,
     /// The first violation of the specification that does not keep records from being read.
     flaw: Option<SchemaError>,
+    /// See [`Schema::has_unions`](crate::Schema::has_unions).
+    pub(crate) has_unions: bool,
 }
 
 impl AvroSchema {
@@ -76,6 +78,12 @@ impl Node {
     /// What identifies it in a union: `shop.Order`, `array`, `int`.
     fn full_name(&self) -> &str {
         self.named.as_ref().map_or(self.kind.keyword(), |named| &named.name.0)
+    }
+
+    /// Whether it is a union with more than one branch besides null.
+    fn has_several_branches(&self, nodes: &[Self]) -> bool {
+        let Kind::Union(branches) = &self.kind else { return false };
+        branches.iter().filter(|&&id| !matches!(nodes[id].kind, Kind::Null)).nth(1).is_some()
     }
 }
 
@@ -141,6 +149,14 @@ struct Named {
     name: Name,
     doc: Option<String>,
     aliases: Vec<Name>,
+}
+
+impl Named {
+    /// Whether it reads the type with this full name. As in Avro's resolution, namespaces may differ.
+    fn is_called(&self, name: &str) -> bool {
+        name.rsplit('.').next() == Some(self.name.parts().1)
+            || self.aliases.iter().any(|alias| alias.0 == name)
+    }
 }
 
 /// A full name: the namespace, if there is one, a dot, and the simple name.

@@ -10,7 +10,7 @@
 //!
 //! | value | JSON |
 //! | --- | --- |
-//! | a branch of a union | the value itself, without a tag |
+//! | a branch of a union | the value itself, without a tag; see [`Branches`] |
 //! | enum | the symbol |
 //! | bytes | base64, with padding |
 //! | decimal | a number with all digits: `12.50` |
@@ -24,6 +24,7 @@
 //! budget, and recursion fits into a stack of 2 MiB: see [`limits`].
 
 mod avro;
+mod branches;
 mod column;
 mod decimal;
 mod error;
@@ -39,6 +40,7 @@ mod tree;
 mod verdict;
 pub mod wire;
 
+pub use branches::Branches;
 pub use column::{Column, Resolution, Type, Value};
 pub use error::{DataError, SchemaError};
 pub use schema::{Import, MessageId, Schema, SchemaType};

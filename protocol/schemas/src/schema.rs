@@ -1,15 +1,18 @@
 //! One interface to the three formats.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use crate::avro::AvroSchema;
+use crate::error::excerpt;
 use crate::json::JsonSchema;
 use crate::limits::{MAX_IMPORTED_BYTES, MAX_SCHEMA_BYTES};
 use crate::protobuf::ProtobufSchema;
 use crate::{
-    Column, DataError, Difference, Resolution, SchemaError, Value, Verdict, avro, json, protobuf,
+    Branches, Column, DataError, Difference, Resolution, SchemaError, Value, Verdict, avro, json,
+    protobuf,
 };
 
 /// The format of a schema. Serde uses the names of [`SchemaType::name`].
@@ -236,11 +239,11 @@ impl Schema {
         }
     }
 
-    /// The top-level fields without which the first message cannot be [encoded](Self::encode).
-    pub fn required(&self) -> Vec<String> {
+    /// The top-level fields without which a message cannot be [encoded](Self::encode).
+    pub fn required(&self, message: MessageId) -> Vec<String> {
         match &self.0 {
             Format::Avro(schema) => schema.required(),
-            Format::Protobuf(schema) => schema.required(),
+            Format::Protobuf(schema) => schema.required(message),
             Format::Json(schema) => {
                 let columns = schema.columns().into_iter().flatten();
                 columns.filter(|it| !it.nullable).map(|it| it.name).collect()
@@ -248,8 +251,8 @@ impl Schema {
         }
     }
 
-    /// How the first message of this schema gets its top-level fields from `message` of `writer`: by name,
-    /// or else by an Avro alias or a Protobuf number, or else from an Avro default.
+    /// How the type of the same name in this schema gets its top-level fields from `message` of `writer`: by
+    /// name, or else by an Avro alias or a Protobuf number, or else from an Avro default.
     ///
     /// `None` if names are enough, or if the two are not versions of one type.
     pub fn resolve(&self, writer: &Self, message: MessageId) -> Option<Resolution> {
@@ -259,6 +262,40 @@ impl Schema {
             _ => None,
         };
         resolution.filter(|it| *it != Resolution::default())
+    }
+
+    /// Whether `message` of this schema and `theirs` of `other` are versions of one type, by their names.
+    /// Names of different formats cannot be compared, so those types count as one.
+    pub fn is_version_of(&self, message: MessageId, other: &Self, theirs: MessageId) -> bool {
+        match (&self.0, &other.0) {
+            (Format::Avro(own), Format::Avro(other)) => own.is_version_of(other),
+            (Format::Protobuf(own), Format::Protobuf(other)) => {
+                own.name(message) == other.name(theirs)
+            }
+            _ => true,
+        }
+    }
+
+    /// Whether it has an Avro union with more than one branch besides null.
+    pub fn has_unions(&self) -> bool {
+        matches!(&self.0, Format::Avro(schema) if schema.has_unions)
+    }
+
+    /// The [branches](Branches::names) that `payload` has in [such unions](Self::has_unions), except nulls.
+    pub fn branches(&self, payload: &[u8]) -> Result<BTreeMap<String, String>, DataError> {
+        match &self.0 {
+            Format::Avro(schema) if schema.has_unions => schema.branches(payload),
+            _ => Ok(BTreeMap::new()),
+        }
+    }
+
+    /// The type of the value at a [place](Branches) of `payload`. `None` for a null or a missing value. Only
+    /// Avro has one for other places than the whole value.
+    pub fn type_at(&self, payload: &[u8], place: &str) -> Result<Option<&str>, DataError> {
+        match &self.0 {
+            Format::Avro(schema) => schema.type_at(payload, place),
+            _ => Ok(self.name(self.message_of(payload)?).filter(|_| place.is_empty())),
+        }
     }
 
     /// Checks that `payload` is one value of this schema, to its last byte. Does not allocate.
@@ -290,17 +327,37 @@ impl Schema {
     /// Appends the payload for a value in [JSON](crate#values-as-json), message indexes included.
     ///
     /// Avro's unions may also be tagged, as in `{"string":"x"}`, and its times may be numbers in
-    /// the unit of the schema. A field that the schema does not allow is an error.
+    /// the unit of the schema. A field that the schema does not allow is an error, and so is a value
+    /// without a tag that fits two named types of a union equally well.
     pub fn encode(
         &self,
         message: MessageId,
         json: &[u8],
         out: &mut Vec<u8>,
     ) -> Result<(), DataError> {
+        self.encode_typed(message, json, &Branches::default(), out)
+    }
+
+    /// Like [`encode`](Self::encode), for a value whose parts keep their types. It is an error if one would
+    /// become a named type of another name. In Protobuf, a type of the whole value replaces `message`.
+    pub fn encode_typed(
+        &self,
+        message: MessageId,
+        json: &[u8],
+        known: &Branches,
+        out: &mut Vec<u8>,
+    ) -> Result<(), DataError> {
         append(out, |out| match &self.0 {
-            Format::Avro(schema) => schema.encode(json, avro::Dialect::Plain, out),
+            Format::Avro(schema) => schema.encode(json, avro::Dialect::Plain, known, out),
             Format::Json(schema) => schema.encode(json, out),
-            Format::Protobuf(schema) => schema.encode(message, json, out),
+            Format::Protobuf(schema) => {
+                let find = |name: &String| {
+                    let lacking =
+                        || format!("has the type {}, which the schema lacks", excerpt(name));
+                    schema.find_message(name).ok_or_else(|| DataError::new(lacking()))
+                };
+                schema.encode(known.names.get("").map_or(Ok(message), find)?, json, out)
+            }
         })
     }
 
@@ -313,9 +370,9 @@ impl Schema {
         out: &mut Vec<u8>,
     ) -> Result<(), DataError> {
         match &self.0 {
-            Format::Avro(schema) => {
-                append(out, |out| schema.encode(json, avro::Dialect::Standard, out))
-            }
+            Format::Avro(schema) => append(out, |out| {
+                schema.encode(json, avro::Dialect::Standard, &Branches::default(), out)
+            }),
             Format::Json(_) | Format::Protobuf(_) => self.encode(message, json, out),
         }
     }

@@ -174,6 +174,11 @@ impl Plan {
         lower(&tree, "query", &self.target("query")).topology
     }
 
+    /// Where it uses `type_of`, `MESSAGE` or the option `message`, which release 1.0 cannot bind.
+    pub fn names_types(&self) -> Option<Span> {
+        self.tree.uses.names_types
+    }
+
     /// The names of all workers that it calls or pushes to. One may occur twice.
     pub fn workers(&self) -> impl Iterator<Item = &String> {
         self.calls.iter().map(|name| &name.text).chain(&self.writes.worker)

@@ -12,6 +12,7 @@ mod bytes;
 mod encoded;
 mod join;
 mod keyed;
+mod originals;
 mod output;
 mod pattern;
 mod reader;
@@ -345,9 +346,15 @@ impl Lowering<'_> {
         Store { name, shape, filters: Vec::new() }
     }
 
+    /// The texts of those columns that are part of a shape.
+    fn shaped_texts(&self, slots: &[Slot]) -> Vec<&str> {
+        let columns = slots.iter().map(|slot| &self.tree.columns[*slot]);
+        columns.filter(|column| !column.is_optional).map(|column| &column.text[..]).collect()
+    }
+
     /// Notes a store that has these columns. Returns its version.
     fn keep(&mut self, store: &Store, slots: &[Slot]) -> String {
-        let texts: Vec<_> = slots.iter().map(|slot| &self.tree.columns[*slot].text[..]).collect();
+        let texts = self.shaped_texts(slots);
         let mut shape = store.shape.clone();
         if !texts.is_empty() {
             shape = format!("{shape} with {}", texts.join(", "));

@@ -11,6 +11,7 @@ mod from;
 mod group;
 mod join;
 pub(crate) mod options;
+mod originals;
 mod output;
 mod pattern;
 mod schemas;
@@ -108,6 +109,8 @@ struct Binder<'a> {
     /// The columns of all `row_number()`, each of which needs a limit.
     ranks: Vec<(Slot, Span)>,
     calls: workers::Calls,
+    /// The columns of the `type_of` in the current `SELECT`.
+    type_tests: Vec<(Slot, Span)>,
 }
 
 /// A node, and what is known about its rows.
@@ -172,6 +175,7 @@ impl<'a> Binder<'a> {
             is_timed: false,
             ranks: Vec::new(),
             calls: workers::Calls::default(),
+            type_tests: Vec::new(),
         }
     }
 
@@ -196,8 +200,17 @@ impl<'a> Binder<'a> {
             Member::Topic => ("_topic", Some(Type::Text)),
             Member::Partition => ("_partition", Some(Type::Int)),
             Member::Offset => ("_offset", Some(Type::Long)),
+            Member::TypeAt(_) => ("type_of", Some(Type::Text)),
+            Member::Branches => ("branches()", None),
+            Member::Nanos(_) => ("nanos", None),
         };
-        let slot = self.column(&format!("{}.{name}", self.columns[of].text));
+        let record = &self.columns[of].text;
+        let text = match member {
+            Member::TypeAt(part) | Member::Nanos(part) => format!("{record}.{name}({part})"),
+            _ => format!("{record}.{name}"),
+        };
+        let slot = self.column(&text);
+        self.columns[slot].is_optional = matches!(member, Member::Branches | Member::Nanos(_));
         self.columns[of].members.push((member.clone(), slot));
         self.columns[slot].member_of = Some(of);
         let parts = self.columns[of].parts.clone();

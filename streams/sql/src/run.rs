@@ -237,6 +237,11 @@ impl Run {
         }
     }
 
+    /// The subject with which to look up the schema of a [`Step::Schema`].
+    pub fn wanted_subject(&self) -> String {
+        self.stepper.as_ref().and_then(Stepper::wanted_subject).unwrap_or_default()
+    }
+
     /// Declares that a partition has no more records for now, so the others need not wait for it.
     pub fn end(&mut self, source: usize, partition: i32) {
         self.inputs.end(source, partition);

@@ -12,7 +12,12 @@ use super::Ticket;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SchemaRequest {
     /// The schema that a record names. It may be soft deleted.
-    Named(SchemaKey),
+    Named {
+        /// Its id or its GUID.
+        key: SchemaKey,
+        /// See [`Encoded::subject`](crate::Encoded::subject).
+        subject: String,
+    },
     /// The latest version of this subject.
     Latest(String),
     /// Registers a schema, unless the subject has it.

@@ -3,13 +3,12 @@
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
-use vltava_schemas::wire::SchemaKey;
-
 use crate::log_access::LogAccess;
 use crate::log_access::schemas::{NoSchema, Registered, SchemaRequest, SchemaTicket};
 use crate::runtime::blocking::{repeat, wait};
 use crate::runtime::shared::Shared;
 use crate::runtime::waits::{Cause, WaitReason};
+use crate::schemas::Lookup;
 use crate::task::StreamTask;
 
 /// The pause after a request that has failed.
@@ -19,7 +18,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 #[derive(Default)]
 pub(crate) struct SchemaFetcher {
     /// The schema that the other fields are about.
-    key: Option<SchemaKey>,
+    lookup: Option<Lookup>,
     ticket: Option<SchemaTicket>,
     /// Why the last request has failed.
     failure: Option<NoSchema>,
@@ -37,14 +36,16 @@ impl SchemaFetcher {
         waker: &Waker,
     ) -> bool {
         let wanted = task.outputs().schemas.wanted();
-        if wanted.map(|(key, _)| key) != self.key {
-            *self = Self { key: wanted.map(|(key, _)| key), ..Self::default() };
+        if wanted.map(|(lookup, _)| lookup) != self.lookup.as_ref() {
+            *self = Self { lookup: wanted.map(|(lookup, _)| lookup.clone()), ..Self::default() };
         }
-        let Some((key, source)) = wanted else { return true };
+        let Some((lookup, source)) = wanted else { return true };
+        let key = lookup.key;
         if self.due(now).is_some() {
             return false;
         }
-        let request = || pipeline.access().schema(SchemaRequest::Named(key));
+        let request =
+            || pipeline.access().schema(SchemaRequest::Named { key, subject: lookup.subject() });
         let Poll::Ready(result) = self.ticket.get_or_insert_with(request).poll(waker) else {
             return false;
         };

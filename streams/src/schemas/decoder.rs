@@ -2,8 +2,10 @@
 
 use vltava_protocol::ids::Offset;
 use vltava_protocol::record::record::Headers;
-use vltava_schemas::wire::{self, KEY_HEADER, SchemaKey, VALUE_HEADER};
+use vltava_schemas::MessageId;
+use vltava_schemas::wire::{self, WireError};
 
+use super::encoded::{Encoded, Side};
 use super::{Known, Schemas, header, without};
 use crate::format::decoded::Form;
 use crate::format::json::Json;
@@ -23,8 +25,7 @@ pub struct Decoder {
 /// Decodes the keys, or the values.
 #[derive(Debug)]
 struct Part {
-    name: &'static str,
-    header: &'static str,
+    side: Side,
     form: Form,
     payload: Vec<u8>,
     json: Vec<u8>,
@@ -34,11 +35,11 @@ struct Part {
 impl Decoder {
     /// A part without a form stays as it is.
     pub(crate) fn new(key: Option<Form>, value: Option<Form>) -> Self {
-        let part = |name, header, form: Option<Form>| {
+        let part = |side, form: Option<Form>| {
             let (payload, json, scalar) = Default::default();
-            Some(Part { name, header, form: form?, payload, json, scalar })
+            Some(Part { side, form: form?, payload, json, scalar })
         };
-        let (key, value) = (part("key", KEY_HEADER, key), part("value", VALUE_HEADER, value));
+        let (key, value) = (part(Side::Key, key), part(Side::Value, value));
         Self { key, value, headers: Vec::new() }
     }
 
@@ -55,11 +56,13 @@ impl Decoder {
         mut record: RawRecord<'a>,
         schemas: &Schemas,
     ) -> Result<RawRecord<'a>, String> {
-        let names = [&self.key, &self.value].map(|part| part.as_ref().map(|part| part.header));
+        let names =
+            [&self.key, &self.value].map(|part| part.as_ref().map(|part| part.side.header()));
         for (part, data) in [(&mut self.key, &mut record.key), (&mut self.value, &mut record.value)]
         {
             if let (Some(part), Some(bytes)) = (part, *data) {
-                *data = part.decode(bytes, record.headers, schemas)?;
+                *data =
+                    part.decode(bytes, record.headers, record.source.topic.as_str(), schemas)?;
             }
         }
         Ok(RawRecord { headers: without(record.headers, names, &mut self.headers), ..record })
@@ -89,20 +92,12 @@ impl DecodedParts {
         batch: Offset,
         schemas: &mut Schemas,
     ) -> bool {
-        let key = record.key.filter(|_| self.key).map(|data| (data, KEY_HEADER));
-        let value = record.value.filter(|_| self.value).map(|data| (data, VALUE_HEADER));
+        let key = record.key.filter(|_| self.key).map(|data| (Side::Key, data));
+        let value = record.value.filter(|_| self.value).map(|data| (Side::Value, data));
         let parts = key.into_iter().chain(value);
-        let mut named = parts.filter_map(|(data, name)| schema_named(data, record.headers, name));
-        named.all(|key| schemas.require(key, record.source, batch))
-    }
-}
-
-/// The schema that a key or a value names, in its prefix or in the header with this name.
-#[inline]
-fn schema_named(data: &[u8], headers: Headers<'_>, name: &str) -> Option<SchemaKey> {
-    match header(headers, name) {
-        Some(header) => wire::split_header(header).ok().map(|(key, _)| key),
-        None => wire::split_prefix(data).ok().map(|(id, _)| SchemaKey::Id(id)),
+        let mut named =
+            parts.filter_map(|(side, data)| Encoded::in_batch(side, data, record.headers));
+        named.all(|encoded| schemas.require(&encoded, record.source, batch))
     }
 }
 
@@ -110,26 +105,26 @@ impl Part {
     fn decode<'a>(
         &'a mut self,
         data: &'a [u8],
-        headers: Headers<'_>,
+        headers: Headers<'a>,
+        topic: &str,
         schemas: &Schemas,
     ) -> Result<Option<&'a [u8]>, String> {
-        let (name, header) = (self.name, header(headers, self.header));
+        let (name, header) = (self.side.name(), header(headers, self.side.header()));
         for buffer in [&mut self.payload, &mut self.json, &mut self.scalar] {
             buffer.clear();
             buffer.shrink_to(BYTES_KEPT_MAX);
         }
-        let (key, payload) = match wire::split(data, header, &mut self.payload) {
-            Ok(named) => named,
-            Err(_) if header.is_none() => return Ok(Some(data)),
-            Err(error) => return Err(format!("its {name} {error}")),
+        let encoded = match Encoded::in_batch(self.side, data, headers) {
+            Some(encoded) => encoded,
+            None if header.is_none() => return Ok(Some(data)),
+            None => return Err(format!("its {name} {}", WireError::Header)),
         };
         if self.form == Form::Prefixed && header.is_none() {
             // Also if the schema does not exist: the closure may need only the headers, as of a dead letter.
             return Ok(Some(data));
         }
-        let Some(Known { registered, only_field }) = schemas.known.get(&key) else {
-            return Err(schemas.absence(name, key));
-        };
+        let Known { registered, only_field } = schemas.known_or_reason(&encoded, topic)?;
+        let (key, payload) = (encoded.key(), encoded.payload(&mut self.payload));
         if self.form == Form::Prefixed {
             self.scalar.extend(wire::prefix(registered.id));
             self.scalar.extend_from_slice(payload);
@@ -141,7 +136,13 @@ impl Part {
             return Ok(Some(&self.json));
         }
         let whole = Json::lazy(&self.json).map_err(|error| format!("its {name}: {error}"))?;
-        let value = only_field.as_ref().map_or(Some(whole), |field| whole.get(field));
+        // Another message must not lose its other fields.
+        let is_only = |field: &&String| {
+            registered.schema.message_of(payload) == Ok(MessageId::FIRST)
+                || whole.fields().all(|(name, _)| name == **field)
+        };
+        let value =
+            only_field.as_ref().filter(is_only).map_or(Some(whole), |field| whole.get(field));
         let Some(value) = value.filter(|value| !value.is_null()) else { return Ok(None) };
         let no_integer = || format!("its {name} is not an integer of the format's size");
         match (self.form, value.as_str()) {

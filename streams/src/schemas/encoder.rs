@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use vltava_schemas::wire::{self, KEY_HEADER, VALUE_HEADER};
-use vltava_schemas::{Column, DataError, MessageId, SchemaType, Type};
+use vltava_schemas::{Branches, Column, DataError, MessageId, SchemaType, Type};
 
 use super::without;
 use crate::format::decoded::Form;
@@ -144,9 +144,22 @@ impl Encoder {
 
     /// Encodes a JSON value.
     pub fn json(&self, json: &[u8], out: &mut Vec<u8>) -> Result<(), DataError> {
+        self.typed_json(json, &Branches::default(), out)
+    }
+
+    /// Encodes a JSON value whose parts keep their types.
+    pub fn typed_json(
+        &self,
+        json: &[u8],
+        known: &Branches,
+        out: &mut Vec<u8>,
+    ) -> Result<(), DataError> {
         let start = out.len();
         out.extend(wire::prefix(self.registered.id));
-        self.registered.schema.encode(self.message, json, out).inspect_err(|_| out.truncate(start))
+        self.registered
+            .schema
+            .encode_typed(self.message, json, known, out)
+            .inspect_err(|_| out.truncate(start))
     }
 
     /// Encodes a string without its quotes, or any other value as JSON. For a record, this may also be the

@@ -18,6 +18,7 @@ use crate::buffer::Buffer;
 use crate::record::RawRecord;
 use crate::repartition::{InputWatermark, Progress, RepartitionInput, is_repartition, watermark};
 use crate::schemas::Schemas;
+use crate::schemas::encoded::ORIGIN_HEADER;
 use crate::state::output::OutputBatch;
 use crate::state::store::StateStore;
 use crate::task::clocks::{ClockId, Clocks, NEVER};
@@ -50,8 +51,6 @@ const REASON_BYTES_MAX: usize = 2000;
 pub const REASON_HEADER: &str = "vltava.reason";
 /// The header that names the node where the record failed or was rejected.
 pub const NODE_HEADER: &str = "vltava.node";
-/// The header that names the input record, as `topic/partition/offset`.
-pub const ORIGIN_HEADER: &str = "vltava.origin";
 
 /// The index of a topic among the outputs of a task.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

@@ -96,7 +96,7 @@ impl TestDriver {
                 .unwrap_or_else(|error| panic!("the schema of {subject}: {error}"));
         }
         for task in self.tasks.values_mut() {
-            if let Some((key, _)) = task.outputs().schemas.wanted() {
+            if let Some(key) = task.outputs().schemas.wanted().map(|(lookup, _)| lookup.key) {
                 task.outputs_mut()
                     .schemas
                     .answer(self.registry.named(key).ok_or(NoSchema::Missing));

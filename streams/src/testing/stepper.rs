@@ -13,6 +13,7 @@ use crate::contract::InvalidAnswer;
 use crate::log_access::calls::CallRequest;
 use crate::log_access::schemas::{NoSchema, Registered};
 use crate::record::split;
+use crate::schemas::Lookup;
 use crate::state::changelog::store_prefix;
 use crate::task::processor::{Meter, Stop};
 use crate::topology::Program;
@@ -146,14 +147,24 @@ impl Stepper {
 
     /// The schema that a record names, and for which its task waits until [`Self::provide_schema`].
     pub fn wanted_schema(&self) -> Option<SchemaKey> {
+        self.wanted().map(|lookup| lookup.key)
+    }
+
+    /// The [subject](crate::Encoded::subject) with which to look up [`Self::wanted_schema`].
+    pub fn wanted_subject(&self) -> Option<String> {
+        self.wanted().map(Lookup::subject)
+    }
+
+    fn wanted(&self) -> Option<&Lookup> {
         self.driver.tasks.values().find_map(|task| Some(task.outputs().schemas.wanted()?.0))
     }
 
     /// Takes the response of the registry. After an error, the record fails with it.
     pub fn provide_schema(&mut self, key: SchemaKey, found: &Result<Registered, NoSchema>) {
+        let Some(lookup) = self.wanted().filter(|it| it.key == key).cloned() else { return };
         for task in self.driver.tasks.values_mut() {
             let schemas = &mut task.outputs_mut().schemas;
-            if schemas.wanted().is_some_and(|(wanted, _)| wanted == key) {
+            if schemas.wanted().is_some_and(|(wanted, _)| *wanted == lookup) {
                 schemas.answer(found.clone());
             }
         }

@@ -272,7 +272,12 @@ mod tests {
     fn decoded_value_is_embedded_in_json_with_all_its_digits() {
         let value = r#"{"z":12345678901234567890.10,"a":1}"#;
         let record = ConsumedRecord { value: Some(value.into()), headers: Vec::new(), ..record() };
-        let value_schema = Some(UsedSchema { id: 4, subject: "s".to_owned(), version: 3 });
+        let value_schema = Some(UsedSchema {
+            id: 4,
+            subject: "s".to_owned(),
+            version: 3,
+            ..UsedSchema::default()
+        });
         let text = RecordJson::of(&Shown { value_schema, ..record.into() }).text();
         let end =
             format!(r#""value":{value},"value_schema":{{"id":4,"subject":"s","version":3}}}}"#);

@@ -118,7 +118,12 @@ impl Writer {
         let complete: Complete =
             registry::call(client, &Call::ForWriting { subject, version }).await?;
         let (schema, it) = (registry::parse(&complete)?, complete.stored.version);
-        let used = UsedSchema { id: it.id, subject: it.subject, version: it.version };
+        let used = UsedSchema {
+            id: it.id,
+            subject: it.subject,
+            version: it.version,
+            ..UsedSchema::default()
+        };
         let find = |name| {
             let missing = || CommandError::Failed(format!("{used} has no message {name}"));
             schema.find_message(name).ok_or_else(missing)

@@ -60,11 +60,16 @@ impl RecordDecoder {
             };
             decoder.insert(key, fetched);
         }
-        let mut json = Vec::new();
+        let (mut json, (message, branches)) = (Vec::new(), decoder.types(&encoded));
         let reason = match decoder.decode(&encoded, &mut json) {
             Ok(it) => {
-                let used =
-                    UsedSchema { id: it.id, subject: it.subject.clone(), version: it.version };
+                let used = UsedSchema {
+                    branches,
+                    id: it.id,
+                    message,
+                    subject: it.subject.clone(),
+                    version: it.version,
+                };
                 *data = Some(json);
                 return Ok(Some(used));
             }

@@ -1,5 +1,6 @@
 //! The client of this cluster's registry.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::Serialize;
@@ -80,9 +81,15 @@ pub(crate) fn parse(complete: &Complete) -> Result<Schema, RegistryError> {
 }
 
 /// The version with which a record is written. It prints as `orders-value v3`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub(crate) struct UsedSchema {
+    /// Of a record that is read: the branches of its unions.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) branches: BTreeMap<String, String>,
     pub(crate) id: u32,
+    /// Of a record that is read: its Protobuf message, unless that is the first one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) message: Option<String>,
     pub(crate) subject: String,
     pub(crate) version: i32,
 }

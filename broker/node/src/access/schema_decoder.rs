@@ -5,12 +5,11 @@
 //!
 //! The decoder does no I/O. Its caller fetches what is [missing](Decoder::missing).
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use vltava_schemas::wire::{self, KEY_HEADER, VALUE_HEADER};
-use vltava_schemas::{DataError, Schema};
-use vltava_streams::ORIGIN_HEADER;
+use vltava_schemas::{DataError, MessageId, Schema};
+pub use vltava_streams::{Encoded, Side};
 
 use super::schemas::{Listed, RegistryError, SchemaKey, Schemas, names};
 
@@ -18,82 +17,6 @@ use super::schemas::{Listed, RegistryError, SchemaKey, Schemas, names};
 const SCHEMAS_MAX: usize = 1_000;
 /// After so many ids without a schema, it asks for no more. A topic of numbers may have millions.
 const FAILURES_MAX: usize = 64;
-/// The header in which a dead letter of a share group names its topic (KIP-1191).
-const SHARE_ORIGIN_HEADER: &str = "__dlq.errors.topic";
-
-/// The part of a record that a schema describes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Side {
-    Key,
-    Value,
-}
-
-impl Side {
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Key => "key",
-            Self::Value => "value",
-        }
-    }
-
-    /// The header that may name its schema.
-    pub fn header(self) -> &'static str {
-        match self {
-            Self::Key => KEY_HEADER,
-            Self::Value => VALUE_HEADER,
-        }
-    }
-
-    /// The subject that serializers use by default, such as `orders-value`.
-    pub fn subject(self, topic: &str) -> String {
-        format!("{topic}-{}", self.name())
-    }
-}
-
-/// A key or a value that seems to name a schema.
-#[derive(Clone, Copy, Debug)]
-pub struct Encoded<'a> {
-    side: Side,
-    key: SchemaKey,
-    data: &'a [u8],
-    header: Option<&'a [u8]>,
-    /// The topic that a dead letter comes from.
-    origin: Option<&'a str>,
-}
-
-impl<'a> Encoded<'a> {
-    /// `None` unless `data` or one of the record's `headers` has the id of a schema.
-    pub fn of(
-        side: Side,
-        data: &'a [u8],
-        headers: impl IntoIterator<Item = (&'a [u8], Option<&'a [u8]>)>,
-    ) -> Option<Self> {
-        let own = side.header();
-        let (mut header, mut origin) = (None, None);
-        for (name, value) in headers {
-            if name == own.as_bytes() {
-                header = value;
-            } else if name == ORIGIN_HEADER.as_bytes() || name == SHARE_ORIGIN_HEADER.as_bytes() {
-                origin = value.and_then(|it| std::str::from_utf8(it).ok()?.split('/').next());
-            }
-        }
-        let key = match header {
-            Some(header) => wire::split_header(header).ok()?.0,
-            None => SchemaKey::Id(wire::split_prefix(data).ok()?.0),
-        };
-        Some(Self { side, key, data, header, origin })
-    }
-
-    /// The schema that it names.
-    pub fn key(&self) -> SchemaKey {
-        self.key
-    }
-
-    /// Whether it is as likely a number of 64 bits.
-    pub fn may_be_number(&self) -> bool {
-        self.header.is_none() && self.data.len() == size_of::<u64>()
-    }
-}
 
 /// Why data is not decoded. The sentence lacks its subject, such as "the value".
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -133,9 +56,8 @@ impl Decoder {
 
     /// The schema to [insert](Self::insert) before `encoded` is decoded, and the subject to find it by.
     pub fn missing(&self, encoded: &Encoded<'_>) -> Option<(SchemaKey, String)> {
-        let is_missing = self.failures < FAILURES_MAX && !self.schemas.contains_key(&encoded.key);
-        let topic = encoded.origin.unwrap_or(&self.topic);
-        is_missing.then(|| (encoded.key, encoded.side.subject(topic)))
+        let is_missing = self.failures < FAILURES_MAX && !self.schemas.contains_key(&encoded.key());
+        is_missing.then(|| (encoded.key(), encoded.subject(&self.topic)))
     }
 
     /// Notes the answer of the registry.
@@ -185,24 +107,35 @@ impl Decoder {
         encoded: &Encoded<'_>,
         out: &mut Vec<u8>,
     ) -> Result<&Listed, NotDecoded> {
-        let Encoded { side, key, data, header, origin } = *encoded;
+        let (side, key) = (encoded.side(), encoded.key());
         let (schema, usages) = match self.schemas.get(&key) {
             Some(Ok(fetched)) => fetched,
             Some(Err(error)) if error.is_not_found() => return Err(NotDecoded::Unknown(key)),
             Some(Err(error)) => return Err(NotDecoded::Unusable(key, error.clone())),
             None => return Err(NotDecoded::NotFetched(key)),
         };
-        let (_, payload) =
-            wire::split(data, header, &mut self.scratch).expect("it was split before");
+        let payload = encoded.payload(&mut self.scratch);
         let name = schema.message_of(payload).ok().and_then(|message| schema.name(message));
         let is_own = |usage: &&Listed| {
-            let mut topics = std::iter::once(&*self.topic).chain(origin);
+            let mut topics = [&*self.topic, encoded.written_for(&self.topic)].into_iter();
             self.subjects.contains(&usage.subject)
                 || topics.any(|topic| is_subject_of(&usage.subject, topic, side, name))
         };
         let usage = usages.iter().rev().find(is_own).ok_or(NotDecoded::Foreign(key))?;
         schema.to_json(payload, out).map_err(|error| NotDecoded::Invalid(key, error))?;
         Ok(usage)
+    }
+
+    /// What the JSON of a key or value does not show: its Protobuf message, unless that is the first one, and
+    /// the [branches](Schema::branches) of its unions. Use them only if it can be [decoded](Self::decode).
+    pub fn types(&mut self, encoded: &Encoded<'_>) -> (Option<String>, BTreeMap<String, String>) {
+        let Some(Ok((schema, _))) = self.schemas.get(&encoded.key()) else {
+            return (None, BTreeMap::new());
+        };
+        let payload = encoded.payload(&mut self.scratch);
+        let message = schema.message_of(payload).ok().filter(|it| *it != MessageId::FIRST);
+        let name = message.and_then(|it| schema.name(it)).map(str::to_owned);
+        (name, schema.branches(payload).unwrap_or_default())
     }
 }
 
@@ -217,6 +150,8 @@ fn is_subject_of(subject: &str, topic: &str, side: Side, name: Option<&str>) -> 
 #[cfg(test)]
 mod tests {
     use vltava_schemas::SchemaType;
+    use vltava_schemas::wire::{self, KEY_HEADER, VALUE_HEADER};
+    use vltava_streams::ORIGIN_HEADER;
 
     use super::*;
 

@@ -104,8 +104,9 @@ impl SqlCatalog {
     pub(super) async fn of_stored(access: Access, statement: &Statement) -> Result<Self, NoSchema> {
         let mut schemas = BTreeMap::new();
         for (subject, id) in &statement.uses.schemas {
-            let found = match access.request_schema(&SchemaRequest::Named(SchemaKey::Id(*id))).await
-            {
+            let request =
+                SchemaRequest::Named { key: SchemaKey::Id(*id), subject: subject.clone() };
+            let found = match access.request_schema(&request).await {
                 Err(NoSchema::Missing) => Err(NoSchema::Refused(format!(
                     "the schema {id} of {subject} was deleted: replace the statement"
                 ))),

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
-use vltava_metadata::MetadataImage;
 use vltava_metadata::audit::Outcome;
 use vltava_metadata::decide::statements::{
     Mode, NAME_BYTES_MAX, NewStatement, Refusal, begin_drop, check_name, define,
@@ -22,6 +21,7 @@ use vltava_metadata::decide::{ControlError, NewTopic};
 use vltava_metadata::security::acl::{ResourceType, SUBJECT_PREFIX};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::statements::{Fence, Statement, Uses, base_name};
+use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_protocol::record::batch::crc32c;
 use vltava_sql::ast::{CreatePipeline, Name, Target};
 use vltava_sql::{Plan, Span, SqlError};
@@ -118,6 +118,12 @@ impl Access {
         let owner = self.owner_setting();
         let image = node.controller.newest_image().await.map_err(|it| refused(it, name.span))?;
         let plan = self.bind(create).await?;
+        if let Some(span) = plan.names_types().filter(|_| image.version < ClusterVersion::V6) {
+            let message =
+                "a pipeline needs cluster version 6 for this, because release 1.0 cannot run it";
+            let help = "upgrade all nodes, and run `vltava cluster finalize`";
+            return Err(StatementError::Invalid(SqlError::new(span, message, help)));
+        }
         let mut new = NewStatement {
             name: name.text.clone(),
             text: create.text.clone(),

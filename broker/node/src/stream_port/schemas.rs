@@ -16,7 +16,7 @@ impl Access {
     pub async fn request_schema(&self, request: &SchemaRequest) -> Result<Registered, NoSchema> {
         let schemas = self.schemas();
         let found = match (respond(&schemas, request).await, request) {
-            (Err(RegistryError::Forbidden(_)), SchemaRequest::Named(key)) => {
+            (Err(RegistryError::Forbidden(_)), SchemaRequest::Named { key, .. }) => {
                 let user = &self.caller().principal;
                 let reason =
                     format!("not authorized: {user} may read no subject with the schema {key}");
@@ -40,7 +40,7 @@ async fn respond(
     request: &SchemaRequest,
 ) -> Result<Option<Registered>, RegistryError> {
     let (id, schema) = match request {
-        SchemaRequest::Named(key) => match schemas.resolve(*key, "").await {
+        SchemaRequest::Named { key, subject } => match schemas.resolve(*key, subject).await {
             Ok(resolved) => (resolved.stored.version.id, resolved.schema.clone()?),
             Err(RegistryError::IdNotFound(_)) => return Ok(None),
             Err(error) => return Err(error),

@@ -1,5 +1,7 @@
 //! Converts keys and values between JSON and bytes.
 
+use std::collections::BTreeMap;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
@@ -75,11 +77,13 @@ enum Described {
         subject: String,
         schema_version: i32,
         schema_id: u32,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        schema_message: Option<String>,
+        #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+        schema_branches: BTreeMap<String, String>,
     },
     /// Why bytes that seem to have one are not decoded.
-    Error {
-        schema_error: String,
-    },
+    Error { schema_error: String },
 }
 
 #[derive(Debug, Serialize)]
@@ -110,6 +114,7 @@ impl<'a> Shown<'a> {
         decoder: &mut Decoder,
         json: &'a mut Vec<u8>,
     ) -> Self {
+        let (schema_message, schema_branches) = decoder.types(encoded);
         let decoded = decoder.decode(encoded, json).map_err(|error| error.to_string());
         let json: &[u8] = json;
         let decoded = decoded.and_then(|listed| {
@@ -118,7 +123,13 @@ impl<'a> Shown<'a> {
         match decoded {
             Ok((Listed { subject, version, id, schema_type, .. }, json)) => {
                 let (subject, schema_version, schema_id) = (subject.clone(), *version, *id);
-                let schema = Some(Described::Version { subject, schema_version, schema_id });
+                let schema = Some(Described::Version {
+                    subject,
+                    schema_version,
+                    schema_id,
+                    schema_message,
+                    schema_branches,
+                });
                 Self { format: (*schema_type).into(), schema, data: Data::Json(json) }
             }
             Err(_) if encoded.may_be_number() => Self::of(bytes),

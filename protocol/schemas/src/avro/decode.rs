@@ -3,13 +3,18 @@
 //! A payload can describe more than it holds: an array of nulls has any length in a few bytes, and
 //! each byte can stand for a long name in the JSON. Both are counted against its budget.
 
+use std::collections::BTreeMap;
+
 use super::{AvroSchema, Kind, Logical, Node, NodeId};
 use crate::decimal;
 use crate::limits::{Budget, MAX_DEPTH, MAX_JSON_BYTES};
 use crate::temporal::Temporal;
-use crate::{DataError, Value, print};
+use crate::{Branches, DataError, Value, print};
 
 type Decoded<T = ()> = Result<T, DataError>;
+
+/// Gets the place and the type of a value that is not null, and whether its union has other types.
+type VisitType<'v, 's> = dyn FnMut(&str, &'s str, bool) + 'v;
 
 impl AvroSchema {
     pub(crate) fn check(&self, payload: &[u8]) -> Decoded {
@@ -25,6 +30,30 @@ impl AvroSchema {
     pub(super) fn node_to_json(&self, node: NodeId, payload: &[u8], out: &mut Vec<u8>) -> Decoded {
         let mut decoder = Decoder::new(self, payload, out.len());
         decoder.json(node, 0, out)?;
+        decoder.finish()
+    }
+
+    pub(crate) fn branches(&self, payload: &[u8]) -> Decoded<BTreeMap<String, String>> {
+        let mut all = BTreeMap::new();
+        self.each_type(payload, &mut |place, name, is_branch| {
+            all.extend(is_branch.then(|| (place.to_owned(), name.to_owned())));
+        })?;
+        Ok(all)
+    }
+
+    pub(crate) fn type_at(&self, payload: &[u8], wanted: &str) -> Decoded<Option<&str>> {
+        let mut found = None;
+        self.each_type(payload, &mut |place, name, _| {
+            if place == wanted {
+                found = Some(name);
+            }
+        })?;
+        Ok(found)
+    }
+
+    fn each_type<'s>(&'s self, payload: &[u8], visit: &mut VisitType<'_, 's>) -> Decoded {
+        let mut decoder = Decoder::new(self, payload, 0);
+        decoder.types(&self.nodes, (self.root, 0), &mut String::new(), visit)?;
         decoder.finish()
     }
 
@@ -126,6 +155,51 @@ impl<'a> Decoder<'a> {
                 }
             }
             _ => unreachable!("the caller reads scalars and unions"),
+        }
+        Ok(())
+    }
+
+    /// Visits a value and all values in it. `nodes` are the decoder's own, which outlive the payload.
+    fn types<'s>(
+        &mut self,
+        nodes: &'s [Node],
+        (mut id, depth): (NodeId, usize),
+        place: &mut String,
+        visit: &mut VisitType<'_, 's>,
+    ) -> Decoded {
+        let is_branch = nodes[id].has_several_branches(nodes);
+        if let Kind::Union(branches) = &nodes[id].kind {
+            id = *self.pick(branches, "union")?;
+        }
+        let (node, length) = (&nodes[id], place.len());
+        self.budget.spend(1 + (length + node.full_name().len()) / 8)?;
+        if !matches!(node.kind, Kind::Null) {
+            visit(place, node.full_name(), is_branch);
+        }
+        let mut member = |decoder: &mut Self, step: &str, id: NodeId| -> Decoded {
+            Branches::descend(place, step);
+            let visited = decoder.types(nodes, (id, deeper(depth)?), place, visit);
+            place.truncate(length);
+            visited
+        };
+        let (mut blocks, mut index) = (Blocks::default(), 0_usize);
+        match &node.kind {
+            Kind::Record(record) => {
+                record.fields.iter().try_for_each(|field| member(self, &field.name, field.node))?;
+            }
+            Kind::Array(item) => {
+                while self.has_item(&mut blocks)? {
+                    member(self, itoa::Buffer::new().format(index), *item)?;
+                    index += 1;
+                }
+            }
+            Kind::Map(value) => {
+                while self.has_item(&mut blocks)? {
+                    let key = self.string()?;
+                    member(self, key, *value)?;
+                }
+            }
+            _ => self.skip(id, depth)?,
         }
         Ok(())
     }

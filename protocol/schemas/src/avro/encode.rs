@@ -2,6 +2,7 @@
 //! becomes the nearest float.
 //!
 //! A value without a tag goes into the branch of a union that keeps it best: see [`Encoder::rank`].
+//! That is never a guess between two named types, and never replaces a branch that is [known](Branches).
 //! Trying branches and filling in defaults can take exponential time, so both have a budget.
 
 use std::borrow::Cow;
@@ -11,11 +12,11 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::decode::deeper;
 use super::{AvroSchema, Field, Kind, Logical, Node, NodeId, Record};
-use crate::DataError;
 use crate::decimal::{self, Misfit};
 use crate::error::{excerpt, suggestion};
 use crate::limits::Budget;
 use crate::tree::Json;
+use crate::{Branches, DataError};
 
 /// What making an error costs, in steps of the budget.
 const FAILURE_STEPS: usize = 16;
@@ -37,9 +38,15 @@ pub(crate) enum Dialect {
 }
 
 impl AvroSchema {
-    pub(crate) fn encode(&self, json: &[u8], dialect: Dialect, out: &mut Vec<u8>) -> Encoded {
+    pub(crate) fn encode(
+        &self,
+        json: &[u8],
+        dialect: Dialect,
+        known: &Branches,
+        out: &mut Vec<u8>,
+    ) -> Encoded {
         let budget = Budget::for_payload(json.len() + self.source_len / 16);
-        Encoder { nodes: &self.nodes, dialect, budget, out }.value(
+        Encoder::new(&self.nodes, dialect, known, budget, out).value(
             self.root,
             &Json::parse(json)?,
             0,
@@ -48,9 +55,9 @@ impl AvroSchema {
 
     /// The payload of a field that is absent.
     pub(super) fn encode_default(&self, field: &Field, budget: &mut Budget) -> Encoded<Vec<u8>> {
-        let (mut out, dialect) = (Vec::new(), Dialect::Default);
+        let (mut out, known) = (Vec::new(), Branches::default());
         let lent = std::mem::replace(budget, Budget::for_payload(0));
-        let mut encoder = Encoder { nodes: &self.nodes, dialect, budget: lent, out: &mut out };
+        let mut encoder = Encoder::new(&self.nodes, Dialect::Default, &known, lent, &mut out);
         let written = encoder.absent(field, 1);
         *budget = encoder.budget;
         written.map(|()| out)
@@ -62,9 +69,41 @@ struct Encoder<'a> {
     dialect: Dialect,
     budget: Budget,
     out: &'a mut Vec<u8>,
+    known: &'a Branches,
+    /// The place of the current value, if any branch is known.
+    place: String,
+    /// Whether a value fits two branches. No union around it may then try another one.
+    is_ambiguous: bool,
 }
 
-impl Encoder<'_> {
+impl<'a> Encoder<'a> {
+    fn new(
+        nodes: &'a [Node],
+        dialect: Dialect,
+        known: &'a Branches,
+        budget: Budget,
+        out: &'a mut Vec<u8>,
+    ) -> Self {
+        Self { nodes, dialect, budget, out, known, place: String::new(), is_ambiguous: false }
+    }
+
+    /// The type that the current value had, if that is known.
+    fn known_type(&self) -> Option<&'a str> {
+        let name = self.known.names.get(&self.place).filter(|_| self.dialect != Dialect::Default);
+        name.map(String::as_str)
+    }
+
+    /// Writes a field, an item, or a value of a map.
+    fn member(&mut self, step: &str, id: NodeId, json: &Json<'_>, depth: usize) -> Encoded {
+        let length = self.place.len();
+        if !self.known.names.is_empty() {
+            Branches::descend(&mut self.place, step);
+        }
+        let written = self.value(id, json, depth);
+        self.place.truncate(length);
+        written
+    }
+
     fn logical(&self, node: &Node) -> Option<Logical> {
         node.logical
             .filter(|logical| self.dialect != Dialect::Default && *logical != Logical::Other)
@@ -77,6 +116,12 @@ impl Encoder<'_> {
             Json::Number(digits) => 1 + digits.len() / 8,
             _ => 1,
         })?;
+        if let Some(named) = &node.named
+            && let Some(name) = self.known_type().filter(|name| !named.is_called(name))
+        {
+            let (name, own) = (excerpt(name), excerpt(node.full_name()));
+            return Err(DataError::new(format!("has the type {name}, and would become {own}")));
+        }
         match (&node.kind, json) {
             (Kind::Union(branches), _) => self.union(branches, json, depth),
             (Kind::Record(record), Json::Object(entries)) => {
@@ -187,7 +232,8 @@ impl Encoder<'_> {
             self.long(items.len() as i64);
         }
         for (index, json) in items.iter().enumerate() {
-            self.value(item, json, depth).map_err(|error| error.in_item(index))?;
+            self.member(itoa::Buffer::new().format(index), item, json, depth)
+                .map_err(|error| error.in_item(index))?;
         }
         self.long(0);
         Ok(())
@@ -205,7 +251,7 @@ impl Encoder<'_> {
         for (key, json) in entries {
             self.budget.spend(key.len() / 8)?;
             self.bytes(key.as_bytes());
-            self.value(value, json, depth).map_err(|error| error.in_field(key))?;
+            self.member(key, value, json, depth).map_err(|error| error.in_field(key))?;
         }
         self.long(0);
         Ok(())
@@ -240,7 +286,7 @@ impl Encoder<'_> {
         for (position, field) in record.fields.iter().enumerate() {
             let json = if in_order { Some(&entries[position].1) } else { values[position] };
             let written = match json {
-                Some(json) => self.value(field.node, json, depth),
+                Some(json) => self.member(&field.name, field.node, json, depth),
                 None => self.absent(field, depth),
             };
             written.map_err(|error| error.in_field(&field.name))?;
@@ -267,6 +313,15 @@ impl Encoder<'_> {
     }
 
     fn union(&mut self, branches: &[NodeId], json: &Json<'_>, depth: usize) -> Encoded {
+        if let Some(name) = self.known_type() {
+            self.budget.spend(branches.len() / 4)?;
+            if let Some(position) =
+                branches.iter().position(|&it| self.nodes[it].full_name() == name)
+            {
+                self.long(position as i64);
+                return self.value(branches[position], json, depth);
+            }
+        }
         // The attempts are made in the order of (rank, position).
         let (mut previous, mut first_error) = (None, None);
         loop {
@@ -282,7 +337,13 @@ impl Encoder<'_> {
             let Some((order @ (_, position), inner)) = next else { break };
             let start = self.out.len();
             self.long(position as i64);
-            let Err(error) = self.value(branches[position], inner, depth) else { return Ok(()) };
+            let error = match self.value(branches[position], inner, depth) {
+                Ok(()) if std::ptr::eq(inner, json) => {
+                    return self.check_unique(branches, order, json, depth);
+                }
+                Err(error) if !self.is_ambiguous => error,
+                result => return result,
+            };
             self.budget.spend(FAILURE_STEPS)?;
             self.out.truncate(start);
             // An error in the value of a tag says more than one about the tag as a field.
@@ -297,6 +358,43 @@ impl Encoder<'_> {
             let expected = if branches.is_empty() { "no value" } else { &expected };
             DataError::new(format!("expected {expected}, found {}", found(json)))
         }))
+    }
+
+    /// Fails if a value without a tag, which has gone into the branch `chosen`, fits another one as well.
+    fn check_unique(
+        &mut self,
+        branches: &[NodeId],
+        chosen: (u8, usize),
+        json: &Json<'_>,
+        depth: usize,
+    ) -> Encoded {
+        if self.dialect == Dialect::Default {
+            return Ok(());
+        }
+        let (nodes, end) = (self.nodes, self.out.len());
+        let own = &nodes[branches[chosen.1]];
+        for (position, &id) in branches.iter().enumerate() {
+            let other = &nodes[id];
+            let Some(rank) = self.rank(other, json).filter(|rank| (*rank, position) > chosen)
+            else {
+                continue;
+            };
+            let is_tie = rank == chosen.0 && own.named.is_some() && other.named.is_some();
+            if !(is_tie || self.known.is_incomplete) || lacks_field(other, json) {
+                continue;
+            }
+            let fits = self.value(id, json, depth).is_ok();
+            self.out.truncate(end);
+            self.budget.spend(FAILURE_STEPS)?;
+            if fits || self.is_ambiguous {
+                self.is_ambiguous = true;
+                let (own, other) = (excerpt(own.full_name()), excerpt(other.full_name()));
+                return Err(DataError::new(format!(
+                    "fits both {own} and {other}; name its branch, as in {{\"{other}\": …}}"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// The rank and the value inside `json`, if that is tagged with the name of `branch`.
@@ -389,6 +487,12 @@ impl Encoder<'_> {
         self.long(bytes.len() as i64);
         self.out.extend_from_slice(bytes);
     }
+}
+
+/// Whether an object has a field that a record lacks. This is cheaper than the error of an attempt.
+fn lacks_field(node: &Node, json: &Json<'_>) -> bool {
+    let (Kind::Record(record), Json::Object(entries)) = (&node.kind, json) else { return false };
+    entries.iter().any(|(key, _)| !record.positions.contains_key(&**key))
 }
 
 /// Also `1.0` and `1e3`.

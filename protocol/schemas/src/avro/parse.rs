@@ -43,7 +43,9 @@ impl AvroSchema {
         let flaw = parser.flaw.take().or_else(|| parser.check_defaults(first_own).err());
         let source_len = text.len() + imports.iter().map(|it| it.text.len()).sum::<usize>();
         let (nodes, steps, text) = (parser.nodes, parser.budget.spent(), String::new());
-        let mut schema = Self { nodes, root, first_own, imported, text, source_len, steps, flaw };
+        let has_unions = nodes.iter().any(|node| node.has_several_branches(&nodes));
+        let mut schema =
+            Self { nodes, root, first_own, imported, text, source_len, steps, flaw, has_unions };
         schema.text = schema.canonical()?;
         Ok(schema)
     }

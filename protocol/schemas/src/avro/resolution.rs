@@ -25,7 +25,7 @@ impl AvroSchema {
     /// Unlike in the specification, the writer's aliases count too: a reader may be the older one.
     pub(crate) fn resolve(&self, writer: &Self) -> Option<Resolution> {
         let (own, other) = (self.record()?, writer.record()?);
-        if !self.is_called_like(writer) && !writer.is_called_like(self) {
+        if !self.is_version_of(writer) {
             return None;
         }
         let spare = other.fields.iter().filter(|it| !own.positions.contains_key(&it.name));
@@ -47,6 +47,10 @@ impl AvroSchema {
             }
         }
         Some(resolution)
+    }
+
+    pub(crate) fn is_version_of(&self, other: &Self) -> bool {
+        self.is_called_like(other) || other.is_called_like(self)
     }
 
     /// Whether its record has the name of the other's, or that name as an alias.

@@ -284,6 +284,11 @@ fn json_that_would_lose_something_is_refused() {
             "{'amout':[]}",
             "field amout: the schema has no such field; did you mean 'amount'?",
         ),
+        (
+            &format!("[{},{}]", record(""), record("").replace("'R'", "'S'")),
+            "{}",
+            "fits both R and S; name its branch, as in {'S': …}",
+        ),
         ("'long'", "1.5", "expected a long, found 1.5"),
         ("'float'", "1e39", "expected a float, found 1e39"),
         (&decimal(4, 2), "0.125", "0.125 has too many digits after the point for decimal(4, 2)"),

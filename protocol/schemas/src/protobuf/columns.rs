@@ -31,16 +31,14 @@ impl ProtobufSchema {
         self.index_of(message).map_or(&[], |index| &self.model.messages[index].fields)
     }
 
-    pub(crate) fn required(&self) -> Vec<String> {
-        let required = self.fields(MessageId::FIRST).iter().filter(|it| it.required.is_some());
+    pub(crate) fn required(&self, message: MessageId) -> Vec<String> {
+        let required = self.fields(message).iter().filter(|it| it.required.is_some());
         required.map(|it| it.name.clone()).collect()
     }
 
     pub(crate) fn resolve(&self, writer: &Self, message: MessageId) -> Option<Resolution> {
-        if self.name(MessageId::FIRST)? != writer.name(message)? {
-            return None;
-        }
-        let both = [self.fields(MessageId::FIRST), writer.fields(message)];
+        let same = self.find_message(writer.name(message)?)?;
+        let both = [self.fields(same), writer.fields(message)];
         let [own, other] = both.map(|all| all.iter().map(|it| &it.name).collect::<HashSet<_>>());
         let lacking = both[0].iter().filter(|it| !other.contains(&it.name));
         let lacking: HashMap<_, _> = lacking.map(|it| (it.number, &it.name)).collect();

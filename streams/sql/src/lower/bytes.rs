@@ -38,6 +38,8 @@ pub(super) struct RowFormat {
     /// All that comes before the values.
     header: Vec<u8>,
     slots: Vec<Slot>,
+    /// Those that are NULL if a row lacks them: see [`Column::is_optional`].
+    optional: Vec<Slot>,
 }
 
 impl RowFormat {
@@ -60,12 +62,17 @@ impl RowFormat {
         let mut header = vec![ROW];
         header.extend((ids.len() as u16).to_be_bytes());
         header.extend(ids.into_iter().flat_map(u32::to_be_bytes));
-        Self { header, slots }
+        let optional = slots.iter().copied().filter(|slot| columns[*slot].is_optional).collect();
+        Self { header, slots, optional }
     }
 
     /// The same bytes, with the columns in the first slots.
     pub(super) fn positional(&self) -> Self {
-        Self { header: self.header.clone(), slots: (0..self.slots.len()).collect() }
+        Self {
+            header: self.header.clone(),
+            slots: (0..self.slots.len()).collect(),
+            optional: Vec::new(),
+        }
     }
 
     pub(super) fn slots(&self) -> &[Slot] {
@@ -89,7 +96,7 @@ impl RowFormat {
         ))
     }
 
-    /// Sets the slots of the columns that the row has, and returns their number.
+    /// Sets the slots of the columns that the row has, and returns their number. Optional ones always count.
     pub(super) fn read_some<'a>(
         &self,
         row: &'a [u8],
@@ -101,11 +108,14 @@ impl RowFormat {
             }
             return Ok(self.slots.len());
         }
-        let (own, mut found) = (self.header[3..].as_chunks::<4>().0, 0);
+        let (own, mut found) = (self.header[3..].as_chunks::<4>().0, self.optional.len());
+        for slot in &self.optional {
+            slots[*slot] = Value::Null;
+        }
         for (id, value) in columns_of(row).ok_or_else(damaged)? {
             if let Some(at) = own.iter().position(|own| *own == id.to_be_bytes()) {
                 slots[self.slots[at]] = value;
-                found += 1;
+                found += usize::from(!self.optional.contains(&self.slots[at]));
             }
         }
         Ok(found)
@@ -277,4 +287,28 @@ pub(super) fn show(
             key.bytes(topic_key(&values, arena).ok().flatten().unwrap_or(b"null"));
         }
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rows_are_read_whether_or_not_they_have_an_optional_column() {
+        let column = |text: &str, is_optional| Column {
+            text: text.to_owned(),
+            is_optional,
+            ..Column::default()
+        };
+        let columns = [column("a", false), column("a.branches()", true)];
+        let [old, new] = [vec![0], vec![0, 1]]
+            .map(|slots| RowFormat::new(slots, &columns, &mut BTreeMap::new()));
+        for (writer, reader) in [(&old, &new), (&new, &old)] {
+            let mut row = Vec::new();
+            writer.write(&[Value::Bool(true), Value::Json("{}")], &mut row);
+            let mut slots = [Value::Null; 2];
+            assert!(reader.read(&row, &mut slots).is_ok());
+            assert_eq!(slots, [Value::Bool(true), Value::Null]);
+        }
+    }
 }

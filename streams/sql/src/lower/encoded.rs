@@ -4,14 +4,15 @@
 //! is made only for the records that pass the conditions before its first use.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use std::sync::Arc;
 
 use base64::display::Base64Display;
 use base64::prelude::BASE64_STANDARD;
-use vltava_schemas::wire::{SchemaKey, split_prefix};
+use vltava_schemas::wire::split_prefix;
 use vltava_schemas::{self as schemas, DataError, MessageId, Resolution, Schema, SchemaType};
-use vltava_streams::{RawRecord, Schemas, TypeCounts};
+use vltava_streams::{Encoded, RawRecord, Schemas, Side, TypeCounts};
 
+use super::originals::with_nanos;
 use super::reader::{Each, Layout, Parts, Reader};
 use crate::plan::tree::{Member, Op, Slot};
 use crate::value::json::write_string;
@@ -28,12 +29,22 @@ pub(super) struct Context<'c> {
     pub(super) projections: &'c mut Projections,
 }
 
-/// By the id of a schema and its message. There is no projection if that is no record, or needs a resolution.
-pub(super) type Projections = BTreeMap<(u32, MessageId), (Option<Projection>, Option<Resolution>)>;
+/// By the id of a schema and its message.
+pub(super) type Projections = BTreeMap<(u32, MessageId), Version>;
+
+/// How the records of one schema are read.
+#[derive(Clone)]
+pub(super) struct Version {
+    /// Dead letters from different contexts can have one id for several schemas.
+    schema: Arc<Schema>,
+    /// There is none if the schema is no record, or needs a resolution.
+    projection: Option<Projection>,
+    resolution: Option<Resolution>,
+}
 
 /// Where the fields of one schema go. Fields are matched by name, and one that the schema lacks is NULL.
 #[derive(Clone)]
-pub(super) struct Projection {
+struct Projection {
     /// Both by the index of the column.
     wanted: Vec<bool>,
     slots: Vec<Slot>,
@@ -50,21 +61,28 @@ impl Reader {
         arena: &'a Arena,
         each: &mut Each<'_>,
     ) -> Result<(), Failure> {
-        let (Layout::Json { parts, .. }, Some(Ok((id, payload)))) =
-            (&self.layout, record.value.map(split_prefix))
-        else {
+        let (Layout::Json { parts, .. }, Some(value)) = (&self.layout, record.value) else {
             return self.rows(record, types, arena, each);
         };
-        let needs_value = parts.others.iter().any(|(member, _)| *member == Member::Value);
-        if parts.topic.is_none() || !needs_value && parts.object.is_none() {
+        let needs =
+            |is_it: fn(&Member) -> bool| parts.others.iter().any(|(member, _)| is_it(member));
+        let encoded = || Encoded::in_batch(Side::Value, value, record.headers);
+        let prefixed =
+            split_prefix(value).ok().and_then(|(id, payload)| Some((id, payload, encoded()?)));
+        let Some((id, payload, encoded)) = prefixed.filter(|_| parts.topic.is_some()) else {
+            return if parts.message.is_some() {
+                Ok(())
+            } else {
+                self.rows(record, types, arena, each)
+            };
+        };
+        let needs_value = needs(|it| *it == Member::Value);
+        let needs_type = parts.message.is_some() || needs(|it| matches!(it, Member::TypeAt(_)));
+        if !needs_value && !needs_type && parts.object.is_none() {
             return self.rows(record, types, arena, each);
         }
-        let schema = schemas
-            .get(id)
-            .ok_or_else(|| Failure::new(schemas.absence("value", SchemaKey::Id(id))))?;
-        if schema.schema_type() == SchemaType::Json {
-            return self.rows(&RawRecord { value: Some(payload), ..*record }, types, arena, each);
-        }
+        let schema =
+            &schemas.get(&encoded, record.source.topic.as_str()).map_err(Failure::new)?.schema;
         let mismatch = |error: DataError| {
             Failure::new(format_args!("its value does not match the schema {id}: {error}"))
         };
@@ -73,33 +91,39 @@ impl Reader {
             schema.to_json(payload, &mut json).map_err(mismatch)?;
             arena.charge(json.len()).map(|()| json.finish())
         };
-        if projections.len() > PROJECTIONS_MAX {
-            projections.clear();
-        }
         let message = schema.message_of(payload).map_err(mismatch)?;
-        let (projection, resolution) = match projections.entry((id, message)) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new.insert(
-                match parts.schema.as_ref().and_then(|own| own.resolve(schema, message)) {
-                    None => (self.projection(parts, schema, message), None),
-                    resolution => (None, resolution),
-                },
-            ),
-        };
+        if let (Some(own), Some(selected)) = (&parts.schema, parts.message)
+            && own.name(selected) != schema.name(message)
+        {
+            return Ok(());
+        }
+        let Version { projection, resolution, .. } =
+            self.version(parts, (id, message), schema, projections);
+        let (slots, mut failure) = (arena.slots(self.slot_count), None);
+        parts
+            .read_types((&**schema, payload), resolution.as_ref(), slots, arena)
+            .map_err(mismatch)?;
         let (Some(projection), Some((object, fields)), false) =
             (projection, &parts.object, needs_value)
         else {
             let json = match resolution {
+                _ if schema.schema_type() == SchemaType::Json => payload,
                 Some(resolution) => resolved(to_json()?, resolution, arena)?,
                 None => to_json()?,
             };
-            return self.rows(&RawRecord { value: Some(json), ..*record }, types, arena, each);
+            parts.read(&RawRecord { value: Some(json), ..*record }, types, slots, arena)?;
+            return self.run(0, record.timestamp, slots, arena, each);
         };
-        let (slots, mut failure) = (arena.slots(self.slot_count), None);
         if !projection.wanted.is_empty() || !parts.is_whole {
-            let mut visit = |at: usize, value: schemas::Value<'_>| match convert(value, arena) {
-                Ok(value) => slots[projection.slots[at]] = value,
-                Err(error) => failure = Some((projection.slots[at], error)),
+            let mut visit = |at: usize, value: schemas::Value<'_>| {
+                let slot = projection.slots[at];
+                if let Some((_, nanos)) = parts.nanos.iter().find(|(field, _)| *field == slot) {
+                    slots[*nanos] = with_nanos(value, arena);
+                }
+                match convert(value, arena) {
+                    Ok(value) => slots[slot] = value,
+                    Err(error) => failure = Some((slot, error)),
+                }
             };
             let read =
                 schema.read_fields(payload, &projection.wanted, &mut arena.buffer(), &mut visit);
@@ -122,6 +146,29 @@ impl Reader {
             slots[*object] = Value::Json(str::from_utf8(to_json()?).map_err(Failure::new)?);
         }
         self.run(projection.early_ops, record.timestamp, slots, arena, each)
+    }
+
+    fn version<'p>(
+        &self,
+        parts: &Parts,
+        key: (u32, MessageId),
+        schema: &Arc<Schema>,
+        all: &'p mut Projections,
+    ) -> &'p Version {
+        if all.len() > PROJECTIONS_MAX {
+            all.clear();
+        }
+        let new = || {
+            let resolution = parts.schema.as_ref().and_then(|own| own.resolve(schema, key.1));
+            let is_direct = resolution.is_none() && schema.schema_type() != SchemaType::Json;
+            let projection = if is_direct { self.projection(parts, schema, key.1) } else { None };
+            Version { schema: schema.clone(), projection, resolution }
+        };
+        let version = all.entry(key).or_insert_with(new);
+        if !Arc::ptr_eq(&version.schema, schema) {
+            *version = new();
+        }
+        version
     }
 
     fn projection(&self, parts: &Parts, schema: &Schema, message: MessageId) -> Option<Projection> {

@@ -113,8 +113,7 @@ impl Lowering<'_> {
             if let Some(name) = &input.repartition {
                 let name = if at == 0 { name.clone() } else { format!("{name}.{}", at + 1) };
                 records = records.repartition(&name);
-                let texts: Vec<_> =
-                    columns.iter().map(|it| &self.tree.columns[*it].text[..]).collect();
+                let texts = self.shaped_texts(columns);
                 let shape = if texts.is_empty() {
                     "repartition".to_owned()
                 } else {

@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicName, TopicPartition};
 use vltava_protocol::record::record::Headers;
-use vltava_schemas::{SchemaType, Type};
+use vltava_schemas::wire::split_prefix;
+use vltava_schemas::{Branches, SchemaType, Type};
 use vltava_streams::{Emitter, Event, RawRecord, Timestamp, raw};
 
 use super::bytes::{
     NULL_GROUP, binary, gather, read_pair, read_result, topic_key, write_pair, write_result,
 };
 use super::keyed::NULL_KEY;
+use super::originals::branches_of;
 use super::reader::{Layout, Reader};
 use super::top::write_order;
 use super::{Branch, Lowering, Records, Row, Write, checked, millis_of, prune};
@@ -148,7 +150,16 @@ impl Writer {
         let Output { table, key, time, headers, topic, order, .. } = &self.output;
         let key = Some(*key).filter(|_| table.is_none());
         let parts = [key, *time, *headers, *topic].into_iter().flatten();
-        self.fields.iter().copied().chain(parts).chain(order.iter().map(|key| key.slot)).collect()
+        let originals = self.output.originals.iter();
+        let originals =
+            originals.flat_map(|it| [it.branches.as_ref().map(|(slot, _)| *slot), it.nanos]);
+        self.fields
+            .iter()
+            .copied()
+            .chain(parts)
+            .chain(originals.flatten())
+            .chain(order.iter().map(|key| key.slot))
+            .collect()
     }
 
     fn without_record(&self, reader: &Reader) -> Result<Vec<Vec<u8>>, Failure> {
@@ -186,8 +197,7 @@ impl Writer {
             Some(_) => self.table_key(record, arena)?,
             None => topic_key(&slots[output.key..=output.key], arena)?,
         };
-        let row = self.row.write(gather(&self.fields, slots, arena), arena)?;
-        let (key, value) = (self.encode_key(key, arena)?, self.encode_value(row, arena)?);
+        let (key, value) = (self.encode_key(key, arena)?, self.value(slots, record, arena)?);
         let time = output.time.map(|slot| self.time(slots[slot], record)).transpose()?;
         let headers = output.headers.map(|slot| headers(slots[slot], arena)).transpose()?;
         match output.topic.map(|slot| topic(slots[slot])).transpose()? {
@@ -228,15 +238,51 @@ impl Writer {
         Ok(Some(if self.output.is_dry { text } else { out.finish() }))
     }
 
-    fn encode_value<'a>(&self, row: &'a str, arena: &'a Arena) -> Result<&'a [u8], Failure> {
+    /// The value of the record for a row.
+    fn value<'a>(
+        &self,
+        slots: &[Value<'a>],
+        from: &RawRecord<'a>,
+        arena: &'a Arena,
+    ) -> Result<&'a [u8], Failure> {
+        let Output { originals, copied_id, is_dry, .. } = &self.output;
+        let row = self.row.write(gather(&self.fields, slots, arena), arena)?;
+        // This also keeps what no schema describes, such as the unknown fields of Protobuf.
+        let is_copied =
+            |value: &&[u8]| split_prefix(value).is_ok_and(|(id, _)| Some(id) == *copied_id);
+        if let Some(value) = from.value.filter(is_copied) {
+            return Ok(if *is_dry { row.as_bytes() } else { value });
+        }
+        let known = branches_of(originals, &self.fields, slots, arena)?;
+        let nanos = originals.iter().map(|it| it.nanos.filter(|slot| !slots[*slot].is_null()));
+        if nanos.clone().any(|slot| slot.is_some()) {
+            let fields: Vec<_> =
+                nanos.zip(&self.fields).map(|(nanos, own)| nanos.unwrap_or(*own)).collect();
+            let exact = self.row.write(gather(&fields, slots, arena), arena)?;
+            // A target that cannot hold these digits gets the microseconds, as for any time in SQL.
+            if let Ok(value) = self.encode_value(exact, &known, arena) {
+                return Ok(value);
+            }
+        }
+        self.encode_value(row, &known, arena)
+    }
+
+    fn encode_value<'a>(
+        &self,
+        row: &'a str,
+        known: &Branches,
+        arena: &'a Arena,
+    ) -> Result<&'a [u8], Failure> {
         let Some(encoder) = &self.output.value_encoder else { return Ok(row.as_bytes()) };
         let mut out = arena.buffer();
-        let (mut row, mut encoded) = (row, encoder.json(row.as_bytes(), &mut out));
+        let (mut row, mut encoded) = (row, encoder.typed_json(row.as_bytes(), known, &mut out));
         let any_row = Type::Record(Vec::new());
-        let ty = self.output.row_type.as_deref().unwrap_or(&any_row);
+        // The fields of another type are not those of another version, so none of them is left out.
+        let ty = self.output.row_type.as_deref().filter(|_| !known.names.contains_key(""));
+        let ty = ty.unwrap_or(&any_row);
         if encoded.is_err() {
             row = declared(row, ty, false, arena)?;
-            encoded = encoder.json(row.as_bytes(), &mut out);
+            encoded = encoder.typed_json(row.as_bytes(), known, &mut out);
         }
         // In JSON Schema, an optional field that is missing may match where a null does not.
         if encoded.is_err() && encoder.registered().schema.schema_type() == SchemaType::Json {

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use vltava_schemas::{Schema, Type};
+use vltava_schemas::{MessageId, Schema, Type};
 use vltava_streams::{InputField, JsonType, RawRecord, Timestamp, TypeCounts};
 
 use super::aggregate::Groups;
 use super::bytes::{RowFormat, damaged, gather, read_list, read_pair, topic_key, value_of};
+use super::originals::has_nanos;
 use crate::expr::Program;
 use crate::plan::tree::{Column, Member, Op, Slot, Slots};
 use crate::value::{Arena, Failure, Fields, RowWriter, Value};
@@ -54,10 +55,14 @@ pub(super) struct Parts {
     pub(super) object: Option<(Slot, Fields)>,
     /// See [`Column::schema`].
     pub(super) schema: Option<Arc<Schema>>,
+    /// See [`Column::message`].
+    pub(super) message: Option<MessageId>,
     /// Whether the whole object is needed.
     pub(super) is_whole: bool,
     /// The fields that are dates (`true`) or instants by the topic's schema. JSON has them as texts.
     times: Vec<(Slot, bool)>,
+    /// The slot of each field that has a [`Member::Nanos`], and the slot of that.
+    pub(super) nanos: Vec<(Slot, Slot)>,
     pub(super) others: Vec<(Member, Slot)>,
 }
 
@@ -209,6 +214,7 @@ impl Reader {
     /// Whether it can turn a row into none.
     pub(super) fn can_drop(&self) -> bool {
         self.ops.iter().any(|(op, _)| matches!(op, Op::Filter(_)))
+            || matches!(&self.layout, Layout::Json { parts, .. } if parts.message.is_some())
             || matches!(self.layout, Layout::Called { has_dropped: true, .. })
             || matches!(&self.layout, Layout::Joined(it) if !it.keeps_left && !it.conditions.is_empty())
     }
@@ -258,28 +264,39 @@ impl Parts {
         let is_other = |(member, slot): &&(Member, Slot)| {
             needed.contains(slot) && !matches!(member, Member::Field(_))
         };
-        let others = columns[record].members.iter().filter(is_other).cloned().collect();
+        let others: Vec<(Member, Slot)> =
+            columns[record].members.iter().filter(is_other).cloned().collect();
         let time = |(_, slot): (&str, Slot)| match columns[slot].ty.as_deref()? {
             Type::Date => Some((slot, true)),
             Type::Timestamp => Some((slot, false)),
             _ => None,
         };
+        let nanos = others.iter().filter_map(|(member, slot)| match member {
+            Member::Nanos(name) => Some((fields.as_ref()?.slot(name)?, *slot)),
+            _ => None,
+        });
+        let nanos = nanos.collect();
         Self {
             topic: topic.map(str::to_owned),
             schema: columns[record].schema.clone(),
+            message: columns[record].message,
             is_whole: needed.contains(&record),
             times: fields.iter().flat_map(Fields::iter).filter_map(time).collect(),
             object: fields.map(|fields| (record, fields)),
+            nanos,
             others,
         }
     }
 
-    /// Whether key and value are all that is needed.
+    /// Whether key and value are all that is needed. The branches of such a table are not known.
     pub(super) fn are_in_table(&self) -> bool {
-        self.others.iter().all(|(member, _)| matches!(member, Member::Key | Member::Value))
+        let is_stored = |(member, _): &(Member, Slot)| {
+            matches!(member, Member::Key | Member::Value | Member::Branches | Member::Nanos(_))
+        };
+        self.message.is_none() && self.others.iter().all(is_stored)
     }
 
-    fn read<'a>(
+    pub(super) fn read<'a>(
         &self,
         record: &RawRecord<'a>,
         types: &mut [TypeCounts],
@@ -305,6 +322,11 @@ impl Parts {
                 counts.count(json_type(slots[slot]));
             }
         }
+        for &(field, nanos) in &self.nanos {
+            if matches!(slots[field], Value::Text(text) if has_nanos(text)) {
+                slots[nanos] = slots[field];
+            }
+        }
         for &(slot, is_date) in &self.times {
             slots[slot] = match (slots[slot].to_time(), is_date) {
                 (Some(date @ Value::Date(_)), true) => date,
@@ -323,6 +345,7 @@ impl Parts {
                 (Member::Partition, _) => Value::integer(record.source.partition.0.into()),
                 (Member::Offset, _) => Value::integer(record.offset.0),
                 (Member::Value | Member::Field(_), _) => Value::Null,
+                (Member::TypeAt(_) | Member::Branches | Member::Nanos(_), _) => continue,
             };
         }
         Ok(())

@@ -13,9 +13,13 @@ use crate::ast::{self, Argument, Expr, ExprKind, Name, RelationKind};
 use crate::error::{Span, SqlError, closest};
 
 /// Each function, with its use.
-const FUNCTIONS: [(&str, &str); 14] = [
-    ("table", "TABLE(topic [, read_first => true] [, keep => INTERVAL '7 days'])"),
-    ("changes", "CHANGES(topic)"),
+const FUNCTIONS: [(&str, &str); 15] = [
+    (
+        "table",
+        "TABLE(topic [, read_first => true] [, keep => INTERVAL '7 days'] [, message => 'name'])",
+    ),
+    ("changes", "CHANGES(topic [, message => 'name'])"),
+    ("message", "MESSAGE(topic, 'name')"),
     ("timed", "TIMED(topic, time)"),
     ("tumble", "TUMBLE(topic, time, size [, zone => 'Europe/Prague'])"),
     ("hop", "HOP(topic, time, slide, size [, zone => 'Europe/Prague'])"),
@@ -135,7 +139,7 @@ impl<'a> Binder<'a> {
     /// A query of `WITH`, or a topic.
     fn named(&mut self, name: &str, span: Span) -> Result<Joined, SqlError> {
         let Some(at) = self.with.iter().rposition(|(own, _)| own.text == name) else {
-            return self.scan(name, span, Reading::Records);
+            return self.scan(name, span, Reading::Records, None);
         };
         // It sees only the queries before it.
         let later = self.with.split_off(at);
@@ -146,7 +150,13 @@ impl<'a> Binder<'a> {
         Ok(joined)
     }
 
-    fn scan(&mut self, topic: &str, span: Span, reading: Reading) -> Result<Joined, SqlError> {
+    fn scan(
+        &mut self,
+        topic: &str,
+        span: Span,
+        reading: Reading,
+        selected: Option<&Expr>,
+    ) -> Result<Joined, SqlError> {
         let Some(info) = self.catalog.topic(topic) else {
             let names = self.catalog.topic_names();
             let help = match closest(topic, names.iter().map(String::as_str)) {
@@ -174,6 +184,7 @@ impl<'a> Binder<'a> {
         let node = Node::new(Source::Scan { topic: topic.to_owned(), reading, record }, span);
         // Producers have chosen partitions by the encoded keys.
         let is_misplaced = self.declare(topic, record, span)? || self.options.repartition;
+        let selected = selected.map(|name| self.select_message(record, name)).transpose()?;
         let key = self.member(record, &Member::Key);
         let own = Key { slots: vec![key], form: KeyForm::Topic };
         let placed = Placed { key: own.clone(), partitions: Some(info.partitions) };
@@ -187,6 +198,9 @@ impl<'a> Binder<'a> {
             Reading::Records => {}
             Reading::Changes => rows.origin = format!("CHANGES({topic})"),
             Reading::Table { .. } => rows.origin = format!("TABLE({topic})"),
+        }
+        if let Some(name) = selected {
+            rows.note_condition(format!("message {name}"));
         }
         let relation = Relation {
             alias: Some(topic.to_owned()),
@@ -216,16 +230,21 @@ impl<'a> Binder<'a> {
         let args = Arguments { function, usage, all };
         match name.as_str() {
             "table" => {
-                let [topic] = args.positional(&["read_first", "keep"])?;
+                let [topic] = args.positional(&["read_first", "keep", "message"])?;
                 let keep = args.named("keep").map(length).transpose()?;
-                let mut joined = self.topic_of(topic, Reading::Table { keep })?;
+                let mut joined =
+                    self.topic_of(topic, Reading::Table { keep }, args.named("message"))?;
                 let is_read_first = args.named("read_first").map(boolean).transpose()?;
                 joined.rows.is_read_first = is_read_first.unwrap_or(false);
                 Ok(joined)
             }
             "changes" => {
-                let [topic] = args.positional(&[])?;
-                self.topic_of(topic, Reading::Changes)
+                let [topic] = args.positional(&["message"])?;
+                self.topic_of(topic, Reading::Changes, args.named("message"))
+            }
+            "message" => {
+                let [topic, message] = args.positional(&[])?;
+                self.topic_of(topic, Reading::Records, Some(message))
             }
             "timed" => {
                 let [input, time] = args.positional(&[])?;
@@ -245,10 +264,15 @@ impl<'a> Binder<'a> {
         }
     }
 
-    fn topic_of(&mut self, expr: &Expr, reading: Reading) -> Result<Joined, SqlError> {
+    fn topic_of(
+        &mut self,
+        expr: &Expr,
+        reading: Reading,
+        message: Option<&Expr>,
+    ) -> Result<Joined, SqlError> {
         match &expr.kind {
             ExprKind::Path(path) if self.with.iter().all(|(own, _)| own.text != dotted(path)) => {
-                self.scan(&dotted(path), expr.span, reading)
+                self.scan(&dotted(path), expr.span, reading, message)
             }
             _ => {
                 let help = "use a subquery by itself: with GROUP BY, it is a table";

@@ -11,7 +11,7 @@ use crate::error::{Span, SqlError, closest};
 use crate::expr::constant;
 use crate::value::Value;
 
-const NAMES: [&str; 13] = [
+const NAMES: [&str; 14] = [
     "ahead",
     "cpu_limit",
     "errors",
@@ -21,6 +21,7 @@ const NAMES: [&str; 13] = [
     "keep",
     "late",
     "matches_limit",
+    "message",
     "repartition",
     "start",
     "state_limit",
@@ -51,6 +52,8 @@ pub(crate) struct Options {
     pub(crate) limits: Limits,
     /// `None` for the schema that the target has, or else JSON.
     pub(crate) format: Option<Format>,
+    /// The message of the target's Protobuf schema.
+    pub(crate) message: Option<Name>,
 }
 
 /// The format of the values that a pipeline writes.
@@ -96,6 +99,7 @@ impl Options {
             matches_limit: None,
             limits: Limits::default(),
             format: None,
+            message: None,
         }
     }
 
@@ -103,6 +107,7 @@ impl Options {
         match name.text.to_ascii_lowercase().as_str() {
             "errors" => self.errors = topic(value)?,
             "format" => self.format = Some(format(value)?),
+            "message" => self.message = Some(Name { text: text(value)?, span: value.span }),
             "late" => self.late = Some(topic(value)?),
             "grace" => self.grace = duration(value)?,
             "idle" => self.idle = Some(length(value)?),

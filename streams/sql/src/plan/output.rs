@@ -37,6 +37,8 @@ impl Binder<'_> {
             key_encoder: None,
             value_encoder: None,
             row_type: None,
+            originals: Vec::new(),
+            copied_id: None,
             is_dry: false,
         };
         let mut field_spans = Vec::new();
@@ -62,7 +64,18 @@ impl Binder<'_> {
         }
         if let Some(create) = create {
             self.check_target(create, &output)?;
-            self.encode(create, &mut output, &field_spans)?;
+            self.encode(create, &mut output, &rows.node, &field_spans)?;
+            if let Some(message) = &self.options.message {
+                if output.value_encoder.is_none() || self.options.format.is_some() {
+                    let reason = "only a schema that the target already has can have this message";
+                    return Err(SqlError::new(
+                        message.span,
+                        reason,
+                        "register it, or remove the option",
+                    ));
+                }
+                self.uses.names_types = Some(message.span);
+            }
             let is_filter = |op: &Op| matches!(op, Op::Filter(_));
             match &mut *rows.node.source {
                 Source::Nothing => return Err(needs_from(rows.node.span)),

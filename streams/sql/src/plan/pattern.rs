@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::from::Joined;
+use super::originals::{TYPE_OF, no_record};
 use super::scope::Names;
 use super::special::retimed;
 use super::tree::special::{Choice, Formula, Navigation, Part, Recognizer, Special};
@@ -328,6 +329,7 @@ impl Match<'_, '_> {
 
 impl Scope for Match<'_, '_> {
     fn substitute(&mut self, expr: &Expr) -> Result<Option<Binding>, SqlError> {
+        reject_type_test(expr)?;
         let call = match &expr.kind {
             ExprKind::Call(call) if call.over.is_none() => call,
             _ => return self.names.substitute(expr),
@@ -360,6 +362,7 @@ impl Scope for Match<'_, '_> {
 
 impl Scope for Argument<'_, '_, '_> {
     fn substitute(&mut self, expr: &Expr) -> Result<Option<Binding>, SqlError> {
+        reject_type_test(expr)?;
         self.outer.names.substitute(expr)
     }
 
@@ -374,6 +377,14 @@ impl Scope for Argument<'_, '_, '_> {
         let (slot, taken) = self.outer.names.resolve(&path[1..])?;
         self.outer.names.binder.note_field(&path[1..], (slot, taken));
         Ok((Binding::Slot(slot), taken + 1))
+    }
+}
+
+/// Its argument would take the name of a variable for that of a field.
+fn reject_type_test(expr: &Expr) -> Result<(), SqlError> {
+    match &expr.kind {
+        ExprKind::Call(call) if call.name.text == TYPE_OF => Err(no_record(call.name.span)),
+        _ => Ok(()),
     }
 }
 

@@ -8,8 +8,9 @@ use vltava_streams::log_access::schemas::Registered;
 
 use super::Binder;
 use super::options::Format;
+use super::originals::no_message;
 use super::scope::{Names, unknown_among};
-use super::tree::{Output, Slot};
+use super::tree::{Node, Output, Slot, Source};
 use super::types::{field_of, scalar_name, type_of};
 use crate::ast::{BinaryOperator, CreatePipeline, Expr, ExprKind, Name, Target};
 use crate::error::{Span, SqlError};
@@ -83,6 +84,7 @@ impl Binder<'_> {
         &mut self,
         create: &CreatePipeline,
         output: &mut Output,
+        root: &Node,
         spans: &[Span],
     ) -> Result<(), SqlError> {
         let (Target::Topic(Name { text: topic, span }), format) =
@@ -102,7 +104,7 @@ impl Binder<'_> {
         let (key, mut value) =
             (self.schema(topic, "key", *span)?, self.schema(topic, "value", *span)?);
         let written = self.written(output, spans);
-        let (mut new, row_type) = (None, row_type(&written));
+        let (mut new, mut message, row_type) = (None, MessageId::FIRST, row_type(&written));
         match (format, &value) {
             // It was registered when the statement was created, and that id is the one to write.
             (Some(Format::Schema(_)), Some(_)) if self.catalog.is_stored() => {}
@@ -111,7 +113,19 @@ impl Binder<'_> {
                 new = Some((format!("{topic}-value"), schema.clone()));
                 value = Some(Registered { id: 0, schema });
             }
-            (_, Some(value)) => check_fit(&value.schema, topic, *span, &written)?,
+            (_, Some(Registered { schema, .. })) => {
+                let fits = |message: MessageId| check_fit(schema, message, topic, *span, &written);
+                message = match &self.options.message {
+                    Some(Name { text, span }) => {
+                        schema.find_message(text).ok_or_else(|| no_message(text, *span))?
+                    }
+                    None => self
+                        .message_of_input(output, schema)
+                        .filter(|it| fits(*it).is_ok())
+                        .unwrap_or_default(),
+                };
+                fits(message)?;
+            }
             (_, None) => {}
         }
         if output.topic.is_some() && (key.is_some() || value.is_some()) {
@@ -124,9 +138,33 @@ impl Binder<'_> {
         }
         self.uses.new_schema = new;
         output.row_type = row_type.filter(|_| value.is_some()).map(Arc::new);
-        [output.key_encoder, output.value_encoder] =
-            [key, value].map(|schema| Some(Arc::new(Encoder::new(schema?, MessageId::FIRST))));
+        if let Some(value) = &value {
+            self.keep_originals(output, root, &value.schema);
+            output.copied_id = self.is_copy(output, root, value).then_some(value.id);
+        }
+        output.key_encoder = key.map(|key| Arc::new(Encoder::new(key, MessageId::FIRST)));
+        output.value_encoder = value.map(|value| Arc::new(Encoder::new(value, message)));
         Ok(())
+    }
+
+    /// The message of `target` that has the name of the input's, if the result is only a `*`.
+    fn message_of_input(&self, output: &Output, target: &Schema) -> Option<MessageId> {
+        let [(None, record)] = output.fields[..] else { return None };
+        let column = &self.columns[record];
+        target.find_message(column.schema.as_ref()?.name(column.message.unwrap_or_default())?)
+    }
+
+    /// Whether the result has the values of one topic as they are, and that has the schema of the target.
+    /// JSON Schema is excluded, because only writing validates it.
+    fn is_copy(&self, output: &Output, root: &Node, target: &Registered) -> bool {
+        let Source::Scan { topic, record, .. } = &*root.source else { return false };
+        let source = self.columns[*record].schema.as_ref();
+        output.fields == [(None, *record)]
+            && self.options.message.is_none()
+            && target.schema.schema_type() != SchemaType::Json
+            // In another context, the same id can be another schema.
+            && self.uses.schemas.get(&format!("{topic}-value")) == Some(&target.id)
+            && source.is_some_and(|schema| schema.text() == target.schema.text())
     }
 
     /// The columns of the result, with those of each `*`. The error has the place of one that is not known.
@@ -264,12 +302,13 @@ fn define(
 /// Checks the columns of a result against the schema that its topic has.
 fn check_fit(
     schema: &Schema,
+    message: MessageId,
     topic: &str,
     span: Span,
     written: &[Result<Written<'_>, Span>],
 ) -> Result<(), SqlError> {
-    let columns = schema.columns(MessageId::FIRST);
-    if columns.is_none() && schema.schema_type() != SchemaType::Json {
+    let columns = schema.columns(message);
+    if columns.is_none() && !schema.has_unions() && schema.schema_type() != SchemaType::Json {
         let message = format!("the schema of {topic} is not a record, so it cannot hold a row");
         return Err(SqlError::new(span, message, "write to another topic"));
     }
@@ -294,8 +333,10 @@ fn check_fit(
     let may_be = |column: &Result<Written<'_>, Span>, name: &str| {
         column.as_ref().ok().is_none_or(|it| it.name == name)
     };
-    let lacking =
-        schema.required().into_iter().find(|name| !written.iter().any(|it| may_be(it, name)));
+    let lacking = schema
+        .required(message)
+        .into_iter()
+        .find(|name| !written.iter().any(|it| may_be(it, name)));
     lacking.map_or(Ok(()), |name| {
         let message = format!("the schema of {topic} requires the column {name}");
         Err(SqlError::new(span, message, format!("select it, or a value AS {name}")))

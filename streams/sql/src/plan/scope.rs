@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use vltava_schemas::SchemaType;
+
 use super::group::Group;
 use super::options::dotted;
+use super::originals::TYPE_OF;
 use super::tree::{Member, Op, Slot, Window};
 use super::{Binder, Relation, TEXT_BYTES_MAX, shorten};
 use crate::ast::{Expr, ExprKind, Name};
@@ -53,6 +56,7 @@ impl<'s, 'a> Names<'s, 'a> {
         let slot = self.binder.assign(program, &text, ops);
         if is_new {
             self.binder.columns[slot].ty = self.type_of(expr, &|_| 0);
+            self.binder.columns[slot].copy_of = self.copied(expr).ok().flatten();
         }
         self.computed.insert(identity, slot);
         Ok(slot)
@@ -159,11 +163,22 @@ impl<'s, 'a> Names<'s, 'a> {
 
     fn unknown(&self, name: &Name, relations: &[Relation]) -> SqlError {
         let items = relations.iter().flat_map(|relation| &relation.items);
+        let reads_first_message = items.clone().any(|(_, slot)| {
+            let column = &self.binder.columns[*slot];
+            let format = column.schema.as_ref().map(|schema| schema.schema_type());
+            format == Some(SchemaType::Protobuf) && column.message.is_none()
+        });
         let objects =
             relations.iter().filter(|it| !it.is_element || relations.len() == 1).flat_map(objects);
         let fields = objects.filter_map(|object| self.binder.declared(object)).flatten();
         let named = items.filter_map(|(name, _)| name.as_deref());
-        unknown_among(name, named.chain(fields.map(|it| it.name.as_str())))
+        let mut error = unknown_among(name, named.chain(fields.map(|it| it.name.as_str())));
+        if reads_first_message {
+            error
+                .help
+                .push_str("; for another message than the first, read MESSAGE(topic, 'name')");
+        }
+        error
     }
 }
 
@@ -187,9 +202,12 @@ impl Scope for Names<'_, '_> {
         }
         self.note_comparison(expr);
         self.check_comparison(expr)?;
-        match self.grouped(expr)? {
-            Some(slot) => Ok(Some(Binding::Slot(slot))),
-            None => Ok(self.worker_result(expr)?.map(Binding::Slot)),
+        match (self.grouped(expr)?, &expr.kind) {
+            (Some(slot), _) => Ok(Some(Binding::Slot(slot))),
+            (None, ExprKind::Call(call)) if call.name.text == TYPE_OF => {
+                Ok(Some(Binding::Slot(self.type_test(call)?)))
+            }
+            (None, _) => Ok(self.worker_result(expr)?.map(Binding::Slot)),
         }
     }
 

@@ -91,6 +91,8 @@ impl<'a> Binder<'a> {
 
     fn select(&mut self, select: &'a Select, order_by: &[OrderBy]) -> Result<Selected, SqlError> {
         let mut from = self.from(select)?;
+        // Those of `FROM` are about the inputs of its functions and joins.
+        self.type_tests.clear();
         self.calls.allow(true);
         self.filter(&mut from, select.filter.as_ref())?;
         let mut names = from.names(self);
@@ -114,6 +116,7 @@ impl<'a> Binder<'a> {
         let order = projection.order(&mut names, order_by, true)?;
         let group = names.group;
         let Joined { mut rows, relations, window } = from;
+        self.check_type_tests(&rows.node)?;
         let (mut record, mut key) = (None, rows.time);
         if let Some(group) = group {
             check_has_from(&rows)?;

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use vltava_schemas::{Schema, Type};
+use vltava_schemas::{MessageId, Schema, Type};
 use vltava_streams::{Encoder, JoinWindow, Keys, Sink, TimeWindows};
 
 use super::options::Options;
@@ -50,6 +50,8 @@ pub(crate) struct Uses {
     pub(crate) calls: Vec<Name>,
     /// The worker that gets the results, and their inbox.
     pub(crate) push: Option<(String, Store)>,
+    /// See [`Plan::names_types`](crate::Plan::names_types).
+    pub(crate) names_types: Option<Span>,
     /// See [`Plan::schemas`](crate::Plan::schemas).
     pub(crate) schemas: BTreeMap<String, u32>,
     /// See [`Plan::new_schema`](crate::Plan::new_schema).
@@ -88,6 +90,12 @@ pub(crate) struct Column {
     pub(crate) schema: Option<Arc<Schema>>,
     /// Of a record: whether the keys of its topic have a schema.
     pub(crate) decodes_keys: bool,
+    /// Of a record: the message of its schema, if the statement reads only that one.
+    pub(crate) message: Option<MessageId>,
+    /// Of a value that is taken from another one: that slot, and the [place](vltava_schemas::Branches) in it.
+    pub(crate) copy_of: Option<(Slot, String)>,
+    /// Whether a stored row may lack it. It is in no shape, so a statement that gains it keeps its state.
+    pub(crate) is_optional: bool,
 }
 
 /// The fields that a statement names, by their topics and their path. After `UNION ALL`, one of several
@@ -122,6 +130,13 @@ pub(crate) enum Member {
     Topic,
     Partition,
     Offset,
+    /// The name of the type at this place of the value.
+    TypeAt(String),
+    /// An object with the branches of the value's unions, by their places. It also has the type of the whole
+    /// value, unless that is the declared one. NULL if they are not known.
+    Branches,
+    /// The text of a field with a time, if it has digits after the microseconds.
+    Nanos(String),
 }
 
 /// A source of rows, and the steps without state that follow it.
@@ -333,8 +348,25 @@ pub(crate) struct Output {
     pub(crate) value_encoder: Option<Arc<Encoder>>,
     /// With a `value_encoder`: the type of a row, if all its columns are known.
     pub(crate) row_type: Option<Arc<Type>>,
+    /// With a `value_encoder`: one for each field.
+    pub(crate) originals: Vec<Original>,
+    /// The id of the target's schema, if a record with that id is written byte for byte.
+    pub(crate) copied_id: Option<u32>,
     /// Whether the encoders only check.
     pub(crate) is_dry: bool,
+}
+
+/// What the input's schema says about a column of the result, and its value in SQL does not.
+#[derive(Clone)]
+pub(crate) struct Original {
+    /// The column's place in the result; empty for a `*`.
+    pub(crate) place: String,
+    /// The slot of its record's [`Member::Branches`], and its place in that record.
+    pub(crate) branches: Option<(Slot, String)>,
+    /// Whether it may contain a value from a union of several types.
+    pub(crate) may_have_branches: bool,
+    /// The slot of its [`Member::Nanos`].
+    pub(crate) nanos: Option<Slot>,
 }
 
 impl Node {

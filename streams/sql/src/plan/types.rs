@@ -23,7 +23,7 @@ const FIXED: [(&str, Type); 6] = [
     ("lower upper initcap btrim trim ltrim rtrim lpad rpad left right substring substr overlay replace \
       translate reverse repeat split_part concat concat_ws format array_to_string chr to_hex md5 sha256 \
       to_char string_agg regexp_replace regexp_substr jsonb_typeof json_typeof jsonb_extract_path_text \
-      json_extract_path_text", Type::Text),
+      json_extract_path_text type_of", Type::Text),
     ("to_timestamp make_timestamptz", Type::Timestamp),
     ("date to_date make_date", Type::Date),
 ];

@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 use vltava_protocol::ids::Offset;
 use vltava_protocol::record::batch::split_batches;
 use vltava_protocol::record::record::Record;
-use vltava_schemas::wire::{self, SchemaKey, VALUE_HEADER};
+use vltava_schemas::wire::SchemaKey;
 use vltava_schemas::{Column, MessageId, Schema, Type};
+use vltava_streams::{Encoded, Side};
 
 use super::error::RunError;
 use crate::plan::types::type_name;
@@ -95,8 +96,8 @@ fn named<'c>(prefix: &str, columns: &'c [Column]) -> impl Iterator<Item = (Strin
 
 /// The schema that the value of a record names, and its payload.
 fn split_value<'a>(record: &Record<'a>, scratch: &'a mut Vec<u8>) -> Option<(SchemaKey, &'a [u8])> {
-    let header = record.headers.iter().filter(|it| it.key == VALUE_HEADER.as_bytes()).last();
-    wire::split(record.value?, header.and_then(|it| it.value), scratch).ok()
+    let encoded = Encoded::in_batch(Side::Value, record.value?, record.headers)?;
+    Some((encoded.key(), encoded.payload(scratch)))
 }
 
 /// Collects a [`Description`] from records.

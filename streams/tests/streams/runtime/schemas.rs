@@ -12,7 +12,8 @@ use super::{runtime, start, until};
 
 fn only_strings(request: &SchemaRequest) -> Result<Registered, NoSchema> {
     let schema = Arc::new(Schema::parse(SchemaType::Avro, r#""string""#, &[]).unwrap());
-    let is_known = *request == SchemaRequest::Named(SchemaKey::Id(1));
+    let is_known =
+        *request == SchemaRequest::Named { key: SchemaKey::Id(1), subject: "in-value".to_owned() };
     is_known.then_some(Registered { id: 1, schema }).ok_or(NoSchema::Missing)
 }
 

@@ -117,13 +117,16 @@ pub(super) fn records_are_encoded_and_decoded_with_schemas() -> Tested {
     let page = get(&broker, &format!("{path}/partitions/0/records"))?.json()?;
     let with = |n: i32| decoded("AVRO", &subject, 1, ("data", json!({ "n": n })));
     let unknown = "names the schema 9, which the registry does not have or does not show to you";
+    let mut second_message =
+        decoded("PROTOBUF", &format!("{topic}-B"), 3, ("data", json!({ "s": "five" })));
+    second_message["schema_message"] = json!("B");
     let expected = [
         json!({ "type": "JSON", "data": { "n": 0 } }),
         with(1),
         json!(null),
         with(3),
         with(4),
-        decoded("PROTOBUF", &format!("{topic}-B"), 3, ("data", json!({ "s": "five" }))),
+        second_message,
         json!({ "type": "BINARY", "data": "AAAAAAn/", "schema_error": unknown }),
     ];
     let records = page["records"].as_array().ok_or("no records")?;

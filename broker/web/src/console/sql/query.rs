@@ -97,7 +97,10 @@ impl Query {
             }
             match step {
                 Step::Read { source, partition } => self.read(session, source, partition)?,
-                Step::Schema(key) => self.run.provide_schema(key, &session.schema(key)?),
+                Step::Schema(key) => {
+                    let found = session.schema(key, self.run.wanted_subject())?;
+                    self.run.provide_schema(key, &found);
+                }
                 Step::Busy => {}
                 Step::Idle if self.is_stream && !self.inputs.is_empty() => self.poll(session)?,
                 Step::Idle | Step::Done => break,

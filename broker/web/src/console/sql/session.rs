@@ -246,8 +246,13 @@ impl Session {
     }
 
     /// The schema that a record names, or why there is none. One that cannot be used gives a warning.
-    pub(super) fn schema(&mut self, key: SchemaKey) -> Result<Result<Registered, NoSchema>, Stop> {
-        let found = self.wait(self.access().request_schema(&SchemaRequest::Named(key)))?;
+    pub(super) fn schema(
+        &mut self,
+        key: SchemaKey,
+        subject: String,
+    ) -> Result<Result<Registered, NoSchema>, Stop> {
+        let found =
+            self.wait(self.access().request_schema(&SchemaRequest::Named { key, subject }))?;
         match &found {
             Err(NoSchema::Refused(reason)) if self.refused_schemas.insert(key) => {
                 let warning = format!("the records with the schema {key} cannot be read: {reason}");

@@ -178,7 +178,7 @@ impl Runner<'_> {
             return Err(missing("topic", topic, "SHOW TOPICS"));
         }
         let (_place, mut describer) = (self.session.admit(false)?, Describer::default());
-        let mut is_sample = false;
+        let (mut is_sample, subject) = (false, format!("{}-value", topic.text));
         if let Some(records) = self.topics.records(&topic.text)? {
             self.session.work(|| describer.push(Offset::ZERO, &records))??;
         } else {
@@ -189,17 +189,15 @@ impl Runner<'_> {
                 while let Some(batches) = cursor.next(self.session, partition)? {
                     let (from, bytes) = (batches.from, &batches.bytes);
                     for key in self.session.work(|| describer.wanted_schemas(from, bytes))?? {
-                        describer.provide_schema(
-                            key,
-                            self.session.schema(key)?.ok().map(|it| it.schema),
-                        );
+                        let found = self.session.schema(key, subject.clone())?;
+                        describer.provide_schema(key, found.ok().map(|it| it.schema));
                     }
                     self.session.work(|| describer.push(from, bytes))??;
                 }
             }
             is_sample = cursor.is_sample;
         }
-        let (mut found, subject) = (describer.finish(), format!("{}-value", topic.text));
+        let mut found = describer.finish();
         let failed = |reason| SqlError::new(topic.span, reason, "try again");
         if let Some(declared) = self.bind(&|topics| topics.schema(&subject).map_err(failed))? {
             self.session.prepare(|| found.declare(&declared.schema))?;

@@ -158,8 +158,14 @@ public final class AvroReference {
             expect("decoded", Values.equal(plain, MAPPER.readTree(ours.get("json").asText())), plain);
             byte[] binary = binary(values.get(index));
             expect("encoded with tags", Arrays.equals(binary, ours.get("from_tagged").binaryValue()), plain);
-            JsonNode back = Values.plain(schemas[0], read(ours.get("from_plain").binaryValue()));
-            expect("encoded without tags", Values.equal(plain, back), back);
+            // A value that fits two named types needs its tag.
+            if (!ours.get("from_plain").isNull()) {
+                JsonNode back = Values.plain(schemas[0], read(ours.get("from_plain").binaryValue()));
+                expect("encoded without tags", Values.equal(plain, back), back);
+            }
+            if (answer.has("copies")) {
+                expect("copied", Arrays.equals(binary, answer.get("copies").get(index).binaryValue()), plain);
+            }
             for (JsonNode accepted : ours.get("accepted_mutations")) {
                 read(accepted.binaryValue());
                 COUNTS.merge("accepted mutations", 1, Integer::sum);

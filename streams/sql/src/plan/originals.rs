@@ -1,0 +1,150 @@
+//! Follows columns back to their records, for what JSON does not show: branches, messages and nanoseconds.
+//!
+//! Values in SQL have none of that. It is read at the source, and travels beside them in slots of its own.
+
+use vltava_schemas::{Branches, Schema, SchemaType, Type};
+
+use super::Binder;
+use super::options::text;
+use super::scope::Names;
+use super::tree::{Member, Node, Original, Output, Slot};
+use crate::ast::{Call, Expr, ExprKind};
+use crate::error::{Span, SqlError};
+
+pub(super) const TYPE_OF: &str = "type_of";
+
+impl Binder<'_> {
+    /// Makes a scan read only one message of its Protobuf schema. Returns the name of that message.
+    pub(super) fn select_message(&mut self, record: Slot, name: &Expr) -> Result<String, SqlError> {
+        let (span, name, column) = (name.span, text(name)?, &mut self.columns[record]);
+        let schema = column.schema.as_ref().filter(|it| it.schema_type() == SchemaType::Protobuf);
+        let Some(schema) = schema else {
+            let message = "the subject of this topic has no Protobuf schema";
+            return Err(SqlError::new(span, message, "write WHERE type_of(_value) = '…' instead"));
+        };
+        let message = schema.find_message(&name).ok_or_else(|| no_message(&name, span))?;
+        column.ty = schema.columns(message).map(|all| Type::Record(all).into());
+        column.message = Some(message);
+        self.uses.names_types = Some(span);
+        Ok(name)
+    }
+
+    /// Checks that the rows of a node still have the records that `type_of` asks about.
+    pub(super) fn check_type_tests(&mut self, node: &Node) -> Result<(), SqlError> {
+        let tests = std::mem::take(&mut self.type_tests);
+        let lost = tests.into_iter().find(|(slot, _)| !node.slots(&self.columns).contains(slot));
+        lost.map_or(Ok(()), |(_, span)| Err(no_record(span)))
+    }
+
+    /// Lets the columns of a result, whose rows come from `root`, keep their types in the schema `target`.
+    pub(super) fn keep_originals(&mut self, output: &mut Output, root: &Node, target: &Schema) {
+        let mut inputs = self.columns.iter().filter_map(|column| column.schema.as_deref());
+        let reads_unions = inputs.any(Schema::has_unions);
+        for (name, slot) in &output.fields {
+            let ty = self.columns[*slot].ty.clone();
+            let is_open = ty.as_deref().is_none_or(has_open_type);
+            let needs_branches = name.is_none() || is_open && (reads_unions || target.has_unions());
+            let source = self.place_in_record(*slot);
+            let branches = source.clone().filter(|_| needs_branches);
+            let is_time = matches!(ty.as_deref(), Some(Type::Timestamp | Type::Time));
+            let nanos = source.filter(|_| is_time).and_then(|(record, place)| {
+                let field = place.strip_prefix('/').filter(|field| !field.contains(['/', '~']))?;
+                Some(self.member(record, &Member::Nanos(field.to_owned())))
+            });
+            output.originals.push(Original {
+                place: place_of(name.as_deref()),
+                branches: branches
+                    .map(|(record, place)| (self.member(record, &Member::Branches), place)),
+                may_have_branches: is_open && reads_unions,
+                nanos,
+            });
+        }
+        // A group keeps its keys, but nothing else of its records.
+        let present = root.slots(&self.columns);
+        for original in &mut output.originals {
+            original.branches.take_if(|(slot, _)| !present.contains(slot));
+            original.nanos.take_if(|slot| !present.contains(slot));
+        }
+    }
+
+    /// The record of a topic from which the value in a slot is taken, and its place in that record.
+    fn place_in_record(&self, slot: Slot) -> Option<(Slot, String)> {
+        if self.is_record(slot) {
+            return Some((slot, String::new()));
+        }
+        let column = &self.columns[slot];
+        let (outer, rest) = column.copy_of.clone().or_else(|| {
+            let outer = column.member_of?;
+            match &self.columns[outer].members.iter().find(|(_, own)| *own == slot)?.0 {
+                Member::Field(name) => Some((outer, place_of([name.as_str()]))),
+                Member::Value => Some((outer, String::new())),
+                _ => None,
+            }
+        })?;
+        self.place_in_record(outer).map(|(record, place)| (record, place + &rest))
+    }
+
+    /// Whether a slot has the records of a topic, or after `UNION ALL` those of several.
+    fn is_record(&self, slot: Slot) -> bool {
+        let column = &self.columns[slot];
+        if column.parts.is_empty() {
+            column.value_of.is_some() && column.copy_of.is_none()
+        } else {
+            column.parts.iter().all(|part| self.is_record(*part))
+        }
+    }
+}
+
+impl Names<'_, '_> {
+    /// The column with which an expression starts and the place in it, if the expression is only a path.
+    pub(super) fn copied(&mut self, expr: &Expr) -> Result<Option<(Slot, String)>, SqlError> {
+        let ExprKind::Path(path) = &expr.kind else { return Ok(None) };
+        let (slot, taken) = self.resolve(path)?;
+        Ok(Some((slot, place_of(path[taken..].iter().map(|name| name.text.as_str())))))
+    }
+
+    /// The slot with the result of `type_of`.
+    pub(super) fn type_test(&mut self, call: &Call) -> Result<Slot, SqlError> {
+        let span = call.name.span;
+        let ([argument], None, false) = (&call.args[..], &call.filter, call.is_distinct) else {
+            let help = "write type_of(_value), or type_of(field)";
+            return Err(SqlError::new(span, "type_of takes one argument", help));
+        };
+        let copied = self.copied(argument)?.filter(|_| self.group.is_none());
+        let (slot, rest) = copied.ok_or_else(|| no_record(span))?;
+        let (record, place) = self.binder.place_in_record(slot).ok_or_else(|| no_record(span))?;
+        let result = self.binder.member(record, &Member::TypeAt(place + &rest));
+        self.binder.type_tests.push((result, span));
+        self.binder.uses.names_types = Some(span);
+        Ok(result)
+    }
+}
+
+pub(super) fn no_record(span: Span) -> SqlError {
+    let help =
+        "call it in the SELECT that reads the topic, and give the result a name or group by it";
+    SqlError::new(span, "type_of needs _value or a field of a topic's record", help)
+}
+
+pub(super) fn no_message(name: &str, span: Span) -> SqlError {
+    let help = "write its full name, with the package, as in 'shop.Order'";
+    SqlError::new(span, format!("the schema has no message {name}"), help)
+}
+
+fn place_of<'n>(names: impl IntoIterator<Item = &'n str>) -> String {
+    let mut place = String::new();
+    for name in names {
+        Branches::descend(&mut place, name);
+    }
+    place
+}
+
+/// Whether a type contains one that stands for any value, as a union of several types does.
+fn has_open_type(ty: &Type) -> bool {
+    match ty {
+        Type::Any => true,
+        Type::Array(item) | Type::Map(item) => has_open_type(item),
+        Type::Record(columns) => columns.iter().any(|column| has_open_type(&column.ty)),
+        _ => false,
+    }
+}

@@ -1,0 +1,273 @@
+//! Values keep their branches, their messages and their digits. A system test copies random Avro records.
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use prost::Message;
+use prost_reflect::{DescriptorPool, DynamicMessage, Kind, MessageDescriptor, Value};
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use serde_json::json;
+use vltava_protocol::ids::{PartitionIndex, TopicName};
+use vltava_protocol::record::compression::Codec;
+use vltava_schemas::SchemaType;
+use vltava_schemas::wire;
+use vltava_sql::{Catalog, Plan, parse};
+use vltava_streams::REASON_HEADER;
+use vltava_streams::testing::{Stepper, TestRecord};
+
+use crate::support::{Cluster, batch};
+
+const ENTRY: &str = r#"{"type":"record","name":"Entry","fields":[{"name":"id","type":"long"},
+    {"name":"at","type":{"type":"long","logicalType":"timestamp-nanos"}},{"name":"w","type":["int","long",
+    {"type":"record","name":"Credit","fields":[{"name":"cents","type":"long"}]},
+    {"type":"record","name":"Debit","fields":[{"name":"cents","type":"long"}]}]}]}"#;
+const SHOP: &str = r#"syntax = "proto3"; message Money { int64 cents = 1; }
+    message Order { int64 id = 1; Money total = 2; }"#;
+/// The second message, with the id 7.
+const ORDER: &[u8] = &[2, 2, 8, 7];
+/// The second one passes its rows through a repartition topic.
+const COPIES: [&str; 2] = ["SELECT * FROM a", "SELECT DISTINCT ON (_offset) * FROM a"];
+
+fn plan(cluster: &Cluster, options: &str, query: &str) -> Plan {
+    let text = format!("CREATE PIPELINE p {options} AS INSERT INTO b {query}");
+    let plan = cluster.plan(&parse(&text).unwrap()[0]);
+    plan.unwrap_or_else(|error| panic!("{}", error.render(&text))).unwrap()
+}
+
+/// The values that a pipeline writes, without their ids, and the reasons of its dead letters. As in a
+/// registry with a context for each topic, any id stands for the schema of the subject that is asked.
+fn run(cluster: &Cluster, options: &str, query: &str) -> (Vec<Vec<u8>>, Vec<String>) {
+    let plan = plan(cluster, options, query);
+    let partitions = plan.reads.iter().map(|read| (read.topic.clone(), 1)).collect();
+    let program = plan.topology("p", None).build().unwrap();
+    let mut stepper = Stepper::new(program, &partitions, 1).unwrap();
+    for read in &plan.reads {
+        let records = cluster.records.iter().filter(|(topic, _)| *topic == read.topic);
+        let records: Vec<_> = records.map(|(_, record)| record.clone()).collect();
+        stepper.feed(
+            &TopicName::new(&read.topic),
+            PartitionIndex(0),
+            batch(0, Codec::None, &records),
+        );
+    }
+    let (mut values, mut reasons) = (Vec::new(), Vec::new());
+    let mut note = |topic: &str, _: bool, record: TestRecord| {
+        if topic == "b" {
+            let value = record.value.unwrap();
+            values.push(wire::split_prefix(&value).map_or(&value[..], |it| it.1).to_vec());
+        } else if let Some((_, reason)) = record.headers.iter().find(|it| it.0 == REASON_HEADER) {
+            reasons.push(String::from_utf8(reason.clone().unwrap()).unwrap());
+        }
+    };
+    loop {
+        let has_more = stepper.step(&mut note).unwrap();
+        match stepper.wanted_schema().zip(stepper.wanted_subject()) {
+            Some((key, subject)) => {
+                stepper.provide_schema(key, &Ok(cluster.schema(&subject).unwrap().unwrap()))
+            }
+            None if has_more => {}
+            None => break,
+        }
+    }
+    (values, reasons)
+}
+
+/// The topics `a`, with these payloads, and `b`.
+fn cluster(format: SchemaType, [source, target]: [&str; 2], payloads: &[Vec<u8>]) -> Cluster {
+    let mut cluster = Cluster::default();
+    cluster.register("a-value", format, source);
+    cluster.register("b-value", format, target);
+    for payload in payloads {
+        cluster.send("a", TestRecord::keyless([&wire::prefix(1)[..], payload].concat()));
+    }
+    cluster
+}
+
+/// A record in each branch, and a target whose schema has another id.
+fn entries() -> (Cluster, Vec<Vec<u8>>) {
+    let payloads: Vec<_> = (0..4).map(|branch| vec![2 * branch, 2, 2 * branch, 10]).collect();
+    let target = ENTRY.replacen('{', r#"{"doc":"A copy.","#, 1);
+    (cluster(SchemaType::Avro, [ENTRY, &target], &payloads), payloads)
+}
+
+#[test]
+fn branches_and_nanoseconds_reach_the_target() {
+    let (cluster, payloads) = entries();
+    for query in COPIES.into_iter().chain([
+        "SELECT w, id, at FROM a",
+        "SELECT id, at, v AS w FROM (SELECT id, at, _value.w AS v FROM a)",
+        "SELECT *, jsonb_build_object(type_of(w), w) AS w FROM a",
+        "SELECT id, at, w FROM (SELECT * FROM a UNION ALL SELECT * FROM a WHERE id < 0)",
+        "SELECT id, at, w FROM (SELECT *, row_number() OVER (PARTITION BY id ORDER BY at) AS n FROM a) \
+         WHERE n <= 1",
+    ]) {
+        assert_eq!(run(&cluster, "", query), (payloads.clone(), Vec::new()), "{query}");
+        // Without a schema for the target, the plan has the columns of release 1.0.
+        let stores = |options| plan(&cluster, options, query).stores;
+        assert_eq!(stores(""), stores("WITH (format = 'json')"), "{query}");
+    }
+}
+
+#[test]
+fn value_whose_branch_is_lost_or_has_no_place_is_rejected() {
+    let (mut cluster, payloads) = entries();
+    let (values, reasons) = run(&cluster, "", "SELECT id, at, coalesce(w, w) AS w FROM a");
+    assert!(values.is_empty() && reasons.len() == 4, "{reasons:?}");
+    assert!(reasons.iter().all(|it| it.contains("field w: fits both")), "{reasons:?}");
+
+    cluster.register("b-value", SchemaType::Avro, &ENTRY.replace("Debit", "Refund"));
+    let (values, reasons) = run(&cluster, "", COPIES[0]);
+    assert_eq!(values, payloads[..3]);
+    assert!(reasons[0].contains("has the type Debit, and would become Credit"), "{reasons:?}");
+}
+
+#[test]
+fn message_is_selected_and_never_becomes_another_one() {
+    let payloads = [ORDER.to_vec(), vec![0, 8, 99]];
+    let money = r#"syntax = "proto3"; message Money { int64 cents = 1; }"#;
+    let (values, reasons) =
+        run(&cluster(SchemaType::Protobuf, [SHOP, money], &payloads), "", COPIES[0]);
+    assert_eq!(values, payloads[1..]);
+    assert!(reasons[0].contains("has the type Order, which the schema lacks"), "{reasons:?}");
+
+    let cluster = cluster(SchemaType::Protobuf, [SHOP; 2], &payloads);
+    for (options, query) in [
+        ("", "SELECT * FROM MESSAGE(a, 'Order')"),
+        ("", "SELECT * FROM a WHERE type_of(_value) = 'Order'"),
+        ("WITH (message = 'Order')", "SELECT id FROM MESSAGE(a, 'Order')"),
+    ] {
+        assert_eq!(run(&cluster, options, query), (vec![ORDER.to_vec()], Vec::new()), "{query}");
+        assert!(plan(&cluster, options, query).names_types().is_some(), "{query}");
+    }
+}
+
+#[test]
+fn copy_with_the_same_schema_keeps_unknown_fields() {
+    let payloads = vec![[ORDER, &[0x78, 1]].concat()];
+    assert_eq!(
+        run(&cluster(SchemaType::Protobuf, [SHOP; 2], &payloads), "", COPIES[0]).0,
+        payloads
+    );
+}
+
+#[test]
+fn one_id_is_looked_up_for_each_topic() {
+    let mut cluster = Cluster::default();
+    for topic in ["x", "y"] {
+        let fields = json!([{"name": topic, "type": "int"}]);
+        let text = json!({"type": "record", "name": "R", "fields": fields}).to_string();
+        cluster.register(&format!("{topic}-value"), SchemaType::Avro, &text);
+        cluster.schemas.last_mut().unwrap().1.id = 1;
+        cluster.send(topic, TestRecord::keyless([0_u8, 0, 0, 0, 1, 2]));
+    }
+    let (mut values, _) = run(&cluster, "", "SELECT * FROM x UNION ALL SELECT * FROM y");
+    values.sort_unstable();
+    assert_eq!(values, [br#"{"x":1}"#, br#"{"y":1}"#]);
+}
+
+fn random_messages(random: &mut ChaCha8Rng) -> String {
+    let types = ["sint32", "int64", "fixed64", "double", "string", "bytes", "E", "M0", "M1", "M2"];
+    let messages = (0..3).map(|message| {
+        let fields = (1..=random.random_range(1..5)).map(|number| {
+            let field = format!("{} f{number} = {number};", types.choose(random).unwrap());
+            match random.random_range(0..4) {
+                0 => format!("repeated {field}"),
+                1 => format!("oneof choice{number} {{ {field} bool b{number} = 1{number}; }}"),
+                _ => field,
+            }
+        });
+        format!("message M{message} {{ {} }}", fields.collect::<Vec<_>>().join(" "))
+    });
+    format!(
+        "syntax = 'proto3'; {} enum E {{ A = 0; B = 1; }}",
+        messages.collect::<Vec<_>>().join(" ")
+    )
+}
+
+fn random_message(
+    descriptor: &MessageDescriptor,
+    depth: u32,
+    random: &mut ChaCha8Rng,
+) -> DynamicMessage {
+    let mut message = DynamicMessage::new(descriptor.clone());
+    for field in descriptor.fields() {
+        if depth == 3 || random.random_bool(0.3) {
+            continue;
+        }
+        let bits = random.random::<i64>() >> random.random_range(0..64);
+        let value = match field.kind() {
+            Kind::Sint32 => Value::I32(bits as i32),
+            Kind::Int64 => Value::I64(bits),
+            Kind::Fixed64 => Value::U64(bits as u64),
+            Kind::Double => Value::F64(bits as f64 / 7e-90),
+            Kind::String => Value::String(format!("\"é{bits}")),
+            Kind::Bytes => Value::Bytes(bits.to_le_bytes().to_vec().into()),
+            Kind::Enum(_) => Value::EnumNumber(bits as i32 % 3),
+            Kind::Message(inner) => Value::Message(random_message(&inner, depth + 1, random)),
+            _ => Value::Bool(bits < 0),
+        };
+        message
+            .set_field(&field, if field.is_list() { Value::List(vec![value; 2]) } else { value });
+    }
+    message
+}
+
+#[test]
+fn random_messages_are_copied_as_prost_reflect_reads_them() {
+    for seed in 0..20 {
+        let random = &mut ChaCha8Rng::seed_from_u64(seed);
+        let source = random_messages(random);
+        // The last message has another index there.
+        let target = source.replace("message M2", "message Other {} message M2");
+        let mut cluster = cluster(SchemaType::Protobuf, [&source, &target], &[]);
+        let file =
+            BASE64_STANDARD.decode(cluster.schemas[0].1.schema.serialized().unwrap()).unwrap();
+        let mut pool = DescriptorPool::new();
+        pool.decode_file_descriptor_proto(&file[..]).unwrap();
+        let descriptor = |index: usize| pool.get_message_by_name(&format!("M{index}")).unwrap();
+        let indexes: [[&[u8]; 2]; 3] = [[&[0], &[0]], [&[2, 2], &[2, 2]], [&[2, 4], &[2, 6]]];
+        let bodies: Vec<_> = (0..9)
+            .map(|at| random_message(&descriptor(at % 3), 0, random).encode_to_vec())
+            .collect();
+        for (at, body) in bodies.iter().enumerate() {
+            cluster.send(
+                "a",
+                TestRecord::keyless([&wire::prefix(1)[..], indexes[at % 3][0], body].concat()),
+            );
+        }
+        for query in COPIES {
+            let (values, reasons) = run(&cluster, "", query);
+            assert_eq!(values.len(), bodies.len(), "seed {seed}: {reasons:?}");
+            for (at, (value, body)) in values.iter().zip(&bodies).enumerate() {
+                let read =
+                    |bytes: &[u8]| DynamicMessage::decode(descriptor(at % 3), bytes).unwrap();
+                let copy = value.strip_prefix(indexes[at % 3][1]).expect("it is the same message");
+                assert_eq!(read(copy), read(body), "seed {seed}: {query}");
+            }
+        }
+    }
+}
+
+#[test]
+fn random_documents_are_copied_with_all_their_digits() {
+    let branches = [
+        ("integer", "12345678901234567890123456789012345678901"),
+        ("string", r#""é""#),
+        ("array", "[1.50,-0.0]"),
+        ("object", r#"{"z":1e40,"a":{}}"#),
+        ("null", "null"),
+    ];
+    for seed in 0..10 {
+        let random = &mut ChaCha8Rng::seed_from_u64(seed);
+        let own: Vec<_> = branches.iter().filter(|it| it.0 == "null" || random.random()).collect();
+        let union: Vec<_> = own.iter().map(|(name, _)| json!({"type": name})).collect();
+        let schema = json!({"type": "object", "properties": {"v": {"oneOf": union}}}).to_string();
+        let payloads: Vec<_> =
+            own.iter().map(|(_, json)| format!(r#"{{"v":{json}}}"#).into_bytes()).collect();
+        let cluster = cluster(SchemaType::Json, [schema.as_str(); 2], &payloads);
+        for query in COPIES {
+            assert_eq!(run(&cluster, "", query), (payloads.clone(), Vec::new()), "{schema}");
+        }
+    }
+}
