@@ -143,8 +143,8 @@ struct Printer {
     format: Format,
     /// `None` with --raw.
     decoder: Option<RecordDecoder>,
-    /// The schemas that were named on the terminal; `None` without one.
-    named: Option<Vec<String>>,
+    /// The ids of the schemas that were named on the terminal; `None` without one.
+    named: Option<Vec<u32>>,
     keys: Option<Keys>,
     left: u64,
     idle_max: Option<Duration>,
@@ -215,10 +215,10 @@ impl Printer {
         let value_schema =
             decoder.decode(client, &mut record, Side::Value).await.map_err(advise)?;
         if let (Some(named), Some(schema)) = (&mut self.named, &value_schema)
-            && !named.contains(&schema.to_string())
+            && !named.contains(&schema.id)
         {
             output::warn(&format!("schema {schema}"));
-            named.push(schema.to_string());
+            named.push(schema.id);
         }
         Ok(Shown { record, key_schema, value_schema })
     }

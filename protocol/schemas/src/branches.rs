@@ -10,11 +10,19 @@ use std::collections::BTreeMap;
 pub struct Branches {
     /// By their places: full names such as `shop.Debit`, or else keywords such as `long` and `array`.
     pub names: BTreeMap<String, String>,
-    /// Whether other parts may have had a branch, too. A part that fits several is then an error.
-    pub is_incomplete: bool,
+    /// The places of parts whose branches were lost. A value in them is an error if it is the JSON of
+    /// several branches, as `5` is of `int` and `long`.
+    pub lost: Vec<String>,
+    /// Whether any other value that fits two named types becomes the first, as in release 1.0.
+    pub takes_first: bool,
 }
 
 impl Branches {
+    /// For a value that was decoded, and of which only the JSON is left.
+    pub fn all_lost() -> Self {
+        Self { lost: vec![String::new()], ..Self::default() }
+    }
+
     /// Appends the name of a field, the key of a map or the index of an item to a place.
     pub fn descend(place: &mut String, step: &str) {
         place.push('/');

@@ -1,6 +1,6 @@
 //! One interface to the three formats.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -274,6 +274,16 @@ impl Schema {
             }
             _ => true,
         }
+    }
+
+    /// The top-level Protobuf messages after the first, with the names of their fields.
+    pub fn other_messages(&self) -> Vec<(String, BTreeSet<String>)> {
+        if let Format::Protobuf(schema) = &self.0 { schema.other_messages() } else { Vec::new() }
+    }
+
+    /// Such a message whose fields have the names of the first one's, so that JSON cannot tell them apart.
+    pub fn twin(&self) -> Option<String> {
+        if let Format::Protobuf(schema) = &self.0 { schema.twin() } else { None }
     }
 
     /// Whether it has an Avro union with more than one branch besides null.

@@ -25,6 +25,11 @@ pub trait Catalog {
         false
     }
 
+    /// Whether the statement keeps the rule of release 1.0: see [`vltava_schemas::Branches::takes_first`].
+    fn takes_first_branch(&self) -> bool {
+        false
+    }
+
     /// The keys for sealed fields that are stored under this name, or why they cannot be used.
     fn keys(&self, secret: &str) -> Result<Keys, String>;
 

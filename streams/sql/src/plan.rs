@@ -202,15 +202,15 @@ impl<'a> Binder<'a> {
             Member::Offset => ("_offset", Some(Type::Long)),
             Member::TypeAt(_) => ("type_of", Some(Type::Text)),
             Member::Branches => ("branches()", None),
-            Member::Nanos(_) => ("nanos", None),
+            Member::Exact(_) => ("exact", None),
         };
         let record = &self.columns[of].text;
         let text = match member {
-            Member::TypeAt(part) | Member::Nanos(part) => format!("{record}.{name}({part})"),
+            Member::TypeAt(part) | Member::Exact(part) => format!("{record}.{name}({part})"),
             _ => format!("{record}.{name}"),
         };
         let slot = self.column(&text);
-        self.columns[slot].is_optional = matches!(member, Member::Branches | Member::Nanos(_));
+        self.columns[slot].is_optional = matches!(member, Member::Branches | Member::Exact(_));
         self.columns[of].members.push((member.clone(), slot));
         self.columns[slot].member_of = Some(of);
         let parts = self.columns[of].parts.clone();

@@ -45,8 +45,10 @@ impl<C: Chain> Stream<C> {
             Some(schema)
         });
         let formats = self.chain.formats();
-        let encoder =
-            RecordEncoder::new([(key, Form::of(formats.0)), (value, Form::of(formats.1))]);
+        let encoder = RecordEncoder::new([
+            (key, Form::of(formats.0), formats.0.decodes_to().is_some()),
+            (value, Form::of(formats.1), formats.1.decodes_to().is_some()),
+        ]);
         self.end("to", Some(topic), ToEncoded { topic: topic.to_owned(), output: None, encoder })
     }
 }
@@ -77,7 +79,7 @@ impl<K: Format, V: Format> Operator<K, V> for ToEncoded {
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         let output = self.output.expect("`init` has opened it");
-        match self.encoder.encode(record.raw()) {
+        match self.encoder.encode(record.raw(), &cx.origin, &cx.outputs.schemas) {
             Ok(encoded) => cx.outputs.write(output, &encoded).map_err(|cause| next.fault(cause)),
             Err(reason) => Err(cx.outputs.failures.of_closure(next.node, reason)),
         }

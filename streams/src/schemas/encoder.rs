@@ -3,9 +3,10 @@
 use std::sync::{Arc, OnceLock};
 
 use vltava_schemas::wire::{self, KEY_HEADER, VALUE_HEADER};
-use vltava_schemas::{Branches, Column, DataError, MessageId, SchemaType, Type};
+use vltava_schemas::{Branches, Column, DataError, MessageId, Schema, SchemaType, Type};
 
-use super::without;
+use super::encoded::{Encoded, Side};
+use super::{Schemas, without};
 use crate::format::decoded::Form;
 use crate::format::json::Json;
 use crate::format::protobuf::{without_indexes, without_prefix};
@@ -99,6 +100,50 @@ impl OutputSchema {
         self.encoder.get_or_init(|| Encoder::new(registered, message));
         Ok(())
     }
+
+    /// The types that `json` keeps. `input` is the payload from which the task has made it, if that is known.
+    /// Only a value that is unchanged has the types of its input.
+    fn types(
+        &self,
+        (encoder, json): (&Encoder, &[u8]),
+        input: Option<(&Schema, &[u8])>,
+        scratch: &mut Vec<u8>,
+    ) -> Result<Branches, DataError> {
+        let (own, mut known) = (&encoder.registered.schema, Branches::default());
+        if let Some((schema, payload)) = input {
+            let message = schema.message_of(payload)?;
+            match (schema.schema_type(), own.schema_type(), schema.name(message)) {
+                (SchemaType::Avro, SchemaType::Avro, _) => {
+                    known.names = schema.branches(payload)?
+                }
+                (SchemaType::Protobuf, SchemaType::Protobuf, Some(name)) => {
+                    let needs_name = match own.find_message(name) {
+                        Some(same) => same != MessageId::FIRST || encoder.twin.is_some(),
+                        None => message != MessageId::FIRST,
+                    };
+                    if needs_name && self.message.is_none() {
+                        known.names.insert(String::new(), name.to_owned());
+                    }
+                }
+                _ => {}
+            }
+            if known.names.is_empty() {
+                return Ok(known);
+            }
+            scratch.clear();
+            schema.to_json(payload, scratch)?;
+            if scratch[..] == *json {
+                return Ok(known);
+            }
+        }
+        match encoder.twin.as_ref().filter(|_| self.message.is_none()) {
+            Some(twin) => Err(DataError::new(format!(
+                "fits both the first message and {twin}; choose one with `Encoding::message`"
+            ))),
+            None if own.has_unions() => Ok(Branches::all_lost()),
+            None => Ok(Branches::default()),
+        }
+    }
 }
 
 /// Writes keys or values with a schema, as Confluent's serializers do. Each method appends to `out`.
@@ -111,6 +156,8 @@ pub struct Encoder {
     takes_numbers: bool,
     /// What comes between the prefix and a Protobuf message.
     indexes: Option<Vec<u8>>,
+    /// See [`Schema::twin`].
+    twin: Option<String>,
 }
 
 impl Encoder {
@@ -129,7 +176,8 @@ impl Encoder {
             SchemaType::Avro | SchemaType::Json => None,
         };
         let takes_numbers = encoded("1").is_some() && encoded("\"one\"").is_none();
-        Self { columns: schema.columns(message), takes_numbers, indexes, message, registered }
+        let (columns, twin) = (schema.columns(message), schema.twin());
+        Self { registered, message, columns, takes_numbers, indexes, twin }
     }
 
     /// Its schema.
@@ -243,33 +291,58 @@ pub(crate) struct RecordEncoder {
     /// For the key and the value.
     parts: [Option<Part>; 2],
     scratch: Vec<u8>,
+    payload: Vec<u8>,
 }
 
-/// The schema, the form of the bytes, and a buffer.
-type Part = (Arc<OutputSchema>, Form, Vec<u8>);
+/// The schema, the form of the bytes, whether they have the format of a source that decodes, and a buffer.
+type Part = (Arc<OutputSchema>, Form, bool, Vec<u8>);
 
 impl RecordEncoder {
-    pub(crate) fn new(parts: [(Option<Arc<OutputSchema>>, Form); 2]) -> Self {
-        let parts = parts.map(|(schema, form)| Some((schema?, form, Vec::new())));
-        Self { parts, scratch: Vec::new() }
+    pub(crate) fn new(parts: [(Option<Arc<OutputSchema>>, Form, bool); 2]) -> Self {
+        let parts =
+            parts.map(|(schema, form, is_decoded)| Some((schema?, form, is_decoded, Vec::new())));
+        Self { parts, scratch: Vec::new(), payload: Vec::new() }
     }
 
-    /// The encoded record, or why it fails. A null stays a null.
+    /// The encoded record, or why it fails. A null stays a null. `origin` is the task's input record.
     pub(crate) fn encode<'a>(
         &'a mut self,
         mut record: RawRecord<'a>,
+        origin: &RawRecord<'_>,
+        schemas: &Schemas,
     ) -> Result<RawRecord<'a>, String> {
-        let Self { parts, scratch } = self;
+        let Self { parts, scratch, payload } = self;
         let names =
             [parts[0].as_ref().and(Some(KEY_HEADER)), parts[1].as_ref().and(Some(VALUE_HEADER))];
-        for (part, data) in parts.iter_mut().zip([&mut record.key, &mut record.value]) {
-            let (Some((schema, form, out)), Some(bytes)) = (part, *data) else { continue };
+        let sides = [
+            (Side::Key, origin.key, &mut record.key),
+            (Side::Value, origin.value, &mut record.value),
+        ];
+        for (part, (side, input, data)) in parts.iter_mut().zip(sides) {
+            let (Some((schema, form, is_decoded, out)), Some(bytes)) = (part, *data) else {
+                continue;
+            };
             let subject = &schema.subject;
             let encoder = schema.encoder.get().ok_or_else(|| format!("{subject} is not known"))?;
             out.clear();
             let encoded = match form {
                 Form::Json => {
-                    encoder.json(wire::split_prefix(bytes).map_or(bytes, |(_, json)| json), out)
+                    let json = wire::split_prefix(bytes).map_or(bytes, |(_, json)| json);
+                    let named = input.and_then(|it| Encoded::in_batch(side, it, origin.headers));
+                    let found =
+                        named.and_then(|it| schemas.find(&it, origin.source.topic.as_str()));
+                    let input = match (found, named) {
+                        (Some(found), Some(named)) => {
+                            Some((&*found.registered.schema, named.payload(payload)))
+                        }
+                        _ => None,
+                    };
+                    if input.is_some() || *is_decoded {
+                        let known = schema.types((encoder, json), input, scratch);
+                        known.and_then(|known| encoder.typed_json(json, &known, out))
+                    } else {
+                        encoder.json(json, out)
+                    }
                 }
                 Form::Protobuf => encoder.message(bytes, out),
                 Form::Text | Form::Prefixed => encoder.text(bytes, scratch, out),

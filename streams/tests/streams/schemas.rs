@@ -95,6 +95,30 @@ fn keys_and_typed_values_are_decoded_for_state_and_encoded_again() {
 }
 
 #[test]
+fn unchanged_value_keeps_its_type_or_is_rejected_after_a_repartition() {
+    let twins = "syntax = 'proto3'; message Credit { int64 n = 1; } message Debit { int64 n = 1; }";
+    for (schema_type, text, payload) in [
+        (SchemaType::Avro, r#"["int","long"]"#, &[2_u8, 10][..]),
+        (SchemaType::Protobuf, twins, &[2, 2, 8, 5][..]),
+    ] {
+        let (t, latest) = (topology(), || (Encoding::unchanged(), Encoding::latest()));
+        t.stream("in", (raw(), decoded(json()))).to_encoded("out", latest());
+        t.stream("far", (raw(), decoded(json())))
+            .repartition("between")
+            .to_encoded("out", latest());
+        let mut driver = TestDriver::new(t.build().unwrap());
+        driver.register("out-value", schema_type, text);
+        let value = [&wire::prefix(1)[..], payload].concat();
+        for topic in ["in", "far"] {
+            driver.send(topic, TestRecord::new("k", value.clone()));
+        }
+        let written: Vec<_> = driver.read("out").into_iter().map(|it| it.value).collect();
+        assert_eq!(written, [Some(value)]);
+        assert!(reasons(&mut driver)[0].contains("fits both"));
+    }
+}
+
+#[test]
 fn tables_have_decoded_rows_and_deletions() {
     let t = topology();
     let orders = t.global_table("orders", (utf8(), decoded(json())));

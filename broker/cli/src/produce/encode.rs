@@ -6,7 +6,7 @@ use vltava_client::Client;
 use vltava_node::access::schema_calls::{Call, Complete};
 use vltava_node::access::schema_decoder::Side;
 use vltava_node::access::schemas::Version;
-use vltava_schemas::{Column, MessageId, Schema, wire};
+use vltava_schemas::{Branches, Column, MessageId, Schema, wire};
 
 use super::rows::Row;
 use crate::CommandError;
@@ -44,6 +44,8 @@ struct Writer {
     message: MessageId,
     /// `None` unless the schema describes a record.
     columns: Option<Vec<Column>>,
+    /// The input may come from `vltava consume`, which shows no branches.
+    branches: Branches,
 }
 
 impl Encoder {
@@ -61,6 +63,13 @@ impl Encoder {
         let version = schema_version.unwrap_or(Version::Latest);
         let value = Writer::fetch(client, subject, version, message.as_deref()).await;
         let value = if is_required { Some(value?) } else { optional(value, topic)? };
+        if let (Some(Writer { used, schema, .. }), None) = (&value, message)
+            && let Some(twin) = schema.twin()
+        {
+            return Err(CommandError::Failed(format!(
+                "the first message of {used} has the same fields as {twin}: choose one with --message"
+            )));
+        }
         let key = Writer::fetch(client, Side::Key.subject(topic), Version::Latest, None).await;
         Ok(Self { key: optional(key, topic)?, value })
     }
@@ -129,18 +138,32 @@ impl Writer {
             schema.find_message(name).ok_or_else(missing)
         };
         let message = message.map_or(Ok(MessageId::FIRST), find)?;
-        Ok(Self { columns: schema.columns(message), used, schema, message })
+        let branches = if schema.has_unions() { Branches::all_lost() } else { Branches::default() };
+        Ok(Self { columns: schema.columns(message), used, schema, message, branches })
     }
 
     /// `text` is JSON. For a schema such as `"string"`, it needs no quotes.
     fn encode(&self, side: Side, text: &[u8]) -> Result<Bytes, String> {
         let mut out = wire::prefix(self.used.id).to_vec();
-        let Err(error) = self.schema.encode(self.message, text, &mut out) else {
+        let Err(error) = self.schema.encode_typed(self.message, text, &self.branches, &mut out)
+        else {
             return Ok(out.into());
         };
-        if let (None, Ok(text)) = (&self.columns, std::str::from_utf8(text)) {
+        // A value that only lacks its tag must not become a string.
+        let lacks_tag = || {
+            let any = Branches { takes_first: true, ..Branches::default() };
+            self.schema.has_unions()
+                && self.schema.encode_typed(self.message, text, &any, &mut Vec::new()).is_ok()
+        };
+        if let (None, Ok(text)) = (&self.columns, std::str::from_utf8(text))
+            && !lacks_tag()
+        {
             let quoted = serde_json::Value::from(text).to_string();
-            if self.schema.encode(self.message, quoted.as_bytes(), &mut out).is_ok() {
+            if self
+                .schema
+                .encode_typed(self.message, quoted.as_bytes(), &self.branches, &mut out)
+                .is_ok()
+            {
                 return Ok(out.into());
             }
         }

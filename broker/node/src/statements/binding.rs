@@ -8,8 +8,8 @@ use vltava_streams::Program;
 use super::catalog::SqlCatalog;
 
 /// The version of the language in which new statements are stored. Raise it when the meaning of an existing
-/// statement changes.
-pub(super) const DIALECT: u16 = 1;
+/// statement changes. Version 2 rejects JSON that fits two named types of a union.
+pub(super) const DIALECT: u16 = 2;
 
 /// Returns the resources that the plan of a new statement uses.
 pub(super) fn uses_in(image: &MetadataImage, plan: &Plan) -> Uses {
@@ -41,7 +41,7 @@ fn uses_of(plan: &Plan, partitions: impl Fn(&str) -> i32, has_old_timestamps: bo
 
 /// Binds a stored statement in [its catalog](SqlCatalog::of_stored). The error is a message for the user.
 pub(super) fn bind_stored(catalog: &SqlCatalog, statement: &Statement) -> Result<Plan, String> {
-    if statement.dialect != DIALECT {
+    if statement.dialect > DIALECT {
         let (dialect, node) = (statement.dialect, catalog.node_id());
         return Err(format!(
             "its statement uses version {dialect} of the SQL dialect: upgrade node {node}"

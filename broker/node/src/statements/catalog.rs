@@ -17,6 +17,9 @@ use vltava_streams::{Keys, Sink};
 use super::secrets;
 use crate::access::Access;
 
+/// The version of the SQL dialect that release 1.0 runs. Statements get it until the cluster has version 6.
+pub(super) const FIRST_DIALECT: u16 = 1;
+
 /// The topics, schemas and secrets that a user's statements may refer to. Internal topics are excluded.
 /// Secrets are read from files, so do not bind a statement on an async worker.
 ///
@@ -31,6 +34,8 @@ pub struct SqlCatalog {
     schemas: Arc<Mutex<BTreeMap<String, SchemaLookup>>>,
     /// Whether this is the catalog of a stored statement, whose schemas are fixed.
     is_stored: bool,
+    /// Whether that statement has the [`FIRST_DIALECT`].
+    has_first_dialect: bool,
 }
 
 /// The state of the lookup of a subject in the schema registry.
@@ -53,6 +58,7 @@ impl Access {
             partitions: BTreeMap::new(),
             schemas: Arc::default(),
             is_stored: false,
+            has_first_dialect: false,
         }
     }
 }
@@ -90,6 +96,10 @@ impl Catalog for SqlCatalog {
         self.is_stored
     }
 
+    fn takes_first_branch(&self) -> bool {
+        self.has_first_dialect
+    }
+
     fn keys(&self, secret: &str) -> Result<Keys, String> {
         secrets::encryption_keys(&self.access, secret)
     }
@@ -115,7 +125,8 @@ impl SqlCatalog {
             schemas.insert(subject.clone(), SchemaLookup::Found(found?));
         }
         let (partitions, schemas) = (statement.uses.reads.clone(), Arc::new(Mutex::new(schemas)));
-        Ok(Self { access, partitions, schemas, is_stored: true })
+        let has_first_dialect = statement.dialect == FIRST_DIALECT;
+        Ok(Self { access, partitions, schemas, is_stored: true, has_first_dialect })
     }
 
     /// Fetches the pending schemas, which binding has treated as missing. Returns `true` if one of them

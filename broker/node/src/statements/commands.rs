@@ -28,7 +28,7 @@ use vltava_sql::{Plan, Span, SqlError};
 use vltava_streams::log_access::schemas::{NoSchema, SchemaRequest};
 
 use super::binding::{DIALECT, bind_stored, uses_in};
-use super::catalog::{SqlCatalog, is_table};
+use super::catalog::{FIRST_DIALECT, SqlCatalog, is_table};
 use super::compare::compare;
 use super::requests::{ask, ask_coordinator};
 use super::system;
@@ -127,7 +127,7 @@ impl Access {
         let mut new = NewStatement {
             name: name.text.clone(),
             text: create.text.clone(),
-            dialect: DIALECT,
+            dialect: if image.version < ClusterVersion::V6 { FIRST_DIALECT } else { DIALECT },
             owner,
             uses: uses_in(&image, &plan),
             mode: Mode::Create,

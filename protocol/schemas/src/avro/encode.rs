@@ -70,7 +70,7 @@ struct Encoder<'a> {
     budget: Budget,
     out: &'a mut Vec<u8>,
     known: &'a Branches,
-    /// The place of the current value, if any branch is known.
+    /// The place of the current value, if any branch is known or lost.
     place: String,
     /// Whether a value fits two branches. No union around it may then try another one.
     is_ambiguous: bool,
@@ -96,7 +96,7 @@ impl<'a> Encoder<'a> {
     /// Writes a field, an item, or a value of a map.
     fn member(&mut self, step: &str, id: NodeId, json: &Json<'_>, depth: usize) -> Encoded {
         let length = self.place.len();
-        if !self.known.names.is_empty() {
+        if !self.known.names.is_empty() || !self.known.lost.is_empty() {
             Branches::descend(&mut self.place, step);
         }
         let written = self.value(id, json, depth);
@@ -373,6 +373,7 @@ impl<'a> Encoder<'a> {
         }
         let (nodes, end) = (self.nodes, self.out.len());
         let own = &nodes[branches[chosen.1]];
+        let is_lost = self.known.lost.iter().any(|it| Branches::within(&self.place, it).is_some());
         for (position, &id) in branches.iter().enumerate() {
             let other = &nodes[id];
             let Some(rank) = self.rank(other, json).filter(|rank| (*rank, position) > chosen)
@@ -380,7 +381,12 @@ impl<'a> Encoder<'a> {
                 continue;
             };
             let is_tie = rank == chosen.0 && own.named.is_some() && other.named.is_some();
-            if !(is_tie || self.known.is_incomplete) || lacks_field(other, json) {
+            let is_rival = if is_lost {
+                is_tie || can_print(other, rank, json)
+            } else {
+                is_tie && !self.known.takes_first
+            };
+            if !is_rival || lacks_field(other, json) {
                 continue;
             }
             let fits = self.value(id, json, depth).is_ok();
@@ -486,6 +492,17 @@ impl<'a> Encoder<'a> {
     fn bytes(&mut self, bytes: &[u8]) {
         self.long(bytes.len() as i64);
         self.out.extend_from_slice(bytes);
+    }
+}
+
+/// Whether a branch of this [rank](Encoder::rank) can be decoded to `json`. A double is never shown as `5`,
+/// and a record never without one of its fields.
+fn can_print(branch: &Node, rank: u8, json: &Json<'_>) -> bool {
+    match (json, &branch.kind) {
+        (Json::Number(_), Kind::Int | Kind::Long) => rank <= 2,
+        (Json::Number(digits), Kind::Float | Kind::Double) => digits.contains(['.', 'e', 'E']),
+        (_, Kind::Record(_)) => rank == 1,
+        _ => true,
     }
 }
 

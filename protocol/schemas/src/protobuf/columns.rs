@@ -31,6 +31,20 @@ impl ProtobufSchema {
         self.index_of(message).map_or(&[], |index| &self.model.messages[index].fields)
     }
 
+    fn field_names(&self, message: MessageId) -> BTreeSet<String> {
+        self.fields(message).iter().map(|it| it.name.clone()).collect()
+    }
+
+    pub(crate) fn other_messages(&self) -> Vec<(String, BTreeSet<String>)> {
+        let others = self.model.roots.iter().skip(1).map(|index| MessageId(*index));
+        others.filter_map(|it| Some((self.name(it)?.to_owned(), self.field_names(it)))).collect()
+    }
+
+    pub(crate) fn twin(&self) -> Option<String> {
+        let own = self.field_names(MessageId::FIRST);
+        self.other_messages().into_iter().find(|(_, fields)| *fields == own).map(|(name, _)| name)
+    }
+
     pub(crate) fn required(&self, message: MessageId) -> Vec<String> {
         let required = self.fields(message).iter().filter(|it| it.required.is_some());
         required.map(|it| it.name.clone()).collect()

@@ -12,7 +12,7 @@ use vltava_schemas::wire::split_prefix;
 use vltava_schemas::{self as schemas, DataError, MessageId, Resolution, Schema, SchemaType};
 use vltava_streams::{Encoded, RawRecord, Schemas, Side, TypeCounts};
 
-use super::originals::with_nanos;
+use super::originals::exact_of;
 use super::reader::{Each, Layout, Parts, Reader};
 use crate::plan::tree::{Member, Op, Slot};
 use crate::value::json::write_string;
@@ -117,8 +117,8 @@ impl Reader {
         if !projection.wanted.is_empty() || !parts.is_whole {
             let mut visit = |at: usize, value: schemas::Value<'_>| {
                 let slot = projection.slots[at];
-                if let Some((_, nanos)) = parts.nanos.iter().find(|(field, _)| *field == slot) {
-                    slots[*nanos] = with_nanos(value, arena);
+                if let Some((_, _, exact)) = parts.exact.iter().find(|it| it.1 == slot) {
+                    slots[*exact] = exact_of(value, arena);
                 }
                 match convert(value, arena) {
                     Ok(value) => slots[slot] = value,

@@ -1,13 +1,17 @@
 //! Reads the types that JSON does not show, and gives them to the encoder of the result.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 
 use jiff::SignedDuration;
 use vltava_schemas::{self as schemas, Branches, DataError, Resolution, Schema};
 
 use super::reader::Parts;
-use crate::plan::tree::{Member, Original, Slot};
+use crate::plan::tree::{Member, Output};
 use crate::value::{Arena, Failure, Value};
+
+/// No number of SQL has this sign, so rows have it as a text.
+pub(super) const NEGATIVE_ZERO: &str = "-0.0";
 
 impl Parts {
     /// Sets the slots of [`Member::TypeAt`] and [`Member::Branches`].
@@ -44,6 +48,31 @@ impl Parts {
         Ok(())
     }
 
+    /// Sets the slots of [`Member::Exact`], after the fields were read from the JSON of `object`.
+    pub(super) fn read_exact<'a>(
+        &self,
+        object: Value<'a>,
+        slots: &mut [Value<'a>],
+        arena: &'a Arena,
+    ) -> Result<(), Failure> {
+        for (name, field, exact) in &self.exact {
+            slots[*exact] = match slots[*field] {
+                Value::Text(text) if has_nanos(text) => slots[*field],
+                Value::Number(number) if number.signum() == 0 => {
+                    let mut members = object.members('{', arena)?.map_while(Result::ok);
+                    let own = members.find(|it| it.name(arena).is_ok_and(|own| own == name));
+                    if own.is_some_and(|it| it.json.starts_with('-')) {
+                        Value::Text(NEGATIVE_ZERO)
+                    } else {
+                        Value::Null
+                    }
+                }
+                _ => Value::Null,
+            };
+        }
+        Ok(())
+    }
+
     /// The name of a record's type, unless it is the one whose columns the statement has.
     fn other_type<'s>(
         &self,
@@ -65,24 +94,26 @@ fn rename(place: &str, from: &str, to: &str) -> Option<String> {
     Branches::within(place.strip_prefix('/')?, from).map(|rest| format!("/{to}{rest}"))
 }
 
-/// The types that the parts of a result had in their records. `fields` has the slot of each column.
+/// The types that the parts of a result had in their records.
 pub(super) fn branches_of(
-    originals: &[Original],
-    fields: &[Slot],
+    output: &Output,
     slots: &[Value<'_>],
     arena: &Arena,
 ) -> Result<Branches, Failure> {
-    let mut known = Branches::default();
+    let Output { originals, fields, .. } = output;
+    let mut known = Branches { takes_first: output.takes_first_branch, ..Branches::default() };
     // A named column replaces the field of a `*`.
     let is_replaced = |place: &str| {
         originals
             .iter()
             .any(|it| !it.place.is_empty() && Branches::within(place, &it.place).is_some())
     };
-    for (original, field) in originals.iter().zip(fields) {
+    for (original, (_, field)) in originals.iter().zip(fields) {
         let Some((slot, from)) = original.branches.as_ref().filter(|it| !slots[it.0].is_null())
         else {
-            known.is_incomplete |= original.may_have_branches && !slots[*field].is_null();
+            if original.may_have_branches && !slots[*field].is_null() {
+                known.lost.push(original.place.clone());
+            }
             continue;
         };
         for entry in slots[*slot].entries(arena)? {
@@ -97,24 +128,46 @@ pub(super) fn branches_of(
     Ok(known)
 }
 
+/// Whether a `*` whose message is not known, as of a table that is looked up, has only fields of another
+/// message than the first.
+pub(super) fn has_other_message(output: &Output, slots: &[Value<'_>], arena: &Arena) -> bool {
+    output.originals.iter().zip(&output.fields).any(|(original, (_, field))| {
+        let is_known = original.branches.as_ref().is_some_and(|it| !slots[it.0].is_null());
+        if is_known || original.other_messages.is_empty() {
+            return false;
+        }
+        let Ok(members) = slots[*field].members('{', arena) else { return false };
+        let names: Vec<_> =
+            members.map_while(Result::ok).filter_map(|it| it.name(arena).ok()).collect();
+        let mut others = original.other_messages.iter();
+        !names.is_empty()
+            && others.any(|(_, fields)| names.iter().all(|name| fields.contains(*name)))
+    })
+}
+
 /// Whether the text of a time has digits after the microseconds.
-pub(super) fn has_nanos(text: &str) -> bool {
+fn has_nanos(text: &str) -> bool {
     text.split_once('.')
         .is_some_and(|(_, rest)| rest.bytes().take_while(u8::is_ascii_digit).count() > 6)
 }
 
-/// The text of a time, if it has digits after the microseconds. Otherwise NULL.
-pub(super) fn with_nanos<'a>(value: schemas::Value<'_>, arena: &'a Arena) -> Value<'a> {
-    let text = match value {
-        schemas::Value::Timestamp(nanos) if nanos % 1000 != 0 => {
-            jiff::Timestamp::from_nanosecond(nanos).ok().map(|instant| instant.to_string())
-        }
-        schemas::Value::Time(nanos) if nanos % 1000 != 0 => Some(
-            jiff::civil::Time::midnight()
-                .wrapping_add(SignedDuration::from_nanos(nanos))
-                .to_string(),
-        ),
-        _ => None,
+/// The [`Member::Exact`] of a field.
+pub(super) fn exact_of<'a>(value: schemas::Value<'_>, arena: &'a Arena) -> Value<'a> {
+    let text = |time: &dyn Display| {
+        let mut out = arena.writer();
+        out.write_fmt(format_args!("{time}"));
+        out.finish().map_or(Value::Null, Value::Text)
     };
-    text.map_or(Value::Null, |text| Value::Text(arena.text(&text)))
+    match value {
+        schemas::Value::Float(value) if value == 0.0 && value.is_sign_negative() => {
+            Value::Text(NEGATIVE_ZERO)
+        }
+        schemas::Value::Timestamp(nanos) if nanos % 1000 != 0 => {
+            jiff::Timestamp::from_nanosecond(nanos).map_or(Value::Null, |instant| text(&instant))
+        }
+        schemas::Value::Time(nanos) if nanos % 1000 != 0 => {
+            text(&jiff::civil::Time::midnight().wrapping_add(SignedDuration::from_nanos(nanos)))
+        }
+        _ => Value::Null,
+    }
 }

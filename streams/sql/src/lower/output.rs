@@ -13,7 +13,7 @@ use super::bytes::{
     NULL_GROUP, binary, gather, read_pair, read_result, topic_key, write_pair, write_result,
 };
 use super::keyed::NULL_KEY;
-use super::originals::branches_of;
+use super::originals::{NEGATIVE_ZERO, branches_of, has_other_message};
 use super::reader::{Layout, Reader};
 use super::top::write_order;
 use super::{Branch, Lowering, Records, Row, Write, checked, millis_of, prune};
@@ -152,7 +152,7 @@ impl Writer {
         let parts = [key, *time, *headers, *topic].into_iter().flatten();
         let originals = self.output.originals.iter();
         let originals =
-            originals.flat_map(|it| [it.branches.as_ref().map(|(slot, _)| *slot), it.nanos]);
+            originals.flat_map(|it| [it.branches.as_ref().map(|(slot, _)| *slot), it.exact]);
         self.fields
             .iter()
             .copied()
@@ -253,24 +253,30 @@ impl Writer {
         if let Some(value) = from.value.filter(is_copied) {
             return Ok(if *is_dry { row.as_bytes() } else { value });
         }
-        let known = branches_of(originals, &self.fields, slots, arena)?;
-        let nanos = originals.iter().map(|it| it.nanos.filter(|slot| !slots[*slot].is_null()));
-        if nanos.clone().any(|slot| slot.is_some()) {
-            let fields: Vec<_> =
-                nanos.zip(&self.fields).map(|(nanos, own)| nanos.unwrap_or(*own)).collect();
-            let exact = self.row.write(gather(&fields, slots, arena), arena)?;
+        let known = branches_of(&self.output, slots, arena)?;
+        let exact = originals.iter().map(|it| it.exact.filter(|slot| !slots[*slot].is_null()));
+        if exact.clone().any(|slot| slot.is_some()) {
+            let values = arena.slots(self.fields.len());
+            for (value, (exact, own)) in values.iter_mut().zip(exact.zip(&self.fields)) {
+                *value = match exact.map(|slot| slots[slot]) {
+                    Some(Value::Text(NEGATIVE_ZERO)) => Value::Json(NEGATIVE_ZERO),
+                    exact => exact.unwrap_or(slots[*own]),
+                };
+            }
+            let exact = self.row.write(values, arena)?;
             // A target that cannot hold these digits gets the microseconds, as for any time in SQL.
-            if let Ok(value) = self.encode_value(exact, &known, arena) {
+            if let Ok(value) = self.encode_value(exact, &known, slots, arena) {
                 return Ok(value);
             }
         }
-        self.encode_value(row, &known, arena)
+        self.encode_value(row, &known, slots, arena)
     }
 
     fn encode_value<'a>(
         &self,
         row: &'a str,
         known: &Branches,
+        slots: &[Value<'_>],
         arena: &'a Arena,
     ) -> Result<&'a [u8], Failure> {
         let Some(encoder) = &self.output.value_encoder else { return Ok(row.as_bytes()) };
@@ -278,8 +284,9 @@ impl Writer {
         let (mut row, mut encoded) = (row, encoder.typed_json(row.as_bytes(), known, &mut out));
         let any_row = Type::Record(Vec::new());
         // The fields of another type are not those of another version, so none of them is left out.
-        let ty = self.output.row_type.as_deref().filter(|_| !known.names.contains_key(""));
-        let ty = ty.unwrap_or(&any_row);
+        let is_other = encoded.is_err()
+            && (known.names.contains_key("") || has_other_message(&self.output, slots, arena));
+        let ty = self.output.row_type.as_deref().filter(|_| !is_other).unwrap_or(&any_row);
         if encoded.is_err() {
             row = declared(row, ty, false, arena)?;
             encoded = encoder.typed_json(row.as_bytes(), known, &mut out);

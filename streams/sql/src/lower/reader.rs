@@ -7,7 +7,6 @@ use vltava_streams::{InputField, JsonType, RawRecord, Timestamp, TypeCounts};
 
 use super::aggregate::Groups;
 use super::bytes::{RowFormat, damaged, gather, read_list, read_pair, topic_key, value_of};
-use super::originals::has_nanos;
 use crate::expr::Program;
 use crate::plan::tree::{Column, Member, Op, Slot, Slots};
 use crate::value::{Arena, Failure, Fields, RowWriter, Value};
@@ -61,8 +60,8 @@ pub(super) struct Parts {
     pub(super) is_whole: bool,
     /// The fields that are dates (`true`) or instants by the topic's schema. JSON has them as texts.
     times: Vec<(Slot, bool)>,
-    /// The slot of each field that has a [`Member::Nanos`], and the slot of that.
-    pub(super) nanos: Vec<(Slot, Slot)>,
+    /// The name and the slot of each field that has a [`Member::Exact`], and the slot of that.
+    pub(super) exact: Vec<(String, Slot, Slot)>,
     pub(super) others: Vec<(Member, Slot)>,
 }
 
@@ -271,11 +270,11 @@ impl Parts {
             Type::Timestamp => Some((slot, false)),
             _ => None,
         };
-        let nanos = others.iter().filter_map(|(member, slot)| match member {
-            Member::Nanos(name) => Some((fields.as_ref()?.slot(name)?, *slot)),
+        let exact = others.iter().filter_map(|(member, slot)| match member {
+            Member::Exact(name) => Some((name.clone(), fields.as_ref()?.slot(name)?, *slot)),
             _ => None,
         });
-        let nanos = nanos.collect();
+        let exact = exact.collect();
         Self {
             topic: topic.map(str::to_owned),
             schema: columns[record].schema.clone(),
@@ -283,7 +282,7 @@ impl Parts {
             is_whole: needed.contains(&record),
             times: fields.iter().flat_map(Fields::iter).filter_map(time).collect(),
             object: fields.map(|fields| (record, fields)),
-            nanos,
+            exact,
             others,
         }
     }
@@ -291,7 +290,7 @@ impl Parts {
     /// Whether key and value are all that is needed. The branches of such a table are not known.
     pub(super) fn are_in_table(&self) -> bool {
         let is_stored = |(member, _): &(Member, Slot)| {
-            matches!(member, Member::Key | Member::Value | Member::Branches | Member::Nanos(_))
+            matches!(member, Member::Key | Member::Value | Member::Branches | Member::Exact(_))
         };
         self.message.is_none() && self.others.iter().all(is_stored)
     }
@@ -304,7 +303,9 @@ impl Parts {
         arena: &'a Arena,
     ) -> Result<(), Failure> {
         if let (Some((slot, fields)), Some(value)) = (&self.object, record.value) {
-            slots[*slot] = fields.read(value, slots, arena)?;
+            let object = fields.read(value, slots, arena)?;
+            slots[*slot] = object;
+            self.read_exact(object, slots, arena)?;
         }
         self.finish(record, types, slots, arena)
     }
@@ -320,11 +321,6 @@ impl Parts {
         if let (Some((_, fields)), Some(_)) = (&self.object, record.value) {
             for ((_, slot), counts) in fields.iter().zip(types) {
                 counts.count(json_type(slots[slot]));
-            }
-        }
-        for &(field, nanos) in &self.nanos {
-            if matches!(slots[field], Value::Text(text) if has_nanos(text)) {
-                slots[nanos] = slots[field];
             }
         }
         for &(slot, is_date) in &self.times {
@@ -345,7 +341,7 @@ impl Parts {
                 (Member::Partition, _) => Value::integer(record.source.partition.0.into()),
                 (Member::Offset, _) => Value::integer(record.offset.0),
                 (Member::Value | Member::Field(_), _) => Value::Null,
-                (Member::TypeAt(_) | Member::Branches | Member::Nanos(_), _) => continue,
+                (Member::TypeAt(_) | Member::Branches | Member::Exact(_), _) => continue,
             };
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Follows columns back to their records, for what JSON does not show: branches, messages and nanoseconds.
+//! Follows columns back to their records, for what JSON does not show: branches, messages and exact digits.
 //!
 //! Values in SQL have none of that. It is read at the source, and travels beside them in slots of its own.
 
@@ -46,24 +46,32 @@ impl Binder<'_> {
             let needs_branches = name.is_none() || is_open && (reads_unions || target.has_unions());
             let source = self.place_in_record(*slot);
             let branches = source.clone().filter(|_| needs_branches);
-            let is_time = matches!(ty.as_deref(), Some(Type::Timestamp | Type::Time));
-            let nanos = source.filter(|_| is_time).and_then(|(record, place)| {
+            let star = source.as_ref().filter(|_| name.is_none());
+            let schema = star.and_then(|(record, _)| self.columns[*record].schema.as_deref());
+            let other_messages = schema.map(Schema::other_messages).unwrap_or_default();
+            let can_be_inexact = match ty.as_deref() {
+                Some(Type::Timestamp | Type::Time | Type::Float | Type::Double) => true,
+                Some(Type::Any) => reads_unions,
+                _ => false,
+            };
+            let exact = source.filter(|_| can_be_inexact).and_then(|(record, place)| {
                 let field = place.strip_prefix('/').filter(|field| !field.contains(['/', '~']))?;
-                Some(self.member(record, &Member::Nanos(field.to_owned())))
+                Some(self.member(record, &Member::Exact(field.to_owned())))
             });
             output.originals.push(Original {
                 place: place_of(name.as_deref()),
                 branches: branches
                     .map(|(record, place)| (self.member(record, &Member::Branches), place)),
                 may_have_branches: is_open && reads_unions,
-                nanos,
+                exact,
+                other_messages,
             });
         }
         // A group keeps its keys, but nothing else of its records.
         let present = root.slots(&self.columns);
         for original in &mut output.originals {
             original.branches.take_if(|(slot, _)| !present.contains(slot));
-            original.nanos.take_if(|slot| !present.contains(slot));
+            original.exact.take_if(|slot| !present.contains(slot));
         }
     }
 

@@ -39,6 +39,7 @@ impl Binder<'_> {
             row_type: None,
             originals: Vec::new(),
             copied_id: None,
+            takes_first_branch: self.catalog.takes_first_branch(),
             is_dry: false,
         };
         let mut field_spans = Vec::new();

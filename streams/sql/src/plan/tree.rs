@@ -135,8 +135,8 @@ pub(crate) enum Member {
     /// An object with the branches of the value's unions, by their places. It also has the type of the whole
     /// value, unless that is the declared one. NULL if they are not known.
     Branches,
-    /// The text of a field with a time, if it has digits after the microseconds.
-    Nanos(String),
+    /// What a field is written as if its value in SQL is not exact: a time with nanoseconds, or -0.0.
+    Exact(String),
 }
 
 /// A source of rows, and the steps without state that follow it.
@@ -352,6 +352,8 @@ pub(crate) struct Output {
     pub(crate) originals: Vec<Original>,
     /// The id of the target's schema, if a record with that id is written byte for byte.
     pub(crate) copied_id: Option<u32>,
+    /// See [`Catalog::takes_first_branch`](crate::Catalog::takes_first_branch).
+    pub(crate) takes_first_branch: bool,
     /// Whether the encoders only check.
     pub(crate) is_dry: bool,
 }
@@ -365,8 +367,10 @@ pub(crate) struct Original {
     pub(crate) branches: Option<(Slot, String)>,
     /// Whether it may contain a value from a union of several types.
     pub(crate) may_have_branches: bool,
-    /// The slot of its [`Member::Nanos`].
-    pub(crate) nanos: Option<Slot>,
+    /// The slot of its [`Member::Exact`].
+    pub(crate) exact: Option<Slot>,
+    /// Of a `*`: see [`Schema::other_messages`].
+    pub(crate) other_messages: Vec<(String, BTreeSet<String>)>,
 }
 
 impl Node {

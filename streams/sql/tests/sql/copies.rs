@@ -64,7 +64,7 @@ fn run(cluster: &Cluster, options: &str, query: &str) -> (Vec<Vec<u8>>, Vec<Stri
         let has_more = stepper.step(&mut note).unwrap();
         match stepper.wanted_schema().zip(stepper.wanted_subject()) {
             Some((key, subject)) => {
-                stepper.provide_schema(key, &Ok(cluster.schema(&subject).unwrap().unwrap()))
+                stepper.provide_schema(key, &Ok(cluster.schema(&subject).unwrap().unwrap()));
             }
             None if has_more => {}
             None => break,
@@ -120,6 +120,41 @@ fn value_whose_branch_is_lost_or_has_no_place_is_rejected() {
     let (values, reasons) = run(&cluster, "", COPIES[0]);
     assert_eq!(values, payloads[..3]);
     assert!(reasons[0].contains("has the type Debit, and would become Credit"), "{reasons:?}");
+}
+
+#[test]
+fn statement_of_release_1_0_gives_plain_json_the_first_branch() {
+    let mut cluster = Cluster::default();
+    cluster.register("b-value", SchemaType::Avro, ENTRY);
+    cluster.send("a", TestRecord::keyless(r#"{"id":0,"at":0,"w":{"cents":5}}"#));
+    assert!(run(&cluster, "", COPIES[0]).1[0].contains("fits both Credit and Debit"));
+    cluster.takes_first_branch = true;
+    assert_eq!(run(&cluster, "", COPIES[0]).0, [[0, 0, 4, 10]]);
+}
+
+#[test]
+fn named_column_keeps_the_sign_of_zero() {
+    let source = r#"{"type":"record","name":"R","fields":[{"name":"x","type":"double"}]}"#;
+    let payloads = [-0.0, 0.0_f64].map(|zero| zero.to_le_bytes().to_vec());
+    let cluster = cluster(SchemaType::Avro, [source; 2], &payloads);
+    for query in [
+        "SELECT x FROM a",
+        "SELECT x FROM a WHERE _value IS NOT NULL",
+        "SELECT DISTINCT ON (_offset) x FROM a",
+    ] {
+        assert_eq!(run(&cluster, "", query).0, payloads, "{query}");
+    }
+}
+
+#[test]
+fn other_message_in_a_table_that_is_looked_up_is_rejected() {
+    let mut cluster = cluster(SchemaType::Protobuf, [SHOP; 2], &[]);
+    cluster.send("a", TestRecord::new("k", [&wire::prefix(1)[..], ORDER].concat()));
+    cluster.send("s", TestRecord::new("k", "{}"));
+    let (values, reasons) =
+        run(&cluster, "", "SELECT t.* FROM s JOIN TABLE(a) AS t ON t._key = s._key");
+    assert!(values.is_empty() && reasons.len() == 1, "{values:?}, {reasons:?}");
+    assert!(reasons[0].contains("does not match the schema of its topic"), "{reasons:?}");
 }
 
 #[test]

@@ -33,6 +33,7 @@ pub(crate) struct Cluster {
     /// The versions of all subjects, the oldest first.
     pub(crate) schemas: Vec<(String, Registered)>,
     pub(crate) is_stored: bool,
+    pub(crate) takes_first_branch: bool,
 }
 
 /// A database to which nothing connects.
@@ -59,6 +60,10 @@ impl Catalog for Cluster {
 
     fn is_stored(&self) -> bool {
         self.is_stored
+    }
+
+    fn takes_first_branch(&self) -> bool {
+        self.takes_first_branch
     }
 
     fn keys(&self, _: &str) -> Result<Keys, String> {
