@@ -52,8 +52,6 @@ pub(crate) struct ProtobufSchema {
     file: File,
     /// Its imports that are neither given nor built in. No type of them is used.
     missing_imports: HashSet<String>,
-    /// Why it may be read, but not registered as a new schema.
-    flaw: Option<SchemaError>,
     model: Model,
     /// The steps that resolving its names took.
     pub(crate) steps: usize,
@@ -68,14 +66,11 @@ impl ProtobufSchema {
             if !matches!(error, SchemaError::Invalid(_)) {
                 return Err(error);
             }
-            // Confluent's registry has accepted schemas that use a built-in type without its import.
+            // Confluent's registry accepts schemas that use a built-in type without its import.
             for (_, text) in builtin::all() {
                 loaded.files.push(parse::file(text)?);
             }
-            match Self::link(&text, loaded) {
-                Ok(schema) => Ok(Self { flaw: Some(error), ..schema }),
-                Err(_) => Err(error),
-            }
+            Self::link(&text, loaded).map_err(|_| error)
         })
     }
 
@@ -90,14 +85,13 @@ impl ProtobufSchema {
         if let Some(target) = names.iter().position(|name| Some(name) == alias.as_ref()) {
             files.swap(0, target + 1);
         }
-        let flaw = missing.first().map(|path| SchemaError::invalid(resolve::needs_reference(path)));
         let (model, missing_imports) = (Model::new(&files)?, missing.into_iter().collect());
         let steps = resolver.budget.spent();
-        Ok(Self { text: text.to_owned(), file, missing_imports, flaw, model, steps })
+        Ok(Self { text: text.to_owned(), file, missing_imports, model, steps })
     }
 
-    pub(crate) fn validate_new(&self) -> Parsed<()> {
-        self.flaw.clone().map_or(Ok(()), Err)
+    pub(crate) fn has_extended_groups(&self) -> bool {
+        self.file.has_extended_groups
     }
 
     pub(crate) fn text(&self) -> &str {

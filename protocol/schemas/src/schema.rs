@@ -123,14 +123,17 @@ impl Schema {
     }
 
     /// Fails if the schema may be read, but not registered as a new one: an Avro schema with an
-    /// invalid name or default, or a Protobuf import without a reference. Older registries have accepted
-    /// these.
+    /// invalid name or default. Older registries have accepted these.
     pub fn validate_new(&self) -> Result<(), SchemaError> {
         match &self.0 {
             Format::Avro(schema) => schema.validate_new(),
-            Format::Protobuf(schema) => schema.validate_new(),
-            Format::Json(_) => Ok(()),
+            Format::Json(_) | Format::Protobuf(_) => Ok(()),
         }
+    }
+
+    /// Whether a Protobuf group has other statements than fields. Release 1.0 cannot parse such a schema.
+    pub fn has_extended_groups(&self) -> bool {
+        matches!(&self.0, Format::Protobuf(schema) if schema.has_extended_groups())
     }
 
     /// The text of a schema for records with these columns. `name` is the name of the record or
@@ -170,6 +173,24 @@ impl Schema {
     /// The text that `normalize=true` stores, in which the order of properties does not count.
     pub fn normalized(&self) -> String {
         dispatch!(self, schema => schema.normalized())
+    }
+
+    /// What `format=resolved` returns: the text with the types of its references written out. Only Avro has
+    /// such a form; the other formats return their canonical text. Fails if it exceeds a limit.
+    pub fn resolved(&self) -> Result<String, SchemaError> {
+        match &self.0 {
+            Format::Avro(schema) => schema.resolved(),
+            Format::Json(_) | Format::Protobuf(_) => Ok(self.text().to_owned()),
+        }
+    }
+
+    /// A text that is equal for schemas that a lookup does not distinguish. In Avro, it depends neither on
+    /// the order of properties and aliases, nor on whether a type is written out or comes from a reference.
+    pub fn lookup_text(&self) -> String {
+        match &self.0 {
+            Format::Avro(schema) => schema.lookup_text(),
+            Format::Json(_) | Format::Protobuf(_) => self.text().to_owned(),
+        }
     }
 
     /// What `format=serialized` returns: the `FileDescriptorProto` in base64. Only for Protobuf.

@@ -17,24 +17,34 @@ use crate::tree::Json;
 impl AvroSchema {
     /// Fails if the text exceeds a limit, because it spells out each type where it is first used.
     pub(super) fn canonical(&self) -> Result<String, SchemaError> {
-        self.print(false)
+        self.print(false, false)
     }
 
     pub(crate) fn normalized(&self) -> String {
         // It can fail only by a few bytes of length.
-        self.print(true).unwrap_or_else(|_| self.text.clone())
+        self.print(true, false).unwrap_or_else(|_| self.text.clone())
     }
 
-    fn print(&self, normalize: bool) -> Result<String, SchemaError> {
+    pub(crate) fn resolved(&self) -> Result<String, SchemaError> {
+        self.print(false, true)
+    }
+
+    pub(crate) fn lookup_text(&self) -> String {
+        // If it exceeds a limit, no client can send the schema without references.
+        self.print(true, true).unwrap_or_else(|_| self.text.clone())
+    }
+
+    fn print(&self, normalize: bool, resolve: bool) -> Result<String, SchemaError> {
         let mut known = vec![false; self.nodes.len()];
         for &id in &self.imported {
-            known[id] = true;
+            known[id] = !resolve;
         }
         let mut printer = Printer {
             nodes: &self.nodes,
-            first_own: self.first_own,
+            first_own: if resolve { 0 } else { self.first_own },
             known,
             normalize,
+            resolve,
             out: String::new(),
         };
         printer.node(self.root, "", 0)?;
@@ -48,6 +58,8 @@ struct Printer<'a> {
     /// The named types that need no definition any more.
     known: Vec<bool>,
     normalize: bool,
+    /// Whether imported types are written out. Numbers then keep their form, which a lookup distinguishes.
+    resolve: bool,
     out: String,
 }
 
@@ -203,7 +215,7 @@ impl Printer<'_> {
             && let Ok(json) = Json::parse(canonical.as_bytes())
         {
             self.raw(key, "");
-            value(&json, Some(self.nodes), id, &mut self.out);
+            value(&json, Some(self.nodes), id.filter(|_| !self.resolve), &mut self.out);
         } else {
             self.raw(key, canonical);
         }

@@ -83,8 +83,8 @@ impl Normalizer<'_> {
         fields.sort_by_key(|field| field.number);
         for field in fields {
             self.options(&mut field.options);
-            if let FieldKind::Group(members) = &mut field.kind {
-                self.fields(members)?;
+            if let FieldKind::Group(body) = &mut field.kind {
+                self.message(body)?;
             } else if let Ok(Kind::Message(entry)) = self.model.kind_of(field)
                 && self.model.messages[entry].is_entry
             {

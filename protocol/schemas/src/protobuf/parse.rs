@@ -21,6 +21,7 @@ pub(super) fn file(text: &str) -> Parsed<File> {
             parser.file_statement(&mut file)?;
         }
     }
+    file.has_extended_groups = parser.has_extended_groups;
     Ok(file)
 }
 
@@ -35,6 +36,7 @@ struct Parser<'a> {
     at: usize,
     depth: usize,
     proto3: bool,
+    has_extended_groups: bool,
 }
 
 /// Where a field is declared, which decides about its label.
@@ -47,7 +49,7 @@ enum Place {
 
 impl<'a> Parser<'a> {
     fn new(text: &'a str) -> Self {
-        Self { text, at: 0, depth: 0, proto3: false }
+        Self { text, at: 0, depth: 0, proto3: false, has_extended_groups: false }
     }
 
     fn file_statement(&mut self, file: &mut File) -> Parsed<()> {
@@ -88,7 +90,8 @@ impl<'a> Parser<'a> {
 
     fn scope_statement(&mut self, scope: &mut Scope) -> Parsed<bool> {
         if self.keyword("message") {
-            scope.messages.push(self.message()?);
+            let name = self.identifier()?;
+            scope.messages.push(self.message(name)?);
         } else if self.keyword("enum") {
             scope.enums.push(self.enumeration()?);
         } else if self.keyword("extend") {
@@ -100,8 +103,8 @@ impl<'a> Parser<'a> {
         Ok(true)
     }
 
-    fn message(&mut self) -> Parsed<Message> {
-        let mut message = Message { name: self.identifier()?, ..Message::default() };
+    fn message(&mut self, name: String) -> Parsed<Message> {
+        let mut message = Message { name, ..Message::default() };
         self.open(b'{')?;
         while self.has_statement() {
             if !self.scope_statement(&mut message.scope)? {
@@ -180,11 +183,24 @@ impl<'a> Parser<'a> {
         let mut options = self.bracketed_options()?;
         options.sort_by_key(|o| ["default", "json_name"].iter().position(|name| *name == o.name));
         if matches!(&kind, FieldKind::Named(name) if name == "group") {
-            kind = FieldKind::Group(self.fields(Place::Message)?);
+            kind = self.group(name.clone())?;
         } else {
             self.expect(b';')?;
         }
         Ok(Field { label, kind, name, number, options })
+    }
+
+    fn group(&mut self, name: String) -> Parsed<FieldKind> {
+        let body = self.message(name)?;
+        if body.is_map_entry() {
+            return Err(self.error("a group cannot be the entry of a map"));
+        }
+        self.has_extended_groups |= !(body.reserved.is_empty()
+            && body.options.is_empty()
+            && body.oneofs.is_empty()
+            && body.extensions.is_empty()
+            && body.scope.is_empty());
+        Ok(FieldKind::Group(Box::new(body)))
     }
 
     fn map(&mut self) -> Parsed<FieldKind> {

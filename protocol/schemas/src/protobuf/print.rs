@@ -69,7 +69,12 @@ impl Printer {
     }
 
     fn message(&mut self, message: &Message) {
-        self.open(&["message ", &message.name, " {"]);
+        self.put(&["message ", &message.name]);
+        self.body(message);
+    }
+
+    fn body(&mut self, message: &Message) {
+        self.open(&[" {"]);
         self.section(message.reserved.len());
         self.reserved(&message.reserved);
         self.section(message.options.len());
@@ -121,11 +126,8 @@ impl Printer {
                 FieldKind::Group(_) => self.put(&["group"]),
             }
             self.put(&[" ", &field.name, " = ", &field.number.to_string()]);
-            if let FieldKind::Group(members) = &field.kind {
-                self.open(&[" {"]);
-                self.fields(members, false);
-                self.fields(members, true);
-                self.close("}\n");
+            if let FieldKind::Group(body) = &field.kind {
+                self.body(body);
             } else {
                 self.end_with_options(&field.options);
             }

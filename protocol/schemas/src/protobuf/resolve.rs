@@ -38,11 +38,7 @@ impl Resolver {
 
     fn declare(&mut self, at: &str, scope: &Scope) -> Parsed<()> {
         for message in &scope.messages {
-            let name = self.declare_type(at, &message.name)?;
-            for (field, _) in message.all_fields() {
-                self.declare_group(&name, field)?;
-            }
-            self.declare(&name, &message.scope)?;
+            self.declare_message(at, message)?;
         }
         for enumeration in &scope.enums {
             self.declare_type(at, &enumeration.name)?;
@@ -55,12 +51,17 @@ impl Resolver {
         Ok(())
     }
 
+    fn declare_message(&mut self, at: &str, message: &Message) -> Parsed<()> {
+        let name = self.declare_type(at, &message.name)?;
+        for (field, _) in message.all_fields() {
+            self.declare_group(&name, field)?;
+        }
+        self.declare(&name, &message.scope)
+    }
+
     fn declare_group(&mut self, at: &str, field: &Field) -> Parsed<()> {
         match &field.kind {
-            FieldKind::Group(members) => {
-                let name = self.declare_type(at, &field.name)?;
-                members.iter().try_for_each(|member| self.declare_group(&name, member))
-            }
+            FieldKind::Group(body) => self.declare_message(at, body),
             // Pays for the name that `expand` gives the entry.
             FieldKind::Map { .. } => self.join(at, &field.name).map(drop),
             _ => Ok(()),
@@ -90,20 +91,7 @@ impl Resolver {
 
     fn scope(&mut self, at: &str, scope: &mut Scope) -> Parsed<()> {
         for message in &mut scope.messages {
-            let at = &self.join(at, &message.name)?;
-            self.options(at, &mut message.options)?;
-            self.fields(at, &mut message.fields)?;
-            for oneof in &mut message.oneofs {
-                self.options(at, &mut oneof.options)?;
-                self.fields(at, &mut oneof.fields)?;
-            }
-            for extensions in &mut message.extensions {
-                self.options(at, &mut extensions.options)?;
-                // A descriptor and the normalized text repeat the options for each range.
-                let size: usize = extensions.options.iter().map(Assignment::size).sum();
-                self.budget.spend(extensions.ranges.len().saturating_mul(size))?;
-            }
-            self.scope(at, &mut message.scope)?;
+            self.message(at, message)?;
         }
         for enumeration in &mut scope.enums {
             self.options(at, &mut enumeration.options)?;
@@ -118,6 +106,23 @@ impl Resolver {
             self.fields(at, &mut extend.fields)?;
         }
         Ok(())
+    }
+
+    fn message(&mut self, at: &str, message: &mut Message) -> Parsed<()> {
+        let at = &self.join(at, &message.name)?;
+        self.options(at, &mut message.options)?;
+        self.fields(at, &mut message.fields)?;
+        for oneof in &mut message.oneofs {
+            self.options(at, &mut oneof.options)?;
+            self.fields(at, &mut oneof.fields)?;
+        }
+        for extensions in &mut message.extensions {
+            self.options(at, &mut extensions.options)?;
+            // A descriptor and the normalized text repeat the options for each range.
+            let size: usize = extensions.options.iter().map(Assignment::size).sum();
+            self.budget.spend(extensions.ranges.len().saturating_mul(size))?;
+        }
+        self.scope(at, &mut message.scope)
     }
 
     fn fields(&mut self, at: &str, fields: &mut [Field]) -> Parsed<()> {
@@ -136,10 +141,7 @@ impl Resolver {
                     }
                     self.type_name(at, value)?;
                 }
-                FieldKind::Group(members) => {
-                    let at = self.join(at, &field.name)?;
-                    self.fields(&at, members)?;
-                }
+                FieldKind::Group(body) => self.message(at, body)?,
             }
         }
         Ok(())
@@ -194,7 +196,7 @@ impl Resolver {
     }
 }
 
-pub(super) fn needs_reference(path: &str) -> String {
+fn needs_reference(path: &str) -> String {
     let path = excerpt(path);
     format!(
         "the import \"{path}\" needs a reference: register that file, and name it in 'references'"
@@ -259,9 +261,8 @@ fn implied_message(at: &str, field: &mut Field) -> Option<Message> {
             field.label = Some(Label::Repeated);
             field.kind = FieldKind::Named(format!(".{}", join(at, &message.name)));
         }
-        FieldKind::Group(members) => {
-            message.name.clone_from(&field.name);
-            message.fields = std::mem::take(members);
+        FieldKind::Group(body) => {
+            message = Message { implied: true, ..std::mem::take(&mut **body) };
             field.name.make_ascii_lowercase();
             field.kind = FieldKind::ExpandedGroup(format!(".{}", join(at, &message.name)));
         }

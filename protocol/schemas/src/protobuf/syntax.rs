@@ -13,6 +13,8 @@ pub(super) struct File {
     pub options: Vec<Assignment>,
     pub scope: Scope,
     pub services: Vec<Service>,
+    /// Whether the body of a group has other statements than fields.
+    pub has_extended_groups: bool,
 }
 
 impl File {
@@ -105,7 +107,8 @@ pub(super) enum FieldKind {
         key: String,
         value: String,
     },
-    Group(Vec<Field>),
+    /// The body of a group is a message with the name of the field.
+    Group(Box<Message>),
     /// A group whose fields have become the message with this name.
     ExpandedGroup(String),
 }

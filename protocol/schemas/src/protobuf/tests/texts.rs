@@ -166,20 +166,41 @@ fn invalid_text_gets_a_sentence() {
 }
 
 #[test]
-fn unused_import_without_a_reference_is_readable_but_not_new() {
-    let old =
+fn imports_need_not_match_references() {
+    let unused =
         schema(&proto3("import 'rules.proto'; message M { string a = 1 [(rules).min = 1]; }"));
-    assert!(
-        old.validate_new().unwrap_err().to_string().contains("\"rules.proto\" needs a reference")
-    );
-    assert!(!schema(&old.serialized().unwrap()).text().contains("import"));
+    unused.validate_new().unwrap();
+    assert!(!schema(&unused.serialized().unwrap()).text().contains("import"));
+    for import in ["", "import 'other.proto';"] {
+        let text = proto3(&format!("{import} message M {{ N n = 1; }}"));
+        parse(&text, &[("n.proto", "message N {}")]).unwrap().validate_new().unwrap();
+    }
 }
 
 #[test]
-fn built_in_type_without_its_import_is_readable_but_not_new() {
-    let old = schema(&proto3("message M { google.protobuf.Timestamp at = 1; }"));
-    assert_eq!(super::decode(&old, b"\0\x0a\0").unwrap(), r#"{"at":"1970-01-01T00:00:00Z"}"#);
-    assert!(old.validate_new().unwrap_err().to_string().contains("import its file"));
+fn built_in_type_needs_no_import() {
+    let parsed = schema(&proto3("message M { google.protobuf.Timestamp at = 1; }"));
+    assert_eq!(super::decode(&parsed, b"\0\x0a\0").unwrap(), r#"{"at":"1970-01-01T00:00:00Z"}"#);
+    parsed.validate_new().unwrap();
+}
+
+#[test]
+fn group_has_the_statements_of_a_message() {
+    let with = |body: &str| format!("message M {{ optional group G = 1 {{ {body} }} }}");
+    assert!(!schema(&with("optional int32 a = 1;")).has_extended_groups());
+    for (body, printed) in [
+        ("option deprecated = true; optional int32 a = 1;", "option deprecated"),
+        ("reserved 2; optional int32 a = 1;", "reserved 2"),
+        ("extensions 5 to 9; optional int32 a = 1;", "extensions 5 to 9"),
+        ("oneof o { int32 a = 1; }", "oneof o"),
+        ("message N {} optional int32 a = 1; optional N n = 2;", "message N"),
+    ] {
+        let parsed = schema(&with(body));
+        assert!(parsed.has_extended_groups() && parsed.normalized().contains(printed), "{body}");
+        assert_eq!(schema(parsed.text()).text(), parsed.text());
+        assert_eq!(super::decode(&parsed, b"\0\x0b\x08\x07\x0c").unwrap(), r#"{"g":{"a":7}}"#);
+    }
+    assert!(parse(&with("option map_entry = true;"), &[]).is_err());
 }
 
 #[test]
