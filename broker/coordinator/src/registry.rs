@@ -32,6 +32,7 @@ use self::records::{Content, Key};
 mod basis;
 mod decide;
 mod error;
+mod lookup;
 mod model;
 pub mod names;
 mod query;

@@ -25,6 +25,7 @@ use vltava_coordinator::registry::{
 };
 use vltava_metadata::live_config::LiveConfig;
 use vltava_protocol::ids::LeaderEpoch;
+use vltava_protocol::version::ClusterVersion;
 use vltava_schemas::Schema;
 use vltava_storage::ids::ReplicaId;
 
@@ -119,9 +120,7 @@ impl RegistryRuntime {
     pub async fn execute(&self, request: &RegistryRequest) -> Result<Response, Failure> {
         let leader = Leader::new(self).await?;
         let result = match request {
-            RegistryRequest::Query(query) => {
-                self.copy.read(|it, _| it.answer(query)).map_err(Failure::from)
-            }
+            RegistryRequest::Query(query) => self.query(query).map_err(Failure::from),
             RegistryRequest::Change(change) => self.change(&leader, change).await,
             RegistryRequest::Schema { subject, schema, purpose } => {
                 self.submit(&leader, subject, schema, *purpose).await
@@ -179,6 +178,22 @@ impl RegistryRuntime {
         }
     }
 
+    /// Whether all nodes run release 1.1 or later, and cannot be rolled back.
+    pub(crate) fn has_version_6(&self) -> bool {
+        self.controller.image().version >= ClusterVersion::V6
+    }
+
+    fn query(&self, query: &Query) -> Result<Response, RegistryError> {
+        let mut response = self.copy.read(|it, _| it.answer(query))?;
+        // A node of release 1.0 would take soft deleted referrers for live ones.
+        if let (Query::ReferencedBy { .. }, Response::Listed(referrers)) = (query, &mut response)
+            && !self.has_version_6()
+        {
+            referrers.retain(|it| !it.is_deleted);
+        }
+        Ok(response)
+    }
+
     async fn store_highest_id(&self, id: u32) -> Result<(), Failure> {
         let stored = self.controller.raise_schema_id(id).await;
         stored.map_err(|error| Failure::NotDone(format!("cannot store the highest id: {error}")))
@@ -228,6 +243,7 @@ impl RegistryRuntime {
         follows: bool,
     ) -> Result<Evaluated, RegistryError> {
         let is_strict = self.live_config.get().schema_logical_types == "strict";
+        let has_version_6 = self.has_version_6();
         let evaluate = move |cache: &Cache| {
             let parse = |source: &Source| cache.parse(source);
             if let Purpose::Check(_) = purpose {
@@ -238,6 +254,11 @@ impl RegistryRuntime {
                 Some(existing) => Ok(Evaluated::Done(Response::Version(existing))),
                 None if purpose != Purpose::Register => Err(RegistryError::SchemaNotFound),
                 None if follows => Err(following()),
+                None if !has_version_6 && parse(basis.source())?.has_extended_groups() => {
+                    Err(RegistryError::InvalidSchema(
+                        "a group may have only fields until the upgrade is finalized".to_owned(),
+                    ))
+                }
                 None => basis.prepare(&parse, is_strict).map(Evaluated::Pending),
             }
         };
@@ -307,8 +328,15 @@ impl RegistryRequest {
             Self::Change(change) => {
                 matches!(
                     change,
-                    Change::SetConfig { .. } | Change::UnsetLevel(_) | Change::SetMode { .. }
+                    Change::SetConfig { .. }
+                        | Change::UpdateConfig { .. }
+                        | Change::UnsetLevel(_)
+                        | Change::SetMode { .. }
                 )
+            }
+            // Outside an import, a registration with a version may fail or add another one if it is repeated.
+            Self::Schema { schema, purpose: Purpose::Register, .. } => {
+                schema.version.is_none() || schema.id.is_some()
             }
             Self::Query(_) | Self::Schema { .. } => true,
         }

@@ -252,7 +252,10 @@ async fn other_schema(
     let lookup = Call::Lookup { subject: found.subject.clone(), schema };
     let is_same = match call::<SubjectVersion>(client, &lookup).await {
         Err(CommandError::Registry(error)) if !error.is_retriable() => false,
-        same => same?.guid == found.guid,
+        // A lookup without references also finds a schema that has some.
+        same => {
+            same?.guid == found.guid && found.definition.references == version.definition.references
+        }
     };
     Ok((!is_same).then_some(found))
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use vltava_schemas::limits::MAX_SCHEMA_BYTES;
 use vltava_schemas::{Import, Schema, SchemaError, SchemaType};
 
+use super::lookup::{VERSION_PROPERTY, metadata};
 use super::query::{IMPORTS_MAX, missing};
 use super::{
     Compatibility, Config, Definition, Deleted, Imported, Mode, NewSchema, Registry, RegistryError,
@@ -44,17 +45,16 @@ pub type Parse<'a> = &'a dyn Fn(&Source) -> Result<Arc<Schema>, RegistryError>;
 pub struct Basis {
     pub(super) subject: String,
     /// With the versions of its references, and what it inherits from the latest version.
-    source: Source,
-    /// Whether the client has sent metadata, and rules. If not, any match.
-    is_sent: (bool, bool),
+    pub(super) source: Source,
+    /// What a lookup searches for, in this order: the definition as it was sent, and with what it inherits.
+    pub(super) wanted: Vec<Definition>,
     pub(super) id: Option<u32>,
     pub(super) version: Option<i32>,
-    normalize: bool,
+    pub(super) normalize: bool,
     config: Config,
     pub(super) mode: Mode,
-    /// The versions that may have this schema, the latest first. One that another registry has written has a
-    /// source, because its text need not be our canonical one.
-    candidates: Vec<(SubjectVersion, Option<Source>)>,
+    /// The versions that may have this schema, the latest first.
+    pub(super) candidates: Vec<(SubjectVersion, Source)>,
     /// The schema that has the requested id.
     holder: Option<Source>,
     /// The versions to compare with, the latest first.
@@ -126,14 +126,37 @@ impl Registry {
         } else {
             Deleted::Exclude
         };
-        let is_import = purpose == Purpose::Register && new.id.is_some();
-        let may_refer_to = if is_import || purpose == Purpose::Lookup(deleted) {
+        if new.definition.schema.trim().is_empty() {
+            match purpose {
+                Purpose::Lookup(_) => return Err(RegistryError::SchemaNotFound),
+                Purpose::Check(_) => return Err(empty_schema()),
+                Purpose::Register => {}
+            }
+        }
+        let (id, version) =
+            if purpose == Purpose::Register { (new.id, new.version) } else { (None, None) };
+        let is_import = id.is_some();
+        let may_refer_to = if is_import
+            || purpose == Purpose::Lookup(deleted)
+            || !config.validates_new_schemas()
+        {
             Deleted::Include
         } else {
             Deleted::Exclude
         };
         let latest = self.versions(subject, Deleted::Exclude).next_back().filter(|_| !is_import);
-        let definition = self.complete(subject, &new.definition, latest, may_refer_to)?;
+        let mut definition = self.complete(subject, &new.definition, latest, may_refer_to)?;
+        let wanted = match (purpose, version) {
+            (Purpose::Check(_), _) => Vec::new(),
+            // A registration with a number always adds a version.
+            (_, Some(0..)) if !is_import => Vec::new(),
+            _ => to_look_up(new, &definition, version.is_none()),
+        };
+        if !is_import {
+            let is_numbered = version.is_some() || definition.property(VERSION_PROPERTY).is_some();
+            let number = is_numbered.then(|| self.next_version(subject).to_string());
+            definition.metadata = metadata(&definition, number.as_deref());
+        }
         let imports = self.imports(subject, &definition.references)?;
         let earlier = match purpose {
             Purpose::Check(Some(Version::Number(number))) => {
@@ -145,26 +168,25 @@ impl Registry {
             _ if is_import => Vec::new(),
             _ => self.earlier(subject, &definition, &config),
         };
-        let candidates = self.versions(subject, deleted).rev().filter(|it| {
-            purpose != Purpose::Register
-                || new.id.is_none_or(|id| id == it.id)
-                    && new.version.is_none_or(|version| version == it.version)
+        let count = if version == Some(NewSchema::NEXT_VERSION) { 1 } else { usize::MAX };
+        let version = version.filter(|it| *it != NewSchema::NEXT_VERSION);
+        let candidates = self.versions(subject, deleted).rev().take(count).filter(|it| {
+            !wanted.is_empty()
+                && id.is_none_or(|id| id == it.id)
+                && version.is_none_or(|version| version == it.version)
         });
-        let foreign = |it: &SubjectVersion| it.timestamp.is_none().then(|| self.source(it));
-        let holder = new.id.and_then(|id| self.holder(id, names::context(subject)));
+        let candidates = candidates.map(|it| (it.clone(), self.source(it))).collect();
+        let holder = id.and_then(|id| self.holder(id, names::context(subject)));
         Ok(Basis {
             subject: subject.to_owned(),
             source: Source { definition: Arc::new(definition), imports },
-            is_sent: (
-                is_import || new.definition.metadata.is_some(),
-                is_import || new.definition.rule_set.is_some(),
-            ),
-            id: new.id,
-            version: new.version,
+            wanted,
+            id,
+            version,
             normalize: new.normalize || config.normalize == Some(true),
             config,
             mode,
-            candidates: candidates.map(|it| (it.clone(), foreign(it))).collect(),
+            candidates,
             holder: holder.map(|it| self.source(it)),
             earlier: earlier.into_iter().map(|it| (it.version, self.source(it))).collect(),
         })
@@ -182,7 +204,7 @@ impl Registry {
         let mut definition = match latest {
             _ if !sent.schema.trim().is_empty() => sent.clone(),
             Some(latest) => latest.clone(),
-            None => return Err(RegistryError::InvalidSchema("Empty schema".to_owned())),
+            None => return Err(empty_schema()),
         };
         definition.metadata = sent.metadata.clone().or_else(|| latest?.metadata.clone());
         definition.rule_set = sent.rule_set.clone().or_else(|| latest?.rule_set.clone());
@@ -215,34 +237,13 @@ impl Registry {
 }
 
 impl Basis {
-    /// The latest version that has this schema.
-    pub fn lookup(&self, parse: Parse<'_>) -> Result<Option<SubjectVersion>, RegistryError> {
-        let sent = &*self.source.definition;
-        let find = |is_it: &dyn Fn(&SubjectVersion, Option<&Source>) -> bool| {
-            let mut candidates = self.candidates.iter();
-            let found = candidates.find(|(it, source)| is_it(it, source.as_ref()));
-            found.map(|(version, _)| version.clone())
-        };
-        // Every start of a producer sends a text that is stored already.
-        if let Some(found) =
-            find(&|it, _| self.matches(sent, &it.definition, &it.definition.schema))
-        {
-            return Ok(Some(found));
-        }
-        let canonical = self.canonical(&*parse(&self.source)?);
-        Ok(find(&|it, source| {
-            self.matches(&canonical, &it.definition, &it.definition.schema)
-                || source.is_some_and(|source| self.is_equivalent(&canonical, source, parse))
-        }))
-    }
-
     /// Compares the schema with the earlier versions, until one is incompatible. With `is_strict`, a changed
     /// unit or scale is a problem.
     pub fn check(&self, parse: Parse<'_>, is_strict: bool) -> Result<Compatibility, RegistryError> {
         let new = parse(&self.source)?;
         // Older registries have accepted more, and an import keeps that.
-        if self.id.is_none() {
-            new.validate_new()?;
+        if self.id.is_none() && self.config.validates_new_schemas() {
+            new.validate_new().map_err(|error| self.invalid(error, parse))?;
         }
         let level = self.config.compatibility_level.unwrap_or_default();
         let mut result = Compatibility::default();
@@ -274,11 +275,26 @@ impl Basis {
                 result.warnings.truncate(SENTENCES_MAX);
             }
             if !result.problems.is_empty() {
+                let has_format = source.definition.schema_type == new.schema_type();
+                result.problems.truncate(SENTENCES_MAX);
+                result.add_details(has_format.then_some(*version), level);
                 break;
             }
         }
-        result.problems.truncate(SENTENCES_MAX);
         Ok(result)
+    }
+
+    /// The error for a schema that is not valid as a new one. If the latest version is invalid too, there
+    /// may be no compatible correction.
+    fn invalid(&self, error: SchemaError, parse: Parse<'_>) -> RegistryError {
+        let latest = self.earlier.first().and_then(|(_, source)| parse(source).ok());
+        if latest.is_none_or(|it| it.validate_new().is_ok()) {
+            return error.into();
+        }
+        RegistryError::InvalidSchema(format!(
+            "{error}. The previous version is invalid too: to accept such schemas, set \
+             validateNewSchemas to false in the configuration of the subject"
+        ))
     }
 
     /// Does all that needs parsed schemas, to register one that [`lookup`](Self::lookup) has not found.
@@ -297,14 +313,19 @@ impl Basis {
         if !problems.is_empty() {
             return Err(RegistryError::Incompatible { subject: self.subject.clone(), problems });
         }
-        let canonical = self.canonical(&*parse(&self.source)?);
+        let (canonical, text) = self.canonical(parse)?;
+        let is_equivalent = |holder: &Source| {
+            let stored = &*holder.definition;
+            (stored.schema_type, &stored.references, &stored.rule_set)
+                == (canonical.schema_type, &canonical.references, &canonical.rule_set)
+                && metadata(stored, None) == metadata(&canonical, None)
+                && parse(holder).is_ok_and(|it| it.lookup_text() == text)
+        };
         let sent = &self.source.definition;
         let is_base64 = sent.schema_type == SchemaType::Protobuf
             && !sent.schema.contains([' ', ';', '\n', '{']);
         let definition = match &self.holder {
-            Some(holder) if self.is_equivalent(&canonical, holder, parse) => {
-                holder.definition.clone()
-            }
+            Some(holder) if is_equivalent(holder) => holder.definition.clone(),
             // An imported text stays as it is, and so keeps the GUID that records may have.
             _ if self.id.is_some() && !is_base64 && !self.normalize => sent.clone(),
             _ if canonical.schema.len() > MAX_SCHEMA_BYTES => Err(SchemaError::TooLarge)?,
@@ -314,37 +335,34 @@ impl Basis {
         Ok(Prepared { definition, warning })
     }
 
+    /// The schema that the client has sent.
+    pub fn source(&self) -> &Source {
+        &self.source
+    }
+
     /// Whether warnings are about a changed meaning. Those of JSON Schema are about documents that
     /// may become invalid, and only a check shows them.
     fn has_logical_types(&self) -> bool {
         self.source.definition.schema_type != SchemaType::Json
     }
+}
 
-    fn canonical(&self, parsed: &Schema) -> Definition {
-        let mut definition = Definition::clone(&self.source.definition);
-        if self.normalize {
-            definition.schema = parsed.normalized();
-            definition.references.sort_unstable();
-            definition.references.dedup();
-        } else {
-            parsed.text().clone_into(&mut definition.schema);
-        }
-        definition
-    }
+/// What a lookup searches for. `completed` has the metadata and the rules of the latest version, which count
+/// only with `may_inherit`.
+fn to_look_up(new: &NewSchema, completed: &Definition, may_inherit: bool) -> Vec<Definition> {
+    let sent = (!new.definition.schema.trim().is_empty()).then(|| Definition {
+        metadata: new.definition.metadata.clone(),
+        rule_set: new.definition.rule_set.clone(),
+        ..completed.clone()
+    });
+    let mut wanted: Vec<_> =
+        sent.into_iter().chain(may_inherit.then(|| completed.clone())).collect();
+    wanted.dedup();
+    wanted
+}
 
-    /// Whether a stored definition, with this text, is the wanted one.
-    fn matches(&self, wanted: &Definition, stored: &Definition, text: &str) -> bool {
-        let (has_metadata, has_rules) = self.is_sent;
-        wanted.schema == text
-            && wanted.schema_type == stored.schema_type
-            && wanted.references == stored.references
-            && (!has_metadata || wanted.metadata == stored.metadata)
-            && (!has_rules || wanted.rule_set == stored.rule_set)
-    }
-
-    fn is_equivalent(&self, canonical: &Definition, stored: &Source, parse: Parse<'_>) -> bool {
-        parse(stored).is_ok_and(|it| self.matches(canonical, &stored.definition, it.text()))
-    }
+fn empty_schema() -> RegistryError {
+    RegistryError::InvalidSchema("Empty schema".to_owned())
 }
 
 /// Whether a value is nested at most [`JSON_DEPTH_MAX`] levels deep.

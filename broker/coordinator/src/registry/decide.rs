@@ -39,6 +39,13 @@ pub enum Change {
     },
     DeleteMode(Option<String>),
     DeleteContext(String),
+    /// Like `SetConfig`, but also removes the fields with the JSON names in `unset`, and responds with the
+    /// resulting configuration. Cluster version 6.
+    UpdateConfig {
+        scope: Option<String>,
+        config: Config,
+        unset: Vec<String>,
+    },
 }
 
 /// What to append, and the response once that is committed.
@@ -68,17 +75,11 @@ impl Registry {
                 self.delete(subject, *version, *is_permanent)?
             }
             Change::SetConfig { scope, config } => {
-                self.check_writable(scope.as_deref())?;
-                self.check_room()?;
-                let own = self.configs.get(scope).cloned().unwrap_or_default();
-                let record = Content::Config(scope.clone(), config.clone().over(&own)).encode();
-                if !config.other.values().all(is_shallow)
-                    || record.1.as_ref().is_some_and(|value| value.len() > CONFIG_BYTES_MAX)
-                {
-                    let text = "a configuration may have 64 KiB and 32 levels";
-                    return Err(RegistryError::TooLarge(text.to_owned()));
-                }
-                (vec![record], Response::Done)
+                (self.configure(scope.as_deref(), config, &[])?.0, Response::Done)
+            }
+            Change::UpdateConfig { scope, config, unset } => {
+                let (records, config) = self.configure(scope.as_deref(), config, unset)?;
+                (records, Response::Config(config))
             }
             Change::DeleteConfig(scope) => {
                 self.check_writable(scope.as_deref())?;
@@ -128,6 +129,31 @@ impl Registry {
             }
         };
         Ok(self.decision(records, response))
+    }
+
+    /// The records that change a scope's own configuration, and the result.
+    fn configure(
+        &self,
+        scope: Option<&str>,
+        config: &Config,
+        unset: &[String],
+    ) -> Result<(Vec<Record>, Config), RegistryError> {
+        self.check_writable(scope)?;
+        self.check_room()?;
+        let scope = scope.map(str::to_owned);
+        let mut own = self.configs.get(&scope).cloned().unwrap_or_default();
+        for name in unset {
+            own.unset(name);
+        }
+        let merged = config.clone().over(&own);
+        let record = Content::Config(scope, merged.clone()).encode();
+        if !config.other.values().all(is_shallow)
+            || record.1.as_ref().is_some_and(|value| value.len() > CONFIG_BYTES_MAX)
+        {
+            let text = "a configuration may have 64 KiB and 32 levels";
+            return Err(RegistryError::TooLarge(text.to_owned()));
+        }
+        Ok((vec![record], merged))
     }
 
     /// Decides on a registration that was prepared on `basis`, which must be the present one. `highest_id` is
@@ -186,10 +212,15 @@ impl Registry {
         Ok(id)
     }
 
+    /// The number after those of all versions of a subject, including soft deleted ones.
+    pub(super) fn next_version(&self, subject: &str) -> i64 {
+        let last = self.versions(subject, Deleted::Include).next_back();
+        last.map_or(0, |last| i64::from(last.version).max(0)) + 1
+    }
+
     fn choose_version(&self, basis: &Basis, id: u32) -> Result<i32, RegistryError> {
         let subject = &basis.subject;
-        let last = self.versions(subject, Deleted::Include).next_back();
-        let next = last.map_or(0, |last| i64::from(last.version).max(0)) + 1;
+        let next = self.next_version(subject);
         let wanted = basis.version.map_or(next, i64::from);
         let version = i32::try_from(wanted).ok().filter(|version| *version > 0);
         let version = version.ok_or_else(|| RegistryError::InvalidVersion(wanted.to_string()))?;
@@ -216,25 +247,31 @@ impl Registry {
         let visible = if is_permanent { Deleted::Include } else { Deleted::Exclude };
         let chosen = match version {
             None => self.versions(subject, visible).collect(),
-            Some(Version::Latest) => vec![self.select(subject, Version::Latest, visible)?],
+            // It never means a soft deleted version, which a permanent deletion would destroy.
+            Some(Version::Latest) => {
+                let live = self.versions(subject, Deleted::Exclude).next_back();
+                vec![live.ok_or(RegistryError::VersionNotFound(-1))?]
+            }
             Some(number) => vec![self.select(subject, number, Deleted::Include)?],
         };
         let name = subject.to_owned();
-        let wrong = chosen.iter().find(|it| it.is_deleted != is_permanent).map(|it| it.version);
-        match (version, wrong) {
-            _ if chosen.is_empty() => return Err(RegistryError::SubjectSoftDeleted(name)),
-            (_, None) => {}
-            (None, Some(_)) => return Err(RegistryError::SubjectNotSoftDeleted(name)),
-            (Some(_), Some(at)) if is_permanent => {
-                return Err(RegistryError::VersionNotSoftDeleted(name, at));
-            }
-            (Some(_), Some(at)) => return Err(RegistryError::VersionSoftDeleted(name, at)),
+        if chosen.is_empty() {
+            return Err(RegistryError::SubjectSoftDeleted(name));
         }
         for target in &chosen {
+            let at = target.version;
+            if target.is_deleted && !is_permanent {
+                return Err(RegistryError::VersionSoftDeleted(name, at));
+            }
             let mut referrers = self.referrers(target).filter(|it| visible.admits(it.is_deleted));
             if let Some(by) = referrers.find(|it| version.is_some() || it.subject != subject) {
-                let (version, by) = (target.version, by.id);
-                return Err(RegistryError::Referenced { subject: name, version, by });
+                return Err(RegistryError::Referenced { subject: name, version: at, by: by.id });
+            }
+            if is_permanent && !target.is_deleted {
+                return Err(match version {
+                    Some(_) => RegistryError::VersionNotSoftDeleted(name, at),
+                    None => RegistryError::SubjectNotSoftDeleted(name),
+                });
             }
         }
         let records = if is_permanent {

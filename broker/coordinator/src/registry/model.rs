@@ -158,10 +158,16 @@ pub struct NewSchema {
     pub definition: Definition,
     /// The id to give it. Only in the mode `IMPORT`.
     pub id: Option<u32>,
-    /// The version to give it. Outside the mode `IMPORT`, it must be the next one.
+    /// The version to give it. Outside the mode `IMPORT`, it must be the next one, and it is added to the
+    /// metadata as the property `confluent:version`.
     pub version: Option<i32>,
     /// Whether to store the normalized text. The subject's configuration can ask for that too.
     pub normalize: bool,
+}
+
+impl NewSchema {
+    /// As a `version`, it asks for the next one, unless the latest one has this schema. Cluster version 6.
+    pub const NEXT_VERSION: i32 = -1;
 }
 
 impl From<Definition> for NewSchema {
@@ -173,10 +179,31 @@ impl From<Definition> for NewSchema {
 /// The result of a compatibility check. Each sentence names the version, the field and a remedy.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Compatibility {
-    /// Empty if the schema is compatible.
+    /// Empty if the schema is compatible. The leader appends [details](Self::is_detail) to the sentences.
     pub problems: Vec<String>,
     /// Changes that are accepted, but alter the meaning of values: another unit or scale.
     pub warnings: Vec<String>,
+}
+
+impl Compatibility {
+    const OLD_VERSION: &str = "{oldSchemaVersion: ";
+
+    /// Appends the entries that programs expect from Confluent's registry.
+    pub(super) fn add_details(&mut self, old_version: Option<i32>, level: Level) {
+        self.problems.extend(old_version.map(|it| format!("{}{it}}}", Self::OLD_VERSION)));
+        let level = level.name();
+        self.problems.push(format!("{{validateFields: 'false', compatibility: '{level}'}}"));
+    }
+
+    /// Whether an entry of `problems` is meant for programs, and is not a sentence.
+    pub fn is_detail(problem: &str) -> bool {
+        problem.starts_with('{')
+    }
+
+    /// The incompatible version, if this entry of `problems` is the detail that names it.
+    pub fn old_version(problem: &str) -> Option<i32> {
+        problem.strip_prefix(Self::OLD_VERSION)?.strip_suffix('}')?.parse().ok()
+    }
 }
 
 /// Which earlier versions a new one must be compatible with.
@@ -294,7 +321,7 @@ pub struct Config {
     /// The name of a property in the schemas' metadata. Only versions with the same value are compared.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compatibility_group: Option<String>,
-    /// Stored and returned, without effect: `alias`, `defaultMetadata`, `defaultRuleSet` and so on.
+    /// `validateNewSchemas`, and what has no effect: `alias`, `defaultMetadata`, `defaultRuleSet` and so on.
     #[serde(flatten)]
     pub other: Map<String, Value>,
 }
@@ -310,6 +337,21 @@ impl Config {
             self.other.entry(name).or_insert_with(|| value.clone());
         }
         self
+    }
+
+    /// Removes the field that has this name in JSON.
+    pub(super) fn unset(&mut self, name: &str) {
+        match name {
+            "compatibilityLevel" => self.compatibility_level = None,
+            "normalize" => self.normalize = None,
+            "compatibilityGroup" => self.compatibility_group = None,
+            _ => drop(self.other.remove(name)),
+        }
+    }
+
+    /// Whether a new Avro schema needs valid names and defaults, and a reference needs a live version.
+    pub(super) fn validates_new_schemas(&self) -> bool {
+        self.other.get("validateNewSchemas") != Some(&Value::Bool(false))
     }
 }
 

@@ -56,6 +56,7 @@ pub enum Query {
         properties: Vec<(String, String)>,
         deleted: Deleted,
     },
+    /// The versions that refer to this one, also soft deleted ones.
     ReferencedBy {
         subject: String,
         version: Version,
@@ -148,8 +149,7 @@ impl Registry {
             }
             Query::ReferencedBy { subject, version } => {
                 let referrers = self.referrers(self.select(subject, *version, Deleted::Include)?);
-                let live = referrers.filter(|it| !it.is_deleted);
-                Response::Listed(live.map(SubjectVersion::listed).collect())
+                Response::Listed(referrers.map(SubjectVersion::listed).collect())
             }
             Query::Config { scope, is_inherited } => Response::Config(match scope {
                 Some(name) if !is_inherited && name != names::GLOBAL => {

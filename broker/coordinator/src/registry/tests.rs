@@ -7,6 +7,7 @@ use vltava_schemas::SchemaType;
 use super::records::Record;
 use super::*;
 
+mod lookups;
 mod random;
 
 const NOW: Timestamp = Timestamp(1_000_000_000);
@@ -232,12 +233,46 @@ fn referenced_version_cannot_be_deleted() {
     assert_eq!(scene.register(":.eu:list", referring("item", -1)), Ok((1, 2)));
     assert_eq!(scene.register(":.eu:list", referring("item", 1)), Ok((1, 2)));
     assert_eq!(scene.delete(":.eu:item", None, false), Err(42206));
+    assert_eq!(scene.delete(":.eu:item", None, true), Err(42206));
     scene.delete(":.eu:list", None, false).unwrap();
     scene.delete(":.eu:item", Some(1), false).unwrap();
     assert_eq!(scene.register(":.eu:other", referring("item", 1)), Err(42201));
     assert_eq!(scene.delete(":.eu:item", Some(1), true), Err(42206));
     assert_eq!(scene.register(":.eu:item", record(&["a"])), Ok((2, 1)));
     assert_eq!(scene.all().len(), 3, "the deleted list still needs version 1");
+}
+
+#[test]
+fn latest_never_means_a_soft_deleted_version() {
+    let mut scene = Scene::default();
+    scene.register("s", record(&["a"])).unwrap();
+    scene.register("s", record(&[])).unwrap();
+    let latest = |is_permanent| Change::Delete {
+        subject: "s".into(),
+        version: Some(Version::Latest),
+        is_permanent,
+    };
+    for version in [2, 1] {
+        assert_eq!(scene.change(&latest(true)), Err(40407));
+        assert_eq!(scene.change(&latest(false)), Ok(Response::Deleted(vec![version])));
+    }
+    assert_eq!(scene.change(&latest(true)), Err(40402));
+    assert_eq!(scene.all().len(), 2);
+}
+
+#[test]
+fn invalid_imported_schema_gets_another_version_without_validation() {
+    let hyphenated =
+        |fields: &[&str]| avro(&record(fields).schema.replace("\"R\"", "\"db-1.shop.R\""));
+    let mut scene = Scene::default();
+    scene.set_mode(Some("s"), Mode::Import, false).unwrap();
+    scene.register("s", imported(hyphenated(&["a"]), 1, 1)).unwrap();
+    scene.set_mode(Some("s"), Mode::ReadWrite, false).unwrap();
+    let error = scene.try_register("s", &hyphenated(&["a", "b?"]).into()).unwrap_err();
+    assert!(error.to_string().contains("set validateNewSchemas to false"), "{error}");
+    let config = serde_json::from_value(json!({ "validateNewSchemas": false })).unwrap();
+    scene.change(&Change::SetConfig { scope: Some("s".into()), config }).unwrap();
+    assert_eq!(scene.register("s", hyphenated(&["a", "b?"])), Ok((2, 2)));
 }
 
 #[test]

@@ -34,6 +34,7 @@ use crate::registry::RegistryRequest as Request;
 pub use crate::registry::{RegistryStatus, Resolved};
 
 mod changes;
+mod http;
 mod route;
 
 type Result<T> = std::result::Result<T, RegistryError>;
@@ -111,12 +112,16 @@ impl Schemas {
 
     /// Parses a version that this registry has returned, with its references.
     pub async fn parse(&self, version: &SubjectVersion) -> Result<Arc<Schema>> {
-        self.access.node.registry.parse(self.source(version).await?).await
+        self.access
+            .node
+            .registry
+            .parse(self.source(&version.subject, &version.definition).await?)
+            .await
     }
 
     /// The names and texts of all schemas that such a version needs, dependencies first.
     pub async fn imports(&self, version: &SubjectVersion) -> Result<Vec<(String, String)>> {
-        let imports = self.source(version).await?.imports.into_iter();
+        let imports = self.source(&version.subject, &version.definition).await?.imports.into_iter();
         Ok(imports.map(|Imported { name, definition }| (name, definition.schema.clone())).collect())
     }
 
@@ -195,11 +200,19 @@ impl Schemas {
         )
     }
 
-    /// The versions that refer to this one and are not deleted. Errors: `SubjectNotFound`, `VersionNotFound`.
-    pub async fn referenced_by(&self, subject: &str, version: Version) -> Result<Vec<Listed>> {
+    /// The versions that refer to this one. Before cluster version 6, it has no soft deleted ones. Errors:
+    /// `SubjectNotFound`, `VersionNotFound`.
+    pub async fn referenced_by(
+        &self,
+        subject: &str,
+        version: Version,
+        deleted: Deleted,
+    ) -> Result<Vec<Listed>> {
         let subject = self.subject(Operation::Read, subject)?;
-        let query = Query::ReferencedBy { subject, version };
-        Ok(self.readable(ask!(self, Request::Query(query) => Listed)))
+        let mut referrers =
+            ask!(self, Request::Query(Query::ReferencedBy { subject, version }) => Listed);
+        referrers.retain(|it| deleted.admits(it.is_deleted));
+        Ok(self.readable(referrers))
     }
 
     /// The version of a subject that has this schema. Errors: `SubjectNotFound`, `SchemaNotFound`,
@@ -216,6 +229,17 @@ impl Schemas {
     /// Compares a schema with one version, or with those that a registration would be compared with. Errors:
     /// `InvalidSchema`, `VersionNotFound`.
     pub async fn check(
+        &self,
+        subject: &str,
+        schema: NewSchema,
+        with: Option<Version>,
+    ) -> Result<Compatibility> {
+        let mut checked = self.compare(subject, schema, with).await?;
+        checked.problems.retain(|it| !Compatibility::is_detail(it));
+        Ok(checked)
+    }
+
+    async fn compare(
         &self,
         subject: &str,
         schema: NewSchema,
@@ -304,10 +328,11 @@ impl Schemas {
         if let Some(known) = known.filter(|it| it.schema.is_ok()).filter(is_same) {
             return Ok(Resolved { stored, schema: known.schema.clone(), bytes: known.bytes });
         }
-        let (bytes, schema) = match self.source(&stored.version).await {
-            Ok(source) => (source.bytes(), self.access.node.registry.parse(source).await),
-            Err(error) => (stored.version.definition.bytes(), Err(error)),
-        };
+        let (bytes, schema) =
+            match self.source(&stored.version.subject, &stored.version.definition).await {
+                Ok(source) => (source.bytes(), self.access.node.registry.parse(source).await),
+                Err(error) => (stored.version.definition.bytes(), Err(error)),
+            };
         let bytes = bytes + schema.as_ref().map_or(0, |it| it.weight());
         match schema {
             Err(error) if error.is_retriable() => Err(error),
@@ -316,9 +341,9 @@ impl Schemas {
     }
 
     /// Whoever may read a schema may use those that it refers to.
-    async fn source(&self, version: &SubjectVersion) -> Result<Source> {
-        let definition = version.definition.clone();
-        let (subject, references) = (version.subject.clone(), definition.references.clone());
+    async fn source(&self, subject: &str, definition: &Arc<Definition>) -> Result<Source> {
+        let definition = definition.clone();
+        let (subject, references) = (subject.to_owned(), definition.references.clone());
         let imports = if references.is_empty() {
             Vec::new()
         } else {
@@ -349,7 +374,12 @@ impl Schemas {
     }
 
     /// Checks the rights for a request that has a schema.
-    fn with_schema(&self, subject: &str, schema: NewSchema, purpose: Purpose) -> Result<Request> {
+    fn with_schema(
+        &self,
+        subject: &str,
+        mut schema: NewSchema,
+        purpose: Purpose,
+    ) -> Result<Request> {
         let registers = purpose == Purpose::Register;
         let subject =
             self.subject(if registers { Operation::Write } else { Operation::Read }, subject)?;
@@ -365,6 +395,9 @@ impl Schemas {
         schema.definition.check_limits()?;
         for reference in &schema.definition.references {
             self.subject(Operation::Read, &names::referenced(&subject, &reference.subject))?;
+        }
+        if !self.access.node.registry.has_version_6() {
+            schema.version = schema.version.filter(|it| *it != NewSchema::NEXT_VERSION);
         }
         Ok(Request::Schema { subject, schema, purpose })
     }

@@ -80,6 +80,7 @@ pub(super) const ROUTES: &[(&str, Handler)] = routes! {
     "DELETE /subjects/{subject}/versions/{version}" => subjects::delete,
     "GET /subjects/{subject}/versions/{version}/referencedby" => subjects::referenced_by,
     "GET /subjects/{subject}/versions/{version}/schema" => subjects::text,
+    "GET /v1/metadata/deployment" => settings::deployment,
     "GET /v1/metadata/id" => settings::cluster,
     "GET /v1/metadata/version" => settings::version,
 };
@@ -167,7 +168,7 @@ fn accepted(headers: &HeaderMap) -> Option<&'static str> {
     let ranges = values.flat_map(|value| value.split(',')).filter_map(|it| it.split(';').next());
     let ranges: Vec<_> = ranges.map(str::trim).filter(|range| !range.is_empty()).collect();
     let has = |wanted: &&str| ranges.iter().any(|range| range.eq_ignore_ascii_case(wanted));
-    let takes_any = ranges.is_empty() || ["*/*", "application/*"].iter().any(has);
+    let takes_any = ranges.is_empty() || ["*", "*/*", "application/*"].iter().any(has);
     TYPES.into_iter().find(has).or(takes_any.then_some(TYPES[0]))
 }
 
@@ -202,6 +203,7 @@ mod tests {
             ("text/html, image/gif, image/jpeg, *; q=.2, */*; q=.2", Some(TYPES[0])),
             ("application/json, application/vnd.schemaregistry.v1+json", Some(TYPES[0])),
             ("Application/JSON; charset=utf-8, */*", Some("application/json")),
+            ("*", Some(TYPES[0])),
             ("text/html", None),
         ] {
             let headers = [(header::ACCEPT, accept.parse().unwrap())].into_iter().collect();

@@ -44,6 +44,10 @@ pub(super) fn registry_returns_the_expected_responses() -> Tested {
     assert_eq!(found["schema"], registered["schema"]);
     let ids = request(address, &format!("GET /schemas/guids/{guid}/ids"), &[], "")?.json()?;
     assert_eq!(ids, json!([{ "context": ".", "id": 1 }]));
+    let required = schema(json!([{ "name": "m", "type": "int" }]));
+    let rejected = request(address, "POST /subjects/e/versions", &[], &required)?.json()?;
+    let details = r#"; {oldSchemaVersion: 1}; {oldSchema: '{"type":"record","name":"R","fields":[]}'}; {validateFields: 'false', compatibility: 'BACKWARD'}]"#;
+    assert!(rejected["message"].as_str().is_some_and(|it| it.ends_with(details)), "{rejected}");
     let large = json!({ "schema": " ".repeat(1 << 20) + "\"int\"" }).to_string();
     for (line, header, body, code) in [
         ("POST /subjects/e/versions", ("content-type", "text/plain"), first.as_str(), 415),

@@ -5,8 +5,8 @@ use vltava_metadata::audit::Outcome;
 use vltava_metadata::security::{Operation, Resource};
 
 use super::{
-    Config, Mode, NewSchema, RegistryError, Request, Result, Schemas, SubjectVersion, Version,
-    unexpected,
+    Compatibility, Config, Mode, NewSchema, RegistryError, Request, Result, Schemas,
+    SubjectVersion, Version, unexpected,
 };
 use crate::access::{Access, Action};
 
@@ -14,6 +14,14 @@ impl Schemas {
     /// Registers a schema, or returns the version that has it already. Errors: `InvalidSchema`, `TooLarge`,
     /// `Incompatible`, `NotPermitted`.
     pub async fn register(&self, subject: &str, schema: NewSchema) -> Result<SubjectVersion> {
+        let mut result = self.submit(subject, schema).await;
+        if let Err(RegistryError::Incompatible { problems, .. }) = &mut result {
+            problems.retain(|it| !Compatibility::is_detail(it));
+        }
+        result
+    }
+
+    pub(super) async fn submit(&self, subject: &str, schema: NewSchema) -> Result<SubjectVersion> {
         // Serializers register their schemas whenever they start.
         let action = action("schema.register", Some(subject)).routine();
         let request = |it: &Self| it.with_schema(subject, schema, Purpose::Register);
@@ -44,13 +52,35 @@ impl Schemas {
 
     /// Sets the values that `config` has, and keeps the others.
     pub async fn set_config(&self, scope: Option<&str>, config: Config) -> Result<()> {
+        self.update_config(scope, config, Vec::new()).await.map(drop)
+    }
+
+    /// Like [`set_config`](Self::set_config), but also removes the fields with the JSON names in `unset`, and
+    /// returns the scope's own configuration. Before cluster version 6, it removes none, and returns
+    /// `config`.
+    pub async fn update_config(
+        &self,
+        scope: Option<&str>,
+        config: Config,
+        unset: Vec<String>,
+    ) -> Result<Config> {
         // The other values are free text, and the rules among them may hold credentials.
         let action = action("schema.configure", scope).with(serde_json::json!({
             "compatibility": config.compatibility_level,
             "normalize": config.normalize,
             "others": config.other.keys().collect::<Vec<_>>(),
         }));
-        self.configure(action, scope, |scope| Change::SetConfig { scope, config }).await.map(drop)
+        if !self.access.node.registry.has_version_6() {
+            let change = |scope| Change::SetConfig { scope, config: config.clone() };
+            self.configure(action, scope, change).await?;
+            return Ok(config);
+        }
+        let action = if unset.is_empty() { action } else { action.and("unset", unset.clone()) };
+        let change = |scope| Change::UpdateConfig { scope, config, unset };
+        match self.configure(action, scope, change).await? {
+            Response::Config(config) => Ok(config),
+            _ => Err(unexpected()),
+        }
     }
 
     /// Returns the deleted configuration. Errors: `SubjectNotFound` if a subject has none.

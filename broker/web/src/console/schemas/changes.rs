@@ -237,8 +237,9 @@ impl Change for DeleteSchema {
 impl DeleteSchema {
     /// Fails if a version that stays refers to this one. The registry checks it again, for all subjects.
     async fn check_unused(&self, registry: &Schemas, target: &Listed) -> Result<(), ApiError> {
-        let users =
-            registry.referenced_by(&target.subject, Version::Number(target.version)).await?;
+        let users = registry
+            .referenced_by(&target.subject, Version::Number(target.version), Deleted::Exclude)
+            .await?;
         let stays = |it: &&Listed| self.version.is_some() || it.subject != target.subject;
         let Some(user) = users.iter().find(stays) else { return Ok(()) };
         Err(ApiError::Conflict(format!(

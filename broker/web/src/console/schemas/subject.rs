@@ -123,7 +123,8 @@ pub(super) async fn subject(
     };
     let number = Version::Number(shown.version);
     let mut referenced_by =
-        optional(registry.referenced_by(&subject, number).await)?.unwrap_or_default();
+        optional(registry.referenced_by(&subject, number, Deleted::Exclude).await)?
+            .unwrap_or_default();
     let (compatibility, is_inherited) = level(&registry, Some(&subject)).await?;
     let (version_count, referenced_by_count) = (versions.len(), referenced_by.len());
     versions.truncate(VERSIONS_MAX);

@@ -74,7 +74,7 @@ impl Call {
             context: context.map(prefix_of_context),
             segments,
             query,
-            body,
+            body: to_utf8(body)?,
         })
     }
 
@@ -169,6 +169,19 @@ fn prefix_of_context(name: &str) -> String {
     format!(":.{}:", name.strip_prefix('.').unwrap_or(name))
 }
 
+/// JSON in UTF-16 begins with a byte order mark, or with a character that has a zero byte.
+fn to_utf8(body: Bytes) -> Result<Bytes, RestError> {
+    let unit: fn([u8; 2]) -> u16 = match body[..] {
+        [0xfe, 0xff, ..] | [0, _, ..] => u16::from_be_bytes,
+        [0xff, 0xfe, ..] | [_, 0, ..] => u16::from_le_bytes,
+        _ => return Ok(body),
+    };
+    let units = body.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
+    let text: Result<String, _> =
+        char::decode_utf16(units.skip_while(|it| *it == 0xfeff)).collect();
+    text.map(Bytes::from).map_err(RestError::malformed)
+}
+
 fn object(json: &[u8]) -> Result<Value, RestError> {
     if json.len() > OBJECT_BYTES_MAX {
         return Err(RestError::too_large(OBJECT_BYTES_MAX));
@@ -193,9 +206,10 @@ fn schema(json: &[u8]) -> Result<NewSchema, RestError> {
         rule_set: object(body.rule_set)?,
         schema: body.schema.unwrap_or_default(),
     };
-    // Clients send 0 or -1 for none.
-    let positive = |number: Option<Number>| number.map(|it| it.0).filter(|number| *number > 0);
-    let (id, version) = (positive(body.id).map(i32::unsigned_abs), positive(body.version));
+    // Clients send 0 for none, and also -1 for no id.
+    let id = body.id.map(|it| it.0).filter(|id| *id > 0).map(i32::unsigned_abs);
+    let version =
+        body.version.map(|it| it.0).filter(|it| *it > 0 || *it == NewSchema::NEXT_VERSION);
     Ok(NewSchema { definition, id, version, normalize: false })
 }
 
@@ -226,6 +240,16 @@ mod tests {
             (&format!(r#"{{"references":[{}]}}"#, reference.repeat(1001).trim_matches(',')), 400),
         ] {
             assert_eq!(schema(body.as_bytes()).unwrap_err().code, code, "{body:.80}");
+        }
+    }
+
+    #[test]
+    fn body_may_be_in_utf_16() {
+        for text in ["{\"ř\":1}", "\u{feff}{\"ř\":1}"] {
+            for bytes in [u16::to_be_bytes, u16::to_le_bytes] {
+                let body: Vec<u8> = text.encode_utf16().flat_map(bytes).collect();
+                assert_eq!(to_utf8(body.into()).unwrap(), "{\"ř\":1}");
+            }
         }
     }
 

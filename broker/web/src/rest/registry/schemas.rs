@@ -7,6 +7,7 @@ use vltava_schemas::SchemaType;
 use super::Answer;
 use super::call::Call;
 use super::shown::{Shown, json, page};
+use crate::rest::error::RestError;
 
 /// The versions of all subjects with a prefix.
 pub(super) async fn all(call: &Call) -> Answer {
@@ -28,15 +29,16 @@ pub(super) async fn types(_: &Call) -> Answer {
 }
 
 /// The schema with the id or the GUID of the path.
-async fn find(call: &Call) -> Result<Stored, RegistryError> {
+async fn find(call: &Call) -> Result<Stored, RestError> {
     let (text, key) = if let Some(guid) = call.segment("guid") {
         (guid, guid.parse().map(SchemaKey::Guid).ok())
     } else {
         let id = call.segment("id").unwrap_or_default();
-        (id, id.parse().map(SchemaKey::Id).ok())
+        let number: i32 = id.parse().map_err(|_| RestError::path_not_found())?;
+        (id, u32::try_from(number).map(SchemaKey::Id).ok())
     };
     let key = key.ok_or_else(|| RegistryError::IdNotFound(text.to_owned()))?;
-    call.schemas.schema(key, &call.subject()).await
+    Ok(call.schemas.schema(key, &call.subject()).await?)
 }
 
 /// One schema, also if it is soft deleted.
@@ -53,7 +55,7 @@ pub(super) async fn text(call: &Call) -> Answer {
     Ok(Shown::new(call, &find(call).await?.version).await?.schema.into_owned().into_bytes())
 }
 
-async fn usages(call: &Call, deleted: Deleted) -> Result<Vec<Listed>, RegistryError> {
+async fn usages(call: &Call, deleted: Deleted) -> Result<Vec<Listed>, RestError> {
     let mut usages = find(call).await?.usages;
     usages.retain(|usage| deleted.admits(usage.is_deleted));
     Ok(usages)

@@ -46,19 +46,31 @@ pub(super) async fn version(_: &Call) -> Answer {
     json(&json!({ "version": env!("CARGO_PKG_VERSION"), "commitId": "vltava" }))
 }
 
+pub(super) async fn deployment(_: &Call) -> Answer {
+    json(&json!({ "attributes": [] }))
+}
+
 pub(super) async fn config(call: &Call) -> Answer {
     json(&call.schemas.config(Some(&call.scope()), call.flag("defaultToGlobal")).await?)
 }
 
-/// Sets the fields of the body, and repeats them.
+/// Sets the fields of the body, removes those that are null, and returns the result.
 pub(super) async fn set_config(call: &Call) -> Answer {
-    let (config, repeated) = parse_config(&call.object()?)?;
-    call.schemas.set_config(Some(&call.scope()), config).await?;
-    json(&repeated)
+    let (config, unset) = parse_config(&call.object()?)?;
+    let mut own = call.schemas.update_config(Some(&call.scope()), config, unset).await?;
+    let level = own.compatibility_level.take();
+    own.other.extend(level.map(|level| ("compatibility".to_owned(), json!(level))));
+    json(&own)
 }
 
-/// The configuration of a request, and the fields that it consists of.
-fn parse_config(body: &Value) -> Result<(Config, Value), RestError> {
+/// The configuration of a request, and the names of the fields that it removes.
+fn parse_config(body: &Value) -> Result<(Config, Vec<String>), RestError> {
+    let is_null = |name: &&str| body.get(*name).is_some_and(Value::is_null);
+    let mut unset: Vec<_> =
+        FIELDS.iter().map(|it| it.0).filter(is_null).map(String::from).collect();
+    if is_null(&"compatibility") {
+        unset.push("compatibilityLevel".to_owned());
+    }
     let mut known = json!({});
     for (name, has_type) in FIELDS.into_iter().filter(|(name, _)| !body[name].is_null()) {
         if !has_type(&body[name]) {
@@ -66,14 +78,13 @@ fn parse_config(body: &Value) -> Result<(Config, Value), RestError> {
         }
         known[name] = body[name].clone();
     }
-    let mut config: Config = serde_json::from_value(known.clone()).map_err(RestError::malformed)?;
+    let mut config: Config = serde_json::from_value(known).map_err(RestError::malformed)?;
     // The second name is that of `GET`. Confluent's registry ignores it, and reports a success.
     let levels = ["compatibility", "compatibilityLevel"].map(|name| &body[name]);
     if let Some(level) = levels.into_iter().find(|level| !level.is_null()) {
         config.compatibility_level = Some(level.as_str().unwrap_or_default().parse()?);
-        known["compatibility"] = json!(config.compatibility_level);
     }
-    Ok((config, known))
+    Ok((config, unset))
 }
 
 /// Returns what was deleted.
@@ -89,8 +100,16 @@ pub(super) async fn mode(call: &Call) -> Answer {
     with_mode(call.schemas.mode(Some(&call.scope()), call.flag("defaultToGlobal")).await?)
 }
 
+/// Sets the mode, or removes it if it is null.
 pub(super) async fn set_mode(call: &Call) -> Answer {
-    let mode = call.object()?["mode"].as_str().ok_or(RegistryError::InvalidMode)?.parse()?;
+    let body = call.object()?;
+    if body.get("mode").is_some_and(Value::is_null) {
+        return match call.schemas.delete_mode(Some(&call.scope())).await {
+            Ok(_) | Err(RegistryError::SubjectNotFound(_)) => json(&json!({ "mode": null })),
+            Err(error) => Err(error.into()),
+        };
+    }
+    let mode = body["mode"].as_str().ok_or(RegistryError::InvalidMode)?.parse()?;
     call.schemas.set_mode(Some(&call.scope()), mode, call.flag("force")).await?;
     with_mode(mode)
 }
@@ -124,11 +143,12 @@ mod tests {
     #[test]
     fn configuration_keeps_known_fields_and_refuses_invalid_ones() {
         let body = json!({ "compatibility": "full", "normalize": true, "alias": "a", "other": 1 });
-        let (config, repeated) = parse_config(&body).unwrap();
-        assert_eq!(repeated, json!({ "compatibility": "FULL", "normalize": true, "alias": "a" }));
+        let (config, unset) = parse_config(&body).unwrap();
+        assert!(unset.is_empty());
         assert_eq!((config.compatibility_level, config.normalize), (Some(Level::Full), Some(true)));
         assert_eq!(json!(config.other), json!({ "alias": "a" }));
-        assert_eq!(parse_config(&json!({ "compatibility": null })).unwrap().0, Config::default());
+        let cleared = parse_config(&json!({ "compatibility": null, "alias": null })).unwrap();
+        assert_eq!(cleared, (Config::default(), vec!["alias".into(), "compatibilityLevel".into()]));
         for (body, code) in [
             (json!({ "compatibility": "ALL" }), 42_203),
             (json!({ "compatibilityLevel": 1 }), 42_203),

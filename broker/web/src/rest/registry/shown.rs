@@ -68,8 +68,9 @@ impl<'a> Shown<'a> {
                 shown.schema = serialized.expect("it is Protobuf").into();
             }
             (Some("resolved"), SchemaType::Avro) if !shown.references.is_empty() => {
-                let reason = "format=resolved is not supported: fetch the references".to_owned();
-                return Err(RegistryError::NotPermitted(reason).into());
+                let schema = call.schemas.parse(of).await?;
+                let resolved = call.api.compute(move || schema.resolved()).await;
+                shown.schema = resolved.map_err(RegistryError::from)?.into();
             }
             _ => {}
         }

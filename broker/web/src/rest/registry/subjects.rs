@@ -24,19 +24,27 @@ pub(super) async fn versions(call: &Call) -> Answer {
     page(call, versions.iter().map(|it| number(it).into()).collect())
 }
 
-async fn find(call: &Call) -> Result<SubjectVersion, RegistryError> {
-    let version = call.version()?.unwrap_or(Version::Latest);
-    call.schemas.version(&call.subject(), version, call.deleted()).await
+/// The version of the path. `latest` never means a soft deleted one.
+async fn find(call: &Call, deleted: Deleted) -> Result<SubjectVersion, RegistryError> {
+    let (subject, version) = (call.subject(), call.version()?.unwrap_or(Version::Latest));
+    let found = call.schemas.version(&subject, version, deleted).await?;
+    if version != Version::Latest || !found.is_deleted {
+        return Ok(found);
+    }
+    match call.schemas.version(&subject, version, Deleted::Exclude).await {
+        Err(RegistryError::SubjectNotFound(_)) => Err(RegistryError::VersionNotFound(-1)),
+        live => live,
+    }
 }
 
 /// One version.
 pub(super) async fn version(call: &Call) -> Answer {
-    json(&Shown::new(call, &find(call).await?).await?)
+    json(&Shown::new(call, &find(call, call.deleted()).await?).await?)
 }
 
 /// The text of one version.
 pub(super) async fn text(call: &Call) -> Answer {
-    Ok(Shown::new(call, &find(call).await?).await?.schema.into_owned().into_bytes())
+    Ok(Shown::new(call, &find(call, call.deleted()).await?).await?.schema.into_owned().into_bytes())
 }
 
 /// The latest version whose metadata has the properties `key=…&value=…`.
@@ -49,8 +57,8 @@ pub(super) async fn version_with(call: &Call) -> Answer {
 
 /// The ids of the schemas that refer to a version.
 pub(super) async fn referenced_by(call: &Call) -> Answer {
-    let version = call.version()?.unwrap_or(Version::Latest);
-    let referring = call.schemas.referenced_by(&call.subject(), version).await?;
+    let version = Version::Number(find(call, Deleted::Include).await?.version);
+    let referring = call.schemas.referenced_by(&call.subject(), version, call.deleted()).await?;
     let mut ids: Vec<_> = referring.iter().map(|it| it.id).collect();
     ids.sort_unstable();
     ids.dedup();
@@ -65,7 +73,7 @@ pub(super) async fn lookup(call: &Call) -> Answer {
 
 /// Registers the schema of the body, unless the subject has it.
 pub(super) async fn register(call: &Call) -> Answer {
-    let registered = call.schemas.register(&call.subject(), call.schema()?).await?;
+    let registered = call.schemas.register_over_http(&call.subject(), call.schema()?).await?;
     if !call.is_lenient {
         return json(&json!({ "id": registered.id }));
     }
@@ -85,7 +93,8 @@ pub(super) async fn delete(call: &Call) -> Answer {
 /// is in a field of its own, and old clients get it only with `verbose`.
 pub(super) async fn check(call: &Call) -> Answer {
     let is_verbose = call.flag("verbose");
-    let checked = call.schemas.check(&call.subject(), call.schema()?, call.version()?).await;
+    let checked =
+        call.schemas.check_over_http(&call.subject(), call.schema()?, call.version()?).await;
     let Compatibility { problems, warnings } = match checked {
         Err(invalid @ RegistryError::InvalidSchema(_)) if is_verbose => {
             Compatibility { problems: vec![invalid.to_string()], warnings: Vec::new() }
