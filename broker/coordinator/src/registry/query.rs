@@ -122,7 +122,8 @@ impl Registry {
                 Response::Listed(self.list(prefix, *deleted, *is_latest_only))
             }
             Query::Versions { subject, deleted } => {
-                self.select(subject, Version::Latest, *deleted)?;
+                let visible = if *deleted == Deleted::Only { Deleted::Include } else { *deleted };
+                self.select(subject, Version::Latest, visible)?;
                 let versions = self.versions(subject, *deleted);
                 Response::Listed(versions.map(SubjectVersion::listed).collect())
             }

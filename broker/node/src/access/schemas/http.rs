@@ -68,7 +68,7 @@ impl Schemas {
         let old = self.version(&subject, Version::Number(number), Deleted::Include).await;
         let Ok(old) = old else { return };
         let text = &old.definition.schema;
-        let end = (0..=OLD_SCHEMA_BYTES_MAX).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
+        let end = text.floor_char_boundary(OLD_SCHEMA_BYTES_MAX);
         let detail = if end == text.len() {
             format!("{{oldSchema: '{text}'}}")
         } else {

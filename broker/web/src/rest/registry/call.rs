@@ -176,7 +176,7 @@ fn to_utf8(body: Bytes) -> Result<Bytes, RestError> {
         [0xff, 0xfe, ..] | [_, 0, ..] => u16::from_le_bytes,
         _ => return Ok(body),
     };
-    let units = body.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
+    let units = body.as_chunks::<2>().0.iter().copied().map(unit);
     let text: Result<String, _> =
         char::decode_utf16(units.skip_while(|it| *it == 0xfeff)).collect();
     text.map(Bytes::from).map_err(RestError::malformed)
