@@ -38,9 +38,10 @@ class History:
     def body(self, may_change=True):
         """An earlier schema, or a change of one."""
         random = self.random
-        fields = random.choice(self.schemas[-3:])
+        fields, is_new = random.choice(self.schemas[-3:]), False
         if may_change and random.random() < 0.7:
             fields = self.format.changed(fields)
+            is_new = not any(len(it) == len(fields) and all(field in it for field in fields) for it in self.schemas)
             self.schemas.append(fields)
         body = {"schemaType": self.format.type}
         if not self.shared:
@@ -51,7 +52,8 @@ class History:
             body["schema"] = self.format.text(fields, "reference")
             version = random.choice([1, 1, -1])
             body["references"] = [{"name": self.format.reference_name(), "subject": self.shared, "version": version}]
-        if self.extra == "metadata" and random.random() < 0.5:
+        # Only a new schema is sent without metadata: see the differences.
+        if self.extra == "metadata" and (not is_new or random.random() < 0.5):
             body["metadata"] = {"properties": {"team": random.choice("xy")}}
         return body
 

@@ -3,6 +3,8 @@
 //! A version with the same definition is preferred. Otherwise the latest equivalent one is taken: it has the
 //! same [`lookup_text`](vltava_schemas::Schema::lookup_text), and its references and its property
 //! `confluent:version` count only if the request has any.
+//!
+//! If these rules find nothing, those of release 1.0 apply, so that an upgrade stops no producer.
 
 use std::sync::Arc;
 
@@ -24,7 +26,12 @@ impl Basis {
         if let Some(found) = with_definition(first).filter(|_| !self.normalize) {
             return Ok(Some(found.clone()));
         }
-        let (canonical, text) = self.canonical(parse)?;
+        let by_sent_text = || self.with_text(first, first, parse);
+        let (canonical, text) = match self.canonical(parse) {
+            Ok(canonical) => canonical,
+            // Another registry may have stored a text that our parser rejects.
+            Err(error) => return by_sent_text().cloned().map(Some).ok_or(error),
+        };
         let found = self.wanted.iter().find_map(|it| {
             let (metadata, rule_set) = (it.metadata.clone(), it.rule_set.clone());
             let wanted = Definition { metadata, rule_set, ..canonical.clone() };
@@ -36,7 +43,32 @@ impl Basis {
                 found.map(|(stored, _)| stored)
             })
         });
-        Ok(found.cloned())
+        let found = found.or_else(by_sent_text);
+        Ok(found.or_else(|| self.with_text(&canonical, first, parse)).cloned())
+    }
+
+    /// The latest version with the text and the references of `wanted`, and the metadata and the rules of
+    /// `sent`. Outside an import, any match if `sent` has none.
+    fn with_text(
+        &self,
+        wanted: &Definition,
+        sent: &Definition,
+        parse: Parse<'_>,
+    ) -> Option<&SubjectVersion> {
+        let admits = |asked: Option<&Value>, stored: Option<&Value>| {
+            asked == stored || asked.is_none() && self.id.is_none()
+        };
+        let found = self.candidates.iter().find(|(version, source)| {
+            let stored = &*version.definition;
+            // The text of another registry need not be our canonical one.
+            let is_foreign = version.timestamp.is_none();
+            (wanted.schema_type, &wanted.references) == (stored.schema_type, &stored.references)
+                && admits(sent.metadata.as_ref(), stored.metadata.as_ref())
+                && admits(sent.rule_set.as_ref(), stored.rule_set.as_ref())
+                && (wanted.schema == stored.schema
+                    || is_foreign && parse(source).is_ok_and(|it| it.text() == wanted.schema))
+        });
+        found.map(|(version, _)| version)
     }
 
     /// The definition to store, and the text by which it is compared.
@@ -51,7 +83,8 @@ impl Basis {
             definition.references.sort_unstable();
             definition.references.dedup();
             let imports = self.source.imports.clone();
-            parsed = parse(&Source { definition: Arc::new(definition.clone()), imports })?;
+            let normalized = Source { definition: Arc::new(definition.clone()), imports };
+            parsed = parse(&normalized).unwrap_or(parsed);
         } else {
             parsed.text().clone_into(&mut definition.schema);
         }

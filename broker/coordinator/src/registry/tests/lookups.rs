@@ -62,12 +62,28 @@ fn requested_version_becomes_a_property() {
 }
 
 #[test]
-fn schema_without_metadata_is_found_with_that_of_the_latest_version() {
+fn schema_without_metadata_is_found_with_any() {
     let mut scene = Scene::default();
     scene.register("s", with_property(record(&["a"]), "team", "x")).unwrap();
     assert_eq!(lookup(&scene, "s", record(&["a"])), Ok(Some(1)));
     let metadata = Some(json!({ "properties": { "team": "x" }, "tags": {}, "sensitive": null }));
     assert_eq!(lookup(&scene, "s", Definition { metadata, ..record(&["a"]) }), Ok(Some(1)));
     scene.register("s", with_property(record(&[]), "team", "y")).unwrap();
-    assert_eq!(lookup(&scene, "s", record(&["a"])), Ok(None));
+    assert_eq!(lookup(&scene, "s", record(&["a"])), Ok(Some(1)));
+    assert_eq!(scene.register("s", record(&["a"])), Ok((1, 1)));
+    assert_eq!(lookup(&scene, "s", with_property(record(&["a"]), "team", "y")), Ok(None));
+}
+
+#[test]
+fn stored_text_is_found_with_normalization() {
+    let mut scene = Scene::default();
+    let unsorted = Definition::new(SchemaType::Json, r#"{"type":"string","title":"t"}"#);
+    scene.register("unsorted", unsorted.clone()).unwrap();
+    let key = r#"{"keytype":"SCHEMA","subject":"invalid","version":1,"magic":1}"#;
+    scene.append(key, Some(r#"{"id":2,"schema":"\"unknown\""}"#));
+    let config = Config { normalize: Some(true), ..Config::default() };
+    scene.change(&Change::SetConfig { scope: None, config }).unwrap();
+    assert_eq!(lookup(&scene, "unsorted", unsorted), Ok(Some(1)));
+    assert_eq!(lookup(&scene, "invalid", avro(r#""unknown""#)), Ok(Some(1)));
+    assert_eq!(lookup(&scene, "invalid", avro(r#""other""#)), Err(42201));
 }
