@@ -20,6 +20,10 @@ pub(super) async fn versions(call: &Call) -> Answer {
     let is_signed = call.flag("deletedAsNegative");
     let deleted = if is_signed { Deleted::Include } else { call.deleted() };
     let versions = call.schemas.versions(&call.subject(), deleted).await?;
+    // The sign alone does not make a soft deleted subject visible.
+    if call.deleted() == Deleted::Exclude && versions.iter().all(|it| it.is_deleted) {
+        return Err(RegistryError::SubjectNotFound(call.subject()).into());
+    }
     let number = |it: &Listed| if is_signed && it.is_deleted { -it.version } else { it.version };
     page(call, versions.iter().map(|it| number(it).into()).collect())
 }
