@@ -209,6 +209,7 @@ fn only_the_raft_adapter_names_the_raft_crate() {
 #[test]
 fn only_listed_files_of_the_product_read_the_environment() {
     let readers = [
+        "broker/cli/src/admin/locate.rs",
         "broker/cli/src/serve.rs",
         "broker/cli/src/user.rs",
         "broker/fixtures/rust/src/lib.rs",
