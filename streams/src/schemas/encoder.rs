@@ -114,7 +114,7 @@ impl OutputSchema {
             let message = schema.message_of(payload)?;
             match (schema.schema_type(), own.schema_type(), schema.name(message)) {
                 (SchemaType::Avro, SchemaType::Avro, _) => {
-                    known.names = schema.branches(payload)?
+                    known.names = schema.branches(payload)?;
                 }
                 (SchemaType::Protobuf, SchemaType::Protobuf, Some(name)) => {
                     let needs_name = match own.find_message(name) {
