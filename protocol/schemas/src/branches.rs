@@ -13,6 +13,8 @@ pub struct Branches {
     /// The places of parts whose branches were lost. A value in them is an error if it is the JSON of
     /// several branches, as `5` is of `int` and `long`.
     pub lost: Vec<String>,
+    /// Whether a float in those parts may have lost its point, as 5.0 does when it becomes a number of SQL.
+    pub has_trimmed_floats: bool,
     /// Whether any other value that fits two named types becomes the first, as in release 1.0.
     pub takes_first: bool,
 }

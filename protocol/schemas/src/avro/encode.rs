@@ -382,7 +382,7 @@ impl<'a> Encoder<'a> {
             };
             let is_tie = rank == chosen.0 && own.named.is_some() && other.named.is_some();
             let is_rival = if is_lost {
-                is_tie || can_print(other, rank, json)
+                is_tie || self.can_print(other, rank, json)
             } else {
                 is_tie && !self.known.takes_first
             };
@@ -401,6 +401,19 @@ impl<'a> Encoder<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Whether a branch of this [rank](Self::rank) can have become `json`. The decoder never shows a double
+    /// as `5`, or a record without one of its fields.
+    fn can_print(&self, branch: &Node, rank: u8, json: &Json<'_>) -> bool {
+        match (json, &branch.kind) {
+            (Json::Number(_), Kind::Int | Kind::Long) => rank <= 2,
+            (Json::Number(digits), Kind::Float | Kind::Double) => {
+                self.known.has_trimmed_floats || digits.contains(['.', 'e', 'E'])
+            }
+            (_, Kind::Record(_)) => rank == 1,
+            _ => true,
+        }
     }
 
     /// The rank and the value inside `json`, if that is tagged with the name of `branch`.
@@ -492,17 +505,6 @@ impl<'a> Encoder<'a> {
     fn bytes(&mut self, bytes: &[u8]) {
         self.long(bytes.len() as i64);
         self.out.extend_from_slice(bytes);
-    }
-}
-
-/// Whether a branch of this [rank](Encoder::rank) can be decoded to `json`. A double is never shown as `5`,
-/// and a record never without one of its fields.
-fn can_print(branch: &Node, rank: u8, json: &Json<'_>) -> bool {
-    match (json, &branch.kind) {
-        (Json::Number(_), Kind::Int | Kind::Long) => rank <= 2,
-        (Json::Number(digits), Kind::Float | Kind::Double) => digits.contains(['.', 'e', 'E']),
-        (_, Kind::Record(_)) => rank == 1,
-        _ => true,
     }
 }
 

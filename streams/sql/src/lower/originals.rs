@@ -113,6 +113,8 @@ pub(super) fn branches_of(
         else {
             if original.may_have_branches && !slots[*field].is_null() {
                 known.lost.push(original.place.clone());
+                // Only a `*` keeps the digits of its record's JSON.
+                known.has_trimmed_floats |= !original.place.is_empty();
             }
             continue;
         };

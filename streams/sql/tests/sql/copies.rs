@@ -123,6 +123,17 @@ fn value_whose_branch_is_lost_or_has_no_place_is_rejected() {
 }
 
 #[test]
+fn whole_double_never_becomes_a_long() {
+    let source = r#"{"type":"record","name":"R","fields":[{"name":"w","type":["long","double"]}]}"#;
+    let payloads = [5.0, 5.5_f64].map(|number| [&[2][..], &number.to_le_bytes()[..]].concat());
+    let cluster = cluster(SchemaType::Avro, [source; 2], &payloads);
+    assert_eq!(run(&cluster, "", "SELECT w FROM a").0, payloads);
+    let (values, reasons) = run(&cluster, "", "SELECT coalesce(w, w) AS w FROM a");
+    assert_eq!(values, payloads[1..]);
+    assert!(reasons[0].contains("fits both long and double"), "{reasons:?}");
+}
+
+#[test]
 fn statement_of_release_1_0_gives_plain_json_the_first_branch() {
     let mut cluster = Cluster::default();
     cluster.register("b-value", SchemaType::Avro, ENTRY);
