@@ -73,6 +73,30 @@ impl Parts {
         Ok(())
     }
 
+    /// Sets the slots of [`Member::Exact`] for nested values. The objects around them still have their JSON.
+    pub(super) fn read_nested_exact<'a>(&self, slots: &mut [Value<'a>], arena: &'a Arena) {
+        let find = |object: Value<'a>, name: &str| {
+            let Value::Json(_) = object else { return None };
+            let mut members = object.members('{', arena).ok()?.map_while(Result::ok);
+            members.find(|it| it.name(arena).is_ok_and(|own| own == name))
+        };
+        for (path, outer, exact) in &self.nested_exact {
+            let (mut value, mut is_negative) = (slots[*outer], false);
+            for name in path {
+                let member = find(value, name.as_str());
+                is_negative = member.is_some_and(|it| it.json.starts_with('-'));
+                value = member.and_then(|it| it.value(arena).ok()).unwrap_or(Value::Null);
+            }
+            slots[*exact] = match value {
+                Value::Text(text) if has_nanos(text) => value,
+                Value::Number(number) if is_negative && number.signum() == 0 => {
+                    Value::Text(NEGATIVE_ZERO)
+                }
+                _ => Value::Null,
+            };
+        }
+    }
+
     /// The name of a record's type, unless it is the one whose columns the statement has.
     fn other_type<'s>(
         &self,
@@ -145,6 +169,33 @@ pub(super) fn has_other_message(output: &Output, slots: &[Value<'_>], arena: &Ar
         !names.is_empty()
             && others.any(|(_, fields)| names.iter().all(|name| fields.contains(*name)))
     })
+}
+
+/// Fails if a `*` whose message is not known can be another message than the first. The JSON of a message
+/// has all its fields, also the absent ones.
+pub(super) fn check_messages(
+    output: &Output,
+    slots: &[Value<'_>],
+    arena: &Arena,
+) -> Result<(), Failure> {
+    for (original, (_, field)) in output.originals.iter().zip(&output.fields) {
+        let is_known = original.branches.as_ref().is_some_and(|it| !slots[it.0].is_null());
+        if is_known || original.other_messages.is_empty() || slots[*field].is_null() {
+            continue;
+        }
+        let members = slots[*field].members('{', arena)?.map_while(Result::ok);
+        let names: Vec<_> = members.filter_map(|it| it.name(arena).ok()).collect();
+        let same = original.other_messages.iter().find(|(_, fields)| {
+            fields.len() == names.len() && names.iter().all(|name| fields.contains(*name))
+        });
+        if let Some(other) = original.twin.as_ref().or(same.map(|(name, _)| name)) {
+            return Err(Failure::new(format_args!(
+                "the message of the row is not known, and may be {other}: select one with \
+                 TABLE(topic, message => 'name') or MESSAGE(topic, 'name')"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Whether the text of a time has digits after the microseconds.

@@ -13,7 +13,7 @@ use super::bytes::{
     NULL_GROUP, binary, gather, read_pair, read_result, topic_key, write_pair, write_result,
 };
 use super::keyed::NULL_KEY;
-use super::originals::{NEGATIVE_ZERO, branches_of, has_other_message};
+use super::originals::{NEGATIVE_ZERO, branches_of, check_messages, has_other_message};
 use super::reader::{Layout, Reader};
 use super::top::write_order;
 use super::{Branch, Lowering, Records, Row, Write, checked, millis_of, prune};
@@ -299,6 +299,10 @@ impl Writer {
         encoded.map_err(|error| {
             Failure::new(format_args!("the row does not match the schema of its topic: {error}"))
         })?;
+        // An older statement may be right, because its table may have only the first message.
+        if !self.output.takes_first_branch {
+            check_messages(&self.output, slots, arena)?;
+        }
         Ok(if self.output.is_dry { row.as_bytes() } else { out.finish() })
     }
 

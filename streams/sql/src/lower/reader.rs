@@ -62,6 +62,8 @@ pub(super) struct Parts {
     times: Vec<(Slot, bool)>,
     /// The name and the slot of each field that has a [`Member::Exact`], and the slot of that.
     pub(super) exact: Vec<(String, Slot, Slot)>,
+    /// The same for values inside a field or `_value`, with the names that lead from there to the value.
+    pub(super) nested_exact: Vec<(Vec<String>, Slot, Slot)>,
     pub(super) others: Vec<(Member, Slot)>,
 }
 
@@ -270,11 +272,17 @@ impl Parts {
             Type::Timestamp => Some((slot, false)),
             _ => None,
         };
-        let exact = others.iter().filter_map(|(member, slot)| match member {
-            Member::Exact(name) => Some((name.clone(), fields.as_ref()?.slot(name)?, *slot)),
-            _ => None,
-        });
-        let exact = exact.collect();
+        let value = others.iter().find(|it| it.0 == Member::Value).map(|(_, slot)| *slot);
+        let (mut exact, mut nested_exact) = (Vec::new(), Vec::new());
+        for (member, slot) in &others {
+            let Member::Exact(place) = member else { continue };
+            let path: Vec<_> = place.split('/').map(str::to_owned).collect();
+            match fields.as_ref().and_then(|it| it.slot(&path[0])) {
+                Some(field) if path.len() == 1 => exact.push((place.clone(), field, *slot)),
+                Some(field) => nested_exact.push((path[1..].to_vec(), field, *slot)),
+                None => nested_exact.extend(value.map(|value| (path, value, *slot))),
+            }
+        }
         Self {
             topic: topic.map(str::to_owned),
             schema: columns[record].schema.clone(),
@@ -283,6 +291,7 @@ impl Parts {
             times: fields.iter().flat_map(Fields::iter).filter_map(time).collect(),
             object: fields.map(|fields| (record, fields)),
             exact,
+            nested_exact,
             others,
         }
     }
@@ -344,6 +353,7 @@ impl Parts {
                 (Member::TypeAt(_) | Member::Branches | Member::Exact(_), _) => continue,
             };
         }
+        self.read_nested_exact(slots, arena);
         Ok(())
     }
 }

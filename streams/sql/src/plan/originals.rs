@@ -46,16 +46,20 @@ impl Binder<'_> {
             let needs_branches = name.is_none() || is_open && (reads_unions || target.has_unions());
             let source = self.place_in_record(*slot);
             let branches = source.clone().filter(|_| needs_branches);
-            let star = source.as_ref().filter(|_| name.is_none());
-            let schema = star.and_then(|(record, _)| self.columns[*record].schema.as_deref());
+            let input = source.as_ref().map(|(record, _)| &self.columns[*record]);
+            let star = input.filter(|it| name.is_none() && it.message.is_none());
+            let schema = star.and_then(|it| it.schema.as_deref());
             let other_messages = schema.map(Schema::other_messages).unwrap_or_default();
+            let twin = schema.and_then(Schema::twin);
             let can_be_inexact = match ty.as_deref() {
                 Some(Type::Timestamp | Type::Time | Type::Float | Type::Double) => true,
                 Some(Type::Any) => reads_unions,
-                _ => false,
+                Some(_) => false,
+                // The fields of `_value` have no declared types.
+                None => input.is_some_and(|it| it.schema.is_some()),
             };
             let exact = source.filter(|_| can_be_inexact).and_then(|(record, place)| {
-                let field = place.strip_prefix('/').filter(|field| !field.contains(['/', '~']))?;
+                let field = place.strip_prefix('/').filter(|field| !field.contains('~'))?;
                 Some(self.member(record, &Member::Exact(field.to_owned())))
             });
             output.originals.push(Original {
@@ -65,6 +69,7 @@ impl Binder<'_> {
                 may_have_branches: is_open && reads_unions,
                 exact,
                 other_messages,
+                twin,
             });
         }
         // A group keeps its keys, but nothing else of its records.

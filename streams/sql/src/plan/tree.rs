@@ -136,6 +136,7 @@ pub(crate) enum Member {
     /// value, unless that is the declared one. NULL if they are not known.
     Branches,
     /// What a field is written as if its value in SQL is not exact: a time with nanoseconds, or -0.0.
+    /// Slashes separate the names of nested fields.
     Exact(String),
 }
 
@@ -371,6 +372,8 @@ pub(crate) struct Original {
     pub(crate) exact: Option<Slot>,
     /// Of a `*`: see [`Schema::other_messages`].
     pub(crate) other_messages: Vec<(String, BTreeSet<String>)>,
+    /// Of a `*`: see [`Schema::twin`].
+    pub(crate) twin: Option<String>,
 }
 
 impl Node {

@@ -158,6 +158,39 @@ fn named_column_keeps_the_sign_of_zero() {
 }
 
 #[test]
+fn nested_field_keeps_the_sign_of_zero() {
+    let target = r#"{"type":"record","name":"R","fields":[{"name":"x","type":"double"}]}"#;
+    let source =
+        format!(r#"{{"type":"record","name":"O","fields":[{{"name":"r","type":{target}}}]}}"#);
+    let payloads = [-0.0, 0.0, -1.5_f64].map(|number| number.to_le_bytes().to_vec());
+    let cluster = cluster(SchemaType::Avro, [source.as_str(), target], &payloads);
+    for query in [
+        "SELECT r.x AS x FROM a",
+        "SELECT _value.r.x AS x FROM a",
+        "SELECT s.x AS x FROM (SELECT r AS s FROM a)",
+        "SELECT DISTINCT ON (_offset) r.x AS x FROM a",
+    ] {
+        assert_eq!(run(&cluster, "", query).0, payloads, "{query}");
+    }
+}
+
+#[test]
+fn row_of_a_looked_up_table_never_becomes_a_message_with_the_same_fields() {
+    let twins =
+        "syntax = 'proto3'; message Credit { int64 id = 1; } message Debit { int64 id = 1; }";
+    let mut cluster = cluster(SchemaType::Protobuf, [twins; 2], &[]);
+    cluster.send("a", TestRecord::new("k", [&wire::prefix(1)[..], ORDER].concat()));
+    cluster.send("s", TestRecord::new("k", "{}"));
+    let query =
+        |table: &str| format!("SELECT t.* FROM s JOIN TABLE({table}) AS t ON t._key = s._key");
+    let (values, reasons) = run(&cluster, "", &query("a"));
+    assert!(values.is_empty() && reasons[0].contains("may be Debit"), "{values:?}, {reasons:?}");
+    assert_eq!(run(&cluster, "", &query("a, message => 'Debit'")).0, [ORDER]);
+    cluster.takes_first_branch = true;
+    assert_eq!(run(&cluster, "", &query("a")).0, [[0, 8, 7]]);
+}
+
+#[test]
 fn other_message_in_a_table_that_is_looked_up_is_rejected() {
     let mut cluster = cluster(SchemaType::Protobuf, [SHOP; 2], &[]);
     cluster.send("a", TestRecord::new("k", [&wire::prefix(1)[..], ORDER].concat()));
