@@ -102,11 +102,12 @@ impl OutputSchema {
     }
 
     /// The types that `json` keeps. `input` is the payload from which the task has made it, if that is known.
-    /// Only a value that is unchanged has the types of its input.
+    /// Only a value that is unchanged has the types of its input. One that `is_decoded` may come from another
+    /// record, such as a row of a table, so an input without branches says nothing about it.
     fn types(
         &self,
         (encoder, json): (&Encoder, &[u8]),
-        input: Option<(&Schema, &[u8])>,
+        (input, is_decoded): (Option<(&Schema, &[u8])>, bool),
         scratch: &mut Vec<u8>,
     ) -> Result<Branches, DataError> {
         let (own, mut known) = (&encoder.registered.schema, Branches::default());
@@ -127,7 +128,8 @@ impl OutputSchema {
                 }
                 _ => {}
             }
-            if known.names.is_empty() {
+            let has_choice = own.has_unions() || encoder.twin.is_some();
+            if known.names.is_empty() && !(has_choice && is_decoded) {
                 return Ok(known);
             }
             scratch.clear();
@@ -338,7 +340,7 @@ impl RecordEncoder {
                         _ => None,
                     };
                     if input.is_some() || *is_decoded {
-                        let known = schema.types((encoder, json), input, scratch);
+                        let known = schema.types((encoder, json), (input, *is_decoded), scratch);
                         known.and_then(|known| encoder.typed_json(json, &known, out))
                     } else {
                         encoder.json(json, out)

@@ -119,6 +119,28 @@ fn unchanged_value_keeps_its_type_or_is_rejected_after_a_repartition() {
 }
 
 #[test]
+fn decoded_row_of_a_table_never_gets_a_guessed_branch() {
+    let t = topology();
+    let amounts = t.global_table("amounts", (utf8(), decoded(json())));
+    t.stream("in", (utf8(), decoded(json())))
+        .join_global(
+            "amounts",
+            &amounts,
+            |it, key| key.text(it.key),
+            decoded(json()),
+            |_, amount, out| amount.into_iter().for_each(|it| out.text(it.text())),
+        )
+        .to_encoded("out", (Encoding::unchanged(), Encoding::latest()));
+    let mut driver = TestDriver::new(t.build().unwrap());
+    driver.register("out-value", SchemaType::Avro, r#"["int","long"]"#);
+    driver.register("in-value", SchemaType::Avro, AVRO);
+    driver.send("amounts", TestRecord::new("k", driver.encode("out-value", r#"{"long":5}"#)));
+    driver.send("in", TestRecord::new("k", driver.encode("in-value", ORDER)));
+    assert!(driver.read("out").is_empty());
+    assert!(reasons(&mut driver)[0].contains("fits both int and long"));
+}
+
+#[test]
 fn tables_have_decoded_rows_and_deletions() {
     let t = topology();
     let orders = t.global_table("orders", (utf8(), decoded(json())));
