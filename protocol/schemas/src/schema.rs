@@ -398,13 +398,14 @@ impl Schema {
         &self,
         message: MessageId,
         json: &[u8],
+        known: &Branches,
         out: &mut Vec<u8>,
     ) -> Result<(), DataError> {
         match &self.0 {
-            Format::Avro(schema) => append(out, |out| {
-                schema.encode(json, avro::Dialect::Standard, &Branches::default(), out)
-            }),
-            Format::Json(_) | Format::Protobuf(_) => self.encode(message, json, out),
+            Format::Avro(schema) => {
+                append(out, |out| schema.encode(json, avro::Dialect::Standard, known, out))
+            }
+            Format::Json(_) | Format::Protobuf(_) => self.encode_typed(message, json, known, out),
         }
     }
 }

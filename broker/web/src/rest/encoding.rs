@@ -15,7 +15,7 @@ use vltava_node::access::schema_decoder::Side;
 use vltava_node::access::schemas::{
     Definition, Deleted, NewSchema, RegistryError, SchemaKey, Schemas, SubjectVersion,
 };
-use vltava_schemas::{MessageId, Schema, wire};
+use vltava_schemas::{Branches, MessageId, Schema, wire};
 
 use super::Api;
 use super::body::BODY_BYTES_MAX;
@@ -84,6 +84,8 @@ pub(super) enum Encoding {
 pub(super) struct Unencoded {
     pub(super) draft: Draft,
     pub(super) data: [Option<Bytes>; 2],
+    /// The branches of their unions, as a read shows them.
+    pub(super) branches: [Option<Bytes>; 2],
 }
 
 /// The part of `body` that `data` was parsed from. Serde has turned a null into `None`.
@@ -249,13 +251,20 @@ impl Encoding {
         }
     }
 
-    pub(super) fn bytes(&self, json: &[u8]) -> Result<Vec<u8>, RestError> {
+    /// `branches` is the JSON of [`Branches::names`].
+    pub(super) fn bytes(&self, json: &[u8], branches: Option<&[u8]>) -> Result<Vec<u8>, RestError> {
         match self {
             Self::Plain(format) => format.read(str::from_utf8(json).map_err(RestError::malformed)?),
             Self::Schema { version, schema, message, is_standard } => {
-                let encode = if *is_standard { Schema::encode_standard } else { Schema::encode };
+                let mut known = Branches::default();
+                if let Some(branches) = branches {
+                    known.names = serde_json::from_slice(branches)
+                        .map_err(|error| RestError::conversion(format!("its branches: {error}")))?;
+                }
+                let encode =
+                    if *is_standard { Schema::encode_standard } else { Schema::encode_typed };
                 let mut bytes = wire::prefix(version.id).to_vec();
-                encode(schema, *message, json, &mut bytes).map_err(|error| {
+                encode(schema, *message, json, &known, &mut bytes).map_err(|error| {
                     let SubjectVersion { subject, version, .. } = &**version;
                     RestError::conversion(format!("{error} (version {version} of {subject})"))
                 })?;
@@ -281,13 +290,14 @@ fn encode_all(encodings: &[Encoding; 2], records: Vec<Unencoded>) -> Vec<Result<
     let given: usize = records.iter().flat_map(|it| it.data.iter().flatten()).map(Bytes::len).sum();
     let bytes_max = (given * GROWTH_MAX + GROWTH_BYTES_MAX).min(2 * BODY_BYTES_MAX);
     let mut bytes = 0;
-    let encode = |Unencoded { draft, data }| {
+    let encode = |Unencoded { draft, data, branches }| {
         if bytes > bytes_max {
             let message = format!("the encoded records exceed {bytes_max} bytes: send fewer");
             return Err(RestError::new(StatusCode::PAYLOAD_TOO_LARGE, message));
         }
         let [key, value] = [0, 1].map(|side| {
-            let encoded = data[side].as_ref().map(|json| encodings[side].bytes(json));
+            let known = branches[side].as_deref();
+            let encoded = data[side].as_ref().map(|json| encodings[side].bytes(json, known));
             encoded.transpose().inspect(|encoded| bytes += encoded.as_ref().map_or(0, Vec::len))
         });
         Ok(Draft { key: key?, value: value?, ..draft })
@@ -321,7 +331,17 @@ mod tests {
     }
 
     fn record(key: &'static str, value: &'static str) -> Unencoded {
-        Unencoded { draft: Draft::default(), data: [Some(key.into()), Some(value.into())] }
+        let data = [Some(key.into()), Some(value.into())];
+        Unencoded { draft: Draft::default(), data, branches: [None, None] }
+    }
+
+    #[test]
+    fn value_keeps_the_branch_that_a_read_has_shown() {
+        let encoding = avro(r#"["int","long"]"#);
+        let with = |branches: &str| encoding.bytes(b"5", Some(branches.as_bytes()));
+        assert_eq!(encoding.bytes(b"5", None).unwrap(), [0, 0, 0, 0, 7, 0, 10]);
+        assert_eq!(with(r#"{"":"long"}"#).unwrap(), [0, 0, 0, 0, 7, 2, 10]);
+        assert_eq!(with("[]").unwrap_err().code, 42_203);
     }
 
     #[test]

@@ -8,6 +8,7 @@ use vltava_metadata::quotas::QuotaKey;
 use vltava_node::access::Access;
 use vltava_node::access::schema_decoder::Side;
 use vltava_node::access::schemas::SubjectVersion;
+use vltava_schemas::Branches;
 
 use super::encoding::{Choice, Encoding, Source};
 use super::error::RestError;
@@ -68,9 +69,16 @@ impl RecordWriter {
             return Ok((text.into_bytes(), None));
         };
         let (version, is_record) = (version.clone(), schema.columns(*message).is_some());
-        let encode = move || match encoding.bytes(text.as_bytes()) {
-            Err(error) if !is_record => {
-                encoding.bytes(Value::from(text).to_string().as_bytes()).map_err(|_| error)
+        let (schema, message) = (Arc::clone(schema), *message);
+        // A value that only lacks its tag must not become a string.
+        let lacks_tag = move |text: &str| {
+            let any = Branches { takes_first: true, ..Branches::default() };
+            schema.has_unions()
+                && schema.encode_typed(message, text.as_bytes(), &any, &mut Vec::new()).is_ok()
+        };
+        let encode = move || match encoding.bytes(text.as_bytes(), None) {
+            Err(error) if !is_record && !lacks_tag(&text) => {
+                encoding.bytes(Value::from(text).to_string().as_bytes(), None).map_err(|_| error)
             }
             encoded => encoded,
         };

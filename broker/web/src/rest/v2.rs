@@ -69,6 +69,10 @@ struct ProduceRecord<'a> {
     key: Option<&'a RawValue>,
     #[serde(borrow, default)]
     value: Option<&'a RawValue>,
+    #[serde(borrow, default)]
+    key_schema_branches: Option<&'a RawValue>,
+    #[serde(borrow, default)]
+    value_schema_branches: Option<&'a RawValue>,
     #[serde(default)]
     partition: Option<i32>,
 }
@@ -276,6 +280,10 @@ fn parse(
     let unencoded = |Object(record): Object<ProduceRecord<'_>>| Unencoded {
         draft: Draft { partition: record.partition.or(partition), ..Draft::default() },
         data: [slice(body, record.key), slice(body, record.value)],
+        branches: [
+            slice(body, record.key_schema_branches),
+            slice(body, record.value_schema_branches),
+        ],
     };
     Ok((choices, records.into_iter().map(unencoded).collect()))
 }

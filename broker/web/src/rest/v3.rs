@@ -354,6 +354,8 @@ struct ProduceData<'a> {
     schema: Option<String>,
     schema_message: Option<String>,
     #[serde(borrow, default)]
+    schema_branches: Option<&'a RawValue>,
+    #[serde(borrow, default)]
     data: Option<&'a RawValue>,
 }
 
@@ -395,9 +397,10 @@ fn parse(object: &Bytes) -> Result<Parsed, RestError> {
         request.headers.into_iter().flat_map(|AtMost(all)| all).map(header).collect();
     let [key, value] = [request.key, request.value].map(|it| it.map(|it| it.0).unwrap_or_default());
     let data = [slice(object, key.data), slice(object, value.data)];
+    let branches = [slice(object, key.schema_branches), slice(object, value.schema_branches)];
     let partition = request.partition_id;
     let draft = Draft { partition, headers: headers?, timestamp, ..Draft::default() };
-    Ok(([key.choice(Side::Key)?, value.choice(Side::Value)?], Unencoded { draft, data }))
+    Ok(([key.choice(Side::Key)?, value.choice(Side::Value)?], Unencoded { draft, data, branches }))
 }
 
 /// Encodes the records of objects. Neighbors with the same choices share one request to the registry.
@@ -455,7 +458,7 @@ mod tests {
         let object = r#"{"partition_id":1,"timestamp":"2026-01-02T03:04:05Z",
             "headers":[{"name":"h","value":"aGk="},{"name":"none"}],
             "key":{"type":"STRING","data":"k"},"value":{"schema_version":"2","data":null}}"#;
-        let ([key, value], Unencoded { draft, data }) = parse(&object.into()).unwrap();
+        let ([key, value], Unencoded { draft, data, .. }) = parse(&object.into()).unwrap();
         let headers = vec![("h".to_owned(), Some(b"hi".to_vec())), ("none".to_owned(), None)];
         assert_eq!((draft.partition, draft.headers), (Some(1), headers));
         assert_eq!(draft.timestamp, Some(Timestamp(1_767_323_045_000)));

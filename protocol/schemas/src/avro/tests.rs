@@ -266,8 +266,8 @@ fn other_spellings_and_extreme_values_are_kept() {
         let schema = parse(text);
         assert_eq!(decode(&schema, &encode(&schema, json).unwrap()).unwrap(), *expected);
     }
-    let mut payload = Vec::new();
-    parse(&decimal(4, 2)).encode_standard(FIRST, br#""\u00fb""#, &mut payload).unwrap();
+    let (mut payload, known) = (Vec::new(), crate::Branches::default());
+    parse(&decimal(4, 2)).encode_standard(FIRST, br#""\u00fb""#, &known, &mut payload).unwrap();
     assert_eq!(payload, [2, 0xfb]);
 }
 

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicName};
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::compression::Codec;
-use vltava_schemas::{Import, MessageId, Schema, SchemaType, wire};
+use vltava_schemas::{Branches, Import, MessageId, Schema, SchemaType, wire};
 use vltava_sql::ast::Statement;
 use vltava_sql::{Catalog, Plan, TopicInfo};
 use vltava_streams::Keys;
@@ -108,7 +108,8 @@ fn convert(schema: &Schema, datum: &Datum, random: &mut ChaCha8Rng) -> Tested<Va
     let [mut json, mut from_tagged, mut from_plain] = [const { Vec::new() }; 3];
     schema.check(&binary)?;
     schema.to_json(&binary, &mut json)?;
-    schema.encode_standard(MessageId::FIRST, datum.tagged.as_bytes(), &mut from_tagged)?;
+    let tagged = datum.tagged.as_bytes();
+    schema.encode_standard(MessageId::FIRST, tagged, &Branches::default(), &mut from_tagged)?;
     let from_plain = match schema.encode(MessageId::FIRST, &json, &mut from_plain) {
         Err(error) if error.reason().starts_with("fits both") => None,
         encoded => Some(encoded.map(|()| STANDARD.encode(from_plain))?),
