@@ -179,7 +179,8 @@ async fn delete(
 
 /// Whoever changes a worker decides where records are sent.
 fn unprotected() -> Response {
-    failed(StatusCode::FORBIDDEN, "changes need a login, or an admin listener on 127.0.0.1")
+    let reason = "changes need a login, or an admin listener on 127.0.0.1 without console.url";
+    failed(StatusCode::FORBIDDEN, reason)
 }
 
 fn no_worker(access: &Access, name: &str) -> Response {

@@ -29,17 +29,20 @@ mod workers;
 
 /// The error for a request for records on an unprotected admin listener, which serves only statistics.
 pub(crate) const RECORDS_HIDDEN: &str = "Records are hidden, because other machines can reach this listener, \
-    and nobody has to log in. Set authorizer.class.name, use an admin listener on 127.0.0.1 through ssh -L \
-    or kubectl port-forward, or set console.records.public=true.";
+    and nobody has to log in. Set authorizer.class.name, use an admin listener on 127.0.0.1 without \
+    console.url through ssh -L or kubectl port-forward, or set console.records.public=true.";
 const STOP_REASON_HIDDEN: &str = "its reason may quote a record: see the log of the node";
 const STATEMENT_HIDDEN: &str = "its reason may name a topic that you may not describe";
 const WAIT_HIDDEN: &str = "the cause is in a topic that you may not describe";
 /// The placeholder for a hidden topic name. It is not a valid name, so no command can act on it.
 const TOPIC_HIDDEN: &str = "(hidden)";
 
-/// Whether the admin listener is restricted to local or authenticated users.
+/// Whether the admin listener is restricted to local or authenticated users. Through a reverse proxy, other
+/// machines also reach a listener on loopback.
 pub(crate) fn is_protected(access: &Access) -> bool {
-    access.config().flags.admin.is_none_or(|addr| addr.ip().is_loopback()) || access.refuses()
+    let config = access.config();
+    let is_direct = config.console_url.is_empty();
+    config.flags.admin.is_none_or(|addr| addr.ip().is_loopback() && is_direct) || access.refuses()
 }
 
 /// Whether the admin listener shows records to callers with the Read permission.

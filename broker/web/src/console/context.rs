@@ -114,7 +114,9 @@ impl RequestContext {
         if is_protected(self.access()) {
             return Ok(());
         }
-        Err(ApiError::Forbidden("Changes need a login, or a listener on 127.0.0.1."))
+        Err(ApiError::Forbidden(
+            "Changes need a login, or a listener on 127.0.0.1 without console.url.",
+        ))
     }
 
     /// Whether to offer a change that needs this right. A refusal is neither logged nor audited.

@@ -29,6 +29,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(dry_run_chains_pipelines_and_changes_nothing).takes(2, 30);
     suite.add(workers::query_calls_workers_only_if_asked_and_never_pushes).takes(2, 30);
     suite.add(streams_are_limited_and_end_with_their_client_topic_or_node).takes(2, 30);
+    suite.add(node_behind_a_proxy_hides_records_without_logins).takes(2, 30);
 }
 
 const ORDERS: &str = r#"{"id":1,"country":"CZ","total":0.10}
@@ -130,6 +131,23 @@ fn readme_commands_print_what_it_shows() -> Tested {
             Ok(printed.trim() == shown.trim())
         })?;
     }
+    Ok(())
+}
+
+fn node_behind_a_proxy_hides_records_without_logins() -> Tested {
+    let options = BrokerOptions::new(BINARY).set("console.url", "https://ops.example/vltava/");
+    let mut broker = Broker::start(options)?;
+    produce(&broker, "orders", ORDERS)?;
+    let hidden = sql(&broker, &[], "SELECT country FROM orders")?;
+    assert!(hidden.stderr.contains("Records are hidden"), "{hidden:?}");
+
+    broker.next_options(|options| options.set("console.records.public", "true"));
+    broker.restart()?;
+    eventually("the records are shown", || {
+        Ok(sql(&broker, &[], "SELECT country FROM orders")?.stdout.contains("SK"))
+    })?;
+    let change = sql(&broker, &["--yes"], TOTALS)?;
+    assert!(change.stderr.contains("changes need a login"), "{change:?}");
     Ok(())
 }
 

@@ -65,7 +65,9 @@ impl Runner<'_> {
                 self.say(format!("{} is not changed in a dry run", text::excerpt(&name.text)))
             }
             _ if !is_protected(self.session.access()) => {
-                Err(Stop::failed("changes need a login, or an admin listener on 127.0.0.1", ""))
+                let reason =
+                    "changes need a login, or an admin listener on 127.0.0.1 without console.url";
+                Err(Stop::failed(reason, ""))
             }
             Statement::CreatePipeline(create) => return self.create(index, create),
             Statement::DropPipeline { name, if_exists } => self.drop_pipeline(name, *if_exists),
@@ -111,7 +113,9 @@ impl Runner<'_> {
                 let help = "to allow that, run it with `vltava sql --call-workers`";
                 (format!("this would call the worker {name}"), help)
             } else if !is_protected(access) {
-                ("calls need a login, or an admin listener on 127.0.0.1".to_owned(), "")
+                let reason =
+                    "calls need a login, or an admin listener on 127.0.0.1 without console.url";
+                (reason.to_owned(), "")
             } else if let Err(cause) = access.metadata().check_worker(name) {
                 (cause, "`vltava worker list` shows the workers")
             } else {
