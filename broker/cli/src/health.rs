@@ -22,10 +22,20 @@ pub struct HealthArgs {
     ready: bool,
 }
 
+impl HealthArgs {
+    fn path(&self) -> &'static str {
+        if self.ready { "/ready" } else { "/health" }
+    }
+
+    /// Finds the admin listener of the broker at `bootstrap`, or else what that broker waits for.
+    pub(crate) async fn locate(&self, bootstrap: &str) -> Result<(), CommandError> {
+        locate::set_default_for_probe(bootstrap, self.path(), TIMEOUT).await
+    }
+}
+
 /// Prints `ok` and any warnings, or `ready`; problems are in the error.
 pub async fn run(args: HealthArgs) -> Result<(), CommandError> {
-    let path = if args.ready { "/ready" } else { "/health" };
-    let response = get(&args.admin, path, TIMEOUT).await?;
+    let response = get(&args.admin, args.path(), TIMEOUT).await?;
     let status = String::from_utf8_lossy(&response.body).trim_end().replace('\n', "; ");
     match response.status {
         200 => output::line(&status),

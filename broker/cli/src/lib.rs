@@ -309,7 +309,11 @@ pub fn main_with(test: serve::TestSetup) -> ExitCode {
     if !is_broker
         && let Some(bootstrap) = admin::locate::bootstrap_of(&Cli::command().get_matches())
     {
-        if let Err(error) = run(admin::locate::set_default(&bootstrap)) {
+        let located = match &cli.command {
+            Command::Health(args) => run(args.locate(&bootstrap)),
+            _ => run(admin::locate::set_default(&bootstrap)),
+        };
+        if let Err(error) = located {
             return fail(&error);
         }
         // `--admin` has another default now.

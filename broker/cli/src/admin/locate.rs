@@ -1,7 +1,8 @@
 //! Finds the admin listener of the cluster that `VLTAVA_BOOTSTRAP` or `--bootstrap` names.
 //!
 //! **Invariant:** an address is used only after its listener has reported the id of that cluster. Behind a
-//! forwarded port, the address that a broker reports can lead to another cluster.
+//! forwarded port, the address that a broker reports can lead to another cluster. Any other address can only
+//! explain a failure: see [`set_default_for_probe`].
 
 use std::net::SocketAddr;
 use std::sync::OnceLock;
@@ -12,7 +13,7 @@ use clap::parser::ValueSource;
 use serde::Deserialize;
 use vltava_client::Client;
 
-use super::{get, read};
+use super::{error_of, get, read};
 use crate::{CommandError, output, security};
 
 const DEFAULT_ADDRESS: &str = "127.0.0.1:9644";
@@ -60,8 +61,34 @@ pub(crate) fn bootstrap_of(mut matches: &ArgMatches) -> Option<String> {
 
 /// Makes the admin listener of the cluster at `bootstrap` the default of `--admin`.
 pub(crate) async fn set_default(bootstrap: &str) -> Result<(), CommandError> {
+    set_default_within(bootstrap, TIMEOUT).await
+}
+
+/// Like [`set_default`], for a probe of `path`. A starting broker does not serve Kafka's protocol yet, and
+/// may know no cluster id. So the error is the reason that the default port of its host gives, if that is
+/// unavailable.
+pub(crate) async fn set_default_for_probe(
+    bootstrap: &str,
+    path: &str,
+    limit: Duration,
+) -> Result<(), CommandError> {
+    let Err(error) = set_default_within(bootstrap, limit).await else { return Ok(()) };
+    let first = bootstrap.split(',').next().unwrap_or_default().trim();
+    let Some(plain) = reachable_address(first, None) else { return Err(error) };
+    for address in [format!("https://{plain}"), plain] {
+        if let Ok(response) = get(&address, path, limit).await
+            && response.status == 503
+        {
+            return Err(error_of(&address, &response));
+        }
+    }
+    Err(error)
+}
+
+/// `limit` applies to each step of Kafka's protocol.
+async fn set_default_within(bootstrap: &str, limit: Duration) -> Result<(), CommandError> {
     let located = async {
-        let mut client = Client::connect_with(bootstrap, TIMEOUT, security().clone()).await?;
+        let mut client = Client::connect_with(bootstrap, limit, security().clone()).await?;
         address(&mut client, TIMEOUT).await
     };
     let located = located.await.map_err(|error| {

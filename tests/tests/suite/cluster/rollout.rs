@@ -62,9 +62,11 @@ fn produce(cluster: &Cluster, topic: &str, bytes: usize) -> Tested {
 }
 
 fn admin_port_names_the_missing_founders() -> Tested {
-    let (admin, one, two) = (stable_port()?, stable_port()?, stable_port()?);
-    let (admin, peers) =
-        (format!("127.0.0.1:{admin}"), format!("0=127.0.0.1:{one},1=127.0.0.1:{two}"));
+    let (unused, one, two) = (stable_port()?, stable_port()?, stable_port()?);
+    // As in a pod, the node has an address of its own, and the default admin port.
+    let [high, low] = unused.to_be_bytes();
+    let host = format!("127.{high}.{low}.1");
+    let (admin, peers) = (format!("{host}:9644"), format!("0=127.0.0.1:{one},1=127.0.0.1:{two}"));
     let options = |node| {
         let options = BrokerOptions::new(BINARY).environment("VLTAVA_PEERS", &peers);
         options.environment("VLTAVA_NODE_ID", node)
@@ -78,6 +80,10 @@ fn admin_port_names_the_missing_founders() -> Tested {
         assert_eq!(request(&admin, "GET /health", &[], "")?.status, 503);
         let refused = probe()?;
         assert!(refused.status.code() == Some(1) && refused.stderr.contains(reason), "{refused:?}");
+        let mut in_pod = vltava();
+        in_pod.arg("health").env("VLTAVA_BOOTSTRAP", format!("{host}:{unused}"));
+        let failed = process::run(&mut in_pod, b"", TIMEOUT)?;
+        assert!(failed.status.code() == Some(1) && failed.stderr.contains(reason), "{failed:?}");
         let second = Broker::start(options("1"))?;
         Tested::Ok((first.join().map_err(|_| "a start panicked")??, second))
     })?;
