@@ -1,6 +1,7 @@
 //! `schema`, and records with schemas in `produce`, `consume`, `find` and the console.
 
 mod migration;
+mod readers;
 
 use kafka_protocol::messages::DescribeClusterRequest;
 use rand::{RngExt, SeedableRng};
@@ -19,6 +20,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(migration::import_copies_all_or_nothing).takes(2, 30);
     suite.add(migration::registry_migrates_in_with_the_mirror_and_back).takes(5, 40);
     suite.add(random_values_survive_produce_and_consume).takes(5, 40);
+    suite.add(readers::sql_shows_what_consume_http_and_the_console_show).takes(4, 50);
 }
 
 /// The same fields in each format.
