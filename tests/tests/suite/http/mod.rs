@@ -47,6 +47,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(same_request_writes_once_on_any_node).takes(3, 50);
     suite.add(status_is_429_before_the_body_if_memory_is_full).takes(3, 50);
     suite.add(schemas::registry_returns_the_expected_responses);
+    suite.add(schemas::registry_returns_the_responses_of_confluents).needs(&[Need::Python]);
     suite.add(schemas::records_are_encoded_and_decoded_with_schemas);
     suite.add_with(&broker, curl_writes_and_reads).needs(&[Need::Program("curl", "curl")]);
 }

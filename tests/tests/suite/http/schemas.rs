@@ -1,10 +1,12 @@
 //! The API of the schema registry, and records with schemas.
 
+use std::process::Command;
+
 use serde_json::{Value, json};
 use vltava_tests::harness::http::request;
-use vltava_tests::harness::{Broker, BrokerOptions, Tested};
+use vltava_tests::harness::{Broker, BrokerOptions, Tested, paths, process, toolchain};
 
-use super::{JSON, cluster, get, listening, offsets, post, topic};
+use super::{DEADLINE, JSON, cluster, get, listening, offsets, post, topic};
 use crate::suite::BINARY;
 
 const REGISTRY_TYPE: &str = "application/vnd.schemaregistry.v1+json";
@@ -58,6 +60,18 @@ pub(super) fn registry_returns_the_expected_responses() -> Tested {
     ] {
         assert_eq!(request(address, line, &[header], body)?.json()?["error_code"], code, "{line}");
     }
+    Ok(())
+}
+
+/// Repeats random requests whose responses were recorded from Confluent's Schema Registry 8.3.1.
+pub(super) fn registry_returns_the_responses_of_confluents() -> Tested {
+    let options = BrokerOptions::new(BINARY).argument("--registry").argument("127.0.0.1:0");
+    let broker = Broker::start(options)?;
+    let url = format!("http://{}", broker.listener("registry")?);
+    let mut command = Command::new(toolchain::python()?);
+    command.current_dir(paths::tests_crate());
+    command.args(["clients/registry", "compare", &url, "clients/registry/confluent-8.3.1.jsonl"]);
+    process::succeed(&mut command, b"", DEADLINE)?;
     Ok(())
 }
 
