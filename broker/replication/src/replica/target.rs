@@ -1,9 +1,11 @@
 //! The target of a replica: the members of its group, and the topic's settings.
 
+use vltava_protocol::ids::Offset;
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::log::LogConfig;
 
-use super::membership::{MembershipChange, next_change};
+use super::membership::{MemberRole, MembershipChange, next_change};
+use super::unclean_recovery::is_before_loss;
 use super::{Output, Replica, State};
 
 impl<W> Replica<W> {
@@ -82,6 +84,16 @@ impl<W> Replica<W> {
             next_change(self.id, members, target, observers, transferees, &matched, committed);
         let Some(change) = change else { return };
         tracing::debug!(replica = %self.id, ?change, "changing the membership");
+        // A former member may have a lost batch with the index and the term of the one that skips offsets.
+        // Only a later batch reveals that, because Raft's own entries carry no offset. So if no record
+        // follows the skip, a learner must append a batch without effect before it can catch up.
+        if let MembershipChange::Roles(roles) = &change
+            && roles.iter().any(|(_, role)| *role == MemberRole::Learner)
+            && is_before_loss(group.log(), Offset(group.log().end_offset().0 - 1))
+            && self.propose_log_start(Offset::ZERO, output).is_err()
+        {
+            return;
+        }
         // A refused change is tried again at the next tick.
         match change {
             MembershipChange::Transfer(transferee) => self.transfer_to(transferee, output),

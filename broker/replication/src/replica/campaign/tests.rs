@@ -6,6 +6,8 @@ use std::sync::Arc;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use vltava_protocol::ids::{LeaderEpoch, Offset};
+use vltava_protocol::record::Codec;
+use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::control::{InternalBatch, InternalKind};
 use vltava_storage::disk::Disk;
 use vltava_storage::disk::sim::SimDisk;
@@ -18,6 +20,7 @@ use vltava_storage::wal::{self, WalConfig};
 use super::*;
 use crate::replica::message::{Payload, PeerEntry, PeerMessage};
 use crate::replica::raft_node::GroupConfig;
+use crate::replica::unclean_recovery::continue_alone;
 
 const REPLICAS: [ReplicaId; 3] = [ReplicaId(1), ReplicaId(2), ReplicaId(3)];
 /// The index of the first leader's first entry.
@@ -66,7 +69,8 @@ impl Group {
         Self { disk, queue, flusher, replicas, links, tickets, due }
     }
 
-    fn create(&self, id: ReplicaId) -> Replica<()> {
+    /// Creates a replica with a log that `prepare` has changed.
+    fn create(&self, id: ReplicaId, prepare: impl FnOnce(&mut PartitionLog)) -> Replica<()> {
         let membership = Membership { voters: REPLICAS.into(), ..Membership::default() };
         let (epoch_before, offset) = (LeaderEpoch(1), Offset::ZERO);
         let state = ReplicaState {
@@ -75,14 +79,16 @@ impl Group {
             memberships: vec![(LogIndex(1), membership)],
             ..ReplicaState::default()
         };
-        let log = PartitionLog::create(self.disk.clone(), id, LogConfig::default(), state).unwrap();
+        let mut log =
+            PartitionLog::create(self.disk.clone(), id, LogConfig::default(), state).unwrap();
+        prepare(&mut log);
         Replica::new(log, Durability::Fsync, GroupConfig::default(), self.queue.clone())
     }
 
     fn handle(&mut self, event: &Event) {
         match *event {
             Event::Start(id) => {
-                let mut replica = self.create(id);
+                let mut replica = self.create(id, |_| {});
                 replica.set_first_candidate(REPLICAS[0]);
                 self.replicas.insert(id, replica);
                 self.drive(id, |replica, _| replica.start());
@@ -160,6 +166,37 @@ fn follower_that_lacks_skipped_offsets_is_fenced_as_diverged() {
     let follower = group.replicas.get_mut(&to).unwrap();
     follower.step(PeerMessage { from, to, term: 2, body }, &mut Output::default()).unwrap();
     assert!(follower.has_diverged() && follower.fenced().is_some());
+}
+
+#[test]
+fn idle_leader_does_not_promote_a_former_member_that_lacks_skipped_offsets() {
+    let (mut group, [leader, former, _]) = (Group::new(), REPLICAS);
+    group.due.retain(|event| matches!(event, Event::Open(_)));
+    // Both logs end with the same index and epoch.
+    let epoch = LeaderEpoch(1);
+    let fields =
+        BatchFields { base_offset: Offset::ZERO, leader_epoch: epoch, ..Default::default() };
+    let lost = BatchBuilder::new(Codec::None, None).build_spanning(&fields, 0).unwrap();
+    let replicas = [
+        group.create(leader, |log| continue_alone(log, 1, Offset::ZERO).unwrap()),
+        group.create(former, |log| log.append(FIRST_INDEX, epoch, &lost).unwrap()),
+    ];
+    for replica in replicas {
+        let id = replica.id();
+        group.replicas.insert(id, replica);
+        group.drive(id, |replica, _| replica.start());
+    }
+    group.drive(leader, |it, _| it.set_target(&[leader, former], &[], LogConfig::default()));
+    for _ in 0..20 {
+        group.drive(leader, |replica, output| replica.tick(|_| false, output));
+        while let Some(event) = group.due.pop() {
+            group.handle(&event);
+        }
+    }
+    let Membership { voters, learners, .. } = group.replicas[&leader].membership();
+    assert_eq!((voters, learners), (vec![leader], vec![former]));
+    assert!(group.replicas[&former].has_diverged());
+    assert_eq!(group.replicas[&leader].log().unwrap().end_offset(), Offset(1_000_000_000));
 }
 
 #[test]
