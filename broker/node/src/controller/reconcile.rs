@@ -164,8 +164,11 @@ impl Controller {
                         image.has_left(partition, id) && !image.has_forgotten(id)
                     });
                 }
-                if local.is_move_paused() {
-                    self.note_failure("verify or repair the replicas that a move keeps");
+                if local.is_move_stalled() {
+                    self.note_failure(
+                        "verify or repair the replicas that a move keeps (for what to do, also if a leaving \
+                         node is lost, see \"Damaged records\" in docs/operate/troubleshooting.md)",
+                    );
                 }
                 if partition.is_moving()
                     && local.is_as_targeted(partition)

@@ -7,6 +7,7 @@
 use std::sync::Weak;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use vltava_coordinator::replay::ReplayError;
@@ -28,6 +29,10 @@ const KNOWN_MAX: Duration = Duration::from_mins(1);
 
 /// Verifications read as fast as the disk allows, so they run one at a time.
 static VERIFYING: Semaphore = Semaphore::const_new(1);
+/// When a verification of any log has last begun a read.
+static LAST_READ: Mutex<Option<Instant>> = Mutex::new(None);
+/// Verifications make no progress if a read takes this long.
+const READ_MAX: Duration = Duration::from_secs(30);
 
 /// Whether a replica could refill another one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -49,6 +54,8 @@ pub(super) struct Integrity {
     /// The part whose damage has made the last load of a coordinator or of the schema registry fail.
     unloadable: Option<LogPart>,
     is_verifying: bool,
+    /// Whether the last verification has ended before the end of the log.
+    has_failed: bool,
     verified_at: Option<Instant>,
     /// The other replicas whose nodes have reported damage, and when.
     damaged_replicas: Vec<(ReplicaId, Instant)>,
@@ -63,6 +70,11 @@ impl Integrity {
         let fills = image.adding.iter().any(|it| image.target.contains(it));
         let all = image.replicas.iter().map(|(replica, _)| *replica);
         self.unread_leavers = all.filter(|it| !fills && !image.target.contains(it)).collect();
+    }
+
+    /// Whether a verification is advancing, or is waiting for others that are.
+    fn makes_progress(&self, since_last_read: Option<Duration>) -> bool {
+        self.is_verifying && !self.has_failed && since_last_read.is_some_and(|it| it < READ_MAX)
     }
 }
 
@@ -195,9 +207,16 @@ impl Partition {
         only_removes && (2 * present <= target.len() || self.verdict_on_log() != Verdict::Intact)
     }
 
-    /// Whether this node leads, and the move of the partition waits for a verification or a repair.
-    pub(crate) fn is_move_paused(&self) -> bool {
-        self.leadership().is_leader && self.replica.lock().is_move_paused()
+    /// Whether this node leads, and the move of the partition waits for a repair, or for a verification that
+    /// makes no progress.
+    pub(crate) fn is_move_stalled(&self) -> bool {
+        if !self.leadership().is_leader || !self.replica.lock().is_move_paused() {
+            return false;
+        }
+        let target = self.replica.lock().target().to_vec();
+        let since_last_read = LAST_READ.lock().map(|at| at.elapsed());
+        self.would_keep_only_damage(&target)
+            || !self.integrity.lock().makes_progress(since_last_read)
     }
 
     /// Returns what is known about this replica. If that is nothing, starts to verify it in the background.
@@ -298,27 +317,47 @@ pub async fn verify_repaired(partition: &Partition) {
     if partition.damaged_records().is_none() {
         return;
     }
-    let _turn = VERIFYING.acquire().await;
-    if scan(&partition.own, Duration::ZERO).await {
+    if scan_in_turn(&partition.own).await {
         let mut integrity = partition.integrity.lock();
         (integrity.damage, integrity.verified_at) = (None, Some(Instant::now()));
+        integrity.has_failed = false;
         tracing::info!(partition = %partition.tp(), "all records are intact again");
     }
 }
 
 /// Ends by itself if the partition is dropped.
 async fn verify(partition: Weak<Partition>) {
-    let _turn = VERIFYING.acquire().await;
-    let is_intact = scan(&partition, Duration::ZERO).await;
+    let is_intact = scan_in_turn(&partition).await;
     if let Some(partition) = partition.upgrade() {
         let mut integrity = partition.integrity.lock();
         (integrity.is_verifying, integrity.verified_at) = (false, is_intact.then(Instant::now));
+        integrity.has_failed = !is_intact;
     }
+}
+
+/// Like [`scan`], without pauses, once no other verification runs.
+async fn scan_in_turn(partition: &Weak<Partition>) -> bool {
+    let _turn = VERIFYING.acquire().await;
+    let note_read = |_, _| *LAST_READ.lock() = Some(Instant::now());
+    resume_scan(partition, Duration::ZERO, (Offset::ZERO, LogIndex(0)), note_read).await
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn verification_makes_progress_unless_it_hangs_or_has_failed() {
+        for (is_verifying, has_failed, since_last_read, expected) in [
+            (true, false, Duration::ZERO, true),
+            (true, false, READ_MAX, false),
+            (true, true, Duration::ZERO, false),
+            (false, false, Duration::ZERO, false),
+        ] {
+            let integrity = Integrity { is_verifying, has_failed, ..Integrity::default() };
+            assert_eq!(integrity.makes_progress(Some(since_last_read)), expected, "{integrity:?}");
+        }
+    }
 
     #[test]
     fn replica_leaves_without_a_verification_if_the_move_fills_another() {
