@@ -39,14 +39,7 @@ impl Controller {
             self.partitions.all().iter().for_each(|partition| partition.write_next_kind());
         }
         let leads = self.group_zero.leadership().is_leader;
-        if !leads {
-            return;
-        }
-        // A damaged log cannot fill the replica of a new node.
-        if self.group_zero.damaged_records().is_some()
-            && !self.group_zero.is_as_targeted(&image.controllers.partition())
-            && self.group_zero.transfer_leadership(|_| true)
-        {
+        if !leads || self.yield_damaged_metadata(&image).await {
             return;
         }
         if image.controllers.members.iter().any(|member| member.leaves)

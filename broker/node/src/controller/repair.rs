@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use vltava_metadata::decide::Damaged;
 use vltava_metadata::image::PartitionImage;
 use vltava_metadata::{ClusterVersion, MetadataImage, decide};
-use vltava_protocol::ids::NodeId;
+use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId};
 use vltava_storage::ids::ReplicaId;
 
 use self::batches::Attempt;
@@ -61,6 +61,11 @@ pub enum Step {
 impl Situation {
     fn is_intact(&self, node: NodeId) -> bool {
         self.others.contains(&(node, Verdict::Intact))
+    }
+
+    /// Whether the replica on `node` has no known damage.
+    fn may_fill(&self, node: NodeId) -> bool {
+        !self.others.contains(&(node, Verdict::Damaged))
     }
 
     /// `awaits_batches` is whether single batches may still repair the replica.
@@ -152,6 +157,21 @@ impl Controller {
                 self.note_failure("replace damaged replicas");
             }
         }
+    }
+
+    /// Starts to transfer the leadership of the metadata if its log is damaged, and so cannot fill the
+    /// replica of a new node. Returns whether it has. A damaged successor would only pass it back.
+    pub(super) async fn yield_damaged_metadata(&self, image: &MetadataImage) -> bool {
+        if self.group_zero.damaged_records().is_none() {
+            return false;
+        }
+        let partition = image.controllers.partition();
+        if self.group_zero.is_as_targeted(&partition) {
+            return false;
+        }
+        let damaged = (TopicId::ZERO, PartitionIndex(0), self.group_zero.replica_id());
+        let situation = self.situation(damaged, &partition, true).await;
+        self.group_zero.transfer_leadership(|node| situation.may_fill(node))
     }
 
     /// Continues the repair of single batches. Returns whether it may still succeed.
@@ -291,6 +311,19 @@ mod tests {
             Step::Fence => replicas[own].state = State::Fenced,
             Step::Replace => replicas[own] = Replica { state: State::Empty, ..Replica::default() },
         }
+    }
+
+    #[test]
+    fn only_known_damage_excludes_a_successor_of_the_metadata_leader() {
+        let others = [2, 3, 4].map(NodeId).into_iter();
+        let situation = Situation {
+            own: NodeId(1),
+            is_in_service: true,
+            source: Some(NodeId(1)),
+            are_all_in_sync: false,
+            others: others.zip([Verdict::Damaged, Verdict::Unknown, Verdict::Intact]).collect(),
+        };
+        assert_eq!([2, 3, 4].map(|node| situation.may_fill(NodeId(node))), [false, true, true]);
     }
 
     #[test]
