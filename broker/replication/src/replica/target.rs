@@ -90,9 +90,12 @@ impl<W> Replica<W> {
         if let MembershipChange::Roles(roles) = &change
             && roles.iter().any(|(_, role)| *role == MemberRole::Learner)
             && is_before_loss(group.log(), Offset(group.log().end_offset().0 - 1))
-            && self.propose_log_start(Offset::ZERO, output).is_err()
         {
-            return;
+            // While an earlier change is pending, each tick would otherwise append another batch.
+            let is_all_applied = group.log().state().vote.commit >= group.log().last_index();
+            if !is_all_applied || self.propose_log_start(Offset::ZERO, output).is_err() {
+                return;
+            }
         }
         // A refused change is tried again at the next tick.
         match change {

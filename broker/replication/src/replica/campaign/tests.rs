@@ -188,7 +188,10 @@ fn idle_leader_does_not_promote_a_former_member_that_lacks_skipped_offsets() {
     }
     group.drive(leader, |it, _| it.set_target(&[leader, former], &[], LogConfig::default()));
     for _ in 0..20 {
-        group.drive(leader, |replica, output| replica.tick(|_| false, output));
+        // The disk is slower than the ticks.
+        for _ in 0..3 {
+            group.drive(leader, |replica, output| replica.tick(|_| false, output));
+        }
         while let Some(event) = group.due.pop() {
             group.handle(&event);
         }
@@ -196,7 +199,10 @@ fn idle_leader_does_not_promote_a_former_member_that_lacks_skipped_offsets() {
     let Membership { voters, learners, .. } = group.replicas[&leader].membership();
     assert_eq!((voters, learners), (vec![leader], vec![former]));
     assert!(group.replicas[&former].has_diverged());
-    assert_eq!(group.replicas[&leader].log().unwrap().end_offset(), Offset(1_000_000_000));
+    let log = group.replicas[&leader].log().unwrap();
+    assert_eq!(log.end_offset(), Offset(1_000_000_000));
+    let kinds = (FIRST_INDEX.0..=log.last_index().0).filter_map(|it| log.internal_at(LogIndex(it)));
+    assert_eq!(kinds.filter(|kind| *kind == InternalKind::LogStart).count(), 1);
 }
 
 #[test]
