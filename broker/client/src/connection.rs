@@ -245,6 +245,10 @@ impl Connection {
                 let text = "this port uses TLS: set security.protocol to SSL or SASL_SSL";
                 return Err(io::Error::new(io::ErrorKind::InvalidData, text));
             }
+            if self.input.starts_with(b"HTTP") {
+                let text = "this port speaks HTTP: use the port for Kafka clients, by default 9092";
+                return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+            }
             let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
             if let Some(frame) = decoder.decode(&mut self.input).map_err(invalid)? {
                 return Ok(frame);

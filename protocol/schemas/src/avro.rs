@@ -55,6 +55,10 @@ impl AvroSchema {
         matches!(root.kind, Kind::Record(_)).then(|| root.full_name())
     }
 
+    pub(crate) fn type_names(&self) -> Vec<&str> {
+        self.nodes.iter().map(Node::full_name).collect()
+    }
+
     pub(crate) fn validate_new(&self) -> Result<(), SchemaError> {
         self.flaw.clone().map_or(Ok(()), Err)
     }

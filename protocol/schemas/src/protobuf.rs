@@ -131,6 +131,10 @@ impl ProtobufSchema {
         Some(&self.model.messages[self.index_of(message)?].name)
     }
 
+    pub(crate) fn type_names(&self) -> Vec<&str> {
+        (0..self.model.messages.len()).filter_map(|index| self.name(MessageId(index))).collect()
+    }
+
     pub(crate) fn columns(&self, message: MessageId) -> Option<Vec<Column>> {
         columns::columns(&self.model, self.index_of(message)?)
     }

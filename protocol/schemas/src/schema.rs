@@ -251,6 +251,25 @@ impl Schema {
         }
     }
 
+    /// All names that [`type_at`](Self::type_at) can return. Avro's keywords can occur several times.
+    pub fn type_names(&self) -> Vec<&str> {
+        match &self.0 {
+            Format::Avro(schema) => schema.type_names(),
+            Format::Json(schema) => schema.name().into_iter().collect(),
+            Format::Protobuf(schema) => schema.type_names(),
+        }
+    }
+
+    /// The advice for a name that [`find_message`](Self::find_message) does not find.
+    pub fn message_advice(&self) -> String {
+        let mut names = self.type_names();
+        names.retain(|name| self.find_message(name).is_some());
+        if names.is_empty() {
+            return "it has no messages, so name none".to_owned();
+        }
+        format!("choose one of {}", names.join(", "))
+    }
+
     /// The top-level fields. `None` if the schema describes no record, but for example a string.
     pub fn columns(&self, message: MessageId) -> Option<Vec<Column>> {
         match &self.0 {

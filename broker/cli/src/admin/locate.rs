@@ -4,6 +4,7 @@
 //! forwarded port, the address that a broker reports can lead to another cluster. Any other address can only
 //! explain a failure: see [`set_default_for_probe`].
 
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use std::time::Duration;
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 use serde::Deserialize;
-use vltava_client::Client;
+use vltava_client::{Client, ClientError};
 
 use super::{error_of, get, read};
 use crate::{CommandError, output, security};
@@ -92,10 +93,7 @@ async fn set_default_within(bootstrap: &str, limit: Duration) -> Result<(), Comm
         address(&mut client, TIMEOUT).await
     };
     let located = located.await.map_err(|error| {
-        let advice = "Name it with --admin";
-        CommandError::Failed(format!(
-            "cannot find the admin listener of {bootstrap}: {error}. {advice}"
-        ))
+        CommandError::Failed(format!("cannot find the admin listener of {bootstrap}: {error}"))
     })?;
     LOCATED.get_or_init(|| located);
     Ok(())
@@ -105,11 +103,25 @@ async fn set_default_within(bootstrap: &str, limit: Duration) -> Result<(), Comm
 pub(crate) async fn address(client: &mut Client, limit: Duration) -> Result<String, CommandError> {
     let (id, reported) = client.admin_listener().await?;
     let address = reachable_address(client.bootstrap(), reported.as_deref())
-        .ok_or_else(|| CommandError::failed("the broker has none"))?;
-    if cluster_id(&address, limit).await? != Some(id) {
-        return Err(CommandError::Failed(format!("{address} belongs to another cluster")));
+        .ok_or_else(|| wrong_address("the broker has none"))?;
+    match cluster_id(&address, limit).await {
+        Ok(own) if own.as_ref() == Some(&id) => Ok(address),
+        Ok(_) => Err(wrong_address(&format!("{address} belongs to another cluster"))),
+        Err(CommandError::Client(error)) if is_unreachable(&error) => {
+            Err(wrong_address(&error.to_string()))
+        }
+        Err(error) => Err(error),
     }
-    Ok(address)
+}
+
+fn wrong_address(reason: &str) -> CommandError {
+    CommandError::Failed(format!("{reason}. Name it with --admin"))
+}
+
+/// Whether nothing responds at an address. Another address does not help against an error of TLS.
+fn is_unreachable(error: &ClientError) -> bool {
+    matches!(error, ClientError::Timeout { .. })
+        || matches!(error, ClientError::Connect { error, .. } if error.kind() == ErrorKind::ConnectionRefused)
 }
 
 /// The id of the cluster that an admin listener belongs to.
@@ -117,7 +129,13 @@ pub(crate) async fn cluster_id(
     address: &str,
     limit: Duration,
 ) -> Result<Option<String>, CommandError> {
-    let cluster: Cluster = read(address, &get(address, "/console/api/cluster", limit).await?)?;
+    let response = get(address, "/console/api/cluster", limit).await?;
+    if response.status == 401 && !address.starts_with("https://") {
+        let reason = error_of(address, &response).to_string();
+        let advice = "That listener has no TLS, so a client certificate is not a login there";
+        return Err(CommandError::Failed(format!("{}. {advice}", reason.trim_end_matches('.'))));
+    }
+    let cluster: Cluster = read(address, &response)?;
     Ok(cluster.cluster_id)
 }
 

@@ -134,8 +134,10 @@ impl Writer {
             ..UsedSchema::default()
         };
         let find = |name| {
-            let missing = || CommandError::Failed(format!("{used} has no message {name}"));
-            schema.find_message(name).ok_or_else(missing)
+            schema.find_message(name).ok_or_else(|| {
+                let advice = schema.message_advice();
+                CommandError::Failed(format!("{used} has no message {name}: {advice}"))
+            })
         };
         let message = message.map_or(Ok(MessageId::FIRST), find)?;
         let branches = if schema.has_unions() { Branches::all_lost() } else { Branches::default() };

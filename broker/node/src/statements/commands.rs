@@ -32,6 +32,7 @@ use super::catalog::{FIRST_DIALECT, SqlCatalog, is_table};
 use super::compare::compare;
 use super::requests::{ask, ask_coordinator};
 use super::system;
+use crate::access::schemas::Deleted;
 use crate::access::statements::MissingRight;
 use crate::access::{Access, Action, Change};
 use crate::peers::messages::StatementRequest;
@@ -178,8 +179,28 @@ impl Access {
             change.commit(async |it| it.change_statement(&|image| define(image, &new)).await).await;
         let fence = stored.map_err(refusal)?;
         tracing::info!(pipeline = fence.name, owner = %self.caller().principal, "stored a statement");
-        Ok(Created::Done {
-            notes: note.into_iter().chain(waits).chain(self.await_start(&fence).await).collect(),
+        let notes = note.into_iter().chain(waits).chain(self.ignored_schemas(&plan).await);
+        Ok(Created::Done { notes: notes.chain(self.await_start(&fence).await).collect() })
+    }
+
+    /// The note for a statement with `_topic`, if topics that it can write have schemas.
+    async fn ignored_schemas(&self, plan: &Plan) -> Option<String> {
+        let schemas = self.schemas();
+        let prefix = plan.writes.prefix.as_ref().filter(|_| schemas.exists())?;
+        let ignored = match schemas.subjects(prefix, Deleted::Exclude).await {
+            Ok(all) => {
+                let subjects = all.into_iter().map(|it| it.subject);
+                let of_topics =
+                    subjects.filter(|it| it.ends_with("-value") || it.ends_with("-key"));
+                of_topics.collect::<Vec<_>>().join(", ")
+            }
+            Err(error) => format!("its topics, which cannot be listed ({error})"),
+        };
+        (!ignored.is_empty()).then(|| {
+            format!(
+                "Warning: with _topic, it writes plain JSON and ignores the schemas of {ignored}. \
+                 Consumers that expect a schema cannot read those records. Use one pipeline for each such topic."
+            )
         })
     }
 

@@ -133,7 +133,7 @@ fn schema_of(ty: &Type, parent: &str, column: &str) -> Result<Json, SchemaError>
         }
         Type::Record(columns) => record(&format!("{parent}.{column}"), columns)?,
         Type::Any => {
-            let sentence = format!("Avro needs a type for the column {column}; cast it to one");
+            let sentence = format!("Avro needs a single type for the column {column}");
             return Err(SchemaError::Invalid(sentence));
         }
     })

@@ -2,13 +2,15 @@
 //!
 //! Values in SQL have none of that. It is read at the source, and travels beside them in slots of its own.
 
+use std::collections::BTreeSet;
+
 use vltava_schemas::{Branches, Schema, SchemaType, Type};
 
 use super::Binder;
 use super::options::text;
 use super::scope::Names;
 use super::tree::{Member, Node, Original, Output, Slot};
-use crate::ast::{Call, Expr, ExprKind};
+use crate::ast::{BinaryOperator, Call, Expr, ExprKind};
 use crate::error::{Span, SqlError};
 
 pub(super) const TYPE_OF: &str = "type_of";
@@ -22,11 +24,45 @@ impl Binder<'_> {
             let message = "the subject of this topic has no Protobuf schema";
             return Err(SqlError::new(span, message, "write WHERE type_of(_value) = '…' instead"));
         };
-        let message = schema.find_message(&name).ok_or_else(|| no_message(&name, span))?;
+        let message = schema.find_message(&name).ok_or_else(|| no_message(schema, &name, span))?;
         column.ty = schema.columns(message).map(|all| Type::Record(all).into());
         column.message = Some(message);
         self.uses.names_types = Some(span);
         Ok(name)
+    }
+
+    /// Rejects a comparison of `type_of` with a name that only lacks its namespace. Any other unknown name
+    /// is allowed, because a later version of a schema can add it.
+    pub(super) fn check_type_names(&self, expr: &Expr) -> Result<(), SqlError> {
+        let operands: Vec<&Expr> = match &expr.kind {
+            ExprKind::Binary(left, BinaryOperator::Equal | BinaryOperator::NotEqual, right) => {
+                vec![&**left, &**right]
+            }
+            ExprKind::In { value, list } => list.iter().chain([&**value]).collect(),
+            _ => return Ok(()),
+        };
+        if !operands
+            .iter()
+            .any(|it| matches!(&it.kind, ExprKind::Call(call) if call.name.text == TYPE_OF))
+        {
+            return Ok(());
+        }
+        let schemas = self.columns.iter().filter_map(|column| column.schema.as_deref());
+        let names: BTreeSet<&str> = schemas.flat_map(Schema::type_names).collect();
+        for operand in operands {
+            let ExprKind::Text(name) = &operand.kind else { continue };
+            let meant = names.iter().filter(|it| it.rsplit('.').next() == Some(name.as_str()));
+            let meant: Vec<_> = meant.map(|it| format!("'{it}'")).collect();
+            if !meant.is_empty() && !names.contains(name.as_str()) {
+                let message = format!("type_of returns full names, so it is never {name}");
+                return Err(SqlError::new(
+                    operand.span,
+                    message,
+                    format!("write {}", meant.join(" or ")),
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Checks that the rows of a node still have the records that `type_of` asks about.
@@ -139,9 +175,8 @@ pub(super) fn no_record(span: Span) -> SqlError {
     SqlError::new(span, "type_of needs _value or a field of a topic's record", help)
 }
 
-pub(super) fn no_message(name: &str, span: Span) -> SqlError {
-    let help = "write its full name, with the package, as in 'shop.Order'";
-    SqlError::new(span, format!("the schema has no message {name}"), help)
+pub(super) fn no_message(schema: &Schema, name: &str, span: Span) -> SqlError {
+    SqlError::new(span, format!("the schema has no message {name}"), schema.message_advice())
 }
 
 fn place_of<'n>(names: impl IntoIterator<Item = &'n str>) -> String {
@@ -153,7 +188,7 @@ fn place_of<'n>(names: impl IntoIterator<Item = &'n str>) -> String {
 }
 
 /// Whether a type contains one that stands for any value, as a union of several types does.
-fn has_open_type(ty: &Type) -> bool {
+pub(super) fn has_open_type(ty: &Type) -> bool {
     match ty {
         Type::Any => true,
         Type::Array(item) | Type::Map(item) => has_open_type(item),

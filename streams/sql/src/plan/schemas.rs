@@ -8,7 +8,7 @@ use vltava_streams::log_access::schemas::Registered;
 
 use super::Binder;
 use super::options::Format;
-use super::originals::no_message;
+use super::originals::{has_open_type, no_message};
 use super::scope::{Names, unknown_among};
 use super::tree::{Node, Output, Slot, Source};
 use super::types::{field_of, scalar_name, type_of};
@@ -117,7 +117,7 @@ impl Binder<'_> {
                 let fits = |message: MessageId| check_fit(schema, message, topic, *span, &written);
                 message = match &self.options.message {
                     Some(Name { text, span }) => {
-                        schema.find_message(text).ok_or_else(|| no_message(text, *span))?
+                        schema.find_message(text).ok_or_else(|| no_message(schema, text, *span))?
                     }
                     None => self
                         .message_of_input(output, schema)
@@ -295,7 +295,14 @@ fn define(
     let text = Schema::define(schema_type, &name, &columns);
     text.and_then(|text| Schema::parse(schema_type, &text, &[])).map_err(|error| {
         let message = format!("{schema_type} cannot describe this result: {error}");
-        SqlError::new(span, message, "rename or cast the column, or choose another format")
+        let is_open = columns.iter().any(|it| has_open_type(&it.ty));
+        let help = if is_open && schema_type == SchemaType::Avro {
+            "to keep a union, register a schema for the target and remove the option format; \
+             or select single values, as in column.field::bigint"
+        } else {
+            "rename or cast the column, or choose another format"
+        };
+        SqlError::new(span, message, help)
     })
 }
 

@@ -202,6 +202,7 @@ impl Scope for Names<'_, '_> {
         }
         self.note_comparison(expr);
         self.check_comparison(expr)?;
+        self.binder.check_type_names(expr)?;
         match (self.grouped(expr)?, &expr.kind) {
             (Some(slot), _) => Ok(Some(Binding::Slot(slot))),
             (None, ExprKind::Call(call)) if call.name.text == TYPE_OF => {

@@ -222,6 +222,30 @@ fn message_is_selected_and_never_becomes_another_one() {
 }
 
 #[test]
+fn errors_about_types_give_advice_that_works() {
+    let mut cluster = Cluster::default();
+    cluster.register("a-value", SchemaType::Avro, &ENTRY.replace("Entry", "bank.Entry"));
+    cluster.register("t-value", SchemaType::Protobuf, &SHOP.replacen(';', "; package shop;", 1));
+    for topic in ["a", "t"] {
+        cluster.send(topic, TestRecord::keyless("{}"));
+    }
+    let help = |text: &str| cluster.plan(&parse(text).unwrap()[0]).err().map(|it| it.help);
+    for (text, expected) in [
+        ("SELECT id FROM a WHERE type_of(w) = 'Debit'", "write 'bank.Debit'"),
+        ("SELECT id FROM a WHERE 'Debit' <> type_of(w)", "write 'bank.Debit'"),
+        ("SELECT cents FROM t WHERE type_of(_value) IN ('x', 'Order')", "write 'shop.Order'"),
+        ("SELECT * FROM MESSAGE(t, 'shop.Ordr')", "choose one of shop.Money, shop.Order"),
+        (
+            "CREATE PIPELINE p WITH (format = 'avro') AS INSERT INTO b SELECT * FROM a",
+            "keep a union",
+        ),
+    ] {
+        assert!(help(text).is_some_and(|it| it.contains(expected)), "{text}: {:?}", help(text));
+    }
+    assert_eq!(help("SELECT id FROM a WHERE type_of(w) IN ('bank.Debit', 'long', 'Later')"), None);
+}
+
+#[test]
 fn copy_with_the_same_schema_keeps_unknown_fields() {
     let payloads = vec![[ORDER, &[0x78, 1]].concat()];
     assert_eq!(

@@ -171,6 +171,8 @@ fn one_variable_selects_the_cluster_of_all_commands() -> Tested {
         assert!(output.status.success(), "{line}: {}", output.stderr);
     }
     assert!(run(broker.bootstrap(), "sql")?.stdout.contains("rivers"));
+    let stderr = run(broker.admin(), "health")?.stderr;
+    assert!(stderr.contains("this port speaks HTTP") && !stderr.contains("--admin"), "{stderr}");
 
     // Without an admin listener, no command may fall back to the default address.
     broker.next_options(|options| options.admin("off"));
@@ -179,6 +181,7 @@ fn one_variable_selects_the_cluster_of_all_commands() -> Tested {
     {
         let stderr = run(broker.bootstrap(), line)?.stderr;
         assert!(stderr.contains("cannot find the admin listener"), "{line}: {stderr}");
+        assert!(stderr.contains("has none. Name it with --admin"), "{line}: {stderr}");
     }
     Ok(())
 }

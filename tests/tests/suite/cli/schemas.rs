@@ -132,6 +132,7 @@ fn records_are_encoded_and_decoded() -> Tested {
             (&json!("11000"), &order, &used)
         );
     }
+    fails(broker, "produce protobuf --message Ordr", "", "no message Ordr: choose one of Order")?;
     let raw = json_of(broker, "consume avro --from-beginning --max 1 --raw")?;
     assert_eq!(raw["key"], "\0\0\0\0\x04\n11000");
     assert_eq!(raw["value"], json!({ "base16": "00000000010a3131303030ce4901" }));

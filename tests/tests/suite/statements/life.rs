@@ -152,12 +152,20 @@ pub(super) fn rebuild_writes_only_differences() -> Tested {
 }
 
 pub(super) fn record_whose_route_cannot_exist_fails_alone() -> Tested {
-    let (broker, sql) = start()?;
+    let (broker, _) = start()?;
     create_topic(broker.bootstrap(), "to.a_b")?;
     for customer in ["a.b", "a_b"] {
         order(broker.bootstrap(), customer, 1)?;
     }
-    sql.run("CREATE PIPELINE router AS INSERT INTO rest SELECT *, 'to.' || customer AS _topic FROM orders")?;
+    let run = |line: &str, input: &str| {
+        let mut command = vltava();
+        command.args(line.split(' ')).env("VLTAVA_BOOTSTRAP", broker.bootstrap());
+        process::run(&mut command, input.as_bytes(), Duration::from_mins(1))
+    };
+    run("schema register to.later-value - --type avro", r#""string""#)?;
+    let router = "CREATE PIPELINE router AS INSERT INTO rest SELECT *, 'to.' || customer AS _topic FROM orders";
+    let created = format!("{:?}", run("sql", router)?);
+    assert!(created.contains("ignores the schemas of to.later-value"), "{created}");
     let orders = records(broker.bootstrap(), "orders")?;
     let count = |customer: &str| orders.iter().filter(|it| it.1["customer"] == customer).count();
     eventually("later records pass", || {
