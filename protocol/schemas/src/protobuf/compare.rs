@@ -130,23 +130,22 @@ impl Comparison<'_> {
         }
     }
 
-    /// A `oneof` may be removed as a whole, but not field by field.
+    /// A `oneof` may be removed as a whole, but one that keeps its name must keep its fields.
     fn narrowed_oneofs(&mut self, reader: &Message, writer: &Message) -> Result<(), SchemaError> {
         reader.oneofs.iter().chain(&writer.oneofs).try_for_each(|name| self.spend_on(name))?;
-        let names: HashSet<_> = reader.oneofs.iter().collect();
-        let mut remains: Vec<_> = writer.oneofs.iter().map(|name| names.contains(name)).collect();
-        let members = writer.fields.iter().filter_map(|field| Some((field, field.oneof?)));
-        for (field, oneof) in members.clone() {
-            remains[oneof] |= counterpart(reader, field).is_some();
-        }
-        for (field, oneof) in members {
-            if remains[oneof] && counterpart(reader, field).is_none() {
+        let by_name: HashMap<_, usize> = reader.oneofs.iter().zip(0..).collect();
+        let namesakes: Vec<_> = writer.oneofs.iter().map(|it| by_name.get(it).copied()).collect();
+        for field in &writer.fields {
+            if let Some(oneof) = field.oneof
+                && let Some(namesake) = namesakes[oneof]
+                && counterpart(reader, field).is_none_or(|read| read.oneof != Some(namesake))
+            {
                 let path = [writer.local_name(), &field.name];
                 let sentence = format!(
-                    "the reader does not have this field, and would see the oneof {} as not set",
+                    "the reader does not have this field in the oneof {}, and would see it as not set",
                     excerpt(&writer.oneofs[oneof])
                 );
-                self.problem("ONEOF_FIELD_REMOVED", &path, sentence, "keep the field");
+                self.problem("ONEOF_FIELD_REMOVED", &path, sentence, "keep the field in its oneof");
             }
         }
         Ok(())

@@ -31,13 +31,17 @@ fn changes_of_fields_get_confluents_verdicts() {
         (two, "oneof o { int32 a = 1; int32 c = 3; } int32 b = 2;", ""),
         (two, oneof, "MULTIPLE_FIELDS_MOVED_TO_ONEOF"),
         ("oneof o { int32 a = 1; } int32 b = 2;", oneof, "FIELD_MOVED_TO_EXISTING_ONEOF"),
+        // Confluent's registry accepts these two changes, although a reader would lose values.
+        ("int32 a = 1;", "oneof o { string a = 1; }", "FIELD_SCALAR_KIND_CHANGED"),
         (
             "oneof o { int32 a = 1; } oneof p { int32 b = 2; }",
             oneof,
             "FIELD_MOVED_TO_EXISTING_ONEOF",
         ),
         (oneof, "oneof o { int32 a = 1; }", "ONEOF_FIELD_REMOVED"),
-        (oneof, "oneof renamed { int32 a = 1; }", "ONEOF_FIELD_REMOVED"),
+        (oneof, "oneof o { int32 a = 1; } int32 b = 2;", "ONEOF_FIELD_REMOVED"),
+        (oneof, "int32 a = 1;", ""),
+        (oneof, "oneof renamed { int32 a = 1; }", ""),
         (oneof, "oneof renamed { int32 a = 1; int32 b = 2; }", ""),
         (oneof, two, ""),
         (oneof, "", ""),
