@@ -52,8 +52,15 @@ impl Schemas {
 
     async fn canonical_text(&self, subject: &str, definition: &Definition) -> Result<String> {
         definition.check_limits()?;
-        let (subject, definition) = (names::subject(subject)?, Arc::new(definition.clone()));
-        let source = self.source(&subject, &definition).await?;
+        let (subject, mut definition) = (names::subject(subject)?, definition.clone());
+        for reference in &mut definition.references {
+            if reference.version == -1 {
+                let target = names::referenced(&subject, &reference.subject);
+                let latest = self.version(&target, Version::Latest, Deleted::Exclude).await?;
+                reference.version = latest.version;
+            }
+        }
+        let source = self.source(&subject, &Arc::new(definition)).await?;
         Ok(self.access.node.registry.parse(source).await?.text().to_owned())
     }
 
