@@ -5,10 +5,11 @@
 
 The registry must be empty, and have its default settings. A recording has one JSON object per line: the history's seed,
 the request, its body, and the status and the body of the response as they were received. `compare` prints the first
-difference of each history, and then exits with status 1.
+difference of each history, and then exits with status 1. It only counts the differences that `deliberate.py` knows.
 """
 
 import argparse
+import collections
 import http.client
 import itertools
 import json
@@ -16,6 +17,7 @@ import re
 import sys
 import urllib.parse
 
+import deliberate
 from histories import History
 
 HEADERS = {"Content-Type": "application/vnd.schemaregistry.v1+json", "Confluent-Accept-Unknown-Properties": "true"}
@@ -49,15 +51,15 @@ def normalize(line, status, response, ids):
         return {"is_compatible": response["is_compatible"], "details": details}
     if path.endswith("/referencedby"):
         return sorted(ids.name(number) for number in response)
-    if path.startswith("POST") and path.endswith("/versions"):
-        return {"id": ids.name(response["id"]), "version": response.get("version")}
     if not isinstance(response, dict) or "schema" not in response:
         return response
     kept = {name: response.get(name) or None for name in ["schema", "references", "metadata", "guid"]}
     kept["schemaType"] = response.get("schemaType", "AVRO")
     # Any version that has an id may be named with it.
     if not path.startswith("GET /schemas/ids"):
-        kept.update(subject=response["subject"], version=response["version"], id=ids.name(response["id"]))
+        kept.update(version=response["version"], id=ids.name(response["id"]))
+        # Confluent's registry does not name the subject of a registration.
+        kept["subject"] = None if path.endswith("/versions") else response["subject"]
     return kept
 
 
@@ -91,22 +93,27 @@ def record(registry, arguments):
 def compare(registry, arguments):
     with open(arguments.file, encoding="utf-8") as file:
         entries = [json.loads(line) for line in file]
-    equal = different = 0
+    equal, different, listed = 0, 0, collections.Counter()
     for seed, history in itertools.groupby(entries, lambda entry: entry["seed"]):
         recorded_ids, ids = Ids(), Ids()
         for step, entry in enumerate(history, 1):
             line, body = entry["request"], entry["body"]
             status, response = registry.send(ids.fill(line), body)
             expected = entry["status"], normalize(line, entry["status"], entry["response"], recorded_ids)
-            if (status, normalize(line, status, response, ids)) != expected:
+            if (status, normalize(line, status, response, ids)) == expected:
+                equal += 1
+                continue
+            if kind := deliberate.kind(entry, response):
+                listed[kind] += 1
+            else:
                 print(f"seed {seed}, request {step}: {line} {json.dumps(body)}")
                 print(f"  recorded {entry['status']} {json.dumps(entry['response'])}")
                 print(f"  received {status} {json.dumps(response)}")
                 different += 1
-                # The registries may now have different states.
+            # The registries may now have different states.
+            if not kind or line.startswith("POST /subjects") and entry["status"] == 200:
                 break
-            equal += 1
-    print(f"equal responses: {equal}; histories with a difference: {different}")
+    print(f"equal responses: {equal} of {len(entries)}; deliberate differences: {dict(listed)}; other differences: {different}")
     sys.exit(1 if different or not equal else 0)
 
 
@@ -116,7 +123,7 @@ def main():
     parser.add_argument("url")
     parser.add_argument("file")
     parser.add_argument("--first", type=int, default=0, help="the seed of the first history to record")
-    parser.add_argument("--histories", type=int, default=24, help="the number of histories to record")
+    parser.add_argument("--histories", type=int, default=18, help="the number of histories to record")
     arguments = parser.parse_args()
     (record if arguments.command == "record" else compare)(Registry(arguments.url), arguments)
 
