@@ -50,6 +50,8 @@ pub struct Basis {
     pub(super) wanted: Vec<Definition>,
     pub(super) id: Option<u32>,
     pub(super) version: Option<i32>,
+    /// Whether the request has [`NewSchema::NEXT_VERSION`] in place of a number.
+    pub(super) wants_next: bool,
     pub(super) normalize: bool,
     config: Config,
     pub(super) mode: Mode,
@@ -168,7 +170,8 @@ impl Registry {
             _ if is_import => Vec::new(),
             _ => self.earlier(subject, &definition, &config),
         };
-        let count = if version == Some(NewSchema::NEXT_VERSION) { 1 } else { usize::MAX };
+        let wants_next = version == Some(NewSchema::NEXT_VERSION);
+        let count = if wants_next { 1 } else { usize::MAX };
         let version = version.filter(|it| *it != NewSchema::NEXT_VERSION);
         let candidates = self.versions(subject, deleted).rev().take(count).filter(|it| {
             !wanted.is_empty()
@@ -183,6 +186,7 @@ impl Registry {
             wanted,
             id,
             version,
+            wants_next,
             normalize: new.normalize || config.normalize == Some(true),
             config,
             mode,

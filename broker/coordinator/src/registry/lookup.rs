@@ -48,18 +48,21 @@ impl Basis {
     }
 
     /// The latest version with the text and the references of `wanted`, and the metadata and the rules of
-    /// `sent`. Outside an import, any match if `sent` has none.
+    /// `sent`. Outside an import, any match if `sent` has none. A request for the next version then finds
+    /// only a version that stores its number, such as the one that the same request has added.
     fn with_text(
         &self,
         wanted: &Definition,
         sent: &Definition,
         parse: Parse<'_>,
     ) -> Option<&SubjectVersion> {
-        let admits = |asked: Option<&Value>, stored: Option<&Value>| {
-            asked == stored || asked.is_none() && self.id.is_none()
-        };
         let found = self.candidates.iter().find(|(version, source)| {
             let stored = &*version.definition;
+            let is_numbered = stored.property(VERSION_PROPERTY).is_some();
+            let may_omit = self.id.is_none() && (is_numbered || !self.wants_next);
+            let admits = |asked: Option<&Value>, present: Option<&Value>| {
+                asked == present || asked.is_none() && may_omit
+            };
             // The text of another registry need not be our canonical one.
             let is_foreign = version.timestamp.is_none();
             (wanted.schema_type, &wanted.references) == (stored.schema_type, &stored.references)

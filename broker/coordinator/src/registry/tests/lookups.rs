@@ -62,6 +62,15 @@ fn requested_version_becomes_a_property() {
 }
 
 #[test]
+fn next_version_is_added_once_after_a_version_with_metadata() {
+    let next = NewSchema { version: Some(NewSchema::NEXT_VERSION), ..record(&["a"]).into() };
+    let mut scene = Scene::default();
+    scene.register("s", with_property(record(&["a"]), "team", "x")).unwrap();
+    assert_eq!(scene.register("s", next.clone()), Ok((2, 2)));
+    assert_eq!(scene.register("s", next), Ok((2, 2)));
+}
+
+#[test]
 fn schema_without_metadata_is_found_with_any() {
     let mut scene = Scene::default();
     scene.register("s", with_property(record(&["a"]), "team", "x")).unwrap();
