@@ -132,7 +132,7 @@ pub(crate) async fn cluster_id(
     let response = get(address, "/console/api/cluster", limit).await?;
     if response.status == 401 && !address.starts_with("https://") {
         let reason = error_of(address, &response).to_string();
-        let advice = "That listener has no TLS, so a client certificate is not a login there";
+        let advice = "If you log in with a client certificate, that listener needs TLS";
         return Err(CommandError::Failed(format!("{}. {advice}", reason.trim_end_matches('.'))));
     }
     let cluster: Cluster = read(address, &response)?;
