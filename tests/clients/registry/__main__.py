@@ -95,7 +95,7 @@ def compare(registry, arguments):
         entries = [json.loads(line) for line in file]
     equal, different, listed = 0, 0, collections.Counter()
     for seed, history in itertools.groupby(entries, lambda entry: entry["seed"]):
-        recorded_ids, ids = Ids(), Ids()
+        history, recorded_ids, ids = list(history), Ids(), Ids()
         for step, entry in enumerate(history, 1):
             line, body = entry["request"], entry["body"]
             status, response = registry.send(ids.fill(line), body)
@@ -103,7 +103,7 @@ def compare(registry, arguments):
             if (status, normalize(line, status, response, ids)) == expected:
                 equal += 1
                 continue
-            if kind := deliberate.kind(entry, response):
+            if kind := deliberate.kind(entry, response, history[: step - 1]):
                 listed[kind] += 1
             else:
                 print(f"seed {seed}, request {step}: {line} {json.dumps(body)}")
