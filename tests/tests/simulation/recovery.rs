@@ -14,6 +14,8 @@ const REGRESSION_SEEDS: &[u64] = &[
     138_411_543_538_410,
     // Before cluster version 6, a damaged log has a billion offsets after its intact part.
     138_411_543_536_838,
+    // The source of a replacement has restarted, and is damaged after the commit that it knows.
+    37_740_911_286_950,
 ];
 
 /// What must have happened at least once across all seeds.

@@ -4,6 +4,7 @@
 //! controller repairs its batches, or else replaces it once another replica has been
 //! [verified](Partition::verdict).
 
+use std::ops::{Deref, Range};
 use std::sync::Weak;
 use std::time::{Duration, Instant};
 
@@ -16,7 +17,8 @@ use vltava_protocol::ids::{NodeId, Offset, TopicId};
 use vltava_protocol::record::batch::split_batches;
 use vltava_replication::replica::Replica;
 use vltava_storage::ids::{LogIndex, ReplicaId};
-use vltava_storage::log::ReadError;
+use vltava_storage::log::{PartitionLog, ReadError};
+use vltava_storage::read_view::ReadView;
 
 use super::committed::read_verified;
 use super::{Partition, Sender};
@@ -255,7 +257,9 @@ impl Partition {
     }
 
     fn begin_scan(&self) -> Scan {
-        Scan { compacted: Offset::ZERO, replicated: LogIndex(0), last: self.view().committed }
+        let last = self.replica.lock().log().map(PartitionLog::last_index);
+        let last = last.unwrap_or_else(|| self.view().committed);
+        Scan { compacted: Offset::ZERO, replicated: LogIndex(0), last }
     }
 
     /// Verifies some batches. Returns where to continue, or `None` at the end.
@@ -268,15 +272,36 @@ impl Partition {
             let compacted = last.map_or(view.compacted_end, |(header, _)| header.end_offset());
             return Ok(Some(Scan { compacted, ..scan }));
         }
-        let range = scan.replicated.max(view.first_index)..scan.last.min(view.committed).next();
-        if range.is_empty() {
-            return Ok(None);
-        }
-        let batches = view.batches(range, SCAN_BYTES as u64)?;
+        let range = scan.replicated..scan.last.next();
+        let next = verify_batches(&view, || self.replica.lock(), range)?;
         // What is compacted from now on was verified in the replicated log.
         let compacted = Offset(i64::MAX);
-        Ok(batches.last().map(|(index, ..)| Scan { compacted, replicated: index.next(), ..scan }))
+        Ok(next.map(|replicated| Scan { compacted, replicated, ..scan }))
     }
+}
+
+/// Verifies the first batches of a replicated log in `range`. Returns where to continue, or `None` if the log
+/// has none there.
+///
+/// Batches after the known commit may have been acknowledged too: a replica that has restarted learns that
+/// only from a leader. They can be truncated, so they are read while the result of `lock` is held.
+pub fn verify_batches<W, R: Deref<Target = Replica<W>>>(
+    view: &ReadView,
+    lock: impl FnOnce() -> R,
+    range: Range<LogIndex>,
+) -> Result<Option<LogIndex>, ReadError> {
+    let within = |first: LogIndex, last: LogIndex| {
+        Some(range.start.max(first)..range.end.min(last.next())).filter(|it| !it.is_empty())
+    };
+    let batches = if let Some(committed) = within(view.first_index, view.committed) {
+        view.batches(committed, SCAN_BYTES as u64)?
+    } else {
+        let replica = lock();
+        let Some(log) = replica.log() else { return Ok(None) };
+        let Some(rest) = within(log.first_index(), log.last_index()) else { return Ok(None) };
+        log.batches(rest, SCAN_BYTES as u64)?
+    };
+    Ok(batches.last().map(|(index, ..)| index.next()))
 }
 
 /// Verifies all records of a log, with a `pause` after each mebibyte, and [handles

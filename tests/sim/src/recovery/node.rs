@@ -7,7 +7,7 @@ use std::sync::Arc;
 use vltava_metadata::MetadataImage;
 use vltava_metadata::recovery::{Condition, IntactEnd};
 use vltava_node::log_dir::{LogDir, LogDirConfig, OpenError};
-use vltava_node::partition::damage::Verdict;
+use vltava_node::partition::damage::{Verdict, verify_batches};
 use vltava_node::partitions::intact::LogReport;
 use vltava_node::partitions::removal::Evidence;
 use vltava_protocol::ids::{NodeId, TopicPartition};
@@ -267,19 +267,19 @@ impl Broker {
         Some(())
     }
 
-    /// The result of a scan of the committed batches, if the replica is in service and votes.
+    /// The result of a scan of the log, if the replica is in service and votes.
     pub(super) fn verdict(&self) -> Verdict {
         let votes = |it: &&Replica<Record>| it.membership().voters.contains(&it.id());
         let Some(replica) = self.replica.as_ref().filter(votes) else { return Verdict::Unknown };
         let view = replica.view().read();
-        let mut next = view.first_index;
-        while next <= view.committed {
-            let Ok(batches) = view.batches(next..view.committed.next(), 1 << 20) else {
-                return Verdict::Damaged;
-            };
-            next = batches.last().map_or(view.committed, |(index, ..)| *index).next();
+        let (mut from, end) = (view.first_index, replica.log_end().index.next());
+        loop {
+            match verify_batches(&view, || replica, from..end) {
+                Ok(Some(next)) => from = next,
+                Ok(None) => return Verdict::Intact,
+                Err(_) => return Verdict::Damaged,
+            }
         }
-        Verdict::Intact
     }
 
     /// The files in which single batches are repaired, and from which they are copied.
