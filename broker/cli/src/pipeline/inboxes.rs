@@ -106,6 +106,10 @@ fn problems(pipeline: &str, task: &TaskInfo, inbox: &InboxStatus) -> Vec<String>
             plural(*failures, "time"),
             time(*ms)
         ));
+        // During an outage, nothing shows that the event is the cause.
+        if inbox.outage.is_some() && task.stopped.is_none() {
+            continue;
+        }
         lines.push(format!(
             "  fix the worker, or continue without this event's results: vltava pipeline skip {} {}",
             shell::argument(pipeline),

@@ -2,9 +2,9 @@
 //!
 //! Tasks wait in a queue. A free call is *offered* to the first one, which is woken and has [`OFFER_MAX`] to
 //! take it; it may have stopped in the meantime. During an outage there is one call, the *probe*, and only
-//! after a pause.
+//! after a pause. The events of a task may be the cause, so a task that has not sent a probe yet goes first.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
@@ -36,6 +36,8 @@ struct Outage {
     pause: Duration,
     /// `None` while the probe is open.
     next_probe: Option<Instant>,
+    /// The tasks that have sent a probe.
+    probers: BTreeSet<usize>,
 }
 
 /// The right to one call. It must be returned with [`Gate::leave`].
@@ -71,7 +73,12 @@ impl Gate {
         if let Some(place) = self.offers.iter().position(|(other, _)| is_task(other)) {
             self.offers.remove(place);
         } else if !self.queue.is_empty() || self.free(now) == 0 {
-            if !self.queue.iter().any(is_task) {
+            if self.queue.iter().any(is_task) {
+                return None;
+            }
+            if self.outage.as_ref().is_some_and(|it| !it.probers.contains(&id_of(waker))) {
+                self.queue.push_front(waker.clone());
+            } else {
                 self.queue.push_back(waker.clone());
             }
             return None;
@@ -79,6 +86,7 @@ impl Gate {
         self.open += 1;
         let Some(outage) = &mut self.outage else { return Some(Pass::Regular) };
         outage.next_probe = None;
+        outage.probers.insert(id_of(waker));
         Some(Pass::Probe)
     }
 
@@ -90,7 +98,13 @@ impl Gate {
         match (&mut self.outage, pass, outcome) {
             (None, _, Outcome::Unavailable(reason)) => {
                 let (reason, next_probe) = (reason.to_owned(), Some(now + PAUSE_MIN));
-                self.outage = Some(Outage { since: now, reason, pause: PAUSE_MIN, next_probe });
+                self.outage = Some(Outage {
+                    since: now,
+                    reason,
+                    pause: PAUSE_MIN,
+                    next_probe,
+                    probers: BTreeSet::new(),
+                });
                 for (waker, _) in self.offers.drain(..).rev() {
                     self.queue.push_front(waker);
                 }
@@ -217,6 +231,19 @@ mod tests {
         let probe = gate.enter(&task, now).unwrap();
         gate.leave(probe, Outcome::Available, now);
         assert_eq!([(); 4].map(|()| gate.enter(&task, now).is_some()), [true, true, true, false]);
+    }
+
+    #[test]
+    fn task_that_has_not_probed_goes_first() {
+        let ([jammed, healthy], mut gate, now) = (tasks(), Gate::new(1), Instant::now());
+        for now in [now, now + PAUSE_MAX] {
+            let pass = gate.enter(&jammed, now).unwrap();
+            gate.leave(pass, Outcome::Unavailable("status 502"), now);
+        }
+        for task in [&jammed, &healthy] {
+            assert_eq!(gate.enter(task, now + PAUSE_MAX), None);
+        }
+        assert_eq!(offered(&mut gate, now + 2 * PAUSE_MAX), [id_of(&healthy)]);
     }
 
     /// Whatever happens, the limits hold, and a task in the queue always has something to wait for.

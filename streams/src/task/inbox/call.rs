@@ -131,6 +131,7 @@ impl Inboxes {
         at: usize,
         rows: &StateStore,
     ) -> Option<(Call, Option<CallRequest>)> {
+        self.all[at].lanes.choose_probe();
         let Inbox { step, lanes, .. } = &self.all[at];
         let (mut body, mut events_max) = match step.usage {
             Usage::Push => (Body::Push(None), 1),
@@ -149,7 +150,7 @@ impl Inboxes {
                 break;
             }
             taken += events.len();
-            is_repeated |= lane.suspects > 0;
+            is_repeated |= self.all[at].lanes.is_suspected(lane);
             let lane = self.all[at].lanes.take_first()?;
             items.push_back(Item { lane, events, answer: ItemAnswer::default() });
         }
@@ -203,6 +204,7 @@ impl Inboxes {
     ) -> Option<Call> {
         if matches!(error, CallError::Declined(_)) {
             self.suspect(&call);
+            self.all[call.inbox].lanes.on_declined(&call.items.front()?.lane);
         }
         self.all[call.inbox].lanes.on_failure(successes, now);
         let call = self.isolate(call)?;

@@ -13,6 +13,7 @@
 //! **Invariant:** a lane is in one of these states. So a key has one call at a time, and a worker sees only
 //! committed state. All of this is in memory: a new leader starts with all lanes ready.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
@@ -31,6 +32,8 @@ const DELAY_MAX: Duration = Duration::from_secs(15);
 const STREAK_FREE: u32 = 10;
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// After this many declined calls without a success, the worker is the more likely cause.
+const DECLINED_MAX: u32 = 10;
 
 /// The lanes of an inbox.
 #[derive(Debug)]
@@ -46,9 +49,12 @@ pub(crate) struct Lanes {
     /// The number of failures since the last success, and the count of successes at that time.
     streak: (u32, u64),
     paused_until: Option<Instant>,
-    /// The last call has met an outage. The next ones have a single event, from each lane in turn, so that no
-    /// event can make all of them fail.
+    /// The last call has met an outage. The next ones have a single event, so that no event can make all
+    /// of them fail. See [`Self::choose_probe`].
     is_probing: bool,
+    prefers_newest: bool,
+    /// The declined calls since the last success or outage, except those of confirmed events.
+    declined: u32,
 }
 
 #[derive(Debug)]
@@ -58,7 +64,9 @@ pub(super) struct Lane {
     /// The most events of any call that it is in. Halving it isolates the event that makes calls fail.
     pub(super) events_max: usize,
     /// The number of its first events that were in a call which met an outage, or was declined.
-    pub(super) suspects: usize,
+    suspects: usize,
+    /// The number of such calls that it was in since its last result.
+    strikes: u32,
 }
 
 /// The failures of an event in calls of its own.
@@ -71,6 +79,9 @@ pub(crate) struct Failing {
     blamed: Option<(u32, Instant)>,
     /// The count of successes at the last failure.
     successes: u64,
+    /// Since its first failure, a call has succeeded or an outage has begun. So if it fails outside an
+    /// outage, the worker has been available in between.
+    is_confirmed: bool,
 }
 
 impl Default for Lanes {
@@ -84,6 +95,8 @@ impl Default for Lanes {
             streak: (0, 0),
             paused_until: None,
             is_probing: false,
+            prefers_newest: false,
+            declined: 0,
         }
     }
 }
@@ -93,7 +106,7 @@ impl Lanes {
     pub(super) fn add(&mut self, key: Key, sequence: u64) {
         let lane = self.all.entry(key).or_insert_with_key(|key| {
             self.ready.push_back(key.clone());
-            Lane { events: VecDeque::new(), events_max: CALL_EVENTS_MAX, suspects: 0 }
+            Lane { events: VecDeque::new(), events_max: CALL_EVENTS_MAX, suspects: 0, strikes: 0 }
         });
         lane.events.push_back(sequence);
     }
@@ -116,6 +129,24 @@ impl Lanes {
         if self.is_probing { 1 } else { self.events_max }
     }
 
+    /// Call this before each call. Each failed probe prolongs the outage, so it takes the lane that is least
+    /// likely to be the cause. Among equals, it alternates between the first one and the one with the newest
+    /// event, because events that make calls fail often arrive together.
+    pub(super) fn choose_probe(&mut self) {
+        if !self.is_probing {
+            return;
+        }
+        let rank = |key: &Key| {
+            let lane = self.all.get(key)?;
+            Some((lane.strikes, Reverse(lane.events.back().filter(|_| self.prefers_newest))))
+        };
+        let best = (0..self.ready.len()).min_by_key(|at| rank(&self.ready[*at]));
+        if let Some(key) = best.and_then(|at| self.ready.remove(at)) {
+            self.ready.push_front(key);
+        }
+        self.prefers_newest = !self.prefers_newest;
+    }
+
     /// The next lane for a call.
     pub(super) fn first(&self) -> Option<(&Key, &Lane)> {
         self.all.get_key_value(self.ready.front()?)
@@ -135,6 +166,7 @@ impl Lanes {
         }
         lane.events_max = CALL_EVENTS_MAX;
         lane.suspects = lane.suspects.saturating_sub(events);
+        lane.strikes = 0;
         self.is_probing = false;
     }
 
@@ -147,8 +179,9 @@ impl Lanes {
         }
     }
 
-    /// Ends the delay of a lane, if it has one.
+    /// Ends the delay of a lane, if it has one, and lets it be one of the next probes.
     pub(super) fn hurry(&mut self, key: &Key) {
+        self.all.entry(key.clone()).and_modify(|lane| lane.strikes = 0);
         let delayed = self.delayed.extract_if(.., |(_, delayed)| delayed == key);
         self.ready.extend(delayed.map(|(_, key)| key));
     }
@@ -157,6 +190,7 @@ impl Lanes {
     pub(super) fn on_success(&mut self, events: usize) {
         self.events_max = self.events_max.max(events + events / 8 + 1).min(CALL_EVENTS_MAX);
         self.paused_until = None;
+        self.declined = 0;
     }
 
     /// Call this after an outage. The node decides when to probe; this only keeps a refusal without any delay
@@ -164,12 +198,32 @@ impl Lanes {
     pub(super) fn on_outage(&mut self, now: Instant) {
         self.paused_until = Some(now + DELAY_MIN);
         self.is_probing = true;
+        self.declined = 0;
+        self.failing.values_mut().for_each(|failing| failing.is_confirmed = true);
+    }
+
+    /// Whether the status of an outage would be attributed to the events of a lane, and not to the worker.
+    pub(super) fn is_suspected(&self, lane: &Lane) -> bool {
+        lane.suspects > 0 && (self.declined < DECLINED_MAX || self.is_confirmed(lane))
+    }
+
+    fn is_confirmed(&self, lane: &Lane) -> bool {
+        let failing = lane.events.front().and_then(|sequence| self.failing.get(sequence));
+        failing.is_some_and(|failing| failing.is_confirmed)
+    }
+
+    /// Call this for a declined call, with its first lane.
+    pub(super) fn on_declined(&mut self, key: &Key) {
+        if !self.all.get(key).is_some_and(|lane| self.is_confirmed(lane)) {
+            self.declined = self.declined.saturating_add(1);
+        }
     }
 
     /// Notes that one of the first events of a lane may be what makes the worker seem unavailable.
     pub(super) fn suspect(&mut self, key: &Key, events: usize) {
         if let Some(lane) = self.all.get_mut(key) {
             lane.suspects = lane.suspects.max(events);
+            lane.strikes = lane.strikes.saturating_add(1);
         }
     }
 
@@ -202,13 +256,20 @@ impl Lanes {
         successes: u64,
         now: Instant,
     ) -> Option<u32> {
-        let first =
-            || Failing { failures: 0, since: now, reason: String::new(), blamed: None, successes };
+        let first = || Failing {
+            failures: 0,
+            since: now,
+            reason: String::new(),
+            blamed: None,
+            successes,
+            is_confirmed: false,
+        };
         let failing = self.failing.entry(sequence).or_insert_with(first);
         failing.reason = error.to_string();
         failing.failures = failing.failures.saturating_add(1);
         // If nothing else has succeeded, the worker may be the cause.
         let is_to_blame = failing.successes != successes || planted(Bug::BlamedWithoutSuccess);
+        failing.is_confirmed |= is_to_blame;
         if is_to_blame && matches!(error, CallError::Failure(_)) {
             failing.successes = successes;
             let (times, since) = failing.blamed.get_or_insert((0, now));
@@ -231,4 +292,63 @@ impl Lanes {
 
 fn doubled(time: Duration, times: u32) -> Duration {
     time * (1 << times.min(16))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key(number: u8) -> Key {
+        Key::concat(&[&[number]])
+    }
+
+    /// So many lanes with one event each, after a call with all of them has met an outage.
+    fn after_outage(count: u8) -> Lanes {
+        let mut lanes = Lanes::default();
+        for number in 0..count {
+            lanes.add(key(number), number.into());
+            lanes.suspect(&key(number), 1);
+        }
+        lanes.on_outage(Instant::now());
+        lanes
+    }
+
+    fn failed_probe(lanes: &mut Lanes) -> Key {
+        lanes.choose_probe();
+        let key = lanes.take_first().unwrap();
+        lanes.suspect(&key, 1);
+        lanes.on_outage(Instant::now());
+        lanes.release(key.clone());
+        key
+    }
+
+    #[test]
+    fn probes_prefer_new_keys_and_reach_all_others() {
+        let mut lanes = after_outage(5);
+        assert_eq!([(); 2].map(|()| failed_probe(&mut lanes)), [0, 4].map(key));
+        lanes.add(key(5), 5);
+        assert_eq!([(); 5].map(|()| failed_probe(&mut lanes)), [5, 5, 1, 3, 2].map(key));
+    }
+
+    #[test]
+    fn worker_that_declines_all_calls_is_in_an_outage_again() {
+        let (mut lanes, now) = (after_outage(3), Instant::now());
+        let suspected =
+            |lanes: &Lanes| [0, 1, 2].map(|it| lanes.is_suspected(&lanes.all[&key(it)]));
+        // Only the first event fails both before and after a success.
+        let error = CallError::Declined(String::new());
+        for (number, successes) in [(0, 1), (0, 2), (1, 2), (1, 2)] {
+            lanes.on_failure_alone((&key(number), number.into()), &error, successes, now);
+        }
+        for _ in 0..DECLINED_MAX {
+            assert_eq!(suspected(&lanes), [true; 3]);
+            lanes.on_declined(&key(0));
+            lanes.on_declined(&key(1));
+        }
+        assert_eq!(suspected(&lanes), [true, false, false]);
+        // After the end of that outage, the second event cannot begin another one.
+        lanes.on_outage(now);
+        (0..DECLINED_MAX).for_each(|_| lanes.on_declined(&key(2)));
+        assert_eq!(suspected(&lanes), [true, true, false]);
+    }
 }
