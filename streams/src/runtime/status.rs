@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
+use vltava_protocol::ids::REPARTITION_PREFIX;
 
 use crate::log_access::{LogAccess, Role};
 use crate::runtime::jumps::{FieldStatus, Jump};
@@ -268,6 +269,12 @@ impl PipelineStatus {
     /// The number of events in the inboxes of its tasks.
     pub fn events(&self) -> u64 {
         self.tasks.iter().flat_map(|task| &task.inboxes).map(|inbox| inbox.events).sum()
+    }
+
+    /// The offsets that its tasks have yet to read in repartition topics. Some of them have no data.
+    pub fn unread_in_repartitions(&self) -> u64 {
+        let tasks = self.tasks.iter().filter(|task| task.topic.starts_with(REPARTITION_PREFIX));
+        tasks.map(TaskInfo::unread).sum()
     }
 
     pub(crate) fn of(shared: &Shared, now: Instant) -> Self {

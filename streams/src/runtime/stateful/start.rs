@@ -158,6 +158,8 @@ impl StatefulExecutor {
     /// Makes this node the one that reports the task and commits its offsets.
     pub(super) fn end_start(&mut self) {
         self.start = Start::default();
+        // Otherwise the task would seem to have no events until its next report.
+        self.report_inboxes(true, &mut Vec::new());
         for status in self.inputs.statuses() {
             status.set_standby(false);
             status.set_restarting(false);

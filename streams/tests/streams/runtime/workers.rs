@@ -58,6 +58,7 @@ fn records_in_the_inbox_are_not_done() {
     drop(pipeline);
     let pipeline = start(numbering(), &log, &threads);
     until("the task", || !pipeline.status().tasks[0].standby);
+    assert_eq!(pipeline.status().events(), 2);
     pipeline.pause();
     until("the pause", || !pipeline.is_running());
     start_worker(&log);

@@ -9,7 +9,7 @@ use vltava_sql::answer::{Confirmation, Line, ROWS_DEFAULT, ROWS_MAX, Request, Su
 use vltava_sql::ast::{self, CreatePipeline, Name, Statement};
 use vltava_sql::run::{Describer, FieldCheck, Mode, Row};
 use vltava_sql::{Catalog, Input, Plan, SqlError};
-use vltava_streams::PipelineReport;
+use vltava_streams::{PipelineReport, PipelineStatus};
 
 use super::cursor::Cursor;
 use super::dry_run::Topics;
@@ -363,10 +363,10 @@ impl Runner<'_> {
             if existed { "dropped" } else { "does not exist" }
         ))?;
         let Some(events) = discarded.filter(|_| existed) else { return Ok(()) };
-        self.session.send(&Line::Warning(format!("discarded {events} that waited for a worker")))
+        self.session.send(&Line::Warning(format!("discarded {events}")))
     }
 
-    /// The events in the inboxes of a statement, as a text with their number. `None` if there are none.
+    /// The events that wait for the workers of a statement, as a text. `None` if there are none.
     fn events_to_discard(&self, name: &str) -> Result<Option<String>, Stop> {
         let metadata = self.session.access().metadata();
         if metadata.visible_statement(name).is_none_or(|it| it.uses.workers.is_empty()) {
@@ -375,12 +375,19 @@ impl Runner<'_> {
         let (reports, _) =
             self.session.wait(self.session.collector.pipeline_reports(Some(name.to_owned())))?;
         let status = reports.first().map(|report| &report.status);
-        Ok(match status.map_or((0, true), |it| (it.events(), it.is_lag_unknown())) {
-            (0, false) => None,
-            (0, true) => Some("an unknown number of events".to_owned()),
-            (events, false) => Some(plural(events, "event")),
-            (events, true) => Some(format!("at least {}", plural(events, "event"))),
-        })
+        let events = match status.map_or((0, true), |it| (it.events(), it.is_lag_unknown())) {
+            (0, false) => return Ok(None),
+            (0, true) => "an unknown number of events".to_owned(),
+            (events, false) => plural(events, "event"),
+            (events, true) => format!("at least {}", plural(events, "event")),
+        };
+        let others = match status.map_or(0, PipelineStatus::unread_in_repartitions) {
+            0 => String::new(),
+            unread => {
+                format!(", and about {} in its repartition topics", plural(unread, "unread record"))
+            }
+        };
+        Ok(Some(format!("{events} that waited for a worker{others}")))
     }
 
     fn set_paused(&mut self, name: &Name, is_paused: bool) -> Result<(), Stop> {
