@@ -67,12 +67,7 @@ pub(super) fn stats(
 }
 
 fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats {
-    let now = window.now.pipelines.get(&status.name);
-    // A pipeline that was just started has no earlier counters.
-    let before = window.before.pipelines.get(&status.name).or(now);
-    let per_s = |of: &dyn Fn(&PipelineCounts) -> u64| {
-        window.per_s(now.map_or(0, of).saturating_sub(before.map_or(0, of)))
-    };
+    let per_s = |of: &dyn Fn(&PipelineCounts) -> u64| window.of_pipeline(&status.name, of);
     let of_node =
         |at: usize, of: fn(&NodeStatus) -> u64| per_s(&|it| it.nodes.get(at).map_or(0, of));
     let rates = |(at, node): (usize, &NodeStatus)| PipelineNode {

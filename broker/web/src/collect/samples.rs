@@ -120,6 +120,13 @@ impl Window {
         if ms <= 0 { 0.0 } else { rounded(delta as f64 * 1e3 / ms as f64) }
     }
 
+    /// The rate of a counter of a pipeline. If that was started within the window, it has counted from 0.
+    pub(super) fn of_pipeline(&self, name: &str, of: &dyn Fn(&PipelineCounts) -> u64) -> f64 {
+        let count = |sample: &Sample| sample.pipelines.get(name).map_or(0, of);
+        let now = count(&self.now);
+        self.per_s(now.checked_sub(count(&self.before)).unwrap_or(now))
+    }
+
     /// Records per second that were written to a topic.
     pub(super) fn records_in(&self, topic: &str) -> f64 {
         let count = |sample: &Sample| sample.topics.get(topic).map_or(0, |it| it.records_in);
@@ -179,6 +186,24 @@ mod tests {
         }
         assert_eq!(samples([5_000]).window().ms(), 0);
         assert_eq!(samples([5_000, 7_000]).window().ms(), 2_000);
+    }
+
+    #[test]
+    fn pipeline_that_starts_within_the_window_counts_from_zero() {
+        let sample = |at_ms, count: Option<u64>| {
+            let counts =
+                |busy_ms| ("shop".to_owned(), PipelineCounts { nodes: Vec::new(), busy_ms });
+            Arc::new(Sample {
+                at_ms,
+                pipelines: count.map(counts).into_iter().collect(),
+                ..Sample::default()
+            })
+        };
+        let rates = [None, Some(10), Some(99)].map(|before| {
+            let window = Window { before: sample(0, before), now: sample(10_000, Some(30)) };
+            window.of_pipeline("shop", &|it| it.busy_ms).to_string()
+        });
+        assert_eq!(rates, ["3", "2", "3"]);
     }
 
     #[test]
