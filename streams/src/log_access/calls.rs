@@ -13,7 +13,7 @@ pub struct CallRequest {
     pub headers: Vec<(&'static str, String)>,
     /// The body.
     pub body: Bytes,
-    /// One of its events is suspected of having caused an outage: see [`CallError::Declined`]. It is not sent.
+    /// One of its events may have caused an outage: see [`CallError::Declined`]. It is not sent.
     pub is_repeated: bool,
 }
 
