@@ -43,6 +43,8 @@ pub(crate) struct AvroSchema {
     flaw: Option<SchemaError>,
     /// See [`Schema::has_unions`](crate::Schema::has_unions).
     pub(crate) has_unions: bool,
+    /// Whether a union has a record that is not [named after its column](define).
+    pub(crate) has_record_branches: bool,
 }
 
 impl AvroSchema {
@@ -88,6 +90,13 @@ impl Node {
     fn has_several_branches(&self, nodes: &[Self]) -> bool {
         let Kind::Union(branches) = &self.kind else { return false };
         branches.iter().filter(|&&id| !matches!(nodes[id].kind, Kind::Null)).nth(1).is_some()
+    }
+
+    /// Whether it is a union with a record whose name does not begin with `prefix`.
+    fn has_record_outside(&self, prefix: &str, nodes: &[Self]) -> bool {
+        let Kind::Union(branches) = &self.kind else { return false };
+        let mut branches = branches.iter().map(|&id| &nodes[id]);
+        branches.any(|it| matches!(it.kind, Kind::Record(_)) && !it.full_name().starts_with(prefix))
     }
 }
 
@@ -156,10 +165,10 @@ struct Named {
 }
 
 impl Named {
-    /// Whether it reads the type with this full name. As in Avro's resolution, namespaces may differ.
-    fn is_called(&self, name: &str) -> bool {
-        name.rsplit('.').next() == Some(self.name.parts().1)
-            || self.aliases.iter().any(|alias| alias.0 == name)
+    /// Whether it reads the type with this full name.
+    fn is_called(&self, name: &str, in_any_namespace: bool) -> bool {
+        self.aliases.iter().chain([&self.name]).any(|own| own.0 == name)
+            || in_any_namespace && name.rsplit('.').next() == Some(self.name.parts().1)
     }
 }
 

@@ -5,17 +5,24 @@
 
 use std::collections::BTreeMap;
 
+/// What [`Schema::types_for`](crate::Schema::types_for) puts before a type that is the only one of its place.
+pub(crate) const SOLE: &str = "?";
+
 /// The types that [`Schema::encode_typed`](crate::Schema::encode_typed) must give to the parts of a value.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Branches {
     /// By their places: full names such as `shop.Debit`, or else keywords such as `long` and `array`.
     pub names: BTreeMap<String, String>,
+    /// The same for values whose schema has no other type at their place, except null. Such a type selects
+    /// the branch of a union. Where the target has no choice either, the value only has to fit.
+    pub sole: BTreeMap<String, String>,
     /// The places of parts whose branches were lost. A value in them is an error if it is the JSON of
     /// several branches, as `5` is of `int` and `long`.
     pub lost: Vec<String>,
     /// Whether a float in those parts may have lost its point, as 5.0 does when it becomes a number of SQL.
     pub has_trimmed_floats: bool,
-    /// Whether any other value that fits two named types becomes the first, as in release 1.0.
+    /// Whether any other value that fits two named types becomes the first, as in release 1.0. Then a
+    /// namespace may also change, and a union may lack a [sole](Self::sole) type.
     pub takes_first: bool,
 }
 
@@ -23,6 +30,14 @@ impl Branches {
     /// For a value that was decoded, and of which only the JSON is left.
     pub fn all_lost() -> Self {
         Self { lost: vec![String::new()], ..Self::default() }
+    }
+
+    /// Adds an entry of [`Schema::types_for`](crate::Schema::types_for).
+    pub fn insert(&mut self, place: String, name: &str) {
+        match name.strip_prefix(SOLE) {
+            Some(name) => self.sole.insert(place, name.to_owned()),
+            None => self.names.insert(place, name.to_owned()),
+        };
     }
 
     /// Appends the name of a field, the key of a map or the index of an item to a place.

@@ -10,6 +10,8 @@ pub struct Resolution {
     pub renamed: BTreeMap<String, String>,
     /// The fields that the writer lacks, each with its default in JSON. Null is not listed.
     pub defaults: Vec<(String, String)>,
+    /// The types in those defaults, in the form of [`Schema::types_for`](crate::Schema::types_for).
+    pub types: BTreeMap<String, String>,
 }
 
 /// A field of a record.

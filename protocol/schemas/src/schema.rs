@@ -331,10 +331,30 @@ impl Schema {
         matches!(&self.0, Format::Avro(schema) if schema.has_unions)
     }
 
-    /// The [branches](Branches::names) that `payload` has in [such unions](Self::has_unions), except nulls.
+    /// Whether the type that a value had can decide how it is written, even if that was no branch.
+    pub fn needs_types(&self) -> bool {
+        matches!(&self.0, Format::Avro(schema) if schema.has_unions || schema.has_record_branches)
+    }
+
+    /// The [branches](Branches::names) that `payload` has in all Avro unions, except nulls.
     pub fn branches(&self, payload: &[u8]) -> Result<BTreeMap<String, String>, DataError> {
         match &self.0 {
-            Format::Avro(schema) if schema.has_unions => schema.branches(payload),
+            Format::Avro(schema) => schema.branches(payload),
+            _ => Ok(BTreeMap::new()),
+        }
+    }
+
+    /// The entries for [`Branches::insert`] with which the value of `payload` keeps its types in `target`:
+    /// its branches in [unions with a choice](Self::has_unions), and the [sole](Branches::sole) types that
+    /// `target` [needs](Self::needs_types).
+    pub fn types_for(
+        &self,
+        payload: &[u8],
+        target: Option<&Self>,
+    ) -> Result<BTreeMap<String, String>, DataError> {
+        match (&self.0, target.map(|it| &it.0)) {
+            (Format::Avro(own), Some(Format::Avro(target))) => own.types_for(payload, Some(target)),
+            (Format::Avro(own), _) => own.types_for(payload, None),
             _ => Ok(BTreeMap::new()),
         }
     }
@@ -389,7 +409,8 @@ impl Schema {
     }
 
     /// Like [`encode`](Self::encode), for a value whose parts keep their types. It is an error if one would
-    /// become a named type of another name. In Protobuf, a type of the whole value replaces `message`.
+    /// get another type, except for a number that Avro promotes exactly. In Protobuf, a type of the whole
+    /// value replaces `message`.
     pub fn encode_typed(
         &self,
         message: MessageId,

@@ -115,7 +115,9 @@ impl OutputSchema {
             let message = schema.message_of(payload)?;
             match (schema.schema_type(), own.schema_type(), schema.name(message)) {
                 (SchemaType::Avro, SchemaType::Avro, _) => {
-                    known.names = schema.branches(payload)?;
+                    for (place, name) in schema.types_for(payload, Some(&**own))? {
+                        known.insert(place, &name);
+                    }
                 }
                 (SchemaType::Protobuf, SchemaType::Protobuf, Some(name)) => {
                     let needs_name = match own.find_message(name) {
@@ -129,13 +131,17 @@ impl OutputSchema {
                 _ => {}
             }
             let has_choice = own.has_unions() || encoder.twin.is_some();
-            if known.names.is_empty() && !(has_choice && is_decoded) {
+            let is_own = known.names.is_empty() && !(has_choice && is_decoded);
+            if is_own && known.sole.is_empty() {
                 return Ok(known);
             }
             scratch.clear();
             schema.to_json(payload, scratch)?;
             if scratch[..] == *json {
                 return Ok(known);
+            }
+            if is_own {
+                return Ok(Branches::default());
             }
         }
         match encoder.twin.as_ref().filter(|_| self.message.is_none()) {

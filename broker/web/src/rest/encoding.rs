@@ -341,6 +341,7 @@ mod tests {
         let with = |branches: &str| encoding.bytes(b"5", Some(branches.as_bytes()));
         assert_eq!(encoding.bytes(b"5", None).unwrap(), [0, 0, 0, 0, 7, 0, 10]);
         assert_eq!(with(r#"{"":"long"}"#).unwrap(), [0, 0, 0, 0, 7, 2, 10]);
+        assert_eq!(with(r#"{"":"double"}"#).unwrap_err().code, 42_203);
         assert_eq!(with("[]").unwrap_err().code, 42_203);
     }
 

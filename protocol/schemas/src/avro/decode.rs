@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::{AvroSchema, Kind, Logical, Node, NodeId};
+use crate::branches::SOLE;
 use crate::decimal;
 use crate::limits::{Budget, MAX_DEPTH, MAX_JSON_BYTES};
 use crate::temporal::Temporal;
@@ -13,8 +14,8 @@ use crate::{Branches, DataError, Value, print};
 
 type Decoded<T = ()> = Result<T, DataError>;
 
-/// Gets the place and the type of a value that is not null, and whether its union has other types.
-type VisitType<'v, 's> = dyn FnMut(&str, &'s str, bool) + 'v;
+/// Gets the place of a value that is not null, the type that the schema has there, and the value's own type.
+type VisitType<'v, 's> = dyn FnMut(&str, &'s Node, &'s Node) + 'v;
 
 impl AvroSchema {
     pub(crate) fn check(&self, payload: &[u8]) -> Decoded {
@@ -35,25 +36,68 @@ impl AvroSchema {
 
     pub(crate) fn branches(&self, payload: &[u8]) -> Decoded<BTreeMap<String, String>> {
         let mut all = BTreeMap::new();
-        self.each_type(payload, &mut |place, name, is_branch| {
-            all.extend(is_branch.then(|| (place.to_owned(), name.to_owned())));
+        if self.nodes.iter().any(|node| matches!(node.kind, Kind::Union(_))) {
+            self.each_type(self.root, payload, &mut |place, declared, own| {
+                if matches!(declared.kind, Kind::Union(_)) {
+                    all.insert(place.to_owned(), own.full_name().to_owned());
+                }
+            })?;
+        }
+        Ok(all)
+    }
+
+    /// See [`Schema::types_for`](crate::Schema::types_for).
+    pub(crate) fn types_for(
+        &self,
+        payload: &[u8],
+        target: Option<&Self>,
+    ) -> Decoded<BTreeMap<String, String>> {
+        let needs_all = target.is_some_and(|it| it.has_unions);
+        let needs_records = target.is_some_and(|it| it.has_record_branches);
+        if !(self.has_unions || needs_all || needs_records) {
+            return Ok(BTreeMap::new());
+        }
+        self.node_types(self.root, payload, |own| {
+            needs_all || needs_records && matches!(own.kind, Kind::Record(_))
+        })
+    }
+
+    /// The branches in a value of `node`, and the sole types that are wanted.
+    pub(super) fn node_types(
+        &self,
+        node: NodeId,
+        payload: &[u8],
+        is_wanted: impl Fn(&Node) -> bool,
+    ) -> Decoded<BTreeMap<String, String>> {
+        let mut all = BTreeMap::new();
+        self.each_type(node, payload, &mut |place, declared, own| {
+            if declared.has_several_branches(&self.nodes) {
+                all.insert(place.to_owned(), own.full_name().to_owned());
+            } else if is_wanted(own) {
+                all.insert(place.to_owned(), [SOLE, own.full_name()].concat());
+            }
         })?;
         Ok(all)
     }
 
     pub(crate) fn type_at(&self, payload: &[u8], wanted: &str) -> Decoded<Option<&str>> {
         let mut found = None;
-        self.each_type(payload, &mut |place, name, _| {
+        self.each_type(self.root, payload, &mut |place, _, own| {
             if place == wanted {
-                found = Some(name);
+                found = Some(own.full_name());
             }
         })?;
         Ok(found)
     }
 
-    fn each_type<'s>(&'s self, payload: &[u8], visit: &mut VisitType<'_, 's>) -> Decoded {
+    fn each_type<'s>(
+        &'s self,
+        node: NodeId,
+        payload: &[u8],
+        visit: &mut VisitType<'_, 's>,
+    ) -> Decoded {
         let mut decoder = Decoder::new(self, payload, 0);
-        decoder.types(&self.nodes, (self.root, 0), &mut String::new(), visit)?;
+        decoder.types(&self.nodes, (node, 0), &mut String::new(), visit)?;
         decoder.finish()
     }
 
@@ -167,14 +211,14 @@ impl<'a> Decoder<'a> {
         place: &mut String,
         visit: &mut VisitType<'_, 's>,
     ) -> Decoded {
-        let is_branch = nodes[id].has_several_branches(nodes);
-        if let Kind::Union(branches) = &nodes[id].kind {
+        let declared = &nodes[id];
+        if let Kind::Union(branches) = &declared.kind {
             id = *self.pick(branches, "union")?;
         }
         let (node, length) = (&nodes[id], place.len());
         self.budget.spend(1 + (length + node.full_name().len()) / 8)?;
         if !matches!(node.kind, Kind::Null) {
-            visit(place, node.full_name(), is_branch);
+            visit(place, declared, node);
         }
         let mut member = |decoder: &mut Self, step: &str, id: NodeId| -> Decoded {
             Branches::descend(place, step);

@@ -64,6 +64,14 @@ impl AvroSchema {
     }
 }
 
+/// The type that a value had.
+#[derive(Clone, Copy)]
+struct Known<'a> {
+    name: &'a str,
+    /// See [`Branches::sole`].
+    is_sole: bool,
+}
+
 struct Encoder<'a> {
     nodes: &'a [Node],
     dialect: Dialect,
@@ -88,15 +96,36 @@ impl<'a> Encoder<'a> {
     }
 
     /// The type that the current value had, if that is known.
-    fn known_type(&self) -> Option<&'a str> {
-        let name = self.known.names.get(&self.place).filter(|_| self.dialect != Dialect::Default);
-        name.map(String::as_str)
+    fn known_type(&self) -> Option<Known<'a>> {
+        let known = self.known;
+        let (name, is_sole) = match known.names.get(&self.place) {
+            Some(name) => (name, false),
+            None => (known.sole.get(&self.place)?, true),
+        };
+        (self.dialect != Dialect::Default).then_some(Known { name, is_sole })
+    }
+
+    /// Whether `node` is the known type, or one that Avro resolves it to without a change of the value.
+    fn keeps(&self, known: Known<'_>, node: &Node, json: &Json<'_>) -> bool {
+        if let Some(named) = &node.named {
+            return named.is_called(known.name, known.is_sole || self.known.takes_first);
+        }
+        let is_exact = |round: fn(i64) -> i128| matches!(json, Json::Number(digits) if integer(digits).is_some_and(|it| round(it) == i128::from(it)));
+        match (known.name, &node.kind) {
+            // A time stays a time, and a number stays a number.
+            ("int", Kind::Long) => node.logical.is_some() == matches!(json, Json::String(_)),
+            ("int" | "long", Kind::Float) => is_exact(|it| it as f32 as i128),
+            ("int" | "long", Kind::Double) => is_exact(|it| it as f64 as i128),
+            ("float", Kind::Double) => true,
+            (name, kind) => name == kind.keyword(),
+        }
     }
 
     /// Writes a field, an item, or a value of a map.
     fn member(&mut self, step: &str, id: NodeId, json: &Json<'_>, depth: usize) -> Encoded {
         let length = self.place.len();
-        if !self.known.names.is_empty() || !self.known.lost.is_empty() {
+        let Branches { names, sole, lost, .. } = self.known;
+        if !names.is_empty() || !sole.is_empty() || !lost.is_empty() {
             Branches::descend(&mut self.place, step);
         }
         let written = self.value(id, json, depth);
@@ -110,20 +139,45 @@ impl<'a> Encoder<'a> {
     }
 
     fn value(&mut self, id: NodeId, json: &Json<'_>, depth: usize) -> Encoded {
+        self.typed_value(id, self.known_type().filter(|it| !it.is_sole), json, depth)
+    }
+
+    /// Writes a value that must keep the type `known`. A union checks that itself.
+    fn typed_value(
+        &mut self,
+        id: NodeId,
+        known: Option<Known<'_>>,
+        json: &Json<'_>,
+        depth: usize,
+    ) -> Encoded {
         let node = &self.nodes[id];
         self.budget.spend(match json {
             Json::String(text) => 1 + text.len() / 8,
             Json::Number(digits) => 1 + digits.len() / 8,
             _ => 1,
         })?;
-        if let Some(named) = &node.named
-            && let Some(name) = self.known_type().filter(|name| !named.is_called(name))
+        if let Some(known) = known
+            && !matches!(node.kind, Kind::Union(_))
+            && !self.keeps(known, node, json)
         {
-            let (name, own) = (excerpt(name), excerpt(node.full_name()));
+            let (name, own) = (excerpt(known.name), excerpt(node.full_name()));
             return Err(DataError::new(format!("has the type {name}, and would become {own}")));
         }
         match (&node.kind, json) {
-            (Kind::Union(branches), _) => self.union(branches, json, depth),
+            (Kind::Union(branches), _) => match self.known_branch(node, branches, json)? {
+                Some(position) => {
+                    self.long(position as i64);
+                    self.typed_value(branches[position], self.known_type(), json, depth)
+                }
+                None => self.union(branches, json, depth),
+            },
+            // The digits of a float, read as a double, are another number.
+            (Kind::Double, Json::Number(digits)) if known.is_some_and(|it| it.name == "float") => {
+                let value = digits.parse().ok().filter(|it: &f32| it.is_finite());
+                let value = value.ok_or_else(|| self.unexpected(node, json))?;
+                self.out.extend(f64::from(value).to_le_bytes());
+                Ok(())
+            }
             (Kind::Record(record), Json::Object(entries)) => {
                 self.record(record, entries, deeper(depth)?)
             }
@@ -312,16 +366,42 @@ impl<'a> Encoder<'a> {
         })
     }
 
-    fn union(&mut self, branches: &[NodeId], json: &Json<'_>, depth: usize) -> Encoded {
-        if let Some(name) = self.known_type() {
-            self.budget.spend(branches.len() / 4)?;
-            if let Some(position) =
-                branches.iter().position(|&it| self.nodes[it].full_name() == name)
-            {
-                self.long(position as i64);
-                return self.value(branches[position], json, depth);
-            }
+    /// The position of the branch that keeps the type of the current value. `None` if the JSON decides.
+    fn known_branch(
+        &mut self,
+        union: &Node,
+        branches: &[NodeId],
+        json: &Json<'_>,
+    ) -> Encoded<Option<usize>> {
+        let Some(known) = self.known_type().filter(|_| !matches!(json, Json::Null)) else {
+            return Ok(None);
+        };
+        self.budget.spend(branches.len() / 4)?;
+        let nodes = self.nodes;
+        let all = || branches.iter().map(|&id| &nodes[id]).enumerate();
+        // An optional field converts a sole type as a required one does, but a record keeps its name.
+        let is_record =
+            known.name != "map" && all().any(|(_, it)| matches!(it.kind, Kind::Record(_)));
+        if known.is_sole && !is_record && !union.has_several_branches(nodes) {
+            return Ok(None);
         }
+        if let Some((position, _)) = all().find(|(_, it)| it.full_name() == known.name) {
+            return Ok(Some(position));
+        }
+        let mut keeping: Vec<_> = all().filter(|(_, it)| self.keeps(known, it, json)).collect();
+        keeping.sort_by_key(|(_, it)| self.rank(it, json));
+        match keeping[..] {
+            [(position, _)] => Ok(Some(position)),
+            [(position, best), ..] if best.named.is_none() => Ok(Some(position)),
+            _ if known.is_sole && self.known.takes_first => Ok(None),
+            _ => Err(DataError::new(format!(
+                "has the type {}, which the union lacks",
+                excerpt(known.name)
+            ))),
+        }
+    }
+
+    fn union(&mut self, branches: &[NodeId], json: &Json<'_>, depth: usize) -> Encoded {
         // The attempts are made in the order of (rank, position).
         let (mut previous, mut first_error) = (None, None);
         loop {

@@ -1,6 +1,6 @@
 //! The fields of a record that was written with another version of its schema, or without some of them.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use super::{AvroSchema, Field, Kind, Record};
 use crate::Resolution;
@@ -40,9 +40,13 @@ impl AvroSchema {
             if let Some(source) = sources.find(|it| !resolution.renamed.contains_key(&it.name)) {
                 resolution.renamed.insert(source.name.clone(), field.name.clone());
             } else if bytes < MAX_JSON_BYTES
-                && let Some(json) = self.default_json(field, &mut budget).filter(|it| it != "null")
+                && let Some((json, types)) =
+                    self.default_of(field, &mut budget).filter(|it| it.0 != "null")
             {
                 bytes += json.len();
+                for (place, name) in types {
+                    resolution.types.insert(format!("/{}{place}", field.name), name);
+                }
                 resolution.defaults.push((field.name.clone(), json));
             }
         }
@@ -61,11 +65,18 @@ impl AvroSchema {
         })
     }
 
-    /// The default of a field as a payload would show it, if it has a valid one.
-    fn default_json(&self, field: &Field, budget: &mut Budget) -> Option<String> {
+    /// The default of a field as a payload would show it, and its types, if it has a valid one.
+    fn default_of(
+        &self,
+        field: &Field,
+        budget: &mut Budget,
+    ) -> Option<(String, BTreeMap<String, String>)> {
         field.default.as_ref()?;
         let (payload, mut json) = (self.encode_default(field, budget).ok()?, Vec::new());
         self.node_to_json(field.node, &payload, &mut json).ok()?;
-        String::from_utf8(json).ok()
+        // The target is not known here, and may have named its records after their columns.
+        let types =
+            self.node_types(field.node, &payload, |own| !matches!(own.kind, Kind::Record(_)));
+        Some((String::from_utf8(json).ok()?, types.ok()?))
     }
 }

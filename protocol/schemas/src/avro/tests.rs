@@ -441,3 +441,10 @@ fn defined_schema_has_its_columns_and_is_read_without_allocation() {
         Schema::define(SchemaType::Avro, "Order", &[refused]).unwrap_err();
     }
 }
+
+#[test]
+fn default_has_its_branch() {
+    let new = parse(&record("{'name':'a','type':['bytes','string'],'default':'ab'}"));
+    let resolution = new.resolve(&parse(&record("")), FIRST).unwrap();
+    assert_eq!(resolution.types["/a"], "bytes");
+}

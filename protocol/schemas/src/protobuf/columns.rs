@@ -59,7 +59,7 @@ impl ProtobufSchema {
         let spare = both[1].iter().filter(|it| !own.contains(&it.name));
         let renamed =
             spare.filter_map(|it| Some((it.name.clone(), (*lacking.get(&it.number)?).clone())));
-        Some(Resolution { renamed: renamed.collect(), defaults: Vec::new() })
+        Some(Resolution { renamed: renamed.collect(), ..Resolution::default() })
     }
 }
 

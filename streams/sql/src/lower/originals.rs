@@ -31,13 +31,14 @@ impl Parts {
                     name.map_or(Value::Null, |name| Value::Text(arena.text(name)))
                 }
                 Member::Branches => {
-                    let mut all = BTreeMap::new();
-                    if let Some(name) = self.other_type(schema, payload)? {
-                        all.insert(String::new(), name.to_owned());
-                    }
-                    for (place, name) in schema.branches(payload)? {
+                    let mut all: BTreeMap<_, _> =
+                        resolution.map(|it| it.types.clone()).unwrap_or_default();
+                    for (place, name) in schema.types_for(payload, self.target.as_deref())? {
                         let new = renamed().find_map(|(old, new)| rename(&place, old, new));
                         all.insert(new.unwrap_or(place), name);
+                    }
+                    if let Some(name) = self.other_type(schema, payload)? {
+                        all.insert(String::new(), name.to_owned());
                     }
                     let json = || serde_json::to_string(&all).expect("its keys are texts");
                     Value::Json(if all.is_empty() { "{}" } else { arena.text(&json()) })
@@ -147,7 +148,7 @@ pub(super) fn branches_of(
                 && let Some(rest) = Branches::within(place, from)
                 && !(original.place.is_empty() && is_replaced(rest))
             {
-                known.names.insert(format!("{}{rest}", original.place), name.to_owned());
+                known.insert(format!("{}{rest}", original.place), name);
             }
         }
     }

@@ -54,6 +54,8 @@ pub(super) struct Parts {
     pub(super) object: Option<(Slot, Fields)>,
     /// See [`Column::schema`].
     pub(super) schema: Option<Arc<Schema>>,
+    /// See [`Column::target`].
+    pub(super) target: Option<Arc<Schema>>,
     /// See [`Column::message`].
     pub(super) message: Option<MessageId>,
     /// Whether the whole object is needed.
@@ -286,6 +288,7 @@ impl Parts {
         Self {
             topic: topic.map(str::to_owned),
             schema: columns[record].schema.clone(),
+            target: columns[record].target.clone(),
             message: columns[record].message,
             is_whole: needed.contains(&record),
             times: fields.iter().flat_map(Fields::iter).filter_map(time).collect(),

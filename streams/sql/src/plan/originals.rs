@@ -3,6 +3,7 @@
 //! Values in SQL have none of that. It is read at the source, and travels beside them in slots of its own.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use vltava_schemas::{Branches, Schema, SchemaType, Type};
 
@@ -73,13 +74,21 @@ impl Binder<'_> {
     }
 
     /// Lets the columns of a result, whose rows come from `root`, keep their types in the schema `target`.
-    pub(super) fn keep_originals(&mut self, output: &mut Output, root: &Node, target: &Schema) {
+    pub(super) fn keep_originals(
+        &mut self,
+        output: &mut Output,
+        root: &Node,
+        target: &Arc<Schema>,
+    ) {
+        for column in &mut self.columns {
+            column.target = Some(target.clone());
+        }
         let mut inputs = self.columns.iter().filter_map(|column| column.schema.as_deref());
         let reads_unions = inputs.any(Schema::has_unions);
         for (name, slot) in &output.fields {
             let ty = self.columns[*slot].ty.clone();
             let is_open = ty.as_deref().is_none_or(has_open_type);
-            let needs_branches = name.is_none() || is_open && (reads_unions || target.has_unions());
+            let needs_branches = name.is_none() || target.needs_types() || is_open && reads_unions;
             let source = self.place_in_record(*slot);
             let branches = source.clone().filter(|_| needs_branches);
             let input = source.as_ref().map(|(record, _)| &self.columns[*record]);

@@ -88,6 +88,8 @@ pub(crate) struct Column {
     pub(crate) ty: Option<Arc<Type>>,
     /// Of a record: the schema of its values, in the version of the statement.
     pub(crate) schema: Option<Arc<Schema>>,
+    /// Of a record: the schema of the statement's result, which decides what [`Member::Branches`] lists.
+    pub(crate) target: Option<Arc<Schema>>,
     /// Of a record: whether the keys of its topic have a schema.
     pub(crate) decodes_keys: bool,
     /// Of a record: the message of its schema, if the statement reads only that one.

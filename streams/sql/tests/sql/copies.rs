@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, Kind, MessageDescriptor, Value};
-use rand::seq::IndexedRandom;
+use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde_json::json;
@@ -119,7 +119,94 @@ fn value_whose_branch_is_lost_or_has_no_place_is_rejected() {
     cluster.register("b-value", SchemaType::Avro, &ENTRY.replace("Debit", "Refund"));
     let (values, reasons) = run(&cluster, "", COPIES[0]);
     assert_eq!(values, payloads[..3]);
-    assert!(reasons[0].contains("has the type Debit, and would become Credit"), "{reasons:?}");
+    assert!(reasons[0].contains("has the type Debit, which the union lacks"), "{reasons:?}");
+}
+
+/// The types of a union, and a value of each. Many of them have the same JSON.
+const TYPES: [(&str, &[u8]); 10] = [
+    (r#""int""#, &[10]),
+    // 2^53 + 1, which no double holds.
+    (r#""long""#, &[0x82, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x20]),
+    (r#""float""#, &0.1_f32.to_le_bytes()),
+    (r#""double""#, &0.1_f64.to_le_bytes()),
+    (r#""string""#, b"\x08YWJj"),
+    (r#""bytes""#, b"\x06abc"),
+    (r#"{"type":"enum","name":"E","symbols":["YWJj"]}"#, &[0]),
+    (r#"{"type":"map","values":"long"}"#, b"\x02\x02n\x0a\x00"),
+    (r#"{"type":"record","name":"Credit","fields":[{"name":"n","type":"long"}]}"#, &[10]),
+    (r#"{"type":"record","name":"Debit","fields":[{"name":"n","type":"long"}]}"#, &[10]),
+];
+
+fn with_field(ty: &str) -> String {
+    format!(r#"{{"type":"record","name":"R","fields":[{{"name":"w","type":{ty}}}]}}"#)
+}
+
+#[test]
+fn value_keeps_its_type_in_any_other_union_or_is_promoted_exactly() {
+    let union = |types: &[usize]| {
+        let texts: Vec<_> = types.iter().map(|it| TYPES[*it].0).collect();
+        format!(r#"["null",{}]"#, texts.join(","))
+    };
+    for seed in 0..120 {
+        let random = &mut ChaCha8Rng::seed_from_u64(seed);
+        let mut types: Vec<_> = (0..TYPES.len()).collect();
+        types.shuffle(random);
+        let (own, other) = (types[0], types[1]);
+        let (source, index) = match seed % 3 {
+            0 => (TYPES[own].0.to_owned(), &[][..]),
+            1 => (union(&[own]), &[2_u8][..]),
+            _ => (union(&[other, own]), &[4_u8][..]),
+        };
+        types.shuffle(random);
+        types.truncate(random.random_range(2..8));
+        let mut results = vec![(own, TYPES[own].1.to_vec())];
+        match own {
+            0 => results.extend([
+                (1, vec![10]),
+                (3, 5_f64.to_le_bytes().to_vec()),
+                (2, 5_f32.to_le_bytes().to_vec()),
+            ]),
+            2 => results.push((3, f64::from(0.1_f32).to_le_bytes().to_vec())),
+            _ => {}
+        }
+        let expected = results.iter().find_map(|(ty, bytes)| {
+            let position = types.iter().position(|it| it == ty)?;
+            Some([&[2 * position as u8 + 2][..], &bytes[..]].concat())
+        });
+        let (source, target) = (with_field(&source), with_field(&union(&types)));
+        let payloads = [[index, TYPES[own].1].concat()];
+        let cluster = cluster(SchemaType::Avro, [source.as_str(), target.as_str()], &payloads);
+        let query = [COPIES[0], COPIES[1], "SELECT w FROM a"].choose(random).copied().unwrap();
+        let (values, reasons) = run(&cluster, "", query);
+        assert_eq!(values.first(), expected.as_ref(), "seed {seed}: {reasons:?}");
+        assert_eq!(values.len() + reasons.len(), 1, "seed {seed}");
+    }
+}
+
+#[test]
+fn record_keeps_its_name_in_a_union() {
+    let (credit, debit) = (TYPES[8].0, TYPES[9].0);
+    let optional = |ty: &str| with_field(&format!(r#"["null",{ty}]"#));
+    let moved = debit.replace("Debit", "old.Debit");
+    // The last value says whether a statement of release 1.0 still writes the record.
+    for (source, target, payload, is_written) in [
+        (optional(debit), optional(credit), vec![2, 10], true),
+        (debit.to_owned(), format!(r#"[{credit},"int"]"#), vec![10], true),
+        (optional(&format!("{moved},{debit}")), optional(debit), vec![2, 10], true),
+        (optional(&format!("{debit},{credit}")), optional(credit), vec![2, 10], false),
+    ] {
+        let mut cluster = cluster(SchemaType::Avro, [source.as_str(), target.as_str()], &[payload]);
+        let (values, reasons) = run(&cluster, "", COPIES[0]);
+        assert!(values.is_empty() && reasons[0].contains("the union lacks"), "{reasons:?}");
+        cluster.takes_first_branch = true;
+        assert_eq!(run(&cluster, "", COPIES[0]).0.len(), usize::from(is_written), "{source}");
+    }
+    let (source, target) = (optional(debit), optional(&format!("{credit},{debit}")));
+    let mut cluster = cluster(SchemaType::Avro, [source.as_str(), target.as_str()], &[vec![2, 10]]);
+    // A schema that the pipeline defines has its own names for records.
+    assert_eq!(run(&cluster, "WITH (format = 'avro')", COPIES[0]).0, [[2, 2, 10]]);
+    cluster.takes_first_branch = true;
+    assert_eq!(run(&cluster, "", COPIES[0]).0, [[4, 10]]);
 }
 
 #[test]

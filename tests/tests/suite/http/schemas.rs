@@ -133,7 +133,11 @@ pub(super) fn records_are_encoded_and_decoded_with_schemas() -> Tested {
     assert_eq!(lines[0]["value"], decoded("AVRO", &subject, 1, ("size", json!(7))));
 
     let page = get(&broker, &format!("{path}/partitions/0/records"))?.json()?;
-    let with = |n: i32| decoded("AVRO", &subject, 1, ("data", json!({ "n": n })));
+    let with = |n: i32| {
+        let mut value = decoded("AVRO", &subject, 1, ("data", json!({ "n": n })));
+        value["schema_branches"] = json!({ "/n": "int" });
+        value
+    };
     let unknown = "names the schema 9, which the registry does not have or does not show to you";
     let mut second_message =
         decoded("PROTOBUF", &format!("{topic}-B"), 3, ("data", json!({ "s": "five" })));
