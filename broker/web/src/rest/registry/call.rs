@@ -7,6 +7,7 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use bytes::Bytes;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 use serde_json::value::RawValue;
 use tokio::sync::OwnedSemaphorePermit;
@@ -54,6 +55,8 @@ struct SchemaBody<'a> {
     rule_set: Option<&'a RawValue>,
     id: Option<Number>,
     version: Option<Number>,
+    schema_tags_to_add: Option<Vec<IgnoredAny>>,
+    schema_tags_to_remove: Option<Vec<IgnoredAny>>,
 }
 
 impl Call {
@@ -192,6 +195,11 @@ fn object(json: &[u8]) -> Result<Value, RestError> {
 fn schema(json: &[u8]) -> Result<NewSchema, RestError> {
     let Object::<SchemaBody<'_>>(body) =
         serde_json::from_slice(json).map_err(RestError::malformed)?;
+    if body.schema_tags_to_add.iter().chain(&body.schema_tags_to_remove).any(|it| !it.is_empty()) {
+        let reason =
+            "schemaTagsToAdd and schemaTagsToRemove are not supported: edit the tags in the schema";
+        return Err(RegistryError::InvalidSchema(reason.to_owned()).into());
+    }
     let schema_type = body.schema_type.as_deref().filter(|name| !name.is_empty());
     let schema_type = schema_type.map_or(Ok(SchemaType::Avro), |name| {
         let unknown = format!("the type {name:.100} is not AVRO, JSON or PROTOBUF");
@@ -224,6 +232,7 @@ mod tests {
             r#"{"schema":"x"}"#,
             r#"{"schema":"x","schemaType":"","id":-1,"version":0,"references":[],"other":[1]}"#,
             r#"{"schema":"x","schemaType":null,"id":null,"references":null,"metadata":null}"#,
+            r#"{"schema":"x","schemaTagsToAdd":[],"schemaTagsToRemove":null}"#,
         ] {
             assert_eq!(schema(body.as_bytes()), Ok(plain.clone()), "{body}");
         }
@@ -235,6 +244,8 @@ mod tests {
             (r#"["x"]"#, 400),
             (r#"{"schema":{"type":"string"}}"#, 400),
             (r#"{"schemaType":"XML"}"#, 42_201),
+            (r#"{"schema":"x","schemaTagsToAdd":[{"tags":["PII"]}]}"#, 42_201),
+            (r#"{"schema":"x","schemaTagsToRemove":[{"tags":["PII"]}]}"#, 42_201),
             (r#"{"metadata":[]}"#, 400),
             (&format!(r#"{{"ruleSet":{{"a":"{}"}}}}"#, "x".repeat(OBJECT_BYTES_MAX)), 413),
             (&format!(r#"{{"references":[{}]}}"#, reference.repeat(1001).trim_matches(',')), 400),
