@@ -22,7 +22,7 @@ use vltava_metadata::security::acl::{ResourceType, command};
 use vltava_metadata::security::{Operation, Principal, Resource, TopicKey};
 use vltava_node::access::Access;
 
-use crate::collect::visible::{RECORDS_HIDDEN, shows_records};
+use crate::collect::visible::{RECORDS_HIDDEN, is_protected, shows_records};
 use crate::http::Requester;
 use crate::http::login::HttpLogin;
 
@@ -49,6 +49,14 @@ pub(super) async fn authorize(
     let (operation, resource) = needed(request.method(), route, &name);
     if operation == Operation::Read && !shows_records(&guard.access) {
         return refuse(StatusCode::FORBIDDEN, RECORDS_HIDDEN.to_owned());
+    }
+    // Without a proxy, the commands of release 1.0 change pipelines through any admin listener.
+    if matches!(operation, Operation::AlterConfigs | Operation::Delete)
+        && !guard.access.config().console_url.is_empty()
+        && !is_protected(&guard.access)
+    {
+        let reason = "changes need a login, because console.url is set";
+        return refuse(StatusCode::FORBIDDEN, reason.to_owned());
     }
     if !guard.access.has_authorizer() {
         from.activate();

@@ -148,6 +148,8 @@ fn node_behind_a_proxy_hides_records_without_logins() -> Tested {
     })?;
     let change = sql(&broker, &["--yes"], TOTALS)?;
     assert!(change.stderr.contains("changes need a login"), "{change:?}");
+    let pause = run(&["pipeline", "pause", "totals", "--admin", broker.admin()], "")?;
+    assert!(pause.stderr.contains("changes need a login"), "{pause:?}");
     Ok(())
 }
 
