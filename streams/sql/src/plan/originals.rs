@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use vltava_schemas::{Branches, Schema, SchemaType, Type};
+use vltava_schemas::{Branches, MessageId, Schema, SchemaType, Type};
 
 use super::Binder;
 use super::options::text;
@@ -71,6 +71,59 @@ impl Binder<'_> {
         let tests = std::mem::take(&mut self.type_tests);
         let lost = tests.into_iter().find(|(slot, _)| !node.slots(&self.columns).contains(slot));
         lost.map_or(Ok(()), |(_, span)| Err(no_record(span)))
+    }
+
+    /// The message of `target` for a statement that names none: that with the name of the input's if the
+    /// result has one `*`, and otherwise the first. A new statement is rejected if the first is a guess.
+    pub(super) fn choose_message(
+        &self,
+        output: &Output,
+        target: &Schema,
+        span: Span,
+        fits: impl Fn(MessageId) -> bool,
+    ) -> Result<MessageId, SqlError> {
+        let stars = output.fields.iter().filter(|(name, _)| name.is_none());
+        let stars: Vec<Slot> = stars.map(|(_, slot)| *slot).collect();
+        let record = match stars[..] {
+            [star] => self.place_in_record(star).filter(|it| it.1.is_empty()).map(|it| it.0),
+            _ => None,
+        };
+        let input = record.and_then(|record| self.declared_message(record));
+        let same = input.and_then(|(_, name)| target.find_message(name));
+        if let Some(message) = same.filter(|it| fits(*it)) {
+            return Ok(message);
+        }
+        let is_checked = target.schema_type() == SchemaType::Protobuf
+            && !self.catalog.takes_first_branch()
+            && !self.catalog.is_stored()
+            && fits(MessageId::FIRST);
+        let Some(first) = target.name(MessageId::FIRST).filter(|_| is_checked) else {
+            return Ok(MessageId::FIRST);
+        };
+        // A record of a topic without a subject names its message itself.
+        let names_itself =
+            input.is_none() && record.is_some_and(|it| self.columns[it].parts.is_empty());
+        let problem = match (input, target.twin()) {
+            (Some((schema, name)), _) if name != first && schema.find_message(first).is_some() => {
+                format!("the message {name} would become {first}")
+            }
+            (_, Some(twin)) if !names_itself => {
+                format!("the rows fit both {first} and {twin}")
+            }
+            _ => return Ok(MessageId::FIRST),
+        };
+        Err(SqlError::new(span, problem, "choose the target's message: add WITH (message = '…')"))
+    }
+
+    /// The schema and the name of the message whose columns a record has, in all parts of a `UNION ALL`.
+    fn declared_message(&self, record: Slot) -> Option<(&Schema, &str)> {
+        let column = &self.columns[record];
+        let mut parts = column.parts.iter().map(|part| self.declared_message(*part));
+        let Some(first) = parts.next() else {
+            let schema = column.schema.as_deref()?;
+            return Some((schema, schema.name(column.message.unwrap_or_default())?));
+        };
+        first.filter(|(_, name)| parts.all(|part| part.is_some_and(|it| it.1 == *name)))
     }
 
     /// Lets the columns of a result, whose rows come from `root`, keep their types in the schema `target`.

@@ -119,10 +119,7 @@ impl Binder<'_> {
                     Some(Name { text, span }) => {
                         schema.find_message(text).ok_or_else(|| no_message(schema, text, *span))?
                     }
-                    None => self
-                        .message_of_input(output, schema)
-                        .filter(|it| fits(*it).is_ok())
-                        .unwrap_or_default(),
+                    None => self.choose_message(output, schema, *span, |it| fits(it).is_ok())?,
                 };
                 fits(message)?;
             }
@@ -145,13 +142,6 @@ impl Binder<'_> {
         output.key_encoder = key.map(|key| Arc::new(Encoder::new(key, MessageId::FIRST)));
         output.value_encoder = value.map(|value| Arc::new(Encoder::new(value, message)));
         Ok(())
-    }
-
-    /// The message of `target` that has the name of the input's, if the result is only a `*`.
-    fn message_of_input(&self, output: &Output, target: &Schema) -> Option<MessageId> {
-        let [(None, record)] = output.fields[..] else { return None };
-        let column = &self.columns[record];
-        target.find_message(column.schema.as_ref()?.name(column.message.unwrap_or_default())?)
     }
 
     /// Whether the result has the values of one topic as they are, and that has the schema of the target.

@@ -309,6 +309,34 @@ fn message_is_selected_and_never_becomes_another_one() {
 }
 
 #[test]
+fn statement_that_would_guess_its_message_is_rejected() {
+    let credit = "syntax = 'proto3'; message Credit { int64 id = 1; }";
+    let twins = format!("{credit} message Debit {{ int64 id = 1; }}");
+    let (twins, payloads) = (twins.as_str(), [ORDER.to_vec()]);
+    for (target, query, expected) in [
+        (twins, "SELECT id FROM a", "the rows fit both Credit and Debit"),
+        (twins, "SELECT id FROM MESSAGE(a, 'Debit')", "the rows fit both Credit and Debit"),
+        (credit, "SELECT * FROM MESSAGE(a, 'Debit')", "the message Debit would become Credit"),
+    ] {
+        let mut cluster = cluster(SchemaType::Protobuf, [twins, target], &payloads);
+        let text = format!("CREATE PIPELINE p AS INSERT INTO b {query}");
+        let error = cluster.plan(&parse(&text).unwrap()[0]).err().map(|it| it.message);
+        assert_eq!(error.as_deref(), Some(expected), "{query}");
+        assert_eq!(run(&cluster, "WITH (message = 'Credit')", query).0, [[0, 8, 7]], "{query}");
+        cluster.takes_first_branch = true;
+        assert_eq!(run(&cluster, "", query).0, [[0, 8, 7]], "{query}");
+    }
+    let cluster = cluster(SchemaType::Protobuf, [twins; 2], &payloads);
+    for query in [
+        "SELECT *, id + 0 AS id FROM a",
+        "SELECT *, id + 0 AS id FROM MESSAGE(a, 'Debit')",
+        "SELECT * FROM MESSAGE(a, 'Debit') UNION ALL SELECT * FROM MESSAGE(a, 'Debit') WHERE id < 0",
+    ] {
+        assert_eq!(run(&cluster, "", query).0, [ORDER], "{query}");
+    }
+}
+
+#[test]
 fn errors_about_types_give_advice_that_works() {
     let mut cluster = Cluster::default();
     cluster.register("a-value", SchemaType::Avro, &ENTRY.replace("Entry", "bank.Entry"));
