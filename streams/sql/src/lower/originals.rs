@@ -7,11 +7,13 @@ use jiff::SignedDuration;
 use vltava_schemas::{self as schemas, Branches, DataError, Resolution, Schema};
 
 use super::reader::Parts;
-use crate::plan::tree::{Member, Output};
+use crate::plan::tree::{Member, Output, Slot};
 use crate::value::{Arena, Failure, Value};
 
 /// No number of SQL has this sign, so rows have it as a text.
 pub(super) const NEGATIVE_ZERO: &str = "-0.0";
+/// A null that the record has. In SQL it equals an absent field, but a `google.protobuf.Value` can hold it.
+pub(super) const PRESENT_NULL: &str = "null";
 
 impl Parts {
     /// Sets the slots of [`Member::TypeAt`] and [`Member::Branches`].
@@ -55,44 +57,36 @@ impl Parts {
         object: Value<'a>,
         slots: &mut [Value<'a>],
         arena: &'a Arena,
-    ) -> Result<(), Failure> {
+    ) {
         for (name, field, exact) in &self.exact {
             slots[*exact] = match slots[*field] {
                 Value::Text(text) if has_nanos(text) => slots[*field],
                 Value::Number(number) if number.signum() == 0 => {
-                    let mut members = object.members('{', arena)?.map_while(Result::ok);
-                    let own = members.find(|it| it.name(arena).is_ok_and(|own| own == name));
-                    if own.is_some_and(|it| it.json.starts_with('-')) {
+                    if find(object, name, arena).is_some_and(|it| it.0.starts_with('-')) {
                         Value::Text(NEGATIVE_ZERO)
                     } else {
                         Value::Null
                     }
                 }
+                Value::Null if find(object, name, arena).is_some() => Value::Text(PRESENT_NULL),
                 _ => Value::Null,
             };
         }
-        Ok(())
     }
 
     /// Sets the slots of [`Member::Exact`] for nested values. The objects around them still have their JSON.
     pub(super) fn read_nested_exact<'a>(&self, slots: &mut [Value<'a>], arena: &'a Arena) {
-        let find = |object: Value<'a>, name: &str| {
-            let Value::Json(_) = object else { return None };
-            let mut members = object.members('{', arena).ok()?.map_while(Result::ok);
-            members.find(|it| it.name(arena).is_ok_and(|own| own == name))
-        };
         for (path, outer, exact) in &self.nested_exact {
-            let (mut value, mut is_negative) = (slots[*outer], false);
+            let (mut json, mut value) = ("", slots[*outer]);
             for name in path {
-                let member = find(value, name.as_str());
-                is_negative = member.is_some_and(|it| it.json.starts_with('-'));
-                value = member.and_then(|it| it.value(arena).ok()).unwrap_or(Value::Null);
+                (json, value) = find(value, name, arena).unwrap_or(("", Value::Null));
             }
             slots[*exact] = match value {
                 Value::Text(text) if has_nanos(text) => value,
-                Value::Number(number) if is_negative && number.signum() == 0 => {
+                Value::Number(number) if json.starts_with('-') && number.signum() == 0 => {
                     Value::Text(NEGATIVE_ZERO)
                 }
+                Value::Null if json == "null" => Value::Text(PRESENT_NULL),
                 _ => Value::Null,
             };
         }
@@ -112,6 +106,43 @@ impl Parts {
             .name(message)
             .filter(|_| !is_declared && schema.schema_type() != schemas::SchemaType::Json))
     }
+}
+
+/// The JSON and the value of an object's field.
+fn find<'a>(object: Value<'a>, name: &str, arena: &'a Arena) -> Option<(&'a str, Value<'a>)> {
+    let Value::Json(_) = object else { return None };
+    let mut members = object.members('{', arena).ok()?.map_while(Result::ok);
+    let member = members.find(|it| it.name(arena).is_ok_and(|own| own == name))?;
+    Some((member.json, member.value(arena).ok()?))
+}
+
+/// A row without its named columns that are NULL, except those that were a null in their record.
+pub(super) fn without_absent<'a>(
+    row: &'a str,
+    output: &Output,
+    slots: &[Value<'_>],
+    arena: &'a Arena,
+) -> Result<&'a str, Failure> {
+    let is_present = |slot: Slot| matches!(slots[slot], Value::Text(PRESENT_NULL));
+    let columns = output.fields.iter().zip(&output.originals);
+    let absent: Vec<&str> = columns
+        .filter(|((_, slot), it)| slots[*slot].is_null() && !it.exact.is_some_and(is_present))
+        .filter_map(|((name, _), _)| name.as_deref())
+        .collect();
+    if absent.is_empty() {
+        return Ok(row);
+    }
+    let mut out = arena.row_writer();
+    out.push('{');
+    for member in Value::Json(row).members('{', arena)? {
+        let member = member?;
+        if !absent.contains(&member.name(arena)?) {
+            member.write_name(&mut out);
+            out.push_str(member.json);
+        }
+    }
+    out.push('}');
+    out.finish()
 }
 
 /// The place after a top-level field has got another name, if it is in that field.
@@ -213,11 +244,16 @@ pub(super) fn exact_of<'a>(value: schemas::Value<'_>, arena: &'a Arena) -> Value
         out.finish().map_or(Value::Null, Value::Text)
     };
     match value {
+        schemas::Value::Null => Value::Text(PRESENT_NULL),
         schemas::Value::Float(value) if value == 0.0 && value.is_sign_negative() => {
             Value::Text(NEGATIVE_ZERO)
         }
         schemas::Value::Timestamp(nanos) if nanos % 1000 != 0 => {
-            jiff::Timestamp::from_nanosecond(nanos).map_or(Value::Null, |instant| text(&instant))
+            // The range of `jiff::Timestamp` ends before the last day of the year 9999.
+            let seconds = i64::try_from(nanos / 1_000_000_000).unwrap_or(i64::MAX);
+            let since = SignedDuration::new(seconds, (nanos % 1_000_000_000) as i32);
+            let utc = jiff::civil::date(1970, 1, 1).at(0, 0, 0, 0).checked_add(since);
+            utc.map_or(Value::Null, |utc| text(&format_args!("{utc}Z")))
         }
         schemas::Value::Time(nanos) if nanos % 1000 != 0 => {
             text(&jiff::civil::Time::midnight().wrapping_add(SignedDuration::from_nanos(nanos)))

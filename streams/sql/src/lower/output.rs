@@ -13,7 +13,9 @@ use super::bytes::{
     NULL_GROUP, binary, gather, read_pair, read_result, topic_key, write_pair, write_result,
 };
 use super::keyed::NULL_KEY;
-use super::originals::{NEGATIVE_ZERO, branches_of, check_messages, has_other_message};
+use super::originals::{
+    NEGATIVE_ZERO, PRESENT_NULL, branches_of, check_messages, has_other_message, without_absent,
+};
 use super::reader::{Layout, Reader};
 use super::top::write_order;
 use super::{Branch, Lowering, Records, Row, Write, checked, millis_of, prune};
@@ -254,7 +256,9 @@ impl Writer {
             return Ok(if *is_dry { row.as_bytes() } else { value });
         }
         let known = branches_of(&self.output, slots, arena)?;
-        let exact = originals.iter().map(|it| it.exact.filter(|slot| !slots[*slot].is_null()));
+        let differs =
+            |slot: &Slot| !matches!(slots[*slot], Value::Null | Value::Text(PRESENT_NULL));
+        let exact = originals.iter().map(|it| it.exact.filter(differs));
         if exact.clone().any(|slot| slot.is_some()) {
             let values = arena.slots(self.fields.len());
             for (value, (exact, own)) in values.iter_mut().zip(exact.zip(&self.fields)) {
@@ -280,6 +284,14 @@ impl Writer {
         arena: &'a Arena,
     ) -> Result<&'a [u8], Failure> {
         let Some(encoder) = &self.output.value_encoder else { return Ok(row.as_bytes()) };
+        // A dry run shows all columns.
+        let row = if encoder.registered().schema.schema_type() == SchemaType::Protobuf
+            && !self.output.is_dry
+        {
+            without_absent(row, &self.output, slots, arena)?
+        } else {
+            row
+        };
         let mut out = arena.buffer();
         let (mut row, mut encoded) = (row, encoder.typed_json(row.as_bytes(), known, &mut out));
         let any_row = Type::Record(Vec::new());

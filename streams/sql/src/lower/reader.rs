@@ -317,7 +317,7 @@ impl Parts {
         if let (Some((slot, fields)), Some(value)) = (&self.object, record.value) {
             let object = fields.read(value, slots, arena)?;
             slots[*slot] = object;
-            self.read_exact(object, slots, arena)?;
+            self.read_exact(object, slots, arena);
         }
         self.finish(record, types, slots, arena)
     }

@@ -138,6 +138,7 @@ impl Binder<'_> {
         }
         let mut inputs = self.columns.iter().filter_map(|column| column.schema.as_deref());
         let reads_unions = inputs.any(Schema::has_unions);
+        let is_protobuf = target.schema_type() == SchemaType::Protobuf;
         for (name, slot) in &output.fields {
             let ty = self.columns[*slot].ty.clone();
             let is_open = ty.as_deref().is_none_or(has_open_type);
@@ -151,7 +152,7 @@ impl Binder<'_> {
             let twin = schema.and_then(Schema::twin);
             let can_be_inexact = match ty.as_deref() {
                 Some(Type::Timestamp | Type::Time | Type::Float | Type::Double) => true,
-                Some(Type::Any) => reads_unions,
+                Some(Type::Any) => reads_unions || is_protobuf,
                 Some(_) => false,
                 // The fields of `_value` have no declared types.
                 None => input.is_some_and(|it| it.schema.is_some()),

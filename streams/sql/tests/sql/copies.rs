@@ -262,6 +262,28 @@ fn nested_field_keeps_the_sign_of_zero() {
 }
 
 #[test]
+fn named_columns_keep_well_known_messages_and_their_absence() {
+    let schema = r#"syntax = "proto3"; import "google/protobuf/struct.proto";
+        import "google/protobuf/timestamp.proto";
+        message M { google.protobuf.Value v = 1; google.protobuf.Timestamp at = 2; }"#;
+    let negative_zero = [&[10, 9, 17][..], &(-0.0_f64).to_le_bytes()[..]].concat();
+    let values: [&[u8]; 4] = [&[], &[10, 2, 8, 0], &[10, 2, 32, 1], &negative_zero];
+    // The last nanosecond of the year 9999.
+    let last = [18, 13, 8, 255, 130, 209, 255, 175, 7, 16, 255, 147, 235, 220, 3];
+    let times: [&[u8]; 2] = [&[], &last];
+    let both = values.into_iter().flat_map(|value| times.map(|at| [&[0][..], value, at].concat()));
+    let payloads: Vec<_> = both.collect();
+    let cluster = cluster(SchemaType::Protobuf, [schema; 2], &payloads);
+    for query in [
+        "SELECT v, at FROM a",
+        "SELECT v, at FROM a WHERE _value IS NOT NULL",
+        "SELECT DISTINCT ON (_offset) v, at FROM a",
+    ] {
+        assert_eq!(run(&cluster, "", query), (payloads.clone(), Vec::new()), "{query}");
+    }
+}
+
+#[test]
 fn row_of_a_looked_up_table_never_becomes_a_message_with_the_same_fields() {
     let twins =
         "syntax = 'proto3'; message Credit { int64 id = 1; } message Debit { int64 id = 1; }";
