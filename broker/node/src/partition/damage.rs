@@ -129,6 +129,12 @@ impl Partition {
         (self.view().log_start_offset < before).then_some(description)
     }
 
+    /// Whether the known damage may be after the known commit.
+    pub(crate) fn may_have_uncommitted_damage(&self) -> bool {
+        let before = self.integrity.lock().damage.as_ref().map(|(_, before)| *before);
+        before.is_some_and(|before| self.view.high_watermark() < before)
+    }
+
     /// Notes the result of loading a coordinator or the schema registry from this log. Blocks on the disk.
     pub(crate) fn on_load(&self, result: &Result<(), ReplayError>) {
         let damage = result.as_ref().err().filter(|error| error.is_damage());

@@ -92,6 +92,8 @@ struct Repair {
     /// Whether an intact replica was known when the attempt began.
     had_source: bool,
     searched_at: Instant,
+    /// Whether the damage may have been after the known commit, where a search ends, when the attempt began.
+    is_early: bool,
     /// The previous attempt has shown that single batches do not repair the replica.
     is_exhausted: bool,
 }
@@ -122,6 +124,8 @@ impl BatchRepairs {
     /// Starts `attempt` in the background, unless another one is running. `has_source` is whether another
     /// replica is intact. Returns whether single batches may still repair the replica.
     pub(super) fn advance(&self, attempt: Attempt, has_source: bool) -> bool {
+        let local = attempt.partitions.by_replica(attempt.replica);
+        let is_early = local.is_some_and(|it| it.may_have_uncommitted_damage());
         let (replica, mut repairs) = (attempt.replica, self.0.lock());
         let (mut retried, mut searched_at, mut is_exhausted) = (None, Instant::now(), false);
         if let Some(last) = repairs.get_mut(&replica) {
@@ -130,7 +134,8 @@ impl BatchRepairs {
                 Err(TryRecvError::Empty) => return !last.is_exhausted,
                 Err(TryRecvError::Closed) => Outcome::default(),
             };
-            if !outcome.has_restored {
+            let has_reached_damage = last.is_early && !is_early;
+            if !outcome.has_restored && !has_reached_damage {
                 is_exhausted = outcome.gaps.is_empty() || last.had_source;
                 if last.searched_at.elapsed() < SEARCH_EVERY {
                     (retried, searched_at) = (Some(outcome.gaps), last.searched_at);
@@ -142,8 +147,14 @@ impl BatchRepairs {
             // The repair may have ended.
             let _ = sender.send(attempt.run(retried).await);
         }));
-        let repair =
-            Repair { _task: task, outcome, had_source: has_source, searched_at, is_exhausted };
+        let repair = Repair {
+            _task: task,
+            outcome,
+            had_source: has_source,
+            searched_at,
+            is_early,
+            is_exhausted,
+        };
         repairs.insert(replica, repair);
         !is_exhausted
     }
