@@ -12,6 +12,7 @@ mod bytes;
 mod encoded;
 mod join;
 mod keyed;
+mod keys;
 mod originals;
 mod output;
 mod pattern;
@@ -100,6 +101,8 @@ struct Row<'a> {
     /// `None` if the row of a table is deleted.
     slots: Option<&'a [Value<'a>]>,
     record: &'a RawRecord<'a>,
+    /// See [`Reader::exact_key`].
+    exact_key: Option<&'a str>,
     arena: &'a Arena,
 }
 
@@ -179,8 +182,8 @@ impl Lowering<'_> {
 
     fn scan(&mut self, topic: &str, reading: Reading, record: Slot, needed: &Slots) -> Branch {
         let (columns, is_table) = (&self.tree.columns, matches!(reading, Reading::Table { .. }));
-        let parts = Parts::new(Some(topic), record, columns, needed);
-        let decodes_keys = columns[record].decodes_keys;
+        let mut parts = Parts::new(Some(topic), record, columns, needed);
+        let decodes_keys = columns[record].key_schema.is_some();
         let mut records = self.app.stream_prefixed(topic, decodes_keys);
         if is_table {
             records = records.from_beginning();
@@ -195,11 +198,13 @@ impl Lowering<'_> {
                 let store = self.own_store(&format!("ages-of-{topic}"), format!("TABLE({topic})"));
                 self.keep(&store, &[]);
                 records = records.expire_after(&store.name, keep).boxed();
+                parts.exact_key = None;
             }
         } else if self.tree.is_timed && !self.is_before_timed {
             let store = self.own_store(&format!("time-of-{topic}._time"), topic.to_owned());
             self.keep(&store, &[]);
             records = self.clock(records, &store.name, Arc::new(|record| Ok(record.timestamp)));
+            parts.exact_key = None;
         }
         let layout = Layout::Json { parts, skips_nulls: reading == Reading::Records };
         Branch { is_table, ..self.branch(records, layout) }
@@ -286,13 +291,14 @@ impl Lowering<'_> {
         let Branch { records, reader, is_table, is_settled, .. } = branch;
         let (fields, reader) = (reader.fields(), Arc::new(reader));
         let mut projections = Projections::new();
-        let records = records.flat_map_counting(
+        let records = records.flat_map_with_origin(
             (raw(), raw()),
             fields,
-            move |record, types, schemas, out| {
+            move |record, origin, types, schemas, out| {
                 let (record, cx) =
                     (record.raw(), Context { types, schemas, projections: &mut projections });
-                match with_arena(|arena| run(&reader, is_table, &write, &record, cx, arena, out)) {
+                let input = (&record, origin);
+                match with_arena(|arena| run(&reader, is_table, &write, input, cx, arena, out)) {
                     Ok(()) => {}
                     Err(failure) if is_settled => {
                         out.emit(record.key, None);
@@ -376,7 +382,7 @@ fn run<'a>(
     reader: &'a Reader,
     is_table: bool,
     write: &Write,
-    record: &RawRecord<'a>,
+    (record, origin): (&RawRecord<'a>, &RawRecord<'_>),
     cx: Context<'_>,
     arena: &'a Arena,
     out: &mut Emitter,
@@ -384,18 +390,23 @@ fn run<'a>(
     if is_table && record.key.is_none() {
         return Err(Failure::new("it has no key, so it is not a row of a table"));
     }
-    let mut has_row = false;
+    let exact = reader.exact_key((record, origin), cx.schemas, arena)?;
+    let (exact_key, mut has_row) = (exact.map(|(_, key)| key), false);
     if !is_table || record.value.is_some() {
-        reader.decoded_rows(record, cx, arena, &mut |slots| {
+        reader.decoded_rows(record, exact, cx, arena, &mut |slots| {
             has_row = true;
             // A row may repeat the key or the columns of its record, which takes no work to compute.
             if out.added_bytes() > EMITTED_BYTES_MAX {
                 return Err(Failure::exhausted());
             }
-            write(Row { slots: Some(slots), record, arena }, out)
+            write(Row { slots: Some(slots), record, exact_key, arena }, out)
         })?;
     }
-    if is_table && !has_row { write(Row { slots: None, record, arena }, out) } else { Ok(()) }
+    if is_table && !has_row {
+        write(Row { slots: None, record, exact_key, arena }, out)
+    } else {
+        Ok(())
+    }
 }
 
 /// The steps whose results are needed. `needed` becomes what they need of their source.

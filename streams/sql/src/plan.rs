@@ -10,6 +10,7 @@ mod fields;
 mod from;
 mod group;
 mod join;
+mod keys;
 pub(crate) mod options;
 mod originals;
 mod output;
@@ -35,6 +36,7 @@ use crate::catalog::Catalog;
 use crate::error::{Span, SqlError};
 use crate::expr::Program;
 use options::Options;
+pub(crate) use originals::has_open_type;
 use tree::{Column, Key, KeyForm, Keyed, Member, NamedFields, Node, Op, Slot, Store, Tree, Uses};
 
 /// The most topics, subqueries and functions in `FROM`. A query of `WITH` counts each time that it is used.
@@ -203,6 +205,8 @@ impl<'a> Binder<'a> {
             Member::TypeAt(_) => ("type_of", Some(Type::Text)),
             Member::Branches => ("branches()", None),
             Member::Exact(_) => ("exact", None),
+            Member::NewUnions => ("new_unions()", None),
+            Member::ExactKey => ("exact_key()", None),
         };
         let record = &self.columns[of].text;
         let text = match member {
@@ -210,7 +214,7 @@ impl<'a> Binder<'a> {
             _ => format!("{record}.{name}"),
         };
         let slot = self.column(&text);
-        self.columns[slot].is_optional = matches!(member, Member::Branches | Member::Exact(_));
+        self.columns[slot].is_optional = member.is_optional();
         self.columns[of].members.push((member.clone(), slot));
         self.columns[slot].member_of = Some(of);
         let parts = self.columns[of].parts.clone();

@@ -3,7 +3,7 @@
 use super::{Function, Next, Operator, Then};
 use crate::buffer::Emitter;
 use crate::format::Format;
-use crate::record::Record;
+use crate::record::{RawRecord, Record};
 use crate::schemas::Schemas;
 use crate::task::chain::Chain;
 use crate::task::fields::{InputField, TypeCounts};
@@ -42,6 +42,33 @@ impl<C: Chain> Stream<C> {
     {
         let flat_map = FlatMap { formats, write, emitter: Emitter::default() };
         let stream = self.then("flat_map", Counting { flat_map, field_count: fields.len() });
+        stream.node.plan.lock().nodes[stream.node.id.0].fields = fields;
+        stream
+    }
+
+    /// Like [`Stream::flat_map_counting`], for SQL. The closure also gets the task's input record before
+    /// decoding.
+    #[doc(hidden)]
+    #[track_caller]
+    pub fn flat_map_with_origin<K, V, F>(
+        self,
+        formats: (K, V),
+        fields: Vec<InputField>,
+        write: F,
+    ) -> Stream<Then<C, WithOrigin<K, V, F>>>
+    where
+        K: Format,
+        V: Format,
+        F: for<'a> FnMut(
+                Record<'a, C::Key, C::Value>,
+                &RawRecord<'_>,
+                &mut [TypeCounts],
+                &Schemas,
+                &mut Emitter,
+            ) + Function,
+    {
+        let flat_map = FlatMap { formats, write, emitter: Emitter::default() };
+        let stream = self.then("flat_map", WithOrigin { flat_map, field_count: fields.len() });
         stream.node.plan.lock().nodes[stream.node.id.0].fields = fields;
         stream
     }
@@ -108,6 +135,41 @@ where
         }
         emitter.clear();
         write(record, &mut next.meter.fields, &cx.outputs.schemas, emitter);
+        next.process_all(*formats, emitter, record.raw(), cx)
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct WithOrigin<K, V, F> {
+    flat_map: FlatMap<K, V, F>,
+    field_count: usize,
+}
+
+impl<K: Format, V: Format, K2: Format, V2: Format, F> Operator<K, V> for WithOrigin<K2, V2, F>
+where
+    F: for<'a> FnMut(Record<'a, K, V>, &RawRecord<'_>, &mut [TypeCounts], &Schemas, &mut Emitter)
+        + Function,
+{
+    type Key = K2;
+    type Value = V2;
+
+    fn formats(&self, _: (K, V)) -> (K2, V2) {
+        self.flat_map.formats
+    }
+
+    #[inline]
+    fn process<N: Processor<K2, V2>>(
+        &mut self,
+        record: Record<'_, K, V>,
+        next: &mut Next<'_, N>,
+        cx: &mut TaskContext<'_>,
+    ) -> Result<(), Fault> {
+        let FlatMap { formats, write, emitter } = &mut self.flat_map;
+        if next.meter.fields.len() < self.field_count {
+            next.meter.fields = vec![TypeCounts::default(); self.field_count];
+        }
+        emitter.clear();
+        write(record, &cx.origin, &mut next.meter.fields, &cx.outputs.schemas, emitter);
         next.process_all(*formats, emitter, record.raw(), cx)
     }
 }

@@ -226,8 +226,27 @@ impl Encoder {
         scratch: &mut Vec<u8>,
         out: &mut Vec<u8>,
     ) -> Result<(), DataError> {
+        self.typed_text(text, &Branches::default(), scratch, out)
+    }
+
+    /// Like [`Self::text`]. If its branches are [lost](Branches::lost), `5` may also be the string "5".
+    pub fn typed_text(
+        &self,
+        text: &[u8],
+        known: &Branches,
+        scratch: &mut Vec<u8>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), DataError> {
         let text = str::from_utf8(text).map_err(|_| DataError::new("is not UTF-8"))?;
         scratch.clear();
+        match self.columns() {
+            _ if known.lost.is_empty() => {}
+            None => return self.lost_text(text, None, known, out),
+            Some([only]) if only.ty == Type::Any && !text.starts_with('{') => {
+                return self.lost_text(text, Some(&only.name), known, out);
+            }
+            Some(_) => {}
+        }
         let Some(columns) = &self.columns else {
             write_string(text, scratch);
             let (first, second) = if self.takes_numbers {
@@ -236,8 +255,8 @@ impl Encoder {
                 (&scratch[..], text.as_bytes())
             };
             return self
-                .json(first, out)
-                .or_else(|error| self.json(second, out).map_err(|_| error));
+                .typed_json(first, known, out)
+                .or_else(|error| self.typed_json(second, known, out).map_err(|_| error));
         };
         let write_name = |column: &Column, out: &mut Vec<u8>| {
             out.push(if out.is_empty() { b'{' } else { b',' });
@@ -249,7 +268,7 @@ impl Encoder {
                 write_name(only, scratch);
                 write_string(text, scratch);
             }
-            _ if text.starts_with('{') => return self.json(text.as_bytes(), out),
+            _ if text.starts_with('{') => return self.typed_json(text.as_bytes(), known, out),
             [only] => {
                 // Otherwise the text could add fields.
                 Json::checked(text.as_bytes())
@@ -268,7 +287,31 @@ impl Encoder {
             }
         }
         scratch.push(b'}');
-        self.json(scratch, out)
+        self.typed_json(scratch, known, out)
+    }
+
+    /// Encodes the text of a union, which is the whole value or its only `field`.
+    fn lost_text(
+        &self,
+        text: &str,
+        field: Option<&str>,
+        known: &Branches,
+        out: &mut Vec<u8>,
+    ) -> Result<(), DataError> {
+        let whole = |json: &str| match field {
+            Some(name) => format!("{{{}:{json}}}", serde_json::Value::from(name)),
+            None => json.to_owned(),
+        };
+        let any = Branches { takes_first: true, ..Branches::default() };
+        let fits = |json: &str| self.typed_json(json.as_bytes(), &any, &mut Vec::new()).is_ok();
+        let (string, other) = (whole(&serde_json::Value::from(text).to_string()), whole(text));
+        let is_other =
+            !text.starts_with('"') && Json::checked(text.as_bytes()).is_ok() && fits(&other);
+        if is_other && fits(&string) {
+            return Err(DataError::new("fits both a string and another branch"));
+        }
+        let json = if is_other { other } else { string };
+        self.typed_json(json.as_bytes(), known, out)
     }
 
     /// Puts the prefix before a Protobuf message, and checks it.

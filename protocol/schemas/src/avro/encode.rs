@@ -110,7 +110,10 @@ impl<'a> Encoder<'a> {
         if let Some(named) = &node.named {
             return named.is_called(known.name, known.is_sole || self.known.takes_first);
         }
-        let is_exact = |round: fn(i64) -> i128| matches!(json, Json::Number(digits) if integer(digits).is_some_and(|it| round(it) == i128::from(it)));
+        let is_exact = |round: fn(i64) -> i128| match json {
+            Json::Number(digits) => integer(digits).is_some_and(|it| round(it) == i128::from(it)),
+            _ => false,
+        };
         match (known.name, &node.kind) {
             // A time stays a time, and a number stays a number.
             ("int", Kind::Long) => node.logical.is_some() == matches!(json, Json::String(_)),

@@ -40,6 +40,8 @@ pub(super) struct Version {
     /// There is none if the schema is no record, or needs a resolution.
     projection: Option<Projection>,
     resolution: Option<Resolution>,
+    /// See [`Member::NewUnions`].
+    has_new_unions: bool,
 }
 
 /// Where the fields of one schema go. Fields are matched by name, and one that the schema lacks is NULL.
@@ -53,16 +55,21 @@ struct Projection {
 }
 
 impl Reader {
-    /// Like [`Reader::rows`], also for a record that names a schema.
+    /// Like [`Reader::rows`], also for a record that names a schema. See [`Self::exact_key`].
     pub(super) fn decoded_rows<'a>(
         &'a self,
         record: &RawRecord<'a>,
+        exact_key: Option<(Slot, &'a str)>,
         Context { types, schemas, projections }: Context<'_>,
         arena: &'a Arena,
         each: &mut Each<'_>,
     ) -> Result<(), Failure> {
+        let slots = arena.slots(self.slot_count);
+        if let Some((slot, key)) = exact_key {
+            slots[slot] = Value::Text(key);
+        }
         let (Layout::Json { parts, .. }, Some(value)) = (&self.layout, record.value) else {
-            return self.rows(record, types, arena, each);
+            return self.rows_in(slots, record, types, arena, each);
         };
         let needs =
             |is_it: fn(&Member) -> bool| parts.others.iter().any(|(member, _)| is_it(member));
@@ -73,13 +80,13 @@ impl Reader {
             return if parts.message.is_some() {
                 Ok(())
             } else {
-                self.rows(record, types, arena, each)
+                self.rows_in(slots, record, types, arena, each)
             };
         };
         let needs_value = needs(|it| *it == Member::Value);
         let needs_type = parts.message.is_some() || needs(|it| matches!(it, Member::TypeAt(_)));
         if !needs_value && !needs_type && parts.object.is_none() {
-            return self.rows(record, types, arena, each);
+            return self.rows_in(slots, record, types, arena, each);
         }
         let schema =
             &schemas.get(&encoded, record.source.topic.as_str()).map_err(Failure::new)?.schema;
@@ -97,9 +104,12 @@ impl Reader {
         {
             return Ok(());
         }
-        let Version { projection, resolution, .. } =
+        let Version { projection, resolution, has_new_unions, .. } =
             self.version(parts, (id, message), schema, projections);
-        let (slots, mut failure) = (arena.slots(self.slot_count), None);
+        if *has_new_unions {
+            parts.note_new_unions(slots)?;
+        }
+        let mut failure = None;
         parts
             .read_types((&**schema, payload), resolution.as_ref(), slots, arena)
             .map_err(mismatch)?;
@@ -134,18 +144,33 @@ impl Reader {
             return Err(failure.within(name));
         }
         parts.finish(record, types, slots, arena)?;
-        for (op, _) in &self.ops[..projection.early_ops] {
-            match op {
-                Op::Let(slot, program) => slots[*slot] = program.eval(slots, arena)?,
-                Op::Time(slot) => slots[*slot] = Value::from_millis(record.timestamp.0),
-                Op::Filter(condition) if !condition.is_true(slots, arena)? => return Ok(()),
-                _ => {}
-            }
+        if !self.run_early(projection.early_ops, record, slots, arena)? {
+            return Ok(());
         }
         if parts.is_whole {
             slots[*object] = Value::Json(str::from_utf8(to_json()?).map_err(Failure::new)?);
         }
         self.run(projection.early_ops, record.timestamp, slots, arena, each)
+    }
+
+    /// Runs the [early](Projection::early_ops) steps. Returns whether the row passes their conditions.
+    #[inline]
+    fn run_early<'a>(
+        &'a self,
+        count: usize,
+        record: &RawRecord<'_>,
+        slots: &mut [Value<'a>],
+        arena: &'a Arena,
+    ) -> Result<bool, Failure> {
+        for (op, _) in &self.ops[..count] {
+            match op {
+                Op::Let(slot, program) => slots[*slot] = program.eval(slots, arena)?,
+                Op::Time(slot) => slots[*slot] = Value::from_millis(record.timestamp.0),
+                Op::Filter(condition) if !condition.is_true(slots, arena)? => return Ok(false),
+                _ => {}
+            }
+        }
+        Ok(true)
     }
 
     fn version<'p>(
@@ -162,7 +187,8 @@ impl Reader {
             let resolution = parts.schema.as_ref().and_then(|own| own.resolve(schema, key.1));
             let is_direct = resolution.is_none() && schema.schema_type() != SchemaType::Json;
             let projection = if is_direct { self.projection(parts, schema, key.1) } else { None };
-            Version { schema: schema.clone(), projection, resolution }
+            let has_new_unions = parts.has_new_unions(schema, resolution.as_ref());
+            Version { schema: schema.clone(), projection, resolution, has_new_unions }
         };
         let version = all.entry(key).or_insert_with(new);
         if !Arc::ptr_eq(&version.schema, schema) {

@@ -7,6 +7,7 @@ use jiff::SignedDuration;
 use vltava_schemas::{self as schemas, Branches, DataError, Resolution, Schema};
 
 use super::reader::Parts;
+use crate::plan::has_open_type;
 use crate::plan::tree::{Member, Output, Slot};
 use crate::value::{Arena, Failure, Value};
 
@@ -92,6 +93,37 @@ impl Parts {
         }
     }
 
+    /// Sets the slot of [`Member::NewUnions`] for a record that has them, or rejects that record.
+    pub(super) fn note_new_unions(&self, slots: &mut [Value<'_>]) -> Result<(), Failure> {
+        if let Some(topic) = self.topic.as_ref().filter(|_| self.rejects_new_unions) {
+            return Err(Failure::new(format_args!(
+                "it has an Avro union whose branch would be lost: register its schema in the subject \
+                 {topic}-value, and replace the pipeline"
+            )));
+        }
+        if let Some((_, slot)) = self.others.iter().find(|it| it.0 == Member::NewUnions) {
+            slots[*slot] = Value::Bool(true);
+        }
+        Ok(())
+    }
+
+    /// Whether the records of `schema` have [`Member::NewUnions`].
+    pub(super) fn has_new_unions(&self, schema: &Schema, resolution: Option<&Resolution>) -> bool {
+        let declared = self.schema.as_ref().and_then(|it| it.columns(schemas::MessageId::FIRST));
+        let reads_all = self.is_whole || self.others.iter().any(|it| it.0 == Member::Value);
+        let is_new = |column: &schemas::Column| {
+            let name =
+                resolution.and_then(|it| it.renamed.get(&column.name)).unwrap_or(&column.name);
+            let is_read =
+                reads_all || self.object.iter().any(|(_, fields)| fields.slot(name).is_some());
+            is_read
+                && has_open_type(&column.ty)
+                && declared.iter().flatten().all(|it| it.name != *name || it.ty != column.ty)
+        };
+        let columns = schema.columns(schemas::MessageId::FIRST);
+        schema.has_unions() && columns.is_none_or(|all| all.iter().any(is_new))
+    }
+
     /// The name of a record's type, unless it is the one whose columns the statement has.
     fn other_type<'s>(
         &self,
@@ -158,6 +190,7 @@ pub(super) fn branches_of(
 ) -> Result<Branches, Failure> {
     let Output { originals, fields, .. } = output;
     let mut known = Branches { takes_first: output.takes_first_branch, ..Branches::default() };
+    let has_new_unions = output.new_unions.iter().any(|slot| !slots[*slot].is_null());
     // A named column replaces the field of a `*`.
     let is_replaced = |place: &str| {
         originals
@@ -167,7 +200,7 @@ pub(super) fn branches_of(
     for (original, (_, field)) in originals.iter().zip(fields) {
         let Some((slot, from)) = original.branches.as_ref().filter(|it| !slots[it.0].is_null())
         else {
-            if original.may_have_branches && !slots[*field].is_null() {
+            if (original.may_have_branches || has_new_unions) && !slots[*field].is_null() {
                 known.lost.push(original.place.clone());
                 // Only a `*` keeps the digits of its record's JSON.
                 known.has_trimmed_floats |= !original.place.is_empty();

@@ -13,6 +13,7 @@ use super::bytes::{
     NULL_GROUP, binary, gather, read_pair, read_result, topic_key, write_pair, write_result,
 };
 use super::keyed::NULL_KEY;
+use super::keys::encode_key;
 use super::originals::{
     NEGATIVE_ZERO, PRESENT_NULL, branches_of, check_messages, has_other_message, without_absent,
 };
@@ -151,7 +152,8 @@ impl Writer {
     fn needed(&self) -> Slots {
         let Output { table, key, time, headers, topic, order, .. } = &self.output;
         let key = Some(*key).filter(|_| table.is_none());
-        let parts = [key, *time, *headers, *topic].into_iter().flatten();
+        let parts =
+            [key, self.output.key_types.exact, *time, *headers, *topic].into_iter().flatten();
         let originals = self.output.originals.iter();
         let originals =
             originals.flat_map(|it| [it.branches.as_ref().map(|(slot, _)| *slot), it.exact]);
@@ -160,6 +162,7 @@ impl Writer {
             .copied()
             .chain(parts)
             .chain(originals.flatten())
+            .chain(self.output.new_unions.iter().copied())
             .chain(order.iter().map(|key| key.slot))
             .collect()
     }
@@ -182,14 +185,15 @@ impl Writer {
 
     fn write(
         &self,
-        Row { slots, record, arena }: Row<'_>,
+        Row { slots, record, exact_key, arena }: Row<'_>,
         out: &mut Emitter,
     ) -> Result<(), Failure> {
         let output = &self.output;
         let Some(slots) = slots else {
             // A row whose key cannot be written has never been there.
-            if let Ok(key) =
-                self.table_key(record, arena).and_then(|key| self.encode_key(key, arena))
+            if let Ok(key) = self
+                .table_key(record, arena)
+                .and_then(|key| encode_key(output, key, exact_key, arena))
             {
                 self.emit(key, None, record, out);
             }
@@ -199,7 +203,12 @@ impl Writer {
             Some(_) => self.table_key(record, arena)?,
             None => topic_key(&slots[output.key..=output.key], arena)?,
         };
-        let (key, value) = (self.encode_key(key, arena)?, self.value(slots, record, arena)?);
+        let exact_key = match output.key_types.exact.map(|slot| slots[slot]) {
+            Some(Value::Text(exact)) => Some(exact),
+            _ => None,
+        };
+        let key = encode_key(output, key, exact_key, arena)?;
+        let value = self.value(slots, record, arena)?;
         let time = output.time.map(|slot| self.time(slots[slot], record)).transpose()?;
         let headers = output.headers.map(|slot| headers(slots[slot], arena)).transpose()?;
         match output.topic.map(|slot| topic(slots[slot])).transpose()? {
@@ -225,19 +234,6 @@ impl Writer {
             out.set_header(SORT_HEADER, Some(&rank));
         }
         Ok(())
-    }
-
-    fn encode_key<'a>(
-        &self,
-        key: Option<&'a [u8]>,
-        arena: &'a Arena,
-    ) -> Result<Option<&'a [u8]>, Failure> {
-        let (Some(encoder), Some(text)) = (&self.output.key_encoder, key) else { return Ok(key) };
-        let mut out = arena.buffer();
-        encoder.text(text, &mut arena.buffer(), &mut out).map_err(|error| {
-            Failure::new(format_args!("the key does not match the schema of its topic: {error}"))
-        })?;
-        Ok(Some(if self.output.is_dry { text } else { out.finish() }))
     }
 
     /// The value of the record for a row.

@@ -8,7 +8,7 @@ use vltava_streams::{InputField, JsonType, RawRecord, Timestamp, TypeCounts};
 use super::aggregate::Groups;
 use super::bytes::{RowFormat, damaged, gather, read_list, read_pair, topic_key, value_of};
 use crate::expr::Program;
-use crate::plan::tree::{Column, Member, Op, Slot, Slots};
+use crate::plan::tree::{Column, KeyTarget, Member, Op, Slot, Slots};
 use crate::value::{Arena, Failure, Fields, RowWriter, Value};
 
 /// The work of one row of an `UNNEST` or a join, in the unit of [`Arena::charge`].
@@ -66,6 +66,10 @@ pub(super) struct Parts {
     pub(super) exact: Vec<(String, Slot, Slot)>,
     /// The same for values inside a field or `_value`, with the names that lead from there to the value.
     pub(super) nested_exact: Vec<(Vec<String>, Slot, Slot)>,
+    /// Its [`Member::ExactKey`], unless an operator before the step holds records back or makes its own.
+    pub(super) exact_key: Option<(KeyTarget, Slot)>,
+    /// See [`Column::rejects_new_unions`].
+    pub(super) rejects_new_unions: bool,
     pub(super) others: Vec<(Member, Slot)>,
 }
 
@@ -110,7 +114,19 @@ impl Reader {
         arena: &'a Arena,
         each: &mut Each<'_>,
     ) -> Result<(), Failure> {
-        let slots = arena.slots(self.slot_count);
+        self.rows_in(arena.slots(self.slot_count), record, types, arena, each)
+    }
+
+    /// Like [`Self::rows`], with slots that may already have values.
+    #[inline]
+    pub(super) fn rows_in<'a>(
+        &'a self,
+        slots: &mut [Value<'a>],
+        record: &RawRecord<'a>,
+        types: &mut [TypeCounts],
+        arena: &'a Arena,
+        each: &mut Each<'_>,
+    ) -> Result<(), Failure> {
         match &self.layout {
             Layout::Nothing => {}
             Layout::Json { skips_nulls: true, .. } if record.value.is_none() => return Ok(()),
@@ -285,6 +301,8 @@ impl Parts {
                 None => nested_exact.extend(value.map(|value| (path, value, *slot))),
             }
         }
+        let key_slot = others.iter().find(|it| it.0 == Member::ExactKey).map(|(_, slot)| *slot);
+        let key_slot = key_slot.filter(|_| columns[record].key_schema.is_some());
         Self {
             topic: topic.map(str::to_owned),
             schema: columns[record].schema.clone(),
@@ -295,6 +313,8 @@ impl Parts {
             object: fields.map(|fields| (record, fields)),
             exact,
             nested_exact,
+            exact_key: columns[record].key_target.clone().zip(key_slot),
+            rejects_new_unions: columns[record].rejects_new_unions,
             others,
         }
     }
@@ -302,7 +322,7 @@ impl Parts {
     /// Whether key and value are all that is needed. The branches of such a table are not known.
     pub(super) fn are_in_table(&self) -> bool {
         let is_stored = |(member, _): &(Member, Slot)| {
-            matches!(member, Member::Key | Member::Value | Member::Branches | Member::Exact(_))
+            matches!(member, Member::Key | Member::Value) || member.is_optional()
         };
         self.message.is_none() && self.others.iter().all(is_stored)
     }
@@ -353,7 +373,14 @@ impl Parts {
                 (Member::Partition, _) => Value::integer(record.source.partition.0.into()),
                 (Member::Offset, _) => Value::integer(record.offset.0),
                 (Member::Value | Member::Field(_), _) => Value::Null,
-                (Member::TypeAt(_) | Member::Branches | Member::Exact(_), _) => continue,
+                (
+                    Member::TypeAt(_)
+                    | Member::Branches
+                    | Member::Exact(_)
+                    | Member::NewUnions
+                    | Member::ExactKey,
+                    _,
+                ) => continue,
             };
         }
         self.read_nested_exact(slots, arena);

@@ -134,7 +134,7 @@ impl Lowering<'_> {
 
 fn write_event(
     formats: &[RowFormat; 2],
-    Row { slots, record, arena }: Row<'_>,
+    Row { slots, record, arena, .. }: Row<'_>,
     out: &mut Emitter,
 ) -> Result<(), Failure> {
     let rows = slots.map(|slots| {

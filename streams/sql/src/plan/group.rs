@@ -57,6 +57,7 @@ impl Names<'_, '_> {
             return Err(SqlError::new(span, message, "add GROUP BY window_start"));
         }
         let slots: Vec<_> = keys.iter().map(|(_, slot)| *slot).collect();
+        self.binder.check_branches_differ(&slots, "GROUP BY", span)?;
         let text = format!("{} by {}", rows.origin, self.binder.texts(&slots));
         let key = self.binder.typed_column(&format!("({text})._key"), Type::Text);
         let time = self.binder.typed_column(&format!("({text})._time"), Type::Timestamp);

@@ -177,10 +177,39 @@ impl Binder<'_> {
             original.branches.take_if(|(slot, _)| !present.contains(slot));
             original.exact.take_if(|slot| !present.contains(slot));
         }
+        if target.has_unions() && output.originals.iter().any(|it| it.branches.is_none()) {
+            self.expect_new_unions(output, root);
+        }
+    }
+
+    /// Records can have unions that the statement does not know: in later versions, or without a subject.
+    fn expect_new_unions(&mut self, output: &mut Output, root: &Node) {
+        let mut records = root.slots(&self.columns);
+        records.retain(|slot| self.is_record(*slot));
+        output.new_unions = records.iter().map(|it| self.member(*it, &Member::NewUnions)).collect();
+        let present = root.slots(&self.columns);
+        output.new_unions.retain(|slot| present.contains(slot));
+        if !output.new_unions.is_empty() || output.takes_first_branch {
+            return;
+        }
+        // After a group or a worker, no record is left to tell.
+        let mut inputs = self.columns.iter().filter_map(|it| it.schema.as_deref());
+        let reads_avro = inputs.any(|it| it.schema_type() == SchemaType::Avro);
+        let mut can_lose = false;
+        for (original, (_, slot)) in output.originals.iter_mut().zip(&output.fields) {
+            let is_open = self.place_in_record(*slot).is_some()
+                || self.columns[*slot].ty.as_deref().is_none_or(has_open_type);
+            original.may_have_branches |= is_open && reads_avro;
+            can_lose |= is_open;
+        }
+        // A topic without a subject usually has plain JSON, which has no branches to lose.
+        for column in &mut self.columns {
+            column.rejects_new_unions = can_lose && !reads_avro && column.schema.is_none();
+        }
     }
 
     /// The record of a topic from which the value in a slot is taken, and its place in that record.
-    fn place_in_record(&self, slot: Slot) -> Option<(Slot, String)> {
+    pub(super) fn place_in_record(&self, slot: Slot) -> Option<(Slot, String)> {
         if self.is_record(slot) {
             return Some((slot, String::new()));
         }
@@ -251,7 +280,7 @@ fn place_of<'n>(names: impl IntoIterator<Item = &'n str>) -> String {
 }
 
 /// Whether a type contains one that stands for any value, as a union of several types does.
-pub(super) fn has_open_type(ty: &Type) -> bool {
+pub(crate) fn has_open_type(ty: &Type) -> bool {
     match ty {
         Type::Any => true,
         Type::Array(item) | Type::Map(item) => has_open_type(item),

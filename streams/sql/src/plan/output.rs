@@ -4,7 +4,7 @@ use super::from::needs_from;
 use super::join::WRITE_TABLE;
 use super::options::{Options, check_written};
 use super::select::Selected;
-use super::tree::{KeyForm, Keyed, Op, Output, Slot, Source, Store, Tree};
+use super::tree::{KeyForm, KeyTypes, Keyed, Op, Output, Slot, Source, Store, Tree};
 use super::{Binder, Bound, Input};
 use crate::ast::{CreatePipeline, Target};
 use crate::error::{Span, SqlError};
@@ -35,9 +35,11 @@ impl Binder<'_> {
             order,
             is_query: create.is_none(),
             key_encoder: None,
+            key_types: KeyTypes::default(),
             value_encoder: None,
             row_type: None,
             originals: Vec::new(),
+            new_unions: Vec::new(),
             copied_id: None,
             takes_first_branch: self.catalog.takes_first_branch(),
             is_dry: false,

@@ -50,8 +50,8 @@ impl Binder<'_> {
         let columns = value.as_ref().and_then(|it| it.columns(MessageId::FIRST));
         self.columns[record].schema = value;
         self.columns[record].ty = columns.map(|all| Arc::new(Type::Record(all)));
-        self.columns[record].decodes_keys = self.schema(topic, "key", span)?.is_some();
-        Ok(self.columns[record].decodes_keys)
+        self.columns[record].key_schema = self.schema(topic, "key", span)?.map(|it| it.schema);
+        Ok(self.columns[record].key_schema.is_some())
     }
 
     /// Adds a column whose type is known.
@@ -138,6 +138,9 @@ impl Binder<'_> {
         if let Some(value) = &value {
             self.keep_originals(output, root, &value.schema);
             output.copied_id = self.is_copy(output, root, value).then_some(value.id);
+        }
+        if let Some(key) = &key {
+            output.key_types = self.key_types(output, root, &key.schema);
         }
         output.key_encoder = key.map(|key| Arc::new(Encoder::new(key, MessageId::FIRST)));
         output.value_encoder = value.map(|value| Arc::new(Encoder::new(value, message)));

@@ -225,6 +225,7 @@ impl<'a> Binder<'a> {
             let message = "DISTINCT cannot follow a table, whose rows change";
             return Err(SqlError::new(span, message, "use GROUP BY, or row_number()"));
         }
+        self.check_branches_differ(&on, "DISTINCT ON (…)", span)?;
         let by = self.texts(&on);
         let origin = format!("({} distinct on {by})", rows.origin);
         let store = self.store(&format!("distinct {by}"), origin.clone(), &rows);

@@ -90,8 +90,12 @@ pub(crate) struct Column {
     pub(crate) schema: Option<Arc<Schema>>,
     /// Of a record: the schema of the statement's result, which decides what [`Member::Branches`] lists.
     pub(crate) target: Option<Arc<Schema>>,
-    /// Of a record: whether the keys of its topic have a schema.
-    pub(crate) decodes_keys: bool,
+    /// Of a record: the schema of its keys, in the version of the statement.
+    pub(crate) key_schema: Option<Arc<Schema>>,
+    /// Of a record: what its [`Member::ExactKey`] is for.
+    pub(crate) key_target: Option<KeyTarget>,
+    /// Of a record: whether it fails if it has [`Member::NewUnions`], because nothing after it could tell.
+    pub(crate) rejects_new_unions: bool,
     /// Of a record: the message of its schema, if the statement reads only that one.
     pub(crate) message: Option<MessageId>,
     /// Of a value that is taken from another one: that slot, and the [place](vltava_schemas::Branches) in it.
@@ -140,6 +144,17 @@ pub(crate) enum Member {
     /// What a field is written as if its value in SQL is not exact: a time with nanoseconds, or -0.0.
     /// Slashes separate the names of nested fields.
     Exact(String),
+    /// True if the fields that are read have unions that the statement's version of the schema lacks.
+    NewUnions,
+    /// The key with its types. It is empty if the text of the key is enough, and NULL if it is not known.
+    ExactKey,
+}
+
+impl Member {
+    /// See [`Column::is_optional`].
+    pub(crate) fn is_optional(&self) -> bool {
+        matches!(self, Self::Branches | Self::Exact(_) | Self::NewUnions | Self::ExactKey)
+    }
 }
 
 /// A source of rows, and the steps without state that follow it.
@@ -348,17 +363,39 @@ pub(crate) struct Output {
     pub(crate) order: Vec<SortKey>,
     pub(crate) is_query: bool,
     pub(crate) key_encoder: Option<Arc<Encoder>>,
+    pub(crate) key_types: KeyTypes,
     pub(crate) value_encoder: Option<Arc<Encoder>>,
     /// With a `value_encoder`: the type of a row, if all its columns are known.
     pub(crate) row_type: Option<Arc<Type>>,
     /// With a `value_encoder`: one for each field.
     pub(crate) originals: Vec<Original>,
+    /// The [`Member::NewUnions`] of the records of a row. With one, any column may have branches.
+    pub(crate) new_unions: Vec<Slot>,
     /// The id of the target's schema, if a record with that id is written byte for byte.
     pub(crate) copied_id: Option<u32>,
     /// See [`Catalog::takes_first_branch`](crate::Catalog::takes_first_branch).
     pub(crate) takes_first_branch: bool,
     /// Whether the encoders only check.
     pub(crate) is_dry: bool,
+}
+
+/// The schema of the keys of a statement's result.
+#[derive(Clone)]
+pub(crate) struct KeyTarget {
+    pub(crate) schema: Arc<Schema>,
+    /// Whether it can take one text for several types.
+    pub(crate) has_choice: bool,
+}
+
+/// What the text of a result's key does not show.
+#[derive(Clone, Default)]
+pub(crate) struct KeyTypes {
+    /// The slot of its [`Member::ExactKey`]. The other fields apply if that is not known.
+    pub(crate) exact: Option<Slot>,
+    /// Whether it may contain a value from a union of several types.
+    pub(crate) may_have_branches: bool,
+    /// Another message that it may be: see [`Schema::twin`].
+    pub(crate) twin: Option<String>,
 }
 
 /// What the input's schema says about a column of the result, and its value in SQL does not.

@@ -1,0 +1,181 @@
+//! Keys keep their types, and so do values with unions that their statement does not know.
+
+use rand::seq::SliceRandom;
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use vltava_protocol::ids::{PartitionIndex, TopicName};
+use vltava_protocol::record::compression::Codec;
+use vltava_schemas::{SchemaType, wire};
+use vltava_sql::{Plan, SqlError, parse};
+use vltava_streams::REASON_HEADER;
+use vltava_streams::testing::{Stepper, TestRecord};
+
+use crate::support::{Cluster, batch};
+
+/// The branches of a union, and a value of each. All of them look like another one.
+const TYPES: [(&str, &[u8]); 7] = [
+    (r#""int""#, &[10]),
+    (r#""long""#, &[10]),
+    (r#""string""#, b"\x025"),
+    (r#""bytes""#, &[2, 0xff]),
+    (r#""null""#, &[]),
+    (r#"{"type":"record","name":"Credit","fields":[{"name":"n","type":"long"}]}"#, &[10]),
+    (r#"{"type":"record","name":"Debit","fields":[{"name":"n","type":"long"}]}"#, &[10]),
+];
+
+fn with_field(ty: &str) -> String {
+    format!(r#"{{"type":"record","name":"R","fields":[{{"name":"w","type":{ty}}}]}}"#)
+}
+
+/// A payload with the id of the schema that was registered last.
+fn encoded(cluster: &Cluster, payload: &[u8]) -> Vec<u8> {
+    [&wire::prefix(cluster.schemas.last().unwrap().1.id)[..], payload].concat()
+}
+
+fn plan(cluster: &Cluster, query: &str) -> Result<Plan, SqlError> {
+    let text = format!("CREATE PIPELINE p AS INSERT INTO b {query}");
+    cluster.plan(&parse(&text).unwrap()[0]).map(Option::unwrap)
+}
+
+/// The records that a pipeline writes from the topic `a`, and the number of its dead letters.
+fn run(cluster: &Cluster, plan: &Plan) -> (Vec<TestRecord>, usize) {
+    let partitions = plan.reads.iter().map(|read| (read.topic.clone(), 1)).collect();
+    let program = plan.topology("p", None).build().unwrap();
+    let mut stepper = Stepper::new(program, &partitions, 1).unwrap();
+    let records: Vec<_> = cluster.records.iter().map(|(_, record)| record.clone()).collect();
+    stepper.feed(&TopicName::new("a"), PartitionIndex(0), batch(0, Codec::None, &records));
+    let (mut written, mut failed) = (Vec::new(), 0);
+    let mut note = |topic: &str, _: bool, record: TestRecord| {
+        if topic == "b" {
+            written.push(record);
+        } else if record.headers.iter().any(|it| it.0 == REASON_HEADER) {
+            failed += 1;
+        }
+    };
+    loop {
+        let has_more = stepper.step(&mut note).unwrap();
+        match stepper.wanted_schema() {
+            Some(key) => stepper.provide_schema(key, &cluster.named(key)),
+            None if has_more => {}
+            None => break,
+        }
+    }
+    (written, failed)
+}
+
+/// Checks that a key is copied, or else rejected where only its text is left.
+fn check_key(format: SchemaType, schema: &str, payload: &[u8]) {
+    let mut cluster = Cluster::default();
+    cluster.register("a-key", format, schema);
+    cluster.register("b-key", format, schema);
+    let key = encoded(&cluster, payload);
+    cluster.send("a", TestRecord::new(key.clone(), "{}"));
+    let keys = |query: &str| {
+        let (written, failed) = run(&cluster, &plan(&cluster, query).unwrap());
+        (written.into_iter().map(|it| it.key).collect::<Vec<_>>(), failed)
+    };
+    let copied = (vec![Some(key)], 0);
+    for query in [
+        "SELECT * FROM a",
+        "SELECT DISTINCT ON (_offset) * FROM a",
+        "SELECT * FROM a UNION ALL SELECT * FROM a WHERE _offset < 0",
+    ] {
+        assert_eq!(keys(query), copied, "{query}: {schema}, {payload:?}");
+    }
+    for query in ["SELECT * FROM TABLE(a)", "SELECT count(*) AS n FROM a GROUP BY _key"] {
+        let result = keys(query);
+        assert!(result == copied || result == (Vec::new(), 1), "{query}: {schema}, {result:?}");
+    }
+}
+
+#[test]
+fn random_keys_keep_their_types_or_are_rejected() {
+    for seed in 0..12 {
+        let random = &mut ChaCha8Rng::seed_from_u64(seed);
+        let mut types = TYPES.to_vec();
+        types.shuffle(random);
+        types.truncate(random.random_range(3..6));
+        let union = format!("[{}]", types.iter().map(|it| it.0).collect::<Vec<_>>().join(","));
+        let schema = if seed % 2 == 0 { with_field(&union) } else { union };
+        for (at, (_, value)) in types.iter().enumerate() {
+            check_key(SchemaType::Avro, &schema, &[&[2 * at as u8][..], *value].concat());
+        }
+    }
+    let twins = "syntax = 'proto3'; message U { int64 id = 1; } message O { int64 id = 1; }";
+    check_key(SchemaType::Protobuf, twins, &[0, 8, 5]);
+    check_key(SchemaType::Protobuf, twins, &[2, 2, 8, 5]);
+}
+
+#[test]
+fn key_of_an_older_version_keeps_its_type_or_is_rejected() {
+    for (target, expected) in [(r#"["int","long"]"#, Some([2, 10])), (r#"["int","string"]"#, None)]
+    {
+        let mut cluster = Cluster::default();
+        cluster.register("a-key", SchemaType::Avro, r#""long""#);
+        let key = encoded(&cluster, &[10]);
+        cluster.send("a", TestRecord::new(key, "{}"));
+        cluster.register("b-key", SchemaType::Avro, target);
+        let (written, failed) = run(&cluster, &plan(&cluster, "SELECT * FROM a").unwrap());
+        assert_eq!(failed, usize::from(expected.is_none()), "{target}");
+        let key = written.into_iter().find_map(|it| it.key);
+        assert_eq!(key, expected.map(|payload| encoded(&cluster, &payload)), "{target}");
+    }
+}
+
+#[test]
+fn group_of_plain_json_has_no_branch_to_lose() {
+    let mut cluster = Cluster::default();
+    cluster.register("b-value", SchemaType::Avro, &with_field(r#"["int","long"]"#));
+    cluster.send("a", TestRecord::keyless(r#"{"w":5}"#));
+    let (written, _) = run(&cluster, &plan(&cluster, "SELECT w FROM a GROUP BY w").unwrap());
+    assert_eq!(written[0].value, Some(encoded(&cluster, &[0, 10])));
+}
+
+#[test]
+fn union_that_the_statement_does_not_know_is_kept_or_rejected() {
+    for has_subject in [true, false] {
+        let mut cluster = Cluster::default();
+        cluster.create("a");
+        cluster.register("b-value", SchemaType::Avro, &with_field(r#"["string","bytes"]"#));
+        let expected = Some(encoded(&cluster, &[2, 2, 0xff]));
+        if has_subject {
+            cluster.register("a-value", SchemaType::Avro, &with_field(r#""string""#));
+        }
+        let [copy, computed, grouped] =
+            ["SELECT w FROM a", "SELECT coalesce(w, w) AS w FROM a", "SELECT w FROM a GROUP BY w"]
+                .map(|query| plan(&cluster, query).unwrap());
+        cluster.register("later", SchemaType::Avro, &with_field(r#"["bytes","string"]"#));
+        let value = encoded(&cluster, &[0, 2, 0xff]);
+        cluster.send("a", TestRecord::keyless(value));
+        assert_eq!(run(&cluster, &copy).0[0].value, expected);
+        for plan in [computed, grouped] {
+            let (written, failed) = run(&cluster, &plan);
+            assert_eq!((written.len(), failed), (0, 1));
+        }
+    }
+}
+
+#[test]
+fn new_statement_does_not_merge_branches() {
+    let mut cluster = Cluster::default();
+    let union = format!("[{},{}]", TYPES[5].0, TYPES[6].0);
+    cluster.register("a-value", SchemaType::Avro, &with_field(&union));
+    for payload in [[0, 10], [2, 10]] {
+        let value = encoded(&cluster, &payload);
+        cluster.send("a", TestRecord::keyless(value));
+    }
+    let mut stored = cluster.clone();
+    stored.is_stored = true;
+    for query in ["SELECT DISTINCT * FROM a", "SELECT count(*) AS n FROM a GROUP BY w"] {
+        let help = plan(&cluster, query).err().unwrap().help;
+        assert!(help.contains("add type_of(w)"), "{help}");
+        assert!(plan(&stored, query).is_ok(), "{query}");
+    }
+    for (query, count) in [
+        ("SELECT DISTINCT ON (w, type_of(w)) * FROM a", 2),
+        ("SELECT DISTINCT ON (w::text) * FROM a", 1),
+    ] {
+        assert_eq!(run(&cluster, &plan(&cluster, query).unwrap()).0.len(), count, "{query}");
+    }
+    assert!(plan(&cluster, "SELECT count(*) AS n FROM a GROUP BY w, type_of(w)").is_ok());
+}
