@@ -395,7 +395,7 @@ impl Partition {
         let (role, progress) = self.drive_locked(replica, |replica, output| {
             replica.end_rest();
             let is_moving = !replica.is_as_targeted();
-            let awaits_repair = is_moving && self.would_keep_only_damage(replica.target());
+            let awaits_repair = is_moving && self.would_keep_only_damage(replica);
             let must_wait =
                 awaits_repair || is_moving && self.awaits_verification(replica, is_away);
             if replica.pause_move(must_wait) && awaits_repair {

@@ -257,8 +257,8 @@ impl Cluster {
         })
     }
 
-    /// Moves all partitions of a topic to these nodes, and waits until they are there.
-    pub fn reassign(&self, topic: &str, nodes: &[i32]) -> Tested {
+    /// Begins to move all partitions of a topic to these nodes.
+    pub fn begin_reassign(&self, topic: &str, nodes: &[i32]) -> Tested {
         let count =
             self.await_that(|it| Ok(Some(it.partitions(topic)?.len()).filter(|count| *count > 0)))?;
         let partitions = (0..count as i32).map(|index| {
@@ -278,7 +278,12 @@ impl Cluster {
                 return Err(Failed::from(format!("{response:?}")));
             }
             Ok(Some(()))
-        })?;
+        })
+    }
+
+    /// Moves all partitions of a topic to these nodes, and waits until they are there.
+    pub fn reassign(&self, topic: &str, nodes: &[i32]) -> Tested {
+        self.begin_reassign(topic, nodes)?;
         self.await_that(|cluster| {
             let are_these = |found: &[BrokerId]| {
                 found.len() == nodes.len() && found.iter().all(|node| nodes.contains(&node.0))

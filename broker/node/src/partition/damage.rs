@@ -186,13 +186,19 @@ impl Partition {
         replicas.iter().any(|(other, at)| *other == replica && at.elapsed() < KNOWN_MAX)
     }
 
-    /// Whether a move to `target` would keep only replicas with known damage, and remove one that may still
-    /// refill them.
-    pub(super) fn would_keep_only_damage(&self, target: &[ReplicaId]) -> bool {
-        let may_refill = |(replica, node): &(ReplicaId, NodeId)| {
-            self.peers.is_alive(*node) && !self.is_known_damaged(*replica)
+    /// Whether the move would keep only replicas with known damage, and remove one that may still refill
+    /// them. A learner that has not caught up cannot: the damage may be what keeps it from being filled.
+    pub(super) fn would_keep_only_damage(&self, replica: &Replica<Sender>) -> bool {
+        let Some(group) = replica.group() else { return false };
+        let committed = group.log().committed();
+        let is_filled = |id: &ReplicaId| {
+            group.membership().voters.contains(id)
+                || group.matched().iter().any(|(other, index)| other == id && *index >= committed)
         };
-        target.iter().all(|it| self.is_known_damaged(*it))
+        let may_refill = |(id, node): &(ReplicaId, NodeId)| {
+            self.peers.is_alive(*node) && !self.is_known_damaged(*id) && is_filled(id)
+        };
+        replica.target().iter().all(|it| self.is_known_damaged(*it))
             && self.assignment.read().iter().any(may_refill)
     }
 
@@ -221,10 +227,9 @@ impl Partition {
         if !self.leadership().is_leader || !self.replica.lock().is_move_paused() {
             return false;
         }
-        let target = self.replica.lock().target().to_vec();
+        let awaits_repair = self.would_keep_only_damage(&self.replica.lock());
         let since_last_read = LAST_READ.lock().map(|at| at.elapsed());
-        self.would_keep_only_damage(&target)
-            || !self.integrity.lock().makes_progress(since_last_read)
+        awaits_repair || !self.integrity.lock().makes_progress(since_last_read)
     }
 
     /// Returns what is known about this replica. If that is nothing, starts to verify it in the background.

@@ -19,6 +19,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(empty_directory_does_not_replace_the_partner_of_a_damaged_replica).takes(40, 10);
     suite.add(move_to_a_damaged_replica_waits_for_its_repair).takes(40, 10);
     suite.add(move_that_only_removes_replicas_first_repairs_unknown_damage).takes(40, 10);
+    suite.add(move_that_damage_blocks_can_be_canceled).takes(40, 10);
     suite.add(leader_with_damaged_metadata_lets_another_voter_fill_a_new_node).takes(40, 10);
 }
 
@@ -202,6 +203,22 @@ fn move_that_only_removes_replicas_first_repairs_unknown_damage() -> Tested {
     cluster.reassign(TOPIC, &[remaining as i32])?;
     let address = cluster.node(remaining).bootstrap().to_owned();
     cluster.await_that(|_| Ok((intact_values(&address)? == VALUES.len()).then_some(())))
+}
+
+/// The new replica is running, but will never have the batch that could repair the only other one.
+fn move_that_damage_blocks_can_be_canceled() -> Tested {
+    let (mut cluster, leader) = filled("1000")?;
+    let added = leader % NODES + 1;
+    cluster.reassign(TOPIC, &[leader as i32])?;
+    damage(&mut cluster, &[leader])?;
+    let node = cluster.node(leader);
+    eventually("the damage is found", || Ok(node.stderr()?.contains("found damaged records")))?;
+    cluster.begin_reassign(TOPIC, &[added as i32])?;
+    let node = cluster.node(added);
+    eventually("the snapshot is rejected", || {
+        Ok(node.stderr()?.contains("cannot verify a received snapshot"))
+    })?;
+    cluster.reassign(TOPIC, &[leader as i32])
 }
 
 /// The new node becomes ready only if the damaged voter stays until the intact one has filled it.
