@@ -96,7 +96,40 @@ pub enum ReadError {
     ProducersLost(LogIndex),
 }
 
+impl ReadError {
+    /// Whether stored bytes are wrong or lost: they are damaged, the device cannot read them, or their file
+    /// has been shortened. Other errors of the disk, such as a lack of descriptors, do not concern the data.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Self::Damaged { .. } => true,
+            Self::Io(error) => {
+                error.raw_os_error() == Some(libc::EIO)
+                    || error.kind() == io::ErrorKind::UnexpectedEof
+            }
+            _ => false,
+        }
+    }
+}
+
 /// Converts an error to text, so that the message can outlive it.
 pub(crate) fn damaged(segment: SegmentId, position: u64, reason: &impl ToString) -> ReadError {
     ReadError::Damaged { segment, position, reason: reason.to_string() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unreadable_bytes_are_damage_but_other_errors_of_the_disk_are_not() {
+        for (error, expected) in [
+            (io::Error::from_raw_os_error(libc::EIO), true),
+            (io::ErrorKind::UnexpectedEof.into(), true),
+            (io::Error::from_raw_os_error(libc::EMFILE), false),
+            (io::ErrorKind::NotFound.into(), false),
+        ] {
+            let error = ReadError::Io(error);
+            assert_eq!(error.is_damage(), expected, "{error}");
+        }
+    }
 }

@@ -71,7 +71,7 @@ pub async fn start(cx: RequestContext, body: Bytes) -> Stage {
             } else {
                 fetch.permitted(fetch.wait_within_session(reads).await)
             };
-            let reads = warmed(reads).await;
+            let reads = warmed(&fetch.targets, reads).await;
             fetch.answer(reads)
         })),
     }
@@ -311,12 +311,20 @@ impl Fetch {
 }
 
 /// Loads slices that are not in memory, on the blocking pool.
-async fn warmed(mut reads: Vec<PartitionRead>) -> Vec<PartitionRead> {
+async fn warmed(
+    targets: &[Result<Arc<Partition>, ErrorCode>],
+    mut reads: Vec<PartitionRead>,
+) -> Vec<PartitionRead> {
     if reads.iter().all(PartitionRead::is_in_memory) {
         return reads;
     }
+    let targets = targets.to_vec();
     blocking(move || {
-        reads.iter_mut().for_each(PartitionRead::warm);
+        for (read, target) in reads.iter_mut().zip(&targets) {
+            if let Ok(partition) = target {
+                read.warm(partition);
+            }
+        }
         reads
     })
     .await

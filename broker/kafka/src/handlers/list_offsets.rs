@@ -83,6 +83,7 @@ struct Question {
 
 /// A lookup that this leader may answer, with the view of the log to search.
 struct Search {
+    partition: Arc<Partition>,
     view: ReadView,
     wanted: Wanted,
     /// Results at or after this offset are hidden.
@@ -216,7 +217,15 @@ impl Question {
             Scope::Local => view.log_end_offset,
         };
         let is_limit_known = leadership.confirmed || scope == Scope::Local;
-        Ok(Search { view, wanted: self.wanted, limit, is_limit_known, epoch: leadership.epoch })
+        let partition = Arc::clone(&self.partition);
+        Ok(Search {
+            partition,
+            view,
+            wanted: self.wanted,
+            limit,
+            is_limit_known,
+            epoch: leadership.epoch,
+        })
     }
 }
 
@@ -255,7 +264,7 @@ impl Search {
             Wanted::Latest if !self.is_limit_known => Err(ErrorCode::OffsetNotAvailable),
             Wanted::Latest => Ok((self.limit, Timestamp::NONE, self.epoch)),
             Wanted::Tiered => Ok(NO_OFFSET),
-            Wanted::Earliest => self.earliest().map_err(|error| failed(&error)),
+            Wanted::Earliest => self.earliest().map_err(|error| self.failed(&error)),
             Wanted::MaxTimestamp => self.visible(self.view.max_timestamp()),
             Wanted::At(timestamp) => self.visible(self.view.offset_for_timestamp(timestamp)),
         }
@@ -283,14 +292,16 @@ impl Search {
             Ok(Some(found)) if found.0 < self.limit => Ok(found),
             Ok(_) if !self.is_limit_known => Err(ErrorCode::OffsetNotAvailable),
             Ok(_) => Ok(NO_OFFSET),
-            Err(error) => Err(failed(&error)),
+            Err(error) => Err(self.failed(&error)),
         }
     }
-}
 
-fn failed(error: &ReadError) -> ErrorCode {
-    warn!(%error, "cannot list offsets");
-    ErrorCode::KafkaStorageError
+    /// Clients retry forever, so only a repair lets them continue after damage.
+    fn failed(&self, error: &ReadError) -> ErrorCode {
+        warn!(partition = %self.partition.tp(), %error, "cannot list offsets");
+        self.partition.on_read_error(error);
+        ErrorCode::KafkaStorageError
+    }
 }
 
 #[cfg(test)]

@@ -117,8 +117,8 @@ impl Partition {
     }
 
     /// The same for the error of a read, if it is damage.
-    pub(super) fn on_read_error(&self, error: &ReadError) {
-        if let ReadError::Damaged { .. } = error {
+    pub fn on_read_error(&self, error: &ReadError) {
+        if error.is_damage() {
             self.on_damaged_records(&error.to_string());
         }
     }
@@ -339,7 +339,7 @@ pub async fn resume_scan(
         match step.await {
             Ok(Ok(Some(next))) => scan = next,
             Ok(Ok(None)) => return true,
-            // Damage, or the partition was deleted. A failed disk is detected elsewhere.
+            // Damage, a deleted partition, or an error of the disk that does not concern the data.
             Ok(Err(_)) | Err(_) => return false,
         }
         tokio::time::sleep(pause).await;

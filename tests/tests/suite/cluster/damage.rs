@@ -20,6 +20,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(move_to_a_damaged_replica_waits_for_its_repair).takes(40, 10);
     suite.add(move_that_only_removes_replicas_first_repairs_unknown_damage).takes(40, 10);
     suite.add(move_that_damage_blocks_can_be_canceled).takes(40, 10);
+    suite.add(damage_that_hides_the_first_offset_is_repaired).takes(40, 10);
     suite.add(leader_with_damaged_metadata_lets_another_voter_fill_a_new_node).takes(40, 10);
 }
 
@@ -219,6 +220,23 @@ fn move_that_damage_blocks_can_be_canceled() -> Tested {
         Ok(node.stderr()?.contains("cannot verify a received snapshot"))
     })?;
     cluster.reassign(TOPIC, &[leader as i32])
+}
+
+/// A consumer that asks for the first offset does not fetch before it has one.
+fn damage_that_hides_the_first_offset_is_repaired() -> Tested {
+    const EARLIEST: i64 = -2;
+    const MAGIC_AT: usize = 16;
+    let (mut cluster, leader) = filled("3600000")?;
+    let mut client = RawClient::connect(cluster.node(leader).bootstrap())?;
+    let records = requests::fetch(&mut client, TOPIC, 0)?.records.unwrap_or_default();
+    let header = &records[..BATCH_HEADER_BYTES];
+    let changed = [&header[..MAGIC_AT], [3].as_slice()].concat();
+    cluster.node(leader).damage(header, &changed)?;
+    cluster.await_that(|cluster| {
+        let mut client = requests::leader(&cluster.bootstrap(), TOPIC, 0)?;
+        let listed = requests::list_offsets(&mut client, 1, TOPIC, EARLIEST)?;
+        Ok((listed.error_code == 0).then_some(()))
+    })
 }
 
 /// The new node becomes ready only if the damaged voter stays until the intact one has filled it.

@@ -125,10 +125,12 @@ impl PartitionRead {
 
     /// Loads all data into memory. Blocks. Data that cannot be read must not be accessed through the memory
     /// map: a disk error there raises a signal that kills the process.
-    pub(super) fn warm(&mut self) {
+    pub(super) fn warm(&mut self, partition: &Partition) {
         let mut cold = self.slices.iter().filter(|slice| !slice.is_recent());
         if let Err(error) = cold.try_for_each(LogSlice::prefault) {
-            *self = Self::failed(storage_failed(&error.into()));
+            let error = ReadError::from(error);
+            partition.on_read_error(&error);
+            *self = Self::failed(storage_failed(&error));
         }
     }
 
@@ -235,7 +237,10 @@ pub(super) fn read(
             partition.on_damaged_records(&error.to_string());
             PartitionRead::failed(ErrorCode::CorruptMessage)
         }
-        Err(error) => PartitionRead::failed(storage_failed(&error)),
+        Err(error) => {
+            partition.on_read_error(&error);
+            PartitionRead::failed(storage_failed(&error))
+        }
     }
 }
 
