@@ -160,7 +160,9 @@ async fn drain(args: &NodeArgs) -> Result<(), CommandError> {
             output::line(&format!(
                 "node {node} still has {}; vltava cluster explain shows the progress. \
                  A move waits while its target is down or full; if that node is lost, drain it, too. \
-                 It also waits while a log is verified, and for damaged records, which vltava doctor \
+                 A partition with one or two replicas moves only while node {node} is up: if its disk \
+                 is lost, start it with an empty directory. \
+                 A move also waits while a log is verified, and for damaged records, which vltava doctor \
                  reports. If there are any and node {node} is lost, see \"Damaged records\" in \
                  docs/operate/troubleshooting.md",
                 plural(left, "partition")
