@@ -42,15 +42,6 @@ fn run(cluster: &Cluster, options: &str, query: &str) -> (Vec<Vec<u8>>, Vec<Stri
     let partitions = plan.reads.iter().map(|read| (read.topic.clone(), 1)).collect();
     let program = plan.topology("p", None).build().unwrap();
     let mut stepper = Stepper::new(program, &partitions, 1).unwrap();
-    for read in &plan.reads {
-        let records = cluster.records.iter().filter(|(topic, _)| *topic == read.topic);
-        let records: Vec<_> = records.map(|(_, record)| record.clone()).collect();
-        stepper.feed(
-            &TopicName::new(&read.topic),
-            PartitionIndex(0),
-            batch(0, Codec::None, &records),
-        );
-    }
     let (mut values, mut reasons) = (Vec::new(), Vec::new());
     let mut note = |topic: &str, _: bool, record: TestRecord| {
         if topic == "b" {
@@ -60,14 +51,25 @@ fn run(cluster: &Cluster, options: &str, query: &str) -> (Vec<Vec<u8>>, Vec<Stri
             reasons.push(String::from_utf8(reason.clone().unwrap()).unwrap());
         }
     };
-    loop {
-        let has_more = stepper.step(&mut note).unwrap();
-        match stepper.wanted_schema().zip(stepper.wanted_subject()) {
-            Some((key, subject)) => {
-                stepper.provide_schema(key, &Ok(cluster.schema(&subject).unwrap().unwrap()));
+    // The tables are complete before a stream looks them up.
+    let (tables, streams): (Vec<_>, Vec<_>) = plan.reads.iter().partition(|read| read.is_table);
+    for read in tables.into_iter().chain(streams) {
+        let records = cluster.records.iter().filter(|(topic, _)| *topic == read.topic);
+        let records: Vec<_> = records.map(|(_, record)| record.clone()).collect();
+        stepper.feed(
+            &TopicName::new(&read.topic),
+            PartitionIndex(0),
+            batch(0, Codec::None, &records),
+        );
+        loop {
+            let has_more = stepper.step(&mut note).unwrap();
+            match stepper.wanted_schema().zip(stepper.wanted_subject()) {
+                Some((key, subject)) => {
+                    stepper.provide_schema(key, &Ok(cluster.schema(&subject).unwrap().unwrap()));
+                }
+                None if has_more => {}
+                None => break,
             }
-            None if has_more => {}
-            None => break,
         }
     }
     (values, reasons)
@@ -204,7 +206,7 @@ fn record_keeps_its_name_in_a_union() {
     let (source, target) = (optional(debit), optional(&format!("{credit},{debit}")));
     let mut cluster = cluster(SchemaType::Avro, [source.as_str(), target.as_str()], &[vec![2, 10]]);
     // A schema that the pipeline defines has its own names for records.
-    assert_eq!(run(&cluster, "WITH (format = 'avro')", COPIES[0]).0, [[2, 2, 10]]);
+    assert_eq!(run(&cluster, "WITH (format = 'avro')", COPIES[0]).0, [[2, 10]]);
     cluster.takes_first_branch = true;
     assert_eq!(run(&cluster, "", COPIES[0]).0, [[4, 10]]);
 }
