@@ -161,6 +161,7 @@ impl<'a> Encoder<'a> {
         })?;
         if let Some(known) = known
             && !matches!(node.kind, Kind::Union(_))
+            && !matches!(json, Json::Null)
             && !self.keeps(known, node, json)
         {
             let (name, own) = (excerpt(known.name), excerpt(node.full_name()));

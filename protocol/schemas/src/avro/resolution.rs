@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::{AvroSchema, Field, Kind, Record};
-use crate::Resolution;
-use crate::limits::{Budget, MAX_JSON_BYTES};
+use super::{AvroSchema, Field, Kind, Node, NodeId, Record};
+use crate::limits::{Budget, MAX_DEPTH, MAX_JSON_BYTES};
+use crate::{Branches, Resolution};
 
 impl AvroSchema {
     fn record(&self) -> Option<&Record> {
@@ -50,7 +50,24 @@ impl AvroSchema {
                 resolution.defaults.push((field.name.clone(), json));
             }
         }
+        let Resolution { renamed, types, .. } = &mut resolution;
+        // A named type can be used many times. This keeps the result linear in the size of the schema.
+        let budget = Budget::for_payload(writer.source_len / 64);
+        let mut changes = Changes { reader: self, writer, path: Vec::new(), budget, types };
+        for field in &other.fields {
+            let name = renamed.get(&field.name).unwrap_or(&field.name);
+            changes.compare("", (own, name.as_str()), field.node);
+        }
         Some(resolution)
+    }
+
+    /// The type of all values of `id` that are not null. `None` for a union with a choice.
+    fn sole_type(&self, id: NodeId) -> Option<&Node> {
+        let node = &self.nodes[id];
+        let Kind::Union(branches) = &node.kind else { return Some(node) };
+        let mut all = branches.iter().map(|&id| &self.nodes[id]);
+        let first = all.find(|it| !matches!(it.kind, Kind::Null));
+        first.filter(|_| !node.has_several_branches(&self.nodes))
     }
 
     pub(crate) fn is_version_of(&self, other: &Self) -> bool {
@@ -78,5 +95,57 @@ impl AvroSchema {
         let types =
             self.node_types(field.node, &payload, |own| !matches!(own.kind, Kind::Record(_)));
         Some((String::from_utf8(json).ok()?, types.ok()?))
+    }
+}
+
+/// Finds the fields in which a writer has a type that would change its values if it were taken for the
+/// reader's. Such a type counts as a branch, so a target must have it.
+struct Changes<'a> {
+    reader: &'a AvroSchema,
+    writer: &'a AvroSchema,
+    /// The writer's types that contain the current field.
+    path: Vec<NodeId>,
+    budget: Budget,
+    types: &'a mut BTreeMap<String, String>,
+}
+
+impl Changes<'_> {
+    /// Compares the field `name` of the reader's `record`, which is at `outer`, with the writer's type `id`.
+    fn compare(&mut self, outer: &str, (record, name): (&Record, &str), id: NodeId) {
+        let (reader, writer) = (self.reader, self.writer);
+        let (Some(&position), Some(theirs)) = (record.positions.get(name), writer.sole_type(id))
+        else {
+            return;
+        };
+        let steps = 1 + (outer.len() + name.len() + theirs.full_name().len()) / 8;
+        if self.budget.spend(steps).is_err() {
+            return;
+        }
+        let mut place = outer.to_owned();
+        Branches::descend(&mut place, name);
+        let own = reader.sole_type(record.fields[position].node);
+        let reads = |one: &Node, other: &Node| {
+            one.named.as_ref().is_some_and(|it| it.is_called(other.full_name(), true))
+        };
+        let has_name = own.is_some_and(|own| reads(own, theirs) || reads(theirs, own));
+        match (own.map(|it| &it.kind), &theirs.kind) {
+            (Some(Kind::Record(inner)), Kind::Record(other)) if has_name => {
+                if self.path.len() < MAX_DEPTH && !self.path.contains(&id) {
+                    self.path.push(id);
+                    for field in &other.fields {
+                        self.compare(&place, (&**inner, field.name.as_str()), field.node);
+                    }
+                    self.path.pop();
+                }
+            }
+            (None, _)
+            | (Some(Kind::Record(_)), Kind::Record(_))
+            | (Some(Kind::Float), Kind::Double)
+            | (Some(Kind::String), Kind::Bytes)
+            | (Some(Kind::Bytes), Kind::String) => {
+                self.types.insert(place, theirs.full_name().to_owned());
+            }
+            _ => {}
+        }
     }
 }

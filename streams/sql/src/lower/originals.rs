@@ -38,7 +38,7 @@ impl Parts {
                         resolution.map(|it| it.types.clone()).unwrap_or_default();
                     for (place, name) in schema.types_for(payload, self.target.as_deref())? {
                         let new = renamed().find_map(|(old, new)| rename(&place, old, new));
-                        all.insert(new.unwrap_or(place), name);
+                        all.entry(new.unwrap_or(place)).or_insert(name);
                     }
                     if let Some(name) = self.other_type(schema, payload)? {
                         all.insert(String::new(), name.to_owned());

@@ -139,10 +139,12 @@ impl Binder<'_> {
         let mut inputs = self.columns.iter().filter_map(|column| column.schema.as_deref());
         let reads_unions = inputs.any(Schema::has_unions);
         let is_protobuf = target.schema_type() == SchemaType::Protobuf;
+        // Any field can have a union, or another type, in another version of its schema.
+        let is_avro = target.schema_type() == SchemaType::Avro;
         for (name, slot) in &output.fields {
             let ty = self.columns[*slot].ty.clone();
             let is_open = ty.as_deref().is_none_or(has_open_type);
-            let needs_branches = name.is_none() || target.needs_types() || is_open && reads_unions;
+            let needs_branches = name.is_none() || is_avro || is_open && reads_unions;
             let source = self.place_in_record(*slot);
             let branches = source.clone().filter(|_| needs_branches);
             let input = source.as_ref().map(|(record, _)| &self.columns[*record]);

@@ -156,6 +156,43 @@ fn union_that_the_statement_does_not_know_is_kept_or_rejected() {
 }
 
 #[test]
+fn type_of_another_version_is_not_taken_for_that_of_the_statement() {
+    let (credit, debit, string) = (TYPES[5].0, TYPES[6].0, r#""string""#);
+    let both = format!("[{credit},{debit}]");
+    let nested = |ty: &str| with_field(ty).replace(r#""R""#, r#""Inner""#);
+    let (floats, doubles) = (nested(r#""float""#), nested(r#""double""#));
+    let (text, bytes) = (r#"["null","string"]"#, r#"["null","bytes"]"#);
+    let tenth = 0.1_f64.to_le_bytes();
+    // The types of the statement, the record and the target; the record; whether it is written.
+    let cases: [([&str; 3], &[u8], bool); 8] = [
+        ([credit, both.as_str(), credit], &[2, 10], false),
+        ([both.as_str(), debit, credit], &[10], false),
+        ([credit, debit, credit], &[10], false),
+        ([r#""bytes""#, string, r#""bytes""#], b"\x08abcd", false),
+        ([text, bytes, text], &[2, 2, 0xff], false),
+        ([text, bytes, text], &[0], true),
+        ([floats.as_str(), doubles.as_str(), floats.as_str()], &tenth, false),
+        ([floats.as_str(), doubles.as_str(), doubles.as_str()], &tenth, true),
+    ];
+    for (types @ [own, theirs, target], payload, is_written) in cases {
+        let mut cluster = Cluster::default();
+        cluster.create("a");
+        cluster.register("a-value", SchemaType::Avro, &with_field(own));
+        cluster.register("b-value", SchemaType::Avro, &with_field(target));
+        let expected = is_written.then(|| encoded(&cluster, payload));
+        cluster.register("other", SchemaType::Avro, &with_field(theirs));
+        let value = encoded(&cluster, payload);
+        cluster.send("a", TestRecord::keyless(value));
+        for query in ["SELECT * FROM a", "SELECT w FROM a"] {
+            let (written, failed) = run(&cluster, &plan(&cluster, query).unwrap());
+            let value = written.into_iter().find_map(|it| it.value);
+            assert_eq!(value, expected, "{query}: {types:?}");
+            assert_eq!(failed, usize::from(!is_written), "{query}: {types:?}");
+        }
+    }
+}
+
+#[test]
 fn new_statement_does_not_merge_branches() {
     let mut cluster = Cluster::default();
     let union = format!("[{},{}]", TYPES[5].0, TYPES[6].0);
