@@ -43,8 +43,6 @@ pub(crate) struct AvroSchema {
     flaw: Option<SchemaError>,
     /// See [`Schema::has_unions`](crate::Schema::has_unions).
     pub(crate) has_unions: bool,
-    /// Whether a union has a record that is not [named after its column](define).
-    pub(crate) has_record_branches: bool,
 }
 
 impl AvroSchema {
@@ -90,13 +88,6 @@ impl Node {
     fn has_several_branches(&self, nodes: &[Self]) -> bool {
         let Kind::Union(branches) = &self.kind else { return false };
         branches.iter().filter(|&&id| !matches!(nodes[id].kind, Kind::Null)).nth(1).is_some()
-    }
-
-    /// Whether it is a union with a record whose name does not begin with `prefix`.
-    fn has_record_outside(&self, prefix: &str, nodes: &[Self]) -> bool {
-        let Kind::Union(branches) = &self.kind else { return false };
-        let mut branches = branches.iter().map(|&id| &nodes[id]);
-        branches.any(|it| matches!(it.kind, Kind::Record(_)) && !it.full_name().starts_with(prefix))
     }
 }
 

@@ -331,11 +331,6 @@ impl Schema {
         matches!(&self.0, Format::Avro(schema) if schema.has_unions)
     }
 
-    /// Whether the type that a value had can decide how it is written, even if that was no branch.
-    pub fn needs_types(&self) -> bool {
-        matches!(&self.0, Format::Avro(schema) if schema.has_unions || schema.has_record_branches)
-    }
-
     /// The [branches](Branches::names) that `payload` has in all Avro unions, except nulls.
     pub fn branches(&self, payload: &[u8]) -> Result<BTreeMap<String, String>, DataError> {
         match &self.0 {
@@ -345,8 +340,8 @@ impl Schema {
     }
 
     /// The entries for [`Branches::insert`] with which the value of `payload` keeps its types in `target`:
-    /// its branches in [unions with a choice](Self::has_unions), and the [sole](Branches::sole) types that
-    /// `target` [needs](Self::needs_types).
+    /// its branches in [unions with a choice](Self::has_unions), and the [sole](Branches::sole) types if
+    /// `target` has such a union.
     pub fn types_for(
         &self,
         payload: &[u8],

@@ -53,27 +53,24 @@ impl AvroSchema {
         target: Option<&Self>,
     ) -> Decoded<BTreeMap<String, String>> {
         let needs_all = target.is_some_and(|it| it.has_unions);
-        let needs_records = target.is_some_and(|it| it.has_record_branches);
-        if !(self.has_unions || needs_all || needs_records) {
+        if !(self.has_unions || needs_all) {
             return Ok(BTreeMap::new());
         }
-        self.node_types(self.root, payload, |own| {
-            needs_all || needs_records && matches!(own.kind, Kind::Record(_))
-        })
+        self.node_types(self.root, payload, needs_all)
     }
 
-    /// The branches in a value of `node`, and the sole types that are wanted.
+    /// The branches in a value of `node`, and with `needs_all` also its sole types.
     pub(super) fn node_types(
         &self,
         node: NodeId,
         payload: &[u8],
-        is_wanted: impl Fn(&Node) -> bool,
+        needs_all: bool,
     ) -> Decoded<BTreeMap<String, String>> {
         let mut all = BTreeMap::new();
         self.each_type(node, payload, &mut |place, declared, own| {
             if declared.has_several_branches(&self.nodes) {
                 all.insert(place.to_owned(), own.full_name().to_owned());
-            } else if is_wanted(own) {
+            } else if needs_all {
                 all.insert(place.to_owned(), [SOLE, own.full_name()].concat());
             }
         })?;

@@ -383,10 +383,8 @@ impl<'a> Encoder<'a> {
         self.budget.spend(branches.len() / 4)?;
         let nodes = self.nodes;
         let all = || branches.iter().map(|&id| &nodes[id]).enumerate();
-        // An optional field converts a sole type as a required one does, but a record keeps its name.
-        let is_record =
-            known.name != "map" && all().any(|(_, it)| matches!(it.kind, Kind::Record(_)));
-        if known.is_sole && !is_record && !union.has_several_branches(nodes) {
+        // An optional field converts a sole type as a required one does.
+        if known.is_sole && !union.has_several_branches(nodes) {
             return Ok(None);
         }
         if let Some((position, _)) = all().find(|(_, it)| it.full_name() == known.name) {

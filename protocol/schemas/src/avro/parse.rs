@@ -44,20 +44,8 @@ impl AvroSchema {
         let source_len = text.len() + imports.iter().map(|it| it.text.len()).sum::<usize>();
         let (nodes, steps, text) = (parser.nodes, parser.budget.spent(), String::new());
         let has_unions = nodes.iter().any(|node| node.has_several_branches(&nodes));
-        let prefix = format!("{}.", nodes[root].full_name());
-        let has_record_branches = nodes.iter().any(|node| node.has_record_outside(&prefix, &nodes));
-        let mut schema = Self {
-            nodes,
-            root,
-            first_own,
-            imported,
-            text,
-            source_len,
-            steps,
-            flaw,
-            has_unions,
-            has_record_branches,
-        };
+        let mut schema =
+            Self { nodes, root, first_own, imported, text, source_len, steps, flaw, has_unions };
         schema.text = schema.canonical()?;
         Ok(schema)
     }

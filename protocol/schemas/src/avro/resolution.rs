@@ -91,9 +91,7 @@ impl AvroSchema {
         field.default.as_ref()?;
         let (payload, mut json) = (self.encode_default(field, budget).ok()?, Vec::new());
         self.node_to_json(field.node, &payload, &mut json).ok()?;
-        // The target is not known here, and may have named its records after their columns.
-        let types =
-            self.node_types(field.node, &payload, |own| !matches!(own.kind, Kind::Record(_)));
+        let types = self.node_types(field.node, &payload, true);
         Some((String::from_utf8(json).ok()?, types.ok()?))
     }
 }

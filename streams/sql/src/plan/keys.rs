@@ -25,7 +25,7 @@ impl Binder<'_> {
         let slots = of_table.or(of_window).unwrap_or_else(|| vec![output.key]);
         let keys: Vec<_> = self.columns.iter().filter_map(|it| it.key_schema.clone()).collect();
         let format = target.schema_type();
-        let has_choice = target.needs_types()
+        let has_choice = target.has_unions()
             || format == SchemaType::Json
             || !target.other_messages().is_empty();
         for column in &mut self.columns {

@@ -190,7 +190,6 @@ fn record_keeps_its_name_in_a_union() {
     let moved = debit.replace("Debit", "old.Debit");
     // The last value says whether a statement of release 1.0 still writes the record.
     for (source, target, payload, is_written) in [
-        (optional(debit), optional(credit), vec![2, 10], true),
         (debit.to_owned(), format!(r#"[{credit},"int"]"#), vec![10], true),
         (optional(&format!("{moved},{debit}")), optional(debit), vec![2, 10], true),
         (optional(&format!("{debit},{credit}")), optional(credit), vec![2, 10], false),
@@ -207,6 +206,16 @@ fn record_keeps_its_name_in_a_union() {
     assert_eq!(run(&cluster, "WITH (format = 'avro')", COPIES[0]).0, [[2, 2, 10]]);
     cluster.takes_first_branch = true;
     assert_eq!(run(&cluster, "", COPIES[0]).0, [[4, 10]]);
+}
+
+#[test]
+fn optional_record_only_has_to_fit_as_a_required_one_does() {
+    let optional = |at: usize| with_field(&format!(r#"["null",{}]"#, TYPES[at].0));
+    let (source, target) = (optional(8), optional(9));
+    let cluster = cluster(SchemaType::Avro, [source.as_str(), target.as_str()], &[vec![2, 10]]);
+    for query in [COPIES[0], "SELECT w FROM a"] {
+        assert_eq!(run(&cluster, "", query).0, [[2, 10]], "{query}");
+    }
 }
 
 #[test]
