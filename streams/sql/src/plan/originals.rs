@@ -216,6 +216,9 @@ impl Binder<'_> {
             return Some((slot, String::new()));
         }
         let column = &self.columns[slot];
+        if !column.parts.is_empty() && column.copy_of.is_none() && column.member_of.is_none() {
+            return self.place_in_all_records(&column.parts);
+        }
         let (outer, rest) = column.copy_of.clone().or_else(|| {
             let outer = column.member_of?;
             match &self.columns[outer].members.iter().find(|(_, own)| *own == slot)?.0 {
@@ -225,6 +228,15 @@ impl Binder<'_> {
             }
         })?;
         self.place_in_record(outer).map(|(record, place)| (record, place + &rest))
+    }
+
+    /// The same for the `parts` of a column of `UNION ALL`, if they all have the same place.
+    fn place_in_all_records(&self, parts: &[Slot]) -> Option<(Slot, String)> {
+        let all: Vec<_> =
+            parts.iter().map(|part| self.place_in_record(*part)).collect::<Option<_>>()?;
+        let (records, mut places): (Vec<Slot>, BTreeSet<String>) = all.into_iter().unzip();
+        let place = places.pop_first().filter(|_| places.is_empty())?;
+        Some((self.columns.iter().rposition(|it| it.parts == records)?, place))
     }
 
     /// Whether a slot has the records of a topic, or after `UNION ALL` those of several.

@@ -98,6 +98,7 @@ fn branches_and_nanoseconds_reach_the_target() {
         "SELECT w, id, at FROM a",
         "SELECT id, at, v AS w FROM (SELECT id, at, _value.w AS v FROM a)",
         "SELECT *, jsonb_build_object(type_of(w), w) AS w FROM a",
+        "SELECT id, at, w FROM a UNION ALL SELECT id, at, w FROM a WHERE id < 0",
         "SELECT id, at, w FROM (SELECT * FROM a UNION ALL SELECT * FROM a WHERE id < 0)",
         "SELECT id, at, w FROM (SELECT *, row_number() OVER (PARTITION BY id ORDER BY at) AS n FROM a) \
          WHERE n <= 1",
