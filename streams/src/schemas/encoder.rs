@@ -263,12 +263,19 @@ impl Encoder {
             write_string(&column.name, out);
             out.push(b':');
         };
+        // An object is the whole record, or else the value of its only field.
+        let is_field = || {
+            matches!(&columns[..], [only] if matches!(only.ty, Type::Record(_) | Type::Map(_)))
+                && self.typed_json(text.as_bytes(), known, &mut Vec::new()).is_err()
+        };
         match &columns[..] {
             [only] if is_string(&only.ty) => {
                 write_name(only, scratch);
                 write_string(text, scratch);
             }
-            _ if text.starts_with('{') => return self.typed_json(text.as_bytes(), known, out),
+            _ if text.starts_with('{') && !is_field() => {
+                return self.typed_json(text.as_bytes(), known, out);
+            }
             [only] => {
                 // Otherwise the text could add fields.
                 Json::checked(text.as_bytes())

@@ -107,6 +107,11 @@ fn random_keys_keep_their_types_or_are_rejected() {
 }
 
 #[test]
+fn key_whose_only_field_is_a_record_is_copied() {
+    check_key(SchemaType::Avro, &with_field(TYPES[5].0), &[10]);
+}
+
+#[test]
 fn key_of_an_older_version_keeps_its_type_or_is_rejected() {
     for (target, expected) in [(r#"["int","long"]"#, Some([2, 10])), (r#"["int","string"]"#, None)]
     {
