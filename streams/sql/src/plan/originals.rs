@@ -139,10 +139,12 @@ impl Binder<'_> {
         let mut inputs = self.columns.iter().filter_map(|column| column.schema.as_deref());
         let reads_unions = inputs.any(Schema::has_unions);
         let is_protobuf = target.schema_type() == SchemaType::Protobuf;
+        // Any field can have a union, or another type, in another version of its schema.
+        let is_avro = target.schema_type() == SchemaType::Avro;
         for (name, slot) in &output.fields {
             let ty = self.columns[*slot].ty.clone();
             let is_open = ty.as_deref().is_none_or(has_open_type);
-            let needs_branches = name.is_none() || target.needs_types() || is_open && reads_unions;
+            let needs_branches = name.is_none() || is_avro || is_open && reads_unions;
             let source = self.place_in_record(*slot);
             let branches = source.clone().filter(|_| needs_branches);
             let input = source.as_ref().map(|(record, _)| &self.columns[*record]);
@@ -214,6 +216,9 @@ impl Binder<'_> {
             return Some((slot, String::new()));
         }
         let column = &self.columns[slot];
+        if !column.parts.is_empty() && column.copy_of.is_none() && column.member_of.is_none() {
+            return self.place_in_all_records(&column.parts);
+        }
         let (outer, rest) = column.copy_of.clone().or_else(|| {
             let outer = column.member_of?;
             match &self.columns[outer].members.iter().find(|(_, own)| *own == slot)?.0 {
@@ -223,6 +228,15 @@ impl Binder<'_> {
             }
         })?;
         self.place_in_record(outer).map(|(record, place)| (record, place + &rest))
+    }
+
+    /// The same for the `parts` of a column of `UNION ALL`, if they all have the same place.
+    fn place_in_all_records(&self, parts: &[Slot]) -> Option<(Slot, String)> {
+        let all: Vec<_> =
+            parts.iter().map(|part| self.place_in_record(*part)).collect::<Option<_>>()?;
+        let (records, mut places): (Vec<Slot>, BTreeSet<String>) = all.into_iter().unzip();
+        let place = places.pop_first().filter(|_| places.is_empty())?;
+        Some((self.columns.iter().rposition(|it| it.parts == records)?, place))
     }
 
     /// Whether a slot has the records of a topic, or after `UNION ALL` those of several.
