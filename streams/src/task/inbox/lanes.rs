@@ -39,7 +39,7 @@ const DECLINED_MAX: u32 = 10;
 #[derive(Debug)]
 pub(crate) struct Lanes {
     all: BTreeMap<Key, Lane>,
-    /// First in, first out, so that events which keep failing do not starve others.
+    /// First in, first out, except that a declined call sorts them by their strikes.
     ready: VecDeque<Key>,
     delayed: BTreeSet<(Instant, Key)>,
     /// The events that have failed alone, by sequence. Each is the first of its lane.
@@ -212,8 +212,11 @@ impl Lanes {
         failing.is_some_and(|failing| failing.is_confirmed)
     }
 
-    /// Call this for a declined call, with its first lane.
+    /// Call this for a declined call, with its first lane. Failures slow down the whole step, so healthy
+    /// lanes must not wait for the turns of all that keep failing.
     pub(super) fn on_declined(&mut self, key: &Key) {
+        let strikes = |key: &Key| self.all.get(key).map(|lane| lane.strikes);
+        self.ready.make_contiguous().sort_by_cached_key(strikes);
         if !self.all.get(key).is_some_and(|lane| self.is_confirmed(lane)) {
             self.declined = self.declined.saturating_add(1);
         }
@@ -328,6 +331,15 @@ mod tests {
         assert_eq!([(); 2].map(|()| failed_probe(&mut lanes)), [0, 4].map(key));
         lanes.add(key(5), 5);
         assert_eq!([(); 5].map(|()| failed_probe(&mut lanes)), [5, 5, 1, 3, 2].map(key));
+    }
+
+    #[test]
+    fn new_key_overtakes_those_that_are_declined() {
+        let mut lanes = after_outage(3);
+        lanes.add(key(3), 3);
+        let declined = lanes.take_first().unwrap();
+        lanes.on_declined(&declined);
+        assert_eq!([(); 3].map(|()| lanes.take_first().unwrap()), [3, 1, 2].map(key));
     }
 
     #[test]
