@@ -51,6 +51,10 @@ impl Call {
         self
     }
 
+    fn events(&self) -> usize {
+        self.items.iter().map(|item| item.events.len()).sum()
+    }
+
     /// The items that the worker gets.
     fn sent_items(&mut self) -> impl Iterator<Item = &mut Item> {
         self.items.iter_mut().filter(|item| item.events.iter().any(|(_, is_sent)| *is_sent))
@@ -171,7 +175,7 @@ impl Inboxes {
             usage => read_answer(body, &call.counts, step.returned, usage == Usage::Keyed)?,
         };
         call.sent_items().zip(answers).for_each(|(item, answer)| item.answer = answer);
-        lanes.on_success(call.items.iter().map(|item| item.events.len()).sum());
+        lanes.on_success(call.events());
         Ok(())
     }
 
@@ -182,7 +186,9 @@ impl Inboxes {
 
     /// Returns the events of a call that has met an outage.
     pub(crate) fn on_outage(&mut self, call: Call, now: Instant) {
-        self.suspect(&call);
+        if !self.all[call.inbox].lanes.is_overloaded(now) {
+            self.suspect(&call);
+        }
         self.all[call.inbox].lanes.on_outage(now);
         self.put_back(call);
     }
@@ -203,6 +209,10 @@ impl Inboxes {
         now: Instant,
     ) -> Option<Call> {
         if matches!(error, CallError::Declined(_)) {
+            if self.all[call.inbox].lanes.is_overloaded(now) && call.events() > 1 {
+                self.on_outage(call, now);
+                return None;
+            }
             self.suspect(&call);
             self.all[call.inbox].lanes.on_declined(&call.items.front()?.lane);
         }
@@ -217,7 +227,7 @@ impl Inboxes {
 
     /// Returns a failed call that has a single event. The events of any other go into smaller calls.
     pub(crate) fn isolate(&mut self, call: Call) -> Option<Call> {
-        let events: usize = call.items.iter().map(|item| item.events.len()).sum();
+        let events = call.events();
         if events == 1 {
             return Some(call);
         }

@@ -34,6 +34,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// After this many declined calls without a success, the worker is the more likely cause.
 const DECLINED_MAX: u32 = 10;
+/// For this time after the worker has shown that it is overloaded, no outage is attributed to events.
+const OVERLOAD_TIME: Duration = Duration::from_secs(5);
 
 /// The lanes of an inbox.
 #[derive(Debug)]
@@ -55,6 +57,8 @@ pub(crate) struct Lanes {
     prefers_newest: bool,
     /// The declined calls since the last success or outage, except those of confirmed events.
     declined: u32,
+    /// See [`Self::on_overload`].
+    overloaded_until: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -97,6 +101,7 @@ impl Default for Lanes {
             is_probing: false,
             prefers_newest: false,
             declined: 0,
+            overloaded_until: None,
         }
     }
 }
@@ -160,6 +165,11 @@ impl Lanes {
     /// Removes the first events of a lane, whose results are applied. Call [`Self::release`] once that is
     /// committed.
     pub(super) fn on_applied(&mut self, key: &Key, events: usize) {
+        let suspected = self.all.get(key).filter(|lane| lane.suspects > 0);
+        let failing = suspected.and_then(|lane| self.failing.get(lane.events.front()?));
+        if let Some(since) = failing.filter(|it| it.failures == 1).map(|it| it.since) {
+            self.on_overload(since);
+        }
         let Some(lane) = self.all.get_mut(key) else { return };
         for sequence in lane.events.drain(..events.min(lane.events.len())) {
             self.failing.remove(&sequence);
@@ -168,6 +178,23 @@ impl Lanes {
         lane.suspects = lane.suspects.saturating_sub(events);
         lane.strikes = 0;
         self.is_probing = false;
+    }
+
+    /// An event that was declined alone has succeeded at its next attempt, so the worker rejects calls
+    /// whatever their events are. Smaller calls would only be more calls, and keep it overloaded.
+    fn on_overload(&mut self, since: Instant) {
+        self.overloaded_until = Some(since + OVERLOAD_TIME);
+        self.events_max = CALL_EVENTS_MAX;
+        for lane in self.all.values_mut() {
+            let failing = lane.events.front().and_then(|sequence| self.failing.get(sequence));
+            if failing.is_none_or(|failing| failing.failures == 1) {
+                (lane.events_max, lane.suspects) = (CALL_EVENTS_MAX, 0);
+            }
+        }
+    }
+
+    pub(super) fn is_overloaded(&self, now: Instant) -> bool {
+        self.overloaded_until.is_some_and(|until| now < until)
     }
 
     /// Makes a lane ready that was in a call.
@@ -197,6 +224,9 @@ impl Lanes {
     /// from becoming a busy loop.
     pub(super) fn on_outage(&mut self, now: Instant) {
         self.paused_until = Some(now + DELAY_MIN);
+        if self.is_overloaded(now) {
+            return;
+        }
         self.is_probing = true;
         self.declined = 0;
         self.failing.values_mut().for_each(|failing| failing.is_confirmed = true);
@@ -251,7 +281,7 @@ impl Lanes {
     }
 
     /// Notes that the first event of a lane has failed alone. Returns how often it has, if it now fails for
-    /// good. Otherwise the lane is delayed.
+    /// good. Otherwise the lane is delayed, except after its first declined call.
     pub(super) fn on_failure_alone(
         &mut self,
         (key, sequence): (&Key, u64),
@@ -282,8 +312,14 @@ impl Lanes {
             }
         }
         self.all.entry(key.clone()).and_modify(|lane| lane.events_max = 1);
-        let delay = doubled(DELAY_MIN, failing.failures - 1).min(DELAY_MAX);
-        self.delayed.insert((now + delay, key.clone()));
+        if failing.failures == 1 && matches!(error, CallError::Declined(_)) {
+            // The next attempt shows whether the worker is only overloaded.
+            self.all.entry(key.clone()).and_modify(|lane| lane.strikes = 0);
+            self.ready.push_front(key.clone());
+        } else {
+            let delay = doubled(DELAY_MIN, failing.failures - 1).min(DELAY_MAX);
+            self.delayed.insert((now + delay, key.clone()));
+        }
         None
     }
 
@@ -340,6 +376,26 @@ mod tests {
         let declined = lanes.take_first().unwrap();
         lanes.on_declined(&declined);
         assert_eq!([(); 3].map(|()| lanes.take_first().unwrap()), [3, 1, 2].map(key));
+    }
+
+    #[test]
+    fn overloaded_worker_gets_full_calls_again() {
+        let (mut lanes, now) = (after_outage(3), Instant::now());
+        let call = [(); 3].map(|()| lanes.take_first().unwrap());
+        lanes.halve(call.into_iter(), 3);
+        // The first event is declined twice, and the second one only once.
+        let error = CallError::Declined(String::new());
+        for number in [0, 0, 1] {
+            assert_eq!(lanes.take_first(), Some(key(number)));
+            lanes.on_failure_alone((&key(number), number.into()), &error, 1, now);
+        }
+        assert_eq!(lanes.take_first(), Some(key(1)));
+        lanes.on_applied(&key(1), 1);
+        assert_eq!([0, 2].map(|it| lanes.all[&key(it)].events_max), [1, CALL_EVENTS_MAX]);
+        for (now, events_max) in [(now, CALL_EVENTS_MAX), (now + OVERLOAD_TIME, 1)] {
+            lanes.on_outage(now);
+            assert_eq!(lanes.events_max(), events_max);
+        }
     }
 
     #[test]
