@@ -11,6 +11,11 @@ use super::{CHANGE_TIMEOUT, ListArgs, TIMEOUT, shown_lag};
 use crate::admin::{get, percent_encoded, post, read};
 use crate::{CommandError, output};
 
+/// `describe` suggests skipping an event only after so many failures, over at least this time. A worker
+/// that is overloaded or has a broken instance fails healthy events, too.
+const SKIP_FAILURES_MIN: u32 = 5;
+const SKIP_MS_MIN: u64 = 10_000;
+
 /// `vltava pipeline skip`.
 #[derive(Debug, Args)]
 pub struct SkipArgs {
@@ -99,15 +104,15 @@ fn problems(pipeline: &str, task: &TaskInfo, inbox: &InboxStatus) -> Vec<String>
     lines.extend(
         inbox.outage.iter().map(|it| format!("{source} cannot call worker {worker}: {it}")),
     );
-    for FailingEvent { id, origin, failures, ms, error } in inbox.failing_events() {
+    for event in inbox.failing_events() {
+        let FailingEvent { id, origin, failures, ms, error } = event;
         let origin = origin.as_ref().map(|origin| format!(" ({origin})")).unwrap_or_default();
         lines.push(format!(
             "{source}: worker {worker} has failed event {id}{origin} {} in {}: {error}",
             plural(*failures, "time"),
             time(*ms)
         ));
-        // During an outage, nothing shows that the event is the cause.
-        if inbox.outage.is_some() && task.stopped.is_none() {
+        if !is_cause(inbox, event) && task.stopped.is_none() {
             continue;
         }
         lines.push(format!(
@@ -122,6 +127,30 @@ fn problems(pipeline: &str, task: &TaskInfo, inbox: &InboxStatus) -> Vec<String>
     lines
 }
 
+/// Whether an event, and not the worker, is the likely cause of its failures.
+fn is_cause(inbox: &InboxStatus, event: &FailingEvent) -> bool {
+    inbox.outage.is_none() && event.failures >= SKIP_FAILURES_MIN && event.ms >= SKIP_MS_MIN
+}
+
 fn time(ms: u64) -> String {
     duration(i64::try_from(ms).unwrap_or(i64::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_event_that_keeps_failing_outside_an_outage_is_the_cause() {
+        for (outage, failures, ms, expected) in [
+            (None, 8, 13_000, true),
+            (None, 1, 30_000, false),
+            (None, 5, 1_500, false),
+            (Some("status 503".to_owned()), 8, 13_000, false),
+        ] {
+            let inbox = InboxStatus { outage, ..InboxStatus::default() };
+            let event = FailingEvent { failures, ms, ..FailingEvent::default() };
+            assert_eq!(is_cause(&inbox, &event), expected, "{event:?}");
+        }
+    }
 }
