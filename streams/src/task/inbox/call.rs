@@ -215,6 +215,8 @@ impl Inboxes {
             }
             self.suspect(&call);
             self.all[call.inbox].lanes.on_declined(&call.items.front()?.lane);
+        } else {
+            call.items.iter().for_each(|item| self.all[call.inbox].lanes.strike(&item.lane));
         }
         self.all[call.inbox].lanes.on_failure(successes, now);
         let call = self.isolate(call)?;

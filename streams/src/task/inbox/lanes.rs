@@ -41,7 +41,7 @@ const OVERLOAD_TIME: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(crate) struct Lanes {
     all: BTreeMap<Key, Lane>,
-    /// First in, first out, except that a declined call sorts them by their strikes.
+    /// First in, first out, except that a failed call sorts them by their strikes.
     ready: VecDeque<Key>,
     delayed: BTreeSet<(Instant, Key)>,
     /// The events that have failed alone, by sequence. Each is the first of its lane.
@@ -69,7 +69,7 @@ pub(super) struct Lane {
     pub(super) events_max: usize,
     /// The number of its first events that were in a call which met an outage, or was declined.
     suspects: usize,
-    /// The number of such calls that it was in since its last result.
+    /// The number of calls without a result that it was in since its last result.
     strikes: u32,
 }
 
@@ -242,11 +242,8 @@ impl Lanes {
         failing.is_some_and(|failing| failing.is_confirmed)
     }
 
-    /// Call this for a declined call, with its first lane. Failures slow down the whole step, so healthy
-    /// lanes must not wait for the turns of all that keep failing.
+    /// Call this for a declined call, with its first lane.
     pub(super) fn on_declined(&mut self, key: &Key) {
-        let strikes = |key: &Key| self.all.get(key).map(|lane| lane.strikes);
-        self.ready.make_contiguous().sort_by_cached_key(strikes);
         if !self.all.get(key).is_some_and(|lane| self.is_confirmed(lane)) {
             self.declined = self.declined.saturating_add(1);
         }
@@ -256,12 +253,22 @@ impl Lanes {
     pub(super) fn suspect(&mut self, key: &Key, events: usize) {
         if let Some(lane) = self.all.get_mut(key) {
             lane.suspects = lane.suspects.max(events);
+        }
+        self.strike(key);
+    }
+
+    /// Notes that a lane was in a call without a result.
+    pub(super) fn strike(&mut self, key: &Key) {
+        if let Some(lane) = self.all.get_mut(key) {
             lane.strikes = lane.strikes.saturating_add(1);
         }
     }
 
     /// Call this after any other failure. `successes` counts the answered calls of the step on this node.
     pub(super) fn on_failure(&mut self, successes: u64, now: Instant) {
+        // Failures slow down the whole step, so healthy lanes must not wait for all that keep failing.
+        let strikes = |key: &Key| self.all.get(key).map(|lane| lane.strikes);
+        self.ready.make_contiguous().sort_by_cached_key(strikes);
         self.is_probing = false;
         let before = if self.streak.1 == successes { self.streak.0 } else { 0 };
         self.streak = (before.saturating_add(1), successes);
@@ -370,12 +377,12 @@ mod tests {
     }
 
     #[test]
-    fn new_key_overtakes_those_that_are_declined() {
+    fn new_key_overtakes_those_that_have_failed() {
         let mut lanes = after_outage(3);
         lanes.add(key(3), 3);
-        let declined = lanes.take_first().unwrap();
-        lanes.on_declined(&declined);
-        assert_eq!([(); 3].map(|()| lanes.take_first().unwrap()), [3, 1, 2].map(key));
+        lanes.strike(&key(0));
+        lanes.on_failure(0, Instant::now());
+        assert_eq!([(); 4].map(|()| lanes.take_first().unwrap()), [3, 1, 2, 0].map(key));
     }
 
     #[test]
