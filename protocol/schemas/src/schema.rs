@@ -304,6 +304,26 @@ impl Schema {
         resolution.filter(|it| *it != Resolution::default())
     }
 
+    /// The names of the fields in `message` of `writer` that this schema lacks, although they are not merely
+    /// added: nested fields that were renamed, and other members of a `oneof` that it has. It only looks at
+    /// the top-level fields that are read, by the writer's names.
+    ///
+    /// `None` if the two are not versions of one type.
+    pub fn unmatched(
+        &self,
+        writer: &Self,
+        message: MessageId,
+        is_read: &dyn Fn(&str) -> bool,
+    ) -> Option<BTreeSet<String>> {
+        match (&self.0, &writer.0) {
+            (Format::Avro(reader), Format::Avro(writer)) => reader.unmatched(writer, is_read),
+            (Format::Protobuf(reader), Format::Protobuf(writer)) => {
+                reader.unmatched(writer, message, is_read)
+            }
+            _ => None,
+        }
+    }
+
     /// Whether `message` of this schema and `theirs` of `other` are versions of one type, by their names.
     /// Names of different formats cannot be compared, so those types count as one.
     pub fn is_version_of(&self, message: MessageId, other: &Self, theirs: MessageId) -> bool {

@@ -1,6 +1,6 @@
 //! The fields of a record that was written with another version of its schema, or without some of them.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use super::{AvroSchema, Field, Kind, Node, NodeId, Record};
 use crate::limits::{Budget, MAX_DEPTH, MAX_JSON_BYTES};
@@ -59,6 +59,57 @@ impl AvroSchema {
             changes.compare("", (own, name.as_str()), field.node);
         }
         Some(resolution)
+    }
+
+    pub(crate) fn unmatched(
+        &self,
+        writer: &Self,
+        is_read: &dyn Fn(&str) -> bool,
+    ) -> Option<BTreeSet<String>> {
+        let (root, renamed) = (self.record()?, self.resolve(writer)?.renamed);
+        let mut left: Vec<(NodeId, NodeId)> = Vec::new();
+        for field in writer.record()?.fields.iter().filter(|it| is_read(&it.name)) {
+            let position = root.positions.get(renamed.get(&field.name).unwrap_or(&field.name));
+            left.extend(position.map(|at| (root.fields[*at].node, field.node)));
+        }
+        let (mut names, mut seen) = (BTreeSet::new(), HashSet::new());
+        while let Some((ours, theirs)) = left.pop() {
+            match (&self.nodes[ours].kind, &writer.nodes[theirs].kind) {
+                (_, Kind::Union(all)) => left.extend(all.iter().map(|id| (ours, *id))),
+                (Kind::Union(all), _) => {
+                    let has_choice = self.nodes[ours].has_several_branches(&self.nodes);
+                    let name = writer.nodes[theirs].full_name();
+                    let fits = |id: &&NodeId| {
+                        let named = self.nodes[**id].named.as_ref();
+                        !has_choice || named.is_none_or(|it| it.is_called(name, true))
+                    };
+                    left.extend(all.iter().filter(fits).map(|id| (*id, theirs)));
+                }
+                (Kind::Array(own), Kind::Array(other)) | (Kind::Map(own), Kind::Map(other)) => {
+                    left.push((*own, *other));
+                }
+                (Kind::Record(own), Kind::Record(other)) if !seen.contains(&theirs) => {
+                    seen.insert(theirs);
+                    let lacking =
+                        own.fields.iter().filter(|it| !other.positions.contains_key(&it.name));
+                    let aliases: HashSet<&String> = lacking.flat_map(|it| &it.aliases).collect();
+                    let is_lacking = |name: &String| {
+                        own.positions.contains_key(name) && !other.positions.contains_key(name)
+                    };
+                    for field in &other.fields {
+                        if let Some(&position) = own.positions.get(&field.name) {
+                            left.push((own.fields[position].node, field.node));
+                        } else if aliases.contains(&field.name)
+                            || field.aliases.iter().any(is_lacking)
+                        {
+                            names.insert(field.name.clone());
+                        }
+                    }
+                }
+                _ => {}
+            }
+        }
+        Some(names)
     }
 
     /// The type of all values of `id` that are not null. `None` for a union with a choice.

@@ -61,6 +61,46 @@ impl ProtobufSchema {
             spare.filter_map(|it| Some((it.name.clone(), (*lacking.get(&it.number)?).clone())));
         Some(Resolution { renamed: renamed.collect(), ..Resolution::default() })
     }
+
+    pub(crate) fn unmatched(
+        &self,
+        writer: &Self,
+        message: MessageId,
+        is_read: &dyn Fn(&str) -> bool,
+    ) -> Option<BTreeSet<String>> {
+        let same = self.find_message(writer.name(message)?)?;
+        let mut left = vec![(same.0, message.0, true)];
+        let (mut names, mut seen) = (BTreeSet::new(), HashSet::new());
+        while let Some((own, other, is_top)) = left.pop() {
+            let (own, other) = (&self.model.messages[own], &writer.model.messages[other]);
+            let find = |field: &Field| {
+                let by_number = own.fields.binary_search_by_key(&field.number, |it| it.number).ok();
+                own.by_name.get(&field.name).copied().or(by_number).map(|at| &own.fields[at])
+            };
+            let known = other.fields.iter().filter(|it| find(it).is_some());
+            let known: HashSet<usize> = known.map(|it| it.slot).collect();
+            for field in other.fields.iter().filter(|it| !is_top || is_read(&it.name)) {
+                let Some(ours) = find(field) else {
+                    let oneof = field.oneof.and_then(|at| other.oneofs.get(at));
+                    if known.contains(&field.slot)
+                        || oneof.is_some_and(|it| own.oneofs.contains(it))
+                    {
+                        names.insert(field.name.clone());
+                    }
+                    continue;
+                };
+                if !is_top && ours.name != field.name {
+                    names.insert(field.name.clone());
+                }
+                if let (Kind::Message(inner), Kind::Message(theirs)) = (ours.kind, field.kind)
+                    && seen.insert(theirs)
+                {
+                    left.push((inner, theirs, false));
+                }
+            }
+        }
+        Some(names)
+    }
 }
 
 struct Expander<'a> {

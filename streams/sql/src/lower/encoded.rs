@@ -12,7 +12,7 @@ use vltava_schemas::wire::split_prefix;
 use vltava_schemas::{self as schemas, DataError, MessageId, Resolution, Schema, SchemaType};
 use vltava_streams::{Encoded, RawRecord, Schemas, Side, TypeCounts};
 
-use super::originals::exact_of;
+use super::originals::{check_unmatched, exact_of};
 use super::reader::{Each, Layout, Parts, Reader};
 use crate::plan::tree::{Member, Op, Slot};
 use crate::value::json::write_string;
@@ -42,6 +42,8 @@ pub(super) struct Version {
     resolution: Option<Resolution>,
     /// See [`Member::NewUnions`].
     has_new_unions: bool,
+    /// See [`Parts::unmatched`].
+    unmatched: Vec<String>,
 }
 
 /// Where the fields of one schema go. Fields are matched by name, and one that the schema lacks is NULL.
@@ -104,10 +106,13 @@ impl Reader {
         {
             return Ok(());
         }
-        let Version { projection, resolution, has_new_unions, .. } =
+        let Version { projection, resolution, has_new_unions, unmatched, .. } =
             self.version(parts, (id, message), schema, projections);
         if *has_new_unions {
             parts.note_new_unions(slots)?;
+        }
+        if !unmatched.is_empty() {
+            check_unmatched(to_json()?, unmatched, id)?;
         }
         let mut failure = None;
         parts
@@ -188,7 +193,8 @@ impl Reader {
             let is_direct = resolution.is_none() && schema.schema_type() != SchemaType::Json;
             let projection = if is_direct { self.projection(parts, schema, key.1) } else { None };
             let has_new_unions = parts.has_new_unions(schema, resolution.as_ref());
-            Version { schema: schema.clone(), projection, resolution, has_new_unions }
+            let unmatched = parts.unmatched(schema, key.1, resolution.as_ref());
+            Version { schema: schema.clone(), projection, resolution, has_new_unions, unmatched }
         };
         let version = all.entry(key).or_insert_with(new);
         if !Arc::ptr_eq(&version.schema, schema) {

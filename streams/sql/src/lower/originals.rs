@@ -124,6 +124,30 @@ impl Parts {
         schema.has_unions() && columns.is_none_or(|all| all.iter().any(is_new))
     }
 
+    /// The [unmatched](Schema::unmatched) fields of `schema` whose values the statement would lose, each as
+    /// it starts a member in JSON.
+    pub(super) fn unmatched(
+        &self,
+        schema: &Schema,
+        message: schemas::MessageId,
+        resolution: Option<&Resolution>,
+    ) -> Vec<String> {
+        let Some(own) = &self.schema else { return Vec::new() };
+        let is_named = |name: &str| {
+            let name = resolution.and_then(|it| it.renamed.get(name)).map_or(name, String::as_str);
+            self.object.iter().any(|(_, fields)| fields.slot(name).is_some())
+        };
+        let mut names = own.unmatched(schema, message, &is_named).unwrap_or_default();
+        let reads_all = self.is_whole || self.others.iter().any(|it| it.0 == Member::Value);
+        // A whole record keeps these fields, unless the target has a schema that lacks them.
+        if let Some(target) = self.target.as_ref().filter(|_| reads_all) {
+            let lacking = target.unmatched(schema, message, &|_| true);
+            let all = own.unmatched(schema, message, &|_| true).into_iter().flatten();
+            names.extend(all.filter(|name| lacking.as_ref().is_none_or(|it| it.contains(name))));
+        }
+        names.iter().map(|name| format!("\"{name}\":")).collect()
+    }
+
     /// The name of a record's type, unless it is the one whose columns the statement has.
     fn other_type<'s>(
         &self,
@@ -138,6 +162,18 @@ impl Parts {
             .name(message)
             .filter(|_| !is_declared && schema.schema_type() != schemas::SchemaType::Json))
     }
+}
+
+/// Fails if the JSON of a record with the schema `id` has a value for one of its [`Parts::unmatched`].
+pub(super) fn check_unmatched(json: &[u8], unmatched: &[String], id: u32) -> Result<(), Failure> {
+    let json = str::from_utf8(json).map_err(Failure::new)?;
+    let has_value = |start: &str| json.split(start).skip(1).any(|rest| !rest.starts_with("null"));
+    let Some(start) = unmatched.iter().find(|it| has_value(it)) else { return Ok(()) };
+    Err(Failure::new(format_args!(
+        "its field {} would be lost, because the statement's version has another name for it or lacks \
+         that member of a oneof: use a pipeline and a target that have the schema {id}",
+        start.trim_end_matches(':')
+    )))
 }
 
 /// The JSON and the value of an object's field.

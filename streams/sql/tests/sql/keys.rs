@@ -198,6 +198,51 @@ fn type_of_another_version_is_not_taken_for_that_of_the_statement() {
 }
 
 #[test]
+fn renamed_nested_field_and_new_member_of_a_oneof_are_not_left_out() {
+    let proto = |members: &str, money: &str| {
+        format!(
+            "syntax = 'proto3'; message R {{ int64 id = 1; Money w = 2; \
+             oneof k {{ int64 credit = 3; {members} }} }} message Money {{ {money} }}"
+        )
+    };
+    let avro = |fields: &str| {
+        let money = format!(r#"["null",{{"type":"record","name":"Money","fields":[{fields}]}}]"#);
+        with_field(&money).replacen('[', r#"[{"name":"id","type":"long"},"#, 1)
+    };
+    let (cents, field) = ("int64 cents = 1;", r#"{"name":"cents","type":"long","default":0}"#);
+    let alias = r#"{"name":"amount","type":"long","aliases":["cents"]}"#;
+    let added = format!(r#"{field},{{"name":"fee","type":"long"}}"#);
+    // The record's version; the record; how many rows fail for `*` and for `w`.
+    let cases: [(String, &[u8], [usize; 2]); 6] = [
+        (proto("", "int64 amount = 1;"), &[0, 18, 2, 8, 5], [1, 1]),
+        (proto("", "int64 cents = 1; int64 fee = 2;"), &[0, 18, 2, 16, 5], [0, 0]),
+        (proto("int64 debit = 4;", cents), &[0, 32, 5], [1, 0]),
+        (proto("int64 debit = 4;", cents), &[0, 24, 5], [0, 0]),
+        (avro(alias), &[2, 2, 10], [1, 1]),
+        (avro(&added), &[2, 2, 10, 10], [0, 0]),
+    ];
+    for (theirs, payload, [whole, named]) in cases {
+        let (format, own) = if theirs.starts_with('{') {
+            (SchemaType::Avro, avro(field))
+        } else {
+            (SchemaType::Protobuf, proto("", cents))
+        };
+        let mut cluster = Cluster::default();
+        cluster.create("a");
+        cluster.register("a-value", format, &own);
+        cluster.register("b-value", format, &own);
+        cluster.register("other", format, &theirs);
+        let value = encoded(&cluster, payload);
+        cluster.send("a", TestRecord::keyless(value));
+        for (columns, expected) in [("*", whole), ("id, w", named), ("id", 0)] {
+            let plan = plan(&cluster, &format!("SELECT {columns} FROM a")).unwrap();
+            let (written, failed) = run(&cluster, &plan);
+            assert_eq!((written.len(), failed), (1 - expected, expected), "{columns}: {theirs}");
+        }
+    }
+}
+
+#[test]
 fn new_statement_does_not_merge_branches() {
     let mut cluster = Cluster::default();
     let union = format!("[{},{}]", TYPES[5].0, TYPES[6].0);
