@@ -3,10 +3,14 @@
 //! A place in a value is a JSON Pointer (RFC 6901), such as `/items/0/price`. The empty one is the whole
 //! value.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// What [`Schema::types_for`](crate::Schema::types_for) puts before a type that is the only one of its place.
 pub(crate) const SOLE: &str = "?";
+
+/// The records among the branches of one union: the names of their fields, by their full names.
+pub type UnionRecords = BTreeMap<String, BTreeSet<String>>;
 
 /// The types that [`Schema::encode_typed`](crate::Schema::encode_typed) must give to the parts of a value.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -19,6 +23,9 @@ pub struct Branches {
     /// The places of parts whose branches were lost. A value in them is an error if it is the JSON of
     /// several branches, as `5` is of `int` and `long`.
     pub lost: Vec<String>,
+    /// The unions from which those parts may come. A value is an error if it would become one of their
+    /// records, and has the fields of another.
+    pub sources: Option<Arc<[UnionRecords]>>,
     /// Whether a float in those parts may have lost its point, as 5.0 does when it becomes a number of SQL.
     pub has_trimmed_floats: bool,
     /// Whether any other value that fits two named types becomes the first, as in release 1.0. Then a

@@ -40,7 +40,7 @@ mod tree;
 mod verdict;
 pub mod wire;
 
-pub use branches::Branches;
+pub use branches::{Branches, UnionRecords};
 pub use column::{Column, Resolution, Type, Value};
 pub use error::{DataError, SchemaError};
 pub use schema::{Import, MessageId, Schema, SchemaType};

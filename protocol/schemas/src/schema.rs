@@ -351,6 +351,11 @@ impl Schema {
         matches!(&self.0, Format::Avro(schema) if schema.has_unions)
     }
 
+    /// The records of each Avro union that has several.
+    pub fn union_records(&self) -> Vec<crate::UnionRecords> {
+        if let Format::Avro(schema) = &self.0 { schema.union_records() } else { Vec::new() }
+    }
+
     /// The [branches](Branches::names) that `payload` has in all Avro unions, except nulls.
     pub fn branches(&self, payload: &[u8]) -> Result<BTreeMap<String, String>, DataError> {
         match &self.0 {

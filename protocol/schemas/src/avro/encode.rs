@@ -131,7 +131,7 @@ impl<'a> Encoder<'a> {
         if !names.is_empty() || !sole.is_empty() || !lost.is_empty() {
             Branches::descend(&mut self.place, step);
         }
-        let written = self.value(id, json, depth);
+        let written = self.value(id, json, depth).and_then(|()| self.check_source(id, json));
         self.place.truncate(length);
         written
     }
@@ -482,7 +482,30 @@ impl<'a> Encoder<'a> {
                 )));
             }
         }
-        Ok(())
+        self.check_source(branches[chosen.1], json)
+    }
+
+    /// Fails if a value whose branch is lost has become the record `id`, and may have been another one.
+    fn check_source(&self, id: NodeId, json: &Json<'_>) -> Encoded {
+        let (Some(sources), Json::Object(entries)) = (&self.known.sources, json) else {
+            return Ok(());
+        };
+        let is_lost = self.known.lost.iter().any(|it| Branches::within(&self.place, it).is_some());
+        let is_open = is_lost && self.dialect != Dialect::Default && self.known_type().is_none();
+        let Some(named) = self.nodes[id].named.as_ref().filter(|_| is_open) else { return Ok(()) };
+        let is_own = |name: &str| named.is_called(name, true);
+        let unions = sources.iter().filter(|all| all.keys().any(|name| is_own(name)));
+        let other = unions.flatten().find(|(name, fields)| {
+            fields.len() == entries.len()
+                && !is_own(name)
+                && entries.iter().all(|(key, _)| fields.contains(&**key))
+        });
+        let Some((other, _)) = other else { return Ok(()) };
+        let (own, other) = (excerpt(self.nodes[id].full_name()), excerpt(other));
+        Err(DataError::new(format!(
+            "may have had the type {other}, and would become {own}; give the target a union, and name the \
+             branch, as in {{\"{own}\": …}}"
+        )))
     }
 
     /// Whether a branch of this [rank](Self::rank) can have become `json`. The decoder never shows a double

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use super::{AvroSchema, Field, Kind, Node, NodeId, Record};
 use crate::limits::{Budget, MAX_DEPTH, MAX_JSON_BYTES};
-use crate::{Branches, Resolution};
+use crate::{Branches, Resolution, UnionRecords};
 
 impl AvroSchema {
     fn record(&self) -> Option<&Record> {
@@ -110,6 +110,23 @@ impl AvroSchema {
             }
         }
         Some(names)
+    }
+
+    pub(crate) fn union_records(&self) -> Vec<UnionRecords> {
+        // A record can be in many unions. Each set of records is listed once.
+        let mut unions: BTreeSet<Vec<NodeId>> = BTreeSet::new();
+        for node in &self.nodes {
+            let Kind::Union(all) = &node.kind else { continue };
+            let is_record = |id: &NodeId| matches!(self.nodes[*id].kind, Kind::Record(_));
+            unions.insert(all.iter().copied().filter(is_record).collect());
+        }
+        let entry = |id: &NodeId| {
+            let Kind::Record(record) = &self.nodes[*id].kind else { return None };
+            let fields: BTreeSet<String> = record.fields.iter().map(|it| it.name.clone()).collect();
+            Some((self.nodes[*id].full_name().to_owned(), fields))
+        };
+        let several = unions.iter().filter(|all| all.len() > 1);
+        several.map(|all| all.iter().filter_map(entry).collect()).collect()
     }
 
     /// The type of all values of `id` that are not null. `None` for a union with a choice.

@@ -238,6 +238,7 @@ pub(super) fn branches_of(
         else {
             if (original.may_have_branches || has_new_unions) && !slots[*field].is_null() {
                 known.lost.push(original.place.clone());
+                known.sources.get_or_insert_with(|| original.sources.clone());
                 // Only a `*` keeps the digits of its record's JSON.
                 known.has_trimmed_floats |= !original.place.is_empty();
             }

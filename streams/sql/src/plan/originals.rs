@@ -137,6 +137,7 @@ impl Binder<'_> {
             column.target = Some(target.clone());
         }
         let mut inputs = self.columns.iter().filter_map(|column| column.schema.as_deref());
+        let sources: Arc<[_]> = inputs.clone().flat_map(Schema::union_records).collect();
         let reads_unions = inputs.any(Schema::has_unions);
         let is_protobuf = target.schema_type() == SchemaType::Protobuf;
         // Any field can have a union, or another type, in another version of its schema.
@@ -168,6 +169,7 @@ impl Binder<'_> {
                 branches: branches
                     .map(|(record, place)| (self.member(record, &Member::Branches), place)),
                 may_have_branches: is_open && reads_unions,
+                sources: sources.clone(),
                 exact,
                 other_messages,
                 twin,

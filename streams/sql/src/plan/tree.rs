@@ -407,6 +407,8 @@ pub(crate) struct Original {
     pub(crate) branches: Option<(Slot, String)>,
     /// Whether it may contain a value from a union of several types.
     pub(crate) may_have_branches: bool,
+    /// The unions of the statement's inputs: see [`Schema::union_records`].
+    pub(crate) sources: Arc<[vltava_schemas::UnionRecords]>,
     /// The slot of its [`Member::Exact`].
     pub(crate) exact: Option<Slot>,
     /// Of a `*`: see [`Schema::other_messages`].

@@ -243,6 +243,29 @@ fn renamed_nested_field_and_new_member_of_a_oneof_are_not_left_out() {
 }
 
 #[test]
+fn record_whose_branch_is_lost_does_not_become_the_only_one_of_the_target() {
+    let (credit, debit) = (TYPES[5].0, TYPES[6].0);
+    let (optional, fee) = (format!(r#"["null",{credit}]"#), debit.replace(r#""n""#, r#""fee""#));
+    // The other branch of the input; the target; the column; the branch of the record; whether it fails.
+    for (other, target, column, branch, fails) in [
+        (debit, optional.as_str(), "coalesce(w, w)", 2_u8, true),
+        (debit, credit, "coalesce(w, w)", 2, true),
+        (debit, optional.as_str(), "w", 0, false),
+        (debit, optional.as_str(), "jsonb_build_object(type_of(w), w)", 0, false),
+        (fee.as_str(), optional.as_str(), "coalesce(w, w)", 0, false),
+    ] {
+        let mut cluster = Cluster::default();
+        cluster.register("b-value", SchemaType::Avro, &with_field(target));
+        cluster.register("a-value", SchemaType::Avro, &with_field(&format!("[{credit},{other}]")));
+        let value = encoded(&cluster, &[branch, 10]);
+        cluster.send("a", TestRecord::keyless(value));
+        let plan = plan(&cluster, &format!("SELECT {column} AS w FROM a")).unwrap();
+        let (written, failed) = run(&cluster, &plan);
+        assert_eq!((written.is_empty(), failed), (fails, usize::from(fails)), "{column}: {target}");
+    }
+}
+
+#[test]
 fn new_statement_does_not_merge_branches() {
     let mut cluster = Cluster::default();
     let union = format!("[{},{}]", TYPES[5].0, TYPES[6].0);
