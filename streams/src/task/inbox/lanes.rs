@@ -41,7 +41,7 @@ const OVERLOAD_TIME: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(crate) struct Lanes {
     all: BTreeMap<Key, Lane>,
-    /// First in, first out, except that a failed call sorts them by their strikes.
+    /// First in, first out, except that a pause after failures sorts them by their strikes.
     ready: VecDeque<Key>,
     delayed: BTreeSet<(Instant, Key)>,
     /// The events that have failed alone, by sequence. Each is the first of its lane.
@@ -266,14 +266,15 @@ impl Lanes {
 
     /// Call this after any other failure. `successes` counts the answered calls of the step on this node.
     pub(super) fn on_failure(&mut self, successes: u64, now: Instant) {
-        // Failures slow down the whole step, so healthy lanes must not wait for all that keep failing.
-        let strikes = |key: &Key| self.all.get(key).map(|lane| lane.strikes);
-        self.ready.make_contiguous().sort_by_cached_key(strikes);
         self.is_probing = false;
         let before = if self.streak.1 == successes { self.streak.0 } else { 0 };
         self.streak = (before.saturating_add(1), successes);
         if let Some(beyond) = before.checked_sub(STREAK_FREE) {
             self.paused_until = Some(now + doubled(PAUSE_MIN, beyond).min(PAUSE_MAX));
+            // Healthy lanes must not wait a pause for each that keeps failing. The pauses also limit how
+            // often this visits all lanes.
+            let strikes = |key: &Key| self.all.get(key).map(|lane| lane.strikes);
+            self.ready.make_contiguous().sort_by_cached_key(strikes);
         }
     }
 
@@ -377,11 +378,14 @@ mod tests {
     }
 
     #[test]
-    fn new_key_overtakes_those_that_have_failed() {
+    fn new_key_overtakes_those_that_have_failed_once_the_step_pauses() {
         let mut lanes = after_outage(3);
         lanes.add(key(3), 3);
         lanes.strike(&key(0));
-        lanes.on_failure(0, Instant::now());
+        for _ in 0..=STREAK_FREE {
+            assert_eq!(lanes.ready.front(), Some(&key(0)));
+            lanes.on_failure(0, Instant::now());
+        }
         assert_eq!([(); 4].map(|()| lanes.take_first().unwrap()), [3, 1, 2, 0].map(key));
     }
 
