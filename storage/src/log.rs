@@ -48,6 +48,7 @@ use crate::state::{LostTail, Membership, ReplicaState, VoteState};
 mod append;
 mod compacted;
 mod failed_segments;
+mod files;
 mod holds;
 mod log_start;
 mod queries;
@@ -61,6 +62,7 @@ mod truncate;
 mod write_back;
 
 pub use compacted::{CompactionState, Followed};
+pub use files::{RequiredFile, verify_files};
 pub use skip_offsets::{OFFSETS_SKIPPED, next_after_loss};
 
 pub use crate::config::{Durability, LogConfig};

@@ -17,7 +17,7 @@ use vltava_protocol::ids::{NodeId, Offset, TopicId};
 use vltava_protocol::record::batch::split_batches;
 use vltava_replication::replica::Replica;
 use vltava_storage::ids::{LogIndex, ReplicaId};
-use vltava_storage::log::{PartitionLog, ReadError};
+use vltava_storage::log::{PartitionLog, ReadError, verify_files};
 use vltava_storage::read_view::ReadView;
 
 use super::committed::read_verified;
@@ -187,16 +187,15 @@ impl Partition {
     }
 
     /// Whether the move would keep only replicas with known damage, and remove one that may still refill
-    /// them. A learner that has not caught up cannot: the damage may be what keeps it from being filled.
+    /// them. An empty learner cannot, and the damage may be what keeps it from being filled.
     pub(super) fn would_keep_only_damage(&self, replica: &Replica<Sender>) -> bool {
         let Some(group) = replica.group() else { return false };
-        let committed = group.log().committed();
-        let is_filled = |id: &ReplicaId| {
+        let has_batches = |id: &ReplicaId| {
             group.membership().voters.contains(id)
-                || group.matched().iter().any(|(other, index)| other == id && *index >= committed)
+                || group.matched().iter().any(|(other, index)| other == id && index.0 > 0)
         };
         let may_refill = |(id, node): &(ReplicaId, NodeId)| {
-            self.peers.is_alive(*node) && !self.is_known_damaged(*id) && is_filled(id)
+            self.peers.is_alive(*node) && !self.is_known_damaged(*id) && has_batches(id)
         };
         replica.target().iter().all(|it| self.is_known_damaged(*it))
             && self.assignment.read().iter().any(may_refill)
@@ -273,6 +272,14 @@ impl Partition {
         Scan { compacted: Offset::ZERO, replicated: LogIndex(0), last }
     }
 
+    /// Verifies what the next start reads in addition to batches.
+    fn scan_files(&self) -> Result<(), ReadError> {
+        verify_files(|| {
+            let files = self.replica.lock().log().map(PartitionLog::required_files);
+            files.filter(|_| !self.is_retired()).unwrap_or_default()
+        })
+    }
+
     /// Verifies some batches. Returns where to continue, or `None` at the end.
     fn scan_step(&self, scan: Scan) -> Result<Option<Scan>, ReadError> {
         let view = self.view();
@@ -315,7 +322,7 @@ pub fn verify_batches<W, R: Deref<Target = Replica<W>>>(
     Ok(batches.last().map(|(index, ..)| index.next()))
 }
 
-/// Verifies all records of a log, with a `pause` after each mebibyte, and [handles
+/// Verifies the files and all records of a log, with a `pause` after each mebibyte, and [handles
 /// damage](Partition::on_damaged_records). Returns whether it has reached the end without an error.
 pub async fn scan(partition: &Weak<Partition>, pause: Duration) -> bool {
     resume_scan(partition, pause, (Offset::ZERO, LogIndex(0)), |_, _| {}).await
@@ -331,11 +338,15 @@ pub async fn resume_scan(
 ) -> bool {
     let Some(mut scan) = partition.upgrade().map(|it| it.begin_scan()) else { return false };
     (scan.compacted, scan.replicated) = start;
+    let mut is_first = true;
     while let Some(partition) = partition.upgrade() {
         on_step(scan.compacted, scan.replicated);
         let step = tasks::spawn_blocking(move || {
-            partition.scan_step(scan).inspect_err(|error| partition.on_read_error(error))
+            let files = if is_first { partition.scan_files() } else { Ok(()) };
+            let next = files.and_then(|()| partition.scan_step(scan));
+            next.inspect_err(|error| partition.on_read_error(error))
         });
+        is_first = false;
         match step.await {
             Ok(Ok(Some(next))) => scan = next,
             Ok(Ok(None)) => return true,

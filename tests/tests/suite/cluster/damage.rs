@@ -19,6 +19,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(empty_directory_does_not_replace_the_partner_of_a_damaged_replica).takes(40, 10);
     suite.add(move_to_a_damaged_replica_waits_for_its_repair).takes(40, 10);
     suite.add(move_that_only_removes_replicas_first_repairs_unknown_damage).takes(40, 10);
+    suite.add(move_that_only_removes_replicas_first_replaces_a_deleted_segment).takes(40, 10);
     suite.add(move_that_damage_blocks_can_be_canceled).takes(40, 10);
     suite.add(damage_that_hides_the_first_offset_is_repaired).takes(40, 10);
     suite.add(leader_with_damaged_metadata_lets_another_voter_fill_a_new_node).takes(40, 10);
@@ -202,6 +203,19 @@ fn move_that_only_removes_replicas_first_repairs_unknown_damage() -> Tested {
     let remaining = leader % NODES + 1;
     damage(&mut cluster, &[remaining])?;
     cluster.reassign(TOPIC, &[remaining as i32])?;
+    let address = cluster.node(remaining).bootstrap().to_owned();
+    cluster.await_that(|_| Ok((intact_values(&address)? == VALUES.len()).then_some(())))
+}
+
+/// The follower that remains can read all batches for as long as it keeps the file open.
+fn move_that_only_removes_replicas_first_replaces_a_deleted_segment() -> Tested {
+    let (mut cluster, leader) = filled("3600000")?;
+    let (remaining, value) = (leader % NODES + 1, VALUES[0].as_bytes());
+    // This changes no byte, and only finds the segment.
+    std::fs::remove_file(cluster.node(remaining).damage(value, value)?)?;
+    cluster.reassign(TOPIC, &[remaining as i32])?;
+    cluster.node(remaining).terminate()?;
+    cluster.node(remaining).restart()?;
     let address = cluster.node(remaining).bootstrap().to_owned();
     cluster.await_that(|_| Ok((intact_values(&address)? == VALUES.len()).then_some(())))
 }
