@@ -109,17 +109,27 @@ impl Partition {
         };
         if self.topic_id() == TopicId::ZERO && self.replica_count() > 1 && is_dispensable() {
             self.on_damage(description);
-        } else if self.damaged_records().is_none() {
+        } else {
+            self.note_damage(description);
+        }
+    }
+
+    /// Reports the first damage, and leaves the replica in service.
+    fn note_damage(&self, description: &str) {
+        if self.damaged_records().is_none() {
             tracing::error!(partition = %self.tp(), damage = description, "found damaged records on disk");
             let damage = (description.to_owned(), self.view().log_end_offset);
             self.integrity.lock().damage = Some(damage);
         }
     }
 
-    /// The same for the error of a read, if it is damage.
+    /// Handles the error of a read, if it is damage. An error of the device never fences the metadata: it may
+    /// be transient, and shared storage may return it to all voters at once.
     pub fn on_read_error(&self, error: &ReadError) {
-        if error.is_damage() {
+        if let ReadError::Damaged { .. } = error {
             self.on_damaged_records(&error.to_string());
+        } else if error.is_damage() && !self.leadership().is_offline {
+            self.note_damage(&error.to_string());
         }
     }
 
