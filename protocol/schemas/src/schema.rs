@@ -304,6 +304,26 @@ impl Schema {
         resolution.filter(|it| *it != Resolution::default())
     }
 
+    /// The names of the fields in `message` of `writer` that this schema lacks, although they are not merely
+    /// added: nested fields that were renamed, and other members of a `oneof` that it has. It only looks at
+    /// the top-level fields that are read, by the writer's names.
+    ///
+    /// `None` if the two are not versions of one type.
+    pub fn unmatched(
+        &self,
+        writer: &Self,
+        message: MessageId,
+        is_read: &dyn Fn(&str) -> bool,
+    ) -> Option<BTreeSet<String>> {
+        match (&self.0, &writer.0) {
+            (Format::Avro(reader), Format::Avro(writer)) => reader.unmatched(writer, is_read),
+            (Format::Protobuf(reader), Format::Protobuf(writer)) => {
+                reader.unmatched(writer, message, is_read)
+            }
+            _ => None,
+        }
+    }
+
     /// Whether `message` of this schema and `theirs` of `other` are versions of one type, by their names.
     /// Names of different formats cannot be compared, so those types count as one.
     pub fn is_version_of(&self, message: MessageId, other: &Self, theirs: MessageId) -> bool {
@@ -331,9 +351,9 @@ impl Schema {
         matches!(&self.0, Format::Avro(schema) if schema.has_unions)
     }
 
-    /// Whether the type that a value had can decide how it is written, even if that was no branch.
-    pub fn needs_types(&self) -> bool {
-        matches!(&self.0, Format::Avro(schema) if schema.has_unions || schema.has_record_branches)
+    /// The records of each Avro union that has several.
+    pub fn union_records(&self) -> Vec<crate::UnionRecords> {
+        if let Format::Avro(schema) = &self.0 { schema.union_records() } else { Vec::new() }
     }
 
     /// The [branches](Branches::names) that `payload` has in all Avro unions, except nulls.
@@ -345,8 +365,8 @@ impl Schema {
     }
 
     /// The entries for [`Branches::insert`] with which the value of `payload` keeps its types in `target`:
-    /// its branches in [unions with a choice](Self::has_unions), and the [sole](Branches::sole) types that
-    /// `target` [needs](Self::needs_types).
+    /// its branches in [unions with a choice](Self::has_unions), and the [sole](Branches::sole) types if
+    /// `target` has such a union.
     pub fn types_for(
         &self,
         payload: &[u8],

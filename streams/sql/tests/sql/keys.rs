@@ -107,6 +107,11 @@ fn random_keys_keep_their_types_or_are_rejected() {
 }
 
 #[test]
+fn key_whose_only_field_is_a_record_is_copied() {
+    check_key(SchemaType::Avro, &with_field(TYPES[5].0), &[10]);
+}
+
+#[test]
 fn key_of_an_older_version_keeps_its_type_or_is_rejected() {
     for (target, expected) in [(r#"["int","long"]"#, Some([2, 10])), (r#"["int","string"]"#, None)]
     {
@@ -152,6 +157,111 @@ fn union_that_the_statement_does_not_know_is_kept_or_rejected() {
             let (written, failed) = run(&cluster, &plan);
             assert_eq!((written.len(), failed), (0, 1));
         }
+    }
+}
+
+#[test]
+fn type_of_another_version_is_not_taken_for_that_of_the_statement() {
+    let (credit, debit, string) = (TYPES[5].0, TYPES[6].0, r#""string""#);
+    let both = format!("[{credit},{debit}]");
+    let nested = |ty: &str| with_field(ty).replace(r#""R""#, r#""Inner""#);
+    let (floats, doubles) = (nested(r#""float""#), nested(r#""double""#));
+    let (text, bytes) = (r#"["null","string"]"#, r#"["null","bytes"]"#);
+    let tenth = 0.1_f64.to_le_bytes();
+    // The types of the statement, the record and the target; the record; whether it is written.
+    let cases: [([&str; 3], &[u8], bool); 8] = [
+        ([credit, both.as_str(), credit], &[2, 10], false),
+        ([both.as_str(), debit, credit], &[10], false),
+        ([credit, debit, credit], &[10], false),
+        ([r#""bytes""#, string, r#""bytes""#], b"\x08abcd", false),
+        ([text, bytes, text], &[2, 2, 0xff], false),
+        ([text, bytes, text], &[0], true),
+        ([floats.as_str(), doubles.as_str(), floats.as_str()], &tenth, false),
+        ([floats.as_str(), doubles.as_str(), doubles.as_str()], &tenth, true),
+    ];
+    for (types @ [own, theirs, target], payload, is_written) in cases {
+        let mut cluster = Cluster::default();
+        cluster.create("a");
+        cluster.register("a-value", SchemaType::Avro, &with_field(own));
+        cluster.register("b-value", SchemaType::Avro, &with_field(target));
+        let expected = is_written.then(|| encoded(&cluster, payload));
+        cluster.register("other", SchemaType::Avro, &with_field(theirs));
+        let value = encoded(&cluster, payload);
+        cluster.send("a", TestRecord::keyless(value));
+        for query in ["SELECT * FROM a", "SELECT w FROM a"] {
+            let (written, failed) = run(&cluster, &plan(&cluster, query).unwrap());
+            let value = written.into_iter().find_map(|it| it.value);
+            assert_eq!(value, expected, "{query}: {types:?}");
+            assert_eq!(failed, usize::from(!is_written), "{query}: {types:?}");
+        }
+    }
+}
+
+#[test]
+fn renamed_nested_field_and_new_member_of_a_oneof_are_not_left_out() {
+    let proto = |members: &str, money: &str| {
+        format!(
+            "syntax = 'proto3'; message R {{ int64 id = 1; Money w = 2; \
+             oneof k {{ int64 credit = 3; {members} }} }} message Money {{ {money} }}"
+        )
+    };
+    let avro = |fields: &str| {
+        let money = format!(r#"["null",{{"type":"record","name":"Money","fields":[{fields}]}}]"#);
+        with_field(&money).replacen('[', r#"[{"name":"id","type":"long"},"#, 1)
+    };
+    let (cents, field) = ("int64 cents = 1;", r#"{"name":"cents","type":"long","default":0}"#);
+    let alias = r#"{"name":"amount","type":"long","aliases":["cents"]}"#;
+    let added = format!(r#"{field},{{"name":"fee","type":"long"}}"#);
+    // The record's version; the record; how many rows fail for `*` and for `w`.
+    let cases: [(String, &[u8], [usize; 2]); 6] = [
+        (proto("", "int64 amount = 1;"), &[0, 18, 2, 8, 5], [1, 1]),
+        (proto("", "int64 cents = 1; int64 fee = 2;"), &[0, 18, 2, 16, 5], [0, 0]),
+        (proto("int64 debit = 4;", cents), &[0, 32, 5], [1, 0]),
+        (proto("int64 debit = 4;", cents), &[0, 24, 5], [0, 0]),
+        (avro(alias), &[2, 2, 10], [1, 1]),
+        (avro(&added), &[2, 2, 10, 10], [0, 0]),
+    ];
+    for (theirs, payload, [whole, named]) in cases {
+        let (format, own) = if theirs.starts_with('{') {
+            (SchemaType::Avro, avro(field))
+        } else {
+            (SchemaType::Protobuf, proto("", cents))
+        };
+        let mut cluster = Cluster::default();
+        cluster.create("a");
+        cluster.register("a-value", format, &own);
+        cluster.register("b-value", format, &own);
+        cluster.register("other", format, &theirs);
+        let value = encoded(&cluster, payload);
+        cluster.send("a", TestRecord::keyless(value));
+        for (columns, expected) in [("*", whole), ("id, w", named), ("id", 0)] {
+            let plan = plan(&cluster, &format!("SELECT {columns} FROM a")).unwrap();
+            let (written, failed) = run(&cluster, &plan);
+            assert_eq!((written.len(), failed), (1 - expected, expected), "{columns}: {theirs}");
+        }
+    }
+}
+
+#[test]
+fn record_whose_branch_is_lost_does_not_become_the_only_one_of_the_target() {
+    let (credit, debit) = (TYPES[5].0, TYPES[6].0);
+    let (optional, fee) = (format!(r#"["null",{credit}]"#), debit.replace(r#""n""#, r#""fee""#));
+    // The other branch of the input; the target; the column; the branch of the record; whether it fails.
+    for (other, target, column, branch, fails) in [
+        (debit, optional.as_str(), "coalesce(w, w)", 2_u8, true),
+        (debit, credit, "coalesce(w, w)", 2, true),
+        (debit, optional.as_str(), "w", 0, false),
+        (debit, optional.as_str(), "jsonb_build_object(type_of(w), w)", 0, false),
+        (fee.as_str(), optional.as_str(), "coalesce(w, w)", 0, false),
+    ] {
+        let mut cluster = Cluster::default();
+        cluster.register("b-value", SchemaType::Avro, &with_field(target));
+        cluster.register("a-value", SchemaType::Avro, &with_field(&format!("[{credit},{other}]")));
+        let value = encoded(&cluster, &[branch, 10]);
+        cluster.send("a", TestRecord::keyless(value));
+        let plan = plan(&cluster, &format!("SELECT {column} AS w FROM a")).unwrap();
+        let (written, failed) = run(&cluster, &plan);
+        assert_eq!((written.is_empty(), failed), (fails, usize::from(fails)), "{column}: {target}");
     }
 }
 
