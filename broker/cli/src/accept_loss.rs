@@ -16,6 +16,10 @@ pub(crate) const REPEATED_OUTPUTS: &str = "If the changelog of a pipeline loses 
                                            their input again and repeats their outputs. Later steps and \
                                            other readers may count those twice.";
 
+/// Part of every plan that may discard records that a pipeline has written.
+pub(crate) const LOST_OUTPUTS: &str = "If an output or a repartition topic of a pipeline loses records, the \
+                                       pipeline may stop until you reset or rebuild it.";
+
 /// `--accept-loss [PLAN]`.
 #[derive(Debug, Args)]
 pub(crate) struct AcceptLoss {

@@ -23,6 +23,8 @@ pub(crate) enum DeliveryError {
     Permanent(String),
     /// Permanent, unless the leader that reports it has been deposed.
     Lost(String),
+    /// Like `Lost`, but the partition lacks outputs that the task no longer has, so a restart does not help.
+    Truncated(String),
 }
 
 /// The undelivered outputs of a task, by partition.
@@ -180,7 +182,7 @@ impl Sender {
             AppendError::OutOfOrder { last } => {
                 let last = first.near(last);
                 if last < sequence - 1 {
-                    return DeliveryError::Lost(format!(
+                    return DeliveryError::Truncated(format!(
                         "{tp} has lost records that were delivered: it ends with {last} of this task, and \
                          {sequence} comes next"
                     ));

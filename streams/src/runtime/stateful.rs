@@ -210,8 +210,15 @@ impl StatefulExecutor {
         self.write(waker)?;
         match &failure {
             Some(DeliveryError::Permanent(reason)) => self.stop(reason),
-            Some(DeliveryError::Lost(reason)) => self.on_reported_loss(reason),
-            Some(DeliveryError::Transient) | None => {}
+            Some(DeliveryError::Lost(reason)) if self.confirm_loss() => self.stop(reason),
+            Some(DeliveryError::Truncated(reason)) if !self.is_stopped() && self.confirm_loss() => {
+                self.stop_for_decision(&format!(
+                    "{reason}; process the input again with `vltava pipeline reset {} --to-earliest`, \
+                     which repeats all outputs, or, for a table in SQL, with `REBUILD`",
+                    self.pipeline.name()
+                ));
+            }
+            _ => {}
         }
         self.update_committable(failure.is_some());
         self.confirm_reset(waker)?;
@@ -251,7 +258,12 @@ impl StatefulExecutor {
         }
         self.write(waker)?;
         match (failure, due) {
-            (Some(DeliveryError::Transient | DeliveryError::Lost(_)), _) => Err(Pause::Retry),
+            (
+                Some(
+                    DeliveryError::Transient | DeliveryError::Lost(_) | DeliveryError::Truncated(_),
+                ),
+                _,
+            ) => Err(Pause::Retry),
             _ if is_held => Err(Pause::Woken),
             (_, Some(due)) if !more => Err(Pause::Until(due)),
             _ => Ok(more),
@@ -404,7 +416,9 @@ impl StatefulExecutor {
             Ok(false) => return Ok(false),
             Err(Unreadable::Now) => return Err(Pause::Retry),
             Err(Unreadable::Lost(reason)) => {
-                self.on_reported_loss(&reason);
+                if self.confirm_loss() {
+                    self.stop(&reason);
+                }
                 return Err(Pause::Retry);
             }
         }
@@ -542,15 +556,13 @@ impl StatefulExecutor {
         }
     }
 
-    /// Stops if leaders keep reporting that records are lost. A leader that does not know yet that it was
-    /// deposed reports the same for a while.
-    fn on_reported_loss(&mut self, reason: &str) {
+    /// Notes a report that records are lost, and returns whether leaders keep reporting it. A leader that
+    /// does not know yet that it was deposed reports the same for a while.
+    fn confirm_loss(&mut self) -> bool {
         let (first, last) = self.reported_loss.unwrap_or((self.now, self.now));
         let first = if self.now - last > TICK { self.now } else { first };
         self.reported_loss = Some((first, self.now));
-        if self.now - first >= DEPOSED_MAX || planted(Bug::OldLeaderBelieved) {
-            self.stop(reason);
-        }
+        self.now - first >= DEPOSED_MAX || planted(Bug::OldLeaderBelieved)
     }
 
     /// Its state, for the simulator: as of an offset of the changelog if it follows, or as of its epoch if it

@@ -329,6 +329,9 @@ fn print(plan: &PartitionPlan) -> Result<(), CommandError> {
     if plan.is_recovered() && TopicKind::of(&plan.topic) == TopicKind::Changelog {
         output::line(accept_loss::REPEATED_OUTPUTS)?;
     }
+    if plan.is_recovered() && TopicKind::of(&plan.topic) == TopicKind::Repartition {
+        output::line(accept_loss::LOST_OUTPUTS)?;
+    }
     for replica in plan.replicas.iter().filter(|it| it.state == Condition::OutOfService) {
         output::line(&out_of_service(&plan.topic, replica))?;
     }

@@ -121,6 +121,7 @@ pub(super) fn run(args: &RepairArgs) -> Result<(), CommandError> {
     if damaged.iter().any(|log| matches!(log.remedy, Remedy::Truncate(_))) {
         output::line(accept_loss::OPEN_TRANSACTIONS)?;
         output::line(accept_loss::REPEATED_OUTPUTS)?;
+        output::line(accept_loss::LOST_OUTPUTS)?;
     }
     if !args.loss.accepts(&id)? && !args.execute {
         let command = accept_loss::command(&id);

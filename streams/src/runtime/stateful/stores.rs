@@ -40,13 +40,13 @@ impl StatefulExecutor {
                     );
                 }
             }
-            Err(reason) => self.stop_for_incompatible_stores(&reason),
+            Err(reason) => self.stop_for_decision(&reason),
         }
     }
 
-    /// Stops the task because its state stores are incompatible with the program. A restart would not help,
-    /// so the task's status asks for a decision by an administrator.
-    fn stop_for_incompatible_stores(&self, reason: &str) {
+    /// Stops the task for a reason that a restart would not remove, such as state stores that are
+    /// incompatible with the program. The task's status asks for a decision by an administrator.
+    pub(super) fn stop_for_decision(&self, reason: &str) {
         self.stop(reason);
         self.inputs.statuses().for_each(|status| status.require_decision());
     }
@@ -68,7 +68,7 @@ impl StatefulExecutor {
             self.standby_check = StandbyCheck { schemas, conflict };
         }
         if let Some(conflict) = &self.standby_check.conflict {
-            self.stop_for_incompatible_stores(conflict);
+            self.stop_for_decision(conflict);
         }
     }
 

@@ -105,3 +105,21 @@ fn outputs_are_delivered_after_the_changelog_has_lost_its_end() {
     log.append("in", 0, "a");
     until("the next count", || log.values("out").ends_with(&["a=10".into(), "a=11".into()]));
 }
+
+#[test]
+fn stop_after_the_output_has_lost_its_end_asks_for_a_reset() {
+    let log = MemoryLog::new(&[("in", 1), ("out", 1)]);
+    let threads = runtime();
+    let pipeline = start(counting(), &log, &threads);
+    for count in 1..=10 {
+        log.append("in", 0, "a");
+        until("a count", || log.values("out").len() == count);
+    }
+    log.recover_with_loss("out", 7);
+    log.forget_sequences("out", 7);
+    log.append("in", 0, "a");
+    let task = || pipeline.status().tasks.remove(0);
+    until("the stop", || task().needs_decision);
+    let reason = task().stopped.unwrap();
+    assert!(reason.contains("vltava pipeline reset counting --to-earliest"), "{reason}");
+}

@@ -260,6 +260,15 @@ impl MemoryLog {
         partition.wake();
     }
 
+    /// Forgets the sequences of the last `lost` batches of each producer, as a truncation does.
+    pub(crate) fn forget_sequences(&self, topic: &str, lost: usize) {
+        let partition = self.partition(topic, 0).unwrap();
+        let mut state = partition.state.lock();
+        for (_, known) in state.sequences.values_mut() {
+            known.truncate(known.len() - lost);
+        }
+    }
+
     /// Removes all before an offset, as retention does.
     pub(crate) fn expire(&self, topic: &str, before: i64) {
         self.partition(topic, 0).unwrap().state.lock().start = before;
