@@ -197,15 +197,13 @@ impl Partition {
     }
 
     /// Whether the move would keep only replicas with known damage, and remove one that may still refill
-    /// them. An empty learner cannot, and the damage may be what keeps it from being filled.
+    /// them. A learner that is known to be empty cannot, and the damage may keep it from being filled.
     pub(super) fn would_keep_only_damage(&self, replica: &Replica<Sender>) -> bool {
         let Some(group) = replica.group() else { return false };
-        let has_batches = |id: &ReplicaId| {
-            group.membership().voters.contains(id)
-                || group.matched().iter().any(|(other, index)| other == id && index.0 > 0)
-        };
+        let may_have_batches =
+            |id: &ReplicaId| group.membership().voters.contains(id) || group.may_have_entries(*id);
         let may_refill = |(id, node): &(ReplicaId, NodeId)| {
-            self.peers.is_alive(*node) && !self.is_known_damaged(*id) && has_batches(id)
+            self.peers.is_alive(*node) && !self.is_known_damaged(*id) && may_have_batches(id)
         };
         replica.target().iter().all(|it| self.is_known_damaged(*it))
             && self.assignment.read().iter().any(may_refill)

@@ -108,6 +108,13 @@ impl Group {
         }
     }
 
+    /// Handles events until none is due.
+    fn settle(&mut self) {
+        while let Some(event) = self.due.pop() {
+            self.handle(&event);
+        }
+    }
+
     /// Calls a replica, if it exists. Drops its messages for links that are not open.
     fn drive(&mut self, id: ReplicaId, call: impl FnOnce(&mut Replica<()>, &mut Output<()>)) {
         let Some(replica) = self.replicas.get_mut(&id) else { return };
@@ -150,9 +157,7 @@ fn new_group_commits_on_all_replicas_without_a_tick() {
 #[test]
 fn follower_that_lacks_skipped_offsets_is_fenced_as_diverged() {
     let mut group = Group::new();
-    while let Some(event) = group.due.pop() {
-        group.handle(&event);
-    }
+    group.settle();
     let batch = InternalBatch::encode(Offset(1 << 30), LeaderEpoch(2), InternalKind::Fence, &[]);
     let entry = PeerEntry { index: FIRST_INDEX.next(), term: 2, payload: Payload::Batch(batch) };
     let body = PeerBody::Append {
@@ -192,9 +197,7 @@ fn idle_leader_does_not_promote_a_former_member_that_lacks_skipped_offsets() {
         for _ in 0..3 {
             group.drive(leader, |replica, output| replica.tick(|_| false, output));
         }
-        while let Some(event) = group.due.pop() {
-            group.handle(&event);
-        }
+        group.settle();
     }
     let Membership { voters, learners, .. } = group.replicas[&leader].membership();
     assert_eq!((voters, learners), (vec![leader], vec![former]));
@@ -208,9 +211,7 @@ fn idle_leader_does_not_promote_a_former_member_that_lacks_skipped_offsets() {
 #[test]
 fn transfer_to_a_removed_replica_has_failed_only_if_it_had_begun() {
     let (mut group, removed) = (Group::new(), ReplicaId(4));
-    while let Some(event) = group.due.pop() {
-        group.handle(&event);
-    }
+    group.settle();
     let leader = group.replicas.get_mut(&REPLICAS[0]).unwrap();
     for has_begun in [false, true] {
         let log = leader.state.log_mut().unwrap();
@@ -221,5 +222,37 @@ fn transfer_to_a_removed_replica_has_failed_only_if_it_had_begun() {
         let mut output = Output::default();
         leader.tick(|_| false, &mut output);
         assert_eq!(output.has_failed_transfer, has_begun);
+    }
+}
+
+#[test]
+fn new_leader_counts_a_learner_as_empty_only_after_it_has_rejected_an_append() {
+    let ([former, leader, _], learner) = (REPLICAS, ReplicaId(4));
+    // The former leader's first entry is followed by the one that adds the learner.
+    let probed = FIRST_INDEX.next();
+    for (is_empty, hint_index, hint_term) in [(true, LogIndex(0), 0), (false, FIRST_INDEX, 2)] {
+        let mut group = Group::new();
+        group.settle();
+        group.drive(former, |replica, output| {
+            replica.set_target(&REPLICAS, &[learner], LogConfig::default());
+            replica.tick(|_| false, output);
+        });
+        group.settle();
+        group.drive(former, |replica, output| replica.transfer_to(leader, output));
+        group.settle();
+        let raft = group.replicas[&leader].group().unwrap();
+        assert!(raft.matched().contains(&(learner, LogIndex(0))));
+        assert!(raft.may_have_entries(learner));
+
+        let body = PeerBody::AppendResponse {
+            index: probed,
+            reject: true,
+            hint_index,
+            hint_term,
+            commit: hint_index,
+        };
+        let message = PeerMessage { from: learner, to: leader, term: raft.term(), body };
+        group.drive(leader, |replica, output| replica.step(message, output).unwrap());
+        assert_eq!(group.replicas[&leader].group().unwrap().may_have_entries(learner), !is_empty);
     }
 }

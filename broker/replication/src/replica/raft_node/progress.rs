@@ -94,6 +94,13 @@ impl RaftNode {
         all.filter(|peer| *peer != self.id)
     }
 
+    /// Whether `member` may have entries of this log. Only a leader can rule that out, once the member has
+    /// rejected an append without any entry in common, or has failed to install a snapshot. The matched
+    /// index does not show it, because that is also 0 from an election until the first acknowledgement.
+    pub fn may_have_entries(&self, member: ReplicaId) -> bool {
+        self.node.raft.prs().get(member.0).is_some_and(|progress| progress.next_idx > 1)
+    }
+
     /// Whether nothing is left to do: there is a leader, and the whole log is committed, applied and, as
     /// far as this replica knows, on all other replicas except those that are `away`.
     pub fn is_quiet_but_for(&self, away: &[ReplicaId]) -> bool {
