@@ -10,8 +10,7 @@ pub struct Resolution {
     pub renamed: BTreeMap<String, String>,
     /// The fields that the writer lacks, each with its default in JSON. Null is not listed.
     pub defaults: Vec<(String, String)>,
-    /// The types in those defaults, and the writer's types that must not be converted as the reader's are.
-    /// They have the form of [`Schema::types_for`](crate::Schema::types_for), and the reader's places.
+    /// The types in those defaults, in the form of [`Schema::types_for`](crate::Schema::types_for).
     pub types: BTreeMap<String, String>,
 }
 

@@ -38,6 +38,7 @@ mod temporal;
 mod tests;
 mod tree;
 mod verdict;
+mod versions;
 pub mod wire;
 
 pub use branches::{Branches, UnionRecords};
@@ -45,3 +46,4 @@ pub use column::{Column, Resolution, Type, Value};
 pub use error::{DataError, SchemaError};
 pub use schema::{Import, MessageId, Schema, SchemaType};
 pub use verdict::{Difference, Verdict};
+pub use versions::{Changes, ReaderVersion};

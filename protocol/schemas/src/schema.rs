@@ -6,10 +6,12 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::avro::AvroSchema;
+use crate::branches::SOLE;
 use crate::error::excerpt;
 use crate::json::JsonSchema;
 use crate::limits::{MAX_IMPORTED_BYTES, MAX_SCHEMA_BYTES};
 use crate::protobuf::ProtobufSchema;
+use crate::versions::FieldChange;
 use crate::{
     Branches, Column, DataError, Difference, Resolution, SchemaError, Value, Verdict, avro, json,
     protobuf,
@@ -304,24 +306,39 @@ impl Schema {
         resolution.filter(|it| *it != Resolution::default())
     }
 
-    /// The names of the fields in `message` of `writer` that this schema lacks, although they are not merely
-    /// added: nested fields that were renamed, and other members of a `oneof` that it has. It only looks at
-    /// the top-level fields that are read, by the writer's names.
+    /// How `message` of `writer` differs from this schema, apart from added and removed fields. It only looks
+    /// at the top-level fields that are read, by this schema's names.
     ///
     /// `None` if the two are not versions of one type.
-    pub fn unmatched(
+    pub(crate) fn changes(
         &self,
         writer: &Self,
         message: MessageId,
         is_read: &dyn Fn(&str) -> bool,
-    ) -> Option<BTreeSet<String>> {
+    ) -> Option<BTreeSet<FieldChange>> {
         match (&self.0, &writer.0) {
-            (Format::Avro(reader), Format::Avro(writer)) => reader.unmatched(writer, is_read),
+            (Format::Avro(reader), Format::Avro(writer)) => reader.changes(writer, is_read),
             (Format::Protobuf(reader), Format::Protobuf(writer)) => {
-                reader.unmatched(writer, message, is_read)
+                reader.changes(writer, message, is_read)
             }
             _ => None,
         }
+    }
+
+    /// Whether it has a float of 32 bits.
+    pub(crate) fn has_floats(&self) -> bool {
+        match &self.0 {
+            Format::Avro(schema) => schema.type_names().contains(&"float"),
+            Format::Protobuf(schema) => schema.has_floats(),
+            Format::Json(_) => false,
+        }
+    }
+
+    /// The entry of [`Self::types_for`] for a record of another version, as one for this version: a sole type
+    /// counts as a branch if this version has a union at `place`.
+    pub fn type_in_version<'n>(&self, place: &str, name: &'n str) -> &'n str {
+        let has_choice = matches!(&self.0, Format::Avro(schema) if schema.has_choice_at(place));
+        name.strip_prefix(SOLE).filter(|_| has_choice).unwrap_or(name)
     }
 
     /// Whether `message` of this schema and `theirs` of `other` are versions of one type, by their names.

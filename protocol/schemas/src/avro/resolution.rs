@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use super::{AvroSchema, Field, Kind, Node, NodeId, Record};
-use crate::limits::{Budget, MAX_DEPTH, MAX_JSON_BYTES};
-use crate::{Branches, Resolution, UnionRecords};
+use super::{AvroSchema, Field, Kind, Logical, Node, NodeId, Record};
+use crate::limits::{Budget, MAX_JSON_BYTES};
+use crate::versions::{Change, FieldChange};
+use crate::{Resolution, UnionRecords};
 
 impl AvroSchema {
     fn record(&self) -> Option<&Record> {
@@ -50,66 +51,82 @@ impl AvroSchema {
                 resolution.defaults.push((field.name.clone(), json));
             }
         }
-        let Resolution { renamed, types, .. } = &mut resolution;
-        // A named type can be used many times. This keeps the result linear in the size of the schema.
-        let budget = Budget::for_payload(writer.source_len / 64);
-        let mut changes = Changes { reader: self, writer, path: Vec::new(), budget, types };
-        for field in &other.fields {
-            let name = renamed.get(&field.name).unwrap_or(&field.name);
-            changes.compare("", (own, name.as_str()), field.node);
-        }
         Some(resolution)
     }
 
-    pub(crate) fn unmatched(
+    pub(crate) fn changes(
         &self,
         writer: &Self,
         is_read: &dyn Fn(&str) -> bool,
-    ) -> Option<BTreeSet<String>> {
-        let (root, renamed) = (self.record()?, self.resolve(writer)?.renamed);
-        let mut left: Vec<(NodeId, NodeId)> = Vec::new();
-        for field in writer.record()?.fields.iter().filter(|it| is_read(&it.name)) {
-            let position = root.positions.get(renamed.get(&field.name).unwrap_or(&field.name));
-            left.extend(position.map(|at| (root.fields[*at].node, field.node)));
-        }
-        let (mut names, mut seen) = (BTreeSet::new(), HashSet::new());
-        while let Some((ours, theirs)) = left.pop() {
-            match (&self.nodes[ours].kind, &writer.nodes[theirs].kind) {
-                (_, Kind::Union(all)) => left.extend(all.iter().map(|id| (ours, *id))),
-                (Kind::Union(all), _) => {
-                    let has_choice = self.nodes[ours].has_several_branches(&self.nodes);
-                    let name = writer.nodes[theirs].full_name();
-                    let fits = |id: &&NodeId| {
-                        let named = self.nodes[**id].named.as_ref();
-                        !has_choice || named.is_none_or(|it| it.is_called(name, true))
-                    };
-                    left.extend(all.iter().filter(fits).map(|id| (*id, theirs)));
+    ) -> Option<BTreeSet<FieldChange>> {
+        let (mut found, mut seen) = (BTreeSet::new(), HashSet::new());
+        // The reader's type, the writer's type, and the writer's name of their field.
+        let mut left: Vec<(NodeId, NodeId, &str)> = Vec::new();
+        if self.record().is_none() && writer.record().is_none() {
+            left.push((self.root, writer.root, ""));
+        } else {
+            let (root, renamed) = (self.record()?, self.resolve(writer)?.renamed);
+            for field in &writer.record()?.fields {
+                let name = renamed.get(&field.name).unwrap_or(&field.name);
+                let Some(&at) = root.positions.get(name).filter(|_| is_read(name)) else {
+                    continue;
+                };
+                if *name != field.name {
+                    found.insert(FieldChange::new(Change::Renamed, &field.name, ""));
                 }
-                (Kind::Array(own), Kind::Array(other)) | (Kind::Map(own), Kind::Map(other)) => {
-                    left.push((*own, *other));
-                }
-                (Kind::Record(own), Kind::Record(other)) if !seen.contains(&theirs) => {
-                    seen.insert(theirs);
-                    let lacking =
-                        own.fields.iter().filter(|it| !other.positions.contains_key(&it.name));
-                    let aliases: HashSet<&String> = lacking.flat_map(|it| &it.aliases).collect();
-                    let is_lacking = |name: &String| {
-                        own.positions.contains_key(name) && !other.positions.contains_key(name)
-                    };
-                    for field in &other.fields {
-                        if let Some(&position) = own.positions.get(&field.name) {
-                            left.push((own.fields[position].node, field.node));
-                        } else if aliases.contains(&field.name)
-                            || field.aliases.iter().any(is_lacking)
-                        {
-                            names.insert(field.name.clone());
-                        }
-                    }
-                }
-                _ => {}
+                left.push((root.fields[at].node, field.node, field.name.as_str()));
             }
         }
-        Some(names)
+        while let Some((ours, theirs, name)) = left.pop() {
+            let (ours, theirs) = (self.alternatives(ours), writer.alternatives(theirs));
+            if ours.len() > 1 && theirs.len() == 1 {
+                found.insert(FieldChange::new(Change::NoUnion, name, ""));
+            }
+            for &id in &theirs {
+                let other = &writer.nodes[id];
+                let all = || ours.iter().map(|at| &self.nodes[*at]);
+                let same = all().find(|it| it.full_name() == other.full_name());
+                let same = same.or_else(|| all().find(|it| are_called_alike(it, other)));
+                if same.is_none() && theirs.len() > 1 {
+                    found.insert(FieldChange::new(Change::Branch, name, other.full_name()));
+                    continue;
+                }
+                let Some(own) = same.or(all().next().filter(|_| ours.len() == 1)) else { continue };
+                if let Some(change) = type_change(own, other) {
+                    found.insert(FieldChange::new(change, name, other.full_name()));
+                }
+                match (&own.kind, &other.kind) {
+                    (Kind::Array(own), Kind::Array(other)) | (Kind::Map(own), Kind::Map(other)) => {
+                        left.push((*own, *other, name));
+                    }
+                    (Kind::Record(own), Kind::Record(other)) if !seen.contains(&id) => {
+                        seen.insert(id);
+                        for field in &other.fields {
+                            if let Some(&at) = own.positions.get(&field.name) {
+                                left.push((own.fields[at].node, field.node, field.name.as_str()));
+                            }
+                        }
+                        let renamed = renamed_fields(own, other);
+                        found.extend(renamed.map(|it| FieldChange::new(Change::Unmatched, it, "")));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        Some(found)
+    }
+
+    pub(crate) fn has_choice_at(&self, place: &str) -> bool {
+        let id = place.split('/').skip(1).try_fold(self.root, |id, step| {
+            let all = self.alternatives(id);
+            let [only] = all[..] else { return None };
+            match &self.nodes[only].kind {
+                Kind::Record(record) => Some(record.fields[*record.positions.get(step)?].node),
+                Kind::Array(item) | Kind::Map(item) => Some(*item),
+                _ => None,
+            }
+        });
+        id.is_some_and(|id| self.nodes[id].has_several_branches(&self.nodes))
     }
 
     pub(crate) fn union_records(&self) -> Vec<UnionRecords> {
@@ -129,13 +146,12 @@ impl AvroSchema {
         several.map(|all| all.iter().filter_map(entry).collect()).collect()
     }
 
-    /// The type of all values of `id` that are not null. `None` for a union with a choice.
-    fn sole_type(&self, id: NodeId) -> Option<&Node> {
-        let node = &self.nodes[id];
-        let Kind::Union(branches) = &node.kind else { return Some(node) };
-        let mut all = branches.iter().map(|&id| &self.nodes[id]);
-        let first = all.find(|it| !matches!(it.kind, Kind::Null));
-        first.filter(|_| !node.has_several_branches(&self.nodes))
+    /// The types that a value of `id` can have, except null.
+    fn alternatives(&self, id: NodeId) -> Vec<NodeId> {
+        let mut all =
+            if let Kind::Union(all) = &self.nodes[id].kind { all.clone() } else { vec![id] };
+        all.retain(|at| !matches!(self.nodes[*at].kind, Kind::Null));
+        all
     }
 
     pub(crate) fn is_version_of(&self, other: &Self) -> bool {
@@ -164,54 +180,44 @@ impl AvroSchema {
     }
 }
 
-/// Finds the fields in which a writer has a type that would change its values if it were taken for the
-/// reader's. Such a type counts as a branch, so a target must have it.
-struct Changes<'a> {
-    reader: &'a AvroSchema,
-    writer: &'a AvroSchema,
-    /// The writer's types that contain the current field.
-    path: Vec<NodeId>,
-    budget: Budget,
-    types: &'a mut BTreeMap<String, String>,
+/// Whether one of two named types reads the other.
+fn are_called_alike(one: &Node, other: &Node) -> bool {
+    let reads = |reader: &Node, writer: &Node| {
+        reader.named.as_ref().is_some_and(|it| it.is_called(writer.full_name(), true))
+    };
+    reads(one, other) || reads(other, one)
 }
 
-impl Changes<'_> {
-    /// Compares the field `name` of the reader's `record`, which is at `outer`, with the writer's type `id`.
-    fn compare(&mut self, outer: &str, (record, name): (&Record, &str), id: NodeId) {
-        let (reader, writer) = (self.reader, self.writer);
-        let (Some(&position), Some(theirs)) = (record.positions.get(name), writer.sole_type(id))
-        else {
-            return;
-        };
-        let steps = 1 + (outer.len() + name.len() + theirs.full_name().len()) / 8;
-        if self.budget.spend(steps).is_err() {
-            return;
+/// Any other difference between two types keeps a value, or fails when that value is encoded.
+fn type_change(reader: &Node, writer: &Node) -> Option<Change> {
+    let is_base64 = |node: &Node| {
+        matches!(node.kind, Kind::Bytes | Kind::Fixed(_))
+            && node.logical.is_none_or(|it| it == Logical::Other)
+    };
+    let has_nanos =
+        |node: &Node| matches!(node.logical, Some(Logical::Temporal(it)) if it.nanos(1) == 1);
+    match (&reader.kind, &writer.kind) {
+        // A named column would be cut to microseconds.
+        _ if has_nanos(writer) && !has_nanos(reader) => Some(Change::Type),
+        (Kind::Float, Kind::Double) => Some(Change::Precision),
+        // The shortest digits of a large float are those of another integer.
+        (Kind::Long, Kind::Float | Kind::Double) => Some(Change::Type),
+        (Kind::Record(_), Kind::Record(_)) if !are_called_alike(reader, writer) => {
+            Some(Change::Type)
         }
-        let mut place = outer.to_owned();
-        Branches::descend(&mut place, name);
-        let own = reader.sole_type(record.fields[position].node);
-        let reads = |one: &Node, other: &Node| {
-            one.named.as_ref().is_some_and(|it| it.is_called(other.full_name(), true))
-        };
-        let has_name = own.is_some_and(|own| reads(own, theirs) || reads(theirs, own));
-        match (own.map(|it| &it.kind), &theirs.kind) {
-            (Some(Kind::Record(inner)), Kind::Record(other)) if has_name => {
-                if self.path.len() < MAX_DEPTH && !self.path.contains(&id) {
-                    self.path.push(id);
-                    for field in &other.fields {
-                        self.compare(&place, (&**inner, field.name.as_str()), field.node);
-                    }
-                    self.path.pop();
-                }
-            }
-            (None, _)
-            | (Some(Kind::Record(_)), Kind::Record(_))
-            | (Some(Kind::Float), Kind::Double)
-            | (Some(Kind::String), Kind::Bytes)
-            | (Some(Kind::Bytes), Kind::String) => {
-                self.types.insert(place, theirs.full_name().to_owned());
-            }
-            _ => {}
-        }
+        _ => (is_base64(reader) != is_base64(writer)).then_some(Change::Type),
     }
+}
+
+/// The names of the fields of `writer` that `reader` has only by an alias.
+fn renamed_fields<'a>(reader: &'a Record, writer: &'a Record) -> impl Iterator<Item = &'a str> {
+    let lacking = reader.fields.iter().filter(|it| !writer.positions.contains_key(&it.name));
+    let aliases: HashSet<&String> = lacking.flat_map(|it| &it.aliases).collect();
+    let is_lacking = move |name: &String| {
+        reader.positions.contains_key(name) && !writer.positions.contains_key(name)
+    };
+    let spare = writer.fields.iter().filter(move |it| !reader.positions.contains_key(&it.name));
+    spare
+        .filter(move |it| aliases.contains(&it.name) || it.aliases.iter().any(is_lacking))
+        .map(|it| it.name.as_str())
 }

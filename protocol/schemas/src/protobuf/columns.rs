@@ -11,6 +11,7 @@ use super::well_known::{Logical, WellKnown};
 use super::{Parsed, ProtobufSchema, print};
 use crate::error::excerpt;
 use crate::limits::MAX_DEPTH;
+use crate::versions::{Change, FieldChange};
 use crate::{Column, MessageId, Resolution, SchemaError, Type};
 
 /// The bytes of nested columns that are spelled out. A message can use another one many times, at every
@@ -62,44 +63,86 @@ impl ProtobufSchema {
         Some(Resolution { renamed: renamed.collect(), ..Resolution::default() })
     }
 
-    pub(crate) fn unmatched(
+    pub(crate) fn changes(
         &self,
         writer: &Self,
         message: MessageId,
         is_read: &dyn Fn(&str) -> bool,
-    ) -> Option<BTreeSet<String>> {
+    ) -> Option<BTreeSet<FieldChange>> {
         let same = self.find_message(writer.name(message)?)?;
-        let mut left = vec![(same.0, message.0, true)];
-        let (mut names, mut seen) = (BTreeSet::new(), HashSet::new());
-        while let Some((own, other, is_top)) = left.pop() {
+        // The reader's message, the writer's message, and the writer's name of their field.
+        let mut left: Vec<(usize, usize, &str)> = vec![(same.0, message.0, "")];
+        let (mut found, mut seen) = (BTreeSet::new(), HashSet::new());
+        while let Some((own, other, outer)) = left.pop() {
             let (own, other) = (&self.model.messages[own], &writer.model.messages[other]);
+            let is_top = outer.is_empty();
             let find = |field: &Field| {
                 let by_number = own.fields.binary_search_by_key(&field.number, |it| it.number).ok();
                 own.by_name.get(&field.name).copied().or(by_number).map(|at| &own.fields[at])
             };
             let known = other.fields.iter().filter(|it| find(it).is_some());
             let known: HashSet<usize> = known.map(|it| it.slot).collect();
-            for field in other.fields.iter().filter(|it| !is_top || is_read(&it.name)) {
-                let Some(ours) = find(field) else {
+            for field in &other.fields {
+                let ours = find(field);
+                if is_top && !is_read(&ours.unwrap_or(field).name) {
+                    continue;
+                }
+                // The JSON of a map does not name the fields of its entries.
+                let name = if other.is_entry { outer } else { field.name.as_str() };
+                let Some(ours) = ours else {
                     let oneof = field.oneof.and_then(|at| other.oneofs.get(at));
                     if known.contains(&field.slot)
                         || oneof.is_some_and(|it| own.oneofs.contains(it))
                     {
-                        names.insert(field.name.clone());
+                        found.insert(FieldChange::new(Change::Unmatched, name, ""));
                     }
                     continue;
                 };
-                if !is_top && ours.name != field.name {
-                    names.insert(field.name.clone());
+                if ours.name != field.name {
+                    let change = if is_top { Change::Renamed } else { Change::Unmatched };
+                    found.insert(FieldChange::new(change, name, ""));
+                }
+                if let Some(change) = self.type_change(ours.kind, writer, field.kind) {
+                    found.insert(FieldChange::new(change, name, writer.kind_name(field.kind)));
                 }
                 if let (Kind::Message(inner), Kind::Message(theirs)) = (ours.kind, field.kind)
                     && seen.insert(theirs)
                 {
-                    left.push((inner, theirs, false));
+                    left.push((inner, theirs, name));
                 }
             }
         }
-        Some(names)
+        Some(found)
+    }
+
+    /// Any other difference between two types keeps a value, or fails when that value is encoded.
+    fn type_change(&self, own: Kind, writer: &Self, other: Kind) -> Option<Change> {
+        let bytes = Kind::Scalar(Scalar::Bytes);
+        let is_changed = match (own, other) {
+            (Kind::Scalar(Scalar::Float), Kind::Scalar(Scalar::Double)) => {
+                return Some(Change::Precision);
+            }
+            (Kind::Message(_), Kind::Message(index)) => {
+                let names = [self.kind_name(own), writer.kind_name(other)];
+                let [ours, theirs] = names.map(|name| name.rsplit('.').next());
+                ours != theirs && !writer.model.messages[index].is_entry
+            }
+            _ => (own == bytes) != (other == bytes),
+        };
+        is_changed.then_some(Change::Type)
+    }
+
+    fn kind_name(&self, kind: Kind) -> &str {
+        match kind {
+            Kind::Scalar(scalar) => scalar.name(),
+            Kind::Enum(index) => &self.model.enums[index].name,
+            Kind::Message(index) => &self.model.messages[index].name,
+        }
+    }
+
+    pub(crate) fn has_floats(&self) -> bool {
+        let mut fields = self.model.messages.iter().flat_map(|it| &it.fields);
+        fields.any(|it| it.kind == Kind::Scalar(Scalar::Float))
     }
 }
 

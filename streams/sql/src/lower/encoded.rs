@@ -9,10 +9,12 @@ use std::sync::Arc;
 use base64::display::Base64Display;
 use base64::prelude::BASE64_STANDARD;
 use vltava_schemas::wire::split_prefix;
-use vltava_schemas::{self as schemas, DataError, MessageId, Resolution, Schema, SchemaType};
+use vltava_schemas::{
+    self as schemas, Changes, DataError, MessageId, Resolution, Schema, SchemaType,
+};
 use vltava_streams::{Encoded, RawRecord, Schemas, Side, TypeCounts};
 
-use super::originals::{check_unmatched, exact_of};
+use super::originals::exact_of;
 use super::reader::{Each, Layout, Parts, Reader};
 use crate::plan::tree::{Member, Op, Slot};
 use crate::value::json::write_string;
@@ -42,8 +44,8 @@ pub(super) struct Version {
     resolution: Option<Resolution>,
     /// See [`Member::NewUnions`].
     has_new_unions: bool,
-    /// See [`Parts::unmatched`].
-    unmatched: Vec<String>,
+    /// How it differs from the statement's version.
+    changes: Changes,
 }
 
 /// Where the fields of one schema go. Fields are matched by name, and one that the schema lacks is NULL.
@@ -106,17 +108,15 @@ impl Reader {
         {
             return Ok(());
         }
-        let Version { projection, resolution, has_new_unions, unmatched, .. } =
+        let Version { projection, resolution, has_new_unions, changes, .. } =
             self.version(parts, (id, message), schema, projections);
         if *has_new_unions {
             parts.note_new_unions(slots)?;
         }
-        if !unmatched.is_empty() {
-            check_unmatched(to_json()?, unmatched, id)?;
-        }
+        changes.check(schema, id, payload).map_err(Failure::new)?;
         let mut failure = None;
         parts
-            .read_types((&**schema, payload), resolution.as_ref(), slots, arena)
+            .read_types((&**schema, payload), (resolution.as_ref(), changes), slots, arena)
             .map_err(mismatch)?;
         let (Some(projection), Some((object, fields)), false) =
             (projection, &parts.object, needs_value)
@@ -193,8 +193,8 @@ impl Reader {
             let is_direct = resolution.is_none() && schema.schema_type() != SchemaType::Json;
             let projection = if is_direct { self.projection(parts, schema, key.1) } else { None };
             let has_new_unions = parts.has_new_unions(schema, resolution.as_ref());
-            let unmatched = parts.unmatched(schema, key.1, resolution.as_ref());
-            Version { schema: schema.clone(), projection, resolution, has_new_unions, unmatched }
+            let changes = parts.version().map(|it| it.compare(schema, key.1)).unwrap_or_default();
+            Version { schema: schema.clone(), projection, resolution, has_new_unions, changes }
         };
         let version = all.entry(key).or_insert_with(new);
         if !Arc::ptr_eq(&version.schema, schema) {

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use jiff::SignedDuration;
-use vltava_schemas::{self as schemas, Branches, DataError, Resolution, Schema};
+use vltava_schemas::{
+    self as schemas, Branches, Changes, DataError, ReaderVersion, Resolution, Schema,
+};
 
 use super::reader::Parts;
 use crate::plan::has_open_type;
@@ -21,7 +23,7 @@ impl Parts {
     pub(super) fn read_types<'a>(
         &self,
         (schema, payload): (&Schema, &[u8]),
-        resolution: Option<&Resolution>,
+        (resolution, changes): (Option<&Resolution>, &Changes),
         slots: &mut [Value<'a>],
         arena: &'a Arena,
     ) -> Result<(), DataError> {
@@ -36,9 +38,14 @@ impl Parts {
                 Member::Branches => {
                     let mut all: BTreeMap<_, _> =
                         resolution.map(|it| it.types.clone()).unwrap_or_default();
-                    for (place, name) in schema.types_for(payload, self.target.as_deref())? {
+                    let own = self.schema.as_deref().filter(|_| changes.lacks_unions());
+                    for (place, name) in
+                        schema.types_for(payload, own.or(self.target.as_deref()))?
+                    {
                         let new = renamed().find_map(|(old, new)| rename(&place, old, new));
-                        all.entry(new.unwrap_or(place)).or_insert(name);
+                        let place = new.unwrap_or(place);
+                        let branch = own.map(|it| it.type_in_version(&place, &name).to_owned());
+                        all.entry(place).or_insert(branch.unwrap_or(name));
                     }
                     if let Some(name) = self.other_type(schema, payload)? {
                         all.insert(String::new(), name.to_owned());
@@ -110,7 +117,7 @@ impl Parts {
     /// Whether the records of `schema` have [`Member::NewUnions`].
     pub(super) fn has_new_unions(&self, schema: &Schema, resolution: Option<&Resolution>) -> bool {
         let declared = self.schema.as_ref().and_then(|it| it.columns(schemas::MessageId::FIRST));
-        let reads_all = self.is_whole || self.others.iter().any(|it| it.0 == Member::Value);
+        let reads_all = self.reads_all();
         let is_new = |column: &schemas::Column| {
             let name =
                 resolution.and_then(|it| it.renamed.get(&column.name)).unwrap_or(&column.name);
@@ -124,28 +131,22 @@ impl Parts {
         schema.has_unions() && columns.is_none_or(|all| all.iter().any(is_new))
     }
 
-    /// The [unmatched](Schema::unmatched) fields of `schema` whose values the statement would lose, each as
-    /// it starts a member in JSON.
-    pub(super) fn unmatched(
-        &self,
-        schema: &Schema,
-        message: schemas::MessageId,
-        resolution: Option<&Resolution>,
-    ) -> Vec<String> {
-        let Some(own) = &self.schema else { return Vec::new() };
-        let is_named = |name: &str| {
-            let name = resolution.and_then(|it| it.renamed.get(name)).map_or(name, String::as_str);
-            self.object.iter().any(|(_, fields)| fields.slot(name).is_some())
-        };
-        let mut names = own.unmatched(schema, message, &is_named).unwrap_or_default();
-        let reads_all = self.is_whole || self.others.iter().any(|it| it.0 == Member::Value);
-        // A whole record keeps these fields, unless the target has a schema that lacks them.
-        if let Some(target) = self.target.as_ref().filter(|_| reads_all) {
-            let lacking = target.unmatched(schema, message, &|_| true);
-            let all = own.unmatched(schema, message, &|_| true).into_iter().flatten();
-            names.extend(all.filter(|name| lacking.as_ref().is_none_or(|it| it.contains(name))));
-        }
-        names.iter().map(|name| format!("\"{name}\":")).collect()
+    /// Whether the statement uses whole records, as `*` or `_value`.
+    pub(super) fn reads_all(&self) -> bool {
+        self.is_whole || self.others.iter().any(|it| it.0 == Member::Value)
+    }
+
+    /// What the records of other versions are compared with, if the topic has a subject.
+    pub(super) fn version(&self) -> Option<ReaderVersion> {
+        let fields = self.object.iter().flat_map(|(_, fields)| fields.iter());
+        Some(ReaderVersion {
+            schema: self.schema.clone()?,
+            target: self.target.clone(),
+            named: fields.map(|(name, _)| name.to_owned()).collect(),
+            reads_all: self.reads_all(),
+            resolves_names: true,
+            loses_branches: self.loses_branches,
+        })
     }
 
     /// The name of a record's type, unless it is the one whose columns the statement has.
@@ -162,18 +163,6 @@ impl Parts {
             .name(message)
             .filter(|_| !is_declared && schema.schema_type() != schemas::SchemaType::Json))
     }
-}
-
-/// Fails if the JSON of a record with the schema `id` has a value for one of its [`Parts::unmatched`].
-pub(super) fn check_unmatched(json: &[u8], unmatched: &[String], id: u32) -> Result<(), Failure> {
-    let json = str::from_utf8(json).map_err(Failure::new)?;
-    let has_value = |start: &str| json.split(start).skip(1).any(|rest| !rest.starts_with("null"));
-    let Some(start) = unmatched.iter().find(|it| has_value(it)) else { return Ok(()) };
-    Err(Failure::new(format_args!(
-        "its field {} would be lost, because the statement's version has another name for it or lacks \
-         that member of a oneof: use a pipeline and a target that have the schema {id}",
-        start.trim_end_matches(':')
-    )))
 }
 
 /// The JSON and the value of an object's field.

@@ -70,6 +70,8 @@ pub(super) struct Parts {
     pub(super) exact_key: Option<(KeyTarget, Slot)>,
     /// See [`Column::rejects_new_unions`].
     pub(super) rejects_new_unions: bool,
+    /// See [`Column::loses_branches`].
+    pub(super) loses_branches: bool,
     pub(super) others: Vec<(Member, Slot)>,
 }
 
@@ -315,6 +317,7 @@ impl Parts {
             nested_exact,
             exact_key: columns[record].key_target.clone().zip(key_slot),
             rejects_new_unions: columns[record].rejects_new_unions,
+            loses_branches: columns[record].loses_branches,
             others,
         }
     }

@@ -45,12 +45,15 @@ impl Binder<'_> {
         let is_open = |slot: &Slot| self.columns[*slot].ty.as_deref().is_none_or(has_open_type);
         let reads_unions = keys.iter().any(|it| it.has_unions())
             || values.any(Schema::has_unions) && slots.iter().any(is_open);
-        let is_copied = format == SchemaType::Protobuf
-            && slots.iter().any(|slot| self.record_of_key(*slot).is_some());
+        let is_copied = slots.iter().any(|slot| self.record_of_key(*slot).is_some());
+        // Any JSON Schema may allow both 5 and "5".
+        let is_json =
+            format == SchemaType::Json && keys.iter().any(|it| it.schema_type() == format);
+        let twin = keys.iter().find_map(|it| it.twin());
         KeyTypes {
             exact,
-            may_have_branches: reads_unions && target.has_unions(),
-            twin: keys.iter().find_map(|it| it.twin()).filter(|_| is_copied),
+            may_have_branches: reads_unions && target.has_unions() || is_copied && is_json,
+            twin: twin.filter(|_| is_copied && format == SchemaType::Protobuf),
         }
     }
 

@@ -181,6 +181,19 @@ impl Binder<'_> {
             original.branches.take_if(|(slot, _)| !present.contains(slot));
             original.exact.take_if(|slot| !present.contains(slot));
         }
+        let loses_branches = output.originals.iter().zip(&output.fields).any(|(it, (_, slot))| {
+            it.branches.is_none()
+                && match self.columns[*slot].ty.as_deref() {
+                    None | Some(Type::Any | Type::Record(_) | Type::Array(_) | Type::Map(_)) => {
+                        true
+                    }
+                    Some(Type::Text | Type::Bytes) => self.place_in_record(*slot).is_some(),
+                    Some(_) => false,
+                }
+        });
+        for column in &mut self.columns {
+            column.loses_branches = loses_branches;
+        }
         if target.has_unions() && output.originals.iter().any(|it| it.branches.is_none()) {
             self.expect_new_unions(output, root);
         }

@@ -67,6 +67,7 @@ impl Uses {
 }
 
 #[derive(Clone, Default)]
+#[allow(clippy::struct_excessive_bools, reason = "independent facts of a column")]
 pub(crate) struct Column {
     /// What it is, such as `orders.total`. It does not depend on aliases, or on the rest of the statement.
     pub(crate) text: String,
@@ -96,6 +97,8 @@ pub(crate) struct Column {
     pub(crate) key_target: Option<KeyTarget>,
     /// Of a record: whether it fails if it has [`Member::NewUnions`], because nothing after it could tell.
     pub(crate) rejects_new_unions: bool,
+    /// Of a record: whether the result has a column that may come from a union, and has no branch.
+    pub(crate) loses_branches: bool,
     /// Of a record: the message of its schema, if the statement reads only that one.
     pub(crate) message: Option<MessageId>,
     /// Of a value that is taken from another one: that slot, and the [place](vltava_schemas::Branches) in it.

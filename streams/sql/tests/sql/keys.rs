@@ -242,6 +242,74 @@ fn renamed_nested_field_and_new_member_of_a_oneof_are_not_left_out() {
     }
 }
 
+/// A cluster whose topic `a` has one record of the schema `theirs`.
+fn with_version(format: SchemaType, [own, theirs, target]: [&str; 3], payload: &[u8]) -> Cluster {
+    let mut cluster = Cluster::default();
+    cluster.create("a");
+    cluster.register("a-value", format, own);
+    cluster.register("b-value", format, target);
+    cluster.register("other", format, theirs);
+    let value = encoded(&cluster, payload);
+    cluster.send("a", TestRecord::new("k", value));
+    cluster
+}
+
+/// The numbers of records that a query writes and rejects.
+fn counts(cluster: &Cluster, query: &str) -> (usize, usize) {
+    let (written, failed) = run(cluster, &plan(cluster, query).unwrap());
+    (written.len(), failed)
+}
+
+#[test]
+fn version_that_would_change_a_value_is_rejected() {
+    let proto = |ty: &str| format!("syntax = 'proto3'; message R {{ {ty} w = 1; }}");
+    let array = |ty: &str| with_field(&format!(r#"{{"type":"array","items":{ty}}}"#));
+    let time =
+        |unit: &str| with_field(&format!(r#"{{"type":"long","logicalType":"timestamp-{unit}"}}"#));
+    let doubles = [&[2][..], &0.1_f64.to_le_bytes()[..], &[0][..]].concat();
+    // The versions of the statement and the record; the record; whether it fails.
+    let cases: [(String, String, &[u8], bool); 7] = [
+        (proto("string"), proto("bytes"), b"\0\n\x03abc", true),
+        (proto("map<int32, string>"), proto("map<int32, bytes>"), b"\0\n\x03\x12\x01a", true),
+        (proto("int64"), proto("int32"), &[0, 8, 5], false),
+        (array(r#""string""#), array(r#""bytes""#), &[2, 2, 0xff, 0], true),
+        (array(r#""float""#), array(r#""double""#), doubles.as_slice(), true),
+        (array(r#""long""#), array(r#""int""#), &[2, 10, 0], false),
+        (time("micros"), time("nanos"), &[2], true),
+    ];
+    for (own, theirs, payload, fails) in cases {
+        let format = if own.starts_with('{') { SchemaType::Avro } else { SchemaType::Protobuf };
+        let cluster = with_version(format, [own.as_str(), theirs.as_str(), own.as_str()], payload);
+        for query in ["SELECT * FROM a", "SELECT w FROM a", "SELECT coalesce(w, w) AS w FROM a"] {
+            let expected = (usize::from(!fails), usize::from(fails));
+            assert_eq!(counts(&cluster, query), expected, "{query}: {theirs}");
+        }
+    }
+}
+
+#[test]
+fn branch_that_only_one_version_has_does_not_become_another_one() {
+    let (credit, debit) = (TYPES[5].0, TYPES[6].0);
+    let (one, both) = (with_field(credit), with_field(&format!("[{credit},{debit}]")));
+    for (branch, expected) in [(0, (1, 0)), (2, (0, 1))] {
+        let versions = [one.as_str(), both.as_str(), one.as_str()];
+        let cluster = with_version(SchemaType::Avro, versions, &[branch, 10]);
+        assert_eq!(counts(&cluster, "SELECT coalesce(w, w) AS w FROM a"), expected);
+    }
+    let array = |ty: &str| with_field(&format!(r#"{{"type":"array","items":{ty}}}"#));
+    let (own, target) = (array(&format!("[{credit},{debit}]")), array(credit));
+    for (theirs, expected) in [(array(credit), (1, 0)), (array(debit), (0, 1))] {
+        let versions = [own.as_str(), theirs.as_str(), target.as_str()];
+        let cluster = with_version(SchemaType::Avro, versions, &[2, 10, 0]);
+        assert_eq!(counts(&cluster, "SELECT w FROM a"), expected, "{theirs}");
+    }
+}
+
+#[test]
+fn number_in_a_key_of_json_schema_does_not_become_a_string() {
+    check_key(SchemaType::Json, r#"{"type":["string","integer"]}"#, b"5");
+}
+
 #[test]
 fn record_whose_branch_is_lost_does_not_become_the_only_one_of_the_target() {
     let (credit, debit) = (TYPES[5].0, TYPES[6].0);

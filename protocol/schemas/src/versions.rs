@@ -1,0 +1,134 @@
+//! Decides whether the records of another version of a schema can be read without changing a value.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::{DataError, MessageId, Schema};
+
+/// How a field differs between a writer's version and a reader's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Change {
+    /// A top-level field has another name. A [resolution](Schema::resolve) restores it.
+    Renamed,
+    /// A nested field has another name, or the reader lacks this member of a `oneof`.
+    Unmatched,
+    /// The JSON of its type can be taken for another value of the reader's type, as base64 is for a string.
+    Type,
+    /// It is a `double`, and the reader has a `float`.
+    Precision,
+    /// Its union has a branch that the reader lacks.
+    Branch,
+    /// It has only one type, and the reader has a union. This is never a reason to reject a record.
+    NoUnion,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct FieldChange {
+    change: Change,
+    /// The writer's name of the innermost field. It is empty if the value is no record.
+    field: String,
+    /// The writer's type.
+    type_name: String,
+}
+
+impl FieldChange {
+    pub(crate) fn new(change: Change, field: &str, type_name: &str) -> Self {
+        Self { change, field: field.to_owned(), type_name: type_name.to_owned() }
+    }
+}
+
+/// The version of a schema that a reader knows, and what the reader does with the records.
+#[derive(Debug, Clone)]
+pub struct ReaderVersion {
+    /// That version.
+    pub schema: Arc<Schema>,
+    /// The schema with which it writes the values.
+    pub target: Option<Arc<Schema>>,
+    /// The top-level fields that it reads by name.
+    pub named: Vec<String>,
+    /// Whether it also passes on whole records.
+    pub reads_all: bool,
+    /// Whether it applies a [resolution](Schema::resolve).
+    pub resolves_names: bool,
+    /// Whether it writes values without their branches.
+    pub loses_branches: bool,
+}
+
+/// The changes in a writer's version that matter to a reader.
+#[derive(Debug, Clone, Default)]
+pub struct Changes(BTreeSet<FieldChange>);
+
+impl ReaderVersion {
+    /// Compares it with `message` of `writer`. The result holds for all records of that message.
+    pub fn compare(&self, writer: &Schema, message: MessageId) -> Changes {
+        let is_named = |name: &str| self.named.iter().any(|it| it == name);
+        let mut found = self.schema.changes(writer, message, &is_named).unwrap_or_default();
+        let target = self.target.as_deref();
+        if let Some(target) = target.filter(|_| self.reads_all) {
+            // A whole record keeps a field that the target has as the writer does.
+            let in_target = target.changes(writer, message, &|_| true);
+            let is_kept = |own: &FieldChange| {
+                !matches!(own.change, Change::Branch | Change::NoUnion)
+                    && in_target
+                        .as_ref()
+                        .is_some_and(|all| all.iter().all(|it| it.field != own.field))
+            };
+            let all = self.schema.changes(writer, message, &|_| true).unwrap_or_default();
+            found.extend(all.into_iter().filter(|it| !is_kept(it)));
+        }
+        found.retain(|it| match it.change {
+            Change::Renamed => !self.resolves_names,
+            Change::Unmatched => true,
+            Change::Type | Change::NoUnion => target.is_some(),
+            Change::Precision => target.is_some_and(Schema::has_floats),
+            Change::Branch => target.is_some() && self.loses_branches,
+        });
+        Changes(found)
+    }
+}
+
+impl Changes {
+    /// Whether the writer has only one type where the reader has a union.
+    pub fn lacks_unions(&self) -> bool {
+        self.0.iter().any(|it| it.change == Change::NoUnion)
+    }
+
+    /// Fails with a reason if `payload` has a value in a changed field. `writer` has the id `id`.
+    pub fn check(&self, writer: &Schema, id: u32, payload: &[u8]) -> Result<(), String> {
+        if self.0.iter().all(|it| it.change == Change::NoUnion) {
+            return Ok(());
+        }
+        let mismatch = |error: DataError| format!("it does not match the schema {id}: {error}");
+        let mut json = Vec::new();
+        writer.to_json(payload, &mut json).map_err(mismatch)?;
+        let json = String::from_utf8_lossy(&json);
+        let branches = writer.branches(payload).map_err(mismatch)?;
+        for FieldChange { change, field, type_name } in &self.0 {
+            let start = format!("\"{field}\":");
+            let has_value = field.is_empty()
+                || json.split(start.as_str()).skip(1).any(|rest| !rest.starts_with("null"));
+            let is_branch = |(place, name): (&String, &String)| {
+                name == type_name && place.split('/').any(|step| step == field.as_str())
+            };
+            let problem = match change {
+                Change::Renamed | Change::Unmatched if has_value => {
+                    "has another name for it or lacks that member of a oneof".to_owned()
+                }
+                Change::Type | Change::Precision if has_value => {
+                    format!("has another type than {type_name} for it")
+                }
+                Change::Branch if branches.iter().any(is_branch) => {
+                    format!("lacks its branch {type_name}")
+                }
+                _ => continue,
+            };
+            let part =
+                if field.is_empty() { "it".to_owned() } else { format!("its field {field}") };
+            return Err(format!(
+                "{part} would be changed or lost, because the statement's version {problem}: use a \
+                 pipeline and a target that have the schema {id}"
+            ));
+        }
+        Ok(())
+    }
+}
