@@ -2,10 +2,11 @@
 //! once, checked when it is built, and run by as many tasks as its topics have partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicName, TopicPartition};
+use vltava_schemas::ReaderVersion;
 
 use crate::buffer::Buffer;
 use crate::format::decoded::Form;
@@ -13,6 +14,7 @@ use crate::format::{Format, Raw};
 use crate::record::RawRecord;
 use crate::repartition::is_repartition;
 use crate::schemas::decoder::{DecodedParts, Decoder};
+use crate::schemas::encoded::Side;
 use crate::schemas::encoder::OutputSchema;
 use crate::state::changelog;
 use crate::state::schema::{self, ExpectedStores, StoreSchemas};
@@ -105,6 +107,8 @@ pub(crate) struct Source {
     node: ProcessorId,
     topic: String,
     decoded: DecodedParts,
+    /// See [`Stream::expecting`].
+    expected: Arc<OnceLock<(Side, ReaderVersion)>>,
     /// Builds the chain after this source for a task.
     start: StageFactory,
 }
@@ -327,8 +331,11 @@ pub(crate) fn read_decoding<K: Format, V: Format>(
     node.check_formats(key, value);
     let head = Head::default();
     let stream = node.stream(root, head.clone());
+    let expected = Arc::new(OnceLock::<(Side, ReaderVersion)>::new());
+    let version = expected.clone();
     let start: StageFactory = Box::new(move |outputs| {
-        let (entry, decoder) = (Entry { node: id, key, value }, Decoder::new(forms.0, forms.1));
+        let entry = Entry { node: id, key, value };
+        let decoder = Decoder::new(forms.0, forms.1, version.get());
         Box::new(SourceStage {
             entry,
             decoder,
@@ -337,8 +344,29 @@ pub(crate) fn read_decoding<K: Format, V: Format>(
         })
     });
     let decoded = DecodedParts { key: forms.0.is_some(), value: forms.1.is_some() };
-    plan.lock().sources.push(Source { node: id, topic: topic.to_owned(), decoded, start });
+    plan.lock().sources.push(Source {
+        node: id,
+        topic: topic.to_owned(),
+        decoded,
+        expected,
+        start,
+    });
     stream
+}
+
+impl<K: Format, V: Format> Stream<Root<K, V>> {
+    /// For SQL: a record fails if its decoded key or value has another version of its schema, and would be
+    /// changed by a reader of `version`. Call it once, directly on a source.
+    #[doc(hidden)]
+    pub fn expecting(self, side: Side, version: Option<ReaderVersion>) -> Self {
+        let id = self.node.id;
+        if let Some(version) = version
+            && let Some(source) = self.node.plan.lock().sources.iter().find(|it| it.node == id)
+        {
+            source.expected.get_or_init(|| (side, version));
+        }
+        self
+    }
 }
 
 /// A store whose keys are those of a topic.

@@ -26,7 +26,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use vltava_streams::{
-    BoxedStream, Emitter, OnFault, Raw, RawRecord, Reject, Timestamp, Topology, fail_record, raw,
+    BoxedStream, Emitter, OnFault, Raw, RawRecord, Reject, Side, Timestamp, Topology, fail_record,
+    raw,
 };
 
 use crate::error::Span;
@@ -38,6 +39,7 @@ use crate::value::{Arena, Failure, Fields, Value, with_arena};
 use bytes::RowFormat;
 use encoded::{Context, Projections};
 use keyed::NullKeys;
+use keys::key_version;
 pub use output::SORT_HEADER;
 pub(crate) use output::constant_rows;
 use reader::{Layout, Parts, Reader, needed_fields};
@@ -184,7 +186,15 @@ impl Lowering<'_> {
         let (columns, is_table) = (&self.tree.columns, matches!(reading, Reading::Table { .. }));
         let mut parts = Parts::new(Some(topic), record, columns, needed);
         let decodes_keys = columns[record].key_schema.is_some();
-        let mut records = self.app.stream_prefixed(topic, decodes_keys);
+        // The types of a key are not known after an operator that holds records back or makes its own.
+        let is_indirect = match reading {
+            Reading::Table { keep } => keep.is_some(),
+            _ => self.tree.is_timed && !self.is_before_timed,
+        };
+        parts.exact_key.take_if(|_| is_indirect);
+        let version = key_version(self.tree, record, (is_table, parts.exact_key.is_some()), needed);
+        let mut records =
+            self.app.stream_prefixed(topic, decodes_keys).expecting(Side::Key, version);
         if is_table {
             records = records.from_beginning();
         }
@@ -198,13 +208,11 @@ impl Lowering<'_> {
                 let store = self.own_store(&format!("ages-of-{topic}"), format!("TABLE({topic})"));
                 self.keep(&store, &[]);
                 records = records.expire_after(&store.name, keep).boxed();
-                parts.exact_key = None;
             }
         } else if self.tree.is_timed && !self.is_before_timed {
             let store = self.own_store(&format!("time-of-{topic}._time"), topic.to_owned());
             self.keep(&store, &[]);
             records = self.clock(records, &store.name, Arc::new(|record| Ok(record.timestamp)));
-            parts.exact_key = None;
         }
         let layout = Layout::Json { parts, skips_nulls: reading == Reading::Records };
         Branch { is_table, ..self.branch(records, layout) }

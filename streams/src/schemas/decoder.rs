@@ -1,12 +1,14 @@
 //! Decodes the keys and values of a source.
 
+use std::sync::Arc;
+
 use vltava_protocol::ids::Offset;
 use vltava_protocol::record::record::Headers;
-use vltava_schemas::MessageId;
 use vltava_schemas::wire::{self, WireError};
+use vltava_schemas::{Changes, MessageId, ReaderVersion, Schema};
 
 use super::encoded::{Encoded, Side};
-use super::{Known, Schemas, header, without};
+use super::{KNOWN_MAX, Known, Schemas, header, without};
 use crate::format::decoded::Form;
 use crate::format::json::Json;
 use crate::record::RawRecord;
@@ -30,14 +32,23 @@ struct Part {
     payload: Vec<u8>,
     json: Vec<u8>,
     scalar: Vec<u8>,
+    /// See [`Stream::expecting`](crate::Stream::expecting).
+    expected: Option<ReaderVersion>,
+    /// How each message that was read differs from that.
+    compared: Vec<(Arc<Schema>, MessageId, Changes)>,
 }
 
 impl Decoder {
     /// A part without a form stays as it is.
-    pub(crate) fn new(key: Option<Form>, value: Option<Form>) -> Self {
-        let part = |side, form: Option<Form>| {
-            let (payload, json, scalar) = Default::default();
-            Some(Part { side, form: form?, payload, json, scalar })
+    pub(crate) fn new(
+        key: Option<Form>,
+        value: Option<Form>,
+        expected: Option<&(Side, ReaderVersion)>,
+    ) -> Self {
+        let part = |side: Side, form: Option<Form>| {
+            let (payload, json, scalar, compared) = Default::default();
+            let expected = expected.filter(|it| it.0 == side).map(|it| it.1.clone());
+            Some(Part { side, form: form?, payload, json, scalar, expected, compared })
         };
         let (key, value) = (part(Side::Key, key), part(Side::Value, value));
         Self { key, value, headers: Vec::new() }
@@ -132,6 +143,20 @@ impl Part {
         }
         let decoded = registered.schema.to_json(payload, &mut self.json);
         decoded.map_err(|error| format!("its {name} does not match the schema {key}: {error}"))?;
+        if let Some(expected) = &self.expected {
+            let (schema, all) = (&registered.schema, &mut self.compared);
+            let message = schema.message_of(payload).map_err(|error| error.to_string())?;
+            let known = all.iter().position(|it| Arc::ptr_eq(&it.0, schema) && it.1 == message);
+            let at = known.unwrap_or_else(|| {
+                if all.len() >= KNOWN_MAX {
+                    all.clear();
+                }
+                all.push((schema.clone(), message, expected.compare(schema, message)));
+                all.len() - 1
+            });
+            let checked = all[at].2.check(schema, registered.id, payload);
+            checked.map_err(|reason| format!("its {name}: {reason}"))?;
+        }
         if self.form == Form::Json {
             return Ok(Some(&self.json));
         }

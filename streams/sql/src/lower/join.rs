@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use vltava_schemas::{ReaderVersion, Schema};
 use vltava_streams::{
-    Borrowed, Buffer, Event, JoinWindow, Raw, Reject, Table, decoded, fail_record, json, nullable,
-    raw,
+    Borrowed, Buffer, Event, JoinWindow, Raw, Reject, Side, Table, decoded, fail_record, json,
+    nullable, raw,
 };
 
 use super::bytes::{RowFormat, read_list, read_pair, write_pair, write_part};
@@ -13,7 +14,8 @@ use super::reader::{Layout, Matched, Pairs, Parts};
 use super::{Branch, Lowering, Records, checked, prune};
 use crate::error::Span;
 use crate::expr::Program;
-use crate::plan::tree::{Join, JoinMethod, Key, KeyForm, Reading, Slot, Slots, Source};
+use crate::plan::has_open_type;
+use crate::plan::tree::{Join, JoinMethod, Key, KeyForm, Member, Reading, Slot, Slots, Source};
 use crate::value::{Failure, read_key};
 
 /// The most rows of a table that have the same values in the columns by which a stream looks them up.
@@ -51,7 +53,14 @@ impl Lowering<'_> {
         if let Some((topic, parts)) = self.whole_table(join, &needed[1]) {
             self.at(span);
             self.keep(&join.store, &[]);
-            let table = self.app.stream(topic, (raw(), decoded(nullable(json())))).into_table(name);
+            // The store has only the JSON of each row, with the names of its own version.
+            let version = parts.version().map(|it| ReaderVersion {
+                resolves_names: false,
+                loses_branches: true,
+                ..it
+            });
+            let rows = self.app.stream(topic, (raw(), decoded(nullable(json()))));
+            let table = rows.expecting(Side::Value, version).into_table(name);
             return (look_up(records, table, join, is_read_first), left, Matched::Json(parts));
         }
         let (mut rows, format) = self.rows(&join.right, &needed[1], NullKeys::Drop);
@@ -81,7 +90,16 @@ impl Lowering<'_> {
         let is_plain = prune(self.tree, &right.node.ops, &mut needed).is_empty();
         let parts = Parts::new(Some(topic), *record, &self.tree.columns, &needed);
         let is_in_place = right.repartition.is_none() && right.rows.is_none();
-        (is_plain && is_in_place && parts.are_in_table()).then_some((topic, parts))
+        // A union that is copied needs its branches. An older statement keeps its store.
+        let is_open = |slot: Slot| self.tree.columns[slot].ty.as_deref().is_none_or(has_open_type);
+        let reads_union = parts.reads_all()
+            || parts.object.iter().any(|(_, fields)| fields.iter().any(|(_, slot)| is_open(slot)));
+        let needs_branches = reads_union
+            && !self.tree.output.takes_first_branch
+            && parts.schema.as_deref().is_some_and(Schema::has_unions)
+            && parts.others.iter().any(|it| it.0 == Member::Branches);
+        (is_plain && is_in_place && !needs_branches && parts.are_in_table())
+            .then_some((topic, parts))
     }
 
     /// Two streams within a window, or else two tables.

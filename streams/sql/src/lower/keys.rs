@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use vltava_schemas::{Branches, DataError, MessageId, SchemaType};
+use vltava_schemas::{Branches, DataError, MessageId, ReaderVersion, SchemaType};
 use vltava_streams::{Encoded, Encoder, RawRecord, Schemas, Side};
 
 use super::reader::{Layout, Reader};
-use crate::plan::tree::{KeyTarget, Output, Slot};
+use crate::plan::tree::{KeyTarget, Member, Output, Slot, Slots, Tree};
 use crate::value::{Arena, Failure};
 
 /// An [exact key](crate::plan::tree::Member::ExactKey), as JSON: whether its text may replace it, its types,
@@ -51,6 +51,28 @@ impl Reader {
         let exact: Exact = (is_plain, names, String::from_utf8(json).map_err(Failure::new)?);
         Ok(Some((slot, arena.text(&serde_json::to_string(&exact).map_err(Failure::new)?))))
     }
+}
+
+/// What the keys of other versions are compared with, if the keys of `record` can reach a schema.
+pub(super) fn key_version(
+    tree: &Tree,
+    record: Slot,
+    (is_table, has_exact): (bool, bool),
+    needed: &Slots,
+) -> Option<ReaderVersion> {
+    let column = &tree.columns[record];
+    let needs =
+        |member: Member| column.members.iter().any(|it| it.0 == member && needed.contains(&it.1));
+    let is_used = needs(Member::Key) || is_table && tree.output.table.is_some();
+    Some(ReaderVersion {
+        schema: column.key_schema.clone().filter(|_| is_used)?,
+        target: Some(column.key_target.as_ref()?.schema.clone()),
+        named: Vec::new(),
+        reads_all: true,
+        // The text of a key with one field has no name, and the encoder rejects any other unknown name.
+        resolves_names: true,
+        loses_branches: !has_exact,
+    })
 }
 
 /// The key of a result's record, from its text and its [`Exact`] key.

@@ -312,6 +312,22 @@ fn row_of_a_looked_up_table_never_becomes_a_message_with_the_same_fields() {
 }
 
 #[test]
+fn row_of_a_looked_up_table_keeps_its_branch() {
+    let (source, target) = (with_field(r#"["string","bytes"]"#), with_field(r#""string""#));
+    for (branch, expected) in [(0, (1, 0)), (2, (0, 1))] {
+        let mut cluster = cluster(SchemaType::Avro, [source.as_str(), target.as_str()], &[]);
+        cluster.send(
+            "a",
+            TestRecord::new("k", [&wire::prefix(1)[..], &[branch, 2, b'a'][..]].concat()),
+        );
+        cluster.send("s", TestRecord::new("k", "{}"));
+        let (values, reasons) =
+            run(&cluster, "", "SELECT t.w FROM s JOIN TABLE(a) AS t ON t._key = s._key");
+        assert_eq!((values.len(), reasons.len()), expected, "{reasons:?}");
+    }
+}
+
+#[test]
 fn other_message_in_a_table_that_is_looked_up_is_rejected() {
     let mut cluster = cluster(SchemaType::Protobuf, [SHOP; 2], &[]);
     cluster.send("a", TestRecord::new("k", [&wire::prefix(1)[..], ORDER].concat()));

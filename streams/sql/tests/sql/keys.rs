@@ -306,6 +306,39 @@ fn branch_that_only_one_version_has_does_not_become_another_one() {
 }
 
 #[test]
+fn key_of_a_version_that_would_change_it_is_rejected() {
+    for (theirs, expected) in [(r#""bytes""#, (0, 1)), (r#""string""#, (1, 0))] {
+        let mut cluster = Cluster::default();
+        cluster.register("a-key", SchemaType::Avro, r#""string""#);
+        cluster.register("b-key", SchemaType::Avro, r#""string""#);
+        cluster.register("other", SchemaType::Avro, theirs);
+        let key = encoded(&cluster, b"\x06abc");
+        cluster.send("a", TestRecord::new(key, "{}"));
+        for query in ["SELECT * FROM a", "SELECT * FROM TABLE(a)"] {
+            assert_eq!(counts(&cluster, query), expected, "{query}: {theirs}");
+        }
+    }
+}
+
+#[test]
+fn looked_up_row_of_a_version_that_would_change_it_is_rejected() {
+    let own = with_field(r#""string""#);
+    let cases: [(String, &[u8], usize); 4] = [
+        (with_field(r#""bytes""#), b"\x02a", 1),
+        (own.replace(r#""w""#, r#""v","aliases":["w"]"#), b"\x02a", 1),
+        (with_field(r#"["string","bytes"]"#), b"\x02\x02a", 1),
+        (with_field(r#"["string","bytes"]"#), b"\0\x02a", 0),
+    ];
+    for (theirs, payload, failed) in cases {
+        let versions = [own.as_str(), theirs.as_str(), own.as_str()];
+        let mut cluster = with_version(SchemaType::Avro, versions, payload);
+        cluster.create("s");
+        let query = "SELECT t.w FROM s JOIN TABLE(a) AS t ON t._key = s._key";
+        assert_eq!(counts(&cluster, query), (0, failed), "{theirs}");
+    }
+}
+
+#[test]
 fn number_in_a_key_of_json_schema_does_not_become_a_string() {
     check_key(SchemaType::Json, r#"{"type":["string","integer"]}"#, b"5");
 }
