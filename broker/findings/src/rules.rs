@@ -313,8 +313,8 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
                  intact, so never on a single broker: there, move its readers past it, or restore a \
                  backup. Compacted records and the cluster's metadata need a replica without any damage, \
                  and so do all records before cluster version 6. If no node has intact metadata, first \
-                 read \"Damaged metadata\" in docs/operate/troubleshooting.md: a restart can then be \
-                 irreversible. Check the kernel log for disk errors:",
+                 read \"Damaged metadata\" in docs/operate/troubleshooting.md: a restarted node then \
+                 needs a repair by hand. Check the kernel log for disk errors:",
                 kernel_log,
             ),
         ),

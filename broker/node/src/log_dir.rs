@@ -136,6 +136,9 @@ pub struct LogDir {
     /// Replicas that had damaged records before the start, or were out of service and have opened without
     /// verification, and that the scrubber has not scanned since.
     pub suspects: Mutex<BTreeSet<ReplicaId>>,
+    /// The replica of the metadata that this start has found damaged. Not stored, because an operator may
+    /// repair its files.
+    pub damaged_controller: Mutex<Option<ReplicaId>>,
     /// Replicas that were out of service at the last stop, and the batch at which their verification
     /// continues.
     fenced: Mutex<BTreeMap<ReplicaId, LogIndex>>,
@@ -209,6 +212,7 @@ impl LogDir {
             flush_failure: Mutex::default(),
             lost_producers: Mutex::default(),
             suspects: Mutex::default(),
+            damaged_controller: Mutex::default(),
             fenced: Mutex::default(),
             boot_id,
             saved_epoch: AtomicU64::new(0),

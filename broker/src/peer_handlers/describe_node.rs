@@ -3,6 +3,7 @@
 use vltava_metadata::ClusterVersion;
 use vltava_node::peers::messages::{DescribeNode, NodeDescription};
 use vltava_node::peers::request::PeerRefusal;
+use vltava_storage::node::MetadataReplica;
 
 use super::PeerContext;
 
@@ -11,7 +12,12 @@ pub(super) async fn handle(
     _: DescribeNode,
 ) -> Result<NodeDescription, PeerRefusal> {
     let log_dir = cx.service.partitions.log_dir();
-    let node = log_dir.node();
+    let mut node = log_dir.node();
+    // A recovery of the metadata must not wait for the report of a damaged replica.
+    let damaged = *log_dir.damaged_controller.lock();
+    if let Some(own) = node.controllers.iter_mut().find(|it| Some(it.replica) == damaged) {
+        own.replica = MetadataReplica::LOST;
+    }
     let is_founding = node.cluster_id.is_empty();
     Ok(NodeDescription {
         version: if is_founding {

@@ -184,6 +184,10 @@ fn node_tls(config: &BrokerConfig) -> Result<Option<NodeTls>, StartError> {
 
 /// Finds the cluster, and opens this node's replica of group 0. If the replica is damaged, the node gets a
 /// new one from the others.
+///
+/// **Invariant:** the node gives up a damaged replica only once the others have a leader, because it may be
+/// the last one. Until then, the replica takes no part in Raft, as if the node were down, and the next start
+/// tries it again.
 pub(super) async fn take_part(
     partitions: &Arc<Partitions>,
     peers: &Arc<Peers>,
@@ -224,7 +228,13 @@ pub(super) async fn take_part(
                 damage.to_string()
             }
         };
-        tracing::error!(damage, "this node's metadata is damaged; fetching it from other nodes");
+        tracing::error!(
+            damage,
+            "this node's metadata is damaged; fetching it from other nodes. If none has it intact, follow \
+             \"Damaged metadata\" in docs/operate/troubleshooting.md"
+        );
+        *log_dir.damaged_controller.lock() = Some(replica);
+        founding::await_controller(peers, &log_dir.node(), &flags.cluster, address, stage).await?;
         log_dir.lose_controller();
         lost = Some(replica);
     }

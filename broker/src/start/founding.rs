@@ -77,19 +77,10 @@ pub(super) async fn find(
 ) -> Result<Cluster, StartError> {
     stage.set("looking for the other nodes");
     if !node.cluster_id.is_empty() {
-        let controllers = known_controllers(node, address);
-        let is_own = |it: &&MetadataReplica| it.directory_id == node.directory_id;
-        if controllers.iter().find(is_own).is_some_and(|own| own.replica == MetadataReplica::LOST) {
-            let others = controllers.iter().filter(|it| !is_own(it)).map(|it| it.address.as_str());
-            let mut others: Vec<_> = others.collect();
-            // They may have moved.
-            for (other, configured) in &flags.peers {
-                if other.0 != node.node_id && !others.contains(&configured.as_str()) {
-                    others.push(configured);
-                }
-            }
-            return join(peers, node, &others, address, stage).await;
+        if has_lost_replica(node) {
+            return join(peers, node, &other_addresses(node, flags), address, stage).await;
         }
+        let controllers = known_controllers(node, address);
         let (is_founder, version) = (node.is_founder, ClusterVersion::FIRST);
         return Ok(Cluster { id: node.cluster_id.clone(), controllers, is_founder, version });
     }
@@ -158,6 +149,35 @@ pub(super) async fn find(
         pause = (pause * 2).min(ROUND_PAUSE_MAX);
     }
     unreachable!("the rounds do not end")
+}
+
+/// Waits until the other nodes have a leader of the metadata. This changes nothing for a member that has not
+/// given up its replica: its request to join only returns the members.
+pub(super) async fn await_controller(
+    peers: &Peers,
+    node: &NodeState,
+    flags: &ClusterFlags,
+    address: &str,
+    stage: &Stage,
+) -> Result<(), StartError> {
+    join(peers, node, &other_addresses(node, flags), address, stage).await.map(drop)
+}
+
+/// Whether this node has given up its replica of the metadata.
+fn has_lost_replica(node: &NodeState) -> bool {
+    own_replica(node, &node.controllers) == Some(MetadataReplica::LOST)
+}
+
+/// The stored addresses of the other members, and those in `--peers`, because they may have moved.
+fn other_addresses<'a>(node: &'a NodeState, flags: &'a ClusterFlags) -> Vec<&'a str> {
+    let others = node.controllers.iter().filter(|it| it.directory_id != node.directory_id);
+    let mut addresses: Vec<&str> = others.map(|it| it.address.as_str()).collect();
+    for (other, configured) in &flags.peers {
+        if other.0 != node.node_id && !addresses.contains(&configured.as_str()) {
+            addresses.push(configured);
+        }
+    }
+    addresses
 }
 
 /// How the cluster has excluded a node while it was down.
@@ -300,7 +320,8 @@ fn id_of(founders: &[MetadataReplica]) -> String {
 /// The advice for a node that cannot be admitted, because the metadata cannot be changed.
 const NO_LEADER: &str = "If this persists, the cluster's metadata has no leader: start the other nodes with \
                          their disks. If most of them have lost their disks permanently, or have damaged \
-                         metadata, run `vltava cluster recover --metadata` on an intact node for a plan";
+                         metadata, run `vltava cluster recover --metadata` on an intact node for a plan. If \
+                         no node is intact, follow \"Damaged metadata\" in docs/operate/troubleshooting.md";
 
 /// Asks these members in turn for admission, until one of them agrees. They may include this node, which
 /// refuses like any other that has no cluster yet.
@@ -318,8 +339,7 @@ async fn join(
         node: NodeId(node.node_id),
         directory_id: node.directory_id.clone(),
         address: address.to_owned(),
-        // A node that already has a cluster only asks if it has lost its replica.
-        has_lost: !node.cluster_id.is_empty(),
+        has_lost: has_lost_replica(node),
         newest: ClusterVersion::newest(),
     };
     // The last failure of each member, and when it first occurred.

@@ -66,6 +66,7 @@ fn add_without_load(suite: &mut Suite) {
     suite.add(recovery::empty_volume_costs_no_partition_with_a_single_replica).takes(20, 15);
     suite.add(recovery::nodes_rejoin_after_their_loss_was_accepted).takes(8, 20);
     suite.add(recovery::recovery_of_the_metadata_loses_no_record_of_a_topic).takes(8, 20);
+    suite.add(recovery::repaired_metadata_counts_after_all_nodes_found_damage).takes(20, 15);
     suite.add(recovery::partition_continues_from_the_intact_part_of_a_damaged_log).takes(20, 15);
     suite.add(recovery::intact_part_of_a_fenced_leader_counts_after_a_restart).takes(20, 15);
     suite.add(recovery::offsets_and_ids_are_not_reused_after_a_loss).takes(8, 20);

@@ -188,6 +188,39 @@ pub(crate) fn recovery_of_the_metadata_loses_no_record_of_a_topic() -> Tested {
     })
 }
 
+/// All nodes start with damaged metadata. They keep it, so the cluster continues once a majority is repaired.
+pub(crate) fn repaired_metadata_counts_after_all_nodes_found_damage() -> Tested {
+    let mut cluster = Cluster::start(BINARY, NODES)?;
+    let topic = filled_topic(&cluster, 1)?;
+    for node in 1..=NODES {
+        cluster.node(node).terminate()?;
+        flip_metadata(cluster.node(node).data_dir())?;
+    }
+    for node in 1..=NODES {
+        cluster.node(node).restart_until_logged("cannot join the cluster yet")?;
+    }
+    let repair = |cluster: &mut Cluster, node: usize| -> Tested {
+        cluster.node(node).kill9()?;
+        cluster.node(node).damage(b"{\"kluster\"", b"{\"Cluster\"").map(drop)
+    };
+    repair(&mut cluster, 1)?;
+    cluster.node(1).restart_until_logged("cannot register yet")?;
+    // A single repaired copy would suffice for a recovery.
+    let first = cluster.node(1).bootstrap().to_owned();
+    cluster.await_that(|_| {
+        Ok(recover_at(&first, &["--metadata"])?.contains("out of service").then_some(()))
+    })?;
+
+    repair(&mut cluster, 2)?;
+    cluster.restart(&[1, 2])?;
+    cluster.node(3).restart()?;
+    cluster.await_in_sync(&topic, NODES)?;
+    cluster.await_that(|cluster| is_whole(cluster, &topic, 1))?;
+    let next = cluster.await_that(|it| write(&it.bootstrap(), &topic, 0).map(Some))?;
+    assert!(next < AFTER_A_LOSS, "{next}");
+    Ok(())
+}
+
 /// One replica has lost its segment, one is damaged in its last record, and the third lacks most records. The
 /// partition continues from the intact part of the second, but only by a plan, and no log is deleted.
 pub(crate) fn partition_continues_from_the_intact_part_of_a_damaged_log() -> Tested {
