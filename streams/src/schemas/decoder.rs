@@ -5,7 +5,7 @@ use std::sync::Arc;
 use vltava_protocol::ids::Offset;
 use vltava_protocol::record::record::Headers;
 use vltava_schemas::wire::{self, WireError};
-use vltava_schemas::{Changes, MessageId, ReaderVersion, Schema};
+use vltava_schemas::{Changes, MessageId, ReaderVersion, Schema, SchemaType};
 
 use super::encoded::{Encoded, Side};
 use super::{KNOWN_MAX, Known, Schemas, header, without};
@@ -161,9 +161,10 @@ impl Part {
             return Ok(Some(&self.json));
         }
         let whole = Json::lazy(&self.json).map_err(|error| format!("its {name}: {error}"))?;
-        // Another message must not lose its other fields.
+        // Another message must not lose its other fields, and neither must an object of JSON Schema.
         let is_only = |field: &&String| {
-            registered.schema.message_of(payload) == Ok(MessageId::FIRST)
+            registered.schema.schema_type() != SchemaType::Json
+                && registered.schema.message_of(payload) == Ok(MessageId::FIRST)
                 || whole.fields().all(|(name, _)| name == **field)
         };
         let value =

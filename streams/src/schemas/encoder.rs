@@ -245,6 +245,14 @@ impl Encoder {
             Some([only]) if only.ty == Type::Any && !text.starts_with('{') => {
                 return self.lost_text(text, Some(&only.name), known, out);
             }
+            // An object of JSON Schema with undeclared fields has its whole JSON as its text.
+            Some([only])
+                if is_string(&only.ty)
+                    && text.starts_with('{')
+                    && self.json(text.as_bytes(), &mut Vec::new()).is_ok() =>
+            {
+                return Err(DataError::new("fits both the whole record and its only field"));
+            }
             Some(_) => {}
         }
         let Some(columns) = &self.columns else {

@@ -344,6 +344,14 @@ fn number_in_a_key_of_json_schema_does_not_become_a_string() {
 }
 
 #[test]
+fn key_of_json_schema_keeps_its_undeclared_fields() {
+    for (ty, id) in [("integer", "5"), ("string", r#""a""#)] {
+        let schema = format!(r#"{{"type":"object","properties":{{"id":{{"type":"{ty}"}}}}}}"#);
+        check_key(SchemaType::Json, &schema, format!(r#"{{"id":{id},"more":1}}"#).as_bytes());
+    }
+}
+
+#[test]
 fn record_whose_branch_is_lost_does_not_become_the_only_one_of_the_target() {
     let (credit, debit) = (TYPES[5].0, TYPES[6].0);
     let (optional, fee) = (format!(r#"["null",{credit}]"#), debit.replace(r#""n""#, r#""fee""#));
