@@ -34,7 +34,7 @@ pub struct SqlCatalog {
     schemas: Arc<Mutex<BTreeMap<String, SchemaLookup>>>,
     /// Whether this is the catalog of a stored statement, whose schemas are fixed.
     is_stored: bool,
-    /// Whether that statement has the [`FIRST_DIALECT`].
+    /// Whether the statement has the [`FIRST_DIALECT`].
     has_first_dialect: bool,
 }
 
@@ -110,6 +110,11 @@ impl Catalog for SqlCatalog {
 }
 
 impl SqlCatalog {
+    /// Returns the catalog for a new statement that is bound in this version of the dialect.
+    pub(super) fn in_dialect(self, dialect: u16) -> Self {
+        Self { has_first_dialect: dialect == FIRST_DIALECT, ..self }
+    }
+
     /// Returns the catalog of a stored statement, with the schemas and partition counts stored for it.
     pub(super) async fn of_stored(access: Access, statement: &Statement) -> Result<Self, NoSchema> {
         let mut schemas = BTreeMap::new();

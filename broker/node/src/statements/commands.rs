@@ -118,7 +118,7 @@ impl Access {
         self.require(Operation::AlterConfigs, name)?;
         let owner = self.owner_setting();
         let image = node.controller.newest_image().await.map_err(|it| refused(it, name.span))?;
-        let plan = self.bind(create).await?;
+        let plan = self.bind(create, DIALECT).await?;
         if let Some(span) = plan.names_types().filter(|_| image.version < ClusterVersion::V6) {
             let message =
                 "a pipeline needs cluster version 6 for this, because release 1.0 cannot run it";
@@ -143,7 +143,7 @@ impl Access {
             self.require(Operation::Delete, name)?;
             let fence = old.fence(&name.text);
             new.mode = if create.rebuild { Mode::Rebuild(fence) } else { Mode::Replace(fence) };
-            preview = Some(self.preview(create, old, &plan).await?);
+            preview = Some(self.preview(create, old, &plan, new.dialect).await?);
         }
         let refusal = |error| match &error {
             ControlError::Statement(Refusal::Cycle(topic) | Refusal::Internal(topic)) => {
@@ -234,8 +234,8 @@ impl Access {
         Ok(true)
     }
 
-    async fn bind(&self, create: &CreatePipeline) -> Result<Plan, StatementError> {
-        let catalog = self.sql_catalog();
+    async fn bind(&self, create: &CreatePipeline, dialect: u16) -> Result<Plan, StatementError> {
+        let catalog = self.sql_catalog().in_dialect(dialect);
         loop {
             let (shared, tree) = (catalog.clone(), create.clone());
             let plan = blocking(move || Plan::of_pipeline(&tree, &shared)).await?;
@@ -295,11 +295,12 @@ impl Access {
         create: &CreatePipeline,
         old: &Arc<Statement>,
         plan: &Plan,
+        dialect: u16,
     ) -> Result<Preview, StatementError> {
         let (effect, mut notes) = if create.rebuild {
             (Effect::Rebuilds, rebuild_notes(create, old, plan)?)
         } else {
-            self.continuation(create, old, plan).await?
+            self.continuation(create, old, plan, dialect).await?
         };
         let (owner, caller) = (old.owner_name(), self.caller().principal.to_string());
         if owner != caller {
@@ -315,6 +316,7 @@ impl Access {
         create: &CreatePipeline,
         old: &Arc<Statement>,
         plan: &Plan,
+        dialect: u16,
     ) -> Result<(Effect, Vec<String>), StatementError> {
         let Name { text: name, span } = &create.name;
         let missing = self.metadata().missing_secret(&old.uses);
@@ -325,7 +327,10 @@ impl Access {
             Err(NoSchema::Unavailable(reason)) => return Err(StatementError::Failed(reason)),
             catalog => catalog.ok(),
         };
-        let (stored, new) = (old.clone(), plan.clone());
+        // The stores depend on the dialect in which the new statement will run.
+        let new =
+            if dialect == DIALECT { plan.clone() } else { self.bind(create, dialect).await? };
+        let stored = old.clone();
         let compared = blocking(move || {
             // The cause may name a topic that the caller may not see.
             let old = catalog.and_then(|catalog| bind_stored(&catalog, &stored).ok());
