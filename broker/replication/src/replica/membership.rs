@@ -34,6 +34,9 @@ pub enum MembershipChange {
 /// learner has reached `caught_up`, a single joint step promotes them all and removes the replicas
 /// that must leave. No replica leaves before a majority of the target has caught up, because the
 /// group could not commit without it.
+///
+/// If no learner is promoted, a leader that must leave lets its successor remove the others. The successor
+/// may turn out to be damaged, and its replacement needs them.
 pub(super) fn next_change(
     own: ReplicaId,
     current: &Membership,
@@ -73,13 +76,13 @@ pub(super) fn next_change(
     if !leaving.is_empty() && 2 * ready <= target.len() {
         return None;
     }
-    let promotions = promoted.iter().map(|id| (*id, MemberRole::Voter));
-    let changes: Vec<_> = promotions.chain(leaving).collect();
-    if changes.is_empty() && !target.contains(&own) {
+    if promoted.is_empty() && !target.contains(&own) {
         let voters =
             current.voters.iter().filter(|id| target.contains(id) && transferees.contains(id));
         return voters.copied().find(has_caught_up).map(MembershipChange::Transfer);
     }
+    let promotions = promoted.iter().map(|id| (*id, MemberRole::Voter));
+    let changes: Vec<_> = promotions.chain(leaving).collect();
     (!changes.is_empty()).then_some(MembershipChange::Roles(changes))
 }
 
@@ -129,6 +132,12 @@ mod tests {
         assert_eq!(check(&[1, 2, 3], &[4], &[4, 2], &[]), "+4 -3");
         assert_eq!(check(&[1, 2, 4], &[], &[4, 2], &[2]), "to 4");
         assert_eq!(check(&[1, 2], &[], &[2], &[2]), "wait");
+    }
+
+    #[test]
+    fn leaving_leader_lets_its_successor_remove_the_others() {
+        assert_eq!(check(&[1, 2, 3], &[], &[2], &[]), "to 2");
+        assert_eq!(check(&[2, 1, 3], &[], &[2], &[]), "-1 -3");
     }
 
     #[test]
