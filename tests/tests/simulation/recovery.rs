@@ -16,6 +16,11 @@ const REGRESSION_SEEDS: &[u64] = &[
     138_411_543_536_838,
     // The source of a replacement has restarted, and is damaged after the commit that it knows.
     37_740_911_286_950,
+    // The metadata forgets that one of two replicas was replaced, and its volume returns. Then the other one
+    // has an empty directory, or, in the last seed, is damaged.
+    86_495_667_794_101,
+    86_495_667_795_637,
+    86_495_667_795_853,
 ];
 
 /// What must have happened at least once across all seeds.

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use vltava_protocol::ids::Offset;
+use vltava_protocol::ids::{NodeId, Offset};
 use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::log::OFFSETS_SKIPPED;
@@ -82,6 +82,26 @@ impl MetadataImage {
         self.unknown_ids.iter().any(|ids| replica.0 < ids.start)
     }
 
+    /// Whether `other` may have acknowledged records without `own`, although both vote in a group of two as
+    /// far as `own` knows. Lost records may have replaced `own`, and its directory may have returned since.
+    pub fn may_have_continued_alone(&self, other: ReplicaId, own: ReplicaId) -> bool {
+        self.predates_loss(other) && self.predates_loss(own)
+    }
+
+    /// Whether the replica on the node `own` has all records of its group of two, and the `other` voter is
+    /// gone for good. A replica that only lost metadata knew may be alive.
+    pub fn may_drop_voter(
+        &self,
+        partition: &PartitionImage,
+        own: NodeId,
+        other: ReplicaId,
+    ) -> bool {
+        let is_current = |own: ReplicaId| !self.may_have_continued_alone(other, own);
+        self.has_left(partition, other)
+            && !self.has_forgotten(other)
+            && partition.replica_on(own).is_some_and(is_current)
+    }
+
     /// Keeps the next replica id above all that were ever assigned.
     pub(super) fn take_replica_ids(&mut self, partitions: &[PartitionImage]) {
         let ids = partitions.iter().flat_map(|partition| &partition.replicas);
@@ -123,6 +143,21 @@ mod tests {
         assert!(is_loss_between(ReplicaId(3), ReplicaId(image.next_controller_id)));
         let lost = ReplicaId(replica + 5);
         assert!(image.has_forgotten(lost) && !image.has_deleted(lost), "its files stay");
+    }
+
+    #[test]
+    fn last_of_two_replicas_drops_no_voter_if_both_predate_a_loss() {
+        let (old, gone, node) = (ReplicaId(1000), ReplicaId(1001), NodeId(1));
+        let with = |own| PartitionImage::new(vec![(own, node)]);
+        let mut image = MetadataImage { next_replica_id: 1002, ..MetadataImage::default() };
+        assert!(image.may_drop_voter(&with(old), node, gone));
+        image.reach(next_after_loss(image.applied));
+        assert!(!image.may_drop_voter(&with(old), node, gone));
+        let new = ReplicaId(image.next_replica_id);
+        image.next_replica_id += 1;
+        assert!(image.may_drop_voter(&with(new), node, gone));
+        assert!(image.may_drop_voter(&with(old), node, new));
+        assert!(!image.may_drop_voter(&with(new), node, ReplicaId(1002)), "it is forgotten");
     }
 
     #[test]

@@ -153,7 +153,7 @@ impl Controller {
             for (index, partition) in (0..).zip(&topic.partitions) {
                 let leader = self.peers.leaders.get(topic.id, PartitionIndex(index));
                 let leader = leader.map(|it| it.node).filter(|it| self.peers.is_alive(*it));
-                if may_need(partition, node, leader, complete_partners) {
+                if may_need(image, partition, node, leader, complete_partners) {
                     needing.push((&topic.name, index));
                 }
             }
@@ -214,6 +214,7 @@ impl Controller {
 /// Whether the replica on `node` may have acknowledged records that no other one has. A live `leader` has all
 /// of them. A partner must be complete even if it leads, which it does until it notices that it is alone.
 pub fn may_need(
+    image: &MetadataImage,
     partition: &PartitionImage,
     node: NodeId,
     leader: Option<NodeId>,
@@ -222,10 +223,12 @@ pub fn may_need(
     if planted(Bug::EmptyDirectoryAdmitted) {
         return false;
     }
+    let Some(replica) = partition.replica_on(node) else { return false };
     let is_led = leader.is_some_and(|it| it != node && partition.replica_on(it).is_some());
-    let has_other_copy = partner_of(partition, node)
-        .map_or(is_led, |(partner, _)| complete_partners.contains(&partner));
-    partition.replica_on(node).is_some() && !has_other_copy
+    let has_other_copy = partner_of(partition, node).map_or(is_led, |(partner, _)| {
+        complete_partners.contains(&partner) && !image.may_have_continued_alone(replica, partner)
+    });
+    !has_other_copy
 }
 
 /// The other one of exactly two replicas. It cannot lead alone, but has all records if it votes.
@@ -277,8 +280,17 @@ mod tests {
             (on(&[1, 2, 3]), None, true, true),
         ] {
             let complete = is_second_complete.then_some(ReplicaId(2)).into_iter().collect();
-            let is_needed = may_need(&partition, NodeId(1), leader.map(NodeId), &complete);
+            let image = MetadataImage::default();
+            let is_needed = may_need(&image, &partition, NodeId(1), leader.map(NodeId), &complete);
             assert_eq!(is_needed, expected, "{partition:?}, led by {leader:?}");
         }
+    }
+
+    #[test]
+    fn disk_is_needed_if_lost_metadata_may_have_replaced_the_partner() {
+        let pair = PartitionImage::new(vec![(ReplicaId(1), NodeId(1)), (ReplicaId(2), NodeId(2))]);
+        let mut image = MetadataImage::default();
+        image.reach(vltava_storage::log::next_after_loss(image.applied));
+        assert!(may_need(&image, &pair, NodeId(1), None, &BTreeSet::from([ReplicaId(2)])));
     }
 }

@@ -152,10 +152,8 @@ impl Controller {
                 }
                 let Some(local) = self.partitions.get_by_id(topic.id, index) else { continue };
                 if partition.target.len() == 2 {
-                    // A replica that only lost metadata knew may be alive.
-                    local.drop_lost_voter(|id| {
-                        image.has_left(partition, id) && !image.has_forgotten(id)
-                    });
+                    let own = self.peers.own_id();
+                    local.drop_lost_voter(|id| image.may_drop_voter(partition, own, id));
                 }
                 if local.is_move_stalled() {
                     self.note_failure(

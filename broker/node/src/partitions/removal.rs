@@ -83,7 +83,11 @@ impl Evidence {
         let is_deleted = self.deleted_topics.contains(&key.0)
             && image.topic_by_id(key.0).is_none()
             && !image.has_forgotten(replica);
-        has_moved || is_deleted || self.repaired.contains(&replica)
+        // The other one of two replicas may be outdated, if lost metadata had replaced it.
+        let partition = image.topic_by_id(key.0).and_then(|topic| topic.partition(key.1));
+        let may_be_ahead =
+            partition.is_some_and(|it| it.replicas.len() == 2) && image.predates_loss(replica);
+        has_moved || is_deleted || (self.repaired.contains(&replica) && !may_be_ahead)
     }
 }
 
@@ -264,6 +268,19 @@ mod tests {
         let (mut image, mut evidence) = (MetadataImage::default(), Evidence::default());
         image.reach(next_after_loss(Offset(5)));
         evidence.learn(NodeId(1), &image, &MetadataRecord::TopicDeleted { id: KEY.0 });
+        assert!(!evidence.allows_deletion(&image, OWN, KEY));
+    }
+
+    #[test]
+    fn repaired_one_of_two_replicas_is_not_deleted_if_it_predates_a_loss() {
+        let mut image = MetadataImage::default();
+        let partitions = vec![vec![(1002, 1), (1001, 2)]];
+        let config = BTreeMap::new();
+        let topic = MetadataRecord::Topic { name: "t".into(), id: KEY.0, partitions, config };
+        image.apply(image.applied, topic).unwrap();
+        let mut evidence = Evidence { repaired: vec![OWN], ..Evidence::default() };
+        assert!(evidence.allows_deletion(&image, OWN, KEY));
+        image.reach(next_after_loss(image.applied));
         assert!(!evidence.allows_deletion(&image, OWN, KEY));
     }
 

@@ -14,7 +14,7 @@ use vltava_storage::ids::ReplicaId;
 use vltava_storage::recovery::repair::Offered;
 
 use super::metadata::{KEY, NODES, TOPIC, partition_of};
-use super::node::{Broker, Machine};
+use super::node::Broker;
 use super::{ELECTION_TICKS, Simulation};
 use crate::checker::Violation;
 
@@ -29,9 +29,9 @@ impl Simulation {
         let partition = partition_of(image);
         let Some(leader) = self.leader().and_then(|at| self.machines[at].replica()) else {
             if partition.target.len() == 2 {
-                let is_gone = |id: ReplicaId| image.has_deleted(id);
-                for (replica, output) in self.machines.iter_mut().filter_map(Machine::replica_mut) {
-                    replica.drop_lost_voter(is_gone, output);
+                for (own, machine) in NODES.into_iter().zip(&mut self.machines) {
+                    let Some((replica, output)) = machine.replica_mut() else { continue };
+                    replica.drop_lost_voter(|id| image.may_drop_voter(partition, own, id), output);
                 }
             }
             return;
@@ -57,7 +57,8 @@ impl Simulation {
             let complete = self.members().filter(|it| it.verdict() == Verdict::Intact);
             let complete: BTreeSet<_> = complete.filter_map(|it| it.assigned).collect();
             let leader = self.leader().map(|at| NODES[at]);
-            if may_need(partition_of(&self.metadata.image), node, leader, &complete) {
+            let image = &self.metadata.image;
+            if may_need(image, partition_of(image), node, leader, &complete) {
                 self.coverage.hit("empty directory waits");
             } else {
                 self.coverage.hit("empty directory admitted");
