@@ -216,6 +216,7 @@ const REGISTRY_ROUTES: &[Route] = &[
     (Rest, "GET /subjects/{subject}/versions/{version}", "", ""),
     (Rest, "GET /subjects/{subject}/versions/{version}/referencedby", "", ""),
     (Rest, "GET /subjects/{subject}/versions/{version}/schema", "", ""),
+    (Rest, "GET /v1/metadata/deployment", "", ""),
     (Rest, "GET /v1/metadata/id", "", ""),
     (Rest, "GET /v1/metadata/version", "", ""),
     (Rest, "DELETE /config", "", ""),
