@@ -228,6 +228,11 @@ impl PartitionImage {
         !self.adding.is_empty() || self.replicas.len() > self.target.len()
     }
 
+    /// Whether the current move fills a new replica, and so reads all records.
+    pub fn fills_replica(&self) -> bool {
+        self.adding.iter().any(|it| self.target.contains(it))
+    }
+
     /// The replica on a node.
     pub fn replica_on(&self, node: NodeId) -> Option<ReplicaId> {
         self.replicas.iter().find(|(_, host)| *host == node).map(|(replica, _)| *replica)

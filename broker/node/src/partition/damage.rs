@@ -69,7 +69,7 @@ impl Integrity {
     /// Notes which replicas may leave only after a verification. A move that fills a replica has read all
     /// records, and a replica that `image` lacks has none that could still be used.
     pub(super) fn follow(&mut self, image: &PartitionImage) {
-        let fills = image.adding.iter().any(|it| image.target.contains(it));
+        let fills = image.fills_replica();
         let all = image.replicas.iter().map(|(replica, _)| *replica);
         self.unread_leavers = all.filter(|it| !fills && !image.target.contains(it)).collect();
     }
@@ -197,7 +197,8 @@ impl Partition {
     }
 
     /// Whether the move would keep only replicas with known damage, and remove one that may still refill
-    /// them. A learner that is known to be empty cannot, and the damage may keep it from being filled.
+    /// them. A learner that seems empty does not count, because the damage may keep it from being filled. If
+    /// it has records after all, its node [keeps them](crate::partitions::removal).
     pub(super) fn would_keep_only_damage(&self, replica: &Replica<Sender>) -> bool {
         let Some(group) = replica.group() else { return false };
         let may_have_batches =

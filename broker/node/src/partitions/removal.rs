@@ -4,11 +4,15 @@
 //! was deleted, a move has completed without it, or this node has replaced it after its source was verified.
 //! Every other replica is [moved aside](crate::log_dir::LogDir::move_aside).
 //!
+//! A move is such evidence if it has filled another replica, or if this one was there before the move. The
+//! leader verifies its log before it removes a voter, but not before it removes the learner of a canceled
+//! move: damage may be the reason for the cancellation.
+//!
 //! An image does not show why a replica has left, but the records before it do. A node replays them at every
 //! start, so nothing is stored. A snapshot of the metadata has no such evidence, not even for a topic that it
 //! lacks: the record that created the topic may have been skipped.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use vltava_metadata::MetadataImage;
 use vltava_metadata::decide::Damaged;
@@ -25,6 +29,9 @@ use crate::peers::messages::PartitionId;
 pub struct Evidence {
     /// Those that completed moves have left behind.
     moved: BTreeMap<PartitionId, Vec<ReplicaId>>,
+    /// For those of incomplete moves: whether they are known to have been there before the move. The image
+    /// forgets which replicas a move has added when its target changes.
+    predates_move: HashMap<ReplicaId, bool>,
     /// The damaged ones that this node is replacing.
     pub repaired: Vec<ReplicaId>,
     deleted_topics: HashSet<TopicId>,
@@ -35,18 +42,29 @@ impl Evidence {
     /// one that the move has left behind may be the last copy again.
     pub fn learn(&mut self, own: NodeId, image: &MetadataImage, record: &MetadataRecord) {
         match record {
-            MetadataRecord::Replicas { id, partition, replicas, starts_empty, .. } => {
+            MetadataRecord::Replicas { id, partition, replicas, target, starts_empty, .. } => {
                 let key = (*id, PartitionIndex(*partition));
                 let topic = image.topic_by_id(key.0);
                 let Some(was) = topic.and_then(|topic| topic.partition(key.1)) else { return };
                 let stays = |replica: &ReplicaId| replicas.iter().any(|(id, _)| *id == replica.0);
+                let completes =
+                    was.target.iter().map(|it| &it.0).eq(target) && replicas.len() == target.len();
+                let mut left = None;
+                if let Some(local) = was.replica_on(own) {
+                    let predates = self.predates_move.remove(&local).unwrap_or(!was.is_moving());
+                    if !stays(&local) {
+                        left = (predates || was.fills_replica()).then_some(local);
+                    } else if !completes {
+                        self.predates_move.insert(local, predates);
+                    }
+                }
                 if was.replicas.iter().all(|(replica, _)| stays(replica)) {
                     return;
                 }
                 let adds = replicas.iter().any(|(id, _)| was.node_of(ReplicaId(*id)).is_none());
                 if adds || *starts_empty || !was.target.iter().all(stays) {
                     self.moved.remove(&key);
-                } else if let Some(left) = was.replica_on(own).filter(|replica| !stays(replica)) {
+                } else if let Some(left) = left {
                     self.moved.entry(key).or_default().push(left);
                 }
             }
@@ -79,6 +97,7 @@ impl Evidence {
         if planted(Bug::AbandonedReplicaDeleted) {
             return true;
         }
+        self.predates_move.remove(&replica);
         let has_moved = self.moved.remove(&key).is_some_and(|left| left.contains(&replica));
         let is_deleted = self.deleted_topics.contains(&key.0)
             && image.topic_by_id(key.0).is_none()
@@ -190,7 +209,7 @@ impl Partitions {
 #[cfg(test)]
 mod tests {
     use vltava_metadata::ClusterVersion;
-    use vltava_metadata::decide::{self, Decision};
+    use vltava_metadata::decide::{self, Decision, Reassignment};
     use vltava_protocol::ids::{Offset, TopicId};
     use vltava_storage::log::next_after_loss;
 
@@ -206,8 +225,24 @@ mod tests {
         decisions.into_iter().filter_map(|decision| decision.unwrap().0).collect()
     }
 
+    fn reassign(image: &MetadataImage, nodes: Option<&[i32]>) -> Vec<MetadataRecord> {
+        let nodes = nodes.map(|nodes| nodes.iter().copied().map(NodeId).collect());
+        let wanted = Reassignment { topic: "t".into(), partition: KEY.1, nodes, is_manual: false };
+        records(decide::reassign(image, &[wanted]))
+    }
+
+    fn finish(image: &MetadataImage) -> Vec<MetadataRecord> {
+        let seen = image.topic("t").unwrap().partitions[0].clone();
+        records(decide::finish(image, &[("t".into(), KEY.1, seen)]))
+    }
+
     /// Whether node 1 deletes its replica after these changes.
     fn is_deleted(steps: &[Step]) -> bool {
+        is_deleted_on(NodeId(1), OWN, 0, steps)
+    }
+
+    /// The same for any replica, if a snapshot has replaced the first `trimmed` changes.
+    fn is_deleted_on(node: NodeId, replica: ReplicaId, trimmed: usize, steps: &[Step]) -> bool {
         let (mut image, mut evidence) = (MetadataImage::default(), Evidence::default());
         let partitions = vec![vec![(1000, 1), (1001, 2)]];
         let config = BTreeMap::new();
@@ -221,35 +256,24 @@ mod tests {
             listeners: BTreeMap::new(),
             external: None,
         };
-        for record in [broker(1), broker(2), topic] {
+        for record in [broker(1), broker(2), broker(3), broker(4), topic] {
             image.apply(image.applied, record).unwrap();
         }
-        for step in steps {
+        for (at, step) in steps.iter().enumerate() {
             for record in step(&image) {
-                evidence.learn(NodeId(1), &image, &record);
+                if at >= trimmed {
+                    evidence.learn(node, &image, &record);
+                }
                 image.apply(image.applied, record).unwrap();
             }
         }
-        assert!(image.has_deleted(OWN));
-        evidence.allows_deletion(&image, OWN, KEY)
+        assert!(image.has_deleted(replica));
+        evidence.allows_deletion(&image, replica, KEY)
     }
 
     #[test]
     fn replica_is_deleted_only_after_a_move_or_with_its_topic() {
-        let begin: Step = |_| {
-            vec![MetadataRecord::Replicas {
-                id: KEY.0,
-                partition: 0,
-                replicas: vec![(1001, 2), (1000, 1)],
-                target: vec![1001],
-                starts_empty: false,
-                replication_factor: None,
-            }]
-        };
-        let finish: Step = |image| {
-            let seen = image.topic("t").unwrap().partitions[0].clone();
-            records(decide::finish(image, &[("t".into(), KEY.1, seen)]))
-        };
+        let begin: Step = |image| reassign(image, Some(&[2]));
         let elect: Step = |image| records(decide::replace(image, &[(KEY.0, KEY.1, OWN)]));
         let restart: Step = |image| records(decide::restart_empty(image, &[KEY], |_| true));
         let delete: Step = |_| vec![MetadataRecord::TopicDeleted { id: KEY.0 }];
@@ -261,6 +285,26 @@ mod tests {
         assert!(!is_deleted(&[begin, elect, finish]), "the move completes without its records");
         assert!(!is_deleted(&[begin, restart]));
         assert!(!is_deleted(&[begin, finish, restart]), "it is the last copy again");
+    }
+
+    #[test]
+    fn replica_of_a_canceled_move_is_deleted_only_if_another_was_filled() {
+        let begin: Step = |image| reassign(image, Some(&[1, 3]));
+        let cancel: Step = |image| reassign(image, None);
+        let shrink: Step = |image| reassign(image, Some(&[1]));
+        let keep_all: Step = |image| reassign(image, Some(&[1, 2, 3]));
+        let redirect: Step = |image| reassign(image, Some(&[1, 4]));
+        let is_added_deleted =
+            |trimmed, steps: &[Step]| is_deleted_on(NodeId(3), ReplicaId(1002), trimmed, steps);
+        for trimmed in 0..3 {
+            assert!(!is_added_deleted(trimmed, &[begin, cancel, finish]));
+            assert!(!is_added_deleted(trimmed, &[begin, shrink, finish]));
+            assert!(!is_added_deleted(trimmed, &[begin, redirect, shrink, finish]));
+            assert!(is_added_deleted(trimmed, &[begin, redirect, finish]));
+            assert!(is_added_deleted(trimmed, &[begin, finish, shrink, finish]));
+        }
+        assert!(!is_added_deleted(0, &[begin, keep_all, shrink, finish]));
+        assert!(is_deleted_on(NodeId(2), ReplicaId(1001), 0, &[begin, shrink, finish]));
     }
 
     #[test]

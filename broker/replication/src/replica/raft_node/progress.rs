@@ -94,9 +94,9 @@ impl RaftNode {
         all.filter(|peer| *peer != self.id)
     }
 
-    /// Whether `member` may have entries of this log. Only a leader can rule that out, once the member has
-    /// rejected an append without any entry in common, or has failed to install a snapshot. The matched
-    /// index does not show it, because that is also 0 from an election until the first acknowledgement.
+    /// Whether `member` may have entries of this log. A leader assumes so until the member has rejected an
+    /// append without any entry in common, or has failed to install a snapshot. So `false` is no proof. The
+    /// matched index shows less, because it is 0 from an election until the first acknowledgement.
     pub fn may_have_entries(&self, member: ReplicaId) -> bool {
         self.node.raft.prs().get(member.0).is_some_and(|progress| progress.next_idx > 1)
     }
