@@ -113,6 +113,11 @@ impl TaskManager {
         if inputs.iter().any(|input| input.has_executor() || !pipeline.is_present(input)) {
             return;
         }
+        // Checked last, because a stop may have ended the executor during this turn. A new one would make the
+        // task a standby, whose offsets are not committed.
+        if pipeline.is_ending() {
+            return;
+        }
         let job: Box<dyn Job> = if pipeline.has_changelog(&status.tp.topic) {
             match StatefulExecutor::new(pipeline.clone(), inputs.clone(), &self.threads) {
                 Some(executor) => Box::new(executor),

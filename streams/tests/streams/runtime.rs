@@ -1,7 +1,7 @@
 //! Pipelines at work on the stream threads, over a log in memory that can refuse and lose batches.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Barrier};
+use std::sync::{Arc, Barrier, mpsc};
 use std::time::{Duration, Instant};
 
 use vltava_protocol::ids::NodeId;
@@ -172,6 +172,29 @@ fn restarted_pipeline_continues_at_its_committed_offset() {
         assert_eq!(log.committed("shouting", "in", 0), Some(round as i64 + 1));
     }
     assert_eq!(log.values("out"), ["ROUND 0", "ROUND 1", "ROUND 2"]);
+}
+
+#[test]
+fn stop_during_a_turn_of_the_task_manager_commits_the_last_offset() {
+    let (log, runtime) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let pipeline = start(shouting(), &log, &runtime);
+    let changelog = pipeline.led_topics().remove(0);
+    // The task manager blocks while it grows the changelog, until `release` is dropped.
+    let ((enter, entered), (release, released)) = (mpsc::channel(), mpsc::channel::<()>());
+    *log.on_changelog.lock() = Some(Box::new(move || {
+        enter.send(()).unwrap();
+        released.recv().unwrap_err();
+    }));
+    log.grow("in", 2);
+    pipeline.watch().refresh();
+    entered.recv_timeout(TIMEOUT).unwrap();
+    log.append("in", 0, "a");
+    until("the record", || log.values("out") == ["A"]);
+    pipeline.watch().begin_stop();
+    until("the end of the task", || !log.is_open(changelog.as_str()));
+    drop(release);
+    drop(pipeline);
+    assert_eq!(log.committed("shouting", "in", 0), Some(1));
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::task::{Poll, Waker};
+use std::task::Waker;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -27,6 +27,12 @@ use vltava_streams::log_access::{
     AppendError, Committed, LogAccess, PartitionAccess, Pending, Position, Role, Ticket, Topic,
     TopicIdPartition, View, Watch,
 };
+
+// The system tests include this file by its path, which changes where its modules are searched.
+#[path = "memory_log/tickets.rs"]
+mod tickets;
+
+use tickets::{Commit, known};
 
 /// The largest batch that a topic takes.
 const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -59,6 +65,8 @@ pub(crate) struct MemoryLog {
     /// Answers the calls to all workers. Without it, they are down.
     pub(crate) worker: Mutex<Option<Worker>>,
     pub(crate) registry: Mutex<Option<Registry>>,
+    /// Runs during the next call that creates or grows a changelog.
+    pub(crate) on_changelog: Mutex<Option<Box<dyn FnOnce() + Send>>>,
 }
 
 struct Partition {
@@ -150,37 +158,6 @@ impl State {
     }
 }
 
-/// A result that is known at once.
-struct Known<T>(Option<T>);
-
-impl<T: Send> Ticket<T> for Known<T> {
-    fn poll(&mut self, _: &Waker) -> Poll<T> {
-        Poll::Ready(self.0.take().expect("polled until it was ready, and not again"))
-    }
-}
-
-fn known<T: Send + 'static>(result: T) -> Box<dyn Ticket<T>> {
-    Box::new(Known(Some(result)))
-}
-
-/// The end of an append. It waits while the commits of its partition are held.
-struct Commit {
-    partition: Arc<Partition>,
-    result: Result<(), AppendError>,
-}
-
-impl Ticket<Result<(), AppendError>> for Commit {
-    fn poll(&mut self, waker: &Waker) -> Poll<Result<(), AppendError>> {
-        match &mut self.partition.state.lock().held {
-            Some(waiting) => {
-                waiting.push(waker.clone());
-                Poll::Pending
-            }
-            None => Poll::Ready(self.result.clone()),
-        }
-    }
-}
-
 impl MemoryLog {
     pub(crate) fn new(topics: &[(&str, i32)]) -> Arc<Self> {
         let log = Self::default();
@@ -233,6 +210,11 @@ impl MemoryLog {
         let partition = self.partition(topic, 0).unwrap();
         self.moved.lock().insert(partition.topic);
         *partition.state.lock() = State { is_follower: true, ..State::default() };
+    }
+
+    /// Whether a job has a topic's first partition open.
+    pub(crate) fn is_open(&self, topic: &str) -> bool {
+        Arc::strong_count(&self.topics.lock()[topic].1[0]) > 1
     }
 
     pub(crate) fn partitions(&self, topic: &str) -> usize {
@@ -503,6 +485,9 @@ impl LogAccess for MemoryLog {
         partitions: i32,
         _: &TopicName,
     ) -> Pending<ErrorCode> {
+        if let Some(hook) = self.on_changelog.lock().take() {
+            hook();
+        }
         self.create(topic.as_str(), partitions);
         known(Ok(()))
     }
