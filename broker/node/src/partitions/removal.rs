@@ -4,15 +4,15 @@
 //! was deleted, a move has completed without it, or this node has replaced it after its source was verified.
 //! Every other replica is [moved aside](crate::log_dir::LogDir::move_aside).
 //!
-//! A move is such evidence if it has filled another replica, or if this one was there before the move. The
-//! leader verifies its log before it removes a voter, but not before it removes the learner of a canceled
-//! move: damage may be the reason for the cancellation.
+//! A move is such evidence if it has filled another replica, or if this one is known to be a voter. The
+//! leader verifies its log before it removes a voter, but not before it removes a learner: damage may keep
+//! the learner from being filled.
 //!
 //! An image does not show why a replica has left, but the records before it do. A node replays them at every
 //! start, so nothing is stored. A snapshot of the metadata has no such evidence, not even for a topic that it
 //! lacks: the record that created the topic may have been skipped.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
 
 use vltava_metadata::MetadataImage;
 use vltava_metadata::decide::Damaged;
@@ -29,9 +29,9 @@ use crate::peers::messages::PartitionId;
 pub struct Evidence {
     /// Those that completed moves have left behind.
     moved: BTreeMap<PartitionId, Vec<ReplicaId>>,
-    /// For those of incomplete moves: whether they are known to have been there before the move. The image
-    /// forgets which replicas a move has added when its target changes.
-    predates_move: HashMap<ReplicaId, bool>,
+    /// Those that completed moves have made voters. Founders are voters from the start. Any other replica,
+    /// such as that on a replaced disk, may still be a learner.
+    promoted: HashSet<ReplicaId>,
     /// The damaged ones that this node is replacing.
     pub repaired: Vec<ReplicaId>,
     deleted_topics: HashSet<TopicId>,
@@ -49,14 +49,9 @@ impl Evidence {
                 let stays = |replica: &ReplicaId| replicas.iter().any(|(id, _)| *id == replica.0);
                 let completes =
                     was.target.iter().map(|it| &it.0).eq(target) && replicas.len() == target.len();
-                let mut left = None;
-                if let Some(local) = was.replica_on(own) {
-                    let predates = self.predates_move.remove(&local).unwrap_or(!was.is_moving());
-                    if !stays(&local) {
-                        left = (predates || was.fills_replica()).then_some(local);
-                    } else if !completes {
-                        self.predates_move.insert(local, predates);
-                    }
+                let local = was.replica_on(own);
+                if completes && was.fills_replica() {
+                    self.promoted.extend(local.filter(stays));
                 }
                 if was.replicas.iter().all(|(replica, _)| stays(replica)) {
                     return;
@@ -64,7 +59,11 @@ impl Evidence {
                 let adds = replicas.iter().any(|(id, _)| was.node_of(ReplicaId(*id)).is_none());
                 if adds || *starts_empty || !was.target.iter().all(stays) {
                     self.moved.remove(&key);
-                } else if let Some(left) = left {
+                } else if let Some(left) = local.filter(|replica| !stays(replica))
+                    && (was.fills_replica()
+                        || was.founders.contains(&left)
+                        || self.promoted.contains(&left))
+                {
                     self.moved.entry(key).or_default().push(left);
                 }
             }
@@ -97,7 +96,7 @@ impl Evidence {
         if planted(Bug::AbandonedReplicaDeleted) {
             return true;
         }
-        self.predates_move.remove(&replica);
+        self.promoted.remove(&replica);
         let has_moved = self.moved.remove(&key).is_some_and(|left| left.contains(&replica));
         let is_deleted = self.deleted_topics.contains(&key.0)
             && image.topic_by_id(key.0).is_none()
@@ -212,6 +211,7 @@ mod tests {
     use vltava_metadata::decide::{self, Decision, Reassignment};
     use vltava_protocol::ids::{Offset, TopicId};
     use vltava_storage::log::next_after_loss;
+    use vltava_storage::node::MetadataReplica;
 
     use super::*;
 
@@ -301,10 +301,32 @@ mod tests {
             assert!(!is_added_deleted(trimmed, &[begin, shrink, finish]));
             assert!(!is_added_deleted(trimmed, &[begin, redirect, shrink, finish]));
             assert!(is_added_deleted(trimmed, &[begin, redirect, finish]));
-            assert!(is_added_deleted(trimmed, &[begin, finish, shrink, finish]));
+            assert_eq!(is_added_deleted(trimmed, &[begin, finish, shrink, finish]), trimmed < 2);
+            assert!(!is_added_deleted(trimmed, &[begin, keep_all, shrink, finish]));
+            assert!(is_deleted_on(NodeId(2), ReplicaId(1001), trimmed, &[begin, shrink, finish]));
         }
-        assert!(!is_added_deleted(0, &[begin, keep_all, shrink, finish]));
-        assert!(is_deleted_on(NodeId(2), ReplicaId(1001), 0, &[begin, shrink, finish]));
+    }
+
+    #[test]
+    fn replica_on_a_replaced_disk_is_deleted_only_if_another_was_filled() {
+        let new_disk: Step = |image| {
+            let replica = ReplicaId(1);
+            let directory_id = format!("disk {}", image.controllers.members.len());
+            let member = MetadataReplica {
+                replica,
+                node: 1,
+                directory_id,
+                address: "h:1".into(),
+                key: String::new(),
+                leaves: false,
+            };
+            vec![MetadataRecord::Controllers { members: vec![member], voters: vec![replica] }]
+        };
+        let is_deleted_after = |begin: Step| {
+            is_deleted_on(NodeId(1), ReplicaId(1002), 0, &[new_disk, new_disk, begin, finish])
+        };
+        assert!(!is_deleted_after(|image| reassign(image, Some(&[2]))));
+        assert!(is_deleted_after(|image| reassign(image, Some(&[2, 3]))));
     }
 
     #[test]
