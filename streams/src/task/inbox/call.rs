@@ -135,7 +135,7 @@ impl Inboxes {
         at: usize,
         rows: &StateStore,
     ) -> Option<(Call, Option<CallRequest>)> {
-        self.all[at].lanes.choose_probe();
+        self.all[at].lanes.choose_next();
         let Inbox { step, lanes, .. } = &self.all[at];
         let (mut body, mut events_max) = match step.usage {
             Usage::Push => (Body::Push(None), 1),
@@ -188,6 +188,9 @@ impl Inboxes {
     pub(crate) fn on_outage(&mut self, call: Call, now: Instant) {
         if !self.all[call.inbox].lanes.is_overloaded(now) {
             self.suspect(&call);
+            if call.events() == 1 {
+                self.all[call.inbox].lanes.strike(&call.items[0].lane);
+            }
         }
         self.all[call.inbox].lanes.on_outage(now);
         self.put_back(call);
@@ -215,8 +218,6 @@ impl Inboxes {
             }
             self.suspect(&call);
             self.all[call.inbox].lanes.on_declined(&call.items.front()?.lane);
-        } else {
-            call.items.iter().for_each(|item| self.all[call.inbox].lanes.strike(&item.lane));
         }
         self.all[call.inbox].lanes.on_failure(successes, now);
         let call = self.isolate(call)?;

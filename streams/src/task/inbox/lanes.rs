@@ -10,6 +10,9 @@
 //!              └─────────────────────────────────────────┘
 //! ```
 //!
+//! Ready lanes are in two queues, which take turns and are never in the same call. Otherwise the events that
+//! make calls fail would keep making those of healthy keys fail.
+//!
 //! **Invariant:** a lane is in one of these states. So a key has one call at a time, and a worker sees only
 //! committed state. All of this is in memory: a new leader starts with all lanes ready.
 
@@ -41,8 +44,12 @@ const OVERLOAD_TIME: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(crate) struct Lanes {
     all: BTreeMap<Key, Lane>,
-    /// First in, first out, except that a pause after failures sorts them by their strikes.
-    ready: VecDeque<Key>,
+    /// The ready lanes whose first event has not been in a failed call, and the other ready lanes. Both are
+    /// first in, first out, except for [`Self::sort`].
+    fresh: VecDeque<Key>,
+    retries: VecDeque<Key>,
+    /// The current call takes its lanes from `fresh`.
+    takes_fresh: bool,
     delayed: BTreeSet<(Instant, Key)>,
     /// The events that have failed alone, by sequence. Each is the first of its lane.
     failing: BTreeMap<u64, Failing>,
@@ -52,7 +59,7 @@ pub(crate) struct Lanes {
     streak: (u32, u64),
     paused_until: Option<Instant>,
     /// The last call has met an outage. The next ones have a single event, so that no event can make all
-    /// of them fail. See [`Self::choose_probe`].
+    /// of them fail.
     is_probing: bool,
     prefers_newest: bool,
     /// The declined calls since the last success or outage, except those of confirmed events.
@@ -69,8 +76,15 @@ pub(super) struct Lane {
     pub(super) events_max: usize,
     /// The number of its first events that were in a call which met an outage, or was declined.
     suspects: usize,
-    /// The number of calls without a result that it was in since its last result.
+    /// The number of calls of its own that have had no result, since its last result.
     strikes: u32,
+}
+
+impl Lane {
+    /// A lane with a lower rank is less likely to make a call fail.
+    fn rank(&self, prefers_newest: bool) -> (u32, Reverse<Option<&u64>>) {
+        (self.strikes, Reverse(self.events.back().filter(|_| prefers_newest)))
+    }
 }
 
 /// The failures of an event in calls of its own.
@@ -92,14 +106,16 @@ impl Default for Lanes {
     fn default() -> Self {
         Self {
             all: BTreeMap::new(),
-            ready: VecDeque::new(),
+            fresh: VecDeque::new(),
+            retries: VecDeque::new(),
+            takes_fresh: false,
             delayed: BTreeSet::new(),
             failing: BTreeMap::new(),
             events_max: CALL_EVENTS_MAX,
             streak: (0, 0),
             paused_until: None,
             is_probing: false,
-            prefers_newest: false,
+            prefers_newest: true,
             declined: 0,
             overloaded_until: None,
         }
@@ -110,7 +126,7 @@ impl Lanes {
     /// Adds a committed event.
     pub(super) fn add(&mut self, key: Key, sequence: u64) {
         let lane = self.all.entry(key).or_insert_with_key(|key| {
-            self.ready.push_back(key.clone());
+            self.fresh.push_back(key.clone());
             Lane { events: VecDeque::new(), events_max: CALL_EVENTS_MAX, suspects: 0, strikes: 0 }
         });
         lane.events.push_back(sequence);
@@ -119,10 +135,10 @@ impl Lanes {
     /// Whether a call can be made now.
     pub(crate) fn is_ready(&mut self, now: Instant) -> bool {
         while self.delayed.first().is_some_and(|(due, _)| *due <= now) {
-            self.ready.extend(self.delayed.pop_first().map(|(_, key)| key));
+            self.retries.extend(self.delayed.pop_first().map(|(_, key)| key));
         }
         self.paused_until.take_if(|until| *until <= now);
-        self.paused_until.is_none() && !self.ready.is_empty()
+        self.paused_until.is_none() && !(self.fresh.is_empty() && self.retries.is_empty())
     }
 
     /// When a pause or a delay ends.
@@ -135,31 +151,39 @@ impl Lanes {
     }
 
     /// Call this before each call. Each failed probe prolongs the outage, so it takes the lane that is least
-    /// likely to be the cause. Among equals, it alternates between the first one and the one with the newest
-    /// event, because events that make calls fail often arrive together.
-    pub(super) fn choose_probe(&mut self) {
-        if !self.is_probing {
-            return;
+    /// likely to be the cause.
+    pub(super) fn choose_next(&mut self) {
+        if self.is_probing {
+            self.sort();
         }
-        let rank = |key: &Key| {
-            let lane = self.all.get(key)?;
-            Some((lane.strikes, Reverse(lane.events.back().filter(|_| self.prefers_newest))))
+        let rank = |key| self.all.get(key).map(|lane| lane.rank(self.prefers_newest));
+        self.takes_fresh = match (self.fresh.front(), self.retries.front()) {
+            (Some(fresh), Some(retry)) if self.is_probing => rank(fresh) <= rank(retry),
+            (Some(_), Some(_)) => !self.takes_fresh,
+            (fresh, _) => fresh.is_some(),
         };
-        let best = (0..self.ready.len()).min_by_key(|at| rank(&self.ready[*at]));
-        if let Some(key) = best.and_then(|at| self.ready.remove(at)) {
-            self.ready.push_front(key);
-        }
+    }
+
+    /// Puts the lanes with the fewest strikes first. Among equals, it alternates between the oldest and the
+    /// newest events, because events that make calls fail often arrive together.
+    fn sort(&mut self) {
         self.prefers_newest = !self.prefers_newest;
+        for queue in [&mut self.fresh, &mut self.retries] {
+            queue.make_contiguous().sort_by_cached_key(|key| {
+                self.all.get(key).map(|lane| (lane.rank(self.prefers_newest), lane.events.front()))
+            });
+        }
     }
 
     /// The next lane for a call.
     pub(super) fn first(&self) -> Option<(&Key, &Lane)> {
-        self.all.get_key_value(self.ready.front()?)
+        let queue = if self.takes_fresh { &self.fresh } else { &self.retries };
+        self.all.get_key_value(queue.front()?)
     }
 
     /// Moves that lane into a call.
     pub(super) fn take_first(&mut self) -> Option<Key> {
-        self.ready.pop_front()
+        if self.takes_fresh { self.fresh.pop_front() } else { self.retries.pop_front() }
     }
 
     /// Removes the first events of a lane, whose results are applied. Call [`Self::release`] once that is
@@ -199,10 +223,12 @@ impl Lanes {
 
     /// Makes a lane ready that was in a call.
     pub(super) fn release(&mut self, key: Key) {
-        if self.all.get(&key).is_some_and(|lane| !lane.events.is_empty()) {
-            self.ready.push_back(key);
-        } else {
-            self.all.remove(&key);
+        match self.all.get(&key).filter(|lane| !lane.events.is_empty()) {
+            Some(lane) if lane.suspects > 0 => self.retries.push_back(key),
+            Some(_) => self.fresh.push_back(key),
+            None => {
+                self.all.remove(&key);
+            }
         }
     }
 
@@ -210,7 +236,9 @@ impl Lanes {
     pub(super) fn hurry(&mut self, key: &Key) {
         self.all.entry(key.clone()).and_modify(|lane| lane.strikes = 0);
         let delayed = self.delayed.extract_if(.., |(_, delayed)| delayed == key);
-        self.ready.extend(delayed.map(|(_, key)| key));
+        self.fresh.extend(delayed.map(|(_, key)| key));
+        let place = self.retries.iter().position(|retry| retry == key);
+        self.fresh.extend(place.and_then(|at| self.retries.remove(at)));
     }
 
     /// Call this when a call with so many events has been answered.
@@ -254,10 +282,9 @@ impl Lanes {
         if let Some(lane) = self.all.get_mut(key) {
             lane.suspects = lane.suspects.max(events);
         }
-        self.strike(key);
     }
 
-    /// Notes that a lane was in a call without a result.
+    /// Notes that a lane was alone in a call without a result. A call with others says little about it.
     pub(super) fn strike(&mut self, key: &Key) {
         if let Some(lane) = self.all.get_mut(key) {
             lane.strikes = lane.strikes.saturating_add(1);
@@ -273,8 +300,7 @@ impl Lanes {
             self.paused_until = Some(now + doubled(PAUSE_MIN, beyond).min(PAUSE_MAX));
             // Healthy lanes must not wait a pause for each that keeps failing. The pauses also limit how
             // often this visits all lanes.
-            let strikes = |key: &Key| self.all.get(key).map(|lane| lane.strikes);
-            self.ready.make_contiguous().sort_by_cached_key(strikes);
+            self.sort();
         }
     }
 
@@ -284,7 +310,7 @@ impl Lanes {
         self.events_max = self.events_max.min(half);
         for key in keys.rev() {
             self.all.entry(key.clone()).and_modify(|lane| lane.events_max = half);
-            self.ready.push_front(key);
+            self.retries.push_front(key);
         }
     }
 
@@ -323,10 +349,11 @@ impl Lanes {
         if failing.failures == 1 && matches!(error, CallError::Declined(_)) {
             // The next attempt shows whether the worker is only overloaded.
             self.all.entry(key.clone()).and_modify(|lane| lane.strikes = 0);
-            self.ready.push_front(key.clone());
+            self.retries.push_front(key.clone());
         } else {
             let delay = doubled(DELAY_MIN, failing.failures - 1).min(DELAY_MAX);
             self.delayed.insert((now + delay, key.clone()));
+            self.strike(key);
         }
         None
     }
@@ -349,20 +376,37 @@ mod tests {
         Key::concat(&[&[number]])
     }
 
+    /// The lanes of the next call, which has one event of each.
+    fn next_call(lanes: &mut Lanes) -> Vec<Key> {
+        lanes.choose_next();
+        let (mut call, mut events_max) = (Vec::new(), lanes.events_max());
+        while let Some((_, lane)) = lanes.first() {
+            events_max = events_max.min(lane.events_max);
+            if call.len() >= events_max {
+                break;
+            }
+            call.extend(lanes.take_first());
+        }
+        call
+    }
+
     /// So many lanes with one event each, after a call with all of them has met an outage.
     fn after_outage(count: u8) -> Lanes {
         let mut lanes = Lanes::default();
         for number in 0..count {
             lanes.add(key(number), number.into());
-            lanes.suspect(&key(number), 1);
+        }
+        for key in next_call(&mut lanes) {
+            lanes.suspect(&key, 1);
+            lanes.release(key);
         }
         lanes.on_outage(Instant::now());
         lanes
     }
 
     fn failed_probe(lanes: &mut Lanes) -> Key {
-        lanes.choose_probe();
-        let key = lanes.take_first().unwrap();
+        let key = next_call(lanes).remove(0);
+        lanes.strike(&key);
         lanes.suspect(&key, 1);
         lanes.on_outage(Instant::now());
         lanes.release(key.clone());
@@ -374,24 +418,64 @@ mod tests {
         let mut lanes = after_outage(5);
         assert_eq!([(); 2].map(|()| failed_probe(&mut lanes)), [0, 4].map(key));
         lanes.add(key(5), 5);
-        assert_eq!([(); 5].map(|()| failed_probe(&mut lanes)), [5, 5, 1, 3, 2].map(key));
+        assert_eq!([(); 5].map(|()| failed_probe(&mut lanes)), [5, 3, 1, 2, 0].map(key));
     }
 
     #[test]
-    fn new_key_overtakes_those_that_have_failed_once_the_step_pauses() {
-        let mut lanes = after_outage(3);
-        lanes.add(key(3), 3);
-        lanes.strike(&key(0));
-        for _ in 0..=STREAK_FREE {
-            assert_eq!(lanes.ready.front(), Some(&key(0)));
-            lanes.on_failure(0, Instant::now());
+    fn skipped_event_is_the_next_probe() {
+        let mut lanes = after_outage(5);
+        lanes.hurry(&key(2));
+        assert_eq!(failed_probe(&mut lanes), key(2));
+    }
+
+    #[test]
+    fn new_events_and_retries_take_turns_in_separate_calls() {
+        let mut lanes = after_outage(200);
+        lanes.on_failure(0, Instant::now());
+        for number in 200..205 {
+            lanes.add(key(number), number.into());
+            let retry = next_call(&mut lanes);
+            assert!(retry.iter().all(|it| *it < key(200)));
+            let events = retry.len();
+            lanes.halve(retry.into_iter(), events);
+            assert_eq!(next_call(&mut lanes), [key(number)]);
         }
-        assert_eq!([(); 4].map(|()| lanes.take_first().unwrap()), [3, 1, 2, 0].map(key));
+    }
+
+    /// Fails each call that has another key than `healthy`, and returns the number of these calls.
+    fn failures_before(lanes: &mut Lanes, healthy: &Key) -> u32 {
+        let (now, error) = (Instant::now(), CallError::Failure(String::new()));
+        let mut failures = 0;
+        loop {
+            let call = next_call(lanes);
+            if call.iter().all(|key| key == healthy) {
+                return failures;
+            }
+            failures += 1;
+            lanes.on_failure(0, now);
+            if let [key] = &call[..] {
+                lanes.on_failure_alone((key, lanes.all[key].events[0]), &error, 0, now);
+            } else {
+                lanes.halve(call.iter().cloned(), call.len());
+            }
+        }
+    }
+
+    #[test]
+    fn key_within_a_burst_of_failing_events_is_found_by_its_next_event() {
+        // With calls of one event, most of the burst has not been sent yet.
+        for events_max in [1, CALL_EVENTS_MAX] {
+            let mut lanes = Lanes { events_max, ..Lanes::default() };
+            (0..250).for_each(|number| lanes.add(key(number), number.into()));
+            lanes.add(key(125), 250);
+            assert_eq!(failures_before(&mut lanes, &key(125)), STREAK_FREE + 2);
+        }
     }
 
     #[test]
     fn overloaded_worker_gets_full_calls_again() {
         let (mut lanes, now) = (after_outage(3), Instant::now());
+        lanes.choose_next();
         let call = [(); 3].map(|()| lanes.take_first().unwrap());
         lanes.halve(call.into_iter(), 3);
         // The first event is declined twice, and the second one only once.
