@@ -180,6 +180,10 @@ impl StatefulExecutor {
             }
             // The next turn applies the call, or polls its ticket.
             waker.wake_by_ref();
+            // A fast worker always has a free call, and would get the whole inbox as probes in this turn.
+            if inboxes.all[at].lanes.is_probing() {
+                return;
+            }
         }
     }
 

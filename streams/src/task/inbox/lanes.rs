@@ -146,6 +146,10 @@ impl Lanes {
         self.paused_until.or(self.delayed.first().map(|(due, _)| *due))
     }
 
+    pub(crate) fn is_probing(&self) -> bool {
+        self.is_probing
+    }
+
     pub(super) fn events_max(&self) -> usize {
         if self.is_probing { 1 } else { self.events_max }
     }

@@ -71,6 +71,30 @@ fn records_in_the_inbox_are_not_done() {
 }
 
 #[test]
+fn worker_that_responds_at_once_gets_full_calls_after_one_probe() {
+    let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+    let pipeline = start(numbering(), &log, &threads);
+    for key in 0..20 {
+        log.set("in", &key.to_string(), Some(""));
+    }
+    until("the outage", || {
+        let task = &pipeline.status().tasks[0];
+        task.committable_offset == 20 && task.inboxes.iter().any(|inbox| inbox.outage.is_some())
+    });
+    // Each call has one output.
+    *log.worker.lock() = Some(|request| {
+        let call: Value = serde_json::from_slice(&request.body).unwrap();
+        let mut items = vec![json!({ "results": [[]] }); call["items"].as_array().unwrap().len()];
+        items[0] = json!({ "results": [[{ "value": "" }]] });
+        Ok(json!({ "items": items }).to_string().into())
+    });
+    pipeline.catch_up(Instant::now() + TIMEOUT).unwrap();
+    // The probe, the retries, and any events that have not met the outage.
+    let calls = log.values("out").len();
+    assert!((2..=3).contains(&calls), "{calls}");
+}
+
+#[test]
 fn reset_to_earlier_offsets_clears_the_inbox() {
     let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
     let pipeline = start(numbering(), &log, &threads);
