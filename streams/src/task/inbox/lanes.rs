@@ -44,9 +44,9 @@ const OVERLOAD_TIME: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(crate) struct Lanes {
     all: BTreeMap<Key, Lane>,
-    /// The ready lanes whose first event has not been in a failed call, and the other ready lanes. Both are
-    /// first in, first out, except for [`Self::sort`].
+    /// The ready lanes that are not in `retries`. First in, first out, except for probes and [`Self::sort`].
     fresh: VecDeque<Key>,
+    /// The ready lanes whose events may have made their last call fail.
     retries: VecDeque<Key>,
     /// The current call takes its lanes from `fresh`.
     takes_fresh: bool,
@@ -61,6 +61,8 @@ pub(crate) struct Lanes {
     /// The last call has met an outage. The next ones have a single event, so that no event can make all
     /// of them fail.
     is_probing: bool,
+    /// Among lanes with equal strikes, probes and pauses alternate between the oldest and the newest events,
+    /// because events that make calls fail often arrive together.
     prefers_newest: bool,
     /// The declined calls since the last success or outage, except those of confirmed events.
     declined: u32,
@@ -154,24 +156,35 @@ impl Lanes {
         if self.is_probing { 1 } else { self.events_max }
     }
 
-    /// Call this before each call. Each failed probe prolongs the outage, so it takes the lane that is least
-    /// likely to be the cause.
+    /// Call this before each call.
     pub(super) fn choose_next(&mut self) {
         if self.is_probing {
-            self.sort();
+            return self.choose_probe();
         }
-        let rank = |key| self.all.get(key).map(|lane| lane.rank(self.prefers_newest));
-        self.takes_fresh = match (self.fresh.front(), self.retries.front()) {
-            (Some(fresh), Some(retry)) if self.is_probing => rank(fresh) <= rank(retry),
-            (Some(_), Some(_)) => !self.takes_fresh,
-            (fresh, _) => fresh.is_some(),
-        };
+        self.takes_fresh = self.retries.is_empty() || !(self.takes_fresh || self.fresh.is_empty());
     }
 
-    /// Puts the lanes with the fewest strikes first. Among equals, it alternates between the oldest and the
-    /// newest events, because events that make calls fail often arrive together.
-    fn sort(&mut self) {
+    /// Each failed probe prolongs the outage, so it takes the lane that is least likely to be the cause. The
+    /// others keep their order, because the oldest event holds the watermark.
+    fn choose_probe(&mut self) {
         self.prefers_newest = !self.prefers_newest;
+        let best = |queue: &VecDeque<Key>, is_retry: bool| {
+            let lanes =
+                queue.iter().enumerate().filter_map(|(at, key)| Some((at, self.all.get(key)?)));
+            lanes
+                .map(|(at, it)| (it.rank(self.prefers_newest), is_retry, it.events.front(), at))
+                .min()
+        };
+        let both = [best(&self.fresh, false), best(&self.retries, true)];
+        let Some((_, is_retry, _, at)) = both.into_iter().flatten().min() else { return };
+        self.takes_fresh = !is_retry;
+        let queue = if is_retry { &mut self.retries } else { &mut self.fresh };
+        queue.make_contiguous()[..=at].rotate_right(1);
+    }
+
+    /// Puts the lanes with the lowest rank first.
+    fn sort(&mut self, prefers_newest: bool) {
+        self.prefers_newest = prefers_newest;
         for queue in [&mut self.fresh, &mut self.retries] {
             queue.make_contiguous().sort_by_cached_key(|key| {
                 self.all.get(key).map(|lane| (lane.rank(self.prefers_newest), lane.events.front()))
@@ -228,7 +241,9 @@ impl Lanes {
     /// Makes a lane ready that was in a call.
     pub(super) fn release(&mut self, key: Key) {
         match self.all.get(&key).filter(|lane| !lane.events.is_empty()) {
-            Some(lane) if lane.suspects > 0 => self.retries.push_back(key),
+            Some(lane) if lane.suspects > 0 || lane.events_max < CALL_EVENTS_MAX => {
+                self.retries.push_back(key);
+            }
             Some(_) => self.fresh.push_back(key),
             None => {
                 self.all.remove(&key);
@@ -252,12 +267,17 @@ impl Lanes {
         self.declined = 0;
     }
 
-    /// Call this after an outage. The node decides when to probe; this only keeps a refusal without any delay
-    /// from becoming a busy loop.
+    /// Call this after an outage, before the lanes of its call are released. The node decides when to probe;
+    /// the pause only keeps a refusal without any delay from becoming a busy loop.
     pub(super) fn on_outage(&mut self, now: Instant) {
         self.paused_until = Some(now + DELAY_MIN);
         if self.is_overloaded(now) {
             return;
+        }
+        if !self.is_probing && !self.retries.is_empty() {
+            // Earlier failures are not resolved yet, so events are the likely cause. In their order of
+            // arrival, the rest of a burst would begin another outage after each successful probe.
+            self.sort(true);
         }
         self.is_probing = true;
         self.declined = 0;
@@ -288,7 +308,7 @@ impl Lanes {
         }
     }
 
-    /// Notes that a lane was alone in a call without a result. A call with others says little about it.
+    /// Notes that a lane's event was alone in a call without a result. A call with others says little.
     pub(super) fn strike(&mut self, key: &Key) {
         if let Some(lane) = self.all.get_mut(key) {
             lane.strikes = lane.strikes.saturating_add(1);
@@ -304,7 +324,7 @@ impl Lanes {
             self.paused_until = Some(now + doubled(PAUSE_MIN, beyond).min(PAUSE_MAX));
             // Healthy lanes must not wait a pause for each that keeps failing. The pauses also limit how
             // often this visits all lanes.
-            self.sort();
+            self.sort(!self.prefers_newest);
         }
     }
 
@@ -400,11 +420,12 @@ mod tests {
         for number in 0..count {
             lanes.add(key(number), number.into());
         }
-        for key in next_call(&mut lanes) {
+        let call = next_call(&mut lanes);
+        lanes.on_outage(Instant::now());
+        for key in call {
             lanes.suspect(&key, 1);
             lanes.release(key);
         }
-        lanes.on_outage(Instant::now());
         lanes
     }
 
@@ -423,6 +444,26 @@ mod tests {
         assert_eq!([(); 2].map(|()| failed_probe(&mut lanes)), [0, 4].map(key));
         lanes.add(key(5), 5);
         assert_eq!([(); 5].map(|()| failed_probe(&mut lanes)), [5, 3, 1, 2, 0].map(key));
+    }
+
+    #[test]
+    fn backlog_keeps_its_order_after_an_outage() {
+        let mut lanes = after_outage(5);
+        assert_eq!(failed_probe(&mut lanes), key(0));
+        assert_eq!(next_call(&mut lanes), [key(4)]);
+        lanes.on_applied(&key(4), 1);
+        assert_eq!(next_call(&mut lanes), [1, 2, 3, 0].map(key));
+    }
+
+    #[test]
+    fn newest_events_go_first_if_an_outage_recurs_before_its_retries() {
+        let mut lanes = after_outage(5);
+        for number in 0..2 {
+            lanes.on_outage(Instant::now());
+            assert_eq!(next_call(&mut lanes), [key(number)]);
+            lanes.on_applied(&key(number), 1);
+        }
+        assert_eq!(next_call(&mut lanes), [4, 3, 2].map(key));
     }
 
     #[test]
