@@ -7,7 +7,7 @@
 //!
 //! **Modeled:** the order in which a node calls them, which is asynchronous in the product. The log of the
 //! metadata is a list that is always available. Links and disk operations do not fail, and no fault occurs
-//! while a plan is executed.
+//! while a plan is executed. A leader does not verify its log for a move, so moves remove only learners.
 
 use std::path::Path;
 
@@ -26,7 +26,7 @@ use vltava_storage::log::{Durability, LogConfig, OFFSETS_SKIPPED};
 use vltava_storage::wal::WalConfig;
 
 use self::checker::{Checker, Record};
-use self::metadata::{Metadata, NODES};
+use self::metadata::{Metadata, NODES, partition_of};
 use self::node::{Broker, Machine, Settings};
 use crate::checker::Violation;
 use crate::coordinators::Outcome;
@@ -64,6 +64,9 @@ enum Action {
     /// The operator accepts the last plan that was printed, however old it is.
     AcceptPlan,
     PrintAndAcceptPlan,
+    /// The operator assigns the partition to the machines up to this one.
+    Move(usize),
+    CancelMove,
 }
 
 struct Simulation {
@@ -83,17 +86,22 @@ struct Simulation {
     coverage: Coverage,
 }
 
-/// Runs the history of a seed. A violation names the actions that led to it.
+/// Runs the two histories of a seed. A violation names the actions that led to it.
 pub fn run(seed: u64) -> Outcome {
-    let mut simulation = Simulation::new(seed);
-    let result = simulation.live();
+    let mut simulation = Simulation::new(seed, NODES.len());
+    let mut result = simulation.live();
+    if result.is_ok() {
+        let Simulation { ticks, coverage, .. } = simulation;
+        simulation = Simulation { ticks, coverage, ..Simulation::new(seed, 1) };
+        result = simulation.interrupt_move();
+    }
     let Simulation { actions, ticks, coverage, .. } = simulation;
     let violation = result.err().map(|it| Violation(format!("{it}, after {actions:?}")));
     Outcome { steps: ticks, coverage, violation, scenario: Vec::new() }
 }
 
 impl Simulation {
-    fn new(seed: u64) -> Self {
+    fn new(seed: u64, replicas_max: usize) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let log = LogConfig {
             segment_bytes: rng.random_range(700..2_000),
@@ -111,7 +119,7 @@ impl Simulation {
             ..WalConfig::default()
         };
         let version = if rng.random_bool(0.3) { ClusterVersion::FIRST } else { ClusterVersion::V6 };
-        let replicas = rng.random_range(1..=5_usize).min(NODES.len());
+        let replicas = rng.random_range(1..=5_usize).min(replicas_max);
         Self {
             settings: Settings { log, wal, seed },
             machines: NODES.map(|id| Machine::new(id, SimDisk::new(seed))).into(),
@@ -145,6 +153,28 @@ impl Simulation {
         }
         let is_led = self.leader().is_some();
         self.coverage.hit(if is_led { "ends with a leader" } else { "ends without a leader" });
+        self.check_leader()
+    }
+
+    /// A move from a single replica is canceled or changed. Until then, the node that is down keeps the other
+    /// new replica a learner, although that has all records.
+    fn interrupt_move(&mut self) -> Result<(), Violation> {
+        use Action::{CancelMove, FlipBit, Move, Start, Stop, Write};
+        self.start_all();
+        self.pass(ELECTION_TICKS)?;
+        let faults = [Write, FlipBit(0), FlipBit(0), FlipBit(1), Stop(1), Start(1)];
+        let faults = [(); 3].map(|()| faults[self.rng.random_range(0..faults.len())]);
+        let change = [CancelMove, Move(0), Move(1)][self.rng.random_range(0..3)];
+        let beginning = [Write, Write, Stop(2), Move(2), Write];
+        for action in beginning.into_iter().chain(faults).chain([change, Start(1), Start(2)]) {
+            self.step(action)?;
+        }
+        let remaining = self.checker.intact_on(std::iter::once(&self.machines[0].disk));
+        if partition_of(&self.metadata.image).replicas.len() == 1
+            && remaining != self.checker.intact_on(self.disks())
+        {
+            self.coverage.hit("removed learner has the last intact copy");
+        }
         self.check_leader()
     }
 
@@ -186,6 +216,8 @@ impl Simulation {
             Action::SwapVolume(at) => self.swap_volume(at),
             Action::LoseMetadata => self.lose_metadata(),
             Action::Repair => (0..NODES.len()).for_each(|at| self.repair(at)),
+            Action::Move(last) => self.reassign(Some(NODES[..=last].to_vec())),
+            Action::CancelMove => self.reassign(None),
             Action::PrintPlan => self.print_plan(),
             Action::AcceptPlan => self.accept_plan()?,
             Action::PrintAndAcceptPlan => {

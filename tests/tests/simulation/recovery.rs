@@ -38,6 +38,7 @@ const MUST_HAPPEN: &[&str] = &[
     "batches repaired",
     "damaged replica replaced",
     "replica moved aside",
+    "removed learner has the last intact copy",
     "stale plan rejected",
     "plan waits for a node",
     "plan continues from a replica in service",

@@ -49,6 +49,14 @@ impl Simulation {
         }
     }
 
+    /// Moves the partition to these nodes, or cancels its move.
+    pub(super) fn reassign(&mut self, nodes: Option<Vec<NodeId>>) {
+        let (topic, partition) = (TOPIC.to_owned(), KEY.1);
+        let wanted = decide::Reassignment { topic, partition, nodes, is_manual: true };
+        self.metadata.change(|image| decide::reassign(image, &[wanted]));
+        self.follow();
+    }
+
     /// Admits the nodes with an empty directory whose old one is not needed.
     pub(super) fn admit(&mut self) {
         for (at, node) in NODES.into_iter().enumerate() {
