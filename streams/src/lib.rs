@@ -23,8 +23,9 @@
 //! task                                 processes one partition: batches in, batches out
 //! mining, pattern                      algorithms, independent of topics and tasks
 //! topology, operators                  what users write
-//! testing                              a test driver, without a broker
+//! in_memory                            runs a topology in memory, for queries and tests
 //! runtime                              threads, executors, deliveries, commits, queries, sinks
+//! testing                              a test driver, without a broker
 //! ```
 //!
 //! # Records
@@ -91,6 +92,7 @@ pub mod contract;
 mod crash_notes;
 mod debug;
 mod format;
+pub mod in_memory;
 pub mod log_access;
 mod mining;
 mod operators;

@@ -51,8 +51,9 @@ const STREAMS_LAYERS: &[&str] = &[
     "pattern",
     "topology",
     "operators",
-    "testing",
+    "in_memory",
     "runtime",
+    "testing",
     "debug",
     "simulation",
 ];

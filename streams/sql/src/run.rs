@@ -22,8 +22,8 @@ use bytes::Bytes;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName};
 use vltava_schemas::wire::SchemaKey;
 use vltava_streams::Program;
+use vltava_streams::in_memory::{OwnedRecord, Stepper};
 use vltava_streams::log_access::schemas::{NoSchema, Registered};
-use vltava_streams::testing::{Stepper, TestRecord};
 
 use crate::catalog::Catalog;
 use crate::compile::{Plan, QUERY_RESULT};
@@ -157,7 +157,7 @@ impl Run {
         let mut results = Results::new(plan, mode, limits.rows_max);
         let stepper = if let Some(rows) = &plan.constant {
             for row in rows {
-                results.add(QUERY_RESULT, TestRecord::keyless(row));
+                results.add(QUERY_RESULT, OwnedRecord::keyless(row));
             }
             None
         } else {
@@ -330,7 +330,7 @@ impl Run {
                 continue;
             };
             for row in rows {
-                self.results.add(QUERY_RESULT, TestRecord::keyless(row));
+                self.results.add(QUERY_RESULT, OwnedRecord::keyless(row));
             }
         }
     }

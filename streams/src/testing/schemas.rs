@@ -78,12 +78,9 @@ impl TestDriver {
         String::from_utf8(json).expect("JSON is UTF-8")
     }
 
-    /// Gives the outputs and the waiting tasks their schemas. In a `Stepper`, its caller does that.
+    /// Gives the outputs and the waiting tasks their schemas.
     pub(super) fn provide_schemas(&mut self) {
-        if self.step_bytes_max.is_some() {
-            return;
-        }
-        for output in self.program.output_schemas.iter().filter(|it| !it.is_known()) {
+        for output in self.runner.program.output_schemas.iter().filter(|it| !it.is_known()) {
             let subject = &output.subject;
             let registered = match &output.request {
                 SchemaRequest::Register { schema_type, text, .. } => {
@@ -95,7 +92,7 @@ impl TestDriver {
                 .set(registered)
                 .unwrap_or_else(|error| panic!("the schema of {subject}: {error}"));
         }
-        for task in self.tasks.values_mut() {
+        for task in self.runner.tasks.values_mut() {
             if let Some(key) = task.outputs().schemas.wanted().map(|(lookup, _)| lookup.key) {
                 task.outputs_mut()
                     .schemas

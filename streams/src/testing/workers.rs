@@ -1,13 +1,13 @@
-//! Workers in tests and queries: closures instead of HTTP handlers.
+//! Workers in tests: closures instead of HTTP handlers.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
 use serde_json::{Value, json};
-use vltava_protocol::ids::{PartitionIndex, TopicName};
 
 use super::TestDriver;
+use crate::in_memory::commit;
 use crate::log_access::calls::{CallError, CallRequest};
 use crate::task::StreamTask;
 use crate::task::inbox::call::Call;
@@ -17,9 +17,6 @@ type Handler = Box<dyn FnMut(CallRequest) -> Result<Bytes, CallError> + Send>;
 /// The workers of a driver, by name.
 #[derive(Default)]
 pub(super) struct Workers(BTreeMap<String, Handler>);
-
-/// A call that waits for its response, and the task that has made it.
-pub(super) type OpenCall = ((TopicName, PartitionIndex), Call);
 
 impl TestDriver {
     /// Adds a worker. `handle` gets each item of a call, and returns the item of the response. For a
@@ -65,7 +62,6 @@ impl TestDriver {
 impl Workers {
     /// Makes one call for each step of a task that has events. Returns whether any has made progress.
     pub(super) fn call(&mut self, task: &mut StreamTask) -> bool {
-        commit(task);
         let mut has_progressed = false;
         for at in 0..task.inboxes().all.len() {
             let (inboxes, rows) = task.inboxes_mut();
@@ -101,14 +97,6 @@ fn apply(task: &mut StreamTask, mut call: Call) {
     task.apply(&mut call);
     task.inboxes_mut().0.put_back(call);
     commit(task);
-}
-
-/// Does what the commit of an entry would.
-fn commit(task: &mut StreamTask) {
-    task.index_events();
-    let inboxes = task.inboxes_mut().0;
-    inboxes.on_entry();
-    inboxes.on_committed();
 }
 
 impl fmt::Debug for Workers {

@@ -1,8 +1,8 @@
 //! The calls of a run to workers. The caller makes them, one at a time, and none is repeated.
 
 use bytes::Bytes;
+use vltava_streams::in_memory::Stepper;
 use vltava_streams::log_access::calls::CallRequest;
-use vltava_streams::testing::Stepper;
 
 use super::{Run, RunError};
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use vltava_streams::testing::TestRecord;
+use vltava_streams::in_memory::OwnedRecord;
 use vltava_streams::{ProcessorId, ProcessorNode};
 
 use crate::value::{Value, read_key};
@@ -42,7 +42,7 @@ impl JoinKeys {
     }
 
     /// Examines a record that a task has written for another.
-    pub(super) fn add(&mut self, topic: &str, record: &TestRecord) {
+    pub(super) fn add(&mut self, topic: &str, record: &OwnedRecord) {
         let side = self.sides.get_mut(topic).filter(|side| side.keys < KEYS_MAX);
         let Some((side, key)) = side.zip(record.key.as_deref()) else { return };
         side.keys += 1;

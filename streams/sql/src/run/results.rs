@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use vltava_streams::testing::TestRecord;
+use vltava_streams::in_memory::OwnedRecord;
 use vltava_streams::{ORIGIN_HEADER, REASON_HEADER};
 
 use super::Mode;
@@ -155,7 +155,7 @@ impl Results {
     }
 
     /// Adds a record that the topology has written to a topic.
-    pub(super) fn add(&mut self, topic: &str, record: TestRecord) {
+    pub(super) fn add(&mut self, topic: &str, record: OwnedRecord) {
         if self.rejects.iter().any(|it| it == topic) {
             return self.reject(&record);
         }
@@ -198,7 +198,7 @@ impl Results {
         self.bytes -= self.entries.drain(start..start + excess).map(|it| it.bytes()).sum::<usize>();
     }
 
-    fn reject(&mut self, record: &TestRecord) {
+    fn reject(&mut self, record: &OwnedRecord) {
         self.rejected_count += 1;
         if self.rejected.len() < REJECTED_MAX {
             let shown = |bytes: &[u8]| text(&bytes[..bytes.len().min(SHOWN_BYTES_MAX)]);
@@ -244,8 +244,8 @@ impl Results {
     }
 }
 
-fn entry_of(topic: &str, record: TestRecord) -> Entry {
-    let TestRecord { key, value, mut headers, timestamp, .. } = record;
+fn entry_of(topic: &str, record: OwnedRecord) -> Entry {
+    let OwnedRecord { key, value, mut headers, timestamp, .. } = record;
     let mut order = Vec::new();
     let is_query = topic == QUERY_RESULT;
     if is_query {

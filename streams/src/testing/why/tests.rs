@@ -229,7 +229,7 @@ fn driver_of(model: &Model) -> TestDriver {
 /// The topic, the key and the value of the record that has an output's id.
 fn written(driver: &TestDriver, output: &OutputRecord) -> Option<String> {
     let (batches, _) =
-        &driver.topics[&TopicName::new(&output.topic)].partitions[output.partition as usize];
+        &driver.runner.topics[&TopicName::new(&output.topic)].partitions[output.partition as usize];
     batches.iter().find_map(|batch| {
         let (header, payload) = split(batch).unwrap();
         let index = output.id?.offset_in(&header)? - header.base_offset.0;

@@ -7,28 +7,24 @@ use bytes::Bytes;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName};
 use vltava_schemas::wire::SchemaKey;
 
-use super::workers::OpenCall;
-use super::{TestDriver, TestRecord, Topic};
+use super::{InMemoryRunner, OwnedRecord, TaskKey, Topic, Turn};
 use crate::contract::InvalidAnswer;
 use crate::log_access::calls::CallRequest;
 use crate::log_access::schemas::{NoSchema, Registered};
 use crate::record::split;
 use crate::schemas::Lookup;
 use crate::state::changelog::store_prefix;
+use crate::task::inbox::call::Call;
 use crate::task::processor::{Meter, Stop};
 use crate::topology::Program;
 
-/// The size of a task's changes and outputs at which its turn ends.
-const STEP_BYTES_MAX: usize = 256 << 10;
-/// The [counted work](crate::count_work) at which it ends.
-pub(super) const STEP_WORK_MAX: usize = 8 << 20;
-/// The work and the bytes of all tasks at which the remaining ones wait for the next step.
-pub(super) const TURN_WORK_MAX: usize = 32 << 20;
+/// A call that waits for its response, and the task that has made it.
+type OpenCall = (TaskKey, Call);
 
-/// A [`TestDriver`] that works in bounded steps, and keeps no record that it has processed.
+/// Runs a topology in bounded steps, and keeps no record that it has processed.
 #[derive(Debug)]
 pub struct Stepper {
-    driver: TestDriver,
+    runner: InMemoryRunner,
     /// The tasks that have yet to finish, by their first topics, the last one first; and up to when.
     finishing: Vec<(TopicName, Timestamp)>,
     /// The call that waits for its response, and the one that is being applied.
@@ -49,13 +45,12 @@ impl Stepper {
         partitions: &BTreeMap<String, i32>,
         internal: i32,
     ) -> Result<Self, UnequalPartitions> {
-        let mut driver =
-            TestDriver { step_bytes_max: Some(STEP_BYTES_MAX), ..TestDriver::new(program) };
-        for first in driver.program.first_topics() {
-            let group = driver.program.read_with(&first);
+        let mut runner = InMemoryRunner::new(program, true);
+        for first in runner.program.first_topics() {
+            let group = runner.program.read_with(&first);
             let mut known = group.iter().filter_map(|topic| {
                 let count = partitions.get(topic.as_str()).copied();
-                Some((topic.clone(), count.or(driver.program.partitions_of(topic))?))
+                Some((topic.clone(), count.or(runner.program.partitions_of(topic))?))
             });
             let one = known.next().unwrap_or((first.clone(), internal));
             if let Some(other) = known.find(|other| other.1 != one.1) {
@@ -63,16 +58,16 @@ impl Stepper {
             }
             for topic in group {
                 let partitions = vec![(Vec::new(), Offset::ZERO); one.1.max(1) as usize];
-                driver.topics.insert(topic.clone(), Topic { partitions, unread: Vec::new() });
+                runner.topics.insert(topic.clone(), Topic { partitions, unread: Vec::new() });
             }
-            driver.start_tasks(&first);
+            runner.start_tasks(&first);
         }
-        Ok(Self { driver, finishing: Vec::new(), open: None, answered: None })
+        Ok(Self { runner, finishing: Vec::new(), open: None, answered: None })
     }
 
     /// The program that it runs.
     pub fn program(&self) -> &Program {
-        &self.driver.program
+        &self.runner.program
     }
 
     /// Adds an uncompressed batch to an input partition. Its offsets must follow those of the previous one.
@@ -80,7 +75,7 @@ impl Stepper {
     /// # Panics
     /// If the program does not read the partition, or the batch has no valid header.
     pub fn feed(&mut self, topic: &TopicName, partition: PartitionIndex, batch: Bytes) {
-        let topic = self.driver.topics.get_mut(topic).expect("the program reads the topic");
+        let topic = self.runner.topics.get_mut(topic).expect("the program reads the topic");
         let (batches, end) = &mut topic.partitions[partition.0 as usize];
         *end = split(&batch).expect("the batch has a header").0.end_offset();
         batches.push(batch);
@@ -89,7 +84,7 @@ impl Stepper {
     /// Declares that all records before `until` have been fed. The next steps close the windows up to then.
     pub fn finish(&mut self, until: Timestamp) {
         // A task finishes before those that it writes to, so that its results are not late there.
-        let program = &self.driver.program;
+        let program = &self.runner.program;
         for topic in program.topics_in_order().iter().rev() {
             let task = (program.read_with(topic)[0].clone(), until);
             if !self.finishing.contains(&task) {
@@ -98,15 +93,19 @@ impl Stepper {
         }
     }
 
-    /// See [`TestDriver::advance`]. The next step returns the outputs.
+    /// Advances the time, and runs the timers that become due. The next step returns the outputs.
     pub fn advance(&mut self, time: Duration) {
-        self.driver.advance(time);
+        let end = self.runner.time_after(time);
+        while self.runner.advance_toward(end) {
+            // After a full turn, the rest is left to the next steps.
+            while self.runner.turn(&mut |_| false) == Turn::Busy {}
+        }
     }
 
-    /// See [`TestDriver::fail_over`].
+    /// Replaces all tasks with new ones that take over their state, as when a node fails.
     pub fn fail_over(&mut self) {
         (self.open, self.answered) = (None, None);
-        self.driver.fail_over();
+        self.runner.fail_over();
     }
 
     /// The next call, with the name of its worker. `None` if no event waits, or the last call is not
@@ -115,7 +114,7 @@ impl Stepper {
         if self.open.is_some() || self.answered.is_some() {
             return None;
         }
-        for (key, task) in &mut self.driver.tasks {
+        for (key, task) in &mut self.runner.tasks {
             let (inboxes, rows) = task.inboxes_mut();
             // Later steps first, so that events do not pile up there.
             let mut all: Vec<_> = (0..inboxes.all.len()).collect();
@@ -136,7 +135,7 @@ impl Stepper {
     /// are sent again.
     pub fn answer(&mut self, body: &Bytes) -> Result<(), InvalidAnswer> {
         let Some((key, mut call)) = self.open.take() else { return Ok(()) };
-        let Some(task) = self.driver.tasks.get_mut(&key) else { return Ok(()) };
+        let Some(task) = self.runner.tasks.get_mut(&key) else { return Ok(()) };
         let answered = task.inboxes_mut().0.on_answer(&mut call, body);
         match answered {
             Ok(()) => self.answered = Some((key, call)),
@@ -156,13 +155,13 @@ impl Stepper {
     }
 
     fn wanted(&self) -> Option<&Lookup> {
-        self.driver.tasks.values().find_map(|task| Some(task.outputs().schemas.wanted()?.0))
+        self.runner.tasks.values().find_map(|task| Some(task.outputs().schemas.wanted()?.0))
     }
 
     /// Takes the response of the registry. After an error, the record fails with it.
     pub fn provide_schema(&mut self, key: SchemaKey, found: &Result<Registered, NoSchema>) {
         let Some(lookup) = self.wanted().filter(|it| it.key == key).cloned() else { return };
-        for task in self.driver.tasks.values_mut() {
+        for task in self.runner.tasks.values_mut() {
             let schemas = &mut task.outputs_mut().schemas;
             if schemas.wanted().is_some_and(|(wanted, _)| *wanted == lookup) {
                 schemas.answer(found.clone());
@@ -173,13 +172,13 @@ impl Stepper {
     /// Gives each task one turn, and passes each record that was written to `written`, with its topic and
     /// whether the program reads that itself. Returns whether there may be more to do, which includes
     /// [calls](Self::next_call).
-    pub fn step(&mut self, written: &mut dyn FnMut(&str, bool, TestRecord)) -> Result<bool, Stop> {
+    pub fn step(&mut self, written: &mut dyn FnMut(&str, bool, OwnedRecord)) -> Result<bool, Stop> {
         self.answered.take_if(|(key, call)| {
-            self.driver.tasks.get_mut(key).is_none_or(|task| task.apply(call))
+            self.runner.tasks.get_mut(key).is_none_or(|task| task.apply(call))
         });
-        let mut has_more = self.driver.turn();
-        has_more |= self.driver.tasks.values().any(|task| task.inboxes().events() > 0);
-        let TestDriver { program, tasks, topics, .. } = &mut self.driver;
+        let mut has_more = self.runner.turn(&mut |_| false) != Turn::Idle;
+        has_more |= self.runner.tasks.values().any(|task| task.inboxes().events() > 0);
+        let InMemoryRunner { program, tasks, topics, .. } = &mut self.runner;
         if let Some(stop) = tasks.values().find_map(|task| task.stopped()) {
             return Err(stop.clone());
         }
@@ -205,25 +204,25 @@ impl Stepper {
 
     /// The bytes of all tasks' state.
     pub fn state_bytes(&self) -> usize {
-        self.driver.tasks.values().map(|task| task.known().bytes()).sum()
+        self.runner.tasks.values().map(|task| task.known().bytes()).sum()
     }
 
     /// Whether any task has a row in a store.
     pub fn has_rows(&self, store: &str) -> bool {
         let prefix = store_prefix(store);
         let mut firsts =
-            self.driver.tasks.values().map(|it| it.known().starting_at(&prefix).next());
+            self.runner.tasks.values().map(|it| it.known().starting_at(&prefix).next());
         firsts.any(|first| first.is_some_and(|(key, _)| key.starts_with(&prefix)))
     }
 
     /// The bytes of the batches that tasks have yet to process.
     pub fn pending_bytes(&self) -> usize {
-        let partitions = self.driver.topics.values().flat_map(|topic| &topic.partitions);
+        let partitions = self.runner.topics.values().flat_map(|topic| &topic.partitions);
         partitions.flat_map(|(batches, _)| batches).map(Bytes::len).sum()
     }
 
-    /// See [`TestDriver::meters`].
+    /// The counters of each node of the topology since the last call.
     pub fn meters(&mut self) -> Vec<Meter> {
-        self.driver.meters()
+        self.runner.take_meters()
     }
 }

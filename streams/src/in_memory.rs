@@ -1,0 +1,351 @@
+//! Runs a topology in memory and in virtual time, without threads or changelogs. Queries and dry runs use a
+//! [`Stepper`]. The test driver is built on the same runner.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName, TopicPartition};
+use vltava_protocol::record::batch::BatchHeader;
+use vltava_protocol::record::record::{Header, Records};
+
+use crate::record::split;
+use crate::state::changelog::{encode, replay};
+use crate::state::output::OutputBatch;
+use crate::task::StreamTask;
+use crate::task::clocks::NEVER;
+use crate::task::outcome::RecordId;
+use crate::task::outputs::work;
+use crate::task::processor::Meter;
+use crate::task::time::InputTime;
+use crate::topology::Program;
+
+mod record;
+mod stepper;
+
+pub use record::OwnedRecord;
+pub use stepper::{Stepper, UnequalPartitions};
+
+/// The size of a task's changes and outputs at which its turn ends.
+const STEP_BYTES_MAX: usize = 256 << 10;
+/// The [counted work](crate::count_work) at which it ends.
+const STEP_WORK_MAX: usize = 8 << 20;
+/// The work and the bytes of all tasks at which the remaining ones wait for the next step.
+const TURN_WORK_MAX: usize = 32 << 20;
+
+/// A task's first topic, and its partition.
+type TaskKey = (TopicName, PartitionIndex);
+/// The id of the next record of each task for each partition.
+type Producers = BTreeMap<(TaskKey, TopicPartition), RecordId>;
+
+/// The tasks of a program, and the topics that they read and write.
+#[derive(Debug)]
+pub(crate) struct InMemoryRunner {
+    pub(crate) program: Program,
+    pub(crate) tasks: BTreeMap<TaskKey, StreamTask>,
+    pub(crate) topics: BTreeMap<TopicName, Topic>,
+    pub(crate) producers: Producers,
+    /// The counters of tasks that have ended.
+    pub(crate) meters: Vec<Meter>,
+    pub(crate) now: Timestamp,
+    /// Stands for the time 0 where tasks need an instant.
+    origin: Instant,
+    /// Whether the bytes and the work of a turn are limited, as in a [`Stepper`].
+    is_bounded: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Topic {
+    /// The batches of each partition, and its end offset.
+    pub(crate) partitions: Vec<(Vec<Bytes>, Offset)>,
+    /// The records that the runner's owner has not taken yet.
+    pub(crate) unread: Vec<OwnedRecord>,
+}
+
+/// How a turn of all tasks has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Turn {
+    /// No task has anything to do.
+    Idle,
+    /// There may be more to do.
+    Busy,
+    /// There may be more to do, and a task has reached a limit of the turn.
+    Full,
+}
+
+impl InMemoryRunner {
+    pub(crate) fn new(program: Program, is_bounded: bool) -> Self {
+        let (tasks, topics, producers) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let meters = vec![Meter::default(); program.nodes().len()];
+        let (now, origin) = (Timestamp(0), Instant::now());
+        Self { program, tasks, topics, producers, meters, now, origin, is_bounded }
+    }
+
+    pub(crate) fn create(&mut self, name: &TopicName, partitions: i32) {
+        if self.topics.contains_key(name) {
+            return;
+        }
+        let partitions = vec![(Vec::new(), Offset::ZERO); partitions as usize];
+        self.topics.insert(name.clone(), Topic { partitions, unread: Vec::new() });
+        self.start_tasks(name);
+    }
+
+    /// Starts the tasks that read a topic, once all their topics exist.
+    pub(crate) fn start_tasks(&mut self, name: &TopicName) {
+        if !self.program.topics().contains(name) {
+            return;
+        }
+        let group = self.program.read_with(name).to_vec();
+        let count = self.topics[name].partitions.len() as i32;
+        for other in &group {
+            if !self.topics.contains_key(other) {
+                // Creating the last topic starts the tasks.
+                return self.create(other, count);
+            }
+            let other = self.topics[other].partitions.len() as i32;
+            assert!(
+                other == count,
+                "topics that are read together must have the same number of partitions"
+            );
+        }
+        let inputs: Vec<_> = group.iter().map(|topic| (topic.clone(), Offset::ZERO)).collect();
+        for partition in (0..count).map(PartitionIndex) {
+            let task = self.task(partition, &inputs);
+            self.tasks.insert((inputs[0].0.clone(), partition), task);
+        }
+    }
+
+    fn task(&self, partition: PartitionIndex, inputs: &[(TopicName, Offset)]) -> StreamTask {
+        let mut task = self.program.task(partition, inputs);
+        task.set_step_bytes_max(if self.is_bounded { STEP_BYTES_MAX } else { usize::MAX });
+        if self.is_bounded {
+            task.outputs_mut().work_max = STEP_WORK_MAX;
+        }
+        let topic = inputs.first().and_then(|(topic, _)| self.topics.get(topic));
+        task.set_place(partition, topic.map_or(0, |topic| topic.partitions.len() as i32));
+        if inputs.first().is_some_and(|(first, _)| self.timed_writers(first).next().is_some()) {
+            task.follow_writers(NEVER, NEVER);
+        }
+        task.restore_inboxes(format!("{}-{partition}", inputs[0].0), 0);
+        task
+    }
+
+    pub(crate) fn append(&mut self, name: &TopicName, partition: PartitionIndex, batch: &Bytes) {
+        let topic = self.topics.get_mut(name).expect("the caller has created it");
+        let slot = topic.partitions.get_mut(partition.0 as usize);
+        let (batches, end) = slot.expect("the partition is the topic's");
+        let (mut header, payload) = split(batch).expect("a builder has built it");
+        for record in Records::new(payload, header.record_count) {
+            let record = record.expect("a builder has built it");
+            topic.unread.push(OwnedRecord {
+                key: record.key.map(<[u8]>::to_vec),
+                value: record.value.map(<[u8]>::to_vec),
+                headers: record.headers.iter().map(owned_header).collect(),
+                timestamp: Some(header.timestamp_of(record.timestamp_delta)),
+                partition: Some(partition),
+            });
+        }
+        header.base_offset = *end;
+        *end = header.end_offset();
+        let mut placed = batch.to_vec();
+        header.write(&mut placed);
+        batches.push(placed.into());
+    }
+
+    /// Gives each task one turn. `call_workers` handles the events of a task, and returns whether it has made
+    /// progress.
+    pub(crate) fn turn(&mut self, call_workers: &mut dyn FnMut(&mut StreamTask) -> bool) -> Turn {
+        let (mut outputs, mut unknown, mut is_any_full) = (Vec::new(), Vec::new(), false);
+        self.update_idle();
+        let (mut spent, mut has_called) = (0, false);
+        for ((topic, partition), task) in &mut self.tasks {
+            if self.is_bounded && spent > TURN_WORK_MAX {
+                is_any_full = true;
+                break;
+            }
+            // What this thread has counted outside of a task is not this task's.
+            work::take();
+            let mut inputs: Vec<_> = self.program.read_with(topic).iter().enumerate().collect();
+            inputs.sort_by_key(|(_, topic)| !self.program.is_read_first(topic));
+            for (input, topic) in inputs {
+                let (batches, end) = &self.topics[topic].partitions[partition.0 as usize];
+                let position = task.position(input);
+                if position < *end {
+                    let is_done = |batch: &Bytes| {
+                        split(batch).is_ok_and(|(header, _)| header.end_offset() <= position)
+                    };
+                    let mut rest = batches[batches.partition_point(is_done)..].iter();
+                    is_any_full |=
+                        rest.any(|it| task.feed_until(input, it, Timestamp(i64::MAX)).is_some());
+                }
+            }
+            while task.fire() {}
+            if task.stopped().is_none() {
+                commit(task);
+                has_called |= call_workers(task);
+            }
+            is_any_full |= task.is_full();
+            spent += task.outputs_mut().end_turn();
+            if self.is_bounded {
+                task.state().take_changed();
+            }
+            unknown.extend(task.unknown_topics().cloned());
+        }
+        for topic in &unknown {
+            self.create(topic, self.program.partitions_of(topic).unwrap_or(1));
+            let count = self.topics[topic].partitions.len() as i32;
+            for task in self.tasks.values_mut() {
+                task.set_topic(topic, count, usize::MAX);
+            }
+        }
+        for (key, task) in &mut self.tasks {
+            let earlier = outputs.len();
+            task.take_outputs(&mut outputs);
+            for batch in &mut outputs[earlier..] {
+                number(&mut self.producers, key.clone(), batch);
+            }
+        }
+        let is_busy = is_any_full || has_called;
+        if outputs.is_empty() && unknown.is_empty() && !is_busy && !self.follow_writers() {
+            self.update_idle();
+            return Turn::Idle;
+        }
+        for OutputBatch { tp, bytes, .. } in outputs {
+            self.append(&tp.topic, tp.partition, &bytes);
+        }
+        if is_any_full { Turn::Full } else { Turn::Busy }
+    }
+
+    /// The virtual time after `time` has passed.
+    pub(crate) fn time_after(&self, time: Duration) -> Timestamp {
+        let passed =
+            i64::try_from(time.as_millis()).expect("a run ends before the year 292 million");
+        Timestamp(self.now.0 + passed)
+    }
+
+    /// Advances the time to the next timer, or at most to `end`. Returns `false` if it was at `end` already.
+    pub(crate) fn advance_toward(&mut self, end: Timestamp) -> bool {
+        if self.now >= end {
+            return false;
+        }
+        // A timer that runs first may set one in another task.
+        let awake = |task: &&mut StreamTask| (Timestamp(0)..task.time_max()).contains(&task.time());
+        let due = self.tasks.values_mut().filter(awake);
+        let due = due.filter_map(|task| Some(task.next_due()?.0 - task.time().0));
+        // A stopped task runs no timers.
+        let step = due.filter(|left| *left > 0).min().unwrap_or(i64::MAX);
+        let step = step.min(end.0 - self.now.0);
+        self.now.0 += step;
+        self.update_idle();
+        for task in self.tasks.values_mut().filter(awake) {
+            task.pass_time(Timestamp(task.time().0 + step).min(task.time_max()));
+        }
+        true
+    }
+
+    fn update_idle(&mut self) {
+        let now = self.origin + Duration::from_millis(self.now.0.unsigned_abs());
+        for ((first, partition), task) in &mut self.tasks {
+            let inputs = self.program.read_with(first);
+            let end = |at: usize| self.topics[&inputs[at]].partitions[partition.0 as usize].1;
+            task.update_idle(now, |input| Some(end(input)));
+        }
+    }
+
+    /// The first topics of the tasks that write in event time to those with this first topic. In a
+    /// [`Stepper`], whose results must be those of a node, also those that write in log time.
+    fn timed_writers(&self, first: &TopicName) -> impl Iterator<Item = &TopicName> {
+        let program = &self.program;
+        let inputs = program.read_with(first).iter().filter(|topic| {
+            let is_followed = match program.input_time(topic) {
+                InputTime::Events => true,
+                InputTime::Timestamps => self.is_bounded,
+                InputTime::LookedUp => false,
+            };
+            is_followed && !program.waits_for_itself(topic)
+        });
+        inputs.filter_map(|topic| program.read_with(&program.written_from(topic)?).first())
+    }
+
+    /// Does what watermarks do for event time, once all records are processed. Returns whether any task's
+    /// time or its limit has changed.
+    fn follow_writers(&mut self) -> bool {
+        let mut has_changed = false;
+        for key in self.tasks.keys().cloned().collect::<Vec<_>>() {
+            let (mut newest, mut limit) = (None, Timestamp(i64::MAX));
+            for first in self.timed_writers(&key.0) {
+                if !self.topics.contains_key(first) {
+                    (newest, limit) = (newest.max(Some(NEVER)), NEVER);
+                }
+                for (_, writer) in self.tasks.iter().filter(|((topic, _), _)| topic == first) {
+                    let due = writer.next_due().map(|due| Timestamp(due.0.saturating_sub(1)));
+                    let due = due.into_iter().chain(writer.inboxes().hold()).min();
+                    newest = newest.max(Some(writer.time()));
+                    limit = limit.min(writer.time_max()).min(due.unwrap_or(limit));
+                }
+            }
+            let Some((newest, task)) = newest.zip(self.tasks.get_mut(&key)) else { continue };
+            let before = (task.time(), task.time_max());
+            task.follow_writers(newest, limit);
+            has_changed |= before != (task.time(), task.time_max());
+        }
+        has_changed
+    }
+
+    /// The counters of each node of the topology since the last call.
+    pub(crate) fn take_meters(&mut self) -> Vec<Meter> {
+        let none = vec![Meter::default(); self.program.nodes().len()];
+        let mut meters = std::mem::replace(&mut self.meters, none);
+        self.tasks.values_mut().for_each(|task| task.report(&mut meters));
+        meters
+    }
+
+    /// Replaces all tasks with new ones that take over their state, as when a node fails. No output is
+    /// repeated or lost.
+    pub(crate) fn fail_over(&mut self) {
+        let mut tasks = std::mem::take(&mut self.tasks);
+        for ((topic, partition), task) in &mut tasks {
+            let inputs = self.program.read_with(topic).iter().enumerate();
+            let inputs: Vec<_> =
+                inputs.map(|(input, topic)| (topic.clone(), task.position(input))).collect();
+            let mut next = self.task(*partition, &inputs);
+            for topic in task.known_topics() {
+                next.know_topic(topic, self.topics[topic].partitions.len() as i32, usize::MAX);
+            }
+            next.continue_from(task);
+            let rows = task.state();
+            let entry = encode(rows, rows.behind(b"").map(|(key, _)| key), &[], self.now);
+            replay(&entry, next.state(), &mut Vec::new()).expect("it was just written");
+            next.restore_inboxes(format!("{topic}-{partition}"), 0);
+            task.report(&mut self.meters);
+            *task = next;
+        }
+        self.tasks = tasks;
+    }
+}
+
+/// Does what the commit of an entry would.
+pub(crate) fn commit(task: &mut StreamTask) {
+    task.index_events();
+    let inboxes = task.inboxes_mut().0;
+    inboxes.on_entry();
+    inboxes.on_committed();
+}
+
+/// Gives a batch of a task its producer and its sequences.
+fn number(producers: &mut Producers, task: TaskKey, batch: &mut OutputBatch) {
+    let first = RecordId { producer: producers.len() as i64, epoch: 0, sequence: 0 };
+    let next = producers.entry((task, batch.tp.clone())).or_insert(first);
+    let mut header = BatchHeader::parse(&batch.bytes).expect("a builder has built it");
+    header.producer_id = next.producer.into();
+    (header.producer_epoch, header.base_sequence) = (next.epoch.into(), next.sequence.into());
+    next.sequence = header.base_sequence.plus(header.record_count).0;
+    let mut bytes = batch.bytes.to_vec();
+    header.seal(&mut bytes);
+    batch.bytes = bytes.into();
+}
+
+fn owned_header(header: Header<'_>) -> (String, Option<Vec<u8>>) {
+    let name = String::from_utf8_lossy(header.key).into_owned();
+    (name, header.value.map(<[u8]>::to_vec))
+}
