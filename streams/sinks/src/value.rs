@@ -3,6 +3,8 @@
 
 use std::borrow::Cow;
 
+use jiff::SignedDuration;
+use jiff::civil::{Date, DateTime};
 use vltava_streams::{Json, SinkError};
 
 use crate::table::text_of;
@@ -45,7 +47,7 @@ pub(crate) enum Unit {
     Millis,
 }
 
-const DAY_MICROS: i64 = 24 * 3_600_000_000;
+const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 /// Numbers with more digits than this are the server's to refuse.
 const DIGITS_MAX: i32 = 80;
 
@@ -181,7 +183,7 @@ fn micros_of(number: &str, unit: Unit) -> Option<i64> {
 /// Microseconds since 1970 of a date, or of a date and a time. Without an offset it is UTC.
 fn parse(text: &str) -> Option<i64> {
     let (date, rest) = text.split_at_checked(10)?;
-    let day = day_of(date)? * DAY_MICROS;
+    let day = midnight_of(date)?;
     if rest.is_empty() {
         return Some(day);
     }
@@ -196,37 +198,16 @@ fn number(text: &str, range: std::ops::RangeInclusive<i64>) -> Option<i64> {
     text.parse().ok().filter(|number| is_number && range.contains(number))
 }
 
-/// Days since 1970 of a date such as 2024-04-05, by the Gregorian calendar.
-fn day_of(date: &str) -> Option<i64> {
+/// Microseconds since 1970 of a date such as 2024-04-05, by the Gregorian calendar.
+fn midnight_of(date: &str) -> Option<i64> {
     let (year, rest) = date.split_once('-')?;
     let (month, day) = rest.split_once('-')?;
     if (year.len(), month.len(), day.len()) != (4, 2, 2) {
         return None;
     }
     let (year, month) = (number(year, 1..=9999)?, number(month, 1..=12)?);
-    let days = days_before(year, month) + number(day, 1..=31)? - 1;
-    // There is no 31 April.
-    (civil(days).1 == month).then_some(days)
-}
-
-/// Days from 1970 to the first of a month. Years begin in March here, so that a leap day is their last.
-fn days_before(year: i64, month: i64) -> i64 {
-    let year = if month < 3 { year - 1 } else { year };
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5;
-    365 * year + year.div_euclid(4) - year.div_euclid(100) + year.div_euclid(400) + day_of_year
-        - 719_468
-}
-
-/// Year, month and day.
-fn civil(days: i64) -> (i64, i64, i64) {
-    // Periods of 400 years are equally long, and begin in March of the year 0.
-    let days = days + 719_468;
-    let (period, day) = (days.div_euclid(146_097), days.rem_euclid(146_097));
-    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    (400 * period + year + i64::from(month > 9), (month + 2) % 12 + 1, day)
+    let date = Date::new(year as i16, month as i8, number(day, 1..=31)? as i8).ok()?;
+    Some(date.duration_since(EPOCH.date()).as_micros() as i64)
 }
 
 /// Microseconds since midnight, of a time such as 10:00 or 10:00:00.5.
@@ -259,14 +240,8 @@ fn offset_of(offset: &str) -> Option<i64> {
 
 /// A moment in UTC, if its year has four digits.
 fn show(micros: i64) -> Option<String> {
-    let (days, rest) = (micros.div_euclid(DAY_MICROS), micros.rem_euclid(DAY_MICROS));
-    if !(days_before(1, 1)..days_before(10_000, 1)).contains(&days) {
-        return None;
-    }
-    let (year, month, day) = civil(days);
-    let (seconds, micros) = (rest / 1_000_000, rest % 1_000_000);
-    let (hours, minutes, seconds) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
-    Some(format!("{year:04}-{month:02}-{day:02} {hours:02}:{minutes:02}:{seconds:02}.{micros:06}"))
+    let moment = EPOCH.checked_add(SignedDuration::from_micros(micros)).ok()?;
+    (moment.year() >= 1).then(|| format!("{} {:.6}", moment.date(), moment.time()))
 }
 
 #[cfg(test)]
@@ -276,21 +251,18 @@ mod tests {
     #[test]
     fn days_convert_to_calendar_dates() {
         for (date, days) in [("1970-01-01", 0), ("2000-02-29", 11_016), ("1969-12-31", -1)] {
-            assert_eq!(parse(date), Some(days * DAY_MICROS), "{date}");
+            assert_eq!(parse(date), Some(days * 86_400_000_000), "{date}");
         }
         for date in ["2023-02-29", "2024-04-31", "2024-13-01", "24-04-05", "20240405", "today"] {
             assert_eq!(parse(date), None, "{date}");
         }
-        let mut last = None;
-        for days in days_before(1, 1)..days_before(10_000, 1) {
-            let date = civil(days);
-            assert!(last < Some(date), "{date:?}");
-            if date.2 == 1 {
-                assert_eq!(days_before(date.0, date.1), days);
-            }
-            last = Some(date);
+        for (limit, beyond) in
+            [("0001-01-01 00:00:00.000000", -1), ("9999-12-31 23:59:59.999999", 1)]
+        {
+            let micros = parse(limit).unwrap();
+            assert_eq!(show(micros).as_deref(), Some(limit));
+            assert_eq!((show(micros + beyond), show(beyond * i64::MAX)), (None, None));
         }
-        assert_eq!(last, Some((9999, 12, 31)));
     }
 
     #[test]

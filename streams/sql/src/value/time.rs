@@ -1,6 +1,7 @@
 //! The calendar, and times as text.
 //!
 //! A time is microseconds since 1970-01-01 00:00, in UTC or on a local clock, within the years 1 to 9999.
+//! Intermediate results may be after the year 9999, where `jiff` ends, so SQL computes dates itself.
 
 use std::ops::Range;
 
