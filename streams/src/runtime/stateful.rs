@@ -11,120 +11,86 @@
 //! leader of its changelog. Its outputs are sent when the entry is committed. What is in the changelog is
 //! never computed again, so user code need not be deterministic.
 //!
-//! The [`ChangelogCompactor`] keeps the changelog short, and a checkpoint keeps the replay short.
+//! The executor decides the order of the work, and when the task resigns. Its parts do not know the
+//! executor; they get the task as a [`Context`]. A step passes from the [`TaskLog`], which encodes it,
+//! through [`Steps`] until it is committed, to the [`Outbox`] until it is delivered.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::SyncSender;
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
-use vltava_protocol::ErrorCode;
-use vltava_protocol::ids::{ProducerId, Timestamp, TopicPartition};
+use vltava_protocol::ids::{Offset, TopicPartition};
 
 use crate::bugs::{Bug, planted};
-use crate::crash_notes::TaskNotes;
-use crate::log_access::{AppendError, PartitionAccess, Pending, Position, Role, Watch};
-use crate::repartition::{WatermarkSchedule, is_repartition};
-use crate::runtime::delivery::{Delivery, DeliveryError};
+use crate::log_access::{AppendError, Role, Watch};
+use crate::repartition::is_repartition;
+use crate::runtime::delivery::DeliveryError;
 use crate::runtime::inputs::{Inputs, Unreadable};
 use crate::runtime::output_topics::OutputTopics;
 use crate::runtime::schemas::SchemaFetcher;
 use crate::runtime::shared::Shared;
-use crate::runtime::silence::{Silence, TICK};
+use crate::runtime::silence::TICK;
 use crate::runtime::stamp::Stamp;
-use crate::runtime::store_request::StoreReply;
 use crate::runtime::task_status::{Restoring, TaskStatus};
 use crate::runtime::waits::WaitSchedule;
 use crate::runtime::{Job, Pause, Spawner, TaskBudget, Turn};
 use crate::state::changelog;
-use crate::state::compactor::ChangelogCompactor;
-use crate::state::output::{self, Output, OutputBatch};
-use crate::task::StreamTask;
+use crate::state::output::producer_epoch;
 
 mod calls;
 mod checkpoints;
-mod event_time;
+mod context;
 mod leadership;
+mod outbox;
 mod partitions;
-mod progress;
 mod report;
-mod restore;
+mod requests;
 mod start;
 mod steps;
 mod stores;
+mod task_log;
 mod time;
 mod writers;
 
-use checkpoints::Checkpoints;
+use calls::Calls;
+use context::Context;
 use leadership::Leadership;
-use progress::Progress;
-use restore::Replay;
+use outbox::Outbox;
+use partitions::PartitionGuard;
 use start::{Start, StartPosition};
-use steps::{Reached, Step, Steps};
+use steps::{Step, Steps};
+use stores::Stores;
+use task_log::TaskLog;
+use time::Timekeeper;
 
-/// How many bytes of keys are removed per entry when stores are cleared.
-const CLEARED_BYTES: usize = 1 << 20;
 /// A leader that was deposed while its node was suspended notices it within this time.
 const DEPOSED_MAX: Duration = Duration::from_secs(5);
 
 /// The job that runs a task with a changelog, or follows that changelog.
 pub(crate) struct StatefulExecutor {
-    pipeline: Arc<Shared>,
-    inputs: Inputs,
-    budget: TaskBudget,
-    task: StreamTask,
-    /// Crash notes, by input.
-    notes: Vec<TaskNotes>,
+    cx: Context,
+    leadership: Leadership,
+    start: Start,
+    log: TaskLog,
+    steps: Steps,
+    outbox: Outbox,
+    time: Timekeeper,
+    calls: Calls,
+    stores: Stores,
+    partitions: PartitionGuard,
     topics: OutputTopics,
     schemas: SchemaFetcher,
-    log: Arc<dyn PartitionAccess>,
-    producer: ProducerId,
+    budget: TaskBudget,
     watch: Option<(Arc<Stamp>, Vec<Watch>)>,
     watched: u64,
-    leadership: Leadership,
-    /// `None` while it is active.
-    replaying: Option<Replay>,
-    start: Start,
-    progress: Progress,
-    /// It has state by key, so it may read only while its topics have as many partitions as its changelog.
-    is_keyed: bool,
-    /// The request for the newest metadata that the current step waits for.
-    catching_up: Option<Pending<ErrorCode>>,
-    /// What a follower has found out about the stores in the changelog.
-    standby_check: stores::StandbyCheck,
-    /// Stores are being cleared, or parked timers restored.
-    is_clearing: bool,
-    /// Something has changed since the last entry.
-    has_changes: bool,
-    steps: Steps,
-    delivery: Delivery,
-    calls: calls::Calls,
-    /// Replies to queries, each with the step that must be committed before it is sent.
-    replies: VecDeque<(u64, SyncSender<StoreReply>, StoreReply)>,
+    wait_schedule: WaitSchedule,
     /// When a leader first and last reported that records are lost.
     reported_loss: Option<(Instant, Instant)>,
-    /// Set while its inputs are silent and a timer waits for time to pass.
-    silence: Option<Silence>,
-    watermarks: WatermarkSchedule,
-    /// The source partitions of the tasks that write to its inputs.
-    writers: writers::Writers,
-    wait_schedule: WaitSchedule,
-    /// Set while it rests, because the pipeline has used its share of the processor.
+    /// Set while the task is throttled, because the pipeline has reached its limit of CPU time.
     rests_until: Option<Instant>,
-    /// The task time in the last entry.
-    written_time: Timestamp,
-    compactor: ChangelogCompactor,
-    checkpoints: Checkpoints,
-    /// All timers before this time have run, and that is committed.
-    fired_before: Timestamp,
-    /// The start of this turn.
-    now: Instant,
-    /// When it read its last records.
+    /// When the task read its last records.
     since: Instant,
-    /// When it was activated.
-    began: Timestamp,
 }
 
 impl StatefulExecutor {
@@ -139,102 +105,93 @@ impl StatefulExecutor {
         let source = &inputs.first().tp;
         let topic = changelog::name_of(&pipeline.program().namespace, &source.topic);
         let tp = TopicPartition::new(topic, source.partition);
-        let log = pipeline.access().open(&tp)?;
+        let log = TaskLog::open(&pipeline, &tp, threads)?;
         let task = inputs.task(&pipeline);
         let is_keyed = pipeline.program().keeps_by_key(&source.topic);
         for status in inputs.statuses() {
-            status.set_log(&tp.topic, log.topic_id());
+            status.set_log(&tp.topic, log.access().topic_id());
             status.set_standby(true);
             status.set_restoring(Some(Restoring::default()));
         }
         let note = |status: &Arc<TaskStatus>| {
             pipeline.access().crash_notes().open(pipeline.name(), status.notes_key())
         };
+        let notes = inputs.statuses().map(note).collect();
         Some(Self {
-            notes: inputs.statuses().map(note).collect(),
-            producer: output::producer_of(log.topic_id(), tp.partition),
-            checkpoints: Checkpoints::new(&pipeline, &tp, &log, threads),
-            pipeline,
-            inputs,
-            budget: threads.budget(),
-            task,
+            cx: Context { pipeline, inputs, task, notes, has_changes: false, now: Instant::now() },
+            leadership: Leadership::default(),
+            start: Start::default(),
+            log,
+            steps: Steps::default(),
+            outbox: Outbox::default(),
+            time: Timekeeper::new(),
+            calls: Calls::default(),
+            stores: Stores::default(),
+            partitions: PartitionGuard::new(is_keyed),
             topics: OutputTopics::default(),
             schemas: SchemaFetcher::default(),
-            log,
+            budget: threads.budget(),
             watch: None,
             watched: 0,
-            leadership: Leadership::default(),
-            replaying: Some(Replay::default()),
-            start: Start::default(),
-            progress: Progress::default(),
-            is_keyed,
-            catching_up: None,
-            standby_check: stores::StandbyCheck::default(),
-            is_clearing: false,
-            has_changes: false,
-            steps: Steps::default(),
-            delivery: Delivery::default(),
-            calls: calls::Calls::default(),
-            replies: VecDeque::new(),
-            reported_loss: None,
-            silence: None,
-            watermarks: WatermarkSchedule::new(),
-            writers: writers::Writers::default(),
             wait_schedule: WaitSchedule::default(),
+            reported_loss: None,
             rests_until: None,
-            written_time: Timestamp::NONE,
-            compactor: ChangelogCompactor::default(),
-            fired_before: Timestamp::NONE,
-            now: Instant::now(),
             since: Instant::now(),
-            began: Timestamp::NONE,
         })
     }
 
     /// Does what is possible now. Returns whether there may be more.
     fn advance(&mut self, waker: &Waker) -> Result<bool, Pause> {
-        self.take_moves();
+        if self.start.take_moves(&mut self.cx) {
+            self.resign();
+        }
         self.check_leadership(waker)?;
-        if self.replaying.is_some() {
-            if !self.replay(waker)? {
-                let positions = self.start_positions(waker)?;
+        if self.log.is_replaying() {
+            if !self.log.replay(&mut self.cx, &self.leadership, waker)? {
+                let positions = self.start.positions(&mut self.cx, waker)?;
                 self.activate(&positions);
             }
             return Ok(true);
         }
         self.drain_committed(waker)?;
         self.handle_store_requests();
-        let failure = self.deliver(waker);
-        self.end_compaction();
-        self.write_progress_if_due();
+        let failure = self.outbox.deliver(&mut self.cx, self.since, waker);
+        self.log.end_compaction(self.steps.committed(), self.outbox.delivery().oldest_entry());
+        self.outbox.request_entry_if_due(&mut self.cx);
         self.write(waker)?;
         match &failure {
-            Some(DeliveryError::Permanent(reason)) => self.stop(reason),
-            Some(DeliveryError::Lost(reason)) if self.confirm_loss() => self.stop(reason),
-            Some(DeliveryError::Truncated(reason)) if !self.is_stopped() && self.confirm_loss() => {
-                self.stop_for_decision(&format!(
+            Some(DeliveryError::Permanent(reason)) => self.cx.stop(reason),
+            Some(DeliveryError::Lost(reason)) if self.confirm_loss() => self.cx.stop(reason),
+            Some(DeliveryError::Truncated(reason))
+                if !self.cx.is_stopped() && self.confirm_loss() =>
+            {
+                self.cx.stop_for_decision(&format!(
                     "{reason}; process the input again with `vltava pipeline reset {} --to-earliest`, \
                      which repeats all outputs, or, for a table in SQL, with `REBUILD`",
-                    self.pipeline.name()
+                    self.cx.pipeline.name()
                 ));
             }
             _ => {}
         }
-        self.update_committable(failure.is_some());
-        self.confirm_reset(waker)?;
-        let is_held = self.pipeline.is_paused()
+        self.outbox.update_committable(&self.cx, failure.is_some());
+        if self.start.is_reset() {
+            if !self.steps.are_committed() {
+                // The step may have been appended in this turn, after the others were polled.
+                return Err(Pause::Retry);
+            }
+            self.start.commit_reset(&self.cx, waker)?;
+            self.end_start();
+        }
+        let is_held = self.cx.is_halted()
             || self.rests_until.is_some()
-            || self.pipeline.is_ending()
-            || self.is_stopped()
             || self.steps.is_full()
-            || self.progress.is_full()
-            || failure.is_some() && self.is_output_removed()
-            || self.checkpoints.must_wait()
-            || self.delivery.bytes() > self.budget.uncommitted_bytes;
-        if self.is_clearing && !is_held {
-            self.is_clearing = !changelog::prepare_some(self.task.state(), CLEARED_BYTES);
-            self.has_changes = true;
-            if self.calls.awaits_clearing && !self.is_clearing {
+            || self.outbox.is_full()
+            || failure.is_some() && self.outbox.is_output_removed(&self.cx)
+            || self.log.checkpoints.must_wait()
+            || self.outbox.delivery().bytes() > self.budget.uncommitted_bytes;
+        if self.stores.is_clearing() && !is_held {
+            self.stores.clear_some(&mut self.cx);
+            if self.calls.awaits_clearing && !self.stores.is_clearing() {
                 self.restore_inboxes();
             }
             self.write(waker)?;
@@ -243,18 +200,18 @@ impl StatefulExecutor {
         if !is_held {
             self.find_topics(waker)?;
         }
-        if self.call_workers(is_held, waker) {
+        if self.calls.advance(&mut self.cx, is_held, waker) {
             // Results do not wait for an input that cannot be read.
             self.write(waker)?;
             waker.wake_by_ref();
         }
-        let is_held = is_held || self.task.inboxes().is_full || self.is_stopped();
-        let is_held =
-            is_held || !self.schemas.fetch(&self.pipeline, &mut self.task, self.now, waker);
+        let is_held = is_held || self.cx.task.inboxes().is_full || self.cx.is_stopped();
+        let is_held = is_held
+            || !self.schemas.fetch(&self.cx.pipeline, &mut self.cx.task, self.cx.now, waker);
         let mut more = !is_held && self.read()?;
         let mut due = None;
         if !is_held && !more {
-            (more, due) = self.pass_time();
+            (more, due) = self.time.pass(&mut self.cx);
         }
         self.write(waker)?;
         match (failure, due) {
@@ -273,7 +230,7 @@ impl StatefulExecutor {
     /// Pauses the task unless this node leads the changelog. A new leader replays the changelog first; a
     /// follower replays new entries continuously.
     fn check_leadership(&mut self, waker: &Waker) -> Result<(), Pause> {
-        let view = self.log.view();
+        let view = self.log.access().view();
         if self.leadership.holds(&view) {
             return Ok(());
         }
@@ -285,20 +242,19 @@ impl StatefulExecutor {
                 }
                 self.leadership.begin(view.leader_epoch);
                 self.start.begin();
-                self.progress = Progress::default();
                 // The replay continues where the follower was.
                 Ok(())
             }
             Role::Follower => {
                 self.resign();
-                drop(self.inputs.first().take_requests());
-                self.inputs.statuses().for_each(|status| status.set_restarting(false));
+                drop(self.cx.inputs.first().take_requests());
+                self.cx.inputs.statuses().for_each(|status| status.set_restarting(false));
                 // A follower that is up to date can take over at once.
-                let has_more = self.replay(waker)?;
+                let has_more = self.log.replay(&mut self.cx, &self.leadership, waker)?;
                 if !has_more {
-                    self.check_stores_as_standby();
+                    self.stores.check_as_standby(&mut self.cx);
                 }
-                Err(if has_more { Pause::Until(self.now) } else { Pause::Woken })
+                Err(if has_more { Pause::Until(self.cx.now) } else { Pause::Woken })
             }
             Role::Offline => Err(Pause::Retry),
         }
@@ -306,51 +262,105 @@ impl StatefulExecutor {
 
     /// Starts the task with the replayed state.
     fn activate(&mut self, positions: &[StartPosition]) {
-        self.delivery = Delivery::new(self.leadership.producer_epoch());
-        let replayed = self.replaying.as_ref().map_or(0, Replay::records);
-        for output in self.replaying.take().into_iter().flat_map(|replay| replay.outputs) {
-            self.delivery.add(output);
-        }
-        self.has_changes = self.start.is_reset();
+        assert!(self.steps.are_committed(), "a step has outlived its leadership");
+        let (replayed, outputs) = self.log.end_replay();
+        self.outbox = Outbox::new(producer_epoch(self.leadership.active_epoch()));
+        self.outbox.add(outputs);
+        self.cx.has_changes = self.start.is_reset();
         let (mut is_back, mut has_read) = (false, false);
-        for (at, status) in self.inputs.statuses().enumerate() {
+        for (at, status) in self.cx.inputs.statuses().enumerate() {
             // The stores are cleared only if it moves back. When it skips records, they are kept.
             is_back |= positions[at].is_back;
             let position = positions[at].position;
             has_read |= position.offset > status.access().view().log_start_offset;
             let (tp, id) = (&status.tp, status.access().topic_id());
-            if !is_repartition(&tp.topic) && changelog::is_recreated(self.task.state(), tp, id) {
-                status.on_recreated(self.pipeline.name());
+            if !is_repartition(&tp.topic) && changelog::is_recreated(self.cx.task.state(), tp, id) {
+                status.on_recreated(self.cx.pipeline.name());
             }
-            self.task.go_to(at, position);
+            self.cx.task.go_to(at, position);
             status.set_committable(position);
             status.set_position(position.offset);
         }
         if is_back {
-            changelog::begin_clearing(self.task.state());
+            changelog::begin_clearing(self.cx.task.state());
         }
-        self.reconcile_stores(has_read);
-        let rows = self.task.state();
-        self.is_clearing =
-            rows.get(changelog::CLEARING).or_else(|| rows.get(changelog::RETURNING)).is_some();
-        self.restore_partitioner();
+        self.stores.reconcile(&mut self.cx, has_read);
+        self.partitions.restore(&mut self.cx);
         self.restore_inboxes();
-        let time = self.restore_time();
-        self.fired_before = self.task.fired_before();
-        self.update_writers();
-        (self.written_time, self.silence, self.watermarks) = (time, None, WatermarkSchedule::new());
-        self.began = self.pipeline.access().now();
-        let are_all_here = self.pipeline.access().are_all_here();
-        self.notes.iter_mut().for_each(|notes| notes.on_activation(are_all_here));
+        self.time.restore(&mut self.cx);
+        let are_all_here = self.cx.pipeline.access().are_all_here();
+        self.cx.notes.iter_mut().for_each(|notes| notes.on_activation(are_all_here));
         if !self.start.is_reset() {
             self.end_start();
         }
-        let (pipeline, source) = (self.pipeline.name(), &self.inputs.first().tp);
-        let inputs = self.inputs.statuses().zip(self.positions());
+        let (pipeline, source) = (self.cx.pipeline.name(), &self.cx.inputs.first().tp);
+        let inputs = self.cx.inputs.statuses().zip(self.cx.positions());
         let positions = inputs.map(|(status, next)| format!("{}@{}", status.tp, next.offset));
         let positions = positions.collect::<Vec<_>>().join(",");
-        let rows_bytes = self.task.state().bytes();
+        let rows_bytes = self.cx.task.state().bytes();
         tracing::info!(pipeline, %source, %positions, rows_bytes, replayed, "the task is active");
+    }
+
+    fn restore_inboxes(&mut self) {
+        let (log, epoch) = (self.log.access().topic_id(), self.leadership.active_epoch());
+        self.calls.restore(&mut self.cx, log, epoch, self.stores.is_clearing());
+    }
+
+    /// Makes this node the one that reports the task and commits its offsets.
+    fn end_start(&mut self) {
+        self.start = Start::default();
+        // Otherwise the task would seem to have no events until its next report.
+        self.calls.report(&self.cx, true, &mut Vec::new());
+        for status in self.cx.inputs.statuses() {
+            status.set_standby(false);
+            status.set_restarting(false);
+        }
+    }
+
+    /// Drops all state that may not be in the changelog.
+    fn resign(&mut self) {
+        if !self.leadership.resign(self.steps.abandon()) {
+            return;
+        }
+        self.cx.inputs.statuses().for_each(|status| status.set_standby(true));
+        self.cx.inputs.forget();
+        let task = self.cx.inputs.task(&self.cx.pipeline);
+        let mut former = std::mem::replace(&mut self.cx.task, task);
+        OutputTopics::copy_known(&self.cx.pipeline, &former, &mut self.cx.task);
+        self.outbox = Outbox::default();
+        self.calls.cancel();
+        self.cx.has_changes = false;
+        self.log.drop_rows(&mut self.cx);
+        if planted(Bug::StateKeptAfterLoss) {
+            std::mem::swap(self.cx.task.state(), former.state());
+        }
+    }
+
+    /// Starts over if rows were lost: nothing that was computed without them may be sent.
+    fn check_rows(&mut self) -> Result<(), Pause> {
+        let Some(error) = self.cx.task.lost_rows() else { return Ok(()) };
+        self.log.checkpoints.on_read_error(error, self.cx.now);
+        self.start_over();
+        Err(Pause::Retry)
+    }
+
+    /// Drops the state and the checkpoint if the replica of the changelog has left this node.
+    fn check_replica(&mut self) {
+        if self.log.has_replica(&self.cx) {
+            return;
+        }
+        if self.log.checkpoints.current_end().is_some() {
+            self.log.checkpoints.discard(checkpoints::NO_REPLICA);
+        }
+        if self.cx.task.state().entry() > Offset::ZERO {
+            self.start_over();
+        }
+    }
+
+    /// Drops all state, also that of a follower, and starts the replay again.
+    fn start_over(&mut self) {
+        self.resign();
+        self.log.drop_rows(&mut self.cx);
     }
 
     /// Queues the outputs of committed entries for delivery.
@@ -359,15 +369,14 @@ impl StatefulExecutor {
             match self.steps.next_committed(waker) {
                 Ok(None) => return Ok(()),
                 Ok(Some(step)) => {
-                    self.checkpoints.on_committed(step.end, step.entry.len());
-                    self.fired_before = step.reached.fired_before;
-                    self.task.inboxes_mut().0.on_committed();
-                    step.outputs.into_iter().for_each(|output| self.delivery.add(output));
-                    self.progress.on_committed(step.end.offset, step.reached);
+                    self.log.checkpoints.on_committed(step.end, step.entry.len());
+                    self.time.on_committed(step.reached.fired_before);
+                    self.cx.task.inboxes_mut().0.on_committed();
+                    self.outbox.on_committed(step);
                 }
                 Err(error) => {
                     tracing::info!(
-                        pipeline = self.pipeline.name(), %error, "a changelog entry may be lost"
+                        pipeline = self.cx.pipeline.name(), %error, "a changelog entry may be lost"
                     );
                     self.resign();
                     return Err(Pause::Retry);
@@ -376,97 +385,64 @@ impl StatefulExecutor {
         }
     }
 
-    fn deliver(&mut self, waker: &Waker) -> Option<DeliveryError> {
-        let access = self.pipeline.access().as_ref();
-        let (delivered, failure) = self.delivery.advance(access, waker);
-        // Otherwise they are sent again after a restart, even to a topic that was created again meanwhile.
-        if delivered.iter().any(|output| !is_repartition(&output.tp.topic)) {
-            self.progress.on_unwritten(self.now);
-        }
-        for output in delivered {
-            self.task.state().put(&output.delivered(), Some(&output.end().to_be_bytes()));
-            // An earlier run has written a replayed output, and has usually delivered it, too.
-            if !output.is_replayed {
-                self.pipeline.observe(output.first_timestamp, self.since.elapsed(), output.records);
-            }
-        }
-        failure
-    }
-
     /// Reads and processes what is available. Returns whether there may be more.
     fn read(&mut self) -> Result<bool, Pause> {
-        let before = self.positions();
-        if self.must_wait(&before) {
+        assert!(!self.start.is_reset(), "the task reads before its reset is committed");
+        let before = self.cx.positions();
+        if self.time.must_wait(&mut self.cx, &before) {
             return Err(Pause::Retry);
         }
-        if self.inputs.repair_tables(&mut self.task).map_err(|_| Pause::Retry)? {
-            self.has_changes = true;
+        if self.cx.inputs.repair_tables(&mut self.cx.task).map_err(|_| Pause::Retry)? {
+            self.cx.has_changes = true;
             return Ok(true);
         }
-        let are_tables_read = self.are_tables_read();
-        let (pipeline, bytes_max) = (self.pipeline.name(), self.budget.pinned_bytes);
-        let read = self.inputs.read(&mut self.task, pipeline, bytes_max, are_tables_read);
+        let are_tables_read = self.time.are_tables_read(&mut self.cx);
+        let (pipeline, bytes_max) = (self.cx.pipeline.name(), self.budget.pinned_bytes);
+        let read = self.cx.inputs.read(&mut self.cx.task, pipeline, bytes_max, are_tables_read);
         // The position also moves past deleted records, or back after a loss, without any new record.
-        self.has_changes |= self.publish_positions() != before;
+        self.cx.has_changes |= self.cx.publish_positions() != before;
         // After the read: these records may have been placed by a number of partitions that is new.
-        self.check_partitions()?;
-        self.topics.refresh(&self.pipeline, &mut self.task);
+        self.partitions.check(&mut self.cx)?;
+        self.topics.refresh(&self.cx.pipeline, &mut self.cx.task);
         match read {
             Ok(true) => {}
             Ok(false) => return Ok(false),
             Err(Unreadable::Now) => return Err(Pause::Retry),
             Err(Unreadable::Lost(reason)) => {
                 if self.confirm_loss() {
-                    self.stop(&reason);
+                    self.cx.stop(&reason);
                 }
                 return Err(Pause::Retry);
             }
         }
         self.since = Instant::now();
-        if !self.pipeline.begin_work(self.inputs.first(), self.since) {
+        if !self.cx.pipeline.begin_work(self.cx.inputs.first(), self.since) {
             return Ok(true);
         }
-        self.update_clocks();
-        self.update_writers();
-        let (records, step_bytes) = (self.task.records(), self.task.step_bytes());
-        self.task.noted(&mut self.notes, |task| self.inputs.feed(task));
-        if self.has_read_streams(&before) {
-            self.silence = None;
-            // If all writers are idle, watermarks alone do not count: this task may have caused them.
-            if self.task.records() > records || !self.task.are_writers_idle() {
-                self.watermarks.on_read();
-            }
+        self.cx.update_clocks();
+        self.time.writers.update(&mut self.cx);
+        let (records, step_bytes) = (self.cx.task.records(), self.cx.task.step_bytes());
+        self.cx.task.noted(&mut self.cx.notes, |task| self.cx.inputs.feed(task));
+        if self.cx.has_read_streams(&before) {
+            self.time.on_read(&self.cx, self.cx.task.records() > records);
         }
-        let positions = self.publish_positions();
-        self.inputs.first().set_works_since(None);
-        self.pipeline.collect(&mut self.task, self.since.elapsed());
-        self.has_changes |= self.task.step_bytes() != step_bytes;
+        let positions = self.cx.publish_positions();
+        self.cx.inputs.first().set_works_since(None);
+        self.cx.pipeline.collect(&mut self.cx.task, self.since.elapsed());
+        self.cx.has_changes |= self.cx.task.step_bytes() != step_bytes;
         if positions != before {
-            self.progress.on_unwritten(self.now);
+            self.outbox.on_unwritten(self.cx.now);
         }
-        if let Some(stop) = self.task.stopped() {
-            self.stop(&stop.to_string());
-            self.inputs.statuses().for_each(|status| status.note_failed_record(stop));
+        if let Some(stop) = self.cx.task.stopped() {
+            self.cx.stop(&stop.to_string());
+            self.cx.inputs.statuses().for_each(|status| status.note_failed_record(stop));
         }
         Ok(true)
     }
 
-    fn positions(&self) -> Vec<Position> {
-        (0..self.inputs.statuses().count()).map(|at| self.task.read_up_to(at)).collect()
-    }
-
-    /// Returns the positions, and shares them with the pipeline: a pause waits until they are committed.
-    fn publish_positions(&self) -> Vec<Position> {
-        let positions = self.positions();
-        for (status, position) in self.inputs.statuses().zip(&positions) {
-            status.set_position(position.offset);
-        }
-        positions
-    }
-
     /// Looks up the output topics that are not known yet, and creates missing ones.
     fn find_topics(&mut self, waker: &Waker) -> Result<(), Pause> {
-        if self.topics.find(&self.pipeline, &mut self.task, waker)? {
+        if self.topics.find(&self.cx.pipeline, &mut self.cx.task, waker)? {
             return Ok(());
         }
         // A topic was just looked up, and does not accept a record. Next time only that record fails.
@@ -476,67 +452,41 @@ impl StatefulExecutor {
 
     /// Appends an entry if something has changed.
     fn write(&mut self, waker: &Waker) -> Result<(), Pause> {
-        self.task.index_events();
+        self.cx.task.index_events();
         if let Some(step) = self.steps.take_refused() {
             self.append(step)?;
         }
-        if !self.has_changes {
+        if !self.cx.has_changes {
             return Ok(());
         }
-        self.confirm_partitions(waker)?;
-        self.note_scattered();
-        self.find_topics(waker)?;
-        self.has_changes = false;
-        self.progress.on_entry(self.now);
-        let step = self.steps.begin();
-        self.task.inboxes_mut().0.on_entry();
-        self.write_watermarks();
-        let positions = self.positions();
-        let mut batches = Vec::new();
-        self.task.take_outputs(&mut batches);
-        let fired_before = self.task.fired_before();
-        self.written_time = self.task.time();
-        self.task.save_time();
-        let rows = self.task.state();
-        let producer = (self.producer, self.leadership.producer_epoch());
-        let number = |batch: OutputBatch| Output::number(batch, rows, producer);
-        let outputs: Vec<_> = batches.into_iter().map(number).collect();
-        for (status, position) in self.inputs.statuses().zip(&positions) {
-            changelog::set_position(rows, &status.tp, status.access().topic_id(), *position);
+        if !self.partitions.confirm(&mut self.cx, waker)? {
+            self.resign();
+            return Err(Pause::Retry);
         }
-        rows.put_size();
-        rows.begin_record();
-        let output_bytes: usize = outputs.iter().map(|output| output.bytes.len()).sum();
-        let new_bytes = rows.changed_bytes() + output_bytes;
-        let mut keys = rows.take_changed();
-        let log_end = self.log.view().high_watermark;
-        self.compactor.rewrite(rows, &mut keys, new_bytes, step, log_end);
-        let end = rows.entry() + (keys.len() + outputs.len()) as i64;
-        rows.set_entry(end);
-        let end =
-            Position { offset: end, leader_epoch: self.leadership.epoch().unwrap_or_default() };
-        let keys = keys.iter().map(AsRef::as_ref);
-        let entry =
-            changelog::encode(self.task.state(), keys, &outputs, self.pipeline.access().now());
+        partitions::note_scattered(&mut self.cx);
+        self.find_topics(waker)?;
+        self.cx.has_changes = false;
+        self.outbox.on_entry(self.cx.now);
+        let number = self.steps.begin();
+        self.cx.task.inboxes_mut().0.on_entry();
+        self.time.on_entry(&mut self.cx);
+        let step = self.log.encode(&mut self.cx, number, self.leadership.active_epoch());
         self.check_rows()?;
-        let (unanswered, events) = (self.task.first_unanswered(), self.task.inboxes().events());
-        let reached = Reached { positions, fired_before, events, unanswered };
-        self.append(Step { entry, end, outputs, reached })
+        self.append(step)
     }
 
     fn append(&mut self, mut step: Step) -> Result<(), Pause> {
-        let is_late = planted(Bug::EntryInLaterEpoch);
-        let epoch =
-            if is_late { Some(self.log.view().leader_epoch) } else { self.leadership.epoch() };
-        match self.log.append(epoch, &step.entry) {
+        let (log, is_late) = (self.log.access(), planted(Bug::EntryInLaterEpoch));
+        let epoch = if is_late { log.view().leader_epoch } else { self.leadership.active_epoch() };
+        match log.append(Some(epoch), &step.entry) {
             Ok(ticket) => {
                 if planted(Bug::OutputBeforeCommit) {
-                    step.outputs.drain(..).for_each(|output| self.delivery.add(output));
+                    self.outbox.add(std::mem::take(&mut step.outputs));
                 }
                 if planted(Bug::CommittableWhenAppended) {
-                    self.inputs.first().set_committable(step.reached.positions[0]);
+                    self.cx.inputs.first().set_committable(step.reached.positions[0]);
                 }
-                self.compactor.on_entry(step.entry.len());
+                self.log.on_appended(&step);
                 self.steps.on_appended(step, ticket);
                 Ok(())
             }
@@ -549,7 +499,7 @@ impl StatefulExecutor {
                 Err(Pause::Retry)
             }
             Err(error) => {
-                self.stop(&format!("its changelog rejects an entry: {error}"));
+                self.cx.stop(&format!("its changelog rejects an entry: {error}"));
                 self.resign();
                 Err(Pause::Woken)
             }
@@ -559,108 +509,68 @@ impl StatefulExecutor {
     /// Notes a report that records are lost, and returns whether leaders keep reporting it. A leader that
     /// does not know yet that it was deposed reports the same for a while.
     fn confirm_loss(&mut self) -> bool {
-        let (first, last) = self.reported_loss.unwrap_or((self.now, self.now));
-        let first = if self.now - last > TICK { self.now } else { first };
-        self.reported_loss = Some((first, self.now));
-        self.now - first >= DEPOSED_MAX || planted(Bug::OldLeaderBelieved)
-    }
-
-    /// Its state, for the simulator: as of an offset of the changelog if it follows, or as of its epoch if it
-    /// is active. `None` while something is uncommitted.
-    #[cfg(test)]
-    pub(crate) fn known(
-        &self,
-    ) -> Option<(
-        Result<Position, vltava_protocol::ids::LeaderEpoch>,
-        &crate::state::store::StateStore,
-    )> {
-        let is_settled = !self.has_changes && self.steps.are_committed();
-        let at = match (&self.replaying, self.leadership.epoch()) {
-            (Some(replay), _) => Ok(replay.at?),
-            (None, Some(epoch)) if is_settled => Err(epoch),
-            (None, _) => return None,
-        };
-        Some((at, self.task.known()))
-    }
-
-    #[cfg(test)]
-    pub(crate) fn log(&self) -> TopicPartition {
-        let source = &self.inputs.first().tp;
-        TopicPartition::new(
-            changelog::name_of(&self.pipeline.program().namespace, &source.topic),
-            source.partition,
-        )
-    }
-
-    fn stop(&self, reason: &str) {
-        if self.task.lost_rows().is_some() {
-            // The lost rows may be the cause, and they will be restored.
-            return;
-        }
-        let news = self.inputs.statuses().filter(|status| status.stop(reason)).count();
-        if news > 0 {
-            let (pipeline, source) = (self.pipeline.name(), &self.inputs.first().tp);
-            tracing::error!(pipeline, %source, reason, "the task stops");
-        }
-    }
-
-    pub(crate) fn is_stopped(&self) -> bool {
-        self.inputs.statuses().any(|status| status.is_stopped())
+        let (first, last) = self.reported_loss.unwrap_or((self.cx.now, self.cx.now));
+        let first = if self.cx.now - last > TICK { self.cx.now } else { first };
+        self.reported_loss = Some((first, self.cx.now));
+        self.cx.now - first >= DEPOSED_MAX || planted(Bug::OldLeaderBelieved)
     }
 
     /// Whether it should end and has finished what it started. Undelivered outputs are in the changelog.
     fn is_over(&mut self, waker: &Waker) -> bool {
-        let is_retired = self.inputs.statuses().any(|status| status.is_retired());
-        let is_ending = is_retired || self.pipeline.is_ending();
-        if is_ending && self.is_stopped() && !self.steps.are_committed() {
+        let is_retired = self.cx.inputs.statuses().any(|status| status.is_retired());
+        let is_ending = is_retired || self.cx.pipeline.is_ending();
+        if is_ending && self.cx.is_stopped() && !self.steps.are_committed() {
             // The next executor on this node must not replay the changelog before these are decided.
             self.resign();
         }
         let is_written =
-            !self.has_changes && self.progress.due().is_none() && self.steps.are_committed();
+            !self.cx.has_changes && self.outbox.due().is_none() && self.steps.are_committed();
         is_ending
             && self.leadership.is_decided(waker)
-            && (is_written && self.delivery.bytes() == 0
+            && (is_written && self.outbox.delivery().bytes() == 0
                 || self.leadership.epoch().is_none()
-                || self.is_stopped())
+                || self.cx.is_stopped())
     }
 }
 
 impl Job for StatefulExecutor {
     fn turn(&mut self, now: Instant, waker: &Waker) -> Turn {
-        self.now = now;
-        self.inputs.begin_turn(now, waker);
-        if self.watched != self.pipeline.changes() {
-            self.watched = self.pipeline.changes();
+        self.cx.now = now;
+        self.cx.inputs.begin_turn(now, waker);
+        if self.watched != self.cx.pipeline.changes() {
+            self.watched = self.cx.pipeline.changes();
             self.watch = None;
-            self.writers.invalidate();
+            self.time.writers.invalidate();
             self.check_replica();
-            self.inputs.count_writers(&self.pipeline, &mut self.task);
+            self.cx.inputs.count_writers(&self.cx.pipeline, &mut self.cx.task);
         }
         self.watch.get_or_insert_with(|| {
             let stamp = Stamp::new(waker.clone());
-            let mut watches = self.inputs.watch(&stamp);
-            watches.push(self.log.watch(stamp.clone().into()));
+            let mut watches = self.cx.inputs.watch(&stamp);
+            watches.push(self.log.access().watch(stamp.clone().into()));
             (stamp, watches)
         });
-        if self.pipeline.is_killed() {
+        if self.cx.pipeline.is_killed() {
             return Turn::Done;
         }
         self.rests_until.take_if(|until| *until <= now);
         // A restore is not limited.
-        let is_limited = self.replaying.is_none() && self.rests_until.is_none();
-        let begun = self.pipeline.cpu.begin().filter(|_| is_limited);
+        let is_limited = !self.log.is_replaying() && self.rests_until.is_none();
+        let begun = self.cx.pipeline.cpu.begin().filter(|_| is_limited);
         let advanced = self.advance(waker);
-        self.rests_until = self.rests_until.or(self.pipeline.cpu.end(begun, now));
+        self.rests_until = self.rests_until.or(self.cx.pipeline.cpu.end(begun, now));
         let advanced = self.check_rows().and(advanced);
-        self.maintain_checkpoint(waker);
-        self.inputs.first().set_kept_bytes(self.task.state().bytes());
+        let log = self.log.status(self.outbox.delivery().oldest_entry());
+        if !self.log.checkpoints.maintain(&mut self.cx, log, waker) {
+            self.start_over();
+            waker.wake_by_ref();
+        }
+        self.cx.inputs.first().set_kept_bytes(self.cx.task.state().bytes());
         if self.is_over(waker) {
             return Turn::Done;
         }
-        let entry_due = self.progress.due().filter(|_| self.leadership.epoch().is_some());
-        let dues =
-            [self.report(), entry_due, self.rests_until, self.calls_due(), self.schemas.due(now)];
+        let (entry_due, calls_due) = (self.outbox.due(), calls::due(&self.cx));
+        let dues = [self.report(), entry_due, self.rests_until, calls_due, self.schemas.due(now)];
         Turn::after(advanced, now, dues.into_iter().flatten().min())
     }
 
@@ -672,12 +582,55 @@ impl Job for StatefulExecutor {
 
 impl Drop for StatefulExecutor {
     fn drop(&mut self) {
-        for status in self.inputs.statuses() {
+        for status in self.cx.inputs.statuses() {
             status.set_restarting(false);
             status.set_restoring(None);
             status.set_has_executor(false);
         }
-        self.pipeline.running.fetch_sub(1, Ordering::AcqRel);
-        self.pipeline.ended();
+        self.cx.pipeline.running.fetch_sub(1, Ordering::AcqRel);
+        self.cx.pipeline.ended();
+    }
+}
+
+/// What the simulator checks.
+#[cfg(test)]
+impl StatefulExecutor {
+    /// Its state: as of an offset of the changelog if it follows, or as of its epoch if it
+    /// is active. `None` while something is uncommitted.
+    pub(crate) fn known(
+        &self,
+    ) -> Option<(
+        Result<crate::log_access::Position, vltava_protocol::ids::LeaderEpoch>,
+        &crate::state::store::StateStore,
+    )> {
+        let is_settled = !self.cx.has_changes && self.steps.are_committed();
+        let at = if self.log.is_replaying() {
+            Ok(self.log.replayed_to()?)
+        } else {
+            Err(self.leadership.epoch().filter(|_| is_settled)?)
+        };
+        Some((at, self.cx.task.known()))
+    }
+
+    pub(crate) fn log(&self) -> TopicPartition {
+        let source = &self.cx.inputs.first().tp;
+        TopicPartition::new(
+            changelog::name_of(&self.cx.pipeline.program().namespace, &source.topic),
+            source.partition,
+        )
+    }
+
+    /// The end of its checkpoint.
+    pub(crate) fn checkpoint_end(&self) -> Option<Offset> {
+        self.log.checkpoints.end()
+    }
+
+    /// The epoch in which it is active.
+    pub(crate) fn active_epoch(&self) -> Option<vltava_protocol::ids::LeaderEpoch> {
+        self.leadership.epoch().filter(|_| !self.log.is_replaying())
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.cx.is_stopped()
     }
 }

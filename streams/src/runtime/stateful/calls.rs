@@ -10,12 +10,11 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use vltava_protocol::format::Since;
-use vltava_protocol::ids::{PartitionIndex, TopicPartition};
+use vltava_protocol::ids::{LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
 
-use super::StatefulExecutor;
+use super::context::Context;
 use crate::bugs::{Bug, planted};
 use crate::log_access::calls::{CallError, CallTicket};
-use crate::runtime::store_request::StoreReply;
 use crate::runtime::waits::{Cause, WaitReason};
 use crate::runtime::worker_status::{FailingEvent, InboxStatus};
 use crate::task::inbox::call::Call;
@@ -40,142 +39,146 @@ pub(super) struct Calls {
     pub(super) awaits_clearing: bool,
 }
 
-impl StatefulExecutor {
+impl Calls {
     /// Continues with the events in the replayed state.
-    pub(super) fn restore_inboxes(&mut self) {
-        if self.task.inboxes().all.is_empty() {
+    pub(super) fn restore(
+        &mut self,
+        cx: &mut Context,
+        log: TopicId,
+        epoch: LeaderEpoch,
+        is_clearing: bool,
+    ) {
+        if cx.task.inboxes().all.is_empty() {
             return;
         }
-        let id_prefix = format!("{}-{}", self.log.topic_id(), self.inputs.first().tp.partition);
+        let id_prefix = format!("{log}-{}", cx.inputs.first().tp.partition);
         // If the changelog has lost its end, a later leader must not give the same ids to other events.
-        let epoch = self.leadership.epoch().map_or(0, |epoch| epoch.0.unsigned_abs());
-        let program = self.pipeline.program();
+        let epoch = epoch.0.unsigned_abs();
+        let program = cx.pipeline.program();
         // An outage must not make records fail at the limit of the state.
         let share = program.limits.task_state_bytes.map_or(usize::MAX, |bytes| bytes / 4 + 1);
         let limits = InboxLimits { bytes: program.inbox.bytes.min(share), ..program.inbox };
-        self.task.inboxes_mut().0.limits = Some(limits);
-        self.task.restore_inboxes(id_prefix, u64::from(epoch) << 32);
-        self.inputs.first().set_events(self.task.inboxes().events());
-        self.calls.awaits_clearing = self.is_clearing;
+        cx.task.inboxes_mut().0.limits = Some(limits);
+        cx.task.restore_inboxes(id_prefix, u64::from(epoch) << 32);
+        cx.inputs.first().set_events(cx.task.inboxes().events());
+        self.awaits_clearing = is_clearing;
     }
 
     /// Cancels all calls, because the task's state is dropped.
-    pub(super) fn drop_calls(&mut self) {
+    pub(super) fn cancel(&mut self) {
         if !planted(Bug::LateAnswerApplied) {
-            self.calls = Calls::default();
+            *self = Self::default();
         }
     }
 
     /// Collects answers. Unless the task `is_held`, applies them and makes new calls. Returns whether it has
     /// applied any.
-    pub(super) fn call_workers(&mut self, is_held: bool, waker: &Waker) -> bool {
-        if self.task.inboxes().all.is_empty() {
+    pub(super) fn advance(&mut self, cx: &mut Context, is_held: bool, waker: &Waker) -> bool {
+        if cx.task.inboxes().all.is_empty() {
             return false;
         }
-        self.task.inboxes_mut().0.now = self.pipeline.access().now();
-        if self.pipeline.is_paused() || self.pipeline.is_ending() || self.is_stopped() {
+        cx.task.inboxes_mut().0.now = cx.pipeline.access().now();
+        if cx.is_halted() {
             // A task at rest emits nothing more, so its calls would only keep others from being made.
-            let sent = self.calls.sent.drain(..).map(|(call, _)| call);
-            let inboxes = self.task.inboxes_mut().0;
-            sent.chain(self.calls.answered.drain(..)).for_each(|call| inboxes.put_back(call));
-            self.calls.unapplied.clear();
+            let sent = self.sent.drain(..).map(|(call, _)| call);
+            let inboxes = cx.task.inboxes_mut().0;
+            sent.chain(self.answered.drain(..)).for_each(|call| inboxes.put_back(call));
+            self.unapplied.clear();
             return false;
         }
-        for (call, mut ticket) in std::mem::take(&mut self.calls.sent) {
+        for (call, mut ticket) in std::mem::take(&mut self.sent) {
             match ticket.poll(waker) {
                 Poll::Ready(result) => {
-                    self.on_result(call, result);
-                    self.calls.unapplied.push(ticket);
+                    self.on_result(cx, call, result);
+                    self.unapplied.push(ticket);
                 }
-                Poll::Pending => self.calls.sent.push((call, ticket)),
+                Poll::Pending => self.sent.push((call, ticket)),
             }
         }
-        let has_applied = !is_held && self.apply_answers();
-        if !self.calls.answered.is_empty() {
+        let has_applied = !is_held && self.apply_answers(cx);
+        if !self.answered.is_empty() {
             return has_applied;
         }
-        self.calls.unapplied.clear();
-        if !is_held && !self.is_stopped() {
-            (0..self.task.inboxes().all.len()).for_each(|at| self.make_calls(at, waker));
+        self.unapplied.clear();
+        if !is_held && !cx.is_stopped() {
+            (0..cx.task.inboxes().all.len()).for_each(|at| self.make_calls(cx, at, waker));
         }
         has_applied
     }
 
-    fn on_result(&mut self, mut call: Call, result: Result<Bytes, CallError>) {
-        let (inboxes, at) = (self.task.inboxes_mut().0, call.inbox);
+    fn on_result(&mut self, cx: &mut Context, mut call: Call, result: Result<Bytes, CallError>) {
+        let (inboxes, at) = (cx.task.inboxes_mut().0, call.inbox);
         let step = inboxes.all[at].step.clone();
         let result = result.and_then(|body| {
             inboxes.on_answer(&mut call, &body).map_err(|invalid| {
                 let reason = invalid.to_string();
-                self.pipeline.access().on_invalid_answer(&step.worker, &reason);
+                cx.pipeline.access().on_invalid_answer(&step.worker, &reason);
                 CallError::Failure(reason)
             })
         });
-        let successes = &self.pipeline.answered_calls[step.node];
+        let successes = &cx.pipeline.answered_calls[step.node];
         let Err(error) = result else {
             successes.fetch_add(1, Ordering::Relaxed);
-            self.calls.errors.remove(&at);
-            return self.calls.answered.push_back(call);
+            self.errors.remove(&at);
+            return self.answered.push_back(call);
         };
         match &error {
             CallError::Outage(reason) if planted(Bug::OutageFailsEvents) => {
-                self.calls
-                    .answered
-                    .extend(inboxes.isolate(call).map(|it| it.failed(reason.clone())));
+                self.answered.extend(inboxes.isolate(call).map(|it| it.failed(reason.clone())));
             }
-            CallError::Outage(_) => inboxes.on_outage(call, self.now),
+            CallError::Outage(_) => inboxes.on_outage(call, cx.now),
             CallError::Declined(_) | CallError::Failure(_) => {
                 let successes = successes.load(Ordering::Relaxed);
-                self.calls.answered.extend(inboxes.on_failure(call, &error, successes, self.now));
+                self.answered.extend(inboxes.on_failure(call, &error, successes, cx.now));
             }
         }
         // The text may quote a record.
         tracing::debug!(
-            pipeline = self.pipeline.name(),
+            pipeline = cx.pipeline.name(),
             worker = step.worker,
             "a call to a worker has failed"
         );
-        self.calls.errors.insert(at, error);
+        self.errors.insert(at, error);
     }
 
     /// Returns whether there were any.
-    fn apply_answers(&mut self) -> bool {
-        if self.calls.answered.is_empty() {
+    fn apply_answers(&mut self, cx: &mut Context) -> bool {
+        if self.answered.is_empty() {
             return false;
         }
         let begun = Instant::now();
-        if !self.pipeline.begin_work(self.inputs.first(), begun) {
+        if !cx.pipeline.begin_work(cx.inputs.first(), begun) {
             return true;
         }
-        let answered = &mut self.calls.answered;
-        self.task.noted(&mut self.notes, |task| {
+        let answered = &mut self.answered;
+        cx.task.noted(&mut cx.notes, |task| {
             while answered.pop_front_if(|call| task.apply(call)).is_some() {}
         });
-        self.inputs.first().set_works_since(None);
-        self.pipeline.collect(&mut self.task, begun.elapsed());
-        self.has_changes = true;
-        if let Some(stop) = self.task.stopped() {
-            self.stop(&stop.to_string());
+        cx.inputs.first().set_works_since(None);
+        cx.pipeline.collect(&mut cx.task, begun.elapsed());
+        cx.has_changes = true;
+        if let Some(stop) = cx.task.stopped() {
+            cx.stop(&stop.to_string());
         }
         true
     }
 
     /// Makes calls for one inbox while it has events for them, and the node has free ones.
-    fn make_calls(&mut self, at: usize, waker: &Waker) {
-        let (inboxes, rows) = self.task.inboxes_mut();
+    fn make_calls(&mut self, cx: &mut Context, at: usize, waker: &Waker) {
+        let (inboxes, rows) = cx.task.inboxes_mut();
         let step = inboxes.all[at].step.clone();
-        while inboxes.all[at].lanes.is_ready(self.now) && !inboxes.is_blocked(at) {
+        while inboxes.all[at].lanes.is_ready(cx.now) && !inboxes.is_blocked(at) {
             let mut made = None;
-            let ticket = self.pipeline.access().call(&step.worker, waker, &mut || {
+            let ticket = cx.pipeline.access().call(&step.worker, waker, &mut || {
                 let (call, request) = inboxes.next_call(at, rows)?;
                 made = Some(call);
                 // If rows were lost, the request may lack a state. The task then starts over.
                 request.filter(|_| rows.failure().is_none())
             });
             match (made, ticket) {
-                (Some(call), Some(ticket)) => self.calls.sent.push((call, ticket)),
-                (Some(call), None) if call.is_local() => self.calls.answered.push_back(call),
-                (Some(call), None) => return inboxes.on_outage(call, self.now),
+                (Some(call), Some(ticket)) => self.sent.push((call, ticket)),
+                (Some(call), None) if call.is_local() => self.answered.push_back(call),
+                (Some(call), None) => return inboxes.on_outage(call, cx.now),
                 (None, _) => return,
             }
             // The next turn applies the call, or polls its ticket.
@@ -183,31 +186,11 @@ impl StatefulExecutor {
         }
     }
 
-    /// When events that wait after a failure can be sent again.
-    pub(super) fn calls_due(&self) -> Option<Instant> {
-        let dues = self.task.inboxes().all.iter().filter_map(|inbox| inbox.lanes.due());
-        // One that has passed belongs to a task that is held, and that is woken when it no longer is.
-        dues.filter(|due| *due > self.now).min()
-    }
-
-    /// Makes an event fail at its turn. The reply has a row if the task must be restarted for that.
-    pub(super) fn skip(&mut self, id: &str) -> StoreReply {
-        let (inboxes, rows) = self.task.inboxes_mut();
-        if !inboxes.sequence_of(id).is_some_and(|sequence| inboxes.skip(rows, sequence)) {
-            let refusal = format!("event {id} does not wait for a worker: it may be done already");
-            return StoreReply { refusal: Some(refusal), ..StoreReply::default() };
-        }
-        tracing::warn!(pipeline = self.pipeline.name(), id, "an event is skipped");
-        self.has_changes = true;
-        let rows = self.is_stopped().then(Default::default).into_iter().collect();
-        StoreReply { rows, ..StoreReply::default() }
-    }
-
     /// Publishes the state of the inboxes, and lists the workers that the task waits for.
-    pub(super) fn report_inboxes(&self, is_active: bool, causes: &mut Vec<Cause>) {
-        let (first, mut all) = (self.inputs.first(), Vec::new());
-        for (at, inbox) in self.task.inboxes().all.iter().enumerate().filter(|_| is_active) {
-            let status = self.status_of(at, inbox);
+    pub(super) fn report(&self, cx: &Context, is_active: bool, causes: &mut Vec<Cause>) {
+        let (first, mut all) = (cx.inputs.first(), Vec::new());
+        for (at, inbox) in cx.task.inboxes().all.iter().enumerate().filter(|_| is_active) {
+            let status = self.status_of(cx, at, inbox);
             if let Some((oldest, _)) = inbox.oldest() {
                 // An event that fails while others succeed is the cause itself.
                 let is_to_blame = status.failing.is_some() && status.outage.is_none();
@@ -220,59 +203,63 @@ impl StatefulExecutor {
         first.set_inboxes(all);
     }
 
-    fn status_of(&self, at: usize, inbox: &Inbox) -> InboxStatus {
+    fn status_of(&self, cx: &Context, at: usize, inbox: &Inbox) -> InboxStatus {
         let ((events, bytes), step) = (inbox.size(), &inbox.step);
-        let (outage, error) = match self.calls.errors.get(&at).cloned() {
+        let (outage, error) = match self.errors.get(&at).cloned() {
             Some(CallError::Outage(reason)) => (Some(reason), None),
             Some(CallError::Declined(reason) | CallError::Failure(reason)) => (None, Some(reason)),
             None => (None, None),
         };
-        let outage = self.pipeline.access().outage(&step.worker).or(outage);
-        let mut others = self.failing_in(inbox);
+        let outage = cx.pipeline.access().outage(&step.worker).or(outage);
+        let mut others = failing_in(cx, inbox);
         let failing = (!others.is_empty()).then(|| others.remove(0));
         let also_failing = if others.is_empty() {
             Since::default()
         } else {
-            Since::new(self.pipeline.access().cluster_version(), others)
+            Since::new(cx.pipeline.access().cluster_version(), others)
         };
         InboxStatus {
-            step: self.pipeline.program().nodes()[step.node].name.clone(),
+            step: cx.pipeline.program().nodes()[step.node].name.clone(),
             worker: step.worker.clone(),
             events: events as u64,
             bytes: bytes as u64,
             oldest_ms: 0,
-            calls: self.calls.sent.iter().filter(|(call, _)| call.inbox == at).count() as u64,
-            is_full: inbox.is_full(self.task.inboxes().limits),
+            calls: self.sent.iter().filter(|(call, _)| call.inbox == at).count() as u64,
+            is_full: inbox.is_full(cx.task.inboxes().limits),
             outage: outage.filter(|_| events > 0),
             error: error.filter(|_| events > 0),
             failing,
             also_failing,
         }
     }
+}
 
-    /// The event at which the task has stopped, or else the oldest ones that have failed alone.
-    fn failing_in(&self, inbox: &Inbox) -> Vec<FailingEvent> {
-        if let Some(Stop::Event { id, reason, .. }) = self.task.stopped() {
-            let sequence = self.task.inboxes().sequence_of(id);
-            return Vec::from_iter(sequence.and_then(|it| self.failing_event(inbox, it, reason)));
-        }
-        let oldest = inbox.lanes.failing().iter().take(1 + ALSO_FAILING_MAX);
-        oldest
-            .filter_map(|(sequence, it)| self.failing_event(inbox, *sequence, &it.reason))
-            .collect()
-    }
+/// When events that wait after a failure can be sent again.
+pub(super) fn due(cx: &Context) -> Option<Instant> {
+    let dues = cx.task.inboxes().all.iter().filter_map(|inbox| inbox.lanes.due());
+    // One that has passed belongs to a task that is held, and that is woken when it no longer is.
+    dues.filter(|due| *due > cx.now).min()
+}
 
-    fn failing_event(&self, inbox: &Inbox, sequence: u64, error: &str) -> Option<FailingEvent> {
-        let event = inbox.event(self.task.known(), sequence)?;
-        let (topic, partition) =
-            (String::from_utf8_lossy(event.topic), self.inputs.first().tp.partition);
-        let failing = inbox.lanes.failing().get(&sequence);
-        Some(FailingEvent {
-            id: self.task.inboxes().id(sequence),
-            origin: (!event.is(TIMER)).then(|| format!("{topic}/{partition}/{}", event.offset)),
-            failures: failing.map_or(1, |failing| failing.failures),
-            ms: failing.map_or(0, |failing| (self.now - failing.since).as_millis() as u64),
-            error: error.to_owned(),
-        })
+/// The event at which the task has stopped, or else the oldest ones that have failed alone.
+fn failing_in(cx: &Context, inbox: &Inbox) -> Vec<FailingEvent> {
+    if let Some(Stop::Event { id, reason, .. }) = cx.task.stopped() {
+        let sequence = cx.task.inboxes().sequence_of(id);
+        return Vec::from_iter(sequence.and_then(|it| failing_event(cx, inbox, it, reason)));
     }
+    let oldest = inbox.lanes.failing().iter().take(1 + ALSO_FAILING_MAX);
+    oldest.filter_map(|(sequence, it)| failing_event(cx, inbox, *sequence, &it.reason)).collect()
+}
+
+fn failing_event(cx: &Context, inbox: &Inbox, sequence: u64, error: &str) -> Option<FailingEvent> {
+    let event = inbox.event(cx.task.known(), sequence)?;
+    let (topic, partition) = (String::from_utf8_lossy(event.topic), cx.inputs.first().tp.partition);
+    let failing = inbox.lanes.failing().get(&sequence);
+    Some(FailingEvent {
+        id: cx.task.inboxes().id(sequence),
+        origin: (!event.is(TIMER)).then(|| format!("{topic}/{partition}/{}", event.offset)),
+        failures: failing.map_or(1, |failing| failing.failures),
+        ms: failing.map_or(0, |failing| (cx.now - failing.since).as_millis() as u64),
+        error: error.to_owned(),
+    })
 }

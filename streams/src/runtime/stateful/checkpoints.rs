@@ -6,8 +6,7 @@ use std::time::Instant;
 
 use vltava_protocol::ids::{Offset, TopicPartition};
 
-use super::StatefulExecutor;
-use super::restore::Replay;
+use super::context::Context;
 use crate::bugs::{Bug, planted};
 use crate::log_access::{PartitionAccess, Position};
 use crate::runtime::Spawner;
@@ -40,6 +39,16 @@ pub(super) struct Checkpoints {
     /// The task is over its budget, and the checkpoint lacks rows that it could drop.
     must_wait: bool,
     has_spilled: bool,
+}
+
+/// What a checkpoint needs to know about its changelog.
+#[derive(Clone, Copy)]
+pub(super) struct LogStatus {
+    pub(super) bytes: usize,
+    /// The first entry whose outputs may be undelivered.
+    pub(super) undelivered: Option<Offset>,
+    /// The log start offset. `None` unless the changelog is being replayed.
+    pub(super) replayed_start: Option<Offset>,
 }
 
 impl Checkpoints {
@@ -103,22 +112,25 @@ impl Checkpoints {
     /// Whether the changelog can be deleted before an offset without making the checkpoint useless. If not,
     /// the checkpoint advances at once.
     pub(super) fn has_passed(&mut self, offset: Offset) -> bool {
-        let saved = self.writer.as_ref().and_then(|writer| writer.progress().saved);
-        self.awaited = saved.is_some_and(|it| it.mark.end.offset <= offset).then_some(offset);
+        self.awaited = self.current_end().is_some_and(|end| end <= offset).then_some(offset);
         self.awaited.is_none()
     }
 
     /// Discards the checkpoint if the changelog starts at or after its end.
     pub(super) fn discard_if_passed(&mut self, log_start: Offset) {
-        let saved = self.writer.as_ref().and_then(|writer| writer.progress().saved);
-        if saved.is_some_and(|it| it.mark.end.offset <= log_start)
+        if self.current_end().is_some_and(|end| end <= log_start)
             && !planted(Bug::PassedCheckpointContinued)
         {
             self.discard(PASSED);
         }
     }
 
-    /// The end of the checkpoint, if there is one.
+    /// The end of the checkpoint now, if there is one.
+    pub(super) fn current_end(&self) -> Option<Offset> {
+        Some(self.writer.as_ref()?.progress().saved?.mark.end.offset)
+    }
+
+    /// The end of the checkpoint as of the last turn, if there is one.
     pub(super) fn end(&self) -> Option<Offset> {
         self.progress.saved.as_ref().map(|saved| saved.mark.end.offset)
     }
@@ -169,91 +181,53 @@ impl Checkpoints {
             || committed >= self.requested + ROWS_MAX;
         self.must_wait && !self.is_pending() || is_awaited || is_wanted && is_old
     }
-}
 
-impl StatefulExecutor {
-    /// Keeps the checkpoint close to the task, and the task within its budget. Call it at the end of a turn.
-    pub(super) fn maintain_checkpoint(&mut self, waker: &Waker) {
-        let Some(writer) = &self.checkpoints.writer else { return };
+    /// Keeps the checkpoint close to the task, and the task within its budget. Returns `false` if the task
+    /// has spilled rows to a checkpoint that was discarded.
+    pub(super) fn maintain(&mut self, cx: &mut Context, log: LogStatus, waker: &Waker) -> bool {
+        let Some(writer) = &self.writer else { return true };
         let progress = writer.progress();
-        let Some(committed) = self.checkpoints.committed else { return };
-        let former = std::mem::replace(&mut self.checkpoints.progress, progress);
-        if self.checkpoints.progress.generation != former.generation {
-            self.checkpoints.requested = Offset::ZERO;
-            self.checkpoints.new_bytes = self.compactor.log_bytes();
-            if !self.task.state().is_in_memory() {
-                self.resign();
-                self.drop_rows();
-                return waker.wake_by_ref();
+        let Some(committed) = self.committed else { return true };
+        let former = std::mem::replace(&mut self.progress, progress);
+        if self.progress.generation != former.generation {
+            (self.requested, self.new_bytes) = (Offset::ZERO, log.bytes);
+            if !cx.task.state().is_in_memory() {
+                return false;
             }
         }
-        if let Some(reason) = self.why_checkpoint_is_useless() {
-            return self.checkpoints.discard(reason);
+        let rows = cx.task.state();
+        if let Some(reason) = self.why_useless(rows, log) {
+            self.discard(reason);
+            return true;
         }
-        let (checkpoints, rows) = (&mut self.checkpoints, self.task.state());
-        let has_waited = checkpoints.must_wait;
-        let may_load = self.inputs.first().restoring().is_none();
-        let has_loaded = checkpoints.balance(rows, committed.offset, may_load);
-        if has_loaded || has_waited && !checkpoints.must_wait {
+        let has_waited = self.must_wait;
+        let may_load = cx.inputs.first().restoring().is_none();
+        let has_loaded = self.balance(rows, committed.offset, may_load);
+        if has_loaded || has_waited && !self.must_wait {
             waker.wake_by_ref();
         }
-        let Some(writer) = &checkpoints.writer else { return };
-        if checkpoints.is_due(rows, committed.offset) {
-            let replayed = self.replaying.iter().filter_map(Replay::oldest_entry);
-            let undelivered = replayed.chain(self.delivery.oldest_entry());
-            let outputs_from = undelivered.fold(committed.offset, Offset::min);
-            let mark = Mark { end: committed, outputs_from, log_bytes: self.compactor.log_bytes() };
-            writer.request(checkpoints.progress.generation, mark);
-            (checkpoints.requested, checkpoints.new_bytes) = (committed.offset, 0);
+        let Some(writer) = &self.writer else { return true };
+        if self.is_due(rows, committed.offset) {
+            let outputs_from = log.undelivered.unwrap_or(committed.offset).min(committed.offset);
+            let mark = Mark { end: committed, outputs_from, log_bytes: log.bytes };
+            writer.request(self.progress.generation, mark);
+            (self.requested, self.new_bytes) = (committed.offset, 0);
         }
-        let error = checkpoints.progress.error.clone().filter(|_| checkpoints.is_pending());
-        let rest = checkpoints.end().map(|end| committed.offset.0 - end.0);
-        self.inputs.first().set_checkpoint(CheckpointStatus { rest, error });
+        let error = self.progress.error.clone().filter(|_| self.is_pending());
+        let rest = self.end().map(|end| committed.offset.0 - end.0);
+        cx.inputs.first().set_checkpoint(CheckpointStatus { rest, error });
+        true
     }
 
-    fn why_checkpoint_is_useless(&mut self) -> Option<&'static str> {
-        let end = self.checkpoints.end()?;
-        let rows = self.task.state();
-        let is_needed = !rows.is_in_memory() || self.checkpoints.must_wait;
-        if !is_needed && rows.bytes() < self.checkpoints.sizes.state_min / 2 {
+    fn why_useless(&self, rows: &StateStore, log: LogStatus) -> Option<&'static str> {
+        let end = self.end()?;
+        let is_needed = !rows.is_in_memory() || self.must_wait;
+        if !is_needed && rows.bytes() < self.sizes.state_min / 2 {
             return Some("the state is small");
         }
         // A leader waits for its checkpoint before it deletes entries.
-        let is_passed = self.replaying.is_some()
-            && end <= self.log.view().log_start_offset
+        let is_passed = log.replayed_start.is_some_and(|start| end <= start)
             && !planted(Bug::PassedCheckpointContinued);
         is_passed.then_some(PASSED)
-    }
-
-    /// The end of its checkpoint, for the simulator.
-    #[cfg(test)]
-    pub(crate) fn checkpoint_end(&self) -> Option<Offset> {
-        self.checkpoints.end()
-    }
-
-    /// The epoch in which it is active, for the simulator.
-    #[cfg(test)]
-    pub(crate) fn active_epoch(&self) -> Option<vltava_protocol::ids::LeaderEpoch> {
-        self.leadership.epoch().filter(|_| self.replaying.is_none())
-    }
-
-    /// Whether this node is assigned a replica of the changelog.
-    pub(super) fn has_replica(&self) -> bool {
-        self.pipeline.access().has_replica(self.log.topic_id(), self.inputs.first().tp.partition)
-    }
-
-    /// Drops the state and the checkpoint if the replica of the changelog has left this node.
-    pub(super) fn check_replica(&mut self) {
-        if self.has_replica() {
-            return;
-        }
-        let writer = self.checkpoints.writer.as_ref();
-        if writer.is_some_and(|writer| writer.progress().saved.is_some()) {
-            self.checkpoints.discard(NO_REPLICA);
-        }
-        if self.task.state().entry() > Offset::ZERO {
-            self.resign();
-            self.drop_rows();
-        }
     }
 }

@@ -2,10 +2,9 @@
 
 use std::task::Waker;
 
-use vltava_protocol::ids::{LeaderEpoch, ProducerEpoch};
+use vltava_protocol::ids::LeaderEpoch;
 
 use crate::log_access::{AppendError, Pending, Role, View};
-use crate::state::output::producer_epoch;
 
 /// This node's leadership of a task.
 ///
@@ -16,8 +15,6 @@ use crate::state::output::producer_epoch;
 pub(super) struct Leadership {
     /// The epoch in which this node runs the task.
     epoch: Option<LeaderEpoch>,
-    /// The producer epoch that belongs to `epoch`, or to the last one.
-    producer_epoch: ProducerEpoch,
     /// Entries that were uncommitted when the node lost its leadership.
     undecided: Vec<Pending<AppendError>>,
 }
@@ -27,8 +24,9 @@ impl Leadership {
         self.epoch
     }
 
-    pub(super) fn producer_epoch(&self) -> ProducerEpoch {
-        self.producer_epoch
+    /// The epoch of a task that is active.
+    pub(super) fn active_epoch(&self) -> LeaderEpoch {
+        self.epoch.expect("a task is active only while this node leads its changelog")
     }
 
     /// Whether this node still leads in the epoch in which it started the task.
@@ -44,7 +42,7 @@ impl Leadership {
 
     pub(super) fn begin(&mut self, epoch: LeaderEpoch) {
         assert!(self.epoch.is_none() && self.undecided.is_empty(), "it has not resigned");
-        (self.epoch, self.producer_epoch) = (Some(epoch), producer_epoch(epoch));
+        self.epoch = Some(epoch);
     }
 
     /// Ends the leadership. Returns whether the node had it.

@@ -10,15 +10,15 @@ use crate::runtime::waits::{Cause, WaitReason};
 impl StatefulExecutor {
     /// Call this at the end of each turn. Returns when the task needs its next one at the latest.
     pub(super) fn report(&mut self) -> Option<Instant> {
-        let is_active = !self.inputs.first().is_standby();
+        let is_active = !self.cx.inputs.first().is_standby();
         let due = if is_active {
-            self.inputs.observe()
+            self.cx.inputs.observe()
         } else {
             // Only active tasks read from other nodes.
-            self.writers.cancel();
+            self.time.writers.cancel();
             None
         };
-        let postponed = self.wait_schedule.postpone(self.now);
+        let postponed = self.wait_schedule.postpone(self.cx.now);
         if postponed.is_none() {
             self.list_causes(is_active);
         }
@@ -26,9 +26,9 @@ impl StatefulExecutor {
     }
 
     fn list_causes(&mut self, is_active: bool) {
-        let first = self.inputs.first().clone();
+        let first = self.cx.inputs.first().clone();
         let is_restoring = !is_active && self.leadership.epoch().is_some();
-        let is_reading = is_active && !self.pipeline.is_paused() && !self.is_stopped();
+        let is_reading = is_active && !self.cx.pipeline.is_paused() && !self.cx.is_stopped();
         let mut causes = Vec::new();
         if is_restoring && self.start.needs_coordinator {
             causes.push(Cause::new(WaitReason::Coordinator, &first.tp, 0));
@@ -37,25 +37,25 @@ impl StatefulExecutor {
         } else if is_active || is_restoring {
             self.list_writes(&first.led(), is_reading, &mut causes);
         }
-        if self.has_changes && self.task.placement().has_stray_keys {
+        if self.cx.has_changes && self.cx.task.placement().has_stray_keys {
             causes.push(Cause::new(WaitReason::Metadata, &first.tp, self.steps.last() as i64));
         }
-        if (is_reading || is_restoring) && self.checkpoints.must_wait() {
-            let end = self.checkpoints.end().unwrap_or_default();
+        if (is_reading || is_restoring) && self.log.checkpoints.must_wait() {
+            let end = self.log.checkpoints.end().unwrap_or_default();
             causes.push(Cause::new(WaitReason::Checkpoint, &first.led(), end.0));
         }
         let mut workers = Vec::new();
-        self.report_inboxes(is_active, &mut workers);
+        self.calls.report(&self.cx, is_active, &mut workers);
         if is_reading {
             causes.append(&mut workers);
-            causes.extend(self.schemas.cause(&self.task));
+            causes.extend(self.schemas.cause(&self.cx.task));
             causes.extend(self.rests_until.map(|_| Cause::new(WaitReason::CpuLimit, &first.tp, 0)));
-            causes.extend(self.slowest_writer());
+            causes.extend(self.time.writers.slowest(&mut self.cx));
         }
         // The first input stands for the task.
-        for (at, status) in self.inputs.statuses().enumerate() {
-            causes.extend(self.inputs.cause(at, &self.task).filter(|_| is_reading));
-            status.waits.set(causes.drain(..), self.now);
+        for (at, status) in self.cx.inputs.statuses().enumerate() {
+            causes.extend(self.cx.inputs.cause(at, &self.cx.task).filter(|_| is_reading));
+            status.waits.set(causes.drain(..), self.cx.now);
         }
     }
 
@@ -64,8 +64,8 @@ impl StatefulExecutor {
         if !self.steps.are_committed() {
             causes.push(Cause::new(WaitReason::Changelog, log, self.steps.committed() as i64));
         }
-        if let Some(output) = self.delivery.oldest() {
-            let reason = if self.is_output_removed() {
+        if let Some(output) = self.outbox.delivery().oldest() {
+            let reason = if self.outbox.is_output_removed(&self.cx) {
                 WaitReason::RemovedOutput
             } else {
                 WaitReason::Output
@@ -73,7 +73,8 @@ impl StatefulExecutor {
             causes.push(Cause::new(reason, &output.tp, output.first));
         }
         // Topics are looked up before a read, and before an entry is written.
-        let unknown = self.task.unknown_topics().next().filter(|_| is_reading || self.has_changes);
+        let unknown =
+            self.cx.task.unknown_topics().next().filter(|_| is_reading || self.cx.has_changes);
         causes.extend(unknown.map(Cause::missing_output));
     }
 }

@@ -14,7 +14,7 @@ use std::task::{Poll, Waker};
 
 use vltava_protocol::ErrorCode;
 
-use super::StatefulExecutor;
+use super::context::Context;
 use crate::bugs::{Bug, planted};
 use crate::crash_notes::TaskNotes;
 use crate::log_access::{Committed, Pending, Position};
@@ -53,50 +53,51 @@ impl Start {
     pub(super) fn is_reset(&self) -> bool {
         self.reset.iter().flatten().any(Option::is_some)
     }
-}
 
-impl StatefulExecutor {
-    /// Restarts the task if an operator has resumed it, and may have changed its offsets.
-    pub(super) fn take_moves(&mut self) {
-        let is_moved = self.inputs.statuses().any(|status| status.is_moving());
+    /// Returns whether the task must restart, because an operator may have changed its offsets.
+    pub(super) fn take_moves(&mut self, cx: &mut Context) -> bool {
+        let is_moved = cx.inputs.statuses().any(|status| status.is_moving());
         if is_moved {
-            for status in self.inputs.statuses() {
+            for status in cx.inputs.statuses() {
                 status.set_restarting(true);
                 status.begin_again();
                 // The position may be out of date by the time that the task is active.
                 status.take_move();
             }
-            self.notes.iter_mut().for_each(TaskNotes::allow_retry);
+            cx.notes.iter_mut().for_each(TaskNotes::allow_retry);
         }
-        let expecting = self.inputs.statuses().filter(|status| status.take_expected_reset());
-        if expecting.count() > 0 || is_moved {
-            self.start.may_be_reset = true;
-            self.resign();
-        }
+        let expecting = cx.inputs.statuses().filter(|status| status.take_expected_reset());
+        let must_restart = expecting.count() > 0 || is_moved;
+        self.may_be_reset |= must_restart;
+        must_restart
     }
 
     /// The start positions by input, after the changelog was replayed.
-    pub(super) fn start_positions(&mut self, waker: &Waker) -> Result<Vec<StartPosition>, Pause> {
-        let (rows, statuses) = (self.task.state(), self.inputs.statuses());
+    pub(super) fn positions(
+        &mut self,
+        cx: &mut Context,
+        waker: &Waker,
+    ) -> Result<Vec<StartPosition>, Pause> {
+        let (rows, statuses) = (cx.task.state(), cx.inputs.statuses());
         let known = statuses.map(|it| changelog::position(rows, &it.tp, it.access().topic_id()));
         let known: Vec<_> = known.collect();
         let (is_new, none) = (known.contains(&None), vec![None; known.len()]);
         // During a pause, an operator may have set offsets. This node's first commit would replace them.
-        let may_be_reset = self.start.may_be_reset || self.pipeline.is_paused();
-        if self.start.reset.is_none() && (may_be_reset || is_new) {
-            self.start.reset = Some(self.ask_offsets(true, waker)?);
+        let may_be_reset = self.may_be_reset || cx.pipeline.is_paused();
+        if self.reset.is_none() && (may_be_reset || is_new) {
+            self.reset = Some(self.ask_offsets(cx, true, waker)?);
         }
-        let committed = if is_new { self.ask_offsets(false, waker)? } else { none.clone() };
-        let reset = self.start.reset.as_ref().unwrap_or(&none);
+        let committed = if is_new { self.ask_offsets(cx, false, waker)? } else { none.clone() };
+        let reset = self.reset.as_ref().unwrap_or(&none);
         let mut positions = Vec::with_capacity(known.len());
-        for (at, status) in self.inputs.statuses().enumerate() {
+        for (at, status) in cx.inputs.statuses().enumerate() {
             let stale = planted(Bug::StaleStartOffset).then(|| status.committable());
             let position = reset[at].or(known[at]).or(stale).or(committed[at]);
             let log_start = || Position::at(status.access().view().log_start_offset);
             let position = position.unwrap_or_else(log_start);
             let is_back = known[at].is_some_and(|known| position.offset < known.offset);
             if let Some(to) = reset[at].map(|reset| reset.offset) {
-                let (pipeline, source) = (self.pipeline.name(), &status.tp);
+                let (pipeline, source) = (cx.pipeline.name(), &status.tp);
                 tracing::info!(pipeline, %source, %to, clears_state = is_back, "the offset was reset");
             }
             positions.push(StartPosition { position, is_back });
@@ -107,13 +108,14 @@ impl StatefulExecutor {
     /// Asks the group's coordinator for the offsets of the inputs: all, or those `of_operator`.
     fn ask_offsets(
         &mut self,
+        cx: &Context,
         of_operator: bool,
         waker: &Waker,
     ) -> Result<Vec<Option<Position>>, Pause> {
-        let (access, pipeline) = (self.pipeline.access(), self.pipeline.name());
-        self.start.needs_coordinator = true;
-        let asked = self.start.asked.get_or_insert_with(|| {
-            let partitions: Vec<_> = self.inputs.statuses().map(|it| it.partition()).collect();
+        let (access, pipeline) = (cx.pipeline.access(), cx.pipeline.name());
+        self.needs_coordinator = true;
+        let asked = self.asked.get_or_insert_with(|| {
+            let partitions: Vec<_> = cx.inputs.statuses().map(|it| it.partition()).collect();
             if of_operator {
                 access.operator_offsets(pipeline, &partitions)
             } else {
@@ -121,48 +123,29 @@ impl StatefulExecutor {
             }
         });
         let Poll::Ready(offsets) = asked.poll(waker) else { return Err(Pause::Woken) };
-        (self.start.asked, self.start.needs_coordinator) = (None, offsets.is_err());
+        (self.asked, self.needs_coordinator) = (None, offsets.is_err());
         offsets.map_err(|code| {
             tracing::debug!(pipeline, ?code, "cannot read the committed offsets");
             Pause::Retry
         })
     }
 
-    /// Pauses the task until a reset is in the changelog, and the operator's offsets are replaced.
-    pub(super) fn confirm_reset(&mut self, waker: &Waker) -> Result<(), Pause> {
-        if !self.start.is_reset() {
-            return Ok(());
-        }
-        if !self.steps.are_committed() {
-            // The step may have been appended in this turn, after the others were polled.
-            return Err(Pause::Retry);
-        }
-        let (access, pipeline) = (self.pipeline.access(), self.pipeline.name());
-        self.start.needs_coordinator = true;
-        let commit = self.start.commit.get_or_insert_with(|| {
-            let positions = self.inputs.statuses().map(|it| (it.partition(), it.committable()));
+    /// Pauses the task until the operator's offsets are replaced. The reset must be in the changelog.
+    pub(super) fn commit_reset(&mut self, cx: &Context, waker: &Waker) -> Result<(), Pause> {
+        let (access, pipeline) = (cx.pipeline.access(), cx.pipeline.name());
+        self.needs_coordinator = true;
+        let commit = self.commit.get_or_insert_with(|| {
+            let positions = cx.inputs.statuses().map(|it| (it.partition(), it.committable()));
             let is_skipped = planted(Bug::ResetAppliedTwice);
             access.commit(pipeline, &positions.filter(|_| !is_skipped).collect::<Vec<_>>())
         });
         let Poll::Ready(committed) = commit.poll(waker) else { return Err(Pause::Woken) };
-        self.start.commit = None;
+        self.commit = None;
         if let Err(code) = committed {
             tracing::debug!(pipeline, ?code, "cannot commit the offsets of a reset");
             return Err(Pause::Retry);
         }
-        self.inputs.statuses().for_each(|status| status.set_committed(status.committable()));
-        self.end_start();
+        cx.inputs.statuses().for_each(|status| status.set_committed(status.committable()));
         Ok(())
-    }
-
-    /// Makes this node the one that reports the task and commits its offsets.
-    pub(super) fn end_start(&mut self) {
-        self.start = Start::default();
-        // Otherwise the task would seem to have no events until its next report.
-        self.report_inboxes(true, &mut Vec::new());
-        for status in self.inputs.statuses() {
-            status.set_standby(false);
-            status.set_restarting(false);
-        }
     }
 }

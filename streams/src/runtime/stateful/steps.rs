@@ -1,12 +1,14 @@
 //! The steps of a task that are on their way to its changelog.
 
 use std::collections::VecDeque;
+use std::sync::mpsc::SyncSender;
 use std::task::{Poll, Waker};
 
 use bytes::Bytes;
 use vltava_protocol::ids::{Offset, Timestamp};
 
 use crate::log_access::{AppendError, Pending, Position};
+use crate::runtime::store_request::StoreReply;
 use crate::state::output::Output;
 
 /// The most uncommitted entries.
@@ -43,11 +45,14 @@ pub(super) struct Steps {
     /// A step that the changelog has not accepted yet.
     refused: Option<Step>,
     appended: VecDeque<(Step, Pending<AppendError>)>,
+    /// Replies to queries, each with the step that must be committed before it is sent.
+    replies: VecDeque<(u64, SyncSender<StoreReply>, StoreReply)>,
 }
 
 impl Steps {
     /// Starts the next step, and returns its number.
     pub(super) fn begin(&mut self) -> u64 {
+        assert!(self.refused.is_none(), "a step begins before the previous one is appended");
         self.last += 1;
         self.last
     }
@@ -73,6 +78,9 @@ impl Steps {
     }
 
     pub(super) fn on_appended(&mut self, step: Step, ticket: Pending<AppendError>) {
+        assert!(self.refused.is_none(), "a step is appended before an earlier one");
+        let is_next = self.appended.back().is_none_or(|it| it.0.end.offset <= step.end.offset);
+        assert!(is_next, "an entry ends before the previous one");
         self.appended.push_back((step, ticket));
     }
 
@@ -93,9 +101,30 @@ impl Steps {
         result.map(|()| step)
     }
 
-    /// Drops all uncommitted steps. Returns the entries that may still be committed.
+    /// Holds a reply until the current state is committed. If the task `has_changes`, they will be part of
+    /// the next step.
+    pub(super) fn hold_reply(
+        &mut self,
+        to: SyncSender<StoreReply>,
+        reply: StoreReply,
+        has_changes: bool,
+    ) {
+        self.replies.push_back((self.last + u64::from(has_changes), to, reply));
+    }
+
+    /// Sends the replies whose steps are committed.
+    pub(super) fn send_replies(&mut self) {
+        let committed = self.committed();
+        while let Some((_, sender, reply)) = self.replies.pop_front_if(|it| it.0 <= committed) {
+            // The caller may have timed out.
+            sender.send(reply).ok();
+        }
+    }
+
+    /// Drops all uncommitted steps and their replies. Returns the entries that may still be committed.
     pub(super) fn abandon(&mut self) -> impl Iterator<Item = Pending<AppendError>> {
         self.refused = None;
+        self.replies.clear();
         self.appended.drain(..).map(|(_, ticket)| ticket)
     }
 }

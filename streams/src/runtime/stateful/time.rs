@@ -1,89 +1,159 @@
-//! Timers, silent inputs, and what a task has to wait for before it continues to read.
+//! Timers, watermarks, silent inputs, and what a task has to wait for before it continues to read.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use vltava_protocol::ids::TopicPartition;
+use vltava_protocol::ids::{Timestamp, TopicPartition};
 
-use super::StatefulExecutor;
+use super::context::Context;
+use super::writers::{Writers, is_unsure_of_writers};
 use crate::bugs::{Bug, planted};
 use crate::log_access::Position;
+use crate::repartition::WatermarkSchedule;
 use crate::runtime::silence::{Silence, TICK};
 use crate::state::changelog;
 use crate::task::StreamTask;
+use crate::task::clocks::NEVER;
+use crate::topology::timing::Start;
 
 /// How much time may pass without an entry, in milliseconds.
 const TIME_UNWRITTEN_MS: i64 = 10_000;
 
-impl StatefulExecutor {
+/// Advances the time of a task, and sends its watermarks.
+pub(super) struct Timekeeper {
+    /// The source partitions of the tasks that write to its inputs.
+    pub(super) writers: Writers,
+    /// Set while the inputs are silent and a timer waits for time to pass.
+    silence: Option<Silence>,
+    watermarks: WatermarkSchedule,
+    /// The task time in the last entry.
+    written_time: Timestamp,
+    /// All timers before this time have run, and that is committed.
+    fired_before: Timestamp,
+    /// When the task was activated.
+    began: Timestamp,
+}
+
+impl Timekeeper {
+    pub(super) fn new() -> Self {
+        Self {
+            writers: Writers::default(),
+            silence: None,
+            watermarks: WatermarkSchedule::new(),
+            written_time: Timestamp::NONE,
+            fired_before: Timestamp::NONE,
+            began: Timestamp::NONE,
+        }
+    }
+
+    /// Continues with the time in the replayed state.
+    pub(super) fn restore(&mut self, cx: &mut Context) {
+        cx.task.restore_time(match cx.pipeline.program().start() {
+            Start::Beginning => NEVER,
+            Start::End => cx.pipeline.access().now(),
+            Start::Time(time) => time,
+        });
+        (self.written_time, self.fired_before) = (cx.task.time(), cx.task.fired_before());
+        self.writers.update(cx);
+        (self.silence, self.watermarks) = (None, WatermarkSchedule::new());
+        self.began = cx.pipeline.access().now();
+    }
+
+    /// Ends a silence, because the task has read records or watermarks of a stream.
+    pub(super) fn on_read(&mut self, cx: &Context, has_records: bool) {
+        self.silence = None;
+        // If all writers are idle, watermarks alone do not count: this task may have caused them.
+        if has_records || !cx.task.are_writers_idle() {
+            self.watermarks.on_read();
+        }
+    }
+
+    /// Adds watermarks to the outputs of an entry, and notes its time.
+    pub(super) fn on_entry(&mut self, cx: &mut Context) {
+        let (partitions, progress) = (cx.task.repartitions(), cx.task.progress());
+        let time = cx.task.fired_before();
+        if cx.task.inboxes().hold().is_some() {
+            // It is not idle while a worker has yet to answer.
+            self.watermarks.on_read();
+        }
+        let (to_all, progress) = self.watermarks.on_write(partitions, time, progress, cx.now);
+        if cx.task.write_watermarks(to_all, &progress) && !to_all {
+            self.watermarks.on_some();
+        }
+        self.written_time = cx.task.time();
+    }
+
+    pub(super) fn on_committed(&mut self, fired_before: Timestamp) {
+        self.fired_before = fired_before;
+    }
+
     /// Runs due timers, and advances time while the inputs are silent. Returns whether there may be more to
     /// do now, and when to call it again. A node without contact to a leader does not know whether an input
     /// is silent.
-    pub(super) fn pass_time(&mut self) -> (bool, Option<Instant>) {
-        let next_idle = self.update_clocks();
-        let (has_more, next) = self.run_timers();
+    pub(super) fn pass(&mut self, cx: &mut Context) -> (bool, Option<Instant>) {
+        let next_idle = cx.update_clocks();
+        let (has_more, next) = self.run_timers(cx);
         (has_more, next.into_iter().chain(next_idle).min())
     }
 
-    fn run_timers(&mut self) -> (bool, Option<Instant>) {
-        self.update_writers();
-        let has_fired = self.task.noted(&mut self.notes, StreamTask::fire);
-        self.has_changes |= has_fired;
+    fn run_timers(&mut self, cx: &mut Context) -> (bool, Option<Instant>) {
+        self.writers.update(cx);
+        let has_fired = cx.task.noted(&mut cx.notes, StreamTask::fire);
+        cx.has_changes |= has_fired;
         if has_fired {
-            self.pipeline.collect(&mut self.task, Duration::ZERO);
+            cx.pipeline.collect(&mut cx.task, Duration::ZERO);
         }
-        if let Some(stop) = self.task.stopped() {
-            self.stop(&stop.to_string());
+        if let Some(stop) = cx.task.stopped() {
+            cx.stop(&stop.to_string());
             return (false, None);
         }
         if has_fired {
             return (true, None);
         }
-        let now = self.now;
-        let is_silent = self.inputs.are_silent(&self.task);
-        let are_writers_idle = self.task.are_writers_idle();
+        let now = cx.now;
+        let is_silent = cx.inputs.are_silent(&cx.task);
+        let are_writers_idle = cx.task.are_writers_idle();
         self.silence
             .take_if(|it| !are_writers_idle || it.is_interrupted(is_silent == Some(true), now));
         if is_silent != Some(true) || !are_writers_idle {
             // No waker is called when the contact to the leader returns.
-            let is_unsure = is_silent != Some(true) || self.is_unsure_of_writers();
+            let is_unsure = is_silent != Some(true) || is_unsure_of_writers(cx);
             return (false, is_unsure.then(|| now + TICK));
         }
         // The entry with the next answer has a watermark.
-        let readers =
-            if self.task.inboxes().hold().is_some() { 0 } else { self.task.repartitions() };
-        let next_watermark = self.watermarks.on_silence(readers, &self.task.progress(), now);
+        let readers = if cx.task.inboxes().hold().is_some() { 0 } else { cx.task.repartitions() };
+        let next_watermark = self.watermarks.on_silence(readers, &cx.task.progress(), now);
         if next_watermark.is_some_and(|next| next <= now) {
-            self.has_changes = true;
+            cx.has_changes = true;
             return (true, None);
         }
-        let Some(due) = self.task.next_due() else {
+        let Some(due) = cx.task.next_due() else {
             self.silence = None;
             return (false, next_watermark);
         };
-        let silence = self.silence.get_or_insert_with(|| Silence::new(self.task.time(), now));
+        let silence = self.silence.get_or_insert_with(|| Silence::new(cx.task.time(), now));
         let mut clock = silence.time(now);
         if planted(Bug::WallClock) {
-            clock = self.pipeline.access().now();
+            clock = cx.pipeline.access().now();
         }
         // Records that the writers still emit come first, and their clocks may be behind this one.
-        let time = clock.min(self.task.time_max());
-        self.task.pass_time(time);
+        let time = clock.min(cx.task.time_max());
+        cx.task.pass_time(time);
         if due <= time {
             return (true, None);
         }
         let left_ms = due.0.saturating_sub(clock.0);
         let left_ms = if left_ms > 0 { left_ms } else { TICK.as_millis() as i64 };
         let unwritten = time.0.saturating_sub(self.written_time.0);
-        self.has_changes |= unwritten > TIME_UNWRITTEN_MS && unwritten > left_ms / 4;
+        cx.has_changes |= unwritten > TIME_UNWRITTEN_MS && unwritten > left_ms / 4;
         let next = silence.next_check(left_ms.unsigned_abs());
         (false, Some(next_watermark.map_or(next, |watermark| watermark.min(next))))
     }
 
     /// Whether the next records must wait, because a process may have crashed while processing them.
-    pub(super) fn must_wait(&mut self, positions: &[Position]) -> bool {
-        let (access, fired) = (self.pipeline.access(), self.fired_before);
-        let inputs = self.inputs.statuses().zip(positions).zip(&mut self.notes);
+    pub(super) fn must_wait(&self, cx: &mut Context, positions: &[Position]) -> bool {
+        let (access, fired) = (cx.pipeline.access(), self.fired_before);
+        let inputs = cx.inputs.statuses().zip(positions).zip(&mut cx.notes);
         let mut inputs = inputs.map(|((status, next), notes)| {
             let committed = status.committable_offset();
             notes.must_wait(next.offset, committed, fired, || access.are_all_here())
@@ -93,23 +163,23 @@ impl StatefulExecutor {
 
     /// Whether the global tables have been read as far as they were at activation. Records that are joined
     /// with them wait until then. Tables that depend on each other have no writers here, and do not wait.
-    pub(super) fn are_tables_read(&mut self) -> bool {
-        let known = self.task.state().get(changelog::TABLES_READ);
+    pub(super) fn are_tables_read(&self, cx: &mut Context) -> bool {
+        let known = cx.task.state().get(changelog::TABLES_READ);
         let known = known.and_then(|row| serde_json::from_slice::<BTreeSet<String>>(row).ok());
         let mut known = known.unwrap_or_default();
         let missing = |table: &&TopicPartition| !known.contains(table.topic.as_str());
-        let missing: Vec<_> = self.inputs.tables().filter(missing).cloned().collect();
+        let missing: Vec<_> = cx.inputs.tables().filter(missing).cloned().collect();
         if missing.is_empty() {
             return true;
         }
-        if missing.iter().any(|table| !self.task.have_writers_passed(table, self.began)) {
+        if missing.iter().any(|table| !cx.task.have_writers_passed(table, self.began)) {
             return false;
         }
         known.extend(missing.iter().map(|table| table.topic.to_string()));
         let row = serde_json::to_vec(&known).expect("they are texts");
-        self.task.state().put(changelog::TABLES_READ, Some(&row));
+        cx.task.state().put(changelog::TABLES_READ, Some(&row));
         // The row needs an entry even if no record follows.
-        self.has_changes |= !planted(Bug::TablesReadNotWritten);
+        cx.has_changes |= !planted(Bug::TablesReadNotWritten);
         true
     }
 }

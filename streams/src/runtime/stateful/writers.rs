@@ -1,10 +1,9 @@
-//! The tasks that write to a task's inputs: sends this task's own watermarks, and checks whether idle writers
-//! are still idle. A writer that has reported itself as idle may have new input since, and be slow or without
-//! a leader. Then time waits for it.
+//! The tasks that write to a task's inputs: checks whether idle writers are still idle. A writer that has
+//! reported itself as idle may have new input since, and be slow or without a leader. Then time waits for it.
 
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicName, TopicPartition};
 
-use super::StatefulExecutor;
+use super::context::Context;
 use crate::bugs::{Bug, planted};
 use crate::repartition::{RepartitionInput, is_repartition};
 use crate::runtime::reader::{ReadContext, Reader};
@@ -69,6 +68,53 @@ impl Writers {
         }
         self.is_valid = true;
     }
+
+    /// Looks up how much the writers still have to read, and applies their watermarks. Call this before
+    /// applying watermarks that were just read or replayed, so that the ends are at least as new as these.
+    pub(super) fn update(&mut self, cx: &mut Context) {
+        let (inputs, rows) = cx.task.repartition_inputs();
+        if inputs.is_empty() {
+            return;
+        }
+        if planted(Bug::NewInputOfIdleWriterIgnored) {
+            return cx.task.apply_watermarks();
+        }
+        if !self.is_valid {
+            self.open(&cx.pipeline, inputs);
+        }
+        let reads = cx.inputs.context();
+        for (input, tasks) in inputs.iter_mut().zip(&mut self.sources) {
+            let ends = |(sources, task): (&mut Vec<Source>, i32)| {
+                let idle_at =
+                    |at: usize| input.progress_of(rows, task)?.1.idle?.positions.get(at).copied();
+                let sources = sources.iter_mut().enumerate();
+                sources.map(|(at, source)| source.end(|| idle_at(at), reads)).collect()
+            };
+            input.ends = tasks.iter_mut().zip(0..).map(ends).collect();
+        }
+        cx.task.apply_watermarks();
+    }
+
+    /// The writer that holds back time while a timer or a join with a global table waits for it.
+    pub(super) fn slowest(&self, cx: &mut Context) -> Option<Cause> {
+        if cx.task.next_due().is_none() && !cx.inputs.awaits_tables() {
+            return None;
+        }
+        let (inputs, rows) = cx.task.repartition_inputs();
+        inputs.iter().zip(&self.sources).find_map(|(input, tasks)| {
+            let (task, read) = input.slowest_writer(rows)?;
+            let topic = topics_before(&cx.pipeline, input).first()?;
+            let tp = TopicPartition::new(topic.clone(), PartitionIndex(task));
+            let cause = tasks.get(task as usize)?.iter().find_map(Source::cause);
+            Some(cause.unwrap_or_else(|| Cause::new(WaitReason::Writer, &tp, read)))
+        })
+    }
+}
+
+/// Whether to check again later, because no waker is called when the contact to a leader returns.
+pub(super) fn is_unsure_of_writers(cx: &mut Context) -> bool {
+    let inputs = cx.task.repartition_inputs().0.iter();
+    inputs.flat_map(|input| &input.ends).flatten().any(|end| *end == UNSURE)
 }
 
 impl Source {
@@ -96,68 +142,5 @@ impl Source {
         let (view, error) = (reader.view(), reader.response().and_then(Result::err));
         let error = error.map(|error| Cause::new(error.into(), &self.tp, view.high_watermark.0));
         error.or_else(|| Cause::transaction(&self.tp, &view, view.high_watermark))
-    }
-}
-
-impl StatefulExecutor {
-    /// Looks up how much the writers still have to read, and applies their watermarks. Call this before
-    /// applying watermarks that were just read or replayed, so that the ends are at least as new as these.
-    pub(super) fn update_writers(&mut self) {
-        let (inputs, rows) = self.task.repartition_inputs();
-        if inputs.is_empty() {
-            return;
-        }
-        if planted(Bug::NewInputOfIdleWriterIgnored) {
-            return self.task.apply_watermarks();
-        }
-        if !self.writers.is_valid {
-            self.writers.open(&self.pipeline, inputs);
-        }
-        let cx = self.inputs.context();
-        for (input, tasks) in inputs.iter_mut().zip(&mut self.writers.sources) {
-            let ends = |(sources, task): (&mut Vec<Source>, i32)| {
-                let idle_at =
-                    |at: usize| input.progress_of(rows, task)?.1.idle?.positions.get(at).copied();
-                let sources = sources.iter_mut().enumerate();
-                sources.map(|(at, source)| source.end(|| idle_at(at), cx)).collect()
-            };
-            input.ends = tasks.iter_mut().zip(0..).map(ends).collect();
-        }
-        self.task.apply_watermarks();
-    }
-
-    /// The writer that holds back time while a timer or a join with a global table waits for it.
-    pub(super) fn slowest_writer(&mut self) -> Option<Cause> {
-        if self.task.next_due().is_none() && !self.inputs.awaits_tables() {
-            return None;
-        }
-        let (inputs, rows) = self.task.repartition_inputs();
-        inputs.iter().zip(&self.writers.sources).find_map(|(input, tasks)| {
-            let (task, read) = input.slowest_writer(rows)?;
-            let topic = topics_before(&self.pipeline, input).first()?;
-            let tp = TopicPartition::new(topic.clone(), PartitionIndex(task));
-            let cause = tasks.get(task as usize)?.iter().find_map(Source::cause);
-            Some(cause.unwrap_or_else(|| Cause::new(WaitReason::Writer, &tp, read)))
-        })
-    }
-
-    /// Adds watermarks to the outputs of an entry.
-    pub(super) fn write_watermarks(&mut self) {
-        let (partitions, progress) = (self.task.repartitions(), self.task.progress());
-        let time = self.task.fired_before();
-        if self.task.inboxes().hold().is_some() {
-            // It is not idle while a worker has yet to answer.
-            self.watermarks.on_read();
-        }
-        let (to_all, progress) = self.watermarks.on_write(partitions, time, progress, self.now);
-        if self.task.write_watermarks(to_all, &progress) && !to_all {
-            self.watermarks.on_some();
-        }
-    }
-
-    /// Whether to check again later, because no waker is called when the contact to a leader returns.
-    pub(super) fn is_unsure_of_writers(&mut self) -> bool {
-        let inputs = self.task.repartition_inputs().0.iter();
-        inputs.flat_map(|input| &input.ends).flatten().any(|end| *end == UNSURE)
     }
 }
