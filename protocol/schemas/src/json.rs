@@ -28,6 +28,7 @@ pub(crate) use self::columns::define;
 use self::document::{Document, Element};
 use self::graph::Graph;
 use crate::limits::MAX_DEPTH;
+use crate::scan::compact;
 use crate::{Column, DataError, Import, SchemaError, Value, Verdict};
 
 /// A thread keeps its buffers only after a payload of at most this size.
@@ -83,7 +84,7 @@ impl JsonSchema {
     #[expect(clippy::unused_self, reason = "all formats have the same methods")]
     pub(crate) fn to_json(&self, payload: &[u8], out: &mut Vec<u8>) -> Result<(), DataError> {
         with_payload(payload, &mut |_, _| Ok(()))?;
-        document::compact(payload, out);
+        compact(payload, out);
         Ok(())
     }
 
@@ -101,7 +102,7 @@ impl JsonSchema {
 
     pub(crate) fn encode(&self, json: &[u8], out: &mut Vec<u8>) -> Result<(), DataError> {
         self.check(json)?;
-        document::compact(json, out);
+        compact(json, out);
         Ok(())
     }
 }

@@ -32,6 +32,7 @@ mod json;
 pub mod limits;
 mod print;
 mod protobuf;
+pub mod scan;
 mod schema;
 mod temporal;
 #[cfg(test)]

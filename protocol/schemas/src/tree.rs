@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 use crate::limits::MAX_DEPTH;
+use crate::scan::{next_special, number_end};
 
 /// A level of a schema takes up to four levels of JSON: record, fields, field, union.
 const MAX_JSON_DEPTH: usize = 4 * MAX_DEPTH;
@@ -228,7 +229,7 @@ impl<'a> Parser<'a> {
                 Some(b'"') => break,
                 Some(b'\\') => (len, escaped) = (len + 2, true),
                 Some(0..0x20) => return Err("a string has a control character"),
-                Some(_) => len += 1,
+                Some(_) => len = next_special(rest, len),
                 None => return Err("a string does not end"),
             }
         }
@@ -247,31 +248,9 @@ impl<'a> Parser<'a> {
     }
 
     fn number(&mut self) -> Parsed<Json<'a>> {
-        let start = self.at;
-        self.take_any(b"-");
-        if !self.take_any(b"0") {
-            self.digits()?;
-        }
-        if self.take_any(b".") {
-            self.digits()?;
-        }
-        if self.take_any(b"eE") {
-            self.take_any(b"+-");
-            self.digits()?;
-        }
-        Ok(Json::Number(&self.text[start..self.at]))
-    }
-
-    fn take_any(&mut self, bytes: &[u8]) -> bool {
-        let found = self.rest().first().is_some_and(|byte| bytes.contains(byte));
-        self.at += usize::from(found);
-        found
-    }
-
-    fn digits(&mut self) -> Parsed<()> {
-        let count = self.rest().iter().take_while(|byte| byte.is_ascii_digit()).count();
-        self.at += count;
-        if count == 0 { Err("expected a digit") } else { Ok(()) }
+        let (start, end) = (self.at, number_end(self.text.as_bytes(), self.at));
+        self.at = end.unwrap_or_else(|missing| missing);
+        end.map(|end| Json::Number(&self.text[start..end])).map_err(|_| "expected a digit")
     }
 }
 

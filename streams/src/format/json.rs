@@ -11,6 +11,7 @@ use std::borrow::Cow;
 
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+use vltava_schemas::scan;
 
 use crate::format::Malformed;
 
@@ -143,28 +144,16 @@ fn is_too_deep(text: &[u8]) -> bool {
     {
         return false;
     }
-    let (mut depth, mut bytes) = (0_usize, text.iter());
-    while let Some(byte) = bytes.next() {
-        match byte {
+    let mut depth = 0_usize;
+    for piece in scan::pieces(text) {
+        match piece[0] {
             b'[' | b'{' if depth == DEPTH_MAX => return true,
             b'[' | b'{' => depth += 1,
             b']' | b'}' => depth = depth.saturating_sub(1),
-            b'"' => skip_string(&mut bytes),
             _ => {}
         }
     }
     false
-}
-
-/// Skips to the end of the current string.
-fn skip_string(bytes: &mut std::slice::Iter<'_, u8>) {
-    while let Some(byte) = bytes.next() {
-        match byte {
-            b'"' => return,
-            b'\\' => _ = bytes.next(),
-            _ => {}
-        }
-    }
 }
 
 #[cfg(test)]

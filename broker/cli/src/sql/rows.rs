@@ -30,7 +30,7 @@ impl Fields {
             None => fields.push(("_deleted".to_owned(), "true".to_owned())),
             Some(json) => match serde_json::from_str(json) {
                 Ok(Self(own)) => fields.extend(own),
-                Err(_) => fields.push(("_value".to_owned(), compact(json))),
+                Err(_) => fields.push(("_value".to_owned(), compact_text(json))),
             },
         }
         Self(fields)
@@ -72,21 +72,16 @@ impl<'de> Visitor<'de> for Fields {
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
         while let Some((name, value)) = map.next_entry::<String, &RawValue>()? {
-            self.0.push((name, compact(value.get())));
+            self.0.push((name, compact_text(value.get())));
         }
         Ok(self)
     }
 }
 
-/// Removes the whitespace outside of the strings of valid JSON.
-fn compact(json: &str) -> String {
-    let (mut is_in_string, mut is_escaped) = (false, false);
-    let is_kept = |c: &char| {
-        is_in_string ^= *c == '"' && !is_escaped;
-        is_escaped = *c == '\\' && !is_escaped;
-        is_in_string || !c.is_ascii_whitespace()
-    };
-    json.chars().filter(is_kept).collect()
+fn compact_text(json: &str) -> String {
+    let mut out = Vec::new();
+    vltava_schemas::scan::compact(json.as_bytes(), &mut out);
+    String::from_utf8(out).expect("only ASCII bytes were removed")
 }
 
 /// Compares rows with those of a file, in any order.

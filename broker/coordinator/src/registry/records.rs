@@ -17,6 +17,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use vltava_schemas::scan;
 
 use super::{Config, Definition, Entry, Mode, SubjectVersion};
 
@@ -180,21 +181,13 @@ pub(super) fn id_in(key: &Key, value: &[u8]) -> u32 {
 /// About how much memory a JSON text takes as a [`Value`], in addition to its strings. That can be a hundred
 /// times its length.
 pub fn tree_bytes(json: &[u8]) -> usize {
-    let (mut bytes, mut sum) = (json.iter(), 0);
-    while let Some(first) = bytes.next() {
-        match first {
-            b'{' => sum += 640,
-            b'[' => sum += 128,
-            b',' => sum += 32,
-            b'"' => {
-                while bytes.find(|it| matches!(it, b'"' | b'\\')) == Some(&b'\\') {
-                    bytes.next();
-                }
-            }
-            _ => {}
-        }
-    }
-    sum
+    let cost = |piece: &[u8]| match piece[0] {
+        b'{' => 640,
+        b'[' => 128,
+        b',' => 32,
+        _ => 0,
+    };
+    scan::pieces(json).map(cost).sum()
 }
 
 fn parse<T: DeserializeOwned>(bytes: &[u8], what: &str) -> Result<T, String> {

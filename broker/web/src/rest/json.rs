@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use vltava_node::access::schema_decoder::{Decoder, Encoded};
 use vltava_node::access::schemas::Listed;
-use vltava_schemas::SchemaType;
+use vltava_schemas::{SchemaType, scan};
 
 use super::error::RestError;
 
@@ -38,7 +38,7 @@ impl Format {
     pub(super) fn read(self, data: &str) -> Result<Vec<u8>, RestError> {
         let text = || serde_json::from_str::<String>(data).map_err(RestError::conversion);
         match self {
-            Self::Json => Ok(compact(data)),
+            Self::Json => Ok(normalize(data)),
             Self::String => Ok(text()?.into_bytes()),
             Self::Binary => STANDARD.decode(text()?).map_err(RestError::conversion),
             Self::Avro | Self::JsonSchema | Self::Protobuf => {
@@ -146,36 +146,19 @@ pub(super) fn base64(bytes: &[u8]) -> String {
 
 /// Removes white space between tokens and normalizes strings, so that equal keys become equal bytes,
 /// whichever client wrote them. Numbers keep all their digits.
-fn compact(json: &str) -> Vec<u8> {
+fn normalize(json: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(json.len());
-    let mut rest = json;
-    while let Some(first) = rest.bytes().next() {
-        let length = if first == b'"' { string_length(rest) } else { 1 };
-        let (token, behind) = rest.split_at(length);
-        rest = behind;
+    for piece in scan::pieces(json.as_bytes()) {
         // A string with an unpaired surrogate is invalid, and stays unchanged.
-        let string = token.contains('\\').then(|| serde_json::from_str::<String>(token).ok());
+        let string = piece.contains(&b'\\').then(|| serde_json::from_slice::<String>(piece).ok());
         match string.flatten() {
             Some(string) => {
                 serde_json::to_writer(&mut out, &string).expect("writing to a vector cannot fail");
             }
-            None if token.trim_ascii().is_empty() => {}
-            None => out.extend_from_slice(token.as_bytes()),
+            None => out.extend_from_slice(piece),
         }
     }
     out
-}
-
-/// The length of the string that `json` begins with, quotes included.
-fn string_length(json: &str) -> usize {
-    let mut is_escaped = false;
-    let is_end = |byte: u8| {
-        let is_end = byte == b'"' && !is_escaped;
-        is_escaped = byte == b'\\' && !is_escaped;
-        is_end
-    };
-    // The first quote is not the end.
-    json.bytes().skip(1).position(is_end).map_or(json.len(), |position| position + 2)
 }
 
 #[cfg(test)]

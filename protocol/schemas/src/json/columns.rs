@@ -7,11 +7,12 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::civil::{Date, Time};
 use jiff::fmt::temporal::{Pieces, PiecesOffset};
 
-use super::document::{self, Element, Kind};
+use super::document::{Element, Kind};
 use super::graph::{Graph, Node, NodeId, Types};
 use super::number::Number;
 use crate::error::excerpt;
 use crate::limits::{Budget, Exhausted, MAX_DEPTH};
+use crate::scan::compact;
 use crate::{Column, DataError, SchemaError, Type, Value, print};
 
 /// Types that are nested deeper are [`Type::Any`].
@@ -88,7 +89,7 @@ fn value<'a>(
         (Kind::String, Type::Timestamp) => timestamp(text).map(Value::Timestamp),
         (Kind::Array, Type::Array(_) | Type::Any)
         | (Kind::Object, Type::Record(_) | Type::Map(_) | Type::Any) => {
-            document::compact(text.as_bytes(), scratch);
+            compact(text.as_bytes(), scratch);
             Some(Value::Json(scratch))
         }
         _ => None,

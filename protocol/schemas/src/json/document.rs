@@ -8,6 +8,7 @@ use std::ops::Range;
 
 use super::number::Number;
 use crate::DataError;
+use crate::scan::unescape;
 use crate::tree::{Json, Parsed, Parser, SyntaxError, TOO_DEEP};
 
 /// Bounds the memory of the index. Names count as values.
@@ -173,7 +174,7 @@ impl Document {
             return Ok((parser.at - quoted.len() + 1) as u32..(parser.at - 1) as u32);
         }
         let start = self.text.len();
-        unescape(&quoted[1..quoted.len() - 1], &mut self.text)
+        unescape(&quoted[1..quoted.len() - 1], |part| self.text.push_str(part))
             .ok_or("a string has an invalid escape")?;
         Ok(start as u32..self.text.len() as u32)
     }
@@ -181,42 +182,6 @@ impl Document {
 
 fn widen(range: &Range<u32>) -> Range<usize> {
     range.start as usize..range.end as usize
-}
-
-fn unescape(mut rest: &str, out: &mut String) -> Option<()> {
-    let unit = |text: &str| {
-        let mut digits = text.strip_prefix('u')?.get(..4)?.chars();
-        digits.try_fold(0, |unit, digit| Some(unit << 4 | digit.to_digit(16)? as u16))
-    };
-    while let Some((plain, escape)) = rest.split_once('\\') {
-        let character = match escape.chars().next()? {
-            'b' => '\u{8}',
-            'f' => '\u{c}',
-            'n' => '\n',
-            'r' => '\r',
-            't' => '\t',
-            same @ ('"' | '\\' | '/') => same,
-            _ => {
-                let units = [Some(unit(escape)?), escape[5..].strip_prefix('\\').and_then(unit)];
-                char::decode_utf16(units.into_iter().flatten()).next()?.ok()?
-            }
-        };
-        out.push_str(plain);
-        out.push(character);
-        rest = &escape[if escape.starts_with('u') { character.len_utf16() * 6 - 1 } else { 1 }..];
-    }
-    out.push_str(rest);
-    Some(())
-}
-
-/// Appends valid JSON without its white space.
-pub(super) fn compact(json: &[u8], out: &mut Vec<u8>) {
-    let (mut in_string, mut is_escaped) = (false, false);
-    out.extend(json.iter().filter(|&&byte| {
-        in_string ^= byte == b'"' && !is_escaped;
-        is_escaped = byte == b'\\' && !is_escaped;
-        in_string || !byte.is_ascii_whitespace()
-    }));
 }
 
 /// A value in a [`Document`], or the name of a member.

@@ -3,6 +3,8 @@
 //! One loop validates and splits the text. It neither recurses nor allocates, which the parsers of the
 //! libraries do for nested values, and it leaves numbers as their digits.
 
+use vltava_schemas::scan::{self, next_special};
+
 use super::arena::{Arena, Writer};
 use super::decimal::Decimal;
 use super::{Failure, Value};
@@ -160,23 +162,6 @@ fn behind(bytes: &[u8], at: usize, expected: u8) -> Option<usize> {
     (*bytes.get(at)? == expected).then_some(at + 1)
 }
 
-/// The position of the next quote, backslash or control character, or the length. Reads 8 bytes at a time.
-#[inline]
-fn next_special(bytes: &[u8], mut at: usize) -> usize {
-    const ONES: u64 = u64::MAX / 255;
-    while let Some(chunk) = bytes[at..].first_chunk() {
-        let word = u64::from_le_bytes(*chunk);
-        let below = |word: u64, byte: u64| word.wrapping_sub(ONES * byte) & !word;
-        let found =
-            below(word, 0x20) | below(word ^ (ONES * 0x22), 1) | below(word ^ (ONES * 0x5c), 1);
-        if found & (ONES << 7) != 0 {
-            return at + (found & (ONES << 7)).trailing_zeros() as usize / 8;
-        }
-        at += 8;
-    }
-    at + bytes[at..].iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | ..0x20)).count()
-}
-
 /// From behind the opening quote to behind the closing one, and whether there are escapes.
 #[inline]
 fn string_end(bytes: &[u8], mut at: usize) -> Option<(usize, bool)> {
@@ -196,28 +181,15 @@ fn string_end(bytes: &[u8], mut at: usize) -> Option<(usize, bool)> {
 }
 
 #[inline]
-fn scalar_end(bytes: &[u8], mut at: usize) -> Option<usize> {
+fn scalar_end(bytes: &[u8], at: usize) -> Option<usize> {
     let word = |word: &[u8]| bytes[at..].starts_with(word).then_some(at + word.len());
-    let digits = |from: usize| {
-        let count = bytes[from..].iter().take_while(|byte| byte.is_ascii_digit()).count();
-        (count > 0).then_some(from + count)
-    };
     match bytes.get(at)? {
-        b'"' => return Some(string_end(bytes, at + 1)?.0),
-        b't' => return word(b"true"),
-        b'f' => return word(b"false"),
-        b'n' => return word(b"null"),
-        b'-' => at += 1,
-        _ => {}
+        b'"' => Some(string_end(bytes, at + 1)?.0),
+        b't' => word(b"true"),
+        b'f' => word(b"false"),
+        b'n' => word(b"null"),
+        _ => scan::number_end(bytes, at).ok(),
     }
-    at = behind(bytes, at, b'0').or_else(|| digits(at))?;
-    if let Some(fraction) = behind(bytes, at, b'.') {
-        at = digits(fraction)?;
-    }
-    if let Some(b'e' | b'E') = bytes.get(at) {
-        at = digits(at + 1 + usize::from(matches!(bytes.get(at + 1), Some(b'+' | b'-'))))?;
-    }
-    Some(at)
 }
 
 /// The end of an array or object that is itself a member.
@@ -259,31 +231,10 @@ fn container_end(bytes: &[u8], mut at: usize) -> Option<usize> {
 }
 
 /// The text between the quotes of a valid string.
-fn unescape<'a>(mut rest: &str, arena: &'a Arena) -> Result<&'a str, Failure> {
-    let unit = |text: &str| u16::from_str_radix(text.strip_prefix('u')?.get(..4)?, 16).ok();
+fn unescape<'a>(text: &str, arena: &'a Arena) -> Result<&'a str, Failure> {
     let mut out = arena.row_writer();
-    while let Some((plain, escape)) = rest.split_once('\\') {
-        out.push_str(plain);
-        let (character, length) = match escape.as_bytes()[0] {
-            b'b' => ('\u{8}', 1),
-            b'f' => ('\u{c}', 1),
-            b'n' => ('\n', 1),
-            b'r' => ('\r', 1),
-            b't' => ('\t', 1),
-            b'u' => {
-                let units = [unit(escape), escape[5..].strip_prefix('\\').and_then(unit)];
-                let Some(Ok(character)) = char::decode_utf16(units.into_iter().flatten()).next()
-                else {
-                    return Err(Failure::new("a text has half of a surrogate pair"));
-                };
-                (character, character.len_utf16() * 6 - 1)
-            }
-            other => (char::from(other), 1),
-        };
-        out.push(character);
-        rest = &escape[length..];
-    }
-    out.push_str(rest);
+    scan::unescape(text, |part| out.push_str(part))
+        .ok_or_else(|| Failure::new("a text has half of a surrogate pair"))?;
     out.finish()
 }
 
