@@ -11,9 +11,10 @@
 //! leader of its changelog. Its outputs are sent when the entry is committed. What is in the changelog is
 //! never computed again, so user code need not be deterministic.
 //!
-//! The executor decides the order of the work, and when the task resigns. Its parts do not know the
-//! executor; they get the task as a [`Context`]. A step passes from the [`TaskLog`], which encodes it,
-//! through [`Steps`] until it is committed, to the [`Outbox`] until it is delivered.
+//! The executor decides the order of the work, and when the task resigns. The modules `requests` and `report`
+//! connect it to the rest of the pipeline. The others are its parts, which do not know it, and get the task
+//! as an [`Execution`]. A step passes from the [`TaskLog`], which encodes it, through [`Steps`] until it is
+//! committed, to the [`Outbox`] until it is delivered.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,7 +41,7 @@ use crate::state::output::producer_epoch;
 
 mod calls;
 mod checkpoints;
-mod context;
+mod execution;
 mod leadership;
 mod outbox;
 mod partitions;
@@ -54,7 +55,7 @@ mod time;
 mod writers;
 
 use calls::Calls;
-use context::Context;
+use execution::Execution;
 use leadership::Leadership;
 use outbox::Outbox;
 use partitions::PartitionGuard;
@@ -69,7 +70,7 @@ const DEPOSED_MAX: Duration = Duration::from_secs(5);
 
 /// The job that runs a task with a changelog, or follows that changelog.
 pub(crate) struct StatefulExecutor {
-    cx: Context,
+    cx: Execution,
     leadership: Leadership,
     start: Start,
     log: TaskLog,
@@ -118,7 +119,14 @@ impl StatefulExecutor {
         };
         let notes = inputs.statuses().map(note).collect();
         Some(Self {
-            cx: Context { pipeline, inputs, task, notes, has_changes: false, now: Instant::now() },
+            cx: Execution {
+                pipeline,
+                inputs,
+                task,
+                notes,
+                has_changes: false,
+                now: Instant::now(),
+            },
             leadership: Leadership::default(),
             start: Start::default(),
             log,
@@ -187,7 +195,7 @@ impl StatefulExecutor {
             || self.steps.is_full()
             || self.outbox.is_full()
             || failure.is_some() && self.outbox.is_output_removed(&self.cx)
-            || self.log.checkpoints.must_wait()
+            || self.log.checkpoints().must_wait()
             || self.outbox.delivery().bytes() > self.budget.uncommitted_bytes;
         if self.stores.is_clearing() && !is_held {
             self.stores.clear_some(&mut self.cx);
@@ -339,22 +347,9 @@ impl StatefulExecutor {
     /// Starts over if rows were lost: nothing that was computed without them may be sent.
     fn check_rows(&mut self) -> Result<(), Pause> {
         let Some(error) = self.cx.task.lost_rows() else { return Ok(()) };
-        self.log.checkpoints.on_read_error(error, self.cx.now);
+        self.log.checkpoints().on_read_error(error, self.cx.now);
         self.start_over();
         Err(Pause::Retry)
-    }
-
-    /// Drops the state and the checkpoint if the replica of the changelog has left this node.
-    fn check_replica(&mut self) {
-        if self.log.has_replica(&self.cx) {
-            return;
-        }
-        if self.log.checkpoints.current_end().is_some() {
-            self.log.checkpoints.discard(checkpoints::NO_REPLICA);
-        }
-        if self.cx.task.state().entry() > Offset::ZERO {
-            self.start_over();
-        }
     }
 
     /// Drops all state, also that of a follower, and starts the replay again.
@@ -369,7 +364,7 @@ impl StatefulExecutor {
             match self.steps.next_committed(waker) {
                 Ok(None) => return Ok(()),
                 Ok(Some(step)) => {
-                    self.log.checkpoints.on_committed(step.end, step.entry.len());
+                    self.log.on_committed(&step);
                     self.time.on_committed(step.reached.fired_before);
                     self.cx.task.inboxes_mut().0.on_committed();
                     self.outbox.on_committed(step);
@@ -389,7 +384,7 @@ impl StatefulExecutor {
     fn read(&mut self) -> Result<bool, Pause> {
         assert!(!self.start.is_reset(), "the task reads before its reset is committed");
         let before = self.cx.positions();
-        if self.time.must_wait(&mut self.cx, &before) {
+        if self.cx.awaits_crash_check(&before, self.time.fired_before()) {
             return Err(Pause::Retry);
         }
         if self.cx.inputs.repair_tables(&mut self.cx.task).map_err(|_| Pause::Retry)? {
@@ -541,7 +536,9 @@ impl Job for StatefulExecutor {
             self.watched = self.cx.pipeline.changes();
             self.watch = None;
             self.time.writers.invalidate();
-            self.check_replica();
+            if self.log.discard_if_moved(&self.cx) && self.cx.task.known().entry() > Offset::ZERO {
+                self.start_over();
+            }
             self.cx.inputs.count_writers(&self.cx.pipeline, &mut self.cx.task);
         }
         self.watch.get_or_insert_with(|| {
@@ -560,8 +557,8 @@ impl Job for StatefulExecutor {
         let advanced = self.advance(waker);
         self.rests_until = self.rests_until.or(self.cx.pipeline.cpu.end(begun, now));
         let advanced = self.check_rows().and(advanced);
-        let log = self.log.status(self.outbox.delivery().oldest_entry());
-        if !self.log.checkpoints.maintain(&mut self.cx, log, waker) {
+        let undelivered = self.outbox.delivery().oldest_entry();
+        if !self.log.maintain_checkpoint(&mut self.cx, undelivered, waker) {
             self.start_over();
             waker.wake_by_ref();
         }
@@ -622,7 +619,7 @@ impl StatefulExecutor {
 
     /// The end of its checkpoint.
     pub(crate) fn checkpoint_end(&self) -> Option<Offset> {
-        self.log.checkpoints.end()
+        self.log.checkpoints().end()
     }
 
     /// The epoch in which it is active.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use vltava_protocol::format::Since;
 use vltava_protocol::ids::{LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
 
-use super::context::Context;
+use super::execution::Execution;
 use crate::bugs::{Bug, planted};
 use crate::log_access::calls::{CallError, CallTicket};
 use crate::runtime::waits::{Cause, WaitReason};
@@ -43,7 +43,7 @@ impl Calls {
     /// Continues with the events in the replayed state.
     pub(super) fn restore(
         &mut self,
-        cx: &mut Context,
+        cx: &mut Execution,
         log: TopicId,
         epoch: LeaderEpoch,
         is_clearing: bool,
@@ -73,7 +73,7 @@ impl Calls {
 
     /// Collects answers. Unless the task `is_held`, applies them and makes new calls. Returns whether it has
     /// applied any.
-    pub(super) fn advance(&mut self, cx: &mut Context, is_held: bool, waker: &Waker) -> bool {
+    pub(super) fn advance(&mut self, cx: &mut Execution, is_held: bool, waker: &Waker) -> bool {
         if cx.task.inboxes().all.is_empty() {
             return false;
         }
@@ -106,7 +106,7 @@ impl Calls {
         has_applied
     }
 
-    fn on_result(&mut self, cx: &mut Context, mut call: Call, result: Result<Bytes, CallError>) {
+    fn on_result(&mut self, cx: &mut Execution, mut call: Call, result: Result<Bytes, CallError>) {
         let (inboxes, at) = (cx.task.inboxes_mut().0, call.inbox);
         let step = inboxes.all[at].step.clone();
         let result = result.and_then(|body| {
@@ -142,7 +142,7 @@ impl Calls {
     }
 
     /// Returns whether there were any.
-    fn apply_answers(&mut self, cx: &mut Context) -> bool {
+    fn apply_answers(&mut self, cx: &mut Execution) -> bool {
         if self.answered.is_empty() {
             return false;
         }
@@ -164,7 +164,7 @@ impl Calls {
     }
 
     /// Makes calls for one inbox while it has events for them, and the node has free ones.
-    fn make_calls(&mut self, cx: &mut Context, at: usize, waker: &Waker) {
+    fn make_calls(&mut self, cx: &mut Execution, at: usize, waker: &Waker) {
         let (inboxes, rows) = cx.task.inboxes_mut();
         let step = inboxes.all[at].step.clone();
         while inboxes.all[at].lanes.is_ready(cx.now) && !inboxes.is_blocked(at) {
@@ -187,7 +187,7 @@ impl Calls {
     }
 
     /// Publishes the state of the inboxes, and lists the workers that the task waits for.
-    pub(super) fn report(&self, cx: &Context, is_active: bool, causes: &mut Vec<Cause>) {
+    pub(super) fn report(&self, cx: &Execution, is_active: bool, causes: &mut Vec<Cause>) {
         let (first, mut all) = (cx.inputs.first(), Vec::new());
         for (at, inbox) in cx.task.inboxes().all.iter().enumerate().filter(|_| is_active) {
             let status = self.status_of(cx, at, inbox);
@@ -203,7 +203,7 @@ impl Calls {
         first.set_inboxes(all);
     }
 
-    fn status_of(&self, cx: &Context, at: usize, inbox: &Inbox) -> InboxStatus {
+    fn status_of(&self, cx: &Execution, at: usize, inbox: &Inbox) -> InboxStatus {
         let ((events, bytes), step) = (inbox.size(), &inbox.step);
         let (outage, error) = match self.errors.get(&at).cloned() {
             Some(CallError::Outage(reason)) => (Some(reason), None),
@@ -235,14 +235,14 @@ impl Calls {
 }
 
 /// When events that wait after a failure can be sent again.
-pub(super) fn due(cx: &Context) -> Option<Instant> {
+pub(super) fn due(cx: &Execution) -> Option<Instant> {
     let dues = cx.task.inboxes().all.iter().filter_map(|inbox| inbox.lanes.due());
     // One that has passed belongs to a task that is held, and that is woken when it no longer is.
     dues.filter(|due| *due > cx.now).min()
 }
 
 /// The event at which the task has stopped, or else the oldest ones that have failed alone.
-fn failing_in(cx: &Context, inbox: &Inbox) -> Vec<FailingEvent> {
+fn failing_in(cx: &Execution, inbox: &Inbox) -> Vec<FailingEvent> {
     if let Some(Stop::Event { id, reason, .. }) = cx.task.stopped() {
         let sequence = cx.task.inboxes().sequence_of(id);
         return Vec::from_iter(sequence.and_then(|it| failing_event(cx, inbox, it, reason)));
@@ -251,7 +251,12 @@ fn failing_in(cx: &Context, inbox: &Inbox) -> Vec<FailingEvent> {
     oldest.filter_map(|(sequence, it)| failing_event(cx, inbox, *sequence, &it.reason)).collect()
 }
 
-fn failing_event(cx: &Context, inbox: &Inbox, sequence: u64, error: &str) -> Option<FailingEvent> {
+fn failing_event(
+    cx: &Execution,
+    inbox: &Inbox,
+    sequence: u64,
+    error: &str,
+) -> Option<FailingEvent> {
     let event = inbox.event(cx.task.known(), sequence)?;
     let (topic, partition) = (String::from_utf8_lossy(event.topic), cx.inputs.first().tp.partition);
     let failing = inbox.lanes.failing().get(&sequence);

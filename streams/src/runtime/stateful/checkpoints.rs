@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use vltava_protocol::ids::{Offset, TopicPartition};
 
-use super::context::Context;
+use super::execution::Execution;
 use crate::bugs::{Bug, planted};
 use crate::log_access::{PartitionAccess, Position};
 use crate::runtime::Spawner;
@@ -19,7 +19,7 @@ use crate::state::store::budget::{Share, Sizes};
 
 /// A reason to delete a checkpoint.
 pub(super) const NO_REPLICA: &str = "this node has no replica of the changelog";
-const PASSED: &str = "the start of the changelog has passed it";
+pub(super) const PASSED: &str = "the start of the changelog has passed it";
 
 /// What a task knows about its checkpoint and its memory.
 pub(super) struct Checkpoints {
@@ -43,12 +43,12 @@ pub(super) struct Checkpoints {
 
 /// What a checkpoint needs to know about its changelog.
 #[derive(Clone, Copy)]
-pub(super) struct LogStatus {
+pub(super) struct LogStatus<'a> {
     pub(super) bytes: usize,
     /// The first entry whose outputs may be undelivered.
     pub(super) undelivered: Option<Offset>,
-    /// The log start offset. `None` unless the changelog is being replayed.
-    pub(super) replayed_start: Option<Offset>,
+    /// The changelog, if it is being replayed.
+    pub(super) replayed: Option<&'a dyn PartitionAccess>,
 }
 
 impl Checkpoints {
@@ -112,13 +112,13 @@ impl Checkpoints {
     /// Whether the changelog can be deleted before an offset without making the checkpoint useless. If not,
     /// the checkpoint advances at once.
     pub(super) fn has_passed(&mut self, offset: Offset) -> bool {
-        self.awaited = self.current_end().is_some_and(|end| end <= offset).then_some(offset);
+        self.awaited = self.end_on_disk().is_some_and(|end| end <= offset).then_some(offset);
         self.awaited.is_none()
     }
 
     /// Discards the checkpoint if the changelog starts at or after its end.
     pub(super) fn discard_if_passed(&mut self, log_start: Offset) {
-        if self.current_end().is_some_and(|end| end <= log_start)
+        if self.end_on_disk().is_some_and(|end| end <= log_start)
             && !planted(Bug::PassedCheckpointContinued)
         {
             self.discard(PASSED);
@@ -126,7 +126,7 @@ impl Checkpoints {
     }
 
     /// The end of the checkpoint now, if there is one.
-    pub(super) fn current_end(&self) -> Option<Offset> {
+    pub(super) fn end_on_disk(&self) -> Option<Offset> {
         Some(self.writer.as_ref()?.progress().saved?.mark.end.offset)
     }
 
@@ -184,7 +184,12 @@ impl Checkpoints {
 
     /// Keeps the checkpoint close to the task, and the task within its budget. Returns `false` if the task
     /// has spilled rows to a checkpoint that was discarded.
-    pub(super) fn maintain(&mut self, cx: &mut Context, log: LogStatus, waker: &Waker) -> bool {
+    pub(super) fn maintain(
+        &mut self,
+        cx: &mut Execution,
+        log: LogStatus<'_>,
+        waker: &Waker,
+    ) -> bool {
         let Some(writer) = &self.writer else { return true };
         let progress = writer.progress();
         let Some(committed) = self.committed else { return true };
@@ -219,14 +224,14 @@ impl Checkpoints {
         true
     }
 
-    fn why_useless(&self, rows: &StateStore, log: LogStatus) -> Option<&'static str> {
+    fn why_useless(&self, rows: &StateStore, log: LogStatus<'_>) -> Option<&'static str> {
         let end = self.end()?;
         let is_needed = !rows.is_in_memory() || self.must_wait;
         if !is_needed && rows.bytes() < self.sizes.state_min / 2 {
             return Some("the state is small");
         }
         // A leader waits for its checkpoint before it deletes entries.
-        let is_passed = log.replayed_start.is_some_and(|start| end <= start)
+        let is_passed = log.replayed.is_some_and(|it| end <= it.view().log_start_offset)
             && !planted(Bug::PassedCheckpointContinued);
         is_passed.then_some(PASSED)
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use vltava_protocol::ids::{Offset, ProducerEpoch};
 
-use super::context::Context;
+use super::execution::Execution;
 use super::steps::{Reached, Step};
 use crate::repartition::is_repartition;
 use crate::runtime::delivery::{Delivery, DeliveryError};
@@ -54,7 +54,7 @@ impl Outbox {
     /// Sends the outputs, and notes the delivered ones in the state. The task has last read at `read_at`.
     pub(super) fn deliver(
         &mut self,
-        cx: &mut Context,
+        cx: &mut Execution,
         read_at: Instant,
         waker: &Waker,
     ) -> Option<DeliveryError> {
@@ -103,7 +103,7 @@ impl Outbox {
     }
 
     /// Requests an entry for the progress if it is due, or if the task will not read on.
-    pub(super) fn request_entry_if_due(&mut self, cx: &mut Context) {
+    pub(super) fn request_entry_if_due(&mut self, cx: &mut Execution) {
         if self.due.is_some_and(|due| due <= cx.now || cx.is_halted()) {
             (cx.has_changes, self.due) = (true, None);
         }
@@ -112,7 +112,7 @@ impl Outbox {
     /// Makes the positions of the steps committable whose outputs are delivered. A task that has stopped and
     /// `cannot_deliver` does not wait for that: its outputs are in the changelog, and it can be reset only
     /// when its offsets are committed. Nor does a paused task wait for a partition that no longer exists.
-    pub(super) fn update_committable(&mut self, cx: &Context, cannot_deliver: bool) {
+    pub(super) fn update_committable(&mut self, cx: &Execution, cannot_deliver: bool) {
         let is_stuck = cannot_deliver
             && (cx.is_stopped() || cx.pipeline.is_paused() && self.is_output_missing(cx));
         let undelivered =
@@ -140,14 +140,14 @@ impl Outbox {
 
     /// Whether the topic of the oldest undelivered output was deleted, or created again with fewer
     /// partitions.
-    fn is_output_missing(&self, cx: &Context) -> bool {
+    fn is_output_missing(&self, cx: &Execution) -> bool {
         let is_deleted = |output: &Output| cx.pipeline.access().topic(&output.tp.topic).is_none();
         self.delivery.oldest().is_some_and(is_deleted) || self.is_output_removed(cx)
     }
 
     /// Whether the topic of the oldest undelivered output has too few partitions. The task then waits: in
     /// another partition, the output could follow newer records of its key. And this node may only be behind.
-    pub(super) fn is_output_removed(&self, cx: &Context) -> bool {
+    pub(super) fn is_output_removed(&self, cx: &Execution) -> bool {
         self.delivery.oldest().is_some_and(|output| {
             let topic = cx.pipeline.access().topic(&output.tp.topic);
             topic.is_some_and(|topic| topic.partitions <= output.tp.partition.0)

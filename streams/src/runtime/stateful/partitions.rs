@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use vltava_protocol::ErrorCode;
 
-use super::context::Context;
+use super::execution::Execution;
 use crate::log_access::Pending;
 use crate::runtime::Pause;
 use crate::state::changelog::{PARTITIONER, SCATTERED};
@@ -31,7 +31,7 @@ impl PartitionGuard {
 
     /// Pauses a task with state by key while one of its topics has another number of partitions than its
     /// changelog. The task manager reports that, or adapts the changelog.
-    pub(super) fn check(&self, cx: &mut Context) -> Result<(), Pause> {
+    pub(super) fn check(&self, cx: &mut Execution) -> Result<(), Pause> {
         assert!(self.catching_up.is_none(), "the task reads while its step waits for metadata");
         if !self.is_keyed {
             return Ok(());
@@ -49,7 +49,7 @@ impl PartitionGuard {
     }
 
     /// Expects the keys of the partitioner in the replayed state, and reports those that were scattered.
-    pub(super) fn restore(&mut self, cx: &mut Context) {
+    pub(super) fn restore(&mut self, cx: &mut Execution) {
         let partitioner = Partitioner::decode(cx.task.state().get(PARTITIONER));
         cx.task.placement().partitioner = self.is_keyed.then_some(partitioner);
         if cx.task.state().get(SCATTERED).is_some() {
@@ -61,7 +61,7 @@ impl PartitionGuard {
 
     /// Pauses the task until it is known whether a key of the current step has moved. The task must not read
     /// meanwhile. Returns `false` if one may have moved, so that the step must be dropped.
-    pub(super) fn confirm(&mut self, cx: &mut Context, waker: &Waker) -> Result<bool, Pause> {
+    pub(super) fn confirm(&mut self, cx: &mut Execution, waker: &Waker) -> Result<bool, Pause> {
         let placement = cx.task.placement();
         let Some(partitioner) = placement.partitioner.filter(|_| placement.has_stray_keys) else {
             return Ok(true);
@@ -83,7 +83,7 @@ impl PartitionGuard {
 }
 
 /// Notes in the current step that keys are scattered, so that the warning outlasts the process.
-pub(super) fn note_scattered(cx: &mut Context) {
+pub(super) fn note_scattered(cx: &mut Execution) {
     if cx.task.placement().has_missed == [true; 2] && cx.task.state().get(SCATTERED).is_none() {
         cx.task.state().put(SCATTERED, Some(&[1]));
     }

@@ -40,8 +40,8 @@ impl StatefulExecutor {
         if self.cx.has_changes && self.cx.task.placement().has_stray_keys {
             causes.push(Cause::new(WaitReason::Metadata, &first.tp, self.steps.last() as i64));
         }
-        if (is_reading || is_restoring) && self.log.checkpoints.must_wait() {
-            let end = self.log.checkpoints.end().unwrap_or_default();
+        if (is_reading || is_restoring) && self.log.checkpoints().must_wait() {
+            let end = self.log.checkpoints().end().unwrap_or_default();
             causes.push(Cause::new(WaitReason::Checkpoint, &first.led(), end.0));
         }
         let mut workers = Vec::new();

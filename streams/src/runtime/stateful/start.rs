@@ -14,7 +14,7 @@ use std::task::{Poll, Waker};
 
 use vltava_protocol::ErrorCode;
 
-use super::context::Context;
+use super::execution::Execution;
 use crate::bugs::{Bug, planted};
 use crate::crash_notes::TaskNotes;
 use crate::log_access::{Committed, Pending, Position};
@@ -55,7 +55,8 @@ impl Start {
     }
 
     /// Returns whether the task must restart, because an operator may have changed its offsets.
-    pub(super) fn take_moves(&mut self, cx: &mut Context) -> bool {
+    #[must_use]
+    pub(super) fn take_moves(&mut self, cx: &mut Execution) -> bool {
         let is_moved = cx.inputs.statuses().any(|status| status.is_moving());
         if is_moved {
             for status in cx.inputs.statuses() {
@@ -75,7 +76,7 @@ impl Start {
     /// The start positions by input, after the changelog was replayed.
     pub(super) fn positions(
         &mut self,
-        cx: &mut Context,
+        cx: &mut Execution,
         waker: &Waker,
     ) -> Result<Vec<StartPosition>, Pause> {
         let (rows, statuses) = (cx.task.state(), cx.inputs.statuses());
@@ -108,7 +109,7 @@ impl Start {
     /// Asks the group's coordinator for the offsets of the inputs: all, or those `of_operator`.
     fn ask_offsets(
         &mut self,
-        cx: &Context,
+        cx: &Execution,
         of_operator: bool,
         waker: &Waker,
     ) -> Result<Vec<Option<Position>>, Pause> {
@@ -131,7 +132,7 @@ impl Start {
     }
 
     /// Pauses the task until the operator's offsets are replaced. The reset must be in the changelog.
-    pub(super) fn commit_reset(&mut self, cx: &Context, waker: &Waker) -> Result<(), Pause> {
+    pub(super) fn commit_reset(&mut self, cx: &Execution, waker: &Waker) -> Result<(), Pause> {
         let (access, pipeline) = (cx.pipeline.access(), cx.pipeline.name());
         self.needs_coordinator = true;
         let commit = self.commit.get_or_insert_with(|| {

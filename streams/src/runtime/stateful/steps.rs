@@ -78,9 +78,6 @@ impl Steps {
     }
 
     pub(super) fn on_appended(&mut self, step: Step, ticket: Pending<AppendError>) {
-        assert!(self.refused.is_none(), "a step is appended before an earlier one");
-        let is_next = self.appended.back().is_none_or(|it| it.0.end.offset <= step.end.offset);
-        assert!(is_next, "an entry ends before the previous one");
         self.appended.push_back((step, ticket));
     }
 

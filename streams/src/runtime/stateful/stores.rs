@@ -1,6 +1,6 @@
 //! Checks the task's state stores against those that the program expects, and clears them.
 
-use super::context::Context;
+use super::execution::Execution;
 use crate::runtime::store_request::StoreReply;
 use crate::state::changelog::{self, CLEARING, RETURNING, SCHEMAS};
 use crate::state::schema::{self, SchemaChange};
@@ -31,7 +31,7 @@ impl Stores {
     /// Takes over the stores, which another version of the program may have written. Stops the task if they
     /// are incompatible with this version. `has_read` is true if the task does not start at the beginning of
     /// its inputs.
-    pub(super) fn reconcile(&mut self, cx: &mut Context, has_read: bool) {
+    pub(super) fn reconcile(&mut self, cx: &mut Execution, has_read: bool) {
         self.reset_standby_check(cx);
         let source = cx.inputs.first().tp.clone();
         let expected = cx.pipeline.program().expected_stores(&source.topic);
@@ -58,14 +58,14 @@ impl Stores {
     }
 
     /// Continues the clearing by as much as fits into one entry.
-    pub(super) fn clear_some(&mut self, cx: &mut Context) {
+    pub(super) fn clear_some(&mut self, cx: &mut Execution) {
         self.is_clearing = !changelog::prepare_some(cx.task.state(), CLEARED_BYTES);
         cx.has_changes = true;
     }
 
     /// Reports a standby task as stopped if it could not take over the stores. Otherwise a rolling upgrade
     /// would appear to succeed for as long as a node with the old version leads the changelog.
-    pub(super) fn check_as_standby(&mut self, cx: &mut Context) {
+    pub(super) fn check_as_standby(&mut self, cx: &mut Execution) {
         let schemas = cx.task.state().get(SCHEMAS).unwrap_or_default();
         if self.standby_check.schemas != schemas {
             let schemas = schemas.to_vec();
@@ -85,14 +85,14 @@ impl Stores {
     }
 
     /// Discards the cached result. If it was a conflict, the task is no longer reported as stopped.
-    fn reset_standby_check(&mut self, cx: &Context) {
+    fn reset_standby_check(&mut self, cx: &Execution) {
         if std::mem::take(&mut self.standby_check).conflict.is_some() {
             cx.inputs.statuses().for_each(|status| status.begin_again());
         }
     }
 
     /// Starts to remove a store. The request is rejected if the program uses the store.
-    pub(super) fn remove(&mut self, cx: &mut Context, store: &str) -> StoreReply {
+    pub(super) fn remove(&mut self, cx: &mut Execution, store: &str) -> StoreReply {
         let expected = cx.pipeline.program().expected_stores(&cx.inputs.first().tp.topic);
         match schema::forget(cx.task.state(), &expected, store) {
             Ok(true) => {

@@ -10,9 +10,10 @@ use std::task::{Poll, Waker};
 
 use bytes::Bytes;
 use vltava_protocol::ids::{LeaderEpoch, Offset, ProducerId, TopicPartition};
+use vltava_protocol::record::batch::BatchHeader;
 
-use super::checkpoints::{Checkpoints, LogStatus, NO_REPLICA};
-use super::context::Context;
+use super::checkpoints::{Checkpoints, LogStatus, NO_REPLICA, PASSED};
+use super::execution::Execution;
 use super::leadership::Leadership;
 use super::steps::{Reached, Step};
 use crate::bugs::{Bug, planted};
@@ -40,7 +41,7 @@ pub(super) struct TaskLog {
     /// `None` while the task is active.
     replaying: Option<Replay>,
     compactor: ChangelogCompactor,
-    pub(super) checkpoints: Checkpoints,
+    checkpoints: Checkpoints,
 }
 
 /// The progress of a replay.
@@ -85,6 +86,10 @@ impl TaskLog {
         self.log.as_ref()
     }
 
+    pub(super) fn checkpoints(&self) -> &Checkpoints {
+        &self.checkpoints
+    }
+
     pub(super) fn is_replaying(&self) -> bool {
         self.replaying.is_some()
     }
@@ -98,12 +103,12 @@ impl TaskLog {
     /// Returns the number of replayed records, and the undelivered outputs among them.
     pub(super) fn end_replay(&mut self) -> (i64, Vec<Output>) {
         let Replay { at, from, outputs, .. } =
-            self.replaying.take().expect("the task is not active");
+            self.replaying.take().expect("only a replaying task is activated");
         (at.map_or(0, |at| at.offset.0 - from.0), outputs)
     }
 
     /// Takes the outputs and the changed rows of the task, and encodes them as the entry of a step.
-    pub(super) fn encode(&mut self, cx: &mut Context, step: u64, epoch: LeaderEpoch) -> Step {
+    pub(super) fn encode(&mut self, cx: &mut Execution, step: u64, epoch: LeaderEpoch) -> Step {
         assert!(!self.is_replaying(), "a step is written before the state is restored");
         let positions = cx.positions();
         let mut batches = Vec::new();
@@ -111,6 +116,7 @@ impl TaskLog {
         let fired_before = cx.task.fired_before();
         cx.task.save_time();
         let rows = cx.task.state();
+        let base_offset = rows.entry();
         let producer = (self.producer, producer_epoch(epoch));
         let number = |batch: OutputBatch| Output::number(batch, rows, producer);
         let outputs: Vec<_> = batches.into_iter().map(number).collect();
@@ -129,6 +135,10 @@ impl TaskLog {
         let end = Position { offset: end, leader_epoch: epoch };
         let keys = keys.iter().map(AsRef::as_ref);
         let entry = changelog::encode(cx.task.state(), keys, &outputs, cx.pipeline.access().now());
+        // Checkpoints and the compaction rely on these offsets, which are not read back from the changelog.
+        let records = BatchHeader::parse(&entry).expect("it was just built").record_count;
+        assert!(base_offset + i64::from(records) == end.offset, "an entry has another length");
+        assert!(cx.task.known().changed_bytes() == 0, "a change is missing from its entry");
         let (unanswered, events) = (cx.task.first_unanswered(), cx.task.inboxes().events());
         let reached = Reached { positions, fired_before, events, unanswered };
         Step { entry, end, outputs, reached }
@@ -138,14 +148,18 @@ impl TaskLog {
         self.compactor.on_entry(step.entry.len());
     }
 
+    pub(super) fn on_committed(&mut self, step: &Step) {
+        self.checkpoints.on_committed(step.end, step.entry.len());
+    }
+
     /// Returns the id of the task's next record for a partition, if the task has written to that partition.
-    pub(super) fn next_record_id(&self, cx: &Context, tp: &TopicPartition) -> Option<RecordId> {
+    pub(super) fn next_record_id(&self, cx: &Execution, tp: &TopicPartition) -> Option<RecordId> {
         let (epoch, sequence) = next_sequence(cx.task.known(), tp)?;
         Some(RecordId { producer: self.producer.0, epoch: epoch.0, sequence: sequence.0 })
     }
 
     /// Starts the replay again. The task must not be active.
-    pub(super) fn drop_rows(&mut self, cx: &mut Context) {
+    pub(super) fn drop_rows(&mut self, cx: &mut Execution) {
         *cx.task.state() = StateStore::default();
         self.replaying = Some(Replay::default());
         self.compactor = ChangelogCompactor::default();
@@ -156,7 +170,7 @@ impl TaskLog {
     /// Replays more of the changelog, as a new leader or as a follower. Returns whether there may be more.
     pub(super) fn replay(
         &mut self,
-        cx: &mut Context,
+        cx: &mut Execution,
         leadership: &Leadership,
         waker: &Waker,
     ) -> Result<bool, Pause> {
@@ -204,7 +218,7 @@ impl TaskLog {
             }
             Continuity::Behind => return Err(Pause::Retry),
         }
-        let (rows, replay) = (cx.task.state(), self.replaying.get_or_insert_default());
+        let (rows, replay) = (cx.task.state(), self.replaying.as_mut().expect("it is replaying"));
         for batches in &found {
             let Some(end) = changelog::replay(batches, rows, &mut replay.outputs) else {
                 return Err(self.on_unreadable(cx, &found));
@@ -224,7 +238,12 @@ impl TaskLog {
     }
 
     /// Starts a replay at the checkpoint, if the changelog continues it. Otherwise at the start.
-    fn begin_replay(&mut self, cx: &mut Context, view: &View, waker: &Waker) -> Result<(), Pause> {
+    fn begin_replay(
+        &mut self,
+        cx: &mut Execution,
+        view: &View,
+        waker: &Waker,
+    ) -> Result<(), Pause> {
         let Poll::Ready(saved) = self.checkpoints.halt(waker) else { return Err(Pause::Retry) };
         let mut at = Position::at(view.log_start_offset);
         let mut outputs_at = at.offset;
@@ -257,7 +276,7 @@ impl TaskLog {
     /// replica cannot know.
     fn why_stale(
         &self,
-        cx: &Context,
+        cx: &Execution,
         end: Position,
         view: &View,
     ) -> Result<Option<&'static str>, Pause> {
@@ -267,8 +286,7 @@ impl TaskLog {
         }
         if end.offset <= view.log_start_offset {
             // It may have rows whose removal is no longer in the changelog.
-            let reason = "the start of the changelog has passed it";
-            return Ok(Some(reason).filter(|_| !planted(Bug::PassedCheckpointContinued)));
+            return Ok(Some(PASSED).filter(|_| !planted(Bug::PassedCheckpointContinued)));
         }
         let is_lost = if end.offset <= view.high_watermark {
             // Logs that agree on the offset and the epoch of an entry agree on all entries before it.
@@ -286,14 +304,19 @@ impl TaskLog {
     }
 
     /// Collects outputs of the entries between two offsets, whose rows are in the checkpoint.
-    fn replay_outputs(&mut self, cx: &mut Context, from: Offset, to: Offset) -> Result<(), Pause> {
+    fn replay_outputs(
+        &mut self,
+        cx: &mut Execution,
+        from: Offset,
+        to: Offset,
+    ) -> Result<(), Pause> {
         let found = self.log.read(from, REPLAY_BYTES).map_err(|_| Pause::Retry)?;
         if found.is_empty() {
             // The changelog has lost its end since the checkpoint was checked.
             self.drop_rows(cx);
             return Err(Pause::Retry);
         }
-        let replay = self.replaying.get_or_insert_default();
+        let replay = self.replaying.as_mut().expect("it is replaying");
         for entry in changelog::entries(&found) {
             let end = entry.and_then(|(entry, end)| {
                 let is_before = end.offset <= to;
@@ -309,13 +332,13 @@ impl TaskLog {
     }
 
     /// Drops the replayed outputs that are delivered according to the rows.
-    fn drop_delivered(&mut self, cx: &mut Context) -> Result<(), Pause> {
-        let (rows, replay) = (cx.task.state(), self.replaying.get_or_insert_default());
+    fn drop_delivered(&mut self, cx: &mut Execution) -> Result<(), Pause> {
+        let (rows, replay) = (cx.task.state(), self.replaying.as_mut().expect("it is replaying"));
         replay.outputs.retain(|output| output.end() > changelog::number(rows, &output.delivered()));
         pause_if_rows_are_lost(cx)
     }
 
-    fn on_unreadable(&mut self, cx: &mut Context, found: &[Bytes]) -> Pause {
+    fn on_unreadable(&mut self, cx: &mut Execution, found: &[Bytes]) -> Pause {
         cx.stop(&changelog::why_unreadable(found));
         self.drop_rows(cx);
         Pause::Woken
@@ -331,29 +354,45 @@ impl TaskLog {
         }
     }
 
-    /// The status for the checkpoint. `undelivered` is the oldest entry in the outbox.
-    pub(super) fn status(&self, undelivered: Option<Offset>) -> LogStatus {
+    /// See [`Checkpoints::maintain`]. `undelivered` is the oldest entry in the outbox.
+    #[must_use]
+    pub(super) fn maintain_checkpoint(
+        &mut self,
+        cx: &mut Execution,
+        undelivered: Option<Offset>,
+        waker: &Waker,
+    ) -> bool {
         let replay = self.replaying.as_ref();
-        LogStatus {
+        let log = LogStatus {
             bytes: self.compactor.log_bytes(),
             undelivered: replay.map_or(undelivered, Replay::oldest_entry),
-            replayed_start: replay.map(|_| self.log.view().log_start_offset),
+            replayed: replay.map(|_| self.log.as_ref()),
+        };
+        self.checkpoints.maintain(cx, log, waker)
+    }
+
+    /// Discards the checkpoint if the replica of the changelog has left this node. Returns whether it has.
+    pub(super) fn discard_if_moved(&mut self, cx: &Execution) -> bool {
+        let has_moved = !self.has_replica(cx);
+        if has_moved && self.checkpoints.end_on_disk().is_some() {
+            self.checkpoints.discard(NO_REPLICA);
         }
+        has_moved
     }
 
     /// Whether this node is assigned a replica of the changelog.
-    pub(super) fn has_replica(&self, cx: &Context) -> bool {
+    fn has_replica(&self, cx: &Execution) -> bool {
         cx.pipeline.access().has_replica(self.log.topic_id(), cx.inputs.first().tp.partition)
     }
 }
 
 /// Ends the turn if rows were lost. The executor then starts the replay again.
-fn pause_if_rows_are_lost(cx: &Context) -> Result<(), Pause> {
+fn pause_if_rows_are_lost(cx: &Execution) -> Result<(), Pause> {
     if cx.task.lost_rows().is_some() { Err(Pause::Retry) } else { Ok(()) }
 }
 
 /// Reports a replay that has not reached the high watermark of `view` as restoring.
-fn report_replay(cx: &Context, from: Offset, at: Position, view: &View) {
+fn report_replay(cx: &Execution, from: Offset, at: Position, view: &View) {
     let (replayed, left) = (at.offset.0 - from.0, view.high_watermark.0 - at.offset.0);
     let total = replayed.saturating_add(left);
     cx.set_restoring((left > 0).then_some(Restoring { node: None, replayed, total: Some(total) }));

@@ -1,14 +1,13 @@
-//! Timers, watermarks, silent inputs, and what a task has to wait for before it continues to read.
+//! Timers, watermarks, silent inputs, and the wait for global tables.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use vltava_protocol::ids::{Timestamp, TopicPartition};
 
-use super::context::Context;
+use super::execution::Execution;
 use super::writers::{Writers, is_unsure_of_writers};
 use crate::bugs::{Bug, planted};
-use crate::log_access::Position;
 use crate::repartition::WatermarkSchedule;
 use crate::runtime::silence::{Silence, TICK};
 use crate::state::changelog;
@@ -47,7 +46,7 @@ impl Timekeeper {
     }
 
     /// Continues with the time in the replayed state.
-    pub(super) fn restore(&mut self, cx: &mut Context) {
+    pub(super) fn restore(&mut self, cx: &mut Execution) {
         cx.task.restore_time(match cx.pipeline.program().start() {
             Start::Beginning => NEVER,
             Start::End => cx.pipeline.access().now(),
@@ -60,7 +59,7 @@ impl Timekeeper {
     }
 
     /// Ends a silence, because the task has read records or watermarks of a stream.
-    pub(super) fn on_read(&mut self, cx: &Context, has_records: bool) {
+    pub(super) fn on_read(&mut self, cx: &Execution, has_records: bool) {
         self.silence = None;
         // If all writers are idle, watermarks alone do not count: this task may have caused them.
         if has_records || !cx.task.are_writers_idle() {
@@ -69,7 +68,7 @@ impl Timekeeper {
     }
 
     /// Adds watermarks to the outputs of an entry, and notes its time.
-    pub(super) fn on_entry(&mut self, cx: &mut Context) {
+    pub(super) fn on_entry(&mut self, cx: &mut Execution) {
         let (partitions, progress) = (cx.task.repartitions(), cx.task.progress());
         let time = cx.task.fired_before();
         if cx.task.inboxes().hold().is_some() {
@@ -90,13 +89,13 @@ impl Timekeeper {
     /// Runs due timers, and advances time while the inputs are silent. Returns whether there may be more to
     /// do now, and when to call it again. A node without contact to a leader does not know whether an input
     /// is silent.
-    pub(super) fn pass(&mut self, cx: &mut Context) -> (bool, Option<Instant>) {
+    pub(super) fn pass(&mut self, cx: &mut Execution) -> (bool, Option<Instant>) {
         let next_idle = cx.update_clocks();
         let (has_more, next) = self.run_timers(cx);
         (has_more, next.into_iter().chain(next_idle).min())
     }
 
-    fn run_timers(&mut self, cx: &mut Context) -> (bool, Option<Instant>) {
+    fn run_timers(&mut self, cx: &mut Execution) -> (bool, Option<Instant>) {
         self.writers.update(cx);
         let has_fired = cx.task.noted(&mut cx.notes, StreamTask::fire);
         cx.has_changes |= has_fired;
@@ -150,20 +149,13 @@ impl Timekeeper {
         (false, Some(next_watermark.map_or(next, |watermark| watermark.min(next))))
     }
 
-    /// Whether the next records must wait, because a process may have crashed while processing them.
-    pub(super) fn must_wait(&self, cx: &mut Context, positions: &[Position]) -> bool {
-        let (access, fired) = (cx.pipeline.access(), self.fired_before);
-        let inputs = cx.inputs.statuses().zip(positions).zip(&mut cx.notes);
-        let mut inputs = inputs.map(|((status, next), notes)| {
-            let committed = status.committable_offset();
-            notes.must_wait(next.offset, committed, fired, || access.are_all_here())
-        });
-        inputs.any(|must_wait| must_wait)
+    pub(super) fn fired_before(&self) -> Timestamp {
+        self.fired_before
     }
 
     /// Whether the global tables have been read as far as they were at activation. Records that are joined
     /// with them wait until then. Tables that depend on each other have no writers here, and do not wait.
-    pub(super) fn are_tables_read(&self, cx: &mut Context) -> bool {
+    pub(super) fn are_tables_read(&self, cx: &mut Execution) -> bool {
         let known = cx.task.state().get(changelog::TABLES_READ);
         let known = known.and_then(|row| serde_json::from_slice::<BTreeSet<String>>(row).ok());
         let mut known = known.unwrap_or_default();

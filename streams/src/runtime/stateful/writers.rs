@@ -3,7 +3,7 @@
 
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicName, TopicPartition};
 
-use super::context::Context;
+use super::execution::Execution;
 use crate::bugs::{Bug, planted};
 use crate::repartition::{RepartitionInput, is_repartition};
 use crate::runtime::reader::{ReadContext, Reader};
@@ -71,7 +71,7 @@ impl Writers {
 
     /// Looks up how much the writers still have to read, and applies their watermarks. Call this before
     /// applying watermarks that were just read or replayed, so that the ends are at least as new as these.
-    pub(super) fn update(&mut self, cx: &mut Context) {
+    pub(super) fn update(&mut self, cx: &mut Execution) {
         let (inputs, rows) = cx.task.repartition_inputs();
         if inputs.is_empty() {
             return;
@@ -96,7 +96,7 @@ impl Writers {
     }
 
     /// The writer that holds back time while a timer or a join with a global table waits for it.
-    pub(super) fn slowest(&self, cx: &mut Context) -> Option<Cause> {
+    pub(super) fn slowest(&self, cx: &mut Execution) -> Option<Cause> {
         if cx.task.next_due().is_none() && !cx.inputs.awaits_tables() {
             return None;
         }
@@ -112,7 +112,7 @@ impl Writers {
 }
 
 /// Whether to check again later, because no waker is called when the contact to a leader returns.
-pub(super) fn is_unsure_of_writers(cx: &mut Context) -> bool {
+pub(super) fn is_unsure_of_writers(cx: &mut Execution) -> bool {
     let inputs = cx.task.repartition_inputs().0.iter();
     inputs.flat_map(|input| &input.ends).flatten().any(|end| *end == UNSURE)
 }

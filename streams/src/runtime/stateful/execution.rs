@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use vltava_protocol::ids::Timestamp;
+
 use crate::crash_notes::TaskNotes;
 use crate::log_access::Position;
 use crate::runtime::inputs::Inputs;
@@ -10,8 +12,8 @@ use crate::runtime::shared::Shared;
 use crate::runtime::task_status::Restoring;
 use crate::task::StreamTask;
 
-/// What the executor lends to each of its parts.
-pub(super) struct Context {
+/// The context that the executor lends to each of its parts.
+pub(super) struct Execution {
     pub(super) pipeline: Arc<Shared>,
     pub(super) inputs: Inputs,
     pub(super) task: StreamTask,
@@ -23,7 +25,7 @@ pub(super) struct Context {
     pub(super) now: Instant,
 }
 
-impl Context {
+impl Execution {
     pub(super) fn positions(&self) -> Vec<Position> {
         (0..self.inputs.statuses().count()).map(|at| self.task.read_up_to(at)).collect()
     }
@@ -54,6 +56,17 @@ impl Context {
             status.set_event_time(self.task.clocks().limit_of(input));
         }
         next
+    }
+
+    /// Whether the next records must wait, because a process may have crashed while processing them.
+    pub(super) fn awaits_crash_check(&mut self, positions: &[Position], fired: Timestamp) -> bool {
+        let access = self.pipeline.access();
+        let inputs = self.inputs.statuses().zip(positions).zip(&mut self.notes);
+        let mut inputs = inputs.map(|((status, next), notes)| {
+            let committed = status.committable_offset();
+            notes.must_wait(next.offset, committed, fired, || access.are_all_here())
+        });
+        inputs.any(|must_wait| must_wait)
     }
 
     pub(super) fn set_restoring(&self, restoring: Option<Restoring>) {
