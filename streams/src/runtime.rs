@@ -443,7 +443,11 @@ impl Queue {
         let waker = Waker::from(slot.waker.clone());
         let job = &mut slot.job;
         let turn =
-            catch_unwind(AssertUnwindSafe(|| job.turn(now(), &waker))).unwrap_or_else(|_| {
+            catch_unwind(AssertUnwindSafe(|| job.turn(now(), &waker))).unwrap_or_else(|panic| {
+                // In the simulator, a violated assertion must fail the test, and not restart the task.
+                if cfg!(test) && self.config.threads == 0 {
+                    std::panic::resume_unwind(panic);
+                }
                 tracing::error!("a job of the stream runtime panicked and is dropped");
                 Turn::Done
             });
