@@ -50,7 +50,8 @@ pub(crate) struct InMemoryRunner {
     pub(crate) now: Timestamp,
     /// Stands for the time 0 where tasks need an instant.
     origin: Instant,
-    /// Whether the bytes and the work of a turn are limited, as in a [`Stepper`].
+    /// Whether the bytes and the work of a turn are limited, as in a [`Stepper`]. Tasks can then overtake
+    /// each other, so they also wait for writers in log time: see [`Self::timed_writers`].
     is_bounded: bool,
 }
 
@@ -64,7 +65,7 @@ pub(crate) struct Topic {
 
 /// How a turn of all tasks has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Turn {
+pub(crate) enum TurnEnd {
     /// No task has anything to do.
     Idle,
     /// There may be more to do.
@@ -154,7 +155,10 @@ impl InMemoryRunner {
 
     /// Gives each task one turn. `call_workers` handles the events of a task, and returns whether it has made
     /// progress.
-    pub(crate) fn turn(&mut self, call_workers: &mut dyn FnMut(&mut StreamTask) -> bool) -> Turn {
+    pub(crate) fn turn(
+        &mut self,
+        call_workers: &mut dyn FnMut(&mut StreamTask) -> bool,
+    ) -> TurnEnd {
         let (mut outputs, mut unknown, mut is_any_full) = (Vec::new(), Vec::new(), false);
         self.update_idle();
         let (mut spent, mut has_called) = (0, false);
@@ -208,12 +212,12 @@ impl InMemoryRunner {
         let is_busy = is_any_full || has_called;
         if outputs.is_empty() && unknown.is_empty() && !is_busy && !self.follow_writers() {
             self.update_idle();
-            return Turn::Idle;
+            return TurnEnd::Idle;
         }
         for OutputBatch { tp, bytes, .. } in outputs {
             self.append(&tp.topic, tp.partition, &bytes);
         }
-        if is_any_full { Turn::Full } else { Turn::Busy }
+        if is_any_full { TurnEnd::Full } else { TurnEnd::Busy }
     }
 
     /// The virtual time after `time` has passed.

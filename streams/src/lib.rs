@@ -92,6 +92,7 @@ pub mod contract;
 mod crash_notes;
 mod debug;
 mod format;
+#[doc(hidden)]
 pub mod in_memory;
 pub mod log_access;
 mod mining;

@@ -31,7 +31,7 @@ use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_protocol::record::record::Header;
 
-use crate::in_memory::{InMemoryRunner, Turn};
+use crate::in_memory::{InMemoryRunner, TurnEnd};
 use crate::state::changelog::prepare_some;
 use crate::state::schema::reconcile;
 use crate::task::processor::{Meter, Stop};
@@ -209,7 +209,7 @@ impl TestDriver {
     /// Runs all tasks until none has anything to do.
     fn run(&mut self) {
         self.provide_schemas();
-        while self.runner.turn(&mut |task| self.workers.call(task)) != Turn::Idle {
+        while self.runner.turn(&mut |task| self.workers.call(task)) != TurnEnd::Idle {
             self.provide_schemas();
         }
         if self.is_crashing {

@@ -1,5 +1,5 @@
 //! The lexical level of JSON (RFC 8259): strings, escapes, numbers and white space. The parsers of schemas
-//! and of SQL are built on it. Nothing here recurses.
+//! and of SQL are built on it. Nothing here recurses. A position beyond the end of its text causes a panic.
 
 /// The position of the next quote, backslash or control character, or the length. Reads 8 bytes at a time.
 #[inline]

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName};
 use vltava_schemas::wire::SchemaKey;
 
-use super::{InMemoryRunner, OwnedRecord, TaskKey, Topic, Turn};
+use super::{InMemoryRunner, OwnedRecord, TaskKey, Topic, TurnEnd};
 use crate::contract::InvalidAnswer;
 use crate::log_access::calls::CallRequest;
 use crate::log_access::schemas::{NoSchema, Registered};
@@ -98,7 +98,7 @@ impl Stepper {
         let end = self.runner.time_after(time);
         while self.runner.advance_toward(end) {
             // After a full turn, the rest is left to the next steps.
-            while self.runner.turn(&mut |_| false) == Turn::Busy {}
+            while self.runner.turn(&mut |_| false) == TurnEnd::Busy {}
         }
     }
 
@@ -176,7 +176,7 @@ impl Stepper {
         self.answered.take_if(|(key, call)| {
             self.runner.tasks.get_mut(key).is_none_or(|task| task.apply(call))
         });
-        let mut has_more = self.runner.turn(&mut |_| false) != Turn::Idle;
+        let mut has_more = self.runner.turn(&mut |_| false) != TurnEnd::Idle;
         has_more |= self.runner.tasks.values().any(|task| task.inboxes().events() > 0);
         let InMemoryRunner { program, tasks, topics, .. } = &mut self.runner;
         if let Some(stop) = tasks.values().find_map(|task| task.stopped()) {
