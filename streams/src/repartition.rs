@@ -25,7 +25,7 @@ use vltava_protocol::record::record::Header;
 use crate::record::RawRecord;
 use crate::state::changelog::MetadataRow;
 use crate::state::output::PARTITION_BITS;
-use crate::state::store::StateStore;
+use crate::state::store::{StateStore, StoreId};
 
 /// The header of a watermark, which has neither key nor value.
 const WATERMARK: &[u8] = b"vltava.time";
@@ -112,7 +112,7 @@ pub(crate) fn store_watermark(
     progress: &[u8],
 ) {
     let row = [&time.0.to_be_bytes()[..], progress].concat();
-    rows.put(&writer(source, from.0 & ((1 << PARTITION_BITS) - 1)), Some(&row));
+    rows.put(StoreId::TASK, &writer(source, from.0 & ((1 << PARTITION_BITS) - 1)), Some(&row));
 }
 
 /// A repartition topic as the input of a task, and what else is known about its writers.
@@ -147,7 +147,8 @@ impl RepartitionInput {
         rows: &StateStore,
         task: i32,
     ) -> Option<(Timestamp, Progress)> {
-        let (time, progress) = rows.get(&writer(&self.source, task.into()))?.split_first_chunk()?;
+        let (time, progress) =
+            rows.get(StoreId::TASK, &writer(&self.source, task.into()))?.split_first_chunk()?;
         Some((Timestamp(i64::from_be_bytes(*time)), Progress::decode(progress)?))
     }
 

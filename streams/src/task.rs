@@ -384,7 +384,7 @@ impl StreamTask {
             let Some(row) = self.outputs.state.take_due(now) else { break };
             // The timer stays removed, even if it fails.
             self.outputs.savepoint();
-            let timer = Timer::parse(&row);
+            let timer = self.outputs.state.timer(&row);
             self.outputs.time = timer.due;
             let position = self.inputs.first().map_or(Offset::ZERO, |input| input.position);
             let mut notes = self.notes.first_mut();
@@ -561,8 +561,10 @@ impl StreamTask {
     }
 
     /// Moves the outputs to `batches`, except those for topics whose number of partitions is not known yet.
+    /// This ends a step of a task without a changelog, so the list of its changed rows is dropped.
     pub fn take_outputs(&mut self, batches: &mut impl Extend<OutputBatch>) {
         self.outputs.close(batches);
+        self.outputs.state.take_changes();
     }
 
     /// Takes over the time and the stop of another task.

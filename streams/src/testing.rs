@@ -360,8 +360,8 @@ impl TestDriver {
                 next.know_topic(topic, self.topics[topic].partitions.len() as i32, usize::MAX);
             }
             next.continue_from(task);
-            let rows = task.state();
-            let entry = encode(rows, rows.behind(b"").map(|(key, _)| key), &[], self.now);
+            let rows = task.state().scan_behind(b"");
+            let entry = encode(rows.map(|(key, value)| (key, Some(value))), &[], self.now);
             replay(&entry, next.state(), &mut Vec::new()).expect("it was just written");
             next.restore_inboxes(format!("{topic}-{partition}"), 0);
             task.report(&mut self.meters);
@@ -395,7 +395,7 @@ impl TestDriver {
         for ((first, _), task) in &mut self.tasks {
             let rows = task.state();
             reconcile(rows, &self.program.expected_stores(first), false).expect("they are its own");
-            all.extend(rows.behind(b"").map(|(key, value)| (key.to_vec(), value.to_vec())));
+            all.extend(rows.scan_behind(b"").map(|(key, value)| (key.to_vec(), value.to_vec())));
         }
         all
     }
@@ -499,9 +499,6 @@ impl TestDriver {
             has_called |= task.stopped().is_none() && self.workers.call(task);
             is_any_full |= task.is_full();
             spent += task.outputs_mut().end_turn();
-            if self.step_bytes_max.is_some() {
-                task.state().take_changed();
-            }
             unknown.extend(task.unknown_topics().cloned());
         }
         self.was_full = is_any_full && self.step_bytes_max.is_some();

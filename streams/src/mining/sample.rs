@@ -4,7 +4,7 @@
 //! sketch*: Cohen and Kaplan, "Summarizing Data Using Bottom-k Sketches", 2007). So a task knows which of its
 //! items will certainly not be in the sample, and need not send them.
 
-use crate::state::store::StateStore;
+use crate::state::store::{StateStore, StoreId};
 
 /// How many more of a task's first items are sent than wanted.
 const SPARE: f64 = 64.0;
@@ -20,20 +20,21 @@ pub(crate) fn may_be_in(draw: u64, n: u64, size: usize) -> bool {
 /// smallest draws. `kept` is its current size; returns the new one.
 pub(crate) fn put(
     rows: &mut StateStore,
-    prefix: &[u8],
+    (store, prefix): (StoreId, &[u8]),
     (draw, value): (u64, &[u8]),
     (kept, size): (usize, usize),
 ) -> usize {
     let row = |draw: u64| [prefix, &draw.to_be_bytes()].concat();
     if kept < size {
-        rows.put(&row(draw), Some(value));
+        rows.put(store, &row(draw), Some(value));
         return kept + 1;
     }
-    let greatest = rows.between(&row(0), &row(u64::MAX)).next_back().map(|(key, _)| key.to_vec());
+    let greatest =
+        rows.between(store, &row(0), &row(u64::MAX)).next_back().map(|(key, _)| key.to_vec());
     let key = row(draw);
     if let Some(greatest) = greatest.filter(|greatest| key < *greatest) {
-        rows.put(&greatest, None);
-        rows.put(&key, Some(value));
+        rows.put(store, &greatest, None);
+        rows.put(store, &key, Some(value));
     }
     kept
 }
@@ -56,12 +57,12 @@ mod tests {
                     all.push(draw);
                     if may_be_in(draw, n, SIZE) {
                         passed += 1;
-                        kept = put(&mut rows, b"p", (draw, b""), (kept, SIZE));
+                        kept = put(&mut rows, (StoreId::TASK, b"p"), (draw, b""), (kept, SIZE));
                     }
                 }
             }
             all.sort_unstable();
-            let sample = rows.behind(b"p").map(|(key, _)| {
+            let sample = rows.scan_behind(b"p").map(|(key, _)| {
                 key.last_chunk().map(|draw| u64::from_be_bytes(*draw)).unwrap_or_default()
             });
             assert!(sample.eq(all[..SIZE].iter().copied()), "seed {seed}");

@@ -14,7 +14,7 @@
 //!       key: prefix | i | item   value: at least u64 | at most u64
 //! ```
 
-use crate::state::store::StateStore;
+use crate::state::store::{StateStore, StoreId};
 
 const TALLY: u8 = b't';
 const ITEM: u8 = b'i';
@@ -41,6 +41,7 @@ pub(crate) struct Tally {
 /// Approximate counts of the most frequent items, in a bounded number of counters.
 pub(crate) struct SpaceSaving<'r> {
     rows: &'r mut StateStore,
+    store: StoreId,
     /// The prefix of its rows.
     prefix: &'r [u8],
     /// The wanted number of counters.
@@ -48,8 +49,13 @@ pub(crate) struct SpaceSaving<'r> {
 }
 
 impl<'r> SpaceSaving<'r> {
-    pub(crate) fn new(rows: &'r mut StateStore, prefix: &'r [u8], size: usize) -> Self {
-        Self { rows, prefix, size }
+    pub(crate) fn new(
+        rows: &'r mut StateStore,
+        store: StoreId,
+        prefix: &'r [u8],
+        size: usize,
+    ) -> Self {
+        Self { rows, store, prefix, size }
     }
 
     fn key(&self, kind: u8, item: &[u8]) -> Vec<u8> {
@@ -57,7 +63,7 @@ impl<'r> SpaceSaving<'r> {
     }
 
     pub(crate) fn tally(&self) -> Tally {
-        let row = self.rows.get(&self.key(TALLY, b"")).unwrap_or_default();
+        let row = self.rows.get(self.store, &self.key(TALLY, b"")).unwrap_or_default();
         let [total, floor, missed, counters] = numbers(row);
         Tally { total, floor, missed, counters }
     }
@@ -65,7 +71,7 @@ impl<'r> SpaceSaving<'r> {
     fn set_tally(&mut self, tally: Tally) {
         let Tally { total, floor, missed, counters } = tally;
         let row = [total, floor, missed, counters].map(u64::to_be_bytes).concat();
-        self.rows.put(&self.key(TALLY, b""), Some(&row));
+        self.rows.put(self.store, &self.key(TALLY, b""), Some(&row));
     }
 
     /// Counts an item that occurs `times` times.
@@ -84,12 +90,12 @@ impl<'r> SpaceSaving<'r> {
     /// Adds to an item's counter, but not to the [totals](Self::add_total).
     pub(crate) fn add(&mut self, item: &[u8], count: Count) {
         let key = self.key(ITEM, item);
-        let known = self.rows.get(&key).map(numbers);
+        let known = self.rows.get(self.store, &key).map(numbers);
         let [at_least, at_most] = known.unwrap_or_else(|| [0, self.tally().floor]);
         let at_least = at_least.saturating_add(count.at_least);
         let at_most = at_most.saturating_add(count.at_most);
         let row = [at_least, at_most].map(u64::to_be_bytes).concat();
-        self.rows.put(&key, Some(&row));
+        self.rows.put(self.store, &key, Some(&row));
         if known.is_none() {
             let tally = self.tally();
             self.set_tally(Tally { counters: tally.counters + 1, ..tally });
@@ -104,7 +110,7 @@ impl<'r> SpaceSaving<'r> {
         counts.sort_unstable_by_key(|(_, count)| std::cmp::Reverse(count.at_most));
         let gone = counts.split_off(self.size.min(counts.len()));
         for (item, _) in &gone {
-            self.rows.put(&self.key(ITEM, item), None);
+            self.rows.put(self.store, &self.key(ITEM, item), None);
         }
         let tally = self.tally();
         let floor = gone.first().map_or(tally.floor, |(_, count)| count.at_most);
@@ -113,7 +119,7 @@ impl<'r> SpaceSaving<'r> {
 
     /// All items with a counter.
     pub(crate) fn all(&self) -> Vec<(Vec<u8>, Count)> {
-        let rows = self.rows.at(&self.key(ITEM, b"")).map(|(item, row)| {
+        let rows = self.rows.at(self.store, &self.key(ITEM, b"")).map(|(item, row)| {
             let [at_least, at_most] = numbers(row);
             (item.to_vec(), Count { at_least, at_most })
         });
@@ -151,7 +157,7 @@ mod tests {
         for _ in 0..records {
             let item = zipf(random);
             *truth.entry(item).or_default() += 1;
-            SpaceSaving::new(rows, b"p", SIZE).count(&item.to_be_bytes(), 1);
+            SpaceSaving::new(rows, StoreId::TASK, b"p", SIZE).count(&item.to_be_bytes(), 1);
         }
         truth
     }
@@ -183,7 +189,7 @@ mod tests {
         for seed in 0..6 {
             let mut rows = StateStore::default();
             let truth = count(&mut rows, &mut Random::new(seed), 30_000);
-            check(&SpaceSaving::new(&mut rows, b"p", SIZE), &truth);
+            check(&SpaceSaving::new(&mut rows, StoreId::TASK, b"p", SIZE), &truth);
         }
     }
 
@@ -197,15 +203,15 @@ mod tests {
                 for (item, times) in count(&mut rows, &mut random, task * 3000) {
                     *truth.entry(item).or_default() += times;
                 }
-                let part = SpaceSaving::new(&mut rows, b"p", SIZE);
+                let part = SpaceSaving::new(&mut rows, StoreId::TASK, b"p", SIZE);
                 let Tally { total, floor, .. } = part.tally();
-                let mut all = SpaceSaving::new(&mut whole, b"p", SIZE);
+                let mut all = SpaceSaving::new(&mut whole, StoreId::TASK, b"p", SIZE);
                 all.add_total(total, floor);
                 for (item, Count { at_least, at_most }) in part.all() {
                     all.add(&item, Count { at_least, at_most: at_most - floor });
                 }
             }
-            check(&SpaceSaving::new(&mut whole, b"p", SIZE), &truth);
+            check(&SpaceSaving::new(&mut whole, StoreId::TASK, b"p", SIZE), &truth);
         }
     }
 }

@@ -6,6 +6,7 @@ use crate::buffer::Buffer;
 use crate::format::{Format, Int64, int64};
 use crate::record::Record;
 use crate::state::changelog::store_prefix;
+use crate::state::store::StoreId;
 use crate::state::timers::Timer;
 use crate::task::chain::{Chain, Root};
 use crate::task::outputs::Outputs;
@@ -102,9 +103,7 @@ pub struct Aggregate<V, F> {
     value: V,
     update: F,
     expiry: Expiry,
-    prefix: Vec<u8>,
-    key: Vec<u8>,
-    before: Vec<u8>,
+    store_id: StoreId,
     after: Buffer,
 }
 
@@ -114,9 +113,7 @@ impl<V, F> Aggregate<V, F> {
             value,
             update,
             expiry: Expiry::new(store),
-            prefix: Vec::new(),
-            key: Vec::new(),
-            before: Vec::new(),
+            store_id: StoreId::UNOPENED,
             after: Buffer::default(),
         }
     }
@@ -133,9 +130,9 @@ where
         (key, self.value)
     }
 
-    fn init(&mut self, _: &mut Outputs) {
-        self.prefix = store_prefix(&self.expiry.store.name);
-        self.expiry.init();
+    fn init(&mut self, outputs: &mut Outputs) {
+        self.store_id = outputs.state.open(&store_prefix(&self.expiry.store.name));
+        self.expiry.init(outputs);
     }
 
     fn process<N: Processor<K, V2>>(
@@ -145,18 +142,11 @@ where
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         let key = record.raw().key.ok_or_else(|| next.fault(FaultCause::NoKey))?;
-        self.key.clear();
-        self.key.extend_from_slice(&self.prefix);
-        self.key.extend_from_slice(key);
-        let rows = &mut cx.outputs.state;
-        let before = rows.get(&self.key);
-        let has_any = before.is_some();
-        self.before.clear();
-        self.before.extend_from_slice(before.unwrap_or_default());
-        let before = has_any.then(|| self.value.view(Some(&self.before))).transpose();
+        let row = cx.outputs.state.row_mut(self.store_id, key);
+        let before = row.get().map(|before| self.value.view(Some(before))).transpose();
         self.after.clear();
         (self.update)(before.map_err(|it| next.fault(it))?, record.shorten(), &mut self.after);
-        rows.put(&self.key, self.after.get());
+        row.set(self.after.get());
         self.expiry.touch(cx.outputs, key, record.timestamp());
         let bytes = self.after.get();
         let value = match (self.value.view(bytes), bytes) {
@@ -176,7 +166,7 @@ where
     ) -> Result<bool, Fault> {
         let Some(key) = self.expiry.key_of(timer) else { return Ok(false) };
         if self.expiry.on_timer(cx.outputs, key) {
-            cx.outputs.state.put(&[&self.prefix, key].concat(), None);
+            cx.outputs.state.put(self.store_id, key, None);
         }
         Ok(true)
     }

@@ -198,12 +198,12 @@ fn decode(mut row: &[u8]) -> impl Iterator<Item = &str> {
 impl Finding for Rules {
     fn count(&self, state: &mut WindowState<'_>, items: &Items, parts: &mut Vec<Vec<u8>>) {
         let row = [state.key, b"t"].concat();
-        let known = state.rows.get(&row).and_then(Tally::decode);
+        let known = state.rows.get(state.store_id, &row).and_then(Tally::decode);
         let Tally { baskets, cut, .. } = known.map(|(tally, _)| tally).unwrap_or_default();
         let (basket, is_cut) = basket_of(items);
         let (partition, baskets) = (state.partition, baskets + 1);
         let tally = Tally { partition, baskets, cut: cut + u64::from(is_cut) };
-        state.rows.put(&row, Some(&tally.encode()));
+        state.rows.put(state.store_id, &row, Some(&tally.encode()));
         let draw = mix(mix(mix(state.start as u64) ^ partition as u64) ^ baskets);
         if sample::may_be_in(draw, baskets, self.sample) {
             parts.push([&tally.encode()[..], &draw.to_be_bytes(), &basket].concat());
@@ -211,27 +211,31 @@ impl Finding for Rules {
     }
 
     fn close(&self, state: &mut WindowState<'_>, parts: &mut Vec<Vec<u8>>) {
-        parts.extend(state.rows.get(&[state.key, b"t"].concat()).map(<[u8]>::to_vec));
+        parts.extend(
+            state.rows.get(state.store_id, &[state.key, b"t"].concat()).map(<[u8]>::to_vec),
+        );
     }
 
     fn combine(&self, state: &mut WindowState<'_>, part: &[u8]) {
         let Some((Tally { partition, .. }, basket)) = Tally::decode(part) else { return };
         let row = [state.key, b"t", &partition.to_be_bytes()].concat();
         let is_last = u8::from(basket.is_empty());
-        state.rows.put(&row, Some(&[&part[..TALLY_BYTES], &[is_last]].concat()));
+        state.rows.put(state.store_id, &row, Some(&[&part[..TALLY_BYTES], &[is_last]].concat()));
         let Some((draw, basket)) = basket.split_first_chunk() else { return };
         let row = [state.key, b"k"].concat();
-        let kept = crate::state::changelog::number(state.rows, &row) as usize;
+        let kept = crate::state::changelog::number(state.rows, state.store_id, &row) as usize;
         let baskets = [state.key, b"b"].concat();
         let thing = (u64::from_be_bytes(*draw), basket);
-        let now = sample::put(state.rows, &baskets, thing, (kept, self.sample));
+        let now = sample::put(state.rows, (state.store_id, &baskets), thing, (kept, self.sample));
         if now != kept {
-            state.rows.put(&row, Some(&(now as u64).to_be_bytes()));
+            state.rows.put(state.store_id, &row, Some(&(now as u64).to_be_bytes()));
         }
     }
 
     fn find(&self, state: &mut WindowState<'_>, found: &mut Results) -> Option<Search> {
-        let rows = |kind: &[u8]| state.rows.at(&[state.key, kind].concat()).map(|(_, row)| row);
+        let rows = |kind: &[u8]| {
+            state.rows.at(state.store_id, &[state.key, kind].concat()).map(|(_, row)| row)
+        };
         let mut all = Sampled { has_all: true, ..Sampled::default() };
         for (tally, is_last) in rows(b"t").filter_map(Tally::decode) {
             (all.all, all.cut) = (all.all + tally.baskets, all.cut + tally.cut);

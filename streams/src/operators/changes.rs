@@ -5,6 +5,7 @@ use crate::buffer::Emitter;
 use crate::format::Format;
 use crate::record::{RawRecord, Record};
 use crate::state::changelog::store_prefix;
+use crate::state::store::StoreId;
 use crate::task::chain::Chain;
 use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
@@ -48,8 +49,7 @@ impl<C: Chain> Stream<C> {
             formats,
             write,
             store: store.to_owned(),
-            prefix: Vec::new(),
-            row: Vec::new(),
+            store_id: StoreId::UNOPENED,
             emitter: Emitter::default(),
         };
         self.then("changes", operator).keeping_values(store, &value.shape())
@@ -62,8 +62,7 @@ struct Changes<V0, K, V, F> {
     formats: (K, V),
     write: F,
     store: String,
-    prefix: Vec<u8>,
-    row: Vec<u8>,
+    store_id: StoreId,
     emitter: Emitter,
 }
 
@@ -78,8 +77,8 @@ where
         self.formats
     }
 
-    fn init(&mut self, _: &mut Outputs) {
-        self.prefix = store_prefix(&self.store);
+    fn init(&mut self, outputs: &mut Outputs) {
+        self.store_id = outputs.state.open(&store_prefix(&self.store));
     }
 
     fn process<N: Processor<K, V>>(
@@ -90,10 +89,8 @@ where
     ) -> Result<(), Fault> {
         let raw = record.raw();
         let key = raw.key.ok_or_else(|| next.fault(FaultCause::NoKey))?;
-        self.row.clear();
-        self.row.extend_from_slice(&self.prefix);
-        self.row.extend_from_slice(key);
-        let before = cx.outputs.state.get(&self.row);
+        let row = cx.outputs.state.row_mut(self.store_id, key);
+        let before = row.get();
         if before.is_none() && raw.value.is_none() {
             return Ok(());
         }
@@ -105,7 +102,7 @@ where
             Change { key: K0::shorten(record.key), before, after, raw },
             &mut self.emitter,
         );
-        cx.outputs.state.put(&self.row, raw.value);
+        row.set(raw.value);
         next.process_all(self.formats, &mut self.emitter, raw, cx)
     }
 }

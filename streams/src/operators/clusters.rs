@@ -26,7 +26,7 @@ use crate::mining::cluster_ids::keep_numbers;
 use crate::mining::k_means;
 use crate::record::{RawRecord, Record};
 use crate::state::changelog::store_prefix;
-use crate::state::store::StateStore;
+use crate::state::store::{Key, StateStore, StoreId};
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
 use crate::task::outputs::{OutputId, Outputs};
@@ -204,7 +204,7 @@ struct Centres<const N: usize> {
     options: Clusters,
     delay_ms: i64,
     store: String,
-    prefix: Vec<u8>,
+    store_id: StoreId,
 }
 
 impl<const N: usize> Centres<N> {
@@ -212,11 +212,7 @@ impl<const N: usize> Centres<N> {
     const ROW_BYTES: usize = size_of::<f64>() + size_of::<i64>() + N * size_of::<f64>();
 
     fn new(store: &str, options: Clusters, delay_ms: i64) -> Self {
-        Self { options, delay_ms, store: store.to_owned(), prefix: Vec::new() }
-    }
-
-    fn key(&self, kind: u8, which: &[u8]) -> Vec<u8> {
-        [&self.prefix, &[kind][..], which].concat()
+        Self { options, delay_ms, store: store.to_owned(), store_id: StoreId::UNOPENED }
     }
 
     /// The time of the operator's records, which can lag behind the task's time.
@@ -226,7 +222,7 @@ impl<const N: usize> Centres<N> {
 
     /// The centers, with their weights decayed to `now`.
     fn load(&self, rows: &StateStore, now: i64) -> Vec<Centre<N>> {
-        let centres = rows.at(&self.key(b'c', b"")).filter_map(|(_, row)| {
+        let centres = rows.at(self.store_id, &row_key(b'c', b"")).filter_map(|(_, row)| {
             let (weight, rest) = row.split_first_chunk()?;
             let (at, mean) = rest.split_first_chunk()?;
             let passed = now.saturating_sub(i64::from_be_bytes(*at));
@@ -238,12 +234,16 @@ impl<const N: usize> Centres<N> {
 
     /// Sets a timer unless one is set.
     fn plan(&self, rows: &mut StateStore, time: i64) {
-        let planned = self.key(b'w', b"");
-        if rows.get(&planned).is_none() {
-            rows.put(&planned, Some(b""));
-            rows.set_timer(Timestamp(time.saturating_add(self.delay_ms)), &self.prefix, b"");
+        let planned = row_key(b'w', b"");
+        if rows.get(self.store_id, &planned).is_none() {
+            rows.put(self.store_id, &planned, Some(b""));
+            rows.set_timer(Timestamp(time.saturating_add(self.delay_ms)), self.store_id, b"");
         }
     }
+}
+
+fn row_key(kind: u8, which: &[u8]) -> Key {
+    Key::concat(&[&[kind], which])
 }
 
 fn floats<const N: usize>(row: &[u8]) -> Option<[f64; N]> {
@@ -255,10 +255,10 @@ fn floats<const N: usize>(row: &[u8]) -> Option<[f64; N]> {
 impl<F, const N: usize> Learn<F, N> {
     /// Adds a record to the centers. Returns whether it is unusual.
     fn learn(&self, rows: &mut StateStore, now: i64, record: [f64; N]) -> bool {
-        let centres = &self.centres;
+        let (centres, store) = (&self.centres, self.centres.store_id);
         let mut summary = Summary::new(centres.options.centres());
         summary.centres = centres.load(rows, now);
-        let measures = rows.get(&centres.key(b's', b"")).and_then(<[u8]>::split_first_chunk);
+        let measures = rows.get(store, &row_key(b's', b"")).and_then(<[u8]>::split_first_chunk);
         if let Some((reach, scale)) = measures.and_then(|it| Some((it.0, floats(it.1)?))) {
             (summary.reach, summary.scale) = (f64::from_be_bytes(*reach), Scale(scale));
         }
@@ -269,7 +269,7 @@ impl<F, const N: usize> Learn<F, N> {
             Learned::All => {
                 let measures = [&[summary.reach], &summary.scale.0[..]].concat();
                 let row: Vec<u8> = measures.into_iter().flat_map(f64::to_be_bytes).collect();
-                rows.put(&centres.key(b's', b""), Some(&row));
+                rows.put(store, &row_key(b's', b""), Some(&row));
                 0..before
             }
         };
@@ -279,7 +279,7 @@ impl<F, const N: usize> Learn<F, N> {
                 let mean = centre.mean.map(f64::to_be_bytes);
                 [&head[..], &mean].concat().concat()
             });
-            rows.put(&centres.key(b'c', &(at as u32).to_be_bytes()), row.as_deref());
+            rows.put(store, &row_key(b'c', &(at as u32).to_be_bytes()), row.as_deref());
         }
         is_unusual
     }
@@ -308,7 +308,7 @@ where
     }
 
     fn init(&mut self, outputs: &mut Outputs) {
-        self.centres.prefix = store_prefix(&self.centres.store);
+        self.centres.store_id = outputs.state.open(&store_prefix(&self.centres.store));
         self.unusual = self.centres.options.unusual.as_deref().map(|topic| outputs.open(topic));
     }
 
@@ -341,11 +341,12 @@ where
         next: &mut Next<'_, N2>,
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
-        if timer.of(&self.centres.prefix).is_none() {
+        if timer.of(self.centres.store_id).is_none() {
             return Ok(false);
         }
-        cx.outputs.state.put(&self.centres.key(b'w', b""), None);
-        let rows = cx.outputs.state.at(&self.centres.key(b'c', b"")).map(|(_, row)| row);
+        cx.outputs.state.put(self.centres.store_id, &row_key(b'w', b""), None);
+        let rows =
+            cx.outputs.state.at(self.centres.store_id, &row_key(b'c', b"")).map(|(_, row)| row);
         let partition = cx.origin.source.partition.0.to_be_bytes();
         let part = [&partition[..]].into_iter().chain(rows).collect::<Vec<_>>().concat();
         cx.outputs.savepoint();
@@ -377,7 +378,7 @@ impl<const N: usize> Serialize for Named<'_, N> {
 impl<const N: usize> Cluster<N> {
     /// Finds the clusters. Each keeps the number that it had before.
     fn find(&mut self, rows: &mut StateStore, now: i64) {
-        let options = &self.centres.options;
+        let (options, store) = (&self.centres.options, self.centres.store_id);
         let mut summary = Summary::new(options.centres().max(CENTRES_OF_SHAPES));
         for centre in self.centres.load(rows, now) {
             summary.learn(centre);
@@ -396,20 +397,20 @@ impl<const N: usize> Cluster<N> {
             clusters.entry(cluster).or_insert(none).absorb(centre);
         }
         let clusters: Vec<Centre<N>> = clusters.into_values().collect();
-        let former = rows.at(&self.centres.key(b'n', b"")).filter_map(|(number, mean)| {
+        let former = rows.at(store, &row_key(b'n', b"")).filter_map(|(number, mean)| {
             Some((u32::from_be_bytes(number.try_into().ok()?), floats(mean)?))
         });
         let former: BTreeMap<u32, [f64; N]> = former.collect();
         let means: Vec<_> = clusters.iter().map(|cluster| cluster.mean).collect();
         let numbers = keep_numbers(&former, &means, scale);
-        let row = |number: u32| self.centres.key(b'n', &number.to_be_bytes());
+        let row = |number: u32| row_key(b'n', &number.to_be_bytes());
         for number in former.keys() {
-            rows.put(&row(*number), None);
+            rows.put(store, &row(*number), None);
         }
         let mut numbered: Vec<_> = numbers.into_iter().zip(&clusters).collect();
         numbered.sort_by_key(|(number, _)| *number);
         for (cluster, Centre { weight, mean }) in numbered {
-            rows.put(&row(cluster), Some(&mean.map(f64::to_be_bytes).concat()));
+            rows.put(store, &row(cluster), Some(&mean.map(f64::to_be_bytes).concat()));
             let found = FoundCluster {
                 cluster,
                 of: clusters.len(),
@@ -430,8 +431,8 @@ impl<const N: usize> Operator<Blob, Blob> for Cluster<N> {
         (utf8(), json())
     }
 
-    fn init(&mut self, _: &mut Outputs) {
-        self.centres.prefix = store_prefix(&self.centres.store);
+    fn init(&mut self, outputs: &mut Outputs) {
+        self.centres.store_id = outputs.state.open(&store_prefix(&self.centres.store));
     }
 
     /// Replaces the centers of the sending task. Unchanged rows are not written.
@@ -445,9 +446,9 @@ impl<const N: usize> Operator<Blob, Blob> for Cluster<N> {
         let (rows, mut sent) = (&mut cx.outputs.state, sent.chunks_exact(Centres::<N>::ROW_BYTES));
         for number in 0_u32.. {
             let which = [*partition, number.to_be_bytes()].concat();
-            let (key, row) = (self.centres.key(b'c', &which), sent.next());
-            if rows.get(&key) != row {
-                rows.put(&key, row);
+            let (key, row) = (row_key(b'c', &which), sent.next());
+            if rows.get(self.centres.store_id, &key) != row {
+                rows.put(self.centres.store_id, &key, row);
             } else if row.is_none() {
                 break;
             }
@@ -465,10 +466,10 @@ impl<const N: usize> Operator<Blob, Blob> for Cluster<N> {
         next: &mut Next<'_, N2>,
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
-        if timer.of(&self.centres.prefix).is_none() {
+        if timer.of(self.centres.store_id).is_none() {
             return Ok(false);
         }
-        cx.outputs.state.put(&self.centres.key(b'w', b""), None);
+        cx.outputs.state.put(self.centres.store_id, &row_key(b'w', b""), None);
         let now = self.centres.now(cx.outputs);
         self.found.clear();
         self.find(&mut cx.outputs.state, now);

@@ -8,7 +8,8 @@ use super::{Function, Next, Operator, Then};
 use crate::buffer::Buffer;
 use crate::format::Format;
 use crate::record::Record;
-use crate::state::changelog::{number, store_prefix};
+use crate::state::changelog::{number_in, store_prefix};
+use crate::state::store::StoreId;
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
 use crate::task::outputs::Outputs;
@@ -31,7 +32,7 @@ impl<C: Chain> Stream<C> {
             id,
             time_ms: millis(time).saturating_add(self.chain.delay_ms()),
             store: store.to_owned(),
-            prefix: Vec::new(),
+            store_id: StoreId::UNOPENED,
             written: Buffer::default(),
         };
         self.then("dedup", operator).keeping(store)
@@ -44,7 +45,7 @@ pub struct Dedup<F> {
     /// How long an id is kept, in the task's time.
     time_ms: i64,
     store: String,
-    prefix: Vec<u8>,
+    store_id: StoreId,
     written: Buffer,
 }
 
@@ -56,13 +57,13 @@ impl<F> Dedup<F> {
     /// Records the id. Returns whether it was new.
     fn is_new(&self, outputs: &mut Outputs, id: &[u8], at: i64) -> bool {
         let (rows, now) = (&mut outputs.state, outputs.time);
-        let key = [&self.prefix, id].concat();
-        if rows.get(&key).is_some() && self.forgets(number(rows, &key)) > now {
+        let row = rows.row_mut(self.store_id, id);
+        if row.get().is_some_and(|known| self.forgets(number_in(known)) > now) {
             return false;
         }
         if self.forgets(at) > now {
-            rows.put(&key, Some(&at.to_be_bytes()));
-            rows.set_timer(self.forgets(at), &self.prefix, id);
+            row.set(Some(&at.to_be_bytes()));
+            rows.set_timer(self.forgets(at), self.store_id, id);
         }
         true
     }
@@ -79,8 +80,8 @@ where
         input
     }
 
-    fn init(&mut self, _: &mut Outputs) {
-        self.prefix = store_prefix(&self.store);
+    fn init(&mut self, outputs: &mut Outputs) {
+        self.store_id = outputs.state.open(&store_prefix(&self.store));
     }
 
     fn process<N: Processor<K, V>>(
@@ -103,11 +104,11 @@ where
         _: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
-        let Some(id) = timer.of(&self.prefix) else { return Ok(false) };
-        let key = [&self.prefix, id].concat();
+        let Some(id) = timer.of(self.store_id) else { return Ok(false) };
+        let row = cx.outputs.state.row_mut(self.store_id, id);
         // The id may have been stored again since.
-        if self.forgets(number(&cx.outputs.state, &key)) <= cx.outputs.time {
-            cx.outputs.state.put(&key, None);
+        if self.forgets(row.get().map_or(0, number_in)) <= cx.outputs.time {
+            row.set(None);
         }
         Ok(true)
     }

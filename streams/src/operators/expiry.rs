@@ -7,7 +7,8 @@ use vltava_protocol::ids::Timestamp;
 use super::{Next, Operator};
 use crate::format::Format;
 use crate::record::{RawRecord, Record};
-use crate::state::changelog::{number, times_prefix};
+use crate::state::changelog::{number_in, times_prefix};
+use crate::state::store::StoreId;
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
 use crate::task::outputs::Outputs;
@@ -69,16 +70,16 @@ impl<C: Chain> Stream<C> {
 #[derive(Clone, Debug)]
 pub(super) struct Expiry {
     pub(super) store: Store,
-    prefix: Vec<u8>,
+    store_id: StoreId,
 }
 
 impl Expiry {
     pub(super) fn new(store: Store) -> Self {
-        Self { store, prefix: Vec::new() }
+        Self { store, store_id: StoreId::UNOPENED }
     }
 
-    pub(super) fn init(&mut self) {
-        self.prefix = times_prefix(&self.store.name);
+    pub(super) fn init(&mut self, outputs: &mut Outputs) {
+        self.store_id = outputs.state.open(&times_prefix(&self.store.name));
     }
 
     /// Notes a record of a key.
@@ -86,32 +87,32 @@ impl Expiry {
         let Some(lives) = self.store.lives_ms else { return };
         // A record can arrive long after its own timestamp: from a window, or late.
         let at = outputs.time_at(timestamp).max(timestamp).0;
-        let row = [&self.prefix, key].concat();
-        let known = outputs.state.get(&row).map(|_| number(&outputs.state, &row));
+        let row = outputs.state.row_mut(self.store_id, key);
+        let known = row.get().map(number_in);
         let last = known.map_or(at, |known| known.max(at));
-        outputs.state.put(&row, Some(&last.to_be_bytes()));
+        row.set(Some(&last.to_be_bytes()));
         // If the old time has expired, its timer is gone.
         if known.is_none_or(|known| known.saturating_add(lives) <= outputs.time.0) {
-            outputs.state.set_timer(Timestamp(last.saturating_add(lives)), &self.prefix, key);
+            outputs.state.set_timer(Timestamp(last.saturating_add(lives)), self.store_id, key);
         }
     }
 
     /// The key of a timer, if that is one of these.
     pub(super) fn key_of<'a>(&self, timer: Timer<'a>) -> Option<&'a [u8]> {
-        self.store.lives_ms.and(timer.of(&self.prefix))
+        self.store.lives_ms.and(timer.of(self.store_id))
     }
 
     /// Runs the timer of a key. Returns whether the key has expired now.
     pub(super) fn on_timer(&self, outputs: &mut Outputs, key: &[u8]) -> bool {
-        let row = [&self.prefix, key].concat();
-        let Some(lives) = outputs.state.get(&row).and(self.store.lives_ms) else { return false };
-        let due = Timestamp(number(&outputs.state, &row).saturating_add(lives));
+        let row = outputs.state.row_mut(self.store_id, key);
+        let Some((last, lives)) = row.get().zip(self.store.lives_ms) else { return false };
+        let due = Timestamp(number_in(last).saturating_add(lives));
         if due > outputs.time {
             // A newer record has arrived.
-            outputs.state.set_timer(due, &self.prefix, key);
+            outputs.state.set_timer(due, self.store_id, key);
             return false;
         }
-        outputs.state.put(&row, None);
+        row.set(None);
         true
     }
 }
@@ -130,8 +131,8 @@ impl<K: Format, V: Format> Operator<K, V> for ExpireAfter<K, V> {
         input
     }
 
-    fn init(&mut self, _: &mut Outputs) {
-        self.expiry.init();
+    fn init(&mut self, outputs: &mut Outputs) {
+        self.expiry.init(outputs);
     }
 
     fn process<N: Processor<K, V>>(
@@ -145,7 +146,7 @@ impl<K: Format, V: Format> Operator<K, V> for ExpireAfter<K, V> {
         if raw.value.is_some() {
             self.expiry.touch(cx.outputs, key, raw.timestamp);
         } else {
-            cx.outputs.state.take(&[&self.expiry.prefix, key].concat());
+            cx.outputs.state.take(self.expiry.store_id, key);
         }
         next.process(record, cx)
     }

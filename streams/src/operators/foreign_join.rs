@@ -18,7 +18,8 @@ use super::{Function, Next, Operator};
 use crate::buffer::Buffer;
 use crate::format::{Blob, Format, Raw, bytes, raw};
 use crate::record::{RawRecord, Record};
-use crate::state::changelog::{global_prefix, number, store_prefix};
+use crate::state::changelog::{global_prefix, number, number_in, store_prefix};
+use crate::state::store::{Key, StoreId};
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
 use crate::task::outputs::Outputs;
@@ -68,7 +69,7 @@ impl<C: Chain> Stream<C> {
         let refer = Refer {
             reference,
             store: references.clone(),
-            prefix: Vec::new(),
+            store_id: StoreId::UNOPENED,
             written: Buffer::default(),
             out: Vec::new(),
         };
@@ -76,7 +77,7 @@ impl<C: Chain> Stream<C> {
             sides: (left, other.chain.formats().1),
             write,
             store: store.to_owned(),
-            prefix: Vec::new(),
+            store_id: StoreId::UNOPENED,
             out: Buffer::default(),
             result: Vec::new(),
         };
@@ -89,7 +90,11 @@ impl<C: Chain> Stream<C> {
             .repartition(&format!("{store}.results"))
             .then(
                 "newest",
-                Newest { formats: (key, value), store: newest.clone(), prefix: Vec::new() },
+                Newest {
+                    formats: (key, value),
+                    store: newest.clone(),
+                    store_id: StoreId::UNOPENED,
+                },
             )
             .keeping(&newest)
     }
@@ -150,7 +155,7 @@ impl<'a> Message<'a> {
 struct Refer<R> {
     reference: R,
     store: String,
-    prefix: Vec<u8>,
+    store_id: StoreId,
     written: Buffer,
     out: Vec<u8>,
 }
@@ -179,8 +184,8 @@ where
         (raw(), bytes())
     }
 
-    fn init(&mut self, _: &mut Outputs) {
-        self.prefix = global_prefix(&self.store);
+    fn init(&mut self, outputs: &mut Outputs) {
+        self.store_id = outputs.state.open(&global_prefix(&self.store));
     }
 
     fn process<N: Processor<Raw, Blob>>(
@@ -196,18 +201,18 @@ where
             (self.reference)(record, &mut self.written);
         }
         let rows = &mut cx.outputs.state;
-        let last = [&self.prefix, &[0][..]].concat();
-        let row = [&self.prefix, &[1][..], key].concat();
-        let before = rows.get(&row).map(<[u8]>::to_vec);
+        let last = [0];
+        let row = Key::concat(&[&[1], key]);
+        let before = rows.get(self.store_id, &row).map(<[u8]>::to_vec);
         if before.is_none() && origin.value.is_none() {
             return Ok(());
         }
-        let change = number(rows, &last) + 1;
-        rows.put(&last, Some(&change.to_be_bytes()));
+        let change = number(rows, self.store_id, &last) + 1;
+        rows.put(self.store_id, &last, Some(&change.to_be_bytes()));
         let refers_to = self.written.get().map(<[u8]>::to_vec);
         let is_named = [u8::from(refers_to.is_some())];
         let after = [&is_named[..], refers_to.as_deref().unwrap_or_default()].concat();
-        rows.put(&row, origin.value.map(|_| &after[..]));
+        rows.put(self.store_id, &row, origin.value.map(|_| &after[..]));
         let before = before.and_then(|row| Some(row.strip_prefix(&[1])?.to_vec()));
         let Some(value) = origin.value else {
             let message = Message { change, what: What::Gone, key, value: &[] };
@@ -258,7 +263,7 @@ struct Meet<L, R, F> {
     sides: (L, R),
     write: F,
     store: String,
-    prefix: Vec<u8>,
+    store_id: StoreId,
     out: Buffer,
     result: Vec<u8>,
 }
@@ -267,21 +272,8 @@ impl<L: Format, R: Format, F> Meet<L, R, F>
 where
     F: for<'a> FnMut(L::View<'a>, Option<R::View<'a>>, &mut Buffer) + Function,
 {
-    fn init(&mut self) {
-        self.prefix = global_prefix(&self.store);
-    }
-
-    fn referred(&self, right: &[u8]) -> Vec<u8> {
-        [&self.prefix, &[1][..], right].concat()
-    }
-
-    fn waiting(&self, right: &[u8]) -> Vec<u8> {
-        [&self.prefix, &[2][..], right].concat()
-    }
-
-    fn referring(&self, right: &[u8], left: &[u8]) -> Vec<u8> {
-        let length = (right.len() as u32).to_be_bytes();
-        [&self.prefix, &[0][..], &length, right, left].concat()
+    fn init(&mut self, outputs: &mut Outputs) {
+        self.store_id = outputs.state.open(&global_prefix(&self.store));
     }
 
     /// Emits the result of a left row and its right row, if that exists.
@@ -306,6 +298,18 @@ where
     }
 }
 
+fn referred_row(right: &[u8]) -> Key {
+    Key::concat(&[&[1], right])
+}
+
+fn waiting_row(right: &[u8]) -> Key {
+    Key::concat(&[&[2], right])
+}
+
+fn referring_row(right: &[u8], left: &[u8]) -> Key {
+    Key::concat(&[&[0], &(right.len() as u32).to_be_bytes(), right, left])
+}
+
 #[derive(Clone, Debug)]
 struct Referring<M>(M);
 
@@ -320,8 +324,8 @@ where
         input
     }
 
-    fn init(&mut self, _: &mut Outputs) {
-        self.0.init();
+    fn init(&mut self, outputs: &mut Outputs) {
+        self.0.init(outputs);
     }
 
     fn process<N: Processor<Raw, Blob>>(
@@ -337,20 +341,20 @@ where
             return self.0.pass_on(left, both, next, (origin, cx));
         };
         let rows = &mut cx.outputs.state;
-        let row = self.0.referring(refers_to, message.key);
+        let row = referring_row(refers_to, message.key);
         match message.what {
             What::Leaves => {
-                rows.put(&row, None);
+                rows.put(self.0.store_id, &row, None);
                 Ok(())
             }
             What::Gone => {
-                rows.put(&row, None);
+                rows.put(self.0.store_id, &row, None);
                 self.0.pass_on(left, None, next, (origin, cx))
             }
             What::Refers => {
                 let kept = [&message.change.to_be_bytes()[..], message.value].concat();
-                rows.put(&row, Some(&kept));
-                let right = rows.get(&self.0.referred(refers_to));
+                rows.put(self.0.store_id, &row, Some(&kept));
+                let right = rows.get(self.0.store_id, &referred_row(refers_to));
                 let right = right.map(<[u8]>::to_vec);
                 self.0.pass_on(left, Some((message.value, right.as_deref())), next, (origin, cx))
             }
@@ -376,13 +380,13 @@ where
     ) -> Result<(), Fault> {
         let (right, is_due) = (changed.key.unwrap_or_default(), after.is_some());
         let (now, rows) = (cx.outputs.time, &mut cx.outputs.state);
-        let place = self.0.referring(right, &[]);
+        let place = referring_row(right, &[]);
         let own_bytes = changed.value.map_or(0, <[u8]>::len);
         let (mut referring, mut bytes, mut has_more) = (Vec::new(), 0, false);
-        let behind = after.map(|left| rows.behind(&[&place[..], left].concat()));
+        let behind = after.map(|left| rows.behind(self.0.store_id, &[&place[..], left].concat()));
         let others = behind.into_iter().flatten();
         let others = others.map_while(|(row, kept)| Some((row.strip_prefix(&place[..])?, kept)));
-        let all = after.is_none().then(|| rows.at(&place)).into_iter().flatten();
+        let all = after.is_none().then(|| rows.at(self.0.store_id, &place)).into_iter().flatten();
         for (left, kept) in all.chain(others) {
             has_more = referring.len() >= RESULTS_MAX || bytes >= RESULT_BYTES_MAX;
             if has_more {
@@ -391,15 +395,15 @@ where
             bytes += own_bytes + kept.len();
             referring.push((left.to_vec(), kept.to_vec()));
         }
-        let waiting = self.0.waiting(right);
+        let waiting = waiting_row(right);
         if let Some((last, _)) = referring.last().filter(|_| has_more) {
             if !is_due {
-                rows.put(&waiting, Some(&changed.to_batch()));
+                rows.put(self.0.store_id, &waiting, Some(&changed.to_batch()));
             }
             let length = (right.len() as u32).to_be_bytes();
-            rows.set_timer(now, &self.0.prefix, &[&length[..], right, last].concat());
+            rows.set_timer(now, self.0.store_id, &[&length[..], right, last].concat());
         } else if is_due {
-            rows.put(&waiting, None);
+            rows.put(self.0.store_id, &waiting, None);
         }
         for (left, kept) in &referring {
             let Some((change, value)) = kept.split_first_chunk() else { continue };
@@ -429,8 +433,8 @@ where
         (raw(), bytes())
     }
 
-    fn init(&mut self, _: &mut Outputs) {
-        self.0.init();
+    fn init(&mut self, outputs: &mut Outputs) {
+        self.0.init(outputs);
     }
 
     fn process<N: Processor<Raw, Blob>>(
@@ -441,11 +445,11 @@ where
     ) -> Result<(), Fault> {
         let origin = record.raw();
         let key = origin.key.ok_or_else(|| next.fault(FaultCause::NoKey))?;
-        let (rows, row) = (&mut cx.outputs.state, self.0.referred(key));
-        if origin.value.is_none() && rows.get(&row).is_none() {
+        let (rows, row) = (&mut cx.outputs.state, referred_row(key));
+        if origin.value.is_none() && rows.get(self.0.store_id, &row).is_none() {
             return Ok(());
         }
-        rows.put(&row, origin.value);
+        rows.put(self.0.store_id, &row, origin.value);
         self.meet(origin, None, next, cx)
     }
 
@@ -456,11 +460,12 @@ where
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
-        let Some(place) = timer.of(&self.0.prefix) else { return Ok(false) };
+        let Some(place) = timer.of(self.0.store_id) else { return Ok(false) };
         let Some((length, keys)) = place.split_first_chunk() else { return Ok(true) };
         let keys = keys.split_at_checked(u32::from_be_bytes(*length) as usize);
         let Some((right, last)) = keys else { return Ok(true) };
-        let changed = cx.outputs.state.get(&self.0.waiting(right)).map(<[u8]>::to_vec);
+        let changed =
+            cx.outputs.state.get(self.0.store_id, &waiting_row(right)).map(<[u8]>::to_vec);
         let changed = changed.unwrap_or_default();
         let Some(changed) = cx.origin.in_batch(&changed) else { return Ok(true) };
         self.meet(changed, Some(last), next, cx)?;
@@ -477,7 +482,7 @@ where
 struct Newest<K, V> {
     formats: (K, V),
     store: String,
-    prefix: Vec<u8>,
+    store_id: StoreId,
 }
 
 impl<K: Format, V: Format> Operator<Raw, Blob> for Newest<K, V> {
@@ -488,8 +493,8 @@ impl<K: Format, V: Format> Operator<Raw, Blob> for Newest<K, V> {
         self.formats
     }
 
-    fn init(&mut self, _: &mut Outputs) {
-        self.prefix = store_prefix(&self.store);
+    fn init(&mut self, outputs: &mut Outputs) {
+        self.store_id = outputs.state.open(&store_prefix(&self.store));
     }
 
     fn process<N: Processor<K, V>>(
@@ -502,17 +507,16 @@ impl<K: Format, V: Format> Operator<Raw, Blob> for Newest<K, V> {
         let Some((change, [is_there, value @ ..])) = record.value.split_first_chunk() else {
             return Ok(());
         };
-        let row = [&self.prefix, key].concat();
-        let rows = &mut cx.outputs.state;
-        let (known, was_there) = (number(rows, &row), rows.get(&row).is_some_and(|row| row[8] > 0));
+        let row = cx.outputs.state.row_mut(self.store_id, key);
+        let (known, was_there) = row.get().map_or((0, false), |row| (number_in(row), row[8] > 0));
         if i64::from_be_bytes(*change) < known {
             return Ok(());
         }
-        rows.put(&row, Some(&[&change[..], &[*is_there]].concat()));
+        row.set(Some(&[&change[..], &[*is_there]].concat()));
         let value = (*is_there > 0).then_some(value);
         if value.is_none() {
             let due = cx.outputs.time_at(record.timestamp()).0.saturating_add(GONE_MS);
-            cx.outputs.state.set_timer(Timestamp(due), &self.prefix, &[&change[..], key].concat());
+            cx.outputs.state.set_timer(Timestamp(due), self.store_id, &[&change[..], key].concat());
         }
         if value.is_none() && (!was_there || self.formats.1.view(None).is_err()) {
             return Ok(());
@@ -526,12 +530,12 @@ impl<K: Format, V: Format> Operator<Raw, Blob> for Newest<K, V> {
         _: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
-        let Some(place) = timer.of(&self.prefix) else { return Ok(false) };
+        let Some(place) = timer.of(self.store_id) else { return Ok(false) };
         let Some((change, key)) = place.split_first_chunk::<8>() else { return Ok(true) };
-        let row = [&self.prefix, key].concat();
+        let row = cx.outputs.state.row_mut(self.store_id, key);
         // Only if nothing newer has arrived.
-        if cx.outputs.state.get(&row).is_some_and(|row| row.strip_prefix(change) == Some(&[0])) {
-            cx.outputs.state.put(&row, None);
+        if row.get().is_some_and(|row| row.strip_prefix(change) == Some(&[0])) {
+            row.set(None);
         }
         Ok(true)
     }

@@ -17,6 +17,7 @@ use crate::format::{Format, Raw, raw};
 use crate::record::Record;
 use crate::repartition::name_of;
 use crate::state::changelog::global_prefix;
+use crate::state::store::StoreId;
 use crate::task::chain::{Chain, Root};
 use crate::task::outcome::EffectKind;
 use crate::task::outputs::{OutputId, Outputs};
@@ -76,9 +77,8 @@ impl<C: Chain> Stream<C> {
             value,
             write,
             store: store.to_owned(),
-            prefix: Vec::new(),
+            store_id: StoreId::UNOPENED,
             wanted: Buffer::default(),
-            found: Vec::new(),
             out: Buffer::default(),
         };
         let stream = self.then("join_global", join);
@@ -105,11 +105,11 @@ impl<K: Format, V: Format> GlobalTable<K, V> {
             topic: topic.clone(),
             output: None,
             keys: keys.clone(),
-            prefix: Vec::new(),
+            store_id: StoreId::UNOPENED,
         };
         let end = records.end("broadcast", Some(&topic), spread);
         end.keeping::<K, V>(&keys);
-        let keep = KeepAll { store: store.to_owned(), prefix: Vec::new() };
+        let keep = KeepAll { store: store.to_owned(), store_id: StoreId::UNOPENED };
         read_topic(plan, &topic, root).end("global_table", None, keep).keeping::<K, V>(store)
     }
 }
@@ -122,7 +122,7 @@ struct ToAll<V> {
     output: Option<OutputId>,
     /// The store with the keys that it has written, to delete those whose tombstones it misses.
     keys: String,
-    prefix: Vec<u8>,
+    store_id: StoreId,
 }
 
 impl<K: Format, V: Format> Operator<K, Raw> for ToAll<V> {
@@ -135,7 +135,7 @@ impl<K: Format, V: Format> Operator<K, Raw> for ToAll<V> {
 
     fn init(&mut self, outputs: &mut Outputs) {
         self.output = Some(outputs.open_broadcast(&self.topic));
-        self.prefix = global_prefix(&self.keys);
+        self.store_id = outputs.state.open(&global_prefix(&self.keys));
     }
 
     fn process<N: Processor<K, Raw>>(
@@ -148,7 +148,7 @@ impl<K: Format, V: Format> Operator<K, Raw> for ToAll<V> {
         if record.value.is_some() {
             self.value.view(record.value).map_err(|malformed| next.fault(malformed))?;
         }
-        cx.outputs.state.put(&[&self.prefix, key].concat(), record.value.map(|_| &[][..]));
+        cx.outputs.state.put(self.store_id, key, record.value.map(|_| &[][..]));
         let output = self.output.expect("`init` has opened it");
         cx.outputs.write(output, &record.raw()).map_err(|cause| next.fault(cause))
     }
@@ -158,7 +158,7 @@ impl<K: Format, V: Format> Operator<K, Raw> for ToAll<V> {
 #[derive(Clone, Debug)]
 struct KeepAll {
     store: String,
-    prefix: Vec<u8>,
+    store_id: StoreId,
 }
 
 impl<K: Format> Operator<K, Raw> for KeepAll {
@@ -169,8 +169,8 @@ impl<K: Format> Operator<K, Raw> for KeepAll {
         input
     }
 
-    fn init(&mut self, _: &mut Outputs) {
-        self.prefix = global_prefix(&self.store);
+    fn init(&mut self, outputs: &mut Outputs) {
+        self.store_id = outputs.state.open(&global_prefix(&self.store));
     }
 
     fn process<N: Processor<K, Raw>>(
@@ -180,7 +180,7 @@ impl<K: Format> Operator<K, Raw> for KeepAll {
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         let key = record.raw().key.ok_or_else(|| next.fault(FaultCause::NoKey))?;
-        cx.outputs.state.put(&[&self.prefix, key].concat(), record.value);
+        cx.outputs.state.put(self.store_id, key, record.value);
         Ok(())
     }
 }
@@ -192,9 +192,8 @@ struct GlobalJoin<T, G, V, F> {
     value: V,
     write: F,
     store: String,
-    prefix: Vec<u8>,
+    store_id: StoreId,
     wanted: Buffer,
-    found: Vec<u8>,
     out: Buffer,
 }
 
@@ -210,8 +209,8 @@ where
         (key, self.value)
     }
 
-    fn init(&mut self, _: &mut Outputs) {
-        self.prefix = global_prefix(&self.store);
+    fn init(&mut self, outputs: &mut Outputs) {
+        self.store_id = outputs.state.open(&global_prefix(&self.store));
     }
 
     fn process<N: Processor<K, V2>>(
@@ -222,11 +221,8 @@ where
     ) -> Result<(), Fault> {
         self.wanted.clear();
         (self.key)(record.shorten(), &mut self.wanted);
-        let wanted = self.wanted.get().map(|key| [&self.prefix, key].concat());
-        let found = wanted.and_then(|row| cx.outputs.state.get(&row));
-        self.found.clear();
-        self.found.extend_from_slice(found.unwrap_or_default());
-        let found = found.map(|_| self.table.view(Some(&self.found))).transpose();
+        let found = self.wanted.get().and_then(|key| cx.outputs.state.get(self.store_id, key));
+        let found = found.map(|found| self.table.view(Some(found))).transpose();
         self.out.clear();
         let found = found.map_err(|malformed| next.fault(malformed))?;
         let kind = if found.is_some() { EffectKind::Dropped } else { EffectKind::NoMatch };

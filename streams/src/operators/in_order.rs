@@ -7,6 +7,7 @@ use super::{Next, Operator};
 use crate::format::Format;
 use crate::record::{RawRecord, Record};
 use crate::state::changelog::{store_prefix, times_prefix};
+use crate::state::store::{Key, StoreId};
 use crate::state::timers::{Timer, ordered};
 use crate::task::chain::Chain;
 use crate::task::outputs::Outputs;
@@ -47,20 +48,20 @@ impl<C: Chain> Stream<C> {
 /// ```
 #[derive(Clone, Debug)]
 pub(super) struct Waiting {
-    prefix: Vec<u8>,
+    store_id: StoreId,
     /// How far the operator's records lag behind the task's time.
     delay_ms: i64,
 }
 
 impl Waiting {
     pub(super) fn new(delay_ms: i64) -> Self {
-        Self { prefix: Vec::new(), delay_ms }
+        Self { store_id: StoreId::UNOPENED, delay_ms }
     }
 
     /// Gives the waiting records a prefix of their own, for an operator that has other rows in the same
     /// store.
-    pub(super) fn beside(&mut self, store: &str) {
-        self.prefix = times_prefix(store);
+    pub(super) fn beside(&mut self, store: &str, outputs: &mut Outputs) {
+        self.store_id = outputs.state.open(&times_prefix(store));
     }
 
     /// Holds a record back if an older one can still arrive. Returns whether it did.
@@ -71,21 +72,19 @@ impl Waiting {
             return false;
         }
         let place = [ordered(at), record.offset.0.to_be_bytes()].concat();
-        let row = |number: u32| [&self.prefix, &place[..], &number.to_be_bytes()].concat();
-        let last = outputs.state.between(&row(0), &row(u32::MAX)).next_back();
+        let row = |number: u32| Key::concat(&[&place, &number.to_be_bytes()]);
+        let last = outputs.state.between(self.store_id, &row(0), &row(u32::MAX)).next_back();
         let last = last.and_then(|(row, _)| row.last_chunk().copied());
         let row = row(last.map_or(0, |last| u32::from_be_bytes(last).saturating_add(1)));
-        outputs.state.put(&row, Some(&record.to_batch()));
-        outputs.state.set_timer(due, &self.prefix, &row[self.prefix.len()..]);
+        outputs.state.put(self.store_id, &row, Some(&record.to_batch()));
+        outputs.state.set_timer(due, self.store_id, &row);
         true
     }
 
     /// Takes the record whose time has come, as written by [`RawRecord::to_batch`]. `None` if the timer
     /// belongs to something else.
     pub(super) fn take(&self, timer: Timer<'_>, outputs: &mut Outputs) -> Option<Vec<u8>> {
-        let row = [&self.prefix, timer.of(&self.prefix)?].concat();
-        let batch = outputs.state.get(&row).map(<[u8]>::to_vec).unwrap_or_default();
-        outputs.state.put(&row, None);
+        let batch = outputs.state.take(self.store_id, timer.of(self.store_id)?).unwrap_or_default();
         outputs.savepoint();
         Some(batch)
     }
@@ -107,8 +106,8 @@ impl<K: Format, V: Format> Operator<K, V> for InOrder<K, V> {
         input
     }
 
-    fn init(&mut self, _: &mut Outputs) {
-        self.waiting.prefix = store_prefix(&self.store);
+    fn init(&mut self, outputs: &mut Outputs) {
+        self.waiting.store_id = outputs.state.open(&store_prefix(&self.store));
     }
 
     fn process<N: Processor<K, V>>(

@@ -105,8 +105,8 @@ where
         (key, self.value)
     }
 
-    fn init(&mut self, _: &mut Outputs) {
-        self.rows.init();
+    fn init(&mut self, outputs: &mut Outputs) {
+        self.rows.init(outputs);
     }
 
     fn process<N: Processor<K, V2>>(

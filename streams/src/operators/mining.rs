@@ -23,7 +23,7 @@ use super::{Function, Next, Operator};
 use crate::buffer::Emitter;
 use crate::format::{Blob, Format, JsonFormat, Utf8, bytes, json, utf8};
 use crate::record::{RawRecord, Record};
-use crate::state::store::StateStore;
+use crate::state::store::{StateStore, StoreId};
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
 use crate::task::outputs::Outputs;
@@ -92,7 +92,8 @@ impl Items {
 /// The state of one window.
 pub(super) struct WindowState<'r> {
     pub(super) rows: &'r mut StateStore,
-    /// The prefix of their keys.
+    pub(super) store_id: StoreId,
+    /// The prefix of the keys of the window's rows.
     pub(super) key: &'r [u8],
     /// When the window starts.
     pub(super) start: i64,
@@ -102,7 +103,7 @@ pub(super) struct WindowState<'r> {
 
 impl WindowState<'_> {
     fn is_empty(&self) -> bool {
-        self.rows.at(self.key).next().is_none()
+        self.rows.at(self.store_id, self.key).next().is_none()
     }
 }
 
@@ -272,10 +273,8 @@ impl<T: Finding> Combine<T> {
             Some(Poll::Pending) => return false,
             Some(Poll::Ready(found)) => self.found = found,
             None => {
-                let key = self.kept.row(start).to_vec();
                 let partition = cx.origin.source.partition.0;
-                let mut state =
-                    WindowState { rows: &mut cx.outputs.state, key: &key, start, partition };
+                let mut state = self.kept.window(&mut cx.outputs.state, start, partition);
                 match self.finding.find(&mut state, &mut self.found) {
                     Some(search) if cx.outputs.has_search_threads => {
                         self.searches.begin(start, search);
@@ -296,13 +295,23 @@ impl<K: Format, V: Format> WindowStore<K, V> {
         self.select_timer(&[0; size_of::<u32>() + size_of::<i64>()]);
     }
 
+    /// The state of the window that starts at `start`.
+    fn window<'r>(
+        &'r mut self,
+        rows: &'r mut StateStore,
+        start: i64,
+        partition: i32,
+    ) -> WindowState<'r> {
+        WindowState { rows, store_id: self.store_id, key: self.row(start), start, partition }
+    }
+
     /// Removes some of a closed window's rows, and comes back for the others.
     fn remove_some(&mut self, outputs: &mut Outputs, start: i64) {
         let place = self.row(start).to_vec();
-        let rows = outputs.state.at(&place).take(REMOVED_MAX);
+        let rows = outputs.state.at(self.store_id, &place).take(REMOVED_MAX);
         let gone: Vec<Vec<u8>> = rows.map(|(key, _)| [&place, key].concat()).collect();
         for key in &gone {
-            outputs.state.put(key, None);
+            outputs.state.put(self.store_id, key, None);
         }
         if gone.len() == REMOVED_MAX {
             let then = Timestamp(self.now(outputs).0.saturating_add(REMOVED_EVERY_MS));
@@ -358,9 +367,8 @@ where
                 continue;
             }
             is_taken = true;
-            let (key, partition) = (self.kept.row(start).to_vec(), raw.source.partition.0);
-            let mut state =
-                WindowState { rows: &mut cx.outputs.state, key: &key, start, partition };
+            let partition = raw.source.partition.0;
+            let mut state = self.kept.window(&mut cx.outputs.state, start, partition);
             let is_new = state.is_empty();
             self.parts.clear();
             self.finding.count(&mut state, &self.items.1, &mut self.parts);
@@ -387,15 +395,13 @@ where
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
-        let what = timer.of(&self.kept.prefix).and_then(<[u8]>::split_first);
+        let what = timer.of(self.kept.store_id).and_then(<[u8]>::split_first);
         let Some((kind, place)) = what else { return Ok(false) };
         let Some(start) = self.kept.select_timer(place) else { return Ok(true) };
         self.parts.clear();
         if *kind == CLOSE {
-            let key = self.kept.row(start).to_vec();
             let partition = cx.origin.source.partition.0;
-            let mut state =
-                WindowState { rows: &mut cx.outputs.state, key: &key, start, partition };
+            let mut state = self.kept.window(&mut cx.outputs.state, start, partition);
             self.finding.close(&mut state, &mut self.parts);
         }
         self.kept.remove_some(cx.outputs, start);
@@ -441,9 +447,8 @@ impl<T: Finding> Operator<Blob, Blob> for Combine<T> {
             self.kept.reject_late(next, cx);
             return Ok(());
         }
-        let (key, partition) = (self.kept.row(start.0).to_vec(), record.source().partition.0);
-        let mut state =
-            WindowState { rows: &mut cx.outputs.state, key: &key, start: start.0, partition };
+        let partition = record.source().partition.0;
+        let mut state = self.kept.window(&mut cx.outputs.state, start.0, partition);
         self.finding.combine(&mut state, record.value);
         // What comes late corrects what was passed on, but once for many parts.
         let wait_ms = millis(PARTS_WAIT);
@@ -459,7 +464,7 @@ impl<T: Finding> Operator<Blob, Blob> for Combine<T> {
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
-        let what = timer.of(&self.kept.prefix).and_then(<[u8]>::split_first);
+        let what = timer.of(self.kept.store_id).and_then(<[u8]>::split_first);
         let Some((kind, place)) = what else { return Ok(false) };
         let Some(start) = self.kept.select_timer(place) else { return Ok(true) };
         self.found.clear();

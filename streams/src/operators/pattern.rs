@@ -12,10 +12,11 @@ use super::in_order::Waiting;
 use super::{Function, Next, Operator, Then};
 use crate::buffer::Buffer;
 use crate::format::Format;
-use crate::pattern::partial::{self, Head};
+use crate::pattern::partial::{self, Head, KeyPrefix};
 use crate::pattern::{Compiled, Found, Pattern, step};
 use crate::record::{RawRecord, Record};
 use crate::state::changelog::store_prefix;
+use crate::state::store::StoreId;
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
 use crate::task::outputs::{OutputId, Outputs};
@@ -107,7 +108,7 @@ impl<C: Chain> Stream<C> {
             waiting: Waiting::new(self.chain.delay_ms()),
             disorder: Disorder::default(),
             store: store.to_owned(),
-            prefix: Vec::new(),
+            store_id: StoreId::UNOPENED,
         };
         let stream = self.then("pattern", operator).keeping(store);
         stream.node.find(text, error);
@@ -146,7 +147,7 @@ pub struct FindPattern<K: Format, V: Format, V2, F> {
     waiting: Waiting,
     disorder: Disorder,
     store: String,
-    prefix: Vec<u8>,
+    store_id: StoreId,
 }
 
 impl<K: Format, V: Format, V2: Clone, F: Clone> Clone for FindPattern<K, V, V2, F> {
@@ -162,7 +163,7 @@ impl<K: Format, V: Format, V2: Clone, F: Clone> Clone for FindPattern<K, V, V2, 
             waiting: self.waiting.clone(),
             disorder: self.disorder.clone(),
             store: self.store.clone(),
-            prefix: self.prefix.clone(),
+            store_id: self.store_id,
         }
     }
 }
@@ -183,8 +184,8 @@ where
         key: &[u8],
         next: &mut Next<'_, N>,
         outputs: &mut Outputs,
-    ) -> (Vec<u8>, Head) {
-        let key_prefix = partial::key_prefix(&self.prefix, key);
+    ) -> (KeyPrefix, Head) {
+        let key_prefix = partial::key_prefix(self.store_id, key);
         let head = Head::read(&outputs.state, &key_prefix, self.pattern.fingerprint);
         let head = head.unwrap_or_else(|timer| {
             next.meter.rejects += 1;
@@ -197,7 +198,7 @@ where
 
     fn drop_timer(&self, outputs: &mut Outputs, due: Option<i64>, key: &[u8]) {
         if let Some(due) = due {
-            outputs.state.drop_timer(self.due(due), &self.prefix, key);
+            outputs.state.drop_timer(self.due(due), self.store_id, key);
         }
     }
 
@@ -211,7 +212,7 @@ where
     /// remove, it is due at once.
     fn close(
         &self,
-        key_prefix: &[u8],
+        key_prefix: &KeyPrefix,
         key: &[u8],
         search: Search<'_, K, V>,
         outputs: &mut Outputs,
@@ -224,7 +225,7 @@ where
             self.drop_timer(outputs, head.timer, key);
             head.timer = ends;
             if let Some(ends) = ends {
-                outputs.state.set_timer(self.due(ends), &self.prefix, key);
+                outputs.state.set_timer(self.due(ends), self.store_id, key);
             }
         }
         if head != before {
@@ -331,8 +332,8 @@ where
     }
 
     fn init(&mut self, outputs: &mut Outputs) {
-        self.prefix = store_prefix(&self.store);
-        self.waiting.beside(&self.store);
+        self.store_id = outputs.state.open(&store_prefix(&self.store));
+        self.waiting.beside(&self.store, outputs);
         self.timed_out = self.half.as_ref().map(|(topic, _)| outputs.open(topic));
     }
 
@@ -362,7 +363,7 @@ where
             next.attempt(raw, &mut cx, |next, cx| self.meet(record, next, cx, true))?;
             return Ok(true);
         }
-        let Some(key) = timer.of(&self.prefix) else { return Ok(false) };
+        let Some(key) = timer.of(self.store_id) else { return Ok(false) };
         let now = cx.outputs.time.0.saturating_sub(self.delay_ms);
         let (key_prefix, mut head) = self.open(key, next, cx.outputs);
         // A timer that has fired is no longer in the store.

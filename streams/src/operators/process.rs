@@ -9,6 +9,7 @@ use crate::buffer::{Buffer, Emitter};
 use crate::format::Format;
 use crate::record::{RawRecord, Record};
 use crate::state::changelog::store_prefix;
+use crate::state::store::StoreId;
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
 use crate::task::outputs::Outputs;
@@ -93,9 +94,7 @@ impl<C: Chain> Stream<C> {
             run,
             delay_ms: self.chain.delay_ms(),
             store: store.to_owned(),
-            prefix: Vec::new(),
-            row: Vec::new(),
-            before: Vec::new(),
+            store_id: StoreId::UNOPENED,
             work: Work {
                 now: Timestamp::NONE,
                 state: Buffer::default(),
@@ -116,9 +115,7 @@ struct Process<K0, K, V, S, F> {
     run: F,
     delay_ms: i64,
     store: String,
-    prefix: Vec<u8>,
-    row: Vec<u8>,
-    before: Vec<u8>,
+    store_id: StoreId,
     work: Work,
 }
 
@@ -133,19 +130,13 @@ impl<K0: Format, K: Format, V: Format, S: Format, F> Process<K0, K, V, S, F> {
     where
         F: for<'a> FnMut(Event<'a, K0, V0>, Option<S::View<'a>>, &mut Work) + Function,
     {
-        self.row.clear();
-        self.row.extend_from_slice(&self.prefix);
-        self.row.extend_from_slice(key);
-        let before = outputs.state.get(&self.row);
-        let has_any = before.is_some();
-        self.before.clear();
-        self.before.extend_from_slice(before.unwrap_or_default());
-        let before = has_any.then(|| self.state.view(Some(&self.before))).transpose();
-        let before = before.map_err(|malformed| next.fault(malformed))?;
         let now = match event {
             Event::Record(record) => outputs.time_at(record.timestamp()),
             Event::Due(_) => outputs.time,
         };
+        let row = outputs.state.row_mut(self.store_id, key);
+        let before = row.get().map(|before| self.state.view(Some(before))).transpose();
+        let before = before.map_err(|malformed| next.fault(malformed))?;
         self.work.now = Timestamp(now.0.saturating_sub(self.delay_ms));
         self.work.has_state = false;
         self.work.emitter.clear();
@@ -156,11 +147,11 @@ impl<K0: Format, K: Format, V: Format, S: Format, F> Process<K0, K, V, S, F> {
         };
         (self.run)(event, before, &mut self.work);
         if self.work.has_state {
-            outputs.state.put(&self.row, self.work.state.get());
+            row.set(self.work.state.get());
         }
         for at in &self.work.timers {
             let due = Timestamp(at.0.saturating_add(self.delay_ms));
-            outputs.state.set_timer(due, &self.prefix, key);
+            outputs.state.set_timer(due, self.store_id, key);
         }
         Ok(())
     }
@@ -198,8 +189,8 @@ where
         self.formats
     }
 
-    fn init(&mut self, _: &mut Outputs) {
-        self.prefix = store_prefix(&self.store);
+    fn init(&mut self, outputs: &mut Outputs) {
+        self.store_id = outputs.state.open(&store_prefix(&self.store));
     }
 
     fn process<N: Processor<K, V>>(
@@ -220,7 +211,7 @@ where
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
-        let Some(key) = timer.of(&self.prefix) else { return Ok(false) };
+        let Some(key) = timer.of(self.store_id) else { return Ok(false) };
         let view = self.key.view(Some(key)).map_err(|malformed| next.fault(malformed))?;
         next.attempt(cx.origin.with(Some(key), None), cx, |next, cx| {
             self.call::<V0, N>(key, &Event::Due(view), next, cx.outputs)

@@ -6,6 +6,7 @@ use super::{Next, Operator};
 use crate::format::Format;
 use crate::record::{RawRecord, Record};
 use crate::state::changelog::{number, store_prefix};
+use crate::state::store::StoreId;
 use crate::state::timers::{Timer, ordered};
 use crate::task::chain::Chain;
 use crate::task::outputs::{OutputId, Outputs};
@@ -64,7 +65,7 @@ impl<C: Chain> Stream<C> {
             waiting_max: if let Excess::Wait(records) = excess { records.into() } else { 0 },
             delay_ms: self.chain.delay_ms(),
             store: store.to_owned(),
-            row: Vec::new(),
+            store_id: StoreId::UNOPENED,
             over_topic: topic.map(str::to_owned),
             over: None,
         };
@@ -91,25 +92,26 @@ struct RateLimit<K, V> {
     waiting_max: i64,
     delay_ms: i64,
     store: String,
-    /// The key of the row with the time at which the bucket is full again, in microseconds.
-    row: Vec<u8>,
+    store_id: StoreId,
     over_topic: Option<String>,
     over: Option<OutputId>,
 }
 
+/// The key of the row with the time at which the bucket is full again, in microseconds.
+const BUCKET: &[u8] = b"";
 const MICROS: i64 = 1000;
 
 impl<K, V> RateLimit<K, V> {
     /// Stores a record until its turn, in microseconds, or until the next free one.
     fn hold(&self, outputs: &mut Outputs, record: &RawRecord<'_>, mut turn: i64) {
         let batch = record.to_batch();
-        while outputs.state.get(&[&self.row, &ordered(turn)[..]].concat()).is_some() {
+        while outputs.state.get(self.store_id, &ordered(turn)).is_some() {
             turn += 1;
         }
         let place = ordered(turn);
-        outputs.state.put(&[&self.row, &place[..]].concat(), Some(&batch));
+        outputs.state.put(self.store_id, &place, Some(&batch));
         let due = turn.div_euclid(MICROS).saturating_add(1).saturating_add(self.delay_ms);
-        outputs.state.set_timer(Timestamp(due), &self.row, &place);
+        outputs.state.set_timer(Timestamp(due), self.store_id, &place);
     }
 }
 
@@ -122,7 +124,7 @@ impl<K: Format, V: Format> Operator<K, V> for RateLimit<K, V> {
     }
 
     fn init(&mut self, outputs: &mut Outputs) {
-        self.row = store_prefix(&self.store);
+        self.store_id = outputs.state.open(&store_prefix(&self.store));
         self.over = self.over_topic.as_deref().map(|topic| outputs.open(topic));
     }
 
@@ -137,11 +139,11 @@ impl<K: Format, V: Format> Operator<K, V> for RateLimit<K, V> {
         let now = now.saturating_mul(MICROS);
         // The task's time can go back while not all writers have reported theirs. This caps the stored time.
         let most = each.saturating_mul(self.rate.burst + self.waiting_max).saturating_add(now);
-        let known = number(&cx.outputs.state, &self.row).min(most);
+        let known = number(&cx.outputs.state, self.store_id, BUCKET).min(most);
         let full = known.max(now).saturating_add(each);
         let over = full.saturating_sub(now).saturating_sub(each.saturating_mul(self.rate.burst));
         if over > 0 && over <= each.saturating_mul(self.waiting_max) {
-            cx.outputs.state.put(&self.row, Some(&full.to_be_bytes()));
+            cx.outputs.state.put(self.store_id, BUCKET, Some(&full.to_be_bytes()));
             self.hold(cx.outputs, &record.raw(), now.saturating_add(over));
             return Ok(());
         }
@@ -159,7 +161,7 @@ impl<K: Format, V: Format> Operator<K, V> for RateLimit<K, V> {
             }
             return Ok(());
         }
-        cx.outputs.state.put(&self.row, Some(&full.to_be_bytes()));
+        cx.outputs.state.put(self.store_id, BUCKET, Some(&full.to_be_bytes()));
         next.process(record, cx)
     }
 
@@ -169,9 +171,8 @@ impl<K: Format, V: Format> Operator<K, V> for RateLimit<K, V> {
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
-        let Some(place) = timer.of(&self.row) else { return Ok(false) };
-        let row = [&self.row, place].concat();
-        let Some(batch) = cx.outputs.state.take(&row) else { return Ok(true) };
+        let Some(place) = timer.of(self.store_id) else { return Ok(false) };
+        let Some(batch) = cx.outputs.state.take(self.store_id, place) else { return Ok(true) };
         cx.outputs.savepoint();
         let Some(held) = cx.origin.in_batch(&batch) else { return Ok(true) };
         // It continues with the current time.

@@ -101,12 +101,14 @@ where
         }
         let start = near.last().map_or(at, |(start, _)| at.min(*start));
         let mut merged = None;
-        for (start, held) in near.iter().rev() {
+        for (begun, held) in near.iter().rev() {
             merged = match merged {
                 None => Some(held.clone()),
                 Some(one) => Some(self.kept.merge(one, held.clone(), &mut self.merge, next)?),
             };
-            self.kept.put(&mut cx.outputs.state, *start, None);
+            if *begun != start {
+                self.kept.put(&mut cx.outputs.state, *begun, None);
+            }
         }
         let held = self.kept.fold(merged.as_ref(), record, &mut self.update, next)?;
         self.kept.put(&mut cx.outputs.state, start, Some(&held));
@@ -132,7 +134,7 @@ where
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
-        let what = timer.of(&self.kept.prefix).and_then(<[u8]>::split_first);
+        let what = timer.of(self.kept.store_id).and_then(<[u8]>::split_first);
         let Some((_, place)) = what else { return Ok(false) };
         let Some(start) = self.kept.select_timer(place) else { return Ok(true) };
         let (now, rows) = (self.kept.now(cx.outputs), &mut cx.outputs.state);

@@ -27,7 +27,7 @@ pub(super) trait Join: Function {
         0
     }
 
-    fn init(&mut self);
+    fn init(&mut self, outputs: &mut Outputs);
 
     fn process<N: Processor<Self::Key, Self::Value>>(
         &mut self,
@@ -67,8 +67,8 @@ macro_rules! side {
                 self.0.delay_ms()
             }
 
-            fn init(&mut self, _: &mut Outputs) {
-                self.0.init();
+            fn init(&mut self, outputs: &mut Outputs) {
+                self.0.init(outputs);
             }
 
             fn process<N: Processor<J::Key, J::Value>>(

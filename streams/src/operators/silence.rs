@@ -9,6 +9,7 @@ use super::{Next, Operator};
 use crate::format::Format;
 use crate::record::{RawRecord, Record};
 use crate::state::changelog::store_prefix;
+use crate::state::store::StoreId;
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
 use crate::task::outputs::Outputs;
@@ -31,7 +32,7 @@ impl<C: Chain> Stream<C> {
             time_ms: millis(time),
             delay_ms: self.chain.delay_ms(),
             store: store.to_owned(),
-            prefix: Vec::new(),
+            store_id: StoreId::UNOPENED,
         };
         self.then("silence", operator).keeping_values(store, C::Value::NAME)
     }
@@ -43,7 +44,7 @@ struct Silence<K, V> {
     time_ms: i64,
     delay_ms: i64,
     store: String,
-    prefix: Vec<u8>,
+    store_id: StoreId,
 }
 
 impl<K, V> Silence<K, V> {
@@ -54,7 +55,7 @@ impl<K, V> Silence<K, V> {
 
     fn set_timer(&self, outputs: &mut Outputs, at: i64, key: &[u8]) {
         let due = Timestamp(self.ends(at).saturating_add(self.delay_ms));
-        outputs.state.set_timer(due, &self.prefix, key);
+        outputs.state.set_timer(due, self.store_id, key);
     }
 }
 
@@ -66,8 +67,8 @@ impl<K: Format, V: Format> Operator<K, V> for Silence<K, V> {
         input
     }
 
-    fn init(&mut self, _: &mut Outputs) {
-        self.prefix = store_prefix(&self.store);
+    fn init(&mut self, outputs: &mut Outputs) {
+        self.store_id = outputs.state.open(&store_prefix(&self.store));
     }
 
     fn process<N: Processor<K, V>>(
@@ -78,13 +79,13 @@ impl<K: Format, V: Format> Operator<K, V> for Silence<K, V> {
     ) -> Result<(), Fault> {
         let raw = record.raw();
         let key = raw.key.ok_or_else(|| next.fault(FaultCause::NoKey))?;
-        let (row, at) = ([&self.prefix, key].concat(), raw.timestamp.0);
-        let known = cx.outputs.state.get(&row).and_then(Held::decode);
+        let (row, at) = (cx.outputs.state.row_mut(self.store_id, key), raw.timestamp.0);
+        let known = row.get().and_then(Held::decode);
         if known.as_ref().is_some_and(|known| known.at > at) {
             return Ok(());
         }
         let last = Held { at, value: raw.value.map(Into::into) };
-        cx.outputs.state.put(&row, Some(&last.encode()));
+        row.set(Some(&last.encode()));
         if known.is_none() {
             self.set_timer(cx.outputs, at, key);
         }
@@ -97,16 +98,16 @@ impl<K: Format, V: Format> Operator<K, V> for Silence<K, V> {
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
-        let Some(key) = timer.of(&self.prefix) else { return Ok(false) };
-        let row = [&self.prefix, key].concat();
-        let Some(last) = cx.outputs.state.get(&row).and_then(Held::decode) else { return Ok(true) };
+        let Some(key) = timer.of(self.store_id) else { return Ok(false) };
+        let row = cx.outputs.state.row_mut(self.store_id, key);
+        let Some(last) = row.get().and_then(Held::decode) else { return Ok(true) };
         let ends = self.ends(last.at);
         if ends > cx.outputs.time.0.saturating_sub(self.delay_ms) {
             // A newer record has arrived.
             self.set_timer(cx.outputs, last.at, key);
             return Ok(true);
         }
-        cx.outputs.state.put(&row, None);
+        row.set(None);
         cx.outputs.savepoint();
         let raw = RawRecord { timestamp: Timestamp(ends), ..cx.origin };
         let raw = raw.with(Some(key), last.value.as_deref());

@@ -13,10 +13,11 @@ use crate::buffer::Buffer;
 use crate::format::Format;
 use crate::record::RawRecord;
 use crate::state::changelog::store_prefix;
-use crate::state::store::{Key, StateStore};
+use crate::state::store::{Key, StateStore, StoreId};
 use crate::state::timers::{Timer, from_ordered, ordered};
 use crate::task::chain::{Chain, Root};
 use crate::task::outcome::EffectKind;
+use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
 use crate::topology::stream::Stream;
 use crate::windows::millis;
@@ -228,7 +229,7 @@ impl<C: Chain> Stream<C> {
             alone,
             delay_ms: self.chain.delay_ms().max(other.chain.delay_ms()),
             store: store.to_owned(),
-            prefix: Vec::new(),
+            store_id: StoreId::UNOPENED,
             out: Buffer::default(),
         };
         let values = format!("{} {}", C::Value::NAME, D::Value::NAME);
@@ -258,7 +259,7 @@ struct Near<K, L, R, V, F> {
     alone: Alone,
     delay_ms: i64,
     store: String,
-    prefix: Vec<u8>,
+    store_id: StoreId,
     out: Buffer,
 }
 
@@ -275,16 +276,11 @@ impl<K: Format, L: Format, R: Format, V: Format, F> Near<K, L, R, V, F>
 where
     F: for<'a> FnMut(K::View<'a>, Option<L::View<'a>>, Option<R::View<'a>>, &mut Buffer) + Function,
 {
-    fn row(&self, side: u8, key: &[u8], at: i64, number: u32) -> Key {
-        let length = (key.len() as u32).to_be_bytes();
-        let (at, number) = (ordered(at), number.to_be_bytes());
-        Key::concat(&[&self.prefix, &[side], &length, key, &at, &number])
-    }
-
     /// The next free number: several records of a key can have the same timestamp.
     fn next_number(&self, rows: &StateStore, side: u8, key: &[u8], at: i64) -> u32 {
-        let (first, last) = (self.row(side, key, at, 0), self.row(side, key, at, u32::MAX));
-        let newest = rows.between(&first, &last).next_back().map(|(row, _)| row.last_chunk());
+        let (first, last) = (row_key(side, key, at, 0), row_key(side, key, at, u32::MAX));
+        let newest =
+            rows.between(self.store_id, &first, &last).next_back().map(|(row, _)| row.last_chunk());
         newest.flatten().map_or(0, |number| u32::from_be_bytes(*number).saturating_add(1))
     }
 
@@ -299,15 +295,17 @@ where
         is_due: bool,
     ) -> Result<(), Fault> {
         let (Some(key), Some(value)) = (raw.key, raw.value) else { return Ok(()) };
-        let mut row = self.row(1 - side, key, 0, 0);
+        let mut row = row_key(1 - side, key, 0, 0);
         let end = row.len() - PLACE_BYTES;
         for place in places {
             row[end..].copy_from_slice(place);
             let rows = &mut cx.outputs.state;
-            let Some(mut other) = rows.get(&row).map(<[u8]>::to_vec) else { continue };
+            let Some(mut other) = rows.get(self.store_id, &row).map(<[u8]>::to_vec) else {
+                continue;
+            };
             if other.first() == Some(&0) {
                 other[0] = 1;
-                rows.put(&row, Some(&other));
+                rows.put(self.store_id, &row, Some(&other));
             }
             let at = place.first_chunk().map_or(0, |time| from_ordered(*time));
             let raw = RawRecord { timestamp: raw.timestamp.max(Timestamp(at)), ..raw };
@@ -336,14 +334,14 @@ where
         let (now, rows) = (cx.outputs.time, &mut cx.outputs.state);
         let at = raw.timestamp.0;
         let record = self.next_number(rows, RECORDS, key, at);
-        rows.put(&self.row(RECORDS, key, at, record), Some(&raw.to_batch()));
+        rows.put(self.store_id, &row_key(RECORDS, key, at, record), Some(&raw.to_batch()));
         let first = self.next_number(rows, PIECES, key, at);
         for (number, piece) in (first..).zip(pieces) {
             let is_last = u8::from((number - first) as usize + 1 == pieces.len());
             let head = [&[is_last, side][..], &record.to_be_bytes()].concat();
-            let row = self.row(PIECES, key, at, number);
-            rows.put(&row, Some(&[&head, piece.as_flattened()].concat()));
-            rows.set_timer(now, &self.prefix, &row[self.prefix.len()..]);
+            let row = row_key(PIECES, key, at, number);
+            rows.put(self.store_id, &row, Some(&[&head, piece.as_flattened()].concat()));
+            rows.set_timer(now, self.store_id, &row);
         }
     }
 
@@ -360,12 +358,14 @@ where
         };
         let mut record = row.to_vec();
         let end = record.len() - number.len();
-        record[self.prefix.len()] = RECORDS;
+        record[0] = RECORDS;
         record[end..].copy_from_slice(number);
         let rows = &mut cx.outputs.state;
-        let Some(batch) = rows.get(&record).map(<[u8]>::to_vec) else { return Ok(()) };
+        let Some(batch) = rows.get(self.store_id, &record).map(<[u8]>::to_vec) else {
+            return Ok(());
+        };
         if *is_last > 0 {
-            rows.put(&record, None);
+            rows.put(self.store_id, &record, None);
         }
         let Some(raw) = cx.origin.in_batch(&batch) else { return Ok(()) };
         self.meet(*side, raw, places.as_chunks().0, next, cx, true)
@@ -396,6 +396,11 @@ where
         let record = next.record((self.key, self.value), raw.with(raw.key, self.out.get()))?;
         if is_due { next.process_due(record, cx) } else { next.process(record, cx) }
     }
+}
+
+fn row_key(side: u8, key: &[u8], at: i64, number: u32) -> Key {
+    let length = (key.len() as u32).to_be_bytes();
+    Key::concat(&[&[side], &length, key, &ordered(at), &number.to_be_bytes()])
 }
 
 /// Splits the places of rows into pieces that a record of this size can be joined with at once.
@@ -436,8 +441,8 @@ where
         if has_alone { self.window.ends(LEFT, 0).max(self.window.ends(RIGHT, 0)) } else { 0 }
     }
 
-    fn init(&mut self) {
-        self.prefix = store_prefix(&self.store);
+    fn init(&mut self, outputs: &mut Outputs) {
+        self.store_id = outputs.state.open(&store_prefix(&self.store));
     }
 
     fn process<N: Processor<K, V>>(
@@ -460,19 +465,22 @@ where
         };
         let (at, (older, newer)) = (raw.timestamp.0, self.window.reach(side));
         let rows = &mut cx.outputs.state;
-        let first = self.row(1 - side, key, at.saturating_sub(older), 0);
-        let last = self.row(1 - side, key, at.saturating_add(newer), u32::MAX);
+        let first = row_key(1 - side, key, at.saturating_sub(older), 0);
+        let last = row_key(1 - side, key, at.saturating_add(newer), u32::MAX);
         let most = self.window.matches_max;
-        let met = in_pieces(rows.between(&first, &last).take(most as usize + 1), value.len());
+        let met = in_pieces(
+            rows.between(self.store_id, &first, &last).take(most as usize + 1),
+            value.len(),
+        );
         if met.iter().map(Vec::len).sum::<usize>() > most as usize {
             return Err(next.fault(FaultCause::TooManyMatches(most)));
         }
         let ends = Timestamp(self.window.ends(side, at).saturating_add(self.delay_ms));
         if ends > cx.outputs.time {
             let number = self.next_number(rows, side, key, at);
-            let row = self.row(side, key, at, number);
-            rows.put(&row, Some(&[&[u8::from(!met.is_empty())], value].concat()));
-            rows.set_timer(ends, &self.prefix, &row[self.prefix.len()..]);
+            let row = row_key(side, key, at, number);
+            rows.put(self.store_id, &row, Some(&[&[u8::from(!met.is_empty())], value].concat()));
+            rows.set_timer(ends, self.store_id, &row);
         } else if met.is_empty() && self.is_passed_on_alone(side) {
             return self.pass_on(side, raw, (value, None), next, cx, false);
         } else if met.is_empty() {
@@ -493,11 +501,10 @@ where
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
-        let Some(place) = timer.of(&self.prefix) else { return Ok(false) };
-        let row = Key::concat(&[&self.prefix, place]);
-        let Some(kept) = cx.outputs.state.take(&row) else { return Ok(true) };
+        let Some(place) = timer.of(self.store_id) else { return Ok(false) };
+        let Some(kept) = cx.outputs.state.take(self.store_id, place) else { return Ok(true) };
         if place.first() == Some(&PIECES) {
-            return self.join_piece(&row, &kept, next, cx).map(|()| true);
+            return self.join_piece(place, &kept, next, cx).map(|()| true);
         }
         cx.outputs.savepoint();
         let (Some((side, rest)), Some((0, value))) = (place.split_first(), kept.split_first())

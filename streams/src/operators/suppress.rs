@@ -9,6 +9,7 @@ use super::{Next, Operator};
 use crate::format::Format;
 use crate::record::{RawRecord, Record};
 use crate::state::changelog::store_prefix;
+use crate::state::store::StoreId;
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
 use crate::task::outputs::Outputs;
@@ -32,7 +33,7 @@ impl<C: Chain> Stream<C> {
             time_ms: millis(time),
             late_ms: self.chain.delay_ms(),
             store: store.to_owned(),
-            prefix: Vec::new(),
+            store_id: StoreId::UNOPENED,
         };
         self.then("suppress", operator).keeping_values(store, C::Value::NAME)
     }
@@ -45,7 +46,7 @@ struct Suppress<K, V> {
     /// How far the operator's records lag behind the task's time.
     late_ms: i64,
     store: String,
-    prefix: Vec<u8>,
+    store_id: StoreId,
 }
 
 impl<K: Format, V: Format> Operator<K, V> for Suppress<K, V> {
@@ -60,8 +61,8 @@ impl<K: Format, V: Format> Operator<K, V> for Suppress<K, V> {
         self.time_ms
     }
 
-    fn init(&mut self, _: &mut Outputs) {
-        self.prefix = store_prefix(&self.store);
+    fn init(&mut self, outputs: &mut Outputs) {
+        self.store_id = outputs.state.open(&store_prefix(&self.store));
     }
 
     fn process<N: Processor<K, V>>(
@@ -72,13 +73,13 @@ impl<K: Format, V: Format> Operator<K, V> for Suppress<K, V> {
     ) -> Result<(), Fault> {
         let raw = record.raw();
         let key = raw.key.ok_or_else(|| next.fault(FaultCause::NoKey))?;
-        let row = [&self.prefix, key].concat();
-        let is_first = cx.outputs.state.get(&row).is_none();
+        let row = cx.outputs.state.row_mut(self.store_id, key);
+        let is_first = row.get().is_none();
         let last = Held { at: raw.timestamp.0, value: raw.value.map(Into::into) };
-        cx.outputs.state.put(&row, Some(&last.encode()));
+        row.set(Some(&last.encode()));
         if is_first {
             let due = raw.timestamp.0.saturating_add(self.time_ms).saturating_add(self.late_ms);
-            cx.outputs.state.set_timer(Timestamp(due), &self.prefix, key);
+            cx.outputs.state.set_timer(Timestamp(due), self.store_id, key);
         }
         Ok(())
     }
@@ -89,10 +90,10 @@ impl<K: Format, V: Format> Operator<K, V> for Suppress<K, V> {
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
-        let Some(key) = timer.of(&self.prefix) else { return Ok(false) };
-        let row = [&self.prefix, key].concat();
-        let Some(last) = cx.outputs.state.get(&row).and_then(Held::decode) else { return Ok(true) };
-        cx.outputs.state.put(&row, None);
+        let Some(key) = timer.of(self.store_id) else { return Ok(false) };
+        let row = cx.outputs.state.row_mut(self.store_id, key);
+        let Some(last) = row.get().and_then(Held::decode) else { return Ok(true) };
+        row.set(None);
         cx.outputs.savepoint();
         let raw = RawRecord { timestamp: Timestamp(last.at), ..cx.origin };
         let raw = raw.with(Some(key), last.value.as_deref());

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use vltava_protocol::ids::Timestamp;
 
-use super::windowed::{Held, window_rows};
+use super::windowed::Held;
 use super::{Next, Operator};
 use crate::format::{Format, raw};
 use crate::record::Record;
 use crate::state::changelog::store_prefix;
-use crate::state::store::StateStore;
+use crate::state::store::{Key, StateStore, StoreId};
 use crate::state::timers::{Timer, from_ordered, ordered};
 use crate::task::chain::Chain;
 use crate::task::outputs::Outputs;
@@ -103,7 +103,7 @@ impl<C: Chain> Stream<C> {
         history_ms: Option<i64>,
     ) -> Table<C::Key, V> {
         let (key, _) = self.chain.formats();
-        let rows = TableRows { store: store.to_owned(), prefix: Vec::new(), history_ms };
+        let rows = TableRows { store: store.to_owned(), store_id: StoreId::UNOPENED, history_ms };
         let name = if history_ms.is_some() { "versioned_table" } else { "table" };
         let end = self.end(name, None, Keep { value, rows: rows.clone() });
         let node = end.keeping::<C::Key, V>(store);
@@ -120,14 +120,14 @@ impl<C: Chain> Stream<C> {
 #[derive(Clone, Debug)]
 pub(super) struct TableRows {
     store: String,
-    pub(super) prefix: Vec<u8>,
+    pub(super) store_id: StoreId,
     /// How long earlier values are kept, for a versioned table.
     history_ms: Option<i64>,
 }
 
 impl TableRows {
-    pub(super) fn init(&mut self) {
-        self.prefix = store_prefix(&self.store);
+    pub(super) fn init(&mut self, outputs: &mut Outputs) {
+        self.store_id = outputs.state.open(&store_prefix(&self.store));
     }
 
     /// Writes the table's value for a key to `found`. Returns whether there is one.
@@ -140,56 +140,57 @@ impl TableRows {
     ) -> bool {
         found.clear();
         if self.history_ms.is_none() {
-            let row = rows.get(&[&self.prefix, key].concat());
+            let row = rows.get(self.store_id, key);
             found.extend_from_slice(row.unwrap_or_default());
             return row.is_some();
         }
-        let (first, _) = window_rows(&self.prefix, key);
-        let mut versions = rows.between(&first, &self.version(key, at));
+        let first = version_row(key, Timestamp(i64::MIN));
+        let mut versions = rows.between(self.store_id, &first, &version_row(key, at));
         let version = versions.next_back().and_then(|(_, value)| Held::decode(value));
         let value = version.and_then(|version| version.value);
         found.extend_from_slice(value.as_deref().unwrap_or_default());
         value.is_some()
     }
 
-    fn version(&self, key: &[u8], at: Timestamp) -> Vec<u8> {
-        let length = (key.len() as u32).to_be_bytes();
-        [&self.prefix, &length[..], key, &ordered(at.0)].concat()
-    }
-
     fn put(&self, outputs: &mut Outputs, key: &[u8], at: Timestamp, value: Option<&[u8]>) {
         let Some(history) = self.history_ms else {
-            return outputs.state.put(&[&self.prefix, key].concat(), value);
+            return outputs.state.put(self.store_id, key, value);
         };
-        let row = self.version(key, at);
+        let row = version_row(key, at);
         // Skip a version from before the history if there is a newer one that is also before it.
         let known = outputs.time.0.saturating_sub(history);
-        let later = self.version(key, Timestamp(at.0.saturating_add(1)));
-        let long_ago = self.version(key, Timestamp(known));
-        if at.0 < known && outputs.state.between(&later, &long_ago).next().is_some() {
+        let later = version_row(key, Timestamp(at.0.saturating_add(1)));
+        let long_ago = version_row(key, Timestamp(known));
+        if at.0 < known && outputs.state.between(self.store_id, &later, &long_ago).next().is_some()
+        {
             return;
         }
         let version = Held { at: at.0, value: value.map(Into::into) };
-        outputs.state.put(&row, Some(&version.encode()));
+        outputs.state.put(self.store_id, &row, Some(&version.encode()));
         let due = Timestamp(at.0.saturating_add(history));
-        outputs.state.set_timer(due, &self.prefix, &row[self.prefix.len()..]);
+        outputs.state.set_timer(due, self.store_id, &row);
     }
 
     /// Deletes the versions before one that is older than the history: no join asks for them any more.
     fn forget(&self, rows: &mut StateStore, place: &[u8]) {
         let Some((key, since)) = place.split_last_chunk() else { return };
-        let row = [&self.prefix, place].concat();
-        let first = [&self.prefix, key, &ordered(i64::MIN)].concat();
+        let first = Key::concat(&[key, &ordered(i64::MIN)]);
         let before = Timestamp(from_ordered(*since).saturating_sub(1));
-        let last = [&self.prefix, key, &ordered(before.0)].concat();
-        let older: Vec<_> = rows.between(&first, &last).map(|(row, _)| row.to_vec()).collect();
+        let last = Key::concat(&[key, &ordered(before.0)]);
+        let older: Vec<_> =
+            rows.between(self.store_id, &first, &last).map(|(row, _)| row.to_vec()).collect();
         for row in &older {
-            rows.put(row, None);
+            rows.put(self.store_id, row, None);
         }
-        if rows.get(&row).and_then(Held::decode).is_some_and(|version| version.value.is_none()) {
-            rows.put(&row, None);
+        let row = rows.row_mut(self.store_id, place);
+        if row.get().and_then(Held::decode).is_some_and(|version| version.value.is_none()) {
+            row.set(None);
         }
     }
+}
+
+fn version_row(key: &[u8], since: Timestamp) -> Key {
+    Key::concat(&[&(key.len() as u32).to_be_bytes(), key, &ordered(since.0)])
 }
 
 /// The record's key in the row of a versioned table, without its prefix.
@@ -212,8 +213,8 @@ impl<K: Format, V0: Format, V: Format> Operator<K, V0> for Keep<V> {
         input
     }
 
-    fn init(&mut self, _: &mut Outputs) {
-        self.rows.init();
+    fn init(&mut self, outputs: &mut Outputs) {
+        self.rows.init(outputs);
     }
 
     fn process<N: Processor<K, V0>>(
@@ -237,7 +238,7 @@ impl<K: Format, V0: Format, V: Format> Operator<K, V0> for Keep<V> {
         _: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
-        let Some(place) = timer.of(&self.rows.prefix) else { return Ok(false) };
+        let Some(place) = timer.of(self.rows.store_id) else { return Ok(false) };
         self.rows.forget(&mut cx.outputs.state, place);
         Ok(true)
     }

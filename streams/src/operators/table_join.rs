@@ -6,7 +6,9 @@ use crate::buffer::Buffer;
 use crate::format::Format;
 use crate::record::RawRecord;
 use crate::state::changelog::store_prefix;
+use crate::state::store::{Key, StoreId};
 use crate::task::chain::{Chain, Root};
+use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
 use crate::topology::stream::Stream;
 
@@ -45,7 +47,7 @@ impl<C: Chain> Stream<C> {
             sides: (left, other.chain.formats().1),
             write,
             store: store.to_owned(),
-            prefix: Vec::new(),
+            store_id: StoreId::UNOPENED,
             out: Buffer::default(),
         };
         let values = format!("{} {}", C::Value::NAME, D::Value::NAME);
@@ -65,7 +67,7 @@ struct Both<K, L, R, V, F> {
     sides: (L, R),
     write: F,
     store: String,
-    prefix: Vec<u8>,
+    store_id: StoreId,
     out: Buffer,
 }
 
@@ -85,8 +87,8 @@ where
         self.formats.1
     }
 
-    fn init(&mut self) {
-        self.prefix = store_prefix(&self.store);
+    fn init(&mut self, outputs: &mut Outputs) {
+        self.store_id = outputs.state.open(&store_prefix(&self.store));
     }
 
     fn process<N: Processor<K, V>>(
@@ -97,13 +99,14 @@ where
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         let key = raw.key.ok_or_else(|| next.fault(FaultCause::NoKey))?;
-        let row = |side: u8| [&self.prefix, &[side][..], key].concat();
+        let row = |side: u8| Key::concat(&[&[side], key]);
         let rows = &mut cx.outputs.state;
-        if raw.value.is_none() && rows.get(&row(side)).is_none() {
+        if raw.value.is_none() && rows.get(self.store_id, &row(side)).is_none() {
             return Ok(());
         }
-        rows.put(&row(side), raw.value);
-        let (left, right) = (rows.get(&row(LEFT)), rows.get(&row(RIGHT)));
+        rows.put(self.store_id, &row(side), raw.value);
+        let (left, right) =
+            (rows.get(self.store_id, &row(LEFT)), rows.get(self.store_id, &row(RIGHT)));
         let left = left.map(|value| self.sides.0.view(Some(value))).transpose();
         let right = right.map(|value| self.sides.1.view(Some(value))).transpose();
         self.out.clear();
@@ -113,9 +116,9 @@ where
             &mut self.out,
         );
         let (result, bytes) = (row(RESULT), self.out.get());
-        let was_there = rows.get(&result).is_some();
+        let was_there = rows.get(self.store_id, &result).is_some();
         if was_there != bytes.is_some() {
-            rows.put(&result, bytes.map(|_| &b""[..]));
+            rows.put(self.store_id, &result, bytes.map(|_| &b""[..]));
         }
         let (key_format, value) = self.formats;
         if bytes.is_none() && (!was_there || value.view(None).is_err()) {

@@ -74,14 +74,17 @@ impl<K: Format, V: Format, F> TimeAggregate<K, V, F> {
         if self.windows.closes(self.windows.at(start)) <= self.kept.now(cx.outputs) {
             return Ok(false);
         }
-        let known = self.kept.get(&cx.outputs.state, start);
+        let row = cx.outputs.state.row_mut(self.kept.store_id, self.kept.row(start));
+        let known = row.get().and_then(Held::decode);
         let is_new = known.is_none();
         let held = self.kept.fold(known.or(base).as_ref(), record, &mut self.update, next)?;
-        self.keep(start, &held, is_new, next, cx)?;
+        row.set(Some(&held.encode()));
+        self.on_stored(start, &held, is_new, next, cx)?;
         Ok(true)
     }
 
-    fn keep<N: Processor<K, V>>(
+    /// Sets the timer of a new window, and emits the update if that is wanted.
+    fn on_stored<N: Processor<K, V>>(
         &mut self,
         start: i64,
         held: &Held,
@@ -90,7 +93,6 @@ impl<K: Format, V: Format, F> TimeAggregate<K, V, F> {
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         let (window, rows) = (self.windows.at(start), &mut cx.outputs.state);
-        self.kept.put(rows, start, Some(held));
         if is_new {
             self.kept.set_timer(rows, self.windows.closes(window), CLOSE, start);
         }
@@ -129,7 +131,8 @@ impl<K: Format, V: Format, F> TimeAggregate<K, V, F> {
         // A record that is too late for all windows changes nothing.
         let is_late = self.windows.closes(self.windows.at(at)) <= self.kept.now(cx.outputs);
         if let Some(held) = next_window.filter(|_| !has_next && !is_late) {
-            self.keep(behind, &held, true, next, cx)?;
+            self.kept.put(&mut cx.outputs.state, behind, Some(&held));
+            self.on_stored(behind, &held, true, next, cx)?;
         }
         Ok(is_taken)
     }
@@ -193,7 +196,7 @@ where
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
-        let what = timer.of(&self.kept.prefix).and_then(<[u8]>::split_first);
+        let what = timer.of(self.kept.store_id).and_then(<[u8]>::split_first);
         let Some((kind, place)) = what else { return Ok(false) };
         let Some(start) = self.kept.select_timer(place) else { return Ok(true) };
         let (rows, window): (_, Window) = (&mut cx.outputs.state, self.windows.at(start));

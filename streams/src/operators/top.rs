@@ -6,7 +6,7 @@ use crate::buffer::Buffer;
 use crate::format::Format;
 use crate::record::Record;
 use crate::state::changelog::store_prefix;
-use crate::state::store::StateStore;
+use crate::state::store::{Key, StateStore, StoreId};
 use crate::state::timers::{Timer, from_ordered, ordered};
 use crate::task::chain::Chain;
 use crate::task::outputs::Outputs;
@@ -50,7 +50,7 @@ impl<C: Chain> Stream<C> {
             value,
             write,
             expiry: Expiry::new(store),
-            prefix: Vec::new(),
+            store_id: StoreId::UNOPENED,
             id: Buffer::default(),
             out: Buffer::default(),
         };
@@ -70,37 +70,37 @@ struct Top<T, V, R, F> {
     value: V,
     write: F,
     expiry: Expiry,
-    prefix: Vec<u8>,
+    store_id: StoreId,
     id: Buffer,
     out: Buffer,
 }
 
-impl<T, V, R, F> Top<T, V, R, F> {
-    /// The prefix of a key's rows.
-    fn of(&self, part: u8, key: &[u8]) -> Vec<u8> {
-        [&self.prefix, &[part][..], &(key.len() as u32).to_be_bytes(), key].concat()
-    }
+/// The prefix of a key's rows.
+fn key_prefix(part: u8, key: &[u8]) -> Key {
+    Key::concat(&[&[part], &(key.len() as u32).to_be_bytes(), key])
+}
 
+impl<T, V, R, F> Top<T, V, R, F> {
     /// Removes some rows of an expired key. A timer continues with the others before the next record.
     fn remove_some(&self, outputs: &mut Outputs, key: &[u8]) {
-        let mut gone: Vec<Vec<u8>> = Vec::new();
-        for prefix in [self.of(0, key), self.of(1, key)] {
-            let rows = outputs.state.at(&prefix).take(REMOVED_MAX - gone.len());
-            gone.extend(rows.map(|(rest, _)| [&prefix, rest].concat()));
+        let mut gone: Vec<Key> = Vec::new();
+        for prefix in [key_prefix(0, key), key_prefix(1, key)] {
+            let rows = outputs.state.at(self.store_id, &prefix).take(REMOVED_MAX - gone.len());
+            gone.extend(rows.map(|(rest, _)| Key::concat(&[&prefix, rest])));
         }
         for row in &gone {
-            outputs.state.put(row, None);
+            outputs.state.put(self.store_id, row, None);
         }
         if gone.len() == REMOVED_MAX {
-            outputs.state.set_timer(outputs.time, &self.prefix, key);
+            outputs.state.set_timer(outputs.time, self.store_id, key);
         }
     }
 
     /// The rows of a key's greatest items.
     fn greatest(&self, rows: &StateStore, key: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
-        let key = self.of(1, key);
-        let (first, last) = (key.clone(), [&key[..], &ordered(i64::MAX)].concat());
-        let ranked = rows.between(&first, &last).rev().take(self.count);
+        let key = key_prefix(1, key);
+        let (first, last) = (key.clone(), Key::concat(&[&key, &ordered(i64::MAX)]));
+        let ranked = rows.between(self.store_id, &first, &last).rev().take(self.count);
         ranked.map(|(row, value)| (row[key.len()..].to_vec(), value.to_vec())).collect()
     }
 }
@@ -117,9 +117,9 @@ where
         (key, self.value)
     }
 
-    fn init(&mut self, _: &mut Outputs) {
-        self.prefix = store_prefix(&self.expiry.store.name);
-        self.expiry.init();
+    fn init(&mut self, outputs: &mut Outputs) {
+        self.store_id = outputs.state.open(&store_prefix(&self.expiry.store.name));
+        self.expiry.init(outputs);
     }
 
     fn process<N: Processor<K, V>>(
@@ -137,14 +137,14 @@ where
         let before = self.greatest(&cx.outputs.state, key);
         self.expiry.touch(cx.outputs, key, raw.timestamp);
         let rows = &mut cx.outputs.state;
-        let (thing, ranked) = ([&self.of(0, key), id].concat(), self.of(1, key));
-        if let Some(old) = rows.get(&thing).map(<[u8]>::to_vec) {
-            rows.put(&[&ranked[..], &old, id].concat(), None);
+        let (thing, ranked) = (Key::concat(&[&key_prefix(0, key), id]), key_prefix(1, key));
+        if let Some(old) = rows.get(self.store_id, &thing).map(<[u8]>::to_vec) {
+            rows.put(self.store_id, &Key::concat(&[&ranked, &old, id]), None);
         }
         let rank = ordered(rank);
-        rows.put(&thing, raw.value.map(|_| &rank[..]));
+        rows.put(self.store_id, &thing, raw.value.map(|_| &rank[..]));
         if raw.value.is_some() {
-            rows.put(&[&ranked[..], &rank, id].concat(), raw.value);
+            rows.put(self.store_id, &Key::concat(&[&ranked, &rank, id]), raw.value);
         }
         let after = self.greatest(rows, key);
         if after == before {
@@ -173,7 +173,7 @@ where
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
         let expiring = self.expiry.key_of(timer);
-        let Some(key) = expiring.or_else(|| timer.of(&self.prefix)) else { return Ok(false) };
+        let Some(key) = expiring.or_else(|| timer.of(self.store_id)) else { return Ok(false) };
         if expiring.is_none() || self.expiry.on_timer(cx.outputs, key) {
             self.remove_some(cx.outputs, key);
         }

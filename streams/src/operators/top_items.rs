@@ -78,7 +78,7 @@ struct TopItem<'a> {
 }
 
 fn counters<'p>(state: &'p mut WindowState<'_>) -> SpaceSaving<'p> {
-    SpaceSaving::new(state.rows, state.key, COUNTERS)
+    SpaceSaving::new(state.rows, state.store_id, state.key, COUNTERS)
 }
 
 /// Encodes two numbers and an item. Without an item, the numbers are totals.

@@ -8,7 +8,7 @@ use crate::buffer::Buffer;
 use crate::format::Format;
 use crate::record::{RawRecord, Record};
 use crate::state::changelog::store_prefix;
-use crate::state::store::{StateStore, Value};
+use crate::state::store::{Key, StateStore, StoreId};
 use crate::state::timers::{from_ordered, ordered};
 use crate::task::chain::Chain;
 use crate::task::outcome::EffectKind;
@@ -75,7 +75,7 @@ impl<C: Chain, W> Windowed<C, W> {
             late_topic: self.late.clone(),
             late: None,
             emits_updates: self.emits_updates,
-            prefix: Vec::new(),
+            store_id: StoreId::UNOPENED,
             row: Vec::new(),
             headers: Vec::new(),
             after: Buffer::default(),
@@ -112,7 +112,7 @@ pub(super) struct WindowStore<K, V> {
     pub(super) late_topic: Option<String>,
     late: Option<OutputId>,
     pub(super) emits_updates: bool,
-    pub(super) prefix: Vec<u8>,
+    pub(super) store_id: StoreId,
     /// The key of the row that was last accessed.
     row: Vec<u8>,
     headers: Vec<u8>,
@@ -136,6 +136,9 @@ pub(crate) fn windows_between(
     (row(from), row(to))
 }
 
+/// The value of a window. Most aggregates need no allocation.
+type Value = SmallVec<[u8; 64]>;
+
 /// The content of a window.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Held {
@@ -155,7 +158,7 @@ impl Held {
         })
     }
 
-    pub(super) fn encode(&self) -> SmallVec<[u8; 64]> {
+    pub(super) fn encode(&self) -> SmallVec<[u8; 128]> {
         let mut row = SmallVec::from_slice(&self.at.to_be_bytes());
         row.push(u8::from(self.value.is_some()));
         row.extend_from_slice(self.value.as_deref().unwrap_or_default());
@@ -169,7 +172,7 @@ impl<K: Format, V: Format> WindowStore<K, V> {
     }
 
     pub(super) fn init(&mut self, outputs: &mut Outputs) {
-        self.prefix = store_prefix(&self.name);
+        self.store_id = outputs.state.open(&store_prefix(&self.name));
         self.late = self.late_topic.as_deref().map(|topic| outputs.open(topic));
     }
 
@@ -186,10 +189,9 @@ impl<K: Format, V: Format> WindowStore<K, V> {
         kind: u8,
         start: i64,
     ) {
-        let prefix = self.prefix.len();
-        let place = [&[kind], &self.row(start)[prefix..]].concat();
+        let place = Key::concat(&[&[kind], self.row(start)]);
         let due = Timestamp(due.0.saturating_add(self.delay_ms));
-        rows.set_timer(due, &self.prefix, &place);
+        rows.set_timer(due, self.store_id, &place);
     }
 
     /// Selects the windows of a record's key.
@@ -200,7 +202,6 @@ impl<K: Format, V: Format> WindowStore<K, V> {
     ) -> Result<(), Fault> {
         let key = key.ok_or_else(|| next.fault(FaultCause::NoKey))?;
         self.row.clear();
-        self.row.extend_from_slice(&self.prefix);
         self.row.extend((key.len() as u32).to_be_bytes());
         self.row.extend_from_slice(key);
         self.row.extend(ordered(0));
@@ -210,7 +211,6 @@ impl<K: Format, V: Format> WindowStore<K, V> {
     /// Selects the window of a timer, and returns its start.
     pub(super) fn select_timer(&mut self, place: &[u8]) -> Option<i64> {
         self.row.clear();
-        self.row.extend_from_slice(&self.prefix);
         self.row.extend_from_slice(place);
         place.last_chunk().map(|start| from_ordered(*start))
     }
@@ -223,11 +223,11 @@ impl<K: Format, V: Format> WindowStore<K, V> {
     }
 
     pub(super) fn get(&mut self, rows: &StateStore, start: i64) -> Option<Held> {
-        Held::decode(rows.get(self.row(start))?)
+        Held::decode(rows.get(self.store_id, self.row(start))?)
     }
 
     pub(super) fn put(&mut self, rows: &mut StateStore, start: i64, held: Option<&Held>) {
-        rows.put(self.row(start), held.map(Held::encode).as_deref());
+        rows.put(self.store_id, self.row(start), held.map(Held::encode).as_deref());
     }
 
     /// The selected key's windows that start between two times, both inclusive.
@@ -237,8 +237,8 @@ impl<K: Format, V: Format> WindowStore<K, V> {
         first: i64,
         last: i64,
     ) -> impl DoubleEndedIterator<Item = (i64, Held)> + use<'r, K, V> {
-        let (first, last) = (self.row(first).to_vec(), self.row(last).to_vec());
-        rows.between(&first, &last).filter_map(|(row, value)| {
+        let (first, last) = (Key::from_slice(self.row(first)), Key::from_slice(self.row(last)));
+        rows.between(self.store_id, &first, &last).filter_map(|(row, value)| {
             Some((from_ordered(*row.last_chunk()?), Held::decode(value)?))
         })
     }
@@ -343,7 +343,7 @@ impl<K: Format, V: Format> WindowStore<K, V> {
             source: cx.origin.source,
             offset: cx.origin.offset,
             timestamp: held.at.into(),
-            key: Some(&self.row[self.prefix.len() + size_of::<u32>()..start]),
+            key: Some(&self.row[size_of::<u32>()..start]),
             value: value_bytes,
             headers: window.write_result(is_partial, &mut self.headers),
         };

@@ -11,7 +11,7 @@ use crate::record::{RawRecord, Record};
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
 use crate::task::inbox::event::{ASKED, KeyValue, TIMER, UNSENT};
-use crate::task::inbox::{Usage, WorkerStep};
+use crate::task::inbox::{ANSWER, Usage, WorkerStep};
 use crate::task::outputs::{Outputs, RECORD_BYTES_MAX};
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
 use crate::topology::plan::PlanNode;
@@ -283,7 +283,7 @@ where
     }
 
     fn init(&mut self, outputs: &mut Outputs) {
-        self.inbox = outputs.inboxes.open(&self.step);
+        self.inbox = outputs.inboxes.open(&self.step, &mut outputs.state);
     }
 
     fn process<N: Processor<K, V>>(
@@ -302,7 +302,7 @@ where
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
-        if timer.of(&cx.outputs.inboxes.all[self.inbox].answer_name).is_none() {
+        if timer.of(cx.outputs.inboxes.all[self.inbox].queue) != Some(ANSWER) {
             return Ok(add_timer(self.inbox, timer, cx));
         }
         let (origin, outputs) = (cx.origin, std::mem::take(&mut cx.outputs.inboxes.outputs));
@@ -336,7 +336,7 @@ fn add_record(
 /// Adds a timer that is due to an inbox. Returns false if it belongs to another operator.
 fn add_timer(at: usize, timer: Timer<'_>, cx: &mut TaskContext<'_>) -> bool {
     let Outputs { inboxes, state, time, .. } = &mut *cx.outputs;
-    let Some(key) = timer.of(&inboxes.all[at].state_prefix) else { return false };
+    let Some(key) = timer.of(inboxes.all[at].states) else { return false };
     let timestamp = Timestamp(timer.due.0.saturating_sub(inboxes.all[at].step.delay_ms));
     let record = RawRecord { timestamp, ..cx.origin.with(Some(key), None) };
     inboxes.add(at, (state, *time), &record, (TIMER, (None, None)));

@@ -17,7 +17,7 @@
 use std::collections::BTreeMap;
 
 use super::automaton::{NameId, TransitionId};
-use crate::state::store::StateStore;
+use crate::state::store::{Key, StateStore, StoreId};
 
 /// No node: the predecessor of the first record.
 pub(crate) const NO_NODE: u64 = u64::MAX;
@@ -44,13 +44,19 @@ pub(crate) fn record_of(node: u64) -> u64 {
     node >> INDEX_BITS
 }
 
-/// The prefix of a key's rows.
-pub(crate) fn key_prefix(prefix: &[u8], key: &[u8]) -> Vec<u8> {
-    [prefix, &(key.len() as u32).to_be_bytes(), key].concat()
+/// The store of a key's rows, and their prefix within it.
+#[derive(Debug)]
+pub(crate) struct KeyPrefix {
+    store: StoreId,
+    pub(super) bytes: Key,
 }
 
-fn row(key_prefix: &[u8], kind: u8, id: u64) -> Vec<u8> {
-    [key_prefix, &[kind], &id.to_be_bytes()].concat()
+pub(crate) fn key_prefix(store: StoreId, key: &[u8]) -> KeyPrefix {
+    KeyPrefix { store, bytes: Key::concat(&[&(key.len() as u32).to_be_bytes(), key]) }
+}
+
+fn row(key_prefix: &KeyPrefix, kind: u8, id: u64) -> Key {
+    Key::concat(&[&key_prefix.bytes, &[kind], &id.to_be_bytes()])
 }
 
 /// A record that was taken.
@@ -88,7 +94,7 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Chain<'a> {
     pub(crate) rows: &'a StateStore,
-    pub(crate) key_prefix: &'a [u8],
+    pub(crate) key_prefix: &'a KeyPrefix,
     /// The last node, and its content if it is not a row yet.
     pub(crate) last: u64,
     pub(crate) newest: Option<Node<'a>>,
@@ -98,7 +104,8 @@ impl<'a> Chain<'a> {
     /// The nodes with their ids, newest first.
     pub(crate) fn newest_first(self) -> impl Iterator<Item = (u64, Node<'a>)> + use<'a> {
         let node = move |id| {
-            let row = (id != NO_NODE).then(|| self.rows.get(&row(self.key_prefix, NODE, id)));
+            let row = (id != NO_NODE)
+                .then(|| self.rows.get(self.key_prefix.store, &row(self.key_prefix, NODE, id)));
             Some((id, Node::decode(row.flatten()?)?))
         };
         let first = self.newest.map(|newest| (self.last, newest)).or_else(|| node(self.last));
@@ -137,10 +144,12 @@ impl Head {
     /// The state of a key. If it belongs to another pattern, returns the time of its timer as an error.
     pub(crate) fn read(
         rows: &StateStore,
-        key_prefix: &[u8],
+        key_prefix: &KeyPrefix,
         fingerprint: u64,
     ) -> Result<Self, Option<i64>> {
-        let Some(mut row) = rows.get(key_prefix) else { return Ok(Self::EMPTY) };
+        let Some(mut row) = rows.get(key_prefix.store, &key_prefix.bytes) else {
+            return Ok(Self::EMPTY);
+        };
         let known = take(&mut row).map(u64::from_be_bytes);
         let next = take(&mut row).map(u64::from_be_bytes);
         let timer = take(&mut row).map(i64::from_be_bytes).filter(|timer| *timer != i64::MAX);
@@ -155,9 +164,9 @@ impl Head {
         Ok(Self { next, timer, partials, releases })
     }
 
-    pub(crate) fn write(&self, rows: &mut StateStore, key_prefix: &[u8], fingerprint: u64) {
+    pub(crate) fn write(&self, rows: &mut StateStore, key_prefix: &KeyPrefix, fingerprint: u64) {
         if self.partials.is_empty() && self.releases.is_empty() {
-            rows.put(key_prefix, None);
+            rows.put(key_prefix.store, &key_prefix.bytes, None);
             return;
         }
         let timer = self.timer.unwrap_or(i64::MAX);
@@ -170,7 +179,7 @@ impl Head {
             row.extend(more.to_be_bytes());
         }
         self.partials.iter().for_each(|partial| partial.encode(&mut row));
-        rows.put(key_prefix, Some(&row));
+        rows.put(key_prefix.store, &key_prefix.bytes, Some(&row));
     }
 }
 
@@ -215,16 +224,16 @@ impl Uses {
     pub(crate) fn put(
         &mut self,
         rows: &mut StateStore,
-        key_prefix: &[u8],
+        key_prefix: &KeyPrefix,
         id: u64,
         node: &Node<'_>,
     ) {
-        rows.put(&row(key_prefix, NODE, id), Some(&node.encode()));
+        rows.put(key_prefix.store, &row(key_prefix, NODE, id), Some(&node.encode()));
         self.add(node.before, 1);
     }
 
     /// Applies the changes, and removes unused nodes up to a limit. Returns the releases that are left.
-    pub(crate) fn remove_unused(mut self, rows: &mut StateStore, key_prefix: &[u8]) -> Self {
+    pub(crate) fn remove_unused(mut self, rows: &mut StateStore, key_prefix: &KeyPrefix) -> Self {
         let (mut left, mut removed) = (Self::default(), 0);
         // A node is newer than its predecessor, so each is visited once.
         while let Some((id, more)) = self.0.pop_last() {
@@ -236,19 +245,23 @@ impl Uses {
                 continue;
             }
             let (node, uses) = (row(key_prefix, NODE, id), row(key_prefix, USES, id));
-            let shared = rows.get(&uses).and_then(|row| row.first_chunk().copied());
+            let shared =
+                rows.get(key_prefix.store, &uses).and_then(|row| row.first_chunk().copied());
             let before = shared.map_or(1, i64::from_be_bytes);
             let now = before + more;
             if now == 0 {
-                let last = rows.get(&node).and_then(Node::decode).map_or(NO_NODE, |it| it.before);
+                let last = rows
+                    .get(key_prefix.store, &node)
+                    .and_then(Node::decode)
+                    .map_or(NO_NODE, |it| it.before);
                 self.add(last, -1);
-                rows.put(&node, None);
+                rows.put(key_prefix.store, &node, None);
                 removed += 1;
             }
             if now > 1 {
-                rows.put(&uses, Some(&now.to_be_bytes()));
+                rows.put(key_prefix.store, &uses, Some(&now.to_be_bytes()));
             } else if shared.is_some() {
-                rows.put(&uses, None);
+                rows.put(key_prefix.store, &uses, None);
             }
         }
         left
@@ -256,10 +269,13 @@ impl Uses {
 }
 
 /// Removes all state of a key. The number of its partial matches is unknown.
-pub(crate) fn clear(rows: &mut StateStore, key_prefix: &[u8]) {
+pub(crate) fn clear(rows: &mut StateStore, key_prefix: &KeyPrefix) {
     let last = row(key_prefix, USES, u64::MAX);
-    let all: Vec<Vec<u8>> = rows.between(key_prefix, &last).map(|(row, _)| row.to_vec()).collect();
+    let all: Vec<Vec<u8>> = rows
+        .between(key_prefix.store, &key_prefix.bytes, &last)
+        .map(|(row, _)| row.to_vec())
+        .collect();
     for row in &all {
-        rows.put(row, None);
+        rows.put(key_prefix.store, row, None);
     }
 }

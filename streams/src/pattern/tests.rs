@@ -312,17 +312,19 @@ impl Case {
         }
         driver.advance(Duration::from_secs(10));
         let pattern = self.pattern().compile().unwrap();
-        let (rows, key_prefix) = (driver.rows(), partial::key_prefix(&store_prefix("found"), b"k"));
+        let store = driver.rows().open(&store_prefix("found"));
+        let (rows, key_prefix) = (driver.rows(), partial::key_prefix(store, b"k"));
         let head = Head::read(rows, &key_prefix, pattern.fingerprint).unwrap();
         let chains = head.partials.iter().flat_map(|partial| {
             let chain = Chain { rows, key_prefix: &key_prefix, last: partial.last, newest: None };
             chain.newest_first().map(|(node, _)| node)
         });
-        let (used, node) = (chains.collect::<BTreeSet<u64>>(), [&key_prefix[..], &[0]].concat());
-        let nodes = rows.behind(&key_prefix).filter(|(key, _)| key.starts_with(&node)).count();
+        let (used, node) =
+            (chains.collect::<BTreeSet<u64>>(), [&key_prefix.bytes[..], &[0]].concat());
+        let nodes = rows.at(store, &node).count();
         assert_eq!(nodes, used.len(), "nothing is kept that is not used");
         if self.within.is_some() {
-            assert_eq!(rows.behind(&[1]).count(), 0, "all is over");
+            assert_eq!(rows.scan_behind(&[1]).count(), 0, "all is over");
         }
         let found = driver.read("out");
         found.iter().map(|record| record.value_text().unwrap().to_owned()).collect()
@@ -437,7 +439,7 @@ fn long_match_is_removed_in_small_steps() {
         driver.send("in", TestRecord::new(&key, value));
     }
     assert_eq!((driver.stopped("in", 0).cloned(), driver.read("out").len()), (None, 1));
-    assert_eq!(driver.rows().behind(&[1]).count(), 0);
+    assert_eq!(driver.rows().scan_behind(&[1]).count(), 0);
 }
 
 #[test]
@@ -469,5 +471,5 @@ fn changed_pattern_drops_its_partial_matches() {
     assert_eq!(driver.meters()[1].rejects, 1);
     assert_eq!(send(&mut driver, "ka kc"), 1);
     driver.advance(Duration::from_secs(1));
-    assert_eq!(driver.rows().behind(&[1]).count(), 0, "time removes what no record comes for");
+    assert_eq!(driver.rows().scan_behind(&[1]).count(), 0, "time removes what no record comes for");
 }

@@ -41,6 +41,7 @@ use crate::runtime::{Job, Pause, Spawner, TaskBudget, Turn};
 use crate::state::changelog;
 use crate::state::compactor::ChangelogCompactor;
 use crate::state::output::{self, Output, OutputBatch};
+use crate::state::store::StoreId;
 use crate::task::StreamTask;
 
 mod calls;
@@ -331,8 +332,8 @@ impl StatefulExecutor {
         }
         self.reconcile_stores(has_read);
         let rows = self.task.state();
-        self.is_clearing =
-            rows.get(changelog::CLEARING).or_else(|| rows.get(changelog::RETURNING)).is_some();
+        let has = |key| rows.get(StoreId::TASK, key).is_some();
+        self.is_clearing = has(changelog::CLEARING) || has(changelog::RETURNING);
         self.restore_partitioner();
         self.restore_inboxes();
         let time = self.restore_time();
@@ -384,7 +385,8 @@ impl StatefulExecutor {
             self.progress.on_unwritten(self.now);
         }
         for output in delivered {
-            self.task.state().put(&output.delivered(), Some(&output.end().to_be_bytes()));
+            let end = output.end().to_be_bytes();
+            self.task.state().put(StoreId::TASK, &output.delivered(), Some(&end));
             // An earlier run has written a replayed output, and has usually delivered it, too.
             if !output.is_replayed {
                 self.pipeline.observe(output.first_timestamp, self.since.elapsed(), output.records);
@@ -493,7 +495,7 @@ impl StatefulExecutor {
         self.write_watermarks();
         let positions = self.positions();
         let mut batches = Vec::new();
-        self.task.take_outputs(&mut batches);
+        self.task.outputs_mut().close(&mut batches);
         let fired_before = self.task.fired_before();
         self.written_time = self.task.time();
         self.task.save_time();
@@ -505,19 +507,16 @@ impl StatefulExecutor {
             changelog::set_position(rows, &status.tp, status.access().topic_id(), *position);
         }
         rows.put_size();
-        rows.begin_record();
         let output_bytes: usize = outputs.iter().map(|output| output.bytes.len()).sum();
         let new_bytes = rows.changed_bytes() + output_bytes;
-        let mut keys = rows.take_changed();
+        let mut changes = rows.take_changes();
         let log_end = self.log.view().high_watermark;
-        self.compactor.rewrite(rows, &mut keys, new_bytes, step, log_end);
-        let end = rows.entry() + (keys.len() + outputs.len()) as i64;
+        self.compactor.rewrite(rows, &mut changes, new_bytes, step, log_end);
+        let end = rows.entry() + (changes.rows().count() + outputs.len()) as i64;
         rows.set_entry(end);
         let end =
             Position { offset: end, leader_epoch: self.leadership.epoch().unwrap_or_default() };
-        let keys = keys.iter().map(AsRef::as_ref);
-        let entry =
-            changelog::encode(self.task.state(), keys, &outputs, self.pipeline.access().now());
+        let entry = changelog::encode(changes.rows(), &outputs, self.pipeline.access().now());
         self.check_rows()?;
         let (unanswered, events) = (self.task.first_unanswered(), self.task.inboxes().events());
         let reached = Reached { positions, fired_before, events, unanswered };

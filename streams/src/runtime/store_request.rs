@@ -1,5 +1,6 @@
 //! Requests to a task about its stores, and its replies.
 
+use std::ops::Bound;
 use std::sync::mpsc::SyncSender;
 
 use serde::de::DeserializeOwned;
@@ -7,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use vltava_protocol::format::{Newer, from_json};
 use vltava_protocol::ids::{Offset, Timestamp, TopicPartition};
 
-use crate::state::store::StateStore;
+use crate::state::store::{FullKey, StateStore};
 use crate::task::outcome::{InputRecord, Outcome};
 
 /// A request about the stores of a task.
@@ -30,7 +31,7 @@ pub(crate) enum StoreRequest {
     Why { input: usize, record: InputRecord },
 }
 
-/// The rows between two keys, both inclusive.
+/// The rows between two full keys, both inclusive.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct RowRange {
     pub(crate) first: Vec<u8>,
@@ -47,8 +48,8 @@ impl RowRange {
         all: &StateStore,
         positions: impl Iterator<Item = (&'t TopicPartition, Offset)>,
     ) -> StoreReply {
-        let owned = |(row, value): (&[u8], &[u8])| (row.to_vec(), value.to_vec());
-        let rows = || all.between(&self.first, &self.last);
+        let owned = |(row, value): (FullKey, &[u8])| (row.to_vec(), value.to_vec());
+        let rows = || all.scan(Bound::Included(&self.first), Bound::Included(&self.last));
         let rows = if self.first > self.last {
             // The caller may have swapped the bounds.
             Vec::new()
@@ -128,7 +129,7 @@ mod tests {
     fn a_range_is_limited_at_either_end_and_may_be_empty() {
         let mut rows = StateStore::default();
         for key in [b"a", b"b", b"c", b"d"] {
-            rows.put(key, Some(b""));
+            rows.put_by_full_key(key, Some(b""));
         }
         let found = |first: &[u8], last: &[u8], limit, from_end| {
             let range = RowRange { first: first.to_vec(), last: last.to_vec(), limit, from_end };

@@ -97,22 +97,22 @@ impl TableRepair {
             TableKind::Latest | TableKind::Versioned => store_prefix(store),
             TableKind::Broadcast(_) => global_prefix(store),
         };
+        let store = task.state().open(&prefix);
         let rows = match &self.checked {
-            Some(checked) => task.state().behind(checked),
-            None => task.state().starting_at(&prefix),
+            Some(checked) => task.state().behind(store, checked),
+            None => task.state().starting_at(store, b""),
         };
-        let rows = rows.map(|(row, _)| row).take_while(|row| row.starts_with(&prefix));
-        let rows: Vec<_> = rows.take(ROWS_MAX).map(<[u8]>::to_vec).collect();
+        let rows: Vec<_> = rows.take(ROWS_MAX).map(|(row, _)| row.to_vec()).collect();
         for row in &rows {
-            let key = &row[prefix.len()..];
-            let key = if *kind == TableKind::Versioned { key_of_version(key) } else { key };
+            let key = if *kind == TableKind::Versioned { key_of_version(row) } else { row };
             if self.keys.contains(&self.hasher.hash_one(key)) {
                 continue;
             }
             if let TableKind::Broadcast(topic) = kind {
                 task.broadcast_tombstone(source, topic, key);
             }
-            task.state().put(row, None);
+            task.state().put(store, row, None);
+            task.state().begin_record();
         }
         self.checked = rows.into_iter().next_back();
         if self.checked.is_none() {

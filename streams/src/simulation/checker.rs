@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::Bound;
 
 use bytes::Bytes;
 use vltava_protocol::ids::{LeaderEpoch, Offset, ProducerId, Timestamp, TopicPartition};
@@ -20,8 +21,7 @@ use super::replica::Partition;
 use crate::log_access::Position;
 use crate::state::changelog;
 use crate::state::output::{self, EPOCH_SEQUENCES, Output};
-use crate::state::store::StateStore;
-use crate::state::timers::TIMER;
+use crate::state::store::{FullKey, StateStore, StoreId, TIMER};
 
 /// The bytes of a batch before this position, offset and epoch, are set by the leader.
 const PLACED_BYTES: usize = 16;
@@ -111,8 +111,12 @@ fn hash_of(key: &[u8], value: &[u8]) -> u64 {
     hasher.finish()
 }
 
+fn value_of<'r>(rows: &'r StateStore, full_key: &[u8]) -> Option<&'r [u8]> {
+    rows.scan(Bound::Included(full_key), Bound::Included(full_key)).next().map(|(_, value)| value)
+}
+
 fn hash_all(rows: &StateStore) -> u64 {
-    let hashes = rows.behind(b"").map(|(key, value)| hash_of(key, value));
+    let hashes = rows.scan_behind(b"").map(|(key, value)| hash_of(&key, value));
     hashes.fold(0, u64::wrapping_add)
 }
 
@@ -268,8 +272,9 @@ impl Checker {
         if let Some(output) = undelivered {
             let what = format!("{tp}: its start passes what {output} has not got");
             self.fail(what);
-        } else if !rows.behind(b"").eq(task.rows.behind(b"")) {
-            let lost = task.rows.behind(b"").find(|(key, value)| rows.get(key) != Some(value));
+        } else if !rows.scan_behind(b"").eq(task.rows.scan_behind(b"")) {
+            let lost =
+                task.rows.scan_behind(b"").find(|(key, value)| value_of(&rows, key) != Some(value));
             let what = format!("{tp}: from {before} on it does not say all: {lost:?}");
             self.fail(what);
         }
@@ -294,9 +299,9 @@ impl Checker {
             Err(_) => task.folds.values().next_back(),
         };
         let end = at.ok().or(task.folds.keys().next_back().copied());
-        let bytes = rows.behind(b"").map(|(key, value)| key.len() + value.len()).sum();
-        let timer = rows.starting_at(&[TIMER]).next().map(|(key, _)| key);
-        let derived = (end, bytes, timer.filter(|key| key[0] == TIMER));
+        let bytes = rows.scan_behind(b"").map(|(key, value)| key.len() + value.len()).sum();
+        let timer = rows.scan_behind(&[TIMER]).next().map(|(key, _)| key);
+        let derived = (end, bytes, timer.as_deref().filter(|key| key[0] == TIMER));
         let known = (Some(rows.entry()), rows.bytes(), rows.first_timer());
         let is_folded = fold == Some(&hash_all(rows));
         if rows.failure().is_some() {
@@ -306,8 +311,8 @@ impl Checker {
                 "{log}: offset, size and first timer are {known:?}, not {derived:?}"
             ));
         } else if !is_folded {
-            let keys = rows.behind(b"").chain(task.rows.behind(b"")).map(|(key, _)| key);
-            let differs = |key: &&[u8]| rows.get(key) != task.rows.get(key);
+            let keys = rows.scan_behind(b"").chain(task.rows.scan_behind(b"")).map(|(key, _)| key);
+            let differs = |key: &FullKey| value_of(rows, key) != value_of(&task.rows, key);
             let keys = keys.filter(|key| !key.starts_with(DELIVERED)).filter(differs);
             let keys: BTreeSet<_> = keys.map(|key| key.escape_ascii().to_string()).collect();
             self.fail(format!(
@@ -326,7 +331,9 @@ impl Checker {
             let stores =
                 [(changelog::store_prefix("in"), &own), (changelog::global_prefix("all"), &all)];
             for (prefix, expected) in stores {
-                let rows = task.rows.at(&prefix).map(|(key, value)| (key.to_vec(), value.to_vec()));
+                let rows = task.rows.scan(Bound::Included(&prefix), Bound::Unbounded).map_while(
+                    |(key, value)| Some((key.strip_prefix(&prefix[..])?.to_vec(), value.to_vec())),
+                );
                 let rows: BTreeMap<_, _> = rows.collect();
                 if rows != *expected {
                     let (tp, rows, expected) =
@@ -349,7 +356,8 @@ impl Checker {
             let Partition { tp, replicas, .. } = &partitions[task.log];
             let start = replicas.iter().map(|replica| replica.start).max().unwrap_or_default();
             let undelivered = task.outputs.values().filter_map(|(all, _)| {
-                let delivered = changelog::number(&task.rows, &all.first()?.1.delivered());
+                let delivered =
+                    changelog::number(&task.rows, StoreId::TASK, &all.first()?.1.delivered());
                 all.get(all.partition_point(|(_, output)| output.end() <= delivered))
             });
             let held = undelivered.map(|(end, _)| *end).min();
@@ -394,14 +402,17 @@ impl Task {
         let mut sum = *self.folds.values().next_back().expect("there is the first");
         let header = BatchHeader::parse(batch).expect("a builder has built it");
         let mut outputs = Vec::new();
-        for record in Records::new(&batch[BATCH_HEADER_BYTES..], header.record_count) {
-            let key = record.expect("a builder has built it").key.expect("rows have keys");
-            sum = sum.wrapping_sub(self.rows.get(key).map_or(0, |value| hash_of(key, value)));
+        let rows = Records::new(&batch[BATCH_HEADER_BYTES..], header.record_count);
+        let keys = rows.map(|it| it.expect("a builder has built it").key.expect("rows have keys"));
+        let keys: BTreeSet<_> = keys.collect();
+        for key in &keys {
+            sum =
+                sum.wrapping_sub(value_of(&self.rows, key).map_or(0, |value| hash_of(key, value)));
         }
         changelog::replay(batch, &mut self.rows, &mut outputs).ok_or("it cannot be read")?;
-        for record in Records::new(&batch[BATCH_HEADER_BYTES..], header.record_count) {
-            let key = record.expect("a builder has built it").key.expect("rows have keys");
-            sum = sum.wrapping_add(self.rows.get(key).map_or(0, |value| hash_of(key, value)));
+        for key in &keys {
+            sum =
+                sum.wrapping_add(value_of(&self.rows, key).map_or(0, |value| hash_of(key, value)));
         }
         self.folds.insert(end, sum);
         let after = positions(&self.rows);

@@ -19,6 +19,8 @@
 //! output   key: 2 | partition i32 | first i64 | topic    value: the batch
 //! ```
 //!
+//! The rows of an entry are not sorted, and a row may follow its own tombstone. Readers apply them in order.
+//!
 //! Values have no version. A release that changes one, or adds a kind of row, first writes a row with a new
 //! key to the changelog. Older builds stop the task at any key that they do not know, instead of misreading
 //! the rest. Such a release also raises the version of [checkpoints](super::checkpoint).
@@ -38,13 +40,11 @@ use crate::bugs::{Bug, planted};
 use crate::log_access::Position;
 use crate::state::checkpoint::Change;
 use crate::state::output::Output;
-use crate::state::store::StateStore;
-use crate::state::timers::{PARKED, TIMER};
+use crate::state::store::{GLOBAL, STORE, StateStore, StoreId, TIMER};
+use crate::state::timers::PARKED;
 
 const OWN: u8 = 0;
-const STORE: u8 = 1;
 const OUTPUT: u8 = 2;
-const GLOBAL: u8 = 4;
 /// The second bytes of the keys of the task's own rows.
 const OWN_TAGS: &[u8] = b"deghknprstvwx";
 /// The size of rows and outputs at which an entry is written, even if the step could continue.
@@ -89,9 +89,13 @@ impl MetadataRow {
 pub(crate) const TIME: &[u8] = &[OWN, b't'];
 
 /// The number in a row, or 0 if there is no row.
-pub(crate) fn number(rows: &StateStore, key: &[u8]) -> i64 {
-    let row = rows.get(key).and_then(|row| row.first_chunk().copied());
-    row.map_or(0, i64::from_be_bytes)
+pub(crate) fn number(rows: &StateStore, store: StoreId, key: &[u8]) -> i64 {
+    rows.get(store, key).map_or(0, number_in)
+}
+
+/// The number at the start of a value, or 0 if the value is too short.
+pub(crate) fn number_in(value: &[u8]) -> i64 {
+    value.first_chunk().copied().map_or(0, i64::from_be_bytes)
 }
 
 /// The position of a task in a partition, if it has read a topic with this id.
@@ -100,7 +104,7 @@ pub(crate) fn number(rows: &StateStore, key: &[u8]) -> i64 {
 /// offset i64 | topic id 16 bytes | leader epoch i32
 /// ```
 pub(crate) fn position(rows: &StateStore, tp: &TopicPartition, topic: TopicId) -> Option<Position> {
-    let row = rows.get(&MetadataRow::Position.key(tp))?;
+    let row = rows.get(StoreId::TASK, &MetadataRow::Position.key(tp))?;
     let (offset, rest) = row.split_first_chunk()?;
     let epoch = rest.strip_prefix(topic.0.as_bytes())?.first_chunk()?;
     let leader_epoch = LeaderEpoch(i32::from_be_bytes(*epoch));
@@ -109,7 +113,8 @@ pub(crate) fn position(rows: &StateStore, tp: &TopicPartition, topic: TopicId) -
 
 /// Whether a task has a position in a partition, but in an earlier topic with its name.
 pub(crate) fn is_recreated(rows: &StateStore, tp: &TopicPartition, topic: TopicId) -> bool {
-    rows.get(&MetadataRow::Position.key(tp)).is_some() && position(rows, tp, topic).is_none()
+    rows.get(StoreId::TASK, &MetadataRow::Position.key(tp)).is_some()
+        && position(rows, tp, topic).is_none()
 }
 
 pub(crate) fn set_position(
@@ -120,7 +125,7 @@ pub(crate) fn set_position(
 ) {
     let Position { offset, leader_epoch } = at;
     let row = [&offset.0.to_be_bytes()[..], topic.0.as_bytes(), &leader_epoch.0.to_be_bytes()];
-    rows.put(&MetadataRow::Position.key(tp), Some(&row.concat()));
+    rows.put(StoreId::TASK, &MetadataRow::Position.key(tp), Some(&row.concat()));
 }
 
 /// The rows of all stores are between these two keys.
@@ -138,8 +143,11 @@ pub(crate) fn times_prefix(store: &str) -> Vec<u8> {
 
 /// The prefix of the events that wait for a worker.
 pub(crate) fn inbox_prefix(store: &str) -> Vec<u8> {
-    [&times_prefix(store)[..], b"e"].concat()
+    [&times_prefix(store)[..], EVENTS].concat()
 }
+
+/// The start of the keys of these events within their store.
+pub(crate) const EVENTS: &[u8] = b"e";
 
 /// The sequence of the next such event. A reset keeps it, so that no id is used twice.
 pub(crate) const EVENT_SEQUENCE: &[u8] = &[OWN, b'e'];
@@ -178,28 +186,28 @@ pub(crate) const RETURNING: &[u8] = &[OWN, b'r'];
 /// Does some of the pending clearing and restoring, which comes before any record. Returns whether it is
 /// done.
 pub(crate) fn prepare_some(rows: &mut StateStore, bytes_max: usize) -> bool {
-    if rows.get(CLEARING).is_some() {
+    if rows.get(StoreId::TASK, CLEARING).is_some() {
         clear_some(rows, bytes_max);
-    } else if rows.get(RETURNING).is_some() && rows.unpark_some(SCAN_ROWS) {
-        rows.put(RETURNING, None);
+    } else if rows.get(StoreId::TASK, RETURNING).is_some() && rows.unpark_some(SCAN_ROWS) {
+        rows.put(StoreId::TASK, RETURNING, None);
     }
-    rows.get(CLEARING).or_else(|| rows.get(RETURNING)).is_none()
+    rows.get(StoreId::TASK, CLEARING).or_else(|| rows.get(StoreId::TASK, RETURNING)).is_none()
 }
 
 /// Starts to clear all stores except global tables, and resets the task's time.
 pub(crate) fn begin_clearing(rows: &mut StateStore) {
     clear_stores(rows, &[ALL.to_owned()]);
-    rows.put(TIME, None);
+    rows.put(StoreId::TASK, TIME, None);
 }
 
 /// Starts to clear some stores and their timers, in addition to those that are already being cleared.
 pub(crate) fn clear_stores(rows: &mut StateStore, names: &[String]) {
     let names = [clearing(rows), names.to_vec()].concat();
-    rows.put(CLEARING, Some(&serde_json::to_vec(&names).expect("they are texts")));
+    rows.put(StoreId::TASK, CLEARING, Some(&serde_json::to_vec(&names).expect("they are texts")));
 }
 
 fn clearing(rows: &StateStore) -> Vec<String> {
-    let names = rows.get(CLEARING).and_then(|row| serde_json::from_slice(row).ok());
+    let names = rows.get(StoreId::TASK, CLEARING).and_then(|row| serde_json::from_slice(row).ok());
     names.unwrap_or_default()
 }
 
@@ -217,7 +225,7 @@ pub(crate) fn clear_some(rows: &mut StateStore, bytes_max: usize) -> bool {
     };
     let (mut keys, mut bytes, mut last) = (Vec::new(), 0, vec![STORE]);
     while bytes <= bytes_max {
-        let some = rows.behind(&last).take(SCAN_ROWS).map(|(key, _)| key.to_vec());
+        let some = rows.scan_behind(&last).take(SCAN_ROWS).map(|(key, _)| key.to_vec());
         let some: Vec<_> = some.collect();
         rows.release_cache();
         let Some(key) = some.last() else { break };
@@ -230,10 +238,12 @@ pub(crate) fn clear_some(rows: &mut StateStore, bytes_max: usize) -> bool {
         keys.extend(gone);
     }
     for key in &keys {
-        rows.put(key, None);
+        rows.put_by_full_key(key, None);
+        // This drops the copy of the value that is kept for a rollback.
+        rows.begin_record();
     }
     if keys.is_empty() {
-        rows.put(CLEARING, None);
+        rows.put(StoreId::TASK, CLEARING, None);
     }
     keys.is_empty()
 }
@@ -244,16 +254,15 @@ pub(crate) fn is_left_out(key: &[u8]) -> bool {
         || planted(Bug::TimersNotCompacted) && key.first() == Some(&TIMER)
 }
 
-/// The batch of an entry: rows by their keys, and outputs.
+/// The batch of an entry: rows with their full keys, and outputs.
 pub(crate) fn encode<'a>(
-    rows: &StateStore,
-    keys: impl Iterator<Item = &'a [u8]>,
+    rows: impl Iterator<Item = (impl AsRef<[u8]>, Option<&'a [u8]>)>,
     outputs: &[Output],
     now: Timestamp,
 ) -> Bytes {
     let mut builder = BatchBuilder::new(Codec::None, None);
-    for key in keys {
-        builder.append(now, Some(key), rows.get(key), &[]);
+    for (key, value) in rows {
+        builder.append(now, Some(key.as_ref()), value, &[]);
     }
     for Output { tp, first, bytes, .. } in outputs {
         let mut key = vec![OUTPUT];
@@ -276,7 +285,7 @@ pub(crate) fn replay(
     for entry in entries(std::slice::from_ref(batches)) {
         let (entry, after) = entry?;
         rows.set_entry(BatchHeader::parse(&entry).ok()?.base_offset);
-        decode(&entry, |key, value| _ = rows.apply(key, value), Some(outputs))?;
+        decode(&entry, |key, value| rows.apply(key, value), Some(outputs))?;
         rows.set_entry(after.offset);
         end = Some(after);
     }
@@ -366,18 +375,18 @@ mod tests {
     fn replay_restores_rows_and_outputs() {
         let mut rows = StateStore::default();
         let topic: TopicId = "ASNFZ4mrze_-3LqYdlQyEA".parse().unwrap();
-        rows.put(&[&store_prefix("s")[..], b"k"].concat(), Some(b"v"));
+        let store = rows.open(&store_prefix("s"));
+        rows.put(store, b"k", Some(b"v"));
         let read = Position { offset: Offset(44), leader_epoch: LeaderEpoch(3) };
         set_position(&mut rows, &tp("in"), topic, read);
         let outputs = [output(&mut rows, b"a"), output(&mut rows, b"b")];
         assert_eq!((outputs[0].first, outputs[1].first), (0, 3));
-        let changed = rows.take_changed();
-        let entry = encode(&rows, changed.iter().map(AsRef::as_ref), &outputs, Timestamp(1));
+        let entry = encode(rows.take_changes().rows(), &outputs, Timestamp(1));
 
         let (mut found, mut sent) = (StateStore::default(), Vec::new());
         let end = replay(&entry, &mut found, &mut sent).map(|end| end.offset);
         assert_eq!(end, Some(Offset(4 + 1)));
-        assert!(found.behind(b"").eq(rows.behind(b"")));
+        assert!(found.scan_behind(b"").eq(rows.scan_behind(b"")));
         assert_eq!(position(&found, &tp("in"), topic), Some(read));
         assert_eq!(position(&found, &tp("in"), TopicId::ZERO), None, "another topic");
         assert_eq!(sent.len(), 2);
@@ -388,17 +397,18 @@ mod tests {
         begin_clearing(&mut found);
         while !clear_some(&mut found, 100) {}
         assert_eq!(
-            number(&found, &MetadataRow::Sequence.key(&tp("out"))),
+            number(&found, StoreId::TASK, &MetadataRow::Sequence.key(&tp("out"))),
             6,
             "sequences never return"
         );
-        assert_eq!(found.get(&[&store_prefix("s")[..], b"k"].concat()), None);
+        let store = found.open(&store_prefix("s"));
+        assert_eq!(found.get(store, b"k"), None);
     }
 
     #[test]
     fn entry_with_an_unknown_row_is_newer() {
         for key in [&[OWN, b'f'][..], &[OWN], &[6, 1]] {
-            let entry = encode(&StateStore::default(), [key].into_iter(), &[], Timestamp(1));
+            let entry = encode([(key, None)].into_iter(), &[], Timestamp(1));
             assert_eq!(replay(&entry, &mut StateStore::default(), &mut Vec::new()), None);
             assert_eq!(changes(&entry, &mut Vec::new()), None);
             let mut damaged = entry.to_vec();
@@ -415,11 +425,12 @@ mod tests {
         let topic = TopicId::from_bits(0x0102_0304_0506_0708_090a);
         let read = Position { offset: Offset(44), leader_epoch: LeaderEpoch(3) };
         set_position(&mut rows, &tp("in"), topic, read);
-        rows.set_timer(Timestamp(5), &store_prefix("s"), b"k");
+        let store = rows.open(&store_prefix("s"));
+        rows.set_timer(Timestamp(5), store, b"k");
         begin_clearing(&mut rows);
         let outputs = [output(&mut rows, b"a")];
-        let keys = rows.behind(b"").map(|(key, _)| key);
-        samples.bytes("entry", &encode(&rows, keys, &outputs, Timestamp(1)));
+        let all = rows.scan_behind(b"").map(|(key, value)| (key, Some(value)));
+        samples.bytes("entry", &encode(all, &outputs, Timestamp(1)));
         for key in
             [outputs[0].delivered(), times_prefix("s"), inbox_prefix("s"), global_prefix("s")]
         {

@@ -7,7 +7,7 @@ use vltava_protocol::ids::Offset;
 
 use crate::bugs::{Bug, planted};
 use crate::state::changelog::{STEP_BYTES_MAX, is_left_out};
-use crate::state::store::{Key, StateStore};
+use crate::state::store::{Changes, StateStore};
 
 /// The simulator uses short changelogs, so that compactions are frequent.
 const UNIT: usize = if cfg!(test) { 64 } else { 64 << 10 };
@@ -44,12 +44,12 @@ impl ChangelogCompactor {
         }
     }
 
-    /// Adds rows to be rewritten to the sorted `keys` of the entry of `step`, if a compaction is running or
+    /// Adds rows to be rewritten to the `changes` of the entry of `step`, if a compaction is running or
     /// due. `log_end` is the high watermark.
     pub(crate) fn rewrite(
         &mut self,
         rows: &StateStore,
-        keys: &mut Vec<Key>,
+        changes: &mut Changes,
         new_bytes: usize,
         step: u64,
         log_end: Offset,
@@ -62,20 +62,24 @@ impl ChangelogCompactor {
         let Some(Compaction { at: at @ Ok(_), .. }) = &mut self.compaction else { return };
         let from = at.clone().unwrap_or_default();
         let most = (new_bytes * REWRITTEN_PER_BYTE).clamp(REWRITTEN_BYTES_MIN, STEP_BYTES_MAX);
-        let (mut bytes, mut last) = (0, None);
-        let changed = keys.len();
-        for (key, value) in rows.behind(&from) {
-            if bytes >= most {
-                break;
-            }
+        let mut bytes = 0;
+        let next = rows.scan_behind(&from).take_while(|(key, value)| {
+            let has_room = bytes < most;
             bytes += key.len() + value.len();
-            let is_there = keys[..changed].binary_search_by(|changed| changed[..].cmp(key)).is_ok();
-            if !is_there && !is_left_out(key) {
-                keys.push(Key::from_slice(key));
+            has_room
+        });
+        let mut next: Vec<_> = next.map(|(key, value)| (key, Some(value))).collect();
+        *at = next.last().filter(|_| bytes >= most).map(|(key, _)| key.to_vec()).ok_or(step);
+        // The entry has the changed rows already.
+        for (changed, _) in changes.rows() {
+            if let Ok(index) = next.binary_search_by(|(key, _)| key[..].cmp(changed)) {
+                next[index].1 = None;
             }
-            last = Some(key);
         }
-        *at = last.filter(|_| bytes >= most).map(<[u8]>::to_vec).ok_or(step);
+        for (key, value) in next.iter().filter(|(key, value)| value.is_some() && !is_left_out(key))
+        {
+            changes.push(key, *value);
+        }
     }
 
     /// The offset before which the changelog can be deleted, once the last step of the compaction is

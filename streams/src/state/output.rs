@@ -8,7 +8,7 @@ use vltava_protocol::ids::{
 use vltava_protocol::record::batch::BatchHeader;
 
 use super::changelog::{MetadataRow, number};
-use super::store::StateStore;
+use super::store::{StateStore, StoreId};
 
 /// Sequences on the wire wrap around here.
 const SEQUENCES: i64 = 1 << 31;
@@ -58,8 +58,8 @@ impl Output {
     ) -> Self {
         let OutputBatch { tp, bytes, records, first_timestamp } = batch;
         let key = MetadataRow::Sequence.key(&tp);
-        let first = number(rows, &key).max(i64::from(epoch.0) * EPOCH_SEQUENCES);
-        rows.put(&key, Some(&(first + i64::from(records)).to_be_bytes()));
+        let first = number(rows, StoreId::TASK, &key).max(i64::from(epoch.0) * EPOCH_SEQUENCES);
+        rows.put(StoreId::TASK, &key, Some(&(first + i64::from(records)).to_be_bytes()));
         let mut header = BatchHeader::parse(&bytes).expect("it was just built");
         header.producer_id = producer;
         header.producer_epoch = epoch;
@@ -99,7 +99,8 @@ pub(crate) fn next_sequence(
     rows: &StateStore,
     tp: &TopicPartition,
 ) -> Option<(ProducerEpoch, Sequence)> {
-    let next = Some(number(rows, &MetadataRow::Sequence.key(tp))).filter(|next| *next > 0)?;
+    let next = Some(number(rows, StoreId::TASK, &MetadataRow::Sequence.key(tp)))
+        .filter(|next| *next > 0)?;
     Some((ProducerEpoch((next / EPOCH_SEQUENCES) as i16), Sequence((next % SEQUENCES) as i32)))
 }
 
@@ -148,7 +149,11 @@ pub(crate) mod tests {
     #[test]
     fn sequences_begin_again_on_the_wire() {
         let mut rows = StateStore::default();
-        rows.put(&MetadataRow::Sequence.key(&tp("out")), Some(&(3 * SEQUENCES + 1).to_be_bytes()));
+        rows.put(
+            StoreId::TASK,
+            &MetadataRow::Sequence.key(&tp("out")),
+            Some(&(3 * SEQUENCES + 1).to_be_bytes()),
+        );
         let output = output(&mut rows, b"a");
         assert_eq!(BatchHeader::parse(&output.bytes).unwrap().base_sequence, Sequence(1));
         assert_eq!(output.near(Sequence(0)), 3 * SEQUENCES);

@@ -12,7 +12,7 @@ use vltava_protocol::format::{Newer, from_json};
 
 use crate::bugs::{Bug, planted};
 use crate::state::changelog::{RETURNING, SCHEMAS, clear_stores, inbox_prefix};
-use crate::state::store::StateStore;
+use crate::state::store::{StateStore, StoreId};
 
 /// The shape prefix of the operator that writes a global table to all tasks.
 const BROADCAST: &str = "broadcast ";
@@ -67,7 +67,8 @@ fn events_in(rows: &StateStore, name: &str, shape: &str) -> usize {
     if !is_inbox(shape) && !shape.starts_with("call_keyed ") {
         return 0;
     }
-    rows.at(&inbox_prefix(name)).count()
+    let prefix = inbox_prefix(name);
+    rows.scan_behind(&prefix).take_while(|(key, _)| key.starts_with(&prefix)).count()
 }
 
 /// Logs the number of events that are discarded with a store, if it has any.
@@ -161,7 +162,7 @@ pub(crate) fn reconcile(
         clear_stores(rows, &gone);
     }
     if !returning_stores.is_empty() {
-        rows.put(RETURNING, Some(b""));
+        rows.put(StoreId::TASK, RETURNING, Some(b""));
     }
     let is_new = known != before;
     if is_new {
@@ -192,13 +193,13 @@ pub(crate) fn forget(
 }
 
 fn known(rows: &StateStore) -> Result<BTreeMap<String, StoredSchema>, String> {
-    let Some(row) = rows.get(SCHEMAS) else { return Ok(BTreeMap::new()) };
+    let Some(row) = rows.get(StoreId::TASK, SCHEMAS) else { return Ok(BTreeMap::new()) };
     from_json(row).map_err(|_| Newer::new("its state").to_string())
 }
 
 fn write(rows: &mut StateStore, known: &BTreeMap<String, StoredSchema>) {
     let row = serde_json::to_vec(known).expect("its keys are texts");
-    rows.put(SCHEMAS, Some(&row));
+    rows.put(StoreId::TASK, SCHEMAS, Some(&row));
 }
 
 fn forgetting(pipeline: &str, name: &str) -> String {
@@ -279,18 +280,19 @@ mod tests {
         }
 
         fn fill(&mut self, store: &str) {
-            self.rows.put(&[&store_prefix(store)[..], b"key"].concat(), Some(b"value"));
-            self.rows.set_timer(Timestamp(7), &store_prefix(store), b"key");
+            self.rows.put_by_full_key(&[&store_prefix(store)[..], b"key"].concat(), Some(b"value"));
+            let store = self.rows.open(&store_prefix(store));
+            self.rows.set_timer(Timestamp(7), store, b"key");
         }
 
         /// The number of rows and timers of a store.
         fn left(&mut self, store: &str) -> usize {
-            while self.rows.get(CLEARING).is_some() {
+            while self.rows.get(StoreId::TASK, CLEARING).is_some() {
                 clear_some(&mut self.rows, 1);
             }
             let prefix = store_prefix(store);
             let is_of = |key: &[u8]| key.windows(prefix.len()).any(|it| it == prefix);
-            self.rows.behind(b"").filter(|(key, _)| is_of(key)).count()
+            self.rows.scan_behind(b"").filter(|(key, _)| is_of(key)).count()
         }
     }
 
@@ -337,18 +339,18 @@ mod tests {
         for is_reset_first in [false, true] {
             let mut rows = StateStore::default();
             for store in ["prices", "others"] {
-                rows.put(&[&global_prefix(store)[..], b"key"].concat(), Some(b"value"));
+                rows.put_by_full_key(&[&global_prefix(store)[..], b"key"].concat(), Some(b"value"));
             }
             if is_reset_first {
                 begin_clearing(&mut rows);
             }
             clear_stores(&mut rows, &["prices".to_owned()]);
             begin_clearing(&mut rows);
-            rows.put(&[&store_prefix("counts")[..], b"key"].concat(), Some(b"value"));
-            while rows.get(CLEARING).is_some() {
+            rows.put_by_full_key(&[&store_prefix("counts")[..], b"key"].concat(), Some(b"value"));
+            while rows.get(StoreId::TASK, CLEARING).is_some() {
                 clear_some(&mut rows, 1);
             }
-            let left: Vec<_> = rows.behind(b"").map(|(key, _)| key.to_vec()).collect();
+            let left: Vec<_> = rows.scan_behind(b"").map(|(key, _)| key.to_vec()).collect();
             assert_eq!(left, [[&global_prefix("others")[..], b"key"].concat()]);
         }
     }

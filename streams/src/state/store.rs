@@ -3,35 +3,42 @@
 //! Operators' stores and the task's own metadata (positions, sequences) are rows of the same kind, so one
 //! mechanism logs, restores and compacts all of it.
 //!
-//! A store is a map in memory. After a restart, or if the tasks of the node exceed their [`budget`], the map
-//! has only some rows, and the others are read from the task's checkpoint: see [`overlay`]. Callers see no
+//! The rows are in [`maps`] in memory, where they are changed in place, and the [`journal`] lists the writes
+//! of the current step. After a restart, or if the tasks of the node exceed their [`budget`], the maps have
+//! only some rows, and the others are read from the task's checkpoint: see [`overlay`]. Callers see no
 //! difference: rows that were read from the disk stay in memory until something changes.
 //!
 //! **If the disk fails**, some rows are missing. From then on, [`StateStore::failure`] returns the error, and
 //! no output that was computed from such rows may leave the task. The changelog has all rows.
 
 use std::cell::OnceCell;
-use std::collections::{BTreeMap, btree_map};
+use std::collections::btree_map;
 use std::ops::Bound;
 
-use smallvec::SmallVec;
+use bytes::Bytes;
 use vltava_protocol::ids::{Offset, Timestamp};
 
 use crate::bugs::{Bug, planted};
 use crate::state::checkpoint::CheckpointError;
-use crate::state::timers::{TIMER, due_of};
+use crate::state::timers::{Timer, due_of, ordered};
 
 pub(crate) mod budget;
+mod journal;
 mod key;
+mod maps;
+mod merged;
 mod overlay;
 
+pub(crate) use journal::Changes;
+use journal::{Journal, Reverted, WriteId};
 pub(crate) use key::Key;
-use overlay::{End, Merged, Overlay};
-
-pub(crate) type Value = SmallVec<[u8; 16]>;
+pub(crate) use maps::{FullKey, GLOBAL, STORE, StoreId, TIMER};
+use maps::{KeyParts, Maps, Row, Slot};
+use merged::{Merged, Part};
+use overlay::Overlay;
 
 /// The approximate memory overhead of a row: its slot in the map, and the allocator's.
-const ROW_BYTES: usize = 64;
+const ROW_BYTES: usize = 72;
 
 /// The row with the size of the store: `bytes u64 | rows u64`. Without it, a replay would have to look up
 /// each changed row in the checkpoint.
@@ -40,40 +47,52 @@ const SIZE: &[u8] = &[0, b'n'];
 /// A task's rows, ordered by key: in memory, or partly in its checkpoint.
 #[derive(Default)]
 pub(crate) struct StateStore {
-    map: BTreeMap<Key, Value>,
-    /// Bytes of the keys and values in the map.
-    map_bytes: usize,
-    /// `None` if the map has all rows.
+    maps: Maps,
+    /// `None` if the maps have all rows.
     overlay: Option<Box<Overlay>>,
     /// The offset of the changelog entry to which changes belong now.
     entry: Offset,
     failure: OnceCell<CheckpointError>,
-    /// The keys changed since the last call of [`Self::take_changed`], and the size of these changes.
-    changed: Vec<Key>,
-    changed_bytes: usize,
-    /// The time of the first timer, and its key: see [`crate::state::timers`].
+    journal: Journal,
+    written: Written,
+    /// The time of the first timer, and its full key: see [`crate::state::timers`].
     pub(crate) next_due: Option<Timestamp>,
-    first_timer: Option<Key>,
+    first_timer: Option<FullKey>,
     /// That timer was removed, and the next one has not been looked up yet.
     is_timer_removed: bool,
-    /// The previous values of the rows that the current record has changed, oldest first.
-    touched: Vec<(Key, Option<Value>)>,
-    /// The size of those changes, and by how much they have increased the size of the store.
-    touched_bytes: usize,
-    growth_bytes: isize,
 }
 
-/// The bytes of all keys and values, and the number of rows.
+/// The bytes of the full keys and values that were written. Repeated writes count again.
+#[derive(Default)]
+struct Written {
+    by_step: usize,
+    by_record: usize,
+    /// By how much the current record has increased the size of the store.
+    growth: isize,
+}
+
+/// The bytes of all full keys and values, and the number of rows.
 #[derive(Clone, Copy, Default)]
 struct Size {
     bytes: usize,
     rows: usize,
 }
 
-/// A range of rows, in order.
+/// A range of a store's rows, in order.
 pub(crate) enum Range<'r> {
-    Memory(btree_map::Range<'r, Key, Value>),
-    Merged(Box<Merged<'r>>),
+    Memory(btree_map::Range<'r, Key, Row>),
+    Merged(Merged<'r, &'r [u8]>),
+}
+
+/// The result of a search for a key. It reads and writes the row without another search.
+pub(crate) struct RowMut<'s> {
+    slot: Slot<'s>,
+    /// The value in the checkpoint, if the map lacks the row.
+    saved: Option<Bytes>,
+    overlay: Option<&'s mut Overlay>,
+    entry: Offset,
+    journal: &'s mut Journal,
+    written: &'s mut Written,
 }
 
 impl StateStore {
@@ -82,99 +101,120 @@ impl StateStore {
         self.failure.get()
     }
 
+    /// The id of the store with this prefix. It stays valid when the rows are dropped or restored.
+    pub(crate) fn open(&mut self, prefix: &[u8]) -> StoreId {
+        self.maps.open(prefix)
+    }
+
+    /// Drops all rows and changes without logging that.
+    pub(crate) fn reset(&mut self) {
+        self.maps.keep_only(std::iter::empty());
+        *self = Self { maps: std::mem::take(&mut self.maps), ..Self::default() };
+    }
+
     #[inline]
-    pub(crate) fn get(&self, key: &[u8]) -> Option<&[u8]> {
-        match Key::inline(key).map_or_else(|| self.map.get(key), |key| self.map.get(&key)) {
-            Some(value) => Some(value),
-            None => noted(self.overlay.as_ref()?.get(key), &self.failure)?,
+    pub(crate) fn get(&self, store: StoreId, key: &[u8]) -> Option<&[u8]> {
+        let rows = self.maps.rows(store);
+        if let Some(row) = Key::inline(key).map_or_else(|| rows.get(key), |key| rows.get(&key)) {
+            return Some(&row.value);
         }
+        let overlay = self.overlay.as_ref()?;
+        Some(overlay.keep(overlay.get(&self.maps.full_key(store, key), &self.failure)?))
+    }
+
+    /// Searches for a row in order to read it and then write it.
+    pub(crate) fn row_mut(&mut self, store: StoreId, key: &[u8]) -> RowMut<'_> {
+        if store == StoreId::TASK {
+            assert_eq!(KeyParts::of(key).rest, key, "the key belongs to a store");
+        }
+        self.release_cache();
+        let Self { maps, overlay, entry, failure, journal, written, .. } = self;
+        let (slot, overlay) = (maps.slot(store, Key::from_slice(key)), overlay.as_deref_mut());
+        let saved = match (&overlay, slot.row()) {
+            (Some(overlay), None) => overlay.get(&slot.full_key(), failure),
+            _ => None,
+        };
+        RowMut { slot, saved, overlay, entry: *entry, journal, written }
     }
 
     /// Sets a row. `None` removes it.
-    pub(crate) fn put(&mut self, key: &[u8], value: Option<&[u8]>) {
-        let before = self.replace(key, value);
-        let size = |value: Option<&[u8]>| value.map_or(0, |it| key.len() + it.len()) as isize;
-        self.growth_bytes += size(value) - size(before.as_deref());
-        self.touched.push((Key::from_slice(key), before));
-        self.changed.push(Key::from_slice(key));
-        let bytes = key.len() + value.map_or(0, <[u8]>::len);
-        self.changed_bytes += bytes;
-        self.touched_bytes += bytes;
+    pub(crate) fn put(&mut self, store: StoreId, key: &[u8], value: Option<&[u8]>) {
+        self.row_mut(store, key).set(value);
+    }
+
+    /// Sets a row or a timer of any store by its full key. `None` removes it.
+    pub(crate) fn put_by_full_key(&mut self, full_key: &[u8], value: Option<&[u8]>) {
+        let (store, key) = self.maps.locate(full_key);
+        self.put(store, &key, value);
+        self.note_timer(full_key, value.is_some());
+        self.find_first_timer();
+    }
+
+    /// Sets or removes a timer.
+    pub(super) fn put_timer(
+        &mut self,
+        due: Timestamp,
+        store: StoreId,
+        payload: &[u8],
+        is_set: bool,
+    ) {
+        let key = Key::concat(&[&ordered(due.0), payload]);
+        self.put(store.timers(), &key, is_set.then_some(b""));
+        if self.next_due.is_none_or(|first| due <= first) {
+            self.note_timer(&self.maps.full_key(store.timers(), &key), is_set);
+            self.find_first_timer();
+        }
+    }
+
+    /// The timer with this full key.
+    pub(crate) fn timer<'k>(&mut self, full_key: &'k [u8]) -> Timer<'k> {
+        let KeyParts { prefix, rest, .. } = KeyParts::of(full_key);
+        Timer { due: due_of(full_key), store: self.open(prefix), payload: rest }
     }
 
     /// The size of the current record's changes. Repeated changes count again.
     #[inline]
     pub(crate) fn touched_bytes(&self) -> usize {
-        self.touched_bytes
+        self.written.by_record
     }
 
     /// Whether the store is larger than before the current record.
     pub(crate) fn has_grown(&self) -> bool {
-        self.growth_bytes > 0
+        self.written.growth > 0
     }
 
     /// Removes a row and returns its value.
-    pub(crate) fn take(&mut self, key: &[u8]) -> Option<Vec<u8>> {
-        let value = self.get(key)?.to_vec();
-        self.put(key, None);
+    pub(crate) fn take(&mut self, store: StoreId, key: &[u8]) -> Option<Vec<u8>> {
+        let row = self.row_mut(store, key);
+        let value = row.get()?.to_vec();
+        row.set(None);
         Some(value)
     }
 
-    /// Sets a row without logging it. Returns the previous value.
-    fn replace(&mut self, key: &[u8], value: Option<&[u8]>) -> Option<Value> {
-        let before = if self.is_in_memory() {
-            self.apply(key, value)
-        } else {
-            self.replace_spilled(key, value)
-        };
-        if self.is_timer_removed {
-            self.find_first_timer();
-        }
-        before
+    /// Sets a row from the changelog, without reading the disk. Call [`Self::end_replay`] after the last row.
+    pub(crate) fn apply(&mut self, full_key: &[u8], value: Option<&[u8]>) {
+        self.set_unlogged(full_key, value, WriteId::NONE);
     }
 
-    fn replace_spilled(&mut self, key: &[u8], value: Option<&[u8]>) -> Option<Value> {
-        let before = self.get(key).map(Value::from_slice);
-        self.release_cache();
-        self.apply(key, value);
-        let size = &mut self.overlay.as_mut()?.size;
-        let bytes = |value: Option<&[u8]>| value.map_or(0, |value| key.len() + value.len());
-        // After a failure, the previous value may be wrong.
-        size.bytes = (size.bytes + bytes(value)).saturating_sub(bytes(before.as_deref()));
-        size.rows = (size.rows + usize::from(value.is_some())).saturating_sub(before.iter().len());
-        before
-    }
-
-    /// Sets a row from the changelog, without reading the disk. Returns the previous value in the map. Call
-    /// [`Self::end_replay`] after the last row.
-    pub(crate) fn apply(&mut self, key: &[u8], value: Option<&[u8]>) -> Option<Value> {
-        let before = match value {
-            Some(value) => self.map.insert(Key::from_slice(key), Value::from_slice(value)),
-            None => match Key::inline(key) {
-                Some(key) => self.map.remove(&key),
-                None => self.map.remove(key),
-            },
-        };
-        self.map_bytes += value.map_or(0, |value| key.len() + value.len());
-        self.map_bytes -= before.as_ref().map_or(0, |before| key.len() + before.len());
+    fn set_unlogged(&mut self, full_key: &[u8], value: Option<&[u8]>, write: WriteId) {
+        self.maps.set(full_key, value, write);
         if let Some(overlay) = &mut self.overlay {
-            overlay.on_change(key, self.entry);
+            overlay.on_change(full_key, self.entry);
         }
-        if key.first() == Some(&TIMER) {
-            self.note_timer(key, value.is_some());
-        }
-        before
+        self.note_timer(full_key, value.is_some());
     }
 
     /// Updates what is derived from the rows, after some were replayed.
     pub(crate) fn end_replay(&mut self) {
-        if self.is_timer_removed {
-            self.find_first_timer();
-        }
+        assert!(
+            self.journal.keys().next().is_none() || planted(Bug::StateKeptAfterLoss),
+            "a task has written rows before the end of its replay"
+        );
+        self.find_first_timer();
         if self.is_in_memory() || planted(Bug::SizeNotRestored) {
             return;
         }
-        let row = self.get(SIZE).and_then(<[u8]>::first_chunk).copied();
+        let row = self.get(StoreId::TASK, SIZE).and_then(<[u8]>::first_chunk).copied();
         let both = row.map_or(0, u128::from_be_bytes);
         if let Some(overlay) = &mut self.overlay {
             overlay.size = Size { bytes: (both >> 64) as usize, rows: both as u64 as usize };
@@ -187,10 +227,10 @@ impl StateStore {
         for _ in 0..2 {
             let Size { bytes, rows } = self.size();
             let row = ((bytes as u128) << 64 | rows as u128).to_be_bytes();
-            if self.get(SIZE) == Some(&row) {
+            if self.get(StoreId::TASK, SIZE) == Some(&row) {
                 return;
             }
-            self.put(SIZE, Some(&row));
+            self.put(StoreId::TASK, SIZE, Some(&row));
         }
     }
 
@@ -205,19 +245,29 @@ impl StateStore {
 
     /// Caches the first timer. On the disk, a search would have to skip the tombstones of all earlier ones.
     fn note_timer(&mut self, key: &[u8], is_set: bool) {
+        if key.first() != Some(&TIMER) {
+            return;
+        }
         let first = self.first_timer.as_deref();
         if is_set && first.is_none_or(|first| key <= first) {
-            (self.first_timer, self.is_timer_removed) = (Some(Key::from_slice(key)), false);
+            (self.first_timer, self.is_timer_removed) = (Some(FullKey::from_slice(key)), false);
             self.next_due = Some(due_of(key));
         } else if !is_set && first == Some(key) {
             self.is_timer_removed = true;
         }
     }
 
+    /// Looks up the first timer if the cached one was removed.
     fn find_first_timer(&mut self) {
+        if !self.is_timer_removed {
+            return;
+        }
         let removed = self.first_timer.take().unwrap_or_default();
-        let next = self.behind(&removed).next().map(|(next, _)| Key::from_slice(next));
-        self.first_timer = next.filter(|next| next.first() == Some(&TIMER));
+        let saved = self.overlay.as_ref().and_then(|overlay| {
+            let later = (Bound::Excluded(&removed[..]), Bound::Excluded(&[TIMER + 1][..]));
+            overlay.range(later, &self.failure).next().map(|(key, _)| FullKey::from_slice(key))
+        });
+        self.first_timer = self.maps.first_timers().chain(saved).min();
         (self.next_due, self.is_timer_removed) = (self.first_timer.as_deref().map(due_of), false);
     }
 
@@ -231,88 +281,149 @@ impl StateStore {
 
     /// Starts a record: the changes of the previous one can no longer be rolled back.
     pub(crate) fn begin_record(&mut self) {
-        self.touched.clear();
-        (self.touched_bytes, self.growth_bytes) = (0, 0);
+        self.journal.begin_record();
+        (self.written.by_record, self.written.growth) = (0, 0);
         self.release_cache();
     }
 
     /// Reverts the changes of the current record.
     pub(crate) fn roll_back(&mut self) {
-        // They may be too many for an entry of the changelog.
-        self.changed.truncate(self.changed.len().saturating_sub(self.touched.len()));
-        (self.touched_bytes, self.growth_bytes) = (0, 0);
-        for (key, before) in std::mem::take(&mut self.touched).into_iter().rev() {
-            self.replace(&key, before.as_deref());
-        }
+        let mut journal = std::mem::take(&mut self.journal);
+        journal.roll_back(|Reverted { change: (key, value), before, previous }| {
+            self.set_unlogged(key, before, previous);
+            if let Some(overlay) = &mut self.overlay {
+                overlay.size.replace(key.len(), value, before);
+            }
+        });
+        self.journal = journal;
+        self.find_first_timer();
+        self.begin_record();
     }
 
-    /// The sorted keys of the rows that have changed since the last call.
-    pub(crate) fn take_changed(&mut self) -> Vec<Key> {
-        self.changed_bytes = 0;
-        let mut changed = std::mem::take(&mut self.changed);
-        changed.sort_unstable();
-        changed.dedup();
-        changed
+    /// Ends a step and its last record. Returns the changes since the last call.
+    pub(crate) fn take_changes(&mut self) -> Changes {
+        self.written = Written::default();
+        self.journal.take()
     }
 
     /// The size of the changes since then. Repeated changes count again.
     pub(crate) fn changed_bytes(&self) -> usize {
-        self.changed_bytes
+        self.written.by_step
     }
 
-    /// The key of the first timer.
+    /// The full key of the first timer.
     pub(crate) fn first_timer(&self) -> Option<&[u8]> {
         self.first_timer.as_deref()
     }
 
-    fn range<'r>(&'r self, first: Bound<&[u8]>, last: Bound<&[u8]>) -> Range<'r> {
-        let map = self.map.range((first.map(Key::from_slice), last.map(Key::from_slice)));
-        match &self.overlay {
-            None => Range::Memory(map),
-            Some(overlay) => Range::Merged(overlay.merge(map, (first, last), &self.failure)),
+    /// The rows and timers of all stores between two full keys, in order, with their full keys.
+    pub(crate) fn scan(&self, first: Bound<&[u8]>, last: Bound<&[u8]>) -> Merged<'_, FullKey> {
+        let mut parts = self.maps.scan(first, last);
+        if let Some(overlay) = &self.overlay {
+            let saved = overlay.range((first, last), &self.failure);
+            parts.push(Part::new(saved.map(|(key, value)| (FullKey::from_slice(key), value))));
         }
+        Merged(parts)
     }
 
-    /// The rows after a key, in order.
-    pub(crate) fn behind<'r>(&'r self, key: &[u8]) -> Range<'r> {
-        self.range(Bound::Excluded(key), Bound::Unbounded)
+    /// Like [`Self::scan`], for everything after a full key.
+    pub(crate) fn scan_behind(&self, full_key: &[u8]) -> Merged<'_, FullKey> {
+        self.scan(Bound::Excluded(full_key), Bound::Unbounded)
     }
 
-    /// The rows from a key on, in order.
-    pub(crate) fn starting_at<'r>(&'r self, key: &[u8]) -> Range<'r> {
-        self.range(Bound::Included(key), Bound::Unbounded)
+    fn range(&self, store: StoreId, first: Bound<&[u8]>, last: Bound<&[u8]>) -> Range<'_> {
+        let bounds = (first.map(Key::from_slice), last.map(Key::from_slice));
+        let in_memory = Range::Memory(self.maps.rows(store).range(bounds));
+        let Some(overlay) = &self.overlay else { return in_memory };
+        let prefix = self.maps.full_key(store, b"");
+        let [first, mut last] = [first, last].map(|it| it.map(|key| Key::concat(&[&prefix, key])));
+        if last == Bound::Unbounded {
+            last = Key::after_prefix(&prefix).map_or(Bound::Unbounded, Bound::Excluded);
+        }
+        let bounds = [&first, &last].map(|bound| bound.as_ref().map(|key| &key[..]));
+        let (saved, length) = (overlay.range(bounds.into(), &self.failure), prefix.len());
+        let saved = saved.map(move |(key, value)| (&key[length..], value));
+        Range::Merged(Merged(vec![Part::new(in_memory), Part::new(saved)]))
     }
 
-    /// The rows whose keys start with `prefix`, in order: the rest of the key, and the value.
+    /// The rows of a store after a key, in order.
+    pub(crate) fn behind(&self, store: StoreId, key: &[u8]) -> Range<'_> {
+        self.range(store, Bound::Excluded(key), Bound::Unbounded)
+    }
+
+    /// The rows of a store from a key on, in order.
+    pub(crate) fn starting_at(&self, store: StoreId, key: &[u8]) -> Range<'_> {
+        self.range(store, Bound::Included(key), Bound::Unbounded)
+    }
+
+    /// The rows of a store whose keys start with `prefix`, in order: the rest of the key, and the value.
     pub(crate) fn at<'r>(
         &'r self,
+        store: StoreId,
         prefix: &[u8],
     ) -> impl Iterator<Item = (&'r [u8], &'r [u8])> + use<'r> {
         // With an end, a search on the disk does not skip the tombstones of later keys.
-        let end = prefix.iter().rposition(|byte| *byte < u8::MAX).map(|last| {
-            let mut end = Key::from_slice(&prefix[..=last]);
-            end[last] += 1;
-            end
-        });
+        let end = Key::after_prefix(prefix);
         let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let length = prefix.len();
-        self.range(Bound::Included(prefix), end).map(move |(key, value)| (&key[length..], value))
+        let (rows, length) = (self.range(store, Bound::Included(prefix), end), prefix.len());
+        rows.map(move |(key, value)| (&key[length..], value))
     }
 
-    /// The rows between two keys, both inclusive, in order.
-    pub(crate) fn between<'r>(&'r self, first: &[u8], last: &[u8]) -> Range<'r> {
-        self.range(Bound::Included(first), Bound::Included(last))
+    /// The rows of a store between two keys, both inclusive, in order.
+    pub(crate) fn between(&self, store: StoreId, first: &[u8], last: &[u8]) -> Range<'_> {
+        self.range(store, Bound::Included(first), Bound::Included(last))
     }
 
-    /// Bytes of all keys and values.
+    /// Bytes of all full keys and values.
     pub(crate) fn bytes(&self) -> usize {
         self.size().bytes
     }
 
     fn size(&self) -> Size {
-        let in_memory = Size { bytes: self.map_bytes, rows: self.map.len() };
-        self.overlay.as_ref().map_or(in_memory, |overlay| overlay.size)
+        self.overlay.as_ref().map_or(self.maps.size(), |overlay| overlay.size)
     }
+}
+
+impl RowMut<'_> {
+    #[inline]
+    pub(crate) fn get(&self) -> Option<&[u8]> {
+        self.slot.row().map(|row| &row.value[..]).or(self.saved.as_deref())
+    }
+
+    /// Sets the row. `None` removes it.
+    pub(crate) fn set(self, value: Option<&[u8]>) {
+        let Self { slot, saved, overlay, entry, journal, written } = self;
+        let (before, previous) = match slot.row() {
+            Some(row) => (Some(&row.value[..]), row.last_write),
+            None => (saved.as_deref(), WriteId::NONE),
+        };
+        let key = slot.full_key();
+        let bytes = key.len() + value.map_or(0, <[u8]>::len);
+        written.by_step += bytes;
+        written.by_record += bytes;
+        written.growth +=
+            row_bytes(key.len(), value) as isize - row_bytes(key.len(), before) as isize;
+        if let Some(overlay) = overlay {
+            overlay.size.replace(key.len(), before, value);
+            overlay.on_change(&key, entry);
+        }
+        let write = journal.record((&key, value), before, previous);
+        slot.set(value, write);
+    }
+}
+
+impl Size {
+    /// Counts the change of a row whose full key has `key_bytes`.
+    fn replace(&mut self, key_bytes: usize, before: Option<&[u8]>, after: Option<&[u8]>) {
+        // After a failure of the disk, the previous value may be wrong.
+        self.bytes =
+            (self.bytes + row_bytes(key_bytes, after)).saturating_sub(row_bytes(key_bytes, before));
+        self.rows = (self.rows + after.iter().len()).saturating_sub(before.iter().len());
+    }
+}
+
+fn row_bytes(key_bytes: usize, value: Option<&[u8]>) -> usize {
+    value.map_or(0, |value| key_bytes + value.len())
 }
 
 /// The result, or `None` if the disk has failed. The first error is kept.
@@ -325,8 +436,8 @@ impl<'r> Iterator for Range<'r> {
 
     fn next(&mut self) -> Option<Self::Item> {
         match self {
-            Self::Memory(rows) => rows.next().map(|(key, value)| (key.as_ref(), value.as_ref())),
-            Self::Merged(rows) => rows.take(End::Front),
+            Self::Memory(rows) => rows.next().map(|(key, row)| (&key[..], &row.value[..])),
+            Self::Merged(rows) => rows.next(),
         }
     }
 }
@@ -334,17 +445,15 @@ impl<'r> Iterator for Range<'r> {
 impl DoubleEndedIterator for Range<'_> {
     fn next_back(&mut self) -> Option<Self::Item> {
         match self {
-            Self::Memory(rows) => {
-                rows.next_back().map(|(key, value)| (key.as_ref(), value.as_ref()))
-            }
-            Self::Merged(rows) => rows.take(End::Back),
+            Self::Memory(rows) => rows.next_back().map(|(key, row)| (&key[..], &row.value[..])),
+            Self::Merged(rows) => rows.next_back(),
         }
     }
 }
 
 impl std::fmt::Debug for StateStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} rows, {} of them in memory", self.size().rows, self.map.len())
+        write!(f, "{} rows, {} of them in memory", self.size().rows, self.maps.size().rows)
     }
 }
 

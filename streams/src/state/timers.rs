@@ -6,10 +6,7 @@
 use vltava_protocol::ids::Timestamp;
 
 use crate::bugs::{Bug, planted};
-use crate::state::store::{Key, StateStore};
-
-/// The prefix of a timer's key, followed by `due | prefix of the store | payload`.
-pub(crate) const TIMER: u8 = 3;
+use crate::state::store::{FullKey, StateStore, StoreId, TIMER};
 
 /// The prefix of a parked timer's key: it was due while another version of the program ran, which does not
 /// have its operator. The rest of the key is the same.
@@ -19,24 +16,14 @@ pub(crate) const PARKED: u8 = 5;
 #[derive(Clone, Copy, Debug)]
 pub struct Timer<'a> {
     pub(crate) due: Timestamp,
-    store: &'a [u8],
+    pub(crate) store: StoreId,
+    pub(crate) payload: &'a [u8],
 }
 
 impl<'a> Timer<'a> {
-    pub(crate) fn parse(row: &'a [u8]) -> Self {
-        let parts = row.get(1..).and_then(<[u8]>::split_first_chunk);
-        let (due, store) = parts.map_or((0, &[][..]), |(due, store)| (from_ordered(*due), store));
-        Self { due: Timestamp(due), store }
-    }
-
-    /// A timer that has no row.
-    pub(crate) fn named(due: Timestamp, name: &'a [u8]) -> Self {
-        Self { due, store: name }
-    }
-
-    /// The timer's payload, if it belongs to the store with this prefix.
-    pub(crate) fn of(&self, prefix: &[u8]) -> Option<&'a [u8]> {
-        self.store.strip_prefix(prefix)
+    /// The timer's payload, if it belongs to this store.
+    pub(crate) fn of(&self, store: StoreId) -> Option<&'a [u8]> {
+        (self.store == store).then_some(self.payload)
     }
 }
 
@@ -51,31 +38,28 @@ pub(crate) fn from_ordered(bytes: [u8; 8]) -> i64 {
     (u64::from_be_bytes(bytes) ^ 1 << 63).cast_signed()
 }
 
-/// The time of a timer, from the key of its row.
+/// The time of a timer, from its full key.
 pub(crate) fn due_of(row: &[u8]) -> Timestamp {
-    Timer::parse(row).due
-}
-
-fn row(due: Timestamp, prefix: &[u8], what: &[u8]) -> Key {
-    Key::concat(&[&[TIMER], &ordered(due.0), prefix, what])
+    Timestamp(row[1..].first_chunk().copied().map_or(0, from_ordered))
 }
 
 impl StateStore {
     /// Sets a timer for the task time `due`.
-    pub(crate) fn set_timer(&mut self, due: Timestamp, prefix: &[u8], what: &[u8]) {
-        self.put(&row(due, prefix, what), Some(b""));
+    pub(crate) fn set_timer(&mut self, due: Timestamp, store: StoreId, what: &[u8]) {
+        self.put_timer(due, store, what, true);
     }
 
     /// Cancels a timer.
-    pub(crate) fn drop_timer(&mut self, due: Timestamp, prefix: &[u8], what: &[u8]) {
-        self.put(&row(due, prefix, what), None);
+    pub(crate) fn drop_timer(&mut self, due: Timestamp, store: StoreId, what: &[u8]) {
+        self.put_timer(due, store, what, false);
     }
 
-    /// Removes and returns the first timer that is due at `now`.
-    pub(crate) fn take_due(&mut self, now: Timestamp) -> Option<Key> {
+    /// Removes the first timer that is due at `now`, and returns its full key. Timers with the same time are
+    /// in the order of their full keys.
+    pub(crate) fn take_due(&mut self, now: Timestamp) -> Option<FullKey> {
         self.next_due.filter(|due| *due <= now)?;
-        let row = Key::from_slice(self.first_timer()?);
-        self.put(&row, None);
+        let row = FullKey::from_slice(self.first_timer()?);
+        self.put_by_full_key(&row, None);
         Some(row)
     }
 
@@ -83,17 +67,17 @@ impl StateStore {
     /// operator.
     pub(crate) fn park(&mut self, timer: &[u8]) {
         if !planted(Bug::OthersTimersDropped) {
-            self.put(&[&[PARKED][..], &timer[1..]].concat(), Some(b""));
+            self.put_by_full_key(&[&[PARKED][..], &timer[1..]].concat(), Some(b""));
         }
     }
 
     /// Restores some parked timers. Returns whether none was left.
     pub(crate) fn unpark_some(&mut self, most: usize) -> bool {
         let parked: Vec<_> =
-            self.at(&[PARKED]).take(most).map(|(timer, _)| timer.to_vec()).collect();
+            self.at(StoreId::TASK, &[PARKED]).take(most).map(|(timer, _)| timer.to_vec()).collect();
         for timer in &parked {
-            self.put(&[&[PARKED][..], timer].concat(), None);
-            self.put(&[&[TIMER][..], timer].concat(), Some(b""));
+            self.put_by_full_key(&[&[PARKED][..], timer].concat(), None);
+            self.put_by_full_key(&[&[TIMER][..], timer].concat(), Some(b""));
         }
         parked.is_empty()
     }
@@ -106,15 +90,16 @@ mod tests {
     #[test]
     fn due_timers_fire_in_time_order() {
         let mut rows = StateStore::default();
-        rows.put(&[2, 0], Some(b"another row"));
+        let [store, other] = [b"\x01\x01s", b"\x01\x01o"].map(|prefix| rows.open(prefix));
+        rows.put(store, b"key", Some(b"another row"));
         for due in [7, -3, 40, 7] {
-            rows.set_timer(Timestamp(due), b"store", &[due as u8]);
+            rows.set_timer(Timestamp(due), store, &[due as u8]);
         }
-        rows.set_timer(Timestamp(5), b"other", b"x");
+        rows.set_timer(Timestamp(5), other, b"x");
         assert_eq!(rows.next_due, Some(Timestamp(-3)));
         let mut due = Vec::new();
         while let Some(row) = rows.take_due(Timestamp(7)) {
-            due.push(Timer::parse(&row).of(b"store").map(<[u8]>::to_vec));
+            due.push(rows.timer(&row).of(store).map(<[u8]>::to_vec));
         }
         assert_eq!(due, [Some(vec![253]), None, Some(vec![7])]);
         assert_eq!(rows.next_due, Some(Timestamp(40)));

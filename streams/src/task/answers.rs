@@ -10,11 +10,11 @@ use vltava_protocol::ids::{Offset, Timestamp, TopicName, TopicPartition};
 use super::{StreamTask, panic_reason};
 use crate::contract::{EventResult, ItemAnswer, Output};
 use crate::record::RawRecord;
-use crate::state::store::{Key, StateStore};
+use crate::state::store::StateStore;
 use crate::state::timers::Timer;
 use crate::task::inbox::call::{Call, Item, TIMER_REPEATS_MAX};
 use crate::task::inbox::event::{Event, SKIPPED};
-use crate::task::inbox::{Inboxes, Usage};
+use crate::task::inbox::{ANSWER, Inboxes, Usage};
 use crate::task::outputs::failures::take_failure;
 use crate::task::processor::{Fault, FaultCause, ProcessorId, Stop, TaskContext};
 
@@ -156,7 +156,7 @@ impl StreamTask {
         let Self { inputs, outputs, .. } = self;
         let inbox = &outputs.inboxes.all[at];
         let (node, usage) = (ProcessorId(inbox.step.node), inbox.step.usage);
-        let name = Key::from_slice(&inbox.answer_name);
+        let timer = Timer { due: outputs.time, store: inbox.queue, payload: ANSWER };
         let found: Vec<Output> = result.map_err(|why| {
             // A worker may quote the values that it refuses.
             let sealed = outputs.failures.seal.as_ref().and_then(|seal| seal(why.as_bytes()));
@@ -170,7 +170,6 @@ impl StreamTask {
         }
         outputs.inboxes.outputs = found;
         take_failure();
-        let timer = Timer::named(outputs.time, &name);
         let mut cx = TaskContext { origin, outputs };
         let mut stages = inputs.iter_mut().flat_map(|input| &mut input.stages);
         let run = || stages.find_map(|stage| Some(stage.on_timer(timer, &mut cx)).filter(is_taken));

@@ -21,8 +21,8 @@ use vltava_protocol::ids::{Offset, Timestamp, TopicPartition};
 use crate::bugs::{Bug, planted};
 use crate::contract::{Encodings, Output};
 use crate::record::RawRecord;
-use crate::state::changelog::{self, EVENT_SEQUENCE, inbox_prefix, store_prefix, times_prefix};
-use crate::state::store::{Key, StateStore};
+use crate::state::changelog::{self, EVENT_SEQUENCE, EVENTS, store_prefix, times_prefix};
+use crate::state::store::{Key, StateStore, StoreId};
 
 pub(crate) mod call;
 pub(crate) mod event;
@@ -30,6 +30,11 @@ pub(crate) mod lanes;
 
 use event::{Event, KeyValue};
 use lanes::Lanes;
+
+/// The start of the keys of the rows with the times of timers.
+const WAKE_TIMES: &[u8] = b"w";
+/// The payload of the timer through which an operator gets the outputs of an event. It is never stored.
+pub(crate) const ANSWER: &[u8] = b"a";
 
 /// The size at which an inbox is full.
 #[derive(Clone, Copy, Debug)]
@@ -103,12 +108,10 @@ struct Uncommitted {
 #[derive(Debug)]
 pub(crate) struct Inbox {
     pub(crate) step: Arc<WorkerStep>,
-    /// The prefixes of its rows. That of the states is also that of the timers.
-    pub(crate) state_prefix: Vec<u8>,
-    event_prefix: Vec<u8>,
-    wake_prefix: Vec<u8>,
-    /// The name of the timer through which the operator gets the outputs of an event. It is never stored.
-    pub(crate) answer_name: Vec<u8>,
+    /// The store with the states and the timers of its keys.
+    pub(crate) states: StoreId,
+    /// The store with the second prefix.
+    pub(crate) queue: StoreId,
     /// By sequence.
     events: BTreeMap<u64, Waiting>,
     /// The same sequences, by what their events hold back: the watermark, and the offset of an input.
@@ -135,10 +138,12 @@ struct Waiting {
 
 impl Inboxes {
     /// The index of a step's inbox. After a `merge`, a task has several operators for one step.
-    pub(crate) fn open(&mut self, step: &WorkerStep) -> usize {
+    pub(crate) fn open(&mut self, step: &WorkerStep, rows: &mut StateStore) -> usize {
         let known = self.all.iter().position(|inbox| inbox.step.node == step.node);
         known.unwrap_or_else(|| {
-            self.all.push(Inbox::new(Arc::new(step.clone())));
+            let states = rows.open(&store_prefix(&step.store));
+            let queue = rows.open(&times_prefix(&step.store));
+            self.all.push(Inbox::new(Arc::new(step.clone()), states, queue));
             self.all.len() - 1
         })
     }
@@ -153,7 +158,7 @@ impl Inboxes {
     ) {
         Event::write(&mut self.row, record, how, (task_time, self.now));
         let inbox = &mut self.all[at];
-        rows.put(&inbox.event_row(self.next), Some(&self.row));
+        rows.put(inbox.queue, &event_row(self.next), Some(&self.row));
         self.next += 1;
         inbox.unindexed = (inbox.unindexed.0 + 1, inbox.unindexed.1 + self.row.len());
         self.is_full |= inbox.is_full(self.limits);
@@ -167,8 +172,12 @@ impl Inboxes {
         inputs: &[&TopicPartition],
         (id_prefix, sequence_min): (String, u64),
     ) {
-        self.all.iter_mut().for_each(|inbox| *inbox = Inbox::new(inbox.step.clone()));
-        self.next = changelog::number(rows, EVENT_SEQUENCE).cast_unsigned().max(sequence_min);
+        for inbox in &mut self.all {
+            *inbox = Inbox::new(inbox.step.clone(), inbox.states, inbox.queue);
+        }
+        self.next = changelog::number(rows, StoreId::TASK, EVENT_SEQUENCE)
+            .cast_unsigned()
+            .max(sequence_min);
         (self.id_prefix, self.indexed) = (id_prefix, 0);
         self.unwritten = Uncommitted::default();
         self.uncommitted.iter_mut().for_each(|entry| *entry = Uncommitted::default());
@@ -187,7 +196,7 @@ impl Inboxes {
         let before = self.unwritten.added.len();
         self.scan(rows, inputs);
         if self.unwritten.added.len() > before {
-            rows.put(EVENT_SEQUENCE, Some(&self.next.to_be_bytes()));
+            rows.put(StoreId::TASK, EVENT_SEQUENCE, Some(&self.next.to_be_bytes()));
         }
         if planted(Bug::UncommittedEventSent) {
             let added = std::mem::take(&mut self.unwritten.added);
@@ -198,8 +207,8 @@ impl Inboxes {
     fn scan(&mut self, rows: &StateStore, inputs: &[&TopicPartition]) {
         for (at, inbox) in self.all.iter_mut().enumerate() {
             inbox.unindexed = (0, 0);
-            let (first, last) = (inbox.event_row(self.indexed), inbox.event_row(u64::MAX));
-            for (key, row) in rows.between(&first, &last) {
+            let (first, last) = (event_row(self.indexed), event_row(u64::MAX));
+            for (key, row) in rows.between(inbox.queue, &first, &last) {
                 let Some((sequence, event)) = key.last_chunk().zip(Event::parse(row)) else {
                     continue;
                 };
@@ -288,14 +297,11 @@ impl Inboxes {
 }
 
 impl Inbox {
-    fn new(step: Arc<WorkerStep>) -> Self {
-        let second = |tag: u8| [&times_prefix(&step.store)[..], &[tag]].concat();
+    fn new(step: Arc<WorkerStep>, states: StoreId, queue: StoreId) -> Self {
         Self {
-            state_prefix: store_prefix(&step.store),
-            event_prefix: inbox_prefix(&step.store),
-            wake_prefix: second(b'w'),
-            answer_name: second(b'a'),
             step,
+            states,
+            queue,
             events: BTreeMap::new(),
             holds: BTreeSet::new(),
             origins: BTreeSet::new(),
@@ -324,19 +330,11 @@ impl Inbox {
 
     /// The event with this sequence, if it is here.
     pub(crate) fn event<'r>(&self, rows: &'r StateStore, sequence: u64) -> Option<Event<'r>> {
-        Event::parse(rows.get(&self.event_row(sequence))?)
-    }
-
-    fn event_row(&self, sequence: u64) -> Key {
-        Key::concat(&[&self.event_prefix, &sequence.to_be_bytes()])
-    }
-
-    fn state_row(&self, key: &[u8]) -> Key {
-        Key::concat(&[&self.state_prefix, key])
+        Event::parse(rows.get(self.queue, &event_row(sequence))?)
     }
 
     fn wake_at(&self, rows: &StateStore, key: &[u8]) -> Option<Timestamp> {
-        let row = rows.get(&Key::concat(&[&self.wake_prefix, key]))?;
+        let row = rows.get(self.queue, &Key::concat(&[WAKE_TIMES, key]))?;
         Some(Timestamp(i64::from_be_bytes(*row.first_chunk()?)))
     }
 
@@ -348,13 +346,13 @@ impl Inbox {
         }
         let due = |at: Timestamp| Timestamp(at.0.saturating_add(self.step.delay_ms));
         if let Some(before) = before {
-            rows.drop_timer(due(before), &self.state_prefix, key);
+            rows.drop_timer(due(before), self.states, key);
         }
         if let Some(at) = wake_at {
-            rows.set_timer(due(at), &self.state_prefix, key);
+            rows.set_timer(due(at), self.states, key);
         }
         let row = wake_at.map(|at| at.0.to_be_bytes());
-        rows.put(&Key::concat(&[&self.wake_prefix, key]), row.as_ref().map(|row| &row[..]));
+        rows.put(self.queue, &Key::concat(&[WAKE_TIMES, key]), row.as_ref().map(|row| &row[..]));
     }
 
     /// Whether an event is a timer that was moved or cancelled after it had fired.
@@ -372,6 +370,10 @@ impl Inbox {
             self.bytes -= event.bytes;
         }
     }
+}
+
+fn event_row(sequence: u64) -> Key {
+    Key::concat(&[EVENTS, &sequence.to_be_bytes()])
 }
 
 fn lane_of(event: &Event<'_>, sequence: u64) -> Key {

@@ -7,6 +7,7 @@ use vltava_protocol::ids::{Offset, Timestamp};
 use super::StreamTask;
 use crate::bugs::{Bug, planted};
 use crate::state::changelog;
+use crate::state::store::StoreId;
 use crate::task::clocks::Clocks;
 
 /// What the records of an input mean for the time of its task.
@@ -35,13 +36,14 @@ impl StreamTask {
     /// Writes the task's time and its clocks to its state.
     pub(crate) fn save_time(&mut self) {
         let row = self.outputs.clocks.encode(self.outputs.time);
-        self.state().put(changelog::TIME, Some(&row));
+        self.state().put(StoreId::TASK, changelog::TIME, Some(&row));
     }
 
     /// Continues with the time in the task's state. A task without one may have skipped the records before
     /// `start`.
     pub(crate) fn restore_time(&mut self, start: Timestamp) {
-        let Some(mut row) = self.state().get(changelog::TIME).map(<[u8]>::to_vec) else {
+        let Some(mut row) = self.state().get(StoreId::TASK, changelog::TIME).map(<[u8]>::to_vec)
+        else {
             return self.set_start(start);
         };
         if planted(Bug::ClocksNotRestored) {

@@ -1,6 +1,7 @@
 //! Runs a topology in memory over more records than memory holds, for queries and dry runs.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -211,8 +212,11 @@ impl Stepper {
     /// Whether any task has a row in a store.
     pub fn has_rows(&self, store: &str) -> bool {
         let prefix = store_prefix(store);
-        let mut firsts =
-            self.driver.tasks.values().map(|it| it.known().starting_at(&prefix).next());
+        let mut firsts = self
+            .driver
+            .tasks
+            .values()
+            .map(|it| it.known().scan(Bound::Included(&prefix), Bound::Unbounded).next());
         firsts.any(|first| first.is_some_and(|(key, _)| key.starts_with(&prefix)))
     }
 

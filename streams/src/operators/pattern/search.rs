@@ -10,7 +10,7 @@ use crate::buffer::Buffer;
 use crate::format::Format;
 use crate::pattern::automaton::{NameId, RuleId, TransitionId};
 use crate::pattern::partial::{
-    Chain, Head, NO_NODE, Node, Partial, Uses, index_of, node_id, record_of,
+    Chain, Head, KeyPrefix, NO_NODE, Node, Partial, Uses, index_of, node_id, record_of,
 };
 use crate::pattern::{AfterMatch, Candidate, Compiled, Found, Seen, Step};
 use crate::record::Record;
@@ -52,7 +52,7 @@ pub(super) struct Search<'a, K: Format, V: Format> {
     pattern: &'a Compiled<K, V>,
     value: V,
     key: K::View<'a>,
-    key_prefix: &'a [u8],
+    key_prefix: &'a KeyPrefix,
     before: Head,
     partials: Vec<Partial>,
     uses: Uses,
@@ -116,7 +116,7 @@ impl<'a, K: Format, V: Format> Search<'a, K, V> {
         pattern: &'a Compiled<K, V>,
         value: V,
         key: K::View<'a>,
-        key_prefix: &'a [u8],
+        key_prefix: &'a KeyPrefix,
         before: Head,
     ) -> Self {
         let partials = before.partials.clone();

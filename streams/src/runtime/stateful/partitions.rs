@@ -11,6 +11,7 @@ use std::time::Duration;
 use super::StatefulExecutor;
 use crate::runtime::Pause;
 use crate::state::changelog::{PARTITIONER, SCATTERED};
+use crate::state::store::StoreId;
 use crate::task::placement::Partitioner;
 
 impl StatefulExecutor {
@@ -34,9 +35,9 @@ impl StatefulExecutor {
 
     /// Expects the keys of the partitioner in the replayed state, and reports those that were scattered.
     pub(super) fn restore_partitioner(&mut self) {
-        let partitioner = Partitioner::decode(self.task.state().get(PARTITIONER));
+        let partitioner = Partitioner::decode(self.task.state().get(StoreId::TASK, PARTITIONER));
         self.task.placement().partitioner = self.is_keyed.then_some(partitioner);
-        if self.task.state().get(SCATTERED).is_some() {
+        if self.task.state().get(StoreId::TASK, SCATTERED).is_some() {
             self.task.placement().was_scattered = true;
             self.pipeline.collect(&mut self.task, Duration::ZERO);
         }
@@ -46,9 +47,9 @@ impl StatefulExecutor {
     /// Notes in the current step that keys are scattered, so that the warning outlasts the process.
     pub(super) fn note_scattered(&mut self) {
         if self.task.placement().has_missed == [true; 2]
-            && self.task.state().get(SCATTERED).is_none()
+            && self.task.state().get(StoreId::TASK, SCATTERED).is_none()
         {
-            self.task.state().put(SCATTERED, Some(&[1]));
+            self.task.state().put(StoreId::TASK, SCATTERED, Some(&[1]));
         }
     }
 
@@ -75,7 +76,7 @@ impl StatefulExecutor {
             return Err(Pause::Retry);
         }
         self.task.placement().has_stray_keys = false;
-        self.task.state().put(PARTITIONER, Some(&[partitioner as u8]));
+        self.task.state().put(StoreId::TASK, PARTITIONER, Some(&[partitioner as u8]));
         Ok(())
     }
 }

@@ -22,7 +22,7 @@ use crate::runtime::task_status::Restoring;
 use crate::state::changelog;
 use crate::state::compactor::ChangelogCompactor;
 use crate::state::output::Output;
-use crate::state::store::StateStore;
+use crate::state::store::StoreId;
 
 /// How many bytes of the changelog are replayed per turn. A task that is not further behind is up to date.
 const REPLAY_BYTES: usize = 4 << 20;
@@ -76,7 +76,7 @@ impl StatefulExecutor {
 
     /// Starts the replay again. The task must not be active.
     pub(super) fn drop_rows(&mut self) {
-        *self.task.state() = StateStore::default();
+        self.task.state().reset();
         self.replaying = Some(Replay::default());
         self.compactor = ChangelogCompactor::default();
         self.checkpoints.on_rows_dropped();
@@ -174,7 +174,7 @@ impl StatefulExecutor {
             } else {
                 mark.outputs_from
             };
-            *self.task.state() = StateStore::over(&saved);
+            self.task.state().restore(&saved);
             self.compactor.on_entry(mark.log_bytes);
             let (pipeline, source) = (self.pipeline.name(), &self.inputs.first().tp);
             let offset = at.offset;
@@ -240,7 +240,9 @@ impl StatefulExecutor {
     /// Drops the replayed outputs that are delivered according to the rows.
     fn drop_delivered(&mut self) -> Result<(), Pause> {
         let (rows, replay) = (self.task.state(), self.replaying.get_or_insert_default());
-        replay.outputs.retain(|output| output.end() > changelog::number(rows, &output.delivered()));
+        replay.outputs.retain(|output| {
+            output.end() > changelog::number(rows, StoreId::TASK, &output.delivered())
+        });
         self.check_rows()
     }
 

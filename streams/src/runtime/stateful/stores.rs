@@ -7,7 +7,7 @@ use crate::runtime::store_request::{PendingRequest, StoreReply, StoreRequest};
 use crate::state::changelog::SCHEMAS;
 use crate::state::output::next_sequence;
 use crate::state::schema::{self, SchemaChange};
-use crate::state::store::StateStore;
+use crate::state::store::{StateStore, StoreId};
 use crate::task::outcome::RecordId;
 
 /// The cached result of checking whether a standby task could take over the stores in its changelog.
@@ -54,13 +54,13 @@ impl StatefulExecutor {
     /// Reports a standby task as stopped if it could not take over the stores. Otherwise a rolling upgrade
     /// would appear to succeed for as long as a node with the old version leads the changelog.
     pub(super) fn check_stores_as_standby(&mut self) {
-        let schemas = self.task.state().get(SCHEMAS).unwrap_or_default();
+        let schemas = self.task.state().get(StoreId::TASK, SCHEMAS).unwrap_or_default();
         if self.standby_check.schemas != schemas {
             let schemas = schemas.to_vec();
             self.reset_standby_check();
             // Reconciling modifies the store, so the check runs on a copy of the schemas.
             let mut copy = StateStore::default();
-            copy.put(SCHEMAS, Some(&schemas[..]).filter(|it| !it.is_empty()));
+            copy.put(StoreId::TASK, SCHEMAS, Some(&schemas[..]).filter(|it| !it.is_empty()));
             let expected = self.pipeline.program().expected_stores(&self.inputs.first().tp.topic);
             let conflict = schema::reconcile(&mut copy, &expected, false).err();
             let conflict =

@@ -10,6 +10,7 @@ use crate::bugs::{Bug, planted};
 use crate::log_access::Position;
 use crate::runtime::silence::{Silence, TICK};
 use crate::state::changelog;
+use crate::state::store::StoreId;
 use crate::task::StreamTask;
 
 /// How much time may pass without an entry, in milliseconds.
@@ -94,7 +95,7 @@ impl StatefulExecutor {
     /// Whether the global tables have been read as far as they were at activation. Records that are joined
     /// with them wait until then. Tables that depend on each other have no writers here, and do not wait.
     pub(super) fn are_tables_read(&mut self) -> bool {
-        let known = self.task.state().get(changelog::TABLES_READ);
+        let known = self.task.state().get(StoreId::TASK, changelog::TABLES_READ);
         let known = known.and_then(|row| serde_json::from_slice::<BTreeSet<String>>(row).ok());
         let mut known = known.unwrap_or_default();
         let missing = |table: &&TopicPartition| !known.contains(table.topic.as_str());
@@ -107,7 +108,7 @@ impl StatefulExecutor {
         }
         known.extend(missing.iter().map(|table| table.topic.to_string()));
         let row = serde_json::to_vec(&known).expect("they are texts");
-        self.task.state().put(changelog::TABLES_READ, Some(&row));
+        self.task.state().put(StoreId::TASK, changelog::TABLES_READ, Some(&row));
         // The row needs an entry even if no record follows.
         self.has_changes |= !planted(Bug::TablesReadNotWritten);
         true

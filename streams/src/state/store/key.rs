@@ -41,6 +41,12 @@ impl Key {
         }
         Self::Inline { bytes, length: length as u8 }
     }
+
+    /// The first key after all keys that start with `prefix`, if there is one.
+    pub(super) fn after_prefix(prefix: &[u8]) -> Option<Self> {
+        let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
+        Some(Self::concat(&[&prefix[..last], &[prefix[last] + 1]]))
+    }
 }
 
 impl Default for Key {

@@ -11,21 +11,19 @@
 //! may advance at any time, as long as it does not pass the task.
 
 use std::cell::{Cell, OnceCell};
-use std::cmp::Ordering;
-use std::collections::{BTreeMap, btree_map};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use vltava_protocol::ids::Offset;
 
-use super::{Key, ROW_BYTES, Size, StateStore, Value, noted};
+use super::{FullKey, Key, Merged, ROW_BYTES, Size, StateStore, TIMER, WriteId, noted};
 use crate::bugs::{Bug, planted};
 use crate::state::checkpoint::memory::MemoryTree;
 use crate::state::checkpoint::{Checkpoint, CheckpointError, MARK, Tree, TreeRange};
-use crate::state::timers::TIMER;
 
-/// What a store needs in addition to its map while that lacks rows.
+/// What a store needs in addition to its maps while they lack rows. All keys are full keys.
 pub(super) struct Overlay {
     tree: Arc<dyn Tree>,
     /// The keys that have changed from the offset `since` on, each with the offset of the entry with its last
@@ -40,15 +38,15 @@ pub(super) struct Overlay {
 }
 
 impl StateStore {
-    /// A store with the rows of a checkpoint.
-    pub(crate) fn over(checkpoint: &Checkpoint) -> Self {
-        let mut store = Self { entry: checkpoint.mark.end.offset, ..Self::default() };
-        store.keep_only(BTreeMap::new(), checkpoint.tree.clone(), store.entry);
+    /// Replaces all rows by those of a checkpoint.
+    pub(crate) fn restore(&mut self, checkpoint: &Checkpoint) {
+        self.reset();
+        self.entry = checkpoint.mark.end.offset;
+        self.keep_only(BTreeMap::new(), checkpoint.tree.clone(), self.entry);
         if !planted(Bug::TimersNotRestored) {
-            (store.first_timer, store.is_timer_removed) = (Some(Key::from_slice(&[TIMER])), true);
+            (self.first_timer, self.is_timer_removed) = (Some(FullKey::from_slice(&[TIMER])), true);
         }
-        store.end_replay();
-        store
+        self.end_replay();
     }
 
     /// Whether all rows are in memory, so that the store does not depend on its checkpoint.
@@ -63,7 +61,8 @@ impl StateStore {
     /// The approximate memory that it uses now.
     pub(crate) fn memory_bytes(&self) -> usize {
         let changed = self.overlay.as_ref().map_or(0, |overlay| overlay.changed.len());
-        self.map_bytes + (self.map.len() + changed) * ROW_BYTES
+        let Size { bytes, rows } = self.maps.size();
+        bytes + (rows + changed) * ROW_BYTES
     }
 
     /// The approximate memory that it would use with all rows.
@@ -78,7 +77,7 @@ impl StateStore {
         let end = checkpoint.mark.end.offset;
         let changed = match &mut self.overlay {
             None if end < self.entry && !planted(Bug::SpilledTooEarly) => return,
-            None => self.changed.iter().map(|key| (key.clone(), self.entry)).collect(),
+            None => self.journal.keys().map(|key| (Key::from_slice(key), self.entry)).collect(),
             Some(overlay) if end == overlay.since && overlay.loaded.is_none() => return,
             Some(overlay) => {
                 let changed = std::mem::take(&mut overlay.changed).into_iter();
@@ -93,25 +92,18 @@ impl StateStore {
         let overlay = self.overlay.as_ref();
         let new = || Arc::new(MemoryTree::default()) as Arc<dyn Tree>;
         let tree = overlay.map_or_else(new, |overlay| overlay.tree.clone());
-        let keys: Vec<_> = match overlay {
-            Some(overlay) => overlay.changed.keys().collect(),
-            None => self.map.keys().collect(),
-        };
-        let changes: Vec<_> = keys.into_iter().map(|key| (&key[..], self.get(key))).collect();
-        noted(tree.ingest(&changes), &self.failure);
+        let rows: Vec<_> = Merged(self.maps.scan(Bound::Unbounded, Bound::Unbounded)).collect();
+        let changed = overlay.into_iter().flat_map(|overlay| overlay.changed.keys());
+        let mut changes: BTreeMap<_, _> = changed.map(|key| (&key[..], None)).collect();
+        changes.extend(rows.iter().map(|(key, value)| (&key[..], Some(*value))));
+        noted(tree.ingest(&changes.into_iter().collect::<Vec<_>>()), &self.failure);
         self.keep_only(BTreeMap::new(), tree, self.entry);
     }
 
     /// Drops all rows but the `changed` ones. The tree has the others.
     fn keep_only(&mut self, changed: BTreeMap<Key, Offset>, tree: Arc<dyn Tree>, since: Offset) {
-        let (size, mut kept) = (self.size(), changed.keys().peekable());
-        // To build the map again in one pass is much faster than to remove most of its rows.
-        let rows = std::mem::take(&mut self.map).into_iter().filter(|(key, _)| {
-            while kept.next_if(|kept| *kept < key).is_some() {}
-            kept.peek() == Some(&key)
-        });
-        self.map = rows.collect();
-        self.map_bytes = self.map.iter().map(|(key, value)| key.len() + value.len()).sum();
+        let size = self.size();
+        self.maps.keep_only(changed.keys());
         let (loaded, at_hand) = (None, AtHand::default());
         self.overlay = Some(Box::new(Overlay { tree, changed, since, size, loaded, at_hand }));
     }
@@ -127,8 +119,7 @@ impl StateStore {
         for row in tree.range(Bound::Excluded(loaded), Bound::Unbounded) {
             let Some((key, value)) = noted(row, &self.failure) else { return };
             if !changed.contains_key(&key[..]) || planted(Bug::ChangedRowLoaded) {
-                self.map.insert(Key::from_slice(&key), Value::from_slice(&value));
-                self.map_bytes += key.len() + value.len();
+                self.maps.set(&key, Some(&value), WriteId::NONE);
             }
             bytes += key.len() + value.len() + ROW_BYTES;
             if bytes >= bytes_max {
@@ -146,24 +137,27 @@ impl Overlay {
         self.changed.insert(Key::from_slice(key), entry);
     }
 
-    /// The value of a key that the map lacks.
-    pub(super) fn get(&self, key: &[u8]) -> Result<Option<&[u8]>, CheckpointError> {
+    /// The value of a key that the maps lack.
+    pub(super) fn get(&self, key: &[u8], failure: &OnceCell<CheckpointError>) -> Option<Bytes> {
         if self.changed.contains_key(key) {
-            return Ok(None);
+            return None;
         }
-        Ok(self.tree.get(key)?.map(|value| self.at_hand.keep(value)))
+        noted(self.tree.get(key), failure)?
     }
 
-    /// Adds the rows of the tree to a range of the map.
-    pub(super) fn merge<'r>(
+    /// Keeps bytes that were read until [`Self::release_cache`].
+    pub(super) fn keep(&self, bytes: Bytes) -> &[u8] {
+        self.at_hand.keep(bytes)
+    }
+
+    /// The rows in a range of the tree whose keys have not changed.
+    pub(super) fn range<'r>(
         &'r self,
-        map: btree_map::Range<'r, Key, Value>,
         (first, last): (Bound<&[u8]>, Bound<&[u8]>),
         failure: &'r OnceCell<CheckpointError>,
-    ) -> Box<Merged<'r>> {
+    ) -> Unchanged<'r> {
         let Self { tree, changed, at_hand, .. } = self;
-        let tree = Unchanged { rows: tree.range(first, last), changed, at_hand, failure };
-        Box::new(Merged { map: Ends::new(map), tree: Ends::new(tree) })
+        Unchanged { rows: tree.range(first, last), changed, at_hand, failure }
     }
 
     /// Drops the rows that were read.
@@ -174,66 +168,8 @@ impl Overlay {
     }
 }
 
-/// One end of a range.
-#[derive(Clone, Copy)]
-pub(super) enum End {
-    Front,
-    Back,
-}
-
-/// A range of the map and of the tree, in order, from both ends.
-pub(crate) struct Merged<'r> {
-    map: Ends<btree_map::Range<'r, Key, Value>>,
-    tree: Ends<Unchanged<'r>>,
-}
-
-impl<'r> Merged<'r> {
-    pub(super) fn take(&mut self, end: End) -> Option<(&'r [u8], &'r [u8])> {
-        let order = match (self.map.peek(end), self.tree.peek(end), end) {
-            (Some((own, _)), Some((other, _)), End::Front) => own[..].cmp(other),
-            (Some((own, _)), Some((other, _)), End::Back) => other.cmp(&own[..]),
-            (Some(_), None, _) => Ordering::Less,
-            (None, ..) => Ordering::Greater,
-        };
-        // A row that was loaded is in both.
-        let of_tree = order.is_ge().then(|| self.tree.take(end)).flatten();
-        let of_map = order.is_le().then(|| self.map.take(end)).flatten();
-        of_map.map(|(key, value)| (&key[..], &value[..])).or(of_tree)
-    }
-}
-
-/// An iterator whose next item at each end can be inspected.
-struct Ends<I: Iterator> {
-    rest: I,
-    front: Option<I::Item>,
-    back: Option<I::Item>,
-}
-
-impl<I: DoubleEndedIterator<Item: Copy>> Ends<I> {
-    fn new(rest: I) -> Self {
-        Self { rest, front: None, back: None }
-    }
-
-    fn peek(&mut self, end: End) -> Option<I::Item> {
-        let item = self.take(end);
-        match end {
-            End::Front => self.front = item,
-            End::Back => self.back = item,
-        }
-        item
-    }
-
-    fn take(&mut self, end: End) -> Option<I::Item> {
-        let Self { rest, front, back } = self;
-        match end {
-            End::Front => front.take().or_else(|| rest.next()).or_else(|| back.take()),
-            End::Back => back.take().or_else(|| rest.next_back()).or_else(|| front.take()),
-        }
-    }
-}
-
 /// The rows in a range of the tree whose keys have not changed. It ends at the first error.
-struct Unchanged<'r> {
+pub(super) struct Unchanged<'r> {
     rows: TreeRange,
     changed: &'r BTreeMap<Key, Offset>,
     at_hand: &'r AtHand,
@@ -241,12 +177,12 @@ struct Unchanged<'r> {
 }
 
 impl<'r> Unchanged<'r> {
-    fn read(&mut self, end: End) -> Option<(&'r [u8], &'r [u8])> {
+    fn read(
+        &mut self,
+        next: impl Fn(&mut TreeRange) -> Option<<TreeRange as Iterator>::Item>,
+    ) -> Option<(&'r [u8], &'r [u8])> {
         loop {
-            let row = match end {
-                End::Front => self.rows.next(),
-                End::Back => self.rows.next_back(),
-            };
+            let row = next(&mut self.rows);
             let Some((key, value)) = row.and_then(|row| noted(row, self.failure)) else {
                 self.rows = Box::new(std::iter::empty());
                 return None;
@@ -262,13 +198,13 @@ impl<'r> Iterator for Unchanged<'r> {
     type Item = (&'r [u8], &'r [u8]);
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.read(End::Front)
+        self.read(Iterator::next)
     }
 }
 
 impl DoubleEndedIterator for Unchanged<'_> {
     fn next_back(&mut self) -> Option<Self::Item> {
-        self.read(End::Back)
+        self.read(DoubleEndedIterator::next_back)
     }
 }
 

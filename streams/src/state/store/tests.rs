@@ -1,5 +1,9 @@
+//! Compares the state store with a model: one plain map from full keys to values.
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
@@ -8,132 +12,290 @@ use crate::log_access::Position;
 use crate::state::checkpoint::memory::MemoryTree;
 use crate::state::checkpoint::{Checkpoint, Mark, Tree};
 
-fn all(rows: &StateStore) -> Vec<(Vec<u8>, Vec<u8>)> {
-    rows.behind(b"").map(|(key, value)| (key.to_vec(), value.to_vec())).collect()
+type Model = BTreeMap<Vec<u8>, Vec<u8>>;
+/// The rows of an entry. In these tests, an entry takes one offset.
+type Entry = Vec<(Vec<u8>, Option<Vec<u8>>)>;
+
+/// The stores are opened in this order, which is not that of their prefixes.
+const PREFIXES: [&[u8]; 5] =
+    [b"\x04\x01a", b"\x01\x02a\0", b"\x01\x01b", b"\x01\x01\xff", b"\x01\x01a"];
+/// The starts of full keys that belong to no open store.
+const OTHERS: [&[u8]; 4] = [b"\0p", b"\x05", b"\x01\x01c", b"\x03\x80\0\0\0\0\0\0\0\x01\x01c"];
+
+fn take_entry(rows: &mut StateStore) -> Entry {
+    rows.take_changes()
+        .rows()
+        .map(|(key, value)| (key.to_vec(), value.map(<[u8]>::to_vec)))
+        .collect()
 }
 
-#[test]
-fn a_record_is_rolled_back_whole() {
-    let mut rows = StateStore::default();
-    rows.put(b"a", Some(b"1"));
-    rows.put(b"b", Some(b"2"));
-    rows.begin_record();
-    let before = all(&rows);
-    rows.put(b"a", Some(b"10"));
-    rows.put(b"a", None);
-    rows.put(b"c", Some(b"3"));
-    rows.roll_back();
-    assert_eq!((all(&rows), rows.bytes()), (before, 4));
-    rows.put(b"b", None);
-    let changed = rows.take_changed();
-    assert!(changed.iter().map(AsRef::as_ref).eq([&b"a"[..], b"b"]), "{changed:?}");
-    assert_eq!(all(&rows), [(b"a".to_vec(), b"1".to_vec())]);
-    assert_eq!(rows.bytes(), 2);
+fn set(model: &mut Model, key: &[u8], value: Option<&[u8]>) {
+    match value {
+        Some(value) => model.insert(key.to_vec(), value.to_vec()),
+        None => model.remove(key),
+    };
 }
 
-/// The changed rows of each entry. An entry takes one offset.
-type Entries = Vec<Vec<(Key, Option<Value>)>>;
+fn bytes_of(model: &Model) -> usize {
+    model.iter().map(|(key, value)| key.len() + value.len()).sum()
+}
 
-/// Writes the entries up to `end` to a checkpoint.
-fn advance(tree: &Arc<dyn Tree>, entries: &Entries, from: usize, end: usize) -> Checkpoint {
-    let changes = entries[from..end].iter().flatten();
-    let changes = changes.map(|(key, value)| (&key[..], value.as_deref())).collect();
+fn save(tree: Arc<dyn Tree>, entries: &[Entry], end: usize) -> Checkpoint {
+    let changes = entries.iter().flatten().map(|(key, value)| (&key[..], value.as_deref()));
     let end = Position::at(Offset(end as i64));
     let mark = Mark { end, outputs_from: end.offset, log_bytes: 0 };
-    Checkpoint::write(tree.clone(), changes, mark).unwrap()
+    Checkpoint::write(tree, changes.collect(), mark).unwrap()
 }
 
-/// Ends an entry in both stores.
-fn write_entry(mut stores: [&mut StateStore; 2], entries: &mut Entries) {
-    let [one, other] = stores.each_mut().map(|rows| {
-        rows.put_size();
-        rows.begin_record();
-        rows.set_entry(rows.entry().next());
-        let keys = rows.take_changed().into_iter();
-        keys.map(|key| (key.clone(), rows.get(&key).map(Value::from_slice))).collect::<Vec<_>>()
-    });
-    assert_eq!(one, other);
-    entries.push(one);
-}
-
-fn restart(checkpoint: &Checkpoint, entries: &Entries) -> StateStore {
-    let mut rows = StateStore::over(checkpoint);
-    for entry in &entries[checkpoint.mark.end.offset.0 as usize..] {
-        for (key, value) in entry {
-            rows.apply(key, value.as_deref());
-        }
-        rows.set_entry(rows.entry().next());
-    }
-    rows.end_replay();
-    rows
-}
-
-/// Random changes to two stores. One stays in memory; the other spills, loads and restarts, while its
-/// checkpoint follows at any distance. Every query must give the same result.
-#[test]
-fn rows_behave_the_same_in_memory_and_over_a_checkpoint() {
-    for seed in 0..12 {
-        let mut random = ChaCha8Rng::seed_from_u64(seed);
-        let (mut memory, mut disk) = (StateStore::default(), StateStore::default());
-        let (tree, mut entries) = (Arc::new(MemoryTree::default()) as Arc<dyn Tree>, Vec::new());
-        let mut saved = advance(&tree, &entries, 0, 0);
-        let keys = [3, 30, 300][seed as usize % 3];
-        let key = |random: &mut ChaCha8Rng| {
-            let (kind, number) = (random.random_range(1..5), random.random_range(0..keys));
-            [&[kind][..], &i64::from(number).to_be_bytes()].concat()
+/// Reads two ranges from random ends.
+fn assert_same<'a>(
+    random: &mut ChaCha8Rng,
+    rows: impl DoubleEndedIterator<Item = (impl AsRef<[u8]>, &'a [u8])>,
+    expected: impl DoubleEndedIterator<Item = (&'a [u8], &'a Vec<u8>)>,
+) {
+    let mut rows = rows.map(|(key, value)| (key.as_ref().to_vec(), value));
+    let mut expected = expected.map(|(key, value)| (key.to_vec(), &value[..]));
+    loop {
+        let (row, expected) = if random.random() {
+            (rows.next(), expected.next())
+        } else {
+            (rows.next_back(), expected.next_back())
         };
-        for _ in 0..3_000 {
-            let (one, other) = (key(&mut random), key(&mut random));
-            let (first, last) = (one.clone().min(other.clone()), one.clone().max(other));
-            match random.random_range(0..24) {
-                0..10 => {
-                    let value = vec![random.random(); random.random_range(0..60)];
-                    let value = random.random_ratio(2, 3).then_some(&value[..]);
-                    memory.put(&one, value);
-                    disk.put(&one, value);
-                }
-                10 => [&mut memory, &mut disk].into_iter().for_each(StateStore::roll_back),
-                11 => [&mut memory, &mut disk].into_iter().for_each(StateStore::begin_record),
-                12 => {
-                    write_entry([&mut memory, &mut disk], &mut entries);
-                    if random.random_ratio(1, 10) {
-                        disk = restart(&saved, &entries);
-                    }
-                }
-                13 => assert!(memory.behind(&one).take(20).eq(disk.behind(&one).take(20))),
-                14 => {
-                    let place = &one[..random.random_range(1..one.len())];
-                    assert!(memory.at(place).eq(disk.at(place)));
-                }
-                15 | 16 => {
-                    let mut both = [&memory, &disk].map(|rows| rows.between(&first, &last));
-                    for is_front in (0..30).map(|_| random.random()) {
-                        let next = both.each_mut();
-                        let [one, other] =
-                            next.map(|it| if is_front { it.next() } else { it.next_back() });
-                        assert_eq!(one, other, "seed {seed}");
-                    }
-                }
-                17 => {
-                    let from = saved.mark.end.offset.0 as usize;
-                    saved =
-                        advance(&tree, &entries, from, random.random_range(from..=entries.len()));
-                }
-                18 if random.random_ratio(1, 4) => disk.spill(&saved),
-                19 => disk.load_some(keys as usize * 50),
-                _ => assert_eq!(memory.get(&one), disk.get(&one)),
-            }
-            assert_eq!(
-                (memory.bytes(), memory.loaded_bytes()),
-                (disk.bytes(), disk.loaded_bytes())
-            );
-            assert_eq!(memory.first_timer(), disk.first_timer());
-            assert_eq!(memory.next_due, disk.next_due);
+        assert_eq!(row, expected);
+        if row.is_none() {
+            return;
         }
-        assert_eq!(all(&memory), all(&disk), "seed {seed}");
-        write_entry([&mut memory, &mut disk], &mut entries);
-        let from = saved.mark.end.offset.0 as usize;
-        disk.spill(&advance(&tree, &entries, from, entries.len()));
-        assert_eq!((disk.memory_bytes(), all(&disk)), (0, all(&memory)), "seed {seed}");
     }
+}
+
+struct World {
+    random: ChaCha8Rng,
+    /// With short keys, a step often writes the same row several times.
+    key_bytes_max: usize,
+    rows: StateStore,
+    stores: [(StoreId, &'static [u8]); 5],
+    /// The expected rows: now, before the current record, and according to the entries.
+    model: Model,
+    before_record: Model,
+    logged: Model,
+    written: Written,
+    entries: Vec<Entry>,
+    saved: Checkpoint,
+}
+
+impl World {
+    fn new(seed: u64) -> Self {
+        let mut rows = StateStore::default();
+        Self {
+            random: ChaCha8Rng::seed_from_u64(seed),
+            key_bytes_max: seed as usize % 3,
+            stores: PREFIXES.map(|prefix| (rows.open(prefix), prefix)),
+            rows,
+            model: Model::new(),
+            before_record: Model::new(),
+            logged: Model::new(),
+            written: Written::default(),
+            entries: Vec::new(),
+            saved: save(Arc::new(MemoryTree::default()), &[], 0),
+        }
+    }
+
+    fn pick<T: Copy>(&mut self, all: &[T]) -> T {
+        *all.choose(&mut self.random).unwrap()
+    }
+
+    fn key(&mut self) -> Vec<u8> {
+        let mut key = vec![1; self.pick(&[0, 0, 0, 0, 0, 0, 45, 130])];
+        let length = self.random.random_range(0..=self.key_bytes_max);
+        key.extend((0..length).map(|_| self.pick(&[0, 1, 255])));
+        key
+    }
+
+    /// A bound at or near the full key of a row.
+    fn bound(&mut self) -> Vec<u8> {
+        let at = self.random.random_range(0..=self.model.len());
+        let mut key = self.model.keys().nth(at).cloned().unwrap_or_default();
+        if self.random.random() {
+            key.truncate(self.random.random_range(0..14));
+            key.extend(self.key());
+        }
+        key
+    }
+
+    fn write(&mut self) {
+        let ((store, prefix), key) = (self.pick(&{ self.stores }), self.key());
+        let value = vec![self.random.random(); self.random.random_range(0..60)];
+        let mut value = self.random.random_ratio(2, 3).then_some(&value[..]);
+        let due = Timestamp(self.pick(&[i64::MIN, -1, 0, 0, 255, i64::MAX]));
+        let mut full_key = [prefix, &key].concat();
+        match self.random.random_range(0..8) {
+            0..4 => {
+                let row = self.rows.row_mut(store, &key);
+                assert_eq!(row.get(), self.model.get(&full_key).map(Vec::as_slice));
+                row.set(value);
+            }
+            4 | 5 => {
+                self.rows.put_timer(due, store, &key, value.is_some());
+                full_key = [&[TIMER][..], &ordered(due.0), &full_key].concat();
+                value = value.map(|_| &b""[..]);
+            }
+            6 => {
+                full_key = [self.pick(&OTHERS), &key].concat();
+                self.rows.put_by_full_key(&full_key, value);
+            }
+            _ => {
+                let taken = self.rows.take_due(due);
+                assert_eq!(taken.as_deref(), self.first_timer().filter(|it| due_of(it) <= due));
+                let Some(taken) = taken else { return };
+                assert_eq!(self.rows.timer(&taken).of(store), taken[9..].strip_prefix(prefix));
+                (full_key, value) = (taken.to_vec(), None);
+            }
+        }
+        set(&mut self.model, &full_key, value);
+        let bytes = full_key.len() + value.map_or(0, <[u8]>::len);
+        self.written.by_step += bytes;
+        self.written.by_record += bytes;
+    }
+
+    fn read(&mut self) {
+        let (store, prefix) = self.pick(&{ self.stores });
+        let (mut keys, mut bounds) = ([self.key(), self.key()], [self.bound(), self.bound()]);
+        keys.sort_unstable();
+        bounds.sort_unstable();
+        let Self { random, rows, model, .. } = self;
+        let all = || model.iter().map(|(key, value)| (&key[..], value));
+        let own = || all().filter_map(|(key, value)| Some((key.strip_prefix(prefix)?, value)));
+        let [first, last] = keys.each_ref().map(Vec::as_slice);
+        assert_eq!(rows.get(store, first), model.get(&[prefix, first].concat()).map(Vec::as_slice));
+        let expected = own().filter(|(key, _)| (first..=last).contains(key));
+        assert_same(random, rows.between(store, first, last), expected);
+        assert_same(random, rows.behind(store, first), own().filter(|(key, _)| *key > first));
+        assert_same(random, rows.starting_at(store, last), own().filter(|(key, _)| *key >= last));
+        let expected = own().filter_map(|(key, value)| Some((key.strip_prefix(last)?, &value[..])));
+        assert!(rows.at(store, last).eq(expected));
+        let [first, last] = bounds.each_ref().map(Vec::as_slice);
+        let expected = all().filter(|(key, _)| (first..=last).contains(key));
+        assert_same(random, rows.scan(Bound::Included(first), Bound::Included(last)), expected);
+        assert_same(random, rows.scan_behind(last), all().filter(|(key, _)| *key > last));
+    }
+
+    fn on_record_end(&mut self) {
+        self.before_record.clone_from(&self.model);
+        self.written.by_record = 0;
+    }
+
+    fn end_step(&mut self) {
+        self.rows.put_size();
+        set(&mut self.model, SIZE, Some(&[0; 16]));
+        let size = [bytes_of(&self.model), self.model.len()].map(|it| (it as u64).to_be_bytes());
+        set(&mut self.model, SIZE, Some(size.as_flattened()));
+        let entry = take_entry(&mut self.rows);
+        for (at, (key, value)) in entry.iter().enumerate() {
+            let is_last = entry[at + 1..].iter().all(|(later, _)| later != key);
+            assert!(is_last || value.is_none(), "an overwritten value is logged");
+            set(&mut self.logged, key, value.as_deref());
+        }
+        assert_eq!(self.logged, self.model);
+        self.entries.push(entry);
+        self.rows.set_entry(self.rows.entry().next());
+        self.written.by_step = 0;
+        self.on_record_end();
+    }
+
+    /// Loses the current step, and replays the changelog from its start or from the checkpoint.
+    fn restart(&mut self) {
+        if self.random.random() {
+            self.rows.reset();
+        } else {
+            self.rows.restore(&self.saved);
+        }
+        for entry in &self.entries[self.rows.entry().0 as usize..] {
+            for (key, value) in entry {
+                self.rows.apply(key, value.as_deref());
+            }
+            self.rows.set_entry(self.rows.entry().next());
+        }
+        self.rows.end_replay();
+        self.model.clone_from(&self.logged);
+        self.written.by_step = 0;
+        self.on_record_end();
+    }
+
+    /// Advances the checkpoint until it lacks at most `lag` entries.
+    fn checkpoint(&mut self, lag: usize) {
+        let from = self.saved.mark.end.offset.0 as usize;
+        let end = self.entries.len().saturating_sub(lag).max(from);
+        self.saved = save(self.saved.tree.clone(), &self.entries[from..end], end);
+    }
+
+    fn first_timer(&self) -> Option<&[u8]> {
+        self.model.keys().find(|key| key[0] == TIMER).map(Vec::as_slice)
+    }
+
+    fn check(&self) {
+        let (Self { rows, model, written, .. }, bytes) = (self, bytes_of(&self.model));
+        assert_eq!((rows.bytes(), rows.loaded_bytes()), (bytes, bytes + model.len() * ROW_BYTES));
+        assert_eq!(
+            (rows.changed_bytes(), rows.touched_bytes()),
+            (written.by_step, written.by_record)
+        );
+        assert_eq!(rows.has_grown(), bytes > bytes_of(&self.before_record));
+        assert_eq!(rows.first_timer(), self.first_timer());
+        assert_eq!(rows.next_due, self.first_timer().map(due_of));
+    }
+
+    fn check_memory(&self) {
+        let rows = Merged(self.rows.maps.scan(Bound::Unbounded, Bound::Unbounded));
+        let sizes: Vec<_> = rows.map(|(key, value)| key.len() + value.len()).collect();
+        let Size { bytes, rows } = self.rows.maps.size();
+        assert_eq!((bytes, rows), (sizes.iter().sum(), sizes.len()));
+    }
+}
+
+#[test]
+fn store_equals_a_plain_map() {
+    for seed in 0..24 {
+        println!("seed {seed}");
+        let mut world = World::new(seed);
+        for _ in 0..2_000 {
+            match world.random.random_range(0..100) {
+                0..64 => world.write(),
+                64..72 => world.read(),
+                72..82 => {
+                    world.rows.begin_record();
+                    world.on_record_end();
+                }
+                82..86 => {
+                    world.rows.roll_back();
+                    world.model.clone_from(&world.before_record);
+                    world.on_record_end();
+                }
+                86..89 => world.end_step(),
+                89 => world.restart(),
+                90 | 91 => world.checkpoint(0),
+                92 => world.checkpoint(2),
+                93 | 94 => world.rows.spill(&world.saved),
+                95..98 => world.rows.load_some(world.rows.loaded_bytes() / 2),
+                _ => world.check_memory(),
+            }
+            world.check();
+        }
+        world.end_step();
+        world.checkpoint(0);
+        world.rows.spill(&world.saved);
+        assert_eq!(world.rows.memory_bytes(), 0);
+        let all = world.model.iter().map(|(key, value)| (&key[..], value));
+        assert_same(&mut world.random, world.rows.scan_behind(b""), all);
+    }
+}
+
+#[test]
+fn value_is_overwritten_in_place_unless_that_wastes_memory() {
+    let mut rows = StateStore::default();
+    let store = rows.open(PREFIXES[0]);
+    let capacities = [1000, 990, 1000, 100].map(|length| {
+        rows.put(store, b"k", Some(&vec![7; length]));
+        rows.maps.rows(store)[&b"k"[..]].value.capacity()
+    });
+    assert_eq!(capacities, [1000, 1000, 1000, 100]);
 }

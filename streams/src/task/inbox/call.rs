@@ -7,7 +7,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::event::{Event, SKIPPED, TIMER, UNSENT};
-use super::{Inbox, Inboxes, Usage, lane_of};
+use super::{Inbox, Inboxes, Usage, event_row, lane_of};
 use crate::bugs::{Bug, planted};
 use crate::contract::{
     CallEvent, CallItem, CallWriter, InvalidAnswer, ItemAnswer, Update, push_request, read_answer,
@@ -112,7 +112,7 @@ impl Request<'_> {
             Body::Items(writer) if has_item => writer.add(None, event),
             Body::Items(writer) => {
                 let kept = key.filter(|_| inbox.step.usage == Usage::Keyed);
-                let state = kept.and_then(|key| rows.get(&inbox.state_row(key)));
+                let state = kept.and_then(|key| rows.get(inbox.states, key));
                 // A timer that has fired is no longer set.
                 let waking = kept.filter(|_| !event.is_timer);
                 let wake_at = waking.and_then(|key| inbox.wake_at(rows, key));
@@ -240,12 +240,12 @@ impl Inboxes {
     /// Marks an event, so that it fails at its turn instead of being sent. Returns whether it exists.
     pub(crate) fn skip(&mut self, rows: &mut StateStore, sequence: u64) -> bool {
         self.all.iter_mut().any(|inbox| {
-            let key = inbox.event_row(sequence);
+            let key = event_row(sequence);
             let Some(event) = inbox.event(rows, sequence) else { return false };
             inbox.lanes.hurry(&lane_of(&event, sequence));
-            let mut row = rows.get(&key).unwrap_or_default().to_vec();
+            let mut row = rows.get(inbox.queue, &key).unwrap_or_default().to_vec();
             row[0] |= SKIPPED;
-            rows.put(&key, Some(&row));
+            rows.put(inbox.queue, &key, Some(&row));
             true
         })
     }
@@ -271,7 +271,7 @@ impl Inboxes {
     /// do not count, so that a backlog does not make its own events fail.
     pub(crate) fn exceeds(&self, at: usize, rows: &StateStore, item: &Item, limit: usize) -> bool {
         let Update::Set(state) = &item.answer.state else { return false };
-        let before = rows.get(&self.all[at].state_row(&item.lane[1..])).map_or(0, <[u8]>::len);
+        let before = rows.get(self.all[at].states, &item.lane[1..]).map_or(0, <[u8]>::len);
         let waiting: usize = self.all.iter().map(|inbox| inbox.size().1).sum();
         state.len() > before && rows.bytes().saturating_sub(waiting + before) + state.len() > limit
     }
@@ -284,7 +284,7 @@ impl Inboxes {
         sequence: u64,
     ) -> Option<Vec<u8>> {
         let inbox = &self.all[at];
-        let row = rows.take(&inbox.event_row(sequence))?;
+        let row = rows.take(inbox.queue, &event_row(sequence))?;
         let event = Event::parse(&row).filter(|event| !inbox.is_stale(rows, event))?;
         if event.is(TIMER) {
             inbox.set_wake_at(rows, event.own.0.unwrap_or_default(), None);
@@ -297,7 +297,7 @@ impl Inboxes {
         let (inbox, Item { lane, events, answer }) = (&mut self.all[at], item);
         let (key, is_keyed) = (&lane[1..], inbox.step.usage == Usage::Keyed);
         if is_keyed && answer.state != Update::Keep {
-            rows.put(&inbox.state_row(key), answer.state.apply(None).as_deref());
+            rows.put(inbox.states, key, answer.state.apply(None).as_deref());
         }
         if is_keyed && answer.wake_at != Update::Keep {
             inbox.set_wake_at(rows, key, answer.wake_at.apply(None));

@@ -1,0 +1,287 @@
+//! The rows in memory. Each store has one ordered map for its rows and one for its timers.
+//!
+//! The changelog and the checkpoint identify a row by its *full key*, which contains the prefix of its store.
+//! The keys of a map omit that prefix, so most of them are inline, and a search does not compare names.
+//!
+//! ```text
+//! full key                             map                      key in the map
+//! prefix | key                         the rows of a store      key
+//! 3 | due i64 | prefix | payload       the timers of a store    due i64 | payload
+//! any other                            the rows of the task     the full key
+//! ```
+//!
+//! **Invariant:** each full key belongs to exactly one map, and a map sorts its keys like their full keys.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::ops::Bound;
+
+use smallvec::SmallVec;
+
+use super::journal::WriteId;
+use super::merged::Part;
+use super::{Key, Size};
+
+/// The first byte of the prefix of a store, and of a global table. The name's length and the name follow.
+pub(crate) const STORE: u8 = 1;
+pub(crate) const GLOBAL: u8 = 4;
+/// The first byte of a timer's full key.
+pub(crate) const TIMER: u8 = 3;
+const DUE_BYTES: usize = size_of::<i64>();
+
+/// A value is overwritten in place if at most this many bytes of its allocation stay unused.
+const UNUSED_BYTES_MAX: usize = 16;
+
+/// The key of a row in the changelog and in the checkpoint.
+pub(crate) type FullKey = SmallVec<[u8; 128]>;
+
+/// Identifies a store within its task. It is the index of the map with the store's rows, and is never stored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct StoreId(usize);
+
+impl StoreId {
+    /// The task's own metadata and its parked timers. Their keys are full keys.
+    pub(crate) const TASK: Self = Self(0);
+    /// The id in an operator before its `init`. An access with this id panics.
+    pub(crate) const UNOPENED: Self = Self(usize::MAX);
+
+    /// The map with the store's timers, which follows the map with its rows.
+    pub(super) fn timers(self) -> Self {
+        Self(self.0 | 1)
+    }
+}
+
+/// The maps of all stores of a task.
+pub(super) struct Maps {
+    maps: Vec<Map>,
+    ids: BTreeMap<Vec<u8>, StoreId>,
+    /// The size of all rows in the maps, with their full keys.
+    size: Size,
+}
+
+struct Map {
+    layout: Layout,
+    rows: BTreeMap<Key, Row>,
+}
+
+/// Converts between the keys of a map and full keys.
+struct Layout {
+    prefix: Vec<u8>,
+    has_timers: bool,
+}
+
+/// A row in a map.
+pub(crate) struct Row {
+    pub(super) value: SmallVec<[u8; 16]>,
+    pub(super) last_write: WriteId,
+}
+
+/// The place of a key in its map, with or without a row.
+pub(super) struct Slot<'m> {
+    entry: Entry<'m, Key, Row>,
+    layout: &'m Layout,
+    size: &'m mut Size,
+}
+
+/// The parts of a full key. Only a timer has a `due`, and the task's own rows have no `prefix`.
+pub(super) struct KeyParts<'k> {
+    pub(super) due: Option<&'k [u8; DUE_BYTES]>,
+    pub(super) prefix: &'k [u8],
+    pub(super) rest: &'k [u8],
+}
+
+impl Default for Maps {
+    fn default() -> Self {
+        let mut maps = Self { maps: Vec::new(), ids: BTreeMap::new(), size: Size::default() };
+        maps.open(b"");
+        maps
+    }
+}
+
+impl Maps {
+    pub(super) fn open(&mut self, prefix: &[u8]) -> StoreId {
+        if let Some(store) = self.ids.get(prefix) {
+            return *store;
+        }
+        assert_eq!(KeyParts::of(prefix).prefix, prefix, "a replay could not find this store");
+        let store = StoreId(self.maps.len());
+        self.ids.insert(prefix.to_vec(), store);
+        self.maps.extend([false, true].map(|has_timers| Map {
+            layout: Layout { prefix: prefix.to_vec(), has_timers },
+            rows: BTreeMap::new(),
+        }));
+        store
+    }
+
+    /// The map of a full key, and the key in it. The store may belong to another version of the program.
+    pub(super) fn locate(&mut self, full_key: &[u8]) -> (StoreId, Key) {
+        let KeyParts { due, prefix, rest } = KeyParts::of(full_key);
+        let store = self.open(prefix);
+        match due {
+            Some(due) => (store.timers(), Key::concat(&[due, rest])),
+            None => (store, Key::from_slice(rest)),
+        }
+    }
+
+    pub(super) fn size(&self) -> Size {
+        self.size
+    }
+
+    #[inline]
+    pub(super) fn rows(&self, store: StoreId) -> &BTreeMap<Key, Row> {
+        &self.maps[store.0].rows
+    }
+
+    pub(super) fn full_key(&self, store: StoreId, key: &[u8]) -> FullKey {
+        self.maps[store.0].layout.full_key(key)
+    }
+
+    #[inline]
+    pub(super) fn slot(&mut self, store: StoreId, key: Key) -> Slot<'_> {
+        let Map { layout, rows } = &mut self.maps[store.0];
+        Slot { entry: rows.entry(key), layout, size: &mut self.size }
+    }
+
+    /// Sets or removes the row with this full key.
+    pub(super) fn set(&mut self, full_key: &[u8], value: Option<&[u8]>, write: WriteId) {
+        let (store, key) = self.locate(full_key);
+        self.slot(store, key).set(value, write);
+    }
+
+    /// Drops all rows but those with these full keys. The ids of the stores stay valid.
+    pub(super) fn keep_only<'k>(&mut self, full_keys: impl Iterator<Item = &'k Key>) {
+        let take = |full_key: &Key| {
+            let (store, key) = self.locate(full_key);
+            Some((store, self.maps[store.0].rows.remove_entry(&key)?, full_key.len()))
+        };
+        let kept: Vec<_> = full_keys.filter_map(take).collect();
+        self.maps.iter_mut().for_each(|map| map.rows.clear());
+        self.size = Size::default();
+        for (store, (key, row), key_bytes) in kept {
+            self.size.replace(key_bytes, None, Some(&row.value));
+            self.maps[store.0].rows.insert(key, row);
+        }
+    }
+
+    /// The full key of the first timer of each store.
+    pub(super) fn first_timers(&self) -> impl Iterator<Item = FullKey> {
+        let timers = self.maps.iter().filter(|map| map.layout.has_timers);
+        timers.filter_map(|map| Some(map.layout.full_key(map.rows.first_key_value()?.0)))
+    }
+
+    /// The rows of each map between two full keys.
+    pub(super) fn scan(&self, first: Bound<&[u8]>, last: Bound<&[u8]>) -> Vec<Part<'_, FullKey>> {
+        // The range becomes half-open. The successor of a key is that key with a zero appended.
+        let start = match first {
+            Bound::Included(key) => key.to_vec(),
+            Bound::Excluded(key) => [key, &[0]].concat(),
+            Bound::Unbounded => Vec::new(),
+        };
+        let end = match last {
+            Bound::Included(key) => Some([key, &[0]].concat()),
+            Bound::Excluded(key) => Some(key.to_vec()),
+            Bound::Unbounded => None,
+        };
+        let maps = self.maps.iter().filter(|map| !map.rows.is_empty());
+        let parts = maps.filter_map(|Map { layout, rows }| {
+            let start = Bound::Included(layout.lower_bound(&start)?);
+            let end = end.as_ref().and_then(|end| layout.lower_bound(end));
+            let rows = rows.range((start, end.map_or(Bound::Unbounded, Bound::Excluded)));
+            Some(Part::new(rows.map(|(key, row)| (layout.full_key(key), &row.value[..]))))
+        });
+        parts.collect()
+    }
+}
+
+impl Layout {
+    #[inline]
+    fn full_key(&self, key: &[u8]) -> FullKey {
+        let (mut full_key, mut rest) = (FullKey::new(), key);
+        if self.has_timers {
+            full_key.push(TIMER);
+            full_key.extend_from_slice(&key[..DUE_BYTES]);
+            rest = &key[DUE_BYTES..];
+        }
+        full_key.extend_from_slice(&self.prefix);
+        full_key.extend_from_slice(rest);
+        full_key
+    }
+
+    /// The key from which on the map's rows are at or after `full_key`. `None` if all are before it.
+    fn lower_bound(&self, full_key: &[u8]) -> Option<Key> {
+        fn after<'k>(prefix: &[u8], key: &'k [u8]) -> Option<&'k [u8]> {
+            key.strip_prefix(prefix).or_else(|| (key < prefix).then_some(&[][..]))
+        }
+        if !self.has_timers {
+            return after(&self.prefix, full_key).map(Key::from_slice);
+        }
+        let timer = after(&[TIMER], full_key)?;
+        let Some((due, rest)) = timer.split_first_chunk::<DUE_BYTES>() else {
+            return Some(Key::from_slice(timer));
+        };
+        match after(&self.prefix, rest) {
+            Some(payload) => Some(Key::concat(&[due, payload])),
+            None => Key::after_prefix(due),
+        }
+    }
+}
+
+impl Slot<'_> {
+    #[inline]
+    pub(super) fn row(&self) -> Option<&Row> {
+        match &self.entry {
+            Entry::Occupied(entry) => Some(entry.get()),
+            Entry::Vacant(_) => None,
+        }
+    }
+
+    #[inline]
+    pub(super) fn full_key(&self) -> FullKey {
+        self.layout.full_key(self.entry.key())
+    }
+
+    pub(super) fn set(self, value: Option<&[u8]>, last_write: WriteId) {
+        let Self { entry, layout, size } = self;
+        let key_bytes = usize::from(layout.has_timers) + layout.prefix.len() + entry.key().len();
+        match entry {
+            Entry::Vacant(entry) => {
+                size.replace(key_bytes, None, value);
+                if let Some(value) = value {
+                    entry.insert(Row { value: SmallVec::from_slice(value), last_write });
+                }
+            }
+            Entry::Occupied(entry) => {
+                size.replace(key_bytes, Some(&entry.get().value), value);
+                match value {
+                    Some(value) => entry.into_mut().overwrite(value, last_write),
+                    None => drop(entry.remove()),
+                }
+            }
+        }
+    }
+}
+
+impl Row {
+    fn overwrite(&mut self, value: &[u8], write: WriteId) {
+        self.last_write = write;
+        if (value.len()..=value.len() + UNUSED_BYTES_MAX).contains(&self.value.capacity()) {
+            self.value.clear();
+            self.value.extend_from_slice(value);
+        } else {
+            self.value = SmallVec::from_slice(value);
+        }
+    }
+}
+
+impl<'k> KeyParts<'k> {
+    pub(super) fn of(full_key: &'k [u8]) -> Self {
+        let timer = full_key.strip_prefix(&[TIMER]).and_then(<[u8]>::split_first_chunk);
+        let (due, key) = timer.map_or((None, full_key), |(due, key)| (Some(due), key));
+        let in_store = match key {
+            [STORE | GLOBAL, length, ..] => key.split_at_checked(2 + usize::from(*length)),
+            _ => None,
+        };
+        let (prefix, rest) = in_store.unwrap_or((&[], key));
+        Self { due, prefix, rest }
+    }
+}
