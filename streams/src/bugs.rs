@@ -33,6 +33,8 @@ pub(crate) enum Bug {
     SequencesNotCompacted,
     /// A compaction skips timers.
     TimersNotCompacted,
+    /// A row that a step changes and then removes gets no tombstone, although an earlier entry has it.
+    TombstoneOmitted,
     /// The mark of a checkpoint is written before its rows, not together with them.
     MarkBeforeRows,
     /// A checkpoint is used although the changelog has lost entries that it contains.
@@ -129,6 +131,7 @@ impl Bug {
         Self::StateKeptAfterLoss,
         Self::DeliveredWhenAppended,
         Self::TablesReadNotWritten,
+        Self::TombstoneOmitted,
     ];
 
     pub(crate) const ALL: &[Self] = &[
@@ -174,6 +177,7 @@ impl Bug {
         Self::IdleTaskReleasesEventTime,
         Self::ClocksNotRestored,
         Self::TablesReadNotWritten,
+        Self::TombstoneOmitted,
     ];
 }
 

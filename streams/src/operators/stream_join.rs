@@ -3,6 +3,7 @@
 //! Each record is kept until no match can arrive any more, so every later record of the other side finds it.
 //! Each pair is found once, by the record that arrives second.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use vltava_protocol::ids::Timestamp;
@@ -230,6 +231,8 @@ impl<C: Chain> Stream<C> {
             delay_ms: self.chain.delay_ms().max(other.chain.delay_ms()),
             store: store.to_owned(),
             store_id: StoreId::UNOPENED,
+            matches: Matches::default(),
+            kept: Vec::new(),
             out: Buffer::default(),
         };
         let values = format!("{} {}", C::Value::NAME, D::Value::NAME);
@@ -260,7 +263,19 @@ struct Near<K, L, R, V, F> {
     delay_ms: i64,
     store: String,
     store_id: StoreId,
+    matches: Matches,
+    /// A buffer for the value of one row.
+    kept: Vec<u8>,
     out: Buffer,
+}
+
+/// The rows that a record is joined with at once. They are copies, because later operators change the state
+/// between two pairs.
+#[derive(Clone, Default, Debug)]
+struct Matches {
+    /// The place of each row, and the position of its value in `values`.
+    rows: Vec<([u8; PLACE_BYTES], Range<usize>)>,
+    values: Vec<u8>,
 }
 
 /// A record's place is the part of its row's key after the record's key: time and number.
@@ -284,28 +299,45 @@ where
         newest.flatten().map_or(0, |number| u32::from_be_bytes(*number).saturating_add(1))
     }
 
-    /// Joins a record with the records of its key at these places.
+    /// Stores a record until `ends`.
+    fn keep(
+        &mut self,
+        (side, key, at): (u8, &[u8], i64),
+        value: &[u8],
+        ends: Timestamp,
+        rows: &mut StateStore,
+    ) {
+        self.kept.clear();
+        self.kept.push(u8::from(!self.matches.rows.is_empty()));
+        self.kept.extend_from_slice(value);
+        // Most records are the only one of their key and time.
+        let mut place = row_key(side, key, at, 0);
+        let first = rows.row_mut(self.store_id, &place);
+        if first.get().is_none() {
+            first.set(Some(&self.kept));
+        } else {
+            place = row_key(side, key, at, self.next_number(rows, side, key, at));
+            rows.put(self.store_id, &place, Some(&self.kept));
+        }
+        rows.set_timer(ends, self.store_id, &place);
+    }
+
+    /// Joins a record with the rows in `self.matches`.
     fn meet<N: Processor<K, V>>(
         &mut self,
         side: u8,
         raw: RawRecord<'_>,
-        places: &[[u8; PLACE_BYTES]],
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
         is_due: bool,
     ) -> Result<(), Fault> {
         let (Some(key), Some(value)) = (raw.key, raw.value) else { return Ok(()) };
-        let mut row = row_key(1 - side, key, 0, 0);
-        let end = row.len() - PLACE_BYTES;
-        for place in places {
-            row[end..].copy_from_slice(place);
-            let rows = &mut cx.outputs.state;
-            let Some(mut other) = rows.get(self.store_id, &row).map(<[u8]>::to_vec) else {
-                continue;
-            };
+        let mut matches = std::mem::take(&mut self.matches);
+        for (place, range) in &matches.rows {
+            let other = &mut matches.values[range.clone()];
             if other.first() == Some(&0) {
                 other[0] = 1;
-                rows.put(self.store_id, &row, Some(&other));
+                cx.outputs.state.put(self.store_id, &row_at(1 - side, key, place), Some(other));
             }
             let at = place.first_chunk().map_or(0, |time| from_ordered(*time));
             let raw = RawRecord { timestamp: raw.timestamp.max(Timestamp(at)), ..raw };
@@ -319,6 +351,7 @@ where
                 next.attempt(raw, cx, |next, cx| self.pass_on(side, raw, both, next, cx, true));
             cx.settle(done)?;
         }
+        self.matches = matches;
         Ok(())
     }
 
@@ -368,7 +401,14 @@ where
             rows.put(self.store_id, &record, None);
         }
         let Some(raw) = cx.origin.in_batch(&batch) else { return Ok(()) };
-        self.meet(*side, raw, places.as_chunks().0, next, cx, true)
+        self.matches.clear();
+        for place in places.as_chunks().0 {
+            let row = row_at(1 - side, raw.key.unwrap_or_default(), place);
+            if let Some(value) = rows.get(self.store_id, &row) {
+                self.matches.push(*place, value);
+            }
+        }
+        self.meet(*side, raw, next, cx, true)
     }
 
     fn is_passed_on_alone(&self, side: u8) -> bool {
@@ -403,24 +443,45 @@ fn row_key(side: u8, key: &[u8], at: i64, number: u32) -> Key {
     Key::concat(&[&[side], &length, key, &ordered(at), &number.to_be_bytes()])
 }
 
-/// Splits the places of rows into pieces that a record of this size can be joined with at once.
-fn in_pieces<'a>(
-    rows: impl Iterator<Item = (&'a [u8], &'a [u8])>,
-    own_bytes: usize,
-) -> Vec<Vec<[u8; PLACE_BYTES]>> {
-    let (mut pieces, mut bytes) = (Vec::<Vec<_>>::new(), 0);
-    for (row, value) in rows {
-        let Some(place) = row.last_chunk() else { continue };
-        bytes += own_bytes + value.len();
-        match pieces.last_mut() {
-            Some(piece) if piece.len() < PAIRS_MAX && bytes <= PAIR_BYTES_MAX => piece.push(*place),
-            _ => {
-                pieces.push(vec![*place]);
-                bytes = own_bytes + value.len();
+fn row_at(side: u8, key: &[u8], place: &[u8; PLACE_BYTES]) -> Key {
+    Key::concat(&[&[side], &(key.len() as u32).to_be_bytes(), key, place])
+}
+
+impl Matches {
+    fn clear(&mut self) {
+        self.rows.clear();
+        self.values.clear();
+    }
+
+    fn push(&mut self, place: [u8; PLACE_BYTES], value: &[u8]) {
+        self.rows.push((place, self.values.len()..self.values.len() + value.len()));
+        self.values.extend_from_slice(value);
+    }
+
+    /// Splits rows into pieces that a record of this size can be joined with at once. Keeps the first piece,
+    /// and returns the places in the others.
+    fn fill<'a>(
+        &mut self,
+        rows: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+        own_bytes: usize,
+    ) -> Vec<Vec<[u8; PLACE_BYTES]>> {
+        self.clear();
+        let (mut pieces, mut pairs, mut bytes) = (Vec::<Vec<_>>::new(), 0, 0);
+        for (row, value) in rows {
+            let Some(place) = row.last_chunk() else { continue };
+            let pair_bytes = own_bytes + value.len();
+            if pairs == PAIRS_MAX || pairs > 0 && bytes + pair_bytes > PAIR_BYTES_MAX {
+                pieces.push(Vec::new());
+                (pairs, bytes) = (0, 0);
+            }
+            (pairs, bytes) = (pairs + 1, bytes + pair_bytes);
+            match pieces.last_mut() {
+                Some(piece) => piece.push(*place),
+                None => self.push(*place, value),
             }
         }
+        pieces
     }
-    pieces
 }
 
 impl<K: Format, L: Format, R: Format, V: Format, F> Join for Near<K, L, R, V, F>
@@ -468,30 +529,25 @@ where
         let first = row_key(1 - side, key, at.saturating_sub(older), 0);
         let last = row_key(1 - side, key, at.saturating_add(newer), u32::MAX);
         let most = self.window.matches_max;
-        let met = in_pieces(
-            rows.between(self.store_id, &first, &last).take(most as usize + 1),
-            value.len(),
-        );
-        if met.iter().map(Vec::len).sum::<usize>() > most as usize {
+        let found = rows.between(self.store_id, &first, &last).take(most as usize + 1);
+        let others = self.matches.fill(found, value.len());
+        let count = self.matches.rows.len() + others.iter().map(Vec::len).sum::<usize>();
+        if count > most as usize {
             return Err(next.fault(FaultCause::TooManyMatches(most)));
         }
         let ends = Timestamp(self.window.ends(side, at).saturating_add(self.delay_ms));
         if ends > cx.outputs.time {
-            let number = self.next_number(rows, side, key, at);
-            let row = row_key(side, key, at, number);
-            rows.put(self.store_id, &row, Some(&[&[u8::from(!met.is_empty())], value].concat()));
-            rows.set_timer(ends, self.store_id, &row);
-        } else if met.is_empty() && self.is_passed_on_alone(side) {
+            self.keep((side, key, at), value, ends, rows);
+        } else if count == 0 && self.is_passed_on_alone(side) {
             return self.pass_on(side, raw, (value, None), next, cx, false);
-        } else if met.is_empty() {
+        } else if count == 0 {
             next.meter.dropped += 1;
             cx.outputs.trace.note(EffectKind::NoMatch);
         }
-        let Some((first, others)) = met.split_first() else { return Ok(()) };
         if !others.is_empty() {
-            self.put_off(side, &raw, key, others, cx);
+            self.put_off(side, &raw, key, &others, cx);
         }
-        self.meet(side, raw, first, next, cx, false)
+        self.meet(side, raw, next, cx, false)
     }
 
     /// The time of a record is over.
@@ -502,19 +558,24 @@ where
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
         let Some(place) = timer.of(self.store_id) else { return Ok(false) };
-        let Some(kept) = cx.outputs.state.take(self.store_id, place) else { return Ok(true) };
-        if place.first() == Some(&PIECES) {
+        let row = cx.outputs.state.row_mut(self.store_id, place);
+        let (Some((side, rest)), Some(kept)) = (place.split_first(), row.get()) else {
+            return Ok(true);
+        };
+        let is_unmatched = kept.first() == Some(&0);
+        let is_needed = *side == PIECES || is_unmatched && self.is_passed_on_alone(*side);
+        let kept = is_needed.then(|| kept.to_vec());
+        row.set(None);
+        let Some(kept) = kept else {
+            next.meter.dropped += u64::from(is_unmatched);
+            cx.outputs.savepoint();
+            return Ok(true);
+        };
+        if *side == PIECES {
             return self.join_piece(place, &kept, next, cx).map(|()| true);
         }
         cx.outputs.savepoint();
-        let (Some((side, rest)), Some((0, value))) = (place.split_first(), kept.split_first())
-        else {
-            return Ok(true);
-        };
-        if !self.is_passed_on_alone(*side) {
-            next.meter.dropped += 1;
-            return Ok(true);
-        }
+        let value = &kept[1..];
         let (key, at) =
             rest[size_of::<u32>()..].split_at(rest.len() - size_of::<u32>() - PLACE_BYTES);
         let timestamp = at.first_chunk().map_or(timer.due, |at| Timestamp(from_ordered(*at)));

@@ -3,13 +3,14 @@
 //!
 //! A row in memory refers to its last write. The next write of that row makes this one obsolete, so an entry
 //! has only the last value. A removed row refers to nothing, so its tombstone stays even if the key is used
-//! again.
+//! again. A row that is created and removed within one step is not in the entry at all.
 //!
 //! **Invariant:** applying the writes that are not obsolete, in order, turns the state before the step into
 //! the current one.
 
 use std::ops::Range;
 
+use crate::bugs::{Bug, planted};
 use crate::state::checkpoint::Change;
 
 /// The number of a write among all writes of a state store, starting at 1.
@@ -34,6 +35,8 @@ struct Write {
     key: Range<usize>,
     value_end: Option<usize>,
     is_obsolete: bool,
+    /// The row was created in this step. If its key had an earlier row, that one has its own tombstone.
+    is_new: bool,
 }
 
 /// The writes of a step, and what is needed to revert those of its current record.
@@ -57,11 +60,15 @@ pub(super) struct Reverted<'j> {
 impl Changes {
     /// Appends a row with its full key. `None` is a tombstone.
     pub(crate) fn push(&mut self, key: &[u8], value: Option<&[u8]>) {
+        self.push_write((key, value), false);
+    }
+
+    fn push_write(&mut self, (key, value): Change<'_>, is_new: bool) {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(key);
         self.bytes.extend_from_slice(value.unwrap_or_default());
         let (key, value_end) = (start..start + key.len(), value.map(|_| self.bytes.len()));
-        self.writes.push(Write { key, value_end, is_obsolete: false });
+        self.writes.push(Write { key, value_end, is_obsolete: is_new && value.is_none(), is_new });
     }
 
     /// The rows in the order in which they must be applied.
@@ -82,12 +89,14 @@ impl Journal {
         before: Option<&[u8]>,
         previous: WriteId,
     ) -> WriteId {
+        let mut is_new = before.is_none();
         if let Some(write) = self.in_this_step(previous) {
             let is_last = !write.is_obsolete && write.key.len() == key.len();
             assert!(is_last, "a row does not refer to its last write");
             write.is_obsolete = true;
+            is_new = write.is_new || planted(Bug::TombstoneOmitted);
         }
-        self.changes.push(key, value);
+        self.changes.push_write((key, value), is_new);
         let start = self.undo_bytes.len();
         self.undo_bytes.extend_from_slice(before.unwrap_or_default());
         self.undo.push((previous, before.map(|_| start..self.undo_bytes.len())));

@@ -193,6 +193,7 @@ impl World {
         for (at, (key, value)) in entry.iter().enumerate() {
             let is_last = entry[at + 1..].iter().all(|(later, _)| later != key);
             assert!(is_last || value.is_none(), "an overwritten value is logged");
+            assert!(value.is_some() || self.logged.contains_key(key), "a tombstone has no row");
             set(&mut self.logged, key, value.as_deref());
         }
         assert_eq!(self.logged, self.model);
