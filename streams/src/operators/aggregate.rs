@@ -109,13 +109,8 @@ pub struct Aggregate<V, F> {
 
 impl<V, F> Aggregate<V, F> {
     fn new(store: Store, value: V, update: F) -> Self {
-        Self {
-            value,
-            update,
-            expiry: Expiry::new(store),
-            store_id: StoreId::UNOPENED,
-            after: Buffer::default(),
-        }
+        let (expiry, store_id) = (Expiry::new(store), StoreId::UNOPENED);
+        Self { value, update, expiry, store_id, after: Buffer::default() }
     }
 }
 

@@ -211,9 +211,8 @@ impl Finding for Rules {
     }
 
     fn close(&self, state: &mut WindowState<'_>, parts: &mut Vec<Vec<u8>>) {
-        parts.extend(
-            state.rows.get(state.store_id, &[state.key, b"t"].concat()).map(<[u8]>::to_vec),
-        );
+        let tally = state.rows.get(state.store_id, &[state.key, b"t"].concat());
+        parts.extend(tally.map(<[u8]>::to_vec));
     }
 
     fn combine(&self, state: &mut WindowState<'_>, part: &[u8]) {

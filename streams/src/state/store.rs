@@ -30,7 +30,7 @@ mod merged;
 mod overlay;
 
 pub(crate) use journal::Changes;
-use journal::{Journal, Reverted, WriteId};
+use journal::{Journal, WriteId};
 pub(crate) use key::Key;
 pub(crate) use maps::{FullKey, GLOBAL, STORE, StoreId, TIMER};
 use maps::{KeyParts, Maps, Row, Slot};
@@ -289,7 +289,7 @@ impl StateStore {
     /// Reverts the changes of the current record.
     pub(crate) fn roll_back(&mut self) {
         let mut journal = std::mem::take(&mut self.journal);
-        journal.roll_back(|Reverted { change: (key, value), before, previous }| {
+        journal.roll_back(|(key, value), before, previous| {
             self.set_unlogged(key, before, previous);
             if let Some(overlay) = &mut self.overlay {
                 overlay.size.replace(key.len(), value, before);

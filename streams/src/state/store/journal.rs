@@ -50,13 +50,6 @@ pub(super) struct Journal {
     undo_bytes: Vec<u8>,
 }
 
-/// A write that is reverted.
-pub(super) struct Reverted<'j> {
-    pub(super) change: Change<'j>,
-    pub(super) before: Option<&'j [u8]>,
-    pub(super) previous: WriteId,
-}
-
 impl Changes {
     /// Appends a row with its full key. `None` is a tombstone.
     pub(crate) fn push(&mut self, key: &[u8], value: Option<&[u8]>) {
@@ -118,12 +111,13 @@ impl Journal {
         self.undo_bytes.clear();
     }
 
-    /// Removes the writes of the current record, and passes them to `revert`, newest first.
-    pub(super) fn roll_back(&mut self, mut revert: impl FnMut(Reverted<'_>)) {
+    /// Removes the writes of the current record, newest first. `revert` gets the arguments of
+    /// [`Self::record`] for each.
+    pub(super) fn roll_back(&mut self, mut revert: impl FnMut(Change<'_>, Option<&[u8]>, WriteId)) {
         while let Some((previous, before)) = self.undo.pop() {
             let write = self.changes.writes.pop().expect("a record is within one step");
             let before = before.map(|range| &self.undo_bytes[range]);
-            revert(Reverted { change: self.changes.row(&write), before, previous });
+            revert(self.changes.row(&write), before, previous);
             self.changes.bytes.truncate(write.key.start);
             if let Some(write) = self.in_this_step(previous) {
                 assert!(write.is_obsolete, "the reverted write has not replaced this one");
