@@ -360,7 +360,7 @@ impl TestDriver {
                 next.know_topic(topic, self.topics[topic].partitions.len() as i32, usize::MAX);
             }
             next.continue_from(task);
-            let rows = task.state().scan_behind(b"");
+            let rows = task.state().scan_after(b"");
             let entry = encode(rows.map(|(key, value)| (key, Some(value))), &[], self.now);
             replay(&entry, next.state(), &mut Vec::new()).expect("it was just written");
             next.restore_inboxes(format!("{topic}-{partition}"), 0);
@@ -395,7 +395,7 @@ impl TestDriver {
         for ((first, _), task) in &mut self.tasks {
             let rows = task.state();
             reconcile(rows, &self.program.expected_stores(first), false).expect("they are its own");
-            all.extend(rows.scan_behind(b"").map(|(key, value)| (key.to_vec(), value.to_vec())));
+            all.extend(rows.scan_after(b"").map(|(key, value)| (key.to_vec(), value.to_vec())));
         }
         all
     }

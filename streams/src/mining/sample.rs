@@ -62,7 +62,7 @@ mod tests {
                 }
             }
             all.sort_unstable();
-            let sample = rows.scan_behind(b"p").map(|(key, _)| {
+            let sample = rows.scan_after(b"p").map(|(key, _)| {
                 key.last_chunk().map(|draw| u64::from_be_bytes(*draw)).unwrap_or_default()
             });
             assert!(sample.eq(all[..SIZE].iter().copied()), "seed {seed}");

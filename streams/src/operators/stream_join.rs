@@ -264,7 +264,7 @@ struct Near<K, L, R, V, F> {
     store: String,
     store_id: StoreId,
     matches: Matches,
-    /// A buffer for the value of one row.
+    /// A buffer for the value of one row. It is empty between records.
     kept: Vec<u8>,
     out: Buffer,
 }
@@ -286,6 +286,8 @@ const RECORDS: u8 = 3;
 /// The most pairs joined at once, and the most bytes of the records in them.
 const PAIRS_MAX: usize = 1000;
 const PAIR_BYTES_MAX: usize = 1 << 20;
+/// The size to which the buffers shrink after a record.
+const BUFFER_BYTES_KEPT_MAX: usize = 64 << 10;
 
 impl<K: Format, L: Format, R: Format, V: Format, F> Near<K, L, R, V, F>
 where
@@ -307,10 +309,10 @@ where
         ends: Timestamp,
         rows: &mut StateStore,
     ) {
-        self.kept.clear();
         self.kept.push(u8::from(!self.matches.rows.is_empty()));
         self.kept.extend_from_slice(value);
-        // Most records are the only one of their key and time.
+        // Most records are the only one of their key and time. The numbers follow the order of arrival,
+        // unless the window was extended and number 0 has expired before the others.
         let mut place = row_key(side, key, at, 0);
         let first = rows.row_mut(self.store_id, &place);
         if first.get().is_none() {
@@ -320,6 +322,8 @@ where
             rows.put(self.store_id, &place, Some(&self.kept));
         }
         rows.set_timer(ends, self.store_id, &place);
+        self.kept.clear();
+        self.kept.shrink_to(BUFFER_BYTES_KEPT_MAX);
     }
 
     /// Joins a record with the rows in `self.matches`.
@@ -351,6 +355,7 @@ where
                 next.attempt(raw, cx, |next, cx| self.pass_on(side, raw, both, next, cx, true));
             cx.settle(done)?;
         }
+        matches.clear();
         self.matches = matches;
         Ok(())
     }
@@ -451,6 +456,7 @@ impl Matches {
     fn clear(&mut self) {
         self.rows.clear();
         self.values.clear();
+        self.values.shrink_to(BUFFER_BYTES_KEPT_MAX);
     }
 
     fn push(&mut self, place: [u8; PLACE_BYTES], value: &[u8]) {
@@ -584,5 +590,22 @@ where
             self.pass_on(*side, raw, (value, None), next, cx, true)
         })?;
         Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pieces_end_at_either_limit() {
+        let lengths = |count, own_bytes| {
+            let (mut first, row) = (Matches::default(), (&[0; PLACE_BYTES][..], &[0][..]));
+            let others = first.fill(std::iter::repeat_n(row, count), own_bytes);
+            std::iter::once(first.rows.len()).chain(others.iter().map(Vec::len)).collect::<Vec<_>>()
+        };
+        assert_eq!(lengths(2 * PAIRS_MAX + 1, 0), [PAIRS_MAX, PAIRS_MAX, 1]);
+        assert_eq!(lengths(5, PAIR_BYTES_MAX / 2 - 1), [2, 2, 1]);
+        assert_eq!(lengths(2, PAIR_BYTES_MAX), [1, 1]);
     }
 }

@@ -324,7 +324,7 @@ impl Case {
         let nodes = rows.at(store, &node).count();
         assert_eq!(nodes, used.len(), "nothing is kept that is not used");
         if self.within.is_some() {
-            assert_eq!(rows.scan_behind(&[1]).count(), 0, "all is over");
+            assert_eq!(rows.scan_after(&[1]).count(), 0, "all is over");
         }
         let found = driver.read("out");
         found.iter().map(|record| record.value_text().unwrap().to_owned()).collect()
@@ -439,7 +439,7 @@ fn long_match_is_removed_in_small_steps() {
         driver.send("in", TestRecord::new(&key, value));
     }
     assert_eq!((driver.stopped("in", 0).cloned(), driver.read("out").len()), (None, 1));
-    assert_eq!(driver.rows().scan_behind(&[1]).count(), 0);
+    assert_eq!(driver.rows().scan_after(&[1]).count(), 0);
 }
 
 #[test]
@@ -471,5 +471,5 @@ fn changed_pattern_drops_its_partial_matches() {
     assert_eq!(driver.meters()[1].rejects, 1);
     assert_eq!(send(&mut driver, "ka kc"), 1);
     driver.advance(Duration::from_secs(1));
-    assert_eq!(driver.rows().scan_behind(&[1]).count(), 0, "time removes what no record comes for");
+    assert_eq!(driver.rows().scan_after(&[1]).count(), 0, "time removes what no record comes for");
 }

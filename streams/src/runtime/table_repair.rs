@@ -112,6 +112,7 @@ impl TableRepair {
                 task.broadcast_tombstone(source, topic, key);
             }
             task.state().put(store, row, None);
+            // This drops the copy of the value that is kept for a rollback.
             task.state().begin_record();
         }
         self.checked = rows.into_iter().next_back();

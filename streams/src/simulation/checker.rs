@@ -116,7 +116,7 @@ fn value_of<'r>(rows: &'r StateStore, full_key: &[u8]) -> Option<&'r [u8]> {
 }
 
 fn hash_all(rows: &StateStore) -> u64 {
-    let hashes = rows.scan_behind(b"").map(|(key, value)| hash_of(&key, value));
+    let hashes = rows.scan_after(b"").map(|(key, value)| hash_of(&key, value));
     hashes.fold(0, u64::wrapping_add)
 }
 
@@ -272,9 +272,9 @@ impl Checker {
         if let Some(output) = undelivered {
             let what = format!("{tp}: its start passes what {output} has not got");
             self.fail(what);
-        } else if !rows.scan_behind(b"").eq(task.rows.scan_behind(b"")) {
+        } else if !rows.scan_after(b"").eq(task.rows.scan_after(b"")) {
             let lost =
-                task.rows.scan_behind(b"").find(|(key, value)| value_of(&rows, key) != Some(value));
+                task.rows.scan_after(b"").find(|(key, value)| value_of(&rows, key) != Some(value));
             let what = format!("{tp}: from {before} on it does not say all: {lost:?}");
             self.fail(what);
         }
@@ -299,8 +299,8 @@ impl Checker {
             Err(_) => task.folds.values().next_back(),
         };
         let end = at.ok().or(task.folds.keys().next_back().copied());
-        let bytes = rows.scan_behind(b"").map(|(key, value)| key.len() + value.len()).sum();
-        let timer = rows.scan_behind(&[TIMER]).next().map(|(key, _)| key);
+        let bytes = rows.scan_after(b"").map(|(key, value)| key.len() + value.len()).sum();
+        let timer = rows.scan_after(&[TIMER]).next().map(|(key, _)| key);
         let derived = (end, bytes, timer.as_deref().filter(|key| key[0] == TIMER));
         let known = (Some(rows.entry()), rows.bytes(), rows.first_timer());
         let is_folded = fold == Some(&hash_all(rows));
@@ -311,7 +311,7 @@ impl Checker {
                 "{log}: offset, size and first timer are {known:?}, not {derived:?}"
             ));
         } else if !is_folded {
-            let keys = rows.scan_behind(b"").chain(task.rows.scan_behind(b"")).map(|(key, _)| key);
+            let keys = rows.scan_after(b"").chain(task.rows.scan_after(b"")).map(|(key, _)| key);
             let differs = |key: &FullKey| value_of(rows, key) != value_of(&task.rows, key);
             let keys = keys.filter(|key| !key.starts_with(DELIVERED)).filter(differs);
             let keys: BTreeSet<_> = keys.map(|key| key.escape_ascii().to_string()).collect();
@@ -331,9 +331,8 @@ impl Checker {
             let stores =
                 [(changelog::store_prefix("in"), &own), (changelog::global_prefix("all"), &all)];
             for (prefix, expected) in stores {
-                let rows = task.rows.scan(Bound::Included(&prefix), Bound::Unbounded).map_while(
-                    |(key, value)| Some((key.strip_prefix(&prefix[..])?.to_vec(), value.to_vec())),
-                );
+                let rows = task.rows.scan_prefix(&prefix);
+                let rows = rows.map(|(key, value)| (key[prefix.len()..].to_vec(), value.to_vec()));
                 let rows: BTreeMap<_, _> = rows.collect();
                 if rows != *expected {
                     let (tp, rows, expected) =

@@ -225,7 +225,7 @@ pub(crate) fn clear_some(rows: &mut StateStore, bytes_max: usize) -> bool {
     };
     let (mut keys, mut bytes, mut last) = (Vec::new(), 0, vec![STORE]);
     while bytes <= bytes_max {
-        let some = rows.scan_behind(&last).take(SCAN_ROWS).map(|(key, _)| key.to_vec());
+        let some = rows.scan_after(&last).take(SCAN_ROWS).map(|(key, _)| key.to_vec());
         let some: Vec<_> = some.collect();
         rows.release_cache();
         let Some(key) = some.last() else { break };
@@ -386,7 +386,7 @@ mod tests {
         let (mut found, mut sent) = (StateStore::default(), Vec::new());
         let end = replay(&entry, &mut found, &mut sent).map(|end| end.offset);
         assert_eq!(end, Some(Offset(4 + 1)));
-        assert!(found.scan_behind(b"").eq(rows.scan_behind(b"")));
+        assert!(found.scan_after(b"").eq(rows.scan_after(b"")));
         assert_eq!(position(&found, &tp("in"), topic), Some(read));
         assert_eq!(position(&found, &tp("in"), TopicId::ZERO), None, "another topic");
         assert_eq!(sent.len(), 2);
@@ -403,6 +403,23 @@ mod tests {
         );
         let store = found.open(&store_prefix("s"));
         assert_eq!(found.get(store, b"k"), None);
+    }
+
+    #[test]
+    fn row_that_follows_its_tombstone_is_replayed() {
+        let (mut rows, mut found) = (StateStore::default(), StateStore::default());
+        let store = rows.open(&store_prefix("s"));
+        // The first step has no row to remove.
+        for (value, records) in [(b"1", 1), (b"2", 2)] {
+            rows.put(store, b"k", None);
+            rows.put(store, b"k", Some(value));
+            let entry = encode(rows.take_changes().rows(), &[], Timestamp(1));
+            assert_eq!(
+                replay(&entry, &mut found, &mut Vec::new()).unwrap().offset,
+                Offset(records)
+            );
+            assert!(found.scan_after(b"").eq(rows.scan_after(b"")));
+        }
     }
 
     #[test]
@@ -429,7 +446,7 @@ mod tests {
         rows.set_timer(Timestamp(5), store, b"k");
         begin_clearing(&mut rows);
         let outputs = [output(&mut rows, b"a")];
-        let all = rows.scan_behind(b"").map(|(key, value)| (key, Some(value)));
+        let all = rows.scan_after(b"").map(|(key, value)| (key, Some(value)));
         samples.bytes("entry", &encode(all, &outputs, Timestamp(1)));
         for key in
             [outputs[0].delivered(), times_prefix("s"), inbox_prefix("s"), global_prefix("s")]

@@ -60,26 +60,19 @@ impl ChangelogCompactor {
             self.compaction = Some(Compaction { from: log_end, at: Ok(Vec::new()), bytes: 0 });
         }
         let Some(Compaction { at: at @ Ok(_), .. }) = &mut self.compaction else { return };
-        let from = at.clone().unwrap_or_default();
+        let mut last = at.clone().unwrap_or_default();
         let most = (new_bytes * REWRITTEN_PER_BYTE).clamp(REWRITTEN_BYTES_MIN, STEP_BYTES_MAX);
         let mut bytes = 0;
-        let next = rows.scan_behind(&from).take_while(|(key, value)| {
+        let next = rows.scan_after(&last).take_while(|(key, value)| {
             let has_room = bytes < most;
-            bytes += key.len() + value.len();
+            if has_room {
+                bytes += key.len() + value.len();
+                key[..].clone_into(&mut last);
+            }
             has_room
         });
-        let mut next: Vec<_> = next.map(|(key, value)| (key, Some(value))).collect();
-        *at = next.last().filter(|_| bytes >= most).map(|(key, _)| key.to_vec()).ok_or(step);
-        // The entry has the changed rows already.
-        for (changed, _) in changes.rows() {
-            if let Ok(index) = next.binary_search_by(|(key, _)| key[..].cmp(changed)) {
-                next[index].1 = None;
-            }
-        }
-        for (key, value) in next.iter().filter(|(key, value)| value.is_some() && !is_left_out(key))
-        {
-            changes.push(key, *value);
-        }
+        changes.add_missing(next.filter(|(key, _)| !is_left_out(key)));
+        *at = if bytes >= most { Ok(last) } else { Err(step) };
     }
 
     /// The offset before which the changelog can be deleted, once the last step of the compaction is

@@ -67,8 +67,7 @@ fn events_in(rows: &StateStore, name: &str, shape: &str) -> usize {
     if !is_inbox(shape) && !shape.starts_with("call_keyed ") {
         return 0;
     }
-    let prefix = inbox_prefix(name);
-    rows.scan_behind(&prefix).take_while(|(key, _)| key.starts_with(&prefix)).count()
+    rows.scan_prefix(&inbox_prefix(name)).count()
 }
 
 /// Logs the number of events that are discarded with a store, if it has any.
@@ -292,7 +291,7 @@ mod tests {
             }
             let prefix = store_prefix(store);
             let is_of = |key: &[u8]| key.windows(prefix.len()).any(|it| it == prefix);
-            self.rows.scan_behind(b"").filter(|(key, _)| is_of(key)).count()
+            self.rows.scan_after(b"").filter(|(key, _)| is_of(key)).count()
         }
     }
 
@@ -350,7 +349,7 @@ mod tests {
             while rows.get(StoreId::TASK, CLEARING).is_some() {
                 clear_some(&mut rows, 1);
             }
-            let left: Vec<_> = rows.scan_behind(b"").map(|(key, _)| key.to_vec()).collect();
+            let left: Vec<_> = rows.scan_after(b"").map(|(key, _)| key.to_vec()).collect();
             assert_eq!(left, [[&global_prefix("others")[..], b"key"].concat()]);
         }
     }

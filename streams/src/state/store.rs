@@ -114,6 +114,7 @@ impl StateStore {
 
     #[inline]
     pub(crate) fn get(&self, store: StoreId, key: &[u8]) -> Option<&[u8]> {
+        store.assert_owns(key);
         let rows = self.maps.rows(store);
         if let Some(row) = Key::inline(key).map_or_else(|| rows.get(key), |key| rows.get(&key)) {
             return Some(&row.value);
@@ -122,11 +123,9 @@ impl StateStore {
         Some(overlay.keep(overlay.get(&self.maps.full_key(store, key), &self.failure)?))
     }
 
-    /// Searches for a row in order to read it and then write it.
+    /// Searches for a row in order to read it and then write it. A key that is not inline is allocated.
     pub(crate) fn row_mut(&mut self, store: StoreId, key: &[u8]) -> RowMut<'_> {
-        if store == StoreId::TASK {
-            assert_eq!(KeyParts::of(key).rest, key, "the key belongs to a store");
-        }
+        store.assert_owns(key);
         self.release_cache();
         let Self { maps, overlay, entry, failure, journal, written, .. } = self;
         let (slot, overlay) = (maps.slot(store, Key::from_slice(key)), overlay.as_deref_mut());
@@ -267,7 +266,7 @@ impl StateStore {
             let later = (Bound::Excluded(&removed[..]), Bound::Excluded(&[TIMER + 1][..]));
             overlay.range(later, &self.failure).next().map(|(key, _)| FullKey::from_slice(key))
         });
-        self.first_timer = self.maps.first_timers().chain(saved).min();
+        self.first_timer = self.maps.first_timer().into_iter().chain(saved).min();
         (self.next_due, self.is_timer_removed) = (self.first_timer.as_deref().map(due_of), false);
     }
 
@@ -327,11 +326,18 @@ impl StateStore {
     }
 
     /// Like [`Self::scan`], for everything after a full key.
-    pub(crate) fn scan_behind(&self, full_key: &[u8]) -> Merged<'_, FullKey> {
+    pub(crate) fn scan_after(&self, full_key: &[u8]) -> Merged<'_, FullKey> {
         self.scan(Bound::Excluded(full_key), Bound::Unbounded)
     }
 
+    /// Like [`Self::scan`], for the full keys that start with `prefix`.
+    pub(crate) fn scan_prefix(&self, prefix: &[u8]) -> Merged<'_, FullKey> {
+        let end = Key::after_prefix(prefix);
+        self.scan(Bound::Included(prefix), end.as_deref().map_or(Bound::Unbounded, Bound::Excluded))
+    }
+
     fn range(&self, store: StoreId, first: Bound<&[u8]>, last: Bound<&[u8]>) -> Range<'_> {
+        assert!(store != StoreId::TASK || last != Bound::Unbounded, "the range includes stores");
         let bounds = (first.map(Key::from_slice), last.map(Key::from_slice));
         let in_memory = Range::Memory(self.maps.rows(store).range(bounds));
         let Some(overlay) = &self.overlay else { return in_memory };

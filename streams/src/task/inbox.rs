@@ -110,7 +110,7 @@ pub(crate) struct Inbox {
     pub(crate) step: Arc<WorkerStep>,
     /// The store with the states and the timers of its keys.
     pub(crate) states: StoreId,
-    /// The store with the second prefix.
+    /// The store with the waiting events and the times of the timers.
     pub(crate) queue: StoreId,
     /// By sequence.
     events: BTreeMap<u64, Waiting>,

@@ -1,7 +1,6 @@
 //! Runs a topology in memory over more records than memory holds, for queries and dry runs.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -212,12 +211,7 @@ impl Stepper {
     /// Whether any task has a row in a store.
     pub fn has_rows(&self, store: &str) -> bool {
         let prefix = store_prefix(store);
-        let mut firsts = self
-            .driver
-            .tasks
-            .values()
-            .map(|it| it.known().scan(Bound::Included(&prefix), Bound::Unbounded).next());
-        firsts.any(|first| first.is_some_and(|(key, _)| key.starts_with(&prefix)))
+        self.driver.tasks.values().any(|task| task.known().scan_prefix(&prefix).next().is_some())
     }
 
     /// The bytes of the batches that tasks have yet to process.

@@ -10,6 +10,7 @@
 
 use std::ops::Range;
 
+use super::FullKey;
 use crate::bugs::{Bug, planted};
 use crate::state::checkpoint::Change;
 
@@ -51,12 +52,20 @@ pub(super) struct Journal {
 }
 
 impl Changes {
-    /// Appends a row with its full key. `None` is a tombstone.
-    pub(crate) fn push(&mut self, key: &[u8], value: Option<&[u8]>) {
-        self.push_write((key, value), false);
+    /// Appends rows that are sorted by their full keys, except those that the entry has already.
+    pub(crate) fn add_missing<'r>(&mut self, rows: impl Iterator<Item = (FullKey, &'r [u8])>) {
+        let count = self.writes.len();
+        rows.for_each(|(key, value)| self.push((&key, Some(value)), false));
+        let (written, added) = self.writes.split_at_mut(count);
+        let key_of = |write: &Write| &self.bytes[write.key.clone()];
+        for write in written.iter().filter(|write| !write.is_obsolete) {
+            if let Ok(at) = added.binary_search_by_key(&key_of(write), key_of) {
+                added[at].is_obsolete = true;
+            }
+        }
     }
 
-    fn push_write(&mut self, (key, value): Change<'_>, is_new: bool) {
+    fn push(&mut self, (key, value): Change<'_>, is_new: bool) {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(key);
         self.bytes.extend_from_slice(value.unwrap_or_default());
@@ -89,7 +98,7 @@ impl Journal {
             write.is_obsolete = true;
             is_new = write.is_new || planted(Bug::TombstoneOmitted);
         }
-        self.changes.push_write((key, value), is_new);
+        self.changes.push((key, value), is_new);
         let start = self.undo_bytes.len();
         self.undo_bytes.extend_from_slice(before.unwrap_or_default());
         self.undo.push((previous, before.map(|_| start..self.undo_bytes.len())));

@@ -45,6 +45,12 @@ impl StoreId {
     /// The id in an operator before its `init`. An access with this id panics.
     pub(crate) const UNOPENED: Self = Self(usize::MAX);
 
+    /// Asserts that a full key of a store is not used as a key of the task.
+    #[inline]
+    pub(super) fn assert_owns(self, key: &[u8]) {
+        assert!(self != Self::TASK || KeyParts::of(key).rest == key, "the key belongs to a store");
+    }
+
     /// The map with the store's timers, which follows the map with its rows.
     pub(super) fn timers(self) -> Self {
         Self(self.0 | 1)
@@ -163,10 +169,12 @@ impl Maps {
         }
     }
 
-    /// The full key of the first timer of each store.
-    pub(super) fn first_timers(&self) -> impl Iterator<Item = FullKey> {
+    /// The full key of the first timer in any map.
+    pub(super) fn first_timer(&self) -> Option<FullKey> {
         let timers = self.maps.iter().filter(|map| map.layout.has_timers);
-        timers.filter_map(|map| Some(map.layout.full_key(map.rows.first_key_value()?.0)))
+        let firsts = timers.filter_map(|map| Some((map.rows.first_key_value()?.0, &map.layout)));
+        let (key, layout) = firsts.min_by_key(|&(key, it)| (&key[..DUE_BYTES], &it.prefix))?;
+        Some(layout.full_key(key))
     }
 
     /// The rows of each map between two full keys.
@@ -182,11 +190,12 @@ impl Maps {
             Bound::Excluded(key) => Some(key.to_vec()),
             Bound::Unbounded => None,
         };
-        let maps = self.maps.iter().filter(|map| !map.rows.is_empty());
-        let parts = maps.filter_map(|Map { layout, rows }| {
+        let parts = self.maps.iter().filter_map(|Map { layout, rows }| {
             let start = Bound::Included(layout.lower_bound(&start)?);
             let end = end.as_ref().and_then(|end| layout.lower_bound(end));
             let rows = rows.range((start, end.map_or(Bound::Unbounded, Bound::Excluded)));
+            // An empty range needs no part.
+            rows.clone().next()?;
             Some(Part::new(rows.map(|(key, row)| (layout.full_key(key), &row.value[..]))))
         });
         parts.collect()

@@ -22,13 +22,6 @@ const PREFIXES: [&[u8]; 5] =
 /// The starts of full keys that belong to no open store.
 const OTHERS: [&[u8]; 4] = [b"\0p", b"\x05", b"\x01\x01c", b"\x03\x80\0\0\0\0\0\0\0\x01\x01c"];
 
-fn take_entry(rows: &mut StateStore) -> Entry {
-    rows.take_changes()
-        .rows()
-        .map(|(key, value)| (key.to_vec(), value.map(<[u8]>::to_vec)))
-        .collect()
-}
-
 fn set(model: &mut Model, key: &[u8], value: Option<&[u8]>) {
     match value {
         Some(value) => model.insert(key.to_vec(), value.to_vec()),
@@ -173,10 +166,13 @@ impl World {
         assert_same(random, rows.starting_at(store, last), own().filter(|(key, _)| *key >= last));
         let expected = own().filter_map(|(key, value)| Some((key.strip_prefix(last)?, &value[..])));
         assert!(rows.at(store, last).eq(expected));
+        let parked = all().filter_map(|(key, value)| Some((key.strip_prefix(&[5])?, &value[..])));
+        assert!(rows.at(StoreId::TASK, &[5]).eq(parked));
         let [first, last] = bounds.each_ref().map(Vec::as_slice);
+        assert_same(random, rows.scan_prefix(last), all().filter(|(key, _)| key.starts_with(last)));
         let expected = all().filter(|(key, _)| (first..=last).contains(key));
         assert_same(random, rows.scan(Bound::Included(first), Bound::Included(last)), expected);
-        assert_same(random, rows.scan_behind(last), all().filter(|(key, _)| *key > last));
+        assert_same(random, rows.scan_after(last), all().filter(|(key, _)| *key > last));
     }
 
     fn on_record_end(&mut self) {
@@ -189,7 +185,11 @@ impl World {
         set(&mut self.model, SIZE, Some(&[0; 16]));
         let size = [bytes_of(&self.model), self.model.len()].map(|it| (it as u64).to_be_bytes());
         set(&mut self.model, SIZE, Some(size.as_flattened()));
-        let entry = take_entry(&mut self.rows);
+        let (mut changes, from) = (self.rows.take_changes(), self.bound());
+        // A compaction rewrites some rows.
+        changes.add_missing(self.rows.scan_after(&from).take(3));
+        let entry = changes.rows().map(|(key, value)| (key.to_vec(), value.map(<[u8]>::to_vec)));
+        let entry: Entry = entry.collect();
         for (at, (key, value)) in entry.iter().enumerate() {
             let is_last = entry[at + 1..].iter().all(|(later, _)| later != key);
             assert!(is_last || value.is_none(), "an overwritten value is logged");
@@ -286,7 +286,7 @@ fn store_equals_a_plain_map() {
         world.rows.spill(&world.saved);
         assert_eq!(world.rows.memory_bytes(), 0);
         let all = world.model.iter().map(|(key, value)| (&key[..], value));
-        assert_same(&mut world.random, world.rows.scan_behind(b""), all);
+        assert_same(&mut world.random, world.rows.scan_after(b""), all);
     }
 }
 
