@@ -190,9 +190,6 @@ impl InMemoryRunner {
             }
             is_any_full |= task.is_full();
             spent += task.outputs_mut().end_turn();
-            if self.is_bounded {
-                task.state().take_changed();
-            }
             unknown.extend(task.unknown_topics().cloned());
         }
         for topic in &unknown {
@@ -317,8 +314,8 @@ impl InMemoryRunner {
                 next.know_topic(topic, self.topics[topic].partitions.len() as i32, usize::MAX);
             }
             next.continue_from(task);
-            let rows = task.state();
-            let entry = encode(rows, rows.behind(b"").map(|(key, _)| key), &[], self.now);
+            let rows = task.state().scan_after(b"");
+            let entry = encode(rows.map(|(key, value)| (key, Some(value))), &[], self.now);
             replay(&entry, next.state(), &mut Vec::new()).expect("it was just written");
             next.restore_inboxes(format!("{topic}-{partition}"), 0);
             task.report(&mut self.meters);

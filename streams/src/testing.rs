@@ -195,7 +195,7 @@ impl TestDriver {
             let rows = task.state();
             reconcile(rows, &self.runner.program.expected_stores(first), false)
                 .expect("they are its own");
-            all.extend(rows.behind(b"").map(|(key, value)| (key.to_vec(), value.to_vec())));
+            all.extend(rows.scan_after(b"").map(|(key, value)| (key.to_vec(), value.to_vec())));
         }
         all
     }

@@ -210,9 +210,7 @@ impl Stepper {
     /// Whether any task has a row in a store.
     pub fn has_rows(&self, store: &str) -> bool {
         let prefix = store_prefix(store);
-        let mut firsts =
-            self.runner.tasks.values().map(|it| it.known().starting_at(&prefix).next());
-        firsts.any(|first| first.is_some_and(|(key, _)| key.starts_with(&prefix)))
+        self.runner.tasks.values().any(|task| task.known().scan_prefix(&prefix).next().is_some())
     }
 
     /// The bytes of the batches that tasks have yet to process.

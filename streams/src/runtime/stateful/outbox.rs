@@ -12,6 +12,7 @@ use super::steps::{Reached, Step};
 use crate::repartition::is_repartition;
 use crate::runtime::delivery::{Delivery, DeliveryError};
 use crate::state::output::Output;
+use crate::state::store::StoreId;
 
 /// An entry with neither outputs nor rows of stores follows the one before after this time at the earliest.
 /// Otherwise a filter that drops all records would sync the disk for each read.
@@ -65,7 +66,8 @@ impl Outbox {
             self.on_unwritten(cx.now);
         }
         for output in delivered {
-            cx.task.state().put(&output.delivered(), Some(&output.end().to_be_bytes()));
+            let end = output.end().to_be_bytes();
+            cx.task.state().put(StoreId::TASK, &output.delivered(), Some(&end));
             // An earlier run has written a replayed output, and has usually delivered it, too.
             if !output.is_replayed {
                 cx.pipeline.observe(output.first_timestamp, read_at.elapsed(), output.records);

@@ -14,6 +14,7 @@ use super::execution::Execution;
 use crate::log_access::Pending;
 use crate::runtime::Pause;
 use crate::state::changelog::{PARTITIONER, SCATTERED};
+use crate::state::store::StoreId;
 use crate::task::placement::Partitioner;
 
 /// Checks the number of partitions before a task reads, and before it writes a step.
@@ -50,9 +51,9 @@ impl PartitionGuard {
 
     /// Expects the keys of the partitioner in the replayed state, and reports those that were scattered.
     pub(super) fn restore(&mut self, cx: &mut Execution) {
-        let partitioner = Partitioner::decode(cx.task.state().get(PARTITIONER));
+        let partitioner = Partitioner::decode(cx.task.state().get(StoreId::TASK, PARTITIONER));
         cx.task.placement().partitioner = self.is_keyed.then_some(partitioner);
-        if cx.task.state().get(SCATTERED).is_some() {
+        if cx.task.state().get(StoreId::TASK, SCATTERED).is_some() {
             cx.task.placement().was_scattered = true;
             cx.pipeline.collect(&mut cx.task, Duration::ZERO);
         }
@@ -77,14 +78,16 @@ impl PartitionGuard {
             return Ok(false);
         }
         cx.task.placement().has_stray_keys = false;
-        cx.task.state().put(PARTITIONER, Some(&[partitioner as u8]));
+        cx.task.state().put(StoreId::TASK, PARTITIONER, Some(&[partitioner as u8]));
         Ok(true)
     }
 }
 
 /// Notes in the current step that keys are scattered, so that the warning outlasts the process.
 pub(super) fn note_scattered(cx: &mut Execution) {
-    if cx.task.placement().has_missed == [true; 2] && cx.task.state().get(SCATTERED).is_none() {
-        cx.task.state().put(SCATTERED, Some(&[1]));
+    if cx.task.placement().has_missed == [true; 2]
+        && cx.task.state().get(StoreId::TASK, SCATTERED).is_none()
+    {
+        cx.task.state().put(StoreId::TASK, SCATTERED, Some(&[1]));
     }
 }

@@ -4,7 +4,7 @@ use super::execution::Execution;
 use crate::runtime::store_request::StoreReply;
 use crate::state::changelog::{self, CLEARING, RETURNING, SCHEMAS};
 use crate::state::schema::{self, SchemaChange};
-use crate::state::store::StateStore;
+use crate::state::store::{StateStore, StoreId};
 
 /// How many bytes of keys are removed per entry when stores are cleared.
 const CLEARED_BYTES: usize = 1 << 20;
@@ -50,7 +50,8 @@ impl Stores {
             Err(reason) => cx.stop_for_decision(&reason),
         }
         let rows = cx.task.state();
-        self.is_clearing = [CLEARING, RETURNING].iter().any(|key| rows.get(key).is_some());
+        self.is_clearing =
+            [CLEARING, RETURNING].iter().any(|key| rows.get(StoreId::TASK, key).is_some());
     }
 
     pub(super) fn is_clearing(&self) -> bool {
@@ -66,13 +67,13 @@ impl Stores {
     /// Reports a standby task as stopped if it could not take over the stores. Otherwise a rolling upgrade
     /// would appear to succeed for as long as a node with the old version leads the changelog.
     pub(super) fn check_as_standby(&mut self, cx: &mut Execution) {
-        let schemas = cx.task.state().get(SCHEMAS).unwrap_or_default();
+        let schemas = cx.task.state().get(StoreId::TASK, SCHEMAS).unwrap_or_default();
         if self.standby_check.schemas != schemas {
             let schemas = schemas.to_vec();
             self.reset_standby_check(cx);
             // Reconciling modifies the store, so the check runs on a copy of the schemas.
             let mut copy = StateStore::default();
-            copy.put(SCHEMAS, Some(&schemas[..]).filter(|it| !it.is_empty()));
+            copy.put(StoreId::TASK, SCHEMAS, Some(&schemas[..]).filter(|it| !it.is_empty()));
             let expected = cx.pipeline.program().expected_stores(&cx.inputs.first().tp.topic);
             let conflict = schema::reconcile(&mut copy, &expected, false).err();
             let conflict =

@@ -25,7 +25,7 @@ use crate::runtime::{Pause, Spawner};
 use crate::state::changelog;
 use crate::state::compactor::ChangelogCompactor;
 use crate::state::output::{Output, OutputBatch, next_sequence, producer_epoch, producer_of};
-use crate::state::store::StateStore;
+use crate::state::store::StoreId;
 use crate::task::outcome::RecordId;
 
 /// How many bytes of the changelog are replayed per turn. A task that is not further behind is up to date.
@@ -112,7 +112,7 @@ impl TaskLog {
         assert!(!self.is_replaying(), "a step is written before the state is restored");
         let positions = cx.positions();
         let mut batches = Vec::new();
-        cx.task.take_outputs(&mut batches);
+        cx.task.outputs_mut().close(&mut batches);
         let fired_before = cx.task.fired_before();
         cx.task.save_time();
         let rows = cx.task.state();
@@ -124,17 +124,15 @@ impl TaskLog {
             changelog::set_position(rows, &status.tp, status.access().topic_id(), *position);
         }
         rows.put_size();
-        rows.begin_record();
         let output_bytes: usize = outputs.iter().map(|output| output.bytes.len()).sum();
         let new_bytes = rows.changed_bytes() + output_bytes;
-        let mut keys = rows.take_changed();
+        let mut changes = rows.take_changes();
         let log_end = self.log.view().high_watermark;
-        self.compactor.rewrite(rows, &mut keys, new_bytes, step, log_end);
-        let end = rows.entry() + (keys.len() + outputs.len()) as i64;
+        self.compactor.rewrite(rows, &mut changes, new_bytes, step, log_end);
+        let end = rows.entry() + (changes.rows().count() + outputs.len()) as i64;
         rows.set_entry(end);
         let end = Position { offset: end, leader_epoch: epoch };
-        let keys = keys.iter().map(AsRef::as_ref);
-        let entry = changelog::encode(cx.task.state(), keys, &outputs, cx.pipeline.access().now());
+        let entry = changelog::encode(changes.rows(), &outputs, cx.pipeline.access().now());
         // Checkpoints and the compaction rely on these offsets, which are not read back from the changelog.
         let records = BatchHeader::parse(&entry).expect("it was just built").record_count;
         assert!(base_offset + i64::from(records) == end.offset, "an entry has another length");
@@ -160,7 +158,7 @@ impl TaskLog {
 
     /// Starts the replay again. The task must not be active.
     pub(super) fn drop_rows(&mut self, cx: &mut Execution) {
-        *cx.task.state() = StateStore::default();
+        cx.task.state().reset();
         self.replaying = Some(Replay::default());
         self.compactor = ChangelogCompactor::default();
         self.checkpoints.on_rows_dropped();
@@ -259,7 +257,7 @@ impl TaskLog {
             } else {
                 mark.outputs_from
             };
-            *cx.task.state() = StateStore::over(&saved);
+            cx.task.state().restore(&saved);
             self.compactor.on_entry(mark.log_bytes);
             let (pipeline, source) = (cx.pipeline.name(), &cx.inputs.first().tp);
             let offset = at.offset;
@@ -334,7 +332,9 @@ impl TaskLog {
     /// Drops the replayed outputs that are delivered according to the rows.
     fn drop_delivered(&mut self, cx: &mut Execution) -> Result<(), Pause> {
         let (rows, replay) = (cx.task.state(), self.replaying.as_mut().expect("it is replaying"));
-        replay.outputs.retain(|output| output.end() > changelog::number(rows, &output.delivered()));
+        replay.outputs.retain(|output| {
+            output.end() > changelog::number(rows, StoreId::TASK, &output.delivered())
+        });
         pause_if_rows_are_lost(cx)
     }
 

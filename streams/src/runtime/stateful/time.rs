@@ -11,6 +11,7 @@ use crate::bugs::{Bug, planted};
 use crate::repartition::WatermarkSchedule;
 use crate::runtime::silence::{Silence, TICK};
 use crate::state::changelog;
+use crate::state::store::StoreId;
 use crate::task::StreamTask;
 use crate::task::clocks::NEVER;
 use crate::topology::timing::Start;
@@ -156,7 +157,7 @@ impl Timekeeper {
     /// Whether the global tables have been read as far as they were at activation. Records that are joined
     /// with them wait until then. Tables that depend on each other have no writers here, and do not wait.
     pub(super) fn are_tables_read(&self, cx: &mut Execution) -> bool {
-        let known = cx.task.state().get(changelog::TABLES_READ);
+        let known = cx.task.state().get(StoreId::TASK, changelog::TABLES_READ);
         let known = known.and_then(|row| serde_json::from_slice::<BTreeSet<String>>(row).ok());
         let mut known = known.unwrap_or_default();
         let missing = |table: &&TopicPartition| !known.contains(table.topic.as_str());
@@ -169,7 +170,7 @@ impl Timekeeper {
         }
         known.extend(missing.iter().map(|table| table.topic.to_string()));
         let row = serde_json::to_vec(&known).expect("they are texts");
-        cx.task.state().put(changelog::TABLES_READ, Some(&row));
+        cx.task.state().put(StoreId::TASK, changelog::TABLES_READ, Some(&row));
         // The row needs an entry even if no record follows.
         cx.has_changes |= !planted(Bug::TablesReadNotWritten);
         true
