@@ -3,6 +3,7 @@
 //! Each record is kept until no match can arrive any more, so every later record of the other side finds it.
 //! Each pair is found once, by the record that arrives second.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use vltava_protocol::ids::Timestamp;
@@ -13,10 +14,11 @@ use crate::buffer::Buffer;
 use crate::format::Format;
 use crate::record::RawRecord;
 use crate::state::changelog::store_prefix;
-use crate::state::store::{Key, StateStore};
+use crate::state::store::{Key, StateStore, StoreId};
 use crate::state::timers::{Timer, from_ordered, ordered};
 use crate::task::chain::{Chain, Root};
 use crate::task::outcome::EffectKind;
+use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
 use crate::topology::stream::Stream;
 use crate::windows::millis;
@@ -228,7 +230,9 @@ impl<C: Chain> Stream<C> {
             alone,
             delay_ms: self.chain.delay_ms().max(other.chain.delay_ms()),
             store: store.to_owned(),
-            prefix: Vec::new(),
+            store_id: StoreId::UNOPENED,
+            matches: Matches::default(),
+            kept: Vec::new(),
             out: Buffer::default(),
         };
         let values = format!("{} {}", C::Value::NAME, D::Value::NAME);
@@ -258,8 +262,20 @@ struct Near<K, L, R, V, F> {
     alone: Alone,
     delay_ms: i64,
     store: String,
-    prefix: Vec<u8>,
+    store_id: StoreId,
+    matches: Matches,
+    /// A buffer for the value of one row. It is empty between records.
+    kept: Vec<u8>,
     out: Buffer,
+}
+
+/// The rows that a record is joined with at once. They are copies, because later operators change the state
+/// between two pairs.
+#[derive(Clone, Default, Debug)]
+struct Matches {
+    /// The place of each row, and the position of its value in `values`.
+    rows: Vec<([u8; PLACE_BYTES], Range<usize>)>,
+    values: Vec<u8>,
 }
 
 /// A record's place is the part of its row's key after the record's key: time and number.
@@ -270,44 +286,62 @@ const RECORDS: u8 = 3;
 /// The most pairs joined at once, and the most bytes of the records in them.
 const PAIRS_MAX: usize = 1000;
 const PAIR_BYTES_MAX: usize = 1 << 20;
+/// The size to which the buffers shrink after a record.
+const BUFFER_BYTES_KEPT_MAX: usize = 64 << 10;
 
 impl<K: Format, L: Format, R: Format, V: Format, F> Near<K, L, R, V, F>
 where
     F: for<'a> FnMut(K::View<'a>, Option<L::View<'a>>, Option<R::View<'a>>, &mut Buffer) + Function,
 {
-    fn row(&self, side: u8, key: &[u8], at: i64, number: u32) -> Key {
-        let length = (key.len() as u32).to_be_bytes();
-        let (at, number) = (ordered(at), number.to_be_bytes());
-        Key::concat(&[&self.prefix, &[side], &length, key, &at, &number])
-    }
-
     /// The next free number: several records of a key can have the same timestamp.
     fn next_number(&self, rows: &StateStore, side: u8, key: &[u8], at: i64) -> u32 {
-        let (first, last) = (self.row(side, key, at, 0), self.row(side, key, at, u32::MAX));
-        let newest = rows.between(&first, &last).next_back().map(|(row, _)| row.last_chunk());
+        let (first, last) = (row_key(side, key, at, 0), row_key(side, key, at, u32::MAX));
+        let newest =
+            rows.between(self.store_id, &first, &last).next_back().map(|(row, _)| row.last_chunk());
         newest.flatten().map_or(0, |number| u32::from_be_bytes(*number).saturating_add(1))
     }
 
-    /// Joins a record with the records of its key at these places.
+    /// Stores a record until `ends`.
+    fn keep(
+        &mut self,
+        (side, key, at): (u8, &[u8], i64),
+        value: &[u8],
+        ends: Timestamp,
+        rows: &mut StateStore,
+    ) {
+        self.kept.push(u8::from(!self.matches.rows.is_empty()));
+        self.kept.extend_from_slice(value);
+        // Most records are the only one of their key and time. The numbers follow the order of arrival,
+        // unless the window was extended and number 0 has expired before the others.
+        let mut place = row_key(side, key, at, 0);
+        let first = rows.row_mut(self.store_id, &place);
+        if first.get().is_none() {
+            first.set(Some(&self.kept));
+        } else {
+            place = row_key(side, key, at, self.next_number(rows, side, key, at));
+            rows.put(self.store_id, &place, Some(&self.kept));
+        }
+        rows.set_timer(ends, self.store_id, &place);
+        self.kept.clear();
+        self.kept.shrink_to(BUFFER_BYTES_KEPT_MAX);
+    }
+
+    /// Joins a record with the rows in `self.matches`.
     fn meet<N: Processor<K, V>>(
         &mut self,
         side: u8,
         raw: RawRecord<'_>,
-        places: &[[u8; PLACE_BYTES]],
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
         is_due: bool,
     ) -> Result<(), Fault> {
         let (Some(key), Some(value)) = (raw.key, raw.value) else { return Ok(()) };
-        let mut row = self.row(1 - side, key, 0, 0);
-        let end = row.len() - PLACE_BYTES;
-        for place in places {
-            row[end..].copy_from_slice(place);
-            let rows = &mut cx.outputs.state;
-            let Some(mut other) = rows.get(&row).map(<[u8]>::to_vec) else { continue };
+        let mut matches = std::mem::take(&mut self.matches);
+        for (place, range) in &matches.rows {
+            let other = &mut matches.values[range.clone()];
             if other.first() == Some(&0) {
                 other[0] = 1;
-                rows.put(&row, Some(&other));
+                cx.outputs.state.put(self.store_id, &row_at(1 - side, key, place), Some(other));
             }
             let at = place.first_chunk().map_or(0, |time| from_ordered(*time));
             let raw = RawRecord { timestamp: raw.timestamp.max(Timestamp(at)), ..raw };
@@ -321,6 +355,8 @@ where
                 next.attempt(raw, cx, |next, cx| self.pass_on(side, raw, both, next, cx, true));
             cx.settle(done)?;
         }
+        matches.clear();
+        self.matches = matches;
         Ok(())
     }
 
@@ -336,14 +372,14 @@ where
         let (now, rows) = (cx.outputs.time, &mut cx.outputs.state);
         let at = raw.timestamp.0;
         let record = self.next_number(rows, RECORDS, key, at);
-        rows.put(&self.row(RECORDS, key, at, record), Some(&raw.to_batch()));
+        rows.put(self.store_id, &row_key(RECORDS, key, at, record), Some(&raw.to_batch()));
         let first = self.next_number(rows, PIECES, key, at);
         for (number, piece) in (first..).zip(pieces) {
             let is_last = u8::from((number - first) as usize + 1 == pieces.len());
             let head = [&[is_last, side][..], &record.to_be_bytes()].concat();
-            let row = self.row(PIECES, key, at, number);
-            rows.put(&row, Some(&[&head, piece.as_flattened()].concat()));
-            rows.set_timer(now, &self.prefix, &row[self.prefix.len()..]);
+            let row = row_key(PIECES, key, at, number);
+            rows.put(self.store_id, &row, Some(&[&head, piece.as_flattened()].concat()));
+            rows.set_timer(now, self.store_id, &row);
         }
     }
 
@@ -360,15 +396,24 @@ where
         };
         let mut record = row.to_vec();
         let end = record.len() - number.len();
-        record[self.prefix.len()] = RECORDS;
+        record[0] = RECORDS;
         record[end..].copy_from_slice(number);
         let rows = &mut cx.outputs.state;
-        let Some(batch) = rows.get(&record).map(<[u8]>::to_vec) else { return Ok(()) };
+        let Some(batch) = rows.get(self.store_id, &record).map(<[u8]>::to_vec) else {
+            return Ok(());
+        };
         if *is_last > 0 {
-            rows.put(&record, None);
+            rows.put(self.store_id, &record, None);
         }
         let Some(raw) = cx.origin.in_batch(&batch) else { return Ok(()) };
-        self.meet(*side, raw, places.as_chunks().0, next, cx, true)
+        self.matches.clear();
+        for place in places.as_chunks().0 {
+            let row = row_at(1 - side, raw.key.unwrap_or_default(), place);
+            if let Some(value) = rows.get(self.store_id, &row) {
+                self.matches.push(*place, value);
+            }
+        }
+        self.meet(*side, raw, next, cx, true)
     }
 
     fn is_passed_on_alone(&self, side: u8) -> bool {
@@ -398,24 +443,51 @@ where
     }
 }
 
-/// Splits the places of rows into pieces that a record of this size can be joined with at once.
-fn in_pieces<'a>(
-    rows: impl Iterator<Item = (&'a [u8], &'a [u8])>,
-    own_bytes: usize,
-) -> Vec<Vec<[u8; PLACE_BYTES]>> {
-    let (mut pieces, mut bytes) = (Vec::<Vec<_>>::new(), 0);
-    for (row, value) in rows {
-        let Some(place) = row.last_chunk() else { continue };
-        bytes += own_bytes + value.len();
-        match pieces.last_mut() {
-            Some(piece) if piece.len() < PAIRS_MAX && bytes <= PAIR_BYTES_MAX => piece.push(*place),
-            _ => {
-                pieces.push(vec![*place]);
-                bytes = own_bytes + value.len();
+fn row_key(side: u8, key: &[u8], at: i64, number: u32) -> Key {
+    let length = (key.len() as u32).to_be_bytes();
+    Key::concat(&[&[side], &length, key, &ordered(at), &number.to_be_bytes()])
+}
+
+fn row_at(side: u8, key: &[u8], place: &[u8; PLACE_BYTES]) -> Key {
+    Key::concat(&[&[side], &(key.len() as u32).to_be_bytes(), key, place])
+}
+
+impl Matches {
+    fn clear(&mut self) {
+        self.rows.clear();
+        self.values.clear();
+        self.values.shrink_to(BUFFER_BYTES_KEPT_MAX);
+    }
+
+    fn push(&mut self, place: [u8; PLACE_BYTES], value: &[u8]) {
+        self.rows.push((place, self.values.len()..self.values.len() + value.len()));
+        self.values.extend_from_slice(value);
+    }
+
+    /// Splits rows into pieces that a record of this size can be joined with at once. Keeps the first piece,
+    /// and returns the places in the others.
+    fn fill<'a>(
+        &mut self,
+        rows: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+        own_bytes: usize,
+    ) -> Vec<Vec<[u8; PLACE_BYTES]>> {
+        self.clear();
+        let (mut pieces, mut pairs, mut bytes) = (Vec::<Vec<_>>::new(), 0, 0);
+        for (row, value) in rows {
+            let Some(place) = row.last_chunk() else { continue };
+            let pair_bytes = own_bytes + value.len();
+            if pairs == PAIRS_MAX || pairs > 0 && bytes + pair_bytes > PAIR_BYTES_MAX {
+                pieces.push(Vec::new());
+                (pairs, bytes) = (0, 0);
+            }
+            (pairs, bytes) = (pairs + 1, bytes + pair_bytes);
+            match pieces.last_mut() {
+                Some(piece) => piece.push(*place),
+                None => self.push(*place, value),
             }
         }
+        pieces
     }
-    pieces
 }
 
 impl<K: Format, L: Format, R: Format, V: Format, F> Join for Near<K, L, R, V, F>
@@ -436,8 +508,8 @@ where
         if has_alone { self.window.ends(LEFT, 0).max(self.window.ends(RIGHT, 0)) } else { 0 }
     }
 
-    fn init(&mut self) {
-        self.prefix = store_prefix(&self.store);
+    fn init(&mut self, outputs: &mut Outputs) {
+        self.store_id = outputs.state.open(&store_prefix(&self.store));
     }
 
     fn process<N: Processor<K, V>>(
@@ -460,30 +532,28 @@ where
         };
         let (at, (older, newer)) = (raw.timestamp.0, self.window.reach(side));
         let rows = &mut cx.outputs.state;
-        let first = self.row(1 - side, key, at.saturating_sub(older), 0);
-        let last = self.row(1 - side, key, at.saturating_add(newer), u32::MAX);
+        let first = row_key(1 - side, key, at.saturating_sub(older), 0);
+        let last = row_key(1 - side, key, at.saturating_add(newer), u32::MAX);
         let most = self.window.matches_max;
-        let met = in_pieces(rows.between(&first, &last).take(most as usize + 1), value.len());
-        if met.iter().map(Vec::len).sum::<usize>() > most as usize {
+        let found = rows.between(self.store_id, &first, &last).take(most as usize + 1);
+        let others = self.matches.fill(found, value.len());
+        let count = self.matches.rows.len() + others.iter().map(Vec::len).sum::<usize>();
+        if count > most as usize {
             return Err(next.fault(FaultCause::TooManyMatches(most)));
         }
         let ends = Timestamp(self.window.ends(side, at).saturating_add(self.delay_ms));
         if ends > cx.outputs.time {
-            let number = self.next_number(rows, side, key, at);
-            let row = self.row(side, key, at, number);
-            rows.put(&row, Some(&[&[u8::from(!met.is_empty())], value].concat()));
-            rows.set_timer(ends, &self.prefix, &row[self.prefix.len()..]);
-        } else if met.is_empty() && self.is_passed_on_alone(side) {
+            self.keep((side, key, at), value, ends, rows);
+        } else if count == 0 && self.is_passed_on_alone(side) {
             return self.pass_on(side, raw, (value, None), next, cx, false);
-        } else if met.is_empty() {
+        } else if count == 0 {
             next.meter.dropped += 1;
             cx.outputs.trace.note(EffectKind::NoMatch);
         }
-        let Some((first, others)) = met.split_first() else { return Ok(()) };
         if !others.is_empty() {
-            self.put_off(side, &raw, key, others, cx);
+            self.put_off(side, &raw, key, &others, cx);
         }
-        self.meet(side, raw, first, next, cx, false)
+        self.meet(side, raw, next, cx, false)
     }
 
     /// The time of a record is over.
@@ -493,21 +563,25 @@ where
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
-        let Some(place) = timer.of(&self.prefix) else { return Ok(false) };
-        let row = Key::concat(&[&self.prefix, place]);
-        let Some(kept) = cx.outputs.state.take(&row) else { return Ok(true) };
-        if place.first() == Some(&PIECES) {
-            return self.join_piece(&row, &kept, next, cx).map(|()| true);
-        }
-        cx.outputs.savepoint();
-        let (Some((side, rest)), Some((0, value))) = (place.split_first(), kept.split_first())
-        else {
+        let Some(place) = timer.of(self.store_id) else { return Ok(false) };
+        let row = cx.outputs.state.row_mut(self.store_id, place);
+        let (Some((side, rest)), Some(kept)) = (place.split_first(), row.get()) else {
             return Ok(true);
         };
-        if !self.is_passed_on_alone(*side) {
-            next.meter.dropped += 1;
+        let is_unmatched = kept.first() == Some(&0);
+        let is_needed = *side == PIECES || is_unmatched && self.is_passed_on_alone(*side);
+        let kept = is_needed.then(|| kept.to_vec());
+        row.set(None);
+        let Some(kept) = kept else {
+            next.meter.dropped += u64::from(is_unmatched);
+            cx.outputs.savepoint();
             return Ok(true);
+        };
+        if *side == PIECES {
+            return self.join_piece(place, &kept, next, cx).map(|()| true);
         }
+        cx.outputs.savepoint();
+        let value = &kept[1..];
         let (key, at) =
             rest[size_of::<u32>()..].split_at(rest.len() - size_of::<u32>() - PLACE_BYTES);
         let timestamp = at.first_chunk().map_or(timer.due, |at| Timestamp(from_ordered(*at)));
@@ -516,5 +590,22 @@ where
             self.pass_on(*side, raw, (value, None), next, cx, true)
         })?;
         Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pieces_end_at_either_limit() {
+        let lengths = |count, own_bytes| {
+            let (mut first, row) = (Matches::default(), (&[0; PLACE_BYTES][..], &[0][..]));
+            let others = first.fill(std::iter::repeat_n(row, count), own_bytes);
+            std::iter::once(first.rows.len()).chain(others.iter().map(Vec::len)).collect::<Vec<_>>()
+        };
+        assert_eq!(lengths(2 * PAIRS_MAX + 1, 0), [PAIRS_MAX, PAIRS_MAX, 1]);
+        assert_eq!(lengths(5, PAIR_BYTES_MAX / 2 - 1), [2, 2, 1]);
+        assert_eq!(lengths(2, PAIR_BYTES_MAX), [1, 1]);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
-use std::ops::{Deref, DerefMut};
+use std::ops::Deref;
 
 /// With its length and its variant, an inline key has 48 bytes.
 const INLINE_BYTES: usize = 46;
@@ -41,11 +41,11 @@ impl Key {
         }
         Self::Inline { bytes, length: length as u8 }
     }
-}
 
-impl Default for Key {
-    fn default() -> Self {
-        Self::from_slice(b"")
+    /// The first key after all keys that start with `prefix`, if there is one.
+    pub(super) fn after_prefix(prefix: &[u8]) -> Option<Self> {
+        let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
+        Some(Self::concat(&[&prefix[..last], &[prefix[last] + 1]]))
     }
 }
 
@@ -87,24 +87,8 @@ impl Deref for Key {
     }
 }
 
-impl DerefMut for Key {
-    #[inline]
-    fn deref_mut(&mut self) -> &mut [u8] {
-        match self {
-            Self::Inline { bytes, length } => &mut bytes[..usize::from(*length)],
-            Self::Heap(bytes) => bytes,
-        }
-    }
-}
-
 impl Borrow<[u8]> for Key {
     fn borrow(&self) -> &[u8] {
-        self
-    }
-}
-
-impl AsRef<[u8]> for Key {
-    fn as_ref(&self) -> &[u8] {
         self
     }
 }
