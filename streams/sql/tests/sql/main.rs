@@ -6,6 +6,7 @@ mod copies;
 mod examples;
 mod fields;
 mod fuzz;
+mod groups;
 mod keys;
 mod operators;
 mod options;

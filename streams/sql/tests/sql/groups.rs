@@ -1,0 +1,208 @@
+//! Compares groups with those of release 1.0, byte for byte, over seeded random records. A stored statement
+//! continues after an upgrade and after a rollback only if both releases write the same bytes.
+//!
+//! The digests were recorded with this crate as of release 1.0. Never change them.
+
+use std::collections::BTreeSet;
+use std::fmt::Write;
+
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use sha2::{Digest, Sha256};
+use vltava_protocol::ids::Timestamp;
+use vltava_sql::parse;
+use vltava_streams::testing::{TestDriver, TestRecord};
+use vltava_streams::{NODE_HEADER, Program, REASON_HEADER};
+
+use crate::support::{Cluster, START};
+
+const AGGREGATES: &str = "count(*) AS c, count(v) AS cv, sum(n) AS s, avg(n) AS a, sum(big) AS sb, \
+    sum(cents) AS sc, sum(edge) AS se, bool_or(n > 1) AS b, var_pop(n) AS vp, array_agg(DISTINCT n) AS l, \
+    sum(CASE WHEN n = 7 THEN n * INTERVAL '1 day' WHEN n = 2 THEN n END) AS mixed, \
+    count(DISTINCT v) AS dv, count(DISTINCT id) FILTER (WHERE n > 0) AS di, sum(DISTINCT cents) AS ds, \
+    count(DISTINCT t::timestamptz) AS dt, count(DISTINCT t::timestamp) AS dl, count(DISTINCT t::date) AS dd, \
+    count(DISTINCT n * INTERVAL '1 hour') AS dh";
+
+/// The options of a statement, the rest of its query after the aggregates, and its digest.
+const STATEMENTS: [(&str, &str, &str); 10] = [
+    ("", ", min(n) AS lo, max(t) AS hi FROM a GROUP BY k", "7162d547a3355f11"),
+    ("", "FROM a", "7af00f443430a5dd"),
+    ("", "FROM a GROUP BY _key", "f1c13e29443267b9"),
+    ("", ", 1 / (count(*) % 3) AS fails FROM a GROUP BY k, n > 0", "d604b74ea1130b94"),
+    ("WITH (keep = '5 seconds')", "FROM a GROUP BY k", "d61b6b55dcf516f2"),
+    ("", "FROM TABLE(a) GROUP BY k", "6d56639946d92659"),
+    (
+        "WITH (grace = '2 seconds')",
+        "FROM TUMBLE(a, _time, INTERVAL '30 seconds') GROUP BY k, window_start",
+        "d92e4cdb40f3049e",
+    ),
+    (
+        "WITH (grace = '2 seconds')",
+        "FROM TUMBLE(a, t, INTERVAL '30 seconds') GROUP BY k, window_start",
+        "67c8d8b8b7a4b82c",
+    ),
+    (
+        "",
+        "FROM HOP(a, t, INTERVAL '20 seconds', INTERVAL '40 seconds') GROUP BY k, window_start",
+        "ee1e9c5543ff3984",
+    ),
+    (
+        "",
+        "FROM SESSION(a, _time, INTERVAL '5 seconds') GROUP BY k, window_start",
+        "c6abf91785f760c7",
+    ),
+];
+
+/// The fields of a record, and their values. The sums of `edge` exceed 64 bits, and those of `big` overflow.
+const FIELDS: [(&str, &str); 7] = [
+    ("k", r#""x" "x" "x" "x" "" "" 1 null"#),
+    ("id", "1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 300 70000"),
+    ("n", r#"null null 0 0 1 1 1 1.0 -1 -3 2 7 64 0.125 -8192 "one""#),
+    ("cents", "null 0.00 0.01 -0.01 19.99 -250.00"),
+    (
+        "edge",
+        "null 1 -1 9223372036854775807 -9223372036854775808 9223372036854775808 -9223372036854775809",
+    ),
+    ("big", "null null null 1 9e37 -9e37"),
+    ("v", r#"null true false 1 1.00 "1" "" "žluť" [1] [1.0] {"a":1,"b":2} {"b":2,"a":1} [1e999]"#),
+];
+
+fn program(options: &str, query: &str) -> Program {
+    let mut cluster = Cluster::default();
+    cluster.create("a");
+    let text = format!("CREATE PIPELINE p {options} AS INSERT INTO out {query}");
+    let plan = parse(&text).and_then(|statements| cluster.plan(&statements[0]));
+    let plan = plan.unwrap_or_else(|error| panic!("{}", error.render(&text))).unwrap();
+    plan.topology("p", None).build().unwrap()
+}
+
+/// Unlike the sampling methods of `rand`, this gives the same result with every version of that crate.
+fn pick<T: Copy>(items: &[T], random: &mut ChaCha8Rng) -> T {
+    items[random.random::<u32>() as usize % items.len()]
+}
+
+/// About one record per second. Some are late, and some have no valid time.
+fn records(seed: u64) -> impl Iterator<Item = TestRecord> {
+    let mut random = ChaCha8Rng::seed_from_u64(seed);
+    (40..160).map(move |second| {
+        let delay = pick(&[0, 0, 0, 0, 0, 1, 3, 40], &mut random);
+        let millis = START.0 + 1000 * (second - delay);
+        let mut value = match second % 29 {
+            0 => r#"{"t":null"#.to_owned(),
+            1 => r#"{"t":"never""#.to_owned(),
+            _ => format!(r#"{{"t":"{}""#, jiff::Timestamp::from_millisecond(millis).unwrap()),
+        };
+        for (name, values) in FIELDS {
+            let values: Vec<_> = values.split(' ').collect();
+            write!(value, r#","{name}":{}"#, pick(&values, &mut random)).unwrap();
+        }
+        let key = pick(&["p", "q", "r", "s", "t"], &mut random);
+        let mut record = TestRecord::new(key, value + "}").at(Timestamp(millis));
+        record.value.take_if(|_| second % 23 == 0);
+        record
+    })
+}
+
+/// Everything that a statement has stored and written.
+#[derive(Default)]
+struct History {
+    hash: Sha256,
+    results: usize,
+    reasons: BTreeSet<String>,
+}
+
+impl History {
+    fn add(&mut self, bytes: Option<&[u8]>) {
+        self.hash.update(bytes.map_or(u64::MAX, |bytes| bytes.len() as u64).to_be_bytes());
+        self.hash.update(bytes.unwrap_or_default());
+    }
+
+    /// Adds the shapes, rows and timers of all stores, and the records of all topics, also the internal ones.
+    fn run(&mut self, program: Program, input: &str, records: impl Iterator<Item = TestRecord>) {
+        let topics: BTreeSet<_> =
+            program.nodes().iter().filter_map(|node| node.topic.clone()).collect();
+        // Metrics and dead letters show the names of the operators after those for DISTINCT.
+        for node in program.nodes().iter().rev().take_while(|node| node.operator != "process") {
+            self.add(Some(node.name.as_bytes()));
+        }
+        let mut driver = TestDriver::new(program);
+        for (at, record) in records.enumerate() {
+            driver.send(input, record);
+            if at % 20 == 19 {
+                for (key, value) in driver.changelog_rows() {
+                    self.add(Some(&key));
+                    self.add(Some(&value));
+                }
+                driver.fail_over();
+            }
+        }
+        for topic in topics {
+            self.add(Some(topic.as_bytes()));
+            for record in driver.read(&topic) {
+                self.results += usize::from(topic == "out");
+                self.reasons.extend(record.header_text(REASON_HEADER).map(str::to_owned));
+                self.add(record.key.as_deref());
+                self.add(record.value.as_deref());
+                self.add(Some(&record.timestamp.unwrap().0.to_be_bytes()));
+                // A reason may be reworded, and the operators for DISTINCT have been combined.
+                let is_stable = |name: &str| ![NODE_HEADER, REASON_HEADER].contains(&name);
+                for (name, value) in record.headers.iter().filter(|it| is_stable(&it.0)) {
+                    self.add(Some(name.as_bytes()));
+                    self.add(value.as_deref());
+                }
+            }
+        }
+    }
+
+    fn digest(self) -> String {
+        assert!(
+            self.results > 10,
+            "{} results, and these failures: {:?}",
+            self.results,
+            self.reasons
+        );
+        format!("{:016x}", u64::from_be_bytes(*self.hash.finalize().first_chunk().unwrap()))
+    }
+}
+
+#[test]
+fn state_and_outputs_of_groups_equal_those_of_release_1_0() {
+    let digests = STATEMENTS.map(|(options, rest, _)| {
+        let mut history = History::default();
+        for seed in 0..4 {
+            history.run(
+                program(options, &format!("SELECT {AGGREGATES} {rest}")),
+                "a",
+                records(seed),
+            );
+        }
+        history.digest()
+    });
+    assert_eq!(digests, STATEMENTS.map(|(.., digest)| digest));
+}
+
+#[test]
+fn repartitioned_rows_of_a_replaced_statement_are_read_as_in_release_1_0() {
+    let former = "SELECT avg(id) AS gone, count(DISTINCT v) AS dv, sum(DISTINCT cents) AS ds, sum(big) AS sb \
+        FROM a GROUP BY k";
+    let former = program("", former);
+    let topic = former.topics().into_iter().find(|topic| topic.as_str() != "a").unwrap();
+    let mut driver = TestDriver::new(former);
+    records(0).for_each(|record| driver.send("a", record));
+    let mut history = History::default();
+    let current = program("", &format!("SELECT {AGGREGATES} FROM a GROUP BY k"));
+    history.run(current, topic.as_str(), driver.read(topic.as_str()).into_iter());
+    assert_eq!(history.digest(), "25f5f245e1fb45d8");
+}
+
+#[test]
+fn distinct_values_of_a_failed_record_are_counted_when_they_come_again() {
+    let query = "SELECT count(DISTINCT x) AS x, count(DISTINCT y) AS y, sum(n) > 0 AS s FROM a";
+    let mut driver = TestDriver::new(program("", query));
+    for value in [r#"{"x":1,"y":1,"n":9e37}"#, r#"{"x":2,"y":2,"n":9e37}"#, r#"{"x":2,"y":2}"#] {
+        driver.send("a", TestRecord::keyless(value));
+    }
+    let results = driver.read("out");
+    let results: Vec<_> = results.iter().filter_map(TestRecord::value_text).collect();
+    assert_eq!(results, [r#"{"x":1,"y":1,"s":true}"#, r#"{"x":2,"y":2,"s":true}"#]);
+}
