@@ -19,6 +19,7 @@ mod in_order;
 mod join;
 mod map;
 mod map_values;
+mod marks;
 mod merge;
 mod mining;
 mod pattern;

@@ -185,6 +185,8 @@ pub(crate) struct Plan {
     pub(crate) seal: Option<Seal>,
     pub(crate) rewrite: Option<Rewrite>,
     pub(crate) nodes: Vec<ProcessorNode>,
+    /// How far the numbers in the names of new nodes are ahead of their indexes.
+    pub(crate) skipped_numbers: usize,
     pub(crate) sources: Vec<Source>,
     pub(crate) sinks: Vec<SinkNode>,
     pub(crate) output_schemas: Vec<Arc<OutputSchema>>,
@@ -213,6 +215,7 @@ impl Plan {
             seal: None,
             rewrite: None,
             nodes: Vec::new(),
+            skipped_numbers: 0,
             sources: Vec::new(),
             sinks: Vec::new(),
             output_schemas: Vec::new(),
@@ -232,7 +235,7 @@ impl Plan {
     pub(crate) fn add(&mut self, mut node: ProcessorNode) -> ProcessorId {
         let id = ProcessorId(self.nodes.len());
         if node.name.is_empty() {
-            node.name = format!("{}-{}", node.operator, id.0);
+            node.name = format!("{}-{}", node.operator, id.0 + self.skipped_numbers);
         }
         node.site = self.text_site.unwrap_or(node.site);
         self.nodes.push(node);

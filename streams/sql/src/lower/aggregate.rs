@@ -4,19 +4,20 @@
 //! state   0xFA | rows i64 | for each aggregate: hash of its text u32 | part
 //!         | with a written key: 0 u32 | part with the typed key
 //! set     for each value: part with its key | how often it is there i64
+//! mark    a pair of the group's key, and: expiry i64, or -1 | the value's key
 //! ```
 //!
 //! Each aggregate finds its part by its hash. So one that is added to a statement starts empty, and the
 //! others continue.
 //!
 //! `DISTINCT` needs the values that a group has had. Where a record is in one group, and none leaves it, each
-//! value is a row in a store of its own, which lets only the first one through. Otherwise they are a set in
+//! value is a mark in a store of its own, which lets only the first one through. Otherwise they are a set in
 //! the state of the group, which is rewritten for each record, and so has a limit.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use vltava_streams::{Buffer, Event, RawRecord, TimeWindows, Timestamp, expiring, raw, sessions};
+use vltava_streams::{Buffer, RawRecord, TimeWindows, Timestamp, expiring, raw, sessions};
 
 use super::bytes::{
     RowFormat, STATE, damaged, length_of, read_pair, read_part, write_pair, write_part,
@@ -101,16 +102,17 @@ impl Lowering<'_> {
         let inputs = used.iter().map(|call| call.input).chain(key).collect();
         let format = RowFormat::new(inputs, &tree.columns, &mut self.texts);
         let nulls = if plan.needs_key { NullKeys::Fail } else { NullKeys::Group };
-        let mut records =
+        let records =
             self.keyed(input, (&format, &[]), nulls, &checked_inputs(plan, &format, &calls));
         self.at(span);
         let format = format.positional();
+        let mut marked = Vec::new();
         for (at, _) in used.iter().enumerate().filter(|(_, call)| call.is_distinct && has_marks) {
             let name = format!("{}.{:08x}", store.name, hash(&texts[at]));
             let shape = format!("values of {} in {}", texts[at], store.shape);
-            let marks = Store { name, shape, filters: store.filters.clone() };
-            records = self.first_values(records, &marks, (&format, at), windows);
+            marked.push((at, Store { name, shape, filters: store.filters.clone() }));
         }
+        let records = self.distinct(records, format.clone(), &marked, windows.cloned());
         let aggregates = Arc::new(Aggregates { calls, input: format, is_over_table, stores_key });
         let version = self.keep(store, &[]);
         self.stores.last_mut().expect("it was just added").aggregates = texts;
@@ -164,61 +166,51 @@ impl Lowering<'_> {
         }
     }
 
-    /// Replaces the input of an aggregate with NULL if its group has had that value before.
-    fn first_values(
+    /// Replaces each of these inputs with NULL if its store shows that the group has had the value before.
+    fn distinct(
         &mut self,
         records: Records,
-        store: &Store,
-        (format, at): (&RowFormat, usize),
-        windows: Option<&TimeWindows>,
+        format: RowFormat,
+        marked: &[(usize, Store)],
+        windows: Option<TimeWindows>,
     ) -> Records {
-        let grace_ms = self.grace().as_millis() as i64;
-        let (reading, windows) = (format.clone(), windows.cloned());
-        // The key becomes a pair: the group's key, and the window's end with the value, unless that is NULL.
-        let marked = records.flat_map((raw(), raw()), move |record, out| {
+        let (positions, stores): (Vec<_>, Vec<_>) = marked
+            .iter()
+            .map(|(at, store)| (*at, (store.name.clone(), self.keep(store, &[]))))
+            .unzip();
+        let (grace_ms, mut key) = (self.grace().as_millis() as i64, Buffer::default());
+        records.mark(&stores, move |record, insert, out| {
+            let window = windows.as_ref().and_then(|it| it.windows_at(record.timestamp).next());
+            let expiry = window.map_or(-1, |it| it.end.0.saturating_add(grace_ms));
             checked(|arena| {
-                let inputs = arena.slots(reading.slots().len());
-                reading.read_some(record.value.unwrap_or_default(), inputs)?;
-                let window =
-                    windows.as_ref().and_then(|it| it.windows_at(record.timestamp()).next());
-                let mut mark = arena.buffer();
-                mark.extend(
-                    window.map_or(-1, |it| it.end.0.saturating_add(grace_ms)).to_be_bytes(),
-                );
-                mark.extend_from_slice(value::key(&inputs[at..=at], arena)?);
-                out.emit_with(|key, value| {
-                    write_pair(record.key, Some(&mark[..]).filter(|_| !inputs[at].is_null()), key);
-                    value.bytes(record.value.unwrap_or_default());
-                });
-                Ok(())
-            });
-        });
-        let format = format.clone();
-        let first = marked.process(&store.name, (raw(), raw()), raw(), move |event, seen, work| {
-            let Event::Record(record) = event else { return work.state().null() };
-            checked(|arena| {
-                let [group, mark] = read_pair(record.key)?;
-                if seen.is_some() {
-                    let (inputs, mut row) = (arena.slots(format.slots().len()), arena.buffer());
-                    format.read_some(record.value.unwrap_or_default(), inputs)?;
-                    inputs[at] = Value::Null;
-                    format.write(inputs, &mut row);
-                    work.emit(group, Some(&row));
-                    return Ok(());
-                }
-                if let Some(closes) =
-                    mark.and_then(<[u8]>::first_chunk).map(|it| i64::from_be_bytes(*it))
-                {
-                    work.state().bytes(&[1]);
-                    if closes >= 0 {
-                        work.wake_at(Timestamp(closes));
+                let (inputs, mut bytes) = (arena.slots(format.slots().len()), arena.buffer());
+                format.read_some(record.value.unwrap_or_default(), inputs)?;
+                let mut has_repeated = false;
+                for (store, &at) in positions.iter().enumerate() {
+                    if inputs[at].is_null() {
+                        continue;
+                    }
+                    bytes.clear();
+                    bytes.extend_from_slice(&expiry.to_be_bytes());
+                    bytes.extend_from_slice(value::key(&inputs[at..=at], arena)?);
+                    key.null();
+                    write_pair(record.key, Some(&bytes), &mut key);
+                    let mark = key.get().unwrap_or_default();
+                    if insert(store, mark, (expiry >= 0).then_some(Timestamp(expiry))) {
+                        // The operator checks its limits only when it has stored all marks.
+                        arena.charge(mark.len())?;
+                    } else {
+                        (inputs[at], has_repeated) = (Value::Null, true);
                     }
                 }
-                work.emit(group, record.value);
+                if has_repeated {
+                    bytes.clear();
+                    format.write(inputs, &mut bytes);
+                    out.bytes(&bytes);
+                }
                 Ok(())
             });
-        });
-        first.version(self.keep(store, &[])).boxed()
+        })
     }
 }
 
