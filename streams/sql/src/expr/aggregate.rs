@@ -103,6 +103,51 @@ impl Aggregate {
         })
     }
 
+    /// Fails if the value could not be added even to an empty group.
+    pub(crate) fn check(self, value: Value<'_>) -> Result<(), Failure> {
+        match (self, value) {
+            (Self::Count | Self::Min | Self::Max, _)
+            | (Self::Sum | Self::Avg, Value::Number(_))
+            | (_, Value::Null) => Ok(()),
+            _ => Accumulator::new(self).add(value),
+        }
+    }
+
+    /// Writes the state after `old` has left the group and `new` has entered it. Either may be NULL.
+    pub(crate) fn update<'a>(
+        self,
+        mut state: &'a [u8],
+        old: Value<'a>,
+        new: Value<'a>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Failure> {
+        if old.is_null() && new.is_null() && !state.is_empty() {
+            out.extend_from_slice(state);
+        } else if old.is_null()
+            && let Some(tally) = Tally::read(self, state).and_then(|tally| tally.plus(new))
+        {
+            tally.write(out);
+        } else {
+            let mut accumulator = Accumulator::read(self, &mut state)?;
+            // `min` and `max` cannot subtract, not even a NULL.
+            if !old.is_null() {
+                accumulator.subtract(old)?;
+            }
+            accumulator.add(new)?;
+            accumulator.write(out);
+        }
+        Ok(())
+    }
+
+    /// The result for a group with this state.
+    pub(crate) fn result<'a>(self, mut state: &'a [u8], arena: &'a Arena) -> Outcome<'a> {
+        match (self, Tally::read(self, state)) {
+            (Self::Count, Some(Tally { count, .. })) => Ok(Value::integer(count)),
+            (Self::Sum, Some(Tally { sum: Some(sum), .. })) => Ok(Value::Number(sum)),
+            _ => Accumulator::read(self, &mut state)?.result(arena),
+        }
+    }
+
     /// Whether [`Accumulator::subtract`] works. `min` and `max` would need all values for that.
     pub(crate) fn can_subtract(self) -> bool {
         !matches!(self, Self::Min | Self::Max)
@@ -118,6 +163,51 @@ impl Aggregate {
 
     fn has_squares(self) -> bool {
         matches!(self, Self::VarPop | Self::VarSamp | Self::StddevPop | Self::StddevSamp)
+    }
+}
+
+/// The most common states, which need no arithmetic in 256 bits: a count, or a sum that fits a [`Decimal`].
+/// Its bytes are those of an [`Accumulator`], which takes over wherever a method returns `None`.
+#[derive(Clone, Copy)]
+struct Tally {
+    count: i64,
+    sum: Option<Decimal>,
+}
+
+impl Tally {
+    fn read(aggregate: Aggregate, mut state: &[u8]) -> Option<Self> {
+        match aggregate {
+            Aggregate::Count => Some(Self { count: read_integer(&mut state)?, sum: None }),
+            Aggregate::Sum | Aggregate::Avg => {
+                let count = read_integer(&mut state).filter(|count| *count > 0)?;
+                let Wide { coefficient, scale } = read_wide(&mut state)?;
+                let sum = Decimal::new(coefficient.try_into().ok()?, scale)?;
+                read_value(&mut state)?.is_null().then_some(Self { count, sum: Some(sum) })
+            }
+            _ => None,
+        }
+    }
+
+    fn plus(self, value: Value<'_>) -> Option<Self> {
+        let sum = match (self.sum, value) {
+            (None, _) if !value.is_null() => None,
+            (Some(sum), Value::Number(number)) => {
+                let factor =
+                    10_i128.checked_pow((sum.scale() - number.scale()).try_into().ok()?)?;
+                let added = number.coefficient().checked_mul(factor)?;
+                Some(Decimal::new(sum.coefficient().checked_add(added)?, sum.scale())?)
+            }
+            _ => return None,
+        };
+        Some(Self { count: self.count.checked_add(1)?, sum })
+    }
+
+    fn write(self, out: &mut Vec<u8>) {
+        write_integer(self.count.into(), out);
+        if let Some(sum) = self.sum {
+            write_wide(sum.into(), out);
+            write_value(Value::Null, out);
+        }
     }
 }
 

@@ -216,9 +216,8 @@ impl Lowering<'_> {
 
 /// Writes the inputs of the aggregates. One of the wrong type fails here, where its record is still whole.
 fn checked_inputs(plan: &Aggregation, format: &RowFormat, calls: &[Call]) -> Encode {
-    let functions = calls.iter().map(|call| call.function).zip(format.slots().iter().copied());
     let functions: Vec<_> =
-        functions.filter(|(function, _)| *function != Aggregate::Count).collect();
+        calls.iter().map(|call| call.function).zip(format.slots().iter().copied()).collect();
     let (format, keys) = (format.clone(), plan.input.key.slots.clone());
     let overlap = match plan.window.as_ref().map(|window| &window.kind) {
         Some(WindowKind::Hop(windows)) => windows.windows_at(Timestamp(1 << 42)).count(),
@@ -226,7 +225,7 @@ fn checked_inputs(plan: &Aggregation, format: &RowFormat, calls: &[Call]) -> Enc
     };
     Arc::new(move |slots, _, out| {
         for (function, slot) in &functions {
-            Accumulator::new(*function).add(slots[*slot])?;
+            function.check(slots[*slot])?;
         }
         format.write(slots, out);
         // The operator checks its limits only when it has stored the row in all its windows.
@@ -257,7 +256,7 @@ impl Aggregates {
             for (at, call) in self.calls.iter().enumerate() {
                 let [old, new] =
                     [old, new].map(|inputs| inputs.get(at).copied().unwrap_or(Value::Null));
-                let mut before = state.part(call.id)?;
+                let before = state.part(call.id)?;
                 part.clear();
                 if call.has_set {
                     part.extend_from_slice(before);
@@ -267,12 +266,7 @@ impl Aggregates {
                         add_to_set(&mut part, value::key(&[value], arena)?, times)?;
                     }
                 } else {
-                    let mut accumulator = Accumulator::read(call.function, &mut before)?;
-                    if !old.is_null() {
-                        accumulator.subtract(old)?;
-                    }
-                    accumulator.add(new)?;
-                    accumulator.write(&mut part);
+                    call.function.update(before, old, new, &mut part)?;
                 }
                 out.bytes(&call.id);
                 write_part(Some(&part), out);
@@ -374,17 +368,17 @@ impl Groups {
         }
         for call in &self.aggregates.calls {
             let mut part = state.part(call.id)?;
-            let mut accumulator = Accumulator::new(call.function);
-            if call.has_set {
+            slots[call.result] = if call.has_set {
+                let mut accumulator = Accumulator::new(call.function);
                 while !part.is_empty() {
                     let mut value = [Value::Null];
                     read_key(next_in_set(&mut part)?.0, &mut value)?;
                     accumulator.add(value[0])?;
                 }
+                accumulator.result(arena)?
             } else {
-                accumulator = Accumulator::read(call.function, &mut part)?;
-            }
-            slots[call.result] = accumulator.result(arena)?;
+                call.function.result(part, arena)?
+            };
         }
         Ok(())
     }
