@@ -240,22 +240,15 @@ impl Lowering<'_> {
         self.is_before_timed = outer;
         let mut timed = Vec::new();
         for branch in branches {
-            // The JSON is parsed once. The clock and the step after it read this row.
+            // The JSON is parsed once. The clock reads the time from this row, and the next step all of it.
             let format = self.format(&needed);
+            let written = format.clone();
             let records = self.step(branch, keyed::unchanged_key(format.clone()));
             let mut branch = self.branch(records, Layout::Row(format));
             let store = self.own_store(&store.name, store.shape.clone());
             self.keep(&store, &[]);
-            let reader = branch.reader.clone();
             let read = move |record: &RawRecord<'_>| {
-                let mut found = Timestamp::NONE;
-                with_arena(|arena| {
-                    reader.rows(record, &mut [], arena, &mut |slots| {
-                        found = Timestamp(millis_of(slots[time])?);
-                        Ok(())
-                    })
-                })?;
-                Ok(found)
+                millis_of(written.read_one(record.value.unwrap_or_default(), time)?).map(Timestamp)
             };
             branch.records = self.clock(branch.records, &store.name, Arc::new(read));
             timed.push(branch);

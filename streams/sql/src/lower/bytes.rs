@@ -96,6 +96,13 @@ impl RowFormat {
         ))
     }
 
+    /// The value of one slot, in a row that was written in this format.
+    pub(super) fn read_one<'a>(&self, row: &'a [u8], slot: Slot) -> Result<Value<'a>, Failure> {
+        let mut rest = row.strip_prefix(&self.header[..]).ok_or_else(damaged)?;
+        let mut values = self.slots.iter().zip(std::iter::from_fn(|| read_value(&mut rest)));
+        values.find_map(|(own, value)| (*own == slot).then_some(value)).ok_or_else(damaged)
+    }
+
     /// Sets the slots of the columns that the row has, and returns their number. Optional ones always count.
     pub(super) fn read_some<'a>(
         &self,
