@@ -173,12 +173,7 @@ impl Code {
             Body::Special => unreachable!("the compiler has its own steps for it"),
         };
         let call = self.call_of(run, &params, &args, function.is_strict);
-        // Matching a pattern may take long, and a statement may have many.
-        if matches!(function.body, Body::Plain(_)) {
-            self.folded(call, args)
-        } else {
-            self.call(call, args)
-        }
+        if function.is_folded { self.folded(call, args) } else { self.call(call, args) }
     }
 
     fn call_of(&self, run: Run, params: &[Param], args: &[Self], is_strict: bool) -> Call {

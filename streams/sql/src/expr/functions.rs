@@ -117,6 +117,9 @@ pub(super) struct Function {
     is_variadic: bool,
     /// Whether the result is NULL if an argument is.
     pub(super) is_strict: bool,
+    /// Whether a call with constant arguments is evaluated when it is compiled. By default, a prepared
+    /// function is not: matching a pattern may take long, and a statement may have many.
+    pub(super) is_folded: bool,
     pub(super) body: Body,
 }
 
@@ -148,7 +151,12 @@ impl Function {
         params: &'static [Param],
         body: Body,
     ) -> Self {
-        Self { names, params, optional: 0, is_variadic: false, is_strict: true, body }
+        let is_folded = matches!(body, Body::Plain(_));
+        Self { names, params, optional: 0, is_variadic: false, is_strict: true, is_folded, body }
+    }
+
+    const fn folded(self) -> Self {
+        Self { is_folded: true, ..self }
     }
 
     pub(super) const fn optional(self, optional: usize) -> Self {

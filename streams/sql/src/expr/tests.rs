@@ -343,3 +343,15 @@ fn updates_of_encoded_states_equal_those_of_an_accumulator() {
         }
     }
 }
+
+#[test]
+fn constant_format_gives_the_same_text_as_a_format_in_the_record() {
+    for format in ["", "YYYY-MM-DD", r#"FMDay, FMDD. mon "at" HH12 ž TZ"#, &"MI ".repeat(50)] {
+        let record = serde_json::json!({"t": "2026-01-05T14:03:00Z", "f": format}).to_string();
+        let text = evaluate(&format!("to_char(t, '{format}')"), &record);
+        assert!(text.starts_with('"'), "{text}");
+        assert_eq!(text, evaluate("to_char(t, f)", &record));
+    }
+    let folded = Expression::new(&parse("to_char('2026-01-05'::date, 'YYYY')")).unwrap();
+    assert!(matches!(*folded.program.steps, [Step::Constant(_)]));
+}

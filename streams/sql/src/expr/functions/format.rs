@@ -1,13 +1,16 @@
 //! `to_char`, `to_timestamp` and `to_date`, with the common patterns of PostgreSQL.
 
+use std::sync::Arc;
+
 use super::Param::{Any, Text, Time};
-use super::{Args, Function};
-use crate::expr::Outcome;
+use super::{Args, Body, Function};
+use crate::expr::{Outcome, Run};
 use crate::value::time::{self, Civil, Cursor, DAY, HOUR, MINUTE, SECOND};
 use crate::value::{Decimal, Failure, Rounding, Value, Writer};
 
 pub(super) const FUNCTIONS: &[Function] = &[
-    Function::new("to_char", &[Any, Text], to_char),
+    Function::with_body("to_char", &[Any, Text], Body::Prepared(|args| Ok(prepare(args[1]))))
+        .folded(),
     Function::new("to_timestamp", &[Text, Text], |args| match parse(args)? {
         (local, Some(offset)) => time::checked(local - offset).map(Value::Instant),
         (local, None) => Ok(Value::Local(local)),
@@ -17,6 +20,8 @@ pub(super) const FUNCTIONS: &[Function] = &[
 
 /// The work for a byte of a format: a search among the patterns.
 const FORMAT_WORK: usize = 16;
+/// A longer format is parsed for each record, because its pieces take far more memory than its text.
+const PREPARED_BYTES_MAX: usize = 128;
 
 const MONTHS: [&str; 12] = [
     "January",
@@ -89,13 +94,28 @@ const PATTERNS: &[(&str, Field, usize)] = &[
 ];
 
 #[derive(Clone, Copy)]
-enum Piece<'a> {
-    Plain(&'a str),
-    Pattern { field: Field, width: usize, is_padded: bool, written: &'a str },
+enum Piece<T> {
+    Plain(T),
+    Pattern { field: Field, width: usize, is_padded: bool, written: T },
+}
+
+impl<T> Piece<T> {
+    fn map<'a, U>(&'a self, convert: impl FnOnce(&'a T) -> U) -> Piece<U> {
+        match *self {
+            Self::Plain(ref text) => Piece::Plain(convert(text)),
+            Self::Pattern { field, width, is_padded, ref written } => {
+                Piece::Pattern { field, width, is_padded, written: convert(written) }
+            }
+        }
+    }
+}
+
+fn pieces(mut format: &str) -> impl Iterator<Item = Piece<&str>> {
+    std::iter::from_fn(move || next_piece(&mut format))
 }
 
 /// Takes the next piece of a format.
-fn next_piece<'a>(format: &mut &'a str) -> Option<Piece<'a>> {
+fn next_piece<'a>(format: &mut &'a str) -> Option<Piece<&'a str>> {
     if let Some(quoted) = format.strip_prefix('"') {
         let (plain, rest) = quoted.split_once('"').unwrap_or((quoted, ""));
         *format = rest;
@@ -122,8 +142,27 @@ fn unsupported(pattern: &str) -> Failure {
     ))
 }
 
-fn to_char<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
-    let (value, mut format, mut out) = (args.values[0], args.text(1), args.arena.writer());
+/// Returns `to_char` for a format, which is parsed only once if it is constant.
+fn prepare(format: Option<Value<'_>>) -> Run {
+    match format {
+        Some(Value::Text(format)) if format.len() <= PREPARED_BYTES_MAX => {
+            let pieces: Vec<_> = pieces(format).map(|it| it.map(|&text| text.to_owned())).collect();
+            Arc::new(move |values, arena| {
+                to_char(Args { values, arena }, pieces.iter().map(|it| it.map(String::as_str)))
+            })
+        }
+        _ => Arc::new(|values, arena| {
+            let args = Args { values, arena };
+            to_char(args, pieces(args.text(1)))
+        }),
+    }
+}
+
+fn to_char<'a, 'f>(
+    args: Args<'_, 'a>,
+    pieces: impl Iterator<Item = Piece<&'f str>>,
+) -> Outcome<'a> {
+    let (value, format, mut out) = (args.values[0], args.text(1), args.arena.writer());
     args.arena.charge(format.len() * FORMAT_WORK)?;
     if let Value::Number(number) = value {
         write_number(number, args, &mut out)?;
@@ -131,7 +170,7 @@ fn to_char<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
     }
     let time = value.to_time().ok_or_else(|| Time.refuse(value, "the value"))?;
     let civil = Civil::of(time.micros().unwrap_or(0));
-    while let Some(piece) = next_piece(&mut format) {
+    for piece in pieces {
         match piece {
             Piece::Plain(text) => out.push_str(text),
             Piece::Pattern { field, width, is_padded, written } => {
@@ -326,11 +365,11 @@ fn parse(args: Args<'_, '_>) -> Result<(i64, Option<i64>), Failure> {
         DayOfYear, IsoWeek, IsoWeekday, IsoYear, Quarter, SecondOfDay, Unsupported, Week,
         WeekOfMonth, Weekday, Year,
     };
-    let (mut text, mut format) = (Cursor(args.text(0).trim_ascii()), args.text(1).trim_ascii());
+    let (mut text, format) = (Cursor(args.text(0).trim_ascii()), args.text(1).trim_ascii());
     args.arena.charge(format.len() * FORMAT_WORK)?;
     let wrong = || Failure::new("the text is not a valid time in this format");
     let mut parsed = Parsed::default();
-    while let Some(piece) = next_piece(&mut format) {
+    for piece in pieces(format) {
         match piece {
             Piece::Plain(plain) => {
                 let is_separator = |it: char| it.is_ascii_punctuation() || it == ' ';
