@@ -11,8 +11,10 @@ use crate::format::{Format, Raw, raw};
 use crate::record::{RawRecord, Record};
 use crate::state::changelog::store_prefix;
 use crate::state::schema::with_version;
+use crate::state::store::StoreId;
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
+use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, Processor, TaskContext};
 use crate::topology::stream::BoxedStream;
 
@@ -32,7 +34,7 @@ impl BoxedStream<Raw, Raw> {
         let prefixes = stores.iter().map(|(name, _)| store_prefix(name)).collect();
         let (delay_ms, value) = (self.chain.delay_ms(), Buffer::default());
         let stream =
-            self.then("process", Marks { run, delay_ms, prefixes, row: Vec::new(), value });
+            self.then("process", Marks { run, delay_ms, prefixes, stores: Vec::new(), value });
         for (name, version) in stores {
             stream.node.keep(name, Some(with_version(&raw().shape(), version)));
         }
@@ -46,7 +48,7 @@ struct Marks<F> {
     run: F,
     delay_ms: i64,
     prefixes: Vec<Vec<u8>>,
-    row: Vec<u8>,
+    stores: Vec<StoreId>,
     value: Buffer,
 }
 
@@ -61,6 +63,10 @@ where
         input
     }
 
+    fn init(&mut self, outputs: &mut Outputs) {
+        self.stores = self.prefixes.iter().map(|prefix| outputs.state.open(prefix)).collect();
+    }
+
     fn process<N: Processor<Raw, Raw>>(
         &mut self,
         record: Record<'_, Raw, Raw>,
@@ -68,14 +74,12 @@ where
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         let mut insert = |store: usize, key: &[u8], expiry: Option<Timestamp>| {
-            let (state, store) = (&mut cx.outputs.state, &self.prefixes[store]);
-            self.row.clear();
-            self.row.extend_from_slice(store);
-            self.row.extend_from_slice(key);
-            if state.get(&self.row).is_some() {
+            let (state, store) = (&mut cx.outputs.state, self.stores[store]);
+            let row = state.row_mut(store, key);
+            if row.get().is_some() {
                 return false;
             }
-            state.put(&self.row, Some(&[1]));
+            row.set(Some(&[1]));
             if let Some(expiry) = expiry {
                 state.set_timer(Timestamp(expiry.0.saturating_add(self.delay_ms)), store, key);
             }
@@ -93,9 +97,9 @@ where
         _: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
-        let own = self.prefixes.iter().find_map(|store| Some((store, timer.of(store)?)));
+        let own = self.stores.iter().find_map(|&store| Some((store, timer.of(store)?)));
         let Some((store, key)) = own else { return Ok(false) };
-        cx.outputs.state.put(&[&store[..], key].concat(), None);
+        cx.outputs.state.put(store, key, None);
         Ok(true)
     }
 }
