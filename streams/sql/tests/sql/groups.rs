@@ -1,7 +1,8 @@
 //! Compares groups with those of release 1.0, byte for byte, over seeded random records. A stored statement
 //! continues after an upgrade and after a rollback only if both releases write the same bytes.
 //!
-//! The digests were recorded with this crate as of release 1.0. Never change them.
+//! The digests are those of this crate in release 1.0, except that of the groups over a table, which was
+//! recorded later. A digest may change only with a deliberate change of results.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
