@@ -33,7 +33,7 @@ const LIST_OFFSETS_VERSION: i16 = 7;
 const METADATA_VERSION: i16 = 12;
 const OFFSET_COMMIT_VERSION: i16 = 8;
 /// The setting of a topic that keeps its records regardless of their age.
-const LASTING: (&str, &str) = ("retention.ms", "-1");
+pub(crate) const LASTING: (&str, &str) = ("retention.ms", "-1");
 /// `ListOffsetsRequest.LATEST_TIMESTAMP`.
 const LATEST: i64 = -1;
 /// `ConfigResource.Type.GROUP`.
@@ -97,7 +97,8 @@ impl Client {
         })
     }
 
-    fn create_topic_with(
+    /// Creates a topic with these settings.
+    pub(crate) fn create_topic_with(
         &mut self,
         name: &str,
         partitions: i32,
@@ -237,6 +238,13 @@ impl Client {
                 .ok_or(BenchError::Malformed("ListOffsets"))? = partition.offset;
         }
         Ok(ends)
+    }
+
+    /// The number of a topic's partitions.
+    pub(crate) fn partitions(&mut self, topic: &str) -> Result<i32, BenchError> {
+        let response = self.0.call(METADATA_VERSION, &requests::metadata_request(&[topic]))?;
+        let topic = response.topics.first().ok_or(BenchError::Malformed("Metadata"))?;
+        check("Metadata", Some(topic.error_code)).map(|()| topic.partitions.len() as i32)
     }
 
     /// The size of a topic's first `partitions` on this broker.

@@ -93,24 +93,30 @@ pub fn side() -> impl Iterator<Item = Event> {
 /// The endless events of these topics, if those of all topics are `period_ms` apart. They are always the
 /// same.
 pub fn events(topics: &[&str], period_ms: u64) -> impl Iterator<Item = Event> {
+    events_apart(topics.to_vec(), period_ms * 1000)
+}
+
+/// Like [`events`], with a period in microseconds. The times are still whole milliseconds.
+pub fn events_apart(topics: Vec<&str>, period_us: u64) -> impl Iterator<Item = Event> {
     (0..u64::MAX).filter_map(move |number| {
         let topic = match number % ROUND {
             0 => "person",
             1..=ROUND_AUCTIONS => "auction",
             _ => "bid",
         };
-        topics.contains(&topic).then(|| event(topic, number, period_ms))
+        topics.contains(&topic).then(|| event(topic, number, period_us))
     })
 }
 
-fn event(topic: &'static str, number: u64, period_ms: u64) -> Event {
-    let (mut random, at) = (Random(number), START_MS + number * period_ms);
+fn event(topic: &'static str, number: u64, period_us: u64) -> Event {
+    let (mut random, at) = (Random(number), START_MS + number * period_us / 1000);
     let newest_person = number / ROUND;
     let auctions = newest_person * ROUND_AUCTIONS + (number % ROUND).min(ROUND_AUCTIONS);
     let (id, mut value) = match topic {
         "person" => (Some(FIRST_ID + newest_person), random.person()),
         "auction" => {
-            let length = 1 + random.below(2 * OPEN_AUCTIONS * ROUND / ROUND_AUCTIONS * period_ms);
+            let length =
+                1 + random.below(2 * OPEN_AUCTIONS * ROUND / ROUND_AUCTIONS * period_us / 1000);
             (Some(FIRST_ID + auctions - 1), random.auction(newest_person, at + length))
         }
         _ => (None, random.bid(newest_person, auctions - 1)),

@@ -3,6 +3,10 @@
 pub(crate) mod admin;
 mod flink;
 mod input;
+mod job;
+mod nexmark;
+mod rows;
+mod statement;
 
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -15,17 +19,20 @@ use vltava_benches::twins::{TWINS, Twin};
 use self::admin::Admin;
 use self::flink::Flink;
 use self::input::Input;
+use self::nexmark::Comparison;
+use self::statement::SETTINGS;
 use crate::client::Client;
 use crate::compare::contents::{Contents, read_values};
 use crate::error::{BenchError, foreign};
 use crate::vltava::{ANY_PORT, embedded, find_or_build, launch, serving};
 
-/// The same guarantees as Kafka's.
-const SETTINGS: [&str; 1] = ["log.durability=page-cache"];
 /// How often a statement is compared with Rust. The row has the comparison with the median ratio.
 const REPETITIONS: usize = 3;
-/// That comparison includes the start of a pipeline, so it has this many times the records.
-const TWIN_FACTOR: u32 = 3;
+/// The defaults of `--records`.
+const TWIN_RECORDS: u32 = 600_000;
+const NEXMARK_RECORDS: u32 = 2_000_000;
+/// The tables `rust` and `idle` have a thousand events a second, so that many windows close in a short input.
+const PERIOD_US: u64 = 1000;
 /// The timeout until a pipeline in Rust has started.
 const STARTED_WITHIN: Duration = Duration::from_mins(1);
 /// The time until idle statements have settled, and how long they are observed after that.
@@ -38,22 +45,28 @@ const IDLE_QUERY: Query =
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     /// The broker to measure; by default `vltava` next to this program, which is built if it does not exist.
-    /// The comparison with Rust always runs in a broker inside this program.
+    /// Repeat it to compare builds in the table `nexmark`. The table `idle` uses the first, and the
+    /// comparison with Rust always runs in a broker inside this program.
     #[arg(long)]
-    broker: Option<PathBuf>,
+    broker: Vec<PathBuf>,
     /// Only these tables (`rust`, `nexmark`, `idle`) or rows (such as `window` or `q5`), separated by commas.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// The measured records of each of Nexmark's queries, after half as many to warm up. The comparison with
-    /// Rust has three times as many.
-    #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u32).range(2..=10_000_000))]
-    records: u32,
+    /// The measured records of a row; by default 2,000,000 in the table `nexmark`, and 600,000 in `rust`.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1000..=10_000_000))]
+    records: Option<u32>,
+    /// How often each of Nexmark's queries runs in each system. The table has the medians.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
+    repetitions: u8,
     /// The number of idle statements.
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..2000))]
     statements: u32,
     /// A setting of Flink, as `key=value`.
     #[arg(long)]
     flink: Vec<String>,
+    /// Run Nexmark's queries without Flink, and compare the other brokers with the first.
+    #[arg(long, conflicts_with = "flink")]
+    no_flink: bool,
 }
 
 impl Options {
@@ -81,11 +94,17 @@ impl Failures {
 }
 
 pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
-    let binary = options.broker.clone().map_or_else(find_or_build, Ok)?;
+    let mut names = vec!["rust", "nexmark", "idle"];
+    names.extend(TWINS.iter().map(|twin| twin.query).chain(Query::all()).map(|query| query.name));
+    if let Some(unknown) = options.only.iter().find(|only| !names.contains(&only.as_str())) {
+        return Err(foreign("--only")(format!("{unknown} is not one of {}", names.join(", "))));
+    }
+    let brokers =
+        if options.broker.is_empty() { vec![find_or_build()?] } else { options.broker.clone() };
     let mut failures = Failures::default();
     beside_rust(options, &mut failures);
-    at_rest(options, &binary, &mut failures);
-    beside_flink(options, &binary, &mut failures)?;
+    at_rest(options, &brokers[0], &mut failures);
+    beside_flink(options, &brokers, &mut failures)?;
     if failures.0.is_empty() { Ok(()) } else { Err(foreign("measuring")(failures.0.join(", "))) }
 }
 
@@ -94,15 +113,16 @@ pub(crate) fn print_head(columns: &[&str]) {
 }
 
 fn beside_rust(options: &Options, failures: &mut Failures) {
-    let records = options.records * TWIN_FACTOR;
+    let records = options.records.unwrap_or(TWIN_RECORDS);
     let twins = TWINS.iter().filter(|twin| options.wants("rust", twin.query.name));
     for (at, twin) in twins.enumerate() {
         if at == 0 {
             print_head(&["CPU seconds per million records", "Rust", "SQL", "ratio", "results"]);
         }
-        let (name, input) = (twin.query.name, Input::new(&twin.query, 0, records));
+        let (name, mut input) = (twin.query.name, Input::new(&twin.query, 1, PERIOD_US, records));
         let pairs = (0..REPETITIONS).map(|_| {
-            let (rust, sql) = (run_twin(twin, &input, false)?, run_twin(twin, &input, true)?);
+            let (rust, sql) =
+                (run_twin(twin, &mut input, false)?, run_twin(twin, &mut input, true)?);
             sql.results.must_equal(rust.results).map(|()| (sql.seconds / rust.seconds, rust, sql))
         });
         if let Some(mut pairs) = failures.note(name, pairs.collect::<Result<Vec<_>, _>>()) {
@@ -116,14 +136,14 @@ fn beside_rust(options: &Options, failures: &mut Failures) {
 }
 
 /// Measures a new broker from the start of a pipeline until it has processed a backlog.
-fn run_twin(twin: &Twin, input: &Input, is_sql: bool) -> Result<Run, BenchError> {
+fn run_twin(twin: &Twin, input: &mut Input, is_sql: bool) -> Result<Run, BenchError> {
     let name = twin.query.name;
     let broker = launch(embedded()?.admin(ANY_PORT))?;
     let (address, admin) = (broker.address(), Admin::of(&broker));
     let process = broker.process()?;
     let mut client = Client::connect(address)?;
     input.create_topics(&mut client, "")?;
-    input.measured.write(&mut client, "")?;
+    input.part(0).write(&mut client, "")?;
     // A statement creates its own outputs.
     if !is_sql {
         client.create_lasting_topic("results", 1)?;
@@ -144,61 +164,30 @@ fn run_twin(twin: &Twin, input: &Input, is_sql: bool) -> Result<Run, BenchError>
 
 fn beside_flink(
     options: &Options,
-    binary: &Path,
+    brokers: &[PathBuf],
     failures: &mut Failures,
 ) -> Result<(), BenchError> {
     let mut queries = Query::all();
     queries.retain(|query| options.wants("nexmark", query.name));
     let Some(first) = queries.first() else { return Ok(()) };
-    let input_of = |query| Input::new(query, options.records / 2, options.records);
-    let mut flink = Flink::start(&options.flink)?;
-    flink.run("warm-up", first.name, &input_of(first))?;
-    print_head(&[
-        "thousand records per CPU second",
-        "Flink and Kafka",
-        "Vltava",
-        "ratio",
-        "results of Flink",
-        "of Vltava",
-    ]);
-    let mut ratios = Vec::new();
-    for query in &queries {
-        let (name, input) = (query.name, input_of(query));
-        let theirs = failures.note(&format!("{name} in Flink"), flink.run(name, name, &input));
-        let ours = failures.note(name, run_query(binary, query, &input));
-        let Some((theirs, ours)) = theirs.zip(ours) else { continue };
-        let ratio = theirs.seconds / ours.seconds;
-        let [their_rate, rate] =
-            [theirs, ours].map(|it| f64::from(options.records) / 1e3 / it.seconds);
-        let [their_results, results] = [theirs, ours].map(|it| it.results.records);
-        println!(
-            "| {name} | {their_rate:.0} | {rate:.0} | {ratio:.1} | {their_results} | {results} |"
-        );
-        ratios.push(ratio);
+    let flink = (!options.no_flink).then(|| Flink::start(&options.flink)).transpose()?;
+    let records = options.records.unwrap_or(NEXMARK_RECORDS);
+    let comparison = Comparison::new(flink.as_ref(), brokers, records, options.repetitions);
+    if let Some(flink) = &flink {
+        comparison.warm_up(flink, first)?;
     }
-    ratios.sort_by(f64::total_cmp);
-    if let Some(upper) = ratios.get(ratios.len() / 2) {
-        let median = upper.midpoint(ratios[(ratios.len() - 1) / 2]);
-        println!("\nThe median ratio of {} queries is {median:.1}.", ratios.len());
+    print_head(&comparison.columns().iter().map(String::as_str).collect::<Vec<_>>());
+    let mut rows = Vec::new();
+    for query in &queries {
+        if let Some(row) = failures.note(query.name, comparison.measure(query)) {
+            println!("| {} |", row.cells.join(" | "));
+            rows.push(row);
+        }
+    }
+    if rows.len() == queries.len() {
+        comparison.summarize(&rows);
     }
     Ok(())
-}
-
-/// Measures a new broker while it receives the second part of the input, until the results are committed.
-fn run_query(binary: &Path, query: &Query, input: &Input) -> Result<Run, BenchError> {
-    let broker = launch(serving(binary, &SETTINGS).admin(ANY_PORT))?;
-    let (admin, mut client) = (Admin::of(&broker), Client::connect(broker.address())?);
-    input.create_topics(&mut client, "")?;
-    input.warm_up.write(&mut client, "")?;
-    admin.create(query.name, "results", query.text)?;
-    // No window closes early: it does not in Flink either.
-    admin.catch_up(query.name, Some(0))?;
-    let before = broker.cpu_time()?;
-    input.measured.write(&mut client, "")?;
-    admin.catch_up(query.name, Some(0))?;
-    let seconds = broker.cpu_time()?.saturating_sub(before).as_secs_f64();
-    admin.check(query.name)?;
-    Ok(Run { seconds, results: read_values(broker.address(), "results")? })
 }
 
 fn at_rest(options: &Options, binary: &Path, failures: &mut Failures) {
@@ -216,9 +205,9 @@ fn at_rest(options: &Options, binary: &Path, failures: &mut Failures) {
 fn run_idle(binary: &Path, query: &Query, count: u32) -> Result<(f64, f64), BenchError> {
     let broker = launch(serving(binary, &SETTINGS).admin(ANY_PORT))?;
     let (admin, mut client) = (Admin::of(&broker), Client::connect(broker.address())?);
-    let input = Input::new(query, 0, 10);
+    let mut input = Input::new(query, 1, PERIOD_US, 10);
     input.create_topics(&mut client, "")?;
-    input.measured.write(&mut client, "")?;
+    input.part(0).write(&mut client, "")?;
     // The first statement also starts what all of them share, so it is not counted.
     admin.create("first", "results", query.text)?;
     admin.catch_up("first", Some(0))?;

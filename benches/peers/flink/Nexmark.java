@@ -1,4 +1,5 @@
 import java.io.BufferedReader;
+import java.io.File;
 import java.io.InputStreamReader;
 import java.net.URI;
 import java.util.List;
@@ -6,14 +7,18 @@ import java.util.Map;
 import java.util.Properties;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.TimeUnit;
+import org.apache.flink.api.common.JobID;
 import org.apache.flink.configuration.Configuration;
-import org.apache.flink.core.execution.JobClient;
+import org.apache.flink.configuration.CoreOptions;
+import org.apache.flink.core.execution.SavepointFormatType;
 import org.apache.flink.metrics.Gauge;
 import org.apache.flink.metrics.Metric;
 import org.apache.flink.metrics.MetricConfig;
 import org.apache.flink.metrics.MetricGroup;
 import org.apache.flink.metrics.reporter.MetricReporter;
 import org.apache.flink.metrics.reporter.MetricReporterFactory;
+import org.apache.flink.runtime.jobmaster.JobResult;
 import org.apache.flink.runtime.minicluster.MiniCluster;
 import org.apache.flink.runtime.minicluster.MiniClusterConfiguration;
 import org.apache.flink.table.api.EnvironmentSettings;
@@ -23,6 +28,7 @@ import org.apache.flink.table.api.TableDescriptor;
 import org.apache.flink.table.api.TableEnvironment;
 import org.apache.flink.table.catalog.Column;
 import org.apache.flink.util.ExceptionUtils;
+import org.apache.flink.util.FileUtils;
 
 /**
  * Runs queries in Flink SQL, one at a time, in a cluster inside this process.
@@ -31,17 +37,19 @@ import org.apache.flink.util.ExceptionUtils;
  * commands, and replies to each with {@code done} and one more line, which is empty or an error:
  *
  * <ul>
- *   <li>{@code start NAME KEY QUERY} reads the topics {@code NAME.bid} and so on, and writes {@code
- *       NAME.results}. The key is a list of columns, or empty if rows never change.
- *   <li>{@code await TOPIC=OFFSET ...} waits until the query has read up to these offsets, and makes a checkpoint.
- *   <li>{@code stop} cancels the query.
+ *   <li>{@code start NAME KEY SETTINGS QUERY} reads the topics {@code NAME.bid} and so on, and writes {@code
+ *       NAME.results}. The key is a list of columns, or empty if rows never change. Both lists have commas.
+ *   <li>{@code await TOPIC-PARTITION=OFFSET ...} waits until the query has read up to these offsets.
+ *   <li>{@code checkpoint} makes a checkpoint, which commits the results.
+ *   <li>{@code drain} advances the watermarks to the end of time, commits the results, and ends the query.
+ *   <li>{@code stop} cancels the query if it still runs, and frees its memory.
  * </ul>
  */
 public final class Nexmark {
     private static final long POLL_MS = 20;
     /** A source sends its watermark every 200 ms. */
     private static final long WATERMARK_MS = 250;
-    private static final long TIMEOUT_MS = 90_000;
+    private static final long TIMEOUT_MS = 180_000;
     private static final String TIME = "`dateTime` TIMESTAMP_LTZ(3), extra STRING, ";
     private static final String STAMP = "stamp TIMESTAMP_LTZ(3) METADATA FROM 'timestamp' VIRTUAL, ";
     private static final String WATERMARK = "WATERMARK FOR `dateTime` AS `dateTime` - INTERVAL '4' SECOND";
@@ -54,39 +62,58 @@ public final class Nexmark {
     private static final String SIDE = "id STRING, label STRING, PRIMARY KEY (id) NOT ENFORCED, ";
 
     private final String bootstrap;
+    private final File savepoints;
     private final Configuration settings = new Configuration();
     private final MiniCluster cluster;
     private String name;
-    private JobClient job;
-    private CompletableFuture<?> end;
+    private JobID job;
+    private CompletableFuture<JobResult> end;
 
     private Nexmark(String[] arguments) throws Exception {
         bootstrap = arguments[0];
+        savepoints = new File(arguments[1], "savepoints");
         for (String host : List.of("rest.address", "rest.bind-address", "jobmanager.bind-host",
                 "taskmanager.bind-host")) {
             settings.setString(host, "127.0.0.1");
         }
         settings.setString("rest.bind-port", "0");
         settings.setString("io.tmp.dirs", arguments[1]);
-        settings.setString("parallelism.default", "1");
+        // A cluster inside a process has less memory for window buffers and shuffles than a real one.
+        settings.setString("taskmanager.memory.managed.size", "512 mb");
+        settings.setString("taskmanager.memory.network.min", "128 mb");
+        settings.setString("taskmanager.memory.network.max", "128 mb");
         settings.setString("pipeline.object-reuse", "true");
         settings.setString("restart-strategy.type", "none");
         settings.setString("execution.checkpointing.mode", "EXACTLY_ONCE");
-        settings.setString("execution.checkpointing.interval", "10 s");
+        // Only commands cause checkpoints, so that their number does not depend on the machine's speed.
+        settings.setString("execution.checkpointing.interval", "1000 d");
         settings.setString("metrics.reporter.offsets.factory.class", Offsets.class.getName());
         settings.setString("execution.checkpointing.dir", "file://" + arguments[1]);
         settings.setString("table.local-time-zone", "UTC");
         settings.setString("table.exec.sink.upsert-materialize", "NONE");
-        for (int at = 2; at < arguments.length; at++) {
-            String[] setting = arguments[at].split("=", 2);
-            settings.setString(setting[0], setting[1]);
-        }
+        apply(List.of(arguments).subList(2, arguments.length), settings);
+        int slots = settings.get(CoreOptions.DEFAULT_PARALLELISM);
         cluster = new MiniCluster(new MiniClusterConfiguration.Builder()
-                .setConfiguration(settings).setNumSlotsPerTaskManager(1).build());
+                .setConfiguration(settings).setNumSlotsPerTaskManager(slots).build());
         cluster.start();
         URI rest = cluster.getRestAddress().get();
         settings.setString("execution.target", "remote");
         settings.setString("rest.port", Integer.toString(rest.getPort()));
+    }
+
+    private static void apply(List<String> settings, Configuration target) {
+        for (String setting : settings) {
+            String[] keyAndValue = setting.split("=", 2);
+            target.setString(keyAndValue[0], keyAndValue[1]);
+        }
+    }
+
+    private static List<String> list(String text) {
+        return text.isEmpty() ? List.of() : List.of(text.split(","));
+    }
+
+    private static <T> T get(CompletableFuture<T> future) throws Exception {
+        return future.get(TIMEOUT_MS, TimeUnit.MILLISECONDS);
     }
 
     public static void main(String[] arguments) {
@@ -103,10 +130,12 @@ public final class Nexmark {
         for (String line; (line = input.readLine()) != null; ) {
             String failure = "";
             try {
-                String[] words = line.split(" ", 4);
+                String[] words = line.split(" ", 5);
                 switch (words[0]) {
-                    case "start" -> start(words[1], words[2], words[3]);
+                    case "start" -> start(words[1], list(words[2]), list(words[3]), words[4]);
                     case "await" -> await(line.split(" "));
+                    case "checkpoint" -> checkpoint();
+                    case "drain" -> drain();
                     case "stop" -> stop();
                     default -> throw new IllegalArgumentException("unknown command " + line);
                 }
@@ -118,34 +147,35 @@ public final class Nexmark {
         }
     }
 
-    private void start(String name, String key, String query) {
+    private void start(String name, List<String> keys, List<String> defaults, String query) {
         this.name = name;
+        Configuration merged = new Configuration();
+        apply(defaults, merged);
+        merged.addAll(settings);
         TableEnvironment tables = TableEnvironment.create(
-                EnvironmentSettings.newInstance().inStreamingMode().withConfiguration(settings).build());
+                EnvironmentSettings.newInstance().inStreamingMode().withConfiguration(merged).build());
         String stream = "'connector' = 'kafka', 'scan.startup.mode' = 'earliest-offset', "
                 + "'value.json.timestamp-format.standard' = 'ISO-8601'";
-        tables.executeSql(source("person", "person", PERSON + TIME + WATERMARK, stream));
-        tables.executeSql(source("auction", "auction", AUCTION + TIME + WATERMARK, stream));
-        tables.executeSql(source("bid", "bid", BID + TIME + WATERMARK, stream));
-        tables.executeSql(source("stamped_bid", "bid", BID + TIME + STAMP + STAMP_WATERMARK, stream));
+        tables.executeSql(source("person", PERSON + TIME + WATERMARK, stream));
+        tables.executeSql(source("auction", AUCTION + TIME + WATERMARK, stream));
+        tables.executeSql(source("bid", BID + TIME + WATERMARK, stream));
         // The table never changes. Its source ends, so that the join does not wait for its watermark.
-        tables.executeSql(source("side", "side", SIDE + STAMP + STAMP_WATERMARK,
+        tables.executeSql(source("side", SIDE + STAMP + STAMP_WATERMARK,
                 "'connector' = 'upsert-kafka', 'scan.bounded.mode' = 'latest-offset', "
                         + "'key.format' = 'raw'"));
         Table result = tables.sqlQuery(query);
-        job = result.executeInsert(sink(result, key)).getJobClient().orElseThrow();
-        end = job.getJobExecutionResult();
+        job = result.executeInsert(sink(result, keys)).getJobClient().orElseThrow().getJobID();
+        end = cluster.requestJobResult(job);
     }
 
-    private String source(String table, String topic, String columns, String options) {
+    private String source(String table, String columns, String options) {
         return """
                 CREATE TABLE %s (%s) WITH (%s, 'topic' = '%s.%s', 'value.format' = 'json',
                   'properties.bootstrap.servers' = '%s', 'properties.group.id' = '%s')
-                """.formatted(table, columns, options, name, topic, bootstrap, name);
+                """.formatted(table, columns, options, name, table, bootstrap, name);
     }
 
-    private TableDescriptor sink(Table result, String key) {
-        List<String> keys = key.isEmpty() ? List.of() : List.of(key.split(","));
+    private TableDescriptor sink(Table result, List<String> keys) {
         Schema.Builder schema = Schema.newBuilder();
         for (Column column : result.getResolvedSchema().getColumns()) {
             boolean isNullable = !keys.contains(column.getName());
@@ -162,6 +192,9 @@ public final class Nexmark {
                 .option("value.format", "json")
                 .option("properties.bootstrap.servers", bootstrap)
                 .option("properties.transaction.timeout.ms", "600000")
+                // Large batches cost less, and no result is readable before the next checkpoint anyway.
+                .option("properties.batch.size", "262144")
+                .option("properties.linger.ms", "100")
                 .option("sink.delivery-guarantee", "exactly-once")
                 .option("sink.transactional-id-prefix", name)
                 .build();
@@ -172,28 +205,43 @@ public final class Nexmark {
         for (int at = 1; at < words.length; at++) {
             String[] wanted = words[at].split("=");
             while (!Offsets.hasRead(wanted[0], Long.parseLong(wanted[1]))) {
-                if (end.isDone() || System.currentTimeMillis() > deadline) {
-                    end.getNow(null);
+                if (end.isDone()) {
+                    awaitSuccess();
+                }
+                if (System.currentTimeMillis() > deadline) {
                     throw new IllegalStateException("the query has not read " + words[at]);
                 }
                 Thread.sleep(POLL_MS);
             }
         }
+    }
+
+    private void checkpoint() throws Exception {
         Thread.sleep(WATERMARK_MS);
-        cluster.triggerCheckpoint(job.getJobID()).get();
+        get(cluster.triggerCheckpoint(job));
+    }
+
+    private void drain() throws Exception {
+        get(cluster.stopWithSavepoint(job, savepoints.toURI().toString(), true, SavepointFormatType.NATIVE));
+        awaitSuccess();
+    }
+
+    /** Waits for the end of the query, and throws the cause if it has failed. */
+    private void awaitSuccess() throws Exception {
+        get(end).toJobExecutionResult(getClass().getClassLoader());
     }
 
     /**
      * How far the sources have read, from their metrics. The offsets in Kafka cannot show that: a source
-     * without new records commits them up to ten seconds late.
+     * commits them only after a checkpoint.
      */
     public static final class Offsets implements MetricReporterFactory, MetricReporter {
-        /** The offset of the last record of each source, with its topic. */
+        /** The offset of the last record that a source has read from a partition, with that partition. */
         private static final Map<Gauge<?>, String> SOURCES = new ConcurrentHashMap<>();
 
-        static boolean hasRead(String topic, long end) {
-            return SOURCES.containsValue(topic) && SOURCES.entrySet().stream()
-                    .allMatch(it -> !it.getValue().equals(topic) || (Long) it.getKey().getValue() + 1 >= end);
+        static boolean hasRead(String tp, long end) {
+            return SOURCES.containsValue(tp) && SOURCES.entrySet().stream()
+                    .allMatch(it -> !it.getValue().equals(tp) || (Long) it.getKey().getValue() + 1 >= end);
         }
 
         @Override
@@ -204,7 +252,8 @@ public final class Nexmark {
         @Override
         public void notifyOfAddedMetric(Metric metric, String name, MetricGroup group) {
             if (name.equals("currentOffset")) {
-                SOURCES.put((Gauge<?>) metric, group.getAllVariables().get("<topic>"));
+                Map<String, String> variables = group.getAllVariables();
+                SOURCES.put((Gauge<?>) metric, variables.get("<topic>") + "-" + variables.get("<partition>"));
             }
         }
 
@@ -222,8 +271,12 @@ public final class Nexmark {
 
     private void stop() throws Exception {
         if (job != null && !end.isDone()) {
-            job.cancel().get();
+            get(cluster.cancelJob(job));
+            get(end);
         }
         job = null;
+        FileUtils.deleteDirectory(savepoints);
+        // The next query must not pay for collecting the state of this one.
+        System.gc();
     }
 }

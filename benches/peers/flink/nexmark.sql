@@ -1,5 +1,6 @@
 -- The queries of Nexmark (https://github.com/nexmark/nexmark, Apache License 2.0) for Flink, with the changes
--- that benches/src/nexmark/queries.sql names. After its name, a query whose rows change has its key.
+-- that benches/src/nexmark/queries.sql names, except that q3 and q20 keep their joins without a limit in time.
+-- After its name, a query whose rows change has its key.
 
 -- q0:
 SELECT auction, bidder, price, `dateTime`, extra FROM bid;
@@ -17,7 +18,8 @@ WHERE a.category = 10 AND p.state IN ('OR', 'ID', 'CA');
 -- q4: category
 SELECT category, avg(highest) AS average FROM (
   SELECT max(b.price) AS highest, a.category
-  FROM auction a JOIN bid b ON a.id = b.auction AND b.`dateTime` BETWEEN a.`dateTime` AND a.expires
+  FROM auction a JOIN bid b ON a.id = b.auction
+    AND b.`dateTime` BETWEEN a.`dateTime` AND a.`dateTime` + INTERVAL '1' DAY AND b.`dateTime` <= a.expires
   GROUP BY a.id, a.category) q
 GROUP BY category;
 
@@ -53,7 +55,8 @@ FROM (
   SELECT a.id, a.`itemName`, a.description, a.`initialBid`, a.reserve, a.`dateTime`, a.expires, a.seller,
     a.category, a.extra, b.auction, b.bidder, b.price, b.`dateTime` AS bid_time, b.extra AS bid_extra,
     row_number() OVER (PARTITION BY a.id ORDER BY b.price DESC, b.`dateTime`) AS place
-  FROM auction a JOIN bid b ON a.id = b.auction AND b.`dateTime` BETWEEN a.`dateTime` AND a.expires) q
+  FROM auction a JOIN bid b ON a.id = b.auction
+    AND b.`dateTime` BETWEEN a.`dateTime` AND a.`dateTime` + INTERVAL '1' DAY AND b.`dateTime` <= a.expires) q
 WHERE place <= 1;
 
 -- q10:
@@ -68,7 +71,8 @@ FROM bid GROUP BY bidder, SESSION(`dateTime`, INTERVAL '10' SECOND);
 
 -- q12:
 SELECT bidder, count(*) AS bids, window_start AS starttime, window_end AS endtime
-FROM TABLE(TUMBLE(TABLE stamped_bid, DESCRIPTOR(stamp), INTERVAL '10' SECOND)) GROUP BY bidder, window_start, window_end;
+FROM TABLE(TUMBLE(TABLE bid, DESCRIPTOR(`dateTime`), INTERVAL '10' SECOND))
+GROUP BY bidder, window_start, window_end;
 
 -- q13:
 SELECT b.auction, b.bidder, b.price, b.`dateTime`, s.label

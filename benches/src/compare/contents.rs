@@ -227,27 +227,48 @@ impl Values {
     /// Waits for the records before the offset `end`. Returns all that it has read so far.
     pub(crate) fn read_to(&mut self, end: i64) -> Result<Contents, BenchError> {
         let Self { reader, wires, contents } = self;
-        let mut received = Instant::now();
-        while reader.next[0] < end {
-            wires[0].send(&reader.request())?;
-            let answer = loop {
-                wait(wires, TIMEOUT)?;
-                if received.elapsed() > TIMEOUT {
-                    return Err(BenchError::TooLong("a fetch"));
-                }
-                if let Some(answer) = wires[0].next()? {
-                    break answer;
-                }
-            };
-            reader.take(answer, |header, batch| {
-                for record in records_of(header, batch) {
-                    contents.add_record(&[], record.value.unwrap_or_default());
-                }
-                received = Instant::now();
-            })?;
-        }
+        read_until(reader, wires, &[end], |record| {
+            contents.add_record(&[], record.value.unwrap_or_default());
+        })?;
         Ok(*contents)
     }
+}
+
+/// Reads all partitions of a topic up to their ends, and calls `each` with every record.
+pub(crate) fn read_each(
+    address: SocketAddr,
+    (topic, partitions): (&str, i32),
+    each: impl FnMut(Record<'_>),
+) -> Result<(), BenchError> {
+    let ends = Client::connect(address)?.end_offsets(topic, partitions)?;
+    read_until(&mut Reader::new(topic, partitions), &mut [Wire::connect(address)?], &ends, each)
+}
+
+/// Reads until each partition has reached its offset in `ends`.
+fn read_until(
+    reader: &mut Reader,
+    wires: &mut [Wire; 1],
+    ends: &[i64],
+    mut each: impl FnMut(Record<'_>),
+) -> Result<(), BenchError> {
+    let mut received = Instant::now();
+    while reader.next.iter().zip(ends).any(|(next, end)| next < end) {
+        wires[0].send(&reader.request())?;
+        let answer = loop {
+            wait(wires, TIMEOUT)?;
+            if received.elapsed() > TIMEOUT {
+                return Err(BenchError::TooLong("a fetch"));
+            }
+            if let Some(answer) = wires[0].next()? {
+                break answer;
+            }
+        };
+        reader.take(answer, |header, batch| {
+            records_of(header, batch).for_each(&mut each);
+            received = Instant::now();
+        })?;
+    }
+    Ok(())
 }
 
 /// Reads a topic with several consumers at once, until each has this many records, or until no more records

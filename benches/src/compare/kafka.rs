@@ -129,7 +129,8 @@ impl Kafka {
     }
 }
 
-fn project(peer: &str) -> PathBuf {
+/// The directory with the sources of a peer.
+pub(crate) fn project(peer: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("peers").join(peer)
 }
 

@@ -67,9 +67,9 @@ FROM bid;
 SELECT bidder, count(*) AS bids, window_start AS starttime, window_end AS endtime
 FROM SESSION(bid, dateTime, INTERVAL '10 seconds') GROUP BY bidder, window_start, window_end;
 
--- q12: windows by the timestamps of the records, instead of processing time
+-- q12: windows in event time, instead of processing time
 SELECT bidder, count(*) AS bids, window_start AS starttime, window_end AS endtime
-FROM TUMBLE(bid, _time, INTERVAL '10 seconds') GROUP BY bidder, window_start, window_end;
+FROM TUMBLE(bid, dateTime, INTERVAL '10 seconds') GROUP BY bidder, window_start, window_end;
 
 -- q13: side input, from a topic instead of a file
 SELECT b.auction, b.bidder, b.price, b.dateTime, s.label

@@ -9,7 +9,7 @@ use ureq::Agent;
 use ureq::http::{Response, StatusCode};
 use vltava_benches::nexmark::OPTIONS;
 use vltava_kit::Broker;
-use vltava_streams::{FinishError, PipelineStatus};
+use vltava_streams::{FinishError, PipelineStatus, TaskInfo};
 
 use crate::client::Client;
 use crate::error::{BenchError, foreign};
@@ -64,14 +64,19 @@ impl Admin {
         Err(BenchError::TooLong("a pipeline"))
     }
 
-    /// Waits for a pipeline without state, which has one task.
+    /// Waits for a pipeline without state, which reads one topic.
     fn await_offsets(&self, name: &str, end: Instant) -> Result<(), BenchError> {
         let mut client = Client::connect(self.kafka)?;
         while Instant::now() < end {
-            if let Some(task) = self.status(name)?.tasks.first()
-                && task.committable_offset >= client.end_offsets(&task.topic, 1)?[0]
-            {
-                return Ok(());
+            let tasks = self.status(name)?.tasks;
+            if let Some(TaskInfo { topic, .. }) = tasks.first() {
+                let partitions = client.partitions(topic)?;
+                let is_committed = |(partition, end): (i32, i64)| {
+                    tasks.iter().any(|it| it.partition == partition && it.committable_offset >= end)
+                };
+                if (0..).zip(client.end_offsets(topic, partitions)?).all(is_committed) {
+                    return Ok(());
+                }
             }
             thread::sleep(POLL);
         }

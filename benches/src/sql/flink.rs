@@ -1,5 +1,7 @@
 //! Runs Nexmark's queries in Flink SQL on Apache Kafka: one virtual machine each, for all queries.
 
+use std::fs::{self, OpenOptions};
+use std::io::Write;
 use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Duration;
@@ -7,114 +9,151 @@ use std::time::Duration;
 use tempfile::TempDir;
 use vltava_benches::nexmark::Query;
 use vltava_kit::Process;
+use vltava_kit::requests::unique;
 
-use super::Run;
-use super::input::Input;
+use super::input::{Input, Part};
+use super::job::{CpuTime, Job, PARTITIONS};
+use super::rows::Rows;
 use crate::client::Client;
-use crate::compare::contents::read_values;
-use crate::compare::kafka::{Kafka, compile};
-use crate::error::{BenchError, foreign, with_stderr};
+use crate::compare::kafka::{Kafka, compile, project};
+use crate::error::{BenchError, foreign, io_error, with_stderr};
 use crate::vltava::scratch;
 
+/// The names of the two configurations, with their settings. The mini-batches are those of Nexmark's setup.
+pub(super) const CONFIGURATIONS: [(&str, &str); 2] = [
+    ("Flink", ""),
+    (
+        "Flink with mini-batches",
+        "table.exec.mini-batch.enabled=true,table.exec.mini-batch.allow-latency=2s,\
+         table.exec.mini-batch.size=50000",
+    ),
+];
 const PROGRAM: &str = "Nexmark";
-const QUERIES: &str = include_str!("../../peers/flink/nexmark.sql");
-/// The collector is the one for throughput. Compiler threads never end, so their time can be subtracted.
-const JVM: [&str; 6] = [
-    "-Xms3g",
-    "-Xmx3g",
+/// The collector is the one for throughput, and no query pays for the first use of the heap's pages.
+/// Compiler threads never end, so their time can be subtracted.
+const JVM: [&str; 7] = [
+    "-Xms8g",
+    "-Xmx8g",
     "-XX:+UseParallelGC",
+    "-XX:+AlwaysPreTouch",
     "-XX:-UseDynamicNumberOfCompilerThreads",
     "--add-opens=java.base/java.lang=ALL-UNNAMED",
     "--add-opens=java.base/java.util=ALL-UNNAMED",
 ];
-/// The names of the threads that compile code. Their time is not counted, since it ends in a long run.
+/// By default, Kafka removes the files of a deleted topic a minute later, during the next measurement.
+const KAFKA_SETTING: &str = "log.segment.delete.delay.ms=1000";
+/// The names of the threads that compile code.
 const COMPILERS: [&str; 2] = ["C1 Compiler", "C2 Compiler"];
-const ANSWER_WITHIN: Duration = Duration::from_mins(3);
+/// This is longer than the program's own timeouts, so that a late response is not taken for the next one.
+const RESPONSE_WITHIN: Duration = Duration::from_mins(10);
 
 /// Both processes. Dropping it kills them.
 pub(super) struct Flink {
     process: Process,
     kafka: Process,
     address: SocketAddr,
+    queries: Vec<Query>,
     _dir: TempDir,
+}
+
+/// The query that Flink is running.
+pub(super) struct FlinkJob<'a> {
+    flink: &'a Flink,
+    client: Client,
+    prefix: String,
+    inputs: Vec<String>,
+    results: String,
+    is_table: bool,
 }
 
 impl Flink {
     /// Downloads the artifacts, unless they exist, and starts both. `settings` are Flink's, as `key=value`.
     pub(super) fn start(settings: &[String]) -> Result<Self, BenchError> {
+        let queries = fs::read_to_string(project("flink").join("nexmark.sql"));
+        let queries =
+            Query::parse(queries.map_err(io_error("cannot read Flink's queries"))?.leak());
         let (artifacts, class_path, dir) =
             (Kafka::fetch()?, compile("flink", PROGRAM)?, scratch()?);
         artifacts.format(dir.path())?;
+        let file = OpenOptions::new().append(true).open(dir.path().join("server.properties"));
+        file.and_then(|mut file| writeln!(file, "{KAFKA_SETTING}"))
+            .map_err(io_error("cannot write a setting"))?;
         let (kafka, address) = artifacts.start(dir.path())?;
         let mut command = Command::new("java");
         command.args(JVM).arg("-cp").arg(class_path).arg(PROGRAM);
-        command.arg(address.to_string()).arg(dir.path().join("flink")).args(settings);
+        command.arg(address.to_string()).arg(dir.path().join("flink"));
+        command.arg(format!("parallelism.default={PARTITIONS}")).args(settings);
         let process = Process::start(&mut command)?;
-        Ok(Self { process, kafka, address, _dir: dir })
+        Ok(Self { process, kafka, address, queries, _dir: dir })
     }
 
-    /// Runs a query under a new `name`. Measures both processes while they receive the second part of the
-    /// input, until a checkpoint has committed the results.
-    pub(super) fn run(
-        &mut self,
-        name: &str,
+    /// Starts a query on new topics, and calls `work`. Then it stops the query and deletes the topics.
+    pub(super) fn run<T>(
+        &self,
         query: &str,
-        input: &Input,
-    ) -> Result<Run, BenchError> {
-        let query = Query::parse(QUERIES).into_iter().find(|it| it.name == query);
+        settings: &str,
+        input: &mut Input,
+        work: impl FnOnce(&mut FlinkJob<'_>, &mut Input) -> Result<T, BenchError>,
+    ) -> Result<T, BenchError> {
+        let query = self.queries.iter().find(|it| it.name == query);
         let query = query.ok_or_else(|| foreign("Flink")("it lacks the query"))?;
+        let (name, key, text) = (unique(query.name), query.note, query.text.replace('\n', " "));
         let (mut client, prefix) = (Client::connect(self.address)?, format!("{name}."));
-        let results = format!("{prefix}results");
+        let (inputs, results) = (input.topics(&prefix).collect(), format!("{prefix}results"));
         input.create_topics(&mut client, &prefix)?;
-        client.create_lasting_topic(&results, 1)?;
-        input.warm_up.write(&mut client, &prefix)?;
-        self.ask(&format!("start {name} {} {}", query.note, query.text.replace('\n', " ")))?;
-        let seconds = self.measure(&mut client, input, &prefix);
-        self.ask("stop")?;
-        Ok(Run { seconds: seconds?, results: read_values(self.address, &results)? })
+        client.create_lasting_topic(&results, PARTITIONS)?;
+        let mut job =
+            FlinkJob { flink: self, client, prefix, inputs, results, is_table: !key.is_empty() };
+        let started = self.ask(&format!("start {name} {key} {settings} {text}"));
+        let result = started.and_then(|()| work(&mut job, input));
+        let stopped = job.stop();
+        result.and_then(|result| stopped.map(|()| result))
     }
 
-    fn measure(
-        &mut self,
-        client: &mut Client,
-        input: &Input,
-        prefix: &str,
-    ) -> Result<f64, BenchError> {
-        self.catch_up(client, input, prefix)?;
-        let before = self.cpu_time()?;
-        input.measured.write(client, prefix)?;
-        self.catch_up(client, input, prefix)?;
-        Ok(self.cpu_time()?.saturating_sub(before).as_secs_f64())
+    fn ask(&self, command: &str) -> Result<(), BenchError> {
+        let asked = self.process.ask(command, "done", RESPONSE_WITHIN);
+        asked.map_err(|failed| with_stderr("a command", &failed.into(), &self.process))?;
+        let failure = self.process.await_line(RESPONSE_WITHIN, |_| true)?;
+        if failure.is_empty() { Ok(()) } else { Err(foreign("a command")(failure)) }
     }
+}
 
-    fn catch_up(
-        &mut self,
-        client: &mut Client,
-        input: &Input,
-        prefix: &str,
-    ) -> Result<(), BenchError> {
+impl FlinkJob<'_> {
+    fn stop(mut self) -> Result<(), BenchError> {
+        self.flink.ask("stop")?;
+        self.inputs.iter().try_for_each(|topic| self.client.delete_topic(topic))?;
+        self.client.delete_topic(&self.results)
+    }
+}
+
+impl Job for FlinkJob<'_> {
+    fn process(&mut self, part: &Part) -> Result<(), BenchError> {
+        part.write(&mut self.client, &self.prefix)?;
         let mut words = vec!["await".to_owned()];
         // The source of the table ends, and its metrics with it.
-        for topic in input.topics(prefix).filter(|topic| !topic.ends_with("side")) {
-            words.push(format!("{topic}={}", client.end_offsets(&topic, 1)?[0]));
+        for topic in self.inputs.iter().filter(|topic| !topic.ends_with("side")) {
+            let ends = self.client.end_offsets(topic, PARTITIONS)?.into_iter().enumerate();
+            words.extend(ends.map(|(partition, end)| format!("{topic}-{partition}={end}")));
         }
-        self.ask(&words.join(" "))
+        self.flink.ask(&words.join(" "))
     }
 
-    fn cpu_time(&self) -> Result<Duration, BenchError> {
-        let mut time = Duration::ZERO;
-        for process in [&self.process, &self.kafka] {
-            let compiling =
+    fn commit(&mut self) -> Result<(), BenchError> {
+        self.flink.ask("checkpoint")
+    }
+
+    fn cpu_time(&self) -> Result<CpuTime, BenchError> {
+        let mut time = CpuTime::default();
+        for process in [&self.flink.process, &self.flink.kafka] {
+            time.compiling +=
                 process.threads_time(COMPILERS[0])? + process.threads_time(COMPILERS[1])?;
-            time += process.cpu_time()?.saturating_sub(compiling);
+            time.total += process.cpu_time()?;
         }
         Ok(time)
     }
 
-    fn ask(&mut self, command: &str) -> Result<(), BenchError> {
-        let asked = self.process.ask(command, "done", ANSWER_WITHIN);
-        asked.map_err(|failed| with_stderr("Flink", &failed.into(), &self.process))?;
-        let failure = self.process.await_line(ANSWER_WITHIN, |_| true)?;
-        if failure.is_empty() { Ok(()) } else { Err(foreign("Flink")(failure)) }
+    fn finish(&mut self, _until: i64) -> Result<Rows, BenchError> {
+        self.flink.ask("drain")?;
+        Rows::read(self.flink.address, (&self.results, PARTITIONS), self.is_table)
     }
 }

@@ -1,0 +1,166 @@
+//! The table of Nexmark's queries: each runs in Flink without and with mini-batches, and in each broker.
+//!
+//! All runs of a query get the same records, and must have the results of its first run. If one of them
+//! fails, the query gets no figures.
+
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use vltava_benches::nexmark::Query;
+
+use super::flink::{CONFIGURATIONS, Flink};
+use super::input::Input;
+use super::job::{self, MEASURED_PARTS, Measurement, PARTITIONS};
+use super::statement::Statement;
+use crate::error::{BenchError, foreign};
+
+/// There are 10,000 events per second of event time, in all topics together.
+const PERIOD_US: u64 = 100;
+const WARM_UP_PARTS_MIN: usize = 4;
+const WARM_UP_PARTS_MAX: usize = 8;
+
+/// The compared systems, with their names. The configurations of Flink come first.
+pub(super) struct Comparison<'a> {
+    systems: Vec<(String, System<'a>)>,
+    /// The number of systems whose best rate is the base of the ratios: Flink's, or else the first broker.
+    baselines: usize,
+    part_records: u32,
+    repetitions: u8,
+}
+
+#[derive(Clone, Copy)]
+enum System<'a> {
+    /// Flink with additional settings.
+    Flink(&'a Flink, &'static str),
+    Broker(&'a Path),
+}
+
+/// The figures of one query.
+pub(super) struct Row {
+    pub(super) cells: Vec<String>,
+    /// The ratio of each system after the baselines.
+    ratios: Vec<f64>,
+}
+
+impl<'a> Comparison<'a> {
+    pub(super) fn new(
+        flink: Option<&'a Flink>,
+        brokers: &'a [PathBuf],
+        records: u32,
+        repetitions: u8,
+    ) -> Self {
+        let mut systems = Vec::new();
+        for (name, settings) in CONFIGURATIONS {
+            systems.extend(flink.map(|flink| (name.to_owned(), System::Flink(flink, settings))));
+        }
+        let baselines = systems.len().max(1);
+        for (number, binary) in (1..).zip(brokers) {
+            let name =
+                if brokers.len() == 1 { "Vltava".to_owned() } else { format!("Vltava {number}") };
+            eprintln!("{name} is {}", binary.display());
+            systems.push((name, System::Broker(binary)));
+        }
+        Self { systems, baselines, part_records: records / MEASURED_PARTS as u32, repetitions }
+    }
+
+    pub(super) fn columns(&self) -> Vec<String> {
+        let names = self.systems.iter().map(|(name, _)| name.clone());
+        let mut columns = vec!["thousand records per CPU second".to_owned()];
+        columns.extend(names.clone());
+        columns.extend(names.skip(self.baselines).map(|name| format!("ratio of {name}")));
+        columns.extend(["records written".to_owned(), "final rows".to_owned()]);
+        columns
+    }
+
+    /// Runs a query that does not count, so that the code that all of Flink's jobs share is compiled.
+    pub(super) fn warm_up(&self, flink: &Flink, query: &Query) -> Result<(), BenchError> {
+        let mut input = self.input(query);
+        let parts = WARM_UP_PARTS_MIN..=WARM_UP_PARTS_MAX;
+        flink.run(query.name, "", &mut input, |it, input| job::warm_up(it, input, &parts)).map(drop)
+    }
+
+    pub(super) fn measure(&self, query: &Query) -> Result<Row, BenchError> {
+        let (mut input, mut first) = (self.input(query), None);
+        let count = self.systems.len();
+        let (mut rates, mut marks) = (vec![Vec::new(); count], vec![""; count]);
+        let mut written = vec![String::new(); count];
+        let thousands = f64::from(self.part_records) * MEASURED_PARTS as f64 / 1e3;
+        for at in (0..self.repetitions).flat_map(|_| 0..count) {
+            let ((name, system), started) = (&self.systems[at], Instant::now());
+            let run = system.run(query, &mut input, first.as_ref()).map_err(foreign(name))?;
+            eprintln!(
+                "{} in {name} took {:.0?}; CPU seconds: warm-up {:.2?}, measured {:.2}, JIT meanwhile {:.2}",
+                query.name,
+                started.elapsed(),
+                run.warm_up,
+                run.spent.seconds(),
+                run.spent.compiling.as_secs_f64(),
+            );
+            rates[at].push(thousands / run.spent.seconds());
+            written[at] = run.rows.records.to_string();
+            if matches!(system, System::Flink(..)) && !job::is_warm(&run.warm_up) {
+                marks[at] = " (warming)";
+            }
+            first.get_or_insert(run);
+        }
+        let rates: Vec<f64> = rates.into_iter().map(median).collect();
+        let best = rates[..self.baselines].iter().copied().fold(0.0, f64::max);
+        let ratios: Vec<f64> = rates[self.baselines..].iter().map(|rate| rate / best).collect();
+        let rows = first.expect("there is at least one run").rows.sorted.len();
+        let mut cells = vec![query.name.to_owned()];
+        cells.extend(rates.iter().zip(marks).map(|(rate, mark)| format!("{rate:.0}{mark}")));
+        cells.extend(ratios.iter().map(|ratio| format!("{ratio:.2}")));
+        cells.push(written.join(", "));
+        cells.push(format!("{rows}, {}", if count > 1 { "equal" } else { "not compared" }));
+        Ok(Row { cells, ratios })
+    }
+
+    /// Prints the lowest and the median ratio of each broker. There must be a row.
+    pub(super) fn summarize(&self, rows: &[Row]) {
+        for (at, (name, _)) in self.systems[self.baselines..].iter().enumerate() {
+            let ratios: Vec<f64> = rows.iter().map(|row| row.ratios[at]).collect();
+            let lowest = ratios.iter().copied().fold(f64::INFINITY, f64::min);
+            println!(
+                "\nThe lowest ratio of {name} is {lowest:.2}, and the median is {:.2}.",
+                median(ratios)
+            );
+        }
+    }
+
+    fn input(&self, query: &Query) -> Input {
+        Input::new(query, PARTITIONS, PERIOD_US, self.part_records)
+    }
+}
+
+impl System<'_> {
+    /// Measures a query. Its `first` run determines the length of the warm-up and the expected results.
+    fn run(
+        self,
+        query: &Query,
+        input: &mut Input,
+        first: Option<&Measurement>,
+    ) -> Result<Measurement, BenchError> {
+        let parts = match (first, self) {
+            (Some(first), _) => first.warm_up.len()..=first.warm_up.len(),
+            (None, Self::Flink(..)) => WARM_UP_PARTS_MIN..=WARM_UP_PARTS_MAX,
+            (None, Self::Broker(_)) => WARM_UP_PARTS_MIN..=WARM_UP_PARTS_MIN,
+        };
+        let run = match self {
+            Self::Flink(flink, settings) => {
+                flink.run(query.name, settings, input, |it, input| job::measure(it, input, &parts))
+            }
+            Self::Broker(binary) => {
+                job::measure(&mut Statement::start(binary, query, input)?, input, &parts)
+            }
+        }?;
+        if let Some(first) = first {
+            run.rows.must_equal(&first.rows, query.name, input)?;
+        }
+        Ok(run)
+    }
+}
+
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2].midpoint(values[(values.len() - 1) / 2])
+}
