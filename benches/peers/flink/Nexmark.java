@@ -50,6 +50,7 @@ public final class Nexmark {
     /** A source sends its watermark every 200 ms. */
     private static final long WATERMARK_MS = 250;
     private static final long TIMEOUT_MS = 180_000;
+    private static final String MINI_BATCH = "table.exec.mini-batch.";
     private static final String TIME = "`dateTime` TIMESTAMP_LTZ(3), extra STRING, ";
     private static final String STAMP = "stamp TIMESTAMP_LTZ(3) METADATA FROM 'timestamp' VIRTUAL, ";
     private static final String WATERMARK = "WATERMARK FOR `dateTime` AS `dateTime` - INTERVAL '4' SECOND";
@@ -164,7 +165,7 @@ public final class Nexmark {
                 "'connector' = 'upsert-kafka', 'scan.bounded.mode' = 'latest-offset', "
                         + "'key.format' = 'raw'"));
         Table result = tables.sqlQuery(query);
-        job = result.executeInsert(sink(result, keys)).getJobClient().orElseThrow().getJobID();
+        job = result.executeInsert(sink(result, keys, merged)).getJobClient().orElseThrow().getJobID();
         end = cluster.requestJobResult(job);
     }
 
@@ -175,7 +176,7 @@ public final class Nexmark {
                 """.formatted(table, columns, options, name, table, bootstrap, name);
     }
 
-    private TableDescriptor sink(Table result, List<String> keys) {
+    private TableDescriptor sink(Table result, List<String> keys, Configuration merged) {
         Schema.Builder schema = Schema.newBuilder();
         for (Column column : result.getResolvedSchema().getColumns()) {
             boolean isNullable = !keys.contains(column.getName());
@@ -186,6 +187,11 @@ public final class Nexmark {
         if (!keys.isEmpty()) {
             schema.primaryKey(keys);
             sink.option("key.format", "json");
+            // Rankings have no mini-batches, but the sink can omit their interim rows.
+            if (Boolean.parseBoolean(merged.getString(MINI_BATCH + "enabled", "false"))) {
+                sink.option("sink.buffer-flush.max-rows", merged.getString(MINI_BATCH + "size", ""));
+                sink.option("sink.buffer-flush.interval", merged.getString(MINI_BATCH + "allow-latency", ""));
+            }
         }
         return sink.schema(schema.build())
                 .option("topic", name + ".results")

@@ -19,13 +19,13 @@ use crate::compare::kafka::{Kafka, compile, project};
 use crate::error::{BenchError, foreign, io_error, with_stderr};
 use crate::vltava::scratch;
 
-/// The names of the two configurations, with their settings. The mini-batches are those of Nexmark's setup.
+/// The names of the two configurations, with their settings. The limits are those of Nexmark's setup.
 pub(super) const CONFIGURATIONS: [(&str, &str); 2] = [
     ("Flink", ""),
     (
         "Flink with mini-batches",
         "table.exec.mini-batch.enabled=true,table.exec.mini-batch.allow-latency=2s,\
-         table.exec.mini-batch.size=50000",
+         table.exec.mini-batch.size=50000,table.exec.deduplicate.mini-batch.compact-changes-enabled=true",
     ),
 ];
 const PROGRAM: &str = "Nexmark";

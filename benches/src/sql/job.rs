@@ -6,15 +6,17 @@ use std::time::{Duration, Instant};
 
 use super::input::{Input, Part};
 use super::rows::Rows;
-use crate::error::BenchError;
+use crate::error::{BenchError, foreign};
 
 /// The partitions of each input and of the results, and the parallelism of Flink.
 pub(super) const PARTITIONS: i32 = 4;
 /// The measured records are written in this many parts. The parts of the warm-up have the same size.
 pub(super) const MEASURED_PARTS: usize = 8;
-/// A job is warm if a part costs at least this fraction of the part before it. There is no upper limit,
+/// In a warm job, a part costs at least this fraction of the part before it. There is no upper limit,
 /// because a growing state makes each part more expensive.
 const WARM_RATIO: f64 = 0.95;
+/// In a warm job, the JIT compilers take at most this fraction of the CPU time.
+const WARM_COMPILING: f64 = 0.1;
 /// A system is idle if it uses at most `IDLE_CPU` during `IDLE_PERIOD`.
 const IDLE_CPU: Duration = Duration::from_millis(60);
 const IDLE_PERIOD: Duration = Duration::from_millis(400);
@@ -52,6 +54,10 @@ impl CpuTime {
         }
     }
 
+    pub(super) fn is_compiling(self) -> bool {
+        self.compiling > self.total.mul_f64(WARM_COMPILING)
+    }
+
     /// The seconds that count. Compiling does not, because it ends in a long run.
     pub(super) fn seconds(self) -> f64 {
         self.total.saturating_sub(self.compiling).as_secs_f64()
@@ -82,7 +88,11 @@ pub(super) fn measure(
     }
     job.commit()?;
     let spent = await_idle(job)?.since(before);
-    Ok(Measurement { warm_up, spent, rows: job.finish(end_time + WINDOW_MS_MAX)? })
+    let rows = job.finish(end_time + WINDOW_MS_MAX)?;
+    if rows.sorted.is_empty() {
+        return Err(foreign("the query")("it has no results"));
+    }
+    Ok(Measurement { warm_up, spent, rows })
 }
 
 /// Returns the CPU seconds of each part.
@@ -91,23 +101,22 @@ pub(super) fn warm_up(
     input: &mut Input,
     parts: &RangeInclusive<usize>,
 ) -> Result<Vec<f64>, BenchError> {
-    let mut seconds = Vec::new();
-    while seconds.len() < *parts.start() || (seconds.len() < *parts.end() && !is_warm(&seconds)) {
+    let (mut seconds, mut is_warm) = (Vec::new(), false);
+    while seconds.len() < *parts.start() || (seconds.len() < *parts.end() && !is_warm) {
         let (part, before) = (input.part(seconds.len()), job.cpu_time()?);
         job.process(part)?;
         // The first checkpoint takes new branches, which invalidates compiled code. So it must come early.
         if seconds.is_empty() {
             job.commit()?;
         }
-        seconds.push(await_idle(job)?.since(before).seconds());
+        let spent = await_idle(job)?.since(before);
+        let is_steady =
+            seconds.last().is_some_and(|previous| spent.seconds() >= previous * WARM_RATIO);
+        is_warm = is_steady && !spent.is_compiling();
+        seconds.push(spent.seconds());
     }
     job.commit()?;
     Ok(seconds)
-}
-
-/// Whether the parts of a warm-up have stopped getting cheaper.
-pub(super) fn is_warm(seconds: &[f64]) -> bool {
-    matches!(seconds, [.., previous, last] if *last >= previous * WARM_RATIO)
 }
 
 /// Waits until compilations, compactions and checkpoints have ended. Returns the CPU time up to then.

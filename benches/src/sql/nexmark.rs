@@ -40,6 +40,7 @@ pub(super) struct Row {
     pub(super) cells: Vec<String>,
     /// The ratio of each system after the baselines.
     ratios: Vec<f64>,
+    is_warming: bool,
 }
 
 impl<'a> Comparison<'a> {
@@ -98,7 +99,7 @@ impl<'a> Comparison<'a> {
             );
             rates[at].push(thousands / run.spent.seconds());
             written[at] = run.rows.records.to_string();
-            if matches!(system, System::Flink(..)) && !job::is_warm(&run.warm_up) {
+            if run.spent.is_compiling() {
                 marks[at] = " (warming)";
             }
             first.get_or_insert(run);
@@ -108,11 +109,11 @@ impl<'a> Comparison<'a> {
         let ratios: Vec<f64> = rates[self.baselines..].iter().map(|rate| rate / best).collect();
         let rows = first.expect("there is at least one run").rows.sorted.len();
         let mut cells = vec![query.name.to_owned()];
-        cells.extend(rates.iter().zip(marks).map(|(rate, mark)| format!("{rate:.0}{mark}")));
+        cells.extend(rates.iter().zip(&marks).map(|(rate, mark)| format!("{rate:.0}{mark}")));
         cells.extend(ratios.iter().map(|ratio| format!("{ratio:.2}")));
         cells.push(written.join(", "));
         cells.push(format!("{rows}, {}", if count > 1 { "equal" } else { "not compared" }));
-        Ok(Row { cells, ratios })
+        Ok(Row { cells, ratios, is_warming: marks.iter().any(|mark| !mark.is_empty()) })
     }
 
     /// Prints the lowest and the median ratio of each broker. There must be a row.
@@ -124,6 +125,10 @@ impl<'a> Comparison<'a> {
                 "\nThe lowest ratio of {name} is {lowest:.2}, and the median is {:.2}.",
                 median(ratios)
             );
+        }
+        let warming = rows.iter().filter(|row| row.is_warming).count();
+        if warming > 0 {
+            println!("Flink was still warming up in {warming} of the rows, so use more records.");
         }
     }
 

@@ -52,10 +52,6 @@ impl Rows {
         query: &str,
         input: &Input,
     ) -> Result<(), BenchError> {
-        let failed = foreign("comparing the results");
-        if expected.sorted.is_empty() {
-            return Err(failed("the first run has no rows; use more records".to_owned()));
-        }
         let [missing, extra] = differences(&expected.sorted, &self.sorted);
         if (missing.is_empty() && extra.is_empty()) || are_ties(query, &missing, &extra, input)? {
             return Ok(());
@@ -64,7 +60,8 @@ impl Rows {
             Some(first) => format!("{}, such as {first}", rows.len()),
             None => "none".to_owned(),
         });
-        Err(failed(format!("rows only in the first run: {missing}; only in this run: {extra}")))
+        let rows = format!("rows only in the first run: {missing}; only in this run: {extra}");
+        Err(foreign("comparing the results")(rows))
     }
 }
 
@@ -182,13 +179,12 @@ mod tests {
     }
 
     #[test]
-    fn duplicated_missing_and_empty_results_fail() {
+    fn duplicated_and_missing_rows_fail() {
         let (one, two) = (r#"{"a":1}"#, r#"{"a":2}"#);
         assert!(are_equal("q0", &[one, two], &[two, one]));
         assert!(!are_equal("q0", &[one, one, two], &[one, two, two]));
         assert!(!are_equal("q0", &[one], &[one, two]));
         assert!(!are_equal("q0", &[one, two], &[one]));
-        assert!(!are_equal("q0", &[], &[]));
     }
 
     #[test]
