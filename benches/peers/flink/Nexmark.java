@@ -5,10 +5,12 @@ import java.net.URI;
 import java.util.List;
 import java.util.Map;
 import java.util.Properties;
+import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.TimeUnit;
 import org.apache.flink.api.common.JobID;
+import org.apache.flink.api.common.JobStatus;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.configuration.CoreOptions;
 import org.apache.flink.core.execution.SavepointFormatType;
@@ -18,6 +20,7 @@ import org.apache.flink.metrics.MetricConfig;
 import org.apache.flink.metrics.MetricGroup;
 import org.apache.flink.metrics.reporter.MetricReporter;
 import org.apache.flink.metrics.reporter.MetricReporterFactory;
+import org.apache.flink.runtime.execution.ExecutionState;
 import org.apache.flink.runtime.jobmaster.JobResult;
 import org.apache.flink.runtime.minicluster.MiniCluster;
 import org.apache.flink.runtime.minicluster.MiniClusterConfiguration;
@@ -148,7 +151,7 @@ public final class Nexmark {
         }
     }
 
-    private void start(String name, List<String> keys, List<String> defaults, String query) {
+    private void start(String name, List<String> keys, List<String> defaults, String query) throws Exception {
         this.name = name;
         Configuration merged = new Configuration();
         apply(defaults, merged);
@@ -167,6 +170,18 @@ public final class Nexmark {
         Table result = tables.sqlQuery(query);
         job = result.executeInsert(sink(result, keys, merged)).getJobClient().orElseThrow().getJobID();
         end = cluster.requestJobResult(job);
+        awaitThat("started", this::hasStarted);
+    }
+
+    /** A checkpoint fails while a task is starting, even if the sources already read. */
+    private boolean hasStarted() throws Exception {
+        var graph = get(cluster.getExecutionGraph(job));
+        for (var task : graph.getAllExecutionVertices()) {
+            if (!List.of(ExecutionState.RUNNING, ExecutionState.FINISHED).contains(task.getExecutionState())) {
+                return false;
+            }
+        }
+        return graph.getState() == JobStatus.RUNNING;
     }
 
     private String source(String table, String columns, String options) {
@@ -207,18 +222,22 @@ public final class Nexmark {
     }
 
     private void await(String[] words) throws Exception {
-        long deadline = System.currentTimeMillis() + TIMEOUT_MS;
         for (int at = 1; at < words.length; at++) {
             String[] wanted = words[at].split("=");
-            while (!Offsets.hasRead(wanted[0], Long.parseLong(wanted[1]))) {
-                if (end.isDone()) {
-                    awaitSuccess();
-                }
-                if (System.currentTimeMillis() > deadline) {
-                    throw new IllegalStateException("the query has not read " + words[at]);
-                }
-                Thread.sleep(POLL_MS);
+            awaitThat("read " + words[at], () -> Offsets.hasRead(wanted[0], Long.parseLong(wanted[1])));
+        }
+    }
+
+    private void awaitThat(String what, Callable<Boolean> condition) throws Exception {
+        long deadline = System.currentTimeMillis() + TIMEOUT_MS;
+        while (!condition.call()) {
+            if (end.isDone()) {
+                awaitSuccess();
             }
+            if (System.currentTimeMillis() > deadline) {
+                throw new IllegalStateException("the query has not " + what);
+            }
+            Thread.sleep(POLL_MS);
         }
     }
 

@@ -34,9 +34,11 @@ JOIN (SELECT max(num) AS num, starttime, endtime FROM counts GROUP BY starttime,
 
 -- q7:
 SELECT b.auction, b.price, b.bidder, b.`dateTime`, b.extra FROM bid b
-JOIN (SELECT max(price) AS price, window_end AS endtime
-  FROM TABLE(TUMBLE(TABLE bid, DESCRIPTOR(`dateTime`), INTERVAL '10' SECOND)) GROUP BY window_start, window_end) m
-ON b.price = m.price WHERE b.`dateTime` BETWEEN m.endtime - INTERVAL '10' SECOND AND m.endtime;
+JOIN (SELECT max(price) AS price, window_time
+  FROM TABLE(TUMBLE(TABLE bid, DESCRIPTOR(`dateTime`), INTERVAL '10' SECOND))
+  GROUP BY window_start, window_end, window_time) m
+ON b.price = m.price
+  AND b.`dateTime` BETWEEN m.window_time - INTERVAL '9.999' SECOND AND m.window_time + INTERVAL '0.001' SECOND;
 
 -- q8:
 SELECT p.id, p.name, p.starttime
@@ -53,7 +55,8 @@ SELECT id, `itemName`, description, `initialBid`, reserve, `dateTime`, expires, 
   auction, bidder, price, bid_time, bid_extra
 FROM (
   SELECT a.id, a.`itemName`, a.description, a.`initialBid`, a.reserve, a.`dateTime`, a.expires, a.seller,
-    a.category, a.extra, b.auction, b.bidder, b.price, b.`dateTime` AS bid_time, b.extra AS bid_extra,
+    a.category, a.extra, b.auction, b.bidder, b.price, CAST(b.`dateTime` AS TIMESTAMP(3)) AS bid_time,
+    b.extra AS bid_extra,
     row_number() OVER (PARTITION BY a.id ORDER BY b.price DESC, b.`dateTime`) AS place
   FROM auction a JOIN bid b ON a.id = b.auction
     AND b.`dateTime` BETWEEN a.`dateTime` AND a.`dateTime` + INTERVAL '1' DAY AND b.`dateTime` <= a.expires) q
