@@ -1,5 +1,6 @@
 -- The queries of Nexmark (https://github.com/nexmark/nexmark, Apache License 2.0) for Flink, with the changes
--- that benches/src/nexmark/queries.sql names. After its name, a query whose rows change has its key.
+-- that benches/src/nexmark/queries.sql names, except that q3 and q20 keep their joins without a limit in time.
+-- After its name, a query whose rows change has its key.
 
 -- q0:
 SELECT auction, bidder, price, `dateTime`, extra FROM bid;
@@ -17,7 +18,8 @@ WHERE a.category = 10 AND p.state IN ('OR', 'ID', 'CA');
 -- q4: category
 SELECT category, avg(highest) AS average FROM (
   SELECT max(b.price) AS highest, a.category
-  FROM auction a JOIN bid b ON a.id = b.auction AND b.`dateTime` BETWEEN a.`dateTime` AND a.expires
+  FROM auction a JOIN bid b ON a.id = b.auction
+    AND b.`dateTime` BETWEEN a.`dateTime` AND a.`dateTime` + INTERVAL '1' DAY AND b.`dateTime` <= a.expires
   GROUP BY a.id, a.category) q
 GROUP BY category;
 
@@ -32,9 +34,11 @@ JOIN (SELECT max(num) AS num, starttime, endtime FROM counts GROUP BY starttime,
 
 -- q7:
 SELECT b.auction, b.price, b.bidder, b.`dateTime`, b.extra FROM bid b
-JOIN (SELECT max(price) AS price, window_end AS endtime
-  FROM TABLE(TUMBLE(TABLE bid, DESCRIPTOR(`dateTime`), INTERVAL '10' SECOND)) GROUP BY window_start, window_end) m
-ON b.price = m.price WHERE b.`dateTime` BETWEEN m.endtime - INTERVAL '10' SECOND AND m.endtime;
+JOIN (SELECT max(price) AS price, window_time
+  FROM TABLE(TUMBLE(TABLE bid, DESCRIPTOR(`dateTime`), INTERVAL '10' SECOND))
+  GROUP BY window_start, window_end, window_time) m
+ON b.price = m.price
+  AND b.`dateTime` BETWEEN m.window_time - INTERVAL '9.999' SECOND AND m.window_time + INTERVAL '0.001' SECOND;
 
 -- q8:
 SELECT p.id, p.name, p.starttime
@@ -51,9 +55,11 @@ SELECT id, `itemName`, description, `initialBid`, reserve, `dateTime`, expires, 
   auction, bidder, price, bid_time, bid_extra
 FROM (
   SELECT a.id, a.`itemName`, a.description, a.`initialBid`, a.reserve, a.`dateTime`, a.expires, a.seller,
-    a.category, a.extra, b.auction, b.bidder, b.price, b.`dateTime` AS bid_time, b.extra AS bid_extra,
+    a.category, a.extra, b.auction, b.bidder, b.price, CAST(b.`dateTime` AS TIMESTAMP(3)) AS bid_time,
+    b.extra AS bid_extra,
     row_number() OVER (PARTITION BY a.id ORDER BY b.price DESC, b.`dateTime`) AS place
-  FROM auction a JOIN bid b ON a.id = b.auction AND b.`dateTime` BETWEEN a.`dateTime` AND a.expires) q
+  FROM auction a JOIN bid b ON a.id = b.auction
+    AND b.`dateTime` BETWEEN a.`dateTime` AND a.`dateTime` + INTERVAL '1' DAY AND b.`dateTime` <= a.expires) q
 WHERE place <= 1;
 
 -- q10:
@@ -68,7 +74,8 @@ FROM bid GROUP BY bidder, SESSION(`dateTime`, INTERVAL '10' SECOND);
 
 -- q12:
 SELECT bidder, count(*) AS bids, window_start AS starttime, window_end AS endtime
-FROM TABLE(TUMBLE(TABLE stamped_bid, DESCRIPTOR(stamp), INTERVAL '10' SECOND)) GROUP BY bidder, window_start, window_end;
+FROM TABLE(TUMBLE(TABLE bid, DESCRIPTOR(`dateTime`), INTERVAL '10' SECOND))
+GROUP BY bidder, window_start, window_end;
 
 -- q13:
 SELECT b.auction, b.bidder, b.price, b.`dateTime`, s.label
