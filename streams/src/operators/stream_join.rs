@@ -309,6 +309,7 @@ where
         ends: Timestamp,
         rows: &mut StateStore,
     ) {
+        self.kept.clear();
         self.kept.push(u8::from(!self.matches.rows.is_empty()));
         self.kept.extend_from_slice(value);
         // Most records are the only one of their key and time. The numbers follow the order of arrival,
