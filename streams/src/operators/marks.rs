@@ -18,8 +18,9 @@ use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, Processor, TaskContext};
 use crate::topology::stream::BoxedStream;
 
-/// Adds a key to the store with an index, until an optional expiry. Returns whether the key is new.
-type Insert<'a> = dyn FnMut(usize, &[u8], Option<Timestamp>) -> bool + 'a;
+/// Adds a key to the store with an index, until an optional expiry. Returns whether the key is new, or `None`
+/// if the record has exceeded a limit. The record then fails, so the caller should return.
+type Insert<'a> = dyn FnMut(usize, &[u8], Option<Timestamp>) -> Option<bool> + 'a;
 
 impl BoxedStream<Raw, Raw> {
     /// For SQL: `run` can insert keys into these stores, each of which has a name and a version. If it writes
@@ -73,20 +74,26 @@ where
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
+        let mut fault = None;
         let mut insert = |store: usize, key: &[u8], expiry: Option<Timestamp>| {
+            if let Err(exceeded) = cx.outputs.checked(next.node, Ok(())) {
+                fault = Some(exceeded);
+                return None;
+            }
             let (state, store) = (&mut cx.outputs.state, self.stores[store]);
             let row = state.row_mut(store, key);
             if row.get().is_some() {
-                return false;
+                return Some(false);
             }
             row.set(Some(&[1]));
             if let Some(expiry) = expiry {
                 state.set_timer(Timestamp(expiry.0.saturating_add(self.delay_ms)), store, key);
             }
-            true
+            Some(true)
         };
         self.value.clear();
         (self.run)(&record.raw(), &mut insert, &mut self.value);
+        fault.map_or(Ok(()), Err)?;
         let value = self.value.get().or(record.raw().value);
         next.process(record.shorten().with_value::<Raw>(value, value), cx)
     }

@@ -29,7 +29,7 @@ use crate::error::Span;
 use crate::expr::{Accumulator, Aggregate};
 use crate::plan::hash;
 use crate::plan::tree::{Aggregation, KeyForm, Slot, Slots, Store, Window, WindowKind};
-use crate::value::{self, Arena, Failure, Value, read_key};
+use crate::value::{self, Arena, Failure, Value, read_key, with_arena};
 
 /// The most values in a set.
 const SET_VALUES_MAX: usize = 10_000;
@@ -192,15 +192,17 @@ impl Lowering<'_> {
                     }
                     bytes.clear();
                     bytes.extend_from_slice(&expiry.to_be_bytes());
-                    bytes.extend_from_slice(value::key(&inputs[at..=at], arena)?);
+                    // Each aggregate has its own limit of work, and `insert` checks that of the record.
+                    with_arena(|own| {
+                        value::key(&inputs[at..=at], own).map(|it| bytes.extend_from_slice(it))
+                    })?;
                     key.null();
                     write_pair(record.key, Some(&bytes), &mut key);
                     let mark = key.get().unwrap_or_default();
-                    if insert(store, mark, (expiry >= 0).then_some(Timestamp(expiry))) {
-                        // The operator checks its limits only when it has stored all marks.
-                        arena.charge(mark.len())?;
-                    } else {
-                        (inputs[at], has_repeated) = (Value::Null, true);
+                    match insert(store, mark, (expiry >= 0).then_some(Timestamp(expiry))) {
+                        Some(true) => {}
+                        Some(false) => (inputs[at], has_repeated) = (Value::Null, true),
+                        None => return Ok(()),
                     }
                 }
                 if has_repeated {

@@ -207,3 +207,15 @@ fn distinct_values_of_a_failed_record_are_counted_when_they_come_again() {
     let results: Vec<_> = results.iter().filter_map(TestRecord::value_text).collect();
     assert_eq!(results, [r#"{"x":1,"y":1,"s":true}"#, r#"{"x":2,"y":2,"s":true}"#]);
 }
+
+#[test]
+fn each_distinct_aggregate_has_its_own_limit_of_work() {
+    let counts =
+        [0, 1, 2, 3].map(|at| format!("count(DISTINCT j) FILTER (WHERE n > {at}) AS c{at}"));
+    let query = format!("SELECT {} FROM a GROUP BY _key", counts.join(", "));
+    let mut driver = TestDriver::new(program("", &query));
+    driver.send("a", TestRecord::new("k", format!(r#"{{"n":9,"j":[{}0]}}"#, "0,".repeat(200_000))));
+    let results = driver.read("out");
+    let results: Vec<_> = results.iter().filter_map(TestRecord::value_text).collect();
+    assert_eq!(results, [r#"{"c0":1,"c1":1,"c2":1,"c3":1}"#]);
+}
