@@ -39,6 +39,7 @@ use self::model::{Kind, Model};
 use self::resolve::Resolver;
 use self::syntax::File;
 use crate::error::excerpt;
+use crate::versions::VisitField;
 use crate::{Column, DataError, Import, MessageId, SchemaError, Value, Verdict};
 
 type Parsed<T> = Result<T, SchemaError>;
@@ -141,6 +142,14 @@ impl ProtobufSchema {
 
     pub(crate) fn check(&self, payload: &[u8]) -> Result<(), DataError> {
         check::payload(&self.model, payload).map(drop)
+    }
+
+    pub(crate) fn each_field(
+        &self,
+        payload: &[u8],
+        visit: &mut VisitField<'_>,
+    ) -> Result<(), DataError> {
+        decode::each_field(&self.model, payload, visit)
     }
 
     pub(crate) fn to_json(&self, payload: &[u8], out: &mut Vec<u8>) -> Result<(), DataError> {

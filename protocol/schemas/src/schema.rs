@@ -11,7 +11,7 @@ use crate::error::excerpt;
 use crate::json::JsonSchema;
 use crate::limits::{MAX_IMPORTED_BYTES, MAX_SCHEMA_BYTES};
 use crate::protobuf::ProtobufSchema;
-use crate::versions::FieldChange;
+use crate::versions::{FieldChange, VisitField};
 use crate::{
     Branches, Column, DataError, Difference, Resolution, SchemaError, Value, Verdict, avro, json,
     protobuf,
@@ -322,6 +322,20 @@ impl Schema {
                 reader.changes(writer, message, is_read)
             }
             _ => None,
+        }
+    }
+
+    /// Visits the values of `payload` at all levels, without allocating. JSON Schema has no
+    /// [changes](Self::changes), so its values are not visited.
+    pub(crate) fn each_field(
+        &self,
+        payload: &[u8],
+        visit: &mut VisitField<'_>,
+    ) -> Result<(), DataError> {
+        match &self.0 {
+            Format::Avro(schema) => schema.each_field(payload, visit),
+            Format::Protobuf(schema) => schema.each_field(payload, visit),
+            Format::Json(_) => Ok(()),
         }
     }
 

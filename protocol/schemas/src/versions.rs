@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::{DataError, MessageId, Schema};
+use crate::{MessageId, Schema};
 
 /// How a field differs between a writer's version and a reader's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,18 +22,32 @@ pub(crate) enum Change {
     NoUnion,
 }
 
+/// The full name of a record or a message, and the name of its field. Both are empty for the whole value.
+pub(crate) type FieldName<'a> = (&'a str, &'a str);
+
+/// Gets the innermost field of a value that is not null, and in Avro the type of that value.
+pub(crate) type VisitField<'v> = dyn FnMut(FieldName<'_>, Option<&str>) + 'v;
+
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FieldChange {
     change: Change,
-    /// The writer's name of the innermost field. It is empty if the value is no record.
+    /// The writer's [`FieldName`] of the innermost field.
+    owner: String,
     field: String,
-    /// The writer's type.
+    /// The writer's type. It is empty if the change applies to all values of the field.
     type_name: String,
 }
 
 impl FieldChange {
-    pub(crate) fn new(change: Change, field: &str, type_name: &str) -> Self {
-        Self { change, field: field.to_owned(), type_name: type_name.to_owned() }
+    pub(crate) fn new(change: Change, (owner, field): FieldName<'_>, type_name: &str) -> Self {
+        Self { change, owner: owner.into(), field: field.into(), type_name: type_name.into() }
+    }
+
+    fn alters(&self, (owner, field): FieldName<'_>, type_name: Option<&str>) -> bool {
+        self.change != Change::NoUnion
+            && self.field == field
+            && self.owner == owner
+            && type_name.is_none_or(|it| self.type_name.is_empty() || self.type_name == it)
     }
 }
 
@@ -98,37 +112,23 @@ impl Changes {
         if self.0.iter().all(|it| it.change == Change::NoUnion) {
             return Ok(());
         }
-        let mismatch = |error: DataError| format!("it does not match the schema {id}: {error}");
-        let mut json = Vec::new();
-        writer.to_json(payload, &mut json).map_err(mismatch)?;
-        let json = String::from_utf8_lossy(&json);
-        let branches = writer.branches(payload).map_err(mismatch)?;
-        for FieldChange { change, field, type_name } in &self.0 {
-            let start = format!("\"{field}\":");
-            let has_value = field.is_empty()
-                || json.split(start.as_str()).skip(1).any(|rest| !rest.starts_with("null"));
-            let is_branch = |(place, name): (&String, &String)| {
-                name == type_name && place.split('/').any(|step| step == field.as_str())
-            };
-            let problem = match change {
-                Change::Renamed | Change::Unmatched if has_value => {
-                    "has another name for it or lacks that member of a oneof".to_owned()
-                }
-                Change::Type | Change::Precision if has_value => {
-                    format!("has another type than {type_name} for it")
-                }
-                Change::Branch if branches.iter().any(is_branch) => {
-                    format!("lacks its branch {type_name}")
-                }
-                _ => continue,
-            };
-            let part =
-                if field.is_empty() { "it".to_owned() } else { format!("its field {field}") };
-            return Err(format!(
-                "{part} would be changed or lost, because the statement's version {problem}: use a \
-                 pipeline and a target that have the schema {id}"
-            ));
-        }
-        Ok(())
+        let mut found = None;
+        let visited = writer.each_field(payload, &mut |field, type_name| {
+            found = found.or_else(|| self.0.iter().find(|it| it.alters(field, type_name)));
+        });
+        visited.map_err(|error| format!("it does not match the schema {id}: {error}"))?;
+        let Some(FieldChange { change, field, type_name, .. }) = found else { return Ok(()) };
+        let part = if field.is_empty() { "it".to_owned() } else { format!("its field {field}") };
+        let problem = match change {
+            Change::Renamed | Change::Unmatched => {
+                "has another name for it or lacks that member of a oneof".to_owned()
+            }
+            Change::Branch => format!("lacks its branch {type_name}"),
+            _ => format!("has another type than {type_name} for it"),
+        };
+        Err(format!(
+            "{part} would be changed or lost, because the statement's version {problem}: use a pipeline \
+             and a target that have the schema {id}"
+        ))
     }
 }

@@ -10,6 +10,7 @@ use crate::branches::SOLE;
 use crate::decimal;
 use crate::limits::{Budget, MAX_DEPTH, MAX_JSON_BYTES};
 use crate::temporal::Temporal;
+use crate::versions::{FieldName, VisitField};
 use crate::{Branches, DataError, Value, print};
 
 type Decoded<T = ()> = Result<T, DataError>;
@@ -96,6 +97,10 @@ impl AvroSchema {
         let mut decoder = Decoder::new(self, payload, 0);
         decoder.types(&self.nodes, (node, 0), &mut String::new(), visit)?;
         decoder.finish()
+    }
+
+    pub(crate) fn each_field(&self, payload: &[u8], visit: &mut VisitField<'_>) -> Decoded {
+        Decoder::new(self, payload, 0).fields(self.root, 0, ("", ""), visit)
     }
 
     pub(crate) fn read_fields(
@@ -242,6 +247,45 @@ impl<'a> Decoder<'a> {
             }
             _ => self.skip(id, depth)?,
         }
+        Ok(())
+    }
+
+    /// Like [`Self::types`], with the field of each value in place of its path, which would need memory.
+    fn fields(
+        &mut self,
+        mut id: NodeId,
+        depth: usize,
+        name: FieldName<'_>,
+        visit: &mut VisitField<'_>,
+    ) -> Decoded {
+        if let Kind::Union(branches) = &self.nodes[id].kind {
+            id = *self.pick(branches, "union")?;
+        }
+        let (node, mut blocks) = (&self.nodes[id], Blocks::default());
+        self.budget.spend(1)?;
+        match &node.kind {
+            Kind::Null => return Ok(()),
+            Kind::Record(record) => {
+                for field in &record.fields {
+                    self.fields(
+                        field.node,
+                        deeper(depth)?,
+                        (node.full_name(), &field.name),
+                        visit,
+                    )?;
+                }
+            }
+            Kind::Array(item) | Kind::Map(item) => {
+                while self.has_item(&mut blocks)? {
+                    if let Kind::Map(_) = node.kind {
+                        self.bytes()?;
+                    }
+                    self.fields(*item, deeper(depth)?, name, visit)?;
+                }
+            }
+            _ => self.skip(id, depth)?,
+        }
+        visit(name, Some(node.full_name()));
         Ok(())
     }
 

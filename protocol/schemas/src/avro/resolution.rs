@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use super::{AvroSchema, Field, Kind, Logical, Node, NodeId, Record};
 use crate::limits::{Budget, MAX_JSON_BYTES};
-use crate::versions::{Change, FieldChange};
+use crate::versions::{Change, FieldChange, FieldName};
 use crate::{Resolution, UnionRecords};
 
 impl AvroSchema {
@@ -61,9 +61,9 @@ impl AvroSchema {
     ) -> Option<BTreeSet<FieldChange>> {
         let (mut found, mut seen) = (BTreeSet::new(), HashSet::new());
         // The reader's type, the writer's type, and the writer's name of their field.
-        let mut left: Vec<(NodeId, NodeId, &str)> = Vec::new();
+        let mut left: Vec<(NodeId, NodeId, FieldName<'_>)> = Vec::new();
         if self.record().is_none() && writer.record().is_none() {
-            left.push((self.root, writer.root, ""));
+            left.push((self.root, writer.root, ("", "")));
         } else {
             let (root, renamed) = (self.record()?, self.resolve(writer)?.renamed);
             for field in &writer.record()?.fields {
@@ -71,10 +71,11 @@ impl AvroSchema {
                 let Some(&at) = root.positions.get(name).filter(|_| is_read(name)) else {
                     continue;
                 };
+                let theirs = (writer.name()?, field.name.as_str());
                 if *name != field.name {
-                    found.insert(FieldChange::new(Change::Renamed, &field.name, ""));
+                    found.insert(FieldChange::new(Change::Renamed, theirs, ""));
                 }
-                left.push((root.fields[at].node, field.node, field.name.as_str()));
+                left.push((root.fields[at].node, field.node, theirs));
             }
         }
         while let Some((ours, theirs, name)) = left.pop() {
@@ -101,12 +102,13 @@ impl AvroSchema {
                     }
                     (Kind::Record(own), Kind::Record(other)) if !seen.contains(&id) => {
                         seen.insert(id);
+                        let owner = writer.nodes[id].full_name();
                         for field in &other.fields {
                             if let Some(&at) = own.positions.get(&field.name) {
-                                left.push((own.fields[at].node, field.node, field.name.as_str()));
+                                left.push((own.fields[at].node, field.node, (owner, &field.name)));
                             }
                         }
-                        let renamed = renamed_fields(own, other);
+                        let renamed = renamed_fields(own, other).map(|it| (owner, it));
                         found.extend(renamed.map(|it| FieldChange::new(Change::Unmatched, it, "")));
                     }
                     _ => {}

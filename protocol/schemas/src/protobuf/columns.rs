@@ -11,7 +11,7 @@ use super::well_known::{Logical, WellKnown};
 use super::{Parsed, ProtobufSchema, print};
 use crate::error::excerpt;
 use crate::limits::MAX_DEPTH;
-use crate::versions::{Change, FieldChange};
+use crate::versions::{Change, FieldChange, FieldName};
 use crate::{Column, MessageId, Resolution, SchemaError, Type};
 
 /// The bytes of nested columns that are spelled out. A message can use another one many times, at every
@@ -71,11 +71,11 @@ impl ProtobufSchema {
     ) -> Option<BTreeSet<FieldChange>> {
         let same = self.find_message(writer.name(message)?)?;
         // The reader's message, the writer's message, and the writer's name of their field.
-        let mut left: Vec<(usize, usize, &str)> = vec![(same.0, message.0, "")];
+        let mut left: Vec<(usize, usize, FieldName<'_>)> = vec![(same.0, message.0, ("", ""))];
         let (mut found, mut seen) = (BTreeSet::new(), HashSet::new());
         while let Some((own, other, outer)) = left.pop() {
             let (own, other) = (&self.model.messages[own], &writer.model.messages[other]);
-            let is_top = outer.is_empty();
+            let is_top = outer.1.is_empty();
             let find = |field: &Field| {
                 let by_number = own.fields.binary_search_by_key(&field.number, |it| it.number).ok();
                 own.by_name.get(&field.name).copied().or(by_number).map(|at| &own.fields[at])
@@ -88,7 +88,7 @@ impl ProtobufSchema {
                     continue;
                 }
                 // The JSON of a map does not name the fields of its entries.
-                let name = if other.is_entry { outer } else { field.name.as_str() };
+                let name = if other.is_entry { outer } else { (&*other.name, &*field.name) };
                 let Some(ours) = ours else {
                     let oneof = field.oneof.and_then(|at| other.oneofs.get(at));
                     if known.contains(&field.slot)

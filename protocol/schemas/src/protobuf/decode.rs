@@ -13,6 +13,7 @@ use super::scalar::Scalar;
 use super::well_known::{Decoded, Logical, WellKnown};
 use super::wire::Item;
 use crate::limits::{Budget, MAX_JSON_BYTES};
+use crate::versions::VisitField;
 use crate::{DataError, Value, print};
 
 /// A thread keeps a stack of at most this many entries.
@@ -38,6 +39,10 @@ pub(super) fn to_json(model: &Model, payload: &[u8], out: &mut Vec<u8>) -> Done 
         decoder.out_limit += out.len();
         decoder.message(message, 0..1, out)
     })
+}
+
+pub(super) fn each_field(model: &Model, payload: &[u8], visit: &mut VisitField<'_>) -> Done {
+    decode(model, payload, |decoder, message| decoder.visit(message, 0, visit))
 }
 
 pub(super) fn read_fields(
@@ -149,6 +154,25 @@ impl<'a> Decoder<'a> {
         }
         self.stack[start..].sort_unstable_by_key(|entry| (entry.slot, entry.item.start));
         Ok(start..self.stack.len())
+    }
+
+    /// Visits the fields of the message at `position` of the stack, and those of all messages in it.
+    fn visit(&mut self, message: &Message, position: usize, visit: &mut VisitField<'_>) -> Done {
+        let entries = self.gather(message, position..position + 1)?;
+        let mut fields = Fields::new(message, entries.clone());
+        while let Some((index, mut run)) = fields.next(&self.stack) {
+            let field = &message.fields[index];
+            self.budget.spend(1)?;
+            // An empty list or map has no value that could change.
+            if !run.is_empty() || !field.is_repeated() {
+                visit((&message.name, &field.name), None);
+            }
+            if let Kind::Message(inner) = field.kind {
+                run.try_for_each(|at| self.visit(&self.model.messages[inner], at, visit))?;
+            }
+        }
+        self.stack.truncate(entries.start);
+        Ok(())
     }
 
     fn last(&self, run: Run) -> Item {

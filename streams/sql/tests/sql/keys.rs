@@ -288,6 +288,24 @@ fn version_that_would_change_a_value_is_rejected() {
 }
 
 #[test]
+fn field_with_the_name_of_a_changed_one_is_not_rejected() {
+    let avro = |ty: &str| with_field(&with_field(&format!(r#"["null","{ty}"]"#)).replace('R', "I"));
+    let proto = |ty: &str| {
+        format!("syntax = 'proto3'; message R {{ I w = 1; message I {{ optional {ty} w = 1; }} }}")
+    };
+    let (avro, proto) = (["string", "bytes"].map(avro), ["string", "bytes"].map(proto));
+    for (format, [own, theirs], payload, expected) in [
+        (SchemaType::Avro, &avro, &b"\0"[..], (1, 0)),
+        (SchemaType::Avro, &avro, b"\x02\x02a", (0, 1)),
+        (SchemaType::Protobuf, &proto, b"\0\n\0", (1, 0)),
+        (SchemaType::Protobuf, &proto, b"\0\n\x03\n\x01a", (0, 1)),
+    ] {
+        let cluster = with_version(format, [own, theirs, own], payload);
+        assert_eq!(counts(&cluster, "SELECT w FROM a"), expected, "{format}: {payload:?}");
+    }
+}
+
+#[test]
 fn branch_that_only_one_version_has_does_not_become_another_one() {
     let (credit, debit) = (TYPES[5].0, TYPES[6].0);
     let (one, both) = (with_field(credit), with_field(&format!("[{credit},{debit}]")));
