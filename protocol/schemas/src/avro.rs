@@ -84,6 +84,12 @@ impl Node {
         self.named.as_ref().map_or(self.kind.keyword(), |named| &named.name.0)
     }
 
+    /// Whether JSON shows its values in base64.
+    fn is_base64(&self) -> bool {
+        matches!(self.kind, Kind::Bytes | Kind::Fixed(_))
+            && self.logical.is_none_or(|it| it == Logical::Other)
+    }
+
     /// Whether it is a union with more than one branch besides null.
     fn has_several_branches(&self, nodes: &[Self]) -> bool {
         let Kind::Union(branches) = &self.kind else { return false };

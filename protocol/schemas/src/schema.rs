@@ -387,7 +387,8 @@ impl Schema {
         if let Format::Avro(schema) = &self.0 { schema.union_records() } else { Vec::new() }
     }
 
-    /// The [branches](Branches::names) that `payload` has in all Avro unions, except nulls.
+    /// The [branches](Branches::names) that `payload` has in all Avro unions, except nulls. It also has the
+    /// types of Avro bytes, which look like strings in JSON.
     pub fn branches(&self, payload: &[u8]) -> Result<BTreeMap<String, String>, DataError> {
         match &self.0 {
             Format::Avro(schema) => schema.branches(payload),

@@ -261,8 +261,10 @@ impl Encoding {
                     known.names = serde_json::from_slice(branches)
                         .map_err(|error| RestError::conversion(format!("its branches: {error}")))?;
                 }
+                // Confluent's API has no branches, so this value comes from a read, with bytes in base64.
+                let is_standard = *is_standard && known.names.is_empty();
                 let encode =
-                    if *is_standard { Schema::encode_standard } else { Schema::encode_typed };
+                    if is_standard { Schema::encode_standard } else { Schema::encode_typed };
                 let mut bytes = wire::prefix(version.id).to_vec();
                 encode(schema, *message, json, &known, &mut bytes).map_err(|error| {
                     let SubjectVersion { subject, version, .. } = &**version;
@@ -343,6 +345,18 @@ mod tests {
         assert_eq!(with(r#"{"":"long"}"#).unwrap(), [0, 0, 0, 0, 7, 2, 10]);
         assert_eq!(with(r#"{"":"double"}"#).unwrap_err().code, 42_203);
         assert_eq!(with("[]").unwrap_err().code, 42_203);
+    }
+
+    #[test]
+    fn bytes_are_base64_only_with_the_branches_of_a_read() {
+        let encoding = avro(r#""bytes""#);
+        let Encoding::Schema { schema, .. } = &encoding else { unreachable!() };
+        let shown = serde_json::to_string(&schema.branches(b"\x06abc").unwrap()).unwrap();
+        assert_eq!(shown, r#"{"":"bytes"}"#);
+        let written = |branches| encoding.bytes(br#""YWJj""#, branches).unwrap().split_off(5);
+        assert_eq!(written(Some(shown.as_bytes())), b"\x06abc");
+        assert_eq!(written(Some(b"{}")), written(None));
+        assert_eq!(written(None), b"\x08YWJj");
     }
 
     #[test]

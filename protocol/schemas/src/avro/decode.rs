@@ -37,9 +37,10 @@ impl AvroSchema {
 
     pub(crate) fn branches(&self, payload: &[u8]) -> Decoded<BTreeMap<String, String>> {
         let mut all = BTreeMap::new();
-        if self.nodes.iter().any(|node| matches!(node.kind, Kind::Union(_))) {
+        let is_listed = |node: &Node| matches!(node.kind, Kind::Union(_)) || node.is_base64();
+        if self.nodes.iter().any(is_listed) {
             self.each_type(self.root, payload, &mut |place, declared, own| {
-                if matches!(declared.kind, Kind::Union(_)) {
+                if is_listed(declared) {
                     all.insert(place.to_owned(), own.full_name().to_owned());
                 }
             })?;

@@ -192,10 +192,6 @@ fn are_called_alike(one: &Node, other: &Node) -> bool {
 
 /// Any other difference between two types keeps a value, or fails when that value is encoded.
 fn type_change(reader: &Node, writer: &Node) -> Option<Change> {
-    let is_base64 = |node: &Node| {
-        matches!(node.kind, Kind::Bytes | Kind::Fixed(_))
-            && node.logical.is_none_or(|it| it == Logical::Other)
-    };
     let has_nanos =
         |node: &Node| matches!(node.logical, Some(Logical::Temporal(it)) if it.nanos(1) == 1);
     match (&reader.kind, &writer.kind) {
@@ -207,7 +203,7 @@ fn type_change(reader: &Node, writer: &Node) -> Option<Change> {
         (Kind::Record(_), Kind::Record(_)) if !are_called_alike(reader, writer) => {
             Some(Change::Type)
         }
-        _ => (is_base64(reader) != is_base64(writer)).then_some(Change::Type),
+        _ => (reader.is_base64() != writer.is_base64()).then_some(Change::Type),
     }
 }
 
