@@ -204,6 +204,12 @@ struct Record {
     is_error: bool,
 }
 
+impl Record {
+    fn field(&self, name: &str) -> Option<&Field> {
+        self.positions.get(name).map(|at| &self.fields[*at])
+    }
+}
+
 #[derive(Debug)]
 struct Field {
     name: String,

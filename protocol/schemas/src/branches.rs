@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::Rounding;
+
 /// What [`Schema::types_for`](crate::Schema::types_for) puts before a type that is the only one of its place.
 pub(crate) const SOLE: &str = "?";
 
@@ -31,6 +33,9 @@ pub struct Branches {
     /// Whether any other value that fits two named types becomes the first, as in release 1.0. Then a
     /// namespace may also change, and a union may lack a [sole](Self::sole) type.
     pub takes_first: bool,
+    /// How the numbers of each top-level field become floats. The empty name stands for all other values.
+    /// The default is the nearest float.
+    pub rounding: Option<Arc<BTreeMap<String, Rounding>>>,
 }
 
 impl Branches {
@@ -45,6 +50,11 @@ impl Branches {
             Some(name) => self.sole.insert(place, name.to_owned()),
             None => self.names.insert(place, name.to_owned()),
         };
+    }
+
+    pub(crate) fn rounding_of(&self, field: &str) -> Rounding {
+        let own = self.rounding.as_ref().and_then(|all| all.get(field).or_else(|| all.get("")));
+        own.copied().unwrap_or(Rounding::Nearest)
     }
 
     /// Appends the name of a field, the key of a map or the index of an item to a place.

@@ -40,7 +40,7 @@ use self::resolve::Resolver;
 use self::syntax::File;
 use crate::error::excerpt;
 use crate::versions::VisitField;
-use crate::{Column, DataError, Import, MessageId, SchemaError, Value, Verdict};
+use crate::{Branches, Column, DataError, Import, MessageId, SchemaError, Value, Verdict};
 
 type Parsed<T> = Result<T, SchemaError>;
 
@@ -170,11 +170,12 @@ impl ProtobufSchema {
         &self,
         message: MessageId,
         json: &[u8],
+        known: &Branches,
         out: &mut Vec<u8>,
     ) -> Result<(), DataError> {
         let index = self.index_of(message);
         let index = index.ok_or_else(|| DataError::new("the schema declares no such message"))?;
-        encode::payload(&self.model, index, json, out)
+        encode::payload(&self.model, index, json, known, out)
     }
 
     /// `None` unless a payload can be this message.

@@ -382,6 +382,10 @@ impl Schema {
         matches!(&self.0, Format::Avro(schema) if schema.has_unions)
     }
 
+    pub(crate) fn avro(&self) -> Option<&AvroSchema> {
+        if let Format::Avro(schema) = &self.0 { Some(schema) } else { None }
+    }
+
     /// The records of each Avro union that has several.
     pub fn union_records(&self) -> Vec<crate::UnionRecords> {
         if let Format::Avro(schema) = &self.0 { schema.union_records() } else { Vec::new() }
@@ -479,7 +483,7 @@ impl Schema {
                         || format!("has the type {}, which the schema lacks", excerpt(name));
                     schema.find_message(name).ok_or_else(|| DataError::new(lacking()))
                 };
-                schema.encode(known.names.get("").map_or(Ok(message), find)?, json, out)
+                schema.encode(known.names.get("").map_or(Ok(message), find)?, json, known, out)
             }
         })
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::{MessageId, Schema};
+use crate::{Flow, Loss, MessageId, Schema};
 
 /// How a field differs between a writer's version and a reader's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,8 +54,8 @@ impl FieldChange {
 /// The version of a schema that a reader knows, and what the reader does with the records.
 #[derive(Debug, Clone)]
 pub struct ReaderVersion {
-    /// That version.
-    pub schema: Arc<Schema>,
+    /// That version, if its topic has a subject.
+    pub schema: Option<Arc<Schema>>,
     /// The schema with which it writes the values.
     pub target: Option<Arc<Schema>>,
     /// The top-level fields that it reads by name.
@@ -66,17 +66,41 @@ pub struct ReaderVersion {
     pub resolves_names: bool,
     /// Whether it writes values without their branches.
     pub loses_branches: bool,
+    /// The values that must keep their types without their branches, each with the schema that it reaches.
+    pub lost: Vec<(Flow, Arc<Schema>)>,
 }
 
 /// The changes in a writer's version that matter to a reader.
 #[derive(Debug, Clone, Default)]
-pub struct Changes(BTreeSet<FieldChange>);
+pub struct Changes {
+    fields: BTreeSet<FieldChange>,
+    losses: Vec<Loss>,
+}
 
 impl ReaderVersion {
     /// Compares it with `message` of `writer`. The result holds for all records of that message.
     pub fn compare(&self, writer: &Schema, message: MessageId) -> Changes {
+        let (fields, own) = (self.changed_fields(writer, message), self.schema.as_deref());
+        let Some(source) = writer.avro().filter(|_| !self.lost.is_empty()) else {
+            return Changes { fields, losses: Vec::new() };
+        };
+        let all = own.and_then(|it| it.changes(writer, message, &|_| true));
+        // A record of another type than the subject's is like a branch of its topic.
+        let had_union = |field: FieldName<'_>| match &all {
+            Some(all) => all.contains(&FieldChange::new(Change::NoUnion, field, "")),
+            None => field.1.is_empty() && own.is_some_and(|it| it.avro().is_some()),
+        };
+        let resolution = own.and_then(|it| it.resolve(writer, message));
+        let losses = self.lost.iter().filter_map(|(flow, target)| {
+            Some(target.avro()?.losses(source, &flow.in_version(resolution.as_ref()), &had_union))
+        });
+        Changes { fields, losses: losses.flatten().collect() }
+    }
+
+    fn changed_fields(&self, writer: &Schema, message: MessageId) -> BTreeSet<FieldChange> {
+        let Some(schema) = &self.schema else { return BTreeSet::new() };
         let is_named = |name: &str| self.named.iter().any(|it| it == name);
-        let mut found = self.schema.changes(writer, message, &is_named).unwrap_or_default();
+        let mut found = schema.changes(writer, message, &is_named).unwrap_or_default();
         let target = self.target.as_deref();
         if let Some(target) = target.filter(|_| self.reads_all) {
             // A whole record keeps a field that the target has as the writer does.
@@ -87,7 +111,7 @@ impl ReaderVersion {
                         .as_ref()
                         .is_some_and(|all| all.iter().all(|it| it.field != own.field))
             };
-            let all = self.schema.changes(writer, message, &|_| true).unwrap_or_default();
+            let all = schema.changes(writer, message, &|_| true).unwrap_or_default();
             found.extend(all.into_iter().filter(|it| !is_kept(it)));
         }
         found.retain(|it| match it.change {
@@ -97,24 +121,37 @@ impl ReaderVersion {
             Change::Precision => target.is_some_and(Schema::has_floats),
             Change::Branch => target.is_some() && self.loses_branches,
         });
-        Changes(found)
+        found
     }
 }
 
 impl Changes {
     /// Whether the writer has only one type where the reader has a union.
     pub fn lacks_unions(&self) -> bool {
-        self.0.iter().any(|it| it.change == Change::NoUnion)
+        self.fields.iter().any(|it| it.change == Change::NoUnion)
     }
 
-    /// Fails with a reason if `payload` has a value in a changed field. `writer` has the id `id`.
-    pub fn check(&self, writer: &Schema, id: u32, payload: &[u8]) -> Result<(), String> {
-        if self.0.iter().all(|it| it.change == Change::NoUnion) {
+    /// Fails with a reason if `payload` has a value whose type would be [lost](ReaderVersion::lost).
+    pub fn check_losses(&self, writer: &Schema, payload: &[u8]) -> Result<(), String> {
+        if self.losses.is_empty() {
             return Ok(());
         }
         let mut found = None;
         let visited = writer.each_field(payload, &mut |field, type_name| {
-            found = found.or_else(|| self.0.iter().find(|it| it.alters(field, type_name)));
+            found = found.or_else(|| self.losses.iter().find(|it| it.applies_to(field, type_name)));
+        });
+        visited.map_err(|error| format!("it does not match its schema: {error}"))?;
+        found.map_or(Ok(()), |Loss { problem, remedy, .. }| Err(format!("{problem}; {remedy}")))
+    }
+
+    /// Fails with a reason if `payload` has a value in a changed field. `writer` has the id `id`.
+    pub fn check(&self, writer: &Schema, id: u32, payload: &[u8]) -> Result<(), String> {
+        if self.fields.iter().all(|it| it.change == Change::NoUnion) {
+            return Ok(());
+        }
+        let mut found = None;
+        let visited = writer.each_field(payload, &mut |field, type_name| {
+            found = found.or_else(|| self.fields.iter().find(|it| it.alters(field, type_name)));
         });
         visited.map_err(|error| format!("it does not match the schema {id}: {error}"))?;
         let Some(FieldChange { change, field, type_name, .. }) = found else { return Ok(()) };

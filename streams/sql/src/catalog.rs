@@ -30,6 +30,11 @@ pub trait Catalog {
         false
     }
 
+    /// Whether the cluster has version 6. Until then, a new statement will run with the rules of release 1.0.
+    fn is_finalized(&self) -> bool {
+        true
+    }
+
     /// The keys for sealed fields that are stored under this name, or why they cannot be used.
     fn keys(&self, secret: &str) -> Result<Keys, String>;
 

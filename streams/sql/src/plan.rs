@@ -7,6 +7,7 @@
 //! another statement with the same groups finds their state.
 
 mod fields;
+mod flows;
 mod from;
 mod group;
 mod join;

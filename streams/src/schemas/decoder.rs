@@ -155,6 +155,7 @@ impl Part {
                 all.len() - 1
             });
             let checked = all[at].2.check(schema, registered.id, payload);
+            let checked = checked.and_then(|()| all[at].2.check_losses(schema, payload));
             checked.map_err(|reason| format!("its {name}: {reason}"))?;
         }
         if self.form == Form::Json {

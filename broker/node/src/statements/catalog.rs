@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use vltava_metadata::ClusterVersion;
 use vltava_metadata::config::topic::{ROWS, ROWS_TABLE};
 use vltava_metadata::image::TopicImage;
 use vltava_metadata::security::Operation;
@@ -98,6 +99,10 @@ impl Catalog for SqlCatalog {
 
     fn takes_first_branch(&self) -> bool {
         self.has_first_dialect
+    }
+
+    fn is_finalized(&self) -> bool {
+        self.access.node().controller.image().version >= ClusterVersion::V6
     }
 
     fn keys(&self, secret: &str) -> Result<Keys, String> {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use super::{AvroSchema, Kind, Logical, Node, NodeId};
 use crate::branches::SOLE;
 use crate::decimal;
+use crate::flow::NOT_FINITE;
 use crate::limits::{Budget, MAX_DEPTH, MAX_JSON_BYTES};
 use crate::temporal::Temporal;
 use crate::versions::{FieldName, VisitField};
@@ -266,6 +267,15 @@ impl<'a> Decoder<'a> {
         self.budget.spend(1)?;
         match &node.kind {
             Kind::Null => return Ok(()),
+            Kind::Float | Kind::Double => {
+                let is_finite = match node.kind {
+                    Kind::Float => f32::from_le_bytes(self.array()?).is_finite(),
+                    _ => f64::from_le_bytes(self.array()?).is_finite(),
+                };
+                if !is_finite {
+                    visit(name, Some(NOT_FINITE));
+                }
+            }
             Kind::Record(record) => {
                 for field in &record.fields {
                     self.fields(

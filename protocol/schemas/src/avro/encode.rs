@@ -1,9 +1,11 @@
 //! From JSON to Avro's binary encoding. Nothing is rounded or left out, except that a number
-//! becomes the nearest float.
+//! [may become](Rounding) the nearest float.
 //!
 //! A value without a tag goes into the branch of a union that keeps it best: see [`Encoder::rank`].
 //! That is never a guess between two named types, and never replaces a branch that is [known](Branches).
 //! Trying branches and filling in defaults can take exponential time, so both have a budget.
+
+mod losses;
 
 use std::borrow::Cow;
 
@@ -16,7 +18,7 @@ use crate::decimal::{self, Misfit};
 use crate::error::{excerpt, suggestion};
 use crate::limits::Budget;
 use crate::tree::Json;
-use crate::{Branches, DataError};
+use crate::{Branches, DataError, Rounding};
 
 /// What making an error costs, in steps of the budget.
 const FAILURE_STEPS: usize = 16;
@@ -80,8 +82,10 @@ struct Encoder<'a> {
     known: &'a Branches,
     /// The place of the current value, if any branch is known or lost.
     place: String,
-    /// Whether a value fits two branches. No union around it may then try another one.
+    /// Whether a value fits two branches, or would be rounded. No union around it may then try another one.
     is_ambiguous: bool,
+    /// That of the current top-level field.
+    rounding: Rounding,
 }
 
 impl<'a> Encoder<'a> {
@@ -92,7 +96,8 @@ impl<'a> Encoder<'a> {
         budget: Budget,
         out: &'a mut Vec<u8>,
     ) -> Self {
-        Self { nodes, dialect, budget, out, known, place: String::new(), is_ambiguous: false }
+        let (place, rounding) = (String::new(), known.rounding_of(""));
+        Self { nodes, dialect, budget, out, known, place, is_ambiguous: false, rounding }
     }
 
     /// The type that the current value had, if that is known.
@@ -130,6 +135,9 @@ impl<'a> Encoder<'a> {
         let Branches { names, sole, lost, .. } = self.known;
         if !names.is_empty() || !sole.is_empty() || !lost.is_empty() {
             Branches::descend(&mut self.place, step);
+        }
+        if depth == 1 {
+            self.rounding = self.known.rounding_of(step);
         }
         let written = self.value(id, json, depth).and_then(|()| self.check_source(id, json));
         self.place.truncate(length);
@@ -261,7 +269,11 @@ impl<'a> Encoder<'a> {
             let value = text.parse().ok().filter(|it: &f64| it.is_finite() == is_finite);
             self.out.extend(value.ok_or_else(|| self.unexpected(node, json))?.to_le_bytes());
         }
-        Ok(())
+        if self.dialect == Dialect::Default {
+            return Ok(());
+        }
+        let checked = self.rounding.check(text, matches!(node.kind, Kind::Double));
+        checked.inspect_err(|_| self.is_ambiguous = true)
     }
 
     fn decimal(&mut self, node: &Node, number: &str, precision: u32, scale: u32) -> Encoded {
@@ -503,8 +515,8 @@ impl<'a> Encoder<'a> {
         let Some((other, _)) = other else { return Ok(()) };
         let (own, other) = (excerpt(self.nodes[id].full_name()), excerpt(other));
         Err(DataError::new(format!(
-            "may have had the type {other}, and would become {own}; give the target a union, and name the \
-             branch, as in {{\"{own}\": …}}"
+            "may have had the type {other}, and would become {own}; give the target a union, and tag the \
+             value with its type"
         )))
     }
 
@@ -516,7 +528,10 @@ impl<'a> Encoder<'a> {
             (Json::Number(digits), Kind::Float | Kind::Double) => {
                 self.known.has_trimmed_floats || digits.contains(['.', 'e', 'E'])
             }
-            (_, Kind::Record(_)) => rank == 1,
+            // An older version in a source may lack the fields that have defaults.
+            (_, Kind::Record(_)) => {
+                rank == 1 || self.known.sources.is_some() && !self.known.takes_first
+            }
             _ => true,
         }
     }

@@ -149,7 +149,7 @@ impl AvroSchema {
     }
 
     /// The types that a value of `id` can have, except null.
-    fn alternatives(&self, id: NodeId) -> Vec<NodeId> {
+    pub(super) fn alternatives(&self, id: NodeId) -> Vec<NodeId> {
         let mut all =
             if let Kind::Union(all) = &self.nodes[id].kind { all.clone() } else { vec![id] };
         all.retain(|at| !matches!(self.nodes[*at].kind, Kind::Null));

@@ -11,23 +11,36 @@ use super::model::{Field, Kind, Message, Model, Shape};
 use super::scalar::Scalar;
 use super::well_known::{WellKnown, scaled};
 use super::wire::{WireType, insert_length, put_bits, put_bytes, put_tag, put_varint};
-use crate::DataError;
 use crate::error::{excerpt, suggestion};
 use crate::limits::MAX_DEPTH;
 use crate::tree::Json;
+use crate::{Branches, DataError, Rounding};
 
 type Done = Result<(), DataError>;
 
-pub(super) fn payload(model: &Model, message: usize, json: &[u8], out: &mut Vec<u8>) -> Done {
+pub(super) fn payload(
+    model: &Model,
+    message: usize,
+    json: &[u8],
+    known: &Branches,
+    out: &mut Vec<u8>,
+) -> Done {
     let message = &model.messages[message];
     out.extend_from_slice(&message.indexes);
-    Encoder { model, out, depth: 0 }.message(message, &Json::parse(json)?, None)
+    Encoder { model, out, depth: 0, known, rounding: known.rounding_of("") }.message(
+        message,
+        &Json::parse(json)?,
+        None,
+    )
 }
 
 struct Encoder<'a> {
     model: &'a Model,
     out: &'a mut Vec<u8>,
     depth: usize,
+    known: &'a Branches,
+    /// That of the current top-level field.
+    rounding: Rounding,
 }
 
 impl Encoder<'_> {
@@ -101,6 +114,9 @@ impl Encoder<'_> {
             found.map_err(|_| missing(field))?;
         }
         present.into_iter().try_for_each(|(field, json)| {
+            if self.depth == 1 {
+                self.rounding = self.known.rounding_of(&field.name);
+            }
             self.field(field, json).map_err(|error| error.in_field(&field.name))
         })
     }
@@ -167,7 +183,12 @@ impl Encoder<'_> {
 
     fn untagged(&mut self, field: &Field, json: &Json<'_>) -> Done {
         match field.kind {
-            Kind::Scalar(scalar) => put_scalar(scalar, json, self.out)?,
+            Kind::Scalar(scalar) => {
+                put_scalar(scalar, json, self.out)?;
+                if let (Scalar::Float | Scalar::Double, Some(number)) = (scalar, literal(json)) {
+                    self.rounding.check(number, scalar == Scalar::Double)?;
+                }
+            }
             Kind::Enum(index) => put_varint(self.constant(index, json)? as u64, self.out),
             Kind::Message(index) => {
                 let start = self.out.len();

@@ -81,10 +81,9 @@ impl Reader {
         let prefixed =
             split_prefix(value).ok().and_then(|(id, payload)| Some((id, payload, encoded()?)));
         let Some((id, payload, encoded)) = prefixed.filter(|_| parts.topic.is_some()) else {
-            return if parts.message.is_some() {
-                Ok(())
-            } else {
-                self.rows_in(slots, record, types, arena, each)
+            return match parts.message {
+                Some(_) => Ok(()),
+                None => self.rows_in(slots, record, types, arena, each),
             };
         };
         let needs_value = needs(|it| *it == Member::Value);
@@ -111,10 +110,13 @@ impl Reader {
         let Version { projection, resolution, has_new_unions, changes, .. } =
             self.version(parts, (id, message), schema, projections);
         if *has_new_unions {
-            parts.note_new_unions(slots)?;
+            parts.note_new_unions(slots);
         }
         changes.check(schema, id, payload).map_err(Failure::new)?;
-        let mut failure = None;
+        // A record that the conditions leave out loses nothing.
+        let kept = changes.check_losses(schema, payload);
+        let mut reject = |_: &[Value<'_>]| kept.clone().map_err(Failure::new);
+        let each: &mut Each<'_> = if kept.is_ok() { each } else { &mut reject };
         parts
             .read_types((&**schema, payload), (resolution.as_ref(), changes), slots, arena)
             .map_err(mismatch)?;
@@ -129,6 +131,7 @@ impl Reader {
             parts.read(&RawRecord { value: Some(json), ..*record }, types, slots, arena)?;
             return self.run(0, record.timestamp, slots, arena, each);
         };
+        let mut failure = None;
         if !projection.wanted.is_empty() || !parts.is_whole {
             let mut visit = |at: usize, value: schemas::Value<'_>| {
                 let slot = projection.slots[at];
@@ -140,9 +143,8 @@ impl Reader {
                     Err(error) => failure = Some((slot, error)),
                 }
             };
-            let read =
-                schema.read_fields(payload, &projection.wanted, &mut arena.buffer(), &mut visit);
-            read.map_err(mismatch)?;
+            let (wanted, scratch) = (&projection.wanted, &mut arena.buffer());
+            schema.read_fields(payload, wanted, scratch, &mut visit).map_err(mismatch)?;
         }
         if let Some((slot, failure)) = failure {
             let name = fields.iter().find(|(_, own)| *own == slot).map_or("", |(name, _)| name);

@@ -88,7 +88,7 @@ impl Lowering<'_> {
             return None;
         };
         let is_plain = prune(self.tree, &right.node.ops, &mut needed).is_empty();
-        let parts = Parts::new(Some(topic), *record, &self.tree.columns, &needed);
+        let mut parts = Parts::new(Some(topic), *record, &self.tree.columns, &needed);
         let is_in_place = right.repartition.is_none() && right.rows.is_none();
         // A union that is copied needs its branches. An older statement keeps its store.
         let is_open = |slot: Slot| self.tree.columns[slot].ty.as_deref().is_none_or(has_open_type);
@@ -98,6 +98,11 @@ impl Lowering<'_> {
             && !self.tree.output.takes_first_branch
             && parts.schema.as_deref().is_some_and(Schema::has_unions)
             && parts.others.iter().any(|it| it.0 == Member::Branches);
+        // So does a single type that would go into another branch of the target.
+        let copied = &self.tree.columns[*record].copied;
+        let has_loss = |own: &Schema| copied.iter().any(|(flow, to)| flow.loss(own, to).is_some());
+        let needs_branches = needs_branches || parts.schema.as_deref().is_some_and(has_loss);
+        parts.lost.extend_from_slice(copied);
         (is_plain && is_in_place && !needs_branches && parts.are_in_table())
             .then_some((topic, parts))
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use vltava_schemas::{Branches, DataError, MessageId, ReaderVersion, SchemaType};
+use vltava_schemas::{Branches, DataError, Flow, MessageId, ReaderVersion, SchemaType, Step};
 use vltava_streams::{Encoded, Encoder, RawRecord, Schemas, Side};
 
 use super::reader::{Layout, Reader};
@@ -64,14 +64,21 @@ pub(super) fn key_version(
     let needs =
         |member: Member| column.members.iter().any(|it| it.0 == member && needed.contains(&it.1));
     let is_used = needs(Member::Key) || is_table && tree.output.table.is_some();
+    let schema = column.key_schema.clone().filter(|_| is_used)?;
+    let target = &column.key_target.as_ref()?.schema;
+    // The text of a record with one field is the value of that field.
+    let has_one_field = schema.columns(MessageId::FIRST).is_some_and(|all| all.len() == 1);
+    let from = if has_one_field { vec![Step::Any] } else { Vec::new() };
+    let flow = (Flow { from, is_text: true, ..Flow::default() }, target.clone());
     Some(ReaderVersion {
-        schema: column.key_schema.clone().filter(|_| is_used)?,
-        target: Some(column.key_target.as_ref()?.schema.clone()),
+        schema: Some(schema),
+        target: Some(target.clone()),
         named: Vec::new(),
         reads_all: true,
         // The text of a key with one field has no name, and the encoder rejects any other unknown name.
         resolves_names: true,
         loses_branches: !has_exact,
+        lost: if column.is_key_written && !has_exact { vec![flow] } else { Vec::new() },
     })
 }
 
@@ -126,5 +133,6 @@ fn encode(
             known = Branches { has_trimmed_floats: true, ..Branches::all_lost() };
         }
     }
+    known.rounding.clone_from(&output.key_types.rounding);
     encoder.typed_text(text, &known, scratch, out).map(|()| true)
 }

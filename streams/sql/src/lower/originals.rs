@@ -100,18 +100,11 @@ impl Parts {
         }
     }
 
-    /// Sets the slot of [`Member::NewUnions`] for a record that has them, or rejects that record.
-    pub(super) fn note_new_unions(&self, slots: &mut [Value<'_>]) -> Result<(), Failure> {
-        if let Some(topic) = self.topic.as_ref().filter(|_| self.rejects_new_unions) {
-            return Err(Failure::new(format_args!(
-                "it has an Avro union whose branch would be lost: register its schema in the subject \
-                 {topic}-value, and replace the pipeline"
-            )));
-        }
+    /// Sets the slot of [`Member::NewUnions`] for a record that has them.
+    pub(super) fn note_new_unions(&self, slots: &mut [Value<'_>]) {
         if let Some((_, slot)) = self.others.iter().find(|it| it.0 == Member::NewUnions) {
             slots[*slot] = Value::Bool(true);
         }
-        Ok(())
     }
 
     /// Whether the records of `schema` have [`Member::NewUnions`].
@@ -136,16 +129,17 @@ impl Parts {
         self.is_whole || self.others.iter().any(|it| it.0 == Member::Value)
     }
 
-    /// What the records of other versions are compared with, if the topic has a subject.
+    /// What the records of other versions are compared with, if there is anything to check.
     pub(super) fn version(&self) -> Option<ReaderVersion> {
         let fields = self.object.iter().flat_map(|(_, fields)| fields.iter());
-        Some(ReaderVersion {
-            schema: self.schema.clone()?,
+        (self.schema.is_some() || !self.lost.is_empty()).then(|| ReaderVersion {
+            schema: self.schema.clone(),
             target: self.target.clone(),
             named: fields.map(|(name, _)| name.to_owned()).collect(),
             reads_all: self.reads_all(),
             resolves_names: true,
             loses_branches: self.loses_branches,
+            lost: self.lost.clone(),
         })
     }
 
@@ -215,6 +209,11 @@ pub(super) fn branches_of(
 ) -> Result<Branches, Failure> {
     let Output { originals, fields, .. } = output;
     let mut known = Branches { takes_first: output.takes_first_branch, ..Branches::default() };
+    // A number of plain JSON has no type to keep.
+    let mut branches = originals.iter().filter_map(|it| it.branches.as_ref());
+    if output.reads_schemas || branches.any(|it| !slots[it.0].is_null()) {
+        known.rounding.clone_from(&output.rounding);
+    }
     let has_new_unions = output.new_unions.iter().any(|slot| !slots[*slot].is_null());
     // A named column replaces the field of a `*`.
     let is_replaced = |place: &str| {
@@ -225,7 +224,8 @@ pub(super) fn branches_of(
     for (original, (_, field)) in originals.iter().zip(fields) {
         let Some((slot, from)) = original.branches.as_ref().filter(|it| !slots[it.0].is_null())
         else {
-            if (original.may_have_branches || has_new_unions) && !slots[*field].is_null() {
+            let is_lost = (original.may_have_branches || has_new_unions) && !original.is_proven;
+            if is_lost && !slots[*field].is_null() {
                 known.lost.push(original.place.clone());
                 known.sources.get_or_insert_with(|| original.sources.clone());
                 // Only a `*` keeps the digits of its record's JSON.

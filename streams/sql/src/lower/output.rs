@@ -256,6 +256,8 @@ impl Writer {
             |slot: &Slot| !matches!(slots[*slot], Value::Null | Value::Text(PRESENT_NULL));
         let exact = originals.iter().map(|it| it.exact.filter(differs));
         if exact.clone().any(|slot| slot.is_some()) {
+            let has_nanos =
+                exact.clone().flatten().any(|it| !matches!(slots[it], Value::Text(NEGATIVE_ZERO)));
             let values = arena.slots(self.fields.len());
             for (value, (exact, own)) in values.iter_mut().zip(exact.zip(&self.fields)) {
                 *value = match exact.map(|slot| slots[slot]) {
@@ -264,9 +266,16 @@ impl Writer {
                 };
             }
             let exact = self.row.write(values, arena)?;
-            // A target that cannot hold these digits gets the microseconds, as for any time in SQL.
             if let Ok(value) = self.encode_value(exact, &known, slots, arena) {
                 return Ok(value);
+            }
+            // An older statement writes the microseconds.
+            if has_nanos && !self.output.takes_first_branch {
+                self.encode_value(row, &known, slots, arena)?;
+                return Err(Failure::new(
+                    "the target cannot hold the nanoseconds of a time; to cut them off, \
+                     cast it to timestamptz",
+                ));
             }
         }
         self.encode_value(row, &known, slots, arena)

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use vltava_schemas::{MessageId, Schema, Type};
+use vltava_schemas::{Flow, MessageId, Schema, Type};
 use vltava_streams::{InputField, JsonType, RawRecord, Timestamp, TypeCounts};
 
 use super::aggregate::Groups;
@@ -68,8 +68,8 @@ pub(super) struct Parts {
     pub(super) nested_exact: Vec<(Vec<String>, Slot, Slot)>,
     /// Its [`Member::ExactKey`], unless an operator before the step holds records back or makes its own.
     pub(super) exact_key: Option<(KeyTarget, Slot)>,
-    /// See [`Column::rejects_new_unions`].
-    pub(super) rejects_new_unions: bool,
+    /// See [`Column::lost`].
+    pub(super) lost: Vec<(Flow, Arc<Schema>)>,
     /// See [`Column::loses_branches`].
     pub(super) loses_branches: bool,
     pub(super) others: Vec<(Member, Slot)>,
@@ -316,7 +316,7 @@ impl Parts {
             exact,
             nested_exact,
             exact_key: columns[record].key_target.clone().zip(key_slot),
-            rejects_new_unions: columns[record].rejects_new_unions,
+            lost: columns[record].lost.clone(),
             loses_branches: columns[record].loses_branches,
             others,
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use vltava_schemas::Type;
+use vltava_schemas::{Step, Type};
 use vltava_streams::{hopping, tumbling};
 
 use super::options::{boolean, dotted, length, show, text};
@@ -399,6 +399,8 @@ impl<'a> Binder<'a> {
         };
         let (array, text) = left.names(self).program(value)?;
         let element = self.column(&format!("unnest({text})"));
+        self.columns[element].flows =
+            Some(left.names(self).flows(value, &|_| 0).member(&Step::Item));
         if let Some(Type::Array(item)) = left.names(self).type_of(value, &|_| 0).as_deref() {
             self.columns[element].ty = Some(Arc::new(Type::clone(item)));
         }

@@ -61,6 +61,7 @@ impl Names<'_, '_> {
         let text = format!("{} by {}", rows.origin, self.binder.texts(&slots));
         let key = self.binder.typed_column(&format!("({text})._key"), Type::Text);
         let time = self.binder.typed_column(&format!("({text})._time"), Type::Timestamp);
+        self.binder.columns[key].key_of = vec![slots];
         let is_over_table = rows.table.is_some();
         self.group = Some(Group { keys, aggregates: Vec::new(), before, is_over_table, key, time });
         Ok(())
@@ -99,6 +100,7 @@ impl Names<'_, '_> {
         // The input has a slot of its own, so that a stored row says which aggregate each value is for.
         let (input, result) = (self.binder.column(&text), self.binder.column(&text));
         self.binder.columns[result].ty = self.type_of(expr, &|_| 0);
+        self.binder.columns[result].flows = Some(self.flows(expr, &|_| 0));
         group.before.push(Op::Let(input, program));
         let is_distinct = call.is_distinct && function.can_subtract();
         group.aggregates.push((identity, AggregateCall { function, is_distinct, input, result }));

@@ -164,10 +164,15 @@ impl<'a> Binder<'a> {
         if matches!(method, JoinMethod::ByKey) {
             joining.align(&keys);
         }
+        let sides: Vec<_> = own.slots.iter().zip(&keys[1].slots).map(|it| [*it.0, *it.1]).collect();
         let mut joined = self.finish_join(joining, method, (keys, conditions), "");
         if is_full {
             // Either side can be NULL, so no column has the key.
-            let slots = own.slots.iter().map(|_| self.column("_key")).collect();
+            let slots: Vec<_> = own.slots.iter().map(|_| self.column("_key")).collect();
+            for (slot, sides) in slots.iter().zip(sides) {
+                self.columns[*slot].flows = Some(sides.iter().map(|it| self.flows(*it)).collect());
+                self.columns[*slot].key_of = sides.map(|it| vec![it]).into();
+            }
             (joined.rows.table, joined.rows.placed) = (Some(Key { slots, ..own }), None);
         }
         Ok(joined)

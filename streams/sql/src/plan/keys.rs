@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use vltava_schemas::{Branches, Schema, SchemaType, Type};
+use vltava_schemas::{Branches, MessageId, Schema, SchemaType, Type};
 
 use super::Binder;
 use super::originals::has_open_type;
@@ -16,7 +16,8 @@ impl Binder<'_> {
         output: &Output,
         root: &Node,
         target: &Arc<Schema>,
-    ) -> KeyTypes {
+        span: Span,
+    ) -> Result<KeyTypes, SqlError> {
         let of_window = root.ops.iter().find_map(|op| match op {
             Op::Key(slot, values) if *slot == output.key => Some(values.clone()),
             _ => None,
@@ -39,8 +40,13 @@ impl Binder<'_> {
         let exact = exact.filter(|slot| root.slots(&self.columns).contains(slot));
         // An older statement must still be able to update and delete the rows that it has written.
         if output.takes_first_branch {
-            return KeyTypes { exact, ..KeyTypes::default() };
+            return Ok(KeyTypes { exact, ..KeyTypes::default() });
         }
+        self.lose_key_branches(&slots, target, span)?;
+        let fields = target.columns(MessageId::FIRST).filter(|_| slots.len() > 1);
+        let names = fields.into_iter().flatten().map(|it| it.name).chain([String::new()]);
+        let rounding = names.zip(slots.iter().map(|slot| self.rounding(*slot, false)));
+        let rounding = output.reads_schemas.then(|| Arc::new(rounding.collect()));
         let mut values = self.columns.iter().filter_map(|it| it.schema.as_deref());
         let is_open = |slot: &Slot| self.columns[*slot].ty.as_deref().is_none_or(has_open_type);
         let reads_unions = keys.iter().any(|it| it.has_unions())
@@ -50,15 +56,16 @@ impl Binder<'_> {
         let is_json =
             format == SchemaType::Json && keys.iter().any(|it| it.schema_type() == format);
         let twin = keys.iter().find_map(|it| it.twin());
-        KeyTypes {
+        Ok(KeyTypes {
             exact,
+            rounding,
             may_have_branches: reads_unions && target.has_unions() || is_copied && is_json,
             twin: twin.filter(|_| is_copied && format == SchemaType::Protobuf),
-        }
+        })
     }
 
     /// The record whose `_key` is in a slot.
-    fn record_of_key(&self, slot: Slot) -> Option<Slot> {
+    pub(super) fn record_of_key(&self, slot: Slot) -> Option<Slot> {
         let column = &self.columns[slot];
         if column.parts.is_empty() {
             let is_key = |of: &Slot| self.columns[*of].members.contains(&(Member::Key, slot));

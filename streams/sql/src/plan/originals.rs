@@ -169,6 +169,7 @@ impl Binder<'_> {
                 branches: branches
                     .map(|(record, place)| (self.member(record, &Member::Branches), place)),
                 may_have_branches: is_open && reads_unions,
+                is_proven: false,
                 sources: sources.clone(),
                 exact,
                 other_messages,
@@ -206,23 +207,31 @@ impl Binder<'_> {
         output.new_unions = records.iter().map(|it| self.member(*it, &Member::NewUnions)).collect();
         let present = root.slots(&self.columns);
         output.new_unions.retain(|slot| present.contains(slot));
-        if !output.new_unions.is_empty() || output.takes_first_branch {
-            return;
+    }
+
+    /// Checks the columns of a result for what [`Self::keep_originals`] could not keep.
+    pub(super) fn check_originals(
+        &mut self,
+        output: &mut Output,
+        target: &Arc<Schema>,
+        spans: &[Span],
+    ) -> Result<(), SqlError> {
+        if output.takes_first_branch {
+            return Ok(());
         }
-        // After a group or a worker, no record is left to tell.
-        let mut inputs = self.columns.iter().filter_map(|it| it.schema.as_deref());
-        let reads_avro = inputs.any(|it| it.schema_type() == SchemaType::Avro);
-        let mut can_lose = false;
-        for (original, (_, slot)) in output.originals.iter_mut().zip(&output.fields) {
-            let is_open = self.place_in_record(*slot).is_some()
-                || self.columns[*slot].ty.as_deref().is_none_or(has_open_type);
-            original.may_have_branches |= is_open && reads_avro;
-            can_lose |= is_open;
+        let rounding = output.fields.iter().map(|(name, slot)| {
+            (name.clone().unwrap_or_default(), self.rounding(*slot, name.is_none()))
+        });
+        output.rounding = Some(Arc::new(rounding.collect()));
+        let columns = output.originals.iter_mut().zip(spans);
+        for ((original, span), flows) in columns.zip(self.flows_of_row(&output.fields)) {
+            original.is_proven = original.branches.is_none() && !flows.is_computed();
+            match original.branches {
+                Some(_) => self.keep_branches(flows, target),
+                None => self.lose_branches(flows, target, *span)?,
+            }
         }
-        // A topic without a subject usually has plain JSON, which has no branches to lose.
-        for column in &mut self.columns {
-            column.rejects_new_unions = can_lose && !reads_avro && column.schema.is_none();
-        }
+        Ok(())
     }
 
     /// The record of a topic from which the value in a slot is taken, and its place in that record.

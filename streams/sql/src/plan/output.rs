@@ -40,6 +40,8 @@ impl Binder<'_> {
             row_type: None,
             originals: Vec::new(),
             new_unions: Vec::new(),
+            rounding: None,
+            reads_schemas: self.columns.iter().any(|it| it.schema.is_some()),
             copied_id: None,
             takes_first_branch: self.catalog.takes_first_branch(),
             is_dry: false,

@@ -66,6 +66,8 @@ impl<'a> Binder<'a> {
             };
             self.columns[slot].ty = Names::new(self, &relations, rows.time).type_of(expr, &skip);
             measures.push((slot, formula(self, expr, None)?));
+            self.columns[slot].flows =
+                Some(Names::new(self, &relations, rows.time).flows(expr, &skip));
             add_column(&mut items, &name.text, slot, name.span)?;
         }
         if items.is_empty() {
@@ -90,6 +92,7 @@ impl<'a> Binder<'a> {
         let recognizer = Recognizer { input, pattern, after_match, conditions, measures };
         let mut rows = self.special(Special::Pattern(recognizer), store, span, &origin);
         let key = self.column(&format!("{origin}._key"));
+        self.columns[key].key_of = vec![partition.clone()];
         rows.node.ops.push(Op::Key(key, partition));
         let relation =
             Relation { alias: None, items, record: None, key, time: key, is_element: false };

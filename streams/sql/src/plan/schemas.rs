@@ -137,10 +137,11 @@ impl Binder<'_> {
         output.row_type = row_type.filter(|_| value.is_some()).map(Arc::new);
         if let Some(value) = &value {
             self.keep_originals(output, root, &value.schema);
+            self.check_originals(output, &value.schema, spans)?;
             output.copied_id = self.is_copy(output, root, value).then_some(value.id);
         }
         if let Some(key) = &key {
-            output.key_types = self.key_types(output, root, &key.schema);
+            output.key_types = self.key_types(output, root, &key.schema, *span)?;
         }
         output.key_encoder = key.map(|key| Arc::new(Encoder::new(key, MessageId::FIRST)));
         output.value_encoder = value.map(|value| Arc::new(Encoder::new(value, message)));

@@ -57,6 +57,7 @@ impl<'s, 'a> Names<'s, 'a> {
         if is_new {
             self.binder.columns[slot].ty = self.type_of(expr, &|_| 0);
             self.binder.columns[slot].copy_of = self.copied(expr).ok().flatten();
+            self.binder.columns[slot].flows = Some(self.flows(expr, &|_| 0));
         }
         self.computed.insert(identity, slot);
         Ok(slot)

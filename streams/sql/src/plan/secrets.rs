@@ -45,6 +45,7 @@ impl<'a> Binder<'a> {
             value.added.extend(names.iter().map(|name| format!("{name}_token")));
         }
         self.columns[element].value_of = value_of;
+        self.columns[element].flows = Some(self.flows(object));
         self.columns[element].copy_of = Some((object, String::new()));
         if let Some(columns) = self.declared(object) {
             let mut columns = columns.to_vec();

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use vltava_schemas::{MessageId, Schema, Type};
+use vltava_schemas::{Flow, MessageId, Rounding, Schema, Type};
 use vltava_streams::{Encoder, JoinWindow, Keys, Sink, TimeWindows};
 
 use super::options::Options;
@@ -95,8 +95,16 @@ pub(crate) struct Column {
     pub(crate) key_schema: Option<Arc<Schema>>,
     /// Of a record: what its [`Member::ExactKey`] is for.
     pub(crate) key_target: Option<KeyTarget>,
-    /// Of a record: whether it fails if it has [`Member::NewUnions`], because nothing after it could tell.
-    pub(crate) rejects_new_unions: bool,
+    /// Of an expression or an operator's result: the parts of records that it can have unchanged.
+    pub(crate) flows: Option<Flows>,
+    /// Of a `_key` that an operator makes: the values in it, for each input that can give them.
+    pub(crate) key_of: Vec<Vec<Slot>>,
+    /// Of a record: the parts that reach a schema without their branches.
+    pub(crate) lost: Vec<(Flow, Arc<Schema>)>,
+    /// Of a record: the parts that reach a schema with its [`Member::Branches`].
+    pub(crate) copied: Vec<(Flow, Arc<Schema>)>,
+    /// Of a record: whether its key must keep its type as the key of the result.
+    pub(crate) is_key_written: bool,
     /// Of a record: whether the result has a column that may come from a union, and has no branch.
     pub(crate) loses_branches: bool,
     /// Of a record: the message of its schema, if the statement reads only that one.
@@ -106,6 +114,10 @@ pub(crate) struct Column {
     /// Whether a stored row may lack it. It is in no shape, so a statement that gains it keeps its state.
     pub(crate) is_optional: bool,
 }
+
+/// The flows into a value, each with the slot of its record. A part that is computed has none.
+#[derive(Clone, Default)]
+pub(crate) struct Flows(pub(super) BTreeSet<(Option<Slot>, Flow)>);
 
 /// The fields that a statement names, by their topics and their path. After `UNION ALL`, one of several
 /// topics may have the field.
@@ -351,6 +363,7 @@ impl JoinMethod {
 
 /// How a row becomes a record of the result.
 #[derive(Clone)]
+#[allow(clippy::struct_excessive_bools, reason = "independent facts of a result")]
 pub(crate) struct Output {
     /// The fields of the value; a `*` has no name.
     pub(crate) fields: Vec<(Option<String>, Slot)>,
@@ -374,6 +387,10 @@ pub(crate) struct Output {
     pub(crate) originals: Vec<Original>,
     /// The [`Member::NewUnions`] of the records of a row. With one, any column may have branches.
     pub(crate) new_unions: Vec<Slot>,
+    /// See [`Branches::rounding`](vltava_schemas::Branches::rounding).
+    pub(crate) rounding: Option<Arc<BTreeMap<String, Rounding>>>,
+    /// Whether the values of any input have a subject.
+    pub(crate) reads_schemas: bool,
     /// The id of the target's schema, if a record with that id is written byte for byte.
     pub(crate) copied_id: Option<u32>,
     /// See [`Catalog::takes_first_branch`](crate::Catalog::takes_first_branch).
@@ -397,6 +414,8 @@ pub(crate) struct KeyTypes {
     pub(crate) exact: Option<Slot>,
     /// Whether it may contain a value from a union of several types.
     pub(crate) may_have_branches: bool,
+    /// See [`Output::rounding`].
+    pub(crate) rounding: Option<Arc<BTreeMap<String, Rounding>>>,
     /// Another message that it may be: see [`Schema::twin`].
     pub(crate) twin: Option<String>,
 }
@@ -410,6 +429,8 @@ pub(crate) struct Original {
     pub(crate) branches: Option<(Slot, String)>,
     /// Whether it may contain a value from a union of several types.
     pub(crate) may_have_branches: bool,
+    /// Whether its sources reject every value that would get another branch.
+    pub(crate) is_proven: bool,
     /// The unions of the statement's inputs: see [`Schema::union_records`].
     pub(crate) sources: Arc<[vltava_schemas::UnionRecords]>,
     /// The slot of its [`Member::Exact`].

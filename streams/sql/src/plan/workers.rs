@@ -9,7 +9,7 @@ use super::from::{Arguments, Joined, needs_from};
 use super::scope::Names;
 use super::special::retimed;
 use super::tree::special::{Function, KeyedWorker, Special};
-use super::tree::{Key, KeyForm, Member, Node, Op, Output, Slot, Source, Store};
+use super::tree::{Flows, Key, KeyForm, Member, Node, Op, Output, Slot, Source, Store};
 use super::{Binder, Relation, Rows};
 use crate::ast::{Call, Expr, ExprKind, Name};
 use crate::error::{Span, SqlError};
@@ -76,6 +76,7 @@ impl Names<'_, '_> {
         let argument = self.binder.assign(program, &text, &mut ops);
         let text = self.describe(expr);
         let (worker, result) = (self.binder.use_worker(worker, span)?, self.binder.column(&text));
+        self.binder.columns[result].flows = Some(self.flows(expr, &|_| 0));
         let calls = &mut self.binder.calls;
         calls.count += 1;
         if calls.count > CALLS_MAX {
@@ -124,6 +125,9 @@ impl<'a> Binder<'a> {
         let (input, _) = self.keyed(rows, Key { slots: vec![key], form: KeyForm::Topic });
         let record = self.column(&origin);
         let key = self.member(record, &Member::Key);
+        self.columns[key].key_of = vec![input.key.slots.clone()];
+        self.columns[record].flows =
+            Some(self.flows_of_row(&fields).into_iter().map(Flows::echoed).collect());
         let special = Special::Worker(KeyedWorker { input, worker, fields, record });
         let rows = Rows { filters, ..self.special(special, store, args.span(), &origin) };
         let relation = Relation {

@@ -115,7 +115,8 @@ fn branches_and_nanoseconds_reach_the_target() {
 #[test]
 fn value_whose_branch_is_lost_or_has_no_place_is_rejected() {
     let (mut cluster, payloads) = entries();
-    let (values, reasons) = run(&cluster, "", "SELECT id, at, coalesce(w, w) AS w FROM a");
+    let old = Cluster { takes_first_branch: true, ..cluster.clone() };
+    let (values, reasons) = run(&old, "", "SELECT id, at, coalesce(w, w) AS w FROM a");
     assert!(values.is_empty() && reasons.len() == 4, "{reasons:?}");
     assert!(reasons.iter().all(|it| it.contains("field w: fits both")), "{reasons:?}");
 
@@ -140,7 +141,7 @@ const TYPES: [(&str, &[u8]); 10] = [
     (r#"{"type":"record","name":"Debit","fields":[{"name":"n","type":"long"}]}"#, &[10]),
 ];
 
-fn with_field(ty: &str) -> String {
+pub(crate) fn with_field(ty: &str) -> String {
     format!(r#"{{"type":"record","name":"R","fields":[{{"name":"w","type":{ty}}}]}}"#)
 }
 
@@ -227,7 +228,8 @@ fn whole_double_never_becomes_a_long() {
     let payloads = [5.0, 5.5_f64].map(|number| [&[2][..], &number.to_le_bytes()[..]].concat());
     let cluster = cluster(SchemaType::Avro, [source; 2], &payloads);
     assert_eq!(run(&cluster, "", "SELECT w FROM a").0, payloads);
-    let (values, reasons) = run(&cluster, "", "SELECT coalesce(w, w) AS w FROM a");
+    let old = Cluster { takes_first_branch: true, ..cluster };
+    let (values, reasons) = run(&old, "", "SELECT coalesce(w, w) AS w FROM a");
     assert_eq!(values, payloads[1..]);
     assert!(reasons[0].contains("fits both long and double"), "{reasons:?}");
 }

@@ -381,7 +381,7 @@ fn record_whose_branch_is_lost_does_not_become_the_only_one_of_the_target() {
         (debit, optional.as_str(), "jsonb_build_object(type_of(w), w)", 0, false),
         (fee.as_str(), optional.as_str(), "coalesce(w, w)", 0, false),
     ] {
-        let mut cluster = Cluster::default();
+        let mut cluster = Cluster { is_stored: true, ..Cluster::default() };
         cluster.register("b-value", SchemaType::Avro, &with_field(target));
         cluster.register("a-value", SchemaType::Avro, &with_field(&format!("[{credit},{other}]")));
         let value = encoded(&cluster, &[branch, 10]);

@@ -7,6 +7,7 @@ mod examples;
 mod fields;
 mod fuzz;
 mod keys;
+mod lost;
 mod operators;
 mod options;
 mod plans;

@@ -1,0 +1,276 @@
+//! Finds the fields of the inputs whose values can reach a column without being converted.
+//!
+//! A column that is not a plain copy has no branches. Each [`Flow`] into it is checked against the target:
+//! here with the statement's version of the schema, and at the source with the version of each record.
+
+use std::sync::Arc;
+
+use vltava_schemas::{Flow, MessageId, Rounding, Schema, Step, Type};
+
+use super::Binder;
+use super::scope::Names;
+use super::tree::{Flows, Member, Slot};
+use crate::ast::{BinaryOperator, Call, Expr, ExprKind, Name};
+use crate::error::{Span, SqlError};
+
+/// A column with more flows counts as having any part of their records at any place.
+const FLOWS_MAX: usize = 4096;
+
+impl FromIterator<Self> for Flows {
+    fn from_iter<I: IntoIterator<Item = Self>>(all: I) -> Self {
+        let all = Self(all.into_iter().flat_map(|it| it.0).collect());
+        if all.0.len() <= FLOWS_MAX {
+            return all;
+        }
+        all.map(|it| *it = Flow { from: vec![Step::Deep], to: vec![Step::Deep], ..Flow::default() })
+    }
+}
+
+impl Flows {
+    fn of(record: Option<Slot>) -> Self {
+        Self([(record, Flow::default())].into())
+    }
+
+    /// Whether any part of the value is computed.
+    pub(super) fn is_computed(&self) -> bool {
+        self.0.iter().any(|it| it.0.is_none())
+    }
+
+    fn and(self, other: Self) -> Self {
+        [self, other].into_iter().collect()
+    }
+
+    pub(super) fn map(self, change: impl Fn(&mut Flow)) -> Self {
+        let changed = self.0.into_iter().map(|(record, mut flow)| {
+            change(&mut flow);
+            (record, flow)
+        });
+        Self(changed.collect())
+    }
+
+    /// The flows into an object or an array that has this value as a member.
+    pub(super) fn inside(self, step: &Step) -> Self {
+        self.map(|it| it.to.insert(0, step.clone()))
+    }
+
+    /// The flows into a member of this value.
+    pub(super) fn member(mut self, step: &Step) -> Self {
+        self.0.retain(|(_, flow)| match (flow.to.first(), step) {
+            (Some(Step::Field(own)), Step::Field(name)) => own == name,
+            (None, Step::Field(name)) => !flow.except.contains(name),
+            _ => true,
+        });
+        self.map(|flow| {
+            match (flow.to.first(), step) {
+                (None, _) => flow.from.push(step.clone()),
+                (Some(Step::Deep), _) | (_, Step::Deep) => {
+                    flow.from.push(Step::Deep);
+                    flow.to = vec![Step::Deep];
+                }
+                _ => return drop(flow.to.remove(0)),
+            }
+            (flow.except, flow.is_edited) = (Vec::new(), false);
+        })
+    }
+
+    fn edited(self) -> Self {
+        self.map(|it| it.is_edited |= it.to.is_empty()).and(Self::of(None))
+    }
+
+    /// The flows into the result of a worker that gets this value.
+    pub(super) fn echoed(self) -> Self {
+        self.map(|it| it.is_echo = true).and(Self::of(None))
+    }
+}
+
+impl Binder<'_> {
+    pub(super) fn flows(&self, slot: Slot) -> Flows {
+        let column = &self.columns[slot];
+        match (&column.flows, column.member_of) {
+            (Some(flows), _) => flows.clone(),
+            _ if !column.parts.is_empty() => {
+                column.parts.iter().map(|it| self.flows(*it)).collect()
+            }
+            (_, Some(outer)) => match self.columns[outer].members.iter().find(|it| it.1 == slot) {
+                Some((Member::Field(name), _)) => {
+                    self.flows(outer).member(&Step::Field(name.clone()))
+                }
+                Some((Member::Value, _)) => self.flows(outer),
+                _ => Flows::of(None),
+            },
+            _ => Flows::of(column.value_of.is_some().then_some(slot)),
+        }
+    }
+
+    /// The flows into a row, for each of its columns.
+    pub(super) fn flows_of_row(&self, fields: &[(Option<String>, Slot)]) -> Vec<Flows> {
+        let names = || fields.iter().filter_map(|it| it.0.clone());
+        let columns = fields.iter().map(|(name, slot)| {
+            let mut flows = self.flows(*slot);
+            if let Some(name) = name {
+                return flows.inside(&Step::Field(name.clone()));
+            }
+            // A named column replaces the field of a `*`.
+            flows.0.retain(|it| names().all(|name| it.1.to.first() != Some(&Step::Field(name))));
+            flows.map(|it| it.except.extend(names().filter(|_| it.to.is_empty())))
+        });
+        columns.collect()
+    }
+
+    /// Notes flows that carry their branches, unless they come from a table that is stored as JSON.
+    pub(super) fn keep_branches(&mut self, flows: Flows, target: &Arc<Schema>) {
+        for (record, flow) in flows.0.into_iter().filter_map(|it| Some((it.0?, it.1))) {
+            self.columns[record].copied.push((flow, target.clone()));
+        }
+    }
+
+    /// Makes the sources check flows that reach `target` without their branches.
+    pub(super) fn lose_branches(
+        &mut self,
+        flows: Flows,
+        target: &Arc<Schema>,
+        span: Span,
+    ) -> Result<(), SqlError> {
+        let is_new = !self.catalog.is_stored() && self.catalog.is_finalized();
+        for (record, flow) in flows.0.into_iter().filter_map(|it| Some((it.0?, it.1))) {
+            let column = &mut self.columns[record];
+            // A statement that tests types may leave out the records that would fail.
+            let tests_types = column.members.iter().any(|it| matches!(it.0, Member::TypeAt(_)));
+            let schema = column.schema.as_ref().filter(|_| is_new && !tests_types);
+            if let Some(loss) = schema.and_then(|it| flow.loss(it, target)) {
+                return Err(SqlError::new(span, loss.problem, loss.remedy));
+            }
+            column.lost.push((flow, target.clone()));
+        }
+        Ok(())
+    }
+
+    /// The same for the key of a result, which consists of the values in `slots`.
+    pub(super) fn lose_key_branches(
+        &mut self,
+        slots: &[Slot],
+        target: &Arc<Schema>,
+        span: Span,
+    ) -> Result<(), SqlError> {
+        let &[slot] = slots else {
+            let fields = target.columns(MessageId::FIRST).unwrap_or_default();
+            let step =
+                |at: usize| fields.get(at).map_or(Step::Item, |it| Step::Field(it.name.clone()));
+            let flows = slots.iter().enumerate().map(|(at, it)| self.flows(*it).inside(&step(at)));
+            return self.lose_branches(flows.collect(), target, span);
+        };
+        let mut inputs = self.columns[slot].key_of.clone();
+        inputs.extend(self.columns[slot].parts.iter().map(|part| vec![*part]));
+        if !inputs.is_empty() {
+            inputs.iter().try_for_each(|slots| self.lose_key_branches(slots, target, span))
+        } else if let Some(record) = self.record_of_key(slot) {
+            self.columns[record].is_key_written = true;
+            Ok(())
+        } else {
+            self.lose_branches(self.flows(slot).map(|it| it.is_text = true), target, span)
+        }
+    }
+
+    /// How the numbers of a column, or with `is_star` those of a `*`, may become floats.
+    pub(super) fn rounding(&self, slot: Slot, is_star: bool) -> Rounding {
+        let flows = self.flows(slot);
+        match self.columns[slot].ty.as_deref() {
+            Some(Type::Int | Type::Long) => Rounding::None,
+            _ if flows.0.iter().any(|it| it.0.is_some() && it.1.is_echo) => Rounding::Fractions,
+            _ if flows.is_computed() => Rounding::Nearest,
+            Some(Type::Decimal { .. }) => Rounding::None,
+            _ if is_star => Rounding::None,
+            _ => Rounding::SameDigits,
+        }
+    }
+}
+
+impl Names<'_, '_> {
+    /// The flows into the value of an expression. See [`Self::type_of`] for `skip`.
+    pub(super) fn flows(&mut self, expr: &Expr, skip: &dyn Fn(&[Name]) -> usize) -> Flows {
+        use BinaryOperator::{Concat, JsonGet, JsonPath, Subtract};
+        let field = |name: &Name| Step::Field(name.text.clone());
+        let mut of = |expr: &Expr| self.flows(expr, skip);
+        match &expr.kind {
+            ExprKind::Null | ExprKind::Bool(_) | ExprKind::Text(_) => Flows::default(),
+            ExprKind::Number(digits) if digits.parse::<i16>().is_ok() => Flows::default(),
+            ExprKind::Path(path) => {
+                let path = &path[skip(path)..];
+                let Ok((slot, taken)) = self.resolve(path) else { return Flows::of(None) };
+                path[taken..].iter().fold(self.binder.flows(slot), |all, it| all.member(&field(it)))
+            }
+            ExprKind::Field(outer, name) => of(outer).member(&field(name)),
+            ExprKind::Index(outer, key) | ExprKind::Binary(outer, JsonGet, key) => {
+                of(outer).member(&step(key))
+            }
+            ExprKind::Binary(outer, JsonPath, path) => {
+                steps(path).iter().fold(of(outer), Flows::member)
+            }
+            ExprKind::Binary(left, Concat, right) => of(left).and(of(right)).edited(),
+            ExprKind::Binary(left, Subtract, _) => of(left).edited(),
+            ExprKind::Array(items) => items.iter().map(|it| of(it).inside(&Step::Item)).collect(),
+            ExprKind::Case { branches, otherwise, .. } => {
+                branches.iter().map(|it| &it.1).chain(otherwise.as_deref()).map(of).collect()
+            }
+            ExprKind::Call(call) => flows_of_call(call, &mut of),
+            _ => Flows::of(None),
+        }
+    }
+}
+
+/// It must list each function that can return an argument, or a part of one, unchanged.
+fn flows_of_call(call: &Call, of: &mut dyn FnMut(&Expr) -> Flows) -> Flows {
+    match (&*call.name.text.replace("jsonb", "json"), &call.args[..]) {
+        (_, [only]) if call.worker().is_some() => of(only).echoed(),
+        (_, all) if call.worker().is_some() => {
+            all.iter().map(|it| of(it).inside(&Step::Item).echoed()).collect()
+        }
+        ("coalesce" | "greatest" | "least", all) => all.iter().map(of).collect(),
+        (
+            "min" | "max" | "first" | "last" | "prev" | "nullif" | "to_json" | "array_remove",
+            [value, ..],
+        ) => of(value),
+        ("array_agg" | "json_agg" | "json_build_array", all) => {
+            all.iter().map(|it| of(it).inside(&Step::Item)).collect()
+        }
+        ("array_cat", [left, right]) => of(left).and(of(right)),
+        ("array_append", [array, item]) => of(array).and(of(item).inside(&Step::Item)),
+        ("json_build_object", [key, value]) if step(key) == Step::Any => {
+            of(value).inside(&Step::Tag)
+        }
+        ("json_build_object", all) => {
+            all.as_chunks().0.iter().map(|[key, value]| of(value).inside(&step(key))).collect()
+        }
+        ("json_extract_path", [outer, path @ ..]) => {
+            path.iter().fold(of(outer), |all, it| all.member(&step(it)))
+        }
+        ("json_strip_nulls", [value]) => of(value).edited(),
+        ("json_set", [outer, path, value, ..]) => {
+            of(outer).edited().and(steps(path).iter().rfold(of(value), Flows::inside))
+        }
+        ("reject", _) => Flows::default(),
+        _ => Flows::of(None),
+    }
+}
+
+fn step(key: &Expr) -> Step {
+    if let ExprKind::Text(name) = &key.kind { named_step(name) } else { Step::Any }
+}
+
+/// A name that is a number can also be an index.
+fn named_step(name: &str) -> Step {
+    if name.parse::<i64>().is_ok() { Step::Any } else { Step::Field(name.to_owned()) }
+}
+
+/// The steps of a path such as `'{a,b}'`.
+fn steps(path: &Expr) -> Vec<Step> {
+    match &path.kind {
+        ExprKind::Array(keys) => keys.iter().map(step).collect(),
+        ExprKind::Text(text) if text.starts_with('{') && !text.contains(['"', '\\']) => text
+            .trim_matches(['{', '}', ' '])
+            .split_terminator(',')
+            .map(|it| named_step(it.trim()))
+            .collect(),
+        _ => vec![Step::Deep],
+    }
+}

@@ -1,0 +1,328 @@
+//! A value that reaches a schema without its record keeps its branch and its digits, or is rejected.
+
+use vltava_protocol::ids::{PartitionIndex, TopicName};
+use vltava_protocol::record::compression::Codec;
+use vltava_schemas::{SchemaType, wire};
+use vltava_sql::parse;
+use vltava_streams::REASON_HEADER;
+use vltava_streams::testing::{Stepper, TestRecord};
+
+use crate::copies::with_field;
+use crate::support::{Cluster, batch};
+use crate::workers::answer;
+
+const INT: &str = r#""int""#;
+const LONG: &str = r#""long""#;
+const FLOAT: &str = r#""float""#;
+const DOUBLE: &str = r#""double""#;
+const STRING: &str = r#""string""#;
+const BYTES: &str = r#""bytes""#;
+const NULL: &str = r#""null""#;
+const ENUM: &str = r#"{"type":"enum","name":"E","symbols":["YWJj"]}"#;
+const MAP: &str = r#"{"type":"map","values":"long"}"#;
+const CREDIT: &str = r#"{"type":"record","name":"Credit","fields":[{"name":"n","type":"long"}]}"#;
+const DEBIT: &str = r#"{"type":"record","name":"Debit","fields":[{"name":"n","type":"long"}]}"#;
+const FEE: &str = r#"{"type":"record","name":"Fee","fields":[{"name":"fee","type":"long"}]}"#;
+/// A later version of `DEBIT`. Its new field takes no bytes.
+const GROWN: &str = r#"{"type":"record","name":"Debit","fields":[{"name":"n","type":"long"},
+    {"name":"memo","type":"null","default":null}]}"#;
+/// 2^53 + 1, which no double holds.
+const LARGE: &[u8] = &[0x82, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x20];
+
+/// A type, a value of it, and the other types that take the JSON of that value.
+const VALUES: [(&str, &[u8], &[&str]); 9] = [
+    (LONG, &[10], &[INT]),
+    (LONG, LARGE, &[DOUBLE]),
+    (DOUBLE, &5_f64.to_le_bytes(), &[LONG, FLOAT]),
+    (DOUBLE, &f64::INFINITY.to_le_bytes(), &[STRING]),
+    (STRING, b"\x08YWJj", &[BYTES, ENUM]),
+    (BYTES, b"\x06abc", &[STRING]),
+    (ENUM, &[0], &[STRING]),
+    (MAP, b"\x02\x02n\x0a\x00", &[CREDIT]),
+    (DEBIT, &[10], &[CREDIT, MAP]),
+];
+
+/// Each of them passes on the value at `$`.
+const PATHS: [&str; 11] = [
+    "SELECT coalesce($, NULL) AS w FROM a",
+    "SELECT CASE WHEN _offset = 0 THEN $ ELSE 'x' END AS w FROM a",
+    "SELECT e AS w FROM a, UNNEST(ARRAY[$]) AS e",
+    "SELECT (array_agg($))[1] AS w FROM a GROUP BY _key",
+    "SELECT jsonb_build_object('x', ARRAY[$], 'y', 1) #> '{x,0}' AS w FROM a",
+    "SELECT jsonb_build_object('x', $) -> 'x' AS w FROM a",
+    "SELECT $ AS w FROM a UNION ALL SELECT v AS w FROM s WHERE _offset < 0",
+    "SELECT w FROM (SELECT $ AS v FROM a) MATCH_RECOGNIZE (MEASURES x.v AS w PATTERN (x) DEFINE x AS true)",
+    "SELECT $ AS w FROM (SELECT 1 AS one FROM s) AS s JOIN TABLE(a) AS t ON t._key = s._key",
+    "SELECT WORKER.echo($) AS w FROM a",
+    "SELECT * FROM WORKER(echo, (SELECT $ AS w FROM a), _key)",
+];
+
+fn union(types: &[&str]) -> String {
+    format!("[{}]", types.join(","))
+}
+
+fn in_branch(position: usize, value: &[u8]) -> Vec<u8> {
+    [&[2 * position as u8][..], value].concat()
+}
+
+/// The topic `a` with one record of the schema `writer`, and a stream `s` that can look it up.
+fn topics(writer: &str, payload: &[u8], subjects: &[(&str, &str)]) -> Cluster {
+    let mut cluster = Cluster::default();
+    for (subject, schema) in [("other", writer)].iter().chain(subjects) {
+        cluster.register(subject, SchemaType::Avro, schema);
+    }
+    cluster.send("a", TestRecord::new("k", [&wire::prefix(1)[..], payload].concat()));
+    cluster.send("s", TestRecord::new("k", "{}"));
+    cluster
+}
+
+/// The same, with the types of the field `w` in `a` and `b`.
+fn fields(source: &str, payload: &[u8], target: &str) -> Cluster {
+    let source = with_field(source);
+    topics(&source, payload, &[("a-value", &source), ("b-value", &with_field(target))])
+}
+
+/// The payload of the value or else the key that a pipeline writes, or why it or the record is rejected.
+fn result(cluster: &Cluster, query: &str) -> Result<Vec<u8>, String> {
+    let options =
+        if query.contains("PATTERN") { "WITH (within = INTERVAL '1 minute')" } else { "" };
+    let text = format!("CREATE PIPELINE p {options} AS INSERT INTO b {}", query.replace('$', "w"));
+    let plan = cluster.plan(&parse(&text).unwrap()[0]);
+    let plan = plan.map_err(|it| format!("CREATE: {}; {}", it.message, it.help))?.unwrap();
+    let partitions = plan.reads.iter().map(|read| (read.topic.clone(), 1)).collect();
+    let mut stepper =
+        Stepper::new(plan.topology("p", None).build().unwrap(), &partitions, 1).unwrap();
+    let mut results = Vec::new();
+    let mut note = |topic: &str, _: bool, record: TestRecord| {
+        if topic == "b" {
+            let part = record.value.filter(|it| it[0] == 0).or(record.key);
+            results.push(Ok(part.unwrap().split_off(5)));
+        } else if let Some((_, reason)) = record.headers.iter().find(|it| it.0 == REASON_HEADER) {
+            results.push(Err(String::from_utf8(reason.clone().unwrap()).unwrap()));
+        }
+    };
+    for (topic, record) in
+        cluster.records.iter().filter(|it| plan.reads.iter().any(|read| read.topic == it.0))
+    {
+        let records = batch(0, Codec::None, std::slice::from_ref(record));
+        stepper.feed(&TopicName::new(topic), PartitionIndex(0), records);
+        loop {
+            let has_more = stepper.step(&mut note).unwrap();
+            if let Some(key) = stepper.wanted_schema() {
+                stepper.provide_schema(key, &cluster.named(key));
+            } else if let Some((worker, call)) = stepper.next_call() {
+                stepper.answer(&answer(&worker, &call.body)).unwrap();
+            } else if !has_more {
+                break;
+            }
+        }
+    }
+    assert!(results.len() <= 1, "{query}: {results:?}");
+    results.pop().unwrap_or(Ok(Vec::new()))
+}
+
+/// Calls `check` for each combination of types, with the only payload that is right, if there is one. The
+/// last argument says whether the record has a union.
+fn each_case(subject: &str, mut check: impl FnMut(&Cluster, Option<Vec<u8>>, bool)) {
+    for (own, value, rivals) in VALUES {
+        for &rival in rivals {
+            let later = if own == DEBIT { GROWN } else { own };
+            let mut targets = vec![
+                (union(&[rival, own]), Some(1)),
+                (union(&[later, NULL, rival]), Some(0)),
+                (union(&[FEE, later]), Some(1)),
+                (union(&[rival, FEE]), None),
+            ];
+            for (is_union, writer) in [(false, union(&[NULL, own])), (true, union(&[rival, own]))] {
+                targets.extend(is_union.then(|| (rival.to_owned(), None)));
+                let versions = [&writer, &union(&[rival, later]), rival].map(with_field);
+                for (target, position) in &targets {
+                    let target =
+                        if subject == "b-key" { target.clone() } else { with_field(target) };
+                    for version in versions.iter().map(Some).chain([None]) {
+                        let mut subjects = vec![(subject, &*target)];
+                        subjects.extend(version.map(|it| ("a-value", &**it)));
+                        let cluster = topics(&versions[0], &in_branch(1, value), &subjects);
+                        check(&cluster, position.map(|it| in_branch(it, value)), is_union);
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn schemas(cluster: &Cluster) -> Vec<&str> {
+    cluster.schemas.iter().map(|it| it.1.schema.text()).collect()
+}
+
+#[test]
+fn value_keeps_its_branch_on_every_path_or_is_rejected() {
+    for path in PATHS {
+        let (mut written, mut repaired) = (0, 0);
+        each_case("b-value", |cluster, expected, is_union| {
+            let all = schemas(cluster);
+            // A worker that gets a single type other than a record may compute any type from it.
+            if path.contains("WORKER")
+                && expected.is_none()
+                && !is_union
+                && !all[0].contains("Debit")
+            {
+                return;
+            }
+            match result(cluster, path) {
+                Ok(value) => {
+                    assert_eq!(Some(value), expected, "{path}: {all:?}");
+                    written += 1;
+                }
+                Err(reason) => {
+                    let Some((_, tag)) = reason.split_once("its topic is read: ") else { return };
+                    let tagged = result(cluster, &path.replace('$', tag));
+                    // A record of another version can have a second reason to fail.
+                    if tagged.is_ok() || all.get(2).is_none_or(|it| *it == all[0]) {
+                        assert_eq!(tagged.clone().ok(), expected, "{path}: {all:?}, {tagged:?}");
+                        repaired += 1;
+                    }
+                }
+            }
+        });
+        assert!(written > 40 && repaired > 10, "{path}: {written}, {repaired}");
+    }
+}
+
+#[test]
+fn key_keeps_its_branch_and_the_bytes_of_release_1_0_or_is_rejected() {
+    let (query, mut written) = ("SELECT count(*) AS n FROM a GROUP BY w", 0);
+    each_case("b-key", |cluster, expected, _| {
+        if let Ok(key) = result(cluster, query) {
+            let old = result(&Cluster { takes_first_branch: true, ..cluster.clone() }, query);
+            assert_eq!(
+                (Some(&key), Ok(&key)),
+                (expected.as_ref(), old.as_ref()),
+                "{:?}",
+                schemas(cluster)
+            );
+            written += 1;
+        }
+    });
+    assert!(written > 40, "{written}");
+}
+
+#[test]
+fn key_that_release_1_0_wrote_as_a_string_needs_a_cast() {
+    let (source, key) = (with_field(LONG), union(&[STRING, LONG]));
+    let new = topics(&source, &[10], &[("a-value", &source), ("b-key", &key)]);
+    let old = Cluster { takes_first_branch: true, ..new.clone() };
+    for query in ["SELECT count(*) AS n FROM a GROUP BY $", "SELECT * FROM WORKER(echo, a, $)"] {
+        assert_eq!(result(&old, query), Ok(b"\0\x025".to_vec()));
+        assert!(result(&new, query).unwrap_err().contains("cast the key to text"));
+        assert_eq!(result(&new, &query.replace('$', "w::text")), result(&old, query));
+    }
+}
+
+#[test]
+fn whole_record_does_not_become_another_one() {
+    let both = union(&[CREDIT, DEBIT]);
+    for target in [CREDIT.to_owned(), union(&[CREDIT, GROWN]), union(&[CREDIT, FEE])] {
+        for (writer, payload, own) in [(&*both, &[2, 10][..], &*both), (DEBIT, &[10], CREDIT)] {
+            let cluster = topics(writer, payload, &[("a-value", own), ("b-value", &target)]);
+            for query in [
+                "SELECT * FROM WORKER(echo, a, _key)",
+                "SELECT t.* FROM s JOIN TABLE(a) AS t ON t._key = s._key",
+            ] {
+                match result(&cluster, query) {
+                    Ok(value) => assert_eq!(value, [2, 10], "{query}: {target}"),
+                    Err(reason) => assert!(reason.contains("Debit"), "{reason}"),
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn record_that_a_worker_moves_must_fit_only_one_branch() {
+    let cluster = fields(&union(&[DEBIT, FEE]), &[0, 10], &union(&[CREDIT, GROWN]));
+    let reason = result(&cluster, "SELECT WORKER.split(ARRAY[w]) AS w FROM a").unwrap_err();
+    assert!(reason.contains("fits both Credit and Debit"), "{reason}");
+}
+
+#[test]
+fn ordinary_statements_are_accepted() {
+    let (wide, half) = (union(&[NULL, LONG, DOUBLE, STRING]), 0.5_f64.to_le_bytes());
+    let (events, large) = (union(&[DEBIT, FEE, STRING]), 1.234_567_8e12_f32.to_le_bytes());
+    let mut plain = Cluster::default();
+    plain.register("b-value", SchemaType::Avro, &with_field(&wide));
+    plain.send("a", TestRecord::new("k", r#"{"w":5}"#));
+    plain.send("s", TestRecord::new("k", "{}"));
+    let unrelated = with_field(r#""string"},{"name":"x","type":["string","bytes"]"#);
+    let subjects = [("a-value", &*unrelated), ("b-value", &with_field(STRING))];
+    for (cluster, expected) in [
+        (plain, vec![2, 10]),
+        (topics(&unrelated, b"\x08Anna\0\0", &subjects), b"\x08Anna".to_vec()),
+        (fields(INT, &[10], &wide), vec![2, 10]),
+        (fields(STRING, b"\x025", &wide), b"\x06\x025".to_vec()),
+        (fields(DOUBLE, &half, &union(&[STRING, DOUBLE])), in_branch(1, &half)),
+        (fields(FLOAT, &large, FLOAT), large.to_vec()),
+        (fields(&events, &[2, 10], &events), vec![2, 10]),
+        (fields(&events, &[0, 10], &union(&[STRING, FEE, GROWN])), vec![4, 10]),
+        (fields(&union(&[NULL, DEBIT]), &[2, 10], &union(&[NULL, CREDIT])), vec![2, 10]),
+    ] {
+        for path in PATHS {
+            assert_eq!(
+                result(&cluster, path).as_ref(),
+                Ok(&expected),
+                "{path}: {:?}",
+                schemas(&cluster)
+            );
+        }
+    }
+}
+
+#[test]
+fn other_remedies_work() {
+    let both = union(&[CREDIT, DEBIT, NULL]);
+    let filtered = "SELECT coalesce(w, w) AS w FROM a WHERE type_of(w) = 'Credit'";
+    let tagged =
+        "SELECT CASE WHEN w IS NOT NULL THEN jsonb_build_object(type_of(w), w) END AS w FROM a";
+    for (cluster, remedy, query, expected) in [
+        (fields(&both, &[0, 10], CREDIT), "WHERE and type_of", filtered, &[10][..]),
+        (fields(&both, &[2, 10], CREDIT), "WHERE and type_of", filtered, &[]),
+        (fields(&both, &[4], &both), "tag it", tagged, &[4]),
+        (fields(LONG, &[10], &union(&[INT, LONG, MAP])), "as it is", "SELECT w FROM a", &[2, 10]),
+    ] {
+        let reason = result(&cluster, PATHS[0]).unwrap_err();
+        assert!(reason.starts_with("CREATE") && reason.contains(remedy), "{reason}");
+        assert_eq!(result(&cluster, query).as_deref(), Ok(expected), "{query}");
+    }
+    let reason = result(&fields(LONG, &[10], &union(&[LONG, MAP])), tagged).unwrap_err();
+    assert!(reason.contains("could become map"), "{reason}");
+}
+
+#[test]
+fn value_is_rounded_only_by_a_cast_or_in_a_statement_of_release_1_0() {
+    let time = |unit: &str| format!(r#"{{"type":"long","logicalType":"timestamp-{unit}"}}"#);
+    let array = |ty: &str| format!(r#"{{"type":"array","items":{ty}}}"#);
+    let (third, paths) = ((1.0_f64 / 3.0).to_le_bytes(), &PATHS[..9]);
+    let mut protobuf = fields(LONG, LARGE, LONG);
+    protobuf.register(
+        "b-value",
+        SchemaType::Protobuf,
+        "syntax = 'proto3'; message R { double w = 1; }",
+    );
+    for (new, cast, paths) in [
+        (fields(LONG, LARGE, &union(&[NULL, DOUBLE])), "double", &PATHS[..]),
+        (protobuf, "double", paths),
+        (fields(DOUBLE, &third, FLOAT), "float", paths),
+        (fields(&array(LONG), &[&[2], LARGE, &[0]].concat(), &array(DOUBLE)), "jsonb", paths),
+        (fields(&time("nanos"), &[2], &time("micros")), "timestamptz", &[]),
+    ] {
+        let old = Cluster { takes_first_branch: true, ..new.clone() };
+        for path in paths.iter().chain(&["SELECT $ AS w FROM a"]) {
+            assert!(
+                result(&new, path).unwrap_err().contains(&format!("to {cast}")),
+                "{path}: {cast}"
+            );
+            let rounded = result(&new, &path.replace('$', &format!("w::{cast}")));
+            assert_eq!(rounded, Ok(result(&old, path).unwrap()), "{path}: {cast}");
+        }
+    }
+}
