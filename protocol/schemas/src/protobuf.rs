@@ -39,7 +39,8 @@ use self::model::{Kind, Model};
 use self::resolve::Resolver;
 use self::syntax::File;
 use crate::error::excerpt;
-use crate::{Column, DataError, Import, MessageId, SchemaError, Value, Verdict};
+use crate::versions::VisitField;
+use crate::{Branches, Column, DataError, Import, MessageId, SchemaError, Value, Verdict};
 
 type Parsed<T> = Result<T, SchemaError>;
 
@@ -143,6 +144,14 @@ impl ProtobufSchema {
         check::payload(&self.model, payload).map(drop)
     }
 
+    pub(crate) fn each_field(
+        &self,
+        payload: &[u8],
+        visit: &mut VisitField<'_>,
+    ) -> Result<(), DataError> {
+        decode::each_field(&self.model, payload, visit)
+    }
+
     pub(crate) fn to_json(&self, payload: &[u8], out: &mut Vec<u8>) -> Result<(), DataError> {
         decode::to_json(&self.model, payload, out)
     }
@@ -161,11 +170,12 @@ impl ProtobufSchema {
         &self,
         message: MessageId,
         json: &[u8],
+        known: &Branches,
         out: &mut Vec<u8>,
     ) -> Result<(), DataError> {
         let index = self.index_of(message);
         let index = index.ok_or_else(|| DataError::new("the schema declares no such message"))?;
-        encode::payload(&self.model, index, json, out)
+        encode::payload(&self.model, index, json, known, out)
     }
 
     /// `None` unless a payload can be this message.

@@ -11,7 +11,7 @@ use crate::error::excerpt;
 use crate::json::JsonSchema;
 use crate::limits::{MAX_IMPORTED_BYTES, MAX_SCHEMA_BYTES};
 use crate::protobuf::ProtobufSchema;
-use crate::versions::FieldChange;
+use crate::versions::{FieldChange, VisitField};
 use crate::{
     Branches, Column, DataError, Difference, Resolution, SchemaError, Value, Verdict, avro, json,
     protobuf,
@@ -325,6 +325,20 @@ impl Schema {
         }
     }
 
+    /// Visits the values of `payload` at all levels, without allocating. JSON Schema has no
+    /// [changes](Self::changes), so its values are not visited.
+    pub(crate) fn each_field(
+        &self,
+        payload: &[u8],
+        visit: &mut VisitField<'_>,
+    ) -> Result<(), DataError> {
+        match &self.0 {
+            Format::Avro(schema) => schema.each_field(payload, visit),
+            Format::Protobuf(schema) => schema.each_field(payload, visit),
+            Format::Json(_) => Ok(()),
+        }
+    }
+
     /// Whether it has a float of 32 bits.
     pub(crate) fn has_floats(&self) -> bool {
         match &self.0 {
@@ -368,12 +382,17 @@ impl Schema {
         matches!(&self.0, Format::Avro(schema) if schema.has_unions)
     }
 
+    pub(crate) fn avro(&self) -> Option<&AvroSchema> {
+        if let Format::Avro(schema) = &self.0 { Some(schema) } else { None }
+    }
+
     /// The records of each Avro union that has several.
     pub fn union_records(&self) -> Vec<crate::UnionRecords> {
         if let Format::Avro(schema) = &self.0 { schema.union_records() } else { Vec::new() }
     }
 
-    /// The [branches](Branches::names) that `payload` has in all Avro unions, except nulls.
+    /// The [branches](Branches::names) that `payload` has in all Avro unions, except nulls. It also has the
+    /// types of Avro bytes, which look like strings in JSON.
     pub fn branches(&self, payload: &[u8]) -> Result<BTreeMap<String, String>, DataError> {
         match &self.0 {
             Format::Avro(schema) => schema.branches(payload),
@@ -464,7 +483,7 @@ impl Schema {
                         || format!("has the type {}, which the schema lacks", excerpt(name));
                     schema.find_message(name).ok_or_else(|| DataError::new(lacking()))
                 };
-                schema.encode(known.names.get("").map_or(Ok(message), find)?, json, out)
+                schema.encode(known.names.get("").map_or(Ok(message), find)?, json, known, out)
             }
         })
     }

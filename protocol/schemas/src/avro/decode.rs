@@ -8,8 +8,10 @@ use std::collections::BTreeMap;
 use super::{AvroSchema, Kind, Logical, Node, NodeId};
 use crate::branches::SOLE;
 use crate::decimal;
+use crate::flow::NOT_FINITE;
 use crate::limits::{Budget, MAX_DEPTH, MAX_JSON_BYTES};
 use crate::temporal::Temporal;
+use crate::versions::{FieldName, VisitField};
 use crate::{Branches, DataError, Value, print};
 
 type Decoded<T = ()> = Result<T, DataError>;
@@ -36,9 +38,10 @@ impl AvroSchema {
 
     pub(crate) fn branches(&self, payload: &[u8]) -> Decoded<BTreeMap<String, String>> {
         let mut all = BTreeMap::new();
-        if self.nodes.iter().any(|node| matches!(node.kind, Kind::Union(_))) {
+        let is_listed = |node: &Node| matches!(node.kind, Kind::Union(_)) || node.is_base64();
+        if self.nodes.iter().any(is_listed) {
             self.each_type(self.root, payload, &mut |place, declared, own| {
-                if matches!(declared.kind, Kind::Union(_)) {
+                if is_listed(declared) {
                     all.insert(place.to_owned(), own.full_name().to_owned());
                 }
             })?;
@@ -96,6 +99,10 @@ impl AvroSchema {
         let mut decoder = Decoder::new(self, payload, 0);
         decoder.types(&self.nodes, (node, 0), &mut String::new(), visit)?;
         decoder.finish()
+    }
+
+    pub(crate) fn each_field(&self, payload: &[u8], visit: &mut VisitField<'_>) -> Decoded {
+        Decoder::new(self, payload, 0).fields(self.root, 0, ("", ""), visit)
     }
 
     pub(crate) fn read_fields(
@@ -242,6 +249,54 @@ impl<'a> Decoder<'a> {
             }
             _ => self.skip(id, depth)?,
         }
+        Ok(())
+    }
+
+    /// Like [`Self::types`], with the field of each value in place of its path, which would need memory.
+    fn fields(
+        &mut self,
+        mut id: NodeId,
+        depth: usize,
+        name: FieldName<'_>,
+        visit: &mut VisitField<'_>,
+    ) -> Decoded {
+        if let Kind::Union(branches) = &self.nodes[id].kind {
+            id = *self.pick(branches, "union")?;
+        }
+        let (node, mut blocks) = (&self.nodes[id], Blocks::default());
+        self.budget.spend(1)?;
+        match &node.kind {
+            Kind::Null => return Ok(()),
+            Kind::Float | Kind::Double => {
+                let is_finite = match node.kind {
+                    Kind::Float => f32::from_le_bytes(self.array()?).is_finite(),
+                    _ => f64::from_le_bytes(self.array()?).is_finite(),
+                };
+                if !is_finite {
+                    visit(name, Some(NOT_FINITE));
+                }
+            }
+            Kind::Record(record) => {
+                for field in &record.fields {
+                    self.fields(
+                        field.node,
+                        deeper(depth)?,
+                        (node.full_name(), &field.name),
+                        visit,
+                    )?;
+                }
+            }
+            Kind::Array(item) | Kind::Map(item) => {
+                while self.has_item(&mut blocks)? {
+                    if let Kind::Map(_) = node.kind {
+                        self.bytes()?;
+                    }
+                    self.fields(*item, deeper(depth)?, name, visit)?;
+                }
+            }
+            _ => self.skip(id, depth)?,
+        }
+        visit(name, Some(node.full_name()));
         Ok(())
     }
 

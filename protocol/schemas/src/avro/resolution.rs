@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use super::{AvroSchema, Field, Kind, Logical, Node, NodeId, Record};
 use crate::limits::{Budget, MAX_JSON_BYTES};
-use crate::versions::{Change, FieldChange};
+use crate::versions::{Change, FieldChange, FieldName};
 use crate::{Resolution, UnionRecords};
 
 impl AvroSchema {
@@ -61,9 +61,9 @@ impl AvroSchema {
     ) -> Option<BTreeSet<FieldChange>> {
         let (mut found, mut seen) = (BTreeSet::new(), HashSet::new());
         // The reader's type, the writer's type, and the writer's name of their field.
-        let mut left: Vec<(NodeId, NodeId, &str)> = Vec::new();
+        let mut left: Vec<(NodeId, NodeId, FieldName<'_>)> = Vec::new();
         if self.record().is_none() && writer.record().is_none() {
-            left.push((self.root, writer.root, ""));
+            left.push((self.root, writer.root, ("", "")));
         } else {
             let (root, renamed) = (self.record()?, self.resolve(writer)?.renamed);
             for field in &writer.record()?.fields {
@@ -71,10 +71,11 @@ impl AvroSchema {
                 let Some(&at) = root.positions.get(name).filter(|_| is_read(name)) else {
                     continue;
                 };
+                let theirs = (writer.name()?, field.name.as_str());
                 if *name != field.name {
-                    found.insert(FieldChange::new(Change::Renamed, &field.name, ""));
+                    found.insert(FieldChange::new(Change::Renamed, theirs, ""));
                 }
-                left.push((root.fields[at].node, field.node, field.name.as_str()));
+                left.push((root.fields[at].node, field.node, theirs));
             }
         }
         while let Some((ours, theirs, name)) = left.pop() {
@@ -101,12 +102,13 @@ impl AvroSchema {
                     }
                     (Kind::Record(own), Kind::Record(other)) if !seen.contains(&id) => {
                         seen.insert(id);
+                        let owner = writer.nodes[id].full_name();
                         for field in &other.fields {
                             if let Some(&at) = own.positions.get(&field.name) {
-                                left.push((own.fields[at].node, field.node, field.name.as_str()));
+                                left.push((own.fields[at].node, field.node, (owner, &field.name)));
                             }
                         }
-                        let renamed = renamed_fields(own, other);
+                        let renamed = renamed_fields(own, other).map(|it| (owner, it));
                         found.extend(renamed.map(|it| FieldChange::new(Change::Unmatched, it, "")));
                     }
                     _ => {}
@@ -147,7 +149,7 @@ impl AvroSchema {
     }
 
     /// The types that a value of `id` can have, except null.
-    fn alternatives(&self, id: NodeId) -> Vec<NodeId> {
+    pub(super) fn alternatives(&self, id: NodeId) -> Vec<NodeId> {
         let mut all =
             if let Kind::Union(all) = &self.nodes[id].kind { all.clone() } else { vec![id] };
         all.retain(|at| !matches!(self.nodes[*at].kind, Kind::Null));
@@ -190,10 +192,6 @@ fn are_called_alike(one: &Node, other: &Node) -> bool {
 
 /// Any other difference between two types keeps a value, or fails when that value is encoded.
 fn type_change(reader: &Node, writer: &Node) -> Option<Change> {
-    let is_base64 = |node: &Node| {
-        matches!(node.kind, Kind::Bytes | Kind::Fixed(_))
-            && node.logical.is_none_or(|it| it == Logical::Other)
-    };
     let has_nanos =
         |node: &Node| matches!(node.logical, Some(Logical::Temporal(it)) if it.nanos(1) == 1);
     match (&reader.kind, &writer.kind) {
@@ -205,7 +203,7 @@ fn type_change(reader: &Node, writer: &Node) -> Option<Change> {
         (Kind::Record(_), Kind::Record(_)) if !are_called_alike(reader, writer) => {
             Some(Change::Type)
         }
-        _ => (is_base64(reader) != is_base64(writer)).then_some(Change::Type),
+        _ => (reader.is_base64() != writer.is_base64()).then_some(Change::Type),
     }
 }
 

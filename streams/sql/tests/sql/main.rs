@@ -8,6 +8,7 @@ mod fields;
 mod fuzz;
 mod groups;
 mod keys;
+mod lost;
 mod operators;
 mod options;
 mod plans;
