@@ -59,7 +59,7 @@ impl StoreId {
 
 /// The maps of all stores of a task.
 pub(super) struct Maps {
-    maps: Vec<Map>,
+    all: Vec<Map>,
     ids: BTreeMap<Vec<u8>, StoreId>,
     /// The size of all rows in the maps, with their full keys.
     size: Size,
@@ -98,7 +98,7 @@ pub(super) struct KeyParts<'k> {
 
 impl Default for Maps {
     fn default() -> Self {
-        let mut maps = Self { maps: Vec::new(), ids: BTreeMap::new(), size: Size::default() };
+        let mut maps = Self { all: Vec::new(), ids: BTreeMap::new(), size: Size::default() };
         maps.open(b"");
         maps
     }
@@ -110,9 +110,9 @@ impl Maps {
             return *store;
         }
         assert_eq!(KeyParts::of(prefix).prefix, prefix, "a replay could not find this store");
-        let store = StoreId(self.maps.len());
+        let store = StoreId(self.all.len());
         self.ids.insert(prefix.to_vec(), store);
-        self.maps.extend([false, true].map(|has_timers| Map {
+        self.all.extend([false, true].map(|has_timers| Map {
             layout: Layout { prefix: prefix.to_vec(), has_timers },
             rows: BTreeMap::new(),
         }));
@@ -135,16 +135,16 @@ impl Maps {
 
     #[inline]
     pub(super) fn rows(&self, store: StoreId) -> &BTreeMap<Key, Row> {
-        &self.maps[store.0].rows
+        &self.all[store.0].rows
     }
 
     pub(super) fn full_key(&self, store: StoreId, key: &[u8]) -> FullKey {
-        self.maps[store.0].layout.full_key(key)
+        self.all[store.0].layout.full_key(key)
     }
 
     #[inline]
     pub(super) fn slot(&mut self, store: StoreId, key: Key) -> Slot<'_> {
-        let Map { layout, rows } = &mut self.maps[store.0];
+        let Map { layout, rows } = &mut self.all[store.0];
         Slot { entry: rows.entry(key), layout, size: &mut self.size }
     }
 
@@ -158,20 +158,20 @@ impl Maps {
     pub(super) fn keep_only<'k>(&mut self, full_keys: impl Iterator<Item = &'k Key>) {
         let take = |full_key: &Key| {
             let (store, key) = self.locate(full_key);
-            Some((store, self.maps[store.0].rows.remove_entry(&key)?, full_key.len()))
+            Some((store, self.all[store.0].rows.remove_entry(&key)?, full_key.len()))
         };
         let kept: Vec<_> = full_keys.filter_map(take).collect();
-        self.maps.iter_mut().for_each(|map| map.rows.clear());
+        self.all.iter_mut().for_each(|map| map.rows.clear());
         self.size = Size::default();
         for (store, (key, row), key_bytes) in kept {
             self.size.replace(key_bytes, None, Some(&row.value));
-            self.maps[store.0].rows.insert(key, row);
+            self.all[store.0].rows.insert(key, row);
         }
     }
 
     /// The full key of the first timer in any map.
     pub(super) fn first_timer(&self) -> Option<FullKey> {
-        let timers = self.maps.iter().filter(|map| map.layout.has_timers);
+        let timers = self.all.iter().filter(|map| map.layout.has_timers);
         let firsts = timers.filter_map(|map| Some((map.rows.first_key_value()?.0, &map.layout)));
         let (key, layout) = firsts.min_by_key(|&(key, it)| (&key[..DUE_BYTES], &it.prefix))?;
         Some(layout.full_key(key))
@@ -190,7 +190,7 @@ impl Maps {
             Bound::Excluded(key) => Some(key.to_vec()),
             Bound::Unbounded => None,
         };
-        let parts = self.maps.iter().filter_map(|Map { layout, rows }| {
+        let parts = self.all.iter().filter_map(|Map { layout, rows }| {
             let start = Bound::Included(layout.lower_bound(&start)?);
             let end = end.as_ref().and_then(|end| layout.lower_bound(end));
             let rows = rows.range((start, end.map_or(Bound::Unbounded, Bound::Excluded)));
