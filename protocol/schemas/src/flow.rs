@@ -1,5 +1,6 @@
 //! Describes how a part of an input reaches a result as plain JSON, without its [branches](crate::Branches).
 
+use crate::limits::Budget;
 use crate::versions::FieldName;
 use crate::{Resolution, Schema};
 
@@ -28,6 +29,8 @@ pub struct Flow {
     pub from: Vec<Step>,
     /// The place in the result.
     pub to: Vec<Step>,
+    /// The only type that passes, if a condition tests it.
+    pub only: Option<String>,
     /// The fields of the value that are replaced.
     pub except: Vec<String>,
     /// Whether only objects and arrays pass, and can gain or lose members.
@@ -58,8 +61,8 @@ impl Loss {
 
 impl Flow {
     /// The first type of `source` whose ordinary values could become another type in `target`.
-    pub fn loss(&self, source: &Schema, target: &Schema) -> Option<Loss> {
-        let all = target.avro()?.losses(source.avro()?, self, &|_| false);
+    pub fn loss(&self, source: &Schema, target: &Schema, budget: &mut Budget) -> Option<Loss> {
+        let all = target.avro()?.losses(source.avro()?, self, &|_| false, budget);
         all.into_iter().find(|it| it.type_name != NOT_FINITE)
     }
 

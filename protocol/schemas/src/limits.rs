@@ -26,7 +26,7 @@ const PAYLOAD_STEPS_MAX: usize = 1 << 28;
 
 /// Counts work that is not linear in the size of the input.
 #[derive(Debug)]
-pub(crate) struct Budget(usize);
+pub struct Budget(usize);
 
 /// A [`Budget`] is used up. `?` turns it into either error of this crate.
 #[derive(Debug, Clone, Copy)]
@@ -34,7 +34,7 @@ pub(crate) struct Exhausted;
 
 impl Budget {
     /// For parsing a schema, or comparing two.
-    pub(crate) fn for_schemas() -> Self {
+    pub fn for_schemas() -> Self {
         Self(COMPARISON_STEPS)
     }
 

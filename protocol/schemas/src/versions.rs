@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::limits::Budget;
 use crate::{Flow, Loss, MessageId, Schema};
 
 /// How a field differs between a writer's version and a reader's.
@@ -91,8 +92,12 @@ impl ReaderVersion {
             None => field.1.is_empty() && own.is_some_and(|it| it.avro().is_some()),
         };
         let resolution = own.and_then(|it| it.resolve(writer, message));
+        let mut budget = Budget::for_schemas();
         let losses = self.lost.iter().filter_map(|(flow, target)| {
-            Some(target.avro()?.losses(source, &flow.in_version(resolution.as_ref()), &had_union))
+            // The flow that used up the budget has rejected all records.
+            budget.spend(0).ok()?;
+            let flow = flow.in_version(resolution.as_ref());
+            Some(target.avro()?.losses(source, &flow, &had_union, &mut budget))
         });
         Changes { fields, losses: losses.flatten().collect() }
     }

@@ -30,6 +30,7 @@ use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 use vltava_schemas::Type;
+use vltava_schemas::limits::Budget;
 use vltava_streams::Timestamp;
 
 use crate::ast::{CreatePipeline, Name, Query};
@@ -114,6 +115,8 @@ struct Binder<'a> {
     calls: workers::Calls,
     /// The columns of the `type_of` in the current `SELECT`.
     type_tests: Vec<(Slot, Span)>,
+    /// Limits the work of checking all flows.
+    budget: Budget,
 }
 
 /// A node, and what is known about its rows.
@@ -179,6 +182,7 @@ impl<'a> Binder<'a> {
             ranks: Vec::new(),
             calls: workers::Calls::default(),
             type_tests: Vec::new(),
+            budget: Budget::for_schemas(),
         }
     }
 

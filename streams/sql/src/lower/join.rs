@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use vltava_schemas::limits::Budget;
 use vltava_schemas::{ReaderVersion, Schema};
 use vltava_streams::{
     Borrowed, Buffer, Event, JoinWindow, Raw, Reject, Side, Table, decoded, fail_record, json,
@@ -99,8 +100,10 @@ impl Lowering<'_> {
             && parts.schema.as_deref().is_some_and(Schema::has_unions)
             && parts.others.iter().any(|it| it.0 == Member::Branches);
         // So does a single type that would go into another branch of the target.
-        let copied = &self.tree.columns[*record].copied;
-        let has_loss = |own: &Schema| copied.iter().any(|(flow, to)| flow.loss(own, to).is_some());
+        let (copied, mut budget) = (&self.tree.columns[*record].copied, Budget::for_schemas());
+        let has_loss = |own: &Schema| {
+            copied.iter().any(|(flow, to)| flow.loss(own, to, &mut budget).is_some())
+        };
         let needs_branches = needs_branches || parts.schema.as_deref().is_some_and(has_loss);
         parts.lost.extend_from_slice(copied);
         (is_plain && is_in_place && !needs_branches && parts.are_in_table())

@@ -3,30 +3,42 @@
 //! A column that is not a plain copy has no branches. Each [`Flow`] into it is checked against the target:
 //! here with the statement's version of the schema, and at the source with the version of each record.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use vltava_schemas::{Flow, MessageId, Rounding, Schema, Step, Type};
 
 use super::Binder;
-use super::scope::Names;
+use super::originals::TYPE_OF;
+use super::scope::{Names, words};
 use super::tree::{Flows, Member, Slot};
 use crate::ast::{BinaryOperator, Call, Expr, ExprKind, Name};
 use crate::error::{Span, SqlError};
 
-/// A column with more flows counts as having any part of their records at any place.
-const FLOWS_MAX: usize = 4096;
+/// A value whose flows take more memory counts as having any part of their records at any place.
+const FLOWS_BYTES_MAX: usize = 64 << 10;
+/// A path with more steps counts as leading to any place.
+const STEPS_MAX: usize = 16;
 
 impl FromIterator<Self> for Flows {
     fn from_iter<I: IntoIterator<Item = Self>>(all: I) -> Self {
-        let all = Self(all.into_iter().flat_map(|it| it.0).collect());
-        if all.0.len() <= FLOWS_MAX {
-            return all;
-        }
-        all.map(|it| *it = Flow { from: vec![Step::Deep], to: vec![Step::Deep], ..Flow::default() })
+        Self::bounded(all.into_iter().flat_map(|it| it.0))
     }
 }
 
 impl Flows {
+    fn bounded(mut flows: impl Iterator<Item = (Option<Slot>, Flow)>) -> Self {
+        let (mut all, mut bytes) = (BTreeSet::new(), 0);
+        while bytes <= FLOWS_BYTES_MAX {
+            let Some(next) = flows.next() else { return Self(all) };
+            let size = bytes_of(&next.1);
+            bytes += if all.insert(next) { size } else { 0 };
+        }
+        let records: BTreeSet<_> = all.into_iter().chain(flows).map(|it| it.0).collect();
+        let any = Flow { from: vec![Step::Deep], to: vec![Step::Deep], ..Flow::default() };
+        Self(records.into_iter().map(|it| (it, any.clone())).collect())
+    }
+
     fn of(record: Option<Slot>) -> Self {
         Self([(record, Flow::default())].into())
     }
@@ -45,7 +57,7 @@ impl Flows {
             change(&mut flow);
             (record, flow)
         });
-        Self(changed.collect())
+        Self::bounded(changed)
     }
 
     /// The flows into an object or an array that has this value as a member.
@@ -57,6 +69,7 @@ impl Flows {
     pub(super) fn member(mut self, step: &Step) -> Self {
         self.0.retain(|(_, flow)| match (flow.to.first(), step) {
             (Some(Step::Field(own)), Step::Field(name)) => own == name,
+            (Some(Step::Item), Step::Field(_)) => false,
             (None, Step::Field(name)) => !flow.except.contains(name),
             _ => true,
         });
@@ -69,12 +82,20 @@ impl Flows {
                 }
                 _ => return drop(flow.to.remove(0)),
             }
-            (flow.except, flow.is_edited) = (Vec::new(), false);
+            (flow.only, flow.except, flow.is_edited) = (None, Vec::new(), false);
         })
     }
 
     fn edited(self) -> Self {
         self.map(|it| it.is_edited |= it.to.is_empty()).and(Self::of(None))
+    }
+
+    /// The flows into the result of `||`, which can also make an object an item of an array.
+    fn concatenated(self) -> Self {
+        let all = self.edited();
+        let mut items = all.clone();
+        items.0.retain(|it| it.1.to.first() != Some(&Step::Item));
+        all.and(items.inside(&Step::Item))
     }
 
     /// The flows into the result of a worker that gets this value.
@@ -137,7 +158,7 @@ impl Binder<'_> {
             // A statement that tests types may leave out the records that would fail.
             let tests_types = column.members.iter().any(|it| matches!(it.0, Member::TypeAt(_)));
             let schema = column.schema.as_ref().filter(|_| is_new && !tests_types);
-            if let Some(loss) = schema.and_then(|it| flow.loss(it, target)) {
+            if let Some(loss) = schema.and_then(|it| flow.loss(it, target, &mut self.budget)) {
                 return Err(SqlError::new(span, loss.problem, loss.remedy));
             }
             column.lost.push((flow, target.clone()));
@@ -193,7 +214,10 @@ impl Names<'_, '_> {
         let mut of = |expr: &Expr| self.flows(expr, skip);
         match &expr.kind {
             ExprKind::Null | ExprKind::Bool(_) | ExprKind::Text(_) => Flows::default(),
-            ExprKind::Number(digits) if digits.parse::<i16>().is_ok() => Flows::default(),
+            // Every float keeps the digits of a short number.
+            ExprKind::Number(digits) if digits.len() <= 6 && !digits.contains(['e', 'E']) => {
+                Flows::default()
+            }
             ExprKind::Path(path) => {
                 let path = &path[skip(path)..];
                 let Ok((slot, taken)) = self.resolve(path) else { return Flows::of(None) };
@@ -206,15 +230,46 @@ impl Names<'_, '_> {
             ExprKind::Binary(outer, JsonPath, path) => {
                 steps(path).iter().fold(of(outer), Flows::member)
             }
-            ExprKind::Binary(left, Concat, right) => of(left).and(of(right)).edited(),
+            ExprKind::Binary(left, Concat, right) => of(left).and(of(right)).concatenated(),
             ExprKind::Binary(left, Subtract, _) => of(left).edited(),
             ExprKind::Array(items) => items.iter().map(|it| of(it).inside(&Step::Item)).collect(),
-            ExprKind::Case { branches, otherwise, .. } => {
-                branches.iter().map(|it| &it.1).chain(otherwise.as_deref()).map(of).collect()
+            ExprKind::Case { value, branches, otherwise } => {
+                let tested = branches
+                    .iter()
+                    .map(|(when, then)| (then, tested_type(value.as_deref(), when, then)));
+                let results = tested.chain(otherwise.as_deref().map(|it| (it, None)));
+                let flows = results.map(|(result, only)| match only {
+                    Some(name) => of(result).map(|it| it.only = Some(name.to_owned())),
+                    None => of(result),
+                });
+                flows.collect()
             }
             ExprKind::Call(call) => flows_of_call(call, &mut of),
             _ => Flows::of(None),
         }
+    }
+}
+
+fn bytes_of(flow: &Flow) -> usize {
+    let steps = flow.from.iter().chain(&flow.to);
+    let names = steps.map(|it| if let Step::Field(name) = it { name.len() } else { 0 });
+    let names = names.chain(flow.except.iter().chain(&flow.only).map(String::len));
+    size_of::<Flow>() + names.map(|it| size_of::<Step>() + it).sum::<usize>()
+}
+
+/// The type `T` in `CASE type_of(x) WHEN 'T' THEN x` or `CASE WHEN type_of(x) = 'T' THEN x`.
+fn tested_type<'e>(value: Option<&Expr>, when: &'e Expr, then: &Expr) -> Option<&'e str> {
+    match (value.map(|it| &it.kind), &when.kind, &then.kind) {
+        (None, ExprKind::And(all), _) => all.iter().find_map(|it| tested_type(None, it, then)),
+        (None, ExprKind::Binary(left, BinaryOperator::Equal, right), _) => {
+            tested_type(Some(&**left), right, then)
+        }
+        (Some(ExprKind::Call(call)), ExprKind::Text(name), ExprKind::Path(path)) => {
+            let is_same =
+                matches!(&call.args.first()?.kind, ExprKind::Path(it) if words(it) == words(path));
+            (call.name.text == TYPE_OF && is_same).then_some(name.as_str())
+        }
+        _ => None,
     }
 }
 
@@ -264,7 +319,7 @@ fn named_step(name: &str) -> Step {
 
 /// The steps of a path such as `'{a,b}'`.
 fn steps(path: &Expr) -> Vec<Step> {
-    match &path.kind {
+    let steps: Vec<_> = match &path.kind {
         ExprKind::Array(keys) => keys.iter().map(step).collect(),
         ExprKind::Text(text) if text.starts_with('{') && !text.contains(['"', '\\']) => text
             .trim_matches(['{', '}', ' '])
@@ -272,5 +327,6 @@ fn steps(path: &Expr) -> Vec<Step> {
             .map(|it| named_step(it.trim()))
             .collect(),
         _ => vec![Step::Deep],
-    }
+    };
+    if steps.len() > STEPS_MAX { vec![Step::Deep] } else { steps }
 }

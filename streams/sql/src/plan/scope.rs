@@ -230,7 +230,7 @@ impl Scope for Names<'_, '_> {
     }
 }
 
-fn words(path: &[Name]) -> Vec<String> {
+pub(super) fn words(path: &[Name]) -> Vec<String> {
     path.iter().map(|name| name.text.clone()).collect()
 }
 

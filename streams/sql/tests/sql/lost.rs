@@ -278,6 +278,56 @@ fn ordinary_statements_are_accepted() {
 }
 
 #[test]
+fn type_that_cannot_be_written_does_not_reject_the_others() {
+    let (both, debit) = (union(&[CREDIT, DEBIT]), union(&[NULL, DEBIT]));
+    let events = format!(r#"{{"type":"array","items":[{DEBIT},{FEE}]}}"#);
+    let map = r#"{"type":"map","values":["double","long","string"]}"#;
+    let case = "SELECT CASE WHEN type_of(w) = 'Debit' THEN w END AS w FROM a";
+    let fees = "SELECT e AS w FROM a, UNNEST(w) AS e WHERE e.fee > 0";
+    for (cluster, query, expected) in [
+        (fields(&both, &[0, 10], &debit), case, &[0][..]),
+        (fields(&both, &[2, 10], &debit), case, &[2, 10]),
+        (fields(&events, &[4, 0, 10, 2, 12, 0], FEE), fees, &[12]),
+        (
+            fields(map, b"\x04\x02m\x02\x02\x02n\x04\x02x\0", STRING),
+            "SELECT w -> 'n' AS w FROM a",
+            b"\x02x",
+        ),
+    ] {
+        assert_eq!(result(&cluster, query).as_deref(), Ok(expected), "{query}");
+    }
+    let reason = result(&fields(&both, &[0, 10], &debit), &case.replace("END", "ELSE w END"));
+    assert!(reason.unwrap_err().contains("Credit in the field w"));
+}
+
+#[test]
+fn concatenation_and_a_default_do_not_hide_a_value() {
+    let array = |ty: &str| format!(r#"{{"type":"array","items":[{ty},"string"]}}"#);
+    let query = "SELECT '[]'::jsonb || w AS w FROM a";
+    let reason = result(&fields(DEBIT, &[10], &array(CREDIT)), query).unwrap_err();
+    assert!(reason.contains("Debit in the field w"), "{reason}");
+    let (debits, payload) = (array(DEBIT), [2, 0, 10, 0]);
+    assert_eq!(result(&fields(&debits, &payload, &debits), query), Ok(payload.to_vec()));
+    let reason = result(&fields(LONG, LARGE, DOUBLE), "SELECT coalesce(w, 0.0) AS w FROM a");
+    assert!(reason.unwrap_err().contains("cannot hold"));
+}
+
+#[test]
+fn value_with_too_many_flows_counts_as_any_part_of_its_record() {
+    let query = |length: usize| {
+        let name = "x".repeat(length);
+        format!(
+            "SELECT jsonb_build_object('a', v, 'b', v, 'c', v, 'd', v) -> 'e' AS w \
+             FROM (SELECT jsonb_build_object('{name}', w) AS v FROM a)"
+        )
+    };
+    let both = union(&[NULL, CREDIT, DEBIT]);
+    let cluster = fields(&both, &[4, 10], &both);
+    assert_eq!(result(&cluster, &query(1)), Ok(vec![0]));
+    assert!(result(&cluster, &query(20_000)).unwrap_err().contains(" in the field "));
+}
+
+#[test]
 fn other_remedies_work() {
     let both = union(&[CREDIT, DEBIT, NULL]);
     let filtered = "SELECT coalesce(w, w) AS w FROM a WHERE type_of(w) = 'Credit'";

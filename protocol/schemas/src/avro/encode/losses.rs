@@ -6,13 +6,16 @@
 use std::collections::BTreeSet;
 
 use super::{Dialect, Encoder};
-use crate::avro::{AvroSchema, Field, Kind, Logical, Node, NodeId};
+use crate::avro::{AvroSchema, Field, Kind, Logical, Node, NodeId, Record};
 use crate::error::excerpt;
 use crate::flow::NOT_FINITE;
 use crate::limits::{Budget, Exhausted};
 use crate::tree::Json;
 use crate::versions::FieldName;
 use crate::{Branches, Flow, Loss, Step};
+
+/// What a loss costs, in steps of the budget. This limits their memory.
+const LOSS_STEPS: usize = 256;
 
 /// A place of a schema.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,11 +35,12 @@ impl AvroSchema {
         source: &Self,
         flow: &Flow,
         had_union: &dyn Fn(FieldName<'_>) -> bool,
+        budget: &mut Budget,
     ) -> Vec<Loss> {
         let (known, mut out) = (Branches::default(), Vec::new());
         let encoder =
             Encoder::new(&self.nodes, Dialect::Plain, &known, Budget::for_schemas(), &mut out);
-        let mut proof = Proof { source, target: self, flow, had_union, encoder };
+        let mut proof = Proof { source, target: self, flow, had_union, encoder, budget };
         proof.losses().unwrap_or_else(|Exhausted| {
             let all = source.alternatives(source.root).into_iter().map(|id| Loss {
                 owner: String::new(),
@@ -50,7 +54,12 @@ impl AvroSchema {
     }
 
     /// The places to which steps lead. Only a result has tags.
-    fn places(&self, steps: &[Step], has_tags: bool) -> BTreeSet<Place<'_>> {
+    fn places(
+        &self,
+        steps: &[Step],
+        has_tags: bool,
+        budget: &mut Budget,
+    ) -> Result<BTreeSet<Place<'_>>, Exhausted> {
         let mut all = BTreeSet::from([Place { id: self.root, field: ("", ""), is_tagged: false }]);
         for step in steps {
             let mut left: Vec<_> = all.iter().copied().collect();
@@ -72,11 +81,12 @@ impl AvroSchema {
                         all.insert(Place { id, is_tagged: true, ..place });
                     }
                     let inner = self.members(id, place.field, step).into_iter();
+                    budget.spend(1 + inner.len())?;
                     left.extend(inner.filter(|it| all.insert(*it) && *step == Step::Deep));
                 }
             }
         }
-        all
+        Ok(all)
     }
 
     fn members<'s>(&'s self, id: NodeId, field: FieldName<'s>, step: &Step) -> Vec<Place<'s>> {
@@ -114,7 +124,9 @@ struct Proof<'a> {
     target: &'a AvroSchema,
     flow: &'a Flow,
     had_union: &'a dyn Fn(FieldName<'_>) -> bool,
-    /// It gives the order of the branches, and has the budget.
+    /// It is the same for all flows that are checked together.
+    budget: &'a mut Budget,
+    /// It gives the order of the branches.
     encoder: Encoder<'a>,
 }
 
@@ -132,20 +144,23 @@ impl<'a> Proof<'a> {
     fn losses(&mut self) -> Result<Vec<Loss>, Exhausted> {
         let Self { source, target, flow, .. } = *self;
         let (mut left, mut seen, mut found) = (Vec::new(), BTreeSet::new(), Vec::new());
-        let targets = target.places(&flow.to, true);
-        for from in source.places(&flow.from, false) {
-            self.encoder.budget.spend(targets.len() * size_of::<Pair<'_>>())?;
+        let targets = target.places(&flow.to, true, self.budget)?;
+        for from in source.places(&flow.from, false, self.budget)? {
+            self.budget.spend(targets.len() * size_of::<Pair<'_>>())?;
             left.extend(targets.iter().map(|to| (from, *to, true)));
         }
         while let Some((from, to, is_top)) = left.pop() {
             for own in source.alternatives(from.id) {
                 let members = source.members(own, from.field, &Step::Any);
-                if is_top && flow.is_edited && members.is_empty() {
+                self.budget.spend(1 + members.len())?;
+                let is_left_out =
+                    flow.only.as_ref().is_some_and(|it| it != source.nodes[own].full_name());
+                if is_top && (is_left_out || flow.is_edited && members.is_empty()) {
                     continue;
                 }
                 let pair = self.in_key(Pair { own, from, to, is_top });
                 for id in self.check(pair, &mut found)? {
-                    self.encoder.budget.spend(members.len())?;
+                    self.budget.spend(members.len())?;
                     for &member in &members {
                         let step = match (&source.nodes[own].kind, member.field.1.to_owned()) {
                             (Kind::Record(_), name) if is_top && flow.except.contains(&name) => {
@@ -188,14 +203,14 @@ impl<'a> Proof<'a> {
         let Self { source, target, flow, .. } = *self;
         let (own, branches) = (&source.nodes[pair.own], target.alternatives(pair.to.id));
         let work = 1 + source.members(pair.own, pair.from.field, &Step::Any).len();
-        self.encoder.budget.spend(work * branches.len())?;
+        self.budget.spend(work * branches.len())?;
         let is_branch = source.nodes[pair.from.id].has_several_branches(&source.nodes)
             || (self.had_union)(pair.from.field);
         let kept = self.kept(own, &branches, is_branch);
         let mut others = branches.iter().map(|id| &target.nodes[*id]);
         if pair.to.is_tagged {
             if let Some(rival) = others.find(|it| branches.len() > 1 && self.hides_tag(pair, it)) {
-                found.push(self.loss(pair, own.full_name(), Some(rival)));
+                found.push(self.loss(pair, own.full_name(), Some(rival))?);
             }
             let is_named = matches!(flow.to.last(), Some(Step::Field(_)));
             return Ok(if is_named { branches } else { kept });
@@ -206,7 +221,12 @@ impl<'a> Proof<'a> {
             return Ok(branches);
         }
         if kept.is_empty() && !flow.is_echo {
-            found.push(self.loss(pair, own.full_name(), None));
+            // The encoder itself rejects a value that fits no branch, and only if the value gets there.
+            for (name, json) in samples(own, true) {
+                if others.clone().any(|it| self.may_take(pair, &json, it)) {
+                    found.push(self.loss(pair, name, None)?);
+                }
+            }
             return Ok(kept);
         }
         let mut sure = None;
@@ -218,7 +238,7 @@ impl<'a> Proof<'a> {
         let is_trimmed = !(flow.from.is_empty() && flow.to.is_empty());
         for (name, json) in samples(own, is_trimmed) {
             let rival = others.clone().find(|it| self.is_rival(pair, &json, sure, it));
-            found.extend(rival.map(|it| self.loss(pair, name, Some(it))));
+            found.extend(rival.map(|it| self.loss(pair, name, Some(it))).transpose()?);
         }
         Ok(kept)
     }
@@ -268,7 +288,24 @@ impl<'a> Proof<'a> {
                 false
             }
             (Some(rank), Some(best)) => rank <= best && self.may_fit(own, other, true),
-            (Some(_), None) => !self.flow.is_echo || self.may_fit(own, other, true),
+            (Some(_), None) if self.flow.is_echo => self.may_fit(own, other, true),
+            (Some(_), None) => self.may_take(pair, json, other),
+        }
+    }
+
+    /// False only if `other` takes no value like `json`, even after SQL has left out unknown fields.
+    fn may_take(&self, pair: Pair<'_>, json: &Json<'_>, other: &Node) -> bool {
+        let is_tag = |field: &Field| other.full_name().rsplit('.').next() == Some(&*field.name);
+        match (&self.source.nodes[pair.own].kind, &other.kind) {
+            // A row can get further columns, and the text of a key can be read as any type.
+            _ if pair.is_top && (self.flow.to.is_empty() || self.flow.is_text) => true,
+            // Its key could be taken for a tag, and a string can be "NaN".
+            (Kind::Map(_), _) | (Kind::String | Kind::Enum(_), Kind::Float | Kind::Double) => true,
+            (Kind::Record(own), _) if own.fields.iter().any(is_tag) => true,
+            (Kind::Record(own), Kind::Record(other)) if !self.flow.is_edited => {
+                self.fills(own, other)
+            }
+            _ => self.encoder.rank(other, json).is_some(),
         }
     }
 
@@ -298,10 +335,7 @@ impl<'a> Proof<'a> {
             (Kind::Record(own), Kind::Record(other)) => {
                 own.fields.iter().all(|field| {
                     other.field(&field.name).is_some_and(|it| overlap(field.node, it.node))
-                }) && other
-                    .fields
-                    .iter()
-                    .all(|it| own.field(&it.name).is_some() || self.is_optional(it))
+                }) && self.fills(own, other)
             }
             (Kind::Enum(own), Kind::Enum(other)) => {
                 own.symbols.iter().any(|it| other.positions.contains_key(it))
@@ -310,8 +344,10 @@ impl<'a> Proof<'a> {
         }
     }
 
-    fn is_optional(&self, field: &Field) -> bool {
-        field.default.is_some() || self.target.is_nullable(field.node)
+    /// Whether `own` has all fields that `other` requires.
+    fn fills(&self, own: &Record, other: &Record) -> bool {
+        let is_optional = |it: &Field| it.default.is_some() || self.target.is_nullable(it.node);
+        other.fields.iter().all(|it| own.field(&it.name).is_some() || is_optional(it))
     }
 
     /// True only if `other` takes every value of `own`, so that the encoder never tries a later branch.
@@ -325,7 +361,7 @@ impl<'a> Proof<'a> {
             }
             for id in source.alternatives(ours).into_iter().filter(|id| seen.insert((*id, theirs)))
             {
-                self.encoder.budget.spend(1 + branches.len())?;
+                self.budget.spend(1 + branches.len())?;
                 let own = &source.nodes[id];
                 let Some(&other) = self.kept(own, &branches, false).first() else {
                     return Ok(false);
@@ -358,8 +394,14 @@ impl<'a> Proof<'a> {
         Ok(true)
     }
 
-    fn loss(&self, pair: Pair<'_>, type_name: &str, rival: Option<&Node>) -> Loss {
+    fn loss(
+        &mut self,
+        pair: Pair<'_>,
+        type_name: &str,
+        rival: Option<&Node>,
+    ) -> Result<Loss, Exhausted> {
         let ((owner, field), shown) = (pair.from.field, excerpt(type_name));
+        self.budget.spend(LOSS_STEPS + owner.len() + field.len() + type_name.len())?;
         let part = if field.is_empty() {
             "the record".to_owned()
         } else {
@@ -372,7 +414,7 @@ impl<'a> Proof<'a> {
             None => format!("{shown} in {part} has no branch in the target"),
         };
         let (owner, field, type_name) = (owner.into(), field.into(), type_name.into());
-        Loss { owner, field, type_name, problem, remedy: self.remedy(pair) }
+        Ok(Loss { owner, field, type_name, problem, remedy: self.remedy(pair) })
     }
 
     fn remedy(&self, pair: Pair<'_>) -> String {
@@ -396,7 +438,8 @@ impl<'a> Proof<'a> {
             ),
             _ if is_lacking => {
                 format!(
-                    "add {} to the target, or leave such records out with WHERE and type_of",
+                    "add {} to the target, leave such records out with WHERE and type_of, or convert the \
+                     value with a cast",
                     excerpt(name)
                 )
             }
@@ -406,7 +449,8 @@ impl<'a> Proof<'a> {
                  jsonb_build_object(type_of({path}), {path}) END"
                 )
             }
-            _ => "select the whole field as it is, from a topic whose subject has this schema"
+            _ => "select the whole field as it is, from a topic whose subject has this schema, or cast the \
+                  value to jsonb to let its JSON choose the branch"
                 .to_owned(),
         }
     }
