@@ -428,6 +428,10 @@ impl<'a> Proof<'a> {
         });
         let path = names.collect::<Option<Vec<_>>>().filter(|it| pair.is_top && !it.is_empty());
         match path.map(|names| names.join(".")) {
+            // In a field, the text of a key is read as JSON, so a cast would not make it a string.
+            _ if self.is_text(pair) && pair.to.id != self.target.root => {
+                "use keys without a union".to_owned()
+            }
             _ if self.is_text(pair) => {
                 "cast the key to text to write it as a string, or use keys without a union"
                     .to_owned()
@@ -438,8 +442,7 @@ impl<'a> Proof<'a> {
             ),
             _ if is_lacking => {
                 format!(
-                    "add {} to the target, leave such records out with WHERE and type_of, or convert the \
-                     value with a cast",
+                    "add {} to the target, or leave such records out with WHERE and type_of",
                     excerpt(name)
                 )
             }
