@@ -490,7 +490,7 @@ impl<'a> Encoder<'a> {
                 self.is_ambiguous = true;
                 let (own, other) = (excerpt(own.full_name()), excerpt(other.full_name()));
                 return Err(DataError::new(format!(
-                    "fits both {own} and {other}; name its branch, as in {{\"{other}\": …}}"
+                    "fits both {own} and {other}; name its branch, as in {{\"<type>\": …}}"
                 )));
             }
         }

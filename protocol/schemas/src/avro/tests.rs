@@ -287,7 +287,7 @@ fn json_that_would_lose_something_is_refused() {
         (
             &format!("[{},{}]", record(""), record("").replace("'R'", "'S'")),
             "{}",
-            "fits both R and S; name its branch, as in {'S': …}",
+            "fits both R and S; name its branch, as in {'<type>': …}",
         ),
         ("'long'", "1.5", "expected a long, found 1.5"),
         ("'float'", "1e39", "expected a float, found 1e39"),

@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use vltava_schemas::{Flow, MessageId, Rounding, Schema, Step, Type};
+use vltava_schemas::{Flow, MessageId, Rounding, Schema, SchemaType, Step, Type};
 
 use super::Binder;
-use super::originals::TYPE_OF;
+use super::originals::{TYPE_OF, has_open_type};
 use super::scope::{Names, words};
 use super::tree::{Flows, Member, Slot};
 use crate::ast::{BinaryOperator, Call, Expr, ExprKind, Name};
@@ -145,6 +145,11 @@ impl Binder<'_> {
         }
     }
 
+    /// Whether the statement itself may fail because it would change a branch.
+    fn rejects_losses(&self) -> bool {
+        !self.catalog.is_stored() && self.catalog.is_finalized()
+    }
+
     /// Makes the sources check flows that reach `target` without their branches.
     pub(super) fn lose_branches(
         &mut self,
@@ -152,7 +157,7 @@ impl Binder<'_> {
         target: &Arc<Schema>,
         span: Span,
     ) -> Result<(), SqlError> {
-        let is_new = !self.catalog.is_stored() && self.catalog.is_finalized();
+        let is_new = self.rejects_losses();
         for (record, flow) in flows.0.into_iter().filter_map(|it| Some((it.0?, it.1))) {
             let column = &mut self.columns[record];
             // A statement that tests types may leave out the records that would fail.
@@ -174,6 +179,7 @@ impl Binder<'_> {
         span: Span,
     ) -> Result<(), SqlError> {
         let &[slot] = slots else {
+            self.check_key_parts(slots, target, span)?;
             let fields = target.columns(MessageId::FIRST).unwrap_or_default();
             let step =
                 |at: usize| fields.get(at).map_or(Step::Item, |it| Step::Field(it.name.clone()));
@@ -188,8 +194,56 @@ impl Binder<'_> {
             self.columns[record].is_key_written = true;
             Ok(())
         } else {
-            self.lose_branches(self.flows(slot).map(|it| it.is_text = true), target, span)
+            self.lose_branches(self.flows(slot).map(|it| it.is_text = true), target, span)?;
+            self.check_key_text(slot, target, span)
         }
+    }
+
+    /// Rejects a text for a key whose only field is a union with a string, where it would be read as JSON.
+    fn check_key_text(&self, slot: Slot, target: &Schema, span: Span) -> Result<(), SqlError> {
+        let fields = target.columns(MessageId::FIRST).unwrap_or_default();
+        let [field] = &fields[..] else { return Ok(()) };
+        let (name, is_union) = (&field.name, target.has_unions() && field.ty == Type::Any);
+        let string = format!(r#"{{"{name}":{{"string":""}}}}"#);
+        if self.rejects_losses()
+            && is_union
+            && self.columns[slot].ty.as_deref() == Some(&Type::Text)
+            && target.encode(MessageId::FIRST, string.as_bytes(), &mut Vec::new()).is_ok()
+        {
+            let message =
+                format!("a text could become another type in the field {name} of the key");
+            let help = format!("use the whole record as the key: jsonb_build_object('{name}', …)");
+            return Err(SqlError::new(span, message, help));
+        }
+        Ok(())
+    }
+
+    /// Rejects a `_key` that could get another branch as one of the values of a key.
+    fn check_key_parts(&self, slots: &[Slot], target: &Schema, span: Span) -> Result<(), SqlError> {
+        let fields = target.columns(MessageId::FIRST).unwrap_or_default();
+        let is_lost = slots.iter().enumerate().any(|(at, slot)| {
+            let is_open = fields.get(at).is_none_or(|it| has_open_type(&it.ty));
+            self.hides_branch(*slot, is_open && target.has_unions())
+        });
+        if is_lost && self.rejects_losses() && target.schema_type() == SchemaType::Avro {
+            let message = "_key does not keep its branch as a part of another key";
+            return Err(SqlError::new(
+                span,
+                message,
+                "choose its type with a cast, such as _key::text",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Whether a slot has a `_key` that had a union, or had any type if the target has a choice.
+    fn hides_branch(&self, slot: Slot, has_choice: bool) -> bool {
+        let column = &self.columns[slot];
+        let schema = self.record_of_key(slot).and_then(|it| self.columns[it].key_schema.as_ref());
+        let mut inputs = column.parts.iter().chain(column.key_of.iter().flatten());
+        schema.is_some_and(|it| has_choice || it.has_unions())
+            || has_choice && !column.key_of.is_empty() && column.flows.is_none()
+            || inputs.any(|it| self.hides_branch(*it, has_choice))
     }
 
     /// How the numbers of a column, or with `is_star` those of a `*`, may become floats.

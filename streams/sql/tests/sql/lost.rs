@@ -223,6 +223,57 @@ fn key_that_release_1_0_wrote_as_a_string_needs_a_cast() {
 }
 
 #[test]
+fn text_for_a_union_in_the_only_field_of_a_key_needs_the_whole_record() {
+    let both = with_field(&union(&[NULL, STRING, LONG]));
+    let query = "SELECT count(*) AS n FROM a GROUP BY w::text";
+    let whole = query.replace("w::text", "jsonb_build_object('w', w::text)");
+    for (payload, before) in [(b"\x02\x025", Some(vec![4, 10])), (b"\x02\x02x", None)] {
+        let new = topics(&both, payload, &[("a-value", &both), ("b-key", &both)]);
+        let reason = result(&new, query).unwrap_err();
+        assert!(reason.ends_with("jsonb_build_object('w', …)"), "{reason}");
+        assert_eq!(result(&new, &whole), Ok(payload.to_vec()));
+        assert_eq!(result(&Cluster { takes_first_branch: true, ..new }, query).ok(), before);
+    }
+}
+
+#[test]
+fn key_inside_another_key_needs_a_cast_if_either_has_a_union() {
+    let (both, query) = (union(&[STRING, LONG]), "SELECT count(*) AS n FROM a GROUP BY _key, x");
+    let keyed = |source: &str, payload: &[u8], target: &str| {
+        let mut cluster = Cluster::default();
+        let target = with_field(&format!(r#"{target}}},{{"name":"x","type":"long""#));
+        cluster.register("a-key", SchemaType::Avro, source);
+        cluster.register("b-key", SchemaType::Avro, &target);
+        cluster.send("a", TestRecord::new([&wire::prefix(1)[..], payload].concat(), r#"{"x":1}"#));
+        cluster
+    };
+    for (new, string) in [
+        (keyed(LONG, &[10], &both), &b"\0\x025\x02"[..]),
+        (keyed(&both, &[2, 10], STRING), b"\x025\x02"),
+    ] {
+        assert!(result(&new, query).unwrap_err().ends_with("such as _key::text"));
+        assert_eq!(result(&new, &query.replace("_key", "_key::text")).as_deref(), Ok(string));
+        let old = Cluster { takes_first_branch: true, ..new };
+        assert_eq!(result(&old, query).as_deref(), Ok(string));
+    }
+    let number = query.replace("_key", "_key::bigint");
+    assert_eq!(result(&keyed(LONG, &[10], &both), &number), Ok(vec![2, 10, 2]));
+    assert_eq!(result(&keyed(STRING, b"\x025", STRING), query), Ok(b"\x025\x02".to_vec()));
+}
+
+#[test]
+fn computed_key_can_name_a_field_of_an_optional_record() {
+    let inner = r#"{"type":"record","name":"Inner","fields":[{"name":"k","type":["int","long"]}]}"#;
+    let new = fields(LONG, &[10], &union(&[NULL, inner]));
+    let query = "SELECT jsonb_build_object(_key, w) AS w FROM a";
+    let reason = result(&new, query).unwrap_err();
+    assert!(reason.contains("could become int") && reason.contains("constant key"), "{reason}");
+    let tagged = query.replace("_key, w", "'k', jsonb_build_object(type_of(w), w)");
+    assert_eq!(result(&new, &tagged), Ok(vec![2, 2, 10]));
+    assert_eq!(result(&Cluster { takes_first_branch: true, ..new }, query), Ok(vec![2, 0, 10]));
+}
+
+#[test]
 fn whole_record_does_not_become_another_one() {
     let both = union(&[CREDIT, DEBIT]);
     for target in [CREDIT.to_owned(), union(&[CREDIT, GROWN]), union(&[CREDIT, FEE])] {
@@ -245,7 +296,8 @@ fn whole_record_does_not_become_another_one() {
 fn record_that_a_worker_moves_must_fit_only_one_branch() {
     let cluster = fields(&union(&[DEBIT, FEE]), &[0, 10], &union(&[CREDIT, GROWN]));
     let reason = result(&cluster, "SELECT WORKER.split(ARRAY[w]) AS w FROM a").unwrap_err();
-    assert!(reason.contains("fits both Credit and Debit"), "{reason}");
+    let expected = r#"fits both Credit and Debit; name its branch, as in {"<type>": …}"#;
+    assert!(reason.contains(expected), "{reason}");
 }
 
 #[test]

@@ -72,7 +72,11 @@ impl AvroSchema {
                     && branches.iter().any(|id| !matches!(self.nodes[*id].kind, Kind::Map(_)));
                 if takes_tag && *step == Step::Tag {
                     all.insert(Place { is_tagged: true, ..place });
-                    continue;
+                    // The key can also name a field of an optional record.
+                    if !matches!(branches[..], [id] if matches!(self.nodes[id].kind, Kind::Record(_)))
+                    {
+                        continue;
+                    }
                 }
                 for id in branches {
                     if takes_tag
@@ -445,6 +449,9 @@ impl<'a> Proof<'a> {
                     "add {} to the target, or leave such records out with WHERE and type_of",
                     excerpt(name)
                 )
+            }
+            Some(_) if self.flow.to.last() == Some(&Step::Tag) && !pair.to.is_tagged => {
+                "give the object a constant key, and tag the value with its type".to_owned()
             }
             Some(path) if !self.flow.is_edited && !branches.any(|it| self.hides_tag(pair, it)) => {
                 format!(
