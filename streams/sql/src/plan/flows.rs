@@ -238,12 +238,19 @@ impl Binder<'_> {
 
     /// Whether a slot has a `_key` that had a union, or had any type if the target has a choice.
     fn hides_branch(&self, slot: Slot, has_choice: bool) -> bool {
-        let column = &self.columns[slot];
-        let schema = self.record_of_key(slot).and_then(|it| self.columns[it].key_schema.as_ref());
-        let mut inputs = column.parts.iter().chain(column.key_of.iter().flatten());
-        schema.is_some_and(|it| has_choice || it.has_unions())
-            || has_choice && !column.key_of.is_empty() && column.flows.is_none()
-            || inputs.any(|it| self.hides_branch(*it, has_choice))
+        let (mut left, mut seen) = (vec![slot], BTreeSet::new());
+        while let Some(slot) = left.pop() {
+            let column = &self.columns[slot];
+            let schema =
+                self.record_of_key(slot).and_then(|it| self.columns[it].key_schema.as_ref());
+            let is_made = !column.key_of.is_empty() && column.flows.is_none();
+            if schema.is_some_and(|it| has_choice || it.has_unions()) || has_choice && is_made {
+                return true;
+            }
+            let inputs = column.parts.iter().chain(column.key_of.iter().flatten()).copied();
+            left.extend(inputs.filter(|it| seen.insert(*it)));
+        }
+        false
     }
 
     /// How the numbers of a column, or with `is_star` those of a `*`, may become floats.

@@ -217,6 +217,9 @@ fn key_that_release_1_0_wrote_as_a_string_needs_a_cast() {
         assert!(result(&new, query).unwrap_err().contains("cast the key to text"));
         assert_eq!(result(&new, &query.replace('$', "w::text")), result(&old, query));
     }
+    let deep = "SELECT count(*) AS n FROM a GROUP BY ARRAY[w] #> coalesce(ARRAY['0'], NULL)";
+    let reason = result(&new, deep).unwrap_err();
+    assert!(reason.contains("could become string"), "{reason}");
     let in_field = topics(&source, &[10], &[("a-value", &source), ("b-key", &with_field(&key))]);
     let reason = result(&in_field, "SELECT count(*) AS n FROM a GROUP BY w").unwrap_err();
     assert!(reason.ends_with("; use keys without a union"), "{reason}");

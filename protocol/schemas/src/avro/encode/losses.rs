@@ -186,7 +186,9 @@ impl<'a> Proof<'a> {
     }
 
     fn is_text(&self, pair: Pair<'_>) -> bool {
-        self.flow.is_text && pair.is_top && (self.flow.to.is_empty() || self.flow.to == [Step::Tag])
+        self.flow.is_text
+            && pair.is_top
+            && matches!(self.flow.to[..], [] | [Step::Tag | Step::Deep])
     }
 
     /// The text of a key is the only field of a record, unless it fits that record itself.
