@@ -72,7 +72,11 @@ impl AvroSchema {
                     && branches.iter().any(|id| !matches!(self.nodes[*id].kind, Kind::Map(_)));
                 if takes_tag && *step == Step::Tag {
                     all.insert(Place { is_tagged: true, ..place });
-                    continue;
+                    // The key can also name a field of an optional record.
+                    if !matches!(branches[..], [id] if matches!(self.nodes[id].kind, Kind::Record(_)))
+                    {
+                        continue;
+                    }
                 }
                 for id in branches {
                     if takes_tag
@@ -182,7 +186,9 @@ impl<'a> Proof<'a> {
     }
 
     fn is_text(&self, pair: Pair<'_>) -> bool {
-        self.flow.is_text && pair.is_top && (self.flow.to.is_empty() || self.flow.to == [Step::Tag])
+        self.flow.is_text
+            && pair.is_top
+            && matches!(self.flow.to[..], [] | [Step::Tag | Step::Deep])
     }
 
     /// The text of a key is the only field of a record, unless it fits that record itself.
@@ -428,6 +434,10 @@ impl<'a> Proof<'a> {
         });
         let path = names.collect::<Option<Vec<_>>>().filter(|it| pair.is_top && !it.is_empty());
         match path.map(|names| names.join(".")) {
+            // In a field, the text of a key is read as JSON, so a cast would not make it a string.
+            _ if self.is_text(pair) && pair.to.id != self.target.root => {
+                "use keys without a union".to_owned()
+            }
             _ if self.is_text(pair) => {
                 "cast the key to text to write it as a string, or use keys without a union"
                     .to_owned()
@@ -438,10 +448,12 @@ impl<'a> Proof<'a> {
             ),
             _ if is_lacking => {
                 format!(
-                    "add {} to the target, leave such records out with WHERE and type_of, or convert the \
-                     value with a cast",
+                    "add {} to the target, or leave such records out with WHERE and type_of",
                     excerpt(name)
                 )
+            }
+            Some(_) if self.flow.to.last() == Some(&Step::Tag) && !pair.to.is_tagged => {
+                "give the object a constant key, and tag the value with its type".to_owned()
             }
             Some(path) if !self.flow.is_edited && !branches.any(|it| self.hides_tag(pair, it)) => {
                 format!(
