@@ -34,9 +34,14 @@ impl Flows {
             let size = bytes_of(&next.1);
             bytes += if all.insert(next) { size } else { 0 };
         }
-        let records: BTreeSet<_> = all.into_iter().chain(flows).map(|it| it.0).collect();
+        let records: BTreeSet<_> = all
+            .into_iter()
+            .chain(flows)
+            .flat_map(|it| [(it.0, false), (it.0, it.1.is_edited)])
+            .collect();
         let any = Flow { from: vec![Step::Deep], to: vec![Step::Deep], ..Flow::default() };
-        Self(records.into_iter().map(|it| (it, any.clone())).collect())
+        let of_record = |(record, is_edited)| (record, Flow { is_edited, ..any.clone() });
+        Self(records.into_iter().map(of_record).collect())
     }
 
     fn of(record: Option<Slot>) -> Self {
@@ -90,12 +95,11 @@ impl Flows {
         self.map(|it| it.is_edited |= it.to.is_empty()).and(Self::of(None))
     }
 
-    /// The flows into the result of `||`, which can also make an object an item of an array.
+    /// The flows into the result of `||`, which can also make a value an item of an array.
     fn concatenated(self) -> Self {
-        let all = self.edited();
-        let mut items = all.clone();
+        let mut items = self.clone();
         items.0.retain(|it| it.1.to.first() != Some(&Step::Item));
-        all.and(items.inside(&Step::Item))
+        self.edited().and(items.and(Self::of(None)).inside(&Step::Item))
     }
 
     /// The flows into the result of a worker that gets this value.

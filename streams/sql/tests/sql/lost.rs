@@ -364,6 +364,8 @@ fn concatenation_and_a_default_do_not_hide_a_value() {
     let query = "SELECT '[]'::jsonb || w AS w FROM a";
     let reason = result(&fields(DEBIT, &[10], &array(CREDIT)), query).unwrap_err();
     assert!(reason.contains("Debit in the field w"), "{reason}");
+    let reason = result(&fields(LONG, &[10], &array(r#""int","long""#)), query).unwrap_err();
+    assert!(reason.contains("long in the field w could become int"), "{reason}");
     let (debits, payload) = (array(DEBIT), [2, 0, 10, 0]);
     assert_eq!(result(&fields(&debits, &payload, &debits), query), Ok(payload.to_vec()));
     let reason = result(&fields(LONG, LARGE, DOUBLE), "SELECT coalesce(w, 0.0) AS w FROM a");
