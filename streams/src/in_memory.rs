@@ -15,9 +15,9 @@ use crate::state::output::OutputBatch;
 use crate::task::StreamTask;
 use crate::task::clocks::NEVER;
 use crate::task::outcome::RecordId;
-use crate::task::outputs::work;
 use crate::task::processor::Meter;
 use crate::task::time::InputTime;
+use crate::task::work;
 use crate::topology::Program;
 
 mod record;
@@ -120,7 +120,7 @@ impl InMemoryRunner {
         let mut task = self.program.task(partition, inputs);
         task.set_step_bytes_max(if self.is_bounded { STEP_BYTES_MAX } else { usize::MAX });
         if self.is_bounded {
-            task.outputs_mut().work_max = STEP_WORK_MAX;
+            task.resources_mut().work_max = STEP_WORK_MAX;
         }
         let topic = inputs.first().and_then(|(topic, _)| self.topics.get(topic));
         task.set_place(partition, topic.map_or(0, |topic| topic.partitions.len() as i32));
@@ -189,7 +189,7 @@ impl InMemoryRunner {
                 has_called |= call_workers(task);
             }
             is_any_full |= task.is_full();
-            spent += task.outputs_mut().end_turn();
+            spent += task.resources_mut().end_turn();
             unknown.extend(task.unknown_topics().cloned());
         }
         for topic in &unknown {

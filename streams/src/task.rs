@@ -27,25 +27,28 @@ use crate::state::checkpoint::CheckpointError;
 use crate::state::output::OutputBatch;
 use crate::state::store::StateStore;
 use crate::state::timers::Timer;
+use crate::task::failures::{Failures, take_failure};
 use crate::task::outcome::{InputRecord, Outcome};
-use crate::task::outputs::Outputs;
-use crate::task::outputs::failures::{Failures, take_failure};
 use crate::task::outputs::traced::NextId;
 use crate::task::placement::Placement;
 use crate::task::processor::{InputBatch, Meter, Rest, Run, Stage, Stop, TaskContext};
-use crate::task::time::InputTime;
+use crate::task::resources::Resources;
+use crate::task::time::{InputTime, TaskTime};
 
 mod answers;
 pub(crate) mod chain;
 pub(crate) mod clocks;
+pub(crate) mod failures;
 pub(crate) mod fields;
 pub(crate) mod inbox;
 pub(crate) mod outcome;
 pub(crate) mod outputs;
 pub(crate) mod placement;
 pub(crate) mod processor;
+pub(crate) mod resources;
 pub(crate) mod time;
 mod trace;
+pub(crate) mod work;
 
 /// The size to which the buffer for decompressed records shrinks after each batch.
 const SCRATCH_BYTES_KEPT_MAX: usize = 4 << 20;
@@ -56,7 +59,7 @@ const FIRED_MAX: usize = 1000;
 /// Runs the operators of a topology on one partition of each input, without I/O.
 pub struct StreamTask {
     inputs: Vec<Input>,
-    outputs: Outputs,
+    resources: Resources,
     stop: Option<Stop>,
     step_bytes_max: usize,
     /// One per input, while the task has a turn: notes what is being processed, in case the process crashes.
@@ -102,9 +105,9 @@ impl Input {
 }
 
 impl StreamTask {
-    pub(crate) fn new(inputs: Vec<Input>, outputs: Outputs) -> Self {
+    pub(crate) fn new(inputs: Vec<Input>, resources: Resources) -> Self {
         let (stop, step_bytes_max, notes) = (None, usize::MAX, Vec::new());
-        Self { inputs, outputs, stop, step_bytes_max, notes }
+        Self { inputs, resources, stop, step_bytes_max, notes }
     }
 
     /// Does some work with crash notes: see [`crate::crash_notes`].
@@ -141,13 +144,13 @@ impl StreamTask {
         let input = &mut self.inputs[input];
         assert!(position >= input.position, "a task never goes back");
         (input.position, input.rest) = (position, None);
-        self.outputs.schemas.cancel();
+        self.resources.schemas.cancel();
     }
 
     /// Sets the position of a new task, or of one whose input was truncated below it.
     pub(crate) fn go_to(&mut self, input: usize, Position { offset, leader_epoch }: Position) {
-        self.outputs.trace.clear();
-        self.outputs.schemas.cancel();
+        self.resources.trace.clear();
+        self.resources.schemas.cancel();
         let input = &mut self.inputs[input];
         (input.position, input.leader_epoch, input.rest) = (offset, leader_epoch, None);
     }
@@ -161,12 +164,12 @@ impl StreamTask {
     ) -> Outcome {
         let offset = match record {
             InputRecord::At(offset) => Some(Offset(offset)),
-            InputRecord::Passed(id) => self.outputs.trace.offset_of(input, id),
+            InputRecord::Passed(id) => self.resources.trace.offset_of(input, id),
         };
         let Some((offset, read)) = offset.zip(self.inputs.get(input)) else {
             return Outcome::Unknown;
         };
-        match self.outputs.effects(input, offset, next_id) {
+        match self.resources.effects(input, offset, next_id) {
             effects if !effects.is_empty() => Outcome::Processed(effects),
             _ if offset >= read.position => Outcome::NotRead,
             _ => Outcome::Unknown,
@@ -192,7 +195,7 @@ impl StreamTask {
         batches: &Bytes,
         until: Timestamp,
     ) -> Option<Timestamp> {
-        if self.outputs.schemas.wanted().is_some() {
+        if self.resources.schemas.wanted().is_some() {
             return Some(Timestamp::NONE);
         }
         for batch in split_batches(batches) {
@@ -232,7 +235,7 @@ impl StreamTask {
             return None;
         }
         if is_repartition(&this.source.topic) {
-            self.outputs.trace.note_batch(input, header);
+            self.resources.trace.note_batch(input, header);
         }
         let known = this.rest.take().filter(|(batch, _)| *batch == header.base_offset);
         let mut scratch = std::mem::take(&mut this.scratch);
@@ -282,12 +285,13 @@ impl StreamTask {
         payload: &[u8],
         until: Timestamp,
     ) -> Option<Rest> {
-        let Self { inputs, outputs, stop, step_bytes_max, notes } = self;
+        let Self { inputs, resources, stop, step_bytes_max, notes } = self;
         let Input { source, position, stages, time, decoded, .. } = &mut inputs[input];
         let mut notes = notes.get_mut(input);
-        let has_watermarks = outputs.repartition_inputs.iter().any(|input| input.source == *source);
+        let has_watermarks =
+            resources.time.repartition_inputs.iter().any(|input| input.source == *source);
         let mut run = |stage: &mut dyn Stage, batch: &InputBatch<'_>, from, is_first| {
-            let mut run = Run::new(outputs, from);
+            let mut run = Run::new(resources, from);
             (run.until, run.bytes_max) = (until, *step_bytes_max);
             (run.has_watermarks, run.is_first) = (has_watermarks, is_first);
             (run.input, run.time, run.decoded) = (input, *time, *decoded);
@@ -342,12 +346,12 @@ impl StreamTask {
 
     /// Whether the next changelog entry is so large that it must be written first.
     pub(crate) fn is_full(&self) -> bool {
-        self.outputs.is_full(self.step_bytes_max)
+        self.resources.is_full(self.step_bytes_max)
     }
 
     /// The approximate size of the rows and outputs for the next changelog entry.
     pub(crate) fn step_bytes(&self) -> usize {
-        self.outputs.step_bytes()
+        self.resources.step_bytes()
     }
 
     /// Sets the size at which the task is [full](Self::is_full). By default, it never is.
@@ -355,37 +359,37 @@ impl StreamTask {
         self.step_bytes_max = bytes;
     }
 
-    pub(crate) fn outputs(&self) -> &Outputs {
-        &self.outputs
+    pub(crate) fn resources(&self) -> &Resources {
+        &self.resources
     }
 
-    pub(crate) fn outputs_mut(&mut self) -> &mut Outputs {
-        &mut self.outputs
+    pub(crate) fn resources_mut(&mut self) -> &mut Resources {
+        &mut self.resources
     }
 
     /// The topics that its operators have opened so far.
     pub(crate) fn named_outputs(&self) -> Vec<TopicName> {
-        self.outputs.names()
+        self.resources.outputs.names()
     }
 
     /// Lets long searches run on their own threads.
     pub(crate) fn enable_search_threads(&mut self) {
-        self.outputs.has_search_threads = true;
+        self.resources.has_search_threads = true;
     }
 
     /// Runs due timers, up to a limit. Each runs at the time at which it was due, so its outputs are not late
     /// for the next operators. Returns whether there were any.
     pub(crate) fn fire(&mut self) -> bool {
         self.leave();
-        self.outputs.apply_clocks();
-        let (now, mut fired) = (self.outputs.time, 0);
+        self.resources.time.apply_clocks();
+        let (now, mut fired) = (self.resources.time.now, 0);
         while fired < FIRED_MAX && self.stop.is_none() && !self.is_full() {
-            self.outputs.begin_record();
-            let Some(row) = self.outputs.state.take_due(now) else { break };
+            self.resources.begin_record();
+            let Some(row) = self.resources.state.take_due(now) else { break };
             // The timer stays removed, even if it fails.
-            self.outputs.savepoint();
-            let timer = self.outputs.state.timer(&row);
-            self.outputs.time = timer.due;
+            self.resources.savepoint();
+            let timer = self.resources.state.timer(&row);
+            self.resources.time.now = timer.due;
             let position = self.inputs.first().map_or(Offset::ZERO, |input| input.position);
             let mut notes = self.notes.first_mut();
             // Not the time at which the timer was due: a crash note for that time may have expired already.
@@ -393,47 +397,47 @@ impl StreamTask {
             let may_run =
                 notes.as_mut().is_none_or(|notes| notes.admit_timer(position, passed_at, &row));
             if !self.on_timer(timer, may_run) {
-                self.outputs.state.park(&row);
+                self.resources.state.park(&row);
             }
             fired += 1;
         }
         self.leave();
-        self.outputs.time = now;
+        self.resources.time.now = now;
         fired > 0
     }
 
     /// Runs a timer. Returns whether it belongs to one of the operators.
     fn on_timer(&mut self, timer: Timer<'_>, may_run: bool) -> bool {
-        let Self { inputs, outputs, .. } = self;
+        let Self { inputs, resources, .. } = self;
         // Call the operator in any case: it may hold something that only this timer releases.
-        outputs.is_refused = !may_run;
+        resources.is_refused = !may_run;
         take_failure();
         let Some(Input { source, position, .. }) = inputs.first() else { return false };
         let (source, offset) = (source.clone(), *position);
         let origin = RawRecord {
             source: &source,
             offset,
-            timestamp: outputs.time,
+            timestamp: resources.time.now,
             key: None,
             value: None,
             headers: Headers::default(),
         };
         for stage in inputs.iter_mut().flat_map(|input| &mut input.stages) {
-            let mut cx = TaskContext { origin, outputs };
+            let mut cx = TaskContext { origin, task: resources };
             let fired = catch_unwind(AssertUnwindSafe(|| stage.on_timer(timer, &mut cx)));
             let fault = match fired {
                 Ok(Ok(true)) => return true,
                 Ok(Ok(false)) => continue,
                 Ok(Err(fault)) => fault,
                 Err(panic) => {
-                    outputs.failures.of_closure(stage.node(), panic_reason(panic.as_ref()))
+                    resources.failures.of_closure(stage.node(), panic_reason(panic.as_ref()))
                 }
             };
             self.stop = Failures::with_emitted(
-                outputs,
+                resources,
                 (origin, fault.cause),
-                |outputs, record, reason| {
-                    let mut run = Run::new(outputs, offset);
+                |resources, record, reason| {
+                    let mut run = Run::new(resources, offset);
                     run.fail(record, fault.node, reason);
                     run.stop.map(|_| Stop::Timer(reason.to_owned()))
                 },
@@ -445,30 +449,31 @@ impl StreamTask {
 
     /// Writes a tombstone to all partitions of a global table's topic.
     pub(crate) fn broadcast_tombstone(&mut self, source: &TopicPartition, topic: &str, key: &[u8]) {
-        let outputs = &mut self.outputs;
-        outputs.begin_record();
-        let output = outputs.open_broadcast(topic);
-        let (offset, timestamp, headers) = (Offset::NONE, outputs.time, Headers::default());
+        let resources = &mut self.resources;
+        resources.begin_record();
+        let output = resources.outputs.open_broadcast(topic);
+        let (offset, timestamp, headers) = (Offset::NONE, resources.time.now, Headers::default());
         let record = RawRecord { source, offset, timestamp, key: Some(key), value: None, headers };
-        if let Err(cause) = outputs.write(output, &record) {
+        if let Err(cause) = resources.write(output, &record) {
             tracing::warn!(%source, %cause, "cannot remove a deleted key from a global table");
         }
     }
 
     /// Sets the input partition and the number of partitions, to check that keys are in the right one.
     pub(crate) fn set_place(&mut self, partition: PartitionIndex, partitions: i32) {
-        let placement = &mut self.outputs.placement;
+        let placement = &mut self.resources.placement;
         (placement.partition, placement.partitions) = (partition.0, partitions);
     }
 
     /// Where its keys are expected.
     pub(crate) fn placement(&mut self) -> &mut Placement {
-        &mut self.outputs.placement
+        &mut self.resources.placement
     }
 
     /// Sets how many tasks write to an input and send watermarks.
     pub(crate) fn set_writers(&mut self, input: usize, writers: i32) {
-        let (source, known) = (&self.inputs[input].source, &mut self.outputs.repartition_inputs);
+        let (source, known) =
+            (&self.inputs[input].source, &mut self.resources.time.repartition_inputs);
         match known.iter_mut().find(|input| input.source == *source) {
             Some(input) => input.writers = writers,
             None => {
@@ -477,29 +482,30 @@ impl StreamTask {
         }
     }
 
-    /// See [`Outputs::apply_watermarks`].
+    /// See [`TaskTime::apply_watermarks`].
     pub(crate) fn apply_watermarks(&mut self) {
-        if !self.outputs.repartition_inputs.is_empty() {
-            self.outputs.apply_watermarks();
+        if !self.resources.time.repartition_inputs.is_empty() {
+            self.resources.time.apply_watermarks(&self.resources.state);
         }
     }
 
     /// The inputs that are repartition topics, and the rows with the watermarks of their writers.
     pub(crate) fn repartition_inputs(&mut self) -> (&mut [RepartitionInput], &StateStore) {
-        (&mut self.outputs.repartition_inputs, &self.outputs.state)
+        (&mut self.resources.time.repartition_inputs, &self.resources.state)
     }
 
     /// Whether all tasks that write to its inputs are idle.
     pub(crate) fn are_writers_idle(&self) -> bool {
-        let mut inputs = self.outputs.streamed_inputs();
-        inputs.all(|input| input.watermark(&self.outputs.state).is_some_and(|it| it.is_idle))
+        let mut inputs = self.resources.time.streamed_inputs();
+        inputs.all(|input| input.watermark(&self.resources.state).is_some_and(|it| it.is_idle))
     }
 
     /// The progress that its watermarks report.
     pub(crate) fn progress(&self) -> Progress {
-        let Outputs { upstream, time_max, state, .. } = &self.outputs;
+        let Resources { time: TaskTime { upstream, writers_limit, .. }, state, .. } =
+            &self.resources;
         let is_released = planted(Bug::IdleTaskReleasesEventTime);
-        let time_max = if is_released { *time_max } else { self.time_max() };
+        let time_max = if is_released { *writers_limit } else { self.time_max() };
         // Records that its writers still emit may pass through this task, and so may those that `timed`
         // accepts.
         let due = state.next_due.map_or(i64::MAX, |due| due.0).min(time_max.0.saturating_add(1));
@@ -513,99 +519,101 @@ impl StreamTask {
 
     /// Whether the writers of an input have processed everything up to `began`.
     pub(crate) fn have_writers_passed(&self, source: &TopicPartition, began: Timestamp) -> bool {
-        let input = self.outputs.repartition_inputs.iter().find(|input| input.source == *source);
-        let all = input.and_then(|input| input.watermark(&self.outputs.state));
+        let input =
+            self.resources.time.repartition_inputs.iter().find(|input| input.source == *source);
+        let all = input.and_then(|input| input.watermark(&self.resources.state));
         all.is_some_and(|all| all.is_idle || all.limit >= began)
     }
 
     /// The number of records read, without watermarks and without tables that are only looked up.
     pub(crate) fn records(&self) -> u64 {
-        self.outputs.records
+        self.resources.records
     }
 
-    /// See [`Outputs::repartitions`].
+    /// See [`outputs::Outputs::repartitions`].
     pub(crate) fn repartitions(&self) -> usize {
-        self.outputs.repartitions()
+        self.resources.outputs.repartitions()
     }
 
-    /// See [`Outputs::write_watermarks`].
+    /// See [`Resources::write_watermarks`].
     pub(crate) fn write_watermarks(&mut self, to_all: bool, progress: &Progress) -> bool {
-        self.outputs.write_watermarks(to_all, progress)
+        self.resources.write_watermarks(to_all, progress)
     }
 
     /// The task's time. See [`StreamTask::pass_time`].
     pub(crate) fn time(&self) -> Timestamp {
-        self.outputs.time
+        self.resources.time.now
     }
 
     /// How far time may advance, by the watermarks of the inputs and by the clocks.
     pub(crate) fn time_max(&self) -> Timestamp {
-        self.outputs.time_limit()
+        self.resources.time.limit()
     }
 
     /// All timers before this time have run, and workers have answered the events that they have made.
     pub(crate) fn fired_before(&self) -> Timestamp {
-        let Outputs { time, inboxes, .. } = &self.outputs;
-        let passed = Timestamp(inboxes.hold().unwrap_or(*time).min(*time).0.saturating_add(1));
+        let Resources { time, inboxes, .. } = &self.resources;
+        let passed =
+            Timestamp(inboxes.hold().unwrap_or(time.now).min(time.now).0.saturating_add(1));
         self.next_due().map_or(passed, |due| due.min(passed))
     }
 
     /// When the next timer is due.
     pub(crate) fn next_due(&self) -> Option<Timestamp> {
-        self.outputs.state.next_due
+        self.resources.state.next_due
     }
 
     /// Advances time without a record.
     pub(crate) fn pass_time(&mut self, time: Timestamp) {
-        self.outputs.time = self.outputs.time.max(time);
+        self.resources.time.now = self.resources.time.now.max(time);
     }
 
     /// Moves the outputs to `batches`, except those for topics whose number of partitions is not known yet.
     /// This ends a step of a task without a changelog, so the list of its changed rows is dropped.
     pub fn take_outputs(&mut self, batches: &mut impl Extend<OutputBatch>) {
-        self.outputs.close(batches);
-        self.outputs.state.take_changes();
+        self.resources.close(batches);
+        self.resources.state.take_changes();
     }
 
     /// Takes over the time and the stop of another task.
     pub(crate) fn continue_from(&mut self, from: &mut Self) {
-        let Outputs { time, time_max, clocks, .. } = &from.outputs;
-        self.outputs.time = self.outputs.clocks.restore(&clocks.encode(*time));
-        self.outputs.clocks.copy_idle(clocks);
-        self.outputs.time_max = *time_max;
+        let TaskTime { now, writers_limit, clocks, .. } = &from.resources.time;
+        self.resources.time.now = self.resources.time.clocks.restore(&clocks.encode(*now));
+        self.resources.time.clocks.copy_idle(clocks);
+        self.resources.time.writers_limit = *writers_limit;
         self.stop = from.stop.take();
     }
 
     /// Why rows of the state store were lost, if any were: see [`StateStore`].
     pub(crate) fn lost_rows(&self) -> Option<&CheckpointError> {
-        self.outputs.state.failure()
+        self.resources.state.failure()
     }
 
     /// The state store.
     pub(crate) fn state(&mut self) -> &mut StateStore {
-        self.outputs.state.release_cache();
-        &mut self.outputs.state
+        self.resources.state.release_cache();
+        &mut self.resources.state
     }
 
     /// The state store, for reading.
     pub(crate) fn known(&self) -> &StateStore {
-        &self.outputs.state
+        &self.resources.state
     }
 
     /// The output topics whose number of partitions is not known yet. While there are any, positions are
     /// ahead of the returned outputs.
     pub fn unknown_topics(&self) -> impl Iterator<Item = &TopicName> {
-        self.outputs.unknown()
+        self.resources.outputs.unknown()
     }
 
     /// The output topics whose number of partitions is known.
     pub fn known_topics(&self) -> impl Iterator<Item = &TopicName> {
-        self.outputs.known()
+        self.resources.outputs.known()
     }
 
     /// The number of partitions of an output topic, if it is known.
     pub(crate) fn partitions_of(&self, topic: &TopicName) -> Option<i32> {
-        self.outputs.partitions_of(topic)
+        self.resources.outputs.partitions_of(topic)
     }
 
     /// Sets the number of partitions of an output topic, which may grow, and its largest batch. Larger
@@ -617,13 +625,13 @@ impl StreamTask {
         partitions: i32,
         batch_bytes_max: usize,
     ) -> bool {
-        self.outputs.set_topic(topic, partitions, batch_bytes_max)
+        self.resources.set_topic(topic, partitions, batch_bytes_max)
     }
 
     /// Like [`StreamTask::set_topic`], for a topic without records so far.
     pub fn know_topic(&mut self, topic: &TopicName, partitions: i32, batch_bytes_max: usize) {
-        if self.outputs.topic(topic.as_str()).is_ok() {
-            self.outputs.set_topic(topic, partitions, batch_bytes_max);
+        if self.resources.outputs.topic(topic.as_str()).is_ok() {
+            self.resources.set_topic(topic, partitions, batch_bytes_max);
         }
     }
 
@@ -632,9 +640,9 @@ impl StreamTask {
         for stage in self.inputs.iter_mut().flat_map(|input| &mut input.stages) {
             stage.report(meters);
         }
-        self.outputs.report_outlets(meters);
-        self.outputs.failures.report(meters);
-        self.outputs.placement.report(meters);
+        self.resources.report_outlets(meters);
+        self.resources.failures.report(meters);
+        self.resources.placement.report(meters);
     }
 }
 

@@ -20,14 +20,14 @@ use crate::state::changelog;
 use crate::state::schema::{self, ExpectedStores, StoreSchemas};
 use crate::state::timers::Timer;
 use crate::task::chain::{Head, Root, Running};
+use crate::task::failures::{Policy, Rewrite, Seal};
 use crate::task::inbox::InboxLimits;
-use crate::task::outputs::Outputs;
-use crate::task::outputs::failures::{Policy, Rewrite, Seal};
 use crate::task::placement::{self, ByKey};
 use crate::task::processor::{
     DEAD_LETTERS, Entry, Fault, InputBatch, Meter, OnFault, ProcessorId, ProcessorNode, Run, Site,
     Stage, TaskContext,
 };
+use crate::task::resources::Resources;
 use crate::task::time::InputTime;
 use crate::task::{Input, StreamTask};
 use crate::topology::explain::Explanation;
@@ -113,7 +113,7 @@ pub(crate) struct Source {
     start: StageFactory,
 }
 
-type StageFactory = Box<dyn Fn(&mut Outputs) -> Box<dyn Stage> + Send + Sync>;
+type StageFactory = Box<dyn Fn(&mut Resources) -> Box<dyn Stage> + Send + Sync>;
 
 struct SourceStage<K, V> {
     entry: Entry<K, V>,
@@ -333,15 +333,10 @@ pub(crate) fn read_decoding<K: Format, V: Format>(
     let stream = node.stream(root, head.clone());
     let expected = Arc::new(OnceLock::<(Side, ReaderVersion)>::new());
     let version = expected.clone();
-    let start: StageFactory = Box::new(move |outputs| {
+    let start: StageFactory = Box::new(move |task| {
         let entry = Entry { node: id, key, value };
         let decoder = Decoder::new(forms.0, forms.1, version.get());
-        Box::new(SourceStage {
-            entry,
-            decoder,
-            chain: head.start(outputs),
-            meter: Meter::default(),
-        })
+        Box::new(SourceStage { entry, decoder, chain: head.start(task), meter: Meter::default() })
     });
     let decoded = DecodedParts { key: forms.0.is_some(), value: forms.1.is_some() };
     plan.lock().sources.push(Source {
@@ -605,37 +600,37 @@ impl Program {
 
     /// The task that reads `partition` of each of these topics, starting at the given offsets.
     pub fn task(&self, partition: PartitionIndex, inputs: &[(TopicName, Offset)]) -> StreamTask {
-        let mut outputs = Outputs::new(self.nodes.clone());
-        outputs.failures.policy = match &self.on_fault {
+        let mut task = Resources::new(self.nodes.clone());
+        task.failures.policy = match &self.on_fault {
             OnFault::Stop => Policy::Stop,
             OnFault::Skip => Policy::Skip,
-            OnFault::DeadLetter(topic) => Policy::DeadLetter(outputs.open(topic)),
+            OnFault::DeadLetter(topic) => Policy::DeadLetter(task.outputs.open(topic)),
         };
-        outputs.failures.rewrite.clone_from(&self.rewrite);
-        outputs.failures.seal.clone_from(&self.seal);
-        outputs.failures.state_bytes_max = self.limits.task_state_bytes;
-        outputs.inboxes.pipeline.clone_from(&self.name);
-        outputs.placement.nodes = self.by_key.clone();
+        task.failures.rewrite.clone_from(&self.rewrite);
+        task.failures.seal.clone_from(&self.seal);
+        task.failures.state_bytes_max = self.limits.task_state_bytes;
+        task.inboxes.pipeline.clone_from(&self.name);
+        task.placement.nodes = self.by_key.clone();
         let mut input = |(at, (topic, position)): (usize, &(TopicName, Offset))| {
-            let (time, clocks) = (self.input_time(topic), outputs.clocks.count());
+            let (time, clocks) = (self.input_time(topic), task.time.clocks.count());
             let readers = self.sources.iter().filter(|source| source.topic == topic.as_str());
             let key = readers.clone().any(|source| source.decoded.key);
             let value = readers.clone().any(|source| source.decoded.value);
-            let stages: Vec<_> = readers.map(|source| (source.start)(&mut outputs)).collect();
+            let stages: Vec<_> = readers.map(|source| (source.start)(&mut task)).collect();
             assert!(!stages.is_empty(), "{topic} is not a source of {}", self.name);
             let source = TopicPartition::new(topic.clone(), partition);
             match time {
                 InputTime::Events => {
-                    outputs.stream_time = time;
-                    outputs.clocks.follow(clocks, at);
+                    task.time.source = time;
+                    task.time.clocks.follow(clocks, at);
                 }
-                InputTime::LookedUp => outputs.looked_up.push(source.clone()),
+                InputTime::LookedUp => task.time.looked_up.push(source.clone()),
                 InputTime::Timestamps => {}
             }
             Input::new(source, *position, stages, time, DecodedParts { key, value })
         };
         let inputs = inputs.iter().enumerate().map(&mut input).collect();
-        StreamTask::new(inputs, outputs)
+        StreamTask::new(inputs, task)
     }
 }
 

@@ -155,14 +155,14 @@ impl Stepper {
     }
 
     fn wanted(&self) -> Option<&Lookup> {
-        self.runner.tasks.values().find_map(|task| Some(task.outputs().schemas.wanted()?.0))
+        self.runner.tasks.values().find_map(|task| Some(task.resources().schemas.wanted()?.0))
     }
 
     /// Takes the response of the registry. After an error, the record fails with it.
     pub fn provide_schema(&mut self, key: SchemaKey, found: &Result<Registered, NoSchema>) {
         let Some(lookup) = self.wanted().filter(|it| it.key == key).cloned() else { return };
         for task in self.runner.tasks.values_mut() {
-            let schemas = &mut task.outputs_mut().schemas;
+            let schemas = &mut task.resources_mut().schemas;
             if schemas.wanted().is_some_and(|(wanted, _)| *wanted == lookup) {
                 schemas.answer(found.clone());
             }

@@ -9,8 +9,8 @@ use crate::state::changelog::store_prefix;
 use crate::state::store::StoreId;
 use crate::state::timers::Timer;
 use crate::task::chain::{Chain, Root};
-use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::stream::Stream;
 
 impl<C: Chain> Stream<C> {
@@ -125,9 +125,9 @@ where
         (key, self.value)
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.store_id = outputs.state.open(&store_prefix(&self.expiry.store.name));
-        self.expiry.init(outputs);
+    fn init(&mut self, task: &mut Resources) {
+        self.store_id = task.state.open(&store_prefix(&self.expiry.store.name));
+        self.expiry.init(task);
     }
 
     fn process<N: Processor<K, V2>>(
@@ -137,12 +137,12 @@ where
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         let key = record.raw().key.ok_or_else(|| next.fault(FaultCause::NoKey))?;
-        let row = cx.outputs.state.row_mut(self.store_id, key);
+        let row = cx.task.state.row_mut(self.store_id, key);
         let before = row.get().map(|before| self.value.view(Some(before))).transpose();
         self.after.clear();
         (self.update)(before.map_err(|it| next.fault(it))?, record.shorten(), &mut self.after);
         row.set(self.after.get());
-        self.expiry.touch(cx.outputs, key, record.timestamp());
+        self.expiry.touch(cx.task, key, record.timestamp());
         let bytes = self.after.get();
         let value = match (self.value.view(bytes), bytes) {
             (Ok(value), _) => value,
@@ -160,8 +160,8 @@ where
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
         let Some(key) = self.expiry.key_of(timer) else { return Ok(false) };
-        if self.expiry.on_timer(cx.outputs, key) {
-            cx.outputs.state.put(self.store_id, key, None);
+        if self.expiry.on_timer(cx.task, key) {
+            cx.task.state.put(self.store_id, key, None);
         }
         Ok(true)
     }

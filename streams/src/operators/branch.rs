@@ -22,15 +22,15 @@ impl<C: Chain> Stream<C> {
         let streams = (accepted.clone(), others.clone());
         let root = Root { formats: self.chain.formats(), delay_ms: self.chain.delay_ms() };
         let node = self.split("branch", move |chain, node| {
-            Box::new(move |outputs| {
+            Box::new(move |task| {
                 let branch = Branch {
                     node,
                     meter: Meter::default(),
                     predicate: predicate.clone(),
-                    accepted: accepted.start(outputs),
-                    others: others.start(outputs),
+                    accepted: accepted.start(task),
+                    others: others.start(task),
                 };
-                chain.close(branch, outputs)
+                chain.close(branch, task)
             })
         });
         (node.stream(root.clone(), streams.0), node.stream(root, streams.1))
@@ -52,10 +52,10 @@ where
 {
     fn process(&mut self, record: Record<'_, K, V>, cx: &mut TaskContext<'_>) -> Result<(), Fault> {
         self.meter.count(&record.raw());
-        let scope = cx.outputs.enter(self.node);
+        let scope = cx.task.enter(self.node);
         let next = if (self.predicate)(record) { &mut self.accepted } else { &mut self.others };
-        let done = cx.outputs.checked(self.node, Ok(())).and_then(|()| next.process(record, cx));
-        cx.outputs.leave(scope);
+        let done = cx.task.checked(self.node, Ok(())).and_then(|()| next.process(record, cx));
+        cx.task.leave(scope);
         done
     }
 

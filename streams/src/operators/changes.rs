@@ -7,8 +7,8 @@ use crate::record::{RawRecord, Record};
 use crate::state::changelog::store_prefix;
 use crate::state::store::StoreId;
 use crate::task::chain::Chain;
-use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::stream::Stream;
 
 /// A change of a table's row. See [`Stream::changes`].
@@ -77,8 +77,8 @@ where
         self.formats
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.store_id = outputs.state.open(&store_prefix(&self.store));
+    fn init(&mut self, task: &mut Resources) {
+        self.store_id = task.state.open(&store_prefix(&self.store));
     }
 
     fn process<N: Processor<K, V>>(
@@ -89,7 +89,7 @@ where
     ) -> Result<(), Fault> {
         let raw = record.raw();
         let key = raw.key.ok_or_else(|| next.fault(FaultCause::NoKey))?;
-        let row = cx.outputs.state.row_mut(self.store_id, key);
+        let row = cx.task.state.row_mut(self.store_id, key);
         let before = row.get();
         if before.is_none() && raw.value.is_none() {
             return Ok(());

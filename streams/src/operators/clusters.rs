@@ -29,8 +29,9 @@ use crate::state::changelog::store_prefix;
 use crate::state::store::{Key, StateStore, StoreId};
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
-use crate::task::outputs::{OutputId, Outputs};
+use crate::task::outputs::OutputId;
 use crate::task::processor::{Fault, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::stream::Stream;
 use crate::windows::millis;
 
@@ -216,8 +217,8 @@ impl<const N: usize> Centres<N> {
     }
 
     /// The time of the operator's records, which can lag behind the task's time.
-    fn now(&self, outputs: &Outputs) -> i64 {
-        outputs.time.0.saturating_sub(self.delay_ms)
+    fn now(&self, task: &Resources) -> i64 {
+        task.time.now.0.saturating_sub(self.delay_ms)
     }
 
     /// The centers, with their weights decayed to `now`.
@@ -307,9 +308,10 @@ where
         (bytes(), bytes())
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.centres.store_id = outputs.state.open(&store_prefix(&self.centres.store));
-        self.unusual = self.centres.options.unusual.as_deref().map(|topic| outputs.open(topic));
+    fn init(&mut self, task: &mut Resources) {
+        self.centres.store_id = task.state.open(&store_prefix(&self.centres.store));
+        self.unusual =
+            self.centres.options.unusual.as_deref().map(|topic| task.outputs.open(topic));
     }
 
     fn process<N2: Processor<Blob, Blob>>(
@@ -321,16 +323,16 @@ where
         let features = (self.features)(record);
         if !features.iter().all(|feature| feature.abs() <= FEATURE_MAX) {
             next.meter.rejects += 1;
-            cx.outputs.trace.note_rejected("a feature is too large or not a number");
+            cx.task.trace.note_rejected("a feature is too large or not a number");
             return Ok(());
         }
         // In event time, the task has no time yet at its first records.
-        let now = cx.outputs.time_at(record.timestamp()).0.saturating_sub(self.centres.delay_ms);
-        let is_unusual = self.learn(&mut cx.outputs.state, now, features);
-        self.centres.plan(&mut cx.outputs.state, self.centres.options.round_after(now));
+        let now = cx.task.time.now_or(record.timestamp()).0.saturating_sub(self.centres.delay_ms);
+        let is_unusual = self.learn(&mut cx.task.state, now, features);
+        self.centres.plan(&mut cx.task.state, self.centres.options.round_after(now));
         if let Some(output) = self.unusual.filter(|_| is_unusual) {
             let outlet = (next.node, "unusual");
-            cx.outputs.write_dead_letter(output, &cx.origin, outlet, "unlike nearly all others");
+            cx.task.write_dead_letter(output, &cx.origin, outlet, "unlike nearly all others");
         }
         Ok(())
     }
@@ -344,13 +346,12 @@ where
         if timer.of(self.centres.store_id).is_none() {
             return Ok(false);
         }
-        cx.outputs.state.put(self.centres.store_id, &row_key(b'w', b""), None);
-        let rows =
-            cx.outputs.state.at(self.centres.store_id, &row_key(b'c', b"")).map(|(_, row)| row);
+        cx.task.state.put(self.centres.store_id, &row_key(b'w', b""), None);
+        let rows = cx.task.state.at(self.centres.store_id, &row_key(b'c', b"")).map(|(_, row)| row);
         let partition = cx.origin.source.partition.0.to_be_bytes();
         let part = [&partition[..]].into_iter().chain(rows).collect::<Vec<_>>().concat();
-        cx.outputs.savepoint();
-        let timestamp = Timestamp(self.centres.now(cx.outputs));
+        cx.task.savepoint();
+        let timestamp = Timestamp(self.centres.now(cx.task));
         let raw = RawRecord { timestamp, ..cx.origin }.with(Some(&self.one), Some(&part));
         next.process_due(next.record((bytes(), bytes()), raw)?, cx)?;
         Ok(true)
@@ -431,8 +432,8 @@ impl<const N: usize> Operator<Blob, Blob> for Cluster<N> {
         (utf8(), json())
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.centres.store_id = outputs.state.open(&store_prefix(&self.centres.store));
+    fn init(&mut self, task: &mut Resources) {
+        self.centres.store_id = task.state.open(&store_prefix(&self.centres.store));
     }
 
     /// Replaces the centers of the sending task. Unchanged rows are not written.
@@ -443,7 +444,7 @@ impl<const N: usize> Operator<Blob, Blob> for Cluster<N> {
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         let Some((partition, sent)) = record.value.split_first_chunk::<4>() else { return Ok(()) };
-        let (rows, mut sent) = (&mut cx.outputs.state, sent.chunks_exact(Centres::<N>::ROW_BYTES));
+        let (rows, mut sent) = (&mut cx.task.state, sent.chunks_exact(Centres::<N>::ROW_BYTES));
         for number in 0_u32.. {
             let which = [*partition, number.to_be_bytes()].concat();
             let (key, row) = (row_key(b'c', &which), sent.next());
@@ -456,7 +457,7 @@ impl<const N: usize> Operator<Blob, Blob> for Cluster<N> {
         // Wait: the other tasks send theirs at about the same time.
         let wait_ms = self.centres.options.every_ms / 2;
         let time = record.timestamp().0.saturating_add(wait_ms);
-        self.centres.plan(&mut cx.outputs.state, time);
+        self.centres.plan(&mut cx.task.state, time);
         Ok(())
     }
 
@@ -469,10 +470,10 @@ impl<const N: usize> Operator<Blob, Blob> for Cluster<N> {
         if timer.of(self.centres.store_id).is_none() {
             return Ok(false);
         }
-        cx.outputs.state.put(self.centres.store_id, &row_key(b'w', b""), None);
-        let now = self.centres.now(cx.outputs);
+        cx.task.state.put(self.centres.store_id, &row_key(b'w', b""), None);
+        let now = self.centres.now(cx.task);
         self.found.clear();
-        self.find(&mut cx.outputs.state, now);
+        self.find(&mut cx.task.state, now);
         let raw = RawRecord { timestamp: Timestamp(now), ..cx.origin };
         let found = std::mem::take(&mut self.found);
         found.pass_on(raw, next, cx)?;

@@ -12,8 +12,8 @@ use crate::state::changelog::{number_in, store_prefix};
 use crate::state::store::StoreId;
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
-use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::stream::Stream;
 use crate::windows::millis;
 
@@ -55,8 +55,8 @@ impl<F> Dedup<F> {
     }
 
     /// Records the id. Returns whether it was new.
-    fn is_new(&self, outputs: &mut Outputs, id: &[u8], at: i64) -> bool {
-        let (rows, now) = (&mut outputs.state, outputs.time);
+    fn is_new(&self, task: &mut Resources, id: &[u8], at: i64) -> bool {
+        let (rows, now) = (&mut task.state, task.time.now);
         let row = rows.row_mut(self.store_id, id);
         if row.get().is_some_and(|known| self.forgets(number_in(known)) > now) {
             return false;
@@ -80,8 +80,8 @@ where
         input
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.store_id = outputs.state.open(&store_prefix(&self.store));
+    fn init(&mut self, task: &mut Resources) {
+        self.store_id = task.state.open(&store_prefix(&self.store));
     }
 
     fn process<N: Processor<K, V>>(
@@ -93,7 +93,7 @@ where
         self.written.clear();
         (self.id)(record.shorten(), &mut self.written);
         match self.written.get() {
-            Some(id) if !self.is_new(cx.outputs, id, record.timestamp().0) => Ok(()),
+            Some(id) if !self.is_new(cx.task, id, record.timestamp().0) => Ok(()),
             _ => next.process(record, cx),
         }
     }
@@ -105,9 +105,9 @@ where
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
         let Some(id) = timer.of(self.store_id) else { return Ok(false) };
-        let row = cx.outputs.state.row_mut(self.store_id, id);
+        let row = cx.task.state.row_mut(self.store_id, id);
         // The id may have been stored again since.
-        if self.forgets(row.get().map_or(0, number_in)) <= cx.outputs.time {
+        if self.forgets(row.get().map_or(0, number_in)) <= cx.task.time.now {
             row.set(None);
         }
         Ok(true)

@@ -11,8 +11,8 @@ use crate::state::changelog::{number_in, times_prefix};
 use crate::state::store::StoreId;
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
-use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::stream::Stream;
 use crate::windows::millis;
 
@@ -78,22 +78,22 @@ impl Expiry {
         Self { store, store_id: StoreId::UNOPENED }
     }
 
-    pub(super) fn init(&mut self, outputs: &mut Outputs) {
-        self.store_id = outputs.state.open(&times_prefix(&self.store.name));
+    pub(super) fn init(&mut self, task: &mut Resources) {
+        self.store_id = task.state.open(&times_prefix(&self.store.name));
     }
 
     /// Notes a record of a key.
-    pub(super) fn touch(&self, outputs: &mut Outputs, key: &[u8], timestamp: Timestamp) {
+    pub(super) fn touch(&self, task: &mut Resources, key: &[u8], timestamp: Timestamp) {
         let Some(lives) = self.store.lives_ms else { return };
         // A record can arrive long after its own timestamp: from a window, or late.
-        let at = outputs.time_at(timestamp).max(timestamp).0;
-        let row = outputs.state.row_mut(self.store_id, key);
+        let at = task.time.now_or(timestamp).max(timestamp).0;
+        let row = task.state.row_mut(self.store_id, key);
         let known = row.get().map(number_in);
         let last = known.map_or(at, |known| known.max(at));
         row.set(Some(&last.to_be_bytes()));
         // If the old time has expired, its timer is gone.
-        if known.is_none_or(|known| known.saturating_add(lives) <= outputs.time.0) {
-            outputs.state.set_timer(Timestamp(last.saturating_add(lives)), self.store_id, key);
+        if known.is_none_or(|known| known.saturating_add(lives) <= task.time.now.0) {
+            task.state.set_timer(Timestamp(last.saturating_add(lives)), self.store_id, key);
         }
     }
 
@@ -103,13 +103,13 @@ impl Expiry {
     }
 
     /// Runs the timer of a key. Returns whether the key has expired now.
-    pub(super) fn on_timer(&self, outputs: &mut Outputs, key: &[u8]) -> bool {
-        let row = outputs.state.row_mut(self.store_id, key);
+    pub(super) fn on_timer(&self, task: &mut Resources, key: &[u8]) -> bool {
+        let row = task.state.row_mut(self.store_id, key);
         let Some((last, lives)) = row.get().zip(self.store.lives_ms) else { return false };
         let due = Timestamp(number_in(last).saturating_add(lives));
-        if due > outputs.time {
+        if due > task.time.now {
             // A newer record has arrived.
-            outputs.state.set_timer(due, self.store_id, key);
+            task.state.set_timer(due, self.store_id, key);
             return false;
         }
         row.set(None);
@@ -131,8 +131,8 @@ impl<K: Format, V: Format> Operator<K, V> for ExpireAfter<K, V> {
         input
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.expiry.init(outputs);
+    fn init(&mut self, task: &mut Resources) {
+        self.expiry.init(task);
     }
 
     fn process<N: Processor<K, V>>(
@@ -144,9 +144,9 @@ impl<K: Format, V: Format> Operator<K, V> for ExpireAfter<K, V> {
         let raw = record.raw();
         let key = raw.key.ok_or_else(|| next.fault(FaultCause::NoKey))?;
         if raw.value.is_some() {
-            self.expiry.touch(cx.outputs, key, raw.timestamp);
+            self.expiry.touch(cx.task, key, raw.timestamp);
         } else {
-            cx.outputs.state.take(self.expiry.store_id, key);
+            cx.task.state.take(self.expiry.store_id, key);
         }
         next.process(record, cx)
     }
@@ -158,8 +158,8 @@ impl<K: Format, V: Format> Operator<K, V> for ExpireAfter<K, V> {
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
         let Some(key) = self.expiry.key_of(timer) else { return Ok(false) };
-        if self.expiry.on_timer(cx.outputs, key) {
-            cx.outputs.savepoint();
+        if self.expiry.on_timer(cx.task, key) {
+            cx.task.savepoint();
             let raw = RawRecord { timestamp: timer.due, ..cx.origin }.with(Some(key), None);
             next.process_due(next.record(self.formats, raw)?, cx)?;
         }

@@ -134,7 +134,7 @@ where
             next.meter.fields = vec![TypeCounts::default(); self.field_count];
         }
         emitter.clear();
-        write(record, &mut next.meter.fields, &cx.outputs.schemas, emitter);
+        write(record, &mut next.meter.fields, &cx.task.schemas, emitter);
         next.process_all(*formats, emitter, record.raw(), cx)
     }
 }
@@ -169,7 +169,7 @@ where
             next.meter.fields = vec![TypeCounts::default(); self.field_count];
         }
         emitter.clear();
-        write(record, &cx.origin, &mut next.meter.fields, &cx.outputs.schemas, emitter);
+        write(record, &cx.origin, &mut next.meter.fields, &cx.task.schemas, emitter);
         next.process_all(*formats, emitter, record.raw(), cx)
     }
 }

@@ -22,8 +22,8 @@ use crate::state::changelog::{global_prefix, number, number_in, store_prefix};
 use crate::state::store::{Key, StoreId};
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
-use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::stream::Stream;
 
 /// How long the change number of a deleted row is kept. No result is in flight for longer.
@@ -184,8 +184,8 @@ where
         (raw(), bytes())
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.store_id = outputs.state.open(&global_prefix(&self.store));
+    fn init(&mut self, task: &mut Resources) {
+        self.store_id = task.state.open(&global_prefix(&self.store));
     }
 
     fn process<N: Processor<Raw, Blob>>(
@@ -200,7 +200,7 @@ where
         if origin.value.is_some() {
             (self.reference)(record, &mut self.written);
         }
-        let rows = &mut cx.outputs.state;
+        let rows = &mut cx.task.state;
         let last = [0];
         let row = Key::concat(&[&[1], key]);
         let before = rows.get(self.store_id, &row).map(<[u8]>::to_vec);
@@ -272,8 +272,8 @@ impl<L: Format, R: Format, F> Meet<L, R, F>
 where
     F: for<'a> FnMut(L::View<'a>, Option<R::View<'a>>, &mut Buffer) + Function,
 {
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.store_id = outputs.state.open(&global_prefix(&self.store));
+    fn init(&mut self, task: &mut Resources) {
+        self.store_id = task.state.open(&global_prefix(&self.store));
     }
 
     /// Emits the result of a left row and its right row, if that exists.
@@ -324,8 +324,8 @@ where
         input
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.0.init(outputs);
+    fn init(&mut self, task: &mut Resources) {
+        self.0.init(task);
     }
 
     fn process<N: Processor<Raw, Blob>>(
@@ -340,7 +340,7 @@ where
             let both = (message.what == What::Refers).then_some((message.value, None));
             return self.0.pass_on(left, both, next, (origin, cx));
         };
-        let rows = &mut cx.outputs.state;
+        let rows = &mut cx.task.state;
         let row = referring_row(refers_to, message.key);
         match message.what {
             What::Leaves => {
@@ -379,7 +379,7 @@ where
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         let (right, is_due) = (changed.key.unwrap_or_default(), after.is_some());
-        let (now, rows) = (cx.outputs.time, &mut cx.outputs.state);
+        let (now, rows) = (cx.task.time.now, &mut cx.task.state);
         let place = referring_row(right, &[]);
         let own_bytes = changed.value.map_or(0, <[u8]>::len);
         let (mut referring, mut bytes, mut has_more) = (Vec::new(), 0, false);
@@ -413,7 +413,7 @@ where
                 self.0.pass_on(left, both, next, (changed, cx))?;
                 continue;
             }
-            cx.outputs.savepoint();
+            cx.task.savepoint();
             let done = next
                 .attempt(changed, cx, |next, cx| self.0.pass_on(left, both, next, (changed, cx)));
             cx.settle(done)?;
@@ -433,8 +433,8 @@ where
         (raw(), bytes())
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.0.init(outputs);
+    fn init(&mut self, task: &mut Resources) {
+        self.0.init(task);
     }
 
     fn process<N: Processor<Raw, Blob>>(
@@ -445,7 +445,7 @@ where
     ) -> Result<(), Fault> {
         let origin = record.raw();
         let key = origin.key.ok_or_else(|| next.fault(FaultCause::NoKey))?;
-        let (rows, row) = (&mut cx.outputs.state, referred_row(key));
+        let (rows, row) = (&mut cx.task.state, referred_row(key));
         if origin.value.is_none() && rows.get(self.0.store_id, &row).is_none() {
             return Ok(());
         }
@@ -464,8 +464,7 @@ where
         let Some((length, keys)) = place.split_first_chunk() else { return Ok(true) };
         let keys = keys.split_at_checked(u32::from_be_bytes(*length) as usize);
         let Some((right, last)) = keys else { return Ok(true) };
-        let changed =
-            cx.outputs.state.get(self.0.store_id, &waiting_row(right)).map(<[u8]>::to_vec);
+        let changed = cx.task.state.get(self.0.store_id, &waiting_row(right)).map(<[u8]>::to_vec);
         let changed = changed.unwrap_or_default();
         let Some(changed) = cx.origin.in_batch(&changed) else { return Ok(true) };
         self.meet(changed, Some(last), next, cx)?;
@@ -493,8 +492,8 @@ impl<K: Format, V: Format> Operator<Raw, Blob> for Newest<K, V> {
         self.formats
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.store_id = outputs.state.open(&store_prefix(&self.store));
+    fn init(&mut self, task: &mut Resources) {
+        self.store_id = task.state.open(&store_prefix(&self.store));
     }
 
     fn process<N: Processor<K, V>>(
@@ -507,7 +506,7 @@ impl<K: Format, V: Format> Operator<Raw, Blob> for Newest<K, V> {
         let Some((change, [is_there, value @ ..])) = record.value.split_first_chunk() else {
             return Ok(());
         };
-        let row = cx.outputs.state.row_mut(self.store_id, key);
+        let row = cx.task.state.row_mut(self.store_id, key);
         let (known, was_there) = row.get().map_or((0, false), |row| (number_in(row), row[8] > 0));
         if i64::from_be_bytes(*change) < known {
             return Ok(());
@@ -515,8 +514,8 @@ impl<K: Format, V: Format> Operator<Raw, Blob> for Newest<K, V> {
         row.set(Some(&[&change[..], &[*is_there]].concat()));
         let value = (*is_there > 0).then_some(value);
         if value.is_none() {
-            let due = cx.outputs.time_at(record.timestamp()).0.saturating_add(GONE_MS);
-            cx.outputs.state.set_timer(Timestamp(due), self.store_id, &[&change[..], key].concat());
+            let due = cx.task.time.now_or(record.timestamp()).0.saturating_add(GONE_MS);
+            cx.task.state.set_timer(Timestamp(due), self.store_id, &[&change[..], key].concat());
         }
         if value.is_none() && (!was_there || self.formats.1.view(None).is_err()) {
             return Ok(());
@@ -532,7 +531,7 @@ impl<K: Format, V: Format> Operator<Raw, Blob> for Newest<K, V> {
     ) -> Result<bool, Fault> {
         let Some(place) = timer.of(self.store_id) else { return Ok(false) };
         let Some((change, key)) = place.split_first_chunk::<8>() else { return Ok(true) };
-        let row = cx.outputs.state.row_mut(self.store_id, key);
+        let row = cx.task.state.row_mut(self.store_id, key);
         // Only if nothing newer has arrived.
         if row.get().is_some_and(|row| row.strip_prefix(change) == Some(&[0])) {
             row.set(None);

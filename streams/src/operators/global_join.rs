@@ -20,8 +20,9 @@ use crate::state::changelog::global_prefix;
 use crate::state::store::StoreId;
 use crate::task::chain::{Chain, Root};
 use crate::task::outcome::EffectKind;
-use crate::task::outputs::{OutputId, Outputs};
+use crate::task::outputs::OutputId;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::plan::{Plan, PlanNode};
 use crate::topology::stream::Stream;
 use crate::topology::{Topology, read_decoding, read_topic};
@@ -133,9 +134,9 @@ impl<K: Format, V: Format> Operator<K, Raw> for ToAll<V> {
         input
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.output = Some(outputs.open_broadcast(&self.topic));
-        self.store_id = outputs.state.open(&global_prefix(&self.keys));
+    fn init(&mut self, task: &mut Resources) {
+        self.output = Some(task.outputs.open_broadcast(&self.topic));
+        self.store_id = task.state.open(&global_prefix(&self.keys));
     }
 
     fn process<N: Processor<K, Raw>>(
@@ -148,9 +149,9 @@ impl<K: Format, V: Format> Operator<K, Raw> for ToAll<V> {
         if record.value.is_some() {
             self.value.view(record.value).map_err(|malformed| next.fault(malformed))?;
         }
-        cx.outputs.state.put(self.store_id, key, record.value.map(|_| &[][..]));
+        cx.task.state.put(self.store_id, key, record.value.map(|_| &[][..]));
         let output = self.output.expect("`init` has opened it");
-        cx.outputs.write(output, &record.raw()).map_err(|cause| next.fault(cause))
+        cx.task.write(output, &record.raw()).map_err(|cause| next.fault(cause))
     }
 }
 
@@ -169,8 +170,8 @@ impl<K: Format> Operator<K, Raw> for KeepAll {
         input
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.store_id = outputs.state.open(&global_prefix(&self.store));
+    fn init(&mut self, task: &mut Resources) {
+        self.store_id = task.state.open(&global_prefix(&self.store));
     }
 
     fn process<N: Processor<K, Raw>>(
@@ -180,7 +181,7 @@ impl<K: Format> Operator<K, Raw> for KeepAll {
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         let key = record.raw().key.ok_or_else(|| next.fault(FaultCause::NoKey))?;
-        cx.outputs.state.put(self.store_id, key, record.value);
+        cx.task.state.put(self.store_id, key, record.value);
         Ok(())
     }
 }
@@ -209,8 +210,8 @@ where
         (key, self.value)
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.store_id = outputs.state.open(&global_prefix(&self.store));
+    fn init(&mut self, task: &mut Resources) {
+        self.store_id = task.state.open(&global_prefix(&self.store));
     }
 
     fn process<N: Processor<K, V2>>(
@@ -221,7 +222,7 @@ where
     ) -> Result<(), Fault> {
         self.wanted.clear();
         (self.key)(record.shorten(), &mut self.wanted);
-        let found = self.wanted.get().and_then(|key| cx.outputs.state.get(self.store_id, key));
+        let found = self.wanted.get().and_then(|key| cx.task.state.get(self.store_id, key));
         let found = found.map(|found| self.table.view(Some(found))).transpose();
         self.out.clear();
         let found = found.map_err(|malformed| next.fault(malformed))?;
@@ -230,7 +231,7 @@ where
         let bytes = self.out.get();
         if bytes.is_none() {
             next.meter.dropped += 1;
-            cx.outputs.trace.note(kind);
+            cx.task.trace.note(kind);
             return Ok(());
         }
         let value = self.value.view(bytes).map_err(|malformed| next.fault(malformed))?;

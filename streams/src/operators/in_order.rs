@@ -10,8 +10,8 @@ use crate::state::changelog::{store_prefix, times_prefix};
 use crate::state::store::{Key, StoreId};
 use crate::state::timers::{Timer, ordered};
 use crate::task::chain::Chain;
-use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::stream::Stream;
 
 impl<C: Chain> Stream<C> {
@@ -60,32 +60,32 @@ impl Waiting {
 
     /// Gives the waiting records a prefix of their own, for an operator that has other rows in the same
     /// store.
-    pub(super) fn beside(&mut self, store: &str, outputs: &mut Outputs) {
-        self.store_id = outputs.state.open(&times_prefix(store));
+    pub(super) fn beside(&mut self, store: &str, task: &mut Resources) {
+        self.store_id = task.state.open(&times_prefix(store));
     }
 
     /// Holds a record back if an older one can still arrive. Returns whether it did.
-    pub(super) fn hold(&self, record: &RawRecord<'_>, outputs: &mut Outputs) -> bool {
+    pub(super) fn hold(&self, record: &RawRecord<'_>, task: &mut Resources) -> bool {
         let at = record.timestamp.0;
         let due = Timestamp(at.saturating_add(self.delay_ms));
-        if !outputs.is_behind_records() || due <= outputs.time {
+        if !task.time.is_behind_records() || due <= task.time.now {
             return false;
         }
         let place = [ordered(at), record.offset.0.to_be_bytes()].concat();
         let row = |number: u32| Key::concat(&[&place, &number.to_be_bytes()]);
-        let last = outputs.state.between(self.store_id, &row(0), &row(u32::MAX)).next_back();
+        let last = task.state.between(self.store_id, &row(0), &row(u32::MAX)).next_back();
         let last = last.and_then(|(row, _)| row.last_chunk().copied());
         let row = row(last.map_or(0, |last| u32::from_be_bytes(last).saturating_add(1)));
-        outputs.state.put(self.store_id, &row, Some(&record.to_batch()));
-        outputs.state.set_timer(due, self.store_id, &row);
+        task.state.put(self.store_id, &row, Some(&record.to_batch()));
+        task.state.set_timer(due, self.store_id, &row);
         true
     }
 
     /// Takes the record whose time has come, as written by [`RawRecord::to_batch`]. `None` if the timer
     /// belongs to something else.
-    pub(super) fn take(&self, timer: Timer<'_>, outputs: &mut Outputs) -> Option<Vec<u8>> {
-        let batch = outputs.state.take(self.store_id, timer.of(self.store_id)?).unwrap_or_default();
-        outputs.savepoint();
+    pub(super) fn take(&self, timer: Timer<'_>, task: &mut Resources) -> Option<Vec<u8>> {
+        let batch = task.state.take(self.store_id, timer.of(self.store_id)?).unwrap_or_default();
+        task.savepoint();
         Some(batch)
     }
 }
@@ -106,8 +106,8 @@ impl<K: Format, V: Format> Operator<K, V> for InOrder<K, V> {
         input
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.waiting.store_id = outputs.state.open(&store_prefix(&self.store));
+    fn init(&mut self, task: &mut Resources) {
+        self.waiting.store_id = task.state.open(&store_prefix(&self.store));
     }
 
     fn process<N: Processor<K, V>>(
@@ -116,7 +116,7 @@ impl<K: Format, V: Format> Operator<K, V> for InOrder<K, V> {
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
-        if self.waiting.hold(&record.raw(), cx.outputs) {
+        if self.waiting.hold(&record.raw(), cx.task) {
             return Ok(());
         }
         self.disorder.observe(&record.raw(), next.meter);
@@ -129,7 +129,7 @@ impl<K: Format, V: Format> Operator<K, V> for InOrder<K, V> {
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
-        let Some(batch) = self.waiting.take(timer, cx.outputs) else { return Ok(false) };
+        let Some(batch) = self.waiting.take(timer, cx.task) else { return Ok(false) };
         let Some(raw) = cx.origin.in_batch(&batch) else { return Ok(true) };
         self.disorder.observe(&raw, next.meter);
         next.process_due(next.record(self.formats, raw)?, cx)?;

@@ -7,8 +7,8 @@ use crate::format::Format;
 use crate::record::Record;
 use crate::task::chain::Chain;
 use crate::task::outcome::EffectKind;
-use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::stream::Stream;
 
 impl<C: Chain> Stream<C> {
@@ -105,8 +105,8 @@ where
         (key, self.value)
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.rows.init(outputs);
+    fn init(&mut self, task: &mut Resources) {
+        self.rows.init(task);
     }
 
     fn process<N: Processor<K, V2>>(
@@ -115,7 +115,7 @@ where
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
-        let (rows, at) = (&cx.outputs.state, record.timestamp());
+        let (rows, at) = (&cx.task.state, record.timestamp());
         let key = record.raw().key;
         let is_there = key.is_some_and(|key| self.rows.find(rows, key, at, &mut self.found));
         let found = is_there.then(|| self.table.view(Some(&self.found)));
@@ -123,7 +123,7 @@ where
         self.out.clear();
         if !(self.write)(record.shorten(), found, &mut self.out) {
             next.meter.dropped += 1;
-            cx.outputs.trace.note(EffectKind::NoMatch);
+            cx.task.trace.note(EffectKind::NoMatch);
             return Ok(());
         }
         let bytes = self.out.get();

@@ -14,8 +14,8 @@ use crate::state::schema::with_version;
 use crate::state::store::StoreId;
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
-use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::stream::BoxedStream;
 
 /// Adds a key to the store with an index, until an optional expiry. Returns whether the key is new, or `None`
@@ -64,8 +64,8 @@ where
         input
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.stores = self.prefixes.iter().map(|prefix| outputs.state.open(prefix)).collect();
+    fn init(&mut self, task: &mut Resources) {
+        self.stores = self.prefixes.iter().map(|prefix| task.state.open(prefix)).collect();
     }
 
     fn process<N: Processor<Raw, Raw>>(
@@ -76,11 +76,11 @@ where
     ) -> Result<(), Fault> {
         let mut fault = None;
         let mut insert = |store: usize, key: &[u8], expiry: Option<Timestamp>| {
-            if let Err(exceeded) = cx.outputs.checked(next.node, Ok(())) {
+            if let Err(exceeded) = cx.task.checked(next.node, Ok(())) {
                 fault = Some(exceeded);
                 return None;
             }
-            let (state, store) = (&mut cx.outputs.state, self.stores[store]);
+            let (state, store) = (&mut cx.task.state, self.stores[store]);
             let row = state.row_mut(store, key);
             if row.get().is_some() {
                 return Some(false);
@@ -106,7 +106,7 @@ where
     ) -> Result<bool, Fault> {
         let own = self.stores.iter().find_map(|&store| Some((store, timer.of(store)?)));
         let Some((store, key)) = own else { return Ok(false) };
-        cx.outputs.state.put(store, key, None);
+        cx.task.state.put(store, key, None);
         Ok(true)
     }
 }

@@ -26,8 +26,8 @@ use crate::record::{RawRecord, Record};
 use crate::state::store::{StateStore, StoreId};
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
-use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::stream::Stream;
 use crate::windows::{TimeWindows, Window, millis};
 
@@ -183,7 +183,7 @@ impl Results {
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         for (key, value) in self.0.records() {
-            cx.outputs.savepoint();
+            cx.task.savepoint();
             let record = next.record((utf8(), json()), raw.with(key, value));
             let done = record.and_then(|record| next.process_due(record, cx));
             cx.settle(done)?;
@@ -274,9 +274,9 @@ impl<T: Finding> Combine<T> {
             Some(Poll::Ready(found)) => self.found = found,
             None => {
                 let partition = cx.origin.source.partition.0;
-                let mut state = self.kept.window(&mut cx.outputs.state, start, partition);
+                let mut state = self.kept.window(&mut cx.task.state, start, partition);
                 match self.finding.find(&mut state, &mut self.found) {
-                    Some(search) if cx.outputs.has_search_threads => {
+                    Some(search) if cx.task.has_search_threads => {
                         self.searches.begin(start, search);
                         return false;
                     }
@@ -306,16 +306,16 @@ impl<K: Format, V: Format> WindowStore<K, V> {
     }
 
     /// Removes some of a closed window's rows, and comes back for the others.
-    fn remove_some(&mut self, outputs: &mut Outputs, start: i64) {
+    fn remove_some(&mut self, task: &mut Resources, start: i64) {
         let place = self.row(start).to_vec();
-        let rows = outputs.state.at(self.store_id, &place).take(REMOVED_MAX);
+        let rows = task.state.at(self.store_id, &place).take(REMOVED_MAX);
         let gone: Vec<Vec<u8>> = rows.map(|(key, _)| [&place, key].concat()).collect();
         for key in &gone {
-            outputs.state.put(self.store_id, key, None);
+            task.state.put(self.store_id, key, None);
         }
         if gone.len() == REMOVED_MAX {
-            let then = Timestamp(self.now(outputs).0.saturating_add(REMOVED_EVERY_MS));
-            self.set_timer(&mut outputs.state, then, REMOVE, start);
+            let then = Timestamp(self.now(task).0.saturating_add(REMOVED_EVERY_MS));
+            self.set_timer(&mut task.state, then, REMOVE, start);
         }
     }
 }
@@ -323,7 +323,7 @@ impl<K: Format, V: Format> WindowStore<K, V> {
 /// The record that stands for a window: at its last millisecond, with the window in a header.
 fn record_of<'a>(window: Window, cx: &TaskContext<'a>, headers: &'a mut Vec<u8>) -> RawRecord<'a> {
     let timestamp = Timestamp(window.end.0.saturating_sub(1));
-    let headers = window.write_result(window.start < cx.outputs.clocks.start, headers);
+    let headers = window.write_result(window.start < cx.task.time.clocks.start, headers);
     RawRecord { timestamp, headers, ..cx.origin }
 }
 
@@ -342,8 +342,8 @@ where
         self.windows.grace.saturating_add(1)
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.kept.init(outputs);
+    fn init(&mut self, task: &mut Resources) {
+        self.kept.init(task);
         self.kept.select_all();
     }
 
@@ -363,18 +363,18 @@ where
         let (raw, mut is_taken) = (record.raw(), false);
         for start in self.windows.starts(raw.timestamp.0) {
             let window = self.windows.at(start);
-            if self.windows.closes(window) <= self.kept.now(cx.outputs) {
+            if self.windows.closes(window) <= self.kept.now(cx.task) {
                 continue;
             }
             is_taken = true;
             let partition = raw.source.partition.0;
-            let mut state = self.kept.window(&mut cx.outputs.state, start, partition);
+            let mut state = self.kept.window(&mut cx.task.state, start, partition);
             let is_new = state.is_empty();
             self.parts.clear();
             self.finding.count(&mut state, &self.items.1, &mut self.parts);
             if is_new {
                 let closes = self.windows.closes(window);
-                self.kept.set_timer(&mut cx.outputs.state, closes, CLOSE, start);
+                self.kept.set_timer(&mut cx.task.state, closes, CLOSE, start);
             }
             let mut headers = Vec::new();
             let raw = RawRecord { headers: window.write(&mut headers), ..raw };
@@ -401,11 +401,11 @@ where
         self.parts.clear();
         if *kind == CLOSE {
             let partition = cx.origin.source.partition.0;
-            let mut state = self.kept.window(&mut cx.outputs.state, start, partition);
+            let mut state = self.kept.window(&mut cx.task.state, start, partition);
             self.finding.close(&mut state, &mut self.parts);
         }
-        self.kept.remove_some(cx.outputs, start);
-        cx.outputs.savepoint();
+        self.kept.remove_some(cx.task, start);
+        cx.task.savepoint();
         let mut headers = Vec::new();
         let raw = record_of(self.windows.at(start), cx, &mut headers);
         for part in &self.parts {
@@ -430,8 +430,8 @@ impl<T: Finding> Operator<Blob, Blob> for Combine<T> {
         self.windows.grace.saturating_add(1)
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.kept.init(outputs);
+    fn init(&mut self, task: &mut Resources) {
+        self.kept.init(task);
         self.kept.select_all();
     }
 
@@ -442,19 +442,19 @@ impl<T: Finding> Operator<Blob, Blob> for Combine<T> {
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         let Some(Window { start, .. }) = record.window() else { return Ok(()) };
-        let (now, closes) = (self.kept.now(cx.outputs), self.closes(start.0));
+        let (now, closes) = (self.kept.now(cx.task), self.closes(start.0));
         if self.forgets(start.0) <= now {
             self.kept.reject_late(next, cx);
             return Ok(());
         }
         let partition = record.source().partition.0;
-        let mut state = self.kept.window(&mut cx.outputs.state, start.0, partition);
+        let mut state = self.kept.window(&mut cx.task.state, start.0, partition);
         self.finding.combine(&mut state, record.value);
         // What comes late corrects what was passed on, but once for many parts.
         let wait_ms = millis(PARTS_WAIT);
         let next_round = now.0.div_euclid(wait_ms).saturating_add(1).saturating_mul(wait_ms);
         let due = if now < closes { closes } else { Timestamp(next_round) };
-        self.kept.set_timer(&mut cx.outputs.state, due, CLOSE, start.0);
+        self.kept.set_timer(&mut cx.task.state, due, CLOSE, start.0);
         Ok(())
     }
 
@@ -470,14 +470,14 @@ impl<T: Finding> Operator<Blob, Blob> for Combine<T> {
         self.found.clear();
         if *kind == CLOSE {
             if !self.find(start, cx) {
-                let then = Timestamp(self.kept.now(cx.outputs).0.saturating_add(POLL_INTERVAL_MS));
-                self.kept.set_timer(&mut cx.outputs.state, then, CLOSE, start);
+                let then = Timestamp(self.kept.now(cx.task).0.saturating_add(POLL_INTERVAL_MS));
+                self.kept.set_timer(&mut cx.task.state, then, CLOSE, start);
                 return Ok(true);
             }
             let forgets = self.forgets(start);
-            self.kept.set_timer(&mut cx.outputs.state, forgets, REMOVE, start);
+            self.kept.set_timer(&mut cx.task.state, forgets, REMOVE, start);
         } else {
-            self.kept.remove_some(cx.outputs, start);
+            self.kept.remove_some(cx.task, start);
         }
         let mut headers = Vec::new();
         let raw = record_of(self.windows.at(start), cx, &mut headers);

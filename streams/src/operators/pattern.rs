@@ -19,8 +19,9 @@ use crate::state::changelog::store_prefix;
 use crate::state::store::StoreId;
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
-use crate::task::outputs::{OutputId, Outputs};
+use crate::task::outputs::OutputId;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::stream::Stream;
 
 mod search;
@@ -183,22 +184,22 @@ where
         &self,
         key: &[u8],
         next: &mut Next<'_, N>,
-        outputs: &mut Outputs,
+        task: &mut Resources,
     ) -> (KeyPrefix, Head) {
         let key_prefix = partial::key_prefix(self.store_id, key);
-        let head = Head::read(&outputs.state, &key_prefix, self.pattern.fingerprint);
+        let head = Head::read(&task.state, &key_prefix, self.pattern.fingerprint);
         let head = head.unwrap_or_else(|timer| {
             next.meter.rejects += 1;
-            partial::clear(&mut outputs.state, &key_prefix);
-            self.drop_timer(outputs, timer, key);
+            partial::clear(&mut task.state, &key_prefix);
+            self.drop_timer(task, timer, key);
             Head::EMPTY
         });
         (key_prefix, head)
     }
 
-    fn drop_timer(&self, outputs: &mut Outputs, due: Option<i64>, key: &[u8]) {
+    fn drop_timer(&self, task: &mut Resources, due: Option<i64>, key: &[u8]) {
         if let Some(due) = due {
-            outputs.state.drop_timer(self.due(due), self.store_id, key);
+            task.state.drop_timer(self.due(due), self.store_id, key);
         }
     }
 
@@ -215,21 +216,21 @@ where
         key_prefix: &KeyPrefix,
         key: &[u8],
         search: Search<'_, K, V>,
-        outputs: &mut Outputs,
+        task: &mut Resources,
     ) {
-        let (before, mut head) = search.close(&mut outputs.state);
+        let (before, mut head) = search.close(&mut task.state);
         let ends = head.partials.iter().filter_map(|partial| self.pattern.ends(partial));
-        let now = outputs.time.0.saturating_sub(self.delay_ms);
+        let now = task.time.now.0.saturating_sub(self.delay_ms);
         let ends = ends.chain((!head.releases.is_empty()).then_some(now)).min();
         if head.timer.is_none_or(|timer| ends.is_none_or(|ends| ends < timer)) {
-            self.drop_timer(outputs, head.timer, key);
+            self.drop_timer(task, head.timer, key);
             head.timer = ends;
             if let Some(ends) = ends {
-                outputs.state.set_timer(self.due(ends), self.store_id, key);
+                task.state.set_timer(self.due(ends), self.store_id, key);
             }
         }
         if head != before {
-            head.write(&mut outputs.state, key_prefix, self.pattern.fingerprint);
+            head.write(&mut task.state, key_prefix, self.pattern.fingerprint);
         }
     }
 
@@ -244,18 +245,18 @@ where
         let raw = record.raw();
         let key = raw.key.ok_or_else(|| next.fault(FaultCause::NoKey))?;
         self.disorder.observe(&raw, next.meter);
-        let (key_prefix, head) = self.open(key, next, cx.outputs);
+        let (key_prefix, head) = self.open(key, next, cx.task);
         let pattern = self.pattern.clone();
         let mut search =
             Search::new(&pattern, self.formats.1, K::shorten(record.key), &key_prefix, head);
         let mut writers = writers(&mut self.write, self.half.as_ref());
-        search.expire(&cx.outputs.state, raw.timestamp.0, &mut writers);
-        search.meet(&cx.outputs.state, record, &mut writers).map_err(|cause| next.fault(cause))?;
+        search.expire(&cx.task.state, raw.timestamp.0, &mut writers);
+        search.meet(&cx.task.state, record, &mut writers).map_err(|cause| next.fault(cause))?;
         if let Some(reason) = search.failure.take() {
-            cx.outputs.fail_part(&raw, next.node, reason)?;
+            cx.task.fail_part(&raw, next.node, reason)?;
         }
         let outcomes = std::mem::take(&mut search.outcomes);
-        self.close(&key_prefix, key, search, cx.outputs);
+        self.close(&key_prefix, key, search, cx.task);
         self.pass_on(key, outcomes, next, cx, is_due)
     }
 
@@ -274,23 +275,18 @@ where
             let raw = RawRecord { timestamp: Timestamp(at), ..cx.origin };
             let raw = raw.with(Some(key), value.as_deref());
             if is_due {
-                cx.outputs.savepoint();
+                cx.task.savepoint();
             }
             if let Some(failure) = failure {
                 let raw = RawRecord { value: None, headers: window.write(&mut headers), ..raw };
-                cx.outputs.fail_part(&raw, next.node, failure)?;
+                cx.task.fail_part(&raw, next.node, failure)?;
                 continue;
             }
             if let Some(reason) = reason {
                 next.meter.rejects += 1;
                 next.meter.dropped += u64::from(reason == TOO_MANY);
                 if let Some(output) = self.timed_out {
-                    cx.outputs.write_untraced_letter(
-                        output,
-                        &raw,
-                        (next.node, "timed_out"),
-                        reason,
-                    );
+                    cx.task.write_untraced_letter(output, &raw, (next.node, "timed_out"), reason);
                 }
                 continue;
             }
@@ -331,10 +327,10 @@ where
         (key, self.value)
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.store_id = outputs.state.open(&store_prefix(&self.store));
-        self.waiting.beside(&self.store, outputs);
-        self.timed_out = self.half.as_ref().map(|(topic, _)| outputs.open(topic));
+    fn init(&mut self, task: &mut Resources) {
+        self.store_id = task.state.open(&store_prefix(&self.store));
+        self.waiting.beside(&self.store, task);
+        self.timed_out = self.half.as_ref().map(|(topic, _)| task.outputs.open(topic));
     }
 
     fn process<N: Processor<K, V2>>(
@@ -344,7 +340,7 @@ where
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         let raw = record.raw();
-        if raw.key.is_some() && self.waiting.hold(&raw, cx.outputs) {
+        if raw.key.is_some() && self.waiting.hold(&raw, cx.task) {
             return Ok(());
         }
         self.meet(record, next, cx, false)
@@ -356,29 +352,29 @@ where
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
-        if let Some(batch) = self.waiting.take(timer, cx.outputs) {
+        if let Some(batch) = self.waiting.take(timer, cx.task) {
             let Some(raw) = cx.origin.in_batch(&batch) else { return Ok(true) };
             let record = next.record(self.formats, raw)?;
-            let mut cx = TaskContext { origin: raw, outputs: cx.outputs };
+            let mut cx = TaskContext { origin: raw, task: cx.task };
             next.attempt(raw, &mut cx, |next, cx| self.meet(record, next, cx, true))?;
             return Ok(true);
         }
         let Some(key) = timer.of(self.store_id) else { return Ok(false) };
-        let now = cx.outputs.time.0.saturating_sub(self.delay_ms);
-        let (key_prefix, mut head) = self.open(key, next, cx.outputs);
+        let now = cx.task.time.now.0.saturating_sub(self.delay_ms);
+        let (key_prefix, mut head) = self.open(key, next, cx.task);
         // A timer that has fired is no longer in the store.
         head.timer = head.timer.filter(|timer| *timer > now);
         let view = self.formats.0.view(Some(key)).map_err(|malformed| next.fault(malformed))?;
         let pattern = self.pattern.clone();
         let mut search = Search::new(&pattern, self.formats.1, view, &key_prefix, head);
-        let (mut panic, is_refused) = (None, cx.outputs.is_refused);
+        let (mut panic, is_refused) = (None, cx.task.is_refused);
         let mut nothing = |_: Found<'_, K, V>, _: &mut Buffer| {};
         loop {
             let mut writers = writers(&mut self.write, self.half.as_ref());
             if is_refused {
                 writers = Writers { found: &mut nothing, half: None };
             }
-            let expire = || search.expire(&cx.outputs.state, now, &mut writers);
+            let expire = || search.expire(&cx.task.state, now, &mut writers);
             // Expired matches leave the search before a closure is called, so a panic cannot repeat forever.
             match catch_unwind(AssertUnwindSafe(expire)) {
                 Ok(()) => break,
@@ -386,15 +382,15 @@ where
             }
         }
         let outcomes = std::mem::take(&mut search.outcomes);
-        self.close(&key_prefix, key, search, cx.outputs);
+        self.close(&key_prefix, key, search, cx.task);
         let done = self.pass_on(key, outcomes, next, cx, true);
         if is_refused {
-            cx.outputs.savepoint();
+            cx.task.savepoint();
             return next.attempt(cx.origin.with(Some(key), None), cx, |_, _| Ok(())).map(|()| true);
         }
         if let Some(panic) = panic {
-            cx.outputs.savepoint();
-            cx.outputs.failures.emitted = Some((key.to_vec(), None));
+            cx.task.savepoint();
+            cx.task.failures.emitted = Some((key.to_vec(), None));
             resume_unwind(panic);
         }
         done?;

@@ -12,8 +12,8 @@ use crate::state::changelog::store_prefix;
 use crate::state::store::StoreId;
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
-use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::stream::Stream;
 
 /// Why the closure of [`Stream::process`] is called.
@@ -125,16 +125,16 @@ impl<K0: Format, K: Format, V: Format, S: Format, F> Process<K0, K, V, S, F> {
         key: &[u8],
         event: &Event<'_, K0, V0>,
         next: &Next<'_, N>,
-        outputs: &mut Outputs,
+        task: &mut Resources,
     ) -> Result<(), Fault>
     where
         F: for<'a> FnMut(Event<'a, K0, V0>, Option<S::View<'a>>, &mut Work) + Function,
     {
         let now = match event {
-            Event::Record(record) => outputs.time_at(record.timestamp()),
-            Event::Due(_) => outputs.time,
+            Event::Record(record) => task.time.now_or(record.timestamp()),
+            Event::Due(_) => task.time.now,
         };
-        let row = outputs.state.row_mut(self.store_id, key);
+        let row = task.state.row_mut(self.store_id, key);
         let before = row.get().map(|before| self.state.view(Some(before))).transpose();
         let before = before.map_err(|malformed| next.fault(malformed))?;
         self.work.now = Timestamp(now.0.saturating_sub(self.delay_ms));
@@ -151,7 +151,7 @@ impl<K0: Format, K: Format, V: Format, S: Format, F> Process<K0, K, V, S, F> {
         }
         for at in &self.work.timers {
             let due = Timestamp(at.0.saturating_add(self.delay_ms));
-            outputs.state.set_timer(due, self.store_id, key);
+            task.state.set_timer(due, self.store_id, key);
         }
         Ok(())
     }
@@ -169,7 +169,7 @@ impl<K0: Format, K: Format, V: Format, S: Format, F> Process<K0, K, V, S, F> {
                 next.process(record?, cx)?;
                 continue;
             }
-            cx.outputs.savepoint();
+            cx.task.savepoint();
             let done = record.and_then(|record| next.process_due(record, cx));
             cx.settle(done)?;
         }
@@ -189,8 +189,8 @@ where
         self.formats
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.store_id = outputs.state.open(&store_prefix(&self.store));
+    fn init(&mut self, task: &mut Resources) {
+        self.store_id = task.state.open(&store_prefix(&self.store));
     }
 
     fn process<N: Processor<K, V>>(
@@ -201,7 +201,7 @@ where
     ) -> Result<(), Fault> {
         let raw = record.raw();
         let key = raw.key.ok_or_else(|| next.fault(FaultCause::NoKey))?;
-        self.call(key, &Event::Record(record), next, cx.outputs)?;
+        self.call(key, &Event::Record(record), next, cx.task)?;
         self.pass_on(raw, next, cx, false)
     }
 
@@ -214,7 +214,7 @@ where
         let Some(key) = timer.of(self.store_id) else { return Ok(false) };
         let view = self.key.view(Some(key)).map_err(|malformed| next.fault(malformed))?;
         next.attempt(cx.origin.with(Some(key), None), cx, |next, cx| {
-            self.call::<V0, N>(key, &Event::Due(view), next, cx.outputs)
+            self.call::<V0, N>(key, &Event::Due(view), next, cx.task)
         })?;
         let timestamp = self.work.now;
         self.pass_on(RawRecord { timestamp, ..cx.origin }, next, cx, true)?;

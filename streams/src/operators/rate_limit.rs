@@ -9,8 +9,9 @@ use crate::state::changelog::{number, store_prefix};
 use crate::state::store::StoreId;
 use crate::state::timers::{Timer, ordered};
 use crate::task::chain::Chain;
-use crate::task::outputs::{OutputId, Outputs};
+use crate::task::outputs::OutputId;
 use crate::task::processor::{Fault, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::stream::Stream;
 
 /// How many records may pass.
@@ -103,15 +104,15 @@ const MICROS: i64 = 1000;
 
 impl<K, V> RateLimit<K, V> {
     /// Stores a record until its turn, in microseconds, or until the next free one.
-    fn hold(&self, outputs: &mut Outputs, record: &RawRecord<'_>, mut turn: i64) {
+    fn hold(&self, task: &mut Resources, record: &RawRecord<'_>, mut turn: i64) {
         let batch = record.to_batch();
-        while outputs.state.get(self.store_id, &ordered(turn)).is_some() {
+        while task.state.get(self.store_id, &ordered(turn)).is_some() {
             turn += 1;
         }
         let place = ordered(turn);
-        outputs.state.put(self.store_id, &place, Some(&batch));
+        task.state.put(self.store_id, &place, Some(&batch));
         let due = turn.div_euclid(MICROS).saturating_add(1).saturating_add(self.delay_ms);
-        outputs.state.set_timer(Timestamp(due), self.store_id, &place);
+        task.state.set_timer(Timestamp(due), self.store_id, &place);
     }
 }
 
@@ -123,9 +124,9 @@ impl<K: Format, V: Format> Operator<K, V> for RateLimit<K, V> {
         input
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.store_id = outputs.state.open(&store_prefix(&self.store));
-        self.over = self.over_topic.as_deref().map(|topic| outputs.open(topic));
+    fn init(&mut self, task: &mut Resources) {
+        self.store_id = task.state.open(&store_prefix(&self.store));
+        self.over = self.over_topic.as_deref().map(|topic| task.outputs.open(topic));
     }
 
     fn process<N: Processor<K, V>>(
@@ -135,33 +136,28 @@ impl<K: Format, V: Format> Operator<K, V> for RateLimit<K, V> {
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         let each = 1_000_000 / self.rate.a_second;
-        let now = cx.outputs.time_at(record.timestamp()).0.saturating_sub(self.delay_ms);
+        let now = cx.task.time.now_or(record.timestamp()).0.saturating_sub(self.delay_ms);
         let now = now.saturating_mul(MICROS);
         // The task's time can go back while not all writers have reported theirs. This caps the stored time.
         let most = each.saturating_mul(self.rate.burst + self.waiting_max).saturating_add(now);
-        let known = number(&cx.outputs.state, self.store_id, BUCKET).min(most);
+        let known = number(&cx.task.state, self.store_id, BUCKET).min(most);
         let full = known.max(now).saturating_add(each);
         let over = full.saturating_sub(now).saturating_sub(each.saturating_mul(self.rate.burst));
         if over > 0 && over <= each.saturating_mul(self.waiting_max) {
-            cx.outputs.state.put(self.store_id, BUCKET, Some(&full.to_be_bytes()));
-            self.hold(cx.outputs, &record.raw(), now.saturating_add(over));
+            cx.task.state.put(self.store_id, BUCKET, Some(&full.to_be_bytes()));
+            self.hold(cx.task, &record.raw(), now.saturating_add(over));
             return Ok(());
         }
         if over > 0 {
             next.meter.rejects += 1;
             next.meter.dropped += u64::from(self.over.is_none());
-            cx.outputs.trace.note_rejected("over the rate");
+            cx.task.trace.note_rejected("over the rate");
             if let Some(output) = self.over {
-                cx.outputs.write_dead_letter(
-                    output,
-                    &cx.origin,
-                    (next.node, "over"),
-                    "over the rate",
-                );
+                cx.task.write_dead_letter(output, &cx.origin, (next.node, "over"), "over the rate");
             }
             return Ok(());
         }
-        cx.outputs.state.put(self.store_id, BUCKET, Some(&full.to_be_bytes()));
+        cx.task.state.put(self.store_id, BUCKET, Some(&full.to_be_bytes()));
         next.process(record, cx)
     }
 
@@ -172,8 +168,8 @@ impl<K: Format, V: Format> Operator<K, V> for RateLimit<K, V> {
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
         let Some(place) = timer.of(self.store_id) else { return Ok(false) };
-        let Some(batch) = cx.outputs.state.take(self.store_id, place) else { return Ok(true) };
-        cx.outputs.savepoint();
+        let Some(batch) = cx.task.state.take(self.store_id, place) else { return Ok(true) };
+        cx.task.savepoint();
         let Some(held) = cx.origin.in_batch(&batch) else { return Ok(true) };
         // It continues with the current time.
         let timestamp = Timestamp(timer.due.0.saturating_sub(self.delay_ms));

@@ -6,8 +6,8 @@ use crate::buffer::Buffer;
 use crate::format::Format;
 use crate::record::Record;
 use crate::task::chain::Chain;
-use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::stream::Stream;
 use crate::windows::{RecordWindows, Window};
 
@@ -54,8 +54,8 @@ where
         self.kept.formats()
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.kept.init(outputs);
+    fn init(&mut self, task: &mut Resources) {
+        self.kept.init(task);
     }
 
     fn process<N: Processor<K, V2>>(
@@ -65,7 +65,7 @@ where
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         self.kept.select(record.raw().key, next)?;
-        let (at, rows) = (record.timestamp().0, &mut cx.outputs.state);
+        let (at, rows) = (record.timestamp().0, &mut cx.task.state);
         let known = self.kept.get(rows, COUNT);
         let oldest = known.as_ref().map_or(at, |known| known.at.min(at));
         let count =

@@ -8,8 +8,9 @@ use std::borrow::Cow;
 use super::{Next, Operator, Then};
 use crate::operators::encryption::Keys;
 use crate::task::chain::Chain;
-use crate::task::outputs::{OutputId, Outputs};
+use crate::task::outputs::OutputId;
 use crate::task::processor::TaskContext;
+use crate::task::resources::Resources;
 use crate::topology::stream::{End, IsStream, Stream};
 
 /// Why a record is rejected: the record is wrong, not the program.
@@ -104,8 +105,8 @@ impl Rejects {
     }
 
     /// Opens the topic. Called by [`Operator::init`].
-    pub(super) fn init(&mut self, outputs: &mut Outputs) {
-        self.output = self.topic().map(|topic| outputs.open(topic));
+    pub(super) fn init(&mut self, task: &mut Resources) {
+        self.output = self.topic().map(|topic| task.outputs.open(topic));
     }
 
     /// Rejects the record that is being processed.
@@ -115,9 +116,9 @@ impl Rejects {
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) {
-        cx.outputs.trace.note_rejected(reject.reason());
+        cx.task.trace.note_rejected(reject.reason());
         if self.output.is_none() {
-            cx.outputs.count_at((next.node, "rejects"), &cx.origin);
+            cx.task.count_at((next.node, "rejects"), &cx.origin);
         }
         self.write((None, "rejects"), reject.reason(), next, cx);
     }
@@ -137,6 +138,6 @@ impl Rejects {
         let sealed = value.and_then(|(keys, value)| keys.seal_record(value));
         let sealed = sealed.as_deref().map(str::as_bytes);
         let letter = cx.origin.with(cx.origin.key, sealed.or(cx.origin.value));
-        cx.outputs.write_dead_letter(output, &letter, (next.node, outlet), reason);
+        cx.task.write_dead_letter(output, &letter, (next.node, outlet), reason);
     }
 }

@@ -7,8 +7,8 @@ use crate::format::{Format, Int64, int64};
 use crate::record::Record;
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
-use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::stream::Stream;
 use crate::windows::{SessionWindows, Window};
 
@@ -77,8 +77,8 @@ where
         if self.kept.emits_updates { 0 } else { self.windows.closes(0).0 }
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.kept.init(outputs);
+    fn init(&mut self, task: &mut Resources) {
+        self.kept.init(task);
     }
 
     fn process<N: Processor<K, V2>>(
@@ -88,9 +88,8 @@ where
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         self.kept.select(record.raw().key, next)?;
-        let (at, gap, time) =
-            (record.timestamp().0, self.windows.gap_ms, self.kept.now(cx.outputs));
-        let earlier = self.kept.between(&cx.outputs.state, i64::MIN, at.saturating_add(gap)).rev();
+        let (at, gap, time) = (record.timestamp().0, self.windows.gap_ms, self.kept.now(cx.task));
+        let earlier = self.kept.between(&cx.task.state, i64::MIN, at.saturating_add(gap)).rev();
         let is_near = |(_, held): &(i64, Held)| held.at.saturating_add(gap) >= at;
         // Sessions of a key do not overlap, so they end in the order in which they start.
         let mut near: Vec<_> = earlier.take_while(is_near).collect();
@@ -107,14 +106,14 @@ where
                 Some(one) => Some(self.kept.merge(one, held.clone(), &mut self.merge, next)?),
             };
             if *begun != start {
-                self.kept.put(&mut cx.outputs.state, *begun, None);
+                self.kept.put(&mut cx.task.state, *begun, None);
             }
         }
         let held = self.kept.fold(merged.as_ref(), record, &mut self.update, next)?;
-        self.kept.put(&mut cx.outputs.state, start, Some(&held));
+        self.kept.put(&mut cx.task.state, start, Some(&held));
         if near.last().is_none_or(|(known, _)| *known != start) {
             let closes = self.windows.closes(held.at);
-            self.kept.set_timer(&mut cx.outputs.state, closes, CLOSE, start);
+            self.kept.set_timer(&mut cx.task.state, closes, CLOSE, start);
         }
         if !self.kept.emits_updates {
             return Ok(());
@@ -137,7 +136,7 @@ where
         let what = timer.of(self.kept.store_id).and_then(<[u8]>::split_first);
         let Some((_, place)) = what else { return Ok(false) };
         let Some(start) = self.kept.select_timer(place) else { return Ok(true) };
-        let (now, rows) = (self.kept.now(cx.outputs), &mut cx.outputs.state);
+        let (now, rows) = (self.kept.now(cx.task), &mut cx.task.state);
         // The session may have been merged or extended since.
         let Some(held) = self.kept.get(rows, start) else { return Ok(true) };
         let closes = self.windows.closes(held.at);

@@ -5,8 +5,8 @@ use super::{Function, Next, Operator};
 use crate::format::Format;
 use crate::record::{RawRecord, Record};
 use crate::state::timers::Timer;
-use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, Processor, TaskContext};
+use crate::task::resources::Resources;
 
 /// The side of a record.
 pub(super) const LEFT: u8 = 0;
@@ -27,7 +27,7 @@ pub(super) trait Join: Function {
         0
     }
 
-    fn init(&mut self, outputs: &mut Outputs);
+    fn init(&mut self, task: &mut Resources);
 
     fn process<N: Processor<Self::Key, Self::Value>>(
         &mut self,
@@ -67,8 +67,8 @@ macro_rules! side {
                 self.0.delay_ms()
             }
 
-            fn init(&mut self, outputs: &mut Outputs) {
-                self.0.init(outputs);
+            fn init(&mut self, task: &mut Resources) {
+                self.0.init(task);
             }
 
             fn process<N: Processor<J::Key, J::Value>>(

@@ -12,8 +12,8 @@ use crate::state::changelog::store_prefix;
 use crate::state::store::StoreId;
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
-use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::stream::Stream;
 use crate::windows::millis;
 
@@ -53,9 +53,9 @@ impl<K, V> Silence<K, V> {
         at.saturating_add(self.time_ms)
     }
 
-    fn set_timer(&self, outputs: &mut Outputs, at: i64, key: &[u8]) {
+    fn set_timer(&self, task: &mut Resources, at: i64, key: &[u8]) {
         let due = Timestamp(self.ends(at).saturating_add(self.delay_ms));
-        outputs.state.set_timer(due, self.store_id, key);
+        task.state.set_timer(due, self.store_id, key);
     }
 }
 
@@ -67,8 +67,8 @@ impl<K: Format, V: Format> Operator<K, V> for Silence<K, V> {
         input
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.store_id = outputs.state.open(&store_prefix(&self.store));
+    fn init(&mut self, task: &mut Resources) {
+        self.store_id = task.state.open(&store_prefix(&self.store));
     }
 
     fn process<N: Processor<K, V>>(
@@ -79,7 +79,7 @@ impl<K: Format, V: Format> Operator<K, V> for Silence<K, V> {
     ) -> Result<(), Fault> {
         let raw = record.raw();
         let key = raw.key.ok_or_else(|| next.fault(FaultCause::NoKey))?;
-        let (row, at) = (cx.outputs.state.row_mut(self.store_id, key), raw.timestamp.0);
+        let (row, at) = (cx.task.state.row_mut(self.store_id, key), raw.timestamp.0);
         let known = row.get().and_then(Held::decode);
         if known.as_ref().is_some_and(|known| known.at > at) {
             return Ok(());
@@ -87,7 +87,7 @@ impl<K: Format, V: Format> Operator<K, V> for Silence<K, V> {
         let last = Held { at, value: raw.value.map(Into::into) };
         row.set(Some(&last.encode()));
         if known.is_none() {
-            self.set_timer(cx.outputs, at, key);
+            self.set_timer(cx.task, at, key);
         }
         Ok(())
     }
@@ -99,16 +99,16 @@ impl<K: Format, V: Format> Operator<K, V> for Silence<K, V> {
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
         let Some(key) = timer.of(self.store_id) else { return Ok(false) };
-        let row = cx.outputs.state.row_mut(self.store_id, key);
+        let row = cx.task.state.row_mut(self.store_id, key);
         let Some(last) = row.get().and_then(Held::decode) else { return Ok(true) };
         let ends = self.ends(last.at);
-        if ends > cx.outputs.time.0.saturating_sub(self.delay_ms) {
+        if ends > cx.task.time.now.0.saturating_sub(self.delay_ms) {
             // A newer record has arrived.
-            self.set_timer(cx.outputs, last.at, key);
+            self.set_timer(cx.task, last.at, key);
             return Ok(true);
         }
         row.set(None);
-        cx.outputs.savepoint();
+        cx.task.savepoint();
         let raw = RawRecord { timestamp: Timestamp(ends), ..cx.origin };
         let raw = raw.with(Some(key), last.value.as_deref());
         next.process_due(next.record(self.formats, raw)?, cx)?;

@@ -18,8 +18,8 @@ use crate::state::store::{Key, StateStore, StoreId};
 use crate::state::timers::{Timer, from_ordered, ordered};
 use crate::task::chain::{Chain, Root};
 use crate::task::outcome::EffectKind;
-use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::stream::Stream;
 use crate::windows::millis;
 
@@ -342,7 +342,7 @@ where
             let other = &mut matches.values[range.clone()];
             if other.first() == Some(&0) {
                 other[0] = 1;
-                cx.outputs.state.put(self.store_id, &row_at(1 - side, key, place), Some(other));
+                cx.task.state.put(self.store_id, &row_at(1 - side, key, place), Some(other));
             }
             let at = place.first_chunk().map_or(0, |time| from_ordered(*time));
             let raw = RawRecord { timestamp: raw.timestamp.max(Timestamp(at)), ..raw };
@@ -351,7 +351,7 @@ where
                 self.pass_on(side, raw, both, next, cx, false)?;
                 continue;
             }
-            cx.outputs.savepoint();
+            cx.task.savepoint();
             let done =
                 next.attempt(raw, cx, |next, cx| self.pass_on(side, raw, both, next, cx, true));
             cx.settle(done)?;
@@ -370,7 +370,7 @@ where
         pieces: &[Vec<[u8; PLACE_BYTES]>],
         cx: &mut TaskContext<'_>,
     ) {
-        let (now, rows) = (cx.outputs.time, &mut cx.outputs.state);
+        let (now, rows) = (cx.task.time.now, &mut cx.task.state);
         let at = raw.timestamp.0;
         let record = self.next_number(rows, RECORDS, key, at);
         rows.put(self.store_id, &row_key(RECORDS, key, at, record), Some(&raw.to_batch()));
@@ -399,7 +399,7 @@ where
         let end = record.len() - number.len();
         record[0] = RECORDS;
         record[end..].copy_from_slice(number);
-        let rows = &mut cx.outputs.state;
+        let rows = &mut cx.task.state;
         let Some(batch) = rows.get(self.store_id, &record).map(<[u8]>::to_vec) else {
             return Ok(());
         };
@@ -509,8 +509,8 @@ where
         if has_alone { self.window.ends(LEFT, 0).max(self.window.ends(RIGHT, 0)) } else { 0 }
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.store_id = outputs.state.open(&store_prefix(&self.store));
+    fn init(&mut self, task: &mut Resources) {
+        self.store_id = task.state.open(&store_prefix(&self.store));
     }
 
     fn process<N: Processor<K, V>>(
@@ -532,7 +532,7 @@ where
             return self.pass_on(side, raw, (value, None), next, cx, false);
         };
         let (at, (older, newer)) = (raw.timestamp.0, self.window.reach(side));
-        let rows = &mut cx.outputs.state;
+        let rows = &mut cx.task.state;
         let first = row_key(1 - side, key, at.saturating_sub(older), 0);
         let last = row_key(1 - side, key, at.saturating_add(newer), u32::MAX);
         let most = self.window.matches_max;
@@ -543,13 +543,13 @@ where
             return Err(next.fault(FaultCause::TooManyMatches(most)));
         }
         let ends = Timestamp(self.window.ends(side, at).saturating_add(self.delay_ms));
-        if ends > cx.outputs.time {
+        if ends > cx.task.time.now {
             self.keep((side, key, at), value, ends, rows);
         } else if count == 0 && self.is_passed_on_alone(side) {
             return self.pass_on(side, raw, (value, None), next, cx, false);
         } else if count == 0 {
             next.meter.dropped += 1;
-            cx.outputs.trace.note(EffectKind::NoMatch);
+            cx.task.trace.note(EffectKind::NoMatch);
         }
         if !others.is_empty() {
             self.put_off(side, &raw, key, &others, cx);
@@ -565,7 +565,7 @@ where
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
         let Some(place) = timer.of(self.store_id) else { return Ok(false) };
-        let row = cx.outputs.state.row_mut(self.store_id, place);
+        let row = cx.task.state.row_mut(self.store_id, place);
         let (Some((side, rest)), Some(kept)) = (place.split_first(), row.get()) else {
             return Ok(true);
         };
@@ -575,13 +575,13 @@ where
         row.set(None);
         let Some(kept) = kept else {
             next.meter.dropped += u64::from(is_unmatched);
-            cx.outputs.savepoint();
+            cx.task.savepoint();
             return Ok(true);
         };
         if *side == PIECES {
             return self.join_piece(place, &kept, next, cx).map(|()| true);
         }
-        cx.outputs.savepoint();
+        cx.task.savepoint();
         let value = &kept[1..];
         let (key, at) =
             rest[size_of::<u32>()..].split_at(rest.len() - size_of::<u32>() - PLACE_BYTES);

@@ -12,8 +12,8 @@ use crate::state::changelog::store_prefix;
 use crate::state::store::StoreId;
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
-use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::stream::Stream;
 use crate::windows::millis;
 
@@ -61,8 +61,8 @@ impl<K: Format, V: Format> Operator<K, V> for Suppress<K, V> {
         self.time_ms
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.store_id = outputs.state.open(&store_prefix(&self.store));
+    fn init(&mut self, task: &mut Resources) {
+        self.store_id = task.state.open(&store_prefix(&self.store));
     }
 
     fn process<N: Processor<K, V>>(
@@ -73,13 +73,13 @@ impl<K: Format, V: Format> Operator<K, V> for Suppress<K, V> {
     ) -> Result<(), Fault> {
         let raw = record.raw();
         let key = raw.key.ok_or_else(|| next.fault(FaultCause::NoKey))?;
-        let row = cx.outputs.state.row_mut(self.store_id, key);
+        let row = cx.task.state.row_mut(self.store_id, key);
         let is_first = row.get().is_none();
         let last = Held { at: raw.timestamp.0, value: raw.value.map(Into::into) };
         row.set(Some(&last.encode()));
         if is_first {
             let due = raw.timestamp.0.saturating_add(self.time_ms).saturating_add(self.late_ms);
-            cx.outputs.state.set_timer(Timestamp(due), self.store_id, key);
+            cx.task.state.set_timer(Timestamp(due), self.store_id, key);
         }
         Ok(())
     }
@@ -91,10 +91,10 @@ impl<K: Format, V: Format> Operator<K, V> for Suppress<K, V> {
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
         let Some(key) = timer.of(self.store_id) else { return Ok(false) };
-        let row = cx.outputs.state.row_mut(self.store_id, key);
+        let row = cx.task.state.row_mut(self.store_id, key);
         let Some(last) = row.get().and_then(Held::decode) else { return Ok(true) };
         row.set(None);
-        cx.outputs.savepoint();
+        cx.task.savepoint();
         let raw = RawRecord { timestamp: Timestamp(last.at), ..cx.origin };
         let raw = raw.with(Some(key), last.value.as_deref());
         next.process_due(next.record(self.formats, raw)?, cx)?;

@@ -12,8 +12,8 @@ use crate::state::changelog::store_prefix;
 use crate::state::store::{Key, StateStore, StoreId};
 use crate::state::timers::{Timer, from_ordered, ordered};
 use crate::task::chain::Chain;
-use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::Topology;
 use crate::topology::plan::PlanNode;
 use crate::topology::stream::Stream;
@@ -126,8 +126,8 @@ pub(super) struct TableRows {
 }
 
 impl TableRows {
-    pub(super) fn init(&mut self, outputs: &mut Outputs) {
-        self.store_id = outputs.state.open(&store_prefix(&self.store));
+    pub(super) fn init(&mut self, task: &mut Resources) {
+        self.store_id = task.state.open(&store_prefix(&self.store));
     }
 
     /// Writes the table's value for a key to `found`. Returns whether there is one.
@@ -152,23 +152,22 @@ impl TableRows {
         value.is_some()
     }
 
-    fn put(&self, outputs: &mut Outputs, key: &[u8], at: Timestamp, value: Option<&[u8]>) {
+    fn put(&self, task: &mut Resources, key: &[u8], at: Timestamp, value: Option<&[u8]>) {
         let Some(history) = self.history_ms else {
-            return outputs.state.put(self.store_id, key, value);
+            return task.state.put(self.store_id, key, value);
         };
         let row = version_row(key, at);
         // Skip a version from before the history if there is a newer one that is also before it.
-        let known = outputs.time.0.saturating_sub(history);
+        let known = task.time.now.0.saturating_sub(history);
         let later = version_row(key, Timestamp(at.0.saturating_add(1)));
         let long_ago = version_row(key, Timestamp(known));
-        if at.0 < known && outputs.state.between(self.store_id, &later, &long_ago).next().is_some()
-        {
+        if at.0 < known && task.state.between(self.store_id, &later, &long_ago).next().is_some() {
             return;
         }
         let version = Held { at: at.0, value: value.map(Into::into) };
-        outputs.state.put(self.store_id, &row, Some(&version.encode()));
+        task.state.put(self.store_id, &row, Some(&version.encode()));
         let due = Timestamp(at.0.saturating_add(history));
-        outputs.state.set_timer(due, self.store_id, &row);
+        task.state.set_timer(due, self.store_id, &row);
     }
 
     /// Deletes the versions before one that is older than the history: no join asks for them any more.
@@ -213,8 +212,8 @@ impl<K: Format, V0: Format, V: Format> Operator<K, V0> for Keep<V> {
         input
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.rows.init(outputs);
+    fn init(&mut self, task: &mut Resources) {
+        self.rows.init(task);
     }
 
     fn process<N: Processor<K, V0>>(
@@ -228,7 +227,7 @@ impl<K: Format, V0: Format, V: Format> Operator<K, V0> for Keep<V> {
         if raw.value.is_some() {
             self.value.view(raw.value).map_err(|malformed| next.fault(malformed))?;
         }
-        self.rows.put(cx.outputs, key, raw.timestamp, raw.value);
+        self.rows.put(cx.task, key, raw.timestamp, raw.value);
         Ok(())
     }
 
@@ -239,7 +238,7 @@ impl<K: Format, V0: Format, V: Format> Operator<K, V0> for Keep<V> {
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
         let Some(place) = timer.of(self.rows.store_id) else { return Ok(false) };
-        self.rows.forget(&mut cx.outputs.state, place);
+        self.rows.forget(&mut cx.task.state, place);
         Ok(true)
     }
 }

@@ -8,8 +8,8 @@ use crate::record::RawRecord;
 use crate::state::changelog::store_prefix;
 use crate::state::store::{Key, StoreId};
 use crate::task::chain::{Chain, Root};
-use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::stream::Stream;
 
 impl<C: Chain> Stream<C> {
@@ -87,8 +87,8 @@ where
         self.formats.1
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.store_id = outputs.state.open(&store_prefix(&self.store));
+    fn init(&mut self, task: &mut Resources) {
+        self.store_id = task.state.open(&store_prefix(&self.store));
     }
 
     fn process<N: Processor<K, V>>(
@@ -100,7 +100,7 @@ where
     ) -> Result<(), Fault> {
         let key = raw.key.ok_or_else(|| next.fault(FaultCause::NoKey))?;
         let row = |side: u8| Key::concat(&[&[side], key]);
-        let rows = &mut cx.outputs.state;
+        let rows = &mut cx.task.state;
         if raw.value.is_none() && rows.get(self.store_id, &row(side)).is_none() {
             return Ok(());
         }

@@ -13,8 +13,8 @@ use crate::record::Record;
 use crate::state::store::StateStore;
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
-use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::stream::Stream;
 use crate::windows::{TimeWindows, Window};
 
@@ -71,10 +71,10 @@ impl<K: Format, V: Format, F> TimeAggregate<K, V, F> {
     where
         F: for<'a> FnMut(Option<V::View<'a>>, Record<'a, K, V0>, &mut Buffer) + Function,
     {
-        if self.windows.closes(self.windows.at(start)) <= self.kept.now(cx.outputs) {
+        if self.windows.closes(self.windows.at(start)) <= self.kept.now(cx.task) {
             return Ok(false);
         }
-        let row = cx.outputs.state.row_mut(self.kept.store_id, self.kept.row(start));
+        let row = cx.task.state.row_mut(self.kept.store_id, self.kept.row(start));
         let known = row.get().and_then(Held::decode);
         let is_new = known.is_none();
         let held = self.kept.fold(known.or(base).as_ref(), record, &mut self.update, next)?;
@@ -92,12 +92,12 @@ impl<K: Format, V: Format, F> TimeAggregate<K, V, F> {
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
-        let (window, rows) = (self.windows.at(start), &mut cx.outputs.state);
+        let (window, rows) = (self.windows.at(start), &mut cx.task.state);
         if is_new {
             self.kept.set_timer(rows, self.windows.closes(window), CLOSE, start);
         }
         // The key is stored once for each window, so a record may exceed a limit long before the last one.
-        cx.outputs.checked(next.node, Ok(()))?;
+        cx.task.checked(next.node, Ok(()))?;
         if self.kept.emits_updates { self.kept.pass_on(window, held, next, cx) } else { Ok(()) }
     }
 
@@ -112,7 +112,7 @@ impl<K: Format, V: Format, F> TimeAggregate<K, V, F> {
     {
         let at = record.timestamp().0;
         let (first, behind) = (at.saturating_sub(self.windows.size - 1), at.saturating_add(1));
-        let rows = &cx.outputs.state;
+        let rows = &cx.task.state;
         let mut starts: Vec<_> = self.kept.between(rows, first, at).map(|(it, _)| it).collect();
         let base = self.held_at(first, rows);
         // This record is the first one after the previous record, so a window starts right after that one.
@@ -129,9 +129,9 @@ impl<K: Format, V: Format, F> TimeAggregate<K, V, F> {
             is_taken |= self.add((start, base), record, next, cx)?;
         }
         // A record that is too late for all windows changes nothing.
-        let is_late = self.windows.closes(self.windows.at(at)) <= self.kept.now(cx.outputs);
+        let is_late = self.windows.closes(self.windows.at(at)) <= self.kept.now(cx.task);
         if let Some(held) = next_window.filter(|_| !has_next && !is_late) {
-            self.kept.put(&mut cx.outputs.state, behind, Some(&held));
+            self.kept.put(&mut cx.task.state, behind, Some(&held));
             self.on_stored(behind, &held, true, next, cx)?;
         }
         Ok(is_taken)
@@ -165,8 +165,8 @@ where
         if self.kept.emits_updates { 0 } else { self.windows.grace.saturating_add(1) }
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.kept.init(outputs);
+    fn init(&mut self, task: &mut Resources) {
+        self.kept.init(task);
     }
 
     fn process<N: Processor<K, V2>>(
@@ -199,7 +199,7 @@ where
         let what = timer.of(self.kept.store_id).and_then(<[u8]>::split_first);
         let Some((kind, place)) = what else { return Ok(false) };
         let Some(start) = self.kept.select_timer(place) else { return Ok(true) };
-        let (rows, window): (_, Window) = (&mut cx.outputs.state, self.windows.at(start));
+        let (rows, window): (_, Window) = (&mut cx.task.state, self.windows.at(start));
         let Some(held) = self.kept.get(rows, start) else { return Ok(true) };
         if *kind == CLOSE && self.lingers_ms() > 0 {
             let gone = self.windows.closes(window).0.saturating_add(self.lingers_ms());

@@ -12,8 +12,9 @@ use crate::record::Record;
 use crate::task::chain::Chain;
 use crate::task::clocks::ClockId;
 use crate::task::outcome::EffectKind;
-use crate::task::outputs::{OutputId, Outputs};
+use crate::task::outputs::OutputId;
 use crate::task::processor::{Fault, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::stream::Stream;
 use crate::windows::millis;
 
@@ -172,10 +173,10 @@ where
         input
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.clock = outputs.clocks.add(&self.name, self.disorder_ms, self.idle_after);
-        self.rejects.init(outputs);
-        self.late = self.late_topic.as_deref().map(|topic| outputs.open(topic));
+    fn init(&mut self, task: &mut Resources) {
+        self.clock = task.time.clocks.add(&self.name, self.disorder_ms, self.idle_after);
+        self.rejects.init(task);
+        self.late = self.late_topic.as_deref().map(|topic| task.outputs.open(topic));
     }
 
     #[inline]
@@ -186,14 +187,14 @@ where
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         match (self.time)(record).and_then(|it| self.check(it, record.timestamp())) {
-            Ok(time) if time >= cx.outputs.clocks.time(self.clock) => {
-                cx.outputs.observe(self.clock, time);
+            Ok(time) if time >= cx.task.time.clocks.time(self.clock) => {
+                cx.task.observe(self.clock, time);
                 return next.process(record.with_timestamp(time), cx);
             }
             Ok(time) => {
                 next.meter.late += 1;
-                cx.outputs.trace.note(EffectKind::Late);
-                let reason = if cx.outputs.clocks.is_finished(time) { FINISHED } else { LATE };
+                cx.task.trace.note(EffectKind::Late);
+                let reason = if cx.task.time.clocks.is_finished(time) { FINISHED } else { LATE };
                 self.rejects.write((self.late, "late"), reason, next, cx);
             }
             Err(reject) => self.rejects.reject(&reject, next, cx),

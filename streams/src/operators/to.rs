@@ -9,8 +9,9 @@ use crate::format::Format;
 use crate::record::{RawRecord, Record};
 use crate::repartition::read_watermark;
 use crate::task::chain::Chain;
-use crate::task::outputs::{OutputId, Outputs};
+use crate::task::outputs::OutputId;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::stream::{End, Stream};
 
 impl<C: Chain> Stream<C> {
@@ -92,8 +93,8 @@ impl<K: Format, V: Format> Operator<K, V> for To {
         input
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.output = Some(outputs.open(&self.topic));
+    fn init(&mut self, task: &mut Resources) {
+        self.output = Some(task.outputs.open(&self.topic));
     }
 
     #[inline]
@@ -108,7 +109,7 @@ impl<K: Format, V: Format> Operator<K, V> for To {
             // This record carries only a watermark, and each task writes its own.
             return Ok(());
         }
-        cx.outputs.write(output, &record.raw()).map_err(|cause| next.fault(cause))
+        cx.task.write(output, &record.raw()).map_err(|cause| next.fault(cause))
     }
 }
 
@@ -136,9 +137,9 @@ where
         input
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
+    fn init(&mut self, task: &mut Resources) {
         if let Some(rest) = &mut self.rest {
-            Operator::<K, V>::init(rest, outputs);
+            Operator::<K, V>::init(rest, task);
         }
     }
 
@@ -158,11 +159,11 @@ where
             if self.names.len() >= self.most {
                 let rest = self.rest.as_mut().ok_or_else(|| next.fault(FaultCause::TopicCount))?;
                 let output = rest.output.expect("`init` has opened it");
-                return cx.outputs.write(output, &named).map_err(|cause| next.fault(cause));
+                return cx.task.write(output, &named).map_err(|cause| next.fault(cause));
             }
             self.names.insert(self.topic.clone());
         }
-        let output = cx.outputs.topic(&self.topic).map_err(|cause| next.fault(cause))?;
-        cx.outputs.write(output, &named).map_err(|cause| next.fault(cause))
+        let output = cx.task.outputs.topic(&self.topic).map_err(|cause| next.fault(cause))?;
+        cx.task.write(output, &named).map_err(|cause| next.fault(cause))
     }
 }

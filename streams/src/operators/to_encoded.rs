@@ -8,8 +8,9 @@ use crate::format::decoded::Form;
 use crate::record::Record;
 use crate::schemas::encoder::{Encoding, OutputSchema, RecordEncoder};
 use crate::task::chain::Chain;
-use crate::task::outputs::{OutputId, Outputs};
+use crate::task::outputs::OutputId;
 use crate::task::processor::{Fault, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::stream::{End, Stream};
 
 impl<C: Chain> Stream<C> {
@@ -68,8 +69,8 @@ impl<K: Format, V: Format> Operator<K, V> for ToEncoded {
         input
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.output = Some(outputs.open(&self.topic));
+    fn init(&mut self, task: &mut Resources) {
+        self.output = Some(task.outputs.open(&self.topic));
     }
 
     fn process<N: Processor<K, V>>(
@@ -79,9 +80,9 @@ impl<K: Format, V: Format> Operator<K, V> for ToEncoded {
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         let output = self.output.expect("`init` has opened it");
-        match self.encoder.encode(record.raw(), &cx.origin, &cx.outputs.schemas) {
-            Ok(encoded) => cx.outputs.write(output, &encoded).map_err(|cause| next.fault(cause)),
-            Err(reason) => Err(cx.outputs.failures.of_closure(next.node, reason)),
+        match self.encoder.encode(record.raw(), &cx.origin, &cx.task.schemas) {
+            Ok(encoded) => cx.task.write(output, &encoded).map_err(|cause| next.fault(cause)),
+            Err(reason) => Err(cx.task.failures.of_closure(next.node, reason)),
         }
     }
 }

@@ -9,8 +9,8 @@ use crate::state::changelog::store_prefix;
 use crate::state::store::{Key, StateStore, StoreId};
 use crate::state::timers::{Timer, from_ordered, ordered};
 use crate::task::chain::Chain;
-use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::stream::Stream;
 
 /// The most items emitted per key.
@@ -82,17 +82,17 @@ fn key_prefix(part: u8, key: &[u8]) -> Key {
 
 impl<T, V, R, F> Top<T, V, R, F> {
     /// Removes some rows of an expired key. A timer continues with the others before the next record.
-    fn remove_some(&self, outputs: &mut Outputs, key: &[u8]) {
+    fn remove_some(&self, task: &mut Resources, key: &[u8]) {
         let mut gone: Vec<Key> = Vec::new();
         for prefix in [key_prefix(0, key), key_prefix(1, key)] {
-            let rows = outputs.state.at(self.store_id, &prefix).take(REMOVED_MAX - gone.len());
+            let rows = task.state.at(self.store_id, &prefix).take(REMOVED_MAX - gone.len());
             gone.extend(rows.map(|(rest, _)| Key::concat(&[&prefix, rest])));
         }
         for row in &gone {
-            outputs.state.put(self.store_id, row, None);
+            task.state.put(self.store_id, row, None);
         }
         if gone.len() == REMOVED_MAX {
-            outputs.state.set_timer(outputs.time, self.store_id, key);
+            task.state.set_timer(task.time.now, self.store_id, key);
         }
     }
 
@@ -117,9 +117,9 @@ where
         (key, self.value)
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.store_id = outputs.state.open(&store_prefix(&self.expiry.store.name));
-        self.expiry.init(outputs);
+    fn init(&mut self, task: &mut Resources) {
+        self.store_id = task.state.open(&store_prefix(&self.expiry.store.name));
+        self.expiry.init(task);
     }
 
     fn process<N: Processor<K, V>>(
@@ -134,9 +134,9 @@ where
         // The greatest number is reserved as the end of the range.
         let rank = (self.rank)(record.shorten(), &mut self.id).min(i64::MAX - 1);
         let id = self.id.get().unwrap_or_default();
-        let before = self.greatest(&cx.outputs.state, key);
-        self.expiry.touch(cx.outputs, key, raw.timestamp);
-        let rows = &mut cx.outputs.state;
+        let before = self.greatest(&cx.task.state, key);
+        self.expiry.touch(cx.task, key, raw.timestamp);
+        let rows = &mut cx.task.state;
         let (thing, ranked) = (Key::concat(&[&key_prefix(0, key), id]), key_prefix(1, key));
         if let Some(old) = rows.get(self.store_id, &thing).map(<[u8]>::to_vec) {
             rows.put(self.store_id, &Key::concat(&[&ranked, &old, id]), None);
@@ -174,8 +174,8 @@ where
     ) -> Result<bool, Fault> {
         let expiring = self.expiry.key_of(timer);
         let Some(key) = expiring.or_else(|| timer.of(self.store_id)) else { return Ok(false) };
-        if expiring.is_none() || self.expiry.on_timer(cx.outputs, key) {
-            self.remove_some(cx.outputs, key);
+        if expiring.is_none() || self.expiry.on_timer(cx.task, key) {
+            self.remove_some(cx.task, key);
         }
         Ok(true)
     }

@@ -6,8 +6,8 @@ use crate::buffer::Buffer;
 use crate::format::Format;
 use crate::record::Record;
 use crate::task::chain::Chain;
-use crate::task::outputs::Outputs;
 use crate::task::processor::{Fault, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::stream::Stream;
 
 impl<C: Chain> Stream<C> {
@@ -52,8 +52,8 @@ where
         (key, self.format)
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.rejects.init(outputs);
+    fn init(&mut self, task: &mut Resources) {
+        self.rejects.init(task);
     }
 
     #[inline]

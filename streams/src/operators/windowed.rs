@@ -12,8 +12,9 @@ use crate::state::store::{Key, StateStore, StoreId};
 use crate::state::timers::{from_ordered, ordered};
 use crate::task::chain::Chain;
 use crate::task::outcome::EffectKind;
-use crate::task::outputs::{OutputId, Outputs};
+use crate::task::outputs::OutputId;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::stream::{End, IsStream, Stream};
 use crate::windows::Window;
 
@@ -171,14 +172,14 @@ impl<K: Format, V: Format> WindowStore<K, V> {
         self.formats
     }
 
-    pub(super) fn init(&mut self, outputs: &mut Outputs) {
-        self.store_id = outputs.state.open(&store_prefix(&self.name));
-        self.late = self.late_topic.as_deref().map(|topic| outputs.open(topic));
+    pub(super) fn init(&mut self, task: &mut Resources) {
+        self.store_id = task.state.open(&store_prefix(&self.name));
+        self.late = self.late_topic.as_deref().map(|topic| task.outputs.open(topic));
     }
 
     /// The time of the operator's records, which can lag behind the task's time.
-    pub(super) fn now(&self, outputs: &Outputs) -> Timestamp {
-        Timestamp(outputs.time.0.saturating_sub(self.delay_ms))
+    pub(super) fn now(&self, task: &Resources) -> Timestamp {
+        Timestamp(task.time.now.0.saturating_sub(self.delay_ms))
     }
 
     /// Sets a timer for the selected key's window that starts at `start`.
@@ -291,10 +292,10 @@ impl<K: Format, V: Format> WindowStore<K, V> {
     pub(super) fn reject_late<N>(&self, next: &mut Next<'_, N>, cx: &mut TaskContext<'_>) {
         next.meter.rejects += 1;
         next.meter.late += 1;
-        cx.outputs.trace.note(EffectKind::Late);
+        cx.task.trace.note(EffectKind::Late);
         if let Some(output) = self.late {
             let outlet = (next.node, "late");
-            cx.outputs.write_dead_letter(output, &cx.origin, outlet, "too late for its window");
+            cx.task.write_dead_letter(output, &cx.origin, outlet, "too late for its window");
         }
     }
 
@@ -318,7 +319,7 @@ impl<K: Format, V: Format> WindowStore<K, V> {
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
-        cx.outputs.savepoint();
+        cx.task.savepoint();
         let held = Held { at: window.end.0.saturating_sub(1), ..held };
         let Some(record) = self.record(window, &held, cx, next)? else { return Ok(()) };
         next.process_due(record, cx)
@@ -338,7 +339,7 @@ impl<K: Format, V: Format> WindowStore<K, V> {
             return Ok(None);
         }
         let start = self.row.len() - size_of::<i64>();
-        let is_partial = window.start.0.saturating_sub(self.gap_ms) < cx.outputs.clocks.start.0;
+        let is_partial = window.start.0.saturating_sub(self.gap_ms) < cx.task.time.clocks.start.0;
         let raw = RawRecord {
             source: cx.origin.source,
             offset: cx.origin.offset,

@@ -12,8 +12,9 @@ use crate::state::timers::Timer;
 use crate::task::chain::Chain;
 use crate::task::inbox::event::{ASKED, KeyValue, TIMER, UNSENT};
 use crate::task::inbox::{ANSWER, Usage, WorkerStep};
-use crate::task::outputs::{Outputs, RECORD_BYTES_MAX};
+use crate::task::outputs::RECORD_BYTES_MAX;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
+use crate::task::resources::Resources;
 use crate::topology::plan::PlanNode;
 use crate::topology::stream::{End, Stream};
 
@@ -282,8 +283,8 @@ where
         self.formats
     }
 
-    fn init(&mut self, outputs: &mut Outputs) {
-        self.inbox = outputs.inboxes.open(&self.step, &mut outputs.state);
+    fn init(&mut self, task: &mut Resources) {
+        self.inbox = task.inboxes.open(&self.step, &mut task.state);
     }
 
     fn process<N: Processor<K, V>>(
@@ -293,7 +294,7 @@ where
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         let how = self.hooks.ask(record);
-        add_record(self.inbox, &record.raw(), how, cx.outputs).map_err(|cause| next.fault(cause))
+        add_record(self.inbox, &record.raw(), how, cx.task).map_err(|cause| next.fault(cause))
     }
 
     fn on_timer<N: Processor<K, V>>(
@@ -302,10 +303,10 @@ where
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
-        if timer.of(cx.outputs.inboxes.all[self.inbox].queue) != Some(ANSWER) {
+        if timer.of(cx.task.inboxes.all[self.inbox].queue) != Some(ANSWER) {
             return Ok(add_timer(self.inbox, timer, cx));
         }
-        let (origin, outputs) = (cx.origin, std::mem::take(&mut cx.outputs.inboxes.outputs));
+        let (origin, outputs) = (cx.origin, std::mem::take(&mut cx.task.inboxes.outputs));
         self.emitter.clear();
         self.hooks.join(origin, &outputs, &mut self.emitter).map_err(|cause| next.fault(cause))?;
         next.process_all(self.formats, &mut self.emitter, origin, cx)?;
@@ -318,9 +319,9 @@ fn add_record(
     at: usize,
     record: &RawRecord<'_>,
     (flags, asked): (u8, KeyValue<'_>),
-    outputs: &mut Outputs,
+    task: &mut Resources,
 ) -> Result<(), FaultCause> {
-    let step = &outputs.inboxes.all[at].step;
+    let step = &task.inboxes.all[at].step;
     let (key, value) = if flags & ASKED == 0 { (record.key, record.value) } else { asked };
     if step.usage == Usage::Keyed && key.is_none() {
         return Err(FaultCause::NoKey);
@@ -329,16 +330,16 @@ fn add_record(
         step.sent.0.check(key)?;
         step.sent.1.check(value)?;
     }
-    outputs.inboxes.add(at, (&mut outputs.state, outputs.time), record, (flags, asked));
+    task.inboxes.add(at, (&mut task.state, task.time.now), record, (flags, asked));
     Ok(())
 }
 
 /// Adds a timer that is due to an inbox. Returns false if it belongs to another operator.
 fn add_timer(at: usize, timer: Timer<'_>, cx: &mut TaskContext<'_>) -> bool {
-    let Outputs { inboxes, state, time, .. } = &mut *cx.outputs;
+    let Resources { inboxes, state, time, .. } = &mut *cx.task;
     let Some(key) = timer.of(inboxes.all[at].states) else { return false };
     let timestamp = Timestamp(timer.due.0.saturating_sub(inboxes.all[at].step.delay_ms));
     let record = RawRecord { timestamp, ..cx.origin.with(Some(key), None) };
-    inboxes.add(at, (state, *time), &record, (TIMER, (None, None)));
+    inboxes.add(at, (state, time.now), &record, (TIMER, (None, None)));
     true
 }

@@ -258,7 +258,7 @@ impl Inputs {
     pub(crate) fn feed(&mut self, task: &mut StreamTask) {
         while task.stopped().is_none()
             && !task.is_full()
-            && task.outputs().schemas.wanted().is_none()
+            && task.resources().schemas.wanted().is_none()
         {
             let waiting = self.all.iter().enumerate().filter(|(_, input)| !input.ahead.is_empty());
             let place =

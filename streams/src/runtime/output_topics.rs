@@ -61,7 +61,7 @@ impl OutputTopics {
                 topic = access.topic(&name);
             }
             let Some(topic) = topic else { return Err(Pause::Retry) };
-            if !task.outputs_mut().describe(&name, topic) {
+            if !task.resources_mut().describe(&name, topic) {
                 return Ok(false);
             }
             pipeline.state.lock().outputs.insert(name);
@@ -84,12 +84,12 @@ impl OutputTopics {
                 drop(pipeline.access().create_topic(&name, task.partitions_of(&name), None));
                 continue;
             };
-            task.outputs_mut().describe(&name, topic);
+            task.resources_mut().describe(&name, topic);
         }
-        let refused: Vec<_> = task.outputs().refused().cloned().collect();
+        let refused: Vec<_> = task.resources().refused().cloned().collect();
         for name in refused {
             if let Some(topic) = pipeline.access().topic(&name) {
-                task.outputs_mut().describe(&name, topic);
+                task.resources_mut().describe(&name, topic);
             }
         }
     }
@@ -98,11 +98,11 @@ impl OutputTopics {
     pub(crate) fn copy_known(pipeline: &Shared, former: &StreamTask, task: &mut StreamTask) {
         for name in former.known_topics() {
             if let Some(topic) = pipeline.access().topic(name) {
-                task.outputs_mut().describe(name, topic);
+                task.resources_mut().describe(name, topic);
             }
         }
-        for name in former.outputs().refused() {
-            task.outputs_mut().refuse(name);
+        for name in former.resources().refused() {
+            task.resources_mut().refuse(name);
         }
     }
 }
@@ -110,5 +110,5 @@ impl OutputTopics {
 /// Whether the records for a topic fail from now on, because the cluster refuses the name that they have
 /// chosen. After other errors they wait.
 fn refuse(task: &mut StreamTask, topic: &TopicName, created: Result<(), ErrorCode>) -> bool {
-    created == Err(ErrorCode::InvalidTopicException) && task.outputs_mut().refuse(topic)
+    created == Err(ErrorCode::InvalidTopicException) && task.resources_mut().refuse(topic)
 }

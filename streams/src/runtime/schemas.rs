@@ -35,7 +35,7 @@ impl SchemaFetcher {
         now: Instant,
         waker: &Waker,
     ) -> bool {
-        let wanted = task.outputs().schemas.wanted();
+        let wanted = task.resources().schemas.wanted();
         if wanted.map(|(lookup, _)| lookup) != self.lookup.as_ref() {
             *self = Self { lookup: wanted.map(|(lookup, _)| lookup.clone()), ..Self::default() };
         }
@@ -52,7 +52,7 @@ impl SchemaFetcher {
         self.ticket = None;
         match result {
             Ok(_) | Err(NoSchema::Missing) => {
-                task.outputs_mut().schemas.answer(result);
+                task.resources_mut().schemas.answer(result);
                 *self = Self::default();
                 true
             }
@@ -74,7 +74,7 @@ impl SchemaFetcher {
 
     /// What the task waits for, if it does.
     pub(crate) fn cause(&self, task: &StreamTask) -> Option<Cause> {
-        let (_, source) = task.outputs().schemas.wanted()?;
+        let (_, source) = task.resources().schemas.wanted()?;
         let reason = match self.failure {
             Some(NoSchema::Refused(_)) => WaitReason::SchemaRefused,
             _ => WaitReason::Registry,

@@ -12,10 +12,10 @@ use crate::contract::{EventResult, ItemAnswer, Output};
 use crate::record::RawRecord;
 use crate::state::store::StateStore;
 use crate::state::timers::Timer;
+use crate::task::failures::take_failure;
 use crate::task::inbox::call::{Call, Item, TIMER_REPEATS_MAX};
 use crate::task::inbox::event::{Event, SKIPPED};
 use crate::task::inbox::{ANSWER, Inboxes, Usage};
-use crate::task::outputs::failures::take_failure;
 use crate::task::processor::{Fault, FaultCause, ProcessorId, Stop, TaskContext};
 
 /// The reason in the dead letter of a skipped event.
@@ -23,70 +23,70 @@ const SKIPPED_REASON: &str = "it was skipped with `vltava pipeline skip`";
 
 impl StreamTask {
     pub(crate) fn inboxes(&self) -> &Inboxes {
-        &self.outputs.inboxes
+        &self.resources.inboxes
     }
 
     /// The inboxes, and the rows with their events.
     pub(crate) fn inboxes_mut(&mut self) -> (&mut Inboxes, &mut StateStore) {
-        self.outputs.state.release_cache();
-        (&mut self.outputs.inboxes, &mut self.outputs.state)
+        self.resources.state.release_cache();
+        (&mut self.resources.inboxes, &mut self.resources.state)
     }
 
     /// See [`Inboxes::restore`].
     pub(crate) fn restore_inboxes(&mut self, id_prefix: String, sequence_min: u64) {
         let inputs: Vec<_> = self.inputs.iter().map(|input| &input.source).collect();
-        self.outputs.inboxes.restore(&self.outputs.state, &inputs, (id_prefix, sequence_min));
+        self.resources.inboxes.restore(&self.resources.state, &inputs, (id_prefix, sequence_min));
     }
 
     /// See [`Inboxes::index`].
     pub(crate) fn index_events(&mut self) {
-        if self.outputs.inboxes.has_unindexed() {
+        if self.resources.inboxes.has_unindexed() {
             let inputs: Vec<_> = self.inputs.iter().map(|input| &input.source).collect();
-            self.outputs.inboxes.index(&mut self.outputs.state, &inputs);
+            self.resources.inboxes.index(&mut self.resources.state, &inputs);
         }
     }
 
     /// See [`Inboxes::first_offsets`].
     pub(crate) fn first_unanswered(&self) -> Vec<Option<Offset>> {
-        self.outputs.inboxes.first_offsets(self.inputs.len())
+        self.resources.inboxes.first_offsets(self.inputs.len())
     }
 
     /// Applies the items of an answered call, until the task stops or its next entry is large enough. Returns
     /// whether it has applied all.
     pub(crate) fn apply(&mut self, call: &mut Call) -> bool {
         while self.stop.is_none()
-            && !self.outputs.is_step_full(self.step_bytes_max)
+            && !self.resources.is_step_full(self.step_bytes_max)
             && let Some(mut item) = call.items.pop_front()
         {
-            let now = self.outputs.time;
-            self.outputs.begin_record();
+            let now = self.resources.time.now;
+            self.resources.begin_record();
             if let Some(reason) = self.why_rejected(call.inbox, &item) {
                 let results = vec![Err(reason); item.answer.results.len()];
                 item.answer = ItemAnswer { results, ..ItemAnswer::default() };
             }
             self.stop = self.apply_events(call.inbox, &mut item, now).err();
-            self.outputs.time = now;
+            self.resources.time.now = now;
             if self.stop.is_some() {
                 call.items.push_front(item);
             } else {
-                self.outputs.inboxes.end_item(call.inbox, &mut self.outputs.state, item);
+                self.resources.inboxes.end_item(call.inbox, &mut self.resources.state, item);
             }
         }
         self.leave();
-        self.outputs.begin_record();
+        self.resources.begin_record();
         call.items.is_empty()
     }
 
     /// Why nothing of the answer to an item may be applied, so that its events fail.
     fn why_rejected(&mut self, at: usize, item: &Item) -> Option<String> {
-        let (inboxes, rows) = (&mut self.outputs.inboxes, &self.outputs.state);
+        let (inboxes, rows) = (&mut self.resources.inboxes, &self.resources.state);
         if inboxes.count_repeat(at, rows, item) {
             return Some(format!(
                 "the worker has responded to this timer more than {TIMER_REPEATS_MAX} times in a row \
                  with a wake_at that is not later"
             ));
         }
-        let limit = self.outputs.failures.state_bytes_max?;
+        let limit = self.resources.failures.state_bytes_max?;
         inboxes.exceeds(at, rows, item, limit).then(|| FaultCause::StateLimit(limit).to_string())
     }
 
@@ -96,7 +96,7 @@ impl StreamTask {
         let mut headers = Vec::new();
         for (sequence, is_sent) in item.events.iter().copied() {
             let result = if is_sent { results.next() } else { None };
-            let row = self.outputs.inboxes.take_event(at, &mut self.outputs.state, sequence);
+            let row = self.resources.inboxes.take_event(at, &mut self.resources.state, sequence);
             let Some((row, event)) = row.as_deref().and_then(|it| Some((it, Event::parse(it)?)))
             else {
                 continue;
@@ -106,31 +106,31 @@ impl StreamTask {
             let record = RawRecord { source, offset, timestamp, key, value, headers };
             if event.is(SKIPPED) && !is_sent {
                 // It is the only event of its item, and fails even if the task stops at faults.
-                self.outputs.begin_record();
-                let node = ProcessorId(self.outputs.inboxes.all[at].step.node);
-                self.outputs.fail(&record, node, SKIPPED_REASON);
-                self.outputs.begin_record();
+                self.resources.begin_record();
+                let node = ProcessorId(self.resources.inboxes.all[at].step.node);
+                self.resources.fail(&record, node, SKIPPED_REASON);
+                self.resources.begin_record();
                 continue;
             }
             // The event stays removed, even if it fails.
-            self.outputs.continue_item();
-            let item_bytes = self.outputs.record_bytes;
+            self.resources.continue_item();
+            let item_bytes = self.resources.outputs.record_bytes;
             // A later step must hold the watermark where this one did.
-            self.outputs.time = event.task_time;
+            self.resources.time.now = event.task_time;
             let passed_at = Timestamp(now.0.saturating_add(1));
             let may_run = self.notes.first_mut().is_none_or(|it| it.admit_answer(passed_at, row));
             let result = result.unwrap_or_else(|| Ok(Vec::new()));
             if let Err(fault) = self.emit(at, record, result, may_run) {
-                let reason = self.outputs.failures.reason_of(fault.cause, &record);
-                self.outputs.fail(&record, fault.node, &reason);
+                let reason = self.resources.failures.reason_of(fault.cause, &record);
+                self.resources.fail(&record, fault.node, &reason);
                 // What was rolled back must not count against the later events of the item.
-                self.outputs.record_bytes = item_bytes;
-                if self.outputs.stops_on_fault() {
-                    let id = self.outputs.inboxes.id(sequence);
+                self.resources.outputs.record_bytes = item_bytes;
+                if self.resources.stops_on_fault() {
+                    let id = self.resources.inboxes.id(sequence);
                     return Err(Stop::Event { id, node: fault.node, reason });
                 }
             }
-            self.outputs.continue_item();
+            self.resources.continue_item();
         }
         Ok(())
     }
@@ -153,14 +153,14 @@ impl StreamTask {
         result: EventResult,
         may_run: bool,
     ) -> Result<(), Fault> {
-        let Self { inputs, outputs, .. } = self;
-        let inbox = &outputs.inboxes.all[at];
+        let Self { inputs, resources, .. } = self;
+        let inbox = &resources.inboxes.all[at];
         let (node, usage) = (ProcessorId(inbox.step.node), inbox.step.usage);
-        let timer = Timer { due: outputs.time, store: inbox.queue, payload: ANSWER };
+        let timer = Timer { due: resources.time.now, store: inbox.queue, payload: ANSWER };
         let found: Vec<Output> = result.map_err(|why| {
             // A worker may quote the values that it refuses.
-            let sealed = outputs.failures.seal.as_ref().and_then(|seal| seal(why.as_bytes()));
-            outputs.failures.of_closure(node, sealed.unwrap_or(why))
+            let sealed = resources.failures.seal.as_ref().and_then(|seal| seal(why.as_bytes()));
+            resources.failures.of_closure(node, sealed.unwrap_or(why))
         })?;
         if usage == Usage::Push {
             return Ok(());
@@ -168,16 +168,16 @@ impl StreamTask {
         if !may_run {
             return Err(Fault { node, cause: FaultCause::Crashed });
         }
-        outputs.inboxes.outputs = found;
+        resources.inboxes.outputs = found;
         take_failure();
-        let mut cx = TaskContext { origin, outputs };
+        let mut cx = TaskContext { origin, task: resources };
         let mut stages = inputs.iter_mut().flat_map(|input| &mut input.stages);
         let run = || stages.find_map(|stage| Some(stage.on_timer(timer, &mut cx)).filter(is_taken));
         let done = match catch_unwind(AssertUnwindSafe(run)) {
             Ok(done) => done.unwrap_or(Ok(false)).map(drop),
-            Err(panic) => Err(outputs.failures.of_closure(node, panic_reason(panic.as_ref()))),
+            Err(panic) => Err(resources.failures.of_closure(node, panic_reason(panic.as_ref()))),
         };
-        outputs.checked(node, done)
+        resources.checked(node, done)
     }
 }
 

@@ -7,8 +7,8 @@
 use std::sync::{Arc, OnceLock};
 
 use crate::format::Format;
-use crate::task::outputs::Outputs;
 use crate::task::processor::Processor;
+use crate::task::resources::Resources;
 
 /// The operators of a stream, in order. Use it in the signature of a function that takes or returns a
 /// [`Stream`](crate::Stream). Only this crate implements it.
@@ -36,7 +36,7 @@ pub trait Chain: Clone + Send + Sync + 'static {
     fn delay_ms(&self) -> i64;
 
     #[doc(hidden)]
-    fn close<N>(&self, next: N, outputs: &mut Outputs) -> Running<Self::KeyIn, Self::ValueIn>
+    fn close<N>(&self, next: N, task: &mut Resources) -> Running<Self::KeyIn, Self::ValueIn>
     where
         N: Processor<Self::Key, Self::Value> + 'static;
 }
@@ -44,8 +44,8 @@ pub trait Chain: Clone + Send + Sync + 'static {
 /// A closed chain.
 pub(crate) type Running<K, V> = Box<dyn Processor<K, V>>;
 
-/// Closes a chain for a task with these outputs.
-pub(crate) type Factory<K, V> = Box<dyn Fn(&mut Outputs) -> Running<K, V> + Send + Sync>;
+/// Closes a chain for a task with these resources.
+pub(crate) type Factory<K, V> = Box<dyn Fn(&mut Resources) -> Running<K, V> + Send + Sync>;
 
 /// The empty chain.
 #[derive(Clone, Debug)]
@@ -68,7 +68,7 @@ impl<K: Format, V: Format> Chain for Root<K, V> {
         self.delay_ms
     }
 
-    fn close<N: Processor<K, V> + 'static>(&self, next: N, _: &mut Outputs) -> Running<K, V> {
+    fn close<N: Processor<K, V> + 'static>(&self, next: N, _: &mut Resources) -> Running<K, V> {
         Box::new(next)
     }
 }
@@ -94,9 +94,9 @@ impl<K: Format, V: Format> Head<K, V> {
         assert!(self.0.set(factory).is_ok(), "a stream is moved into its end");
     }
 
-    /// Closes the stream's chain for a task with these outputs.
-    pub(crate) fn start(&self, outputs: &mut Outputs) -> Running<K, V> {
+    /// Closes the stream's chain for a task with these resources.
+    pub(crate) fn start(&self, task: &mut Resources) -> Running<K, V> {
         let factory = self.0.get().expect("the build has checked that all streams end");
-        factory(outputs)
+        factory(task)
     }
 }

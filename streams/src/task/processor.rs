@@ -22,7 +22,7 @@ use crate::repartition::{is_newer, read_watermark, store_watermark};
 use crate::schemas::decoder::{DecodedParts, Decoder};
 use crate::state::timers::Timer;
 use crate::task::fields::{InputField, TypeCounts};
-use crate::task::outputs::Outputs;
+use crate::task::resources::Resources;
 use crate::task::time::InputTime;
 
 /// The index of a node in [`Program::nodes`](crate::Program::nodes).
@@ -281,7 +281,7 @@ impl Meter {
 pub struct TaskContext<'a> {
     /// The input record from which the current one was made.
     pub origin: RawRecord<'a>,
-    pub(crate) outputs: &'a mut Outputs,
+    pub(crate) task: &'a mut Resources,
 }
 
 /// One step of a chain, including all the steps after it.
@@ -318,24 +318,24 @@ pub trait Processor<K: Format, V: Format>: Send {
             }
             if run.is_first {
                 let moves_time = run.time == InputTime::Timestamps && !run.has_watermarks;
-                let now = run.outputs.time_with(moves_time.then_some(raw.timestamp));
+                let now = run.task.time.with(moves_time.then_some(raw.timestamp));
                 // A record that is not processed yet must not advance time.
                 let is_early = raw.timestamp > run.until || !run.has_schemas(&raw, batch.header);
-                let is_due = !is_early && run.outputs.state.next_due.is_some_and(|due| due <= now);
-                let is_full = run.outputs.is_full(run.bytes_max);
+                let is_due = !is_early && run.task.state.next_due.is_some_and(|due| due <= now);
+                let is_full = run.task.is_full(run.bytes_max);
                 if is_early || is_due || is_full {
                     if is_due {
-                        run.outputs.time = now;
+                        run.task.time.now = now;
                     }
                     let (next, offset) = (raw.timestamp, raw.offset);
                     let (bytes, records) = (rest.0.len(), rest.1);
                     run.rest = Some(Rest { next, offset, bytes, records, is_due });
                     return;
                 }
-                run.outputs.time = now;
-                run.outputs.begin_record();
+                run.task.time.now = now;
+                run.task.begin_record();
                 if !run.has_watermarks {
-                    run.outputs.placement.observe(raw.key);
+                    run.task.placement.observe(raw.key);
                 }
             }
             run.current = raw.offset;
@@ -347,38 +347,38 @@ pub trait Processor<K: Format, V: Format>: Send {
                 if run.is_first {
                     let from = batch.header.producer_id;
                     store_watermark(
-                        &mut run.outputs.state,
+                        &mut run.task.state,
                         batch.source,
                         from,
                         raw.timestamp,
                         progress,
                     );
-                    run.outputs.apply_watermarks();
+                    run.task.time.apply_watermarks(&run.task.state);
                 }
                 continue;
             }
             if run.is_first {
-                run.outputs.begin_trace(run.input, raw.offset);
+                run.task.begin_trace(run.input, raw.offset);
             }
             run.taken.count(&raw);
-            run.outputs.records += u64::from(run.is_first && run.time != InputTime::LookedUp);
+            run.task.records += u64::from(run.is_first && run.time != InputTime::LookedUp);
             let is_admitted = run.notes.as_mut().is_none_or(|notes| notes.admit(raw.offset));
             let record = match (is_admitted, decoder.applies_to(&raw)) {
                 (false, _) => Err(FaultCause::Crashed),
                 (true, false) => Ok(raw),
                 (true, true) => decoder
-                    .decode(raw, &run.outputs.schemas)
-                    .map_err(|reason| run.outputs.failures.of_closure(entry.node, reason).cause),
+                    .decode(raw, &run.task.schemas)
+                    .map_err(|reason| run.task.failures.of_closure(entry.node, reason).cause),
             };
             let record = record.and_then(|it| Ok(Record::new(entry.key, entry.value, it)?));
             let done = match record {
                 Ok(record) => {
-                    self.process(record, &mut TaskContext { origin: raw, outputs: run.outputs })
+                    self.process(record, &mut TaskContext { origin: raw, task: run.task })
                 }
                 Err(cause) => Err(Fault { node: entry.node, cause }),
             };
             if let Err(fault) = done {
-                let reason = run.outputs.failures.reason_of(fault.cause, &raw);
+                let reason = run.task.failures.reason_of(fault.cause, &raw);
                 run.fail(&raw, fault.node, &reason);
                 if run.stop.is_some() {
                     return;
@@ -522,7 +522,7 @@ pub enum Stop {
 
 /// One pass of a batch through a chain.
 pub struct Run<'r> {
-    pub(crate) outputs: &'r mut Outputs,
+    pub(crate) task: &'r mut Resources,
     /// The index of the input among those of the task.
     pub(crate) input: usize,
     /// Records before this offset are done.
@@ -568,9 +568,9 @@ pub(crate) struct Rest {
 
 impl<'r> Run<'r> {
     /// A pass over all records, starting at `from`.
-    pub(crate) fn new(outputs: &'r mut Outputs, from: Offset) -> Self {
+    pub(crate) fn new(task: &'r mut Resources, from: Offset) -> Self {
         Self {
-            outputs,
+            task,
             input: 0,
             from,
             until: Timestamp(i64::MAX),
@@ -592,14 +592,14 @@ impl<'r> Run<'r> {
     #[inline]
     fn has_schemas(&mut self, record: &RawRecord<'_>, batch: &BatchHeader) -> bool {
         !self.decoded.may_name_schema(record)
-            || self.decoded.are_ready(record, batch.base_offset, &mut self.outputs.schemas)
+            || self.decoded.are_ready(record, batch.base_offset, &mut self.task.schemas)
     }
 
     /// Rolls back what was written for the record, then applies the policy.
     pub(crate) fn fail(&mut self, record: &RawRecord<'_>, node: ProcessorId, reason: &str) {
-        self.outputs.fail(record, node, reason);
+        self.task.fail(record, node, reason);
         self.has_failed = true;
-        if self.outputs.stops_on_fault() {
+        if self.task.stops_on_fault() {
             let (offset, reason) = (record.offset, reason.to_owned());
             self.stop =
                 Some(Stop::Record { partition: record.source.clone(), offset, node, reason });

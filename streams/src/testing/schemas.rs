@@ -93,8 +93,8 @@ impl TestDriver {
                 .unwrap_or_else(|error| panic!("the schema of {subject}: {error}"));
         }
         for task in self.runner.tasks.values_mut() {
-            if let Some(key) = task.outputs().schemas.wanted().map(|(lookup, _)| lookup.key) {
-                task.outputs_mut()
+            if let Some(key) = task.resources().schemas.wanted().map(|(lookup, _)| lookup.key) {
+                task.resources_mut()
                     .schemas
                     .answer(self.registry.named(key).ok_or(NoSchema::Missing));
             }

@@ -7,10 +7,10 @@ use crate::format::Format;
 use crate::record::{RawRecord, Record};
 use crate::state::timers::Timer;
 use crate::task::chain::{Chain, Running};
-use crate::task::outputs::Outputs;
 use crate::task::panic_reason;
 use crate::task::placement::ByKey;
 use crate::task::processor::{Fault, FaultCause, Meter, Processor, ProcessorId, TaskContext};
+use crate::task::resources::Resources;
 
 /// The requirements for closures: each task has its own copy, and tasks move between threads.
 pub trait Function: Clone + Send + Sync + 'static {}
@@ -33,7 +33,7 @@ pub trait Operator<K: Format, V: Format>: Function {
     }
 
     /// Called once in each task, before the first record.
-    fn init(&mut self, _: &mut Outputs) {}
+    fn init(&mut self, _: &mut Resources) {}
 
     fn process<N: Processor<Self::Key, Self::Value>>(
         &mut self,
@@ -71,7 +71,7 @@ impl<N> Next<'_, N> {
     where
         N: Processor<K, V>,
     {
-        cx.outputs.checked(self.node, Ok(()))?;
+        cx.task.checked(self.node, Ok(()))?;
         self.processor.process(record, cx)
     }
 
@@ -96,7 +96,7 @@ impl<N> Next<'_, N> {
         Ok(())
     }
 
-    /// Emits a record from a timer. Call [`Outputs::savepoint`] first.
+    /// Emits a record from a timer. Call [`Resources::savepoint`] first.
     pub(crate) fn process_due<K: Format, V: Format>(
         &mut self,
         record: Record<'_, K, V>,
@@ -105,10 +105,10 @@ impl<N> Next<'_, N> {
     where
         N: Processor<K, V>,
     {
-        cx.outputs.checked(self.node, Ok(()))?;
+        cx.task.checked(self.node, Ok(()))?;
         let raw = record.raw();
         self.attempt(raw, cx, |next, cx| {
-            next.process(record, &mut TaskContext { origin: raw, outputs: cx.outputs })
+            next.process(record, &mut TaskContext { origin: raw, task: cx.task })
         })
     }
 
@@ -120,18 +120,18 @@ impl<N> Next<'_, N> {
         cx: &mut TaskContext<'_>,
         work: impl FnOnce(&mut Self, &mut TaskContext<'_>) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
-        let done = if cx.outputs.is_refused {
+        let done = if cx.task.is_refused {
             Err(self.fault(FaultCause::Crashed))
         } else {
             catch_unwind(AssertUnwindSafe(|| work(self, cx))).unwrap_or_else(|panic| {
-                Err(cx.outputs.failures.of_closure(self.node, panic_reason(panic.as_ref())))
+                Err(cx.task.failures.of_closure(self.node, panic_reason(panic.as_ref())))
             })
         };
-        let done = cx.outputs.checked(self.node, done);
+        let done = cx.task.checked(self.node, done);
         if done.is_err() {
             let key = record.key.unwrap_or_default().to_vec();
             let value = record.value.map(<[u8]>::to_vec);
-            cx.outputs.failures.emitted.get_or_insert((key, value));
+            cx.task.failures.emitted.get_or_insert((key, value));
         }
         done
     }
@@ -173,20 +173,20 @@ impl<C: Chain, O: Operator<C::Key, C::Value>> Chain for Then<C, O> {
         self.chain.delay_ms().saturating_add(self.operator.delay_ms())
     }
 
-    fn close<N>(&self, next: N, outputs: &mut Outputs) -> Running<C::KeyIn, C::ValueIn>
+    fn close<N>(&self, next: N, task: &mut Resources) -> Running<C::KeyIn, C::ValueIn>
     where
         N: Processor<O::Key, O::Value> + 'static,
     {
         let mut operator = self.operator.clone();
-        operator.init(outputs);
-        let (node, by_key) = (self.node, outputs.placement.nodes.get(self.node.0));
+        operator.init(task);
+        let (node, by_key) = (self.node, task.placement.nodes.get(self.node.0));
         let by_key = by_key.copied().unwrap_or_default();
         if by_key == ByKey::Yes {
             // A chain is closed from its end.
-            outputs.placement.first = Some(node.0);
+            task.placement.first = Some(node.0);
         }
         let step = Step { node, by_key, operator, meter: Meter::default(), next };
-        self.chain.close(step, outputs)
+        self.chain.close(step, task)
     }
 }
 
@@ -210,14 +210,14 @@ where
     fn process(&mut self, record: Record<'_, K, V>, cx: &mut TaskContext<'_>) -> Result<(), Fault> {
         let (begun, raw) = (self.meter.begin(), record.raw());
         self.meter.count(&raw);
-        if !cx.outputs.placement.check(self.by_key, raw.key, &mut self.meter) {
+        if !cx.task.placement.check(self.by_key, raw.key, &mut self.meter) {
             return Err(Fault { node: self.node, cause: FaultCause::Elsewhere });
         }
         let mut next = Next { node: self.node, meter: &mut self.meter, processor: &mut self.next };
-        let scope = cx.outputs.enter(self.node);
+        let scope = cx.task.enter(self.node);
         let done = self.operator.process(record, &mut next, cx);
-        let done = cx.outputs.checked(self.node, done);
-        cx.outputs.leave(scope);
+        let done = cx.task.checked(self.node, done);
+        cx.task.leave(scope);
         self.meter.end(begun);
         done
     }

@@ -99,7 +99,7 @@ impl<C: Chain> Stream<C> {
         let root = Root { formats: chain.formats(), delay_ms: chain.delay_ms() };
         let head = Head::default();
         let next = head.clone();
-        begun.end(Box::new(move |outputs| chain.close(next.start(outputs), outputs)));
+        begun.end(Box::new(move |task| chain.close(next.start(task), task)));
         Stream { chain: root, node, head }
     }
 
@@ -148,7 +148,7 @@ impl<C: Chain> Stream<C> {
     {
         let node = self.node.extend(ProcessorNode::new(name, topic, None, Site::caller()));
         let chain = Then { chain: self.chain, node: node.id, operator };
-        self.head.end(Box::new(move |outputs| chain.close((), outputs)));
+        self.head.end(Box::new(move |task| chain.close((), task)));
         End(node)
     }
 
@@ -175,9 +175,9 @@ impl<C: Chain> Stream<C> {
         let (root, head) = (Root { formats: left.formats(), delay_ms }, Head::default());
         // Each has its own chain, because all shared state is in the task.
         let next = head.clone();
-        self.head.end(Box::new(move |outputs| left.close(next.start(outputs), outputs)));
+        self.head.end(Box::new(move |task| left.close(next.start(task), task)));
         let next = head.clone();
-        other.head.end(Box::new(move |outputs| right.close(next.start(outputs), outputs)));
+        other.head.end(Box::new(move |task| right.close(next.start(task), task)));
         node.stream(root, head)
     }
 

@@ -20,9 +20,9 @@ use crate::runtime::blocking::{Signal, wait};
 use crate::runtime::shared::Shared;
 use crate::runtime::sink_status::SinkStatus;
 use crate::runtime::waits::{Cause, WaitReason};
-use crate::task::outputs::Outputs;
 use crate::task::panic_message;
 use crate::task::processor::{DEAD_LETTERS, OnFault, ProcessorId};
+use crate::task::resources::Resources;
 
 /// How many bytes of the log are read at once.
 const READ_BYTES: usize = 1 << 20;
@@ -374,14 +374,14 @@ impl SinkTask {
         let record = records.first().filter(|record| record.offset == offset);
         let record = record.ok_or_else(|| lost("the record was deleted from the log"))?;
 
-        let mut outputs = Outputs::new(self.pipeline.program().nodes().into());
-        outputs.failures.seal.clone_from(&self.pipeline.program().seal);
-        let output = outputs.open(topic);
-        outputs.describe(&name, found);
-        outputs.begin_record();
-        outputs.write_dead_letter(output, record, (self.node, DEAD_LETTERS), reason);
+        let mut task = Resources::new(self.pipeline.program().nodes().into());
+        task.failures.seal.clone_from(&self.pipeline.program().seal);
+        let output = task.outputs.open(topic);
+        task.describe(&name, found);
+        task.begin_record();
+        task.write_dead_letter(output, record, (self.node, DEAD_LETTERS), reason);
         let mut batches = Vec::new();
-        outputs.close(&mut batches);
+        task.close(&mut batches);
         for batch in batches {
             let partition =
                 access.open(&batch.tp).ok_or_else(|| lost("its topic has no leader"))?;
@@ -392,7 +392,7 @@ impl SinkTask {
             let committed = wait(ticket.as_mut(), deadline).ok_or_else(|| lost("no response"))?;
             committed.map_err(refused)?;
         }
-        outputs.report_outlets(&mut self.pipeline.state.lock().meters);
+        task.report_outlets(&mut self.pipeline.state.lock().meters);
         Ok(())
     }
 }

@@ -112,7 +112,7 @@ impl TaskLog {
         assert!(!self.is_replaying(), "a step is written before the state is restored");
         let positions = cx.positions();
         let mut batches = Vec::new();
-        cx.task.outputs_mut().close(&mut batches);
+        cx.task.resources_mut().close(&mut batches);
         let fired_before = cx.task.fired_before();
         cx.task.save_time();
         let rows = cx.task.state();

@@ -3,14 +3,14 @@
 
 use vltava_protocol::ids::TopicName;
 
-use super::Outputs;
 use crate::log_access::Topic;
+use crate::task::resources::Resources;
 
-impl Outputs {
+impl Resources {
     /// Like [`Self::set_topic`], with all that is known about an existing topic. Opens it if necessary.
     pub(crate) fn describe(&mut self, name: &TopicName, found: Topic) -> bool {
-        let Ok(id) = self.topic(name.as_str()) else { return true };
-        let topic = &mut self.topics[id.0];
+        let Ok(id) = self.outputs.topic(name.as_str()) else { return true };
+        let topic = &mut self.outputs.topics[id.0];
         (topic.needs_keys, topic.is_refused) = (found.is_compacted, false);
         self.set_topic(name, found.partitions, found.batch_bytes_max)
     }
@@ -18,16 +18,16 @@ impl Outputs {
     /// Fails the records for a topic that cannot be created, if records have chosen its name. Returns whether
     /// they have. Then a new task must process the inputs of those that waited for the topic.
     pub(crate) fn refuse(&mut self, name: &TopicName) -> bool {
-        let Ok(id) = self.topic(name.as_str()) else { return false };
-        let topic = &mut self.topics[id.0];
+        let Ok(id) = self.outputs.topic(name.as_str()) else { return false };
+        let topic = &mut self.outputs.topics[id.0];
         if !topic.is_fixed {
             topic.is_refused = true;
             self.set_topic(name, 1, usize::MAX);
         }
-        self.topics[id.0].is_refused
+        self.outputs.topics[id.0].is_refused
     }
 
     pub(crate) fn refused(&self) -> impl Iterator<Item = &TopicName> {
-        self.topics.iter().filter(|topic| topic.is_refused).map(|topic| &topic.name)
+        self.outputs.topics.iter().filter(|topic| topic.is_refused).map(|topic| &topic.name)
     }
 }

@@ -6,12 +6,13 @@ use super::{OutputId, Outputs};
 use crate::repartition::is_repartition;
 use crate::task::outcome::{Effect, EffectKind, OutputRecord, RecordId};
 use crate::task::processor::ProcessorId;
+use crate::task::resources::Resources;
 use crate::task::trace::{Place, Scope, Span, UNPLACED};
 
 /// The id that a task's producer gives to its next record for a partition, if it has a producer.
 pub(crate) type NextId<'a> = &'a dyn Fn(&TopicPartition) -> Option<RecordId>;
 
-impl Outputs {
+impl Resources {
     /// Starts to trace an input record.
     #[inline]
     pub(crate) fn begin_trace(&mut self, input: usize, offset: Offset) {
@@ -30,18 +31,6 @@ impl Outputs {
         self.trace.leave(scope, self.state.changed_bytes());
     }
 
-    /// The place of the newest record in a slot.
-    #[inline]
-    pub(super) fn newest(&self, id: OutputId, at: usize) -> Place {
-        let topic = &self.topics[id.0];
-        let slot = &topic.slots[at];
-        Place {
-            topic: id.0 as u16,
-            partition: if topic.is_known { at as i32 } else { UNPLACED },
-            number: slot.closed_records + slot.builder.record_count() as u64 - 1,
-        }
-    }
-
     /// The effects of an input record. Empty if they are not known.
     pub(crate) fn effects(&self, input: usize, offset: Offset, next_id: NextId<'_>) -> Vec<Effect> {
         let mut spans = self.trace.effects(input, offset);
@@ -54,13 +43,28 @@ impl Outputs {
         let effect = |span: &Span| {
             let has_reason = matches!(span.kind, EffectKind::Rejected | EffectKind::Failed);
             let reason = self.trace.reason(span.number).filter(|_| has_reason).map(str::to_owned);
-            let output = (span.kind == EffectKind::Written).then(|| self.output(span, next_id));
+            let output =
+                (span.kind == EffectKind::Written).then(|| self.outputs.output(span, next_id));
             let is_passed =
-                output.is_some() && is_repartition(&self.topics[span.topic as usize].name);
+                output.is_some() && is_repartition(&self.outputs.topics[span.topic as usize].name);
             let kind = if is_passed { EffectKind::Passed } else { span.kind };
             Effect { node: self.nodes[span.node as usize].name.clone(), kind, reason, output }
         };
         spans.iter().map(effect).collect()
+    }
+}
+
+impl Outputs {
+    /// The place of the newest record in a slot.
+    #[inline]
+    pub(super) fn newest(&self, id: OutputId, at: usize) -> Place {
+        let topic = &self.topics[id.0];
+        let slot = &topic.slots[at];
+        Place {
+            topic: id.0 as u16,
+            partition: if topic.is_known { at as i32 } else { UNPLACED },
+            number: slot.closed_records + slot.builder.record_count() as u64 - 1,
+        }
     }
 
     fn output(&self, span: &Span, next_id: NextId<'_>) -> OutputRecord {

@@ -8,10 +8,12 @@ use std::cell::Cell;
 use std::fmt;
 use std::sync::Arc;
 
-use super::{OutputId, Outputs, RECORD_BYTES_MAX, work};
 use crate::buffer::Buffer;
 use crate::record::RawRecord;
+use crate::task::outputs::{OutputId, RECORD_BYTES_MAX};
 use crate::task::processor::{DEAD_LETTERS, Fault, FaultCause, Meter, ProcessorId, TaskContext};
+use crate::task::resources::Resources;
+use crate::task::work;
 
 /// The most bytes of a key that a reason shows.
 const SHOWN_BYTES: usize = 200;
@@ -114,16 +116,16 @@ impl Failures {
 
     /// The record that a timer has failed to emit, and why.
     pub(crate) fn with_emitted<T>(
-        outputs: &mut Outputs,
+        task: &mut Resources,
         (origin, cause): (RawRecord<'_>, FaultCause),
-        handle: impl FnOnce(&mut Outputs, &RawRecord<'_>, &str) -> T,
+        handle: impl FnOnce(&mut Resources, &RawRecord<'_>, &str) -> T,
     ) -> T {
-        let emitted = outputs.failures.emitted.take();
+        let emitted = task.failures.emitted.take();
         let (key, value) =
             emitted.as_ref().map(|(key, value)| (&key[..], value.as_deref())).unzip();
         let record = origin.with(key, value.flatten());
-        let reason = outputs.failures.reason_of(cause, &record);
-        handle(outputs, &record, &reason)
+        let reason = task.failures.reason_of(cause, &record);
+        handle(task, &record, &reason)
     }
 
     /// Moves the counts to `meters`, indexed by node.
@@ -139,7 +141,7 @@ impl Failures {
     }
 }
 
-impl Outputs {
+impl Resources {
     /// Whether the task stops when a record fails.
     pub(crate) fn stops_on_fault(&self) -> bool {
         self.failures.policy == Policy::Stop
@@ -166,13 +168,13 @@ impl Outputs {
         if work::is_exceeded() {
             return Err(Fault { node, cause: FaultCause::TooMuchWork });
         }
-        if self.record_bytes + self.state.touched_bytes() > RECORD_BYTES_MAX {
+        if self.outputs.record_bytes + self.state.touched_bytes() > RECORD_BYTES_MAX {
             return Err(Fault { node, cause: FaultCause::TooMuch });
         }
         match self.failures.state_bytes_max {
             Some(limit) if self.state.has_grown() && self.state.bytes() > limit => {
                 // Only time makes room, by closing windows. So it must advance with this record, too.
-                self.clocks.keep();
+                self.time.clocks.keep();
                 Err(Fault { node, cause: FaultCause::StateLimit(limit) })
             }
             _ => Ok(()),
@@ -211,21 +213,17 @@ impl Outputs {
 
 impl TaskContext<'_> {
     /// Handles the result of one of several records that a timer emits, each after a
-    /// [savepoint](Outputs::savepoint). If it has failed, the others stay, because they could not be computed
+    /// [savepoint](Resources::savepoint). If it has failed, the others stay, because they could not be computed
     /// again. Returns the fault if the task must stop.
     pub(crate) fn settle(&mut self, done: Result<(), Fault>) -> Result<(), Fault> {
         let Err(fault) = done else { return Ok(()) };
-        if self.outputs.stops_on_fault() {
+        if self.task.stops_on_fault() {
             return done;
         }
-        Failures::with_emitted(
-            self.outputs,
-            (self.origin, fault.cause),
-            |outputs, record, reason| {
-                outputs.fail(record, fault.node, reason);
-            },
-        );
-        self.outputs.savepoint();
+        Failures::with_emitted(self.task, (self.origin, fault.cause), |task, record, reason| {
+            task.fail(record, fault.node, reason);
+        });
+        self.task.savepoint();
         Ok(())
     }
 }
