@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Instant;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp, TopicName, TopicPartition};
 use vltava_protocol::record::batch::{BatchHeader, split_batches};
 
@@ -263,18 +263,18 @@ impl Inputs {
             let waiting = self.all.iter().enumerate().filter(|(_, input)| !input.ahead.is_empty());
             let place =
                 |(at, input): (usize, &Input)| (!input.is_first, input.next, input.rank, at);
-            let mut waiting: Vec<_> = waiting.map(place).collect();
-            waiting.sort_unstable();
-            let Some((is_merged, _, rank, at)) = waiting.first().copied() else { return };
-            let other = waiting.get(1).filter(|other| other.0 == is_merged);
+            let waiting = waiting.map(place);
+            let Some((is_merged, _, rank, at)) = waiting.clone().min() else { return };
+            let other = waiting.filter(|other| other.0 == is_merged && other.3 != at).min();
             // Of two records with equal timestamps, the one with the lower rank comes first.
             let until = other.map_or(i64::MAX, |(_, next, other_rank, other)| {
-                next.0.saturating_sub(i64::from((rank, at) > (*other_rank, *other)))
+                next.0.saturating_sub(i64::from((rank, at) > (other_rank, other)))
             });
             let input = &mut self.all[at];
-            let Some(batches) = input.ahead.front() else { return };
+            let Some(batches) = input.ahead.front_mut() else { return };
             if let Some(next) = task.feed_until(at, batches, Timestamp(until)) {
                 input.next = next;
+                drop_processed(batches, task.position(at));
                 continue;
             }
             input.ahead.pop_front();
@@ -285,6 +285,17 @@ impl Inputs {
                 return;
             }
         }
+    }
+}
+
+/// Removes the batches before `position`, except the last one. Inputs can alternate after each record, and
+/// would otherwise skip these batches every time.
+fn drop_processed(batches: &mut Bytes, position: Offset) {
+    while let Ok(header) = BatchHeader::parse(batches)
+        && header.end_offset() <= position
+        && header.size() < batches.len()
+    {
+        batches.advance(header.size());
     }
 }
 
