@@ -102,6 +102,8 @@ pub(crate) enum Bug {
     IdleTaskReleasesEventTime,
     /// A new leader does not restore the newest event time that its task has read.
     ClocksNotRestored,
+    /// The watermark of a step precedes the records that operators have deferred until its end.
+    WatermarkBeforeFlush,
     /// An event is sent to its worker before its entry is committed. This and the following ones are found by
     /// the simulator's `workers`.
     UncommittedEventSent,

@@ -38,6 +38,7 @@ use crate::task::time::{InputTime, TaskTime};
 mod answers;
 pub(crate) mod chain;
 pub(crate) mod clocks;
+pub(crate) mod deferred;
 pub(crate) mod failures;
 pub(crate) mod fields;
 pub(crate) mod inbox;
@@ -571,6 +572,9 @@ impl StreamTask {
     /// Moves the outputs to `batches`, except those for topics whose number of partitions is not known yet.
     /// This ends a step of a task without a changelog, so the list of its changed rows is dropped.
     pub fn take_outputs(&mut self, batches: &mut impl Extend<OutputBatch>) {
+        if let Err(stop) = self.flush() {
+            self.stop = Some(stop);
+        }
         self.resources.close(batches);
         self.resources.state.take_changes();
     }

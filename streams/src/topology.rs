@@ -132,6 +132,10 @@ impl<K: Format, V: Format> Stage for SourceStage<K, V> {
         self.chain.on_timer(timer, cx)
     }
 
+    fn flush(&mut self, cx: &mut TaskContext<'_>) -> Result<(), Fault> {
+        self.chain.flush(cx)
+    }
+
     fn node(&self) -> ProcessorId {
         self.entry.node
     }
@@ -504,6 +508,11 @@ impl Program {
             }
         }
         false
+    }
+
+    /// Whether records can return to a task through internal topics. Watermarks cannot pass such a cycle.
+    pub fn has_cycle(&self) -> bool {
+        self.topics().iter().any(|topic| self.waits_for_itself(topic))
     }
 
     /// Whether every partition of the topic gets all records that the program writes to it.

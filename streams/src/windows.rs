@@ -120,6 +120,13 @@ impl TimeWindows {
         self.starts(time.0).map(|start| self.at(start))
     }
 
+    /// A number that two times share only if they are in the same tumbling or hopping windows: the last start
+    /// or end of a window, on the local clock.
+    pub fn slice_of(&self, time: Timestamp) -> i64 {
+        let local = self.zone().map_or(time.0, |zone| zone.latest_local(time.0));
+        self.floor(local).max(self.floor(local.saturating_sub(self.size)).saturating_add(self.size))
+    }
+
     fn zone(&self) -> Option<&Zone> {
         self.zone.as_ref()?.as_ref().ok()
     }

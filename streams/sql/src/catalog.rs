@@ -25,8 +25,9 @@ pub trait Catalog {
         false
     }
 
-    /// Whether the statement keeps the rule of release 1.0: see [`vltava_schemas::Branches::takes_first`].
-    fn takes_first_branch(&self) -> bool {
+    /// Whether the statement has dialect 1. It then keeps the plan of release 1.0, and its rule for
+    /// unions: see [`vltava_schemas::Branches::takes_first`].
+    fn has_first_dialect(&self) -> bool {
         false
     }
 

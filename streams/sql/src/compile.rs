@@ -12,7 +12,7 @@ use vltava_streams::{BuildError, Site, Timestamp, Topology};
 use crate::ast::{CreatePipeline, Name, Query, Target};
 use crate::catalog::Catalog;
 use crate::error::{Span, SqlError};
-use crate::lower::{StoreShape, Total, constant_rows, lower};
+use crate::lower::{StoreShape, Total, constant_rows, lower, share};
 use crate::plan::options::Options;
 use crate::plan::tree::{NamedFields, Source, Tree};
 use crate::plan::{Bound, Input, bind_pipeline, bind_query};
@@ -143,6 +143,14 @@ impl Plan {
         }
         let lowered = lower(&plan.tree, name, &plan.target(name));
         lowered.topology.build().map_err(|error| cannot_build(&error, span))?;
+        if let Some(tree) = share(&plan.tree, lowered.occurrences) {
+            let shared = lower(&tree, name, &plan.target(name));
+            // The rows of one occurrence may return to the task of another, whose time would then stop.
+            if shared.topology.build().is_ok_and(|program| !program.has_cycle()) {
+                let tree = Arc::new(tree);
+                return Ok(Self { stores: shared.stores, totals: shared.totals, tree, ..plan });
+            }
+        }
         Ok(Self { stores: lowered.stores, totals: lowered.totals, ..plan })
     }
 
@@ -177,6 +185,11 @@ impl Plan {
     /// Where it uses `type_of`, `MESSAGE` or the option `message`, which release 1.0 cannot bind.
     pub fn names_types(&self) -> Option<Span> {
         self.tree.uses.names_types
+    }
+
+    /// Whether it computes a repeated source once. It then has fewer stores than in dialect 1.
+    pub fn shares_sources(&self) -> bool {
+        !self.tree.shared.is_empty()
     }
 
     /// The names of all workers that it calls or pushes to. One may occur twice.

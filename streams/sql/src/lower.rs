@@ -17,6 +17,7 @@ mod originals;
 mod output;
 mod pattern;
 mod reader;
+mod shared;
 mod special;
 mod top;
 mod workers;
@@ -36,6 +37,7 @@ use crate::plan::options::FOREVER;
 use crate::plan::shorten;
 use crate::plan::tree::{Keyed, Node, Op, Reading, Slot, Slots, Source, Store, Tree};
 use crate::value::{Arena, Failure, Fields, Value, with_arena};
+use aggregate::partial::Partials;
 use bytes::RowFormat;
 use encoded::{Context, Projections};
 use keyed::NullKeys;
@@ -43,6 +45,8 @@ use keys::key_version;
 pub use output::SORT_HEADER;
 pub(crate) use output::constant_rows;
 use reader::{Layout, Parts, Reader, needed_fields};
+pub(crate) use shared::share;
+use shared::{Fork, Occurrence};
 
 /// The header with which a step reports a failure to the operator after it.
 const FAILED_HEADER: &str = "vltava.failed";
@@ -71,6 +75,7 @@ pub(crate) struct Lowered {
     pub(crate) topology: Topology,
     pub(crate) stores: Vec<StoreShape>,
     pub(crate) totals: Vec<Total>,
+    pub(crate) occurrences: Vec<Occurrence>,
 }
 
 /// Aggregates of a query without `GROUP BY`. In SQL they have a row even over no records, but their operator
@@ -120,6 +125,13 @@ struct Lowering<'t> {
     texts: BTreeMap<u32, String>,
     /// Whether the records of the current node get their time from a later one.
     is_before_timed: bool,
+    /// How rows are combined before a repartition topic, by its name in the plan.
+    partials: BTreeMap<String, Partials>,
+    /// The sources so far that could be shared, and whether the current node is an input of a repeated one.
+    occurrences: Vec<Occurrence>,
+    is_in_repetition: bool,
+    /// The shared sources so far, by their first slots.
+    forks: BTreeMap<Slot, Fork>,
 }
 
 pub(crate) fn lower(tree: &Tree, name: &str, target: &str) -> Lowered {
@@ -127,17 +139,28 @@ pub(crate) fn lower(tree: &Tree, name: &str, target: &str) -> Lowered {
     let app = Topology::new(name).on_fault(OnFault::DeadLetter(options.errors.clone()));
     let app = app.start_at(options.start).limits(options.limits);
     let app = tree.uses.keys.iter().fold(app, Topology::seal_dead_letters);
-    let (stores, totals, texts) = Default::default();
-    let mut lowering = Lowering { tree, app: &app, stores, totals, texts, is_before_timed: false };
+    let (stores, totals, texts, partials, occurrences, forks) = Default::default();
+    let mut lowering = Lowering {
+        tree,
+        app: &app,
+        stores,
+        totals,
+        texts,
+        is_before_timed: false,
+        partials,
+        occurrences,
+        is_in_repetition: false,
+        forks,
+    };
     lowering.at(tree.root.span);
     lowering.output(target);
     if let Some((sink, _)) = &tree.uses.database {
         app.sink("database", target, sink.clone());
     }
-    let Lowering { stores, totals, texts, .. } = lowering;
+    let Lowering { stores, totals, texts, occurrences, .. } = lowering;
     let topology =
         app.rewrite_dead_letters(move |record, key, value| bytes::show(record, &texts, key, value));
-    Lowered { topology, stores, totals }
+    Lowered { topology, stores, totals, occurrences }
 }
 
 impl Lowering<'_> {
@@ -148,7 +171,7 @@ impl Lowering<'_> {
     /// The rows of a node, with values in the needed slots.
     fn node(&mut self, node: &Node, mut needed: Slots) -> Vec<Branch> {
         let ops = prune(self.tree, &node.ops, &mut needed);
-        let mut branches = self.source(node, needed);
+        let mut branches = self.shared_source(node, needed);
         for branch in &mut branches {
             branch.reader.ops.extend(ops.iter().cloned());
         }

@@ -63,6 +63,11 @@ where
         Ok(self.accepted.on_timer(timer, cx)? || self.others.on_timer(timer, cx)?)
     }
 
+    fn flush(&mut self, cx: &mut TaskContext<'_>) -> Result<(), Fault> {
+        self.accepted.flush(cx)?;
+        self.others.flush(cx)
+    }
+
     fn report(&mut self, meters: &mut [Meter]) {
         self.meter.drain_to(&mut meters[self.node.0]);
         self.accepted.report(meters);

@@ -1,5 +1,7 @@
 //! Session windows: records of a key that follow each other without a long gap.
 
+use smallvec::SmallVec;
+
 use super::windowed::{Held, WindowStore, Windowed};
 use super::{Function, Next, Operator};
 use crate::buffer::Buffer;
@@ -92,7 +94,7 @@ where
         let earlier = self.kept.between(&cx.task.state, i64::MIN, at.saturating_add(gap)).rev();
         let is_near = |(_, held): &(i64, Held)| held.at.saturating_add(gap) >= at;
         // Sessions of a key do not overlap, so they end in the order in which they start.
-        let mut near: Vec<_> = earlier.take_while(is_near).collect();
+        let mut near: SmallVec<[_; 2]> = earlier.take_while(is_near).collect();
         near.retain(|(_, held)| self.windows.closes(held.at) > time);
         if near.is_empty() && self.windows.closes(at) <= time {
             self.kept.reject_late(next, cx);

@@ -447,6 +447,15 @@ impl StatefulExecutor {
 
     /// Appends an entry if something has changed.
     fn write(&mut self, waker: &Waker) -> Result<(), Pause> {
+        match self.cx.task.flush() {
+            Ok(false) => {}
+            Ok(true) => self.cx.pipeline.collect(&mut self.cx.task, Duration::ZERO),
+            Err(stop) => {
+                self.cx.stop(&stop.to_string());
+                self.resign();
+                return Err(Pause::Woken);
+            }
+        }
         self.cx.task.index_events();
         if let Some(step) = self.steps.take_refused() {
             self.append(step)?;

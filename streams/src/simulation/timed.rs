@@ -14,7 +14,7 @@ use super::programs::{Found, Program};
 use super::{draw_program, run};
 use crate::bugs::{Bug, plant};
 use crate::task::chain::Root;
-use crate::{Stream, Utf8, tumbling, utf8};
+use crate::{Buffer, Combiner, Stream, Utf8, int64, tumbling, utf8};
 
 const HOUR_MS: i64 = 3_600_000;
 /// 2013-03-09T00:00:00Z.
@@ -33,15 +33,35 @@ fn time_of(value: &str) -> i64 {
     FIRST_MS + (number - number.pow(3) % 17) * HOUR_MS / 3
 }
 
+/// Adds up the counts of one step that are in the same window.
+#[derive(Clone)]
+struct Counts;
+
+impl Combiner for Counts {
+    type Class = i64;
+
+    fn class(&self, timestamp: Timestamp, _: &[u8]) -> Option<i64> {
+        Some(timestamp.0 / WINDOW_MS)
+    }
+
+    fn combine<'a>(&self, ones: impl Iterator<Item = &'a [u8]>, out: &mut Buffer) {
+        out.int64(ones.map(|_| 1).sum());
+    }
+}
+
 /// Counts by another key and window. Late records go to `news`.
 pub(super) fn count(records: Stream<Root<Utf8, Utf8>>) {
     let millis = |ms: i64| Duration::from_millis(ms.unsigned_abs());
     records
         .timed("events", millis(DISORDER_MS), |record| Ok(Timestamp(time_of(record.value))))
         .rejects_to("news")
-        .group_by("by-number", utf8(), |record, key| write!(key, "{}", number_of(record.value) % 5))
+        .flat_map((utf8(), int64()), |record, out| {
+            let key = (number_of(record.value) % 5).to_string();
+            out.emit(Some(key.as_bytes()), Some(&1_i64.to_be_bytes()[..]));
+        })
+        .repartition_combined("by-number", Counts)
         .window(tumbling(millis(WINDOW_MS)))
-        .count("windows")
+        .aggregate("windows", int64(), |sum, it, out| out.int64(sum.unwrap_or(0) + it.value))
         .map_values(utf8(), |it, out| out.text(&it.value.to_string()))
         .to("out");
 }
@@ -92,7 +112,7 @@ fn event_time_does_not_depend_on_faults() {
     for seed in seeds(5) {
         assert_eq!(run(seed), Ok(()), "seed {seed}");
     }
-    for bug in [Bug::IdleTaskReleasesEventTime, Bug::ClocksNotRestored] {
+    for bug in [Bug::IdleTaskReleasesEventTime, Bug::ClocksNotRestored, Bug::WatermarkBeforeFlush] {
         plant(Some(bug));
         let caught = seeds(100).find_map(|seed| Some((seed, run(seed).err()?)));
         plant(None);

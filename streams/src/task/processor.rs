@@ -291,6 +291,9 @@ pub trait Processor<K: Format, V: Format>: Send {
     /// Runs a timer. Returns false if it belongs to none of these operators.
     fn on_timer(&mut self, timer: Timer<'_>, cx: &mut TaskContext<'_>) -> Result<bool, Fault>;
 
+    /// Emits the records that its operators have deferred until the end of the step.
+    fn flush(&mut self, cx: &mut TaskContext<'_>) -> Result<(), Fault>;
+
     /// Moves the counters of this node and of all later ones to `meters`, indexed by node.
     fn report(&mut self, meters: &mut [Meter]);
 
@@ -397,6 +400,10 @@ impl<K: Format, V: Format, P: Processor<K, V> + ?Sized> Processor<K, V> for Box<
         (**self).on_timer(timer, cx)
     }
 
+    fn flush(&mut self, cx: &mut TaskContext<'_>) -> Result<(), Fault> {
+        (**self).flush(cx)
+    }
+
     fn report(&mut self, meters: &mut [Meter]) {
         (**self).report(meters);
     }
@@ -410,6 +417,10 @@ impl<K: Format, V: Format> Processor<K, V> for () {
 
     fn on_timer(&mut self, _: Timer<'_>, _: &mut TaskContext<'_>) -> Result<bool, Fault> {
         Ok(false)
+    }
+
+    fn flush(&mut self, _: &mut TaskContext<'_>) -> Result<(), Fault> {
+        Ok(())
     }
 
     fn report(&mut self, _: &mut [Meter]) {}
@@ -430,6 +441,9 @@ pub(crate) trait Stage: Send {
 
     /// Runs a timer. Returns false if it belongs to none of its operators.
     fn on_timer(&mut self, timer: Timer<'_>, cx: &mut TaskContext<'_>) -> Result<bool, Fault>;
+
+    /// Emits the records that its operators have deferred until the end of the step.
+    fn flush(&mut self, cx: &mut TaskContext<'_>) -> Result<(), Fault>;
 
     fn node(&self) -> ProcessorId;
 

@@ -14,6 +14,7 @@ use crate::schemas::Schemas;
 use crate::state::output::OutputBatch;
 use crate::state::store::StateStore;
 use crate::task::clocks::ClockId;
+use crate::task::deferred::Deferred;
 use crate::task::failures::Failures;
 use crate::task::inbox::Inboxes;
 use crate::task::outputs::{OutputId, Outputs};
@@ -28,6 +29,7 @@ use crate::task::work;
 pub struct Resources {
     pub(crate) state: StateStore,
     pub(crate) outputs: Outputs,
+    pub(crate) deferred: Deferred,
     pub(crate) time: TaskTime,
     pub(crate) failures: Failures,
     pub(crate) placement: Placement,
@@ -57,6 +59,7 @@ impl Resources {
         Self {
             state: StateStore::default(),
             outputs: Outputs::default(),
+            deferred: Deferred::default(),
             time: TaskTime::new(),
             failures: Failures::default(),
             placement: Placement::default(),
@@ -86,6 +89,7 @@ impl Resources {
     pub(crate) fn roll_back(&mut self) {
         self.state.roll_back();
         self.time.clocks.roll_back(self.outputs.record);
+        self.deferred.roll_back(self.outputs.record);
         self.outputs.roll_back();
     }
 
@@ -106,7 +110,7 @@ impl Resources {
 
     /// The approximate size of a changelog entry with everything since the last one.
     pub(crate) fn step_bytes(&self) -> usize {
-        self.outputs.bytes + self.state.changed_bytes()
+        self.outputs.bytes + self.deferred.bytes + self.state.changed_bytes()
     }
 
     /// Whether the next record must wait until the batches are returned, or until a worker answers.
@@ -168,6 +172,7 @@ impl Resources {
     /// Ends the current record, and calls [`Outputs::close`].
     pub(crate) fn close(&mut self, batches: &mut impl Extend<OutputBatch>) {
         self.begin_record();
+        assert_eq!(self.deferred.bytes, 0, "a step ends without its deferred records");
         self.work = 0;
         self.outputs.close(batches);
     }

@@ -51,6 +51,16 @@ pub trait Operator<K: Format, V: Format>: Function {
     ) -> Result<bool, Fault> {
         Ok(false)
     }
+
+    /// Emits the records that it has deferred. Called at the end of each step in which any operator has
+    /// called `Resources::defer`, before the watermarks are written.
+    fn flush<N: Processor<Self::Key, Self::Value>>(
+        &mut self,
+        _: &mut Next<'_, N>,
+        _: &mut TaskContext<'_>,
+    ) -> Result<(), Fault> {
+        Ok(())
+    }
 }
 
 /// The rest of the chain after an operator, and the operator's own node.
@@ -225,6 +235,12 @@ where
     fn on_timer(&mut self, timer: Timer<'_>, cx: &mut TaskContext<'_>) -> Result<bool, Fault> {
         let mut next = Next { node: self.node, meter: &mut self.meter, processor: &mut self.next };
         Ok(self.operator.on_timer(timer, &mut next, cx)? || self.next.on_timer(timer, cx)?)
+    }
+
+    fn flush(&mut self, cx: &mut TaskContext<'_>) -> Result<(), Fault> {
+        let mut next = Next { node: self.node, meter: &mut self.meter, processor: &mut self.next };
+        self.operator.flush(&mut next, cx)?;
+        self.next.flush(cx)
     }
 
     fn report(&mut self, meters: &mut [Meter]) {

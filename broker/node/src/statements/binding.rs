@@ -8,7 +8,8 @@ use vltava_streams::Program;
 use super::catalog::SqlCatalog;
 
 /// The version of the language in which new statements are stored. Raise it when the meaning of an existing
-/// statement changes. Version 2 rejects JSON that fits two named types of a union.
+/// statement changes. Version 2 rejects JSON that fits two named types of a union, shares repeated
+/// sources, and combines the rows of windows before they are repartitioned.
 pub(super) const DIALECT: u16 = 2;
 
 /// Returns the resources that the plan of a new statement uses.

@@ -97,7 +97,7 @@ impl Catalog for SqlCatalog {
         self.is_stored
     }
 
-    fn takes_first_branch(&self) -> bool {
+    fn has_first_dialect(&self) -> bool {
         self.has_first_dialect
     }
 

@@ -143,6 +143,10 @@ impl Access {
             self.require(Operation::Delete, name)?;
             let fence = old.fence(&name.text);
             new.mode = if create.rebuild { Mode::Rebuild(fence) } else { Mode::Replace(fence) };
+            if !create.rebuild && old.dialect == FIRST_DIALECT && plan.shares_sources() {
+                // Only the plan of that dialect has all the stores of the old statement.
+                new.dialect = FIRST_DIALECT;
+            }
             preview = Some(self.preview(create, old, &plan, new.dialect).await?);
         }
         let refusal = |error| match &error {

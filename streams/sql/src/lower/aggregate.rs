@@ -14,13 +14,15 @@
 //! value is a mark in a store of its own, which lets only the first one through. Otherwise they are a set in
 //! the state of the group, which is rewritten for each record, and so has a limit.
 
+pub(super) mod partial;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use vltava_streams::{Buffer, RawRecord, TimeWindows, Timestamp, expiring, raw, sessions};
 
 use super::bytes::{
-    RowFormat, STATE, damaged, length_of, read_pair, read_part, write_pair, write_part,
+    PARTIAL, RowFormat, STATE, damaged, length_of, read_pair, read_part, write_pair, write_part,
 };
 use super::keyed::{Encode, NullKeys};
 use super::reader::Layout;
@@ -101,6 +103,8 @@ impl Lowering<'_> {
         let key = input.key.slots.iter().copied().filter(|_| stores_key);
         let inputs = used.iter().map(|call| call.input).chain(key).collect();
         let format = RowFormat::new(inputs, &tree.columns, &mut self.texts);
+        let partials = partial::Partials::of(tree, plan, &format, &calls);
+        self.partials.extend(input.repartition.clone().zip(partials));
         let nulls = if plan.needs_key { NullKeys::Fail } else { NullKeys::Group };
         let records =
             self.keyed(input, (&format, &[]), nulls, &checked_inputs(plan, &format, &calls));
@@ -245,6 +249,10 @@ fn checked_inputs(plan: &Aggregation, format: &RowFormat, calls: &[Call]) -> Enc
 impl Aggregates {
     fn update(&self, state: Option<&[u8]>, record: Option<&[u8]>, out: &mut Buffer) {
         checked(|arena| {
+            // Even if this statement writes no partial states, it may have replaced one that did.
+            if let Some([PARTIAL, partial @ ..]) = record {
+                return self.merge(state, Some(partial), arena, out);
+            }
             let [old, new] = if self.is_over_table { read_pair(record)? } else { [None, record] };
             let mut state = State::new(state)?;
             let rows = state.rows + i64::from(new.is_some()) - i64::from(old.is_some());

@@ -5,6 +5,7 @@
 //! pair    0xF9 | part | part
 //! state   0xFA | see `aggregate`
 //! result  0xFB | part with the typed key | part with the JSON of a row
+//! partial 0xFC | the state of some rows of a group
 //! list    part | part | …
 //! part    length u32, or 0xFFFFFFFF if it is missing | bytes
 //! ```
@@ -26,6 +27,7 @@ const ROW: u8 = 0xf8;
 const PAIR: u8 = 0xf9;
 pub(super) const STATE: u8 = 0xfa;
 const RESULT: u8 = 0xfb;
+pub(super) const PARTIAL: u8 = 0xfc;
 /// The [typed key](value::key) of NULL.
 pub(super) const NULL_GROUP: &[u8] = &[0xff, 0];
 const MISSING: u32 = u32::MAX;
@@ -94,6 +96,12 @@ impl RowFormat {
         Err(Failure::new(
             "an earlier version of the statement has stored this row with other columns",
         ))
+    }
+
+    /// The values of a row that was written in this format.
+    pub(super) fn values<'a>(&self, row: &'a [u8]) -> impl Iterator<Item = Value<'a>> {
+        let mut rest = row.get(self.header.len()..).unwrap_or_default();
+        std::iter::from_fn(move || read_value(&mut rest))
     }
 
     /// The value of one slot, in a row that was written in this format.
@@ -272,8 +280,13 @@ pub(super) fn show(
     if is_internal && let Ok((_, Some(row))) = read_result(record.value) {
         return value.bytes(row);
     }
-    let Some(bytes @ [ROW | PAIR | STATE, ..]) = record.value else { return };
+    let Some(bytes @ [ROW | PAIR | STATE | PARTIAL, ..]) = record.value else { return };
     let mut columns = BTreeMap::new();
+    if let Some(rows) = bytes.strip_prefix(&[PARTIAL, STATE]).and_then(<[u8]>::first_chunk)
+        && is_internal
+    {
+        columns.insert("combined_rows", Value::integer(i64::from_be_bytes(*rows)));
+    }
     let mut next = vec![bytes];
     while let Some(part) = next.pop() {
         // Of a row before and after a change, the second replaces the first.

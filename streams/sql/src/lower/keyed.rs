@@ -111,8 +111,12 @@ impl Lowering<'_> {
                 None => self.step(branch, with_key(key, encode)),
             };
             if let Some(name) = &input.repartition {
+                let partials = self.partials.get(name).cloned();
                 let name = if at == 0 { name.clone() } else { format!("{name}.{}", at + 1) };
-                records = records.repartition(&name);
+                records = match partials {
+                    Some(partials) => records.repartition_combined(&name, partials),
+                    None => records.repartition(&name),
+                };
                 let texts = self.shaped_texts(columns);
                 let shape = if texts.is_empty() {
                     "repartition".to_owned()

@@ -94,7 +94,7 @@ impl Binder<'_> {
             return Ok(message);
         }
         let is_checked = target.schema_type() == SchemaType::Protobuf
-            && !self.catalog.takes_first_branch()
+            && !self.catalog.has_first_dialect()
             && !self.catalog.is_stored()
             && fits(MessageId::FIRST);
         let Some(first) = target.name(MessageId::FIRST).filter(|_| is_checked) else {

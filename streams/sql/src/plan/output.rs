@@ -43,7 +43,7 @@ impl Binder<'_> {
             rounding: None,
             reads_schemas: self.columns.iter().any(|it| it.schema.is_some()),
             copied_id: None,
-            takes_first_branch: self.catalog.takes_first_branch(),
+            takes_first_branch: self.catalog.has_first_dialect(),
             is_dry: false,
         };
         let mut field_spans = Vec::new();
@@ -100,7 +100,17 @@ impl Binder<'_> {
         }
         self.check_lookups()?;
         let Self { columns, options, is_timed, reads, uses, fields, .. } = self;
-        let tree = Tree { root: rows.node, output, columns, options, uses, fields, is_timed };
+        let tree = Tree {
+            root: rows.node,
+            output,
+            columns,
+            options,
+            uses,
+            fields,
+            is_timed,
+            has_first_dialect: self.catalog.has_first_dialect(),
+            shared: Vec::new(),
+        };
         Ok(Bound { tree, reads: each_once(reads) })
     }
 

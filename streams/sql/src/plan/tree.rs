@@ -33,6 +33,18 @@ pub(crate) struct Tree {
     pub(crate) fields: NamedFields,
     /// Whether any stream takes its time from a field. Then all streams run in event time.
     pub(crate) is_timed: bool,
+    /// See [`Catalog::has_first_dialect`](crate::Catalog::has_first_dialect).
+    pub(crate) has_first_dialect: bool,
+    pub(crate) shared: Vec<Shared>,
+}
+
+/// A source that occurs several times, and is computed once.
+#[derive(Clone)]
+pub(crate) struct Shared {
+    /// For each slot of each occurrence, that of the first occurrence.
+    pub(crate) slots: BTreeMap<Slot, Slot>,
+    /// The slots of the first occurrence that any of them needs.
+    pub(crate) needed: Slots,
 }
 
 /// What a statement uses besides its inputs and its target.
@@ -393,7 +405,7 @@ pub(crate) struct Output {
     pub(crate) reads_schemas: bool,
     /// The id of the target's schema, if a record with that id is written byte for byte.
     pub(crate) copied_id: Option<u32>,
-    /// See [`Catalog::takes_first_branch`](crate::Catalog::takes_first_branch).
+    /// See [`Catalog::has_first_dialect`](crate::Catalog::has_first_dialect).
     pub(crate) takes_first_branch: bool,
     /// Whether the encoders only check.
     pub(crate) is_dry: bool,

@@ -115,7 +115,7 @@ fn branches_and_nanoseconds_reach_the_target() {
 #[test]
 fn value_whose_branch_is_lost_or_has_no_place_is_rejected() {
     let (mut cluster, payloads) = entries();
-    let old = Cluster { takes_first_branch: true, ..cluster.clone() };
+    let old = Cluster { has_first_dialect: true, ..cluster.clone() };
     let (values, reasons) = run(&old, "", "SELECT id, at, coalesce(w, w) AS w FROM a");
     assert!(values.is_empty() && reasons.len() == 4, "{reasons:?}");
     assert!(reasons.iter().all(|it| it.contains("field w: fits both")), "{reasons:?}");
@@ -201,14 +201,14 @@ fn record_keeps_its_name_in_a_union() {
         let mut cluster = cluster(SchemaType::Avro, [source.as_str(), target.as_str()], &[payload]);
         let (values, reasons) = run(&cluster, "", COPIES[0]);
         assert!(values.is_empty() && reasons[0].contains("the union lacks"), "{reasons:?}");
-        cluster.takes_first_branch = true;
+        cluster.has_first_dialect = true;
         assert_eq!(run(&cluster, "", COPIES[0]).0.len(), usize::from(is_written), "{source}");
     }
     let (source, target) = (optional(debit), optional(&format!("{credit},{debit}")));
     let mut cluster = cluster(SchemaType::Avro, [source.as_str(), target.as_str()], &[vec![2, 10]]);
     // A schema that the pipeline defines has its own names for records.
     assert_eq!(run(&cluster, "WITH (format = 'avro')", COPIES[0]).0, [[2, 10]]);
-    cluster.takes_first_branch = true;
+    cluster.has_first_dialect = true;
     assert_eq!(run(&cluster, "", COPIES[0]).0, [[4, 10]]);
 }
 
@@ -228,7 +228,7 @@ fn whole_double_never_becomes_a_long() {
     let payloads = [5.0, 5.5_f64].map(|number| [&[2][..], &number.to_le_bytes()[..]].concat());
     let cluster = cluster(SchemaType::Avro, [source; 2], &payloads);
     assert_eq!(run(&cluster, "", "SELECT w FROM a").0, payloads);
-    let old = Cluster { takes_first_branch: true, ..cluster };
+    let old = Cluster { has_first_dialect: true, ..cluster };
     let (values, reasons) = run(&old, "", "SELECT coalesce(w, w) AS w FROM a");
     assert_eq!(values, payloads[1..]);
     assert!(reasons[0].contains("fits both long and double"), "{reasons:?}");
@@ -240,7 +240,7 @@ fn statement_of_release_1_0_gives_plain_json_the_first_branch() {
     cluster.register("b-value", SchemaType::Avro, ENTRY);
     cluster.send("a", TestRecord::keyless(r#"{"id":0,"at":0,"w":{"cents":5}}"#));
     assert!(run(&cluster, "", COPIES[0]).1[0].contains("fits both Credit and Debit"));
-    cluster.takes_first_branch = true;
+    cluster.has_first_dialect = true;
     assert_eq!(run(&cluster, "", COPIES[0]).0, [[0, 0, 4, 10]]);
 }
 
@@ -309,7 +309,7 @@ fn row_of_a_looked_up_table_never_becomes_a_message_with_the_same_fields() {
     let (values, reasons) = run(&cluster, "", &query("a"));
     assert!(values.is_empty() && reasons[0].contains("may be Debit"), "{values:?}, {reasons:?}");
     assert_eq!(run(&cluster, "", &query("a, message => 'Debit'")).0, [ORDER]);
-    cluster.takes_first_branch = true;
+    cluster.has_first_dialect = true;
     assert_eq!(run(&cluster, "", &query("a")).0, [[0, 8, 7]]);
 }
 
@@ -375,7 +375,7 @@ fn statement_that_would_guess_its_message_is_rejected() {
         let error = cluster.plan(&parse(&text).unwrap()[0]).err().map(|it| it.message);
         assert_eq!(error.as_deref(), Some(expected), "{query}");
         assert_eq!(run(&cluster, "WITH (message = 'Credit')", query).0, [[0, 8, 7]], "{query}");
-        cluster.takes_first_branch = true;
+        cluster.has_first_dialect = true;
         assert_eq!(run(&cluster, "", query).0, [[0, 8, 7]], "{query}");
     }
     let cluster = cluster(SchemaType::Protobuf, [twins; 2], &payloads);

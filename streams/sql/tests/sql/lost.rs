@@ -194,7 +194,7 @@ fn key_keeps_its_branch_and_the_bytes_of_release_1_0_or_is_rejected() {
     let (query, mut written) = ("SELECT count(*) AS n FROM a GROUP BY w", 0);
     each_case("b-key", |cluster, expected, _| {
         if let Ok(key) = result(cluster, query) {
-            let old = result(&Cluster { takes_first_branch: true, ..cluster.clone() }, query);
+            let old = result(&Cluster { has_first_dialect: true, ..cluster.clone() }, query);
             assert_eq!(
                 (Some(&key), Ok(&key)),
                 (expected.as_ref(), old.as_ref()),
@@ -211,7 +211,7 @@ fn key_keeps_its_branch_and_the_bytes_of_release_1_0_or_is_rejected() {
 fn key_that_release_1_0_wrote_as_a_string_needs_a_cast() {
     let (source, key) = (with_field(LONG), union(&[STRING, LONG]));
     let new = topics(&source, &[10], &[("a-value", &source), ("b-key", &key)]);
-    let old = Cluster { takes_first_branch: true, ..new.clone() };
+    let old = Cluster { has_first_dialect: true, ..new.clone() };
     for query in ["SELECT count(*) AS n FROM a GROUP BY $", "SELECT * FROM WORKER(echo, a, $)"] {
         assert_eq!(result(&old, query), Ok(b"\0\x025".to_vec()));
         assert!(result(&new, query).unwrap_err().contains("cast the key to text"));
@@ -235,7 +235,7 @@ fn text_for_a_union_in_the_only_field_of_a_key_needs_the_whole_record() {
         let reason = result(&new, query).unwrap_err();
         assert!(reason.ends_with("jsonb_build_object('w', …)"), "{reason}");
         assert_eq!(result(&new, &whole), Ok(payload.to_vec()));
-        assert_eq!(result(&Cluster { takes_first_branch: true, ..new }, query).ok(), before);
+        assert_eq!(result(&Cluster { has_first_dialect: true, ..new }, query).ok(), before);
     }
 }
 
@@ -256,7 +256,7 @@ fn key_inside_another_key_needs_a_cast_if_either_has_a_union() {
     ] {
         assert!(result(&new, query).unwrap_err().ends_with("such as _key::text"));
         assert_eq!(result(&new, &query.replace("_key", "_key::text")).as_deref(), Ok(string));
-        let old = Cluster { takes_first_branch: true, ..new };
+        let old = Cluster { has_first_dialect: true, ..new };
         assert_eq!(result(&old, query).as_deref(), Ok(string));
     }
     let number = query.replace("_key", "_key::bigint");
@@ -273,7 +273,7 @@ fn computed_key_can_name_a_field_of_an_optional_record() {
     assert!(reason.contains("could become int") && reason.contains("constant key"), "{reason}");
     let tagged = query.replace("_key, w", "'k', jsonb_build_object(type_of(w), w)");
     assert_eq!(result(&new, &tagged), Ok(vec![2, 2, 10]));
-    assert_eq!(result(&Cluster { takes_first_branch: true, ..new }, query), Ok(vec![2, 0, 10]));
+    assert_eq!(result(&Cluster { has_first_dialect: true, ..new }, query), Ok(vec![2, 0, 10]));
 }
 
 #[test]
@@ -425,7 +425,7 @@ fn value_is_rounded_only_by_a_cast_or_in_a_statement_of_release_1_0() {
         (fields(&array(LONG), &[&[2], LARGE, &[0]].concat(), &array(DOUBLE)), "jsonb", paths),
         (fields(&time("nanos"), &[2], &time("micros")), "timestamptz", &[]),
     ] {
-        let old = Cluster { takes_first_branch: true, ..new.clone() };
+        let old = Cluster { has_first_dialect: true, ..new.clone() };
         for path in paths.iter().chain(&["SELECT $ AS w FROM a"]) {
             assert!(
                 result(&new, path).unwrap_err().contains(&format!("to {cast}")),

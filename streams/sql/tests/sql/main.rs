@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod copies;
+mod dialects;
 mod examples;
 mod fields;
 mod fuzz;

@@ -33,7 +33,7 @@ pub(crate) struct Cluster {
     /// The versions of all subjects, the oldest first.
     pub(crate) schemas: Vec<(String, Registered)>,
     pub(crate) is_stored: bool,
-    pub(crate) takes_first_branch: bool,
+    pub(crate) has_first_dialect: bool,
 }
 
 /// A database to which nothing connects.
@@ -62,8 +62,8 @@ impl Catalog for Cluster {
         self.is_stored
     }
 
-    fn takes_first_branch(&self) -> bool {
-        self.takes_first_branch
+    fn has_first_dialect(&self) -> bool {
+        self.has_first_dialect
     }
 
     fn keys(&self, _: &str) -> Result<Keys, String> {

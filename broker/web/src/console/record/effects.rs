@@ -210,6 +210,9 @@ fn describe(
         EffectKind::Passed => {
             format!("{node} passed it to another task; what happened there is not known")
         }
+        EffectKind::Combined => {
+            format!("{node} added it to a partial result for the task of its window")
+        }
         EffectKind::More => format!("it had more effects, from {node} on, which are not known"),
     };
     let output = followed.and_then(|it| it.record.clone()).filter(|it| may_read(&it.topic));

@@ -47,6 +47,7 @@ pub(super) struct Case {
     records: Vec<Record>,
     options: String,
     query: String,
+    has_first_dialect: bool,
     is_table: bool,
     /// The query for PostgreSQL, with all rows. It returns one JSON object per row.
     pub(super) question: String,
@@ -61,6 +62,10 @@ impl Catalog for Case {
 
     fn topic_names(&self) -> Vec<String> {
         self.partitions.keys().cloned().collect()
+    }
+
+    fn has_first_dialect(&self) -> bool {
+        self.has_first_dialect
     }
 
     fn keys(&self, secret: &str) -> Result<Keys, String> {
@@ -97,6 +102,7 @@ impl Case {
             options,
             query,
             is_table,
+            has_first_dialect: false,
             question: String::new(),
         };
         case.write_records(is_timed, grace);
@@ -123,6 +129,7 @@ impl Case {
             options: options.to_owned(),
             query: query.to_owned(),
             is_table,
+            has_first_dialect: false,
             question: String::new(),
         }
     }
@@ -228,15 +235,18 @@ impl Case {
         rows.into_values().flatten().collect()
     }
 
-    /// Compares PostgreSQL's rows with those of the pipeline, and with those of the finished query.
+    /// Compares PostgreSQL's rows with those of the pipeline in both dialects, and with those of the finished query.
     pub(super) fn check(mut self, expected: &[String]) -> Result<(), String> {
         let pipeline = format!(
             "CREATE PIPELINE p WITH ({}) AS INSERT INTO results {}",
             self.options, self.query
         );
         let (query, expected) = (self.query.clone(), normalized(expected));
+        self.has_first_dialect = true;
+        let first = (&format!("in dialect 1: {pipeline}"), self.run_pipeline(&pipeline));
+        self.has_first_dialect = false;
         for (text, rows) in
-            [(&pipeline, self.run_pipeline(&pipeline)), (&query, self.run_query(&query))]
+            [first, (&pipeline, self.run_pipeline(&pipeline)), (&query, self.run_query(&query))]
         {
             let rows = normalized(&rows.map_err(|error| format!("{text}\n{error}"))?);
             if rows != expected {

@@ -1,0 +1,129 @@
+//! Records that operators keep until the end of a step, and the flush that ends it.
+//!
+//! **Invariant:** an operator emits its deferred records into the entry that has the positions after them,
+//! and before the watermarks of that entry. So they are not state, and they are never late because of this.
+
+use std::ops::Range;
+
+use vltava_protocol::ids::Timestamp;
+use vltava_protocol::record::record::Headers;
+
+use super::StreamTask;
+use crate::bugs::{Bug, planted};
+use crate::record::RawRecord;
+use crate::repartition::Progress;
+use crate::task::failures::take_failure;
+use crate::task::outputs::RECORD_BYTES_MAX;
+use crate::task::processor::{FaultCause, Stop, TaskContext};
+use crate::task::resources::Resources;
+
+/// The deferred records of all operators of a task.
+#[derive(Default, Debug)]
+pub(crate) struct Deferred {
+    queues: Vec<Queue>,
+    /// The bytes that were deferred since the last flush. They count toward the size of the step.
+    pub(super) bytes: usize,
+}
+
+/// The deferred records of one operator, in their order.
+#[derive(Default, Debug)]
+pub(crate) struct Queue {
+    bytes: Vec<u8>,
+    records: Vec<Queued>,
+}
+
+#[derive(Debug)]
+struct Queued {
+    /// The number of the task's record that it was made from.
+    origin: u64,
+    timestamp: Timestamp,
+    key: Range<usize>,
+    value_end: usize,
+}
+
+impl Deferred {
+    /// Adds a queue, and returns its index.
+    pub(crate) fn open(&mut self) -> usize {
+        self.queues.push(Queue::default());
+        self.queues.len() - 1
+    }
+
+    pub(crate) fn take(&mut self, queue: usize) -> Queue {
+        std::mem::take(&mut self.queues[queue])
+    }
+
+    /// Removes what a failed record has added.
+    pub(super) fn roll_back(&mut self, origin: u64) {
+        for queue in &mut self.queues {
+            while let Some(record) = queue.records.pop_if(|it| it.origin == origin) {
+                queue.bytes.truncate(record.key.start);
+            }
+        }
+    }
+}
+
+impl Queue {
+    pub(crate) fn count(&self) -> usize {
+        self.records.len()
+    }
+
+    /// The timestamp, the key and the value of a record.
+    #[inline]
+    pub(crate) fn get(&self, at: usize) -> (Timestamp, &[u8], &[u8]) {
+        let Queued { timestamp, key, value_end, .. } = &self.records[at];
+        (*timestamp, &self.bytes[key.clone()], &self.bytes[key.end..*value_end])
+    }
+}
+
+impl Resources {
+    /// Keeps a record without its headers until the flush, unless the current record is rolled back. A null
+    /// value becomes an empty one.
+    #[inline]
+    pub(crate) fn defer(&mut self, queue: usize, record: &RawRecord<'_>) -> Result<(), FaultCause> {
+        let (key, value) = (record.key.ok_or(FaultCause::NoKey)?, record.value.unwrap_or_default());
+        let size = key.len() + value.len() + size_of::<Queued>();
+        self.outputs.record_bytes += size;
+        if self.outputs.record_bytes > RECORD_BYTES_MAX {
+            return Err(FaultCause::TooMuch);
+        }
+        self.deferred.bytes += size;
+        let Queue { bytes, records } = &mut self.deferred.queues[queue];
+        let start = bytes.len();
+        bytes.extend_from_slice(key);
+        bytes.extend_from_slice(value);
+        records.push(Queued {
+            origin: self.outputs.record,
+            timestamp: record.timestamp,
+            key: start..start + key.len(),
+            value_end: bytes.len(),
+        });
+        Ok(())
+    }
+}
+
+impl StreamTask {
+    /// Lets the operators emit their deferred records, and returns whether there were any. After an error,
+    /// the positions are ahead of the outputs, so the step must not be committed.
+    pub(crate) fn flush(&mut self) -> Result<bool, Stop> {
+        if self.resources.deferred.bytes == 0 {
+            return Ok(false);
+        }
+        self.resources.begin_record();
+        if planted(Bug::WatermarkBeforeFlush) {
+            self.write_watermarks(true, &Progress { idle: None, ..self.progress() });
+        }
+        let Self { inputs, resources, .. } = self;
+        resources.is_refused = false;
+        take_failure();
+        let flushed = inputs.iter_mut().try_for_each(|input| {
+            let (source, offset, timestamp) = (&input.source, input.position, resources.time.now);
+            let headers = Headers::default();
+            let origin = RawRecord { source, offset, timestamp, key: None, value: None, headers };
+            let mut cx = TaskContext { origin, task: resources };
+            let flushed = input.stages.iter_mut().try_for_each(|stage| stage.flush(&mut cx));
+            flushed.map_err(|fault| Stop::Timer(resources.failures.reason_of(fault.cause, &origin)))
+        });
+        resources.deferred.bytes = 0;
+        flushed.map(|()| true)
+    }
+}
