@@ -178,6 +178,7 @@ impl Bug {
         Self::ResetAppliedTwice,
         Self::IdleTaskReleasesEventTime,
         Self::ClocksNotRestored,
+        Self::WatermarkBeforeFlush,
         Self::TablesReadNotWritten,
         Self::TombstoneOmitted,
     ];

@@ -235,7 +235,7 @@ impl Case {
         rows.into_values().flatten().collect()
     }
 
-    /// Compares PostgreSQL's rows with those of the pipeline in both dialects, and with those of the finished query.
+    /// Compares PostgreSQL's rows with those of the pipeline in both dialects, and of the finished query.
     pub(super) fn check(mut self, expected: &[String]) -> Result<(), String> {
         let pipeline = format!(
             "CREATE PIPELINE p WITH ({}) AS INSERT INTO results {}",
