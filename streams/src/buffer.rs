@@ -33,6 +33,7 @@ impl Buffer {
     }
 
     /// Adds bytes. An empty slice turns a null into an empty key or value.
+    #[inline]
     pub fn bytes(&mut self, bytes: &[u8]) {
         self.is_present = true;
         self.bytes.extend_from_slice(bytes);
@@ -58,6 +59,7 @@ impl Buffer {
     }
 
     /// Adds a big-endian 64-bit number.
+    #[inline]
     pub fn int64(&mut self, number: i64) {
         self.bytes(&number.to_be_bytes());
     }

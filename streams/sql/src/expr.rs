@@ -22,7 +22,7 @@ use vltava_streams::Reject;
 
 use crate::ast::{Expr, Name};
 use crate::error::SqlError;
-use crate::value::{Arena, Failure, Fields, OwnedValue, Value, with_arena};
+use crate::value::{Arena, Decimal, Failure, Fields, OwnedValue, Value, with_arena};
 
 use aggregate::AGGREGATES;
 pub(crate) use aggregate::{Accumulator, Aggregate};
@@ -75,6 +75,9 @@ type Label = Arc<str>;
 #[derive(Clone, Debug)]
 enum Step {
     Slot(usize),
+    /// A slot that the next two steps compare with this number. If the slot has a number too, they are
+    /// skipped, and the result is one of these: for less, equal and greater.
+    Compared(usize, Decimal, [bool; 3]),
     Constant(Arc<OwnedValue>),
     /// Replaces its arguments with its result.
     Call(Arc<Call>),
@@ -123,9 +126,10 @@ impl Program {
 
     /// The slots that it reads.
     pub(crate) fn slots(&self) -> impl Iterator<Item = usize> {
-        self.steps
-            .iter()
-            .filter_map(|step| if let Step::Slot(slot) = step { Some(*slot) } else { None })
+        self.steps.iter().filter_map(|step| match step {
+            Step::Slot(slot) | Step::Compared(slot, ..) => Some(*slot),
+            _ => None,
+        })
     }
 
     /// Fails where the result does not fit `param`.
@@ -136,9 +140,10 @@ impl Program {
 
     #[inline]
     pub(crate) fn eval<'a>(&'a self, slots: &[Value<'a>], arena: &'a Arena) -> Outcome<'a> {
-        match self.as_slot() {
-            Some(slot) => Ok(slots[slot]),
-            None => self.run(slots, arena),
+        match &*self.steps {
+            [Step::Slot(slot)] => Ok(slots[*slot]),
+            [Step::Constant(value)] => Ok(value.get()),
+            _ => self.run(slots, arena),
         }
     }
 
@@ -165,6 +170,14 @@ impl Program {
             };
             match step {
                 Step::Slot(slot) => push(slots[*slot]),
+                Step::Compared(slot, constant, results) => match &slots[*slot] {
+                    Value::Number(number) => {
+                        push(Value::Bool(results[(number.cmp(constant) as isize + 1) as usize]));
+                        arena.charge(2 * slots[*slot].size())?;
+                        next += 2;
+                    }
+                    other => push(*other),
+                },
                 Step::Constant(value) => push(value.get()),
                 Step::Call(call) => {
                     let first = height - call.args.len();
@@ -172,7 +185,7 @@ impl Program {
                     height = first + 1;
                 }
                 Step::Check(param, label) => {
-                    stack[height - 1] = param.convert(stack[height - 1], label, arena)?;
+                    param.check(&mut stack[height - 1], label, arena)?;
                 }
                 Step::Duplicate => {
                     stack[height] = stack[height - 1];
@@ -192,7 +205,7 @@ impl Program {
                     height -= 1;
                     let operand = truth(stack[height], label)?;
                     if operand != Some(!decisive) {
-                        stack[height - 1] = stack[height];
+                        stack[height - 1] = operand.map_or(Value::Null, Value::Bool);
                     }
                     if operand == Some(*decisive) {
                         next += jump;
@@ -222,9 +235,7 @@ impl Call {
         let mut work = 0;
         for (arg, (param, label)) in args.iter_mut().zip(&self.args) {
             work += arg.size();
-            if *param != Param::Any {
-                *arg = param.convert(*arg, label, arena)?;
-            }
+            param.check(arg, label, arena)?;
         }
         arena.charge(work)?;
         (self.run)(args, arena).map_err(|failure| self.explain(failure, args))
@@ -234,7 +245,7 @@ impl Call {
     fn explain(&self, failure: Failure, args: &[Value<'_>]) -> Failure {
         let texts = args.iter().zip(&self.args).filter(|(arg, _)| matches!(arg, Value::Text(_)));
         let mut fields = texts.filter(|(_, (_, label))| !label.starts_with('\''));
-        if failure.is_mismatch
+        if failure.is_mismatch()
             && args.iter().any(|arg| matches!(arg, Value::Number(_)))
             && let Some((text, (_, label))) = fields.next()
         {

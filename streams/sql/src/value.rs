@@ -33,6 +33,7 @@ use time::{Civil, DAY, Written};
 
 /// A value. `==` compares the representation; SQL's comparisons are [`Value::compare`] and [`Value::equals`].
 #[derive(Clone, Copy, Debug, PartialEq)]
+#[repr(u64)] // With a shorter tag, a value is copied in unaligned pieces.
 pub(crate) enum Value<'a> {
     /// Also a missing field, and JSON's `null`.
     Null,
@@ -124,6 +125,7 @@ impl<'a> Value<'a> {
     }
 
     /// JSON has no type for times, so a text is read as one wherever only a time makes sense.
+    #[inline]
     pub(crate) fn to_time(self) -> Option<Self> {
         match self {
             Self::Instant(_) | Self::Local(_) | Self::Date(_) => Some(self),
@@ -188,6 +190,7 @@ impl<'a> Value<'a> {
     }
 
     /// As PostgreSQL's `to_json` writes it.
+    #[inline]
     pub(crate) fn write_json(self, out: &mut Writer<'_>) {
         match self {
             Self::Null => out.push_str("null"),
@@ -219,6 +222,7 @@ impl<'a> Value<'a> {
     }
 
     /// The same representation for equal scalars.
+    #[inline]
     fn normalized(self) -> Self {
         match self {
             Self::Number(number) => Self::Number(number.trimmed()),
@@ -383,16 +387,24 @@ impl OwnedValue {
 
 /// Why a record is refused. The reason names fields and types, but no values: those may be confidential.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Failure {
-    reason: Box<str>,
-    /// Whether the types of two operands do not fit together.
-    pub(crate) is_mismatch: bool,
+pub(crate) struct Failure(Box<Cause>);
+
+/// It is boxed, so that small results are returned in registers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Cause {
+    reason: String,
+    is_mismatch: bool,
 }
 
 impl Failure {
     #[cold]
     pub(crate) fn new(reason: impl fmt::Display) -> Self {
-        Self { reason: reason.to_string().into(), is_mismatch: false }
+        Self(Box::new(Cause { reason: reason.to_string(), is_mismatch: false }))
+    }
+
+    /// Whether the types of two operands do not fit together.
+    pub(crate) fn is_mismatch(&self) -> bool {
+        self.0.is_mismatch
     }
 
     /// Adds the field or the expression in which it happened.
@@ -404,7 +416,10 @@ impl Failure {
     #[cold]
     pub(crate) fn mismatch(verb: &str, left: Value<'_>, right: Value<'_>) -> Self {
         let (left, right) = (left.described(), right.described());
-        Self { is_mismatch: true, ..Self::new(format_args!("cannot {verb} {left} and {right}")) }
+        Self(Box::new(Cause {
+            reason: format!("cannot {verb} {left} and {right}"),
+            is_mismatch: true,
+        }))
     }
 
     pub(crate) fn overflow() -> Self {
@@ -433,12 +448,12 @@ impl Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.reason)
+        f.write_str(&self.0.reason)
     }
 }
 
 impl From<Failure> for Reject {
     fn from(failure: Failure) -> Self {
-        Self::new(String::from(failure.reason))
+        Self::new(failure.0.reason)
     }
 }

@@ -104,6 +104,7 @@ impl Aggregate {
     }
 
     /// Fails if the value could not be added even to an empty group.
+    #[inline]
     pub(crate) fn check(self, value: Value<'_>) -> Result<(), Failure> {
         match (self, value) {
             (Self::Count | Self::Min | Self::Max, _)
@@ -114,6 +115,7 @@ impl Aggregate {
     }
 
     /// Writes the state after `old` has left the group and `new` has entered it. Either may be NULL.
+    #[inline]
     pub(crate) fn update<'a>(
         self,
         mut state: &'a [u8],
@@ -123,11 +125,7 @@ impl Aggregate {
     ) -> Result<(), Failure> {
         if old.is_null() && new.is_null() && !state.is_empty() {
             out.extend_from_slice(state);
-        } else if old.is_null()
-            && let Some(tally) = Tally::read(self, state).and_then(|tally| tally.plus(new))
-        {
-            tally.write(out);
-        } else {
+        } else if !old.is_null() || self.add_directly(state, new, out).is_none() {
             let mut accumulator = Accumulator::read(self, &mut state)?;
             // `min` and `max` cannot subtract, not even a NULL.
             if !old.is_null() {
@@ -139,13 +137,52 @@ impl Aggregate {
         Ok(())
     }
 
-    /// The result for a group with this state.
-    pub(crate) fn result<'a>(self, mut state: &'a [u8], arena: &'a Arena) -> Outcome<'a> {
-        match (self, Tally::read(self, state)) {
-            (Self::Count, Some(Tally { count, .. })) => Ok(Value::integer(count)),
-            (Self::Sum, Some(Tally { sum: Some(sum), .. })) => Ok(Value::Number(sum)),
-            _ => Accumulator::read(self, &mut state)?.result(arena),
+    /// The most common updates, which need no [`Accumulator`]. With `None`, it has written nothing.
+    #[inline]
+    fn add_directly(self, mut state: &[u8], new: Value<'_>, out: &mut Vec<u8>) -> Option<()> {
+        let count = i128::from(
+            read_integer::<i64>(&mut state).filter(|it| (1..i64::MAX).contains(it))? + 1,
+        );
+        match (self, new) {
+            (Self::Count, _) => write_integer(count, out),
+            (Self::Sum | Self::Avg, Value::Number(number)) => {
+                let sum = read_sum(state)?;
+                let factor =
+                    10_i128.checked_pow((sum.scale() - number.scale()).try_into().ok()?)?;
+                let added = number.coefficient().checked_mul(factor)?;
+                let sum = Decimal::new(sum.coefficient().checked_add(added)?, sum.scale())?;
+                write_integer(count, out);
+                write_wide(sum.into(), out);
+                write_value(Value::Null, out);
+            }
+            (Self::Min | Self::Max, _) => {
+                let best = self.extreme(read_value(&mut state)?, new).ok()?;
+                write_integer(count, out);
+                write_value(best, out);
+            }
+            _ => return None,
         }
+        Some(())
+    }
+
+    /// The result of `min` or `max`. Of equal values, it is the new one.
+    #[inline]
+    fn extreme<'a>(self, old: Value<'a>, new: Value<'a>) -> Outcome<'a> {
+        let worse = if self == Self::Min { Ordering::Greater } else { Ordering::Less };
+        Ok(if new.compare(old)? == Some(worse) { old } else { new })
+    }
+
+    /// The result for a group with this state.
+    #[inline]
+    pub(crate) fn result<'a>(self, mut state: &'a [u8], arena: &'a Arena) -> Outcome<'a> {
+        let mut rest = state;
+        let direct = match (self, read_integer::<i64>(&mut rest)) {
+            (Self::Count, Some(count)) => return Ok(Value::integer(count)),
+            (Self::Min | Self::Max, Some(1..)) => read_value(&mut rest),
+            (Self::Sum, Some(1..)) => read_sum(rest).map(Value::Number),
+            _ => None,
+        };
+        direct.map_or_else(|| Accumulator::read(self, &mut state)?.result(arena), Ok)
     }
 
     /// Whether [`Accumulator::subtract`] works. `min` and `max` would need all values for that.
@@ -163,51 +200,6 @@ impl Aggregate {
 
     fn has_squares(self) -> bool {
         matches!(self, Self::VarPop | Self::VarSamp | Self::StddevPop | Self::StddevSamp)
-    }
-}
-
-/// The most common states, which need no arithmetic in 256 bits: a count, or a sum that fits a [`Decimal`].
-/// Its bytes are those of an [`Accumulator`], which takes over wherever a method returns `None`.
-#[derive(Clone, Copy)]
-struct Tally {
-    count: i64,
-    sum: Option<Decimal>,
-}
-
-impl Tally {
-    fn read(aggregate: Aggregate, mut state: &[u8]) -> Option<Self> {
-        match aggregate {
-            Aggregate::Count => Some(Self { count: read_integer(&mut state)?, sum: None }),
-            Aggregate::Sum | Aggregate::Avg => {
-                let count = read_integer(&mut state).filter(|count| *count > 0)?;
-                let Wide { coefficient, scale } = read_wide(&mut state)?;
-                let sum = Decimal::new(coefficient.try_into().ok()?, scale)?;
-                read_value(&mut state)?.is_null().then_some(Self { count, sum: Some(sum) })
-            }
-            _ => None,
-        }
-    }
-
-    fn plus(self, value: Value<'_>) -> Option<Self> {
-        let sum = match (self.sum, value) {
-            (None, _) if !value.is_null() => None,
-            (Some(sum), Value::Number(number)) => {
-                let factor =
-                    10_i128.checked_pow((sum.scale() - number.scale()).try_into().ok()?)?;
-                let added = number.coefficient().checked_mul(factor)?;
-                Some(Decimal::new(sum.coefficient().checked_add(added)?, sum.scale())?)
-            }
-            _ => return None,
-        };
-        Some(Self { count: self.count.checked_add(1)?, sum })
-    }
-
-    fn write(self, out: &mut Vec<u8>) {
-        write_integer(self.count.into(), out);
-        if let Some(sum) = self.sum {
-            write_wide(sum.into(), out);
-            write_value(Value::Null, out);
-        }
     }
 }
 
@@ -328,14 +320,7 @@ impl<'a> Accumulator<'a> {
         }
         let value = match (self.aggregate, self.value, other.value) {
             (_, _, new) if self.count == 0 => new,
-            (Aggregate::Min | Aggregate::Max, old, new) => {
-                let better = if self.aggregate == Aggregate::Min {
-                    Ordering::Less
-                } else {
-                    Ordering::Greater
-                };
-                if new.compare(old)? == Some(better.reverse()) { old } else { new }
-            }
+            (Aggregate::Min | Aggregate::Max, old, new) => self.aggregate.extreme(old, new)?,
             (_, Value::Null, Value::Null) => Value::Null,
             (_, Value::Interval(a), Value::Interval(b)) => operators::interval(a.plus(b))?,
             _ => return Err(Failure::new("cannot add numbers and intervals")),
@@ -410,6 +395,15 @@ fn write_wide(number: Wide, out: &mut Vec<u8>) {
     }
 }
 
+/// What follows the count in the state of a sum, if that is a number that fits a [`Decimal`].
+#[inline]
+fn read_sum(mut state: &[u8]) -> Option<Decimal> {
+    let Wide { coefficient, scale } = read_wide(&mut state)?;
+    let sum = Decimal::new(coefficient.try_into().ok()?, scale)?;
+    read_value(&mut state)?.is_null().then_some(sum)
+}
+
+#[inline]
 fn read_wide(bytes: &mut &[u8]) -> Option<Wide> {
     let scale = read_integer::<u16>(bytes)?.into();
     let (low, high) = (read_integer::<i128>(bytes)?, read_integer::<i128>(bytes)?);

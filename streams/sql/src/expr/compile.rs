@@ -142,14 +142,14 @@ impl Code {
     fn convert(&mut self, param: Param) -> Result<Param, SqlError> {
         let Some(value) = self.as_constant() else { return Ok(param) };
         let converted = with_arena(|arena| {
-            let value = match value {
+            let mut value = match value {
                 Value::Text(text) if self.is_literal && param.takes_json() => {
                     Value::parse_json(text.as_bytes(), arena)
                         .map_err(|it| it.within(&self.label))?
                 }
                 _ => value,
             };
-            param.convert(value, &self.label, arena).map(OwnedValue::new)
+            param.check(&mut value, &self.label, arena).map(|()| OwnedValue::new(value))
         });
         let converted = converted.map_err(|failure| always_fails(self.span, failure))?;
         self.steps = vec![Step::Constant(converted.into())];
@@ -174,6 +174,25 @@ impl Code {
         };
         let call = self.call_of(run, &params, &args, function.is_strict);
         if function.is_folded { self.folded(call, args) } else { self.call(call, args) }
+    }
+
+    fn binary(self, operator: BinaryOperator, args: Vec<Self>) -> Result<Self, SqlError> {
+        let mut code = self.function(&operators::binary(operator), args)?;
+        let results = match operator {
+            BinaryOperator::Less => [true, false, false],
+            BinaryOperator::LessOrEqual => [true, true, false],
+            BinaryOperator::Equal => [false, true, false],
+            BinaryOperator::NotEqual => [true, false, true],
+            BinaryOperator::GreaterOrEqual => [false, true, true],
+            BinaryOperator::Greater => [false, false, true],
+            _ => return Ok(code),
+        };
+        if let [Step::Slot(slot), Step::Constant(constant), _] = &*code.steps
+            && let Value::Number(number) = constant.get()
+        {
+            code.steps[0] = Step::Compared(*slot, number, results);
+        }
+        Ok(code)
     }
 
     fn call_of(&self, run: Run, params: &[Param], args: &[Self], is_strict: bool) -> Call {
@@ -388,7 +407,7 @@ fn combine(
         (ExprKind::Array(_), _) => json::BUILD_ARRAY,
         (ExprKind::Not(_), _) => operators::NOT,
         (ExprKind::Negate(_), _) => operators::NEGATE,
-        (ExprKind::Binary(_, operator, _), _) => operators::binary(*operator),
+        (ExprKind::Binary(_, operator, _), _) => return code.binary(*operator, args),
         (ExprKind::IsNotDistinct(..), _) => operators::IS_NOT_DISTINCT,
         (ExprKind::Between { .. }, _) => operators::BETWEEN,
         _ => {

@@ -248,20 +248,28 @@ impl Param {
 
     /// Checks an argument, and converts a text that stands for something else. NULL fits everywhere.
     #[inline]
-    pub(super) fn convert<'a>(
+    pub(super) fn check<'a>(
         self,
-        value: Value<'a>,
+        value: &mut Value<'a>,
         label: &str,
         arena: &'a Arena,
-    ) -> Outcome<'a> {
-        let only_if = |fits: bool| fits.then_some(value);
-        let converted = match (self, value) {
+    ) -> Result<(), Failure> {
+        match (self, &*value) {
             (Self::Any | Self::Json, _)
             | (_, Value::Null)
             | (Self::Bool, Value::Bool(_))
-            | (Self::Number | Self::Amount, Value::Number(_))
+            | (Self::Number | Self::Amount | Self::Scalar, Value::Number(_))
             | (Self::Amount, Value::Interval(_))
-            | (Self::Text, Value::Text(_)) => return Ok(value),
+            | (Self::Text | Self::Scalar, Value::Text(_)) => {}
+            _ => *value = self.convert(*value, label, arena)?,
+        }
+        Ok(())
+    }
+
+    /// The part of [`Self::check`] that is too long to inline.
+    fn convert<'a>(self, value: Value<'a>, label: &str, arena: &'a Arena) -> Outcome<'a> {
+        let only_if = |fits: bool| fits.then_some(value);
+        let converted = match (self, value) {
             (Self::Integer, Value::Number(number)) => {
                 only_if(number.to_i64().is_some_and(|it| i32::try_from(it).is_ok()))
             }

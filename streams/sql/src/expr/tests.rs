@@ -317,21 +317,23 @@ fn aggregates_have_the_digits_of_postgresql() {
 #[test]
 fn updates_of_encoded_states_equal_those_of_an_accumulator() {
     let mut random = ChaCha8Rng::seed_from_u64(0);
-    let numbers = ["0", "1", "-1", "0.25", "-0.25", "9e37", "-9e37", "1e37", "1e-40"];
+    let numbers = ["0", "1", "1.0", "-1", "0.25", "-0.25", "9e37", "-9e37", "1e37", "1e-40"];
     let mut values = numbers.map(|text| Value::Number(Decimal::parse(text).unwrap())).to_vec();
     values.extend([
         Value::Null,
         Value::Bool(true),
         Value::Interval(Value::Text("1 day").to_interval().unwrap()),
     ]);
-    for aggregate in [Aggregate::Count, Aggregate::Sum, Aggregate::Avg].repeat(300) {
+    let all = [Aggregate::Count, Aggregate::Sum, Aggregate::Avg, Aggregate::Min, Aggregate::Max];
+    for aggregate in all.repeat(300) {
         let (mut model, mut state) = (Accumulator::new(aggregate), Vec::new());
         for _ in 0..8 {
             let [old, new] = [(); 2].map(|()| *values.choose(&mut random).unwrap());
-            let old = if random.random_bool(0.3) { old } else { Value::Null };
+            let leaves = aggregate.can_subtract() && random.random_bool(0.3);
+            let old = if leaves { old } else { Value::Null };
             let (mut next, mut expected, mut actual) = (model.clone(), Vec::new(), Vec::new());
             assert_eq!(aggregate.check(new).is_ok(), Accumulator::new(aggregate).add(new).is_ok());
-            let is_accepted = next.subtract(old).and_then(|()| next.add(new)).is_ok();
+            let is_accepted = (!leaves || next.subtract(old).is_ok()) && next.add(new).is_ok();
             assert_eq!(aggregate.update(&state, old, new, &mut actual).is_ok(), is_accepted);
             if is_accepted {
                 next.write(&mut expected);

@@ -253,26 +253,30 @@ impl Aggregates {
             }
             let has_others = rows > i64::from(new.is_some());
             let (old, new) = (self.inputs(old, arena)?, self.inputs(new, arena)?);
-            State::begin(rows, out);
-            let mut part = arena.buffer();
+            let mut parts = arena.buffer();
             for (at, call) in self.calls.iter().enumerate() {
-                let [old, new] =
-                    [old, new].map(|inputs| inputs.get(at).copied().unwrap_or(Value::Null));
+                let old = old.get(at).unwrap_or(&Value::Null);
+                let new = new.get(at).unwrap_or(&Value::Null);
                 let before = state.part(call.id)?;
-                part.clear();
+                parts.extend_from_slice([call.id, length_of(None)].as_flattened());
+                let start = parts.len();
                 if call.has_set {
-                    part.extend_from_slice(before);
+                    let mut set = arena.buffer();
+                    set.extend_from_slice(before);
                     for (value, times) in
-                        [(old, -1), (new, 1)].into_iter().filter(|it| !it.0.is_null())
+                        [(*old, -1), (*new, 1)].into_iter().filter(|it| !it.0.is_null())
                     {
-                        add_to_set(&mut part, value::key(&[value], arena)?, times)?;
+                        add_to_set(&mut set, value::key(&[value], arena)?, times)?;
                     }
+                    parts.extend_from_slice(&set);
                 } else {
-                    call.function.update(before, old, new, &mut part)?;
+                    call.function.update(before, *old, *new, &mut parts)?;
                 }
-                out.bytes(&call.id);
-                write_part(Some(&part), out);
+                let length = length_of(Some(&parts[start..]));
+                parts[start - length.len()..start].copy_from_slice(&length);
             }
+            State::begin(rows, out);
+            out.bytes(&parts);
             if self.stores_key {
                 let known = if has_others { Some(state.part(KEY_ID)?) } else { None };
                 out.bytes(&KEY_ID);
@@ -400,6 +404,7 @@ impl<'a> State<'a> {
     }
 
     /// The part of an aggregate; empty if it has none yet. Usually it is the next one.
+    #[inline]
     fn part(&mut self, id: [u8; 4]) -> Result<&'a [u8], Failure> {
         for mut rest in [self.rest, self.all] {
             while let Some(own) = rest.split_off(..id.len()) {

@@ -136,6 +136,7 @@ fn columns_of(row: &[u8]) -> Option<Vec<(u32, Value<'_>)>> {
     ids.map(|id| Some((u32::from_be_bytes(*id), read_value(&mut values)?))).collect()
 }
 
+#[cold]
 pub(super) fn damaged() -> Failure {
     Failure::new("an internal row of the pipeline is damaged")
 }
@@ -145,12 +146,14 @@ pub(super) fn length_of(part: Option<&[u8]>) -> [u8; 4] {
     part.map_or(MISSING, |part| part.len() as u32).to_be_bytes()
 }
 
+#[inline]
 pub(super) fn write_part(part: Option<&[u8]>, out: &mut Buffer) {
     out.bytes(&length_of(part));
     out.bytes(part.unwrap_or_default());
 }
 
 /// Takes a part from the start of `bytes`.
+#[inline]
 pub(super) fn read_part<'a>(bytes: &mut &'a [u8]) -> Result<Option<&'a [u8]>, Failure> {
     let (length, rest) = bytes.split_first_chunk().ok_or_else(damaged)?;
     *bytes = rest;
@@ -199,6 +202,7 @@ pub(super) fn read_result(result: Option<&[u8]>) -> Result<(&[u8], Option<&[u8]>
 }
 
 /// The values in some slots.
+#[inline]
 pub(super) fn gather<'a>(
     wanted: &[Slot],
     slots: &[Value<'a>],

@@ -251,6 +251,9 @@ impl Writer {
         if let Some(value) = from.value.filter(is_copied) {
             return Ok(if *is_dry { row.as_bytes() } else { value });
         }
+        if self.output.value_encoder.is_none() {
+            return Ok(row.as_bytes());
+        }
         let known = branches_of(&self.output, slots, arena)?;
         let differs =
             |slot: &Slot| !matches!(slots[*slot], Value::Null | Value::Text(PRESENT_NULL));

@@ -44,6 +44,7 @@ pub(crate) struct Arena {
     work: Cell<usize>,
     /// Empty buffers, kept for their capacity.
     buffers: RefCell<Vec<Vec<u8>>>,
+    texts: RefCell<Vec<String>>,
     zones: RefCell<HashMap<Box<str>, TimeZone>>,
 }
 
@@ -52,6 +53,7 @@ impl Arena {
         if self.memory.allocated_bytes() > KEPT_BYTES_MAX {
             self.memory = Bump::new();
             self.buffers.get_mut().clear();
+            self.texts.get_mut().clear();
         }
         self.memory.reset();
         vltava_streams::count_work(self.work.take());
@@ -80,11 +82,13 @@ impl Arena {
     }
 
     /// `count` NULLs.
+    #[inline]
     pub(crate) fn slots(&self, count: usize) -> &mut [Value<'_>] {
         self.filled(count, Value::Null)
     }
 
     #[allow(clippy::mut_from_ref, reason = "each call returns new memory")]
+    #[inline]
     pub(crate) fn filled<T: Copy>(&self, count: usize, item: T) -> &mut [T] {
         self.count(count * size_of::<T>());
         self.memory.alloc_slice_fill_copy(count, item)
@@ -102,35 +106,28 @@ impl Arena {
         self.memory.alloc_slice_copy(bytes)
     }
 
+    #[inline]
     pub(crate) fn buffer(&self) -> Bytes<'_> {
-        Bytes { arena: self, bytes: self.take_buffer() }
+        Bytes { arena: self, bytes: self.buffers.borrow_mut().pop().unwrap_or_default() }
     }
 
     /// For the result of a function.
+    #[inline]
     pub(crate) fn writer(&self) -> Writer<'_> {
         self.writer_of(TEXT_BYTES_MAX)
     }
 
     /// For a row or a key, and for what is no longer than the record.
+    #[inline]
     pub(crate) fn row_writer(&self) -> Writer<'_> {
         self.writer_of(ROW_BYTES_MAX)
     }
 
+    #[inline]
     fn writer_of(&self, limit: usize) -> Writer<'_> {
-        let text = String::from_utf8(self.take_buffer()).expect("the buffer is empty");
+        let text = self.texts.borrow_mut().pop().unwrap_or_default();
         let limit = limit.min(WORK_MAX.saturating_sub(self.work.get()));
         Writer { arena: self, text, limit, is_full: false }
-    }
-
-    fn take_buffer(&self) -> Vec<u8> {
-        self.buffers.borrow_mut().pop().unwrap_or_default()
-    }
-
-    fn return_buffer(&self, mut buffer: Vec<u8>) {
-        if buffer.capacity() <= KEPT_BYTES_MAX {
-            buffer.clear();
-            self.buffers.borrow_mut().push(buffer);
-        }
     }
 
     /// The rules of a time zone. Each thread reads them once.
@@ -180,8 +177,12 @@ impl DerefMut for Bytes<'_> {
 }
 
 impl Drop for Bytes<'_> {
+    #[inline]
     fn drop(&mut self) {
-        self.arena.return_buffer(mem::take(&mut self.bytes));
+        if self.bytes.capacity() <= KEPT_BYTES_MAX {
+            self.bytes.clear();
+            self.arena.buffers.borrow_mut().push(mem::take(&mut self.bytes));
+        }
     }
 }
 
@@ -213,6 +214,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes a number with leading zeros, up to `width` digits.
+    #[inline]
     pub(crate) fn push_digits(&mut self, mut number: u64, width: usize) {
         let mut digits = [b'0'; 20];
         let mut start = digits.len();
@@ -256,6 +258,7 @@ impl<'a> Writer<'a> {
 }
 
 impl fmt::Write for Writer<'_> {
+    #[inline]
     fn write_str(&mut self, text: &str) -> fmt::Result {
         self.push_str(text);
         Ok(())
@@ -263,7 +266,11 @@ impl fmt::Write for Writer<'_> {
 }
 
 impl Drop for Writer<'_> {
+    #[inline]
     fn drop(&mut self) {
-        self.arena.return_buffer(mem::take(&mut self.text).into_bytes());
+        if self.text.capacity() <= KEPT_BYTES_MAX {
+            self.text.clear();
+            self.arena.texts.borrow_mut().push(mem::take(&mut self.text));
+        }
     }
 }

@@ -69,6 +69,9 @@ impl Decimal {
 
     /// Reads `-12.50` or `1e3`. `None` if that is no number, or a digit other than zero would be lost.
     pub(crate) fn parse(text: &str) -> Option<Self> {
+        if let Ok(integer) = text.parse::<i64>() {
+            return Some(integer.into());
+        }
         let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
         let (mut coefficient, mut scale, mut exponent) = (0_i128, 0_i64, 0_i64);
         let (mut has_point, mut has_digit) = (false, false);
@@ -253,21 +256,13 @@ impl Decimal {
     }
 
     /// Writes the digits, with less overhead than `write!`.
+    #[inline]
     pub(crate) fn write(self, out: &mut impl Write) -> fmt::Result {
-        let mut digits = [b'0'; DIGITS_MAX as usize];
-        let (mut start, mut wide) = (digits.len(), self.coefficient().unsigned_abs());
-        while wide > u128::from(u64::MAX) {
-            start -= 1;
-            digits[start] += (wide % 10) as u8;
-            wide /= 10;
+        let mut buffer = itoa::Buffer::new();
+        if let (Ok(integer), 0) = (i64::try_from(self.coefficient), self.scale) {
+            return out.write_str(buffer.format(integer));
         }
-        let mut rest = wide as u64;
-        while rest > 0 {
-            start -= 1;
-            digits[start] += (rest % 10) as u8;
-            rest /= 10;
-        }
-        let digits = str::from_utf8(&digits[start..]).expect("digits are ASCII");
+        let digits = buffer.format(self.coefficient().unsigned_abs());
         let scale = self.scale() as usize;
         let (whole, fraction) = digits.split_at(digits.len().saturating_sub(scale));
         if self.signum() < 0 {
@@ -343,7 +338,7 @@ impl Wide {
         let coefficient = if scale == self.scale || self.coefficient == 0 {
             self.coefficient
         } else if scale > self.scale {
-            self.coefficient.checked_mul(power(scale - self.scale)?)?
+            multiply(self.coefficient, power(scale - self.scale)?)?
         } else {
             divide(self.coefficient, power(self.scale - scale).unwrap_or(I256::MAX), rounding)?
         };
@@ -369,7 +364,7 @@ impl Wide {
     }
 
     pub(crate) fn times(self, other: Self) -> Option<Self> {
-        let coefficient = self.coefficient.checked_mul(other.coefficient)?;
+        let coefficient = multiply(self.coefficient, other.coefficient)?;
         Some(Self { coefficient, scale: self.scale + other.scale })
     }
 
@@ -414,14 +409,22 @@ impl From<Decimal> for Wide {
 }
 
 fn power(exponent: i32) -> Option<I256> {
-    let low = exponent.min(DIGITS_MAX);
-    let high = *POWERS.get((exponent - low) as usize)?;
-    Some(I256::new(POWERS[low as usize]) * I256::new(high))
+    let narrow = |exponent: i32| POWERS.get(exponent as usize).copied().map(I256::new);
+    narrow(exponent).or_else(|| Some(narrow(DIGITS_MAX)? * narrow(exponent - DIGITS_MAX)?))
+}
+
+/// Tries 128 bits first, because the library divides to detect an overflow.
+fn multiply(a: I256, b: I256) -> Option<I256> {
+    let narrow = || i128::try_from(a).ok()?.checked_mul(b.try_into().ok()?);
+    narrow().map(I256::new).or_else(|| a.checked_mul(b))
 }
 
 fn divide(dividend: I256, divisor: I256, rounding: Rounding) -> Option<I256> {
-    let (quotient, rest) = dividend.checked_div_rem(divisor)?;
-    let sign = rest.signum() * divisor.signum();
+    let (quotient, rest) = match (i128::try_from(dividend), i128::try_from(divisor)) {
+        (Ok(a), Ok(b @ 1..)) => (I256::new(a / b), I256::new(a % b)),
+        _ => dividend.checked_div_rem(divisor)?,
+    };
+    let sign = rest.signum128() * divisor.signum128();
     let is_away = match rounding {
         Rounding::HalfAwayFromZero => rest.abs() >= divisor.abs() - rest.abs(),
         Rounding::TowardZero => false,

@@ -117,6 +117,7 @@ pub(crate) fn write_sort_key(
 }
 
 /// Appends a packed value.
+#[inline]
 pub(crate) fn write_value(value: Value<'_>, out: &mut Vec<u8>) {
     let mut write = |tag: u8, integers: &[i128]| {
         out.push(tag);
@@ -125,8 +126,8 @@ pub(crate) fn write_value(value: Value<'_>, out: &mut Vec<u8>) {
         }
     };
     match value {
-        Value::Null => write(0, &[]),
-        Value::Bool(value) => write(1 + u8::from(value), &[]),
+        Value::Null => out.push(0),
+        Value::Bool(value) => out.push(1 + u8::from(value)),
         Value::Number(number) => write(3, &[number.scale().into(), number.coefficient()]),
         Value::Text(text) | Value::Json(text) => {
             write(if matches!(value, Value::Text(_)) { 4 } else { 9 }, &[text.len() as i128]);
@@ -147,6 +148,8 @@ pub(crate) fn write_text<'a>(pieces: impl Iterator<Item = &'a str> + Clone, out:
 }
 
 /// Reads a packed value, and advances. `None` if the bytes are damaged.
+#[inline(always)]
+#[expect(clippy::inline_always, reason = "the value is then built in its slot, and not copied")]
 pub(crate) fn read_value<'a>(bytes: &mut &'a [u8]) -> Option<Value<'a>> {
     let text = |bytes: &mut &'a [u8]| {
         let length = read_integer(bytes)?;
@@ -177,6 +180,7 @@ pub(crate) fn read_value<'a>(bytes: &mut &'a [u8]) -> Option<Value<'a>> {
     })
 }
 
+#[inline]
 pub(crate) fn write_integer(integer: i128, out: &mut Vec<u8>) {
     let mut rest = (integer << 1 ^ integer >> 127) as u128;
     while rest >= 0x80 {
@@ -186,13 +190,28 @@ pub(crate) fn write_integer(integer: i128, out: &mut Vec<u8>) {
     out.push(rest as u8);
 }
 
+#[inline]
 pub(crate) fn read_integer<T: TryFrom<i128>>(bytes: &mut &[u8]) -> Option<T> {
+    // Nine bytes have 63 bits.
+    let mut zigzag = 0_i64;
+    for (at, &byte) in bytes.iter().take(9).enumerate() {
+        zigzag |= i64::from(byte & 0x7f) << (7 * at);
+        if byte < 0x80 {
+            *bytes = &bytes[at + 1..];
+            return i128::from(zigzag >> 1 ^ -(zigzag & 1)).try_into().ok();
+        }
+    }
+    read_long_integer(bytes)?.try_into().ok()
+}
+
+#[cold]
+fn read_long_integer(bytes: &mut &[u8]) -> Option<i128> {
     let mut zigzag = 0_u128;
     for shift in (0..128).step_by(7) {
         let byte = *bytes.split_off_first()?;
         zigzag |= u128::from(byte & 0x7f) << shift;
         if byte < 0x80 {
-            return ((zigzag >> 1) as i128 ^ -((zigzag & 1) as i128)).try_into().ok();
+            return Some((zigzag >> 1) as i128 ^ -((zigzag & 1) as i128));
         }
     }
     None

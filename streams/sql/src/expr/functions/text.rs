@@ -168,7 +168,17 @@ fn overlay<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
 
 /// The parts between separators. An empty separator separates nothing.
 fn parts<'a>(text: &'a str, separator: &'a str) -> impl Iterator<Item = &'a str> + Clone {
-    text.splitn(if separator.is_empty() { 1 } else { usize::MAX }, separator)
+    let mut rest = Some(text);
+    std::iter::from_fn(move || {
+        let text = rest?;
+        let end = match separator.as_bytes() {
+            [] => None,
+            [byte] => memchr::memchr(*byte, text.as_bytes()),
+            _ => text.find(separator),
+        };
+        rest = end.map(|end| &text[end + separator.len()..]);
+        Some(&text[..end.unwrap_or(text.len())])
+    })
 }
 
 fn replace<'a>(args: Args<'_, 'a>) -> Outcome<'a> {
