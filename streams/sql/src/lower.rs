@@ -9,6 +9,7 @@
 
 mod aggregate;
 mod bytes;
+mod distinct;
 mod encoded;
 mod join;
 mod keyed;

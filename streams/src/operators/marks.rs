@@ -18,9 +18,9 @@ use crate::task::processor::{Fault, Processor, TaskContext};
 use crate::task::resources::Resources;
 use crate::topology::stream::BoxedStream;
 
-/// Adds a key to the store with an index, until an optional expiry. Returns whether the key is new, or `None`
-/// if the record has exceeded a limit. The record then fails, so the caller should return.
-type Insert<'a> = dyn FnMut(usize, &[u8], Option<Timestamp>) -> Option<bool> + 'a;
+/// Sets bits of a key in the store with an index, until an optional expiry. Returns its former bits, or
+/// `None` if the record has exceeded a limit. The record then fails, so the caller should return.
+type Insert<'a> = dyn FnMut(usize, &[u8], u8, Option<Timestamp>) -> Option<u8> + 'a;
 
 impl BoxedStream<Raw, Raw> {
     /// For SQL: `run` can insert keys into these stores, each of which has a name and a version. If it writes
@@ -75,21 +75,22 @@ where
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
         let mut fault = None;
-        let mut insert = |store: usize, key: &[u8], expiry: Option<Timestamp>| {
+        let mut insert = |store: usize, key: &[u8], bits: u8, expiry: Option<Timestamp>| {
             if let Err(exceeded) = cx.task.checked(next.node, Ok(())) {
                 fault = Some(exceeded);
                 return None;
             }
             let (state, store) = (&mut cx.task.state, self.stores[store]);
             let row = state.row_mut(store, key);
-            if row.get().is_some() {
-                return Some(false);
+            let known = row.get().and_then(<[u8]>::first).copied().unwrap_or(0);
+            if known & bits == bits {
+                return Some(known);
             }
-            row.set(Some(&[1]));
-            if let Some(expiry) = expiry {
+            row.set(Some(&[known | bits]));
+            if let (Some(expiry), 0) = (expiry, known) {
                 state.set_timer(Timestamp(expiry.0.saturating_add(self.delay_ms)), store, key);
             }
-            Some(true)
+            Some(known)
         };
         self.value.clear();
         (self.run)(&record.raw(), &mut insert, &mut self.value);

@@ -190,7 +190,7 @@ impl Aggregate {
         !matches!(self, Self::Min | Self::Max)
     }
 
-    pub(super) fn is_list(self) -> bool {
+    pub(crate) fn is_list(self) -> bool {
         matches!(self, Self::ArrayAgg | Self::StringAgg)
     }
 

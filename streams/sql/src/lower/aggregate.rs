@@ -4,32 +4,29 @@
 //! state   0xFA | rows i64 | for each aggregate: hash of its text u32 | part
 //!         | with a written key: 0 u32 | part with the typed key
 //! set     for each value: part with its key | how often it is there i64
-//! mark    a pair of the group's key, and: expiry i64, or -1 | the value's key
 //! ```
 //!
 //! Each aggregate finds its part by its hash. So one that is added to a statement starts empty, and the
 //! others continue.
 //!
 //! `DISTINCT` needs the values that a group has had. Where a record is in one group, and none leaves it, each
-//! value is a mark in a store of its own, which lets only the first one through. Otherwise they are a set in
+//! value is a [mark](super::distinct), which lets only the first one through. Otherwise they are a set in
 //! the state of the group, which is rewritten for each record, and so has a limit.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use vltava_streams::{Buffer, RawRecord, TimeWindows, Timestamp, expiring, raw, sessions};
+use vltava_streams::{Buffer, RawRecord, Timestamp, expiring, raw, sessions};
 
-use super::bytes::{
-    RowFormat, STATE, damaged, length_of, read_pair, read_part, write_pair, write_part,
-};
+use super::bytes::{RowFormat, STATE, damaged, length_of, read_pair, read_part, write_part};
 use super::keyed::{Encode, NullKeys};
 use super::reader::Layout;
 use super::{Branch, Lowering, Records, Total, checked};
 use crate::error::Span;
 use crate::expr::{Accumulator, Aggregate};
 use crate::plan::hash;
-use crate::plan::tree::{Aggregation, KeyForm, Slot, Slots, Store, Window, WindowKind};
-use crate::value::{self, Arena, Failure, Value, read_key, with_arena};
+use crate::plan::tree::{Aggregation, KeyForm, Slot, Slots, Window, WindowKind};
+use crate::value::{self, Arena, Failure, Value, read_key};
 
 /// The most values in a set.
 const SET_VALUES_MAX: usize = 10_000;
@@ -106,13 +103,8 @@ impl Lowering<'_> {
             self.keyed(input, (&format, &[]), nulls, &checked_inputs(plan, &format, &calls));
         self.at(span);
         let format = format.positional();
-        let mut marked = Vec::new();
-        for (at, _) in used.iter().enumerate().filter(|(_, call)| call.is_distinct && has_marks) {
-            let name = format!("{}.{:08x}", store.name, hash(&texts[at]));
-            let shape = format!("values of {} in {}", texts[at], store.shape);
-            marked.push((at, Store { name, shape, filters: store.filters.clone() }));
-        }
-        let records = self.distinct(records, format.clone(), &marked, windows.cloned());
+        let marked = if has_marks { self.mark_stores(store, &used, &texts) } else { Vec::new() };
+        let records = self.distinct(records, format.clone(), marked, windows.cloned());
         let aggregates = Arc::new(Aggregates { calls, input: format, is_over_table, stores_key });
         let version = self.keep(store, &[]);
         self.stores.last_mut().expect("it was just added").aggregates = texts;
@@ -164,55 +156,6 @@ impl Lowering<'_> {
                     .boxed()
             }
         }
-    }
-
-    /// Replaces each of these inputs with NULL if its store shows that the group has had the value before.
-    fn distinct(
-        &mut self,
-        records: Records,
-        format: RowFormat,
-        marked: &[(usize, Store)],
-        windows: Option<TimeWindows>,
-    ) -> Records {
-        let (positions, stores): (Vec<_>, Vec<_>) = marked
-            .iter()
-            .map(|(at, store)| (*at, (store.name.clone(), self.keep(store, &[]))))
-            .unzip();
-        let (grace_ms, mut key) = (self.grace().as_millis() as i64, Buffer::default());
-        records.mark(&stores, move |record, insert, out| {
-            let window = windows.as_ref().and_then(|it| it.windows_at(record.timestamp).next());
-            let expiry = window.map_or(-1, |it| it.end.0.saturating_add(grace_ms));
-            checked(|arena| {
-                let (inputs, mut bytes) = (arena.slots(format.slots().len()), arena.buffer());
-                format.read_some(record.value.unwrap_or_default(), inputs)?;
-                let mut has_repeated = false;
-                for (store, &at) in positions.iter().enumerate() {
-                    if inputs[at].is_null() {
-                        continue;
-                    }
-                    bytes.clear();
-                    bytes.extend_from_slice(&expiry.to_be_bytes());
-                    // Each aggregate has its own limit of work, and `insert` checks that of the record.
-                    with_arena(|own| {
-                        value::key(&inputs[at..=at], own).map(|it| bytes.extend_from_slice(it))
-                    })?;
-                    key.null();
-                    write_pair(record.key, Some(&bytes), &mut key);
-                    let mark = key.get().unwrap_or_default();
-                    match insert(store, mark, (expiry >= 0).then_some(Timestamp(expiry))) {
-                        Some(true) => {}
-                        Some(false) => (inputs[at], has_repeated) = (Value::Null, true),
-                        None => return Ok(()),
-                    }
-                }
-                if has_repeated {
-                    bytes.clear();
-                    format.write(inputs, &mut bytes);
-                    out.bytes(&bytes);
-                }
-                Ok(())
-            });
-        })
     }
 }
 

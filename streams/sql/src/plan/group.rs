@@ -103,7 +103,10 @@ impl Names<'_, '_> {
         self.binder.columns[result].flows = Some(self.flows(expr, &|_| 0));
         group.before.push(Op::Let(input, program));
         let is_distinct = call.is_distinct && function.can_subtract();
-        group.aggregates.push((identity, AggregateCall { function, is_distinct, input, result }));
+        let arguments =
+            (function.is_list(), call.args.iter().map(|it| self.identify(it)).collect());
+        let call = AggregateCall { function, is_distinct, arguments, input, result };
+        group.aggregates.push((identity, call));
         Ok(Some(result))
     }
 

@@ -293,6 +293,8 @@ pub(crate) struct Aggregation {
 pub(crate) struct AggregateCall {
     pub(crate) function: Aggregate,
     pub(crate) is_distinct: bool,
+    /// Whether the input is an array of the arguments, and their identities.
+    pub(crate) arguments: (bool, Vec<String>),
     pub(crate) input: Slot,
     pub(crate) result: Slot,
 }
