@@ -192,6 +192,11 @@ impl Plan {
         !self.tree.shared.is_empty()
     }
 
+    /// Whether it has stores for the values of `DISTINCT` aggregates. They differ between the dialects.
+    pub fn has_marks(&self) -> bool {
+        self.stores.iter().any(|store| store.shape.starts_with(crate::lower::MARKS_SHAPE))
+    }
+
     /// The names of all workers that it calls or pushes to. One may occur twice.
     pub fn workers(&self) -> impl Iterator<Item = &String> {
         self.calls.iter().map(|name| &name.text).chain(&self.writes.worker)

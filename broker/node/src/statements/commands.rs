@@ -143,7 +143,8 @@ impl Access {
             self.require(Operation::Delete, name)?;
             let fence = old.fence(&name.text);
             new.mode = if create.rebuild { Mode::Rebuild(fence) } else { Mode::Replace(fence) };
-            if !create.rebuild && old.dialect == FIRST_DIALECT && plan.shares_sources() {
+            let has_other_stores = plan.shares_sources() || plan.has_marks();
+            if !create.rebuild && old.dialect == FIRST_DIALECT && has_other_stores {
                 // Only the plan of that dialect has all the stores of the old statement.
                 new.dialect = FIRST_DIALECT;
             }

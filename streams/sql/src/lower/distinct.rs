@@ -6,8 +6,8 @@
 //! value            u8, with a bit for each aggregate of the store that has had the value
 //! ```
 //!
-//! In dialect 1, each aggregate has its own store. In dialect 2, those with equal arguments share one, and the
-//! bytes after the tag of a number are reversed. So ids that grow are inserted near the end of the store.
+//! In dialect 1, each aggregate has its own store. In dialect 2, those with equal arguments share one, and
+//! the bytes after the tag of a number are reversed. So growing ids are inserted near the end of the store.
 
 use vltava_streams::{TimeWindows, Timestamp};
 
@@ -17,6 +17,9 @@ use crate::plan::hash;
 use crate::plan::tree::{AggregateCall, Store};
 use crate::value::encoding::write_integer;
 use crate::value::{self, Value, with_arena};
+
+/// How the shape of a store with marks starts.
+pub(crate) const MARKS_SHAPE: &str = "values of ";
 
 /// The indexes of the aggregates that share a store, and its name and version.
 type MarkStore = (Vec<usize>, (String, String));
@@ -29,7 +32,7 @@ impl Lowering<'_> {
         calls: &[&AggregateCall],
         texts: &[String],
     ) -> Vec<MarkStore> {
-        let is_shared = !self.tree.output.takes_first_branch;
+        let is_shared = !self.tree.has_first_dialect;
         let mut rest: Vec<_> = (0..calls.len()).filter(|at| calls[*at].is_distinct).collect();
         let mut stores = Vec::new();
         while let Some(&first) = rest.first() {
@@ -41,7 +44,7 @@ impl Lowering<'_> {
                 // The changelog repeats the name for each mark.
                 name = self.own_store(&format!("distinct-{:08x}", hash(&name)), String::new()).name;
             }
-            let shape = format!("values of {text} in {}", group.shape);
+            let shape = format!("{MARKS_SHAPE}{text} in {}", group.shape);
             let store = Store { name: name.clone(), shape, filters: group.filters.clone() };
             stores.push((own, (name, self.keep(&store, &[]))));
         }
@@ -57,7 +60,7 @@ impl Lowering<'_> {
         windows: Option<TimeWindows>,
     ) -> Records {
         let (positions, stores): (Vec<_>, Vec<_>) = stores.into_iter().unzip();
-        let is_shared = !self.tree.output.takes_first_branch;
+        let is_shared = !self.tree.has_first_dialect;
         let grace_ms = self.grace().as_millis() as i64;
         records.mark(&stores, move |record, insert, out| {
             let window = windows.as_ref().and_then(|it| it.windows_at(record.timestamp).next());

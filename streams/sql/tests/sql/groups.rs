@@ -11,7 +11,8 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use sha2::{Digest, Sha256};
 use vltava_protocol::ids::Timestamp;
-use vltava_sql::parse;
+use vltava_samples::Samples;
+use vltava_sql::{Plan, parse};
 use vltava_streams::testing::{TestDriver, TestRecord};
 use vltava_streams::{NODE_HEADER, Program, REASON_HEADER};
 
@@ -69,12 +70,15 @@ const FIELDS: [(&str, &str); 7] = [
 ];
 
 fn program(options: &str, query: &str) -> Program {
-    let mut cluster = Cluster::default();
+    plan(options, query, true).topology("p", None).build().unwrap()
+}
+
+fn plan(options: &str, query: &str, has_first_dialect: bool) -> Plan {
+    let mut cluster = Cluster { has_first_dialect, ..Cluster::default() };
     cluster.create("a");
     let text = format!("CREATE PIPELINE p {options} AS INSERT INTO out {query}");
     let plan = parse(&text).and_then(|statements| cluster.plan(&statements[0]));
-    let plan = plan.unwrap_or_else(|error| panic!("{}", error.render(&text))).unwrap();
-    plan.topology("p", None).build().unwrap()
+    plan.unwrap_or_else(|error| panic!("{}", error.render(&text))).unwrap()
 }
 
 /// Unlike the sampling methods of `rand`, this gives the same result with every version of that crate.
@@ -218,4 +222,59 @@ fn each_distinct_aggregate_has_its_own_limit_of_work() {
     let results = driver.read("out");
     let results: Vec<_> = results.iter().filter_map(TestRecord::value_text).collect();
     assert_eq!(results, [r#"{"c0":1,"c1":1,"c2":1,"c3":1}"#]);
+}
+
+#[test]
+fn shared_marks_give_the_results_of_separate_ones() {
+    // With those in `AGGREGATES`, more than eight aggregates have the argument `v`.
+    let counts = [1, 2, 3, 4, 5, 6, 7, 8, 9]
+        .map(|at| format!("count(DISTINCT v) FILTER (WHERE id % {at} = 1) AS c{at}"));
+    let more = counts.join(", ") + ", count(DISTINCT n) AS cn, avg(DISTINCT n) AS an";
+    for (seed, (options, rest, _)) in (0..).zip(STATEMENTS) {
+        let query = format!("SELECT {more}, {AGGREGATES} {rest}");
+        let plans = [true, false].map(|is_first| plan(options, &query, is_first));
+        assert_eq!(plans[1].has_marks(), plans[0].stores != plans[1].stores, "{rest}");
+        let [old, new] = plans.map(|plan| {
+            let mut driver = TestDriver::new(plan.topology("p", None).build().unwrap());
+            for (at, record) in records(seed).enumerate() {
+                driver.send("a", record);
+                if at % 20 == 19 {
+                    driver.fail_over();
+                }
+            }
+            driver.read("out").into_iter().map(|it| (it.key, it.value)).collect::<Vec<_>>()
+        });
+        assert!(!old.is_empty() && old == new, "{rest}");
+    }
+}
+
+#[test]
+fn shared_marks_match_their_samples() {
+    let mut samples = Samples::new("sql-marks");
+    let counts =
+        "count(DISTINCT n) AS a, sum(DISTINCT n) FILTER (WHERE n < 0) AS b, count(DISTINCT k) AS c";
+    for (name, at) in [("groups", 2), ("windows", 6)] {
+        let plan = plan("", &format!("SELECT {counts} {}", STATEMENTS[at].1), false);
+        let mut driver = TestDriver::new(plan.topology("p", None).build().unwrap());
+        for value in [r#"{"k":"k","n":1000}"#, r#"{"k":"k","n":-1.5}"#] {
+            driver.send("a", TestRecord::new("key", value).at(START));
+        }
+        for (key, value) in driver.changelog_rows() {
+            samples.record(name, &key, Some(&value));
+        }
+    }
+    samples.check();
+}
+
+#[test]
+fn comparison_of_a_column_with_a_number_equals_that_of_an_expression() {
+    for operator in ["<", "<=", "=", "<>", ">=", ">"] {
+        let [direct, general] = ["n", "coalesce(n, n)"].map(|left| {
+            let query = format!("SELECT {left} {operator} 1 AS holds FROM a");
+            let mut driver = TestDriver::new(program("", &query));
+            records(0).for_each(|record| driver.send("a", record));
+            driver.read("out").into_iter().map(|it| it.value).collect::<Vec<_>>()
+        });
+        assert!(!direct.is_empty() && direct == general, "{operator}");
+    }
 }

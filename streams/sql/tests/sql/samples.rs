@@ -10,7 +10,8 @@ use crate::support::{Cluster, START};
 
 #[test]
 fn state_of_statements_matches_its_samples() {
-    let (mut samples, mut cluster) = (Samples::new("sql"), Cluster::default());
+    let mut samples = Samples::new("sql");
+    let mut cluster = Cluster { has_first_dialect: true, ..Cluster::default() };
     cluster.create("a");
     cluster.create("b");
     // Each line has the name, the options and the query of a pipeline.
