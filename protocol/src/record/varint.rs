@@ -35,6 +35,7 @@ pub fn read_varlong(bytes: &mut &[u8]) -> Option<i64> {
     Some((raw >> 1) as i64 ^ -((raw & 1) as i64))
 }
 
+#[inline]
 fn read_long(bytes: &mut &[u8], bytes_max: usize) -> Option<u64> {
     let mut value = 0u64;
     for (place, &byte) in bytes.iter().take(bytes_max).enumerate() {
@@ -48,30 +49,31 @@ fn read_long(bytes: &mut &[u8], bytes_max: usize) -> Option<u64> {
 }
 
 /// Appends an unsigned 32-bit number.
+#[inline]
 pub fn put_unsigned(out: &mut impl BufMut, value: u32) {
     put_long(out, u64::from(value));
 }
 
 /// Appends a zig-zag 32-bit number.
+#[inline]
 pub fn put_varint(out: &mut impl BufMut, value: i32) {
     put_unsigned(out, zig_zag(value));
 }
 
 /// Appends a zig-zag 64-bit number.
+#[inline]
 pub fn put_varlong(out: &mut impl BufMut, value: i64) {
     put_long(out, zig_zag_long(value));
 }
 
+#[inline]
 fn put_long(out: &mut impl BufMut, mut value: u64) {
-    let mut encoded = [0; VARLONG_BYTES_MAX];
-    let mut length = 0;
+    // A slice of variable length would cost a call of `memcpy`.
     while value >= 0x80 {
-        encoded[length] = value as u8 | 0x80;
+        out.put_u8(value as u8 | 0x80);
         value >>= 7;
-        length += 1;
     }
-    encoded[length] = value as u8;
-    out.put_slice(&encoded[..=length]);
+    out.put_u8(value as u8);
 }
 
 /// Returns how many bytes [`put_unsigned`] appends.
