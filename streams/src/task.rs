@@ -571,7 +571,7 @@ impl StreamTask {
     /// Moves the outputs to `batches`, except those for topics whose number of partitions is not known yet.
     /// This ends a step of a task without a changelog, so the list of its changed rows is dropped.
     pub fn take_outputs(&mut self, batches: &mut impl Extend<OutputBatch>) {
-        self.resources.close(batches);
+        batches.extend(self.resources.close().map(OutputBatch::seal));
         self.resources.state.take_changes();
     }
 

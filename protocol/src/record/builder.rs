@@ -52,6 +52,9 @@ impl Default for BatchFields {
     }
 }
 
+/// The header of a batch, and its bytes, to which that header is not written yet.
+pub type Unsealed = (BatchHeader, BytesMut);
+
 /// Collects records and builds batches from them.
 #[derive(Debug)]
 pub struct BatchBuilder {
@@ -99,6 +102,11 @@ impl BatchBuilder {
         self.max_timestamp = Timestamp::NONE;
         self.last_offset_delta = -1;
         self.record_count = 0;
+    }
+
+    /// Makes room for this many more bytes, so that the batch is not copied while it grows.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.batch.reserve(bytes);
     }
 
     /// Sets the base timestamp, which is otherwise that of the first record. The log cleaner stores its
@@ -235,21 +243,7 @@ impl BatchBuilder {
         last_offset_delta: i32,
     ) -> Result<Bytes, CompressionError> {
         assert!(last_offset_delta >= self.last_offset_delta, "the span holds every record");
-        let mut header = BatchHeader {
-            base_offset: fields.base_offset,
-            batch_length: 0,
-            leader_epoch: fields.leader_epoch,
-            magic: MAGIC,
-            crc: 0,
-            attributes: fields.attributes.with_codec(self.codec),
-            last_offset_delta,
-            base_timestamp: self.base_timestamp.unwrap_or(Timestamp::NONE),
-            max_timestamp: self.max_timestamp,
-            producer_id: fields.producer_id,
-            producer_epoch: fields.producer_epoch,
-            base_sequence: fields.base_sequence,
-            record_count: self.record_count,
-        };
+        let mut header = BatchHeader { last_offset_delta, ..self.header(fields) };
         let built = if self.codec == Codec::None {
             header.seal(&mut self.batch);
             Ok(self.batch.split().freeze())
@@ -259,6 +253,32 @@ impl BatchBuilder {
         };
         self.clear();
         built
+    }
+
+    /// Like [`BatchBuilder::build`], but the caller completes the header and calls [`BatchHeader::seal`].
+    pub fn build_unsealed(&mut self) -> Unsealed {
+        assert!(self.codec == Codec::None, "only `build` compresses");
+        let built = (self.header(&BatchFields::default()), self.batch.split());
+        self.clear();
+        built
+    }
+
+    fn header(&self, fields: &BatchFields) -> BatchHeader {
+        BatchHeader {
+            base_offset: fields.base_offset,
+            batch_length: 0,
+            leader_epoch: fields.leader_epoch,
+            magic: MAGIC,
+            crc: 0,
+            attributes: fields.attributes.with_codec(self.codec),
+            last_offset_delta: self.last_offset_delta,
+            base_timestamp: self.base_timestamp.unwrap_or(Timestamp::NONE),
+            max_timestamp: self.max_timestamp,
+            producer_id: fields.producer_id,
+            producer_epoch: fields.producer_epoch,
+            base_sequence: fields.base_sequence,
+            record_count: self.record_count,
+        }
     }
 }
 

@@ -50,6 +50,8 @@ const OWN_TAGS: &[u8] = b"deghknprstvwx";
 /// The size of rows and outputs at which an entry is written, even if the step could continue.
 pub(crate) const STEP_BYTES_MAX: usize = 4 << 20;
 
+/// The room that an entry reserves for a row, and for the key of an output.
+const RECORD_BYTES: usize = 320;
 /// How many rows to scan at once.
 const SCAN_ROWS: usize = 1000;
 /// The changelog topic of the tasks whose first input topic is `source`. It has one partition per task.
@@ -261,6 +263,10 @@ pub(crate) fn encode<'a>(
     now: Timestamp,
 ) -> Bytes {
     let mut builder = BatchBuilder::new(Codec::None, None);
+    // The estimate spares the copies of a growing buffer. It is low only if the rows are long.
+    let output_bytes: usize = outputs.iter().map(|it| it.bytes.len() + RECORD_BYTES).sum();
+    let row_bytes = rows.size_hint().1.unwrap_or(0).saturating_mul(RECORD_BYTES);
+    builder.reserve(row_bytes.min(STEP_BYTES_MAX) + output_bytes);
     for (key, value) in rows {
         builder.append(now, Some(key.as_ref()), value, &[]);
     }

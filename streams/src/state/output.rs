@@ -5,7 +5,7 @@ use vltava_protocol::ids::{
     LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Timestamp, TopicId,
     TopicPartition,
 };
-use vltava_protocol::record::batch::BatchHeader;
+use vltava_protocol::record::builder::Unsealed;
 
 use super::changelog::{MetadataRow, number};
 use super::store::{StateStore, StoreId};
@@ -23,15 +23,24 @@ pub(crate) const PARTITION_BITS: u32 = 16;
 
 /// A batch that a task has written, in the form in which a producer would send it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct OutputBatch {
+pub struct OutputBatch<B = Bytes> {
     /// The destination.
     pub tp: TopicPartition,
     /// The batch.
-    pub bytes: Bytes,
+    pub bytes: B,
     /// The number of its records.
     pub records: u32,
     /// The timestamp of its first record.
     pub first_timestamp: Timestamp,
+}
+
+impl OutputBatch<Unsealed> {
+    /// Writes the header and the checksum.
+    pub(crate) fn seal(self) -> OutputBatch {
+        let Self { tp, bytes: (mut header, mut bytes), records, first_timestamp } = self;
+        header.seal(&mut bytes);
+        OutputBatch { tp, bytes: bytes.freeze(), records, first_timestamp }
+    }
 }
 
 /// A batch on its way to a partition, with its final sequences.
@@ -52,23 +61,19 @@ pub(crate) struct Output {
 impl Output {
     /// Gives a batch the next sequences for its partition.
     pub(crate) fn number(
-        batch: OutputBatch,
+        mut batch: OutputBatch<Unsealed>,
         rows: &mut StateStore,
         (producer, epoch): (ProducerId, ProducerEpoch),
     ) -> Self {
-        let OutputBatch { tp, bytes, records, first_timestamp } = batch;
-        let key = MetadataRow::Sequence.key(&tp);
+        let key = MetadataRow::Sequence.key(&batch.tp);
         let first = number(rows, StoreId::TASK, &key).max(i64::from(epoch.0) * EPOCH_SEQUENCES);
-        rows.put(StoreId::TASK, &key, Some(&(first + i64::from(records)).to_be_bytes()));
-        let mut header = BatchHeader::parse(&bytes).expect("it was just built");
+        rows.put(StoreId::TASK, &key, Some(&(first + i64::from(batch.records)).to_be_bytes()));
+        let (header, _) = &mut batch.bytes;
         header.producer_id = producer;
         header.producer_epoch = epoch;
         header.base_sequence = Sequence((first % SEQUENCES) as i32);
-        // Nothing else refers to the batch, so this does not copy it.
-        let mut bytes = Vec::from(bytes);
-        header.seal(&mut bytes);
-        let (bytes, entry) = (bytes.into(), rows.entry());
-        Self { tp, first, records, bytes, first_timestamp, entry, is_replayed: false }
+        let OutputBatch { tp, bytes, records, first_timestamp } = batch.seal();
+        Self { tp, first, records, bytes, first_timestamp, entry: rows.entry(), is_replayed: false }
     }
 
     /// The key of the row with the delivered sequence of its partition.
@@ -123,7 +128,8 @@ pub(crate) fn producer_epoch(log: LeaderEpoch) -> ProducerEpoch {
 #[cfg(test)]
 pub(crate) mod tests {
     use vltava_protocol::ids::TopicName;
-    use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
+    use vltava_protocol::record::batch::BatchHeader;
+    use vltava_protocol::record::builder::BatchBuilder;
     use vltava_protocol::record::compression::Codec;
 
     use super::*;
@@ -141,7 +147,7 @@ pub(crate) mod tests {
         for _ in 0..3 {
             builder.append(Timestamp(7), None, Some(value), &[]);
         }
-        let bytes = builder.build(&BatchFields::default()).unwrap();
+        let bytes = builder.build_unsealed();
         let batch = OutputBatch { tp: tp("out"), bytes, records: 3, first_timestamp: Timestamp(7) };
         Output::number(batch, rows, (ProducerId(9), ProducerEpoch(epoch)))
     }

@@ -8,7 +8,8 @@ use std::collections::HashMap;
 use std::ops::Range;
 
 use vltava_protocol::ids::{PartitionIndex, Timestamp, TopicName, TopicPartition};
-use vltava_protocol::record::builder::{BatchBuilder, BatchFields, Mark};
+use vltava_protocol::record::batch::BATCH_HEADER_BYTES;
+use vltava_protocol::record::builder::{BatchBuilder, Mark, Unsealed};
 use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_protocol::record::record::{Record as WireRecord, Records};
@@ -42,7 +43,7 @@ pub(crate) struct Outputs {
     topics: Vec<Topic>,
     by_name: HashMap<String, OutputId>,
     /// Batches that were filled since the last call of `close`.
-    closed: Vec<OutputBatch>,
+    closed: Vec<OutputBatch<Unsealed>>,
     /// The slots that the current record has written to, with their state before it.
     touched: Vec<(OutputId, usize, Before)>,
     /// The number of the current record.
@@ -83,6 +84,8 @@ struct Slot {
     record: u64,
     /// The number of records in its closed batches.
     closed_records: u64,
+    /// How much room its next batch gets.
+    expected_bytes: usize,
 }
 
 /// What is needed to roll a slot back.
@@ -95,7 +98,8 @@ struct Before {
 impl Slot {
     fn new() -> Self {
         let builder = BatchBuilder::new(Codec::None, None);
-        Self { builder, first_timestamp: Timestamp::NONE, record: 0, closed_records: 0 }
+        let first_timestamp = Timestamp::NONE;
+        Self { builder, first_timestamp, record: 0, closed_records: 0, expected_bytes: 0 }
     }
 }
 
@@ -218,10 +222,8 @@ impl Outputs {
             return true;
         }
         let (mut takes_all, mut places) = (true, Vec::new());
-        let batch = waiting.builder.build(&BatchFields::default());
-        let batch = batch.expect("nothing is compressed");
-        let (header, payload) = crate::record::split(&batch).expect("it was just built");
-        for record in Records::new(payload, header.record_count) {
+        let (header, batch) = waiting.builder.build_unsealed();
+        for record in Records::new(&batch[BATCH_HEADER_BYTES..], header.record_count) {
             let record = record.expect("it was just built");
             self.begin_record();
             let timestamp = header.timestamp_of(record.timestamp_delta);
@@ -325,23 +327,24 @@ impl Outputs {
         }
         if slot.builder.is_empty() {
             slot.first_timestamp = timestamp;
+            slot.builder.reserve(slot.expected_bytes.min(2 * BATCH_BYTES));
         }
         &mut slot.builder
     }
 
-    /// Closes all batches and moves them to `batches`, except those of topics whose number of partitions is
+    /// Closes all batches and returns them, except those of topics whose number of partitions is
     /// not known. Must not be called while a record is processed.
-    pub(super) fn close(&mut self, batches: &mut impl Extend<OutputBatch>) {
+    pub(super) fn close(&mut self) -> impl Iterator<Item = OutputBatch<Unsealed>> {
         assert!(self.touched.is_empty(), "no record can be rolled back once its batch is closed");
         self.bytes = 0;
-        batches.extend(self.closed.drain(..));
         for topic in self.topics.iter_mut().filter(|topic| topic.is_known) {
             for at in 0..topic.slots.len() {
                 if !topic.slots[at].builder.is_empty() {
-                    batches.extend([topic.close(at)]);
+                    self.closed.push(topic.close(at));
                 }
             }
         }
+        self.closed.drain(..)
     }
 }
 
@@ -359,11 +362,13 @@ impl Topic {
         at..at + 1
     }
 
-    fn close(&mut self, at: usize) -> OutputBatch {
+    fn close(&mut self, at: usize) -> OutputBatch<Unsealed> {
         let slot = &mut self.slots[at];
         let records = slot.builder.record_count() as u32;
         slot.closed_records += u64::from(records);
-        let bytes = slot.builder.build(&BatchFields::default()).expect("nothing is compressed");
+        // The last batch of a step is shorter than the next one, so the estimate falls slowly.
+        slot.expected_bytes = (slot.builder.bytes() * 9 / 8).max(slot.expected_bytes * 15 / 16);
+        let bytes = slot.builder.build_unsealed();
         let first_timestamp = std::mem::replace(&mut slot.first_timestamp, Timestamp::NONE);
         if at == self.sticky {
             self.sticky = (at + 1) % self.slots.len();

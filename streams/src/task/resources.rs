@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use vltava_protocol::ids::{Timestamp, TopicName};
+use vltava_protocol::record::builder::Unsealed;
 use vltava_protocol::record::record::Record as WireRecord;
 
 use crate::record::RawRecord;
@@ -166,9 +167,9 @@ impl Resources {
     }
 
     /// Ends the current record, and calls [`Outputs::close`].
-    pub(crate) fn close(&mut self, batches: &mut impl Extend<OutputBatch>) {
+    pub(crate) fn close(&mut self) -> impl Iterator<Item = OutputBatch<Unsealed>> {
         self.begin_record();
         self.work = 0;
-        self.outputs.close(batches);
+        self.outputs.close()
     }
 }

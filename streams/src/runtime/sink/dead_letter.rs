@@ -4,14 +4,14 @@
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use vltava_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
-use vltava_protocol::record::batch::BatchHeader;
+use vltava_protocol::record::builder::Unsealed;
 
 use crate::log_access::TopicIdPartition;
 
 /// Gives the batch with a dead letter a producer that depends only on the sink and the record. The epoch
 /// distinguishes the record from another one at its offset, after the log has lost its end.
 pub(super) fn identified(
-    batch: Bytes,
+    (mut header, mut bytes): Unsealed,
     sink: &str,
     (source, offset, epoch): (TopicIdPartition, Offset, Option<LeaderEpoch>),
 ) -> Bytes {
@@ -20,11 +20,9 @@ pub(super) fn identified(
     let hash = Sha256::digest(format!("sink\0{sink}\0{topic}\0{partition}\0{offset}\0{epoch}"));
     let number = i64::from_be_bytes(*hash.first_chunk().expect("a SHA-256 hash has 32 bytes"));
     let first = ProducerId::FIRST_OF_REQUESTS.0;
-    let mut header = BatchHeader::parse(&batch).expect("it was just built");
     header.producer_id =
         ProducerId(first + number.rem_euclid(ProducerId::FIRST_OF_TASKS.0 - first));
     (header.producer_epoch, header.base_sequence) = (ProducerEpoch(0), Sequence(0));
-    let mut bytes = Vec::from(batch);
     header.seal(&mut bytes);
     bytes.into()
 }

@@ -380,9 +380,7 @@ impl SinkTask {
         task.describe(&name, found);
         task.begin_record();
         task.write_dead_letter(output, record, (self.node, DEAD_LETTERS), reason);
-        let mut batches = Vec::new();
-        task.close(&mut batches);
-        for batch in batches {
+        for batch in task.close() {
             let partition =
                 access.open(&batch.tp).ok_or_else(|| lost("its topic has no leader"))?;
             let refused = |error| lost(&format!("{error}"));

@@ -16,7 +16,9 @@ const UNCOMMITTED_MAX: usize = 4;
 
 /// A step whose entry is not committed yet.
 pub(super) struct Step {
+    /// Empty once it is appended, so that the next entry can use its memory.
     pub(super) entry: Bytes,
+    pub(super) entry_bytes: usize,
     /// The position in the changelog after the entry.
     pub(super) end: Position,
     pub(super) outputs: Vec<Output>,
@@ -78,7 +80,8 @@ impl Steps {
     }
 
     pub(super) fn on_appended(&mut self, step: Step, ticket: Pending<AppendError>) {
-        self.appended.push_back((step, ticket));
+        assert!(self.refused.is_none(), "a step is appended before an earlier one");
+        self.appended.push_back((Step { entry: Bytes::new(), ..step }, ticket));
     }
 
     /// Keeps a step that the changelog could not accept now. It must be appended again before any other.

@@ -24,7 +24,7 @@ use crate::runtime::task_status::Restoring;
 use crate::runtime::{Pause, Spawner};
 use crate::state::changelog;
 use crate::state::compactor::ChangelogCompactor;
-use crate::state::output::{Output, OutputBatch, next_sequence, producer_epoch, producer_of};
+use crate::state::output::{Output, next_sequence, producer_epoch, producer_of};
 use crate::state::store::StoreId;
 use crate::task::outcome::RecordId;
 
@@ -111,14 +111,14 @@ impl TaskLog {
     pub(super) fn encode(&mut self, cx: &mut Execution, step: u64, epoch: LeaderEpoch) -> Step {
         assert!(!self.is_replaying(), "a step is written before the state is restored");
         let positions = cx.positions();
-        let mut batches = Vec::new();
-        cx.task.resources_mut().close(&mut batches);
+        assert!(cx.task.unknown_topics().next().is_none(), "an output is missing from its entry");
+        let batches: Vec<_> = cx.task.resources_mut().close().collect();
         let fired_before = cx.task.fired_before();
         cx.task.save_time();
         let rows = cx.task.state();
         let base_offset = rows.entry();
         let producer = (self.producer, producer_epoch(epoch));
-        let number = |batch: OutputBatch| Output::number(batch, rows, producer);
+        let number = |batch| Output::number(batch, rows, producer);
         let outputs: Vec<_> = batches.into_iter().map(number).collect();
         for (status, position) in cx.inputs.statuses().zip(&positions) {
             changelog::set_position(rows, &status.tp, status.access().topic_id(), *position);
@@ -139,15 +139,15 @@ impl TaskLog {
         assert!(cx.task.known().changed_bytes() == 0, "a change is missing from its entry");
         let (unanswered, events) = (cx.task.first_unanswered(), cx.task.inboxes().events());
         let reached = Reached { positions, fired_before, events, unanswered };
-        Step { entry, end, outputs, reached }
+        Step { entry_bytes: entry.len(), entry, end, outputs, reached }
     }
 
     pub(super) fn on_appended(&mut self, step: &Step) {
-        self.compactor.on_entry(step.entry.len());
+        self.compactor.on_entry(step.entry_bytes);
     }
 
     pub(super) fn on_committed(&mut self, step: &Step) {
-        self.checkpoints.on_committed(step.end, step.entry.len());
+        self.checkpoints.on_committed(step.end, step.entry_bytes);
     }
 
     /// Returns the id of the task's next record for a partition, if the task has written to that partition.
