@@ -27,8 +27,8 @@ use crate::state::store::{FullKey, StateStore, StoreId, TIMER};
 const PLACED_BYTES: usize = 16;
 /// The prefix of the rows with delivered sequences.
 const DELIVERED: &[u8] = &[0, b'd'];
-/// The limit for the log's size: this many times its rows, plus this many bytes.
-const LOG_TO_ROWS: usize = 6;
+/// The limit for the log's size: this many times its rows, but at least this many bytes.
+const LOG_TO_ROWS: usize = 8;
 const LOG_BYTES: usize = 64 << 10;
 /// How many times in a row it may be longer, because a compaction takes time.
 const LONG_MAX: u32 = 5;
