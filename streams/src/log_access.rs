@@ -67,6 +67,11 @@ pub trait LogAccess: Send + Sync {
     /// A partition of the current topic with this name, if this node can access it.
     fn open(&self, tp: &TopicPartition) -> Option<Arc<dyn PartitionAccess>>;
 
+    /// Calls `appends` once. Its batches may share their syncs and messages, so it must not wait for them.
+    fn coalesce(&self, appends: &mut dyn FnMut()) {
+        appends();
+    }
+
     /// The committed offsets of an application, in the order of `partitions`; `None` where there is none.
     /// Offsets of an earlier topic with the same name do not count.
     fn committed(&self, application: &str, partitions: &[TopicIdPartition]) -> Committed;

@@ -352,9 +352,11 @@ impl Drop for Runtime {
 
 impl QueueState {
     fn push_ready(&mut self, queue: &Queue, id: usize) {
-        self.enqueue(id);
-        queue.changed.notify_one();
-        self.call_watch(queue);
+        if self.jobs.contains_key(&id) {
+            self.enqueue(id);
+            queue.changed.notify_one();
+            self.call_watch(queue);
+        }
     }
 
     /// Queues a job for its turn. A job that is running now is queued when its turn ends.
@@ -468,7 +470,10 @@ impl Queue {
         let again = turn == Turn::Again;
         let is_ready = slot.waker.is_ready.fetch_or(again, Ordering::AcqRel) || again;
         state.jobs.insert(id, slot);
-        if is_ready {
+        if is_ready && state.ready.is_empty() && self.config.cpu_share >= 1.0 {
+            // This thread takes the job at once, so another one would wake up for nothing.
+            state.enqueue(id);
+        } else if is_ready {
             state.push_ready(self, id);
         }
     }

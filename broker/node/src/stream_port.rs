@@ -246,6 +246,10 @@ impl LogAccess for NodeLogs {
         Some(Arc::new(ClusterPartition::new(self.node.clone(), topic.id, tp.clone())))
     }
 
+    fn coalesce(&self, appends: &mut dyn FnMut()) {
+        crate::wakeups::coalesce(appends);
+    }
+
     fn committed(&self, application: &str, partitions: &[TopicIdPartition]) -> Committed {
         let (application, partitions) = (application.to_owned(), partitions.to_vec());
         self.spawn(|node| offsets::committed(node, application, partitions, false))

@@ -71,12 +71,14 @@ impl Delivery {
         waker: &Waker,
     ) -> (Vec<Output>, Option<DeliveryError>) {
         let (mut delivered, mut failure) = (Vec::new(), None);
-        for (tp, sender) in &mut self.senders {
-            if let Err(error) = sender.advance(access, tp, waker, &mut delivered) {
-                let found = sender.on_refused(&error, self.epoch, &mut delivered);
-                failure = failure.or(Some(found));
+        access.coalesce(&mut || {
+            for (tp, sender) in &mut self.senders {
+                if let Err(error) = sender.advance(access, tp, waker, &mut delivered) {
+                    let found = sender.on_refused(&error, self.epoch, &mut delivered);
+                    failure.get_or_insert(found);
+                }
             }
-        }
+        });
         self.bytes -= delivered.iter().map(|output| output.bytes.len()).sum::<usize>();
         (delivered, failure)
     }
