@@ -60,7 +60,7 @@ use leadership::Leadership;
 use outbox::Outbox;
 use partitions::PartitionGuard;
 use start::{Start, StartPosition};
-use steps::{Step, Steps};
+use steps::{OpenStep, Step, Steps};
 use stores::Stores;
 use task_log::TaskLog;
 use time::Timekeeper;
@@ -74,6 +74,8 @@ pub(crate) struct StatefulExecutor {
     leadership: Leadership,
     start: Start,
     log: TaskLog,
+    /// The step that the last turn has left to this one.
+    open: Option<OpenStep>,
     steps: Steps,
     outbox: Outbox,
     time: Timekeeper,
@@ -130,6 +132,7 @@ impl StatefulExecutor {
             leadership: Leadership::default(),
             start: Start::default(),
             log,
+            open: None,
             steps: Steps::default(),
             outbox: Outbox::default(),
             time: Timekeeper::new(),
@@ -150,6 +153,8 @@ impl StatefulExecutor {
 
     /// Does what is possible now. Returns whether there may be more.
     fn advance(&mut self, waker: &Waker) -> Result<bool, Pause> {
+        // If this turn ends early, the next one writes the step.
+        let mut open = self.open.take().inspect(|_| waker.wake_by_ref());
         if self.start.take_moves(&mut self.cx) {
             self.resign();
         }
@@ -162,11 +167,20 @@ impl StatefulExecutor {
             return Ok(true);
         }
         self.drain_committed(waker)?;
-        self.handle_store_requests();
+        let open_bytes_max = self.budget.uncommitted_bytes / 2;
+        if open.take_if(|step| !step.continues(&self.cx, open_bytes_max)).is_some() {
+            self.write(waker)?;
+        }
+        if open.is_none() {
+            self.handle_store_requests();
+        }
+        self.steps.send_replies();
         let failure = self.outbox.deliver(&mut self.cx, self.since, waker);
         self.log.end_compaction(self.steps.committed(), self.outbox.delivery().oldest_entry());
         self.outbox.request_entry_if_due(&mut self.cx);
-        self.write(waker)?;
+        if open.is_none() {
+            self.write(waker)?;
+        }
         match &failure {
             Some(DeliveryError::Permanent(reason)) => self.cx.stop(reason),
             Some(DeliveryError::Lost(reason)) if self.confirm_loss() => self.cx.stop(reason),
@@ -216,7 +230,16 @@ impl StatefulExecutor {
         let is_held = is_held || self.cx.task.inboxes().is_full || self.cx.is_stopped();
         let is_held = is_held
             || !self.schemas.fetch(&self.cx.pipeline, &mut self.cx.task, self.cx.now, waker);
+        let (step, before) =
+            (open.unwrap_or_else(|| OpenStep::begin(&self.cx)), self.cx.positions());
         let mut more = !is_held && self.read()?;
+        if failure.is_none()
+            && step.continues(&self.cx, open_bytes_max)
+            && self.cx.positions() != before
+        {
+            self.open = Some(step);
+            return Ok(true);
+        }
         let mut due = None;
         if !is_held && !more {
             (more, due) = self.time.pass(&mut self.cx);

@@ -382,6 +382,10 @@ impl TaskStatus {
         std::mem::take(&mut *self.requests.lock())
     }
 
+    pub(crate) fn has_requests(&self) -> bool {
+        !self.requests.lock().is_empty()
+    }
+
     /// Records why the task has stopped. Returns whether it was running before.
     pub(crate) fn stop(&self, reason: &str) -> bool {
         let mut stop = self.stop.lock();

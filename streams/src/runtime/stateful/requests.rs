@@ -39,7 +39,6 @@ impl StatefulExecutor {
             }
             self.steps.hold_reply(sender, reply, self.cx.has_changes);
         }
-        self.steps.send_replies();
     }
 
     /// Makes an event fail at its turn. The reply has a row if the task must be restarted for that.

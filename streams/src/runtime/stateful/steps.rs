@@ -3,16 +3,44 @@
 use std::collections::VecDeque;
 use std::sync::mpsc::SyncSender;
 use std::task::{Poll, Waker};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use vltava_protocol::ids::{Offset, Timestamp};
 
+use super::execution::Execution;
 use crate::log_access::{AppendError, Pending, Position};
 use crate::runtime::store_request::StoreReply;
 use crate::state::output::Output;
 
 /// The most uncommitted entries.
 const UNCOMMITTED_MAX: usize = 4;
+/// A step of this age reads no more of its backlog.
+const OPEN_MAX: Duration = Duration::from_millis(250);
+
+/// A step that is still reading. An entry and its outputs cost several syncs, so a step takes more than one
+/// turn for the records that were there when it began. It never waits for others.
+pub(super) struct OpenStep {
+    begun: Instant,
+    /// The ends of the inputs at that time.
+    ends: Vec<Option<Offset>>,
+}
+
+impl OpenStep {
+    pub(super) fn begin(cx: &Execution) -> Self {
+        let ends = (0..cx.inputs.statuses().count()).map(|at| cx.inputs.current_end(at));
+        Self { begun: cx.now, ends: ends.collect() }
+    }
+
+    /// Whether the step should read again before it is written. Requests and workers wait for its entry.
+    pub(super) fn continues(&self, cx: &Execution, bytes_max: usize) -> bool {
+        self.ends.iter().enumerate().any(|(at, end)| Some(cx.task.position(at)) < *end)
+            && cx.now < self.begun + OPEN_MAX
+            && cx.task.step_bytes() < bytes_max
+            && cx.task.inboxes().all.is_empty()
+            && !(cx.task.is_full() || cx.is_halted() || cx.inputs.first().has_requests())
+    }
+}
 
 /// A step whose entry is not committed yet.
 pub(super) struct Step {
