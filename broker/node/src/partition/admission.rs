@@ -19,12 +19,12 @@ use vltava_metadata::config::value::{SchemaValidation, SubjectNameStrategy};
 use vltava_metadata::image::TopicKind;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp};
-use vltava_protocol::record::batch::split_batches;
+use vltava_protocol::record::batch::{split_batches, verify_crc};
 use vltava_protocol::record::plain::validate_plain;
 use vltava_protocol::record::validate::{
     Rejected, Scratch, Validated, ValidationRules, Visitor, validate_visiting,
 };
-use vltava_protocol::record::{BatchHeader, Codec};
+use vltava_protocol::record::{BatchHeader, Codec, TimestampType};
 use vltava_replication::replica::{AppendRefused, Conditions};
 
 use super::{AckFuture, Partition, position, wait};
@@ -255,6 +255,24 @@ impl Admission {
         visitor: Option<Visitor<'_>>,
     ) -> Result<Validated, Rejected> {
         self.check_producer(checked(records, now, &self.rules, visitor)?)
+    }
+
+    /// Accepts a batch of a task on this node by its header. Returns `None` if a rule needs the records, or
+    /// would change or reject the batch. The caller then validates it.
+    pub(crate) fn accept_own(&self, batch: &Bytes, now: Timestamp) -> Option<Validated> {
+        BatchHeader::parse(batch).ok().filter(|header| header.size() == batch.len())?;
+        let (own, rules) = (Validated::own(batch.clone()), &self.rules);
+        let is_accepted = self.schemas.is_off()
+            && !rules.compacted
+            && rules.compression.is_none()
+            && rules.timestamp_type == TimestampType::CreateTime
+            && rules.timestamp_before_max_ms == i64::MAX
+            && own.header.max_timestamp.0 <= now.0.saturating_add(rules.timestamp_after_max_ms)
+            && own.header.record_count > 0
+            && batch.len() as i64 <= i64::from(rules.max_message_bytes.min(rules.segment_bytes))
+            // An entry was just sealed, but an output may have been read from the disk.
+            && (self.kind == TopicKind::Changelog || verify_crc(batch));
+        self.check_producer(own).ok().filter(|_| is_accepted)
     }
 
     /// Validates a batch, or returns `None` if that would take more than about a millisecond. The caller then

@@ -1,5 +1,5 @@
 //! One partition as pipelines see it: reads use the local replica or the leader, and appends go to the
-//! leader on any node. The leader validates the batches like those of clients.
+//! leader on any node. The leader applies the topic's rules as it does for clients.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -159,7 +159,7 @@ impl PartitionAccess for ClusterPartition {
         match way {
             Route::Here => {
                 let local = self.local().ok_or(AppendError::Elsewhere(None))?;
-                Ok(Box::new(Commit(append_here(&node, &local, epoch, batch)?.ack)))
+                Ok(Box::new(Commit(append_here(&node, &local, epoch, batch, true)?.ack)))
             }
             Route::There(session) => {
                 Ok(Box::new(There(node.peers.append(session, epoch, batch.clone()))))
@@ -212,7 +212,7 @@ pub fn append_for(node: &Arc<Node>, append: Append) -> Result<Appending, Refused
     let Append { topic, partition, epoch, batch, .. } = append;
     let local = node.partitions.get_by_id(topic, partition);
     let local = local.ok_or_else(|| on_the_wire(AppendError::Elsewhere(None)))?;
-    let append = || append_here(node, &local, epoch, &batch);
+    let append = || append_here(node, &local, epoch, &batch, false);
     let is_slow = validation::is_slow(&local.config());
     // Compression and decoding are slow, so the other tasks of this worker move to another thread.
     let appended = match tokio::runtime::Handle::current().runtime_flavor() {
@@ -231,14 +231,16 @@ fn append_here(
     partition: &Partition,
     epoch: Option<LeaderEpoch>,
     batch: &Bytes,
+    is_own: bool,
 ) -> Result<Appended, AppendError> {
     let admission = partition.admit(Writer::Task(epoch));
     let admission = admission.map_err(|code| match code {
         ErrorCode::InvalidTopicException => AppendError::Invalid(format!("{code:?}")),
         _ => not_led_here(partition, epoch),
     })?;
-    let validated = validation::validate_without_waiting(node, partition, &admission, batch);
-    let validated = validated.map_err(|rejected| match rejected.code {
+    let own = is_own.then(|| admission.accept_own(batch, node.clock.now())).flatten();
+    let validate = || validation::validate_without_waiting(node, partition, &admission, batch);
+    let validated = own.map_or_else(validate, Ok).map_err(|rejected| match rejected.code {
         validation::DEFERRED => AppendError::Elsewhere(None),
         code => AppendError::Invalid(format!("{code:?}: {}", rejected.reason())),
     })?;

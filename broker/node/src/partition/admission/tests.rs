@@ -28,6 +28,40 @@ fn zeros(codec: Codec, length: usize) -> Bytes {
 }
 
 #[test]
+fn own_batch_is_accepted_only_if_validation_would_keep_it() {
+    let (batch, open) = (zeros(Codec::None, 100), rules(None));
+    let mut damaged = batch.to_vec();
+    damaged[100] ^= 1;
+    let (damaged, size) = (Bytes::from(damaged), batch.len() as i32);
+    for (batch, age, rules) in [
+        (&batch, 0, open),
+        (&damaged, 0, open),
+        (&batch, 0, rules(Some((Codec::Lz4, None)))),
+        (&batch, 0, ValidationRules { compacted: true, ..open }),
+        (&batch, 0, ValidationRules { timestamp_type: TimestampType::LogAppendTime, ..open }),
+        (&batch, 6, ValidationRules { timestamp_before_max_ms: 5, ..open }),
+        (&batch, -5, ValidationRules { timestamp_after_max_ms: 5, ..open }),
+        (&batch, -6, ValidationRules { timestamp_after_max_ms: 5, ..open }),
+        (&batch, 0, ValidationRules { max_message_bytes: size, ..open }),
+        (&batch, 0, ValidationRules { max_message_bytes: size - 1, ..open }),
+        (&batch, 0, ValidationRules { segment_bytes: size - 1, ..open }),
+    ] {
+        let admission = Admission {
+            writer: Writer::Task(None),
+            kind: TopicKind::Data,
+            rules,
+            schemas: SchemaRules::default(),
+            transaction: None,
+            at: None,
+            min_insync_replicas: 1,
+        };
+        let now = Timestamp(NOW.0 + age);
+        let is_kept = admission.validate(batch, now, None).is_ok_and(|it| it.batch == *batch);
+        assert_eq!(admission.accept_own(batch, now).is_some(), is_kept, "{rules:?}");
+    }
+}
+
+#[test]
 fn small_batch_that_inflates_a_lot_is_not_validated_inline() {
     for codec in [Codec::Gzip, Codec::Lz4, Codec::Zstd] {
         let bomb = zeros(codec, 8 << 20);
