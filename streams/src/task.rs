@@ -575,7 +575,7 @@ impl StreamTask {
         if let Err(stop) = self.flush() {
             self.stop = Some(stop);
         }
-        self.resources.close(batches);
+        batches.extend(self.resources.close().map(OutputBatch::seal));
         self.resources.state.take_changes();
     }
 

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use vltava_protocol::ids::{Timestamp, TopicName};
+use vltava_protocol::record::builder::Unsealed;
 use vltava_protocol::record::record::Record as WireRecord;
 
 use crate::record::RawRecord;
@@ -170,10 +171,10 @@ impl Resources {
     }
 
     /// Ends the current record, and calls [`Outputs::close`].
-    pub(crate) fn close(&mut self, batches: &mut impl Extend<OutputBatch>) {
+    pub(crate) fn close(&mut self) -> impl Iterator<Item = OutputBatch<Unsealed>> {
         self.begin_record();
         assert_eq!(self.deferred.bytes, 0, "a step ends without its deferred records");
         self.work = 0;
-        self.outputs.close(batches);
+        self.outputs.close()
     }
 }
