@@ -84,6 +84,11 @@ pub(crate) trait Tree: Send + Sync {
         Ok(false)
     }
 
+    /// Whether a merge would only make reads faster: the files are few, and not much larger than the state.
+    fn is_compact(&self, _state_bytes: usize) -> bool {
+        false
+    }
+
     /// Whether there are so many files that the next write should wait for a merge.
     fn is_congested(&self) -> bool {
         false

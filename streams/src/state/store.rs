@@ -38,7 +38,7 @@ use merged::{Merged, Part};
 use overlay::Overlay;
 
 /// The approximate memory overhead of a row: its slot in the map, and the allocator's.
-const ROW_BYTES: usize = 72;
+const ROW_BYTES: usize = 80;
 
 /// The row with the size of the store: `bytes u64 | rows u64`. Without it, a replay would have to look up
 /// each changed row in the checkpoint.
@@ -108,7 +108,7 @@ impl StateStore {
 
     /// Drops all rows and changes without logging that.
     pub(crate) fn reset(&mut self) {
-        self.maps.keep_only(std::iter::empty());
+        self.maps.clear();
         *self = Self { maps: std::mem::take(&mut self.maps), ..Self::default() };
     }
 
@@ -120,7 +120,7 @@ impl StateStore {
             return Some(&row.value);
         }
         let overlay = self.overlay.as_ref()?;
-        Some(overlay.keep(overlay.get(&self.maps.full_key(store, key), &self.failure)?))
+        Some(overlay.keep(overlay.get(store, &self.maps.full_key(store, key), &self.failure)?))
     }
 
     /// Searches for a row in order to read it and then write it. A key that is not inline is allocated.
@@ -130,7 +130,7 @@ impl StateStore {
         let Self { maps, overlay, entry, failure, journal, written, .. } = self;
         let (slot, overlay) = (maps.slot(store, Key::from_slice(key)), overlay.as_deref_mut());
         let saved = match (&overlay, slot.row()) {
-            (Some(overlay), None) => overlay.get(&slot.full_key(), failure),
+            (Some(overlay), None) => overlay.get(store, &slot.full_key(), failure),
             _ => None,
         };
         RowMut { slot, saved, overlay, entry: *entry, journal, written }
@@ -196,9 +196,9 @@ impl StateStore {
     }
 
     fn set_unlogged(&mut self, full_key: &[u8], value: Option<&[u8]>, write: WriteId) {
-        self.maps.set(full_key, value, write);
+        self.maps.slot_by_full_key(full_key).set(value, write, self.entry);
         if let Some(overlay) = &mut self.overlay {
-            overlay.on_change(full_key, self.entry);
+            overlay.on_change((full_key, value), self.entry);
         }
         self.note_timer(full_key, value.is_some());
     }
@@ -341,10 +341,20 @@ impl StateStore {
         let bounds = (first.map(Key::from_slice), last.map(Key::from_slice));
         let in_memory = Range::Memory(self.maps.rows(store).range(bounds));
         let Some(overlay) = &self.overlay else { return in_memory };
+        let [first, mut last] =
+            [first, last].map(|it| it.map(|key| self.maps.full_key(store, key)));
+        if let (
+            Bound::Included(first) | Bound::Excluded(first),
+            Bound::Included(last) | Bound::Excluded(last),
+        ) = (&first, &last)
+            && overlay.is_after_last(store, [first, last], &self.failure)
+        {
+            return in_memory;
+        }
         let prefix = self.maps.full_key(store, b"");
-        let [first, mut last] = [first, last].map(|it| it.map(|key| Key::concat(&[&prefix, key])));
         if last == Bound::Unbounded {
-            last = Key::after_prefix(&prefix).map_or(Bound::Unbounded, Bound::Excluded);
+            let end = Key::after_prefix(&prefix).map(|key| FullKey::from_slice(&key));
+            last = end.map_or(Bound::Unbounded, Bound::Excluded);
         }
         let bounds = [&first, &last].map(|bound| bound.as_ref().map(|key| &key[..]));
         let (saved, length) = (overlay.range(bounds.into(), &self.failure), prefix.len());
@@ -380,6 +390,11 @@ impl StateStore {
         self.range(store, Bound::Included(first), Bound::Included(last))
     }
 
+    /// The last key of a store up to `key`, among the rows in memory. The checkpoint may have a later one.
+    pub(crate) fn last_in_memory(&self, store: StoreId, key: &Key) -> Option<&[u8]> {
+        self.maps.rows(store).range::<Key, _>(..=key).next_back().map(|(key, _)| &key[..])
+    }
+
     /// Bytes of all full keys and values.
     pub(crate) fn bytes(&self) -> usize {
         self.size().bytes
@@ -407,14 +422,18 @@ impl RowMut<'_> {
         let bytes = key.len() + value.map_or(0, <[u8]>::len);
         written.by_step += bytes;
         written.by_record += bytes;
+        // The task's own rows are always logged, so that no entry is empty.
+        if before == value && saved.is_none() && slot.is_in_store() {
+            return;
+        }
         written.growth +=
             row_bytes(key.len(), value) as isize - row_bytes(key.len(), before) as isize;
         if let Some(overlay) = overlay {
             overlay.size.replace(key.len(), before, value);
-            overlay.on_change(&key, entry);
+            overlay.on_change((&key, value), entry);
         }
         let write = journal.record((&key, value), before, previous);
-        slot.set(value, write);
+        slot.set(value, write, entry);
     }
 }
 

@@ -215,7 +215,8 @@ impl Checkpoints {
         if self.is_due(rows, committed.offset) {
             let outputs_from = log.undelivered.unwrap_or(committed.offset).min(committed.offset);
             let mark = Mark { end: committed, outputs_from, log_bytes: log.bytes };
-            writer.request(self.progress.generation, mark);
+            let bytes_in_memory = (!self.is_needed(rows)).then(|| rows.bytes());
+            writer.request(self.progress.generation, mark, bytes_in_memory);
             (self.requested, self.new_bytes) = (committed.offset, 0);
         }
         let error = self.progress.error.clone().filter(|_| self.is_pending());
@@ -224,10 +225,14 @@ impl Checkpoints {
         true
     }
 
+    /// Whether the task reads rows from its checkpoint, or is about to.
+    fn is_needed(&self, rows: &StateStore) -> bool {
+        !rows.is_in_memory() || self.must_wait
+    }
+
     fn why_useless(&self, rows: &StateStore, log: LogStatus<'_>) -> Option<&'static str> {
         let end = self.end()?;
-        let is_needed = !rows.is_in_memory() || self.must_wait;
-        if !is_needed && rows.bytes() < self.sizes.state_min / 2 {
+        if !self.is_needed(rows) && rows.bytes() < self.sizes.state_min / 2 {
             return Some("the state is small");
         }
         // A leader waits for its checkpoint before it deletes entries.

@@ -186,6 +186,11 @@ impl Tree for LsmTree {
         Ok(self.sequence.get() != before)
     }
 
+    fn is_compact(&self, state_bytes: usize) -> bool {
+        self.tree.l0_run_count() < UNMERGED_MAX / 2
+            && self.tree.disk_space() <= (state_bytes + state_bytes / 8) as u64
+    }
+
     fn is_congested(&self) -> bool {
         self.tree.l0_run_count() >= UNMERGED_MAX
     }

@@ -84,6 +84,19 @@ fn lsm_tree_behaves_like_a_map() {
     }
 }
 
+#[test]
+fn tree_is_compact_until_it_has_old_versions_or_many_files() {
+    let (directory, value) = (tempfile::tempdir().unwrap(), vec![7; 100_000]);
+    let tree = LsmDisk::new(directory.path(), 1 << 20).create(log()).unwrap();
+    for writes in 1..=16 {
+        Checkpoint::write(tree.clone(), vec![(b"key", Some(&value))], mark(writes)).unwrap();
+        assert_eq!(tree.is_compact(value.len()), writes == 1);
+        assert_eq!(tree.is_compact(1 << 30), writes < 16);
+    }
+    while tree.merge().unwrap() {}
+    assert!(tree.is_compact(value.len()));
+}
+
 fn files_in(directory: &Path) -> Vec<PathBuf> {
     let paths = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     paths.flat_map(|path| if path.is_dir() { files_in(&path) } else { vec![path] }).collect()

@@ -65,9 +65,9 @@ impl Sizes {
         self.state_min * 4
     }
 
-    /// How many bytes of new entries make a checkpoint due: a quarter of the state, 4 to 64 MiB.
+    /// How many bytes of new entries make a checkpoint due: a quarter of the state, 16 to 64 MiB.
     pub(crate) fn interval(self, state_bytes: usize) -> usize {
-        (state_bytes.max(self.state_min) / 4).min(self.write_max())
+        (state_bytes / 4).clamp(self.state_min, self.write_max())
     }
 
     /// How much memory a task fills from its checkpoint in one turn: 1 MiB.

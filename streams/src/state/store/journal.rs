@@ -46,6 +46,8 @@ pub(super) struct Journal {
     changes: Changes,
     /// The number of writes in earlier steps.
     earlier: u64,
+    /// The bytes of the previous step. They are reserved at the first write, because growing copies them.
+    expected_bytes: usize,
     /// For each write of the current record, the row's previous write and its value in `undo_bytes`.
     undo: Vec<(WriteId, Option<Range<usize>>)>,
     undo_bytes: Vec<u8>,
@@ -98,6 +100,7 @@ impl Journal {
             write.is_obsolete = true;
             is_new = write.is_new || planted(Bug::TombstoneOmitted);
         }
+        self.changes.bytes.reserve(std::mem::take(&mut self.expected_bytes));
         self.changes.push((key, value), is_new);
         let start = self.undo_bytes.len();
         self.undo_bytes.extend_from_slice(before.unwrap_or_default());
@@ -138,6 +141,7 @@ impl Journal {
     /// Ends the step. The buffers are not kept, because the memory budget does not count them.
     pub(super) fn take(&mut self) -> Changes {
         let earlier = self.earlier + self.changes.writes.len() as u64;
-        std::mem::replace(self, Self { earlier, ..Self::default() }).changes
+        let expected_bytes = self.changes.bytes.len().next_power_of_two();
+        std::mem::replace(self, Self { earlier, expected_bytes, ..Self::default() }).changes
     }
 }

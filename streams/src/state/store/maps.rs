@@ -17,6 +17,7 @@ use std::collections::btree_map::Entry;
 use std::ops::Bound;
 
 use smallvec::SmallVec;
+use vltava_protocol::ids::Offset;
 
 use super::journal::WriteId;
 use super::merged::Part;
@@ -36,7 +37,7 @@ const UNUSED_BYTES_MAX: usize = 16;
 pub(crate) type FullKey = SmallVec<[u8; 128]>;
 
 /// Identifies a store within its task. It is the index of the map with the store's rows, and is never stored.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct StoreId(usize);
 
 impl StoreId {
@@ -80,6 +81,8 @@ struct Layout {
 pub(crate) struct Row {
     pub(super) value: SmallVec<[u8; 16]>,
     pub(super) last_write: WriteId,
+    /// A checkpoint that contains the entry at this offset has the value.
+    changed_in: Offset,
 }
 
 /// The place of a key in its map, with or without a row.
@@ -148,24 +151,25 @@ impl Maps {
         Slot { entry: rows.entry(key), layout, size: &mut self.size }
     }
 
-    /// Sets or removes the row with this full key.
-    pub(super) fn set(&mut self, full_key: &[u8], value: Option<&[u8]>, write: WriteId) {
+    pub(super) fn slot_by_full_key(&mut self, full_key: &[u8]) -> Slot<'_> {
         let (store, key) = self.locate(full_key);
-        self.slot(store, key).set(value, write);
+        self.slot(store, key)
     }
 
-    /// Drops all rows but those with these full keys. The ids of the stores stay valid.
-    pub(super) fn keep_only<'k>(&mut self, full_keys: impl Iterator<Item = &'k Key>) {
-        let take = |full_key: &Key| {
-            let (store, key) = self.locate(full_key);
-            Some((store, self.all[store.0].rows.remove_entry(&key)?, full_key.len()))
-        };
-        let kept: Vec<_> = full_keys.filter_map(take).collect();
-        self.all.iter_mut().for_each(|map| map.rows.clear());
+    /// Drops all rows. The ids of the stores stay valid.
+    pub(super) fn clear(&mut self) {
+        self.drop_before(Offset(i64::MAX));
+    }
+
+    /// Drops the rows whose last change is in an entry before this offset.
+    pub(super) fn drop_before(&mut self, end: Offset) {
         self.size = Size::default();
-        for (store, (key, row), key_bytes) in kept {
-            self.size.replace(key_bytes, None, Some(&row.value));
-            self.all[store.0].rows.insert(key, row);
+        for Map { layout, rows } in &mut self.all {
+            let all = std::mem::take(rows).into_iter();
+            for (key, row) in all.filter(|(_, row)| row.changed_in >= end) {
+                self.size.replace(layout.full_key_bytes(&key), None, Some(&row.value));
+                rows.insert(key, row);
+            }
         }
     }
 
@@ -203,6 +207,10 @@ impl Maps {
 }
 
 impl Layout {
+    fn full_key_bytes(&self, key: &[u8]) -> usize {
+        usize::from(self.has_timers) + self.prefix.len() + key.len()
+    }
+
     #[inline]
     fn full_key(&self, key: &[u8]) -> FullKey {
         let (mut full_key, mut rest) = (FullKey::new(), key);
@@ -249,20 +257,29 @@ impl Slot<'_> {
         self.layout.full_key(self.entry.key())
     }
 
-    pub(super) fn set(self, value: Option<&[u8]>, last_write: WriteId) {
+    /// Whether the row belongs to a store, and not to the task itself.
+    pub(super) fn is_in_store(&self) -> bool {
+        !self.layout.prefix.is_empty()
+    }
+
+    pub(super) fn set(self, value: Option<&[u8]>, last_write: WriteId, changed_in: Offset) {
         let Self { entry, layout, size } = self;
-        let key_bytes = usize::from(layout.has_timers) + layout.prefix.len() + entry.key().len();
+        let key_bytes = layout.full_key_bytes(entry.key());
         match entry {
             Entry::Vacant(entry) => {
                 size.replace(key_bytes, None, value);
                 if let Some(value) = value {
-                    entry.insert(Row { value: SmallVec::from_slice(value), last_write });
+                    entry.insert(Row {
+                        value: SmallVec::from_slice(value),
+                        last_write,
+                        changed_in,
+                    });
                 }
             }
             Entry::Occupied(entry) => {
                 size.replace(key_bytes, Some(&entry.get().value), value);
                 match value {
-                    Some(value) => entry.into_mut().overwrite(value, last_write),
+                    Some(value) => entry.into_mut().overwrite(value, last_write, changed_in),
                     None => drop(entry.remove()),
                 }
             }
@@ -271,8 +288,8 @@ impl Slot<'_> {
 }
 
 impl Row {
-    fn overwrite(&mut self, value: &[u8], write: WriteId) {
-        self.last_write = write;
+    fn overwrite(&mut self, value: &[u8], write: WriteId, entry: Offset) {
+        (self.last_write, self.changed_in) = (write, entry);
         if (value.len()..=value.len() + UNUSED_BYTES_MAX).contains(&self.value.capacity()) {
             self.value.clear();
             self.value.extend_from_slice(value);

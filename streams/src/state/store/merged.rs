@@ -1,6 +1,9 @@
 //! Merges ordered ranges of rows.
 
-/// The rows of several ranges in order, from both ends. A key that is in several of them is returned once.
+use std::cmp::Reverse;
+
+/// The rows of several ranges in order, from both ends. If several of them have a key, only the row of the
+/// first one is returned.
 pub(crate) struct Merged<'r, K>(pub(super) Vec<Part<'r, K>>);
 
 /// An ordered range of rows whose next row at each end can be inspected.
@@ -30,9 +33,13 @@ impl<'r, K> Part<'r, K> {
 impl<'r, K: Ord> Merged<'r, K> {
     fn take_at(&mut self, end: usize) -> Option<(K, &'r [u8])> {
         let keys = self.0.iter_mut().enumerate().filter_map(|(at, it)| Some((it.peek(end)?, at)));
-        let (_, at) = if end == FRONT { keys.min() } else { keys.max() }?;
+        let (_, at) = if end == FRONT {
+            keys.min()
+        } else {
+            keys.max_by_key(|&(key, at)| (key, Reverse(at)))
+        }?;
         let row = self.0[at].ends[end].take()?;
-        // A row that was loaded is both in a map and in the checkpoint.
+        // A row that was loaded or changed is both in a map and in the checkpoint.
         for part in &mut self.0 {
             part.ends[end].take_if(|(key, _)| *key == row.0);
         }

@@ -7,10 +7,10 @@
 //! ```
 //!
 //! **Invariant:** for a key that has not changed since the last spill, every later state of the tree has the
-//! current value. For a changed key, the map decides: if it lacks the key, the row is removed. So the tree
+//! current value. For a changed key, either the map has the row or the key is listed as removed. So the tree
 //! may advance at any time, as long as it does not pass the task.
 
-use std::cell::{Cell, OnceCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -18,18 +18,22 @@ use std::sync::Arc;
 use bytes::Bytes;
 use vltava_protocol::ids::Offset;
 
-use super::{FullKey, Key, Merged, ROW_BYTES, Size, StateStore, TIMER, WriteId, noted};
+use super::{
+    FullKey, Key, KeyParts, Merged, ROW_BYTES, Size, StateStore, StoreId, TIMER, WriteId, noted,
+};
 use crate::bugs::{Bug, planted};
 use crate::state::checkpoint::memory::MemoryTree;
-use crate::state::checkpoint::{Checkpoint, CheckpointError, MARK, Tree, TreeRange};
+use crate::state::checkpoint::{Change, Checkpoint, CheckpointError, MARK, Tree, TreeRange};
 
 /// What a store needs in addition to its maps while they lack rows. All keys are full keys.
 pub(super) struct Overlay {
     tree: Arc<dyn Tree>,
-    /// The keys that have changed from the offset `since` on, each with the offset of the entry with its last
-    /// change.
-    changed: BTreeMap<Key, Offset>,
+    /// The keys that were removed from the offset `since` on, each with the offset of the entry with its last
+    /// removal. The maps may have a newer row.
+    removed: BTreeMap<Key, Offset>,
     since: Offset,
+    /// The last key in the tree, by map and first byte of the key in that map: see [`Self::is_after_last`].
+    last_keys: RefCell<BTreeMap<(StoreId, u8), Option<Key>>>,
     /// The size of the whole store.
     pub(super) size: Size,
     /// The last key that was loaded, while it loads.
@@ -42,7 +46,7 @@ impl StateStore {
     pub(crate) fn restore(&mut self, checkpoint: &Checkpoint) {
         self.reset();
         self.entry = checkpoint.mark.end.offset;
-        self.keep_only(BTreeMap::new(), checkpoint.tree.clone(), self.entry);
+        self.rely_on(checkpoint.tree.clone(), BTreeMap::new(), self.entry);
         if !planted(Bug::TimersNotRestored) {
             (self.first_timer, self.is_timer_removed) = (Some(FullKey::from_slice(&[TIMER])), true);
         }
@@ -60,9 +64,10 @@ impl StateStore {
 
     /// The approximate memory that it uses now.
     pub(crate) fn memory_bytes(&self) -> usize {
-        let changed = self.overlay.as_ref().map_or(0, |overlay| overlay.changed.len());
+        let removed = self.overlay.as_ref().map_or(0, |overlay| overlay.removed.len());
         let Size { bytes, rows } = self.maps.size();
-        bytes + (rows + changed) * ROW_BYTES
+        // The full key of a removed row is often too long to be inline.
+        bytes + (rows + 2 * removed) * ROW_BYTES
     }
 
     /// The approximate memory that it would use with all rows.
@@ -72,19 +77,23 @@ impl StateStore {
     }
 
     /// Drops the rows that the checkpoint has, and stops loading. A store in memory does not know when its
-    /// rows were changed or removed, so it does nothing unless the checkpoint has all its entries.
+    /// rows were removed, so it does nothing unless the checkpoint has all its entries.
     pub(crate) fn spill(&mut self, checkpoint: &Checkpoint) {
         let end = checkpoint.mark.end.offset;
-        let changed = match &mut self.overlay {
+        let (removed, since) = match &mut self.overlay {
             None if end < self.entry && !planted(Bug::SpilledTooEarly) => return,
-            None => self.journal.keys().map(|key| (Key::from_slice(key), self.entry)).collect(),
+            None => {
+                let written = self.journal.keys().map(|key| (Key::from_slice(key), self.entry));
+                (written.collect(), self.entry)
+            }
             Some(overlay) if end == overlay.since && overlay.loaded.is_none() => return,
             Some(overlay) => {
-                let changed = std::mem::take(&mut overlay.changed).into_iter();
-                changed.filter(|(_, entry)| *entry >= end).collect()
+                let removed = std::mem::take(&mut overlay.removed).into_iter();
+                (removed.filter(|(_, entry)| *entry >= end).collect(), end)
             }
         };
-        self.keep_only(changed, checkpoint.tree.clone(), end);
+        self.rely_on(checkpoint.tree.clone(), removed, since);
+        self.maps.drop_before(since);
     }
 
     /// Moves all rows to a tree in memory, for a task without a changelog.
@@ -93,33 +102,35 @@ impl StateStore {
         let new = || Arc::new(MemoryTree::default()) as Arc<dyn Tree>;
         let tree = overlay.map_or_else(new, |overlay| overlay.tree.clone());
         let rows: Vec<_> = Merged(self.maps.scan(Bound::Unbounded, Bound::Unbounded)).collect();
-        let changed = overlay.into_iter().flat_map(|overlay| overlay.changed.keys());
-        let mut changes: BTreeMap<_, _> = changed.map(|key| (&key[..], None)).collect();
+        let removed = overlay.into_iter().flat_map(|overlay| overlay.removed.keys());
+        let mut changes: BTreeMap<_, _> = removed.map(|key| (&key[..], None)).collect();
         changes.extend(rows.iter().map(|(key, value)| (&key[..], Some(*value))));
         noted(tree.ingest(&changes.into_iter().collect::<Vec<_>>()), &self.failure);
-        self.keep_only(BTreeMap::new(), tree, self.entry);
+        self.rely_on(tree, BTreeMap::new(), self.entry);
+        self.maps.clear();
     }
 
-    /// Drops all rows but the `changed` ones. The tree has the others.
-    fn keep_only(&mut self, changed: BTreeMap<Key, Offset>, tree: Arc<dyn Tree>, since: Offset) {
-        let size = self.size();
-        self.maps.keep_only(changed.keys());
-        let (loaded, at_hand) = (None, AtHand::default());
-        self.overlay = Some(Box::new(Overlay { tree, changed, since, size, loaded, at_hand }));
+    /// Reads the rows that the maps lack from this tree.
+    fn rely_on(&mut self, tree: Arc<dyn Tree>, removed: BTreeMap<Key, Offset>, since: Offset) {
+        let (size, (last_keys, loaded, at_hand)) = (self.size(), Default::default());
+        let overlay = Overlay { tree, removed, since, last_keys, size, loaded, at_hand };
+        self.overlay = Some(Box::new(overlay));
     }
 
     /// Loads rows from the checkpoint, for about `bytes_max` of memory. After the last one, the store is in
     /// memory.
     pub(crate) fn load_some(&mut self, bytes_max: usize) {
-        let Some(Overlay { tree, changed, loaded, .. }) = self.overlay.as_deref_mut() else {
+        let Some(Overlay { tree, removed, loaded, .. }) = self.overlay.as_deref_mut() else {
             return;
         };
         let loaded = loaded.get_or_insert_with(|| Key::from_slice(MARK));
         let mut bytes = 0;
         for row in tree.range(Bound::Excluded(loaded), Bound::Unbounded) {
             let Some((key, value)) = noted(row, &self.failure) else { return };
-            if !changed.contains_key(&key[..]) || planted(Bug::ChangedRowLoaded) {
-                self.maps.set(&key, Some(&value), WriteId::NONE);
+            let slot = self.maps.slot_by_full_key(&key);
+            let has_changed = slot.row().is_some() || removed.contains_key(&key[..]);
+            if !has_changed || planted(Bug::ChangedRowLoaded) {
+                slot.set(Some(&value), WriteId::NONE, Offset(i64::MIN));
             }
             bytes += key.len() + value.len() + ROW_BYTES;
             if bytes >= bytes_max {
@@ -132,17 +143,46 @@ impl StateStore {
 }
 
 impl Overlay {
-    /// Records that a key has changed in the entry at this offset.
-    pub(super) fn on_change(&mut self, key: &[u8], entry: Offset) {
-        self.changed.insert(Key::from_slice(key), entry);
+    /// Records a change in the entry at this offset.
+    pub(super) fn on_change(&mut self, (key, value): Change<'_>, entry: Offset) {
+        if value.is_none() {
+            self.removed.insert(Key::from_slice(key), entry);
+        }
     }
 
-    /// The value of a key that the maps lack.
-    pub(super) fn get(&self, key: &[u8], failure: &OnceCell<CheckpointError>) -> Option<Bytes> {
-        if self.changed.contains_key(key) {
+    /// The value of a key that its map lacks.
+    pub(super) fn get(
+        &self,
+        map: StoreId,
+        key: &[u8],
+        failure: &OnceCell<CheckpointError>,
+    ) -> Option<Bytes> {
+        if self.is_after_last(map, [key, key], failure) || self.removed.contains_key(key) {
             return None;
         }
         noted(self.tree.get(key), failure)?
+    }
+
+    /// Whether the rows of the tree end before a range of a map, so that it need not be read. This is usual
+    /// for keys that ascend, such as times and serial numbers. Keys are grouped by their first byte, with
+    /// which operators separate the parts of a store, such as the sides of a join.
+    pub(super) fn is_after_last(
+        &self,
+        map: StoreId,
+        [first, last]: [&[u8]; 2],
+        failure: &OnceCell<CheckpointError>,
+    ) -> bool {
+        let KeyParts { due, prefix, .. } = KeyParts::of(first);
+        let at = if due.is_some() { size_of_val(&TIMER) } else { prefix.len() };
+        let Some(group) = first.get(..=at).filter(|it| last.starts_with(it)) else { return false };
+        let mut last_keys = self.last_keys.borrow_mut();
+        let last_key = last_keys.entry((map, group[at])).or_insert_with(|| {
+            let end = Key::after_prefix(group);
+            let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+            let row = self.tree.range(Bound::Included(group), end).next_back()?;
+            noted(row, failure).map(|(key, _)| Key::from_slice(&key))
+        });
+        last_key.as_deref() < Some(first)
     }
 
     /// Keeps bytes that were read until [`Self::release_cache`].
@@ -150,14 +190,14 @@ impl Overlay {
         self.at_hand.keep(bytes)
     }
 
-    /// The rows in a range of the tree whose keys have not changed.
+    /// The rows in a range of the tree whose keys were not removed.
     pub(super) fn range<'r>(
         &'r self,
         (first, last): (Bound<&[u8]>, Bound<&[u8]>),
         failure: &'r OnceCell<CheckpointError>,
-    ) -> Unchanged<'r> {
-        let Self { tree, changed, at_hand, .. } = self;
-        Unchanged { rows: tree.range(first, last), changed, at_hand, failure }
+    ) -> SavedRows<'r> {
+        let Self { tree, removed, at_hand, .. } = self;
+        SavedRows { rows: tree.range(first, last), removed, at_hand, failure }
     }
 
     /// Drops the rows that were read.
@@ -168,15 +208,15 @@ impl Overlay {
     }
 }
 
-/// The rows in a range of the tree whose keys have not changed. It ends at the first error.
-pub(super) struct Unchanged<'r> {
+/// The rows in a range of the tree whose keys were not removed. It ends at the first error.
+pub(super) struct SavedRows<'r> {
     rows: TreeRange,
-    changed: &'r BTreeMap<Key, Offset>,
+    removed: &'r BTreeMap<Key, Offset>,
     at_hand: &'r AtHand,
     failure: &'r OnceCell<CheckpointError>,
 }
 
-impl<'r> Unchanged<'r> {
+impl<'r> SavedRows<'r> {
     fn read(
         &mut self,
         next: impl Fn(&mut TreeRange) -> Option<<TreeRange as Iterator>::Item>,
@@ -187,14 +227,14 @@ impl<'r> Unchanged<'r> {
                 self.rows = Box::new(std::iter::empty());
                 return None;
             };
-            if key != MARK && !self.changed.contains_key(&key[..]) {
+            if key != MARK && !self.removed.contains_key(&key[..]) {
                 return Some((self.at_hand.keep(key), self.at_hand.keep(value)));
             }
         }
     }
 }
 
-impl<'r> Iterator for Unchanged<'r> {
+impl<'r> Iterator for SavedRows<'r> {
     type Item = (&'r [u8], &'r [u8]);
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -202,7 +242,7 @@ impl<'r> Iterator for Unchanged<'r> {
     }
 }
 
-impl DoubleEndedIterator for Unchanged<'_> {
+impl DoubleEndedIterator for SavedRows<'_> {
     fn next_back(&mut self) -> Option<Self::Item> {
         self.read(DoubleEndedIterator::next_back)
     }

@@ -291,6 +291,29 @@ fn store_equals_a_plain_map() {
 }
 
 #[test]
+fn unchanged_value_is_not_logged() {
+    let mut rows = StateStore::default();
+    let store = rows.open(PREFIXES[0]);
+    let logged = [b"a", b"a", b"b"].map(|value| {
+        rows.put(store, b"k", Some(value));
+        rows.take_changes().rows().count()
+    });
+    assert_eq!(logged, [1, 0, 1]);
+}
+
+#[test]
+fn range_after_the_spilled_rows_is_read_from_memory() {
+    let mut rows = StateStore::default();
+    let store = rows.open(PREFIXES[0]);
+    rows.put(store, b"a5", Some(b""));
+    rows.put(store, b"b5", Some(b""));
+    rows.spill_to_memory();
+    let is_in_memory = [(b"a6", b"a9"), (b"a5", b"a9"), (b"a6", b"b9")]
+        .map(|(first, last)| matches!(rows.between(store, first, last), Range::Memory(_)));
+    assert_eq!(is_in_memory, [true, false, false]);
+}
+
+#[test]
 fn value_is_overwritten_in_place_unless_that_wastes_memory() {
     let mut rows = StateStore::default();
     let store = rows.open(PREFIXES[0]);

@@ -45,7 +45,7 @@ pub(crate) fn restart_replays_only_what_the_checkpoint_lacks() -> Tested {
             serde_json::from_str(&request(broker.admin(), "GET", BALLAST)?)?;
         Ok(status["tasks"][0]["after_checkpoint"]
             .as_i64()
-            .filter(|rest| *rest < i64::from(KEYS / 2)))
+            .filter(|rest| *rest < i64::from(KEYS * 3 / 4)))
     })?;
     broker.kill9()?;
     broker.restart()?;
