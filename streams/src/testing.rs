@@ -206,6 +206,12 @@ impl TestDriver {
         self.runner.tasks.values_mut().next().expect("a record was sent").state()
     }
 
+    /// Sets the cluster version of the tasks that have started.
+    #[cfg(test)]
+    pub(crate) fn set_version(&mut self, version: vltava_protocol::version::ClusterVersion) {
+        self.runner.tasks.values_mut().for_each(|task| task.resources_mut().version = version);
+    }
+
     /// Runs all tasks until none has anything to do.
     fn run(&mut self) {
         self.provide_schemas();

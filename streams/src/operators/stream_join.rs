@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use vltava_protocol::ids::Timestamp;
+use vltava_protocol::version::ClusterVersion;
 
 use super::sides::{Join, LEFT, Left, RIGHT, Right};
 use super::{Function, Next};
@@ -249,6 +250,10 @@ impl<C: Chain> Stream<C> {
 /// ```
 /// The first byte of a row's value says whether the record has had a match.
 ///
+/// The rows of one side and key expire in their order. So only the first one needs a timer, which sets that
+/// of the next one. Release 1.0 does not do that, so each row has a timer before cluster version 6. A row
+/// that may be emitted alone always has one: it must not wait for a row from before the window was shortened.
+///
 /// If a record has very many matches, only some are joined at once. The places of the others are stored in
 /// pieces, each with a timer that is already due. So they are joined before the next record, in changelog
 /// entries of a bounded size. The record is kept until the last piece, which starts with a 1.
@@ -296,33 +301,46 @@ where
     /// The next free number: several records of a key can have the same timestamp.
     fn next_number(&self, rows: &StateStore, side: u8, key: &[u8], at: i64) -> u32 {
         let (first, last) = (row_key(side, key, at, 0), row_key(side, key, at, u32::MAX));
-        let newest =
-            rows.between(self.store_id, &first, &last).next_back().map(|(row, _)| row.last_chunk());
-        newest.flatten().map_or(0, |number| u32::from_be_bytes(*number).saturating_add(1))
+        let newest = rows.between(self.store_id, &first, &last).next_back();
+        newest.map_or(0, |(row, _)| place_of(row).1.saturating_add(1))
     }
 
-    /// Stores a record until `ends`.
-    fn keep(
-        &mut self,
-        (side, key, at): (u8, &[u8], i64),
-        value: &[u8],
-        ends: Timestamp,
-        rows: &mut StateStore,
-    ) {
+    /// The task time at which a record is removed.
+    fn expiry(&self, side: u8, at: i64) -> Timestamp {
+        Timestamp(self.window.ends(side, at).saturating_add(self.delay_ms))
+    }
+
+    /// Sets the timer of the next row with the side and the key of an expired row.
+    fn set_next_timer(&self, expired: &[u8], task: &mut Resources) {
+        let last = Key::concat(&[&expired[..expired.len() - PLACE_BYTES], &[u8::MAX; PLACE_BYTES]]);
+        let next = task.state.between(self.store_id, expired, &last).next();
+        let Some(next) = next.map(|(row, _)| Key::from_slice(row)) else { return };
+        let due = self.expiry(next[0], place_of(&next).0).max(task.time.now);
+        task.state.set_timer(due, self.store_id, &next);
+    }
+
+    /// Stores a record until it expires.
+    fn keep(&mut self, (side, key, at): (u8, &[u8], i64), value: &[u8], task: &mut Resources) {
         self.kept.clear();
         self.kept.push(u8::from(!self.matches.rows.is_empty()));
         self.kept.extend_from_slice(value);
-        // Most records are the only one of their key and time. The numbers follow the order of arrival,
-        // unless the window was extended and number 0 has expired before the others.
-        let mut place = row_key(side, key, at, 0);
-        let first = rows.row_mut(self.store_id, &place);
-        if first.get().is_none() {
-            first.set(Some(&self.kept));
+        let (rows, last) = (&mut task.state, row_key(side, key, at, u32::MAX));
+        let is_same_key = |row: &&[u8]| row.starts_with(&last[..last.len() - PLACE_BYTES]);
+        let previous = rows.last_in_memory(self.store_id, &last).filter(is_same_key).map(place_of);
+        let number = previous.filter(|it| it.0 == at).map_or(0, |it| it.1.saturating_add(1));
+        // This number is free, unless the checkpoint has a row with it.
+        let mut place = row_key(side, key, at, number);
+        let row = rows.row_mut(self.store_id, &place);
+        if row.get().is_none() {
+            row.set(Some(&self.kept));
         } else {
             place = row_key(side, key, at, self.next_number(rows, side, key, at));
             rows.put(self.store_id, &place, Some(&self.kept));
         }
-        rows.set_timer(ends, self.store_id, &place);
+        if previous.is_none() || self.is_passed_on_alone(side) || task.version < ClusterVersion::V6
+        {
+            rows.set_timer(self.expiry(side, at), self.store_id, &place);
+        }
         self.kept.clear();
         self.kept.shrink_to(BUFFER_BYTES_KEPT_MAX);
     }
@@ -344,7 +362,7 @@ where
                 other[0] = 1;
                 cx.task.state.put(self.store_id, &row_at(1 - side, key, place), Some(other));
             }
-            let at = place.first_chunk().map_or(0, |time| from_ordered(*time));
+            let (at, _) = place_of(place);
             let raw = RawRecord { timestamp: raw.timestamp.max(Timestamp(at)), ..raw };
             let both = (value, other.get(1..));
             if !is_due {
@@ -449,6 +467,12 @@ fn row_key(side: u8, key: &[u8], at: i64, number: u32) -> Key {
     Key::concat(&[&[side], &length, key, &ordered(at), &number.to_be_bytes()])
 }
 
+/// The time and the number at the end of a row's key.
+fn place_of(row: &[u8]) -> (i64, u32) {
+    let [time @ .., a, b, c, d]: [u8; PLACE_BYTES] = *row.last_chunk().expect("a row has a place");
+    (from_ordered(time), u32::from_be_bytes([a, b, c, d]))
+}
+
 fn row_at(side: u8, key: &[u8], place: &[u8; PLACE_BYTES]) -> Key {
     Key::concat(&[&[side], &(key.len() as u32).to_be_bytes(), key, place])
 }
@@ -542,9 +566,8 @@ where
         if count > most as usize {
             return Err(next.fault(FaultCause::TooManyMatches(most)));
         }
-        let ends = Timestamp(self.window.ends(side, at).saturating_add(self.delay_ms));
-        if ends > cx.task.time.now {
-            self.keep((side, key, at), value, ends, rows);
+        if self.expiry(side, at) > cx.task.time.now {
+            self.keep((side, key, at), value, cx.task);
         } else if count == 0 && self.is_passed_on_alone(side) {
             return self.pass_on(side, raw, (value, None), next, cx, false);
         } else if count == 0 {
@@ -573,6 +596,9 @@ where
         let is_needed = *side == PIECES || is_unmatched && self.is_passed_on_alone(*side);
         let kept = is_needed.then(|| kept.to_vec());
         row.set(None);
+        if *side != PIECES && !self.is_passed_on_alone(*side) {
+            self.set_next_timer(place, cx.task);
+        }
         let Some(kept) = kept else {
             next.meter.dropped += u64::from(is_unmatched);
             cx.task.savepoint();
@@ -583,9 +609,8 @@ where
         }
         cx.task.savepoint();
         let value = &kept[1..];
-        let (key, at) =
-            rest[size_of::<u32>()..].split_at(rest.len() - size_of::<u32>() - PLACE_BYTES);
-        let timestamp = at.first_chunk().map_or(timer.due, |at| Timestamp(from_ordered(*at)));
+        let key = &rest[size_of::<u32>()..rest.len() - PLACE_BYTES];
+        let timestamp = Timestamp(place_of(place).0);
         let raw = RawRecord { timestamp, key: Some(key), ..cx.origin };
         next.attempt(raw.with(Some(key), Some(value)), cx, |next, cx| {
             self.pass_on(*side, raw, (value, None), next, cx, true)
@@ -597,6 +622,25 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::format::utf8;
+    use crate::state::store::TIMER;
+    use crate::testing::{TestDriver, TestRecord};
+    use crate::topology::Topology;
+
+    #[test]
+    fn each_row_has_a_timer_until_the_upgrade_is_finalized() {
+        for (version, timers) in [(ClusterVersion::FIRST, 3), (ClusterVersion::V6, 1)] {
+            let t = Topology::new("t");
+            let [a, b] = ["a", "b"].map(|topic| t.stream(topic, (utf8(), utf8())));
+            a.join_within("s", b, Duration::from_secs(1), utf8(), |_, _, _, _| {}).to("out");
+            let mut driver = TestDriver::new(t.build().unwrap());
+            for at in 1..=3 {
+                driver.send("a", TestRecord::new("k", "v").at(Timestamp(at)));
+                driver.set_version(version);
+            }
+            assert_eq!(driver.rows().scan_prefix(&[TIMER]).count(), timers);
+        }
+    }
 
     #[test]
     fn pieces_end_at_either_limit() {

@@ -154,6 +154,7 @@ impl StatefulExecutor {
             self.resign();
         }
         self.check_leadership(waker)?;
+        self.cx.task.resources_mut().version = self.cx.pipeline.access().cluster_version();
         if self.log.is_replaying() {
             if !self.log.replay(&mut self.cx, &self.leadership, waker)? {
                 let positions = self.start.positions(&mut self.cx, waker)?;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use vltava_protocol::ids::{Timestamp, TopicName};
 use vltava_protocol::record::record::Record as WireRecord;
+use vltava_protocol::version::ClusterVersion;
 
 use crate::record::RawRecord;
 use crate::repartition::Progress;
@@ -36,6 +37,8 @@ pub struct Resources {
     /// The index of the rows that wait for workers.
     pub(crate) inboxes: Inboxes,
     pub(crate) schemas: Schemas,
+    /// Determines the formats that the operators may write.
+    pub(crate) version: ClusterVersion,
     /// For the headers of dead letters.
     pub(super) nodes: Arc<[ProcessorNode]>,
     /// The counters of the records that are set aside, indexed by node.
@@ -63,6 +66,7 @@ impl Resources {
             trace: Trace::default(),
             inboxes: Inboxes::default(),
             schemas: Schemas::default(),
+            version: ClusterVersion::newest(),
             outlets: vec![Meter::default(); nodes.len()],
             nodes,
             work: 0,

@@ -494,3 +494,28 @@ fn cogroup_aggregates_two_streams() {
     }
     assert_eq!(shown(&mut driver), ["a@1=10", "a@2=7", "a@3=8"]);
 }
+
+#[test]
+fn rows_of_an_inner_join_expire_on_time_with_fewer_timers() {
+    let mut has_fewer_timers = false;
+    for seed in 14..20 {
+        let t = Topology::new("t");
+        let [a, b] = ["a", "b"].map(|topic| t.stream(topic, (utf8(), utf8())));
+        a.join_within("s", b, ms(40), utf8(), |_, _, _, out| out.text("x")).to("out");
+        let (mut driver, mut random) = (driver(t, seed), ChaCha8Rng::seed_from_u64(seed));
+        let mut times = Vec::new();
+        for start in 1000..1200 {
+            let at = start + random.random_range(0..50);
+            let topic = if random.random() { "a" } else { "b" };
+            send(&mut driver, topic, at, ["k", "kk", "l"][random.random_range(0..3)], "v");
+            times.push(at);
+            let now = *times.iter().max().unwrap();
+            times.retain(|at| at + 40 >= now);
+            let all = driver.changelog_rows();
+            let [rows, timers] = [1, 3].map(|kind| all.iter().filter(|it| it.0[0] == kind).count());
+            assert_eq!(rows, times.len(), "seed {seed}, at {now}");
+            has_fewer_timers |= timers < rows;
+        }
+    }
+    assert!(has_fewer_timers);
+}
