@@ -179,6 +179,9 @@ impl<'a> Binder<'a> {
                 }
             }
             self.call_workers(&mut from.rows, Before::Condition(&program));
+            if !self.catalog.takes_first_branch() {
+                from.rows.node.filter_right_side(&program, &text, &self.columns);
+            }
             from.rows.filter(program, text, &self.columns);
         }
         Ok(())

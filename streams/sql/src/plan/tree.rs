@@ -490,6 +490,27 @@ impl Node {
         }
     }
 
+    /// Tests the right side of an inner join of two streams before it is stored, if a condition needs only
+    /// that side. The caller must also test the pairs: the store may have rows from the first dialect.
+    pub(crate) fn filter_right_side(
+        &mut self,
+        condition: &Program,
+        text: &str,
+        columns: &[Column],
+    ) {
+        let read: Slots = condition.slots().collect();
+        if let Source::Join(join) = &mut *self.source
+            && matches!(join.method, JoinMethod::Interval(..))
+            && !join.keeps_left
+            && !read.is_empty()
+            && !self.ops.iter().any(|op| matches!(op, Op::Filter(_) | Op::Unnest { .. }))
+            && read.is_subset(&join.right.node.slots(columns))
+        {
+            join.store.filters.push(text.to_owned());
+            join.right.node.filter(condition.clone(), text, columns);
+        }
+    }
+
     /// Adds a condition, as early as possible: before the values that it does not need are computed, and
     /// before a join if it needs only the left side.
     pub(crate) fn filter(&mut self, condition: Program, text: &str, columns: &[Column]) {

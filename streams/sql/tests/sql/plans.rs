@@ -315,3 +315,24 @@ fn longest_chain_of_named_queries_fits_the_stack() {
     driver.send("a", TestRecord::keyless(r#"{"x":0}"#));
     assert_eq!(driver.read("o")[0].value_text(), Some(r#"{"x":30}"#));
 }
+
+#[test]
+fn right_side_of_an_inner_join_is_tested_before_and_after_it_is_stored() {
+    let join = |kind: &str, least: u8| {
+        program(&format!(
+            "SELECT b.y FROM a {kind} JOIN b ON a._key = b._key \
+             AND b._time BETWEEN a._time AND a._time + INTERVAL '1 s' WHERE b.y >= {least}"
+        ))
+    };
+    for (kind, stored) in [("INNER", 2), ("LEFT", 3)] {
+        let mut driver = TestDriver::new(join(kind, 2));
+        for value in [r#"{"y":1}"#, r#"{"y":2}"#, r#"{"y":3}"#] {
+            driver.send("b", TestRecord::new("k", value).at(Timestamp(5)));
+        }
+        assert_eq!(driver.changelog_rows().iter().filter(|(key, _)| key[0] == 1).count(), stored);
+        driver.upgrade(join(kind, 3)).unwrap();
+        driver.send("a", TestRecord::new("k", "{}").at(Timestamp(5)));
+        let results = driver.read("o");
+        assert!(results.iter().map(TestRecord::value_text).eq([Some(r#"{"y":3}"#)]), "{kind}");
+    }
+}
