@@ -1,9 +1,10 @@
-//! What SQL costs: compared with the same pipelines in Rust and with Flink SQL, and when idle.
+//! What SQL costs: compared with the same pipelines in Rust and with Flink SQL, with many keys, and idle.
 
 pub(crate) mod admin;
 mod flink;
 mod input;
 mod job;
+mod keys;
 mod nexmark;
 mod rows;
 mod statement;
@@ -45,11 +46,12 @@ const IDLE_QUERY: Query =
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     /// The broker to measure; by default `vltava` next to this program, which is built if it does not exist.
-    /// Repeat it to compare builds in the table `nexmark`. The table `idle` uses the first, and the
-    /// comparison with Rust always runs in a broker inside this program.
+    /// Repeat it to compare builds in the table `nexmark`. The tables `idle` and `keys` use the first, and
+    /// the comparison with Rust always runs in a broker inside this program.
     #[arg(long)]
     broker: Vec<PathBuf>,
-    /// Only these tables (`rust`, `nexmark`, `idle`) or rows (such as `window` or `q5`), separated by commas.
+    /// Only these tables (`rust`, `nexmark`, `idle`, `keys`) or rows (such as `window` or `q5`), separated by
+    /// commas.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// The measured records of a row; by default 2,000,000 in the table `nexmark`, and 600,000 in `rust`.
@@ -94,7 +96,7 @@ impl Failures {
 }
 
 pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
-    let mut names = vec!["rust", "nexmark", "idle"];
+    let mut names = vec!["rust", "nexmark", "idle", "keys"];
     names.extend(TWINS.iter().map(|twin| twin.query).chain(Query::all()).map(|query| query.name));
     if let Some(unknown) = options.only.iter().find(|only| !names.contains(&only.as_str())) {
         return Err(foreign("--only")(format!("{unknown} is not one of {}", names.join(", "))));
@@ -104,6 +106,9 @@ pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
     let mut failures = Failures::default();
     beside_rust(options, &mut failures);
     at_rest(options, &brokers[0], &mut failures);
+    if options.wants("keys", "keys") {
+        failures.note("keys", keys::compare(&brokers[0]));
+    }
     beside_flink(options, &brokers, &mut failures)?;
     if failures.0.is_empty() { Ok(()) } else { Err(foreign("measuring")(failures.0.join(", "))) }
 }

@@ -75,7 +75,7 @@ impl Input {
 
 impl Part {
     /// Events with a key are placed by Kafka's default partitioner, and the others round-robin.
-    fn new(events: impl Iterator<Item = Event>, partitions: i32) -> Self {
+    pub(super) fn new(events: impl Iterator<Item = Event>, partitions: i32) -> Self {
         let mut part = Self { batches: Vec::new(), end_time: 0 };
         let mut events = events.zip((0..partitions).cycle()).peekable();
         while events.peek().is_some() {

@@ -82,12 +82,12 @@ pub(super) fn measure(
     let measured = warm_up.len()..warm_up.len() + MEASURED_PARTS;
     // This also generates the parts, so that the measurement does not wait for them.
     let end_time = input.part(measured.end - 1).end_time;
-    let before = await_idle(job)?;
+    let before = await_idle(|| job.cpu_time())?;
     for index in measured {
         job.process(input.part(index))?;
     }
     job.commit()?;
-    let spent = await_idle(job)?.since(before);
+    let spent = await_idle(|| job.cpu_time())?.since(before);
     let rows = job.finish(end_time + WINDOW_MS_MAX)?;
     if rows.sorted.is_empty() {
         return Err(foreign("the query")("it has no results"));
@@ -109,7 +109,7 @@ pub(super) fn warm_up(
         if seconds.is_empty() {
             job.commit()?;
         }
-        let spent = await_idle(job)?.since(before);
+        let spent = await_idle(|| job.cpu_time())?.since(before);
         let is_steady =
             seconds.last().is_some_and(|previous| spent.seconds() >= previous * WARM_RATIO);
         is_warm = is_steady && !spent.is_compiling();
@@ -120,12 +120,14 @@ pub(super) fn warm_up(
 }
 
 /// Waits until compilations, compactions and checkpoints have ended. Returns the CPU time up to then.
-fn await_idle(job: &impl Job) -> Result<CpuTime, BenchError> {
+pub(super) fn await_idle(
+    cpu_time: impl Fn() -> Result<CpuTime, BenchError>,
+) -> Result<CpuTime, BenchError> {
     let end = Instant::now() + IDLE_WITHIN;
     while Instant::now() < end {
-        let before = job.cpu_time()?;
+        let before = cpu_time()?;
         thread::sleep(IDLE_PERIOD);
-        let after = job.cpu_time()?;
+        let after = cpu_time()?;
         if after.since(before).total <= IDLE_CPU {
             return Ok(after);
         }
