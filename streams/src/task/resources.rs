@@ -8,6 +8,7 @@ use std::sync::Arc;
 use vltava_protocol::ids::{Timestamp, TopicName};
 use vltava_protocol::record::builder::Unsealed;
 use vltava_protocol::record::record::Record as WireRecord;
+use vltava_protocol::version::ClusterVersion;
 
 use crate::record::RawRecord;
 use crate::repartition::Progress;
@@ -39,6 +40,8 @@ pub struct Resources {
     /// The index of the rows that wait for workers.
     pub(crate) inboxes: Inboxes,
     pub(crate) schemas: Schemas,
+    /// Determines the formats that the operators may write.
+    pub(crate) version: ClusterVersion,
     /// For the headers of dead letters.
     pub(super) nodes: Arc<[ProcessorNode]>,
     /// The counters of the records that are set aside, indexed by node.
@@ -67,6 +70,7 @@ impl Resources {
             trace: Trace::default(),
             inboxes: Inboxes::default(),
             schemas: Schemas::default(),
+            version: ClusterVersion::newest(),
             outlets: vec![Meter::default(); nodes.len()],
             nodes,
             work: 0,
