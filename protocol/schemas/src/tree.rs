@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 use crate::limits::MAX_DEPTH;
-use crate::scan::{next_special, number_end};
+use crate::scan::{INVALID_ESCAPE, number_end, string_end, unescaped};
 
 /// A level of a schema takes up to four levels of JSON: record, fields, field, union.
 const MAX_JSON_DEPTH: usize = 4 * MAX_DEPTH;
@@ -175,13 +175,27 @@ impl<'a> Parser<'a> {
         Ok(value)
     }
 
+    /// Reads the opening bracket or the comma before a member, or else the `closing` bracket.
+    pub(crate) fn has_member(&mut self, closing: u8, is_first: bool) -> Parsed<bool> {
+        self.at += usize::from(is_first);
+        if self.take(closing) {
+            Ok(false)
+        } else if !is_first && !self.take(b',') {
+            Err(if closing == b'}' { "expected , or }" } else { "expected , or ]" })
+        } else if closing == b'}' && self.peek() != Some(b'"') {
+            Err("expected a key in double quotes")
+        } else {
+            Ok(true)
+        }
+    }
+
+    pub(crate) fn colon(&mut self) -> Parsed<()> {
+        if self.take(b':') { Ok(()) } else { Err("expected :") }
+    }
+
     fn array(&mut self, depth: usize) -> Parsed<Json<'a>> {
-        self.at += 1;
         let mut items = Vec::new();
-        while !self.take(b']') {
-            if !items.is_empty() && !self.take(b',') {
-                return Err("expected , or ]");
-            }
+        while self.has_member(b']', items.is_empty())? {
             self.reserve(&mut items)?;
             items.push(self.value(depth)?);
         }
@@ -189,19 +203,10 @@ impl<'a> Parser<'a> {
     }
 
     fn object(&mut self, depth: usize) -> Parsed<Json<'a>> {
-        self.at += 1;
         let mut entries = Vec::new();
-        while !self.take(b'}') {
-            if !entries.is_empty() && !self.take(b',') {
-                return Err("expected , or }");
-            }
-            if self.peek() != Some(b'"') {
-                return Err("expected a key in double quotes");
-            }
+        while self.has_member(b'}', entries.is_empty())? {
             let key = self.string()?;
-            if !self.take(b':') {
-                return Err("expected :");
-            }
+            self.colon()?;
             self.reserve(&mut entries)?;
             entries.push((key, self.value(depth)?));
         }
@@ -221,30 +226,16 @@ impl<'a> Parser<'a> {
         Ok(())
     }
 
-    /// The next string with its quotes, and whether it has escapes. Those are not checked yet.
+    /// The text between the quotes of the next string, and whether it has escapes.
     pub(crate) fn quoted(&mut self) -> Parsed<(&'a str, bool)> {
-        let (rest, mut len, mut escaped) = (self.rest(), 1, false);
-        loop {
-            match rest.get(len) {
-                Some(b'"') => break,
-                Some(b'\\') => (len, escaped) = (len + 2, true),
-                Some(0..0x20) => return Err("a string has a control character"),
-                Some(_) => len = next_special(rest, len),
-                None => return Err("a string does not end"),
-            }
-        }
-        let quoted = &self.text[self.at..=self.at + len];
-        self.at += quoted.len();
-        Ok((quoted, escaped))
+        let (end, is_escaped) = string_end(self.text.as_bytes(), self.at)?;
+        let start = std::mem::replace(&mut self.at, end);
+        Ok((&self.text[start + 1..end - 1], is_escaped))
     }
 
     fn string(&mut self) -> Parsed<Cow<'a, str>> {
-        let (quoted, escaped) = self.quoted()?;
-        Ok(if escaped {
-            Cow::Owned(serde_json::from_str(quoted).map_err(|_| "a string has an invalid escape")?)
-        } else {
-            Cow::Borrowed(&quoted[1..quoted.len() - 1])
-        })
+        let (written, is_escaped) = self.quoted()?;
+        if is_escaped { unescaped(written).ok_or(INVALID_ESCAPE) } else { Ok(written.into()) }
     }
 
     fn number(&mut self) -> Parsed<Json<'a>> {

@@ -4,14 +4,13 @@
 //! few fields of a record, this is much faster than decoding all of it; to read most of its fields, use
 //! [`Json::parse`] with a struct that borrows its fields.
 //!
-//! **Invariant:** no [`Json`] is nested deeper than [`DEPTH_MAX`]. The parser is recursive, and a stack
-//! overflow ends the process.
+//! **Invariant:** no [`Json`] is nested deeper than [`DEPTH_MAX`]. The scanner would not find the fields
+//! after a deeper value.
 
 use std::borrow::Cow;
 
 use serde::Deserialize;
-use serde::de::IgnoredAny;
-use vltava_schemas::scan;
+use vltava_schemas::scan::{self, DEPTH_MAX, Member, Members};
 
 use crate::format::Malformed;
 
@@ -21,9 +20,6 @@ const NO_SUCH: Malformed = Malformed { expected: "json", reason: "the fields are
 
 const TOO_DEEP: Malformed =
     Malformed { expected: "json", reason: "it is nested more than 128 levels deep" };
-
-/// The deepest nesting of arrays and objects. The same as in `serde_json`, which reads the other JSON here.
-const DEPTH_MAX: usize = 128;
 
 /// Below this, a floating-point number can represent every integer exactly.
 const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
@@ -44,9 +40,10 @@ impl<'a> Json<'a> {
 
     /// The value in `bytes`, which must be exactly one JSON value.
     pub fn checked(bytes: &'a [u8]) -> Result<Self, Malformed> {
-        let json = Self::lazy(bytes)?;
-        sonic_rs::from_str::<IgnoredAny>(json.0).map_err(|_| NOT_JSON)?;
-        Ok(json)
+        match str::from_utf8(bytes.trim_ascii()) {
+            Ok(text) if scan::is_valid(text) => Ok(Self(text)),
+            _ => Self::lazy(bytes).and(Err(NOT_JSON)),
+        }
     }
 
     /// The text.
@@ -56,33 +53,30 @@ impl<'a> Json<'a> {
 
     /// A field of an object.
     pub fn get(self, field: &str) -> Option<Self> {
-        let found = sonic_rs::get(self.0, [field]).ok()?;
-        self.within(found.as_raw_str())
+        let is_wanted = |member: &Member<'_>| {
+            if member.is_name_escaped {
+                return scan::unescaped(member.written_name).is_some_and(|name| name == field);
+            }
+            member.written_name == field
+        };
+        self.members('{').find(is_wanted).map(|member| Self(member.json))
     }
 
     /// The fields of an object, in order, with their names. Any other value has none.
     pub fn fields(self) -> impl Iterator<Item = (String, Json<'a>)> {
-        let fields = self.0.starts_with('{').then(|| sonic_rs::to_object_iter(self.0));
-        fields.into_iter().flatten().map_while(move |field| {
-            let (name, value) = field.ok()?;
-            Some((name.to_string(), self.within(value.as_raw_str())?))
-        })
+        self.members('{')
+            .map_while(|it| Some((scan::unescaped(it.written_name)?.into(), Self(it.json))))
     }
 
     /// The items of an array, in order. Any other value has none.
     pub fn items(self) -> impl Iterator<Item = Json<'a>> {
-        let items = self.0.starts_with('[').then(|| sonic_rs::to_array_iter(self.0));
-        items.into_iter().flatten().map_while(move |item| self.within(item.ok()?.as_raw_str()))
+        self.members('[').map(|member| Self(member.json))
     }
 
     /// The value as a string. Borrowed, unless it has escapes; many programs, such as Python's `json.dumps`,
     /// escape all non-ASCII characters.
     pub fn as_str(self) -> Option<Cow<'a, str>> {
-        let inner = self.0.strip_prefix('"')?.strip_suffix('"')?;
-        if inner.contains('\\') {
-            return sonic_rs::from_str::<String>(self.0).ok().map(Cow::Owned);
-        }
-        Some(Cow::Borrowed(inner))
+        scan::unescaped(self.0.strip_prefix('"')?.strip_suffix('"')?)
     }
 
     /// The value as a string that borrows from the record, for operators that need one, such as
@@ -124,18 +118,17 @@ impl<'a> Json<'a> {
 
     /// Decodes the value. Strings may borrow from the record.
     pub fn parse<T: Deserialize<'a>>(self) -> Result<T, Malformed> {
-        sonic_rs::from_str(self.0).map_err(|_| NO_SUCH)
+        serde_json::from_str(self.0).map_err(|_| NO_SUCH)
     }
 
-    /// `part` of this text, with the lifetime of this text, which the parser does not preserve.
-    fn within(self, part: &str) -> Option<Self> {
-        let at = part.as_ptr().addr().checked_sub(self.0.as_ptr().addr())?;
-        self.0.get(at..at + part.len()).map(Json)
+    /// The members before the first syntax error, if the value starts with this bracket.
+    fn members(self, bracket: char) -> impl Iterator<Item = Member<'a>> {
+        Members::of(if self.0.starts_with(bracket) { self.0 } else { "[]" }).map_while(Result::ok)
     }
 }
 
 /// Whether more than [`DEPTH_MAX`] arrays and objects are open at once before the first syntax error, where
-/// the parser stops.
+/// the scanner stops.
 fn is_too_deep(text: &[u8]) -> bool {
     // Most texts have too few brackets for it, and counting them is much faster.
     let brackets = |part: &[u8]| part.iter().map(|byte| u8::from(byte | 0x20 == b'{')).sum::<u8>();

@@ -19,8 +19,8 @@ use aes_gcm_siv::aead::{Aead, Generate, Payload};
 use aes_gcm_siv::{Aes256GcmSiv, KeyInit, Nonce};
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
 use hmac::{Hmac, Mac};
+use serde_json::value::RawValue;
 use sha2::Sha256;
-use sonic_rs::LazyValue;
 
 use crate::buffer::Buffer;
 use crate::format::json::Json;
@@ -133,7 +133,7 @@ impl Keys {
     ) -> Result<(), Reject> {
         // Everything must parse, names too: what does not parse would be dropped silently.
         object
-            .parse::<BTreeMap<String, LazyValue<'_>>>()
+            .parse::<BTreeMap<String, &RawValue>>()
             .map_err(|_| Reject::new("it is not a valid JSON object"))?;
         let mut missing = fields.to_vec();
         let mut separator = "{";

@@ -7,6 +7,7 @@ use std::time::Duration;
 mod event_time;
 mod failures;
 mod joins;
+mod json;
 mod kafka_joins;
 mod mining;
 mod operators;

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use super::number::Number;
 use crate::DataError;
-use crate::scan::unescape;
+use crate::scan::{INVALID_ESCAPE, unescape};
 use crate::tree::{Json, Parsed, Parser, SyntaxError, TOO_DEEP};
 
 /// Bounds the memory of the index. Names count as values.
@@ -119,11 +119,7 @@ impl Document {
 
     fn array(&mut self, parser: &mut Parser<'_>, levels: usize) -> Parsed<Kind> {
         let first = self.open.len();
-        parser.take(b'[');
-        while !parser.take(b']') {
-            if self.open.len() > first && !parser.take(b',') {
-                return Err("expected , or ]");
-            }
+        while parser.has_member(b']', self.open.len() == first)? {
             let value = self.value(parser, levels)?;
             self.open.push(Child { name: value, value });
         }
@@ -132,18 +128,9 @@ impl Document {
 
     fn object(&mut self, parser: &mut Parser<'_>, levels: usize) -> Parsed<Kind> {
         let first = self.open.len();
-        parser.take(b'{');
-        while !parser.take(b'}') {
-            if self.open.len() > first && !parser.take(b',') {
-                return Err("expected , or }");
-            }
-            if parser.peek() != Some(b'"') {
-                return Err("expected a key in double quotes");
-            }
+        while parser.has_member(b'}', self.open.len() == first)? {
             let name = self.value(parser, levels)?;
-            if !parser.take(b':') {
-                return Err("expected :");
-            }
+            parser.colon()?;
             let value = self.value(parser, levels)?;
             self.open.push(Child { name, value });
         }
@@ -171,11 +158,10 @@ impl Document {
     fn string(&mut self, parser: &mut Parser<'_>) -> Parsed<Range<u32>> {
         let (quoted, has_escapes) = parser.quoted()?;
         if !has_escapes {
-            return Ok((parser.at - quoted.len() + 1) as u32..(parser.at - 1) as u32);
+            return Ok((parser.at - quoted.len() - 1) as u32..(parser.at - 1) as u32);
         }
         let start = self.text.len();
-        unescape(&quoted[1..quoted.len() - 1], |part| self.text.push_str(part))
-            .ok_or("a string has an invalid escape")?;
+        unescape(quoted, |part| self.text.push_str(part)).ok_or(INVALID_ESCAPE)?;
         Ok(start as u32..self.text.len() as u32)
     }
 }

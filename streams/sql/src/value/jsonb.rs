@@ -4,7 +4,7 @@
 //! These functions descend into nested values, at most [`DEPTH_MAX`] levels: [`Members`] refuses more. Each
 //! level reads its text again, and is charged for it.
 //!
-//! [`DEPTH_MAX`]: super::json::DEPTH_MAX
+//! [`DEPTH_MAX`]: vltava_schemas::scan::DEPTH_MAX
 
 use super::arena::{Arena, Writer};
 use super::json::{self, Member, Members};

@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
+use vltava_schemas::scan;
+
 use super::arena::{Arena, with_arena};
-use super::json::{self, Members};
+use super::json::{self, Member, Members};
 use super::{Failure, Value};
 
 /// Up to this many wanted fields, a scan finds a name faster than a binary search.
@@ -57,8 +59,9 @@ impl Fields {
             slots[*slot] = MISSING;
         }
         let (mut names, mut found) = (Names::default(), 0);
-        for member in Members::of(object) {
-            let member = member?;
+        // The scanner's own iterator is inlined here.
+        for member in scan::Members::of(object) {
+            let member = Member(member.map_err(|_| json::malformed())?);
             let name = member.name(arena)?;
             names.insert(name);
             if let Some(slot) = self.slot(name) {
