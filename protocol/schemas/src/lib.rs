@@ -25,6 +25,7 @@
 
 mod avro;
 mod branches;
+pub mod calendar;
 mod column;
 mod decimal;
 mod error;

@@ -3,8 +3,7 @@
 
 use std::borrow::Cow;
 
-use jiff::SignedDuration;
-use jiff::civil::{Date, DateTime};
+use vltava_schemas::calendar::{Civil, Cursor, HOUR, MINUTE, SECOND, is_valid, midnight};
 use vltava_streams::{Json, SinkError};
 
 use crate::table::text_of;
@@ -47,7 +46,6 @@ pub(crate) enum Unit {
     Millis,
 }
 
-const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 /// Numbers with more digits than this are the server's to refuse.
 const DIGITS_MAX: i32 = 80;
 
@@ -111,9 +109,7 @@ fn scalar_in<'a>(
             }
         }
         Kind::TimeOfDay if time_of_day(&text).is_none() => Err("is not a time such as 10:00:00"),
-        Kind::OneOf(texts)
-            if number(&text, 0..=i64::MAX).is_some() && !texts.contains(&text.to_string()) =>
-        {
+        Kind::OneOf(texts) if is_index(&text) && !texts.contains(&text.to_string()) => {
             Err("is not one of the column's values")
         }
         _ => Ok(text),
@@ -181,67 +177,45 @@ fn micros_of(number: &str, unit: Unit) -> Option<i64> {
 }
 
 /// Microseconds since 1970 of a date, or of a date and a time. Without an offset it is UTC.
+/// Unlike SQL, it requires all leading zeros, and cuts off what is less than a microsecond.
 fn parse(text: &str) -> Option<i64> {
-    let (date, rest) = text.split_at_checked(10)?;
-    let day = midnight_of(date)?;
-    if rest.is_empty() {
+    let mut text = Cursor(text);
+    let (year, month) = (text.digits(4, 4)?, text.after("-")?.digits(2, 2)?);
+    let day = midnight(year, month, text.after("-")?.digits(2, 2)?)?;
+    if text.0.is_empty() {
         return Some(day);
     }
-    let time = rest.strip_prefix(['T', 't', ' '])?;
-    let at = time.find(['Z', 'z', '+', '-']).unwrap_or(time.len());
-    let (time, offset) = time.split_at(at);
-    Some(day + time_of_day(time.trim_end())? - offset_of(offset)?)
+    let time = text.0.strip_prefix(['T', 't', ' '])?;
+    let (time, offset) = time.split_at(time.find(['Z', 'z', '+', '-']).unwrap_or(time.len()));
+    let mut offset = Cursor(offset);
+    let ahead = if offset.0.is_empty() { 0 } else { offset.offset_within(2, 18)? };
+    offset.0.is_empty().then_some(day + time_of_day(time.trim_end())? - ahead)
 }
 
-fn number(text: &str, range: std::ops::RangeInclusive<i64>) -> Option<i64> {
-    let is_number = text.bytes().all(|digit| digit.is_ascii_digit());
-    text.parse().ok().filter(|number| is_number && range.contains(number))
-}
-
-/// Microseconds since 1970 of a date such as 2024-04-05, by the Gregorian calendar.
-fn midnight_of(date: &str) -> Option<i64> {
-    let (year, rest) = date.split_once('-')?;
-    let (month, day) = rest.split_once('-')?;
-    if (year.len(), month.len(), day.len()) != (4, 2, 2) {
-        return None;
-    }
-    let (year, month) = (number(year, 1..=9999)?, number(month, 1..=12)?);
-    let date = Date::new(year as i16, month as i8, number(day, 1..=31)? as i8).ok()?;
-    Some(date.duration_since(EPOCH.date()).as_micros() as i64)
+fn is_index(text: &str) -> bool {
+    !text.starts_with(['+', '-']) && text.parse::<i64>().is_ok()
 }
 
 /// Microseconds since midnight, of a time such as 10:00 or 10:00:00.5.
 fn time_of_day(time: &str) -> Option<i64> {
-    let mut parts = time.splitn(3, ':');
-    let (hours, minutes) = (parts.next()?, parts.next()?);
-    let seconds = parts.next().unwrap_or("00");
-    let (seconds, fraction) = seconds.split_once('.').unwrap_or((seconds, "0"));
-    if (hours.len(), minutes.len(), seconds.len()) != (2, 2, 2) || fraction.is_empty() {
-        return None;
+    let mut time = Cursor(time);
+    let below = |time: &mut Cursor<'_>, end| time.digits(2, 2).filter(|it| *it < end);
+    let mut micros = below(&mut time, 24)? * HOUR + below(time.after(":")?, 60)? * MINUTE;
+    if time.take(":") {
+        micros += below(&mut time, 60)? * SECOND;
+        micros += if time.0.is_empty() { 0 } else { time.micros()? };
     }
-    number(fraction.get(..18).unwrap_or(fraction), 0..=i64::MAX)?;
-    let micros = format!("{fraction:0<6}").get(..6)?.parse::<i64>().ok()?;
-    let minutes = number(hours, 0..=23)? * 60 + number(minutes, 0..=59)?;
-    Some((minutes * 60 + number(seconds, 0..=59)?) * 1_000_000 + micros)
-}
-
-/// Microseconds of an offset such as +02:00, +0200, +02 or Z; 0 for none.
-fn offset_of(offset: &str) -> Option<i64> {
-    if offset.is_empty() || offset.eq_ignore_ascii_case("z") {
-        return Some(0);
-    }
-    let (sign, rest) = offset.split_at(1);
-    let digits = rest.replacen(':', "", 1);
-    let (hours, minutes) = digits.split_at_checked(2)?;
-    let minutes = if minutes.is_empty() { "00" } else { minutes };
-    let minutes = number(hours, 0..=18)? * 60 + number(minutes, 0..=59)?;
-    Some(if sign == "-" { -minutes } else { minutes } * 60_000_000)
+    time.0.is_empty().then_some(micros)
 }
 
 /// A moment in UTC, if its year has four digits.
 fn show(micros: i64) -> Option<String> {
-    let moment = EPOCH.checked_add(SignedDuration::from_micros(micros)).ok()?;
-    (moment.year() >= 1).then(|| format!("{} {:.6}", moment.date(), moment.time()))
+    let Civil { year, month, day, time, .. } = is_valid(micros).then(|| Civil::of(micros))?;
+    let (hour, minute, second) = (time / HOUR, time / MINUTE % 60, time / SECOND % 60);
+    Some(format!(
+        "{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}.{:06}",
+        time % SECOND
+    ))
 }
 
 #[cfg(test)]
@@ -262,6 +236,16 @@ mod tests {
             let micros = parse(limit).unwrap();
             assert_eq!(show(micros).as_deref(), Some(limit));
             assert_eq!((show(micros + beyond), show(beyond * i64::MAX)), (None, None));
+        }
+    }
+
+    #[test]
+    fn time_needs_all_its_digits_and_is_never_rounded() {
+        let micros = |time| parse(&format!("1970-01-01T{time}"));
+        assert_eq!(micros("00:00:00.9999999Z"), Some(999_999));
+        assert_eq!(micros("18:30 +1800"), Some(30 * MINUTE));
+        for time in ["1:00", "24:00", "10:00:60", "10:00:00.", "10:00+1", "10:00+19", "10:00Z1"] {
+            assert_eq!(micros(time), None, "{time}");
         }
     }
 

@@ -29,7 +29,7 @@ pub(crate) use encoding::{
 pub(crate) use interval::{Interval, Unit};
 use json::Members;
 pub(crate) use row::{Fields, RowWriter, check_unique};
-use time::{Civil, DAY, Written};
+use time::{Civil, DAY};
 
 /// A value. `==` compares the representation; SQL's comparisons are [`Value::compare`] and [`Value::equals`].
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -127,7 +127,7 @@ impl<'a> Value<'a> {
     pub(crate) fn to_time(self) -> Option<Self> {
         match self {
             Self::Instant(_) | Self::Local(_) | Self::Date(_) => Some(self),
-            Self::Text(text) => Written::parse(text)?.value(),
+            Self::Text(text) => time::parse(text),
             _ => None,
         }
     }
@@ -208,7 +208,7 @@ impl<'a> Value<'a> {
             interval.write(out);
         }
         let Some(civil) = self.micros().map(Civil::of) else { return };
-        civil.write_date(out);
+        time::write_date(civil, out);
         if !matches!(self, Self::Date(_)) {
             out.push(separator);
             time::write_clock(civil.time as u64, out);
