@@ -3,7 +3,8 @@
 //!
 //! It prints its address, like the normal binary does. Then it reads commands: it replies to `start
 //! APPLICATION JOB SOURCE SINK` and `twin NAME` with `started`, and to `stop` with `stopped`. It exits when
-//! its input ends. Only one pipeline can run at a time.
+//! its input ends. Only one pipeline can run at a time. It runs at least once if its command ends with
+//! [`AT_LEAST_ONCE`].
 
 use std::error::Error;
 use std::io::{self, Write};
@@ -13,7 +14,8 @@ use clap::Args;
 use vltava::{Broker, Config};
 use vltava_benches::jobs::Job;
 use vltava_benches::twins::TWINS;
-use vltava_streams::Pipeline;
+
+pub(crate) const AT_LEAST_ONCE: &str = " at-least-once";
 
 /// Options of the broker.
 #[derive(Debug, Args)]
@@ -40,38 +42,29 @@ pub(crate) fn run(options: &Options) -> Result<(), Box<dyn Error>> {
     let mut running = None;
     for line in io::stdin().lines() {
         let line = line?;
-        match line.split(' ').collect::<Vec<_>>()[..] {
+        let command = line.trim_end_matches(AT_LEAST_ONCE);
+        let topology = match command.split(' ').collect::<Vec<_>>()[..] {
             ["start", application, job, source, sink] => {
-                running = Some(start(&broker, application, job, source, sink)?);
-                say("started")?;
+                let job = Job::by_name(job).ok_or_else(|| format!("unknown job {job}"))?;
+                job.topology(application, source, sink)
             }
             ["twin", name] => {
-                let twin =
-                    TWINS.iter().find(|twin| twin.query.name == name).ok_or("unknown twin")?;
-                running = Some(twin.topology().run_in(&broker)?);
-                say("started")?;
+                TWINS.iter().find(|twin| twin.query.name == name).ok_or("unknown twin")?.topology()
             }
             ["stop"] => {
                 drop(running.take());
                 say("stopped")?;
+                continue;
             }
             _ => return Err(format!("unknown command {line:?}").into()),
-        }
+        };
+        let topology = if command == line { topology } else { topology.at_least_once() };
+        running = Some(topology.run_in(&broker)?);
+        say("started")?;
     }
     drop(running);
     broker.shutdown();
     Ok(())
-}
-
-fn start(
-    broker: &Broker,
-    application: &str,
-    job: &str,
-    source: &str,
-    sink: &str,
-) -> Result<Pipeline, Box<dyn Error>> {
-    let job = Job::by_name(job).ok_or_else(|| format!("unknown job {job}"))?;
-    Ok(job.topology(application, source, sink).run_in(broker)?)
 }
 
 fn say(line: &str) -> io::Result<()> {

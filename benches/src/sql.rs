@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use clap::Args;
 use vltava_benches::nexmark::Query;
-use vltava_benches::twins::{TWINS, Twin};
+use vltava_benches::twins::TWINS;
 
 use self::admin::Admin;
 use self::flink::Flink;
@@ -23,6 +23,7 @@ use self::nexmark::Comparison;
 use self::statement::SETTINGS;
 use crate::client::Client;
 use crate::compare::contents::{Contents, read_values};
+use crate::embed::AT_LEAST_ONCE;
 use crate::error::{BenchError, foreign};
 use crate::vltava::{ANY_PORT, embedded, find_or_build, launch, serving};
 
@@ -49,10 +50,11 @@ pub(crate) struct Options {
     /// comparison with Rust always runs in a broker inside this program.
     #[arg(long)]
     broker: Vec<PathBuf>,
-    /// Only these tables (`rust`, `nexmark`, `idle`) or rows (such as `window` or `q5`), separated by commas.
+    /// Only these tables (`rust`, `guarantees`, `nexmark`, `idle`) or rows (such as `window` or `q5`),
+    /// separated by commas.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// The measured records of a row; by default 2,000,000 in the table `nexmark`, and 600,000 in `rust`.
+    /// The measured records of a row; by default 2,000,000 in the table `nexmark`, and 600,000 in others.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1000..=10_000_000))]
     records: Option<u32>,
     /// How often each of Nexmark's queries runs in each system. The table has the medians.
@@ -94,7 +96,7 @@ impl Failures {
 }
 
 pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
-    let mut names = vec!["rust", "nexmark", "idle"];
+    let mut names = vec!["rust", "guarantees", "nexmark", "idle"];
     names.extend(TWINS.iter().map(|twin| twin.query).chain(Query::all()).map(|query| query.name));
     if let Some(unknown) = options.only.iter().find(|only| !names.contains(&only.as_str())) {
         return Err(foreign("--only")(format!("{unknown} is not one of {}", names.join(", "))));
@@ -103,6 +105,7 @@ pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
         if options.broker.is_empty() { vec![find_or_build()?] } else { options.broker.clone() };
     let mut failures = Failures::default();
     beside_rust(options, &mut failures);
+    both_guarantees(options, &mut failures);
     at_rest(options, &brokers[0], &mut failures);
     beside_flink(options, &brokers, &mut failures)?;
     if failures.0.is_empty() { Ok(()) } else { Err(foreign("measuring")(failures.0.join(", "))) }
@@ -113,31 +116,66 @@ pub(crate) fn print_head(columns: &[&str]) {
 }
 
 fn beside_rust(options: &Options, failures: &mut Failures) {
-    let records = options.records.unwrap_or(TWIN_RECORDS);
     let twins = TWINS.iter().filter(|twin| options.wants("rust", twin.query.name));
     for (at, twin) in twins.enumerate() {
         if at == 0 {
             print_head(&["CPU seconds per million records", "Rust", "SQL", "ratio", "results"]);
         }
-        let (name, mut input) = (twin.query.name, Input::new(&twin.query, 1, PERIOD_US, records));
-        let pairs = (0..REPETITIONS).map(|_| {
-            let (rust, sql) =
-                (run_twin(twin, &mut input, false)?, run_twin(twin, &mut input, true)?);
-            sql.results.must_equal(rust.results).map(|()| (sql.seconds / rust.seconds, rust, sql))
-        });
-        if let Some(mut pairs) = failures.note(name, pairs.collect::<Result<Vec<_>, _>>()) {
-            pairs.sort_by(|one, other| one.0.total_cmp(&other.0));
-            let (ratio, rust, sql) = pairs[REPETITIONS / 2];
-            let results = sql.results.records;
-            let [rust, sql] = [rust, sql].map(|run| run.seconds * 1e6 / f64::from(records));
-            println!("| {name} | {rust:.2} | {sql:.2} | {ratio:.2} | {results}, equal |");
-        }
+        let name = twin.query.name;
+        let row = print_pair(options, &twin.query, [Some(&format!("twin {name}")), None]);
+        failures.note(name, row);
     }
 }
 
-/// Measures a new broker from the start of a pipeline until it has processed a backlog.
-fn run_twin(twin: &Twin, input: &mut Input, is_sql: bool) -> Result<Run, BenchError> {
-    let name = twin.query.name;
+/// Compares pipelines in Rust with and without `at_least_once`. `mark` gains the most: it only copies.
+fn both_guarantees(options: &Options, failures: &mut Failures) {
+    if !options.wants("guarantees", "guarantees") {
+        return;
+    }
+    print_head(&[
+        "CPU seconds per million records",
+        "exactly once",
+        "at least once",
+        "ratio",
+        "results",
+    ]);
+    for (name, command) in [("filter", "twin filter"), ("mark", "start mark mark bid results")] {
+        let input = Query { name, note: "", text: "SELECT * FROM bid" };
+        let row = print_pair(
+            options,
+            &input,
+            [Some(command), Some(&format!("{command}{AT_LEAST_ONCE}"))],
+        );
+        failures.note(name, row);
+    }
+}
+
+/// Prints the row for two [runs](run_twin) that must write the same values.
+fn print_pair(
+    options: &Options,
+    query: &Query,
+    commands: [Option<&str>; 2],
+) -> Result<(), BenchError> {
+    let records = options.records.unwrap_or(TWIN_RECORDS);
+    let (mut input, mut pairs) = (Input::new(query, 1, PERIOD_US, records), Vec::new());
+    for _ in 0..REPETITIONS {
+        let first = run_twin(query, &mut input, commands[0])?;
+        let second = run_twin(query, &mut input, commands[1])?;
+        second.results.must_equal(first.results)?;
+        pairs.push((second.seconds / first.seconds, [first, second]));
+    }
+    pairs.sort_by(|one, other| one.0.total_cmp(&other.0));
+    let (ratio, runs) = pairs[REPETITIONS / 2];
+    let (name, results) = (query.name, runs[0].results.records);
+    let [first, second] = runs.map(|run| run.seconds * 1e6 / f64::from(records));
+    println!("| {name} | {first:.2} | {second:.2} | {ratio:.2} | {results}, equal |");
+    Ok(())
+}
+
+/// Measures a new broker from the start of a pipeline until it has processed a backlog. The pipeline is the
+/// statement, or the one in Rust with the same name that a [command](crate::embed) starts.
+fn run_twin(query: &Query, input: &mut Input, command: Option<&str>) -> Result<Run, BenchError> {
+    let name = query.name;
     let broker = launch(embedded()?.admin(ANY_PORT))?;
     let (address, admin) = (broker.address(), Admin::of(&broker));
     let process = broker.process()?;
@@ -145,16 +183,16 @@ fn run_twin(twin: &Twin, input: &mut Input, is_sql: bool) -> Result<Run, BenchEr
     input.create_topics(&mut client, "")?;
     input.part(0).write(&mut client, "")?;
     // A statement creates its own outputs.
-    if !is_sql {
+    if command.is_some() {
         client.create_lasting_topic("results", 1)?;
         client.create_lasting_topic("errors", 1)?;
     }
     client.await_coordinator()?;
     let before = process.cpu_time()?;
-    if is_sql {
-        admin.create(name, "results", twin.query.text)?;
+    if let Some(command) = command {
+        process.ask(command, "started", STARTED_WITHIN)?;
     } else {
-        process.ask(&format!("twin {name}"), "started", STARTED_WITHIN)?;
+        admin.create(name, "results", query.text)?;
     }
     admin.catch_up(name, None)?;
     let seconds = process.cpu_time()?.saturating_sub(before).as_secs_f64();
