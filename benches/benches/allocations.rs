@@ -1,9 +1,11 @@
-//! Counts the allocations of each step that a batch goes through. Nothing is timed.
+//! Counts the allocations of each step that a batch goes through, and the allocations and store searches of
+//! SQL statements for each record. Nothing is timed.
 //!
 //! Runs with the benchmarks and, since the counts do not depend on the machine, also as a test: a step that
 //! allocates more than its budget fails. Only allocations of the thread that does the step count, and only
 //! after a few rounds that fill the reused buffers.
 
+use std::collections::BTreeMap;
 use std::hint::black_box;
 
 use allocation_counter::{AllocationInfo, measure, opt_out};
@@ -11,18 +13,25 @@ use bytes::{Bytes, BytesMut};
 use vltava_benches::fixtures::{self, Batch, NOW, Values};
 use vltava_benches::jobs::Job;
 use vltava_benches::logs::{Workbench, append, fill};
+use vltava_benches::nexmark::{self, Event, OPTIONS, Query, TOPICS};
 use vltava_benches::tasks::{Chunk, Feeder, SINK, SOURCE};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::frame::{FRAME_BYTES_MAX, FRAME_LENGTH_BYTES, FrameDecoder, parse_head};
-use vltava_protocol::ids::{PartitionIndex, TopicId, TopicName};
+use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicId, TopicName};
 use vltava_protocol::messages::fetch::{FetchPartitionResponse, FetchResponse, FetchTopicResponse};
 use vltava_protocol::messages::{ProduceRequest, decode_request};
 use vltava_protocol::record::batch::BatchHeader;
+use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::compression::Codec;
+use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_protocol::record::validate::{Scratch, validate};
 use vltava_replication::replica::raft_node::GroupConfig;
 use vltava_replication::replica::{Conditions, Output, Replica};
+use vltava_sql::ast::Statement;
+use vltava_sql::{Catalog, Plan, TopicInfo};
 use vltava_storage::log::Durability;
+use vltava_streams::Keys;
+use vltava_streams::in_memory::{OwnedRecord, Stepper};
 
 const SCRATCH: &str = env!("CARGO_TARGET_TMPDIR");
 const FETCH_VERSION: i16 = 17;
@@ -31,6 +40,31 @@ const FETCH_VERSION: i16 = 17;
 const WARM_UP: u32 = 300;
 /// The number of times that a step is counted.
 const COUNTED: u32 = 100;
+
+/// The most allocations and store searches of a statement for each input record.
+const STATEMENT_BUDGETS: [(&str, f64, f64); 10] = [
+    ("filter", 0.02, 0.0),
+    ("count", 0.2, 1.05),
+    ("q4", 2.0, 6.7),
+    ("q5", 2.1, 16.0),
+    ("q7", 1.6, 6.1),
+    ("q8", 2.9, 4.8),
+    ("q9", 1.9, 5.9),
+    ("q15", 0.2, 5.1),
+    ("q16", 2.9, 5.1),
+    ("q20", 1.6, 4.2),
+];
+/// The statements that are not Nexmark's.
+const SIMPLE: [Query; 2] = [
+    Query { name: "filter", note: "", text: "SELECT auction, price FROM bid WHERE price > 10000" },
+    Query { name: "count", note: "", text: "SELECT count(*) AS bids FROM bid GROUP BY auction" },
+];
+const PARTITIONS: i32 = 2;
+/// A statement gets its events in rounds. They are a millisecond apart, so windows close and rows expire from
+/// the end of the warm-up on.
+const ROUND_EVENTS: usize = 2000;
+const WARM_UP_ROUNDS: usize = 8;
+const COUNTED_ROUNDS: usize = 10;
 
 /// The counts of one step.
 struct Step {
@@ -129,7 +163,7 @@ fn fetch(batch: &Batch, steps: &mut Vec<Step>) {
     let mut log = bench.log(Durability::PageCache);
     fill(&mut log, batch, 4 << 20);
     let cell = log.view();
-    let from = vltava_protocol::ids::Offset(cell.high_watermark().0 - batch.records as i64);
+    let from = Offset(cell.high_watermark().0 - batch.records as i64);
     let read = || {
         let view = cell.read();
         let slices = view.read(from, view.high_watermark, 1 << 20, true).expect("in the log");
@@ -169,6 +203,86 @@ fn stream(steps: &mut Vec<Step>) {
     }
 }
 
+/// Nexmark's topics.
+struct Topics;
+
+impl Catalog for Topics {
+    fn topic(&self, name: &str) -> Option<TopicInfo> {
+        TOPICS.contains(&name).then_some(TopicInfo { partitions: PARTITIONS, is_table: false })
+    }
+
+    fn topic_names(&self) -> Vec<String> {
+        TOPICS.map(str::to_owned).into()
+    }
+
+    fn keys(&self, secret: &str) -> Result<Keys, String> {
+        Err(format!("there is no secret {secret}"))
+    }
+}
+
+fn start(query: &Query) -> Stepper {
+    let text =
+        format!("CREATE PIPELINE bench WITH ({OPTIONS}) AS INSERT INTO {SINK} {}", query.text);
+    let statements = vltava_sql::parse(&text).expect("the statement is valid");
+    let [Statement::CreatePipeline(create)] = &statements[..] else { panic!("{text}") };
+    let plan = Plan::of_pipeline(create, &Topics).expect("the statement is valid");
+    let program = plan.topology("bench", None).build().expect("a plan has a valid topology");
+    Stepper::new(program, &BTreeMap::new(), PARTITIONS).expect("all topics are equally wide")
+}
+
+/// Adds one batch to each partition. `ends` has their end offsets.
+fn feed(
+    stepper: &mut Stepper,
+    events: &[&Event],
+    ends: &mut BTreeMap<(&str, PartitionIndex), i64>,
+) {
+    let mut batches = BTreeMap::new();
+    for Event { topic, key, value, time } in events {
+        let (key, value) = (key.as_deref().map(str::as_bytes), value.as_bytes());
+        let tp = (*topic, partition_of_key(key.unwrap_or(value), PARTITIONS));
+        let end = ends.entry(tp).or_default();
+        let new = || (Offset(*end), BatchBuilder::new(Codec::None, None));
+        batches.entry(tp).or_insert_with(new).1.append(Timestamp(*time), key, Some(value), &[]);
+        *end += 1;
+    }
+    for ((topic, partition), (base_offset, mut builder)) in batches {
+        let batch = builder.build(&BatchFields { base_offset, ..BatchFields::default() });
+        stepper.feed(&TopicName::new(topic), partition, batch.expect("it is not compressed"));
+    }
+}
+
+/// The allocations and the store searches of a statement's tasks for each input record. The tasks run in
+/// memory, so the changelog and the delivery of outputs are not included.
+fn statement(query: &Query, events: &[Event]) -> [f64; 2] {
+    let (mut stepper, mut ends, topics) = (start(query), BTreeMap::new(), query.topics());
+    let (mut records, mut results, mut allocations, mut searches) = (0, 0, 0, 0);
+    for (round, events) in events.chunks(ROUND_EVENTS).enumerate() {
+        if round == WARM_UP_ROUNDS {
+            (records, results, allocations, searches) = (0, 0, 0, stepper.searches());
+        }
+        let events: Vec<_> = events.iter().filter(|it| topics.contains(&it.topic)).collect();
+        feed(&mut stepper, &events, &mut ends);
+        let mut copies = 0;
+        let mut written = |topic: &str, is_internal: bool, record: OwnedRecord| {
+            assert!(is_internal || topic == SINK, "{} has rejected {record:?}", query.name);
+            results += usize::from(!is_internal);
+            copies += allocations_of(&record);
+        };
+        let measured = measure(|| while stepper.step(&mut written).expect("no task stops") {});
+        allocations += measured.count_total - copies;
+        records += events.len();
+    }
+    assert!(results > 0, "{} has no results", query.name);
+    [allocations, stepper.searches() - searches].map(|total| total as f64 / records as f64)
+}
+
+/// The allocations for the copy of a written record, which a [`Stepper`] makes and a node does not.
+fn allocations_of(record: &OwnedRecord) -> u64 {
+    let of = |bytes: &Option<Vec<u8>>| u64::from(bytes.as_ref().is_some_and(|it| !it.is_empty()));
+    let headers: u64 = record.headers.iter().map(|(_, value)| 1 + of(value)).sum();
+    of(&record.key) + of(&record.value) + u64::from(headers > 0) + headers
+}
+
 fn main() {
     let batch = fixtures::batch(16 << 10, Codec::None);
     let mut steps = Vec::new();
@@ -179,10 +293,25 @@ fn main() {
     fetch(&batch, &mut steps);
     stream(&mut steps);
     println!("\nallocations per batch of {} bytes, {} records:", batch.bytes.len(), batch.records);
-    for step in &steps {
-        println!("{:<46} {:>6.2} of {:>7.0} bytes", step.name, step.allocations, step.bytes);
+    let mut exceeded = Vec::new();
+    let mut check = |name: &str, count: f64, unit: &str, budget: f64| {
+        if count > budget {
+            exceeded.push(format!("{name}: {count:.3} {unit}, the budget is {budget}"));
+        }
+    };
+    for Step { name, allocations, bytes, budget } in steps {
+        println!("{name:<46} {allocations:>6.2} of {bytes:>7.0} bytes");
+        check(name, allocations, "allocations", budget);
     }
-    for Step { name, allocations, budget, .. } in steps {
-        assert!(allocations <= budget, "{name}: {allocations} allocations, the budget is {budget}");
+    println!("\nallocations and store searches per record:");
+    let length = (WARM_UP_ROUNDS + COUNTED_ROUNDS) * ROUND_EVENTS;
+    let events: Vec<_> = nexmark::events(&TOPICS, 1).take(length).collect();
+    for (name, allocations_max, searches_max) in STATEMENT_BUDGETS {
+        let query = SIMPLE.into_iter().chain(Query::all()).find(|query| query.name == name);
+        let [allocations, searches] = statement(&query.expect("a budget names a query"), &events);
+        println!("{name:<6} {allocations:>6.2} {searches:>6.2}");
+        check(name, allocations, "allocations", allocations_max);
+        check(name, searches, "searches", searches_max);
     }
+    assert!(exceeded.is_empty(), "{}", exceeded.join("\n"));
 }

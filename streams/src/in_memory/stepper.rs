@@ -207,6 +207,11 @@ impl Stepper {
         self.runner.tasks.values().map(|task| task.known().bytes()).sum()
     }
 
+    /// How often the current tasks have searched their state for a key or a range.
+    pub fn searches(&self) -> u64 {
+        self.runner.tasks.values().map(|task| task.known().searches.get()).sum()
+    }
+
     /// Whether any task has a row in a store.
     pub fn has_rows(&self, store: &str) -> bool {
         let prefix = store_prefix(store);

@@ -11,7 +11,7 @@
 //! **If the disk fails**, some rows are missing. From then on, [`StateStore::failure`] returns the error, and
 //! no output that was computed from such rows may leave the task. The changelog has all rows.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::collections::btree_map;
 use std::ops::Bound;
 
@@ -53,6 +53,8 @@ pub(crate) struct StateStore {
     /// The offset of the changelog entry to which changes belong now.
     entry: Offset,
     failure: OnceCell<CheckpointError>,
+    /// How often a key or a range of one store was searched. A benchmark has budgets for it.
+    pub(crate) searches: Cell<u64>,
     journal: Journal,
     written: Written,
     /// The time of the first timer, and its full key: see [`crate::state::timers`].
@@ -114,6 +116,7 @@ impl StateStore {
 
     #[inline]
     pub(crate) fn get(&self, store: StoreId, key: &[u8]) -> Option<&[u8]> {
+        self.searches.update(|count| count + 1);
         store.assert_owns(key);
         let rows = self.maps.rows(store);
         if let Some(row) = Key::inline(key).map_or_else(|| rows.get(key), |key| rows.get(&key)) {
@@ -125,6 +128,7 @@ impl StateStore {
 
     /// Searches for a row in order to read it and then write it. A key that is not inline is allocated.
     pub(crate) fn row_mut(&mut self, store: StoreId, key: &[u8]) -> RowMut<'_> {
+        self.searches.update(|count| count + 1);
         store.assert_owns(key);
         self.release_cache();
         let Self { maps, overlay, entry, failure, journal, written, .. } = self;
@@ -337,6 +341,7 @@ impl StateStore {
     }
 
     fn range(&self, store: StoreId, first: Bound<&[u8]>, last: Bound<&[u8]>) -> Range<'_> {
+        self.searches.update(|count| count + 1);
         assert!(store != StoreId::TASK || last != Bound::Unbounded, "the range includes stores");
         let bounds = (first.map(Key::from_slice), last.map(Key::from_slice));
         let in_memory = Range::Memory(self.maps.rows(store).range(bounds));
