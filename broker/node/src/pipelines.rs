@@ -139,6 +139,9 @@ impl Pipelines {
             let mut state = pipelines.state.lock();
             if !Arc::ptr_eq(&state.statements.all, &image.statements) {
                 state.statements.update(image.statements.clone());
+                // The runner may wake only after their changelogs are deleted, which tasks report as a fault.
+                let dropped = state.statements.dropped().filter_map(|name| state.known.get(name));
+                dropped.for_each(PipelineWatch::begin_stop);
             }
             state.known.values().for_each(PipelineWatch::refresh);
             pipelines.changed.notify_one();

@@ -97,8 +97,9 @@ impl TaskManager {
                 self.start_executor(task);
             }
             if own().filter(set).count() > 0 {
-                // A reset deletes the changelog of a paused pipeline.
-                if let Some(reason) = obstacle.as_deref().filter(|_| !pipeline.is_paused()) {
+                // A reset deletes the changelog of a paused pipeline, and a drop that of an ending one.
+                let is_expected = pipeline.is_paused() || pipeline.is_ending();
+                if let Some(reason) = obstacle.as_deref().filter(|_| !is_expected) {
                     tracing::error!(pipeline = program.name(), topic = %first, reason, "the tasks stop");
                 }
                 pipeline.wake();

@@ -34,6 +34,13 @@ impl StatementStates {
         }
         self.all = all;
     }
+
+    /// The names of the registered pipelines whose statements were dropped.
+    pub(super) fn dropped(&self) -> impl Iterator<Item = &String> {
+        self.started
+            .keys()
+            .filter(|name| self.all.get(*name).is_none_or(|it| it.phase == Phase::Dropping))
+    }
 }
 
 /// Sets or clears a reason, unless the statement has changed. Returns whether the reason is new.
