@@ -16,8 +16,18 @@ use crate::{Branches, DataError, Value, print};
 
 type Decoded<T = ()> = Result<T, DataError>;
 
-/// Gets the place of a value that is not null, the type that the schema has there, and the value's own type.
-type VisitType<'v, 's> = dyn FnMut(&str, &'s Node, &'s Node) + 'v;
+/// A value that is not null.
+struct Visited<'v, 's> {
+    /// It is empty unless places were asked for, because they need memory.
+    place: &'v str,
+    /// The innermost field.
+    field: FieldName<'s>,
+    /// The type that the schema has there, which may be a union.
+    declared: &'s Node,
+    own: &'s Node,
+    /// The payload from this value on.
+    rest: &'v [u8],
+}
 
 impl AvroSchema {
     pub(crate) fn check(&self, payload: &[u8]) -> Decoded {
@@ -40,11 +50,16 @@ impl AvroSchema {
         let mut all = BTreeMap::new();
         let is_listed = |node: &Node| matches!(node.kind, Kind::Union(_)) || node.is_base64();
         if self.nodes.iter().any(is_listed) {
-            self.each_type(self.root, payload, &mut |place, declared, own| {
-                if is_listed(declared) {
-                    all.insert(place.to_owned(), own.full_name().to_owned());
-                }
-            })?;
+            self.each_type(
+                self.root,
+                payload,
+                true,
+                &mut |Visited { place, declared, own, .. }| {
+                    if is_listed(declared) {
+                        all.insert(place.to_owned(), own.full_name().to_owned());
+                    }
+                },
+            )?;
         }
         Ok(all)
     }
@@ -70,7 +85,7 @@ impl AvroSchema {
         needs_all: bool,
     ) -> Decoded<BTreeMap<String, String>> {
         let mut all = BTreeMap::new();
-        self.each_type(node, payload, &mut |place, declared, own| {
+        self.each_type(node, payload, true, &mut |Visited { place, declared, own, .. }| {
             if declared.has_several_branches(&self.nodes) {
                 all.insert(place.to_owned(), own.full_name().to_owned());
             } else if needs_all {
@@ -82,7 +97,7 @@ impl AvroSchema {
 
     pub(crate) fn type_at(&self, payload: &[u8], wanted: &str) -> Decoded<Option<&str>> {
         let mut found = None;
-        self.each_type(self.root, payload, &mut |place, _, own| {
+        self.each_type(self.root, payload, true, &mut |Visited { place, own, .. }| {
             if place == wanted {
                 found = Some(own.full_name());
             }
@@ -94,15 +109,31 @@ impl AvroSchema {
         &'s self,
         node: NodeId,
         payload: &[u8],
-        visit: &mut VisitType<'_, 's>,
+        has_places: bool,
+        visit: &mut dyn FnMut(Visited<'_, 's>),
     ) -> Decoded {
         let mut decoder = Decoder::new(self, payload, 0);
-        decoder.types(&self.nodes, (node, 0), &mut String::new(), visit)?;
+        decoder.types(
+            &self.nodes,
+            (node, ("", ""), 0),
+            &mut has_places.then(String::new),
+            visit,
+        )?;
         decoder.finish()
     }
 
     pub(crate) fn each_field(&self, payload: &[u8], visit: &mut VisitField<'_>) -> Decoded {
-        Decoder::new(self, payload, 0).fields(self.root, 0, ("", ""), visit)
+        self.each_type(self.root, payload, false, &mut |Visited { field, own, rest, .. }| {
+            let float = match own.kind {
+                Kind::Float => rest.first_chunk().map(|it| f64::from(f32::from_le_bytes(*it))),
+                Kind::Double => rest.first_chunk().map(|it| f64::from_le_bytes(*it)),
+                _ => None,
+            };
+            if float.is_some_and(|it| !it.is_finite()) {
+                visit(field, Some(NOT_FINITE));
+            }
+            visit(field, Some(own.full_name()));
+        })
     }
 
     pub(crate) fn read_fields(
@@ -211,92 +242,51 @@ impl<'a> Decoder<'a> {
     fn types<'s>(
         &mut self,
         nodes: &'s [Node],
-        (mut id, depth): (NodeId, usize),
-        place: &mut String,
-        visit: &mut VisitType<'_, 's>,
+        (mut id, field, depth): (NodeId, FieldName<'s>, usize),
+        place: &mut Option<String>,
+        visit: &mut dyn FnMut(Visited<'_, 's>),
     ) -> Decoded {
         let declared = &nodes[id];
         if let Kind::Union(branches) = &declared.kind {
             id = *self.pick(branches, "union")?;
         }
-        let (node, length) = (&nodes[id], place.len());
-        self.budget.spend(1 + (length + node.full_name().len()) / 8)?;
+        let (node, length) = (&nodes[id], place.as_ref().map(String::len));
+        self.budget.spend(1 + length.map_or(0, |it| it + node.full_name().len()) / 8)?;
         if !matches!(node.kind, Kind::Null) {
-            visit(place, declared, node);
+            let place = place.as_deref().unwrap_or_default();
+            visit(Visited { place, field, declared, own: node, rest: self.rest });
         }
-        let mut member = |decoder: &mut Self, step: &str, id: NodeId| -> Decoded {
-            Branches::descend(place, step);
-            let visited = decoder.types(nodes, (id, deeper(depth)?), place, visit);
-            place.truncate(length);
+        let mut member = |decoder: &mut Self, step: &str, id: NodeId, field| -> Decoded {
+            if let Some(place) = place.as_mut() {
+                Branches::descend(place, step);
+            }
+            let visited = decoder.types(nodes, (id, field, deeper(depth)?), place, visit);
+            if let Some((place, length)) = place.as_mut().zip(length) {
+                place.truncate(length);
+            }
             visited
         };
         let (mut blocks, mut index) = (Blocks::default(), 0_usize);
         match &node.kind {
             Kind::Record(record) => {
-                record.fields.iter().try_for_each(|field| member(self, &field.name, field.node))?;
+                for field in &record.fields {
+                    member(self, &field.name, field.node, (node.full_name(), field.name.as_str()))?;
+                }
             }
             Kind::Array(item) => {
                 while self.has_item(&mut blocks)? {
-                    member(self, itoa::Buffer::new().format(index), *item)?;
+                    member(self, itoa::Buffer::new().format(index), *item, field)?;
                     index += 1;
                 }
             }
             Kind::Map(value) => {
                 while self.has_item(&mut blocks)? {
                     let key = self.string()?;
-                    member(self, key, *value)?;
+                    member(self, key, *value, field)?;
                 }
             }
             _ => self.skip(id, depth)?,
         }
-        Ok(())
-    }
-
-    /// Like [`Self::types`], with the field of each value in place of its path, which would need memory.
-    fn fields(
-        &mut self,
-        mut id: NodeId,
-        depth: usize,
-        name: FieldName<'_>,
-        visit: &mut VisitField<'_>,
-    ) -> Decoded {
-        if let Kind::Union(branches) = &self.nodes[id].kind {
-            id = *self.pick(branches, "union")?;
-        }
-        let (node, mut blocks) = (&self.nodes[id], Blocks::default());
-        self.budget.spend(1)?;
-        match &node.kind {
-            Kind::Null => return Ok(()),
-            Kind::Float | Kind::Double => {
-                let is_finite = match node.kind {
-                    Kind::Float => f32::from_le_bytes(self.array()?).is_finite(),
-                    _ => f64::from_le_bytes(self.array()?).is_finite(),
-                };
-                if !is_finite {
-                    visit(name, Some(NOT_FINITE));
-                }
-            }
-            Kind::Record(record) => {
-                for field in &record.fields {
-                    self.fields(
-                        field.node,
-                        deeper(depth)?,
-                        (node.full_name(), &field.name),
-                        visit,
-                    )?;
-                }
-            }
-            Kind::Array(item) | Kind::Map(item) => {
-                while self.has_item(&mut blocks)? {
-                    if let Kind::Map(_) = node.kind {
-                        self.bytes()?;
-                    }
-                    self.fields(*item, deeper(depth)?, name, visit)?;
-                }
-            }
-            _ => self.skip(id, depth)?,
-        }
-        visit(name, Some(node.full_name()));
         Ok(())
     }
 
