@@ -20,10 +20,13 @@ pub enum Step {
     Tag,
     /// Any number of steps, or none.
     Deep,
+    /// What the text of a key shows: the only field of a record, or else the value itself.
+    Key,
 }
 
 /// The values at one place of an input can appear at one place of a result.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[allow(clippy::struct_excessive_bools, reason = "independent facts of a flow")]
 pub struct Flow {
     /// The place in the input.
     pub from: Vec<Step>,
@@ -39,6 +42,10 @@ pub struct Flow {
     pub is_echo: bool,
     /// Whether the result is the text of a key, in which a string has no quotes.
     pub is_text: bool,
+    /// Whether it passes a `_key`, which makes a string of any value.
+    pub is_quoted: bool,
+    /// Whether a top-level field passes as a value of SQL, whose times have only microseconds.
+    pub cuts_times: bool,
 }
 
 /// A type of an input's field whose values could be written as another type.
@@ -64,6 +71,14 @@ impl Flow {
     pub fn loss(&self, source: &Schema, target: &Schema, budget: &mut Budget) -> Option<Loss> {
         let all = target.avro()?.losses(source.avro()?, self, &|_| false, budget);
         all.into_iter().find(|it| it.type_name != NOT_FINITE)
+    }
+
+    /// Whether a time in the top-level field `name` reaches the result without its nanoseconds.
+    pub(crate) fn cuts(&self, name: &str) -> bool {
+        let is_named = |(at, step): (usize, &Step)| {
+            *step == Step::Deep || at == 0 && matches!(step, Step::Field(own) if own == name)
+        };
+        self.cuts_times && !self.is_edited && self.from.iter().enumerate().all(is_named)
     }
 
     /// The flow with the names that another version has for its top-level fields.

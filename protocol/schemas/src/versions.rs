@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::avro::AvroSchema;
 use crate::limits::Budget;
-use crate::{Flow, Loss, MessageId, Schema};
+use crate::{Column, Flow, Loss, MessageId, Schema, Type, Value};
 
 /// How a field differs between a writer's version and a reader's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -76,15 +77,20 @@ pub struct ReaderVersion {
 pub struct Changes {
     fields: BTreeSet<FieldChange>,
     losses: Vec<Loss>,
+    /// The writer's columns, and whether each would lose the nanoseconds of a time.
+    columns: Vec<Column>,
+    cut: Vec<bool>,
+    /// Why all records fail, if they would be written as another type.
+    renaming: Option<String>,
 }
 
 impl ReaderVersion {
     /// Compares it with `message` of `writer`. The result holds for all records of that message.
     pub fn compare(&self, writer: &Schema, message: MessageId) -> Changes {
         let (fields, own) = (self.changed_fields(writer, message), self.schema.as_deref());
-        let Some(source) = writer.avro().filter(|_| !self.lost.is_empty()) else {
-            return Changes { fields, losses: Vec::new() };
-        };
+        if self.lost.is_empty() {
+            return Changes { fields, ..Changes::default() };
+        }
         let all = own.and_then(|it| it.changes(writer, message, &|_| true));
         // A record of another type than the subject's is like a branch of its topic.
         let had_union = |field: FieldName<'_>| match &all {
@@ -93,13 +99,36 @@ impl ReaderVersion {
         };
         let resolution = own.and_then(|it| it.resolve(writer, message));
         let mut budget = Budget::for_schemas();
-        let losses = self.lost.iter().filter_map(|(flow, target)| {
+        let flows: Vec<_> =
+            self.lost.iter().map(|it| (it.0.in_version(resolution.as_ref()), &it.1)).collect();
+        let losses = flows.iter().filter_map(|(flow, target)| {
             // The flow that used up the budget has rejected all records.
             budget.spend(0).ok()?;
-            let flow = flow.in_version(resolution.as_ref());
-            Some(target.avro()?.losses(source, &flow, &had_union, &mut budget))
+            Some(target.avro()?.losses(writer.avro()?, flow, &had_union, &mut budget))
         });
-        Changes { fields, losses: losses.flatten().collect() }
+        let (losses, avro_has_nanos) =
+            (losses.flatten().collect(), writer.avro().map(AvroSchema::has_nanos));
+        let is_cut = |column: &Column| {
+            avro_has_nanos.unwrap_or(column.ty != Type::Any)
+                && matches!(column.ty, Type::Timestamp | Type::Time | Type::Any)
+                && flows.iter().any(|it| it.0.cuts(&column.name))
+        };
+        let columns = writer.columns(message).unwrap_or_default();
+        let cut = columns.iter().map(is_cut).collect();
+        Changes { fields, losses, columns, cut, renaming: self.renaming(writer, message) }
+    }
+
+    /// A whole record of a type that the reader does not know must keep its name.
+    fn renaming(&self, writer: &Schema, message: MessageId) -> Option<String> {
+        let is_whole = |it: &Flow| it.from.is_empty() && it.to.is_empty() && !it.is_echo;
+        let (_, target) = self.lost.iter().find(|it| is_whole(&it.0))?;
+        let (name, other) = (writer.name(message)?, target.name(MessageId::FIRST)?);
+        let reads = |it: &Schema| it.is_version_of(MessageId::FIRST, writer, message);
+        let is_known =
+            self.schema.as_deref().is_some_and(|it| reads(it) || it.type_names().contains(&name));
+        (!is_known && !reads(target)).then(|| {
+            format!("{name} could become {other}; to convert it, select its fields by name")
+        })
     }
 
     fn changed_fields(&self, writer: &Schema, message: MessageId) -> BTreeSet<FieldChange> {
@@ -138,6 +167,24 @@ impl Changes {
 
     /// Fails with a reason if `payload` has a value whose type would be [lost](ReaderVersion::lost).
     pub fn check_losses(&self, writer: &Schema, payload: &[u8]) -> Result<(), String> {
+        self.renaming.clone().map_or(Ok(()), Err)?;
+        let (mismatch, mut cut) = (|error| format!("it does not match its schema: {error}"), None);
+        if self.cut.contains(&true) {
+            let mut visit = |at: usize, value: Value<'_>| match value {
+                Value::Timestamp(nanos) if nanos % 1000 != 0 => cut = Some((at, "timestamptz")),
+                Value::Time(nanos) if nanos % 1000 != 0 => cut = Some((at, "text")),
+                _ => {}
+            };
+            writer
+                .read_fields(payload, &self.cut, &mut Vec::new(), &mut visit)
+                .map_err(mismatch)?;
+        }
+        if let Some((at, cast)) = cut {
+            return Err(format!(
+                "the field {} would lose its nanoseconds; select it as it is, or cast it to {cast}",
+                self.columns[at].name
+            ));
+        }
         if self.losses.is_empty() {
             return Ok(());
         }
@@ -145,7 +192,7 @@ impl Changes {
         let visited = writer.each_field(payload, &mut |field, type_name| {
             found = found.or_else(|| self.losses.iter().find(|it| it.applies_to(field, type_name)));
         });
-        visited.map_err(|error| format!("it does not match its schema: {error}"))?;
+        visited.map_err(mismatch)?;
         found.map_or(Ok(()), |Loss { problem, remedy, .. }| Err(format!("{problem}; {remedy}")))
     }
 

@@ -323,7 +323,10 @@ impl Encoder {
         let is_other =
             !text.starts_with('"') && Json::checked(text.as_bytes()).is_ok() && fits(&other);
         if is_other && fits(&string) {
-            return Err(DataError::new("fits both a string and another branch"));
+            let remedy =
+                field.map(|it| format!("; give the whole key: jsonb_build_object('{it}', …)"));
+            let remedy = remedy.unwrap_or_default();
+            return Err(DataError::new(format!("fits both a string and another branch{remedy}")));
         }
         let json = if is_other { other } else { string };
         self.typed_json(json.as_bytes(), known, out)

@@ -65,20 +65,21 @@ pub(super) fn key_version(
         |member: Member| column.members.iter().any(|it| it.0 == member && needed.contains(&it.1));
     let is_used = needs(Member::Key) || is_table && tree.output.table.is_some();
     let schema = column.key_schema.clone().filter(|_| is_used)?;
-    let target = &column.key_target.as_ref()?.schema;
-    // The text of a record with one field is the value of that field.
-    let has_one_field = schema.columns(MessageId::FIRST).is_some_and(|all| all.len() == 1);
-    let from = if has_one_field { vec![Step::Any] } else { Vec::new() };
-    let flow = (Flow { from, is_text: true, ..Flow::default() }, target.clone());
-    Some(ReaderVersion {
+    let target = column.key_target.as_ref().map(|it| it.schema.clone());
+    let mut lost: Vec<_> =
+        column.members.iter().flat_map(|it| tree.columns[it.1].lost.clone()).collect();
+    if let Some(target) = target.clone().filter(|_| column.is_key_written && !has_exact) {
+        lost.push((Flow { from: vec![Step::Key], is_text: true, ..Flow::default() }, target));
+    }
+    (target.is_some() || !lost.is_empty()).then_some(ReaderVersion {
         schema: Some(schema),
-        target: Some(target.clone()),
+        target,
         named: Vec::new(),
         reads_all: true,
         // The text of a key with one field has no name, and the encoder rejects any other unknown name.
         resolves_names: true,
         loses_branches: !has_exact,
-        lost: if column.is_key_written && !has_exact { vec![flow] } else { Vec::new() },
+        lost,
     })
 }
 
@@ -123,15 +124,18 @@ fn encode(
         if encoded.is_ok() || !is_plain || !types.sole.is_empty() && has_shape() {
             return encoded.map(|()| true);
         }
+        if !types.sole.is_empty() && !output.takes_first_branch {
+            return Err(DataError::new(
+                "it has another shape, and could get another branch; build it with a cast of _key",
+            ));
+        }
     }
     let Some(text) = text else { return Ok(false) };
-    if exact.is_none() {
-        if let Some(twin) = &output.key_types.twin {
-            return Err(DataError::new(format!("its message is not known, and may be {twin}")));
-        }
-        if output.key_types.may_have_branches {
-            known = Branches { has_trimmed_floats: true, ..Branches::all_lost() };
-        }
+    if let (None, Some(twin)) = (exact, &output.key_types.twin) {
+        return Err(DataError::new(format!("its message is not known, and may be {twin}")));
+    }
+    if output.key_types.may_have_branches {
+        known = Branches { has_trimmed_floats: true, ..Branches::all_lost() };
     }
     known.rounding.clone_from(&output.key_types.rounding);
     encoder.typed_text(text, &known, scratch, out).map(|()| true)

@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use vltava_schemas::{Flow, MessageId, Rounding, Schema, SchemaType, Step, Type};
+use vltava_schemas::{Flow, MessageId, Rounding, Schema, Step, Type};
 
 use super::Binder;
-use super::originals::{TYPE_OF, has_open_type};
+use super::originals::TYPE_OF;
 use super::scope::{Names, words};
 use super::tree::{Flows, Member, Slot};
 use crate::ast::{BinaryOperator, Call, Expr, ExprKind, Name};
@@ -34,14 +34,20 @@ impl Flows {
             let size = bytes_of(&next.1);
             bytes += if all.insert(next) { size } else { 0 };
         }
-        let records: BTreeSet<_> = all
-            .into_iter()
-            .chain(flows)
-            .flat_map(|it| [(it.0, false), (it.0, it.1.is_edited)])
-            .collect();
-        let any = Flow { from: vec![Step::Deep], to: vec![Step::Deep], ..Flow::default() };
-        let of_record = |(record, is_edited)| (record, Flow { is_edited, ..any.clone() });
-        Self(records.into_iter().map(of_record).collect())
+        let anywhere = |(record, flow): (Option<Slot>, Flow)| {
+            let Flow { is_edited, is_quoted, cuts_times, .. } = flow;
+            let any = Flow {
+                from: vec![Step::Deep],
+                to: vec![Step::Deep],
+                cuts_times,
+                ..Flow::default()
+            };
+            [(record, any.clone()), (record, Flow { is_edited, is_quoted, ..any })]
+        };
+        // Unlike `collect`, this never holds the duplicates.
+        let mut few = BTreeSet::new();
+        few.extend(all.into_iter().chain(flows).flat_map(anywhere));
+        Self(few)
     }
 
     fn of(record: Option<Slot>) -> Self {
@@ -117,14 +123,30 @@ impl Binder<'_> {
                 column.parts.iter().map(|it| self.flows(*it)).collect()
             }
             (_, Some(outer)) => match self.columns[outer].members.iter().find(|it| it.1 == slot) {
-                Some((Member::Field(name), _)) => {
-                    self.flows(outer).member(&Step::Field(name.clone()))
+                Some((Member::Field(name), _)) => self
+                    .flows(outer)
+                    .member(&Step::Field(name.clone()))
+                    .map(|it| it.cuts_times |= self.is_record(outer)),
+                Some((Member::Key, _)) if self.columns[outer].key_schema.is_some() => {
+                    Flows::of(Some(slot)).member(&Step::Key).map(|it| it.is_quoted = true)
                 }
                 Some((Member::Value, _)) => self.flows(outer),
                 _ => Flows::of(None),
             },
             _ => Flows::of(column.value_of.is_some().then_some(slot)),
         }
+    }
+
+    /// Notes that an operator makes the `_key` in `key` from the values in `slots`.
+    pub(super) fn make_key(&mut self, key: Slot, slots: &[Slot]) {
+        let flows: Flows = slots.iter().map(|it| self.flows(*it)).collect();
+        self.columns[key].key_of = vec![slots.to_vec()];
+        self.columns[key].flows = Some(flows.map(|flow| {
+            flow.is_quoted = true;
+            if slots.len() > 1 || !flow.to.is_empty() {
+                flow.to = vec![Step::Deep];
+            }
+        }));
     }
 
     /// The flows into a row, for each of its columns.
@@ -149,11 +171,6 @@ impl Binder<'_> {
         }
     }
 
-    /// Whether the statement itself may fail because it would change a branch.
-    fn rejects_losses(&self) -> bool {
-        !self.catalog.is_stored() && self.catalog.is_finalized()
-    }
-
     /// Makes the sources check flows that reach `target` without their branches.
     pub(super) fn lose_branches(
         &mut self,
@@ -161,16 +178,17 @@ impl Binder<'_> {
         target: &Arc<Schema>,
         span: Span,
     ) -> Result<(), SqlError> {
-        let is_new = self.rejects_losses();
+        let is_new = !self.catalog.is_stored() && self.catalog.is_finalized();
         for (record, flow) in flows.0.into_iter().filter_map(|it| Some((it.0?, it.1))) {
-            let column = &mut self.columns[record];
+            let column = &self.columns[record];
+            let of_key = column.member_of.and_then(|it| self.columns[it].key_schema.as_ref());
             // A statement that tests types may leave out the records that would fail.
             let tests_types = column.members.iter().any(|it| matches!(it.0, Member::TypeAt(_)));
-            let schema = column.schema.as_ref().filter(|_| is_new && !tests_types);
+            let schema = of_key.or(column.schema.as_ref()).filter(|_| is_new && !tests_types);
             if let Some(loss) = schema.and_then(|it| flow.loss(it, target, &mut self.budget)) {
                 return Err(SqlError::new(span, loss.problem, loss.remedy));
             }
-            column.lost.push((flow, target.clone()));
+            self.columns[record].lost.push((flow, target.clone()));
         }
         Ok(())
     }
@@ -182,9 +200,8 @@ impl Binder<'_> {
         target: &Arc<Schema>,
         span: Span,
     ) -> Result<(), SqlError> {
+        let fields = target.columns(MessageId::FIRST).unwrap_or_default();
         let &[slot] = slots else {
-            self.check_key_parts(slots, target, span)?;
-            let fields = target.columns(MessageId::FIRST).unwrap_or_default();
             let step =
                 |at: usize| fields.get(at).map_or(Step::Item, |it| Step::Field(it.name.clone()));
             let flows = slots.iter().enumerate().map(|(at, it)| self.flows(*it).inside(&step(at)));
@@ -198,63 +215,15 @@ impl Binder<'_> {
             self.columns[record].is_key_written = true;
             Ok(())
         } else {
-            self.lose_branches(self.flows(slot).map(|it| it.is_text = true), target, span)?;
-            self.check_key_text(slot, target, span)
+            let flows = self.flows(slot).map(|flow| {
+                flow.is_text = true;
+                // The items of an array become the fields of the key.
+                if fields.len() > 1 && flow.to.first() == Some(&Step::Item) {
+                    flow.to[0] = Step::Any;
+                }
+            });
+            self.lose_branches(flows, target, span)
         }
-    }
-
-    /// Rejects a text for a key whose only field is a union with a string, where it would be read as JSON.
-    fn check_key_text(&self, slot: Slot, target: &Schema, span: Span) -> Result<(), SqlError> {
-        let fields = target.columns(MessageId::FIRST).unwrap_or_default();
-        let [field] = &fields[..] else { return Ok(()) };
-        let (name, is_union) = (&field.name, target.has_unions() && field.ty == Type::Any);
-        let string = format!(r#"{{"{name}":{{"string":""}}}}"#);
-        if self.rejects_losses()
-            && is_union
-            && self.columns[slot].ty.as_deref() == Some(&Type::Text)
-            && target.encode(MessageId::FIRST, string.as_bytes(), &mut Vec::new()).is_ok()
-        {
-            let message =
-                format!("a text could become another type in the field {name} of the key");
-            let help = format!("use the whole record as the key: jsonb_build_object('{name}', …)");
-            return Err(SqlError::new(span, message, help));
-        }
-        Ok(())
-    }
-
-    /// Rejects a `_key` that could get another branch as one of the values of a key.
-    fn check_key_parts(&self, slots: &[Slot], target: &Schema, span: Span) -> Result<(), SqlError> {
-        let fields = target.columns(MessageId::FIRST).unwrap_or_default();
-        let is_lost = slots.iter().enumerate().any(|(at, slot)| {
-            let is_open = fields.get(at).is_none_or(|it| has_open_type(&it.ty));
-            self.hides_branch(*slot, is_open && target.has_unions())
-        });
-        if is_lost && self.rejects_losses() && target.schema_type() == SchemaType::Avro {
-            let message = "_key does not keep its branch as a part of another key";
-            return Err(SqlError::new(
-                span,
-                message,
-                "choose its type with a cast, such as _key::text",
-            ));
-        }
-        Ok(())
-    }
-
-    /// Whether a slot has a `_key` that had a union, or had any type if the target has a choice.
-    fn hides_branch(&self, slot: Slot, has_choice: bool) -> bool {
-        let (mut left, mut seen) = (vec![slot], BTreeSet::new());
-        while let Some(slot) = left.pop() {
-            let column = &self.columns[slot];
-            let schema =
-                self.record_of_key(slot).and_then(|it| self.columns[it].key_schema.as_ref());
-            let is_made = !column.key_of.is_empty() && column.flows.is_none();
-            if schema.is_some_and(|it| has_choice || it.has_unions()) || has_choice && is_made {
-                return true;
-            }
-            let inputs = column.parts.iter().chain(column.key_of.iter().flatten()).copied();
-            left.extend(inputs.filter(|it| seen.insert(*it)));
-        }
-        false
     }
 
     /// How the numbers of a column, or with `is_star` those of a `*`, may become floats.

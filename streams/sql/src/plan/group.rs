@@ -61,7 +61,7 @@ impl Names<'_, '_> {
         let text = format!("{} by {}", rows.origin, self.binder.texts(&slots));
         let key = self.binder.typed_column(&format!("({text})._key"), Type::Text);
         let time = self.binder.typed_column(&format!("({text})._time"), Type::Timestamp);
-        self.binder.columns[key].key_of = vec![slots];
+        self.binder.make_key(key, &slots);
         let is_over_table = rows.table.is_some();
         self.group = Some(Group { keys, aggregates: Vec::new(), before, is_over_table, key, time });
         Ok(())

@@ -43,10 +43,18 @@ impl Binder<'_> {
             return Ok(KeyTypes { exact, ..KeyTypes::default() });
         }
         self.lose_key_branches(&slots, target, span)?;
-        let fields = target.columns(MessageId::FIRST).filter(|_| slots.len() > 1);
+        let fields = target.columns(MessageId::FIRST);
+        // A union in the only field would read the text `5` as a number.
+        let is_text = |slot: &Slot| {
+            matches!(self.columns[*slot].ty.as_deref(), None | Some(Type::Text | Type::Any))
+        };
+        let is_misread = matches!(fields.as_deref(), Some([only]) if only.ty == Type::Any)
+            && slots.iter().all(is_text);
+        let fields = fields.filter(|_| slots.len() > 1);
         let names = fields.into_iter().flatten().map(|it| it.name).chain([String::new()]);
         let rounding = names.zip(slots.iter().map(|slot| self.rounding(*slot, false)));
-        let rounding = output.reads_schemas.then(|| Arc::new(rounding.collect()));
+        let rounding =
+            (output.reads_schemas || !keys.is_empty()).then(|| Arc::new(rounding.collect()));
         let mut values = self.columns.iter().filter_map(|it| it.schema.as_deref());
         let is_open = |slot: &Slot| self.columns[*slot].ty.as_deref().is_none_or(has_open_type);
         let reads_unions = keys.iter().any(|it| it.has_unions())
@@ -59,7 +67,8 @@ impl Binder<'_> {
         Ok(KeyTypes {
             exact,
             rounding,
-            may_have_branches: reads_unions && target.has_unions() || is_copied && is_json,
+            may_have_branches: (reads_unions || is_misread) && target.has_unions()
+                || is_copied && is_json,
             twin: twin.filter(|_| is_copied && format == SchemaType::Protobuf),
         })
     }

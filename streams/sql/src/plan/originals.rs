@@ -157,13 +157,17 @@ impl Binder<'_> {
                 Some(Type::Timestamp | Type::Time | Type::Float | Type::Double) => true,
                 Some(Type::Any) => reads_unions || is_protobuf,
                 Some(_) => false,
-                // The fields of `_value` have no declared types.
-                None => input.is_some_and(|it| it.schema.is_some()),
+                // The fields of `_value` and of a topic without a subject have no declared types.
+                None => input.is_some_and(|it| it.schema.is_some() || !output.takes_first_branch),
             };
-            let exact = source.filter(|_| can_be_inexact).and_then(|(record, place)| {
-                let field = place.strip_prefix('/').filter(|field| !field.contains('~'))?;
-                Some(self.member(record, &Member::Exact(field.to_owned())))
-            });
+            // The exact value of a field of `SEAL` would be its plain text.
+            let is_direct =
+                self.uses.keys.is_none() || self.flows(*slot).0.iter().all(|it| it.1.cuts_times);
+            let exact =
+                source.filter(|_| can_be_inexact && is_direct).and_then(|(record, place)| {
+                    let field = place.strip_prefix('/').filter(|field| !field.contains('~'))?;
+                    Some(self.member(record, &Member::Exact(field.to_owned())))
+                });
             output.originals.push(Original {
                 place: place_of(name.as_deref()),
                 branches: branches
@@ -226,6 +230,7 @@ impl Binder<'_> {
         let columns = output.originals.iter_mut().zip(spans);
         for ((original, span), flows) in columns.zip(self.flows_of_row(&output.fields)) {
             original.is_proven = original.branches.is_none() && !flows.is_computed();
+            let flows = flows.map(|it| it.cuts_times &= original.exact.is_none());
             match original.branches {
                 Some(_) => self.keep_branches(flows, target),
                 None => self.lose_branches(flows, target, *span)?,
@@ -264,7 +269,7 @@ impl Binder<'_> {
     }
 
     /// Whether a slot has the records of a topic, or after `UNION ALL` those of several.
-    fn is_record(&self, slot: Slot) -> bool {
+    pub(super) fn is_record(&self, slot: Slot) -> bool {
         let column = &self.columns[slot];
         if column.parts.is_empty() {
             column.value_of.is_some() && column.copy_of.is_none()

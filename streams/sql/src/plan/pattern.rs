@@ -92,7 +92,7 @@ impl<'a> Binder<'a> {
         let recognizer = Recognizer { input, pattern, after_match, conditions, measures };
         let mut rows = self.special(Special::Pattern(recognizer), store, span, &origin);
         let key = self.column(&format!("{origin}._key"));
-        self.columns[key].key_of = vec![partition.clone()];
+        self.make_key(key, &partition);
         rows.node.ops.push(Op::Key(key, partition));
         let relation =
             Relation { alias: None, items, record: None, key, time: key, is_element: false };

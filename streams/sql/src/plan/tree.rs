@@ -99,7 +99,7 @@ pub(crate) struct Column {
     pub(crate) flows: Option<Flows>,
     /// Of a `_key` that an operator makes: the values in it, for each input that can give them.
     pub(crate) key_of: Vec<Vec<Slot>>,
-    /// Of a record: the parts that reach a schema without their branches.
+    /// Of a record or its `_key`: the parts that reach a schema without their branches.
     pub(crate) lost: Vec<(Flow, Arc<Schema>)>,
     /// Of a record: the parts that reach a schema with its [`Member::Branches`].
     pub(crate) copied: Vec<(Flow, Arc<Schema>)>,
@@ -115,7 +115,7 @@ pub(crate) struct Column {
     pub(crate) is_optional: bool,
 }
 
-/// The flows into a value, each with the slot of its record. A part that is computed has none.
+/// The flows into a value, each with the slot of its record or `_key`. A part that is computed has none.
 #[derive(Clone, Default)]
 pub(crate) struct Flows(pub(super) BTreeSet<(Option<Slot>, Flow)>);
 
@@ -410,9 +410,9 @@ pub(crate) struct KeyTarget {
 /// What the text of a result's key does not show.
 #[derive(Clone, Default)]
 pub(crate) struct KeyTypes {
-    /// The slot of its [`Member::ExactKey`]. The other fields apply if that is not known.
+    /// The slot of its [`Member::ExactKey`]. The other fields apply to its text.
     pub(crate) exact: Option<Slot>,
-    /// Whether it may contain a value from a union of several types.
+    /// Whether its text must not fit several branches.
     pub(crate) may_have_branches: bool,
     /// See [`Output::rounding`].
     pub(crate) rounding: Option<Arc<BTreeMap<String, Rounding>>>,

@@ -125,7 +125,7 @@ impl<'a> Binder<'a> {
         let (input, _) = self.keyed(rows, Key { slots: vec![key], form: KeyForm::Topic });
         let record = self.column(&origin);
         let key = self.member(record, &Member::Key);
-        self.columns[key].key_of = vec![input.key.slots.clone()];
+        self.make_key(key, &input.key.slots);
         self.columns[record].flows =
             Some(self.flows_of_row(&fields).into_iter().map(Flows::echoed).collect());
         let special = Special::Worker(KeyedWorker { input, worker, fields, record });

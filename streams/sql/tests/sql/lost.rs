@@ -67,9 +67,19 @@ fn in_branch(position: usize, value: &[u8]) -> Vec<u8> {
 
 /// The topic `a` with one record of the schema `writer`, and a stream `s` that can look it up.
 fn topics(writer: &str, payload: &[u8], subjects: &[(&str, &str)]) -> Cluster {
+    in_format(SchemaType::Avro, writer, payload, subjects)
+}
+
+/// Like [`topics`], in any format.
+fn in_format(
+    format: SchemaType,
+    writer: &str,
+    payload: &[u8],
+    subjects: &[(&str, &str)],
+) -> Cluster {
     let mut cluster = Cluster::default();
     for (subject, schema) in [("other", writer)].iter().chain(subjects) {
-        cluster.register(subject, SchemaType::Avro, schema);
+        cluster.register(subject, format, schema);
     }
     cluster.send("a", TestRecord::new("k", [&wire::prefix(1)[..], payload].concat()));
     cluster.send("s", TestRecord::new("k", "{}"));
@@ -222,46 +232,229 @@ fn key_that_release_1_0_wrote_as_a_string_needs_a_cast() {
     assert!(reason.contains("could become string"), "{reason}");
     let in_field = topics(&source, &[10], &[("a-value", &source), ("b-key", &with_field(&key))]);
     let reason = result(&in_field, "SELECT count(*) AS n FROM a GROUP BY w").unwrap_err();
-    assert!(reason.ends_with("; use keys without a union"), "{reason}");
+    assert!(reason.ends_with("jsonb_build_object, or use keys without a union"), "{reason}");
+    let whole = "SELECT count(*) AS n FROM a GROUP BY jsonb_build_object('w', w)";
+    assert_eq!(result(&in_field, whole), Ok(vec![2, 10]));
+}
+
+/// The topic `a` with one key of the schema `writer`.
+fn keyed(writer: &str, payload: &[u8], subjects: &[(&str, &str)]) -> Cluster {
+    let mut cluster = topics(writer, payload, subjects);
+    let record = &mut cluster.records[0].1;
+    record.key = record.value.replace(br#"{"x":1}"#.to_vec());
+    cluster
 }
 
 #[test]
 fn text_for_a_union_in_the_only_field_of_a_key_needs_the_whole_record() {
     let both = with_field(&union(&[NULL, STRING, LONG]));
-    let query = "SELECT count(*) AS n FROM a GROUP BY w::text";
-    let whole = query.replace("w::text", "jsonb_build_object('w', w::text)");
-    for (payload, before) in [(b"\x02\x025", Some(vec![4, 10])), (b"\x02\x02x", None)] {
-        let new = topics(&both, payload, &[("a-value", &both), ("b-key", &both)]);
-        let reason = result(&new, query).unwrap_err();
-        assert!(reason.ends_with("jsonb_build_object('w', …)"), "{reason}");
-        assert_eq!(result(&new, &whole), Ok(payload.to_vec()));
-        assert_eq!(result(&Cluster { takes_first_branch: true, ..new }, query).ok(), before);
+    for key in ["_key", "coalesce(_key, 'y')", "w", "w::text"] {
+        let with_text = |text: &str| {
+            let mut cluster = Cluster::default();
+            cluster.register("b-key", SchemaType::Avro, &both);
+            cluster.send("a", TestRecord::new(text, format!(r#"{{"w":"{text}"}}"#)));
+            cluster
+        };
+        for query in ["SELECT count(*) AS n FROM a GROUP BY $", "SELECT w, $ AS _key FROM a"] {
+            let whole = query.replace('$', &format!("jsonb_build_object('w', {key})"));
+            let (query, new) = (query.replace('$', key), with_text("5"));
+            let reason = result(&new, &query).unwrap_err();
+            assert!(reason.ends_with("jsonb_build_object('w', …)"), "{reason}");
+            assert_eq!(result(&new, &whole), Ok(b"\x02\x025".to_vec()));
+            assert_eq!(result(&with_text("x"), &query), Ok(b"\x02\x02x".to_vec()));
+            assert_eq!(
+                result(&Cluster { takes_first_branch: true, ..new }, &query),
+                Ok(vec![4, 10])
+            );
+        }
     }
 }
 
 #[test]
 fn key_inside_another_key_needs_a_cast_if_either_has_a_union() {
     let (both, query) = (union(&[STRING, LONG]), "SELECT count(*) AS n FROM a GROUP BY _key, x");
-    let keyed = |source: &str, payload: &[u8], target: &str| {
-        let mut cluster = Cluster::default();
-        let target = with_field(&format!(r#"{target}}},{{"name":"x","type":"long""#));
-        cluster.register("a-key", SchemaType::Avro, source);
-        cluster.register("b-key", SchemaType::Avro, &target);
-        cluster.send("a", TestRecord::new([&wire::prefix(1)[..], payload].concat(), r#"{"x":1}"#));
-        cluster
-    };
+    let pair = |ty: &str| with_field(&format!(r#"{ty}}},{{"name":"x","type":"long""#));
+    let (open, text) = (pair(&both), pair(STRING));
+    let long = keyed(LONG, &[10], &[("a-key", LONG), ("b-key", &open)]);
+    assert_eq!(result(&long, &query.replace("_key", "_key::bigint")), Ok(vec![2, 10, 2]));
     for (new, string) in [
-        (keyed(LONG, &[10], &both), &b"\0\x025\x02"[..]),
-        (keyed(&both, &[2, 10], STRING), b"\x025\x02"),
+        (long, &b"\0\x025\x02"[..]),
+        (keyed(LONG, &[10], &[("a-key", STRING), ("b-key", &open)]), b"\0\x025\x02"),
+        (keyed(&both, &[2, 10], &[("a-key", &both), ("b-key", &text)]), b"\x025\x02"),
     ] {
         assert!(result(&new, query).unwrap_err().ends_with("such as _key::text"));
         assert_eq!(result(&new, &query.replace("_key", "_key::text")).as_deref(), Ok(string));
         let old = Cluster { takes_first_branch: true, ..new };
         assert_eq!(result(&old, query).as_deref(), Ok(string));
     }
-    let number = query.replace("_key", "_key::bigint");
-    assert_eq!(result(&keyed(LONG, &[10], &both), &number), Ok(vec![2, 10, 2]));
-    assert_eq!(result(&keyed(STRING, b"\x025", STRING), query), Ok(b"\x025\x02".to_vec()));
+    let string = keyed(STRING, b"\x025", &[("a-key", STRING), ("b-key", &open)]);
+    assert_eq!(result(&string, query), Ok(b"\0\x025\x02".to_vec()));
+}
+
+#[test]
+fn key_of_any_version_and_shape_keeps_its_branch_or_is_rejected() {
+    let pair = |ty: &str| with_field(&format!(r#"{ty}}},{{"name":"x","type":"long""#));
+    let whole = ["SELECT x, $ AS _key FROM a", "SELECT count(*) AS n FROM a GROUP BY $"];
+    let part =
+        ["SELECT x, ARRAY[$, x] AS _key FROM a", "SELECT count(*) AS n FROM a GROUP BY $, x"];
+    let column = [
+        "SELECT $ AS w FROM a",
+        "SELECT $ AS w FROM (SELECT count(*) AS n FROM a GROUP BY coalesce(_key, 'y'))",
+    ];
+    let (mut written, five) = (0, &b"\x025"[..]);
+    for (own, value, rival) in
+        [(LONG, &[10][..], STRING), (LONG, &[10], INT), (STRING, five, LONG), (BYTES, five, STRING)]
+    {
+        let both = union(&[rival, own]);
+        let versions = [own.to_owned(), with_field(own), rival.to_owned(), with_field(rival)];
+        for (subject, target, queries, rest) in [
+            ("b-key", both.clone(), whole, &[][..]),
+            ("b-key", with_field(&both), whole, &[]),
+            ("b-key", pair(&both), part, &[2]),
+            ("b-value", with_field(&both), column, &[]),
+        ] {
+            for (writer, version) in
+                versions.iter().flat_map(|it| [(&versions[0], it), (&versions[1], it)])
+            {
+                let cluster = keyed(writer, value, &[("a-key", version), (subject, &target)]);
+                for query in ["_key", "coalesce(_key, 'y')"]
+                    .map(|key| queries.map(|it| it.replace('$', key)))
+                    .concat()
+                {
+                    if let Ok(payload) = result(&cluster, &query) {
+                        assert_eq!(
+                            payload,
+                            [&[2], value, rest].concat(),
+                            "{query}: {:?}",
+                            schemas(&cluster)
+                        );
+                        written += 1;
+                    }
+                }
+            }
+        }
+    }
+    assert!(written > 40, "{written}");
+}
+
+#[test]
+fn key_of_another_shape_or_precision_needs_a_cast() {
+    let (both, rounded) = (with_field(&union(&[STRING, LONG])), 2_f64.powi(53).to_le_bytes());
+    for (target, key, expected) in [
+        (&*both, "jsonb_build_object('w', _key::bigint)", in_branch(1, LARGE)),
+        (DOUBLE, "_key::double", rounded.to_vec()),
+    ] {
+        let new = keyed(LONG, LARGE, &[("a-key", LONG), ("b-key", target)]);
+        assert!(result(&new, "SELECT x FROM a").unwrap_err().contains("cast"));
+        assert_eq!(
+            result(&new, &format!("SELECT x, {key} AS _key FROM a")).as_ref(),
+            Ok(&expected)
+        );
+        assert_eq!(
+            result(&Cluster { takes_first_branch: true, ..new }, "SELECT x FROM a"),
+            Ok(expected)
+        );
+    }
+}
+
+#[test]
+fn nanoseconds_are_kept_or_need_a_cast() {
+    let avro = with_field(r#"{"type":"long","logicalType":"timestamp-nanos"}"#);
+    let protobuf = "syntax = 'proto3'; import 'google/protobuf/timestamp.proto';
+        message R { google.protobuf.Timestamp w = 1; }";
+    let json = r#"{"type":"object","properties":{"w":{"type":"string","format":"date-time"}}}"#;
+    let text =
+        |digits: &str| format!(r#"{{"w":"1970-01-01T00:00:00.{digits}+00:00"}}"#).into_bytes();
+    let others = [
+        "SELECT ARRAY[$] #> coalesce(ARRAY['0'], NULL) AS w FROM a",
+        "SELECT max($) AS w FROM a GROUP BY _key",
+        "SELECT $ AS w FROM a GROUP BY $",
+    ];
+    // The times are 1,001 and 1,000 nanoseconds after 1970.
+    for (format, schema, exact, cut) in [
+        (SchemaType::Avro, &*avro, vec![0xd2, 15], vec![0xd0, 15]),
+        (SchemaType::Protobuf, protobuf, vec![0, 10, 3, 16, 0xe9, 7], vec![0, 10, 3, 16, 0xe8, 7]),
+        (SchemaType::Json, json, text("000001001"), text("000001")),
+    ] {
+        let subjects = [("a-value", schema), ("b-value", schema)];
+        for subjects in [&subjects[..], &subjects[1..]] {
+            let [new, even] = [&exact, &cut].map(|it| in_format(format, schema, it, subjects));
+            let old = Cluster { takes_first_branch: true, ..new.clone() };
+            for copy in ["SELECT w FROM a", "SELECT w FROM WORKER(echo, a, _key)", PATHS[8]] {
+                assert_eq!(result(&new, copy).as_ref(), Ok(&exact), "{format}: {copy}");
+            }
+            assert_eq!(result(&new, &format!("{} WHERE _offset > 0", PATHS[0])), Ok(Vec::new()));
+            for path in PATHS.iter().chain(&others).filter(|it| **it != PATHS[8]) {
+                let reason = result(&new, path).expect_err(path);
+                assert!(reason.ends_with("cast it to timestamptz"), "{path}: {reason}");
+                let cast = result(&new, &path.replace('$', "w::timestamptz"));
+                assert_eq!(
+                    [cast.as_ref(), result(&even, path).as_ref()],
+                    [Ok(&cut); 2],
+                    "{format}: {path}"
+                );
+                assert!(result(&old, path).is_ok(), "{format}: {path}");
+            }
+        }
+    }
+}
+
+#[test]
+fn looked_up_record_of_an_unknown_type_keeps_its_name() {
+    let query = "SELECT t.* FROM s JOIN TABLE(a) AS t ON t._key = s._key";
+    let [debit, credit] =
+        ["Debit", "Credit"].map(|it| format!("syntax = 'proto3'; message {it} {{ int64 n = 1; }}"));
+    for (format, debit, credit, payload) in [
+        (SchemaType::Avro, DEBIT, CREDIT, &[10][..]),
+        (SchemaType::Protobuf, &debit, &credit, &[0, 8, 5]),
+    ] {
+        let same = in_format(format, debit, payload, &[("b-value", debit)]);
+        assert_eq!(result(&same, query).as_deref(), Ok(payload));
+        let subjects = [("a-value", credit), ("b-value", credit)];
+        for subjects in [&subjects[..], &subjects[1..]] {
+            let new = in_format(format, debit, payload, subjects);
+            assert!(result(&new, query).unwrap_err().contains("Debit could become Credit"));
+            assert_eq!(result(&new, &query.replace('*', "n")).as_deref(), Ok(payload));
+            assert_eq!(
+                result(&Cluster { takes_first_branch: true, ..new }, query).as_deref(),
+                Ok(payload)
+            );
+        }
+    }
+}
+
+#[test]
+fn sealed_text_that_looks_like_nanoseconds_stays_sealed() {
+    let query = "SELECT w FROM SEAL((SELECT * FROM a WHERE w <> ''), 'keys', w)";
+    let schema = with_field(&union(&[STRING, LONG]));
+    let subjects = [("a-value", &*schema), ("b-value", &schema)];
+    for subjects in [&subjects[..], &subjects[1..]] {
+        let mut cluster = topics(&schema, &[], subjects);
+        cluster.records[0].1 = TestRecord::new("k", r#"{"w":"0.1234567"}"#);
+        let sealed = result(&cluster, query).unwrap();
+        assert!(sealed.len() > 20 && !sealed.ends_with(b"0.1234567"), "{sealed:?}");
+    }
+}
+
+#[test]
+fn remedy_for_max_tags_its_result() {
+    let (five, query) = (5_f64.to_le_bytes(), "SELECT max(w) AS w FROM a GROUP BY _key");
+    let cluster = fields(DOUBLE, &five, &union(&[LONG, DOUBLE]));
+    let tagged = "jsonb_build_object('double', max(w))";
+    assert!(result(&cluster, query).unwrap_err().contains(tagged));
+    assert_eq!(result(&cluster, &query.replace("max(w)", tagged)), Ok(in_branch(1, &five)));
+}
+
+/// No flow describes these values, so only the encoder can reject them.
+#[test]
+fn value_that_a_worker_moves_does_not_become_another_branch_of_its_input() {
+    let (query, texts) =
+        ("SELECT WORKER.split(ARRAY[w]) AS w FROM a", with_field(&union(&[STRING, BYTES])));
+    let reason = result(&fields(&union(&[CREDIT, DEBIT]), &[2, 10], CREDIT), query).unwrap_err();
+    assert!(reason.contains("may have had the type Debit"), "{reason}");
+    let reason =
+        result(&topics(&texts, b"\x02\x06abc", &[("b-value", &texts)]), query).unwrap_err();
+    assert!(reason.contains("fits both string and bytes"), "{reason}");
 }
 
 #[test]

@@ -61,7 +61,9 @@ impl AvroSchema {
         budget: &mut Budget,
     ) -> Result<BTreeSet<Place<'_>>, Exhausted> {
         let mut all = BTreeSet::from([Place { id: self.root, field: ("", ""), is_tagged: false }]);
-        for step in steps {
+        let has_one_field =
+            matches!(&self.nodes[self.root].kind, Kind::Record(it) if it.fields.len() == 1);
+        for step in steps.iter().filter(|it| has_one_field || **it != Step::Key) {
             let mut left: Vec<_> = all.iter().copied().collect();
             all.retain(|_| *step == Step::Deep);
             while let Some(place) = left.pop() {
@@ -191,6 +193,14 @@ impl<'a> Proof<'a> {
             && matches!(self.flow.to[..], [] | [Step::Tag | Step::Deep])
     }
 
+    /// Whether a value that is no string in JSON reaches the target as one.
+    fn is_quoted(&self, pair: Pair<'_>) -> bool {
+        self.flow.is_quoted
+            && pair.is_top
+            && !self.is_text(pair)
+            && !matches!(samples(&self.source.nodes[pair.own], true)[0].1, Json::String(_))
+    }
+
     /// The text of a key is the only field of a record, unless it fits that record itself.
     fn in_key(&self, pair: Pair<'a>) -> Pair<'a> {
         let (own, root) = (&self.source.nodes[pair.own], &self.target.nodes[pair.to.id]);
@@ -211,7 +221,8 @@ impl<'a> Proof<'a> {
         let work = 1 + source.members(pair.own, pair.from.field, &Step::Any).len();
         self.budget.spend(work * branches.len())?;
         let is_branch = source.nodes[pair.from.id].has_several_branches(&source.nodes)
-            || (self.had_union)(pair.from.field);
+            || (self.had_union)(pair.from.field)
+            || self.is_quoted(pair) && flow.from == [Step::Key] && source.has_unions;
         let kept = self.kept(own, &branches, is_branch);
         let mut others = branches.iter().map(|id| &target.nodes[*id]);
         if pair.to.is_tagged {
@@ -225,6 +236,10 @@ impl<'a> Proof<'a> {
         let is_computed = flow.is_echo && kept.is_empty() && !matches!(own.kind, Kind::Record(_));
         if !is_branch && (branches.len() < 2 || is_computed) {
             return Ok(branches);
+        }
+        if self.is_quoted(pair) {
+            found.push(self.loss(pair, own.full_name(), None)?);
+            return Ok(Vec::new());
         }
         if kept.is_empty() && !flow.is_echo {
             // The encoder itself rejects a value that fits no branch, and only if the value gets there.
@@ -417,6 +432,7 @@ impl<'a> Proof<'a> {
             Some(rival) => format!(
                 "{shown} in {part} could become {rival}, because the statement does not keep its branch"
             ),
+            None if self.is_quoted(pair) => format!("{shown} in {part} is only a text in _key"),
             None => format!("{shown} in {part} has no branch in the target"),
         };
         let (owner, field, type_name) = (owner.into(), field.into(), type_name.into());
@@ -436,12 +452,13 @@ impl<'a> Proof<'a> {
         match path.map(|names| names.join(".")) {
             // In a field, the text of a key is read as JSON, so a cast would not make it a string.
             _ if self.is_text(pair) && pair.to.id != self.target.root => {
-                "use keys without a union".to_owned()
+"build the whole key with jsonb_build_object, or use keys without a union".to_owned()
             }
             _ if self.is_text(pair) => {
                 "cast the key to text to write it as a string, or use keys without a union"
                     .to_owned()
             }
+_ if self.flow.is_quoted => "choose its type with a cast, such as _key::text".to_owned(),
             _ if is_lacking && self.flow.is_echo => format!(
                 "add {} to the target, or cast the input to jsonb if the worker never returns it",
                 excerpt(name)
@@ -456,9 +473,13 @@ impl<'a> Proof<'a> {
                 "give the object a constant key, and tag the value with its type".to_owned()
             }
             Some(path) if !self.flow.is_edited && !branches.any(|it| self.hides_tag(pair, it)) => {
+// A constant tag would give one name to all branches.
+let is_sole = self.source.alternatives(pair.from.id).len() == 1;
+let tag = excerpt(if is_sole { name } else { "<type>" });
                 format!(
-                    "tag it where its topic is read: CASE WHEN {path} IS NOT NULL THEN \
-                 jsonb_build_object(type_of({path}), {path}) END"
+                    "for min or max, tag the result, as in jsonb_build_object('{tag}', max({path})); \
+                     otherwise tag it where its topic is read: CASE WHEN {path} IS NOT NULL THEN \
+                     jsonb_build_object(type_of({path}), {path}) END"
                 )
             }
             _ => "select the whole field as it is, from a topic whose subject has this schema, or cast the \
