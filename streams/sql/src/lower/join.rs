@@ -96,7 +96,7 @@ impl Lowering<'_> {
         let reads_union = parts.reads_all()
             || parts.object.iter().any(|(_, fields)| fields.iter().any(|(_, slot)| is_open(slot)));
         let needs_branches = reads_union
-            && !self.tree.output.takes_first_branch
+            && !self.tree.has_first_dialect
             && parts.schema.as_deref().is_some_and(Schema::has_unions)
             && parts.others.iter().any(|it| it.0 == Member::Branches);
         // So does a single type that would go into another branch of the target.

@@ -179,7 +179,7 @@ impl<'a> Binder<'a> {
                 }
             }
             self.call_workers(&mut from.rows, Before::Condition(&program));
-            if !self.catalog.takes_first_branch() {
+            if !self.catalog.has_first_dialect() {
                 from.rows.node.filter_right_side(&program, &text, &self.columns);
             }
             from.rows.filter(program, text, &self.columns);
