@@ -85,3 +85,11 @@ fn lazy_json_has_the_members_before_its_first_error() {
         assert_eq!(found, [Some("1"), None, None], "{text}");
     }
 }
+
+#[test]
+fn typed_number_is_the_nearest_floating_point_number() {
+    for text in ["0.21291890726713458", "51.248178375505404"] {
+        let number: f64 = Json::checked(text.as_bytes()).unwrap().parse().unwrap();
+        assert_eq!(number.to_string(), text);
+    }
+}
