@@ -39,7 +39,7 @@ impl Lowering<'_> {
         let Some((identity, slots)) = identify(node, &self.tree.columns) else {
             return self.source(node, needed);
         };
-        let Some(shared) = self.tree.shared.iter().find(|it| it.slots.contains_key(&slots[0]))
+        let Some(shared) = self.tree.shared.iter().find(|it| it.occurrences.contains(&slots[0]))
         else {
             let is_in_repetition = self.is_in_repetition;
             self.is_in_repetition |= self.occurrences.iter().any(|it| it.identity == identity);
@@ -102,15 +102,17 @@ pub(crate) fn share(tree: &Tree, mut rest: Vec<Occurrence>) -> Option<Tree> {
         if others.iter().all(|it| it.is_in_repetition) {
             continue;
         }
-        let (mut slots, mut needed) = (BTreeMap::new(), Slots::new());
+        let (mut occurrences, mut slots, mut needed) =
+            (Slots::new(), BTreeMap::new(), Slots::new());
         for occurrence in std::iter::once(&first).chain(&others) {
+            occurrences.insert(occurrence.slots[0]);
             slots.extend(occurrence.slots.iter().copied().zip(first.slots.iter().copied()));
             for (member, own) in tree.columns[occurrence.slots[0]].members.clone() {
                 slots.insert(own, same_member(&mut tree.columns, first.slots[0], member, own));
             }
             needed.extend(occurrence.needed.iter().filter_map(|slot| slots.get(slot)));
         }
-        tree.shared.push(Shared { slots, needed });
+        tree.shared.push(Shared { occurrences, slots, needed });
     }
     (!tree.shared.is_empty()).then_some(tree)
 }

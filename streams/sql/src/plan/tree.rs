@@ -41,6 +41,9 @@ pub(crate) struct Tree {
 /// A source that occurs several times, and is computed once.
 #[derive(Clone)]
 pub(crate) struct Shared {
+    /// The slot that identifies each occurrence. `slots` cannot do that, because the key of a group can be
+    /// the slot that identifies its input.
+    pub(crate) occurrences: Slots,
     /// For each slot of each occurrence, that of the first occurrence.
     pub(crate) slots: BTreeMap<Slot, Slot>,
     /// The slots of the first occurrence that any of them needs.

@@ -151,6 +151,21 @@ fn both_dialects_give_the_same_results() {
 }
 
 #[test]
+fn shared_windows_can_group_by_the_start_of_earlier_windows() {
+    let query = ", h AS (SELECT sum(c) AS total FROM TUMBLE((SELECT c, window_start AS s FROM g), _time, \
+                 INTERVAL '1 minute') GROUP BY s, window_end) SELECT total FROM h UNION ALL SELECT total \
+                 FROM h";
+    let inputs = [vec![TestRecord::new("key", r#"{"t":0,"k":1,"n":1}"#); 3]];
+    for window in [WINDOWS[0], WINDOWS[3]] {
+        let plan = plan(&statement(window, ["sum(n)", "count(n)"], query), 1, false);
+        assert!(plan.shares_sources());
+        let rows = run(&plan, &inputs, || 3).remove("out").unwrap().into_iter();
+        let rows: Vec<_> = rows.map(|it| String::from_utf8(it.value.unwrap()).unwrap()).collect();
+        assert_eq!(rows, [r#"{"total":3}"#; 2], "{window}");
+    }
+}
+
+#[test]
 fn rows_are_combined_only_if_they_cannot_be_late_at_their_window() {
     let text = statement(WINDOWS[0], ["sum(n)", "max(n)"], "SELECT * FROM g");
     for (text, is_combined) in [
