@@ -144,11 +144,15 @@ impl Access {
             let fence = old.fence(&name.text);
             new.mode = if create.rebuild { Mode::Rebuild(fence) } else { Mode::Replace(fence) };
             let has_other_stores = plan.shares_sources() || plan.has_marks();
-            if !create.rebuild && old.dialect == FIRST_DIALECT && has_other_stores {
+            let keeps_dialect = !create.rebuild && old.dialect < new.dialect && has_other_stores;
+            if keeps_dialect {
                 // Only the plan of that dialect has all the stores of the old statement.
-                new.dialect = FIRST_DIALECT;
+                new.dialect = old.dialect;
             }
-            preview = Some(self.preview(create, old, &plan, new.dialect).await?);
+            let preview = preview.insert(self.preview(create, old, &plan, new.dialect).await?);
+            let note =
+                "To keep its state, it keeps the plan and the rules for schemas of release 1.0.";
+            preview.notes.extend(keeps_dialect.then(|| note.to_owned()));
         }
         let refusal = |error| match &error {
             ControlError::Statement(Refusal::Cycle(topic) | Refusal::Internal(topic)) => {

@@ -176,6 +176,39 @@ pub(super) fn upgrade_with_interrupted_finalizing_is_reported() -> Tested {
     eventually("the end of the finding", || Ok(!is_reminded(&broker)?))
 }
 
+/// Dialect 2 would share the source of one statement, and the values of `DISTINCT` of the other.
+pub(super) fn replaced_statement_keeps_the_stores_of_its_dialect() -> Tested {
+    let statements = [
+        ("twice", "SELECT x FROM TIMED(a, t) UNION ALL SELECT y FROM TIMED(a, t)"),
+        ("marks", "SELECT k, count(DISTINCT x) AS n, sum(DISTINCT x) AS s FROM a GROUP BY k"),
+    ];
+    let store = |broker: &Broker, name: &str, query: &str| -> Tested<String> {
+        let text = format!("CREATE OR REPLACE PIPELINE {name} AS INSERT INTO {name} {query}");
+        let arguments = ["sql", "--yes", "--admin", broker.admin()];
+        let output = process::run(vltava().args(arguments), text.as_bytes(), TIMEOUT)?;
+        assert!(output.status.success(), "{output:?}");
+        Ok(output.stdout + &output.stderr)
+    };
+    let mut broker = Broker::start(Release::First.options(BrokerOptions::new(BINARY)))?;
+    expect(broker.bootstrap(), "topic create a", "")?;
+    for (name, query) in statements {
+        store(&broker, name, query)?;
+    }
+    Release::Current.restart(&mut broker)?;
+    expect(broker.bootstrap(), "cluster finalize", "from 5 to 6")?;
+    for (old, query) in statements {
+        let new = format!("new_{old}");
+        store(&broker, &new, query)?;
+        // The second replacement shows which dialect the first one has stored.
+        for name in [old, old, new.as_str()] {
+            let printed = store(&broker, name, query)?;
+            assert!(printed.contains("with all of its state"), "{printed}");
+            assert_eq!(printed.contains("release 1.0"), name == old, "{printed}");
+        }
+    }
+    Ok(())
+}
+
 /// Founders of different releases agree on the older version. After finalizing, only the newer one can join.
 pub(super) fn upgrade_decides_who_may_found_and_join() -> Tested {
     let mixed = |options, node| if node == 2 { Release::First.options(options) } else { options };
