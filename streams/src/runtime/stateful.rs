@@ -182,20 +182,7 @@ impl StatefulExecutor {
         if open.is_none() {
             self.write(waker)?;
         }
-        match &failure {
-            Some(DeliveryError::Permanent(reason)) => self.cx.stop(reason),
-            Some(DeliveryError::Lost(reason)) if self.confirm_loss() => self.cx.stop(reason),
-            Some(DeliveryError::Truncated(reason))
-                if !self.cx.is_stopped() && self.confirm_loss() =>
-            {
-                self.cx.stop_for_decision(&format!(
-                    "{reason}; process the input again with `vltava pipeline reset {} --to-earliest`, \
-                     which repeats all outputs, or, for a table in SQL, with `REBUILD`",
-                    self.cx.pipeline.name()
-                ));
-            }
-            _ => {}
-        }
+        self.stop_if_undeliverable(failure.as_ref());
         self.outbox.update_committable(&self.cx, failure.is_some());
         if self.start.is_reset() {
             if !self.steps.are_committed() {
@@ -256,6 +243,24 @@ impl StatefulExecutor {
             _ if is_held => Err(Pause::Woken),
             (_, Some(due)) if !more => Err(Pause::Until(due)),
             _ => Ok(more),
+        }
+    }
+
+    /// Stops the task if a delivery has failed for good.
+    fn stop_if_undeliverable(&mut self, failure: Option<&DeliveryError>) {
+        match failure {
+            Some(DeliveryError::Permanent(reason)) => self.cx.stop(reason),
+            Some(DeliveryError::Lost(reason)) if self.confirm_loss() => self.cx.stop(reason),
+            Some(DeliveryError::Truncated(reason))
+                if !self.cx.is_stopped() && self.confirm_loss() =>
+            {
+                self.cx.stop_for_decision(&format!(
+                    "{reason}; process the input again with `vltava pipeline reset {} --to-earliest`, \
+                     which repeats all outputs, or, for a table in SQL, with `REBUILD`",
+                    self.cx.pipeline.name()
+                ));
+            }
+            _ => {}
         }
     }
 
