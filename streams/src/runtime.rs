@@ -419,6 +419,10 @@ impl Queue {
         while !state.is_ending {
             match state.take_ready(Instant::now()) {
                 Ok((id, slot)) => {
+                    if !state.ready.is_empty() {
+                        // A timer may have queued a job, and idle threads need not know that timer.
+                        self.changed.notify_one();
+                    }
                     state.call_watch(&self);
                     drop(state);
                     let before = thread_time();
@@ -633,15 +637,33 @@ mod tests {
         assert!(turns[4] - turns[0] >= 4 * 4 * BURST, "{:?}", turns[4] - turns[0]);
     }
 
+    struct Blocked(mpsc::Receiver<()>);
+
+    impl Job for Blocked {
+        fn turn(&mut self, _: Instant, _: &Waker) -> Turn {
+            let _ = self.0.recv();
+            Turn::Done
+        }
+    }
+
+    #[test]
+    fn idle_thread_takes_a_job_whose_timer_it_does_not_know() {
+        let runtime = Runtime::start(config(2)).unwrap();
+        let (spawner, (report, turns)) = (runtime.spawner(), mpsc::channel());
+        spawner.spawn(Box::new(Counting { turns: vec![Turn::Wait, Turn::Done], report }));
+        assert_eq!(turns.recv(), Ok(1));
+        while spawner.queue.state.lock().idle < 2 {
+            thread::yield_now();
+        }
+        let (now, (_release, wait)) = (Instant::now(), mpsc::channel());
+        spawner.queue.state.lock().jobs.get_mut(&0).unwrap().timer = Some(now);
+        spawner.queue.state.lock().timers.push(Reverse((now, 0)));
+        spawner.spawn(Box::new(Blocked(wait)));
+        assert_eq!(turns.recv_timeout(Duration::from_secs(30)), Ok(0));
+    }
+
     #[test]
     fn blocked_turn_delays_no_other_job() {
-        struct Blocked(mpsc::Receiver<()>);
-        impl Job for Blocked {
-            fn turn(&mut self, _: Instant, _: &Waker) -> Turn {
-                let _ = self.0.recv();
-                Turn::Done
-            }
-        }
         let runtime = Runtime::start(config(1)).unwrap();
         let blocked: Vec<_> = (0..3)
             .map(|_| {
