@@ -27,6 +27,8 @@ pub(crate) mod traced;
 const TOPICS_MAX: usize = 10_000;
 /// A batch is closed at this size. Topics accept batches of up to about 1 MiB by default.
 const BATCH_BYTES: usize = 256 << 10;
+/// The most room that the slots of a task expect to need in the next step. Further slots free their buffers.
+const EXPECTED_BYTES_MAX: usize = 8 << 20;
 /// The most bytes of outputs and changed rows that one record may produce. They are written to the changelog
 /// in one entry, which takes twice as many.
 pub(crate) const RECORD_BYTES_MAX: usize = 32 << 20;
@@ -337,11 +339,18 @@ impl Outputs {
     pub(super) fn close(&mut self) -> impl Iterator<Item = OutputBatch<Unsealed>> {
         assert!(self.touched.is_empty(), "no record can be rolled back once its batch is closed");
         self.bytes = 0;
+        let mut room = EXPECTED_BYTES_MAX;
         for topic in self.topics.iter_mut().filter(|topic| topic.is_known) {
             for at in 0..topic.slots.len() {
                 if !topic.slots[at].builder.is_empty() {
                     self.closed.push(topic.close(at));
                 }
+                let slot = &mut topic.slots[at];
+                if slot.expected_bytes > room {
+                    // A builder shares the memory of its last batch, and would keep it allocated.
+                    *slot = Slot { closed_records: slot.closed_records, ..Slot::new() };
+                }
+                room -= slot.expected_bytes;
             }
         }
         self.closed.drain(..)
@@ -375,5 +384,32 @@ impl Topic {
         }
         let tp = TopicPartition::new(self.name.clone(), PartitionIndex(at as i32));
         OutputBatch { tp, bytes, records, first_timestamp }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_protocol::record::record::Headers;
+
+    use super::*;
+
+    #[test]
+    fn kept_buffers_do_not_grow_with_the_number_of_partitions() {
+        let (mut outputs, mut trace) = (Outputs::default(), Trace::default());
+        let id = outputs.open("out");
+        outputs.set_topic(&TopicName::new("out"), 100, usize::MAX, &mut trace);
+        let bytes = vec![0; BATCH_BYTES];
+        let (key, value, headers) = (None, Some(&bytes[..]), Headers::default());
+        let record =
+            WireRecord { attributes: 0, timestamp_delta: 0, offset_delta: 0, key, value, headers };
+        outputs.begin_record();
+        // Each partition gets two batches, and the second one has room to spare.
+        for _ in 0..200 {
+            assert!(outputs.append(id, Timestamp(0), &record, &mut trace).is_ok());
+            outputs.begin_record();
+        }
+        let batches = outputs.close().map(|batch| batch.seal().bytes);
+        let kept: usize = batches.filter(|it| !it.is_unique()).map(|it| it.len()).sum();
+        assert!((1..=EXPECTED_BYTES_MAX).contains(&kept), "{kept} bytes");
     }
 }
