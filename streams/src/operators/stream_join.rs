@@ -253,6 +253,7 @@ impl<C: Chain> Stream<C> {
 /// The rows of one side and key expire in their order. So only the first one needs a timer, which sets that
 /// of the next one. Release 1.0 does not do that, so each row has a timer before cluster version 6. A row
 /// that may be emitted alone always has one: it must not wait for a row from before the window was shortened.
+/// A join cannot get rows from another kind of join, because the kind is part of the shape of its store.
 ///
 /// If a record has very many matches, only some are joined at once. The places of the others are stored in
 /// pieces, each with a timer that is already due. So they are joined before the next record, in changelog

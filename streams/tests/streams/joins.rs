@@ -519,3 +519,32 @@ fn rows_of_an_inner_join_expire_on_time_with_fewer_timers() {
     }
     assert!(has_fewer_timers);
 }
+
+#[test]
+fn rows_without_a_timer_expire_after_the_join_has_changed() {
+    let join = |window, is_left: bool| {
+        let t = Topology::new("t");
+        let [a, b] = ["a", "b"].map(|topic| t.stream(topic, (utf8(), utf8())));
+        if is_left {
+            a.left_join_within("s", b, ms(window), utf8(), |_, _, _, _| {}).to("out");
+        } else {
+            a.join_within("s", b, ms(window), utf8(), |_, _, _, _| {}).to("out");
+        }
+        t.build().unwrap()
+    };
+    for window in [10, 100] {
+        let mut driver = TestDriver::new(join(40, false));
+        for at in [1001, 1002, 1000] {
+            send(&mut driver, "a", at, "k", "v");
+        }
+        // A left join would neither emit nor remove a row without a timer.
+        let error = driver.upgrade(join(40, true)).unwrap_err();
+        assert!(error.contains("left_join_within"), "{error}");
+        driver.upgrade(join(window, false)).unwrap();
+        send(&mut driver, "a", 1003, "k", "v");
+        send(&mut driver, "a", 2000, "last", "v");
+        let all = driver.changelog_rows();
+        let counts = [1, 3].map(|kind| all.iter().filter(|it| it.0[0] == kind).count());
+        assert_eq!(counts, [1, 1], "rows and timers with a window of {window}");
+    }
+}
