@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! key, dialect 1   a pair of the group's key, and: expiry i64, or -1 | the value's key
-//! key, dialect 2   in a window: expiry i64 | length varint | the value's key | the group's key
+//! key, dialect 2   in a window: its end i64 | length varint | the value's key | the group's key
 //! value            u8, with a bit for each aggregate of the store that has had the value
 //! ```
 //!
@@ -66,6 +66,8 @@ impl Lowering<'_> {
             let window = windows.as_ref().and_then(|it| it.windows_at(record.timestamp).next());
             let expiry = window.map_or(-1, |it| it.end.0.saturating_add(grace_ms));
             let due = (expiry >= 0).then_some(Timestamp(expiry));
+            // A replacement can change the grace period, so only the end identifies a window.
+            let prefix = if is_shared { window.map(|it| it.end.0) } else { Some(expiry) };
             // The next operator rejects a record without a key.
             let Some(group) = record.key else { return };
             checked(|arena| {
@@ -78,8 +80,8 @@ impl Lowering<'_> {
                     let bits = positions.iter().rfold(0, |bits: u8, at| bits << 1 | has_value(at));
                     let Some(&at) = positions.get(bits.trailing_zeros() as usize) else { continue };
                     bytes.clear();
-                    if !is_shared || windows.is_some() {
-                        bytes.extend_from_slice(&expiry.to_be_bytes());
+                    if let Some(prefix) = prefix {
+                        bytes.extend_from_slice(&prefix.to_be_bytes());
                     }
                     // Each store has its own limit of work, and `insert` checks that of the record.
                     let known = with_arena(|own| {
@@ -110,7 +112,7 @@ impl Lowering<'_> {
     }
 }
 
-/// Writes what follows the expiry in dialect 2. `key` is that of `value`.
+/// Writes what follows the end of the window in dialect 2. `key` is that of `value`.
 fn write_mark(value: Value<'_>, key: &[u8], group: &[u8], out: &mut Vec<u8>) {
     write_integer(key.len() as i128, out);
     let after_tag = out.len() + 2;

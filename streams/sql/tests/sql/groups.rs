@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
+use std::time::Duration;
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -246,6 +247,38 @@ fn shared_marks_give_the_results_of_separate_ones() {
         });
         assert!(!old.is_empty() && old == new, "{rest}");
     }
+}
+
+#[test]
+fn shared_marks_continue_after_a_replacement_with_the_same_distinct_aggregates() {
+    let (all, some) = ("count(DISTINCT n) AS c", "sum(DISTINCT n) FILTER (WHERE id > 1) AS s");
+    let version = |grace: u32, columns: &[&str]| {
+        let query = format!("SELECT {} {}", columns.join(", "), STATEMENTS[6].1);
+        let plan = plan(&format!("WITH (grace = '{grace} seconds')"), &query, false);
+        plan.topology("p", None).build().unwrap()
+    };
+    for grace in [1, 2, 3] {
+        let mut driver = TestDriver::new(version(2, &[all, some]));
+        driver.send("a", TestRecord::keyless(r#"{"k":"k","id":1,"n":7}"#));
+        // The new aggregate is sorted before the others, so it moves their inputs.
+        driver.upgrade(version(grace, &[some, "count(*) AS added", all])).unwrap();
+        driver.send("a", TestRecord::keyless(r#"{"k":"k","id":2,"n":7}"#));
+        driver.advance(Duration::from_secs(50));
+        let results = driver.read("out");
+        let results: Vec<_> = results.iter().filter_map(TestRecord::value_text).collect();
+        assert_eq!(results, [r#"{"s":7,"added":1,"c":1}"#], "{grace}");
+    }
+}
+
+/// A replacement needs the same stores, so it can never give a bit to another aggregate.
+#[test]
+fn store_of_shared_marks_is_named_after_all_its_aggregates() {
+    let names = ["count(n)", "avg(DISTINCT n)", "sum(DISTINCT n)"].map(|other| {
+        let query = format!("SELECT count(DISTINCT n) AS c, {other} AS o FROM a");
+        let mut names = plan("", &query, false).stores.into_iter().map(|store| store.name);
+        names.find(|name| name.starts_with("distinct-")).unwrap()
+    });
+    assert_eq!(BTreeSet::from(names).len(), 3);
 }
 
 #[test]
