@@ -80,6 +80,17 @@ fn operands_that_do_not_matter_are_not_evaluated() {
 }
 
 #[test]
+fn texts_are_split_as_by_the_standard_library() {
+    for text in ["", ",", ",,,", ",ž,,ž", "ž,"] {
+        for old in ["", ",", ",,", "ž"] {
+            let expected = if old.is_empty() { text.to_owned() } else { text.replace(old, "|") };
+            let equation = format!("replace('{text}', '{old}', '|') = '{expected}'");
+            assert_eq!(evaluate(&equation, "{}"), "true", "{equation}");
+        }
+    }
+}
+
+#[test]
 fn size_and_work_are_bounded() {
     let record = format!(r#"{{"s":"{}","n":2000000000}}"#, "a".repeat(100_000));
     let many = format!("greatest({})", ["s"; 1000].join(", "));

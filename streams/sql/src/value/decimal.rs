@@ -453,3 +453,27 @@ impl Short {
         str::from_utf8(&self.bytes[..self.length]).expect("digits are ASCII")
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arithmetic_in_128_bits_equals_that_in_256() {
+        let edges = [0, 1, 2, 3, 1 << 63, 1 << 64, i128::MAX].map(I256::new);
+        let edges = edges.map(|it| [it, -it, it + I256::ONE, -it - I256::ONE]).concat();
+        for &a in &edges {
+            for &b in &edges {
+                assert_eq!(multiply(a, b), a.checked_mul(b));
+                assert_eq!(divide(a, b, Rounding::TowardZero), a.checked_div(b));
+                // A negative divisor always takes 256 bits.
+                for rounding in [Rounding::HalfAwayFromZero, Rounding::Floor, Rounding::Ceiling] {
+                    assert_eq!(divide(a, b, rounding), divide(-a, -b, rounding), "{a} / {b}");
+                }
+            }
+        }
+        for exponent in 0..80_u8 {
+            assert_eq!(power(exponent.into()), I256::new(10).checked_pow(exponent.into()));
+        }
+    }
+}

@@ -220,6 +220,26 @@ fn packed_values_and_keys_are_read_back() {
     });
 }
 
+#[test]
+fn numbers_of_every_width_are_packed_written_and_parsed() {
+    let edges = (0..127).flat_map(|bits| [-1, 0, 1].map(|offset| (1_i128 << bits) + offset));
+    for integer in edges.flat_map(|it| [it, -it]) {
+        let mut packed = Vec::new();
+        encoding::write_integer(integer, &mut packed);
+        assert_eq!(encoding::read_integer::<i64>(&mut &packed[..]), i64::try_from(integer).ok());
+        let mut rest = &packed[..];
+        assert_eq!(encoding::read_integer::<i128>(&mut rest), Some(integer));
+        assert!(rest.is_empty(), "{integer}");
+        let (sign, size) = (if integer < 0 { "-" } else { "" }, integer.unsigned_abs());
+        let cents = format!("{sign}{}.{:02}", size / 100, size % 100);
+        for (scale, text) in [(0, integer.to_string()), (2, cents)] {
+            let (parsed, mut written) = (Decimal::parse(&text).unwrap(), String::new());
+            parsed.write(&mut written).unwrap();
+            assert_eq!((parsed.coefficient(), parsed.scale(), written), (integer, scale, text));
+        }
+    }
+}
+
 /// Stores and topics contain them.
 #[test]
 fn keys_have_fixed_bytes() {
