@@ -54,6 +54,8 @@ pub struct Plan {
     pub constant: Option<Vec<Vec<u8>>>,
     pub(crate) totals: Vec<Total>,
     name: String,
+    /// The text of a pipeline; empty for a query.
+    text: String,
     tree: Arc<Tree>,
 }
 
@@ -83,7 +85,9 @@ impl Plan {
             Target::Topic(topic) => Some(topic.text.clone()),
             Target::Database { .. } | Target::Worker(_) => None,
         };
-        Self::new(bind_pipeline(create, catalog)?, &create.name.text, topic, create.name.span)
+        let bound = bind_pipeline(create, catalog)?;
+        let plan = Self::new(bound, &create.name.text, topic, create.name.span)?;
+        Ok(Self { text: create.text.clone(), ..plan })
     }
 
     /// Binds a query. `now` is the value of `now()`. Its topology writes to [`QUERY_RESULT`] and
@@ -134,6 +138,7 @@ impl Plan {
             constant: None,
             totals: Vec::new(),
             name: name.to_owned(),
+            text: String::new(),
             tree: Arc::new(tree),
         };
         if matches!(*plan.tree.root.source, Source::Nothing) {
@@ -195,6 +200,25 @@ impl Plan {
     /// Whether it has stores for the values of `DISTINCT` aggregates. They differ between the dialects.
     pub fn has_marks(&self) -> bool {
         self.stores.iter().any(|store| store.shape.starts_with(crate::lower::MARKS_SHAPE))
+    }
+
+    /// Checks that the state of `old` means the same to this statement, in what the shapes of their stores do
+    /// not show. The error is a clause with the cause.
+    pub fn check_state_of(&self, old: &Self) -> Result<(), String> {
+        let (before, now) = (old.tree.options.grace, self.tree.options.grace);
+        // Stored timers include the grace period. In event time only the clocks do, which must not go back.
+        let is_safe = now == before || self.tree.is_timed && now < before;
+        if !is_safe && !old.stores.is_empty() {
+            return Err("that state depends on the old value of the option grace".to_owned());
+        }
+        // The lowering appends an apostrophe to the text of an aggregate if an earlier one has the same.
+        let mut all = old.stores.iter().chain(&self.stores).flat_map(|store| &store.aggregates);
+        match all.find_map(|text| text.strip_suffix('\'')) {
+            Some(text) if self.text != old.text => Err(format!(
+                "several aggregates are stored as {text}, and could get each other's state"
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// The names of all workers that it calls or pushes to. One may occur twice.

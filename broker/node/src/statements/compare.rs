@@ -40,6 +40,7 @@ pub(super) fn compare(old: &Plan, new: &Plan) -> Result<Vec<String>, String> {
         return Err("the keys of its table have another schema, and so other bytes".to_owned());
     }
     let mut notes = compare_stores(&old.stores, &new.stores)?;
+    new.check_state_of(old)?;
     let text = |plan: &Plan| plan.output_schema().map(|it| it.schema.text().to_owned());
     if table.is_some() && text(old) != text(new) {
         notes.push("A row keeps its old schema until it changes.".to_owned());

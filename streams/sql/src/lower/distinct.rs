@@ -66,7 +66,6 @@ impl Lowering<'_> {
             let window = windows.as_ref().and_then(|it| it.windows_at(record.timestamp).next());
             let expiry = window.map_or(-1, |it| it.end.0.saturating_add(grace_ms));
             let due = (expiry >= 0).then_some(Timestamp(expiry));
-            // A replacement can change the grace period, so only the end identifies a window.
             let prefix = if is_shared { window.map(|it| it.end.0) } else { Some(expiry) };
             // The next operator rejects a record without a key.
             let Some(group) = record.key else { return };

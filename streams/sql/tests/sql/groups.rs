@@ -282,6 +282,40 @@ fn store_of_shared_marks_is_named_after_all_its_aggregates() {
 }
 
 #[test]
+fn replacement_can_only_lower_the_grace_period_of_event_time() {
+    for (rest, expected) in [
+        (STATEMENTS[6].1, [false, true, false]),
+        (STATEMENTS[9].1, [false, true, false]),
+        (STATEMENTS[7].1, [true, true, false]),
+    ] {
+        let query = format!("SELECT count(*) AS c {rest}");
+        let plans =
+            [1, 2, 3].map(|it| plan(&format!("WITH (grace = '{it} seconds')"), &query, true));
+        let continues = plans.each_ref().map(|new| new.check_state_of(&plans[1]).is_ok());
+        assert_eq!(continues, expected, "{rest}");
+    }
+}
+
+#[test]
+fn replacement_is_rejected_if_only_their_order_distinguishes_aggregates() {
+    let joined = "a x JOIN a y ON x.k = y.k AND x._time = y._time";
+    for (from, field, continues) in [
+        (joined, "v", true),
+        (joined, "_time", false),
+        ("a, UNNEST(a.l) x, UNNEST(a.l) y", "v", false),
+    ] {
+        let [first, second] = ["x", "y"].map(|it| format!("max({it}.{field}) AS of_{it}"));
+        let [both, swapped, single] =
+            [format!("{first}, {second}"), format!("{second}, {first}"), second]
+                .map(|columns| plan("", &format!("SELECT {columns} FROM {from}"), true));
+        assert_eq!(both.check_state_of(&both), Ok(()));
+        for (old, new) in [(&both, &swapped), (&both, &single), (&single, &both)] {
+            assert_eq!(new.check_state_of(old).is_ok(), continues, "{field} of {from}");
+        }
+    }
+}
+
+#[test]
 fn shared_marks_match_their_samples() {
     let mut samples = Samples::new("sql-marks");
     let counts =
