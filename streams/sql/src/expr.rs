@@ -26,7 +26,7 @@ use crate::value::{Arena, Decimal, Failure, Fields, OwnedValue, Value, with_aren
 
 use aggregate::AGGREGATES;
 pub(crate) use aggregate::{Accumulator, Aggregate};
-pub(crate) use canonical::{canonical, canonical_with, children, column_name};
+pub(crate) use canonical::{canonical, canonical_with, children, column_name, quoted};
 pub(crate) use cast::Type as CastType;
 pub(crate) use compile::{Binding, Scope, compile, constant};
 use functions::Param;

@@ -140,7 +140,8 @@ fn join(parts: impl Iterator<Item = String>, separator: &str) -> String {
     parts.collect::<Vec<_>>().join(separator)
 }
 
-fn quoted(name: &str) -> String {
+/// The name, in quotes unless it is a plain word.
+pub(crate) fn quoted(name: &str) -> String {
     let is_plain = name.starts_with(|it: char| !it.is_ascii_digit())
         && name.chars().all(|it| it.is_alphanumeric() || it == '_')
         && !["NULL", "true", "false"].contains(&name);

@@ -11,7 +11,7 @@ use super::tree::{Member, Op, Slot, Window};
 use super::{Binder, Relation, TEXT_BYTES_MAX, shorten};
 use crate::ast::{Expr, ExprKind, Name};
 use crate::error::SqlError;
-use crate::expr::{Binding, Program, Scope, canonical_with, children, compile};
+use crate::expr::{Binding, Program, Scope, canonical_with, children, compile, quoted};
 use crate::value::{OwnedValue, Value};
 
 const DAY_MS: i64 = 86_400_000;
@@ -65,22 +65,31 @@ impl<'s, 'a> Names<'s, 'a> {
 
     /// The text of an expression without aliases: `sum(orders.total)`.
     pub(super) fn describe(&mut self, expr: &Expr) -> String {
-        self.text(expr, |binder, slot| binder.columns[slot].text.clone())
+        self.text(expr, |binder, slot| binder.columns[slot].text.clone(), str::to_owned)
     }
 
     /// A text that is equal only for equal expressions, also if a topic is read twice.
     pub(super) fn identify(&mut self, expr: &Expr) -> String {
-        self.text(expr, |_, slot| format!("#{slot}"))
+        // Release 1.0 takes `o."a.b"` for `o.a.b`, and the stores of its statements depend on that.
+        let field: fn(&str) -> String =
+            if self.binder.catalog.has_first_dialect() { str::to_owned } else { quoted };
+        self.text(expr, |_, slot| format!("#{slot}"), field)
     }
 
-    fn text(&mut self, expr: &Expr, column: fn(&Binder<'_>, Slot) -> String) -> String {
+    fn text(
+        &mut self,
+        expr: &Expr,
+        column: fn(&Binder<'_>, Slot) -> String,
+        field: fn(&str) -> String,
+    ) -> String {
         let (mut texts, mut next) = (BTreeMap::new(), vec![expr]);
         while let Some(expr) = next.pop() {
             next.extend(children(expr));
             if let ExprKind::Path(path) = &expr.kind
                 && let Ok((slot, taken)) = self.resolve(path)
             {
-                let fields = path[taken..].iter().flat_map(|name| [".", name.text.as_str()]);
+                let fields =
+                    path[taken..].iter().flat_map(|name| [".".to_owned(), field(&name.text)]);
                 texts.insert(words(path), column(self.binder, slot) + &fields.collect::<String>());
             }
         }

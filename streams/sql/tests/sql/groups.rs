@@ -316,6 +316,35 @@ fn replacement_is_rejected_if_only_their_order_distinguishes_aggregates() {
 }
 
 #[test]
+fn different_arguments_with_the_same_text_share_no_state() {
+    let nested = r#"SELECT sum(o."a.b") AS c, sum(o.a.b) AS s FROM a"#;
+    for (query, has_first_dialect, expected) in [
+        (nested, true, r#"{"c":2,"s":2}"#),
+        (nested, false, r#"{"c":2,"s":5}"#),
+        (
+            r#"SELECT count(DISTINCT o."a.b") AS c, sum(DISTINCT o.a.b) AS s FROM a"#,
+            false,
+            r#"{"c":1,"s":5}"#,
+        ),
+        (
+            "SELECT count(DISTINCT x.v) AS c, sum(DISTINCT y.v) AS s FROM a x JOIN a y ON x.k = y.j AND \
+             x._time = y._time",
+            false,
+            r#"{"c":1,"s":5}"#,
+        ),
+    ] {
+        let plan = plan("", query, has_first_dialect);
+        let mut driver = TestDriver::new(plan.topology("p", None).build().unwrap());
+        for n in [2, 3] {
+            let value = format!(r#"{{"k":{n},"j":2,"v":{n},"o":{{"a.b":1,"a":{{"b":{n}}}}}}}"#);
+            driver.send("a", TestRecord::keyless(value).at(START));
+        }
+        let results = driver.read("out");
+        assert_eq!(results.last().and_then(TestRecord::value_text), Some(expected), "{query}");
+    }
+}
+
+#[test]
 fn shared_marks_match_their_samples() {
     let mut samples = Samples::new("sql-marks");
     let counts =
