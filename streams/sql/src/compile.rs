@@ -197,9 +197,11 @@ impl Plan {
         !self.tree.shared.is_empty()
     }
 
-    /// Whether it has stores for the values of `DISTINCT` aggregates. They differ between the dialects.
-    pub fn has_marks(&self) -> bool {
-        self.stores.iter().any(|store| store.shape.starts_with(crate::lower::MARKS_SHAPE))
+    /// Whether the stores of both plans have the same names and shapes.
+    pub fn has_stores_of(&self, other: &Self) -> bool {
+        let [own, others] =
+            [self, other].map(|plan| plan.stores.iter().map(|it| (&it.name, &it.shape)));
+        own.eq(others)
     }
 
     /// Checks that the state of `old` means the same to this statement, in what the shapes of their stores do

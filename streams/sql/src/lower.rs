@@ -40,7 +40,6 @@ use crate::plan::tree::{Keyed, Node, Op, Reading, Slot, Slots, Source, Store, Tr
 use crate::value::{Arena, Failure, Fields, Value, with_arena};
 use aggregate::partial::Partials;
 use bytes::RowFormat;
-pub(crate) use distinct::MARKS_SHAPE;
 use encoded::{Context, Projections};
 use keyed::NullKeys;
 use keys::key_version;

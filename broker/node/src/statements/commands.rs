@@ -143,8 +143,9 @@ impl Access {
             self.require(Operation::Delete, name)?;
             let fence = old.fence(&name.text);
             new.mode = if create.rebuild { Mode::Rebuild(fence) } else { Mode::Replace(fence) };
-            let has_other_stores = plan.shares_sources() || plan.has_marks();
-            let keeps_dialect = !create.rebuild && old.dialect < new.dialect && has_other_stores;
+            let keeps_dialect = !create.rebuild
+                && old.dialect < new.dialect
+                && self.bind(create, old.dialect).await.is_ok_and(|it| !it.has_stores_of(&plan));
             if keeps_dialect {
                 // Only the plan of that dialect has all the stores of the old statement.
                 new.dialect = old.dialect;

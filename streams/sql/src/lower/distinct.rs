@@ -18,9 +18,6 @@ use crate::plan::tree::{AggregateCall, Store};
 use crate::value::encoding::write_integer;
 use crate::value::{self, Value, with_arena};
 
-/// How the shape of a store with marks starts.
-pub(crate) const MARKS_SHAPE: &str = "values of ";
-
 /// The indexes of the aggregates that share a store, and its name and version.
 type MarkStore = (Vec<usize>, (String, String));
 
@@ -44,7 +41,7 @@ impl Lowering<'_> {
                 // The changelog repeats the name for each mark.
                 name = self.own_store(&format!("distinct-{:08x}", hash(&name)), String::new()).name;
             }
-            let shape = format!("{MARKS_SHAPE}{text} in {}", group.shape);
+            let shape = format!("values of {text} in {}", group.shape);
             let store = Store { name: name.clone(), shape, filters: group.filters.clone() };
             stores.push((own, (name, self.keep(&store, &[]))));
         }

@@ -234,7 +234,8 @@ fn shared_marks_give_the_results_of_separate_ones() {
     for (seed, (options, rest, _)) in (0..).zip(STATEMENTS) {
         let query = format!("SELECT {more}, {AGGREGATES} {rest}");
         let plans = [true, false].map(|is_first| plan(options, &query, is_first));
-        assert_eq!(plans[1].has_marks(), plans[0].stores != plans[1].stores, "{rest}");
+        let has_marks = plans[1].stores.iter().any(|it| it.name.starts_with("distinct-"));
+        assert_ne!(has_marks, plans[0].has_stores_of(&plans[1]), "{rest}");
         let [old, new] = plans.map(|plan| {
             let mut driver = TestDriver::new(plan.topology("p", None).build().unwrap());
             for (at, record) in records(seed).enumerate() {
