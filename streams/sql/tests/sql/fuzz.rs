@@ -49,6 +49,9 @@ fn exercise(cluster: &Cluster, text: &str) -> bool {
         for statement in &statements {
             let Some(plan) = cluster.plan(statement)? else { continue };
             plan.explain();
+            assert!(
+                plan.constant.is_some() || !plan.topology("p", None).build().unwrap().has_cycle()
+            );
             let is_live = matches!(statement, Statement::Select { emit_changes: true, .. });
             match cluster.run(&plan, if is_live { Mode::Changes } else { Mode::Try }, LIMITS) {
                 Ok(answer) => {

@@ -276,7 +276,9 @@ impl Case {
             }
             other => panic!("{other:?}"),
         });
-        plan.map_err(|error| error.render(text))
+        let plan = plan.map_err(|error| error.render(text))?;
+        assert!(!plan.topology("p", None).build().unwrap().has_cycle(), "{text}");
+        Ok(plan)
     }
 
     /// Runs a pipeline on several partitions. Its tasks fail over between random records.
