@@ -54,8 +54,8 @@ pub struct Plan {
     pub constant: Option<Vec<Vec<u8>>>,
     pub(crate) totals: Vec<Total>,
     name: String,
-    /// The text of a pipeline; empty for a query.
-    text: String,
+    /// See [`CreatePipeline::query_text`]. Only a pipeline has it.
+    query_text: String,
     tree: Arc<Tree>,
 }
 
@@ -87,7 +87,7 @@ impl Plan {
         };
         let bound = bind_pipeline(create, catalog)?;
         let plan = Self::new(bound, &create.name.text, topic, create.name.span)?;
-        Ok(Self { text: create.text.clone(), ..plan })
+        Ok(Self { query_text: create.query_text.clone(), ..plan })
     }
 
     /// Binds a query. `now` is the value of `now()`. Its topology writes to [`QUERY_RESULT`] and
@@ -138,7 +138,7 @@ impl Plan {
             constant: None,
             totals: Vec::new(),
             name: name.to_owned(),
-            text: String::new(),
+            query_text: String::new(),
             tree: Arc::new(tree),
         };
         if matches!(*plan.tree.root.source, Source::Nothing) {
@@ -216,7 +216,7 @@ impl Plan {
         // The lowering appends an apostrophe to the text of an aggregate if an earlier one has the same.
         let mut all = old.stores.iter().chain(&self.stores).flat_map(|store| &store.aggregates);
         match all.find_map(|text| text.strip_suffix('\'')) {
-            Some(text) if self.text != old.text => Err(format!(
+            Some(text) if self.query_text != old.query_text => Err(format!(
                 "several aggregates are stored as {text}, and could get each other's state"
             )),
             _ => Ok(()),

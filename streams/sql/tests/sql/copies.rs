@@ -323,9 +323,12 @@ fn row_of_a_looked_up_table_keeps_its_branch() {
             TestRecord::new("k", [&wire::prefix(1)[..], &[branch, 2, b'a'][..]].concat()),
         );
         cluster.send("s", TestRecord::new("k", "{}"));
-        let (values, reasons) =
-            run(&cluster, "", "SELECT t.w FROM s JOIN TABLE(a) AS t ON t._key = s._key");
+        let query = "SELECT t.w FROM s JOIN TABLE(a) AS t ON t._key = s._key";
+        let (values, reasons) = run(&cluster, "", query);
         assert_eq!((values.len(), reasons.len()), expected, "{reasons:?}");
+        // That needs another store, so a statement of dialect 1 keeps its dialect when it is replaced.
+        let old = Cluster { has_first_dialect: true, ..cluster.clone() };
+        assert!(!plan(&old, "", query).has_stores_of(&plan(&cluster, "", query)));
     }
 }
 

@@ -307,9 +307,11 @@ fn replacement_is_rejected_if_only_their_order_distinguishes_aggregates() {
     ] {
         let [first, second] = ["x", "y"].map(|it| format!("max({it}.{field}) AS of_{it}"));
         let [both, swapped, single] =
-            [format!("{first}, {second}"), format!("{second}, {first}"), second]
+            [format!("{first}, {second}"), format!("{second}, {first}"), second.clone()]
                 .map(|columns| plan("", &format!("SELECT {columns} FROM {from}"), true));
-        assert_eq!(both.check_state_of(&both), Ok(()));
+        let same =
+            plan("WITH (late = 'late')", &format!("SELECT {second}, {first} FROM {from}"), true);
+        assert_eq!(same.check_state_of(&swapped), Ok(()));
         for (old, new) in [(&both, &swapped), (&both, &single), (&single, &both)] {
             assert_eq!(new.check_state_of(old).is_ok(), continues, "{field} of {from}");
         }
@@ -329,7 +331,7 @@ fn different_arguments_with_the_same_text_share_no_state() {
         ),
         (
             "SELECT count(DISTINCT x.v) AS c, sum(DISTINCT y.v) AS s FROM a x JOIN a y ON x.k = y.j AND \
-             x._time = y._time",
+             y._time BETWEEN x._time AND x._time + INTERVAL '1 minute'",
             false,
             r#"{"c":1,"s":5}"#,
         ),
@@ -338,7 +340,7 @@ fn different_arguments_with_the_same_text_share_no_state() {
         let mut driver = TestDriver::new(plan.topology("p", None).build().unwrap());
         for n in [2, 3] {
             let value = format!(r#"{{"k":{n},"j":2,"v":{n},"o":{{"a.b":1,"a":{{"b":{n}}}}}}}"#);
-            driver.send("a", TestRecord::keyless(value).at(START));
+            driver.send("a", TestRecord::keyless(value));
         }
         let results = driver.read("out");
         assert_eq!(results.last().and_then(TestRecord::value_text), Some(expected), "{query}");
