@@ -397,6 +397,7 @@ impl StateStore {
 
     /// The last key of a store up to `key`, among the rows in memory. The checkpoint may have a later one.
     pub(crate) fn last_in_memory(&self, store: StoreId, key: &Key) -> Option<&[u8]> {
+        self.searches.update(|count| count + 1);
         self.maps.rows(store).range::<Key, _>(..=key).next_back().map(|(key, _)| &key[..])
     }
 
