@@ -132,7 +132,8 @@ pub fn json() -> JsonFormat {
     JsonFormat { checked: true }
 }
 
-/// JSON that is parsed only where it is read. Errors elsewhere go unnoticed.
+/// JSON that is parsed only where it is read. A syntax error is not reported, and the fields from there on
+/// are missing.
 pub fn lazy_json() -> JsonFormat {
     JsonFormat { checked: false }
 }

@@ -116,7 +116,7 @@ impl<'a> Json<'a> {
         self.0 == "null"
     }
 
-    /// Decodes the value. Strings may borrow from the record.
+    /// Decodes the value. Strings may borrow from the record. At most 127 levels of nesting are decoded.
     pub fn parse<T: Deserialize<'a>>(self) -> Result<T, Malformed> {
         serde_json::from_str(self.0).map_err(|_| NO_SUCH)
     }

@@ -87,6 +87,15 @@ fn lazy_json_has_the_members_before_its_first_error() {
 }
 
 #[test]
+fn typed_value_is_decoded_up_to_127_levels() {
+    let is_decoded = |levels: usize| {
+        let text = format!("{}1{}", r#"{"a":"#.repeat(levels), "}".repeat(levels));
+        Json::checked(text.as_bytes()).unwrap().parse::<serde_json::Value>().is_ok()
+    };
+    assert_eq!([127, 128].map(is_decoded), [true, false]);
+}
+
+#[test]
 fn typed_number_is_the_nearest_floating_point_number() {
     for text in ["0.21291890726713458", "51.248178375505404"] {
         let number: f64 = Json::checked(text.as_bytes()).unwrap().parse().unwrap();
