@@ -74,7 +74,7 @@ impl Flow {
     }
 
     /// Whether a time in the top-level field `name` reaches the result without its nanoseconds.
-    pub(crate) fn cuts(&self, name: &str) -> bool {
+    pub fn cuts(&self, name: &str) -> bool {
         let is_named = |(at, step): (usize, &Step)| {
             *step == Step::Deep || at == 0 && matches!(step, Step::Field(own) if own == name)
         };

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::avro::AvroSchema;
 use crate::limits::Budget;
-use crate::{Column, Flow, Loss, MessageId, Schema, Type, Value};
+use crate::{Flow, Loss, MessageId, Schema};
 
 /// How a field differs between a writer's version and a reader's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,9 +76,6 @@ pub struct ReaderVersion {
 pub struct Changes {
     fields: BTreeSet<FieldChange>,
     losses: Vec<Loss>,
-    /// The writer's columns, and whether each would lose the nanoseconds of a time.
-    columns: Vec<Column>,
-    cut: Vec<bool>,
     /// Why all records fail, if they would be written as another type.
     renaming: Option<String>,
 }
@@ -99,23 +95,14 @@ impl ReaderVersion {
         };
         let resolution = own.and_then(|it| it.resolve(writer, message));
         let mut budget = Budget::for_schemas();
-        let flows: Vec<_> =
-            self.lost.iter().map(|it| (it.0.in_version(resolution.as_ref()), &it.1)).collect();
-        let losses = flows.iter().filter_map(|(flow, target)| {
+        let losses = self.lost.iter().filter_map(|(flow, target)| {
             // The flow that used up the budget has rejected all records.
             budget.spend(0).ok()?;
-            Some(target.avro()?.losses(writer.avro()?, flow, &had_union, &mut budget))
+            let flow = flow.in_version(resolution.as_ref());
+            Some(target.avro()?.losses(writer.avro()?, &flow, &had_union, &mut budget))
         });
-        let (losses, avro_has_nanos) =
-            (losses.flatten().collect(), writer.avro().map(AvroSchema::has_nanos));
-        let is_cut = |column: &Column| {
-            avro_has_nanos.unwrap_or(column.ty != Type::Any)
-                && matches!(column.ty, Type::Timestamp | Type::Time | Type::Any)
-                && flows.iter().any(|it| it.0.cuts(&column.name))
-        };
-        let columns = writer.columns(message).unwrap_or_default();
-        let cut = columns.iter().map(is_cut).collect();
-        Changes { fields, losses, columns, cut, renaming: self.renaming(writer, message) }
+        let losses = losses.flatten().collect();
+        Changes { fields, losses, renaming: self.renaming(writer, message) }
     }
 
     /// A whole record of a type that the reader does not know must keep its name.
@@ -168,23 +155,6 @@ impl Changes {
     /// Fails with a reason if `payload` has a value whose type would be [lost](ReaderVersion::lost).
     pub fn check_losses(&self, writer: &Schema, payload: &[u8]) -> Result<(), String> {
         self.renaming.clone().map_or(Ok(()), Err)?;
-        let (mismatch, mut cut) = (|error| format!("it does not match its schema: {error}"), None);
-        if self.cut.contains(&true) {
-            let mut visit = |at: usize, value: Value<'_>| match value {
-                Value::Timestamp(nanos) if nanos % 1000 != 0 => cut = Some((at, "timestamptz")),
-                Value::Time(nanos) if nanos % 1000 != 0 => cut = Some((at, "text")),
-                _ => {}
-            };
-            writer
-                .read_fields(payload, &self.cut, &mut Vec::new(), &mut visit)
-                .map_err(mismatch)?;
-        }
-        if let Some((at, cast)) = cut {
-            return Err(format!(
-                "the field {} would lose its nanoseconds; select it as it is, or cast it to {cast}",
-                self.columns[at].name
-            ));
-        }
         if self.losses.is_empty() {
             return Ok(());
         }
@@ -192,7 +162,7 @@ impl Changes {
         let visited = writer.each_field(payload, &mut |field, type_name| {
             found = found.or_else(|| self.losses.iter().find(|it| it.applies_to(field, type_name)));
         });
-        visited.map_err(mismatch)?;
+        visited.map_err(|error| format!("it does not match its schema: {error}"))?;
         found.map_or(Ok(()), |Loss { problem, remedy, .. }| Err(format!("{problem}; {remedy}")))
     }
 

@@ -118,10 +118,6 @@ impl AvroSchema {
         Some(found)
     }
 
-    pub(crate) fn has_nanos(&self) -> bool {
-        self.nodes.iter().any(has_nanos)
-    }
-
     pub(crate) fn has_choice_at(&self, place: &str) -> bool {
         let id = place.split('/').skip(1).try_fold(self.root, |id, step| {
             let all = self.alternatives(id);
@@ -194,12 +190,10 @@ fn are_called_alike(one: &Node, other: &Node) -> bool {
     reads(one, other) || reads(other, one)
 }
 
-fn has_nanos(node: &Node) -> bool {
-    matches!(node.logical, Some(Logical::Temporal(it)) if it.nanos(1) == 1)
-}
-
 /// Any other difference between two types keeps a value, or fails when that value is encoded.
 fn type_change(reader: &Node, writer: &Node) -> Option<Change> {
+    let has_nanos =
+        |node: &Node| matches!(node.logical, Some(Logical::Temporal(it)) if it.nanos(1) == 1);
     match (&reader.kind, &writer.kind) {
         // A named column would be cut to microseconds.
         _ if has_nanos(writer) && !has_nanos(reader) => Some(Change::Type),

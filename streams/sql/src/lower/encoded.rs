@@ -14,7 +14,6 @@ use vltava_schemas::{
 };
 use vltava_streams::{Encoded, RawRecord, Schemas, Side, TypeCounts};
 
-use super::originals::exact_of;
 use super::reader::{Each, Layout, Parts, Reader};
 use crate::plan::tree::{Member, Op, Slot};
 use crate::value::json::write_string;
@@ -128,16 +127,15 @@ impl Reader {
                 Some(resolution) => resolved(to_json()?, resolution, arena)?,
                 None => to_json()?,
             };
-            parts.read(&RawRecord { value: Some(json), ..*record }, types, slots, arena)?;
-            return self.run(0, record.timestamp, slots, arena, each);
+            let cut =
+                parts.read(&RawRecord { value: Some(json), ..*record }, types, slots, arena)?;
+            return self.run_checked(cut, 0, record.timestamp, slots, arena, each);
         };
-        let mut failure = None;
+        let (mut failure, mut cut) = (None, None);
         if !projection.wanted.is_empty() || !parts.is_whole {
             let mut visit = |at: usize, value: schemas::Value<'_>| {
                 let slot = projection.slots[at];
-                if let Some((_, _, exact)) = parts.exact.iter().find(|it| it.1 == slot) {
-                    slots[*exact] = exact_of(value, arena);
-                }
+                cut = parts.keep_exact(slot, value, slots, arena).or(cut);
                 match convert(value, arena) {
                     Ok(value) => slots[slot] = value,
                     Err(error) => failure = Some((slot, error)),
@@ -150,14 +148,14 @@ impl Reader {
             let name = fields.iter().find(|(_, own)| *own == slot).map_or("", |(name, _)| name);
             return Err(failure.within(name));
         }
-        parts.finish(record, types, slots, arena)?;
+        let cut = parts.finish(record, types, slots, arena)?.or(cut);
         if !self.run_early(projection.early_ops, record, slots, arena)? {
             return Ok(());
         }
         if parts.is_whole {
             slots[*object] = Value::Json(str::from_utf8(to_json()?).map_err(Failure::new)?);
         }
-        self.run(projection.early_ops, record.timestamp, slots, arena, each)
+        self.run_checked(cut, projection.early_ops, record.timestamp, slots, arena, each)
     }
 
     /// Runs the [early](Projection::early_ops) steps. Returns whether the row passes their conditions.

@@ -5,7 +5,7 @@ use std::fmt::Display;
 
 use jiff::SignedDuration;
 use vltava_schemas::{
-    self as schemas, Branches, Changes, DataError, ReaderVersion, Resolution, Schema,
+    self as schemas, Branches, Changes, DataError, ReaderVersion, Resolution, Schema, SchemaType,
 };
 
 use super::reader::Parts;
@@ -66,6 +66,9 @@ impl Parts {
         slots: &mut [Value<'a>],
         arena: &'a Arena,
     ) {
+        // Each search reads the object again, and only Protobuf tells a null from an absent field.
+        let keeps_nulls =
+            || self.target.as_ref().is_some_and(|it| it.schema_type() == SchemaType::Protobuf);
         for (name, field, exact) in &self.exact {
             slots[*exact] = match slots[*field] {
                 Value::Text(text) if has_nanos(text) => slots[*field],
@@ -76,7 +79,9 @@ impl Parts {
                         Value::Null
                     }
                 }
-                Value::Null if find(object, name, arena).is_some() => Value::Text(PRESENT_NULL),
+                Value::Null if keeps_nulls() && find(object, name, arena).is_some() => {
+                    Value::Text(PRESENT_NULL)
+                }
                 _ => Value::Null,
             };
         }
@@ -98,6 +103,31 @@ impl Parts {
                 _ => Value::Null,
             };
         }
+    }
+
+    /// Sets the [`Member::Exact`] of a decoded field. Returns its name if it [loses](Self::cut_field)
+    /// nanoseconds.
+    #[inline]
+    pub(super) fn keep_exact<'a>(
+        &self,
+        field: Slot,
+        value: schemas::Value<'_>,
+        slots: &mut [Value<'a>],
+        arena: &'a Arena,
+    ) -> Option<&str> {
+        if let Some((_, _, exact)) = self.exact.iter().find(|it| it.1 == field) {
+            slots[*exact] = exact_of(value, arena);
+        }
+        match value {
+            schemas::Value::Time(nanos) => self.cut_field(field).filter(|_| nanos % 1000 != 0),
+            schemas::Value::Timestamp(nanos) => self.cut_field(field).filter(|_| nanos % 1000 != 0),
+            _ => None,
+        }
+    }
+
+    /// The name of the field in `slot`, if its time reaches a schema without its nanoseconds.
+    pub(super) fn cut_field(&self, slot: Slot) -> Option<&str> {
+        self.cut_fields.iter().find(|it| it.1 == slot).map(|it| it.0.as_str())
     }
 
     /// Sets the slot of [`Member::NewUnions`] for a record that has them.
@@ -155,7 +185,7 @@ impl Parts {
         // The title of a JSON Schema only describes it.
         Ok(schema
             .name(message)
-            .filter(|_| !is_declared && schema.schema_type() != schemas::SchemaType::Json))
+            .filter(|_| !is_declared && schema.schema_type() != SchemaType::Json))
     }
 }
 
@@ -289,14 +319,14 @@ pub(super) fn check_messages(
     Ok(())
 }
 
-/// Whether the text of a time has digits after the microseconds.
-fn has_nanos(text: &str) -> bool {
-    text.split_once('.')
-        .is_some_and(|(_, rest)| rest.bytes().take_while(u8::is_ascii_digit).count() > 6)
+/// Whether the text of a time has digits other than zeros after the microseconds.
+pub(super) fn has_nanos(text: &str) -> bool {
+    let fraction = text.split_once('.').map_or("", |(_, rest)| rest);
+    fraction.bytes().take_while(u8::is_ascii_digit).skip(6).any(|digit| digit != b'0')
 }
 
 /// The [`Member::Exact`] of a field.
-pub(super) fn exact_of<'a>(value: schemas::Value<'_>, arena: &'a Arena) -> Value<'a> {
+fn exact_of<'a>(value: schemas::Value<'_>, arena: &'a Arena) -> Value<'a> {
     let text = |time: &dyn Display| {
         let mut out = arena.writer();
         out.write_fmt(format_args!("{time}"));

@@ -7,6 +7,7 @@ use vltava_streams::{InputField, JsonType, RawRecord, Timestamp, TypeCounts};
 
 use super::aggregate::Groups;
 use super::bytes::{RowFormat, damaged, gather, read_list, read_pair, topic_key, value_of};
+use super::originals::has_nanos;
 use crate::expr::Program;
 use crate::plan::tree::{Column, KeyTarget, Member, Op, Slot, Slots};
 use crate::value::{Arena, Failure, Fields, RowWriter, Value};
@@ -62,6 +63,8 @@ pub(super) struct Parts {
     pub(super) is_whole: bool,
     /// The fields that are dates (`true`) or instants by the topic's schema. JSON has them as texts.
     times: Vec<(Slot, bool)>,
+    /// The name and the slot of each field whose time would reach a schema without its nanoseconds.
+    pub(super) cut_fields: Vec<(String, Slot)>,
     /// The name and the slot of each field that has a [`Member::Exact`], and the slot of that.
     pub(super) exact: Vec<(String, Slot, Slot)>,
     /// The same for values inside a field or `_value`, with the names that lead from there to the value.
@@ -132,7 +135,10 @@ impl Reader {
         match &self.layout {
             Layout::Nothing => {}
             Layout::Json { skips_nulls: true, .. } if record.value.is_none() => return Ok(()),
-            Layout::Json { parts, .. } => parts.read(record, types, slots, arena)?,
+            Layout::Json { parts, .. } => {
+                let cut = parts.read(record, types, slots, arena)?;
+                return self.run_checked(cut, 0, record.timestamp, slots, arena, each);
+            }
             Layout::Row(format) => format.read(record.value.unwrap_or_default(), slots)?,
             Layout::Groups(groups) => groups.read(record, slots, arena)?,
             Layout::Ranked(format, place) => {
@@ -172,9 +178,11 @@ impl Reader {
         let mut has_match = false;
         'rows: for row in single.into_iter().chain(read_list(list.unwrap_or_default())) {
             arena.charge(ROW_WORK)?;
+            let mut cut = None;
             match &pairs.right {
                 Matched::Json(parts) => {
-                    parts.read(&RawRecord { value: Some(row), ..*record }, types, slots, arena)?;
+                    let row = RawRecord { value: Some(row), ..*record };
+                    cut = parts.read(&row, types, slots, arena)?;
                 }
                 Matched::Row(format) | Matched::List(format) => format.read(row, slots)?,
             }
@@ -184,7 +192,7 @@ impl Reader {
                 }
             }
             has_match = true;
-            self.run(0, record.timestamp, slots, arena, each)?;
+            self.run_checked(cut, 0, record.timestamp, slots, arena, each)?;
         }
         if has_match || !pairs.keeps_left {
             return Ok(());
@@ -193,6 +201,26 @@ impl Reader {
             slots[*slot] = Value::Null;
         }
         self.run(0, record.timestamp, slots, arena, each)
+    }
+
+    /// Like [`Self::run`]. If the field `cut` has lost nanoseconds, a row that passes the conditions fails.
+    #[inline]
+    pub(super) fn run_checked<'a>(
+        &'a self,
+        cut: Option<&str>,
+        from: usize,
+        time: Timestamp,
+        slots: &mut [Value<'a>],
+        arena: &'a Arena,
+        each: &mut Each<'_>,
+    ) -> Result<(), Failure> {
+        let Some(name) = cut else { return self.run(from, time, slots, arena, each) };
+        self.run(from, time, slots, arena, &mut |_| {
+            Err(Failure::new(format_args!(
+                "the field {name} would lose its nanoseconds; select it as it is, or cast it to \
+                 timestamptz (a time of day to text)"
+            )))
+        })
     }
 
     /// Runs the steps from an index on. It calls itself once for each `UNNEST`.
@@ -305,6 +333,10 @@ impl Parts {
         }
         let key_slot = others.iter().find(|it| it.0 == Member::ExactKey).map(|(_, slot)| *slot);
         let key_slot = key_slot.filter(|_| columns[record].key_schema.is_some());
+        let flows = columns[record].lost.iter().chain(&columns[record].copied);
+        let is_cut = |(name, _): &(&str, Slot)| flows.clone().any(|it| it.0.cuts(name));
+        let cut_fields = fields.iter().flat_map(Fields::iter).filter(is_cut);
+        let cut_fields = cut_fields.map(|(name, slot)| (name.to_owned(), slot)).collect();
         Self {
             topic: topic.map(str::to_owned),
             schema: columns[record].schema.clone(),
@@ -313,6 +345,7 @@ impl Parts {
             is_whole: needed.contains(&record),
             times: fields.iter().flat_map(Fields::iter).filter_map(time).collect(),
             object: fields.map(|fields| (record, fields)),
+            cut_fields,
             exact,
             nested_exact,
             exact_key: columns[record].key_target.clone().zip(key_slot),
@@ -330,13 +363,14 @@ impl Parts {
         self.message.is_none() && self.others.iter().all(is_stored)
     }
 
+    /// Reads a record of JSON. See [`Self::finish`] for the result.
     pub(super) fn read<'a>(
         &self,
         record: &RawRecord<'a>,
         types: &mut [TypeCounts],
         slots: &mut [Value<'a>],
         arena: &'a Arena,
-    ) -> Result<(), Failure> {
+    ) -> Result<Option<&str>, Failure> {
         if let (Some((slot, fields)), Some(value)) = (&self.object, record.value) {
             let object = fields.read(value, slots, arena)?;
             slots[*slot] = object;
@@ -345,23 +379,30 @@ impl Parts {
         self.finish(record, types, slots, arena)
     }
 
-    /// Does the rest, once the fields are in their slots.
+    /// Does the rest, once the fields are in their slots. Returns a [cut field](Self::cut_field) whose text
+    /// had nanoseconds.
     pub(super) fn finish<'a>(
         &self,
         record: &RawRecord<'a>,
         types: &mut [TypeCounts],
         slots: &mut [Value<'a>],
         arena: &'a Arena,
-    ) -> Result<(), Failure> {
+    ) -> Result<Option<&str>, Failure> {
         if let (Some((_, fields)), Some(_)) = (&self.object, record.value) {
             for ((_, slot), counts) in fields.iter().zip(types) {
                 counts.count(json_type(slots[slot]));
             }
         }
+        let mut cut = None;
         for &(slot, is_date) in &self.times {
             slots[slot] = match (slots[slot].to_time(), is_date) {
                 (Some(date @ Value::Date(_)), true) => date,
                 (Some(Value::Instant(micros) | Value::Local(micros)), false) => {
+                    if let (Some(name), Value::Text(text)) = (self.cut_field(slot), slots[slot])
+                        && has_nanos(text)
+                    {
+                        cut = Some(name);
+                    }
                     Value::Instant(micros)
                 }
                 _ => slots[slot],
@@ -387,7 +428,7 @@ impl Parts {
             };
         }
         self.read_nested_exact(slots, arena);
-        Ok(())
+        Ok(cut)
     }
 }
 

@@ -215,14 +215,11 @@ impl Binder<'_> {
             self.columns[record].is_key_written = true;
             Ok(())
         } else {
-            let flows = self.flows(slot).map(|flow| {
-                flow.is_text = true;
-                // The items of an array become the fields of the key.
-                if fields.len() > 1 && flow.to.first() == Some(&Step::Item) {
-                    flow.to[0] = Step::Any;
-                }
-            });
-            self.lose_branches(flows, target, span)
+            // The items of an array become the fields of a key that has several.
+            let mut arrays = self.flows(slot);
+            arrays.0.retain(|it| fields.len() > 1 && matches!(it.1.to[..], [] | [Step::Item, ..]));
+            let flows = self.flows(slot).and(arrays.member(&Step::Item).inside(&Step::Any));
+            self.lose_branches(flows.map(|it| it.is_text = true), target, span)
         }
     }
 

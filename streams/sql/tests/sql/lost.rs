@@ -43,7 +43,7 @@ const VALUES: [(&str, &[u8], &[&str]); 9] = [
 ];
 
 /// Each of them passes on the value at `$`.
-const PATHS: [&str; 11] = [
+pub(crate) const PATHS: [&str; 11] = [
     "SELECT coalesce($, NULL) AS w FROM a",
     "SELECT CASE WHEN _offset = 0 THEN $ ELSE 'x' END AS w FROM a",
     "SELECT e AS w FROM a, UNNEST(ARRAY[$]) AS e",
@@ -71,7 +71,7 @@ fn topics(writer: &str, payload: &[u8], subjects: &[(&str, &str)]) -> Cluster {
 }
 
 /// Like [`topics`], in any format.
-fn in_format(
+pub(crate) fn in_format(
     format: SchemaType,
     writer: &str,
     payload: &[u8],
@@ -87,13 +87,13 @@ fn in_format(
 }
 
 /// The same, with the types of the field `w` in `a` and `b`.
-fn fields(source: &str, payload: &[u8], target: &str) -> Cluster {
+pub(crate) fn fields(source: &str, payload: &[u8], target: &str) -> Cluster {
     let source = with_field(source);
     topics(&source, payload, &[("a-value", &source), ("b-value", &with_field(target))])
 }
 
 /// The payload of the value or else the key that a pipeline writes, or why it or the record is rejected.
-fn result(cluster: &Cluster, query: &str) -> Result<Vec<u8>, String> {
+pub(crate) fn result(cluster: &Cluster, query: &str) -> Result<Vec<u8>, String> {
     let options =
         if query.contains("PATTERN") { "WITH (within = INTERVAL '1 minute')" } else { "" };
     let text = format!("CREATE PIPELINE p {options} AS INSERT INTO b {}", query.replace('$', "w"));
@@ -358,44 +358,18 @@ fn key_of_another_shape_or_precision_needs_a_cast() {
 }
 
 #[test]
-fn nanoseconds_are_kept_or_need_a_cast() {
-    let avro = with_field(r#"{"type":"long","logicalType":"timestamp-nanos"}"#);
-    let protobuf = "syntax = 'proto3'; import 'google/protobuf/timestamp.proto';
-        message R { google.protobuf.Timestamp w = 1; }";
-    let json = r#"{"type":"object","properties":{"w":{"type":"string","format":"date-time"}}}"#;
-    let text =
-        |digits: &str| format!(r#"{{"w":"1970-01-01T00:00:00.{digits}+00:00"}}"#).into_bytes();
-    let others = [
-        "SELECT ARRAY[$] #> coalesce(ARRAY['0'], NULL) AS w FROM a",
-        "SELECT max($) AS w FROM a GROUP BY _key",
-        "SELECT $ AS w FROM a GROUP BY $",
-    ];
-    // The times are 1,001 and 1,000 nanoseconds after 1970.
-    for (format, schema, exact, cut) in [
-        (SchemaType::Avro, &*avro, vec![0xd2, 15], vec![0xd0, 15]),
-        (SchemaType::Protobuf, protobuf, vec![0, 10, 3, 16, 0xe9, 7], vec![0, 10, 3, 16, 0xe8, 7]),
-        (SchemaType::Json, json, text("000001001"), text("000001")),
-    ] {
-        let subjects = [("a-value", schema), ("b-value", schema)];
-        for subjects in [&subjects[..], &subjects[1..]] {
-            let [new, even] = [&exact, &cut].map(|it| in_format(format, schema, it, subjects));
-            let old = Cluster { takes_first_branch: true, ..new.clone() };
-            for copy in ["SELECT w FROM a", "SELECT w FROM WORKER(echo, a, _key)", PATHS[8]] {
-                assert_eq!(result(&new, copy).as_ref(), Ok(&exact), "{format}: {copy}");
-            }
-            assert_eq!(result(&new, &format!("{} WHERE _offset > 0", PATHS[0])), Ok(Vec::new()));
-            for path in PATHS.iter().chain(&others).filter(|it| **it != PATHS[8]) {
-                let reason = result(&new, path).expect_err(path);
-                assert!(reason.ends_with("cast it to timestamptz"), "{path}: {reason}");
-                let cast = result(&new, &path.replace('$', "w::timestamptz"));
-                assert_eq!(
-                    [cast.as_ref(), result(&even, path).as_ref()],
-                    [Ok(&cut); 2],
-                    "{format}: {path}"
-                );
-                assert!(result(&old, path).is_ok(), "{format}: {path}");
-            }
-        }
+fn items_of_an_array_keep_their_branches_as_the_fields_of_a_key() {
+    let source = with_field(r#"{"type":"array","items":"long"}"#);
+    let [ambiguous, clear] = [INT, STRING].map(|rival| {
+        let key = with_field(&format!(r#"[{rival},"long"]}},{{"name":"x","type":"long""#));
+        topics(&source, &[4, 10, 12, 0], &[("a-value", &source), ("b-key", &key)])
+    });
+    let old = Cluster { takes_first_branch: true, ..ambiguous.clone() };
+    for query in ["SELECT 1 AS n, w AS _key FROM a", "SELECT count(*) AS n FROM a GROUP BY w"] {
+        let reason = result(&ambiguous, query).unwrap_err();
+        assert!(reason.contains("long in the field w could become int"), "{reason}");
+        assert_eq!(result(&clear, query), Ok(vec![2, 10, 12]));
+        assert_eq!(result(&old, query), Ok(vec![0, 10, 12]));
     }
 }
 

@@ -9,6 +9,7 @@ mod fuzz;
 mod groups;
 mod keys;
 mod lost;
+mod nanoseconds;
 mod operators;
 mod options;
 mod plans;

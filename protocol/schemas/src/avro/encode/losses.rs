@@ -452,13 +452,13 @@ impl<'a> Proof<'a> {
         match path.map(|names| names.join(".")) {
             // In a field, the text of a key is read as JSON, so a cast would not make it a string.
             _ if self.is_text(pair) && pair.to.id != self.target.root => {
-"build the whole key with jsonb_build_object, or use keys without a union".to_owned()
+                "build the whole key with jsonb_build_object, or use keys without a union".to_owned()
             }
             _ if self.is_text(pair) => {
                 "cast the key to text to write it as a string, or use keys without a union"
                     .to_owned()
             }
-_ if self.flow.is_quoted => "choose its type with a cast, such as _key::text".to_owned(),
+            _ if self.flow.is_quoted => "choose its type with a cast, such as _key::text".to_owned(),
             _ if is_lacking && self.flow.is_echo => format!(
                 "add {} to the target, or cast the input to jsonb if the worker never returns it",
                 excerpt(name)
@@ -473,9 +473,9 @@ _ if self.flow.is_quoted => "choose its type with a cast, such as _key::text".to
                 "give the object a constant key, and tag the value with its type".to_owned()
             }
             Some(path) if !self.flow.is_edited && !branches.any(|it| self.hides_tag(pair, it)) => {
-// A constant tag would give one name to all branches.
-let is_sole = self.source.alternatives(pair.from.id).len() == 1;
-let tag = excerpt(if is_sole { name } else { "<type>" });
+                // A constant tag would give one name to all branches.
+                let is_sole = self.source.alternatives(pair.from.id).len() == 1;
+                let tag = excerpt(if is_sole { name } else { "<type>" });
                 format!(
                     "for min or max, tag the result, as in jsonb_build_object('{tag}', max({path})); \
                      otherwise tag it where its topic is read: CASE WHEN {path} IS NOT NULL THEN \
