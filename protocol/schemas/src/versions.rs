@@ -59,6 +59,8 @@ pub struct ReaderVersion {
     pub schema: Option<Arc<Schema>>,
     /// The schema with which it writes the values.
     pub target: Option<Arc<Schema>>,
+    /// The message of `target` that it writes.
+    pub target_message: MessageId,
     /// The top-level fields that it reads by name.
     pub named: Vec<String>,
     /// Whether it also passes on whole records.
@@ -109,11 +111,14 @@ impl ReaderVersion {
     fn renaming(&self, writer: &Schema, message: MessageId) -> Option<String> {
         let is_whole = |it: &Flow| it.from.is_empty() && it.to.is_empty() && !it.is_echo;
         let (_, target) = self.lost.iter().find(|it| is_whole(&it.0))?;
-        let (name, other) = (writer.name(message)?, target.name(MessageId::FIRST)?);
-        let reads = |it: &Schema| it.is_version_of(MessageId::FIRST, writer, message);
-        let is_known =
-            self.schema.as_deref().is_some_and(|it| reads(it) || it.type_names().contains(&name));
-        (!is_known && !reads(target)).then(|| {
+        // A key is always the first message of its schema.
+        let is_value = self.target.as_ref().is_some_and(|it| Arc::ptr_eq(it, target));
+        let written = if is_value { self.target_message } else { MessageId::FIRST };
+        let (name, other) = (writer.name(message)?, target.name(written)?);
+        let is_known = self.schema.as_deref().is_some_and(|it| {
+            it.is_version_of(MessageId::FIRST, writer, message) || it.type_names().contains(&name)
+        });
+        (!is_known && !target.is_version_of(written, writer, message)).then(|| {
             format!("{name} could become {other}; to convert it, select its fields by name")
         })
     }

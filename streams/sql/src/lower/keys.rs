@@ -74,6 +74,7 @@ pub(super) fn key_version(
     (target.is_some() || !lost.is_empty()).then_some(ReaderVersion {
         schema: Some(schema),
         target,
+        target_message: MessageId::FIRST,
         named: Vec::new(),
         reads_all: true,
         // The text of a key with one field has no name, and the encoder rejects any other unknown name.

@@ -165,6 +165,7 @@ impl Parts {
         (self.schema.is_some() || !self.lost.is_empty()).then(|| ReaderVersion {
             schema: self.schema.clone(),
             target: self.target.clone(),
+            target_message: self.target_message,
             named: fields.map(|(name, _)| name.to_owned()).collect(),
             reads_all: self.reads_all(),
             resolves_names: true,

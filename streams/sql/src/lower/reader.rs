@@ -57,6 +57,7 @@ pub(super) struct Parts {
     pub(super) schema: Option<Arc<Schema>>,
     /// See [`Column::target`].
     pub(super) target: Option<Arc<Schema>>,
+    pub(super) target_message: MessageId,
     /// See [`Column::message`].
     pub(super) message: Option<MessageId>,
     /// Whether the whole object is needed.
@@ -341,6 +342,7 @@ impl Parts {
             topic: topic.map(str::to_owned),
             schema: columns[record].schema.clone(),
             target: columns[record].target.clone(),
+            target_message: columns[record].target_message,
             message: columns[record].message,
             is_whole: needed.contains(&record),
             times: fields.iter().flat_map(Fields::iter).filter_map(time).collect(),

@@ -132,9 +132,10 @@ impl Binder<'_> {
         output: &mut Output,
         root: &Node,
         target: &Arc<Schema>,
+        message: MessageId,
     ) {
         for column in &mut self.columns {
-            column.target = Some(target.clone());
+            (column.target, column.target_message) = (Some(target.clone()), message);
         }
         let mut inputs = self.columns.iter().filter_map(|column| column.schema.as_deref());
         let sources: Arc<[_]> = inputs.clone().flat_map(Schema::union_records).collect();

@@ -136,7 +136,7 @@ impl Binder<'_> {
         self.uses.new_schema = new;
         output.row_type = row_type.filter(|_| value.is_some()).map(Arc::new);
         if let Some(value) = &value {
-            self.keep_originals(output, root, &value.schema);
+            self.keep_originals(output, root, &value.schema, message);
             self.check_originals(output, &value.schema, spans)?;
             output.copied_id = self.is_copy(output, root, value).then_some(value.id);
         }

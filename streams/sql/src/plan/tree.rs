@@ -106,6 +106,8 @@ pub(crate) struct Column {
     pub(crate) schema: Option<Arc<Schema>>,
     /// Of a record: the schema of the statement's result, which decides what [`Member::Branches`] lists.
     pub(crate) target: Option<Arc<Schema>>,
+    /// Of a record: the message of `target` that the statement writes.
+    pub(crate) target_message: MessageId,
     /// Of a record: the schema of its keys, in the version of the statement.
     pub(crate) key_schema: Option<Arc<Schema>>,
     /// Of a record: what its [`Member::ExactKey`] is for.

@@ -96,6 +96,10 @@ pub(crate) fn fields(source: &str, payload: &[u8], target: &str) -> Cluster {
 pub(crate) fn result(cluster: &Cluster, query: &str) -> Result<Vec<u8>, String> {
     let options =
         if query.contains("PATTERN") { "WITH (within = INTERVAL '1 minute')" } else { "" };
+    result_with(cluster, options, query)
+}
+
+fn result_with(cluster: &Cluster, options: &str, query: &str) -> Result<Vec<u8>, String> {
     let text = format!("CREATE PIPELINE p {options} AS INSERT INTO b {}", query.replace('$', "w"));
     let plan = cluster.plan(&parse(&text).unwrap()[0]);
     let plan = plan.map_err(|it| format!("CREATE: {}; {}", it.message, it.help))?.unwrap();
@@ -395,6 +399,19 @@ fn looked_up_record_of_an_unknown_type_keeps_its_name() {
             );
         }
     }
+}
+
+#[test]
+fn looked_up_record_is_compared_with_the_message_that_is_written() {
+    let query = "SELECT t.* FROM s JOIN TABLE(a) AS t ON t._key = s._key";
+    let schema =
+        "syntax = 'proto3'; message Debit { int64 n = 1; } message Credit { int64 n = 1; }";
+    let [debit, credit] = [&[0_u8, 8, 5][..], &[2, 2, 8, 5]].map(|payload| {
+        let cluster = in_format(SchemaType::Protobuf, schema, payload, &[("b-value", schema)]);
+        result_with(&cluster, "WITH (message = 'Credit')", query)
+    });
+    assert!(debit.unwrap_err().contains("Debit could become Credit"));
+    assert_eq!(credit, Ok(vec![2, 2, 8, 5]));
 }
 
 #[test]
