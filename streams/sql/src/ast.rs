@@ -40,8 +40,6 @@ pub struct CreatePipeline {
     pub options: Vec<(Name, Expr)>,
     pub target: Target,
     pub query: Query,
-    /// The query, as it was written.
-    pub query_text: String,
     /// The statement alone, as it was written.
     pub text: String,
 }

@@ -54,8 +54,6 @@ pub struct Plan {
     pub constant: Option<Vec<Vec<u8>>>,
     pub(crate) totals: Vec<Total>,
     name: String,
-    /// See [`CreatePipeline::query_text`]. Only a pipeline has it.
-    query_text: String,
     tree: Arc<Tree>,
 }
 
@@ -85,9 +83,7 @@ impl Plan {
             Target::Topic(topic) => Some(topic.text.clone()),
             Target::Database { .. } | Target::Worker(_) => None,
         };
-        let bound = bind_pipeline(create, catalog)?;
-        let plan = Self::new(bound, &create.name.text, topic, create.name.span)?;
-        Ok(Self { query_text: create.query_text.clone(), ..plan })
+        Self::new(bind_pipeline(create, catalog)?, &create.name.text, topic, create.name.span)
     }
 
     /// Binds a query. `now` is the value of `now()`. Its topology writes to [`QUERY_RESULT`] and
@@ -138,7 +134,6 @@ impl Plan {
             constant: None,
             totals: Vec::new(),
             name: name.to_owned(),
-            query_text: String::new(),
             tree: Arc::new(tree),
         };
         if matches!(*plan.tree.root.source, Source::Nothing) {
@@ -213,14 +208,16 @@ impl Plan {
         if !is_safe && !old.stores.is_empty() {
             return Err("that state depends on the old value of the option grace".to_owned());
         }
-        // The lowering appends an apostrophe to the text of an aggregate if an earlier one has the same.
-        let mut all = old.stores.iter().chain(&self.stores).flat_map(|store| &store.aggregates);
-        match all.find_map(|text| text.strip_suffix('\'')) {
-            Some(text) if self.query_text != old.query_text => Err(format!(
-                "several aggregates are stored as {text}, and could get each other's state"
-            )),
-            _ => Ok(()),
+        for store in &self.stores {
+            let Some(kept) = old.stores.iter().find(|it| it.name == store.name) else { continue };
+            for (text, exact) in store.aggregates.iter().zip(&store.exact_texts) {
+                let mut stored = kept.aggregates.iter().zip(&kept.exact_texts);
+                if stored.any(|it| it.0 == text && it.1 != exact) {
+                    return Err(format!("another aggregate would get the state of {text}"));
+                }
+            }
         }
+        Ok(())
     }
 
     /// The names of all workers that it calls or pushes to. One may occur twice.

@@ -66,6 +66,8 @@ pub struct StoreShape {
     /// The aggregates in it, such as `sum(orders.total)`. One that is added starts empty, and the others
     /// continue.
     pub aggregates: Vec<String>,
+    /// For each of them, a text that distinguishes it from others that would be stored under the same one.
+    pub exact_texts: Vec<String>,
     /// The conditions on streams that its records have passed. If they change, the state continues, but rests
     /// on the old ones. Those on the rows of tables are part of the shape.
     pub filters: Vec<String>,
@@ -392,7 +394,13 @@ impl Lowering<'_> {
         }
         let version = shorten(&shape, VERSION_BYTES_MAX);
         let (name, filters) = (store.name.clone(), store.filters.clone());
-        self.stores.push(StoreShape { name, shape, aggregates: Vec::new(), filters });
+        self.stores.push(StoreShape {
+            name,
+            shape,
+            aggregates: Vec::new(),
+            exact_texts: Vec::new(),
+            filters,
+        });
         version
     }
 }

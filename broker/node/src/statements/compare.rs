@@ -67,7 +67,7 @@ fn compare_stores(old: &[StoreShape], new: &[StoreShape]) -> Result<Vec<String>,
         return Err(format!("it no longer has the store {}", gone.name));
     }
     let mut notes = Vec::new();
-    for StoreShape { name, shape, aggregates, filters } in new {
+    for StoreShape { name, shape, aggregates, filters, .. } in new {
         let old = old.iter().find(|old| old.name == *name);
         let old = old.ok_or_else(|| format!("it needs the new store {name}"))?;
         if old.shape != *shape {
@@ -100,6 +100,7 @@ mod tests {
             name: name.to_owned(),
             shape: shape.to_owned(),
             aggregates: aggregates.iter().map(|it| (*it).to_owned()).collect(),
+            exact_texts: Vec::new(),
             filters: vec![filter.to_owned()],
         }
     }

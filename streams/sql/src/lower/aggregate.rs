@@ -113,7 +113,10 @@ impl Lowering<'_> {
         let records = self.distinct(records, format.clone(), marked, windows.cloned());
         let aggregates = Arc::new(Aggregates { calls, input: format, is_over_table, stores_key });
         let version = self.keep(store, &[]);
-        self.stores.last_mut().expect("it was just added").aggregates = texts;
+        let added = self.stores.last_mut().expect("it was just added");
+        added.aggregates = texts;
+        added.exact_texts =
+            used.iter().map(|call| tree.columns[call.input].exact_text.clone()).collect();
         let records = self.accumulate(records, plan, (&aggregates, keep)).version(version);
         let groups = Groups { aggregates, keys: input.key.slots.clone(), window: window.clone() };
         let is_table = window.is_none();

@@ -127,6 +127,7 @@ impl Lowering<'_> {
                     name,
                     shape,
                     aggregates: Vec::new(),
+                    exact_texts: Vec::new(),
                     filters: Vec::new(),
                 });
                 if let Some(store) = &input.rows {

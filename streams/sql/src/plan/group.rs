@@ -99,6 +99,7 @@ impl Names<'_, '_> {
         let (program, text) = (function.input(call, self)?, self.describe(expr));
         // The input has a slot of its own, so that a stored row says which aggregate each value is for.
         let (input, result) = (self.binder.column(&text), self.binder.column(&text));
+        self.binder.columns[input].exact_text = self.describe_exactly(expr);
         self.binder.columns[result].ty = self.type_of(expr, &|_| 0);
         self.binder.columns[result].flows = Some(self.flows(expr, &|_| 0));
         group.before.push(Op::Let(input, program));

@@ -55,6 +55,7 @@ impl<'s, 'a> Names<'s, 'a> {
         let is_new = program.as_slot().is_none();
         let slot = self.binder.assign(program, &text, ops);
         if is_new {
+            self.binder.columns[slot].exact_text = self.describe_exactly(expr);
             self.binder.columns[slot].ty = self.type_of(expr, &|_| 0);
             self.binder.columns[slot].copy_of = self.copied(expr).ok().flatten();
             self.binder.columns[slot].flows = Some(self.flows(expr, &|_| 0));
@@ -66,6 +67,11 @@ impl<'s, 'a> Names<'s, 'a> {
     /// The text of an expression without aliases: `sum(orders.total)`.
     pub(super) fn describe(&mut self, expr: &Expr) -> String {
         self.text(expr, |binder, slot| binder.columns[slot].text.clone(), str::to_owned)
+    }
+
+    /// Like [`Self::describe`], but it distinguishes `o."a.b"` from `o.a.b`, and the sides of a self-join.
+    pub(super) fn describe_exactly(&mut self, expr: &Expr) -> String {
+        shorten(&self.text(expr, exact_text, quoted), TEXT_BYTES_MAX)
     }
 
     /// A text that is equal only for equal expressions, also if a topic is read twice.
@@ -283,4 +289,21 @@ pub(super) fn conjuncts(expr: &Expr) -> Vec<&Expr> {
         ExprKind::And(all) => all.iter().flat_map(conjuncts).collect(),
         _ => vec![expr],
     }
+}
+
+/// A column in [`Names::describe_exactly`]. Unlike its slot, this stays when other columns are added.
+fn exact_text(binder: &Binder<'_>, slot: Slot) -> String {
+    let column = &binder.columns[slot];
+    if !column.exact_text.is_empty() {
+        return column.exact_text.clone();
+    }
+    if let Some(outer) = column.member_of
+        && let Some((Member::Field(name), _)) =
+            binder.columns[outer].members.iter().find(|it| it.1 == slot)
+    {
+        return format!("{}.{}", exact_text(binder, outer), quoted(name));
+    }
+    let earlier = binder.columns[..slot].iter().filter(|it| it.text == column.text).count();
+    let parts: Vec<_> = column.parts.iter().map(|part| exact_text(binder, *part)).collect();
+    shorten(&format!("{}#{earlier}({})", column.text, parts.join(", ")), TEXT_BYTES_MAX)
 }

@@ -86,6 +86,8 @@ impl Uses {
 pub(crate) struct Column {
     /// What it is, such as `orders.total`. It does not depend on aliases, or on the rest of the statement.
     pub(crate) text: String,
+    /// Of an expression: its text with quoted names and numbered occurrences. It is never stored.
+    pub(crate) exact_text: String,
     /// Of a record or an object: the parts that have their own slots. They are read in one pass.
     pub(crate) members: Vec<(Member, Slot)>,
     /// Of one of these parts: the record or the object.

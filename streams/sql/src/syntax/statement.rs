@@ -81,11 +81,9 @@ impl Cursor<'_> {
         if !self.eat("INSERT INTO") {
             return Err(self.unexpected("INSERT INTO and the topic for the results"));
         }
-        let (target, query_start, query) = (self.target()?, self.index(), self.query()?);
-        let query_text = self.text_from(query_start).to_owned();
+        let (target, query) = (self.target()?, self.query()?);
         let text = self.text_from(start).to_owned();
-        let create =
-            CreatePipeline { name, or_replace, rebuild, options, target, query, query_text, text };
+        let create = CreatePipeline { name, or_replace, rebuild, options, target, query, text };
         Ok(Statement::CreatePipeline(create))
     }
 

@@ -319,6 +319,27 @@ fn replacement_is_rejected_if_only_their_order_distinguishes_aggregates() {
 }
 
 #[test]
+fn replacement_is_rejected_if_another_aggregate_has_the_same_text() {
+    let fields = [r#"o."a.b""#, "o.a.b"];
+    for (rest, arguments) in [
+        (
+            "max($) AS m FROM a x JOIN a y ON x.k = y.k AND x._time = y._time",
+            ["x._time", "y._time"],
+        ),
+        ("sum($) AS s FROM a", fields),
+        ("sum(v) AS s FROM (SELECT $ AS v FROM a)", fields),
+    ] {
+        let [own, other] = arguments.map(|it| rest.replace('$', it));
+        let old = plan("", &format!("SELECT {own}"), true);
+        for is_first in [true, false] {
+            let new =
+                [&own, &other].map(|it| plan("", &format!("SELECT count(*) AS c, {it}"), is_first));
+            assert_eq!(new.map(|it| it.check_state_of(&old).is_ok()), [true, false], "{rest}");
+        }
+    }
+}
+
+#[test]
 fn different_arguments_with_the_same_text_share_no_state() {
     let nested = r#"SELECT sum(o."a.b") AS c, sum(o.a.b) AS s FROM a"#;
     for (query, has_first_dialect, expected) in [
