@@ -187,11 +187,6 @@ impl Plan {
         self.tree.uses.names_types
     }
 
-    /// Whether it computes a repeated source once. It then has fewer stores than in dialect 1.
-    pub fn shares_sources(&self) -> bool {
-        !self.tree.shared.is_empty()
-    }
-
     /// Whether the stores of both plans have the same names and shapes.
     pub fn has_stores_of(&self, other: &Self) -> bool {
         let [own, others] =

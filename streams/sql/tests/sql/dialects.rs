@@ -68,6 +68,11 @@ fn plan(text: &str, partitions: i32, has_first_dialect: bool) -> Plan {
     plan.unwrap_or_else(|error| panic!("{}", error.render(text))).unwrap()
 }
 
+/// Each source that is computed has a store for its time.
+fn reads_once(plan: &Plan) -> bool {
+    plan.stores.iter().filter(|it| it.name.starts_with("time-of-")).count() == 1
+}
+
 /// Records of which some are late. With `mixes_types`, the field `mixed` has numbers and texts.
 fn records(random: &mut ChaCha8Rng, mixes_types: bool) -> Vec<TestRecord> {
     let record = |at: i64| {
@@ -131,7 +136,7 @@ fn both_dialects_give_the_same_results() {
         let inputs: Vec<_> = (0..partitions).map(|_| records(random, !shares)).collect();
         let [old, new] = [0, 1].map(|at| {
             let plan = plan(&text, partitions, at == 0);
-            assert_eq!(plan.shares_sources(), shares && at == 1, "{text}");
+            assert_eq!(reads_once(&plan), name == "groups" || shares && at == 1, "{text}");
             let mut written = run(&plan, &inputs, || random.random_range(1..60));
             sent[at] += if name == "groups" { written["internal"].len() } else { 0 };
             let mut take = |topic: &str| written.remove(topic).unwrap_or_default().into_iter();
@@ -158,7 +163,7 @@ fn shared_windows_can_group_by_the_start_of_earlier_windows() {
     let inputs = [vec![TestRecord::new("key", r#"{"t":0,"k":1,"n":1}"#); 3]];
     for window in [WINDOWS[0], WINDOWS[3]] {
         let plan = plan(&statement(window, ["sum(n)", "count(n)"], query), 1, false);
-        assert!(plan.shares_sources());
+        assert!(reads_once(&plan));
         let rows = run(&plan, &inputs, || 3).remove("out").unwrap().into_iter();
         let rows: Vec<_> = rows.map(|it| String::from_utf8(it.value.unwrap()).unwrap()).collect();
         assert_eq!(rows, [r#"{"total":3}"#; 2], "{window}");
