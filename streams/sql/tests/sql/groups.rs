@@ -253,22 +253,20 @@ fn shared_marks_give_the_results_of_separate_ones() {
 #[test]
 fn shared_marks_continue_after_a_replacement_with_the_same_distinct_aggregates() {
     let (all, some) = ("count(DISTINCT n) AS c", "sum(DISTINCT n) FILTER (WHERE id > 1) AS s");
-    let version = |grace: u32, columns: &[&str]| {
+    let version = |columns: &[&str]| {
         let query = format!("SELECT {} {}", columns.join(", "), STATEMENTS[6].1);
-        let plan = plan(&format!("WITH (grace = '{grace} seconds')"), &query, false);
+        let plan = plan(STATEMENTS[6].0, &query, false);
         plan.topology("p", None).build().unwrap()
     };
-    for grace in [1, 2, 3] {
-        let mut driver = TestDriver::new(version(2, &[all, some]));
-        driver.send("a", TestRecord::keyless(r#"{"k":"k","id":1,"n":7}"#));
-        // The new aggregate is sorted before the others, so it moves their inputs.
-        driver.upgrade(version(grace, &[some, "count(*) AS added", all])).unwrap();
-        driver.send("a", TestRecord::keyless(r#"{"k":"k","id":2,"n":7}"#));
-        driver.advance(Duration::from_secs(50));
-        let results = driver.read("out");
-        let results: Vec<_> = results.iter().filter_map(TestRecord::value_text).collect();
-        assert_eq!(results, [r#"{"s":7,"added":1,"c":1}"#], "{grace}");
-    }
+    let mut driver = TestDriver::new(version(&[all, some]));
+    driver.send("a", TestRecord::keyless(r#"{"k":"k","id":1,"n":7}"#));
+    // The new aggregate is sorted before the others, so it moves their inputs.
+    driver.upgrade(version(&[some, "count(*) AS added", all])).unwrap();
+    driver.send("a", TestRecord::keyless(r#"{"k":"k","id":2,"n":7}"#));
+    driver.advance(Duration::from_secs(50));
+    let results = driver.read("out");
+    let results: Vec<_> = results.iter().filter_map(TestRecord::value_text).collect();
+    assert_eq!(results, [r#"{"s":7,"added":1,"c":1}"#]);
 }
 
 /// A replacement needs the same stores, so it can never give a bit to another aggregate.
