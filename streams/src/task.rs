@@ -27,9 +27,9 @@ use crate::state::checkpoint::CheckpointError;
 use crate::state::output::OutputBatch;
 use crate::state::store::StateStore;
 use crate::state::timers::Timer;
-use crate::task::failures::{Failures, take_failure};
+use crate::task::resources::failures::{Failures, take_failure};
 use crate::task::outcome::{InputRecord, Outcome};
-use crate::task::outputs::traced::NextId;
+use crate::task::resources::outputs::traced::NextId;
 use crate::task::placement::Placement;
 use crate::task::processor::{InputBatch, Meter, Rest, Run, Stage, Stop, TaskContext};
 use crate::task::resources::Resources;
@@ -38,12 +38,9 @@ use crate::task::time::{InputTime, TaskTime};
 mod answers;
 pub(crate) mod chain;
 pub(crate) mod clocks;
-pub(crate) mod deferred;
-pub(crate) mod failures;
 pub(crate) mod fields;
 pub(crate) mod inbox;
 pub(crate) mod outcome;
-pub(crate) mod outputs;
 pub(crate) mod placement;
 pub(crate) mod processor;
 pub(crate) mod resources;
@@ -531,7 +528,7 @@ impl StreamTask {
         self.resources.records
     }
 
-    /// See [`outputs::Outputs::repartitions`].
+    /// See [`resources::outputs::Outputs::repartitions`].
     pub(crate) fn repartitions(&self) -> usize {
         self.resources.outputs.repartitions()
     }

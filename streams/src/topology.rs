@@ -20,7 +20,7 @@ use crate::state::changelog;
 use crate::state::schema::{self, ExpectedStores, StoreSchemas};
 use crate::state::timers::Timer;
 use crate::task::chain::{Head, Root, Running};
-use crate::task::failures::{Policy, Rewrite, Seal};
+use crate::task::resources::failures::{Policy, Rewrite, Seal};
 use crate::task::inbox::InboxLimits;
 use crate::task::placement::{self, ByKey};
 use crate::task::processor::{

@@ -11,7 +11,7 @@ use crate::buffer::Buffer;
 use crate::format::Format;
 use crate::record::{RawRecord, Record};
 use crate::task::chain::{Chain, Root};
-use crate::task::deferred::Queue;
+use crate::task::resources::deferred::Queue;
 use crate::task::outcome::EffectKind;
 use crate::task::processor::{Fault, Processor, TaskContext};
 use crate::task::resources::Resources;

@@ -20,7 +20,7 @@ use crate::state::changelog::global_prefix;
 use crate::state::store::StoreId;
 use crate::task::chain::{Chain, Root};
 use crate::task::outcome::EffectKind;
-use crate::task::outputs::OutputId;
+use crate::task::resources::outputs::OutputId;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
 use crate::task::resources::Resources;
 use crate::topology::plan::{Plan, PlanNode};

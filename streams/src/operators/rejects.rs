@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use super::{Next, Operator, Then};
 use crate::operators::encryption::Keys;
 use crate::task::chain::Chain;
-use crate::task::outputs::OutputId;
+use crate::task::resources::outputs::OutputId;
 use crate::task::processor::TaskContext;
 use crate::task::resources::Resources;
 use crate::topology::stream::{End, IsStream, Stream};

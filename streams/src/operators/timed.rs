@@ -12,7 +12,7 @@ use crate::record::Record;
 use crate::task::chain::Chain;
 use crate::task::clocks::ClockId;
 use crate::task::outcome::EffectKind;
-use crate::task::outputs::OutputId;
+use crate::task::resources::outputs::OutputId;
 use crate::task::processor::{Fault, Processor, TaskContext};
 use crate::task::resources::Resources;
 use crate::topology::stream::Stream;

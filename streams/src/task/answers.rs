@@ -12,7 +12,7 @@ use crate::contract::{EventResult, ItemAnswer, Output};
 use crate::record::RawRecord;
 use crate::state::store::StateStore;
 use crate::state::timers::Timer;
-use crate::task::failures::take_failure;
+use crate::task::resources::failures::take_failure;
 use crate::task::inbox::call::{Call, Item, TIMER_REPEATS_MAX};
 use crate::task::inbox::event::{Event, SKIPPED};
 use crate::task::inbox::{ANSWER, Inboxes, Usage};

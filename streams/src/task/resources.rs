@@ -16,15 +16,19 @@ use crate::schemas::Schemas;
 use crate::state::output::OutputBatch;
 use crate::state::store::StateStore;
 use crate::task::clocks::ClockId;
-use crate::task::deferred::Deferred;
-use crate::task::failures::Failures;
+use crate::task::resources::deferred::Deferred;
+use crate::task::resources::failures::Failures;
 use crate::task::inbox::Inboxes;
-use crate::task::outputs::{OutputId, Outputs};
+use crate::task::resources::outputs::{OutputId, Outputs};
 use crate::task::placement::Placement;
 use crate::task::processor::{FaultCause, Meter, ProcessorNode};
 use crate::task::time::TaskTime;
 use crate::task::trace::Trace;
 use crate::task::work;
+
+pub(crate) mod deferred;
+pub(crate) mod failures;
+pub(crate) mod outputs;
 
 /// The parts of a task that its operators use.
 #[derive(Debug)]
@@ -43,9 +47,9 @@ pub struct Resources {
     /// Determines the formats that the operators may write.
     pub(crate) version: ClusterVersion,
     /// For the headers of dead letters.
-    pub(super) nodes: Arc<[ProcessorNode]>,
+    nodes: Arc<[ProcessorNode]>,
     /// The counters of the records that are set aside, indexed by node.
-    pub(super) outlets: Vec<Meter>,
+    outlets: Vec<Meter>,
     /// The [work] for the records of this step, without the current one.
     work: usize,
     /// The work at which the task is full.

@@ -14,7 +14,7 @@ use crate::schemas::encoder::OutputSchema;
 use crate::state::changelog;
 use crate::state::schema::with_version;
 use crate::task::chain::{Head, Root};
-use crate::task::failures::{Rewrite, Seal};
+use crate::task::resources::failures::{Rewrite, Seal};
 use crate::task::processor::{ProcessorId, ProcessorNode, Site};
 use crate::topology::Source;
 use crate::topology::sink::SinkNode;

@@ -15,7 +15,7 @@ use crate::pattern::partial::{
 use crate::pattern::{AfterMatch, Candidate, Compiled, Found, Seen, Step};
 use crate::record::Record;
 use crate::state::store::StateStore;
-use crate::task::failures::{has_failed, take_failure};
+use crate::task::resources::failures::{has_failed, take_failure};
 use crate::task::processor::FaultCause;
 use crate::windows::Window;
 

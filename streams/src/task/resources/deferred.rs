@@ -8,12 +8,12 @@ use std::ops::Range;
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::record::record::Headers;
 
-use super::StreamTask;
+use crate::task::StreamTask;
 use crate::bugs::{Bug, planted};
 use crate::record::RawRecord;
 use crate::repartition::Progress;
-use crate::task::failures::take_failure;
-use crate::task::outputs::RECORD_BYTES_MAX;
+use crate::task::resources::failures::take_failure;
+use crate::task::resources::outputs::RECORD_BYTES_MAX;
 use crate::task::processor::{FaultCause, Stop, TaskContext};
 use crate::task::resources::Resources;
 

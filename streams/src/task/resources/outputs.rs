@@ -53,7 +53,7 @@ pub(crate) struct Outputs {
     /// Bytes written since batches were last returned.
     pub(super) bytes: usize,
     /// Bytes written for the current record.
-    pub(super) record_bytes: usize,
+    pub(crate) record_bytes: usize,
 }
 
 #[derive(Debug)]

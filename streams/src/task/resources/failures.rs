@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use crate::buffer::Buffer;
 use crate::record::RawRecord;
-use crate::task::outputs::{OutputId, RECORD_BYTES_MAX};
+use crate::task::resources::outputs::{OutputId, RECORD_BYTES_MAX};
 use crate::task::processor::{DEAD_LETTERS, Fault, FaultCause, Meter, ProcessorId, TaskContext};
 use crate::task::resources::Resources;
 use crate::task::work;
@@ -213,8 +213,8 @@ impl Resources {
 
 impl TaskContext<'_> {
     /// Handles the result of one of several records that a timer emits, each after a
-    /// [savepoint](Resources::savepoint). If it has failed, the others stay, because they could not be computed
-    /// again. Returns the fault if the task must stop.
+    /// [savepoint](Resources::savepoint). If it has failed, the others stay, because they could not be
+    /// computed again. Returns the fault if the task must stop.
     pub(crate) fn settle(&mut self, done: Result<(), Fault>) -> Result<(), Fault> {
         let Err(fault) = done else { return Ok(()) };
         if self.task.stops_on_fault() {
