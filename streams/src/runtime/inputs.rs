@@ -209,6 +209,7 @@ impl Inputs {
         pipeline: &str,
         bytes_max: usize,
         are_tables_read: bool,
+is_step_open: bool,
     ) -> Result<bool, Unreadable> {
         self.awaits_tables = !are_tables_read;
         let count = self.all.len();
@@ -219,7 +220,7 @@ impl Inputs {
             let input = &mut self.all[at];
             let is_due = input.is_first == is_first && (input.is_table || are_tables_read);
             if is_due && input.ahead.is_empty() {
-                let read = input.read(at, task, pipeline, bytes_max, &self.cx);
+                let read = input.read(at, task, pipeline, bytes_max, is_step_open, &self.cx);
                 input.read_at = Some((self.cx.now, read.is_err()));
                 read?;
             }
@@ -339,7 +340,7 @@ impl Input {
         task: &mut StreamTask,
         pipeline: &str,
         bytes_max: usize,
-        cx: &ReadContext,
+is_step_open: bool,        cx: &ReadContext,
     ) -> Result<(), Unreadable> {
         let (source, position) = (&self.status.tp, task.read_up_to(at));
         let fetched = self.reader.read(position, bytes_max, cx).map_err(|code| {
@@ -351,7 +352,7 @@ impl Input {
         if position.offset < log_start_offset {
             self.status.on_deleted_unread(pipeline, position.offset, log_start_offset);
             task.skip_to(at, log_start_offset);
-            return self.read(at, task, pipeline, bytes_max, cx);
+            return self.read(at, task, pipeline, bytes_max, is_step_open, cx);
         }
         if position.offset == log_start_offset && position.leader_epoch == LeaderEpoch::NONE {
             // The task has read nothing, so it has no rows for those tombstones to delete.
@@ -381,10 +382,12 @@ impl Input {
                 self.peek_timestamp();
                 Ok(())
             }
+            // An entry has the results of the records between two positions, so the step is written first.
+            Continuity::LostFrom(_) if is_step_open => Err(Unreadable::Now),
             Continuity::LostFrom(offset) => {
                 self.status.on_lost_end(pipeline, offset, position.offset);
                 task.go_to(at, Position { offset, ..position });
-                self.read(at, task, pipeline, bytes_max, cx)
+                self.read(at, task, pipeline, bytes_max, is_step_open, cx)
             }
             Continuity::Behind => Err(Unreadable::Now),
             Continuity::Beyond => Err(Unreadable::Lost(format!(

@@ -218,9 +218,10 @@ impl StatefulExecutor {
         let is_held = is_held || self.cx.task.inboxes().is_full || self.cx.is_stopped();
         let is_held = is_held
             || !self.schemas.fetch(&self.cx.pipeline, &mut self.cx.task, self.cx.now, waker);
+let is_step_open = open.is_some();
         let (step, before) =
             (open.unwrap_or_else(|| OpenStep::begin(&self.cx)), self.cx.positions());
-        let mut more = !is_held && self.read()?;
+        let mut more = !is_held && self.read(is_step_open)?;
         if failure.is_none()
             && step.continues(&self.cx, open_bytes_max)
             && self.cx.positions() != before
@@ -410,7 +411,7 @@ impl StatefulExecutor {
     }
 
     /// Reads and processes what is available. Returns whether there may be more.
-    fn read(&mut self) -> Result<bool, Pause> {
+    fn read(&mut self, is_step_open: bool) -> Result<bool, Pause> {
         assert!(!self.start.is_reset(), "the task reads before its reset is committed");
         let before = self.cx.positions();
         if self.cx.awaits_crash_check(&before, self.time.fired_before()) {
@@ -422,7 +423,7 @@ impl StatefulExecutor {
         }
         let are_tables_read = self.time.are_tables_read(&mut self.cx);
         let (pipeline, bytes_max) = (self.cx.pipeline.name(), self.budget.pinned_bytes);
-        let read = self.cx.inputs.read(&mut self.cx.task, pipeline, bytes_max, are_tables_read);
+        let read = self.cx.inputs.read(&mut self.cx.task, pipeline, bytes_max, are_tables_read, is_step_open);
         // The position also moves past deleted records, or back after a loss, without any new record.
         self.cx.has_changes |= self.cx.publish_positions() != before;
         // After the read: these records may have been placed by a number of partitions that is new.
