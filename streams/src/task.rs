@@ -27,12 +27,12 @@ use crate::state::checkpoint::CheckpointError;
 use crate::state::output::OutputBatch;
 use crate::state::store::StateStore;
 use crate::state::timers::Timer;
-use crate::task::resources::failures::{Failures, take_failure};
 use crate::task::outcome::{InputRecord, Outcome};
-use crate::task::resources::outputs::traced::NextId;
 use crate::task::placement::Placement;
 use crate::task::processor::{InputBatch, Meter, Rest, Run, Stage, Stop, TaskContext};
 use crate::task::resources::Resources;
+use crate::task::resources::failures::{Failures, take_failure};
+use crate::task::resources::outputs::traced::NextId;
 use crate::task::time::{InputTime, TaskTime};
 
 mod answers;

@@ -20,7 +20,6 @@ use crate::state::changelog;
 use crate::state::schema::{self, ExpectedStores, StoreSchemas};
 use crate::state::timers::Timer;
 use crate::task::chain::{Head, Root, Running};
-use crate::task::resources::failures::{Policy, Rewrite, Seal};
 use crate::task::inbox::InboxLimits;
 use crate::task::placement::{self, ByKey};
 use crate::task::processor::{
@@ -28,6 +27,7 @@ use crate::task::processor::{
     Stage, TaskContext,
 };
 use crate::task::resources::Resources;
+use crate::task::resources::failures::{Policy, Rewrite, Seal};
 use crate::task::time::InputTime;
 use crate::task::{Input, StreamTask};
 use crate::topology::explain::Explanation;

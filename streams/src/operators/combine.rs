@@ -11,10 +11,10 @@ use crate::buffer::Buffer;
 use crate::format::Format;
 use crate::record::{RawRecord, Record};
 use crate::task::chain::{Chain, Root};
-use crate::task::resources::deferred::Queue;
 use crate::task::outcome::EffectKind;
 use crate::task::processor::{Fault, Processor, TaskContext};
 use crate::task::resources::Resources;
+use crate::task::resources::deferred::Queue;
 use crate::topology::stream::Stream;
 
 /// Decides which records [`Stream::repartition_combined`] combines, and how.

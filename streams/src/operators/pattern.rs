@@ -19,9 +19,9 @@ use crate::state::changelog::store_prefix;
 use crate::state::store::StoreId;
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
-use crate::task::resources::outputs::OutputId;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
 use crate::task::resources::Resources;
+use crate::task::resources::outputs::OutputId;
 use crate::topology::stream::Stream;
 
 mod search;

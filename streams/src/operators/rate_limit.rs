@@ -9,9 +9,9 @@ use crate::state::changelog::{number, store_prefix};
 use crate::state::store::StoreId;
 use crate::state::timers::{Timer, ordered};
 use crate::task::chain::Chain;
-use crate::task::resources::outputs::OutputId;
 use crate::task::processor::{Fault, Processor, TaskContext};
 use crate::task::resources::Resources;
+use crate::task::resources::outputs::OutputId;
 use crate::topology::stream::Stream;
 
 /// How many records may pass.

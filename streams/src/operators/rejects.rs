@@ -8,9 +8,9 @@ use std::borrow::Cow;
 use super::{Next, Operator, Then};
 use crate::operators::encryption::Keys;
 use crate::task::chain::Chain;
-use crate::task::resources::outputs::OutputId;
 use crate::task::processor::TaskContext;
 use crate::task::resources::Resources;
+use crate::task::resources::outputs::OutputId;
 use crate::topology::stream::{End, IsStream, Stream};
 
 /// Why a record is rejected: the record is wrong, not the program.

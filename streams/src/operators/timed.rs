@@ -12,9 +12,9 @@ use crate::record::Record;
 use crate::task::chain::Chain;
 use crate::task::clocks::ClockId;
 use crate::task::outcome::EffectKind;
-use crate::task::resources::outputs::OutputId;
 use crate::task::processor::{Fault, Processor, TaskContext};
 use crate::task::resources::Resources;
+use crate::task::resources::outputs::OutputId;
 use crate::topology::stream::Stream;
 use crate::windows::millis;
 

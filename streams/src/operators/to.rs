@@ -9,9 +9,9 @@ use crate::format::Format;
 use crate::record::{RawRecord, Record};
 use crate::repartition::read_watermark;
 use crate::task::chain::Chain;
-use crate::task::resources::outputs::OutputId;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
 use crate::task::resources::Resources;
+use crate::task::resources::outputs::OutputId;
 use crate::topology::stream::{End, Stream};
 
 impl<C: Chain> Stream<C> {

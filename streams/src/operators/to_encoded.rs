@@ -8,9 +8,9 @@ use crate::format::decoded::Form;
 use crate::record::Record;
 use crate::schemas::encoder::{Encoding, OutputSchema, RecordEncoder};
 use crate::task::chain::Chain;
-use crate::task::resources::outputs::OutputId;
 use crate::task::processor::{Fault, Processor, TaskContext};
 use crate::task::resources::Resources;
+use crate::task::resources::outputs::OutputId;
 use crate::topology::stream::{End, Stream};
 
 impl<C: Chain> Stream<C> {

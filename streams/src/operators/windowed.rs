@@ -12,9 +12,9 @@ use crate::state::store::{Key, StateStore, StoreId};
 use crate::state::timers::{from_ordered, ordered};
 use crate::task::chain::Chain;
 use crate::task::outcome::EffectKind;
-use crate::task::resources::outputs::OutputId;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
 use crate::task::resources::Resources;
+use crate::task::resources::outputs::OutputId;
 use crate::topology::stream::{End, IsStream, Stream};
 use crate::windows::Window;
 

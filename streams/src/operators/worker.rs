@@ -12,9 +12,9 @@ use crate::state::timers::Timer;
 use crate::task::chain::Chain;
 use crate::task::inbox::event::{ASKED, KeyValue, TIMER, UNSENT};
 use crate::task::inbox::{ANSWER, Usage, WorkerStep};
-use crate::task::resources::outputs::RECORD_BYTES_MAX;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
 use crate::task::resources::Resources;
+use crate::task::resources::outputs::RECORD_BYTES_MAX;
 use crate::topology::plan::PlanNode;
 use crate::topology::stream::{End, Stream};
 

@@ -209,7 +209,7 @@ impl Inputs {
         pipeline: &str,
         bytes_max: usize,
         are_tables_read: bool,
-is_step_open: bool,
+        is_step_open: bool,
     ) -> Result<bool, Unreadable> {
         self.awaits_tables = !are_tables_read;
         let count = self.all.len();
@@ -340,7 +340,8 @@ impl Input {
         task: &mut StreamTask,
         pipeline: &str,
         bytes_max: usize,
-is_step_open: bool,        cx: &ReadContext,
+        is_step_open: bool,
+        cx: &ReadContext,
     ) -> Result<(), Unreadable> {
         let (source, position) = (&self.status.tp, task.read_up_to(at));
         let fetched = self.reader.read(position, bytes_max, cx).map_err(|code| {

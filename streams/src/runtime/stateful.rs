@@ -218,7 +218,7 @@ impl StatefulExecutor {
         let is_held = is_held || self.cx.task.inboxes().is_full || self.cx.is_stopped();
         let is_held = is_held
             || !self.schemas.fetch(&self.cx.pipeline, &mut self.cx.task, self.cx.now, waker);
-let is_step_open = open.is_some();
+        let is_step_open = open.is_some();
         let (step, before) =
             (open.unwrap_or_else(|| OpenStep::begin(&self.cx)), self.cx.positions());
         let mut more = !is_held && self.read(is_step_open)?;
@@ -423,7 +423,13 @@ let is_step_open = open.is_some();
         }
         let are_tables_read = self.time.are_tables_read(&mut self.cx);
         let (pipeline, bytes_max) = (self.cx.pipeline.name(), self.budget.pinned_bytes);
-        let read = self.cx.inputs.read(&mut self.cx.task, pipeline, bytes_max, are_tables_read, is_step_open);
+        let read = self.cx.inputs.read(
+            &mut self.cx.task,
+            pipeline,
+            bytes_max,
+            are_tables_read,
+            is_step_open,
+        );
         // The position also moves past deleted records, or back after a loss, without any new record.
         self.cx.has_changes |= self.cx.publish_positions() != before;
         // After the read: these records may have been placed by a number of partitions that is new.

@@ -15,8 +15,8 @@ use crate::pattern::partial::{
 use crate::pattern::{AfterMatch, Candidate, Compiled, Found, Seen, Step};
 use crate::record::Record;
 use crate::state::store::StateStore;
-use crate::task::resources::failures::{has_failed, take_failure};
 use crate::task::processor::FaultCause;
+use crate::task::resources::failures::{has_failed, take_failure};
 use crate::windows::Window;
 
 const TIMED_OUT: &str = "the match was not complete in time";

@@ -8,14 +8,14 @@ use std::ops::Range;
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::record::record::Headers;
 
-use crate::task::StreamTask;
 use crate::bugs::{Bug, planted};
 use crate::record::RawRecord;
 use crate::repartition::Progress;
-use crate::task::resources::failures::take_failure;
-use crate::task::resources::outputs::RECORD_BYTES_MAX;
+use crate::task::StreamTask;
 use crate::task::processor::{FaultCause, Stop, TaskContext};
 use crate::task::resources::Resources;
+use crate::task::resources::failures::take_failure;
+use crate::task::resources::outputs::RECORD_BYTES_MAX;
 
 /// The deferred records of all operators of a task.
 #[derive(Default, Debug)]

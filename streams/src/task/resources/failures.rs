@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 use crate::buffer::Buffer;
 use crate::record::RawRecord;
-use crate::task::resources::outputs::{OutputId, RECORD_BYTES_MAX};
 use crate::task::processor::{DEAD_LETTERS, Fault, FaultCause, Meter, ProcessorId, TaskContext};
 use crate::task::resources::Resources;
+use crate::task::resources::outputs::{OutputId, RECORD_BYTES_MAX};
 use crate::task::work;
 
 /// The most bytes of a key that a reason shows.
