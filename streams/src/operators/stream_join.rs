@@ -24,6 +24,10 @@ use crate::task::resources::Resources;
 use crate::topology::stream::Stream;
 use crate::windows::millis;
 
+mod chunks;
+
+use chunks::{CHUNKS, Chunks};
+
 /// How far apart two records may be. A [`Duration`] converts to a window without grace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct JoinWindow {
@@ -32,6 +36,7 @@ pub struct JoinWindow {
     after: i64,
     grace: i64,
     matches_max: u32,
+    chunks: Option<Chunks>,
 }
 
 /// The most matches of one record. Their places must fit into one entry of the changelog.
@@ -39,7 +44,8 @@ const MATCHES_MAX: u32 = 1_000_000;
 
 /// Joins records that are at most `time` apart, in either direction.
 pub fn within(time: Duration) -> JoinWindow {
-    JoinWindow { before: millis(time), after: millis(time), grace: 0, matches_max: MATCHES_MAX }
+    let time = millis(time);
+    JoinWindow { before: time, after: time, grace: 0, matches_max: MATCHES_MAX, chunks: None }
 }
 
 impl JoinWindow {
@@ -221,6 +227,7 @@ impl<C: Chain> Stream<C> {
                 &mut Buffer,
             ) + Function,
     {
+        assert!(!alone.left || window.chunks.is_none(), "only an inner join can have chunks");
         let (key, left) = self.chain.formats();
         let join = Near {
             key,
@@ -234,6 +241,7 @@ impl<C: Chain> Stream<C> {
             store_id: StoreId::UNOPENED,
             matches: Matches::default(),
             kept: Vec::new(),
+            chunk: Vec::new(),
             out: Buffer::default(),
         };
         let values = format!("{} {}", C::Value::NAME, D::Value::NAME);
@@ -272,6 +280,8 @@ struct Near<K, L, R, V, F> {
     matches: Matches,
     /// A buffer for the value of one row. It is empty between records.
     kept: Vec<u8>,
+    /// The same for a chunk.
+    chunk: Vec<u8>,
     out: Buffer,
 }
 
@@ -325,6 +335,25 @@ where
         self.kept.clear();
         self.kept.push(u8::from(!self.matches.rows.is_empty()));
         self.kept.extend_from_slice(value);
+        let mut chunk = std::mem::take(&mut self.chunk);
+        let is_in_chunk = self.chunks_of(side).is_some_and(|chunks| {
+            let (rows, record) = ((&mut task.state, self.store_id), (key, at, &self.kept[..]));
+            chunks.add(rows, record, &mut chunk, |end| self.expiry(side, end))
+        });
+        self.chunk = chunk;
+        if !is_in_chunk {
+            self.keep_in_row((side, key, at), task);
+        }
+        release(&mut self.kept);
+        release(&mut self.chunk);
+    }
+
+    fn chunks_of(&self, side: u8) -> Option<Chunks> {
+        self.window.chunks.filter(|chunks| chunks.side == side)
+    }
+
+    /// Stores `self.kept` in its own row.
+    fn keep_in_row(&self, (side, key, at): (u8, &[u8], i64), task: &mut Resources) {
         let (rows, last) = (&mut task.state, row_key(side, key, at, u32::MAX));
         let is_same_key = |row: &&[u8]| row.starts_with(&last[..last.len() - PLACE_BYTES]);
         let previous = rows.last_in_memory(self.store_id, &last).filter(is_same_key).map(place_of);
@@ -342,8 +371,6 @@ where
         {
             rows.set_timer(self.expiry(side, at), self.store_id, &place);
         }
-        self.kept.clear();
-        self.kept.shrink_to(BUFFER_BYTES_KEPT_MAX);
     }
 
     /// Joins a record with the rows in `self.matches`.
@@ -358,10 +385,16 @@ where
         let (Some(key), Some(value)) = (raw.key, raw.value) else { return Ok(()) };
         let mut matches = std::mem::take(&mut self.matches);
         for (place, range) in &matches.rows {
-            let other = &mut matches.values[range.clone()];
+            let other = &matches.values[range.clone()];
             if other.first() == Some(&0) {
-                other[0] = 1;
-                cx.task.state.put(self.store_id, &row_at(1 - side, key, place), Some(other));
+                let (rows, store) = (&cx.task.state, self.store_id);
+                let found = self.window.chunks.and_then(|it| it.find((rows, store), key, place));
+                let (row, bytes, own) =
+                    found.unwrap_or_else(|| (row_at(1 - side, key, place), other, 0..other.len()));
+                self.kept.extend_from_slice(bytes);
+                self.kept[own.start] = 1;
+                cx.task.state.put(store, &row, Some(&self.kept));
+                release(&mut self.kept);
             }
             let (at, _) = place_of(place);
             let raw = RawRecord { timestamp: raw.timestamp.max(Timestamp(at)), ..raw };
@@ -427,9 +460,12 @@ where
         }
         let Some(raw) = cx.origin.in_batch(&batch) else { return Ok(()) };
         self.matches.clear();
-        for place in places.as_chunks().0 {
-            let row = row_at(1 - side, raw.key.unwrap_or_default(), place);
-            if let Some(value) = rows.get(self.store_id, &row) {
+        let (rows, store, key) = (&*rows, self.store_id, raw.key.unwrap_or_default());
+        for place in places.as_chunks::<PLACE_BYTES>().0 {
+            let found = self.window.chunks.and_then(|it| it.find((rows, store), key, place));
+            if let Some((_, chunk, value)) = found {
+                self.matches.push(*place, &chunk[value]);
+            } else if let Some(value) = rows.get(store, &row_at(1 - side, key, place)) {
                 self.matches.push(*place, value);
             }
         }
@@ -463,6 +499,11 @@ where
     }
 }
 
+fn release(buffer: &mut Vec<u8>) {
+    buffer.clear();
+    buffer.shrink_to(BUFFER_BYTES_KEPT_MAX);
+}
+
 fn row_key(side: u8, key: &[u8], at: i64, number: u32) -> Key {
     let length = (key.len() as u32).to_be_bytes();
     Key::concat(&[&[side], &length, key, &ordered(at), &number.to_be_bytes()])
@@ -481,8 +522,7 @@ fn row_at(side: u8, key: &[u8], place: &[u8; PLACE_BYTES]) -> Key {
 impl Matches {
     fn clear(&mut self) {
         self.rows.clear();
-        self.values.clear();
-        self.values.shrink_to(BUFFER_BYTES_KEPT_MAX);
+        release(&mut self.values);
     }
 
     fn push(&mut self, place: [u8; PLACE_BYTES], value: &[u8]) {
@@ -557,12 +597,21 @@ where
             return self.pass_on(side, raw, (value, None), next, cx, false);
         };
         let (at, (older, newer)) = (raw.timestamp.0, self.window.reach(side));
-        let rows = &mut cx.task.state;
-        let first = row_key(1 - side, key, at.saturating_sub(older), 0);
-        let last = row_key(1 - side, key, at.saturating_add(newer), u32::MAX);
+        let (rows, times) = (&cx.task.state, (at.saturating_sub(older), at.saturating_add(newer)));
+        let first = row_key(1 - side, key, times.0, 0);
+        let last = row_key(1 - side, key, times.1, u32::MAX);
         let most = self.window.matches_max;
         let found = rows.between(self.store_id, &first, &last).take(most as usize + 1);
-        let others = self.matches.fill(found, value.len());
+        let others = if let Some(chunks) = self.chunks_of(1 - side) {
+            // An expired record stays in its chunk until the end of the period has expired.
+            let kept = chunks.between((rows, self.store_id), key, times);
+            let kept = kept.filter(|it| self.expiry(1 - side, place_of(it.0).0) > cx.task.time.now);
+            let mut all: Vec<_> = kept.take(most as usize + 1).chain(found).collect();
+            all.sort_by_key(|it| place_of(it.0).0);
+            self.matches.fill(all.into_iter(), value.len())
+        } else {
+            self.matches.fill(found, value.len())
+        };
         let count = self.matches.rows.len() + others.iter().map(Vec::len).sum::<usize>();
         if count > most as usize {
             return Err(next.fault(FaultCause::TooManyMatches(most)));
@@ -589,6 +638,19 @@ where
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
         let Some(place) = timer.of(self.store_id) else { return Ok(false) };
+        if let Some(Chunks { side, .. }) = self.window.chunks
+            && place[0] == CHUNKS
+        {
+            // The grace period may have grown since the timer was set.
+            let (rows, due) = (&mut cx.task.state, self.expiry(side, place_of(place).0));
+            if due > timer.due {
+                rows.set_timer(due, self.store_id, place);
+            } else {
+                next.meter.dropped += chunks::remove(rows, self.store_id, place, timer.due);
+            }
+            cx.task.savepoint();
+            return Ok(true);
+        }
         let row = cx.task.state.row_mut(self.store_id, place);
         let (Some((side, rest)), Some(kept)) = (place.split_first(), row.get()) else {
             return Ok(true);
@@ -621,37 +683,4 @@ where
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::format::utf8;
-    use crate::state::store::TIMER;
-    use crate::testing::{TestDriver, TestRecord};
-    use crate::topology::Topology;
-
-    #[test]
-    fn each_row_has_a_timer_until_the_upgrade_is_finalized() {
-        for (version, timers) in [(ClusterVersion::FIRST, 3), (ClusterVersion::V6, 1)] {
-            let t = Topology::new("t");
-            let [a, b] = ["a", "b"].map(|topic| t.stream(topic, (utf8(), utf8())));
-            a.join_within("s", b, Duration::from_secs(1), utf8(), |_, _, _, _| {}).to("out");
-            let mut driver = TestDriver::new(t.build().unwrap());
-            for at in 1..=3 {
-                driver.send("a", TestRecord::new("k", "v").at(Timestamp(at)));
-                driver.set_version(version);
-            }
-            assert_eq!(driver.rows().scan_prefix(&[TIMER]).count(), timers);
-        }
-    }
-
-    #[test]
-    fn pieces_end_at_either_limit() {
-        let lengths = |count, own_bytes| {
-            let (mut first, row) = (Matches::default(), (&[0; PLACE_BYTES][..], &[0][..]));
-            let others = first.fill(std::iter::repeat_n(row, count), own_bytes);
-            std::iter::once(first.rows.len()).chain(others.iter().map(Vec::len)).collect::<Vec<_>>()
-        };
-        assert_eq!(lengths(2 * PAIRS_MAX + 1, 0), [PAIRS_MAX, PAIRS_MAX, 1]);
-        assert_eq!(lengths(5, PAIR_BYTES_MAX / 2 - 1), [2, 2, 1]);
-        assert_eq!(lengths(2, PAIR_BYTES_MAX), [1, 1]);
-    }
-}
+mod tests;

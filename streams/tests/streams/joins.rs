@@ -548,3 +548,44 @@ fn rows_without_a_timer_expire_after_the_join_has_changed() {
         assert_eq!(counts, [1, 1], "rows and timers with a window of {window}");
     }
 }
+
+#[test]
+fn chunks_give_the_same_pairs_in_the_same_order_and_are_removed() {
+    // The cases have late records, full periods, and matches in pieces with many chunks in a period.
+    for (seed, length, step, bytes) in
+        [(0, 700, 60, 400), (17, 700, 60, 400), (1, 20_000_000, 20, 400), (2, 3000, 0, 2000)]
+    {
+        let plain = within(ms(length)).after(ms(100)).grace(ms(200));
+        let windows = [
+            plain,
+            plain.in_chunks(false, false),
+            plain.in_chunks(false, true),
+            plain.in_chunks(true, false),
+        ];
+        let results = windows.map(|window| {
+            let (t, mut random) = (Topology::new("t"), ChaCha8Rng::seed_from_u64(seed));
+            let [a, b] = ["a", "b"].map(|topic| t.stream(topic, (utf8(), utf8())));
+            a.join_within("s", b, window, utf8(), |_, left, right, out| {
+                write!(out, "{} {}", &left[..3], &right[..3]);
+            })
+            .to("out");
+            let mut driver =
+                if step == 0 { TestDriver::new(t.build().unwrap()) } else { driver(t, seed) };
+            for number in 0..150_i64 {
+                let at = 10_240 + number * step + random.random_range(0..10_i64) * 100;
+                let key = if random.random_bool(0.8) { "k" } else { "l" };
+                let (topic, factor) = if number % 10 == 5 { ("a", 50) } else { ("b", 1) };
+                let padding = " ".repeat(random.random_range(0..bytes * factor));
+                send(&mut driver, topic, at, key, &format!("{number:03}{padding}"));
+            }
+            driver.advance(ms(length + 5000));
+            let dropped: u64 = driver.meters().iter().map(|it| it.dropped).sum();
+            assert!(driver.changelog_rows().iter().all(|(key, _)| key[0] == 0));
+            (shown(&mut driver), if step == 0 { dropped } else { 0 })
+        });
+        assert!(results[0].0.len() > 10);
+        for result in &results[1..] {
+            assert_eq!(*result, results[0], "seed {seed}");
+        }
+    }
+}

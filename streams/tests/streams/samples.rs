@@ -4,7 +4,7 @@ use vltava_samples::Samples;
 use vltava_streams::testing::{TestDriver, TestRecord};
 use vltava_streams::{
     BoxedStream, Event, Excess, Timestamp, Topology, Utf8, expiring, hopping, k_means, linked,
-    nullable, per_second, records, rules, sessions, sliding, step, tumbling, utf8, worker,
+    nullable, per_second, records, rules, sessions, sliding, step, tumbling, utf8, within, worker,
 };
 
 use crate::ms;
@@ -133,5 +133,19 @@ fn rows_of_joins_match_their_samples() {
         left.join_foreign("s", right, |_, key| key.text("k"), utf8(), |_, _, out| out.text("x"))
             .to("out")
     });
+    samples.check();
+}
+
+#[test]
+fn chunks_of_joins_match_their_samples() {
+    let mut samples = Samples::new("join-chunks");
+    for (name, is_by_key) in [("shared", false), ("by-key", true)] {
+        let window = within(ms(1000)).in_chunks(true, is_by_key);
+        add(&mut samples, name, |t| {
+            input(t, "a")
+                .join_within("s", input(t, "b"), window, utf8(), |_, _, _, out| out.text("x"))
+                .to("out")
+        });
+    }
     samples.check();
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use vltava_schemas::limits::Budget;
 use vltava_schemas::{ReaderVersion, Schema};
 use vltava_streams::{
-    Borrowed, Buffer, Event, JoinWindow, Raw, Reject, Side, Table, decoded, fail_record, json,
-    nullable, raw,
+    Borrowed, Buffer, Event, JoinWindow, Raw, Reject, Side, Table, Timestamp, decoded, fail_record,
+    json, nullable, raw,
 };
 
 use super::bytes::{RowFormat, read_list, read_pair, write_pair, write_part};
@@ -16,11 +16,16 @@ use super::{Branch, Lowering, Records, checked, prune};
 use crate::error::Span;
 use crate::expr::Program;
 use crate::plan::has_open_type;
-use crate::plan::tree::{Join, JoinMethod, Key, KeyForm, Member, Reading, Slot, Slots, Source};
+use crate::plan::tree::{
+    Join, JoinMethod, Key, KeyForm, Member, Node, Op, Reading, Slot, Slots, Source, WindowKind,
+};
 use crate::value::{Failure, read_key};
 
 /// The most rows of a table that have the same values in the columns by which a stream looks them up.
 const LISTED_ROWS_MAX: usize = 1000;
+/// The longest interval of a join that scans one side, and the most windows of the other side in it.
+const SCANNED_MS_MAX: u128 = 60_000;
+const SCANS_MAX: i64 = 4;
 
 impl Lowering<'_> {
     pub(super) fn join(&mut self, join: &Join, mut needed: Slots, span: Span) -> Branch {
@@ -32,7 +37,10 @@ impl Lowering<'_> {
                 self.lookup(join, &needed, *is_read_first, span)
             }
             JoinMethod::Foreign(reference) => self.foreign(join, &needed, reference, span),
-            JoinMethod::Interval(window, _) => self.by_key(join, &needed, Some(*window), span),
+            JoinMethod::Interval(window, length) => {
+                let window = self.with_chunks(join, *window, *length);
+                self.by_key(join, &needed, Some(window), span)
+            }
             JoinMethod::ByKey => self.by_key(join, &needed, None, span),
         };
         let (conditions, keeps_left) = (join.conditions.clone(), join.keeps_left);
@@ -108,6 +116,18 @@ impl Lowering<'_> {
         parts.lost.extend_from_slice(copied);
         (is_plain && is_in_place && !needs_branches && parts.are_in_table())
             .then_some((topic, parts))
+    }
+
+    /// Keeps a side in chunks if it is rarely read. The choice is part of the dialect, and depends only on
+    /// the shape of the store.
+    fn with_chunks(&self, join: &Join, window: JoinWindow, length: Duration) -> JoinWindow {
+        if self.tree.has_first_dialect || join.keeps_left {
+            return window;
+        }
+        match [&join.right, &join.left].map(|other| has_few_rows(&other.node, length)) {
+            [false, false] => window,
+            [is_left, _] => window.in_chunks(is_left, false),
+        }
     }
 
     /// Two streams within a window, or else two tables.
@@ -236,6 +256,22 @@ impl Lowering<'_> {
         let version = self.keep(&join.store, &[left.slots(), right.slots()].concat());
         (joined.version(version).boxed(), left, Matched::Row(right))
     }
+}
+
+/// Whether a node has one row for each window, and only a few within a short interval of this length.
+fn has_few_rows(node: &Node, length: Duration) -> bool {
+    let Source::Aggregation(groups) = &*node.source else { return false };
+    let Some(WindowKind::Tumble(windows)) = groups.window.as_ref().map(|it| &it.kind) else {
+        return false;
+    };
+    // A scan reads at least about a second.
+    let scanned_ms = length.as_millis().max(1000);
+    groups.input.key.slots.is_empty()
+        && !node.ops.iter().any(|op| matches!(op, Op::Unnest { .. }))
+        && scanned_ms <= SCANNED_MS_MAX
+        && windows
+            .windows_at(Timestamp(0))
+            .all(|it| it.end.0 - it.start.0 >= scanned_ms as i64 / SCANS_MAX)
 }
 
 /// Appends a byte to each key of `count` values that has a NULL, so that it matches none of the other side.

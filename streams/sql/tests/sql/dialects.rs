@@ -31,7 +31,7 @@ const AGGREGATES: [&str; 8] = [
     "sum(100 / d)",
 ];
 /// Queries over the groups `g`, each with whether it shares a source.
-const QUERIES: [(&str, bool, &str); 7] = [
+const QUERIES: [(&str, bool, &str); 8] = [
     ("groups", false, "SELECT * FROM g"),
     ("union", true, "SELECT k, x FROM g WHERE c > 1 UNION ALL SELECT k, y FROM g"),
     ("pairs", true, "SELECT g.x, h.y FROM g JOIN g h ON g.k = h.k AND g._time = h._time"),
@@ -48,6 +48,14 @@ const QUERIES: [(&str, bool, &str); 7] = [
         true,
         "SELECT r.d, g.x FROM TIMED(a, t) r JOIN g ON r.k = g.k AND r._time BETWEEN g._time - \
          INTERVAL '1 second' AND g._time",
+    ),
+    // The rows of `r` are kept in chunks.
+    (
+        "highest",
+        true,
+        "SELECT r.k, r.n FROM TIMED(a, t) r JOIN (SELECT max(d) AS d, window_end FROM TUMBLE(a, t, INTERVAL \
+         '4 seconds') GROUP BY window_end) m ON r.d = m.d AND r._time BETWEEN m._time - INTERVAL \
+         '4 seconds' AND m._time",
     ),
     // The rows of `h` would return to the task of the groups.
     ("cycle", false, "SELECT g.x, h.y FROM g JOIN g h ON g.k = h.c AND g._time = h._time"),
@@ -209,4 +217,20 @@ fn plans_of_each_dialect_match_their_samples() {
         }
     }
     samples.check();
+}
+
+/// The rows of a join depend on whether it has chunks, so each later release must make the same choice.
+#[test]
+fn only_dialect_2_keeps_a_rarely_read_side_in_chunks() {
+    for (name, _, query) in QUERIES {
+        for is_first in [true, false] {
+            let plan = plan(&statement(WINDOWS[0], ["sum(n)", "max(n)"], query), 1, is_first);
+            let mut driver = TestDriver::new(plan.topology("p", None).build().unwrap());
+            driver.send("a", TestRecord::new("key", r#"{"t":0,"k":1,"d":1}"#));
+            let has_chunk = driver.changelog_rows().iter().any(|(key, _)| {
+                key[0] == 1 && key[2..].starts_with(b"join") && key[2 + usize::from(key[1])] == 4
+            });
+            assert_eq!(has_chunk, !is_first && name == "highest", "{name}");
+        }
+    }
 }
