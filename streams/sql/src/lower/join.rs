@@ -6,7 +6,7 @@ use vltava_schemas::limits::Budget;
 use vltava_schemas::{ReaderVersion, Schema};
 use vltava_streams::{
     Borrowed, Buffer, Event, JoinWindow, Raw, Reject, Side, Table, Timestamp, decoded, fail_record,
-    json, nullable, raw,
+    json, nullable, raw, within,
 };
 
 use super::bytes::{RowFormat, read_list, read_pair, write_pair, write_part};
@@ -124,7 +124,16 @@ impl Lowering<'_> {
         if self.tree.has_first_dialect || join.keeps_left {
             return window;
         }
+        // A side whose records follow their matches is read only by records that are out of order. With a
+        // short interval, most of the records that those scan would not match.
+        let is = |one_way: JoinWindow| window == one_way && length >= Duration::from_secs(1);
         match [&join.right, &join.left].map(|other| has_few_rows(&other.node, length)) {
+            [false, false] if is(within(Duration::ZERO).before(length)) => {
+                window.in_chunks(true, true)
+            }
+            [false, false] if is(within(Duration::ZERO).after(length)) => {
+                window.in_chunks(false, true)
+            }
             [false, false] => window,
             [is_left, _] => window.in_chunks(is_left, false),
         }

@@ -31,7 +31,7 @@ const AGGREGATES: [&str; 8] = [
     "sum(100 / d)",
 ];
 /// Queries over the groups `g`, each with whether it shares a source.
-const QUERIES: [(&str, bool, &str); 8] = [
+const QUERIES: [(&str, bool, &str); 9] = [
     ("groups", false, "SELECT * FROM g"),
     ("union", true, "SELECT k, x FROM g WHERE c > 1 UNION ALL SELECT k, y FROM g"),
     ("pairs", true, "SELECT g.x, h.y FROM g JOIN g h ON g.k = h.k AND g._time = h._time"),
@@ -56,6 +56,12 @@ const QUERIES: [(&str, bool, &str); 8] = [
         "SELECT r.k, r.n FROM TIMED(a, t) r JOIN (SELECT max(d) AS d, window_end FROM TUMBLE(a, t, INTERVAL \
          '4 seconds') GROUP BY window_end) m ON r.d = m.d AND r._time BETWEEN m._time - INTERVAL \
          '4 seconds' AND m._time",
+    ),
+    (
+        "follows",
+        true,
+        "SELECT q.n, r.d FROM TIMED(a, t) q JOIN TIMED(a, t) r ON q.k = r.k AND r._time BETWEEN q._time AND \
+         q._time + INTERVAL '2 seconds'",
     ),
     // The rows of `h` would return to the task of the groups.
     ("cycle", false, "SELECT g.x, h.y FROM g JOIN g h ON g.k = h.c AND g._time = h._time"),
@@ -230,7 +236,7 @@ fn only_dialect_2_keeps_a_rarely_read_side_in_chunks() {
             let has_chunk = driver.changelog_rows().iter().any(|(key, _)| {
                 key[0] == 1 && key[2..].starts_with(b"join") && key[2 + usize::from(key[1])] == 4
             });
-            assert_eq!(has_chunk, !is_first && name == "highest", "{name}");
+            assert_eq!(has_chunk, !is_first && ["highest", "follows"].contains(&name), "{name}");
         }
     }
 }
