@@ -131,18 +131,45 @@ impl Checkpoint {
             tree.ingest(&[(MARK, Some(&row))])?;
         }
         changes.push((MARK, Some(&row)));
-        // The sort is stable, so the last change of each key stays last.
-        changes.sort_by_key(|(key, _)| *key);
-        changes.dedup_by(|later, kept| {
-            let is_same = later.0 == kept.0;
-            if is_same {
-                kept.1 = later.1;
-            }
-            is_same
-        });
-        tree.ingest(&changes)?;
+        tree.ingest(&last_of_each_key(&changes))?;
         Ok(Self { tree, mark })
     }
+}
+
+/// The last change of each key, sorted by key.
+///
+/// Keys have long common prefixes and are scattered in memory, so comparing them is slow. This sorts numbers
+/// that contain a part of each key, and reads the next part only where those are equal.
+///
+/// ```text
+/// part of the key, padded with zeros, 11 bytes | length of the part u8 | index of the change u32
+/// ```
+fn last_of_each_key<'a>(changes: &[Change<'a>]) -> Vec<Change<'a>> {
+    const PART_BYTES: usize = 11;
+    let change = |number: u128| changes[number as u32 as usize];
+    let mut order: Vec<u128> = (0..changes.len()).map(|index| index as u128).collect();
+    let mut unsorted = vec![(order.as_mut_slice(), 0_usize)];
+    while let Some((group, start)) = unsorted.pop() {
+        for number in &mut *group {
+            let rest = &change(*number).0[start..];
+            let padded = || std::array::from_fn(|at| rest.get(at).copied().unwrap_or(0));
+            let bytes: [u8; 16] = rest.first_chunk().copied().unwrap_or_else(padded);
+            let (part, length) = (u128::from_be_bytes(bytes) >> 40, rest.len().min(PART_BYTES));
+            *number = (part << 40) | ((length as u128) << 32) | u128::from(*number as u32);
+        }
+        // The sort is stable, so the last change of each key stays last.
+        group.sort_by_key(|number| *number >> 32);
+        for equal in group.chunk_by_mut(|a, b| *a >> 32 == *b >> 32).filter(|it| it.len() > 1) {
+            let last = equal[equal.len() - 1];
+            if change(last).0.len() < start + PART_BYTES {
+                equal.fill(last);
+            } else {
+                unsorted.push((equal, start + PART_BYTES));
+            }
+        }
+    }
+    order.dedup();
+    order.into_iter().map(change).collect()
 }
 
 impl Mark {

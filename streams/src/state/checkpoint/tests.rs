@@ -33,6 +33,17 @@ fn rows_of(
     rows.map(|(key, value)| [key.to_vec(), value.to_vec()]).collect()
 }
 
+#[test]
+fn changes_are_sorted_like_a_map() {
+    let mut random = ChaCha8Rng::seed_from_u64(1);
+    // Most bytes equal the padding, so many keys repeat or differ only in their length.
+    let mut key = |bytes: u32| (0..bytes).map(|_| u8::from(random.random_ratio(1, 20))).collect();
+    let rows: Vec<(Vec<u8>, _)> = (0..5_000_u32).map(|n| (key(n % 40), n.to_be_bytes())).collect();
+    let changes: Vec<_> = rows.iter().map(|(key, value)| (&key[..], Some(&value[..]))).collect();
+    let model: BTreeMap<_, _> = changes.iter().copied().collect();
+    assert!(last_of_each_key(&changes).into_iter().eq(model));
+}
+
 /// Random writes, merges and restarts.
 #[test]
 fn lsm_tree_behaves_like_a_map() {
