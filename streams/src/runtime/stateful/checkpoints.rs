@@ -171,12 +171,13 @@ impl Checkpoints {
     }
 
     /// Whether the checkpoint should advance to the committed entries now.
-    fn is_due(&self, rows: &StateStore, committed: Offset) -> bool {
+    fn is_due(&self, rows: &StateStore, committed: Offset, log_bytes: usize) -> bool {
         if committed <= self.requested {
             return false;
         }
         let is_awaited = self.awaited.is_some_and(|offset| self.requested <= offset);
-        let is_wanted = self.end().is_some() || rows.bytes() >= self.sizes.state_min;
+        let is_wanted =
+            self.end().is_some() || self.sizes.needs_checkpoint(rows.bytes(), log_bytes);
         let is_old = self.new_bytes >= self.sizes.interval(rows.bytes())
             || committed >= self.requested + ROWS_MAX;
         self.must_wait && !self.is_pending() || is_awaited || is_wanted && is_old
@@ -212,7 +213,7 @@ impl Checkpoints {
             waker.wake_by_ref();
         }
         let Some(writer) = &self.writer else { return true };
-        if self.is_due(rows, committed.offset) {
+        if self.is_due(rows, committed.offset, log.bytes) {
             let outputs_from = log.undelivered.unwrap_or(committed.offset).min(committed.offset);
             let mark = Mark { end: committed, outputs_from, log_bytes: log.bytes };
             let bytes_in_memory = (!self.is_needed(rows)).then(|| rows.bytes());

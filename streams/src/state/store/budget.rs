@@ -65,6 +65,12 @@ impl Sizes {
         self.state_min * 4
     }
 
+    /// Whether a task in memory should start a checkpoint: at 64 MiB of state, or at 16 MiB if a restart
+    /// would replay 256 MiB. A state that is large only during a burst thus often needs none.
+    pub(crate) fn needs_checkpoint(self, state_bytes: usize, log_bytes: usize) -> bool {
+        state_bytes >= self.state_min * if log_bytes < self.state_min * 16 { 4 } else { 1 }
+    }
+
     /// How many bytes of new entries make a checkpoint due: a quarter of the state, 16 to 64 MiB.
     pub(crate) fn interval(self, state_bytes: usize) -> usize {
         (state_bytes / 4).clamp(self.state_min, self.write_max())

@@ -13,8 +13,8 @@ use vltava_tests::harness::{
 use super::state::request;
 use crate::suite::PIPELINES_BINARY;
 
-/// Together they have 32 MiB of state.
-const KEYS: i32 = 2_048;
+/// Together they have 66 MiB of state.
+const KEYS: i32 = 4_224;
 /// The keys in one step.
 const SOME: usize = 128;
 const KILLS: usize = 4;
