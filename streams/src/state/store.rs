@@ -343,8 +343,13 @@ impl StateStore {
     fn range(&self, store: StoreId, first: Bound<&[u8]>, last: Bound<&[u8]>) -> Range<'_> {
         self.searches.update(|count| count + 1);
         assert!(store != StoreId::TASK || last != Bound::Unbounded, "the range includes stores");
-        let bounds = (first.map(Key::from_slice), last.map(Key::from_slice));
-        let in_memory = Range::Memory(self.maps.rows(store).range(bounds));
+        let key_of = |bound: Bound<&[u8]>| match bound {
+            Bound::Included(key) | Bound::Excluded(key) => Key::from_slice(key),
+            Bound::Unbounded => Key::from_slice(b""),
+        };
+        let keys = (key_of(first), key_of(last));
+        let bounds = (first.map(|_| &keys.0), last.map(|_| &keys.1));
+        let in_memory = Range::Memory(self.maps.rows(store).range::<Key, _>(bounds));
         let Some(overlay) = &self.overlay else { return in_memory };
         let [first, mut last] =
             [first, last].map(|it| it.map(|key| self.maps.full_key(store, key)));

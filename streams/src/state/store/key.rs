@@ -29,17 +29,28 @@ impl Key {
         (key.len() <= INLINE_BYTES).then(|| Self::from_slice(key))
     }
 
-    #[inline]
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "parts of a fixed size are copied without a call")]
     pub(crate) fn concat(parts: &[&[u8]]) -> Self {
-        if parts.iter().map(|part| part.len()).sum::<usize>() > INLINE_BYTES {
+        let length: usize = parts.iter().map(|part| part.len()).sum();
+        if length > INLINE_BYTES {
             return Self::Heap(parts.concat().into());
         }
-        let (mut bytes, mut length) = ([0; INLINE_BYTES], 0);
-        for part in parts {
-            bytes[length..][..part.len()].copy_from_slice(part);
-            length += part.len();
+        // The key is filled in place, because a move of bytes that were just written is slow.
+        let mut key = Self::Inline { bytes: [0; INLINE_BYTES], length: length as u8 };
+        if let Self::Inline { bytes, .. } = &mut key {
+            let mut at = 0;
+            for part in parts {
+                bytes[at..][..part.len()].copy_from_slice(part);
+                at += part.len();
+            }
         }
-        Self::Inline { bytes, length: length as u8 }
+        key
+    }
+
+    #[inline(never)]
+    fn cmp_bytes(&self, other: &Self) -> Ordering {
+        self[..].cmp(other)
     }
 
     /// The first key after all keys that start with `prefix`, if there is one.
@@ -50,15 +61,17 @@ impl Key {
 }
 
 impl Ord for Key {
-    #[inline]
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "a call costs more than most comparisons")]
     fn cmp(&self, other: &Self) -> Ordering {
         let (Self::Inline { bytes: left, length }, Self::Inline { bytes: right, length: theirs }) =
             (self, other)
         else {
-            return self[..].cmp(other);
+            return self.cmp_bytes(other);
         };
         // The last word overlaps the one before it.
-        for at in [0, 8, 16, 24, 32, INLINE_BYTES - 8] {
+        for index in 0..INLINE_BYTES.div_ceil(8) {
+            let at = (index * 8).min(INLINE_BYTES - 8);
             let word = |bytes: &[u8]| bytes[at..].first_chunk().copied().map(u64::from_be_bytes);
             if word(left) != word(right) {
                 return word(left).cmp(&word(right));
