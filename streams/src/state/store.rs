@@ -429,8 +429,8 @@ impl RowMut<'_> {
             Some(row) => (Some(&row.value[..]), row.last_write),
             None => (saved.as_deref(), WriteId::NONE),
         };
-        let key = slot.full_key();
-        let bytes = key.len() + value.map_or(0, <[u8]>::len);
+        let key_bytes = slot.full_key_bytes();
+        let bytes = key_bytes + value.map_or(0, <[u8]>::len);
         written.by_step += bytes;
         written.by_record += bytes;
         // The task's own rows are always logged, so that no entry is empty.
@@ -438,12 +438,12 @@ impl RowMut<'_> {
             return;
         }
         written.growth +=
-            row_bytes(key.len(), value) as isize - row_bytes(key.len(), before) as isize;
+            row_bytes(key_bytes, value) as isize - row_bytes(key_bytes, before) as isize;
+        let (write, key) = journal.record(&slot, value, before, previous);
         if let Some(overlay) = overlay {
-            overlay.size.replace(key.len(), before, value);
-            overlay.on_change((&key, value), entry);
+            overlay.size.replace(key_bytes, before, value);
+            overlay.on_change((key, value), entry);
         }
-        let write = journal.record((&key, value), before, previous);
         slot.set(value, write, entry);
     }
 }

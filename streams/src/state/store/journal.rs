@@ -10,7 +10,7 @@
 
 use std::ops::Range;
 
-use super::FullKey;
+use super::{FullKey, Slot};
 use crate::bugs::{Bug, planted};
 use crate::state::checkpoint::Change;
 
@@ -46,8 +46,8 @@ pub(super) struct Journal {
     changes: Changes,
     /// The number of writes in earlier steps.
     earlier: u64,
-    /// The bytes of the previous step. They are reserved at the first write, because growing copies them.
-    expected_bytes: usize,
+    /// The writes and bytes of the previous step. The first write reserves them, because growing copies.
+    expected: (usize, usize),
     /// For each write of the current record, the row's previous write and its value in `undo_bytes`.
     undo: Vec<(WriteId, Option<Range<usize>>)>,
     undo_bytes: Vec<u8>,
@@ -68,10 +68,14 @@ impl Changes {
     }
 
     fn push(&mut self, (key, value): Change<'_>, is_new: bool) {
-        let start = self.bytes.len();
-        self.bytes.extend_from_slice(key);
-        self.bytes.extend_from_slice(value.unwrap_or_default());
-        let (key, value_end) = (start..start + key.len(), value.map(|_| self.bytes.len()));
+        let key = append(&mut self.bytes, key);
+        self.end_write(key, value, is_new);
+    }
+
+    /// Completes a write whose key was just appended.
+    #[inline]
+    fn end_write(&mut self, key: Range<usize>, value: Option<&[u8]>, is_new: bool) {
+        let value_end = value.map(|value| append(&mut self.bytes, value).end);
         self.writes.push(Write { key, value_end, is_obsolete: is_new && value.is_none(), is_new });
     }
 
@@ -85,27 +89,39 @@ impl Changes {
     }
 }
 
+/// Appends bytes, and returns their position.
+#[inline]
+fn append(buffer: &mut Vec<u8>, bytes: &[u8]) -> Range<usize> {
+    buffer.extend_from_slice(bytes);
+    buffer.len() - bytes.len()..buffer.len()
+}
+
 impl Journal {
     /// Appends a write of a row, whose value was `before` and whose last write was `previous`.
+    /// Also returns the full key of the row.
     pub(super) fn record(
         &mut self,
-        (key, value): Change<'_>,
+        slot: &Slot<'_>,
+        value: Option<&[u8]>,
         before: Option<&[u8]>,
         previous: WriteId,
-    ) -> WriteId {
+    ) -> (WriteId, &[u8]) {
         let mut is_new = before.is_none();
         if let Some(write) = self.in_this_step(previous) {
-            let is_last = !write.is_obsolete && write.key.len() == key.len();
+            let is_last = !write.is_obsolete && write.key.len() == slot.full_key_bytes();
             assert!(is_last, "a row does not refer to its last write");
             write.is_obsolete = true;
             is_new = write.is_new || planted(Bug::TombstoneOmitted);
         }
-        self.changes.bytes.reserve(std::mem::take(&mut self.expected_bytes));
-        self.changes.push((key, value), is_new);
-        let start = self.undo_bytes.len();
-        self.undo_bytes.extend_from_slice(before.unwrap_or_default());
-        self.undo.push((previous, before.map(|_| start..self.undo_bytes.len())));
-        WriteId(self.earlier + self.changes.writes.len() as u64)
+        let Self { changes, earlier, expected, undo, undo_bytes } = self;
+        changes.writes.reserve(std::mem::take(&mut expected.0));
+        changes.bytes.reserve(std::mem::take(&mut expected.1));
+        let start = changes.bytes.len();
+        slot.append_full_key(&mut changes.bytes);
+        let end = changes.bytes.len();
+        changes.end_write(start..end, value, is_new);
+        undo.push((previous, before.map(|before| append(undo_bytes, before))));
+        (WriteId(*earlier + changes.writes.len() as u64), &changes.bytes[start..end])
     }
 
     fn in_this_step(&mut self, write: WriteId) -> Option<&mut Write> {
@@ -123,8 +139,8 @@ impl Journal {
         self.undo_bytes.clear();
     }
 
-    /// Removes the writes of the current record, newest first. `revert` gets the arguments of
-    /// [`Self::record`] for each.
+    /// Removes the writes of the current record, newest first. `revert` gets each, with the `before` and
+    /// `previous` of [`Self::record`].
     pub(super) fn roll_back(&mut self, mut revert: impl FnMut(Change<'_>, Option<&[u8]>, WriteId)) {
         while let Some((previous, before)) = self.undo.pop() {
             let write = self.changes.writes.pop().expect("a record is within one step");
@@ -141,7 +157,8 @@ impl Journal {
     /// Ends the step. The buffers are not kept, because the memory budget does not count them.
     pub(super) fn take(&mut self) -> Changes {
         let earlier = self.earlier + self.changes.writes.len() as u64;
-        let expected_bytes = self.changes.bytes.len().next_power_of_two();
-        std::mem::replace(self, Self { earlier, expected_bytes, ..Self::default() }).changes
+        let Changes { writes, bytes } = &self.changes;
+        let expected = (writes.len().next_power_of_two(), bytes.len().next_power_of_two());
+        std::mem::replace(self, Self { earlier, expected, ..Self::default() }).changes
     }
 }

@@ -213,15 +213,20 @@ impl Layout {
 
     #[inline]
     fn full_key(&self, key: &[u8]) -> FullKey {
-        let (mut full_key, mut rest) = (FullKey::new(), key);
-        if self.has_timers {
-            full_key.push(TIMER);
-            full_key.extend_from_slice(&key[..DUE_BYTES]);
-            rest = &key[DUE_BYTES..];
-        }
-        full_key.extend_from_slice(&self.prefix);
-        full_key.extend_from_slice(rest);
+        let mut full_key = FullKey::new();
+        self.write_full_key(key, |part| full_key.extend_from_slice(part));
         full_key
+    }
+
+    #[inline]
+    fn write_full_key(&self, mut key: &[u8], mut write: impl FnMut(&[u8])) {
+        if self.has_timers {
+            write(&[TIMER]);
+            write(&key[..DUE_BYTES]);
+            key = &key[DUE_BYTES..];
+        }
+        write(&self.prefix);
+        write(key);
     }
 
     /// The key from which on the map's rows are at or after `full_key`. `None` if all are before it.
@@ -257,14 +262,24 @@ impl Slot<'_> {
         self.layout.full_key(self.entry.key())
     }
 
+    #[inline]
+    pub(super) fn full_key_bytes(&self) -> usize {
+        self.layout.full_key_bytes(self.entry.key())
+    }
+
+    #[inline]
+    pub(super) fn append_full_key(&self, out: &mut Vec<u8>) {
+        self.layout.write_full_key(self.entry.key(), |part| out.extend_from_slice(part));
+    }
+
     /// Whether the row belongs to a store, and not to the task itself.
     pub(super) fn is_in_store(&self) -> bool {
         !self.layout.prefix.is_empty()
     }
 
     pub(super) fn set(self, value: Option<&[u8]>, last_write: WriteId, changed_in: Offset) {
-        let Self { entry, layout, size } = self;
-        let key_bytes = layout.full_key_bytes(entry.key());
+        let key_bytes = self.full_key_bytes();
+        let Self { entry, size, .. } = self;
         match entry {
             Entry::Vacant(entry) => {
                 size.replace(key_bytes, None, value);
