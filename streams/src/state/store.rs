@@ -57,9 +57,9 @@ pub(crate) struct StateStore {
     pub(crate) searches: Cell<u64>,
     journal: Journal,
     written: Written,
-    /// The time of the first timer, and its full key: see [`crate::state::timers`].
+    /// The time of the first timer, and its full key (empty without one): see [`crate::state::timers`].
     pub(crate) next_due: Option<Timestamp>,
-    first_timer: Option<FullKey>,
+    first_timer: Vec<u8>,
     /// That timer was removed, and the next one has not been looked up yet.
     is_timer_removed: bool,
 }
@@ -128,11 +128,16 @@ impl StateStore {
 
     /// Searches for a row in order to read it and then write it. A key that is not inline is allocated.
     pub(crate) fn row_mut(&mut self, store: StoreId, key: &[u8]) -> RowMut<'_> {
-        self.searches.update(|count| count + 1);
         store.assert_owns(key);
+        self.search(store, Key::from_slice(key))
+    }
+
+    #[inline]
+    fn search(&mut self, store: StoreId, key: Key) -> RowMut<'_> {
+        self.searches.update(|count| count + 1);
         self.release_cache();
         let Self { maps, overlay, entry, failure, journal, written, .. } = self;
-        let (slot, overlay) = (maps.slot(store, Key::from_slice(key)), overlay.as_deref_mut());
+        let (slot, overlay) = (maps.slot(store, key), overlay.as_deref_mut());
         let saved = match (&overlay, slot.row()) {
             (Some(overlay), None) => overlay.get(store, &slot.full_key(), failure),
             _ => None,
@@ -148,7 +153,7 @@ impl StateStore {
     /// Sets a row or a timer of any store by its full key. `None` removes it.
     pub(crate) fn put_by_full_key(&mut self, full_key: &[u8], value: Option<&[u8]>) {
         let (store, key) = self.maps.locate(full_key);
-        self.put(store, &key, value);
+        self.search(store, key).set(value);
         self.note_timer(full_key, value.is_some());
         self.find_first_timer();
     }
@@ -162,11 +167,11 @@ impl StateStore {
         is_set: bool,
     ) {
         let key = Key::concat(&[&ordered(due.0), payload]);
-        self.put(store.timers(), &key, is_set.then_some(b""));
         if self.next_due.is_none_or(|first| due <= first) {
             self.note_timer(&self.maps.full_key(store.timers(), &key), is_set);
-            self.find_first_timer();
         }
+        self.search(store.timers(), key).set(is_set.then_some(b""));
+        self.find_first_timer();
     }
 
     /// The timer with this full key.
@@ -251,10 +256,10 @@ impl StateStore {
         if key.first() != Some(&TIMER) {
             return;
         }
-        let first = self.first_timer.as_deref();
+        let first = self.first_timer();
         if is_set && first.is_none_or(|first| key <= first) {
-            (self.first_timer, self.is_timer_removed) = (Some(FullKey::from_slice(key)), false);
-            self.next_due = Some(due_of(key));
+            key.clone_into(&mut self.first_timer);
+            (self.next_due, self.is_timer_removed) = (Some(due_of(key)), false);
         } else if !is_set && first == Some(key) {
             self.is_timer_removed = true;
         }
@@ -265,13 +270,17 @@ impl StateStore {
         if !self.is_timer_removed {
             return;
         }
-        let removed = self.first_timer.take().unwrap_or_default();
-        let saved = self.overlay.as_ref().and_then(|overlay| {
-            let later = (Bound::Excluded(&removed[..]), Bound::Excluded(&[TIMER + 1][..]));
-            overlay.range(later, &self.failure).next().map(|(key, _)| FullKey::from_slice(key))
-        });
-        self.first_timer = self.maps.first_timer().into_iter().chain(saved).min();
-        (self.next_due, self.is_timer_removed) = (self.first_timer.as_deref().map(due_of), false);
+        let Self { maps, overlay, failure, first_timer: first, .. } = self;
+        let later = (Bound::Excluded(&first[..]), Bound::Excluded(&[TIMER + 1][..]));
+        let saved = overlay.as_ref().and_then(|overlay| overlay.range(later, failure).next());
+        first.clear();
+        maps.append_first_timer(first);
+        if let Some((key, _)) = saved
+            && (first.is_empty() || key < first.as_slice())
+        {
+            key.clone_into(first);
+        }
+        (self.next_due, self.is_timer_removed) = (self.first_timer().map(due_of), false);
     }
 
     /// Drops the cached rows from the disk.
@@ -316,7 +325,7 @@ impl StateStore {
 
     /// The full key of the first timer.
     pub(crate) fn first_timer(&self) -> Option<&[u8]> {
-        self.first_timer.as_deref()
+        (!self.first_timer.is_empty()).then_some(self.first_timer.as_slice())
     }
 
     /// The rows and timers of all stores between two full keys, in order, with their full keys.

@@ -61,7 +61,6 @@ impl StoreId {
 /// The maps of all stores of a task.
 pub(super) struct Maps {
     all: Vec<Map>,
-    ids: BTreeMap<Vec<u8>, StoreId>,
     /// The size of all rows in the maps, with their full keys.
     size: Size,
 }
@@ -101,7 +100,7 @@ pub(super) struct KeyParts<'k> {
 
 impl Default for Maps {
     fn default() -> Self {
-        let mut maps = Self { all: Vec::new(), ids: BTreeMap::new(), size: Size::default() };
+        let mut maps = Self { all: Vec::new(), size: Size::default() };
         maps.open(b"");
         maps
     }
@@ -109,12 +108,11 @@ impl Default for Maps {
 
 impl Maps {
     pub(super) fn open(&mut self, prefix: &[u8]) -> StoreId {
-        if let Some(store) = self.ids.get(prefix) {
-            return *store;
+        if let Some(at) = self.all.iter().step_by(2).position(|map| map.layout.prefix == prefix) {
+            return StoreId(2 * at);
         }
         assert_eq!(KeyParts::of(prefix).prefix, prefix, "a replay could not find this store");
         let store = StoreId(self.all.len());
-        self.ids.insert(prefix.to_vec(), store);
         self.all.extend([false, true].map(|has_timers| Map {
             layout: Layout { prefix: prefix.to_vec(), has_timers },
             rows: BTreeMap::new(),
@@ -173,12 +171,13 @@ impl Maps {
         }
     }
 
-    /// The full key of the first timer in any map.
-    pub(super) fn first_timer(&self) -> Option<FullKey> {
+    /// Appends the full key of the first timer in any map, if there is one.
+    pub(super) fn append_first_timer(&self, out: &mut Vec<u8>) {
         let timers = self.all.iter().filter(|map| map.layout.has_timers);
         let firsts = timers.filter_map(|map| Some((map.rows.first_key_value()?.0, &map.layout)));
-        let (key, layout) = firsts.min_by_key(|&(key, it)| (&key[..DUE_BYTES], &it.prefix))?;
-        Some(layout.full_key(key))
+        let first = firsts.min_by_key(|&(key, it)| (&key[..DUE_BYTES], &it.prefix));
+        let Some((key, layout)) = first else { return };
+        layout.write_full_key(key, |part| out.extend_from_slice(part));
     }
 
     /// The rows of each map between two full keys.

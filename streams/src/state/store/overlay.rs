@@ -18,9 +18,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use vltava_protocol::ids::Offset;
 
-use super::{
-    FullKey, Key, KeyParts, Merged, ROW_BYTES, Size, StateStore, StoreId, TIMER, WriteId, noted,
-};
+use super::{Key, KeyParts, Merged, ROW_BYTES, Size, StateStore, StoreId, TIMER, WriteId, noted};
 use crate::bugs::{Bug, planted};
 use crate::state::checkpoint::memory::MemoryTree;
 use crate::state::checkpoint::{Change, Checkpoint, CheckpointError, MARK, Tree, TreeRange};
@@ -48,7 +46,7 @@ impl StateStore {
         self.entry = checkpoint.mark.end.offset;
         self.rely_on(checkpoint.tree.clone(), BTreeMap::new(), self.entry);
         if !planted(Bug::TimersNotRestored) {
-            (self.first_timer, self.is_timer_removed) = (Some(FullKey::from_slice(&[TIMER])), true);
+            (self.first_timer, self.is_timer_removed) = (vec![TIMER], true);
         }
         self.end_replay();
     }
