@@ -410,17 +410,20 @@ impl StreamTask {
         // Call the operator in any case: it may hold something that only this timer releases.
         resources.is_refused = !may_run;
         take_failure();
-        let Some(Input { source, position, .. }) = inputs.first() else { return false };
-        let (source, offset) = (source.clone(), *position);
+        let [Input { source, position, stages, .. }, others @ ..] = &mut inputs[..] else {
+            return false;
+        };
+        let offset = *position;
         let origin = RawRecord {
-            source: &source,
+            source,
             offset,
             timestamp: resources.time.now,
             key: None,
             value: None,
             headers: Headers::default(),
         };
-        for stage in inputs.iter_mut().flat_map(|input| &mut input.stages) {
+        for stage in stages.iter_mut().chain(others.iter_mut().flat_map(|input| &mut input.stages))
+        {
             let mut cx = TaskContext { origin, task: resources };
             let fired = catch_unwind(AssertUnwindSafe(|| stage.on_timer(timer, &mut cx)));
             let fault = match fired {
