@@ -180,10 +180,13 @@ impl Trace {
         }
         let span = Span { first, number, node, partition, topic, input, count: 1, kind };
         // The order of spans says what a failure has voided, so nothing moves across one.
-        if kind != EffectKind::Failed {
-            let newest = self.spans.iter_mut().rev().take(OPEN_SPANS);
-            let mut open = newest.take_while(|open| open.kind != EffectKind::Failed);
-            if let Some(open) = open.find(|open| open.is_continued_by(&span)) {
+        let count = self.spans.len();
+        for age in 0..OPEN_SPANS.min(count) {
+            let open = &mut self.spans[count - 1 - age];
+            if kind == EffectKind::Failed || open.kind == EffectKind::Failed {
+                break;
+            }
+            if open.is_continued_by(&span) {
                 open.count += 1;
                 return;
             }
