@@ -33,6 +33,8 @@ use functions::Param;
 
 /// Most expressions need no deeper stack. Theirs is on the thread's.
 const SMALL_STACK: usize = 6;
+/// The most steps of a common subexpression, and the most successive programs that share it.
+pub(crate) const SEARCHED_MAX: usize = 32;
 
 type Outcome<'a> = Result<Value<'a>, Failure>;
 
@@ -72,9 +74,11 @@ pub(crate) struct Program {
 type Label = Arc<str>;
 
 /// A jump skips that many steps.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 enum Step {
     Slot(usize),
+    /// A slot that has the value of a subexpression, and a jump over the other steps of that.
+    Common(usize, usize),
     /// A slot that the next two steps compare with this number. If the slot has a number too, they are
     /// skipped, and the result is one of these: for less, equal and greater.
     Compared(usize, Decimal, [bool; 3]),
@@ -127,9 +131,50 @@ impl Program {
     /// The slots that it reads.
     pub(crate) fn slots(&self) -> impl Iterator<Item = usize> {
         self.steps.iter().filter_map(|step| match step {
-            Step::Slot(slot) | Step::Compared(slot, ..) => Some(*slot),
+            Step::Slot(slot) | Step::Common(slot, _) | Step::Compared(slot, ..) => Some(*slot),
             _ => None,
         })
+    }
+
+    /// Returns the longest subexpression that the first program computes first, if it occurs again. All
+    /// programs then read it from `slot`. So nothing leaves its `CASE`, and failures keep their order.
+    pub(crate) fn extract_common(programs: &mut [&mut Self], slot: usize) -> Option<Self> {
+        let first = (**programs.first()?).clone();
+        let common = first.leading().into_iter().rfind(|&part| {
+            let all = programs.iter().flat_map(|it| it.steps.windows(part.len()));
+            all.filter(|other| *other == part).count() > 1
+        })?;
+        for program in programs {
+            for at in 0..program.steps.len() {
+                if program.steps[at..].starts_with(common) {
+                    Arc::make_mut(&mut program.steps)[at] = Step::Common(slot, common.len() - 1);
+                }
+            }
+        }
+        Some(Self { steps: common.into(), ..first.clone() })
+    }
+
+    /// The subexpressions before which no step can fail or jump, from the shortest to the longest.
+    fn leading(&self) -> Vec<&[Step]> {
+        // `starts` has the first step of each value on the stack.
+        let (mut parts, mut starts, mut first_operation) = (Vec::new(), Vec::new(), None);
+        for (at, step) in self.steps.iter().enumerate().take(SEARCHED_MAX) {
+            let (operands, is_complete) = match step {
+                Step::Slot(_) | Step::Compared(..) | Step::Constant(_) => {
+                    starts.push(at);
+                    continue;
+                }
+                Step::Call(call) if !call.args.is_empty() => (call.args.len(), true),
+                Step::Logic { jump, .. } => (2, *jump == 0),
+                _ => break,
+            };
+            starts.truncate(starts.len() + 1 - operands);
+            let start: usize = starts[starts.len() - 1];
+            if start < *first_operation.get_or_insert(at) && is_complete {
+                parts.push(&self.steps[start..=at]);
+            }
+        }
+        parts
     }
 
     /// Fails where the result does not fit `param`.
@@ -143,6 +188,15 @@ impl Program {
         match &*self.steps {
             [Step::Slot(slot)] => Ok(slots[*slot]),
             [Step::Constant(value)] => Ok(value.get()),
+            // The input of an aggregate with a common `FILTER` needs no stack.
+            [Step::Common(slot, jump), rest @ .., Step::When(2, _), then, Step::Jump(1), other] => {
+                match (rest.len() == *jump, &slots[*slot], then, other) {
+                    (true, Value::Bool(true), Step::Slot(slot), _) => Ok(slots[*slot]),
+                    (true, Value::Bool(true), Step::Constant(value), _)
+                    | (true, Value::Bool(false), _, Step::Constant(value)) => Ok(value.get()),
+                    _ => self.run(slots, arena),
+                }
+            }
             _ => self.run(slots, arena),
         }
     }
@@ -170,6 +224,10 @@ impl Program {
             };
             match step {
                 Step::Slot(slot) => push(slots[*slot]),
+                Step::Common(slot, jump) => {
+                    push(slots[*slot]);
+                    next += jump;
+                }
                 Step::Compared(slot, constant, results) => match &slots[*slot] {
                     Value::Number(number) => {
                         push(Value::Bool(results[(number.cmp(constant) as isize + 1) as usize]));
@@ -255,6 +313,14 @@ impl Call {
             Some(label) => failure.within(label),
             None => failure,
         }
+    }
+}
+
+/// A label identifies the function, unless it is shortened or is that of all fields of a path.
+impl PartialEq for Call {
+    fn eq(&self, other: &Self) -> bool {
+        let is_exact = |it: &Label| !it.ends_with('…') && self.args.iter().all(|arg| arg.1 != *it);
+        self.label == other.label && self.args == other.args && self.label.iter().any(is_exact)
     }
 }
 

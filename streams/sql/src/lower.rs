@@ -316,7 +316,7 @@ impl Lowering<'_> {
     /// The operator that reads the records of a branch, and writes each row.
     fn step(&self, branch: Branch, write: Write) -> Records {
         let Branch { records, reader, is_table, is_settled, .. } = branch;
-        let (fields, reader) = (reader.fields(), Arc::new(reader));
+        let (fields, reader) = (reader.fields(), Arc::new(reader.with_common_steps()));
         let mut projections = Projections::new();
         let records = records.flat_map_with_origin(
             (raw(), raw()),

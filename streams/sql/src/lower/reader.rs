@@ -8,7 +8,7 @@ use vltava_streams::{InputField, JsonType, RawRecord, Timestamp, TypeCounts};
 use super::aggregate::Groups;
 use super::bytes::{RowFormat, damaged, gather, read_list, read_pair, topic_key, value_of};
 use super::originals::has_nanos;
-use crate::expr::Program;
+use crate::expr::{Program, SEARCHED_MAX};
 use crate::plan::tree::{Column, KeyTarget, Member, Op, Slot, Slots};
 use crate::value::{Arena, Failure, Fields, RowWriter, Value};
 
@@ -100,6 +100,23 @@ pub(super) enum Matched {
 pub(super) type Each<'e> = dyn FnMut(&[Value<'_>]) -> Result<(), Failure> + 'e;
 
 impl Reader {
+    /// Adds a step and a slot for each subexpression that can be computed only once.
+    pub(super) fn with_common_steps(mut self) -> Self {
+        for left in (1..=self.ops.len()).rev() {
+            let at = self.ops.len() - left;
+            let programs = self.ops[at..].iter_mut().map_while(|(op, _)| match op {
+                Op::Let(_, program) | Op::Filter(program) => Some(program),
+                _ => None,
+            });
+            let mut programs: Vec<_> = programs.take(SEARCHED_MAX).collect();
+            if let Some(common) = Program::extract_common(&mut programs, self.slot_count) {
+                self.ops.insert(at, (Op::Let(self.slot_count, common), None));
+                self.slot_count += 1;
+            }
+        }
+        self
+    }
+
     /// The fields that it reads of a user's records.
     pub(super) fn fields(&self) -> Vec<InputField> {
         let (Layout::Json { parts, .. }

@@ -50,6 +50,14 @@ fn answer_with_too_many_rows_keeps_the_right_ones_and_counts_the_others() {
 }
 
 #[test]
+fn repeated_subexpression_stays_behind_its_condition() {
+    let text = "SELECT count(*) FILTER (WHERE n > 0 AND 6 / n > 2) AS a, sum(n * 2 + n * 2) AS b, \
+        sum(n) FILTER (WHERE n > 0 AND 6 / n > 2) AS c, sum(n * 2.0) AS d, count(*) AS e FROM t";
+    let answer = answer(&numbers(4), text, Mode::Answer, 1);
+    assert_eq!(values(&answer), [r#"{"a":2,"b":24,"c":3,"d":12.0,"e":4}"#]);
+}
+
+#[test]
 fn limit_ends_the_reading() {
     for mode in [Mode::Answer, Mode::Changes] {
         assert_eq!(
