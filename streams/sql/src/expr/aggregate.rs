@@ -123,9 +123,7 @@ impl Aggregate {
         new: Value<'a>,
         out: &mut Vec<u8>,
     ) -> Result<(), Failure> {
-        if old.is_null() && new.is_null() && !state.is_empty() {
-            out.extend_from_slice(state);
-        } else if !old.is_null() || self.add_directly(state, new, out).is_none() {
+        if !old.is_null() || new.is_null() || self.add_directly(state, new, out).is_none() {
             let mut accumulator = Accumulator::read(self, &mut state)?;
             // `min` and `max` cannot subtract, not even a NULL.
             if !old.is_null() {

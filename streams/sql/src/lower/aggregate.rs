@@ -209,11 +209,18 @@ impl Aggregates {
             }
             let has_others = rows > i64::from(new.is_some());
             let (old, new) = (self.inputs(old, arena)?, self.inputs(new, arena)?);
-            let mut parts = arena.buffer();
+            // Successive parts that do not change are copied together.
+            let (mut parts, mut uncopied) = (arena.buffer(), state.rest);
             for (at, call) in self.calls.iter().enumerate() {
                 let old = old.get(at).unwrap_or(&Value::Null);
                 let new = new.get(at).unwrap_or(&Value::Null);
-                let before = state.part(call.id)?;
+                let (rest, before) = (state.rest, state.part(call.id)?);
+                let is_next = !before.is_empty() && rest.starts_with(&call.id);
+                if is_next && old.is_null() && new.is_null() {
+                    continue;
+                }
+                parts.extend_from_slice(&uncopied[..uncopied.len() - rest.len()]);
+                uncopied = state.rest;
                 parts.extend_from_slice([call.id, length_of(None)].as_flattened());
                 let start = parts.len();
                 if call.has_set {
@@ -233,6 +240,7 @@ impl Aggregates {
             }
             State::begin(rows, out);
             out.bytes(&parts);
+            out.bytes(&uncopied[..uncopied.len() - state.rest.len()]);
             if self.stores_key {
                 let known = if has_others { Some(state.part(KEY_ID)?) } else { None };
                 out.bytes(&KEY_ID);
