@@ -175,7 +175,6 @@ impl Aggregate {
     pub(crate) fn result<'a>(self, mut state: &'a [u8], arena: &'a Arena) -> Outcome<'a> {
         let mut rest = state;
         let direct = match (self, read_integer::<i64>(&mut rest)) {
-            (Self::Count, Some(count)) => return Ok(Value::integer(count)),
             (Self::Min | Self::Max, Some(1..)) => read_value(&mut rest),
             (Self::Sum, Some(1..)) => read_sum(rest).map(Value::Number),
             _ => None,

@@ -30,7 +30,7 @@ use crate::error::Span;
 use crate::expr::{Accumulator, Aggregate};
 use crate::plan::hash;
 use crate::plan::tree::{Aggregation, KeyForm, Slot, Slots, Window, WindowKind};
-use crate::value::{self, Arena, Failure, Value, read_key};
+use crate::value::{self, Arena, Failure, Value, encoding::read_integer, read_key};
 
 /// The most values in a set.
 const SET_VALUES_MAX: usize = 10_000;
@@ -338,17 +338,21 @@ impl Groups {
         }
         for call in &self.aggregates.calls {
             let mut part = state.part(call.id)?;
-            slots[call.result] = if call.has_set {
+            if call.has_set {
                 let mut accumulator = Accumulator::new(call.function);
                 while !part.is_empty() {
                     let mut value = [Value::Null];
                     read_key(next_in_set(&mut part)?.0, &mut value)?;
                     accumulator.add(value[0])?;
                 }
-                accumulator.result(arena)?
+                slots[call.result] = accumulator.result(arena)?;
+            } else if call.function == Aggregate::Count && !part.is_empty() {
+                // The value is built in its slot, and not copied out of a `Result`.
+                let count = read_integer(&mut part).ok_or_else(Failure::damaged)?;
+                slots[call.result] = Value::integer(count);
             } else {
-                call.function.result(part, arena)?
-            };
+                slots[call.result] = call.function.result(part, arena)?;
+            }
         }
         Ok(())
     }
@@ -370,13 +374,12 @@ impl<'a> State<'a> {
     /// The part of an aggregate; empty if it has none yet. Usually it is the next one.
     #[inline]
     fn part(&mut self, id: [u8; 4]) -> Result<&'a [u8], Failure> {
-        for mut rest in [self.rest, self.all] {
-            while let Some(own) = rest.split_off(..id.len()) {
-                let part = read_part(&mut rest)?;
-                if own == id {
-                    self.rest = rest;
-                    return Ok(part.unwrap_or_default());
-                }
+        let mut rest = if self.rest.starts_with(&id) { self.rest } else { self.all };
+        while let Some(own) = rest.split_off(..id.len()) {
+            let part = read_part(&mut rest)?;
+            if own == id {
+                self.rest = rest;
+                return Ok(part.unwrap_or_default());
             }
         }
         Ok(&[])

@@ -117,7 +117,8 @@ pub(crate) fn write_sort_key(
 }
 
 /// Appends a packed value.
-#[inline]
+#[inline(always)]
+#[expect(clippy::inline_always, reason = "a call costs more than writing a NULL or a boolean")]
 pub(crate) fn write_value(value: Value<'_>, out: &mut Vec<u8>) {
     let mut write = |tag: u8, integers: &[i128]| {
         out.push(tag);

@@ -172,7 +172,7 @@ fn to_char<'a, 'f>(
     let civil = Civil::of(time.micros().unwrap_or(0));
     for piece in pieces {
         match piece {
-            Piece::Plain(text) => out.push_str(text),
+            Piece::Plain(text) => text.chars().for_each(|it| out.push(it)),
             Piece::Pattern { field, width, is_padded, written } => {
                 let is_instant = matches!(time, Value::Instant(_));
                 if let Some(word) = word(field, civil, is_instant) {
