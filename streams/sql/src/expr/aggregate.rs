@@ -123,9 +123,7 @@ impl Aggregate {
         new: Value<'a>,
         out: &mut Vec<u8>,
     ) -> Result<(), Failure> {
-        if old.is_null() && new.is_null() && !state.is_empty() {
-            out.extend_from_slice(state);
-        } else if !old.is_null() || self.add_directly(state, new, out).is_none() {
+        if !old.is_null() || new.is_null() || self.add_directly(state, new, out).is_none() {
             let mut accumulator = Accumulator::read(self, &mut state)?;
             // `min` and `max` cannot subtract, not even a NULL.
             if !old.is_null() {
@@ -177,7 +175,6 @@ impl Aggregate {
     pub(crate) fn result<'a>(self, mut state: &'a [u8], arena: &'a Arena) -> Outcome<'a> {
         let mut rest = state;
         let direct = match (self, read_integer::<i64>(&mut rest)) {
-            (Self::Count, Some(count)) => return Ok(Value::integer(count)),
             (Self::Min | Self::Max, Some(1..)) => read_value(&mut rest),
             (Self::Sum, Some(1..)) => read_sum(rest).map(Value::Number),
             _ => None,
