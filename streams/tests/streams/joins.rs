@@ -8,7 +8,9 @@ use rand_chacha::ChaCha8Rng;
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::record::partitioner::librdkafka_partition_of_key;
 use vltava_streams::testing::{TestDriver, TestRecord};
-use vltava_streams::{Buffer, OnFault, REASON_HEADER, Topology, int64, nullable, utf8, within};
+use vltava_streams::{
+    Buffer, JoinWindow, OnFault, REASON_HEADER, Topology, int64, nullable, utf8, within,
+};
 
 use crate::ms;
 
@@ -587,5 +589,32 @@ fn chunks_give_the_same_pairs_in_the_same_order_and_are_removed() {
         for result in &results[1..] {
             assert_eq!(*result, results[0], "seed {seed}");
         }
+    }
+}
+
+#[test]
+fn replacements_can_start_chunks_and_change_the_grace_period() {
+    let join = |window: JoinWindow| {
+        let t = Topology::new("t");
+        let [a, b] = ["a", "b"].map(|topic| t.stream(topic, (utf8(), utf8())));
+        a.join_within("s", b, window, utf8(), |_, left, _, out| out.text(left)).to("out");
+        t.build().unwrap()
+    };
+    for (is_by_key, grace) in [(false, 0), (false, 9000), (true, 0), (true, 9000)] {
+        let plain = within(ms(100)).grace(ms(2000));
+        let chunked = plain.in_chunks(true, is_by_key);
+        let mut driver = TestDriver::new(join(plain));
+        send(&mut driver, "a", 1000, "k", "row");
+        driver.upgrade(join(chunked)).unwrap();
+        send(&mut driver, "a", 1050, "k", "chunk");
+        driver.upgrade(join(chunked.grace(ms(grace)))).unwrap();
+        send(&mut driver, "b", 1060, "k", "v");
+        assert_eq!(shown(&mut driver), ["k@1060=row", "k@1060=chunk"]);
+        // The timer that was set with the old grace period runs.
+        send(&mut driver, "a", 5000, "other", "v");
+        send(&mut driver, "b", 1150, "k", "v");
+        assert_eq!(shown(&mut driver).len(), usize::from(grace > 0));
+        driver.advance(ms(20_000));
+        assert!(driver.changelog_rows().iter().all(|(key, _)| key[0] == 0));
     }
 }

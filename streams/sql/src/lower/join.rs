@@ -37,11 +37,7 @@ impl Lowering<'_> {
                 self.lookup(join, &needed, *is_read_first, span)
             }
             JoinMethod::Foreign(reference) => self.foreign(join, &needed, reference, span),
-            JoinMethod::Interval(window, length) => {
-                let window = self.with_chunks(join, *window, *length);
-                self.by_key(join, &needed, Some(window), span)
-            }
-            JoinMethod::ByKey => self.by_key(join, &needed, None, span),
+            JoinMethod::Interval(..) | JoinMethod::ByKey => self.by_key(join, &needed, span),
         };
         let (conditions, keeps_left) = (join.conditions.clone(), join.keeps_left);
         let layout = Layout::Joined(Pairs { left, right, right_slots, conditions, keeps_left });
@@ -118,16 +114,17 @@ impl Lowering<'_> {
             .then_some((topic, parts))
     }
 
-    /// Keeps a side in chunks if it is rarely read. The choice is part of the dialect, and depends only on
-    /// the shape of the store.
-    fn with_chunks(&self, join: &Join, window: JoinWindow, length: Duration) -> JoinWindow {
+    /// The window of a join of two streams, with a side in chunks if that is rarely read. The choice is part
+    /// of the dialect. Other settings cannot read the chunks, so it must follow from the store's `shape`.
+    fn join_window(&self, join: &Join, shape: &mut String) -> Option<JoinWindow> {
+        let JoinMethod::Interval(window, length) = join.method else { return None };
         if self.tree.has_first_dialect || join.keeps_left {
-            return window;
+            return Some(window);
         }
         // A side whose records follow their matches is read only by records that are out of order. With a
         // short interval, most of the records that those scan would not match.
         let is = |one_way: JoinWindow| window == one_way && length >= Duration::from_secs(1);
-        match [&join.right, &join.left].map(|other| has_few_rows(&other.node, length)) {
+        Some(match [&join.right, &join.left].map(|other| has_few_rows(&other.node, length)) {
             [false, false] if is(within(Duration::ZERO).before(length)) => {
                 window.in_chunks(true, true)
             }
@@ -135,8 +132,12 @@ impl Lowering<'_> {
                 window.in_chunks(false, true)
             }
             [false, false] => window,
-            [is_left, _] => window.in_chunks(is_left, false),
-        }
+            [is_left, _] => {
+                // The shape has the interval, but not all that `has_few_rows` depends on.
+                shape.push_str(if is_left { " scanning the left" } else { " scanning the right" });
+                window.in_chunks(is_left, false)
+            }
+        })
     }
 
     /// Two streams within a window, or else two tables.
@@ -144,7 +145,6 @@ impl Lowering<'_> {
         &mut self,
         join: &Join,
         needed: &[Slots; 2],
-        window: Option<JoinWindow>,
         span: Span,
     ) -> (Records, RowFormat, Matched) {
         let (keeps_left, keeps_right) = (join.keeps_left, join.keeps_right);
@@ -167,7 +167,8 @@ impl Lowering<'_> {
         }
         let (name, options) = (&join.store.name, &self.tree.options);
         let most = options.matches_limit.map(|most| u32::try_from(most).unwrap_or(u32::MAX));
-        let window = window.map(|window| window.grace(self.grace()));
+        let mut store = join.store.clone();
+        let window = self.join_window(join, &mut store.shape).map(|it| it.grace(self.grace()));
         let joined = match window.map(|window| most.map_or(window, |most| window.most(most))) {
             Some(window) if keeps_right => {
                 one.outer_join_within(name, other, window, raw(), |_, left, right, out| {
@@ -190,7 +191,7 @@ impl Lowering<'_> {
                 }
             }),
         };
-        let version = self.keep(&join.store, &[left.slots(), right.slots()].concat());
+        let version = self.keep(&store, &[left.slots(), right.slots()].concat());
         (joined.version(version), left, Matched::Row(right))
     }
 

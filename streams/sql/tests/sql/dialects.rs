@@ -240,3 +240,18 @@ fn only_dialect_2_keeps_a_rarely_read_side_in_chunks() {
         }
     }
 }
+
+#[test]
+fn replacement_that_cannot_read_the_chunks_has_other_stores() {
+    for (name, from, to, continues) in [
+        ("highest", "grace = '3", "grace = '2", true),
+        // This call is never made, so it has no store.
+        ("highest", "max(d) AS d,", "max(d) AS d, WORKER.w(max(d)) AS unused,", false),
+        ("follows", "'2 seconds'", "'3 seconds'", false),
+    ] {
+        let (_, _, query) = QUERIES.into_iter().find(|it| it.0 == name).unwrap();
+        let text = statement(WINDOWS[0], ["sum(n)", "max(n)"], query);
+        let new = plan(&text.replace(from, to), 1, false);
+        assert_eq!(new.has_stores_of(&plan(&text, 1, false)), continues, "{to}");
+    }
+}
