@@ -318,10 +318,11 @@ fn longest_chain_of_named_queries_fits_the_stack() {
 
 #[test]
 fn right_side_of_an_inner_join_is_tested_before_and_after_it_is_stored() {
+    // With an interval below a second, each stored record has its own row.
     let join = |kind: &str, least: u8| {
         program(&format!(
             "SELECT b.y FROM a {kind} JOIN b ON a._key = b._key \
-             AND b._time BETWEEN a._time AND a._time + INTERVAL '1 s' WHERE b.y >= {least}"
+             AND b._time BETWEEN a._time AND a._time + INTERVAL '500 ms' WHERE b.y >= {least}"
         ))
     };
     for (kind, stored) in [("INNER", 2), ("LEFT", 3)] {
