@@ -377,6 +377,15 @@ impl Schema {
         if let Format::Protobuf(schema) = &self.0 { schema.twin() } else { None }
     }
 
+    /// Whether `message` has only one field, whose text as a key can also be read as the whole key or as
+    /// another kind of value. Avro unions have their own checks.
+    pub fn has_ambiguous_text(&self, message: MessageId) -> bool {
+        let columns = self.columns(message);
+        let Some([only]) = columns.as_deref() else { return false };
+        matches!(only.ty, crate::Type::Record(_) | crate::Type::Map(_))
+            || only.ty == crate::Type::Any && !self.has_unions()
+    }
+
     /// Whether it has an Avro union with more than one branch besides null.
     pub fn has_unions(&self) -> bool {
         matches!(&self.0, Format::Avro(schema) if schema.has_unions)

@@ -5,6 +5,7 @@ use std::fmt;
 use jiff::civil::{DateTime, Time};
 use jiff::fmt::temporal::Pieces;
 
+use crate::DataError;
 use crate::print::{self, EPOCH};
 
 const NANOS_PER_DAY: i64 = 86_400_000_000_000;
@@ -60,6 +61,16 @@ impl Temporal {
     pub(crate) fn parse(self, text: &str) -> Option<i64> {
         let (nanos, unit) = (self.parse_nanos(text)?, self.nanos(1));
         i64::try_from(nanos / unit).ok().filter(|_| nanos % unit == 0)
+    }
+
+    /// The error for a valid timestamp that has a fraction of this type's milliseconds.
+    pub(crate) fn too_precise(self, text: &str) -> Option<DataError> {
+        let is_millis = matches!(self, Self::Timestamp(Unit::Millis) | Self::Local(Unit::Millis));
+        (is_millis && self.parse_nanos(text)? % self.nanos(1) != 0).then(|| {
+            DataError::new(format!(
+                "is more precise than a {self}; in SQL, cut it with date_trunc('milliseconds', …)"
+            ))
+        })
     }
 
     /// The nanoseconds since 1970, or since midnight, whatever the unit.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::limits::Budget;
-use crate::{Flow, Loss, MessageId, Schema};
+use crate::{Flow, Loss, MessageId, Schema, SchemaType, Step};
 
 /// How a field differs between a writer's version and a reader's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -79,7 +79,7 @@ pub struct Changes {
     fields: BTreeSet<FieldChange>,
     losses: Vec<Loss>,
     /// Why all records fail, if they would be written as another type.
-    renaming: Option<String>,
+    rejection: Option<String>,
 }
 
 impl ReaderVersion {
@@ -104,21 +104,64 @@ impl ReaderVersion {
             Some(target.avro()?.losses(writer.avro()?, &flow, &had_union, &mut budget))
         });
         let losses = losses.flatten().collect();
-        Changes { fields, losses, renaming: self.renaming(writer, message) }
+        let mut whole = self.lost.iter().filter(|it| it.0.to.is_empty());
+        let rejection = whole.find_map(|(flow, target)| match flow.from[..] {
+            [] => self.renaming(writer, message, flow, target),
+            [Step::Key] if flow.is_text => self.misread_key(writer, message, target),
+            _ => None,
+        });
+        Changes { fields, losses, rejection }
+    }
+
+    fn declares(&self, writer: &Schema, message: MessageId) -> bool {
+        self.schema.as_ref().is_some_and(|it| it.is_version_of(MessageId::FIRST, writer, message))
+    }
+
+    /// The text of a key shows neither its message, nor whether it is the whole key or its only field.
+    fn misread_key(&self, writer: &Schema, message: MessageId, target: &Schema) -> Option<String> {
+        let fields = target.columns(MessageId::FIRST)?;
+        let is_other = writer.schema_type() == SchemaType::Protobuf
+            && !target.is_version_of(MessageId::FIRST, writer, message)
+            && (!self.declares(writer, message)
+                || target.find_message(writer.name(message)?).is_some());
+        let problem = if is_other {
+            format!("{} could become {}", writer.name(message)?, target.name(MessageId::FIRST)?)
+        } else if writer.has_ambiguous_text(message) {
+            "the text of its only field could be read as another value".to_owned()
+        } else {
+            return None;
+        };
+        Some(format!(
+            "{problem}; build the whole key from _key::text or _key::jsonb, as in \
+             jsonb_build_object('{}', …)",
+            fields.first().map_or("id", |it| it.name.as_str())
+        ))
     }
 
     /// A whole record of a type that the reader does not know must keep its name.
-    fn renaming(&self, writer: &Schema, message: MessageId) -> Option<String> {
-        let is_whole = |it: &Flow| it.from.is_empty() && it.to.is_empty() && !it.is_echo;
-        let (_, target) = self.lost.iter().find(|it| is_whole(&it.0))?;
+    fn renaming(
+        &self,
+        writer: &Schema,
+        message: MessageId,
+        flow: &Flow,
+        target: &Arc<Schema>,
+    ) -> Option<String> {
         // A key is always the first message of its schema.
         let is_value = self.target.as_ref().is_some_and(|it| Arc::ptr_eq(it, target));
         let written = if is_value { self.target_message } else { MessageId::FIRST };
-        let (name, other) = (writer.name(message)?, target.name(written)?);
-        let is_known = self.schema.as_deref().is_some_and(|it| {
-            it.is_version_of(MessageId::FIRST, writer, message) || it.type_names().contains(&name)
+        let name = writer.name(message)?;
+        let other = target.name(written).or(is_value.then_some("another type"))?;
+        // A row is recognized when it is written only if it has exactly the fields of a top-level message.
+        let fields = |of: &Schema| of.other_messages().into_iter().find(|it| it.0 == name);
+        let is_checked_later = self.schema.as_deref().is_some_and(|it| {
+            it.avro().is_some() && it.type_names().contains(&name)
+                || !flow.is_echo && fields(it).is_some_and(|own| Some(own) == fields(writer))
         });
-        (!is_known && !target.is_version_of(written, writer, message)).then(|| {
+        let is_kept = match target.avro().zip(writer.avro()) {
+            Some((target, _)) => target.has_root_called(name),
+            None => target.is_version_of(written, writer, message),
+        };
+        (!is_kept && !is_checked_later && !self.declares(writer, message)).then(|| {
             format!("{name} could become {other}; to convert it, select its fields by name")
         })
     }
@@ -159,7 +202,7 @@ impl Changes {
 
     /// Fails with a reason if `payload` has a value whose type would be [lost](ReaderVersion::lost).
     pub fn check_losses(&self, writer: &Schema, payload: &[u8]) -> Result<(), String> {
-        self.renaming.clone().map_or(Ok(()), Err)?;
+        self.rejection.clone().map_or(Ok(()), Err)?;
         if self.losses.is_empty() {
             return Ok(());
         }

@@ -210,7 +210,10 @@ impl<'a> Encoder<'a> {
                 self.long(value.ok_or_else(|| self.unexpected(node, json))?);
             }
             (_, Some(Logical::Temporal(temporal)), Json::String(text)) => {
-                self.long(temporal.parse(text).ok_or_else(|| self.unexpected(node, json))?);
+                let count = temporal.parse(text).ok_or_else(|| {
+                    temporal.too_precise(text).unwrap_or_else(|| self.unexpected(node, json))
+                })?;
+                self.long(count);
             }
             (Kind::Float | Kind::Double, _, _) => self.float(node, json)?,
             (Kind::String, _, Json::String(text)) => self.bytes(text.as_bytes()),

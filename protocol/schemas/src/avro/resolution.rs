@@ -160,6 +160,14 @@ impl AvroSchema {
         self.is_called_like(other) || other.is_called_like(self)
     }
 
+    /// Whether its type, or a branch of that, has this full name or alias.
+    pub(crate) fn has_root_called(&self, name: &str) -> bool {
+        let all = self.alternatives(self.root);
+        all.iter()
+            .filter_map(|id| self.nodes[*id].named.as_ref())
+            .any(|it| it.is_called(name, false))
+    }
+
     /// Whether its record has the name of the other's, or that name as an alias.
     fn is_called_like(&self, other: &Self) -> bool {
         let [own, other] = [self, other].map(|it| it.nodes[it.root].named.as_ref());

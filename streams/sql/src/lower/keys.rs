@@ -110,8 +110,13 @@ fn encode(
 ) -> Result<bool, DataError> {
     let mut known = Branches { takes_first: output.takes_first_branch, ..Branches::default() };
     if let Some(exact) = exact.filter(|it| !it.is_empty()) {
-        let (is_plain, names, json): Exact =
+        let (is_plain, mut names, json): Exact =
             serde_json::from_str(exact).map_err(|error| DataError::new(error.to_string()))?;
+        let target = &encoder.registered().schema;
+        // The first message may have another name in the target.
+        if is_plain && !output.takes_first_branch && target.schema_type() == SchemaType::Protobuf {
+            names.retain(|_, name| target.find_message(name).is_some());
+        }
         let mut types = known.clone();
         for (place, name) in names {
             types.insert(place, &name);
@@ -133,7 +138,10 @@ fn encode(
     }
     let Some(text) = text else { return Ok(false) };
     if let (None, Some(twin)) = (exact, &output.key_types.twin) {
-        return Err(DataError::new(format!("its message is not known, and may be {twin}")));
+        return Err(DataError::new(format!(
+            "its message is not known, and may be {twin}; to write the first message, use _key::text \
+             as the key"
+        )));
     }
     if output.key_types.may_have_branches {
         known = Branches { has_trimmed_floats: true, ..Branches::all_lost() };

@@ -330,7 +330,11 @@ fn flows_of_call(call: &Call, of: &mut dyn FnMut(&Expr) -> Flows) -> Flows {
         ("json_extract_path", [outer, path @ ..]) => {
             path.iter().fold(of(outer), |all, it| all.member(&step(it)))
         }
-        ("json_strip_nulls", [value]) => of(value).edited(),
+        ("json_strip_nulls", [value]) => {
+            // It returns a scalar as it is.
+            let flows = of(value);
+            flows.clone().edited().and(flows)
+        }
         ("json_set", [outer, path, value, ..]) => {
             of(outer).edited().and(steps(path).iter().rfold(of(value), Flows::inside))
         }

@@ -27,6 +27,7 @@ impl Binder<'_> {
         let keys: Vec<_> = self.columns.iter().filter_map(|it| it.key_schema.clone()).collect();
         let format = target.schema_type();
         let has_choice = target.has_unions()
+            || target.has_ambiguous_text(MessageId::FIRST) && !output.takes_first_branch
             || format == SchemaType::Json
             || !target.other_messages().is_empty();
         for column in &mut self.columns {

@@ -82,12 +82,7 @@ impl Binder<'_> {
         span: Span,
         fits: impl Fn(MessageId) -> bool,
     ) -> Result<MessageId, SqlError> {
-        let stars = output.fields.iter().filter(|(name, _)| name.is_none());
-        let stars: Vec<Slot> = stars.map(|(_, slot)| *slot).collect();
-        let record = match stars[..] {
-            [star] => self.place_in_record(star).filter(|it| it.1.is_empty()).map(|it| it.0),
-            _ => None,
-        };
+        let record = self.copied_record(output);
         let input = record.and_then(|record| self.declared_message(record));
         let same = input.and_then(|(_, name)| target.find_message(name));
         if let Some(message) = same.filter(|it| fits(*it)) {
@@ -113,6 +108,42 @@ impl Binder<'_> {
             _ => return Ok(MessageId::FIRST),
         };
         Err(SqlError::new(span, problem, "choose the target's message: add WITH (message = '…')"))
+    }
+
+    /// The record that the only `*` of a result copies.
+    fn copied_record(&self, output: &Output) -> Option<Slot> {
+        let stars = output.fields.iter().filter(|(name, _)| name.is_none());
+        let stars: Vec<Slot> = stars.map(|(_, slot)| *slot).collect();
+        match stars[..] {
+            [star] => self.place_in_record(star).filter(|it| it.1.is_empty()).map(|it| it.0),
+            _ => None,
+        }
+    }
+
+    /// Rejects a new statement that writes a `*` as `message`, although the target has its own, which fits.
+    pub(super) fn check_message_is_kept(
+        &self,
+        output: &Output,
+        (target, message): (&Schema, MessageId),
+        span: Span,
+        fits: impl Fn(MessageId) -> bool,
+    ) -> Result<(), SqlError> {
+        let is_new = !self.catalog.has_first_dialect() && !self.catalog.is_stored();
+        let Some(other) = target.name(message).filter(|_| is_new) else { return Ok(()) };
+        let mut records: Vec<Slot> = self.copied_record(output).into_iter().collect();
+        while let Some(record) = records.pop() {
+            let Some((_, name)) = self.declared_message(record) else {
+                records.extend(&self.columns[record].parts);
+                continue;
+            };
+            if name != other && target.find_message(name).is_some_and(&fits) {
+                let problem = format!("the message {name} would become {other}");
+                let help = "to keep it, copy its topic without the option message; to convert it, \
+                    select its fields by name";
+                return Err(SqlError::new(span, problem, help));
+            }
+        }
+        Ok(())
     }
 
     /// The schema and the name of the message whose columns a record has, in all parts of a `UNION ALL`.

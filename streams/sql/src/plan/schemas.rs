@@ -122,6 +122,9 @@ impl Binder<'_> {
                     None => self.choose_message(output, schema, *span, |it| fits(it).is_ok())?,
                 };
                 fits(message)?;
+                self.check_message_is_kept(output, (&**schema, message), *span, |it| {
+                    fits(it).is_ok()
+                })?;
             }
             (_, None) => {}
         }

@@ -99,7 +99,11 @@ pub(crate) fn result(cluster: &Cluster, query: &str) -> Result<Vec<u8>, String> 
     result_with(cluster, options, query)
 }
 
-fn result_with(cluster: &Cluster, options: &str, query: &str) -> Result<Vec<u8>, String> {
+pub(crate) fn result_with(
+    cluster: &Cluster,
+    options: &str,
+    query: &str,
+) -> Result<Vec<u8>, String> {
     let text = format!("CREATE PIPELINE p {options} AS INSERT INTO b {}", query.replace('$', "w"));
     let plan = cluster.plan(&parse(&text).unwrap()[0]);
     let plan = plan.map_err(|it| format!("CREATE: {}; {}", it.message, it.help))?.unwrap();
@@ -190,6 +194,7 @@ fn value_keeps_its_branch_on_every_path_or_is_rejected() {
                 }
                 Err(reason) => {
                     let Some((_, tag)) = reason.split_once("its topic is read: ") else { return };
+                    let (tag, _) = tag.split_once("; for min or max").unwrap();
                     let tagged = result(cluster, &path.replace('$', tag));
                     // A record of another version can have a second reason to fail.
                     if tagged.is_ok() || all.get(2).is_none_or(|it| *it == all[0]) {

@@ -10,6 +10,7 @@ mod fuzz;
 mod groups;
 mod keys;
 mod lost;
+mod names;
 mod nanoseconds;
 mod operators;
 mod options;

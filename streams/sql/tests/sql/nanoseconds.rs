@@ -79,6 +79,21 @@ fn plain_json_in_a_topic_with_a_subject_needs_the_same_cast() {
 }
 
 #[test]
+fn stripping_nulls_cuts_no_nanoseconds() {
+    let query = "SELECT jsonb_strip_nulls(to_jsonb(w)) AS w FROM a";
+    let reason = result(&fields(NANOS, &[0xd2, 15], NANOS), query).unwrap_err();
+    assert!(reason.contains("w would lose its nanoseconds"), "{reason}");
+}
+
+#[test]
+fn milliseconds_need_date_trunc() {
+    let cluster = fields(NANOS, &[0xd2, 15], &NANOS.replace("nanos", "millis"));
+    let reason = result(&cluster, "SELECT w FROM a").unwrap_err();
+    assert!(reason.contains("date_trunc"), "{reason}");
+    assert_eq!(result(&cluster, "SELECT date_trunc('milliseconds', w) AS w FROM a"), Ok(vec![0]));
+}
+
+#[test]
 fn union_of_sealed_and_unsealed_inputs_cuts_no_nanoseconds() {
     let source = with_field(&format!(r#"{NANOS}}},{{"name":"x","type":"string""#));
     let subjects = [("a-value", &*source), ("b-value", &with_field(NANOS))];

@@ -477,9 +477,9 @@ impl<'a> Proof<'a> {
                 let is_sole = self.source.alternatives(pair.from.id).len() == 1;
                 let tag = excerpt(if is_sole { name } else { "<type>" });
                 format!(
-                    "for min or max, tag the result, as in jsonb_build_object('{tag}', max({path})); \
-                     otherwise tag it where its topic is read: CASE WHEN {path} IS NOT NULL THEN \
-                     jsonb_build_object(type_of({path}), {path}) END"
+                    "tag it where its topic is read: CASE WHEN {path} IS NOT NULL THEN \
+                     jsonb_build_object(type_of({path}), {path}) END; for min or max, tag the result \
+                     instead, as in jsonb_build_object('{tag}', max({path}))"
                 )
             }
             _ => "select the whole field as it is, from a topic whose subject has this schema, or cast the \
