@@ -68,6 +68,8 @@ pub(crate) struct Program {
     depth: usize,
     /// For failures.
     label: Label,
+    /// See [`Self::lenient`].
+    is_lenient: bool,
 }
 
 /// An expression's text, shortened.
@@ -114,7 +116,13 @@ struct Call {
 
 impl Program {
     pub(crate) fn slot(slot: usize) -> Self {
-        Self { steps: [Step::Slot(slot)].into(), depth: 1, label: "the value".into() }
+        let steps = [Step::Slot(slot)].into();
+        Self { steps, depth: 1, label: "the value".into(), is_lenient: false }
+    }
+
+    /// A condition that is true where this one fails. It suits an early test that is repeated later.
+    pub(crate) fn lenient(&self) -> Self {
+        Self { is_lenient: true, ..self.clone() }
     }
 
     /// Calls a function with the value in a slot, also with NULL.
@@ -139,7 +147,7 @@ impl Program {
     /// Returns the longest subexpression that the first program computes first, if it occurs again. All
     /// programs then read it from `slot`. So nothing leaves its `CASE`, and failures keep their order.
     pub(crate) fn extract_common(programs: &mut [&mut Self], slot: usize) -> Option<Self> {
-        let first = (**programs.first()?).clone();
+        let first = (**programs.first().filter(|it| !it.is_lenient)?).clone();
         let common = first.leading().into_iter().rfind(|&part| {
             let all = programs.iter().flat_map(|it| it.steps.windows(part.len()));
             all.filter(|other| *other == part).count() > 1
@@ -207,7 +215,10 @@ impl Program {
         slots: &[Value<'a>],
         arena: &'a Arena,
     ) -> Result<bool, Failure> {
-        Ok(truth(self.eval(slots, arena)?, &self.label)? == Some(true))
+        match self.eval(slots, arena).and_then(|value| truth(value, &self.label)) {
+            Err(_) if self.is_lenient => Ok(true),
+            result => Ok(result? == Some(true)),
+        }
     }
 
     fn run<'a>(&'a self, slots: &[Value<'a>], arena: &'a Arena) -> Outcome<'a> {

@@ -104,7 +104,8 @@ impl Code {
     }
 
     fn into_program(self) -> Program {
-        Program { steps: self.steps.into(), depth: self.depth, label: self.label }
+        let Self { steps, depth, label, .. } = self;
+        Program { steps: steps.into(), depth, label, is_lenient: false }
     }
 
     /// Appends steps that run with `below` values on the stack.

@@ -528,7 +528,7 @@ impl Node {
             && read.is_subset(&join.right.node.slots(columns))
         {
             join.store.filters.push(text.to_owned());
-            join.right.node.filter(condition.clone(), text, columns);
+            join.right.node.filter(condition.lenient(), text, columns);
         }
     }
 

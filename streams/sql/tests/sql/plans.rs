@@ -337,3 +337,16 @@ fn right_side_of_an_inner_join_is_tested_before_and_after_it_is_stored() {
         assert!(results.iter().map(TestRecord::value_text).eq([Some(r#"{"y":3}"#)]), "{kind}");
     }
 }
+
+#[test]
+fn condition_on_the_right_side_of_a_join_fails_no_row_without_a_match() {
+    let mut driver = TestDriver::new(program(
+        "SELECT y.v FROM a AS x JOIN a AS y ON x.k = y.pays \
+         AND y._time BETWEEN x._time AND x._time + INTERVAL '1 s' WHERE x.kind = 'order' AND y.v > 5",
+    ));
+    for value in [r#"{"k":1,"kind":"order","v":"book"}"#, r#"{"pays":1,"kind":"pay","v":7}"#] {
+        driver.send("a", TestRecord::keyless(value).at(Timestamp(5)));
+    }
+    let results = driver.read("o");
+    assert!(results.iter().map(TestRecord::value_text).eq([Some(r#"{"v":7}"#)]));
+}
