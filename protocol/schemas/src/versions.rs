@@ -126,8 +126,9 @@ impl ReaderVersion {
                 || target.find_message(writer.name(message)?).is_some());
         let problem = if is_other {
             format!("{} could become {}", writer.name(message)?, target.name(MessageId::FIRST)?)
-        } else if writer.has_ambiguous_text(message) {
-            "the text of its only field could be read as another value".to_owned()
+        } else if writer.has_ambiguous_text(message) || target.has_ambiguous_text(MessageId::FIRST)
+        {
+            "its text could be read as another value".to_owned()
         } else {
             return None;
         };

@@ -68,7 +68,10 @@ pub(super) fn key_version(
     let target = column.key_target.as_ref().map(|it| it.schema.clone());
     let mut lost: Vec<_> =
         column.members.iter().flat_map(|it| tree.columns[it.1].lost.clone()).collect();
-    if let Some(target) = target.clone().filter(|_| column.is_key_written && !has_exact) {
+    // Only the text of a key reaches another format.
+    let is_exact =
+        has_exact && target.as_ref().is_some_and(|it| it.schema_type() == schema.schema_type());
+    if let Some(target) = target.clone().filter(|_| column.is_key_written && !is_exact) {
         lost.push((Flow { from: vec![Step::Key], is_text: true, ..Flow::default() }, target));
     }
     (target.is_some() || !lost.is_empty()).then_some(ReaderVersion {

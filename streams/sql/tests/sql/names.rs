@@ -62,6 +62,35 @@ fn only_field_of_a_key_is_not_read_as_another_value() {
 }
 
 #[test]
+fn key_is_not_read_as_another_value_in_another_format() {
+    for (source, payload, target, cast, expected) in [
+        (
+            r#""string""#,
+            &[2, b'5'][..],
+            "google.protobuf.Value",
+            "_key::text",
+            &[0, 10, 3, 26, 1, b'5'][..],
+        ),
+        (
+            r#"{"type":"map","values":"long"}"#,
+            &[0][..],
+            "map<string, int64>",
+            "_key::jsonb",
+            &[0][..],
+        ),
+    ] {
+        let mut cluster = with_key(Avro, &with_field(source), payload);
+        let target = format!(
+            "syntax = 'proto3'; import 'google/protobuf/struct.proto'; message K {{ {target} w = 1; }}"
+        );
+        cluster.register("b-key", Protobuf, &target);
+        assert_rejected(&cluster, COPY, cast);
+        let built = format!("SELECT x, jsonb_build_object('w', {cast}) AS _key FROM a");
+        assert_eq!(result(&cluster, &built).as_deref(), Ok(expected), "{built}");
+    }
+}
+
+#[test]
 fn message_of_any_version_or_depth_keeps_its_name() {
     let later = BOTH.replace("1; }", "1; string why = 3; }");
     let nested =
