@@ -23,7 +23,9 @@ impl Reader {
         arena: &'a Arena,
     ) -> Result<Option<(Slot, &'a str)>, Failure> {
         let Layout::Json { parts, .. } = &self.layout else { return Ok(None) };
-        let Some((KeyTarget { schema: target, has_choice }, slot)) = &parts.exact_key else {
+        let Some((KeyTarget { schema: target, has_choice, expects_format }, slot)) =
+            &parts.exact_key
+        else {
             return Ok(None);
         };
         let (slot, format) = (*slot, target.schema_type());
@@ -37,6 +39,15 @@ impl Reader {
         let mut scratch = Vec::new();
         let payload = encoded.payload(&mut scratch);
         let message = schema.message_of(payload).map_err(Failure::new)?;
+        if *expects_format
+            && schema.schema_type() != format
+            && (schema.has_ambiguous_text(message) || target.has_ambiguous_text(MessageId::FIRST))
+        {
+            return Err(Failure::new(
+                "its key has another format than its subject, and could be read as another value; \
+                 build the whole key from _key::text or _key::jsonb with jsonb_build_object",
+            ));
+        }
         let is_plain = !schema.has_unions() && message == MessageId::FIRST;
         // The text of a key whose only field is null is no key at all.
         if schema.schema_type() != format || is_plain && !*has_choice && record.key.is_some() {

@@ -31,7 +31,10 @@ impl Binder<'_> {
             || format == SchemaType::Json
             || !target.other_messages().is_empty();
         for column in &mut self.columns {
-            column.key_target = Some(KeyTarget { schema: target.clone(), has_choice });
+            let expects_format = !output.takes_first_branch
+                && column.key_schema.as_ref().is_some_and(|it| it.schema_type() == format);
+            column.key_target =
+                Some(KeyTarget { schema: target.clone(), has_choice, expects_format });
         }
         // A deletion has no row, so the key of a table is known only where its record is read.
         let is_known = !keys.is_empty()

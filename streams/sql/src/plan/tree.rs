@@ -426,6 +426,8 @@ pub(crate) struct KeyTarget {
     pub(crate) schema: Arc<Schema>,
     /// Whether it can take one text for several types.
     pub(crate) has_choice: bool,
+    /// Whether the plan relies on the input's keys having its format, as their subject says.
+    pub(crate) expects_format: bool,
 }
 
 /// What the text of a result's key does not show.

@@ -85,6 +85,9 @@ fn key_is_not_read_as_another_value_in_another_format() {
         );
         cluster.register("b-key", Protobuf, &target);
         assert_rejected(&cluster, COPY, cast);
+        let mut migrated = cluster.clone();
+        migrated.register("a-key", Protobuf, &target);
+        assert_rejected(&migrated, COPY, cast);
         let built = format!("SELECT x, jsonb_build_object('w', {cast}) AS _key FROM a");
         assert_eq!(result(&cluster, &built).as_deref(), Ok(expected), "{built}");
     }
