@@ -67,8 +67,8 @@ struct State {
     progress: Progress,
     /// How far the checkpoint should advance.
     target: Option<Mark>,
-    /// The size of the state, if the task has all of it in memory. Then nothing reads the tree.
-    bytes_in_memory: Option<usize>,
+    /// The size of the state at the last request. Without it, as during a restore, no merge is put off.
+    row_bytes: Option<usize>,
     is_writing: bool,
     /// The files of a discarded checkpoint still exist.
     has_garbage: bool,
@@ -105,7 +105,7 @@ impl Checkpointer {
         let common = &self.common;
         let mut state = common.state.lock();
         (state.target, state.task) = (None, Some(waker.clone()));
-        if state.bytes_in_memory.take().is_some() {
+        if state.row_bytes.take().is_some() {
             state.wake_jobs();
         }
         if state.is_writing {
@@ -130,10 +130,10 @@ impl Checkpointer {
 
     /// Makes the checkpoint advance to a mark, unless it was discarded since the task saw `generation`. The
     /// task must have applied the entries before the mark, and they must be committed.
-    pub(super) fn request(&self, generation: u64, mark: Mark, bytes_in_memory: Option<usize>) {
+    pub(super) fn request(&self, generation: u64, mark: Mark, row_bytes: usize) {
         let mut state = self.common.state.lock();
         if state.progress.generation == generation {
-            (state.target, state.bytes_in_memory) = (Some(mark), bytes_in_memory);
+            (state.target, state.row_bytes) = (Some(mark), Some(row_bytes));
             state.wake_jobs();
         }
     }
@@ -378,9 +378,9 @@ impl Job for Merger {
         let Progress { saved: Some(saved), generation, .. } = state.progress.clone() else {
             return Turn::Wait;
         };
-        let bytes_in_memory = state.bytes_in_memory;
+        let row_bytes = state.row_bytes;
         drop(state);
-        if bytes_in_memory.is_some_and(|bytes| saved.tree.is_compact(bytes)) {
+        if row_bytes.is_some_and(|bytes| saved.tree.is_compact(bytes)) {
             return Turn::Wait;
         }
         if !self.0.pipeline.access().has_space() {

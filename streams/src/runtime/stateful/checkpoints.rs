@@ -216,8 +216,7 @@ impl Checkpoints {
         if self.is_due(rows, committed.offset, log.bytes) {
             let outputs_from = log.undelivered.unwrap_or(committed.offset).min(committed.offset);
             let mark = Mark { end: committed, outputs_from, log_bytes: log.bytes };
-            let bytes_in_memory = (!self.is_needed(rows)).then(|| rows.bytes());
-            writer.request(self.progress.generation, mark, bytes_in_memory);
+            writer.request(self.progress.generation, mark, rows.bytes());
             (self.requested, self.new_bytes) = (committed.offset, 0);
         }
         let error = self.progress.error.clone().filter(|_| self.is_pending());

@@ -3,20 +3,25 @@
 //! A write adds sorted files and then replaces the tree's manifest, so it needs no write-ahead log. Every
 //! block has a checksum, which is checked when the block is read.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::{fs, io};
 
 use bytes::Bytes;
 use lsm_tree::checksum::ChecksummedWriter;
 use lsm_tree::compaction::Leveled;
 use lsm_tree::config::PinningPolicy;
+use lsm_tree::table::filter::standard_bloom::Builder;
+use lsm_tree::table::{Block, BlockHandle, DataBlock, IndexBlock};
 use lsm_tree::{
-    AbstractTree, AnyTree, Cache, Config, DescriptorTable, Guard, SeqNo, SequenceNumberCounter,
+    AbstractTree, AnyTree, Cache, CompressionType, Config, DescriptorTable, Guard, InternalValue,
+    SeqNo, SequenceNumberCounter, Table, TableId,
 };
 use parking_lot::Mutex;
 use vltava_protocol::ids::PartitionIndex;
@@ -31,6 +36,8 @@ const KEY_BYTES_MAX: usize = u16::MAX as usize;
 const OPEN_FILES_MAX: usize = 256;
 /// The most writes that may wait for a merge. A read may have to check the files of each.
 const UNMERGED_MAX: usize = 32;
+/// A range is searched in the files of each unmerged write. After this many ranges, a merge is not put off.
+const RANGES_MAX: usize = 1000;
 /// The size of the files that a merge writes.
 const FILE_BYTES: u64 = 64 << 20;
 /// Reads the newest version.
@@ -53,10 +60,43 @@ struct Claim {
 
 struct LsmTree {
     tree: AnyTree,
+    files: Arc<DescriptorTable>,
     /// Numbers the writes and the merges.
     sequence: SequenceNumberCounter,
+    /// The keys of the unmerged files that were written since the tree was opened.
+    filters: Mutex<BTreeMap<TableId, Filter>>,
+    /// Whether the last lookup has found its key.
+    has_found: AtomicBool,
+    /// The ranges that were read since there was last nothing to merge.
+    ranges: AtomicUsize,
     /// After the tree, so that it is dropped last.
     _claim: Claim,
+}
+
+/// A Bloom filter with two bytes per key. It answers from one word, whereas the filter in a file needs a
+/// search in its index and a block from the cache.
+#[derive(Clone)]
+struct Filter(Arc<[u64]>);
+
+impl Filter {
+    fn of(changes: &[Change<'_>]) -> Self {
+        let mut words = vec![0; changes.len() / 4 + 1];
+        for (key, _) in changes {
+            let (word, bits) = Self::locate(Builder::get_hash(key), words.len());
+            words[word] |= bits;
+        }
+        Self(words.into())
+    }
+
+    fn may_contain(&self, hash: u64) -> bool {
+        let (word, bits) = Self::locate(hash, self.0.len());
+        self.0[word] & bits == bits
+    }
+
+    fn locate(hash: u64, words: usize) -> (usize, u64) {
+        let bits = (0..5).fold(0, |bits, part| bits | (1 << ((hash >> (6 * part)) % 64)));
+        ((((hash >> 32) * words as u64) >> 32) as usize, bits)
+    }
 }
 
 impl LsmDisk {
@@ -89,7 +129,8 @@ impl LsmDisk {
         let tree = guarded(|| config.open())?;
         // Otherwise, old versions of a row would hide new ones.
         sequence.set(tree.get_highest_persisted_seqno().map_or(0, |highest| highest + 1));
-        Ok(Arc::new(LsmTree { tree, sequence, _claim: claim }))
+        let (files, (filters, has_found, ranges)) = (self.files.clone(), Default::default());
+        Ok(Arc::new(LsmTree { tree, files, sequence, filters, has_found, ranges, _claim: claim }))
     }
 }
 
@@ -141,15 +182,62 @@ impl Drop for Claim {
     }
 }
 
+impl LsmTree {
+    /// Like [`Table::get`], for a file that probably has the key. It skips the file's filter, which costs as
+    /// much to read as the row. It does not cache the row's block either, which would displace the indexes.
+    fn read_row(
+        &self,
+        file: &Table,
+        key: &[u8],
+        hash: u64,
+    ) -> lsm_tree::Result<Option<InternalValue>> {
+        let id = (self.tree.id(), file.id()).into();
+        let (Some(open), Some(_)) = (self.files.access_for_table(&id), file.regions.index) else {
+            // The file is closed, or its index does not have two levels.
+            return file.get(key, NOW, hash);
+        };
+        let read = |place| Block::from_file(&open, place, CompressionType::None);
+        let mut place = file.regions.tli;
+        for _ in 0..2 {
+            let keep = |block: &Block| file.cache.insert_block(id, place.offset(), block.clone());
+            let cached = file.cache.get_block(id, place.offset());
+            let index = IndexBlock::new(cached.map_or_else(|| read(place).inspect(keep), Ok)?);
+            let mut entries = index.iter();
+            let entry = entries.seek(key, NOW).then(|| entries.next());
+            let Some(entry) = entry.flatten() else { return Ok(None) };
+            place = BlockHandle::new(entry.offset, entry.size);
+        }
+        Ok(DataBlock::new(read(place)?).point_read(key, NOW))
+    }
+}
+
 impl Tree for LsmTree {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, CheckpointError> {
         if key.len() > KEY_BYTES_MAX {
             return Ok(None);
         }
-        Ok(self.tree.get(key, NOW)?.map(Bytes::from))
+        // All rows are in files, and the runs of files are ordered from the newest to the oldest.
+        let (version, hash) = (self.tree.current_version(), Builder::get_hash(key));
+        let mut runs = version.iter_levels().flat_map(|level| level.iter()).peekable();
+        let (filters, mut found) = (self.filters.lock(), None);
+        while found.is_none()
+            && let Some(run) = runs.next()
+        {
+            let Some(file) = run.get_for_key(key) else { continue };
+            let is_likely = match filters.get(&file.id()) {
+                Some(filter) if !filter.may_contain(hash) => continue,
+                Some(_) => true,
+                None => runs.peek().is_none() && self.has_found.load(Relaxed),
+            };
+            found =
+                if is_likely { self.read_row(file, key, hash)? } else { file.get(key, NOW, hash)? };
+        }
+        self.has_found.store(found.is_some(), Relaxed);
+        Ok(found.filter(|row| !row.is_tombstone()).map(|row| row.value.into()))
     }
 
     fn range(&self, first: Bound<&[u8]>, last: Bound<&[u8]>) -> TreeRange {
+        self.ranges.fetch_add(1, Relaxed);
         // The tree accepts no longer bounds. It has no longer keys either, so these select the same rows.
         let first = cut(first).map_or(first, Bound::Excluded);
         let last = cut(last).map_or(last, Bound::Included);
@@ -164,6 +252,7 @@ impl Tree for LsmTree {
             return Err(CheckpointError::KeyTooLong(key.len()));
         }
         guarded(|| {
+            let earlier = self.tree.current_version().l0().list_ids();
             let mut files = self.tree.ingestion()?;
             for (key, value) in changes {
                 match value {
@@ -171,7 +260,14 @@ impl Tree for LsmTree {
                     None => files.write_tombstone(*key)?,
                 }
             }
-            files.finish()
+            files.finish()?;
+            // A merge adds no file to the first level, so the new ones are from this write.
+            let (filter, unmerged) =
+                (Filter::of(changes), self.tree.current_version().l0().list_ids());
+            let mut filters = self.filters.lock();
+            filters.retain(|file, _| unmerged.contains(file));
+            filters.extend(unmerged.difference(&earlier).map(|file| (*file, filter.clone())));
+            Ok(())
         })
     }
 
@@ -183,11 +279,16 @@ impl Tree for LsmTree {
             // The strategy has found nothing to merge, and writes would wait forever.
             guarded(|| self.tree.major_compact(FILE_BYTES, NOW))?;
         }
-        Ok(self.sequence.get() != before)
+        let has_merged = self.sequence.get() != before;
+        if !has_merged {
+            self.ranges.store(0, Relaxed);
+        }
+        Ok(has_merged)
     }
 
     fn is_compact(&self, state_bytes: usize) -> bool {
         self.tree.l0_run_count() < UNMERGED_MAX / 2
+            && self.ranges.load(Relaxed) < RANGES_MAX
             && self.tree.disk_space() <= (state_bytes + state_bytes / 8) as u64
     }
 

@@ -77,8 +77,7 @@ fn lsm_tree_behaves_like_a_map() {
             assert_eq!(found.mark, mark(round));
             tree = found.tree;
         }
-        for _ in 0..100 {
-            let key = key(&mut random);
+        for key in (0..=3_000).map(|number| format!("{number:0100}").into_bytes()) {
             assert_eq!(tree.get(&key).unwrap().as_deref(), model.get(&key).map(Vec::as_slice));
         }
         let mut ends = [key(&mut random), key(&mut random)];
@@ -96,7 +95,7 @@ fn lsm_tree_behaves_like_a_map() {
 }
 
 #[test]
-fn tree_is_compact_until_it_has_old_versions_or_many_files() {
+fn tree_is_compact_until_it_has_old_versions_many_files_or_many_scans() {
     let (directory, value) = (tempfile::tempdir().unwrap(), vec![7; 100_000]);
     let tree = LsmDisk::new(directory.path(), 1 << 20).create(log()).unwrap();
     for writes in 1..=16 {
@@ -106,6 +105,11 @@ fn tree_is_compact_until_it_has_old_versions_or_many_files() {
     }
     while tree.merge().unwrap() {}
     assert!(tree.is_compact(value.len()));
+    for _ in 0..1000 {
+        drop(tree.range(Bound::Unbounded, Bound::Unbounded));
+    }
+    assert!(!tree.is_compact(value.len()));
+    assert!(!tree.merge().unwrap() && tree.is_compact(value.len()));
 }
 
 fn files_in(directory: &Path) -> Vec<PathBuf> {
