@@ -37,8 +37,8 @@ use maps::{KeyParts, Maps, Row, Slot};
 use merged::{Merged, Part};
 use overlay::Overlay;
 
-/// The approximate memory overhead of a row: its slot in the map, and the allocator's.
-const ROW_BYTES: usize = 80;
+/// The approximate memory overhead of a row: its slot of 88 bytes in a node that is half to two thirds full.
+const ROW_BYTES: usize = 144;
 
 /// The row with the size of the store: `bytes u64 | rows u64`. Without it, a replay would have to look up
 /// each changed row in the checkpoint.

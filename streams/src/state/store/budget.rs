@@ -7,14 +7,17 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crate::state::checkpoint::Disk;
 use crate::state::checkpoint::lsm::LsmDisk;
 
-/// The cache for the disk is one part in this many of the budget, in addition to it.
+/// The cache for the disk is one part in this many of the budget.
 const CACHE_PART: usize = 8;
 const CACHE_BYTES_MIN: usize = 1 << 20;
+/// Half of the budget, up to this, is left for the buffers and filters of checkpoints and for running steps.
+const BUFFER_BYTES_MAX: usize = 128 << 20;
 /// A smaller state is replayed so fast that it needs no checkpoint, unless it must spill.
 const CHECKPOINTED_BYTES_MIN: usize = 16 << 20;
 
 /// The memory limit that all state stores of a node share.
 pub(crate) struct StateBudget {
+    /// The part of the limit that rows may use.
     bytes: usize,
     /// `None`: there are no checkpoints, and everything stays in memory.
     disk: Option<Arc<dyn Disk>>,
@@ -42,7 +45,8 @@ impl StateBudget {
     pub(crate) fn new(bytes: usize, directory: Option<&Path>) -> Arc<Self> {
         let cache_bytes = (bytes / CACHE_PART).max(CACHE_BYTES_MIN);
         let disk = directory.map(|it| Arc::new(LsmDisk::new(it, cache_bytes)) as Arc<dyn Disk>);
-        Self::with_disk(bytes, disk, Sizes { state_min: CHECKPOINTED_BYTES_MIN })
+        let row_bytes = bytes - bytes / CACHE_PART - (bytes / 2).min(BUFFER_BYTES_MAX);
+        Self::with_disk(row_bytes, disk, Sizes { state_min: CHECKPOINTED_BYTES_MIN })
     }
 
     pub(crate) fn with_disk(bytes: usize, disk: Option<Arc<dyn Disk>>, sizes: Sizes) -> Arc<Self> {
@@ -134,8 +138,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn rows_leave_room_for_the_cache_and_the_buffers() {
+        let rows = [0, 64, 1024].map(|mib| StateBudget::new(mib << 20, None).bytes >> 20);
+        assert_eq!(rows, [0, 24, 768]);
+    }
+
+    #[test]
     fn only_tasks_above_their_share_spill() {
-        let budget = StateBudget::new(100 << 20, None);
+        let budget = StateBudget::with_disk(100 << 20, None, Sizes { state_min: 16 << 20 });
         let [mut small, mut large] = [(); 2].map(|()| Share::new(&budget));
         large.set_used(90 << 20);
         assert!(!large.is_exceeded(), "the budget has room");

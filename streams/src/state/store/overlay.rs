@@ -64,8 +64,8 @@ impl StateStore {
     pub(crate) fn memory_bytes(&self) -> usize {
         let removed = self.overlay.as_ref().map_or(0, |overlay| overlay.removed.len());
         let Size { bytes, rows } = self.maps.size();
-        // The full key of a removed row is often too long to be inline.
-        bytes + (rows + 2 * removed) * ROW_BYTES
+        // A removed row has a smaller slot, but its full key is often too long to be inline.
+        bytes + (rows + removed) * ROW_BYTES
     }
 
     /// The approximate memory that it would use with all rows.
