@@ -16,6 +16,8 @@ use crate::vltava::{ANY_PORT, launch, serving};
 
 /// The same guarantees as Kafka's.
 pub(super) const SETTINGS: [&str; 1] = ["log.durability=page-cache"];
+/// The size of Flink's heap.
+const MEMORY: &str = "streams.state.memory.bytes=8589934592";
 /// The queries whose result is a table.
 const TABLES: [&str; 8] = ["q3", "q4", "q9", "q15", "q16", "q17", "q18", "q19"];
 const RESULTS: &str = "results";
@@ -30,7 +32,7 @@ pub(super) struct Statement {
 
 impl Statement {
     pub(super) fn start(binary: &Path, query: &Query, input: &Input) -> Result<Self, BenchError> {
-        let broker = launch(serving(binary, &SETTINGS).admin(ANY_PORT))?;
+        let broker = launch(serving(binary, &[SETTINGS[0], MEMORY]).admin(ANY_PORT))?;
         let (admin, mut client) = (Admin::of(&broker), Client::connect(broker.address())?);
         input.create_topics(&mut client, "")?;
         // The statement would create a compacted topic for a table, but Flink's results are not compacted.
