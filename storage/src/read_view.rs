@@ -206,6 +206,34 @@ impl ReadView {
         }
     }
 
+    /// Drops the batches before an offset from the page cache, in the segment of that offset and in the
+    /// previous one. They stay readable. It may block on the disk.
+    pub fn forget_cached(&self, before: Offset) {
+        for (segment, end) in self.cold_parts(before) {
+            // A segment that was deleted has no pages.
+            if let Ok(file) = segment.file() {
+                file.file.forget_cached(0..end);
+            }
+        }
+    }
+
+    /// These segments, each with the end of what can be dropped. Recent batches stay, because their readers
+    /// do not expect to block.
+    pub(crate) fn cold_parts(&self, before: Offset) -> impl Iterator<Item = (&Arc<Segment>, u64)> {
+        let segments = self.segments.iter().rev();
+        let segments = segments.skip_while(move |it| it.header.base_offset >= before).take(2);
+        segments.filter_map(move |it| {
+            let (segment, index) = (it.header.id.segment, it.index.read());
+            let end = if index.end().offset <= before {
+                index.end()
+            } else {
+                index.before_offset(before)
+            };
+            let end = self.recent.min(Place { segment, position: end.position });
+            (end.segment == segment).then_some((it, end.position))
+        })
+    }
+
     /// The size of the batches in all segments.
     pub fn size_bytes(&self) -> u64 {
         self.compacted.iter().chain(self.segments.iter()).map(|segment| segment.bytes()).sum()

@@ -260,6 +260,10 @@ pub trait PartitionAccess: Send + Sync {
     /// Deletes the records before an offset in the background, if this node leads.
     fn delete_records(&self, before: Offset);
 
+    /// Advises that the records before an offset are unlikely to be read again, so that they need not stay in
+    /// the page cache. It may block on the disk.
+    fn forget_cached(&self, _before: Offset) {}
+
     /// Calls `waker` whenever the high watermark, the log start or the leadership moves, until the
     /// returned value is dropped.
     fn watch(&self, waker: Waker) -> Watch;

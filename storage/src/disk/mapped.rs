@@ -388,6 +388,10 @@ impl DiskFile for MappedFile {
     }
 
     fn forget_cached(&self, range: Range<u64>) {
+        // The kernel keeps pages that are mapped.
+        if let Some(map) = self.map.get() {
+            map.release_pages();
+        }
         if let Ok(file) = self.file.get() {
             unix::forget_cached(&file, range);
         }

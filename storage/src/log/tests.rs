@@ -11,7 +11,7 @@ use crate::disk::sim::{Fault, FaultPlan};
 use crate::error::AppendError;
 use crate::flush::{FlushItem, SideFileChange, Unwritten};
 use crate::flusher::side_files;
-use crate::ids::LogIndex;
+use crate::ids::{LogIndex, Place};
 use crate::state::VoteState;
 
 /// One random step. Fails only if the disk does.
@@ -49,6 +49,25 @@ fn step(log: &mut Harness, rng: &mut Rng) -> Result<(), AppendError> {
         _ => log.flush(),
     }
     Ok(())
+}
+
+#[test]
+fn page_cache_keeps_needed_and_recent_batches() {
+    let (mut rng, mut log) = (Rng::new(1), Harness::new(1, small()));
+    while log.log.view().read().segments.len() < 4 {
+        log.produce(&rng.batch()).unwrap();
+        log.commit(log.last_index());
+        log.flush();
+    }
+    let mut view = log.log.view().read();
+    let segments = view.segments.clone();
+    let size = |at: usize| segments[at].index.read().end().position;
+    let before = segments[2].header.base_offset;
+    for (at, ends) in [(0, vec![9]), (1, vec![9, size(0)]), (3, vec![size(1), size(0)])] {
+        view.recent = Place { segment: segments[at].header.id.segment, position: 9 };
+        assert!(view.cold_parts(before).map(|(_, end)| end).eq(ends));
+    }
+    assert!(view.cold_parts(Offset(before.0 - 1)).next().unwrap().1 < size(1));
 }
 
 #[test]

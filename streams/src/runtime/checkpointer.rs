@@ -332,7 +332,9 @@ impl Writer {
         }
         let tree = saved.map_or_else(|| common.disk.create(common.id()), |saved| Ok(saved.tree));
         let mark = Mark { end, outputs_from: target.outputs_from.min(end.offset), ..target };
-        tree.and_then(|tree| Checkpoint::write(tree, changes, mark)).map_err(Unwritten::Failed)
+        let saved = tree.and_then(|tree| Checkpoint::write(tree, changes, mark));
+        // A restart reads the changelog only from there on.
+        saved.inspect(|_| common.log.forget_cached(mark.outputs_from)).map_err(Unwritten::Failed)
     }
 
     /// The entries for one write, none of them after `to`, and the position after them.

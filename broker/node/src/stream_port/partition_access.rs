@@ -172,6 +172,14 @@ impl PartitionAccess for ClusterPartition {
         if let Some(Err(code)) = deleted {
             tracing::debug!(partition = %self.tp, %code, "cannot delete records yet");
         }
+        // Their segment may be deleted much later.
+        self.forget_cached(before);
+    }
+
+    fn forget_cached(&self, before: Offset) {
+        if let Some(local) = self.local() {
+            local.view().forget_cached(before);
+        }
     }
 
     fn watch(&self, waker: Waker) -> Watch {
