@@ -222,16 +222,15 @@ impl StatefulExecutor {
         let (step, before) =
             (open.unwrap_or_else(|| OpenStep::begin(&self.cx)), self.cx.positions());
         let mut more = !is_held && self.read(is_step_open)?;
-        if failure.is_none()
-            && step.continues(&self.cx, open_bytes_max)
-            && self.cx.positions() != before
-        {
+        let (mut has_advanced, mut due) = (self.cx.positions() != before, None);
+        if !is_held && !more {
+            let step_bytes = self.cx.task.step_bytes();
+            (more, due) = self.time.pass(&mut self.cx);
+            has_advanced |= self.cx.task.step_bytes() > step_bytes;
+        }
+        if failure.is_none() && has_advanced && step.continues(&self.cx, open_bytes_max) {
             self.open = Some(step);
             return Ok(true);
-        }
-        let mut due = None;
-        if !is_held && !more {
-            (more, due) = self.time.pass(&mut self.cx);
         }
         self.write(waker)?;
         match (failure, due) {

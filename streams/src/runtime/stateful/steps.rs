@@ -19,7 +19,7 @@ const UNCOMMITTED_MAX: usize = 4;
 const OPEN_MAX: Duration = Duration::from_millis(250);
 
 /// A step that is still reading. An entry and its outputs cost several syncs, so a step takes more than one
-/// turn for the records that were there when it began. It never waits for others.
+/// turn for the records that were there when it began, and for the timers that are due. It never waits.
 pub(super) struct OpenStep {
     begun: Instant,
     /// The ends of the inputs at that time.
@@ -32,9 +32,11 @@ impl OpenStep {
         Self { begun: cx.now, ends: ends.collect() }
     }
 
-    /// Whether the step should read again before it is written. Requests and workers wait for its entry.
+    /// Whether the step should take another turn before it is written. Requests and workers wait for that.
     pub(super) fn continues(&self, cx: &Execution, bytes_max: usize) -> bool {
-        self.ends.iter().enumerate().any(|(at, end)| Some(cx.task.position(at)) < *end)
+        let has_backlog =
+            self.ends.iter().enumerate().any(|(at, end)| Some(cx.task.position(at)) < *end);
+        (has_backlog || cx.task.next_due().is_some_and(|due| due <= cx.task.time()))
             && cx.now < self.begun + OPEN_MAX
             && cx.task.step_bytes() < bytes_max
             && cx.task.inboxes().all.is_empty()
