@@ -141,6 +141,11 @@ where
         let before = row.get().map(|before| self.value.view(Some(before))).transpose();
         self.after.clear();
         (self.update)(before.map_err(|it| next.fault(it))?, record.shorten(), &mut self.after);
+        if self.expiry.store.ignores_nulls && self.after.get().is_none() {
+            drop(row);
+            self.expiry.touch(cx.task, key, record.timestamp());
+            return Ok(());
+        }
         row.set(self.after.get());
         self.expiry.touch(cx.task, key, record.timestamp());
         let bytes = self.after.get();

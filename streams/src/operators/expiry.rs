@@ -21,16 +21,26 @@ use crate::windows::millis;
 pub struct Store {
     pub(super) name: String,
     lives_ms: Option<i64>,
+    pub(super) ignores_nulls: bool,
+}
+
+impl Store {
+    /// For SQL: if the closure of [`Stream::aggregate`] writes nothing, the value stays, and is not emitted.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn ignoring_nulls(self) -> Self {
+        Self { ignores_nulls: true, ..self }
+    }
 }
 
 /// A store whose keys expire when no record has arrived for `time`. Nothing is emitted for them.
 pub fn expiring(name: &str, time: Duration) -> Store {
-    Store { name: name.to_owned(), lives_ms: Some(millis(time)) }
+    Store { lives_ms: Some(millis(time)), ..name.into() }
 }
 
 impl From<&str> for Store {
     fn from(name: &str) -> Self {
-        Self { name: name.to_owned(), lives_ms: None }
+        Self { name: name.to_owned(), lives_ms: None, ignores_nulls: false }
     }
 }
 

@@ -60,8 +60,9 @@ impl Lowering<'_> {
             let keep = self.tree.options.keep;
             let store =
                 keep.map_or_else(|| (&store.name).into(), |keep| expiring(&store.name, keep));
-            let lists = items.aggregate(store, raw(), move |state, item, out| {
-                checked(|_| insert(state.flatten(), item.value, count, out));
+            let always_writes = self.tree.has_first_dialect;
+            let lists = items.aggregate(store.ignoring_nulls(), raw(), move |state, item, out| {
+                checked(|_| insert(state.flatten(), item.value, count, always_writes, out));
             });
             let changed = lists.version(version).flat_map((raw(), raw()), move |record, out| {
                 checked(|arena| {
@@ -92,16 +93,20 @@ fn split_state(state: Option<&[u8]>) -> Result<(usize, &[u8]), Failure> {
     Ok((u16::from_be_bytes(*from).into(), list))
 }
 
-/// Adds an item to a list, after those that are equal.
+/// Adds an item to a list, after those that are equal. If it gets no place, only dialect 1 writes the list.
 fn insert(
     state: Option<&[u8]>,
     item: Option<&[u8]>,
     count: usize,
+    always_writes: bool,
     out: &mut Buffer,
 ) -> Result<(), Failure> {
     let ([_, rank], (_, list)) = (read_pair(item)?, split_state(state)?);
     let is_before = |other: &&[u8]| read_pair(Some(other)).is_ok_and(|[_, other]| other <= rank);
     let at = read_list(list).take_while(is_before).count();
+    if at >= count && !always_writes {
+        return Ok(());
+    }
     out.bytes(&(at as u16).to_be_bytes());
     let all = read_list(list).take(at).chain(item).chain(read_list(list).skip(at));
     all.take(count).for_each(|item| write_part(Some(item), out));
