@@ -24,7 +24,7 @@ use crate::plan::tree::{Column, Key, KeyForm, Slot};
 use crate::value::{self, Arena, Failure, RowWriter, Value, read_value, with_arena, write_value};
 
 const ROW: u8 = 0xf8;
-const PAIR: u8 = 0xf9;
+pub(super) const PAIR: u8 = 0xf9;
 pub(super) const STATE: u8 = 0xfa;
 const RESULT: u8 = 0xfb;
 pub(super) const PARTIAL: u8 = 0xfc;
@@ -158,6 +158,15 @@ pub(super) fn length_of(part: Option<&[u8]>) -> [u8; 4] {
 pub(super) fn write_part(part: Option<&[u8]>, out: &mut Buffer) {
     out.bytes(&length_of(part));
     out.bytes(part.unwrap_or_default());
+}
+
+/// Appends a part whose bytes `write` appends.
+pub(super) fn write_part_with(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+    out.extend(length_of(None));
+    let start = out.len();
+    write(out);
+    let length = length_of(Some(&out[start..]));
+    out[start - length.len()..start].copy_from_slice(&length);
 }
 
 /// Takes a part from the start of `bytes`.

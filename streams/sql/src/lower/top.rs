@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use vltava_streams::{Buffer, Emitter, expiring, raw};
 
-use super::bytes::{damaged, pair, read_list, read_pair, write_pair, write_part};
+use super::bytes::{PAIR, damaged, read_list, read_pair, write_pair, write_part, write_part_with};
 use super::keyed::{Encode, NullKeys};
 use super::reader::Layout;
 use super::{Branch, Lowering, Records, checked};
@@ -35,13 +35,14 @@ impl Lowering<'_> {
         let is_over_table = top.input.rows.is_some();
         let (row_format, order) = (format.clone(), top.order.clone());
         let encode: Encode = Arc::new(move |slots, row, out| {
-            let (mut columns, mut rank) = (row.arena.buffer(), row.arena.buffer());
-            row_format.write(slots, &mut columns);
-            write_order(&order, slots, &mut rank);
-            if is_over_table {
-                rank.extend_from_slice(row.record.key.unwrap_or_default());
-            }
-            out.extend_from_slice(pair(&columns, &rank, row.arena));
+            out.push(PAIR);
+            write_part_with(out, |columns| row_format.write(slots, columns));
+            write_part_with(out, |rank| {
+                write_order(&order, slots, rank);
+                if is_over_table {
+                    rank.extend_from_slice(row.record.key.unwrap_or_default());
+                }
+            });
             Ok(())
         });
         let items =
