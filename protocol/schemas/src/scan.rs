@@ -59,6 +59,26 @@ impl<'a> Members<'a> {
                 (self.text.get(at + 1..end - 1)?, is_escaped);
             at = value_start(bytes, end)?;
         }
+        self.with_value(member, at)
+    }
+
+    /// The position behind the last member.
+    #[inline]
+    pub fn position(&self) -> usize {
+        self.at
+    }
+
+    /// The next member without its name, if exactly `lead` precedes its value. That must be the text before
+    /// the value with the same index in a valid object. With `None`, nothing was taken.
+    #[inline(always)]
+    pub fn next_after(&mut self, lead: &[u8]) -> Option<Member<'a>> {
+        self.text.as_bytes()[self.at..].strip_prefix(lead)?;
+        self.with_value(Member::default(), self.at + lead.len())
+    }
+
+    #[inline(always)]
+    fn with_value(&mut self, mut member: Member<'a>, at: usize) -> Option<Member<'a>> {
+        let bytes = self.text.as_bytes();
         (self.at, member.is_escaped) = match bytes.get(at)? {
             b'[' | b'{' => (container_end(bytes, at)?, false),
             _ => scalar_end(bytes, at)?,

@@ -90,6 +90,7 @@ pub(super) struct Pairs {
 }
 
 #[derive(Clone)]
+#[allow(clippy::large_enum_variant, reason = "each join has only one")]
 pub(super) enum Matched {
     Json(Parts),
     Row(RowFormat),

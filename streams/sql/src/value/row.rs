@@ -1,6 +1,6 @@
 //! Records as rows: reads the wanted fields of a JSON object, and writes one.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use vltava_schemas::scan;
 
@@ -10,6 +10,9 @@ use super::{Failure, Value};
 
 /// Up to this many wanted fields, a scan finds a name faster than a binary search.
 const SCANNED_MAX: usize = 16;
+/// The most expected fields, and the most bytes before the value of each.
+const EXPECTED_MAX: usize = 32;
+const LEAD_BYTES_MAX: usize = 64;
 /// In a slot until its field is found. JSON has no dates.
 const MISSING: Value<'static> = Value::Date(0);
 
@@ -18,6 +21,17 @@ const MISSING: Value<'static> = Value::Date(0);
 pub(crate) struct Fields {
     /// Sorted by name.
     wanted: Vec<(Box<str>, usize)>,
+    /// The first fields of the first record, whose names differ. Most records of a topic have the same ones,
+    /// and one comparison then replaces scanning a name, searching for it, and checking that it is unique.
+    expected: OnceLock<Vec<Expected>>,
+}
+
+#[derive(Clone, Debug)]
+struct Expected {
+    /// The text between the previous value and its own, such as `,"id":`.
+    lead: Box<str>,
+    name: Box<str>,
+    slot: Option<usize>,
 }
 
 impl Fields {
@@ -34,6 +48,23 @@ impl Fields {
     pub(crate) fn add(&mut self, name: &str, slot: usize) {
         let index = self.wanted.partition_point(|(it, _)| **it < *name);
         self.wanted.insert(index, (name.into(), slot));
+        self.expected.take();
+    }
+
+    fn expected_from(&self, object: &str) -> Vec<Expected> {
+        let (mut members, mut all) = (scan::Members::of(object), Vec::<Expected>::new());
+        while all.len() < EXPECTED_MAX {
+            let start = members.position();
+            let Some(Ok(member)) = members.next() else { break };
+            let (lead, name) =
+                (&object[start..members.position() - member.json.len()], member.written_name);
+            let is_repeated = all.iter().any(|it| *it.name == *name);
+            if is_repeated || member.is_name_escaped || lead.len() > LEAD_BYTES_MAX {
+                break;
+            }
+            all.push(Expected { lead: lead.into(), name: name.into(), slot: self.slot(name) });
+        }
+        all
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, usize)> {
@@ -58,9 +89,23 @@ impl Fields {
         for (_, slot) in &self.wanted {
             slots[*slot] = MISSING;
         }
-        let (mut names, mut found) = (Names::default(), 0);
         // The scanner's own iterator is inlined here.
-        for member in scan::Members::of(object) {
+        let (mut members, mut matched, mut found) = (scan::Members::of(object), 0, 0);
+        let expected = self.expected.get_or_init(|| self.expected_from(object));
+        for Expected { lead, name, slot } in expected {
+            let Some(member) = members.next_after(lead.as_bytes()).map(Member) else { break };
+            matched += 1;
+            if let Some(slot) = *slot {
+                slots[slot] = member.value(arena).map_err(|failure| failure.within(name))?;
+                found += 1;
+            }
+        }
+        if found == self.wanted.len() && &object[members.position()..] == "}" {
+            return Ok(Value::Json(object));
+        }
+        let mut names = Names::default();
+        expected[..matched].iter().for_each(|it| names.insert(&it.name));
+        for member in members {
             let member = Member(member.map_err(|_| json::malformed())?);
             let name = member.name(arena)?;
             names.insert(name);
@@ -215,5 +260,43 @@ impl RowWriter {
             check_unique(row, arena)?;
         }
         Ok(row)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_record_does_not_change_how_others_are_read() {
+        let parts = [
+            "",
+            r#""a":1"#,
+            r#""a": [2]"#,
+            r#""\u0061":3"#,
+            r#""A":4"#,
+            r#""b":"\n""#,
+            r#""b":01"#,
+        ];
+        let pairs = parts.iter().flat_map(|one| parts.map(|other| format!("{one},{other}")));
+        let bodies = pairs.chain(parts.map(str::to_owned));
+        let records: Vec<_> =
+            bodies.flat_map(|it| ["}", "}}", ""].map(|end| format!("{{{it}{end}"))).collect();
+        let read_after = |first: &str| {
+            let mut fields = Fields::default();
+            fields.add("a", 0);
+            let read = |record: &str| {
+                with_arena(|arena| {
+                    let slots = arena.slots(1);
+                    fields.read(record.as_bytes(), slots, arena).map(|_| format!("{slots:?}"))
+                })
+            };
+            read(first).ok();
+            records.iter().map(|it| read(it)).collect::<Vec<_>>()
+        };
+        let plain = read_after("{}");
+        for first in &records {
+            assert_eq!(read_after(first), plain, "after {first}");
+        }
     }
 }
