@@ -200,12 +200,14 @@ where
         let Some((kind, place)) = what else { return Ok(false) };
         let Some(start) = self.kept.select_timer(place) else { return Ok(true) };
         let (rows, window): (_, Window) = (&mut cx.task.state, self.windows.at(start));
-        let Some(held) = self.kept.get(rows, start) else { return Ok(true) };
+        let row = rows.row_mut(self.kept.store_id, self.kept.row(start));
+        let Some(held) = row.get().and_then(Held::decode) else { return Ok(true) };
         if *kind == CLOSE && self.lingers_ms() > 0 {
+            drop(row);
             let gone = self.windows.closes(window).0.saturating_add(self.lingers_ms());
             self.kept.set_timer(rows, gone.into(), REMOVE, start);
         } else {
-            self.kept.put(rows, start, None);
+            row.set(None);
         }
         if *kind == CLOSE && !self.kept.emits_updates {
             self.kept.pass_on_due(window, held, next, cx)?;
