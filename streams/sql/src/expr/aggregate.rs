@@ -269,7 +269,12 @@ impl<'a> Accumulator<'a> {
         }
     }
 
+    #[inline]
     pub(crate) fn add(&mut self, value: Value<'a>) -> Result<(), Failure> {
+        if self.aggregate == Aggregate::Count && self.count < i64::MAX {
+            self.count += i64::from(!value.is_null());
+            return Ok(());
+        }
         self.change(value, 1)
     }
 

@@ -30,7 +30,8 @@ use crate::error::Span;
 use crate::expr::{Accumulator, Aggregate};
 use crate::plan::hash;
 use crate::plan::tree::{Aggregation, KeyForm, Slot, Slots, Window, WindowKind};
-use crate::value::{self, Arena, Failure, Value, encoding::read_integer, read_key};
+use crate::value::encoding::{read_integer, write_integer};
+use crate::value::{self, Arena, Failure, Value, read_key};
 
 /// The most values in a set.
 const SET_VALUES_MAX: usize = 10_000;
@@ -280,6 +281,9 @@ impl Aggregates {
                     let (key, times) = next_in_set(&mut second)?;
                     add_to_set(&mut part, key, times)?;
                 }
+            } else if call.function == Aggregate::Count {
+                let sum = read_count(first)?.checked_add(read_count(second)?);
+                write_integer(sum.ok_or_else(Failure::overflow)?.into(), &mut part);
             } else {
                 let mut accumulator = Accumulator::read(call.function, &mut first)?;
                 accumulator.merge(&Accumulator::read(call.function, &mut second)?)?;
@@ -346,10 +350,9 @@ impl Groups {
                     accumulator.add(value[0])?;
                 }
                 slots[call.result] = accumulator.result(arena)?;
-            } else if call.function == Aggregate::Count && !part.is_empty() {
+            } else if call.function == Aggregate::Count {
                 // The value is built in its slot, and not copied out of a `Result`.
-                let count = read_integer(&mut part).ok_or_else(Failure::damaged)?;
-                slots[call.result] = Value::integer(count);
+                slots[call.result] = Value::integer(read_count(part)?);
             } else {
                 slots[call.result] = call.function.result(part, arena)?;
             }
@@ -384,6 +387,12 @@ impl<'a> State<'a> {
         }
         Ok(&[])
     }
+}
+
+/// The number in the part of a `count`.
+#[inline]
+fn read_count(mut part: &[u8]) -> Result<i64, Failure> {
+    if part.is_empty() { Ok(0) } else { read_integer(&mut part).ok_or_else(Failure::damaged) }
 }
 
 /// Takes a value's key from the start of a set, and how often it is there.
