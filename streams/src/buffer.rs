@@ -141,8 +141,26 @@ impl Emitter {
     }
 
     /// Adds a record, with the timestamp and the headers of the original.
+    #[inline]
     pub fn emit(&mut self, key: Option<&[u8]>, value: Option<&[u8]>) {
         let (key, value) = (key.map(|key| self.add(key)), value.map(|value| self.add(value)));
+        self.push(key, value);
+    }
+
+    /// For SQL: adds a record without a copy, unless `append` fails. It must only append the value.
+    #[doc(hidden)]
+    #[inline]
+    pub fn try_emit<E>(
+        &mut self,
+        key: Option<&[u8]>,
+        append: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let (key, start) = (key.map(|key| self.add(key)), self.bytes.len());
+        append(&mut self.bytes).map(|()| self.push(key, Some(start..self.bytes.len())))
+    }
+
+    #[inline]
+    fn push(&mut self, key: Part, value: Part) {
         let headers = self.headers.len()..self.headers.len();
         self.records.push(Emitted { key, value, timestamp: None, headers, inherits_headers: true });
     }
@@ -188,6 +206,7 @@ impl Emitter {
         self.records.last_mut().expect("a record is added before it is changed")
     }
 
+    #[inline]
     fn add(&mut self, bytes: &[u8]) -> Range<usize> {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(bytes);
@@ -209,6 +228,8 @@ impl Emitter {
     }
 
     /// The record with this index, made from `original`.
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "the record is then built in place, and not copied")]
     pub(crate) fn record<'a>(&'a mut self, at: usize, original: RawRecord<'a>) -> RawRecord<'a> {
         let Self { bytes, records, headers, encoded, .. } = self;
         let (bytes, record) = (&bytes[..], &records[at]);

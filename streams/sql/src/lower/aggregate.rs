@@ -182,9 +182,10 @@ fn checked_inputs(plan: &Aggregation, format: &RowFormat, calls: &[Call]) -> Enc
         for (function, slot) in &functions {
             function.check(slots[*slot])?;
         }
+        let start = out.len();
         format.write(slots, out);
         // The operator checks its limits only when it has stored the row in all its windows.
-        let bytes = || out.len() + keys.iter().map(|key| slots[*key].size()).sum::<usize>();
+        let bytes = || out.len() - start + keys.iter().map(|key| slots[*key].size()).sum::<usize>();
         if overlap > 1 && bytes() > HOP_BYTES_MAX / overlap {
             return Err(Failure::new(format!(
                 "it is in {overlap} windows, so its group and its values can have only {} bytes",

@@ -9,7 +9,7 @@ use super::{Branch, Lowering, Records, Row, StoreShape, Write, checked};
 use crate::plan::tree::{Key, Keyed, Slot, Slots, Store};
 use crate::value::{Arena, Failure, Value};
 
-/// Writes the value of a record from the slots of its row.
+/// Appends the value of a record from the slots of its row.
 pub(super) type Encode =
     Arc<dyn Fn(&[Value<'_>], Row<'_>, &mut Vec<u8>) -> Result<(), Failure> + Send + Sync>;
 
@@ -195,23 +195,24 @@ pub(super) fn unchanged_key(format: RowFormat) -> Write {
 
 fn with_own_key(encode: Encode) -> Write {
     Arc::new(move |row, out| {
-        let mut value = row.arena.buffer();
-        if let Some(slots) = row.slots {
-            encode(slots, row, &mut value)?;
+        match row.slots {
+            Some(slots) => out.try_emit(row.record.key, |value| encode(slots, row, value))?,
+            None => out.emit(row.record.key, None),
         }
-        out.emit(row.record.key, row.slots.map(|_| &value[..]));
         Ok(())
     })
 }
 
 fn with_key(key: KeyWriter, encode: Encode) -> Write {
     Arc::new(move |row, out| {
-        let (Some(slots), mut value) = (row.slots, row.arena.buffer()) else { return Ok(()) };
+        let Some(slots) = row.slots else { return Ok(()) };
         let bytes = key.key(slots, row.arena)?;
         if bytes.is_some() || key.nulls != NullKeys::Drop {
-            encode(slots, row, &mut value)?;
-            row.arena.charge(value.len())?;
-            out.emit(bytes, Some(&value));
+            out.try_emit(bytes, |value| {
+                let start = value.len();
+                encode(slots, row, value)?;
+                row.arena.charge(value.len() - start)
+            })?;
         }
         Ok(())
     })
