@@ -193,19 +193,42 @@ impl Program {
 
     #[inline]
     pub(crate) fn eval<'a>(&'a self, slots: &[Value<'a>], arena: &'a Arena) -> Outcome<'a> {
-        match &*self.steps {
-            [Step::Slot(slot)] => Ok(slots[*slot]),
-            [Step::Constant(value)] => Ok(value.get()),
-            // The input of an aggregate with a common `FILTER` needs no stack.
-            [Step::Common(slot, jump), rest @ .., Step::When(2, _), then, Step::Jump(1), other] => {
-                match (rest.len() == *jump, &slots[*slot], then, other) {
-                    (true, Value::Bool(true), Step::Slot(slot), _) => Ok(slots[*slot]),
-                    (true, Value::Bool(true), Step::Constant(value), _)
-                    | (true, Value::Bool(false), _, Step::Constant(value)) => Ok(value.get()),
-                    _ => self.run(slots, arena),
-                }
-            }
+        match self.direct(slots) {
+            Some(Step::Slot(slot)) => Ok(slots[*slot]),
+            Some(Step::Constant(value)) => Ok(value.get()),
             _ => self.run(slots, arena),
+        }
+    }
+
+    /// Like [`Self::eval`], but a simple value is built in its slot, and not copied out of a `Result`.
+    #[inline]
+    pub(crate) fn assign<'a>(
+        &'a self,
+        target: usize,
+        slots: &mut [Value<'a>],
+        arena: &'a Arena,
+    ) -> Result<(), Failure> {
+        match self.direct(slots) {
+            Some(Step::Slot(slot)) => slots[target] = slots[*slot],
+            Some(Step::Constant(value)) => slots[target] = value.get(),
+            _ => slots[target] = self.run(slots, arena)?,
+        }
+        Ok(())
+    }
+
+    /// The step that gives the result, if it is found without a stack.
+    #[inline]
+    fn direct(&self, slots: &[Value<'_>]) -> Option<&Step> {
+        match &*self.steps {
+            [only] => Some(only),
+            // This is the input of an aggregate with a common `FILTER`.
+            [Step::Common(slot, jump), rest @ .., Step::When(2, _), then, Step::Jump(1), other]
+                if rest.len() == *jump =>
+            {
+                let Value::Bool(holds) = slots[*slot] else { return None };
+                Some(if holds { then } else { other })
+            }
+            _ => None,
         }
     }
 

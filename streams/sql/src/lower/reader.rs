@@ -253,7 +253,7 @@ impl Reader {
     ) -> Result<(), Failure> {
         for (at, (op, fields)) in self.ops.iter().enumerate().skip(from) {
             match op {
-                Op::Let(slot, program) => slots[*slot] = program.eval(slots, arena)?,
+                Op::Let(slot, program) => program.assign(*slot, slots, arena)?,
                 Op::Time(slot) => slots[*slot] = Value::from_millis(time.0),
                 Op::Key(slot, values) => {
                     slots[*slot] = value_of(topic_key(gather(values, slots, arena), arena)?, arena);
