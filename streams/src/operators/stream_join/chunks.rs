@@ -19,6 +19,7 @@ use vltava_protocol::ids::Timestamp;
 use super::{JoinWindow, LEFT, PLACE_BYTES, RIGHT, place_of, row_key};
 use crate::state::store::{Key, StateStore, StoreId};
 use crate::state::timers::ordered;
+use crate::task::work::count_work;
 
 /// The side in the key of a chunk.
 pub(super) const CHUNKS: u8 = 4;
@@ -117,6 +118,7 @@ impl Chunks {
         (first, last): (i64, i64),
     ) -> impl Iterator<Item = (&'r [u8], &'r [u8])> {
         rows.between(store, &self.row(key, first, 0), &self.row(key, last, OPEN))
+            .inspect(|(_, chunk)| count_work(chunk.len()))
             .flat_map(|(_, chunk)| records(chunk))
             .filter(move |it| self.is_by_key || it.key == key)
             .filter(move |it| (first..=last).contains(&place_of(it.place).0))

@@ -3,6 +3,7 @@
 use super::*;
 use crate::format::utf8;
 use crate::state::store::TIMER;
+use crate::task::work;
 use crate::testing::{TestDriver, TestRecord};
 use crate::topology::Topology;
 
@@ -19,6 +20,17 @@ fn each_row_has_a_timer_until_the_upgrade_is_finalized() {
         }
         assert_eq!(driver.rows().scan_prefix(&[TIMER]).count(), timers);
     }
+}
+
+#[test]
+fn scanned_chunks_count_as_work_even_without_a_match() {
+    let chunks = within(Duration::from_secs(1)).in_chunks(true, false).chunks.unwrap();
+    let mut rows = StateStore::default();
+    let store = rows.open(&store_prefix("s"));
+    assert!(chunks.add((&mut rows, store), (b"k", 1, &[0; 500]), &mut Vec::new(), Timestamp));
+    work::take();
+    assert_eq!(chunks.between((&rows, store), b"other", (0, 2)).count(), 0);
+    assert!(work::take() > 500);
 }
 
 #[test]
