@@ -129,7 +129,7 @@ impl Reader {
             };
             let cut =
                 parts.read(&RawRecord { value: Some(json), ..*record }, types, slots, arena)?;
-            return self.run_checked(cut, 0, record.timestamp, slots, arena, each);
+            return self.run(cut, 0, record.timestamp, slots, arena, each);
         };
         let (mut failure, mut cut) = (None, None);
         if !projection.wanted.is_empty() || !parts.is_whole {
@@ -155,7 +155,7 @@ impl Reader {
         if parts.is_whole {
             slots[*object] = Value::Json(str::from_utf8(to_json()?).map_err(Failure::new)?);
         }
-        self.run_checked(cut, projection.early_ops, record.timestamp, slots, arena, each)
+        self.run(cut, projection.early_ops, record.timestamp, slots, arena, each)
     }
 
     /// Runs the [early](Projection::early_ops) steps. Returns whether the row passes their conditions.

@@ -156,7 +156,7 @@ impl Reader {
             Layout::Json { skips_nulls: true, .. } if record.value.is_none() => return Ok(()),
             Layout::Json { parts, .. } => {
                 let cut = parts.read(record, types, slots, arena)?;
-                return self.run_checked(cut, 0, record.timestamp, slots, arena, each);
+                return self.run(cut, 0, record.timestamp, slots, arena, each);
             }
             Layout::Row(format) => format.read(record.value.unwrap_or_default(), slots)?,
             Layout::Groups(groups) => groups.read(record, slots, arena)?,
@@ -176,7 +176,7 @@ impl Reader {
             }
             Layout::Joined(pairs) => return self.joined(pairs, record, types, slots, arena, each),
         }
-        self.run(0, record.timestamp, slots, arena, each)
+        self.run(None, 0, record.timestamp, slots, arena, each)
     }
 
     fn joined<'a>(
@@ -211,7 +211,7 @@ impl Reader {
                 }
             }
             has_match = true;
-            self.run_checked(cut, 0, record.timestamp, slots, arena, each)?;
+            self.run(cut, 0, record.timestamp, slots, arena, each)?;
         }
         if has_match || !pairs.keeps_left {
             return Ok(());
@@ -219,32 +219,14 @@ impl Reader {
         for slot in &pairs.right_slots {
             slots[*slot] = Value::Null;
         }
-        self.run(0, record.timestamp, slots, arena, each)
+        self.run(None, 0, record.timestamp, slots, arena, each)
     }
 
-    /// Like [`Self::run`]. If the field `cut` has lost nanoseconds, a row that passes the conditions fails.
-    #[inline]
-    pub(super) fn run_checked<'a>(
-        &'a self,
-        cut: Option<&str>,
-        from: usize,
-        time: Timestamp,
-        slots: &mut [Value<'a>],
-        arena: &'a Arena,
-        each: &mut Each<'_>,
-    ) -> Result<(), Failure> {
-        let Some(name) = cut else { return self.run(from, time, slots, arena, each) };
-        self.run(from, time, slots, arena, &mut |_| {
-            Err(Failure::new(format_args!(
-                "the field {name} would lose its nanoseconds; select it as it is, or cast it to \
-                 timestamptz (a time of day to text)"
-            )))
-        })
-    }
-
-    /// Runs the steps from an index on. It calls itself once for each `UNNEST`.
+    /// Runs the steps from an index on. It calls itself once for each `UNNEST`. If the field `cut` has lost
+    /// nanoseconds, a row that passes the conditions fails.
     pub(super) fn run<'a>(
         &'a self,
+        cut: Option<&str>,
         from: usize,
         time: Timestamp,
         slots: &mut [Value<'a>],
@@ -270,13 +252,17 @@ impl Reader {
                         if let Some(fields) = fields {
                             read_element(fields, slots[*element], slots, arena)?;
                         }
-                        self.run(at + 1, time, slots, arena, each)?;
+                        self.run(cut, at + 1, time, slots, arena, each)?;
                     }
                     return Ok(());
                 }
             }
         }
-        each(slots)
+        let Some(name) = cut else { return each(slots) };
+        Err(Failure::new(format_args!(
+            "the field {name} would lose its nanoseconds; select it as it is, or cast it to \
+             timestamptz (a time of day to text)"
+        )))
     }
 
     /// Whether it can turn a row into none.
