@@ -154,7 +154,7 @@ pub(crate) fn write_text<'a>(pieces: impl Iterator<Item = &'a str> + Clone, out:
 pub(crate) fn read_value<'a>(bytes: &mut &'a [u8]) -> Option<Value<'a>> {
     let text = |bytes: &mut &'a [u8]| {
         let length = read_integer(bytes)?;
-        str::from_utf8(bytes.split_off(..length)?).ok()
+        simdutf8::basic::from_utf8(bytes.split_off(..length)?).ok()
     };
     let micros = |bytes: &mut &[u8]| read_integer(bytes).filter(|micros| time::is_valid(*micros));
     Some(match bytes.split_off_first()? {
