@@ -129,13 +129,20 @@ impl Disks {
             number += 1;
             let epoch = task.active_epoch();
             let was_active = self.active.insert((node, number), epoch.is_some()) == Some(true);
-            if epoch.is_none() || was_active && task.checkpoint_end().is_none() {
+            if epoch.is_none() {
                 return;
             }
             let (log, state) = (task.log(), &mut *cluster.0.lock());
             let at = state.partition_of(&log).expect("the task has opened it");
             let State { checker, partitions, .. } = state;
             let replica = &partitions[at].replicas[node];
+            // The first entry of a leader has no batch, and only this task appends others.
+            if replica.is_leader
+                && epoch.is_some_and(|epoch| epoch.0 < replica.epoch)
+                && replica.log.last().is_some_and(|entry| entry.batch.is_some())
+            {
+                checker.fail(format!("{log}: its task writes in a later epoch than its own"));
+            }
             if was_active
                 && replica.is_leader
                 && epoch.is_some_and(|epoch| epoch.0 == replica.epoch)
