@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use vltava_streams::{Buffer, Emitter, expiring, raw};
 
-use super::bytes::{damaged, pair, read_list, read_pair, write_pair, write_part};
+use super::bytes::{PAIR, damaged, read_list, read_pair, write_pair, write_part, write_part_with};
 use super::keyed::{Encode, NullKeys};
 use super::reader::Layout;
 use super::{Branch, Lowering, Records, checked};
@@ -35,13 +35,14 @@ impl Lowering<'_> {
         let is_over_table = top.input.rows.is_some();
         let (row_format, order) = (format.clone(), top.order.clone());
         let encode: Encode = Arc::new(move |slots, row, out| {
-            let (mut columns, mut rank) = (row.arena.buffer(), row.arena.buffer());
-            row_format.write(slots, &mut columns);
-            write_order(&order, slots, &mut rank);
-            if is_over_table {
-                rank.extend_from_slice(row.record.key.unwrap_or_default());
-            }
-            out.extend_from_slice(pair(&columns, &rank, row.arena));
+            out.push(PAIR);
+            write_part_with(out, |columns| row_format.write(slots, columns));
+            write_part_with(out, |rank| {
+                write_order(&order, slots, rank);
+                if is_over_table {
+                    rank.extend_from_slice(row.record.key.unwrap_or_default());
+                }
+            });
             Ok(())
         });
         let items =
@@ -60,8 +61,9 @@ impl Lowering<'_> {
             let keep = self.tree.options.keep;
             let store =
                 keep.map_or_else(|| (&store.name).into(), |keep| expiring(&store.name, keep));
-            let lists = items.aggregate(store, raw(), move |state, item, out| {
-                checked(|_| insert(state.flatten(), item.value, count, out));
+            let always_writes = self.tree.has_first_dialect;
+            let lists = items.aggregate(store.ignoring_nulls(), raw(), move |state, item, out| {
+                checked(|_| insert(state.flatten(), item.value, count, always_writes, out));
             });
             let changed = lists.version(version).flat_map((raw(), raw()), move |record, out| {
                 checked(|arena| {
@@ -92,16 +94,20 @@ fn split_state(state: Option<&[u8]>) -> Result<(usize, &[u8]), Failure> {
     Ok((u16::from_be_bytes(*from).into(), list))
 }
 
-/// Adds an item to a list, after those that are equal.
+/// Adds an item to a list, after those that are equal. If it gets no place, only dialect 1 writes the list.
 fn insert(
     state: Option<&[u8]>,
     item: Option<&[u8]>,
     count: usize,
+    always_writes: bool,
     out: &mut Buffer,
 ) -> Result<(), Failure> {
     let ([_, rank], (_, list)) = (read_pair(item)?, split_state(state)?);
     let is_before = |other: &&[u8]| read_pair(Some(other)).is_ok_and(|[_, other]| other <= rank);
     let at = read_list(list).take_while(is_before).count();
+    if at >= count && !always_writes {
+        return Ok(());
+    }
     out.bytes(&(at as u16).to_be_bytes());
     let all = read_list(list).take(at).chain(item).chain(read_list(list).skip(at));
     all.take(count).for_each(|item| write_part(Some(item), out));
