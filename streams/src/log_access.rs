@@ -261,7 +261,7 @@ pub trait PartitionAccess: Send + Sync {
     fn delete_records(&self, before: Offset);
 
     /// Advises that the records before an offset are unlikely to be read again, so that they need not stay in
-    /// the page cache. It may block on the disk.
+    /// the page cache. They are dropped in the background.
     fn forget_cached(&self, _before: Offset) {}
 
     /// Calls `waker` whenever the high watermark, the log start or the leadership moves, until the

@@ -243,7 +243,8 @@ impl LogAccess for NodeLogs {
         {
             return None;
         }
-        Some(Arc::new(ClusterPartition::new(self.node.clone(), topic.id, tp.clone())))
+        let tasks = Some(self.tasks.clone());
+        Some(Arc::new(ClusterPartition::new(self.node.clone(), topic.id, tp.clone(), tasks)))
     }
 
     fn coalesce(&self, appends: &mut dyn FnMut()) {

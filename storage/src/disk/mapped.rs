@@ -300,10 +300,14 @@ impl Map {
     /// Unmaps its pages. They stay in the page cache, and are mapped again when they are read.
     pub(super) fn release_pages(&self) {
         self.is_listed.store(false, Ordering::Relaxed);
+        self.release_before(self.bytes.len());
+    }
+
+    fn release_before(&self, end: usize) {
         let start = self.bytes.as_ptr().cast_mut().cast();
-        // SAFETY: the range is a whole map of ours, read-only and backed by a file, so all readers, now or
+        // SAFETY: the range is within a map of ours, read-only and backed by a file, so all readers, now or
         // later, find the same bytes again. If the kernel refuses, the pages stay mapped.
-        let _ = unsafe { madvise(start, self.bytes.len(), unix::LET_GO) };
+        let _ = unsafe { madvise(start, end.min(self.bytes.len()), unix::LET_GO) };
     }
 }
 
@@ -390,7 +394,7 @@ impl DiskFile for MappedFile {
     fn forget_cached(&self, range: Range<u64>) {
         // The kernel keeps pages that are mapped.
         if let Some(map) = self.map.get() {
-            map.release_pages();
+            map.release_before(range.end as usize);
         }
         if let Ok(file) = self.file.get() {
             unix::forget_cached(&file, range);

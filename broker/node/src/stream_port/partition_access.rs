@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
-use tokio::runtime::RuntimeFlavor;
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::oneshot;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{
@@ -42,6 +42,8 @@ pub(super) struct ClusterPartition {
     /// Where this handle writes. When the leader changes, appends fail, and the caller must open a new
     /// handle. So no batch overtakes another.
     way: OnceLock<Route>,
+    /// The node's runtime. A handle that only reads needs none.
+    tasks: Option<Handle>,
 }
 
 enum Route {
@@ -50,8 +52,13 @@ enum Route {
 }
 
 impl ClusterPartition {
-    pub(super) fn new(node: Weak<Node>, topic_id: TopicId, tp: TopicPartition) -> Self {
-        Self { node, topic_id, tp, local: RwLock::default(), way: OnceLock::new() }
+    pub(super) fn new(
+        node: Weak<Node>,
+        topic_id: TopicId,
+        tp: TopicPartition,
+        tasks: Option<Handle>,
+    ) -> Self {
+        Self { node, topic_id, tp, local: RwLock::default(), way: OnceLock::new(), tasks }
     }
 
     fn local(&self) -> Option<Arc<Partition>> {
@@ -177,8 +184,8 @@ impl PartitionAccess for ClusterPartition {
     }
 
     fn forget_cached(&self, before: Offset) {
-        if let Some(local) = self.local() {
-            local.view().forget_cached(before);
+        if let (Some(local), Some(tasks)) = (self.local(), &self.tasks) {
+            tasks.spawn_blocking(move || local.view().forget_cached(before));
         }
     }
 

@@ -22,5 +22,5 @@ pub(super) fn begin_read(node: &Node, read: Read) -> Box<dyn RemoteRead> {
 /// The local replica for a read by a pipeline of another node, if there is one.
 pub fn open_for(node: &Arc<Node>, read: &Read) -> Option<Arc<dyn PartitionAccess>> {
     let tp = node.partitions.get_by_id(read.topic, read.partition)?.tp().clone();
-    Some(Arc::new(ClusterPartition::new(Arc::downgrade(node), read.topic, tp)))
+    Some(Arc::new(ClusterPartition::new(Arc::downgrade(node), read.topic, tp, None)))
 }

@@ -72,7 +72,8 @@ pub(super) fn malformed() -> Failure {
 
 /// Without the white space that JSON allows around a value.
 pub(super) fn trimmed(bytes: &[u8]) -> Result<&str, Failure> {
-    let text = simdutf8::basic::from_utf8(bytes).map_err(|_| Failure::new("the value is not UTF-8"))?;
+    let text =
+        simdutf8::basic::from_utf8(bytes).map_err(|_| Failure::new("the value is not UTF-8"))?;
     Ok(text.trim_matches([' ', '\n', '\r', '\t']))
 }
 
