@@ -14,10 +14,10 @@ const UNIT: usize = if cfg!(test) { 64 } else { 64 << 10 };
 /// A changelog is compacted when it is longer than this, and this many times as large as its rows.
 const LOG_BYTES_MIN: usize = 128 * UNIT;
 const LOG_TO_ROWS: usize = 4;
-/// Outputs do not count up to this size, and up to this many times the rows. A replay skips them quickly, and
-/// a task with many outputs would otherwise rewrite its rows all the time.
-const OUTPUT_BYTES_MAX: usize = if cfg!(test) { 16 * UNIT } else { 64 << 20 };
-const OUTPUTS_TO_ROWS: usize = 16;
+/// It may be longer by up to this size, and up to this many times the rows. A task with many outputs or with
+/// rows that soon expire would otherwise rewrite its rows all the time.
+const EXTRA_BYTES_MAX: usize = if cfg!(test) { 16 * UNIT } else { 64 << 20 };
+const EXTRA_TO_ROWS: usize = 16;
 /// How many bytes of old rows are rewritten per new byte, and the minimum per entry.
 const REWRITTEN_PER_BYTE: usize = 2;
 const REWRITTEN_BYTES_MIN: usize = UNIT;
@@ -27,8 +27,6 @@ const REWRITTEN_BYTES_MIN: usize = UNIT;
 pub(crate) struct ChangelogCompactor {
     /// Approximate size of the changelog.
     log_bytes: usize,
-    /// The outputs that this task has written since the last compaction.
-    output_bytes: usize,
     compaction: Option<Compaction>,
 }
 
@@ -56,20 +54,18 @@ impl ChangelogCompactor {
         &mut self,
         rows: &StateStore,
         changes: &mut Changes,
-        (row_bytes, output_bytes): (usize, usize),
+        new_bytes: usize,
         step: u64,
         log_end: Offset,
     ) {
-        self.output_bytes += output_bytes;
-        let uncounted = self.output_bytes.min(rows.bytes() * OUTPUTS_TO_ROWS).min(OUTPUT_BYTES_MAX);
+        let extra = (rows.bytes() * EXTRA_TO_ROWS).min(EXTRA_BYTES_MAX);
         if self.compaction.is_none()
-            && self.log_bytes > LOG_BYTES_MIN.max(rows.bytes() * LOG_TO_ROWS + uncounted)
+            && self.log_bytes > LOG_BYTES_MIN.max(rows.bytes() * LOG_TO_ROWS + extra)
         {
             self.compaction = Some(Compaction { from: log_end, at: Ok(Vec::new()), bytes: 0 });
         }
         let Some(Compaction { at: at @ Ok(_), .. }) = &mut self.compaction else { return };
         let mut last = at.clone().unwrap_or_default();
-        let new_bytes = row_bytes + output_bytes;
         let most = (new_bytes * REWRITTEN_PER_BYTE).clamp(REWRITTEN_BYTES_MIN, STEP_BYTES_MAX);
         let mut bytes = 0;
         let next = rows.scan_after(&last).take_while(|(key, value)| {
@@ -98,7 +94,7 @@ impl ChangelogCompactor {
     /// Completes the compaction.
     pub(crate) fn end(&mut self) {
         if let Some(compaction) = self.compaction.take() {
-            (self.log_bytes, self.output_bytes) = (compaction.bytes, 0);
+            self.log_bytes = compaction.bytes;
         }
     }
 

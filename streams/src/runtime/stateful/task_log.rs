@@ -125,7 +125,7 @@ impl TaskLog {
         }
         rows.put_size();
         let output_bytes: usize = outputs.iter().map(|output| output.bytes.len()).sum();
-        let new_bytes = (rows.changed_bytes(), output_bytes);
+        let new_bytes = rows.changed_bytes() + output_bytes;
         let mut changes = rows.take_changes();
         let log_end = self.log.view().high_watermark;
         self.compactor.rewrite(rows, &mut changes, new_bytes, step, log_end);
