@@ -1,9 +1,9 @@
 //! The writes of the current step, in order. They become the rows of its changelog entry without a search or
 //! a sort, and the last ones are reverted if their record fails.
 //!
-//! A row in memory refers to its last write. The next write of that row makes this one obsolete, so an entry
-//! has only the last value. A removed row refers to nothing, so its tombstone stays even if the key is used
-//! again. A row that is created and removed within one step is not in the entry at all.
+//! A row in memory refers to its last write. The next write of that row overwrites this one or makes it
+//! obsolete, so an entry has only the last value. A removed row refers to nothing, so its tombstone stays
+//! even if the key is used again. A row that is created and removed within one step is not in the entry.
 //!
 //! **Invariant:** applying the writes that are not obsolete, in order, turns the state before the step into
 //! the current one.
@@ -48,8 +48,9 @@ pub(super) struct Journal {
     earlier: u64,
     /// The writes and bytes of the previous step. The first write reserves them, because growing copies.
     expected: (usize, usize),
-    /// For each write of the current record, the row's previous write and its value in `undo_bytes`.
-    undo: Vec<(WriteId, Option<Range<usize>>)>,
+    /// For each write of the current record, the row's previous write, its value in `undo_bytes`, and whether
+    /// that write was overwritten.
+    undo: Vec<(WriteId, Option<Range<usize>>, bool)>,
     undo_bytes: Vec<u8>,
 }
 
@@ -79,6 +80,22 @@ impl Changes {
         self.writes.push(Write { key, value_end, is_obsolete: is_new && value.is_none(), is_new });
     }
 
+    /// Replaces the value of a write if no other write has to move. Returns the position of its key.
+    #[inline]
+    fn overwrite(&mut self, at: usize, value: &[u8]) -> Option<Range<usize>> {
+        let is_last = at + 1 == self.writes.len();
+        let Write { key, value_end, .. } = &mut self.writes[at];
+        if *value_end == Some(key.end + value.len()) {
+            self.bytes[key.end..][..value.len()].copy_from_slice(value);
+        } else if is_last {
+            self.bytes.truncate(key.end);
+            *value_end = Some(append(&mut self.bytes, value).end);
+        } else {
+            return None;
+        }
+        Some(key.clone())
+    }
+
     /// The rows in the order in which they must be applied.
     pub(crate) fn rows(&self) -> impl Iterator<Item = Change<'_>> {
         self.writes.iter().filter(|write| !write.is_obsolete).map(|write| self.row(write))
@@ -97,7 +114,7 @@ fn append(buffer: &mut Vec<u8>, bytes: &[u8]) -> Range<usize> {
 }
 
 impl Journal {
-    /// Appends a write of a row, whose value was `before` and whose last write was `previous`.
+    /// Adds a write of a row, whose value was `before` and whose last write was `previous`.
     /// Also returns the full key of the row.
     pub(super) fn record(
         &mut self,
@@ -107,26 +124,34 @@ impl Journal {
         previous: WriteId,
     ) -> (WriteId, &[u8]) {
         let mut is_new = before.is_none();
-        if let Some(write) = self.in_this_step(previous) {
+        let before = before.map(|before| append(&mut self.undo_bytes, before));
+        if let Some(at) = self.in_this_step(previous) {
+            let write = &self.changes.writes[at];
             let is_last = !write.is_obsolete && write.key.len() == slot.full_key_bytes();
             assert!(is_last, "a row does not refer to its last write");
-            write.is_obsolete = true;
             is_new = write.is_new || planted(Bug::TombstoneOmitted);
+            if let Some(value) = value.filter(|_| slot.is_in_store())
+                && let Some(key) = self.changes.overwrite(at, value)
+            {
+                self.undo.push((previous, before, true));
+                return (previous, &self.changes.bytes[key]);
+            }
+            self.changes.writes[at].is_obsolete = true;
         }
-        let Self { changes, earlier, expected, undo, undo_bytes } = self;
+        let Self { changes, earlier, expected, undo, .. } = self;
         changes.writes.reserve(std::mem::take(&mut expected.0));
         changes.bytes.reserve(std::mem::take(&mut expected.1));
         let start = changes.bytes.len();
         slot.append_full_key(&mut changes.bytes);
         let end = changes.bytes.len();
         changes.end_write(start..end, value, is_new);
-        undo.push((previous, before.map(|before| append(undo_bytes, before))));
+        undo.push((previous, before, false));
         (WriteId(*earlier + changes.writes.len() as u64), &changes.bytes[start..end])
     }
 
-    fn in_this_step(&mut self, write: WriteId) -> Option<&mut Write> {
-        let index = write.0.checked_sub(self.earlier + 1)?;
-        Some(&mut self.changes.writes[index as usize])
+    /// The index of a write, unless it belongs to an earlier step.
+    fn in_this_step(&self, write: WriteId) -> Option<usize> {
+        write.0.checked_sub(self.earlier + 1).map(|index| index as usize)
     }
 
     /// The full keys that the step has written, with repetitions.
@@ -142,12 +167,20 @@ impl Journal {
     /// Removes the writes of the current record, newest first. `revert` gets each, with the `before` and
     /// `previous` of [`Self::record`].
     pub(super) fn roll_back(&mut self, mut revert: impl FnMut(Change<'_>, Option<&[u8]>, WriteId)) {
-        while let Some((previous, before)) = self.undo.pop() {
-            let write = self.changes.writes.pop().expect("a record is within one step");
+        while let Some((previous, before, is_overwritten)) = self.undo.pop() {
             let before = before.map(|range| &self.undo_bytes[range]);
+            if let (true, Some(at), Some(value)) =
+                (is_overwritten, self.in_this_step(previous), before)
+            {
+                revert(self.changes.row(&self.changes.writes[at]), before, previous);
+                self.changes.overwrite(at, value).expect("all later writes are reverted");
+                continue;
+            }
+            let write = self.changes.writes.pop().expect("a record is within one step");
             revert(self.changes.row(&write), before, previous);
             self.changes.bytes.truncate(write.key.start);
-            if let Some(write) = self.in_this_step(previous) {
+            if let Some(at) = self.in_this_step(previous) {
+                let write = &mut self.changes.writes[at];
                 assert!(write.is_obsolete, "the reverted write has not replaced this one");
                 write.is_obsolete = false;
             }

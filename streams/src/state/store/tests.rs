@@ -302,6 +302,22 @@ fn unchanged_value_is_not_logged() {
 }
 
 #[test]
+fn repeated_writes_share_their_place_in_the_journal() {
+    let mut rows = StateStore::default();
+    let store = rows.open(PREFIXES[0]);
+    for record in [[(b"a", "1"), (b"b", "2")], [(b"a", "3"), (b"b", "45")]] {
+        rows.begin_record();
+        for (key, value) in record {
+            rows.put(store, key, Some(value.as_bytes()));
+        }
+    }
+    assert_eq!(rows.journal.keys().count(), 2);
+    rows.roll_back();
+    let changes = rows.take_changes();
+    assert!(changes.rows().map(|(_, value)| value.unwrap()).eq(["1", "2"].map(str::as_bytes)));
+}
+
+#[test]
 fn range_after_the_spilled_rows_is_read_from_memory() {
     let mut rows = StateStore::default();
     let store = rows.open(PREFIXES[0]);
