@@ -323,6 +323,11 @@ impl StateStore {
         self.written.by_step
     }
 
+    /// The part of [`Self::changed_bytes`] that needs neither memory nor room in the entry.
+    pub(crate) fn reused_bytes(&self) -> usize {
+        self.journal.reused_bytes
+    }
+
     /// The full key of the first timer.
     pub(crate) fn first_timer(&self) -> Option<&[u8]> {
         (!self.first_timer.is_empty()).then_some(self.first_timer.as_slice())

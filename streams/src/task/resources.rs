@@ -119,7 +119,8 @@ impl Resources {
 
     /// The approximate size of a changelog entry with everything since the last one.
     pub(crate) fn step_bytes(&self) -> usize {
-        self.outputs.bytes + self.deferred.bytes + self.state.changed_bytes()
+        let row_bytes = self.state.changed_bytes() - self.state.reused_bytes();
+        self.outputs.bytes + self.deferred.bytes + row_bytes
     }
 
     /// Whether the next record must wait until the batches are returned, or until a worker answers.
@@ -137,7 +138,7 @@ impl Resources {
     /// Ends the current record. Returns the work and the bytes since the batches were last returned.
     pub(crate) fn end_turn(&mut self) -> usize {
         self.begin_record();
-        self.work.saturating_add(self.step_bytes())
+        self.work.saturating_add(self.step_bytes() + self.state.reused_bytes())
     }
 
     /// Keeps what the current timer has done so far, even if the records that it emits fail. If the task

@@ -14,6 +14,9 @@ use super::{FullKey, Slot};
 use crate::bugs::{Bug, planted};
 use crate::state::checkpoint::Change;
 
+/// The most bytes of one write that count as reused. Copying a large row takes time, so it must end the step.
+const REUSED_BYTES_MAX: usize = 2 << 10;
+
 /// The number of a write among all writes of a state store, starting at 1.
 #[derive(Clone, Copy)]
 pub(super) struct WriteId(u64);
@@ -46,6 +49,8 @@ pub(super) struct Journal {
     changes: Changes,
     /// The number of writes in earlier steps.
     earlier: u64,
+    /// The bytes of values that have overwritten others.
+    pub(super) reused_bytes: usize,
     /// The writes and bytes of the previous step. The first write reserves them, because growing copies.
     expected: (usize, usize),
     /// For each write of the current record, the row's previous write, its value in `undo_bytes`, and whether
@@ -133,6 +138,8 @@ impl Journal {
             if let Some(value) = value.filter(|_| slot.is_in_store())
                 && let Some(key) = self.changes.overwrite(at, value)
             {
+                let room = before.as_ref().map_or(0, |range| range.end - range.start);
+                self.reused_bytes += value.len().min(room).min(REUSED_BYTES_MAX);
                 self.undo.push((previous, before, true));
                 return (previous, &self.changes.bytes[key]);
             }

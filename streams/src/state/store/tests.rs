@@ -312,6 +312,7 @@ fn repeated_writes_share_their_place_in_the_journal() {
         }
     }
     assert_eq!(rows.journal.keys().count(), 2);
+    assert_eq!(rows.reused_bytes(), 2);
     rows.roll_back();
     let changes = rows.take_changes();
     assert!(changes.rows().map(|(_, value)| value.unwrap()).eq(["1", "2"].map(str::as_bytes)));
