@@ -37,6 +37,16 @@ impl ReadView {
         segments.filter_map(|(segment, from)| self.piece(segment, from))
     }
 
+    /// About the size of the batches after the log start.
+    pub fn retained_bytes(&self) -> u64 {
+        let bytes = self.segments_from(self.log_start_offset).map(|(segment, from)| {
+            let sparse = segment.index.read();
+            let end = sparse.end();
+            if from >= end.offset { 0 } else { end.position - sparse.before_offset(from).position }
+        });
+        bytes.sum()
+    }
+
     fn piece(&self, segment: &Segment, from: Offset) -> Option<SegmentPiece> {
         let sparse = segment.index.read();
         let base_offset = segment.header.base_offset.max(from);

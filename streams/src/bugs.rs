@@ -214,3 +214,23 @@ mod plant {
         PLANTED.get() == Some(bug)
     }
 }
+
+/// Bugs that the tests of other crates plant, by their names. A release build has none.
+pub(crate) mod named {
+    use std::cell::Cell;
+
+    thread_local! {
+        static PLANTED: Cell<Option<&'static str>> = const { Cell::new(None) };
+    }
+
+    /// Activates one bug in this thread, or none.
+    pub fn plant(bug: Option<&'static str>) {
+        PLANTED.set(bug);
+    }
+
+    /// Whether this bug is active.
+    #[inline]
+    pub fn planted(bug: &str) -> bool {
+        cfg!(debug_assertions) && PLANTED.get() == Some(bug)
+    }
+}

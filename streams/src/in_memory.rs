@@ -10,6 +10,7 @@ use vltava_protocol::record::batch::BatchHeader;
 use vltava_protocol::record::record::{Header, Records};
 
 use crate::record::split;
+use crate::repartition::is_weighted;
 use crate::state::changelog::{encode, replay};
 use crate::state::output::OutputBatch;
 use crate::task::StreamTask;
@@ -19,11 +20,14 @@ use crate::task::processor::Meter;
 use crate::task::time::InputTime;
 use crate::task::work;
 use crate::topology::Program;
+use crate::weighted::{TableSource, WeightedOperator};
 
 mod record;
+mod spill;
 mod stepper;
 
 pub use record::OwnedRecord;
+pub use spill::{QueryDisk, ResultRows, Spill, SpillError};
 pub use stepper::{Stepper, UnequalPartitions};
 
 /// The size of a task's changes and outputs at which its turn ends.
@@ -32,6 +36,9 @@ const STEP_BYTES_MAX: usize = 256 << 10;
 const STEP_WORK_MAX: usize = 8 << 20;
 /// The work and the bytes of all tasks at which the remaining ones wait for the next step.
 const TURN_WORK_MAX: usize = 32 << 20;
+/// The size of a topic with weighted rows at which its writers wait.
+const UNREAD_BYTES_MAX: usize = 1 << 20;
+const UNREAD_BATCHES_MAX: usize = 256;
 
 /// A task's first topic, and its partition.
 type TaskKey = (TopicName, PartitionIndex);
@@ -48,6 +55,14 @@ pub(crate) struct InMemoryRunner {
     /// The counters of tasks that have ended.
     pub(crate) meters: Vec<Meter>,
     pub(crate) now: Timestamp,
+    /// The wall clock at the time 0, and the size of a page, for weighted operators.
+    wall_origin: Timestamp,
+    page_rows: Option<usize>,
+    /// See [`Stepper::limit_reads`].
+    read_limits: Vec<usize>,
+    /// The first topics of the tasks that wait for the end of their input, the last one first.
+    postponed: Vec<TopicName>,
+    unread_bytes_max: usize,
     /// Stands for the time 0 where tasks need an instant.
     origin: Instant,
     /// Whether the bytes and the work of a turn are limited, as in a [`Stepper`]. Tasks can then overtake
@@ -79,7 +94,21 @@ impl InMemoryRunner {
         let (tasks, topics, producers) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let meters = vec![Meter::default(); program.nodes().len()];
         let (now, origin) = (Timestamp(0), Instant::now());
-        Self { program, tasks, topics, producers, meters, now, origin, is_bounded }
+        Self {
+            program,
+            tasks,
+            topics,
+            producers,
+            meters,
+            now,
+            origin,
+            wall_origin: now,
+            page_rows: None,
+            read_limits: Vec::new(),
+            postponed: Vec::new(),
+            unread_bytes_max: UNREAD_BYTES_MAX,
+            is_bounded,
+        }
     }
 
     pub(crate) fn create(&mut self, name: &TopicName, partitions: i32) {
@@ -159,10 +188,18 @@ impl InMemoryRunner {
         &mut self,
         call_workers: &mut dyn FnMut(&mut StreamTask) -> bool,
     ) -> TurnEnd {
-        let (mut outputs, mut unknown, mut is_any_full) = (Vec::new(), Vec::new(), false);
+        let (mut outputs, mut unknown) = (Vec::new(), Vec::new());
         self.update_idle();
         let (mut spent, mut has_called) = (0, false);
-        for ((topic, partition), task) in &mut self.tasks {
+        let (blocked, mut is_any_full) = self.blocked_tasks();
+        // The source of a large table needs watermarks, or it would keep each key that is filtered out.
+        let has_source = |first: &TopicName| {
+            self.program.stores_of(first).values().any(|it| it.starts_with(TableSource::NAME))
+        };
+        self.postponed.retain(|first| blocked.contains(first) || !has_source(first));
+        for ((topic, partition), task) in
+            self.tasks.iter_mut().filter(|it| !blocked.contains(&it.0.0))
+        {
             if self.is_bounded && spent > TURN_WORK_MAX {
                 is_any_full = true;
                 break;
@@ -171,6 +208,12 @@ impl InMemoryRunner {
             work::take();
             let mut inputs: Vec<_> = self.program.read_with(topic).iter().enumerate().collect();
             inputs.sort_by_key(|(_, topic)| !self.program.is_read_first(topic));
+            let paged = &mut task.resources_mut().paged;
+            paged.now = Timestamp(self.wall_origin.0.saturating_add(self.now.0));
+            paged.page_rows = self.page_rows.unwrap_or(paged.page_rows);
+            if paged.is_congested() {
+                inputs.clear();
+            }
             for (input, topic) in inputs {
                 let (batches, end) = &self.topics[topic].partitions[partition.0 as usize];
                 let position = task.position(input);
@@ -178,10 +221,13 @@ impl InMemoryRunner {
                     let is_done = |batch: &Bytes| {
                         split(batch).is_ok_and(|(header, _)| header.end_offset() <= position)
                     };
-                    let mut rest = batches[batches.partition_point(is_done)..].iter();
+                    let unread = &batches[batches.partition_point(is_done)..];
+                    let mut rest = unread.iter().take(self.read_limits.pop().unwrap_or(usize::MAX));
+                    is_any_full |= rest.len() < unread.len();
                     is_any_full |=
                         rest.any(|it| task.feed_until(input, it, Timestamp(i64::MAX)).is_some());
                 }
+                task.complete_generation(input, *end);
             }
             while task.fire() {}
             if task.stopped().is_none() {
@@ -189,6 +235,7 @@ impl InMemoryRunner {
                 has_called |= call_workers(task);
             }
             is_any_full |= task.is_full();
+            is_any_full |= task.stopped().is_none() && task.wake();
             spent += task.resources_mut().end_turn();
             unknown.extend(task.unknown_topics().cloned());
         }
@@ -202,6 +249,11 @@ impl InMemoryRunner {
         for (key, task) in &mut self.tasks {
             let earlier = outputs.len();
             task.take_outputs(&mut outputs);
+            // The end of a step can add events for a worker.
+            has_called |= task.stopped().is_none() && task.inboxes().has_unindexed();
+            is_any_full |= task.stopped().is_none()
+                && task.resources().paged.has_work()
+                && !blocked.contains(&key.0);
             for batch in &mut outputs[earlier..] {
                 number(&mut self.producers, key.clone(), batch);
             }
@@ -215,6 +267,25 @@ impl InMemoryRunner {
             self.append(&tp.topic, tp.partition, &bytes);
         }
         if is_any_full { TurnEnd::Full } else { TurnEnd::Busy }
+    }
+
+    /// The first topics of the tasks that get no turn: the writers of a weighted topic that is full, and the
+    /// postponed tasks unless they read one. Also whether any is full.
+    fn blocked_tasks(&self) -> (Vec<TopicName>, bool) {
+        let full = self.topics.iter().filter(|(name, topic)| {
+            let batches = topic.partitions.iter().flat_map(|it| &it.0);
+            let bytes = batches.map(|it| it.len().max(self.unread_bytes_max / UNREAD_BATCHES_MAX));
+            self.is_bounded
+                && is_weighted(name.as_str())
+                && bytes.sum::<usize>() > self.unread_bytes_max
+        });
+        let full: Vec<_> = full.map(|(name, _)| name).collect();
+        let first_of = |topic: &TopicName| self.program.read_with(topic)[0].clone();
+        let mut blocked = self.postponed.clone();
+        blocked.retain(|first| full.iter().all(|topic| first_of(topic) != *first));
+        let writers = full.iter().filter_map(|name| self.program.written_from(name));
+        blocked.extend(writers.map(|from| first_of(&from)));
+        (blocked, !full.is_empty())
     }
 
     /// The virtual time after `time` has passed.
@@ -272,7 +343,8 @@ impl InMemoryRunner {
     /// time or its limit has changed.
     fn follow_writers(&mut self) -> bool {
         let mut has_changed = false;
-        for key in self.tasks.keys().cloned().collect::<Vec<_>>() {
+        let running = self.tasks.keys().filter(|key| !self.postponed.contains(&key.0));
+        for key in running.cloned().collect::<Vec<_>>() {
             let (mut newest, mut limit) = (None, Timestamp(i64::MAX));
             for first in self.timed_writers(&key.0) {
                 if !self.topics.contains_key(first) {

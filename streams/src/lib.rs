@@ -23,6 +23,7 @@
 //! task                                 processes one partition: batches in, batches out
 //! mining, pattern                      algorithms, independent of topics and tasks
 //! topology, operators                  what users write
+//! weighted                             rows with weights, for SQL over tables
 //! in_memory                            runs a topology in memory, for queries and tests
 //! runtime                              threads, executors, deliveries, commits, queries, sinks
 //! testing                              a test driver, without a broker
@@ -109,6 +110,8 @@ mod task;
 pub mod testing;
 mod topology;
 mod typed;
+#[doc(hidden)]
+pub mod weighted;
 mod windows;
 
 pub use buffer::{Buffer, Emitter};
@@ -140,7 +143,7 @@ pub use runtime::report::PipelineReport;
 pub use runtime::status::{
     Missing, NodeStatus, PipelineStatus, Quantiles, StatementInfo, TaskInfo,
 };
-pub use runtime::task_status::Restoring;
+pub use runtime::task_status::{Restoring, StoreSize};
 pub use runtime::waits::{Wait, WaitReason};
 pub use runtime::worker_status::{FailingEvent, InboxStatus};
 pub use runtime::{Runtime, RuntimeConfig, TaskBudget};
@@ -151,6 +154,7 @@ pub use state::output::{OutputBatch, producer_of};
 pub use task::StreamTask;
 pub use task::chain::Chain;
 pub use task::fields::{InputField, JsonType, TypeCounts};
+pub use task::joins::JoinCounts;
 pub use task::outcome::{Effect, EffectKind, InputRecord, Outcome, OutputRecord, RecordId};
 pub use task::processor::{InputBatch, Meter, OnFault, ProcessorId, ProcessorNode, Site, Stop};
 pub use task::resources::failures::fail_record;

@@ -257,6 +257,11 @@ pub trait PartitionAccess: Send + Sync {
         batch: &Bytes,
     ) -> Result<Pending<AppendError>, AppendError>;
 
+    /// About the size of the local replica after its log start; 0 if that is not known.
+    fn retained_bytes(&self) -> u64 {
+        0
+    }
+
     /// Deletes the records before an offset in the background, if this node leads.
     fn delete_records(&self, before: Offset);
 

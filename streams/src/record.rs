@@ -154,3 +154,8 @@ pub(crate) fn split(batch: &[u8]) -> Result<(BatchHeader, &[u8]), BatchError> {
     let header = BatchHeader::parse(batch)?;
     Ok((header, &batch[BATCH_HEADER_BYTES..]))
 }
+
+/// The microseconds that a timestamp lacks, from a value that ends with them as a big-endian `u16`.
+pub(crate) fn trailing_micros(value: &[u8]) -> u16 {
+    value.last_chunk().copied().map_or(0, u16::from_be_bytes)
+}

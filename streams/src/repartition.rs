@@ -43,6 +43,15 @@ pub(crate) fn is_repartition(topic: &TopicName) -> bool {
     topic.as_str().starts_with(REPARTITION_PREFIX)
 }
 
+/// The end of the name of a repartition topic with weighted rows.
+pub(crate) const WEIGHTED_SUFFIX: &str = ".__rows";
+
+/// Whether a topic has weighted rows. Its readers take its records whenever there are any, so its writers can
+/// wait for them without a deadlock.
+pub fn is_weighted(topic: &str) -> bool {
+    topic.starts_with(REPARTITION_PREFIX) && topic.ends_with(WEIGHTED_SUFFIX)
+}
+
 /// The progress of a task, as reported in its watermarks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Progress {

@@ -21,8 +21,9 @@ use crate::bugs::{Bug, planted};
 use crate::crash_notes::TaskNotes;
 use crate::log_access::Position;
 use crate::record::RawRecord;
-use crate::repartition::{Idle, Progress, RepartitionInput, is_repartition};
+use crate::repartition::{Idle, Progress, RepartitionInput, is_repartition, is_weighted};
 use crate::schemas::decoder::DecodedParts;
+use crate::state::changelog::STEP_BYTES_MAX;
 use crate::state::checkpoint::CheckpointError;
 use crate::state::output::OutputBatch;
 use crate::state::store::StateStore;
@@ -39,7 +40,9 @@ mod answers;
 pub(crate) mod chain;
 pub(crate) mod clocks;
 pub(crate) mod fields;
+pub(crate) mod generations;
 pub(crate) mod inbox;
+pub(crate) mod joins;
 pub(crate) mod outcome;
 pub(crate) mod placement;
 pub(crate) mod processor;
@@ -72,6 +75,8 @@ pub(crate) struct Input {
     /// The leader epoch of the last batch that was started.
     leader_epoch: LeaderEpoch,
     pub(crate) stages: Vec<Box<dyn Stage>>,
+    /// How many of them read it as a weighted table. They come first.
+    tables: usize,
     time: InputTime,
     decoded: DecodedParts,
     /// The rest of a partly processed batch, by its first offset.
@@ -84,21 +89,12 @@ impl Input {
     pub(crate) fn new(
         source: TopicPartition,
         position: Offset,
-        stages: Vec<Box<dyn Stage>>,
+        (stages, tables): (Vec<Box<dyn Stage>>, usize),
         time: InputTime,
         decoded: DecodedParts,
     ) -> Self {
-        let leader_epoch = LeaderEpoch::NONE;
-        Self {
-            source,
-            position,
-            leader_epoch,
-            stages,
-            time,
-            decoded,
-            rest: None,
-            scratch: Vec::new(),
-        }
+        let (leader_epoch, rest, scratch) = (LeaderEpoch::NONE, None, Vec::new());
+        Self { source, position, leader_epoch, stages, tables, time, decoded, rest, scratch }
     }
 }
 
@@ -196,6 +192,7 @@ impl StreamTask {
         if self.resources.schemas.wanted().is_some() {
             return Some(Timestamp::NONE);
         }
+        self.load_generation(input);
         for batch in split_batches(batches) {
             if self.stop.is_some() {
                 return None;
@@ -284,22 +281,28 @@ impl StreamTask {
         until: Timestamp,
     ) -> Option<Rest> {
         let Self { inputs, resources, stop, step_bytes_max, notes } = self;
-        let Input { source, position, stages, time, decoded, .. } = &mut inputs[input];
-        let mut notes = notes.get_mut(input);
+        let Input { source, position, stages, tables, time, decoded, .. } = &mut inputs[input];
+        let streams_from = Offset(resources.sending.generation.streams_from);
+        // Weighted rows are only copied here, and none may be skipped.
+        let mut notes = notes.get_mut(input).filter(|_| !is_weighted(source.topic.as_str()));
         let has_watermarks =
             resources.time.repartition_inputs.iter().any(|input| input.source == *source);
-        let mut run = |stage: &mut dyn Stage, batch: &InputBatch<'_>, from, is_first| {
+        let mut run = |stage: &mut dyn Stage, batch: &InputBatch<'_>, from, at| {
+            let from = if at < *tables { from } else { streams_from.max(from) };
             let mut run = Run::new(resources, from);
             (run.until, run.bytes_max) = (until, *step_bytes_max);
-            (run.has_watermarks, run.is_first) = (has_watermarks, is_first);
+            (run.has_watermarks, run.is_first) = (has_watermarks, at == 0);
             (run.input, run.time, run.decoded) = (input, *time, *decoded);
             run.notes = notes.as_deref_mut();
             run_stage(stage, batch, &mut run);
-            (run.rest, run.has_failed, run.stop)
+            if at < *tables {
+                run.settle_table(stage, batch);
+            }
+            (run.rest, !run.failed.is_empty(), run.stop)
         };
         if let [stage] = &mut stages[..] {
             let batch = InputBatch { source, header, payload };
-            let (rest, _, stopped) = run(stage.as_mut(), &batch, *position, true);
+            let (rest, _, stopped) = run(stage.as_mut(), &batch, *position, 0);
             *position = match (&stopped, rest) {
                 (Some(Stop::Record { offset, .. } | Stop::NewerWatermark(offset)), _) => *offset,
                 (Some(_), _) => *position,
@@ -324,7 +327,7 @@ impl StreamTask {
             let header = BatchHeader { record_count: 1, ..*header };
             let batch = InputBatch { source, header: &header, payload: &before.0[..length] };
             for (at, stage) in stages.iter_mut().enumerate() {
-                let (rest, has_failed, stopped) = run(stage.as_mut(), &batch, *position, at == 0);
+                let (rest, has_failed, stopped) = run(stage.as_mut(), &batch, *position, at);
                 if stopped.is_some() {
                     *stop = stopped;
                     return None;
@@ -355,6 +358,7 @@ impl StreamTask {
     /// Sets the size at which the task is [full](Self::is_full). By default, it never is.
     pub(crate) fn set_step_bytes_max(&mut self, bytes: usize) {
         self.step_bytes_max = bytes;
+        self.resources.paged.step_bytes = bytes.min(STEP_BYTES_MAX);
     }
 
     pub(crate) fn resources(&self) -> &Resources {
@@ -553,9 +557,8 @@ impl StreamTask {
 
     /// All timers before this time have run, and workers have answered the events that they have made.
     pub(crate) fn fired_before(&self) -> Timestamp {
-        let Resources { time, inboxes, .. } = &self.resources;
-        let passed =
-            Timestamp(inboxes.hold().unwrap_or(time.now).min(time.now).0.saturating_add(1));
+        let now = self.resources.time.now;
+        let passed = Timestamp(self.resources.hold().unwrap_or(now).min(now).0.saturating_add(1));
         self.next_due().map_or(passed, |due| due.min(passed))
     }
 

@@ -11,7 +11,7 @@ use vltava_schemas::ReaderVersion;
 use crate::buffer::Buffer;
 use crate::format::decoded::Form;
 use crate::format::{Format, Raw};
-use crate::record::RawRecord;
+use crate::record::{RawRecord, Record};
 use crate::repartition::is_repartition;
 use crate::schemas::decoder::{DecodedParts, Decoder};
 use crate::schemas::encoded::Side;
@@ -134,6 +134,13 @@ impl<K: Format, V: Format> Stage for SourceStage<K, V> {
 
     fn flush(&mut self, cx: &mut TaskContext<'_>) -> Result<(), Fault> {
         self.chain.flush(cx)
+    }
+
+    fn delete(&mut self, record: RawRecord<'_>, task: &mut Resources) -> bool {
+        let origin = RawRecord { value: None, ..record };
+        let decoded = self.decoder.decode(origin, &task.schemas).ok();
+        let record = decoded.and_then(|it| Record::new(self.entry.key, self.entry.value, it).ok());
+        record.is_some_and(|it| self.chain.process(it, &mut TaskContext { origin, task }).is_ok())
     }
 
     fn node(&self) -> ProcessorId {
@@ -625,6 +632,8 @@ impl Program {
             let readers = self.sources.iter().filter(|source| source.topic == topic.as_str());
             let key = readers.clone().any(|source| source.decoded.key);
             let value = readers.clone().any(|source| source.decoded.value);
+            let (tables, others): (Vec<_>, _) = readers.partition(|it| task.sends_rows_of(it.node));
+            let readers = tables.iter().chain(&others);
             let stages: Vec<_> = readers.map(|source| (source.start)(&mut task)).collect();
             assert!(!stages.is_empty(), "{topic} is not a source of {}", self.name);
             let source = TopicPartition::new(topic.clone(), partition);
@@ -636,7 +645,7 @@ impl Program {
                 InputTime::LookedUp => task.time.looked_up.push(source.clone()),
                 InputTime::Timestamps => {}
             }
-            Input::new(source, *position, stages, time, DecodedParts { key, value })
+            Input::new(source, *position, (stages, tables.len()), time, DecodedParts { key, value })
         };
         let inputs = inputs.iter().enumerate().map(&mut input).collect();
         StreamTask::new(inputs, task)

@@ -5,6 +5,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::record::record::{Header, Headers};
+use vltava_schemas::calendar::{self, Civil};
 
 use crate::windows::zone::{Zone, ZoneError};
 
@@ -13,6 +14,7 @@ pub(crate) mod zone;
 /// The least distance between the starts of windows in a time zone. Shorter ones would not fit the hour that
 /// a local clock repeats.
 const ZONED_ADVANCE_MS_MIN: i64 = 3_600_000;
+const DAY_MS: i64 = calendar::DAY / 1000;
 
 /// The header of a window's result that may lack records: see
 /// [`Record::is_partial`](crate::Record::is_partial). Its value is `true`.
@@ -62,11 +64,15 @@ impl Window {
 /// Windows of one length: [`tumbling`], [`hopping`] or [`sliding`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TimeWindows {
-    /// All in milliseconds.
+    /// In milliseconds, or with `first_month` in months.
     pub(crate) size: i64,
     /// The distance between two starts. `None` if the windows start at records.
     pub(crate) advance: Option<i64>,
     pub(crate) grace: i64,
+    /// By how many milliseconds of the local clock all windows are shifted.
+    offset: i64,
+    /// For windows of calendar months: a month in which one starts, counted from the year 0.
+    first_month: Option<i64>,
     /// `None` for UTC. The build reports an error.
     zone: Option<Result<Zone, ZoneError>>,
 }
@@ -80,16 +86,30 @@ pub fn tumbling(size: Duration) -> TimeWindows {
 pub fn hopping(size: Duration, advance: Duration) -> TimeWindows {
     let size = millis(size).max(1);
     let advance = Some(millis(advance).clamp(1, size));
-    TimeWindows { size, advance, grace: 0, zone: None }
+    TimeWindows { size, advance, grace: 0, offset: 0, first_month: None, zone: None }
 }
 
 /// A window for each set of records that are at most `time` apart: one ends with each record, and one starts
 /// right after each (like `SlidingWindows` in Kafka Streams).
 pub fn sliding(time: Duration) -> TimeWindows {
-    TimeWindows { size: millis(time).saturating_add(1), advance: None, grace: 0, zone: None }
+    TimeWindows { size: millis(time).saturating_add(1), advance: None, ..tumbling(time) }
 }
 
 impl TimeWindows {
+    /// Windows of calendar months, for aggregates in SQL. One starts `offset` months after January 1970.
+    #[doc(hidden)]
+    pub fn of_months(size: u32, advance: u32, offset: i32) -> Self {
+        let [size, advance] = [size, advance].map(|months| Duration::from_millis(months.into()));
+        Self { first_month: Some(1970 * 12 + i64::from(offset)), ..hopping(size, advance) }
+    }
+
+    /// Shifts tumbling or hopping windows by milliseconds of the local clock, for aggregates in SQL.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shifted(self, offset: i64) -> Self {
+        Self { offset, ..self }
+    }
+
     /// How long after its end a window still accepts late records.
     #[must_use]
     pub fn grace(self, grace: Duration) -> Self {
@@ -106,7 +126,8 @@ impl TimeWindows {
     /// are sliding or start less than an hour apart.
     #[must_use]
     pub fn in_zone(self, zone: &str) -> Self {
-        let fits = self.advance.is_some_and(|advance| advance >= ZONED_ADVANCE_MS_MIN);
+        let fits = self.first_month.is_some()
+            || self.advance.is_some_and(|advance| advance >= ZONED_ADVANCE_MS_MIN);
         Self { zone: Some(if fits { Zone::named(zone) } else { Err(ZoneError::Windows) }), ..self }
     }
 
@@ -123,7 +144,7 @@ impl TimeWindows {
     /// A number that two times share only if they are in the same tumbling or hopping windows: the last start
     /// or end of a window, on the local clock.
     pub fn slice_of(&self, time: Timestamp) -> i64 {
-        let local = self.zone().map_or(time.0, |zone| zone.latest_local(time.0));
+        let local = self.position(time.0);
         self.floor(local).max(self.floor(local.saturating_sub(self.size)).saturating_add(self.size))
     }
 
@@ -134,20 +155,45 @@ impl TimeWindows {
     /// Describes their length and alignment, to distinguish them from other windows.
     pub(crate) fn shape(&self) -> String {
         let zone = self.zone().map(|zone| format!(" in {}", zone.name)).unwrap_or_default();
-        format!("{} ms, {:?}{zone}", self.size, self.advance)
+        let mut shape = format!("{} ms, {:?}{zone}", self.size, self.advance);
+        shape.extend(self.first_month.map(|first| format!(" as months from {first}")));
+        shape.extend((self.offset != 0).then(|| format!(" shifted by {}", self.offset)));
+        shape
+    }
+
+    fn is_from_1970(&self) -> bool {
+        self.offset == 0 && self.first_month.is_none()
+    }
+
+    /// The time of the local clock at an instant, less the offset, in the unit of `size`.
+    #[inline]
+    fn position(&self, time: i64) -> i64 {
+        let local = self.zone().map_or(time, |zone| zone.latest_local(time));
+        let local = local.saturating_sub(self.offset);
+        let Some(first) = self.first_month else { return local };
+        let Civil { year, month, .. } = Civil::of(local.saturating_mul(1000));
+        year * 12 + month - 1 - first
+    }
+
+    /// The first instant with this position or a later one.
+    #[inline]
+    fn instant(&self, position: i64) -> i64 {
+        let local = self.first_month.map(|first| first + position).map_or(position, |month| {
+            calendar::days(month.div_euclid(12), month.rem_euclid(12) + 1, 1).saturating_mul(DAY_MS)
+        });
+        let local = local.saturating_add(self.offset);
+        self.zone().map_or(local, |zone| zone.first_instant(local))
     }
 
     pub(crate) fn at(&self, start: i64) -> Window {
-        let end = match self.zone() {
-            None => start.saturating_add(self.size),
-            Some(zone) => {
-                zone.first_instant(self.floor(zone.latest_local(start)).saturating_add(self.size))
-            }
+        let end = match (&self.zone, self.first_month) {
+            (None, None) => start.saturating_add(self.size),
+            _ => self.instant(self.floor(self.position(start)).saturating_add(self.size)),
         };
         Window { start: Timestamp(start), end: Timestamp(end) }
     }
 
-    /// The last start at or before a time of the local clock.
+    /// The last start at or before a [position](Self::position).
     fn floor(&self, time: i64) -> i64 {
         let advance = self.advance.unwrap_or(self.size);
         time.div_euclid(advance).saturating_mul(advance)
@@ -160,23 +206,21 @@ impl TimeWindows {
 
     /// The starts of the windows that contain a time, if they do not depend on records.
     pub(crate) fn starts(&self, time: i64) -> impl Iterator<Item = i64> + use<> {
-        let (zone, advance) = (self.zone().cloned(), self.advance.unwrap_or(self.size));
-        let local = zone.as_ref().map_or(time, |zone| zone.latest_local(time));
-        self.local_starts(local).filter_map(move |local| {
-            let Some(zone) = &zone else { return Some(local) };
-            let start = zone.first_instant(local);
+        let (windows, advance) = (self.clone(), self.advance.unwrap_or(self.size));
+        self.local_starts(self.position(time)).filter_map(move |position| {
+            let start = windows.instant(position);
             // Of several starts that the clock passes at once, only the last one has a window.
-            (zone.latest_local(start).saturating_sub(local) < advance).then_some(start)
+            (windows.position(start).saturating_sub(position) < advance).then_some(start)
         })
     }
 
-    /// The same on the local clock.
+    /// The same in [positions](Self::position).
     fn local_starts(&self, time: i64) -> impl Iterator<Item = i64> + use<> {
         let advance = self.advance.unwrap_or(self.size);
         let last = self.floor(time);
         let first = self.floor(time.saturating_sub(self.size)).saturating_add(advance);
         // No window starts before 1970, except for older records.
-        let first = if time >= 0 { first.max(0) } else { first };
+        let first = if time >= 0 && self.is_from_1970() { first.max(0) } else { first };
         // A record can have the highest possible timestamp: no start may overflow.
         (0..=last.saturating_sub(first) / advance).map(move |n| first + n * advance)
     }

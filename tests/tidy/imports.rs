@@ -51,6 +51,7 @@ const STREAMS_LAYERS: &[&str] = &[
     "pattern",
     "topology",
     "operators",
+    "weighted",
     "in_memory",
     "runtime",
     "testing",

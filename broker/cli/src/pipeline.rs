@@ -330,13 +330,14 @@ fn describe(
     passed: Duration,
 ) -> Result<(), CommandError> {
     output::line(&headline(status))?;
-    if let Some(StatementInfo { text, owner, rebuild }) = &status.statement {
+    if let Some(StatementInfo { text, owner, rebuild, warnings }) = &status.statement {
         output::line(&format!("owner: {owner}"))?;
         text.lines()
             .try_for_each(|line| output::line(&format!("  {}", line.replace('\t', "    "))))?;
         rebuild
             .iter()
             .try_for_each(|name| output::line(&format!("it is being rebuilt as {name}")))?;
+        warnings.iter().try_for_each(|warning| output::line(warning))?;
     }
     if status.nodes.is_empty() && status.tasks.is_empty() {
         return Ok(());
@@ -409,6 +410,7 @@ fn describe(
     ];
     output::table(&header, nodes.collect())?;
     fields::print_types(status)?;
+    print_stores(status)?;
     print_tasks(status)
 }
 
@@ -438,6 +440,22 @@ fn print_losses(task: &TaskInfo) -> Result<(), CommandError> {
         ))?;
     }
     Ok(())
+}
+
+/// Prints the size of each store in all tasks together. It is a lower bound if rows are only on the disk.
+fn print_stores(status: &PipelineStatus) -> Result<(), CommandError> {
+    let mut all: Vec<_> = status.tasks.iter().flat_map(|task| &task.stores).collect();
+    all.sort_unstable_by_key(|size| &size.name);
+    let stores = all.chunk_by(|one, next| one.name == next.name).filter_map(|parts| {
+        let (rows, bytes) =
+            parts.iter().fold((0, 0), |sum, it| (sum.0 + it.rows, sum.1 + it.bytes));
+        let bound = if parts.iter().any(|it| it.is_partial) { ">=" } else { "" };
+        let sizes = [format!("{bound}{rows}"), format!("{bound}{}", HumanBytes(bytes))];
+        (bytes > 0 || !bound.is_empty())
+            .then(|| [parts[0].name.clone()].into_iter().chain(sizes).collect())
+    });
+    let stores: Vec<_> = stores.collect();
+    if stores.is_empty() { Ok(()) } else { output::table(&["STORE", "ROWS", "BYTES"], stores) }
 }
 
 /// Prints the table with a row for each input of each task.

@@ -15,7 +15,7 @@ use crate::admin::locate;
 
 mod completion;
 mod printer;
-mod prompt;
+pub(crate) mod prompt;
 mod response;
 mod rows;
 

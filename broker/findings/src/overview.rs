@@ -330,6 +330,9 @@ fn add(whole: &mut PipelineStats, part: &PipelineStats) {
     add_distinct(&mut whole.writes, &part.writes);
     add_distinct(&mut whole.scattered, &part.scattered);
     whole.out_of_order += part.out_of_order;
+    if let Some(part) = &part.statement {
+        whole.statement.get_or_insert_default().add(part);
+    }
     whole.p50_us = whole.p50_us.max(part.p50_us);
     whole.p99_us = whole.p99_us.max(part.p99_us);
     if whole.reasons.is_empty() {

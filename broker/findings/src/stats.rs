@@ -10,6 +10,7 @@ use std::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 
 pub use self::diagnosis::{Diagnosis, FailingKey, GrowingBacklog, Stall, StallCause, Undecided};
+pub use self::statement::{JoinStats, StatementStats};
 use crate::alerting::AlertingStats;
 use crate::audit::AuditStats;
 use crate::health::HealthProblem;
@@ -19,6 +20,7 @@ use crate::schemas::SchemaStats;
 use crate::workers::{PipelineWorker, WorkerCalls};
 
 mod diagnosis;
+mod statement;
 
 /// The statistics of one node.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -338,6 +340,9 @@ pub struct PipelineStats {
     pub out_of_order: u64,
     /// The shares of its records that have jumped.
     pub jumps: Vec<PipelineJump>,
+    /// `None` for a pipeline in Rust, and from a node of release 1.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub statement: Option<StatementStats>,
     /// Its topology, in the order in which the operators were added.
     pub nodes: Vec<PipelineNode>,
     /// Its inputs, including internal topics other than its own.

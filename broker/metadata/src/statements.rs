@@ -77,9 +77,25 @@ pub struct Uses {
     /// not follow later versions.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub schemas: BTreeMap<String, u32>,
+    /// The declarations of its inputs when it was created, by the names in its text. Since cluster version 6.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub tables: BTreeMap<String, String>,
+    /// What it has learned from the records of its inputs, by their topics. Since cluster version 6.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub samples: BTreeMap<String, Sampled>,
     /// The timestamps of its results may be arbitrarily old. So outputs are created without a retention time,
     /// which would delete them at once.
     pub has_old_timestamps: bool,
+}
+
+/// The names that the newest records of a topic had when a statement was created.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Sampled {
+    /// Those of their fields that the statement has looked for.
+    pub fields: BTreeSet<String>,
+    /// The fields of their keys.
+    pub key: Vec<String>,
 }
 
 impl Uses {

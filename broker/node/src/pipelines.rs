@@ -13,6 +13,7 @@ use vltava_coordinator::group::GroupRequest;
 use vltava_metadata::config::broker::BrokerConfig;
 use vltava_metadata::image::{MetadataImage, TopicKind};
 use vltava_protocol::ids::{PartitionIndex, ProducerId, TopicName};
+use vltava_streams::in_memory::QueryDisk;
 use vltava_streams::log_access::LogAccess;
 use vltava_streams::{Pipeline, PipelineWatch, Runtime, RuntimeConfig, TaskBudget, producer_of};
 
@@ -28,6 +29,7 @@ pub struct Pipelines {
     state: Mutex<State>,
     /// Wakes the task that starts and stops the pipelines of statements.
     changed: Notify,
+    pub(crate) query_disk: Arc<QueryDisk>,
 }
 
 #[derive(Default)]
@@ -56,9 +58,16 @@ impl State {
 }
 
 impl Pipelines {
-    /// Creates an empty registry. The threads start with the first pipeline.
+    /// Creates an empty registry, and removes the files of earlier queries. The threads start with the first
+    /// pipeline.
     pub fn new(config: &BrokerConfig) -> Self {
-        Self { config: runtime_config(config), state: Mutex::default(), changed: Notify::new() }
+        let queries = config.flags.data_dir.join(QUERY_DIR);
+        Self {
+            config: runtime_config(config),
+            state: Mutex::default(),
+            changed: Notify::new(),
+            query_disk: QueryDisk::new(queries, config.sql_query_disk_bytes.unsigned_abs()),
+        }
     }
 
     /// The runtime of all pipelines. The first call starts it.
@@ -206,6 +215,8 @@ pub fn task_producers(image: &MetadataImage) -> HashSet<ProducerId> {
 const STOP_THREADS_MAX: usize = 64;
 /// The subdirectory of the data directory for the checkpoints of the pipelines' state.
 const STATE_DIR: &str = "streams";
+/// The one for the state of queries that exceed their memory.
+const QUERY_DIR: &str = "query-state";
 
 /// The runtime's configuration, from the keys `streams.*`.
 fn runtime_config(config: &BrokerConfig) -> RuntimeConfig {

@@ -14,7 +14,7 @@
 
 use std::sync::Arc;
 
-pub use self::catalog::SqlCatalog;
+pub use self::catalog::{Samples, SqlCatalog};
 pub use self::commands::{Created, Effect, Preview, StatementError};
 pub use self::requests::respond;
 use crate::access::Access;
@@ -31,6 +31,7 @@ mod keeper;
 mod requests;
 mod runner;
 mod secrets;
+mod tables;
 
 /// The tasks that run the statements of the cluster on this node. Dropping this stops them.
 #[derive(Debug)]

@@ -64,6 +64,7 @@ mod schemas;
 mod security_files;
 pub mod series;
 mod space;
+mod statements;
 mod time_lags;
 pub(crate) mod topics;
 mod trackers;

@@ -12,9 +12,16 @@ pub struct Name {
 }
 
 #[derive(Clone, Debug, PartialEq)]
+#[allow(clippy::large_enum_variant, reason = "a text has few statements")]
 pub enum Statement {
     CreatePipeline(CreatePipeline),
     DropPipeline {
+        name: Name,
+        if_exists: bool,
+    },
+    CreateTable(CreateTable),
+    /// Removes a declaration. The topic stays.
+    DropTable {
         name: Name,
         if_exists: bool,
     },
@@ -42,6 +49,21 @@ pub struct CreatePipeline {
     pub query: Query,
     /// The statement alone, as it was written.
     pub text: String,
+    /// Its target and its query, with fixed spacing and without comments.
+    pub words: String,
+    /// The first place with syntax that dialect 1 does not have.
+    pub new_syntax: Option<Span>,
+}
+
+/// `CREATE [OR REPLACE] TABLE [IF NOT EXISTS] name [(columns)] [WITH (…)]`
+#[derive(Clone, Debug, PartialEq)]
+pub struct CreateTable {
+    pub name: Name,
+    pub or_replace: bool,
+    pub if_not_exists: bool,
+    pub columns: Vec<(Name, TypeName)>,
+    pub primary_key: Vec<Name>,
+    pub options: Vec<(Name, Expr)>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -59,13 +81,28 @@ pub enum Target {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Query {
     pub with: Vec<(Name, Query)>,
-    /// More than one are joined by `UNION ALL`.
+    /// More than one are combined by `operator`, from left to right. A part with another operator, or in
+    /// parentheses, is a `SELECT * FROM (part)`.
     pub selects: Vec<Select>,
+    pub operator: SetOperator,
     pub order_by: Vec<OrderBy>,
     pub limit: Option<(u64, Span)>,
+    /// New names for its first columns, from `WITH name (a, b) AS (…)` or `(…) AS name (a, b)`.
+    pub columns: Vec<Name>,
 }
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SetOperator {
+    /// Also of a query with a single `SELECT`.
+    UnionAll,
+    Union,
+    IntersectAll,
+    Intersect,
+    ExceptAll,
+    Except,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Select {
     /// The word `SELECT`.
     pub span: Span,
@@ -77,6 +114,7 @@ pub struct Select {
     pub filter: Option<Expr>,
     pub group_by: Vec<Expr>,
     pub having: Option<Expr>,
+    pub qualify: Option<Expr>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -86,6 +124,8 @@ pub enum SelectItem {
         of: Option<Name>,
         span: Span,
     },
+    /// `o.after.*` or `(expr).*`: all fields of an object.
+    Fields(Expr),
     Expr {
         expr: Expr,
         alias: Option<Name>,
@@ -96,6 +136,8 @@ pub enum SelectItem {
 pub struct Relation {
     pub kind: RelationKind,
     pub alias: Option<Name>,
+    /// `AS name (a, b)`. Those of a query are in [`Query::columns`] instead.
+    pub columns: Vec<Name>,
     pub span: Span,
 }
 
@@ -104,6 +146,10 @@ pub enum RelationKind {
     /// A topic, or a query of `WITH`.
     Named(Name),
     Query(Box<Query>),
+    /// `LATERAL (…)`: a query that sees the relations before it.
+    Lateral(Box<Query>),
+    /// `(a JOIN b ON …)`. It has no alias.
+    Joined(Box<Relation>, Vec<Join>),
     /// `TABLE(t)`, `CHANGES(t)`, `TUMBLE(t, …)`, `UNNEST(o.items)` and the others.
     Function {
         name: Name,
@@ -124,6 +170,10 @@ pub struct Join {
     pub kind: JoinKind,
     pub relation: Relation,
     pub on: Option<Expr>,
+    /// `USING (a, b)`, instead of `on`.
+    pub using: Vec<Name>,
+    /// Whether it is a comma, which binds less than the joins after it.
+    pub is_comma: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -226,6 +276,28 @@ pub enum ExprKind {
     Call(Box<Call>),
     /// Only as the argument of a function in `FROM`.
     Query(Box<Query>),
+    Subquery(Box<Subquery>),
+}
+
+/// A query within an expression.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Subquery {
+    pub kind: SubqueryKind,
+    pub query: Query,
+    /// The tokens of the query, with fixed spacing.
+    pub text: String,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum SubqueryKind {
+    Scalar,
+    Exists,
+    /// `value operator ANY (query)`. `IN` is `= ANY`, and `a < ALL (…)` is `NOT (a >= ANY (…))`. There are
+    /// several values only in `(a, b) IN (query)`.
+    Any {
+        values: Vec<Expr>,
+        operator: BinaryOperator,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -235,6 +307,9 @@ pub struct Call {
     /// Empty for `count(*)`.
     pub args: Vec<Expr>,
     pub is_distinct: bool,
+    /// `f(a ORDER BY b)`, or `f(a) WITHIN GROUP (ORDER BY b)` with `is_within_group`.
+    pub order_by: Vec<OrderBy>,
+    pub is_within_group: bool,
     /// `FILTER (WHERE …)`
     pub filter: Option<Expr>,
     pub over: Option<Over>,
@@ -249,10 +324,30 @@ impl Call {
     }
 }
 
-#[derive(Clone, Debug, PartialEq)]
+/// The parser replaces the name of a window with its definition.
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Over {
     pub partition_by: Vec<Expr>,
     pub order_by: Vec<OrderBy>,
+    pub frame: Option<Frame>,
+}
+
+/// `ROWS BETWEEN start AND end`. The kind of `end` is not before that of `start`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Frame {
+    /// `RANGE` instead of `ROWS`.
+    pub is_range: bool,
+    pub start: FrameBound,
+    pub end: FrameBound,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum FrameBound {
+    /// The first row of the partition as a start, and its last row as an end.
+    Unbounded,
+    Preceding(Expr),
+    CurrentRow,
+    Following(Expr),
 }
 
 /// A type as it was written, such as `decimal(10, 2)`.

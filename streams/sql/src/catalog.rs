@@ -1,9 +1,12 @@
 //! What a statement can name.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use vltava_streams::log_access::schemas::Registered;
 use vltava_streams::{Keys, Sink};
+
+use crate::declaration::Declaration;
 
 /// The part of a cluster that the author of a statement may see.
 pub trait Catalog {
@@ -17,6 +20,17 @@ pub trait Catalog {
     /// is not known.
     fn schema(&self, _subject: &str) -> Result<Option<Registered>, String> {
         Ok(None)
+    }
+
+    /// The declaration with this name, or of the topic with this name. The error says why it cannot be used.
+    fn declaration(&self, _name: &str) -> Result<Option<Declaration>, String> {
+        Ok(None)
+    }
+
+    /// What the newest records of a topic have; `None` if that is not known. With an envelope, it is about
+    /// the rows in the events. A stored statement gets [its own](crate::Plan::samples).
+    fn sample(&self, _topic: &str) -> Option<Arc<Sample>> {
+        None
     }
 
     /// Whether the statement was created earlier, and [`Catalog::schema`] gives its [schemas of that
@@ -44,6 +58,15 @@ pub trait Catalog {
     fn database(&self, secret: &str, _: &DatabaseTable) -> Result<Arc<dyn Sink>, String> {
         Err(format!("there is no secret {secret}"))
     }
+}
+
+/// The names in the records of a topic that has no schema.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Sample {
+    /// The fields of their rows.
+    pub fields: BTreeSet<String>,
+    /// The fields of Debezium's keys, in their order.
+    pub key: Vec<String>,
 }
 
 /// A table of a database that a statement keeps up to date.

@@ -10,10 +10,12 @@ use vltava_streams::log_access::schemas::Registered;
 use vltava_streams::{BuildError, Site, Timestamp, Topology};
 
 use crate::ast::{CreatePipeline, Name, Query, Target};
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, Sample};
+use crate::declaration::Declaration;
 use crate::error::{Span, SqlError};
-use crate::lower::{StoreShape, Total, constant_rows, lower, share};
+use crate::lower::{StoreShape, WEIGHTED_SHUFFLE, constant_rows, lower, share};
 use crate::plan::options::Options;
+use crate::plan::tree::weighted::Weighted;
 use crate::plan::tree::{NamedFields, Source, Tree};
 use crate::plan::{Bound, Input, bind_pipeline, bind_query};
 
@@ -52,8 +54,9 @@ pub struct Plan {
     pub limit: Option<u64>,
     /// For a query without `FROM`: its only row, as JSON, or none. Such a plan has no topology.
     pub constant: Option<Vec<Vec<u8>>>,
-    pub(crate) totals: Vec<Total>,
     name: String,
+    /// See [`CreatePipeline::words`].
+    words: String,
     tree: Arc<Tree>,
 }
 
@@ -83,7 +86,9 @@ impl Plan {
             Target::Topic(topic) => Some(topic.text.clone()),
             Target::Database { .. } | Target::Worker(_) => None,
         };
-        Self::new(bind_pipeline(create, catalog)?, &create.name.text, topic, create.name.span)
+        let plan =
+            Self::new(bind_pipeline(create, catalog)?, &create.name.text, topic, create.name.span)?;
+        Ok(Self { words: create.words.clone(), ..plan })
     }
 
     /// Binds a query. `now` is the value of `now()`. Its topology writes to [`QUERY_RESULT`] and
@@ -132,8 +137,8 @@ impl Plan {
             is_sorted: !output.order.is_empty(),
             limit: None,
             constant: None,
-            totals: Vec::new(),
             name: name.to_owned(),
+            words: String::new(),
             tree: Arc::new(tree),
         };
         if matches!(*plan.tree.root.source, Source::Nothing) {
@@ -148,10 +153,10 @@ impl Plan {
             // The rows of one occurrence may return to the task of another, whose time would then stop.
             if shared.topology.build().is_ok_and(|program| !program.has_cycle()) {
                 let tree = Arc::new(tree);
-                return Ok(Self { stores: shared.stores, totals: shared.totals, tree, ..plan });
+                return Ok(Self { stores: shared.stores, tree, ..plan });
             }
         }
-        Ok(Self { stores: lowered.stores, totals: lowered.totals, ..plan })
+        Ok(Self { stores: lowered.stores, ..plan })
     }
 
     /// The topic to which a topology with this name writes its results. A database follows an internal one.
@@ -162,6 +167,20 @@ impl Plan {
     /// The schema of the values that it writes, if they have one.
     pub fn output_schema(&self) -> Option<&Registered> {
         self.tree.output.value_encoder.as_ref().map(|encoder| encoder.registered())
+    }
+
+    /// The declarations that it was bound with, by the names that it has for them.
+    pub fn tables(&self) -> &BTreeMap<String, Declaration> {
+        &self.tree.uses.tables
+    }
+
+    /// The parts of [samples](Catalog::sample) that it was bound with, by their topics.
+    pub fn samples(&self) -> &BTreeMap<String, Sample> {
+        &self.tree.uses.samples
+    }
+
+    pub(crate) fn ignores_order(&self) -> bool {
+        self.tree.uses.ignores_order
     }
 
     pub(crate) fn named_fields(&self) -> &NamedFields {
@@ -197,6 +216,9 @@ impl Plan {
     /// Checks that the state of `old` means the same to this statement, in what the shapes of their stores do
     /// not show. The error is a clause with the cause.
     pub fn check_state_of(&self, old: &Self) -> Result<(), String> {
+        if self.stores.iter().any(|store| store.shape == WEIGHTED_SHUFFLE) {
+            self.check_rows_of(old)?;
+        }
         let (before, now) = (old.tree.options.grace, self.tree.options.grace);
         // Stored timers include the grace period. In event time only the clocks do, which must not go back.
         let is_safe = now == before || self.tree.is_timed && now < before;
@@ -215,9 +237,51 @@ impl Plan {
         Ok(())
     }
 
+    /// A weighted row is retracted by computing it again, which must give the same bytes.
+    fn check_rows_of(&self, old: &Self) -> Result<(), String> {
+        let [own, others] = [self, old].map(|plan| {
+            let Tree { columns, options, .. } = &*plan.tree;
+            let texts: Vec<_> = columns.iter().map(|it| (&it.text, &it.ty)).collect();
+            let message = options.message.as_ref().map(|name| &name.text);
+            let written = plan.output_schema().map(|it| it.schema.text());
+            let tables: Vec<_> = plan.tables().values().map(ToString::to_string).collect();
+            (&plan.schemas, texts, message, written, tables, plan.samples())
+        });
+        let cause = match () {
+            () if self.words != old.words => "another query or target",
+            () if own != others => "other schemas, declarations or columns",
+            () => return Ok(()),
+        };
+        Err(format!("the stored rows of its tables were computed with {cause}"))
+    }
+
     /// The names of all workers that it calls or pushes to. One may occur twice.
     pub fn workers(&self) -> impl Iterator<Item = &String> {
         self.calls.iter().map(|name| &name.text).chain(&self.writes.worker)
+    }
+
+    /// The key of a weighted result, and the joins that more partitions do not make faster.
+    fn explain_tables(&self) -> Vec<String> {
+        let (Tree { root, output, columns, .. }, mut lines) = (&*self.tree, Vec::new());
+        if let Some(key) = output.table.as_ref().filter(|_| root.is_weighted() && !output.is_query)
+        {
+            let texts: Vec<_> = key.slots.iter().map(|slot| &columns[*slot].text[..]).collect();
+            lines.push(format!(
+                "has the key {}",
+                if texts.is_empty() { "all".to_owned() } else { texts.join(", ") }
+            ));
+        }
+        for node in root.all() {
+            if let Source::Weighted(Weighted::Join(join)) = &*node.source
+                && join.keys[0].slots.is_empty()
+            {
+                lines.push(format!(
+                    "runs {} in one task, because it has no equality",
+                    join.store.name
+                ));
+            }
+        }
+        lines
     }
 
     /// The text of `EXPLAIN`: what it reads, writes and keeps, and its operators.
@@ -241,6 +305,7 @@ impl Plan {
             Some(topic) => lines.push(format!("writes the {kind} {topic}: {columns}")),
             None => lines.push(format!("gives a {kind}: {columns}")),
         }
+        lines.extend(self.explain_tables());
         if !self.tree.output.is_query {
             lines.extend(prefix.iter().map(|it| format!("writes topics that start with {it}")));
             lines.extend(others.iter().map(|topic| format!("writes {topic}")));

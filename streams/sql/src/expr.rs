@@ -8,6 +8,7 @@ mod aggregate;
 mod canonical;
 mod cast;
 mod compile;
+mod compose;
 mod functions;
 mod list;
 mod operators;
@@ -25,11 +26,13 @@ use crate::error::SqlError;
 use crate::value::{Arena, Decimal, Failure, Fields, OwnedValue, Value, with_arena};
 
 use aggregate::AGGREGATES;
-pub(crate) use aggregate::{Accumulator, Aggregate};
+pub(crate) use aggregate::{Accumulator, Aggregate, Totals};
 pub(crate) use canonical::{canonical, canonical_with, children, column_name, quoted};
 pub(crate) use cast::Type as CastType;
 pub(crate) use compile::{Binding, Scope, compile, constant};
+pub(crate) use compose::Comparison;
 use functions::Param;
+pub(crate) use operators::{add, multiply};
 
 /// Most expressions need no deeper stack. Theirs is on the thread's.
 const SMALL_STACK: usize = 6;
@@ -53,10 +56,7 @@ pub struct FunctionInfo {
 /// All scalar functions and aggregates. A name with several signatures occurs once for each.
 pub fn functions() -> impl Iterator<Item = FunctionInfo> {
     let scalars = functions::signatures().map(|(name, signature)| FunctionInfo { name, signature });
-    let aggregate = |&(name, aggregate)| {
-        let more = if aggregate == Aggregate::StringAgg { ", separator" } else { "" };
-        FunctionInfo { name, signature: format!("{name}(value{more})") }
-    };
+    let aggregate = |&(name, _)| FunctionInfo { name, signature: Aggregate::signature(name) };
     scalars.chain(AGGREGATES.iter().map(aggregate))
 }
 
@@ -70,6 +70,7 @@ pub(crate) struct Program {
     label: Label,
     /// See [`Self::lenient`].
     is_lenient: bool,
+    comparison: Option<Arc<Comparison>>,
 }
 
 /// An expression's text, shortened.
@@ -117,7 +118,7 @@ struct Call {
 impl Program {
     pub(crate) fn slot(slot: usize) -> Self {
         let steps = [Step::Slot(slot)].into();
-        Self { steps, depth: 1, label: "the value".into(), is_lenient: false }
+        Self { steps, depth: 1, label: "the value".into(), is_lenient: false, comparison: None }
     }
 
     /// A condition that is true where this one fails. It suits an early test that is repeated later.
@@ -127,9 +128,17 @@ impl Program {
 
     /// Calls a function with the value in a slot, also with NULL.
     pub(crate) fn call(run: Run, slot: usize) -> Self {
-        let args = vec![(Param::Any, "the value".into())];
-        let call = Call { run, args, is_strict: false, label: None };
-        Self { steps: [Step::Slot(slot), Step::Call(call.into())].into(), ..Self::slot(slot) }
+        Self::applied(run, &[Self::slot(slot)])
+    }
+
+    /// Calls a function with the results of some programs, also with NULLs.
+    pub(crate) fn applied(run: Run, parts: &[Self]) -> Self {
+        let args = parts.iter().map(|part| (Param::Any, part.label.clone())).collect();
+        let call = Step::Call(Call { run, args, is_strict: false, label: None }.into());
+        let steps =
+            parts.iter().flat_map(|part| part.steps.iter().cloned()).chain([call]).collect();
+        let depth = parts.iter().enumerate().map(|(below, part)| below + part.depth).max();
+        Self { steps, depth: depth.unwrap_or(1), ..Self::slot(0) }
     }
 
     pub(crate) fn as_slot(&self) -> Option<usize> {

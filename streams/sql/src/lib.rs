@@ -14,10 +14,12 @@
 //! From the ground up; each imports only from those above it:
 //!
 //! ```text
-//! error, ast, catalog    errors with their place; statements as trees; what a statement can name
+//! error, ast             errors with their place; statements as trees
 //! syntax                 text to trees, within limits
 //! value                  numbers, times and JSON; rows and keys as bytes
 //! expr                   expressions as flat steps; functions and aggregates
+//! debezium, declaration  change events of a database; how a topic is read as a table
+//! catalog                what a statement can name
 //! plan                   resolves names, and checks what a statement means
 //! lower                  turns a plan into operators
 //! compile                both together: what a statement reads, writes and keeps
@@ -30,6 +32,8 @@ pub mod answer;
 pub mod ast;
 mod catalog;
 mod compile;
+mod debezium;
+mod declaration;
 mod error;
 mod expr;
 mod lower;
@@ -38,8 +42,9 @@ pub mod run;
 mod syntax;
 mod value;
 
-pub use catalog::{Catalog, DatabaseTable, TopicInfo};
+pub use catalog::{Catalog, DatabaseTable, Sample, TopicInfo};
 pub use compile::{Plan, QUERY_ERRORS, QUERY_RESULT, Writes};
+pub use declaration::Declaration;
 pub use error::{Span, SqlError};
 pub use expr::{Expression, FunctionInfo, functions};
 pub use lower::{SORT_HEADER, StoreShape};

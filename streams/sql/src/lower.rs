@@ -9,6 +9,7 @@
 
 mod aggregate;
 mod bytes;
+mod declared;
 mod distinct;
 mod encoded;
 mod join;
@@ -21,6 +22,7 @@ mod reader;
 mod shared;
 mod special;
 mod top;
+mod weighted;
 mod workers;
 
 use std::collections::BTreeMap;
@@ -51,6 +53,8 @@ use shared::{Fork, Occurrence};
 
 /// The header with which a step reports a failure to the operator after it.
 const FAILED_HEADER: &str = "vltava.failed";
+/// The shape of a repartition topic with weighted rows.
+pub(crate) const WEIGHTED_SHUFFLE: &str = "weighted repartition";
 /// The most bytes of the rows that a step makes from one record.
 const EMITTED_BYTES_MAX: usize = 64 << 20;
 /// Longer versions of stores end with a hash.
@@ -77,18 +81,7 @@ pub struct StoreShape {
 pub(crate) struct Lowered {
     pub(crate) topology: Topology,
     pub(crate) stores: Vec<StoreShape>,
-    pub(crate) totals: Vec<Total>,
     pub(crate) occurrences: Vec<Occurrence>,
-}
-
-/// Aggregates of a query without `GROUP BY`. In SQL they have a row even over no records, but their operator
-/// then emits none.
-#[derive(Clone, Debug)]
-pub(crate) struct Total {
-    pub(crate) store: String,
-    pub(crate) span: Span,
-    /// If they are the result: its rows over no records, as JSON.
-    pub(crate) if_empty: Option<Vec<Vec<u8>>>,
 }
 
 type Records = BoxedStream<Raw, Raw>;
@@ -123,7 +116,6 @@ struct Lowering<'t> {
     tree: &'t Tree,
     app: &'t Topology,
     stores: Vec<StoreShape>,
-    totals: Vec<Total>,
     /// The columns in all rows, by their hash.
     texts: BTreeMap<u32, String>,
     /// Whether the records of the current node get their time from a later one.
@@ -142,12 +134,11 @@ pub(crate) fn lower(tree: &Tree, name: &str, target: &str) -> Lowered {
     let app = Topology::new(name).on_fault(OnFault::DeadLetter(options.errors.clone()));
     let app = app.start_at(options.start).limits(options.limits);
     let app = tree.uses.keys.iter().fold(app, Topology::seal_dead_letters);
-    let (stores, totals, texts, partials, occurrences, forks) = Default::default();
+    let (stores, texts, partials, occurrences, forks) = Default::default();
     let mut lowering = Lowering {
         tree,
         app: &app,
         stores,
-        totals,
         texts,
         is_before_timed: false,
         partials,
@@ -160,10 +151,10 @@ pub(crate) fn lower(tree: &Tree, name: &str, target: &str) -> Lowered {
     if let Some((sink, _)) = &tree.uses.database {
         app.sink("database", target, sink.clone());
     }
-    let Lowering { stores, totals, texts, occurrences, .. } = lowering;
+    let Lowering { stores, texts, occurrences, .. } = lowering;
     let topology =
         app.rewrite_dead_letters(move |record, key, value| bytes::show(record, &texts, key, value));
-    Lowered { topology, stores, totals, occurrences }
+    Lowered { topology, stores, occurrences }
 }
 
 impl Lowering<'_> {
@@ -192,12 +183,14 @@ impl Lowering<'_> {
             }
             Source::Scan { topic, reading, record } => {
                 self.at(node.span);
-                self.scan(topic, *reading, *record, &needed)
+                self.scan(topic, (*reading, false), *record, &needed)
             }
             Source::Aggregation(aggregation) => self.aggregation(aggregation, &needed, node.span),
             Source::Dedup { input, store } => self.dedup(input, store, &needed, node.span),
             Source::Top(top) => self.top(top, needed, node.span),
             Source::Join(join) => self.join(join, needed, node.span),
+            Source::Upserts(upserts) => self.upserts(upserts, &needed),
+            Source::Weighted(_) => unreachable!("the planner turns weighted rows into upserts"),
         };
         vec![branch]
     }
@@ -208,10 +201,18 @@ impl Lowering<'_> {
         Branch { records, reader, is_table: false, is_settled: false, is_after_worker: false }
     }
 
-    fn scan(&mut self, topic: &str, reading: Reading, record: Slot, needed: &Slots) -> Branch {
+    /// With `is_shuffled`, it does not matter in which partition a key is.
+    fn scan(
+        &mut self,
+        topic: &str,
+        (reading, is_shuffled): (Reading, bool),
+        record: Slot,
+        needed: &Slots,
+    ) -> Branch {
         let (columns, is_table) = (&self.tree.columns, matches!(reading, Reading::Table { .. }));
         let mut parts = Parts::new(Some(topic), record, columns, needed);
-        let decodes_keys = columns[record].key_schema.is_some();
+        let decodes_keys = columns[record].key_schema.is_some()
+            || parts.decoding.as_ref().is_some_and(|it| it.key_bytes.is_none());
         // The types of a key are not known after an operator that holds records back or makes its own.
         let is_indirect = match reading {
             Reading::Table { keep } => keep.is_some(),
@@ -225,9 +226,12 @@ impl Lowering<'_> {
             records = records.from_beginning();
         }
         let is_trusted = columns[record].members.iter().any(|(_, it)| columns[*it].is_trusted);
-        if !decodes_keys && (is_trusted || is_table && !self.tree.output.is_query) {
+        if !decodes_keys && !is_shuffled && (is_trusted || is_table && !self.tree.output.is_query) {
             let name = format!("keys-of-{}", columns[record].text);
             records = records.check_keys().named(&name).boxed();
+        }
+        if let Some(decoding) = &parts.decoding {
+            records = declared::decode_keys(records, decoding.clone());
         }
         if let Reading::Table { keep } = reading {
             if let Some(keep) = keep {
@@ -315,9 +319,16 @@ impl Lowering<'_> {
 
     /// The operator that reads the records of a branch, and writes each row.
     fn step(&self, branch: Branch, write: Write) -> Records {
+        let is_settled = branch.is_settled;
+        let records = Self::step_with_failures(branch, write);
+        if is_settled { self.reject_failed(records) } else { records }
+    }
+
+    /// Like [`Self::step`], but it leaves the records with a [`FAILED_HEADER`] to the next operator.
+    fn step_with_failures(branch: Branch, write: Write) -> Records {
         let Branch { records, reader, is_table, is_settled, .. } = branch;
         let (fields, reader) = (reader.fields(), Arc::new(reader.with_common_steps()));
-        let mut projections = Projections::new();
+        let mut projections = Projections::default();
         let records = records.flat_map_with_origin(
             (raw(), raw()),
             fields,
@@ -335,18 +346,7 @@ impl Lowering<'_> {
                 }
             },
         );
-        if is_settled { self.reject_failed(records.boxed()) } else { records.boxed() }
-    }
-
-    /// Like [`Self::step`], before the store of a table's rows. A key has moved if partitions were added. A
-    /// query reads the partitions in the order of their timestamps, so there its newest row can count.
-    fn step_to_store(&self, branch: Branch, write: Write, store: &str) -> Records {
-        let may_move = matches!(branch.reader.layout, Layout::Json { .. });
-        let rows = self.step(branch, write);
-        if may_move && self.tree.output.is_query {
-            return rows.repartition(&format!("{store}.by-key"));
-        }
-        rows
+        records.boxed()
     }
 
     /// Rejects the records with a [`FAILED_HEADER`], which rolls nothing back.
@@ -356,9 +356,7 @@ impl Lowering<'_> {
                 out.bytes(value);
                 return Ok(());
             }
-            let failed = record.headers().iter().find(|it| it.key == FAILED_HEADER.as_bytes());
-            let Some(reason) = failed.and_then(|header| header.value) else { return Ok(()) };
-            Err(Reject::new(String::from_utf8_lossy(reason).into_owned()))
+            failure_of(&record.raw()).map_or(Ok(()), |reason| Err(Reject::new(reason)))
         });
         tried.rejects_to(&self.tree.options.errors).boxed()
     }
@@ -406,6 +404,12 @@ impl Lowering<'_> {
 }
 
 type ReadTime = Arc<dyn Fn(&RawRecord<'_>) -> Result<Timestamp, Failure> + Send + Sync>;
+
+/// The reason in a [`FAILED_HEADER`].
+fn failure_of(record: &RawRecord<'_>) -> Option<String> {
+    let failed = record.headers.iter().find(|it| it.key == FAILED_HEADER.as_bytes());
+    Some(String::from_utf8_lossy(failed.filter(|_| record.value.is_none())?.value?).into_owned())
+}
 
 fn millis_of(time: Value<'_>) -> Result<i64, Failure> {
     if time.is_null() { Err(Failure::new("its time is NULL")) } else { time.to_millis() }

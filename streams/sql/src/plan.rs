@@ -6,23 +6,34 @@
 //! Stores and repartition topics are named by what they contain, never by their place in the statement. So
 //! another statement with the same groups finds their state.
 
+mod conditions;
+mod correlation;
+mod declared;
 mod fields;
 mod flows;
 mod from;
 mod group;
 mod join;
+mod join_order;
 mod keys;
 pub(crate) mod options;
 mod originals;
+mod outer;
 mod output;
+mod over;
 mod pattern;
 mod schemas;
 mod scope;
 mod secrets;
 mod select;
+mod sources;
 pub(crate) mod special;
+mod subquery;
+mod table_join;
+mod tables;
 pub(crate) mod tree;
 pub(crate) mod types;
+mod windows;
 mod workers;
 
 use std::collections::BTreeSet;
@@ -75,6 +86,13 @@ pub(crate) fn bind_pipeline(
 ) -> Result<Bound, SqlError> {
     let options = Options::of_pipeline(&create.name.text, &create.options)?;
     let mut binder = Binder::new(catalog, options, None);
+    if let Some(span) = create.new_syntax {
+        binder.check_dialect("this syntax", span)?;
+    }
+    binder.check_declared_target(create)?;
+    if let Some((_, span)) = binder.options.emit {
+        binder.check_dialect("the option emit", span)?;
+    }
     let selected = binder.query(&create.query, false)?;
     binder.finish(selected, Some(create))
 }
@@ -112,11 +130,25 @@ struct Binder<'a> {
     is_timed: bool,
     /// The columns of all `row_number()`, each of which needs a limit.
     ranks: Vec<(Slot, Span)>,
+    /// The columns of the current `SELECT` that the `WHERE` of an outer one limits.
+    limited: Vec<&'a str>,
     calls: workers::Calls,
     /// The columns of the `type_of` in the current `SELECT`.
     type_tests: Vec<(Slot, Span)>,
     /// Limits the work of checking all flows.
     budget: Budget,
+    /// The queries around the current subquery, the innermost last.
+    enclosing: Vec<subquery::Enclosing>,
+    subqueries: subquery::Subqueries<'a>,
+    /// Whether the current query is the argument of a function in `FROM`.
+    is_argument: bool,
+    /// The columns of all keys by which weighted rows become upserts.
+    used_keys: Vec<Slot>,
+    /// The places of each `SELECT` after `EXISTS`. Its `*` needs no columns, and so no unique names.
+    tested: Vec<Span>,
+    hidden_columns: usize,
+    /// The number of nodes that subqueries have repeated.
+    copies: usize,
 }
 
 /// A node, and what is known about its rows.
@@ -163,6 +195,13 @@ struct Relation {
     is_element: bool,
 }
 
+impl Relation {
+    /// Whether its columns are those that `USING` has merged. They hide the others with their names.
+    fn is_merged(&self) -> bool {
+        self.alias.as_deref() == Some("")
+    }
+}
+
 impl<'a> Binder<'a> {
     fn new(catalog: &'a dyn Catalog, options: Options, now: Option<Timestamp>) -> Self {
         Self {
@@ -180,9 +219,17 @@ impl<'a> Binder<'a> {
             relations: 0,
             is_timed: false,
             ranks: Vec::new(),
+            limited: Vec::new(),
             calls: workers::Calls::default(),
             type_tests: Vec::new(),
             budget: Budget::for_schemas(),
+            enclosing: Vec::new(),
+            subqueries: subquery::Subqueries::default(),
+            is_argument: false,
+            used_keys: Vec::new(),
+            tested: Vec::new(),
+            hidden_columns: 0,
+            copies: 0,
         }
     }
 
@@ -237,11 +284,14 @@ impl<'a> Binder<'a> {
 
     /// The slot with the result of a program, which is added to `ops` unless it only reads a slot.
     fn assign(&mut self, program: Program, text: &str, ops: &mut Vec<Op>) -> Slot {
-        program.as_slot().unwrap_or_else(|| {
-            let slot = self.column(text);
-            ops.push(Op::Let(slot, program));
-            slot
-        })
+        let slot = match program.as_slot() {
+            // Only programs may read a parameter, because only they are rewritten.
+            Some(slot) if self.columns[slot].outer.is_some() => self.column_like(slot),
+            Some(slot) => return slot,
+            None => self.column(text),
+        };
+        ops.push(Op::Let(slot, program));
+        slot
     }
 
     /// The rows of a new node with state, as a stream.

@@ -12,8 +12,8 @@
 //!
 //! Between these, the caller makes the [calls to workers](Run::take_call).
 //!
-//! **Invariant:** a result is complete, or says what it lacks. Memory is bounded by an error, never by
-//! dropping records.
+//! **Invariant:** a result is complete, or says what it lacks. Memory is bounded by the disk or an error,
+//! never by dropping records.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,14 +21,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName};
 use vltava_schemas::wire::SchemaKey;
-use vltava_streams::Program;
-use vltava_streams::in_memory::{OwnedRecord, Stepper};
+use vltava_streams::in_memory::{OwnedRecord, Spill, Stepper};
 use vltava_streams::log_access::schemas::{NoSchema, Registered};
+use vltava_streams::weighted::is_weighted;
+use vltava_streams::{Meter, Program};
 
 use crate::catalog::Catalog;
 use crate::compile::{Plan, QUERY_RESULT};
-use crate::error::Span;
-use crate::lower::Total;
 
 mod calls;
 mod describe;
@@ -41,7 +40,7 @@ mod results;
 use calls::Calls;
 pub use describe::{Describer, Description, Field};
 pub use error::RunError;
-pub use fields::FieldCheck;
+pub use fields::{FieldCheck, SECONDS_AS_MILLIS, Sampler};
 use inputs::{Inputs, Next};
 use joins::JoinKeys;
 use results::Results;
@@ -50,22 +49,28 @@ pub use results::{Answer, Rejected, Row};
 /// Later than every record, and far enough from the end of `i64` to add the length of a window.
 const END_OF_TIME: Timestamp = Timestamp(i64::MAX / 2);
 
+/// The inputs of weighted operators that can wait together within the memory of a query.
+const POSTPONED_INPUTS: usize = 128;
+
 /// The operators whose final results do not depend on how the records of different partitions interleave.
 #[rustfmt::skip]
-const UNORDERED: [&str; 14] = [
-    "aggregate", "branch", "call", "changes", "check_keys", "dead_letters", "filter", "flat_map", "merge",
-    "rejects", "repartition", "stream", "to", "try_map",
+const UNORDERED: [&str; 18] = [
+    "aggregate", "branch", "call", "changes", "check_keys", "collect", "dead_letters", "filter", "flat_map",
+    "group", "map_rows", "merge", "rejects", "repartition", "stream", "table_output", "to", "try_map",
 ];
 
 /// The operators that hold results back until time has passed.
 #[rustfmt::skip]
-const WAITING: [&str; 8] = [
-    "call_keyed", "in_order", "left_join_within", "outer_join_within", "pattern", "sessions", "silence",
-    "window",
+const WAITING: [&str; 9] = [
+    "call_keyed", "in_order", "left_join_within", "outer_join_within", "over_time",
+    "pattern", "sessions", "silence", "window",
 ];
 
 const EXPIRED: &str = "to close the last windows, time has advanced so far that all rows of the tables with \
     keep have expired; leave keep out to see them in the last results";
+
+const IN_1970: &str = "all event times are in 1970; a number counts milliseconds, so for seconds, write \
+    to_timestamp(seconds)";
 
 /// What a run is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,14 +135,17 @@ pub struct Run {
     is_working: bool,
     results: Results,
     join_keys: JoinKeys,
+    /// The latest timestamp of the rows that operators over streams have got from other tasks.
+    newest: Timestamp,
     calls: Calls,
     fields: FieldCheck,
-    totals: Vec<Total>,
     bytes_max: usize,
     /// The largest size of the state so far.
     state_bytes: usize,
     /// Those of the answer, once it has begun to close.
     warnings: Option<Vec<String>>,
+    /// After the stores, so that their files are closed before they are removed.
+    spill: Option<Spill>,
 }
 
 impl Run {
@@ -164,19 +172,29 @@ impl Run {
             let program = plan.dry_topology().build().map_err(RunError::cannot_run)?;
             let partitions: BTreeMap<_, _> =
                 sources.iter().map(|source| (source.topic.clone(), source.partitions)).collect();
-            Some(Stepper::new(program, &partitions, 1).map_err(RunError::cannot_run)?)
+            let mut stepper =
+                Stepper::new(program, &partitions, 1).map_err(RunError::cannot_run)?;
+            if mode == Mode::Answer {
+                stepper.keep_only_final_results(limits.bytes_max / POSTPONED_INPUTS);
+            }
+            Some(stepper)
         };
         let nodes = stepper.as_ref().map_or(&[][..], |stepper| stepper.program().nodes());
         let has_state = stepper.as_ref().map(Stepper::program).is_some_and(Program::has_state);
         // The key of a table can be in several partitions.
         let is_ordered = plan.reads.iter().any(|input| input.is_table)
             || has_state && nodes.iter().any(|node| !UNORDERED.contains(&node.operator));
+        // Weighted sources compare the timestamps themselves, and keep their deletions until the end.
+        let is_postponed = mode == Mode::Answer
+            && sources.iter().all(|it| it.is_table)
+            && nodes.iter().any(|node| node.topic.as_deref().is_some_and(is_weighted));
+        let is_ordered = is_ordered && !is_postponed;
         Ok(Self {
             inputs: Inputs::new(&plan.reads, sources.iter().map(|it| it.partitions), is_ordered),
             join_keys: JoinKeys::new(nodes),
+            newest: Timestamp::NONE,
             calls: Calls::default(),
             fields: FieldCheck::new(plan),
-            totals: if mode == Mode::Changes { Vec::new() } else { plan.totals.clone() },
             sources,
             stepper,
             is_working: false,
@@ -184,6 +202,7 @@ impl Run {
             bytes_max: limits.bytes_max,
             state_bytes: 0,
             warnings: None,
+            spill: None,
         })
     }
 
@@ -205,16 +224,36 @@ impl Run {
                 (Next::Read { source, partition }, _) => {
                     return Ok(Step::Read { source, partition });
                 }
+                (Next::TablesRead, _) => _ = self.end_input(),
                 (Next::Batch { source, partition, batch }, Some(stepper)) => {
                     let topic = TopicName::new(&self.sources[source].topic);
                     self.fields.push(topic.as_str(), Offset::ZERO, &batch)?;
                     stepper.feed(&topic, PartitionIndex(partition), batch);
                 }
-                _ => return Ok(Step::Idle),
+                _ => return Ok(if self.end_input() { Step::Busy } else { Step::Idle }),
             }
         }
         self.work()?;
         Ok(Step::Busy)
+    }
+
+    /// Lets the next steps finish the tables. Returns whether that is new.
+    fn end_input(&mut self) -> bool {
+        let is_new = self.stepper.as_mut().is_some_and(Stepper::end_input);
+        self.is_working |= is_new;
+        is_new
+    }
+
+    /// Lets the state continue on the disk when it exceeds the memory. Call it before the first step.
+    pub fn set_spill(&mut self, spill: Option<Spill>) {
+        self.spill = spill;
+    }
+
+    /// Sets the wall clock, by which the rows of tables expire.
+    pub fn set_clock(&mut self, now: Timestamp) {
+        if let Some(stepper) = &mut self.stepper {
+            stepper.set_clock(now);
+        }
     }
 
     /// Adds whole batches of a partition, as they are in the log but without aborted ones. Records before
@@ -276,20 +315,29 @@ impl Run {
         if self.warnings.is_none() {
             self.warnings = Some(self.end_time());
         }
-        let has_more = self.is_working && !self.results.is_full();
-        if has_more {
+        if self.is_working && !self.results.is_full() {
             self.work()?;
+            return Ok(true);
         }
+        let has_more = self.results.list_table();
+        self.check_memory()?;
         Ok(has_more)
     }
 
     /// Lets the next steps close all windows. Returns the warnings of the answer.
     fn end_time(&mut self) -> Vec<String> {
-        let mut warnings = [self.fields.warnings(), self.join_keys.warnings()].concat();
+        let mut warnings = self.fields.warnings();
+        self.end_input();
         if let Some(stepper) = &mut self.stepper {
             let has = |names: &[&str]| {
                 stepper.program().nodes().iter().any(|it| names.contains(&it.operator))
             };
+            if has(&["timed"])
+                && SECONDS_AS_MILLIS.contains(&self.newest.0)
+                && !self.fields.has_seconds()
+            {
+                warnings.push(IN_1970.to_owned());
+            }
             let (waits, expires) = (has(&WAITING), has(&["expire_after"]));
             if waits && expires {
                 warnings.push(EXPIRED.to_owned());
@@ -305,9 +353,14 @@ impl Run {
     /// [Closes](Self::close) all windows, keeps the last row of each key of a table, sorts, and limits.
     pub fn finish(mut self) -> Result<Answer, RunError> {
         while self.close()? {}
-        self.add_empty_totals();
-        let mut warnings = self.warnings.unwrap_or_default();
-        warnings.extend(self.stepper.iter_mut().flat_map(dropped));
+        let mut warnings = self.warnings.take().unwrap_or_default();
+        let meters = self.stepper.as_mut().map(Stepper::meters).unwrap_or_default();
+        warnings.extend(self.join_keys.warnings(&meters));
+        if self.stepper.as_ref().is_some_and(|it| it.failing_rows() > 0) {
+            self.results.reject_failing();
+        }
+        warnings.extend(self.stepper.iter().flat_map(|stepper| dropped(stepper, &meters)));
+        self.check_memory()?;
         Ok(Answer {
             records_read: self.inputs.records,
             state_bytes: self.state_bytes as u64,
@@ -316,45 +369,40 @@ impl Run {
         })
     }
 
-    /// Adds the row of aggregates over no records, or warns that it is missing.
-    fn add_empty_totals(&mut self) {
-        let Some(stepper) = &self.stepper else { return };
-        for total in self.totals.iter().filter(|total| !stepper.has_rows(&total.store)) {
-            let Some(rows) = &total.if_empty else {
-                let Span { line, column, .. } = total.span;
-                self.warnings.get_or_insert_default().push(format!(
-                    "the SELECT at line {line}, column {column} has aggregated no records, and \
-                     has given no row instead of one with counts of 0; the result lacks what \
-                     would follow from that row"
-                ));
-                continue;
-            };
-            for row in rows {
-                self.results.add(QUERY_RESULT, OwnedRecord::keyless(row));
-            }
-        }
-    }
-
     fn work(&mut self) -> Result<(), RunError> {
         self.calls.check_answered()?;
-        let Self { stepper: Some(stepper), results, join_keys, .. } = self else { return Ok(()) };
+        let Self { stepper: Some(stepper), results, join_keys, newest, .. } = self else {
+            return Ok(());
+        };
         let stepped = stepper.step(&mut |topic, is_internal, record| {
             if is_internal {
                 join_keys.add(topic, &record);
+                if record.key.is_some() && !is_weighted(topic) {
+                    *newest = record.timestamp.unwrap_or_default().max(*newest);
+                }
             } else {
                 results.add(topic, record);
             }
         });
-        self.is_working = stepped.map_err(RunError::cannot_run)?;
+        self.is_working = matches!(stepped, Ok(true));
         self.prepare_call();
-        self.check_memory()
+        // A failed read from the disk can be the cause of a stop.
+        self.check_memory()?;
+        stepped.map(drop).map_err(RunError::cannot_run)
     }
 
     fn check_memory(&mut self) -> Result<(), RunError> {
         let stepper = self.stepper.as_ref();
         let (state, pending) = stepper.map_or((0, 0), |it| (it.state_bytes(), it.pending_bytes()));
         self.state_bytes = self.state_bytes.max(state);
-        if state + pending + self.inputs.bytes + self.results.bytes() > self.bytes_max {
+        let other = pending + self.inputs.bytes + self.results.bytes();
+        let mut stores = state + self.results.table.memory_bytes();
+        if let (Some(spill), Some(stepper)) = (&mut self.spill, &mut self.stepper) {
+            // A write to the disk needs about as much memory as its rows. The minimum prevents tiny writes.
+            let room = (self.bytes_max.saturating_sub(other) / 2).max(self.bytes_max / 16);
+            stores = spill.make_room(stepper, &mut self.results.table, room)?;
+        }
+        if stores + other > self.bytes_max {
             return Err(RunError::Memory {
                 bytes_max: self.bytes_max,
                 records: self.inputs.records,
@@ -365,8 +413,7 @@ impl Run {
 }
 
 /// A warning for each operator that has had no room for something. That is not among the rejected records.
-fn dropped(stepper: &mut Stepper) -> Vec<String> {
-    let meters = stepper.meters();
+fn dropped(stepper: &Stepper, meters: &[Meter]) -> Vec<String> {
     let nodes = stepper.program().nodes().iter().zip(meters);
     let warnings = nodes.filter(|(_, meter)| meter.dropped > 0).filter_map(|(node, meter)| {
         let what = match node.operator {

@@ -9,7 +9,7 @@
 //! dialect       what `sqlparser` may do: PostgreSQL's precedence, and a bounded amount of work
 //! expression    its trees to ours
 //! cursor        the place in the tokens
-//! pattern, query, statement
+//! pattern, relation, query, statement
 //! ```
 //!
 //! **Invariant:** the time is linear in the text, and every tree is shallow enough for recursion on a stack
@@ -24,6 +24,7 @@ mod expression;
 mod hints;
 mod pattern;
 mod query;
+mod relation;
 mod statement;
 #[cfg(test)]
 mod tests;
@@ -41,6 +42,7 @@ pub const KEYWORDS: &[&str] = &[
     "ON", "OR", "ORDER BY", "OVER", "PARTITION BY", "PATTERN", "PAUSE", "PIPELINE", "PIPELINES", "REBUILD",
     "REPLACE", "RESUME", "RIGHT JOIN", "SELECT", "SESSION", "SHOW", "TABLE", "THEN", "TOPICS", "TRUE",
     "TUMBLE", "UNION ALL", "UNNEST", "WHEN", "WHERE", "WITH", "WORKER",
+    "EXCEPT", "EXISTS", "INTERSECT", "LATERAL", "PRIMARY KEY", "QUALIFY", "USING", "WINDOW", "WITHIN GROUP",
 ];
 
 /// Parses statements that are separated by semicolons. Spans count from the start of `text`, which may have

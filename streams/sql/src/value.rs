@@ -168,6 +168,18 @@ impl<'a> Value<'a> {
         }
     }
 
+    /// The microseconds that [`Self::to_millis`] drops.
+    pub(crate) fn micros_in_millisecond(self) -> u16 {
+        let micros = match (self, self.to_time()) {
+            (Self::Number(millis), _) => {
+                millis.rounded(3, Rounding::Floor).map_or(0, Decimal::coefficient)
+            }
+            (_, Some(Self::Instant(micros))) => micros.into(),
+            _ => 0,
+        };
+        micros.rem_euclid(1000) as u16
+    }
+
     /// The cast to text.
     pub(crate) fn to_text(self, arena: &'a Arena) -> Result<Option<&'a str>, Failure> {
         let mut out = match self {
@@ -280,7 +292,7 @@ impl<'a> Value<'a> {
     }
 
     /// The place of its type in [`Value::total_cmp`].
-    fn rank(self) -> u8 {
+    pub(crate) fn rank(self) -> u8 {
         match self {
             Self::Bool(_) => 1,
             Self::Number(_) => 2,

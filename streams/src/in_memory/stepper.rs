@@ -12,11 +12,15 @@ use crate::contract::InvalidAnswer;
 use crate::log_access::calls::CallRequest;
 use crate::log_access::schemas::{NoSchema, Registered};
 use crate::record::split;
+use crate::repartition::is_weighted;
 use crate::schemas::Lookup;
-use crate::state::changelog::store_prefix;
+use crate::state::store::StateStore;
+use crate::task::StreamTask;
 use crate::task::inbox::call::Call;
 use crate::task::processor::{Meter, Stop};
 use crate::topology::Program;
+
+mod faults;
 
 /// A call that waits for its response, and the task that has made it.
 type OpenCall = (TaskKey, Call);
@@ -30,6 +34,8 @@ pub struct Stepper {
     /// The call that waits for its response, and the one that is being applied.
     open: Option<OpenCall>,
     answered: Option<OpenCall>,
+    /// See [`Self::end_input`].
+    has_input_ended: bool,
 }
 
 /// Topics that the same tasks read do not have the same number of partitions.
@@ -62,7 +68,13 @@ impl Stepper {
             }
             runner.start_tasks(&first);
         }
-        Ok(Self { runner, finishing: Vec::new(), open: None, answered: None })
+        Ok(Self {
+            runner,
+            finishing: Vec::new(),
+            open: None,
+            answered: None,
+            has_input_ended: false,
+        })
     }
 
     /// The program that it runs.
@@ -81,8 +93,72 @@ impl Stepper {
         batches.push(batch);
     }
 
+    /// Declares that the inputs have been read to their present end. The next steps emit the aggregates of
+    /// tables without rows. Returns whether that is new.
+    pub fn end_input(&mut self) -> bool {
+        !std::mem::replace(&mut self.has_input_ended, true)
+    }
+
+    /// For a query whose intermediate results nobody sees. Weighted operators wait for [`Self::end_input`]
+    /// while an input has at most `bytes`, and so retract less. A failing row has a dead letter with a
+    /// [`WEIGHT_HEADER`](crate::weighted::WEIGHT_HEADER) for each change.
+    pub fn keep_only_final_results(&mut self, bytes: usize) {
+        self.runner.unread_bytes_max = self.runner.unread_bytes_max.min(bytes);
+        let InMemoryRunner { program, postponed, tasks, .. } = &mut self.runner;
+        postponed.extend(program.upstream_first().into_iter().rev());
+        postponed
+            .retain(|first| program.read_with(first).iter().all(|it| is_weighted(it.as_str())));
+        for task in tasks.values_mut() {
+            task.resources_mut().paged.shows_weights = true;
+        }
+    }
+
+    /// Sets the wall clock. It then follows [`Self::advance`].
+    pub fn set_clock(&mut self, now: Timestamp) {
+        self.runner.wall_origin = Timestamp(now.0.saturating_sub(self.runner.now.0));
+    }
+
+    /// Sets the number of rows in a page of a weighted operator.
+    pub fn set_page_rows(&mut self, rows: usize) {
+        self.runner.page_rows = Some(rows.max(1));
+    }
+
+    /// The number of rows that tables lack at present because they fail.
+    pub fn failing_rows(&self) -> u64 {
+        self.runner.tasks.values().map(StreamTask::failing_rows).fold(0, u64::saturating_add)
+    }
+
+    /// Replaces a partition of a weighted table by its compacted log, or by that of a new topic with its
+    /// name. The next steps read it in a new generation. Without `is_recreated`, offsets must be kept.
+    ///
+    /// # Panics
+    /// If the program does not read the partition.
+    pub fn reread(
+        &mut self,
+        topic: &TopicName,
+        partition: PartitionIndex,
+        batches: Vec<Bytes>,
+        is_recreated: bool,
+    ) {
+        let InMemoryRunner { program, tasks, topics, .. } = &mut self.runner;
+        let group = program.read_with(topic);
+        let input = group.iter().position(|it| it == topic).expect("it is in its own group");
+        let task = tasks.get_mut(&(group[0].clone(), partition)).expect("the partition has a task");
+        task.begin_generation(input);
+        if is_recreated {
+            task.on_truncated(input);
+            task.begin_generation(input);
+        }
+        let log = &mut topics.get_mut(topic).expect("the program reads the topic").partitions;
+        log[partition.0 as usize] = (Vec::new(), Offset::ZERO);
+        for batch in batches {
+            self.feed(topic, partition, batch);
+        }
+    }
+
     /// Declares that all records before `until` have been fed. The next steps close the windows up to then.
     pub fn finish(&mut self, until: Timestamp) {
+        self.end_input();
         // A task finishes before those that it writes to, so that its results are not late there.
         let program = &self.runner.program;
         for topic in program.topics_in_order().iter().rev() {
@@ -178,7 +254,7 @@ impl Stepper {
         });
         let mut has_more = self.runner.turn(&mut |_| false) != TurnEnd::Idle;
         has_more |= self.runner.tasks.values().any(|task| task.inboxes().events() > 0);
-        let InMemoryRunner { program, tasks, topics, .. } = &mut self.runner;
+        let InMemoryRunner { program, tasks, topics, postponed, .. } = &mut self.runner;
         if let Some(stop) = tasks.values().find_map(|task| task.stopped()) {
             return Err(stop.clone());
         }
@@ -199,7 +275,23 @@ impl Stepper {
             own.for_each(|(_, task)| _ = task.finish(until));
             has_more = true;
         }
+        has_more = has_more || self.has_input_ended && postponed.pop().is_some();
+        if !has_more && self.has_input_ended {
+            // One task at a time, because its first rows are input for later ones.
+            let all = tasks.values_mut().map(|task| &mut task.resources_mut().paged);
+            let waiting = all.filter(|paged| paged.awaits_end());
+            if let Some(first) =
+                waiting.min_by_key(|it| it.operators.iter().map(|it| it.node).max())
+            {
+                (first.are_inputs_read, has_more) = (true, true);
+            }
+        }
         Ok(has_more)
+    }
+
+    /// The state of each task, always in the same order.
+    pub(super) fn stores(&mut self) -> impl Iterator<Item = &mut StateStore> {
+        self.runner.tasks.values_mut().map(StreamTask::state)
     }
 
     /// The bytes of all tasks' state.
@@ -210,12 +302,6 @@ impl Stepper {
     /// How often the current tasks have searched their state for a key or a range.
     pub fn searches(&self) -> u64 {
         self.runner.tasks.values().map(|task| task.known().searches.get()).sum()
-    }
-
-    /// Whether any task has a row in a store.
-    pub fn has_rows(&self, store: &str) -> bool {
-        let prefix = store_prefix(store);
-        self.runner.tasks.values().any(|task| task.known().scan_prefix(&prefix).next().is_some())
     }
 
     /// The bytes of the batches that tasks have yet to process.

@@ -5,7 +5,7 @@ use vltava_protocol::ids::Timestamp;
 use super::disorder::Disorder;
 use super::{Next, Operator};
 use crate::format::Format;
-use crate::record::{RawRecord, Record};
+use crate::record::{RawRecord, Record, trailing_micros};
 use crate::state::changelog::{store_prefix, times_prefix};
 use crate::state::store::{Key, StoreId};
 use crate::state::timers::{Timer, ordered};
@@ -44,18 +44,20 @@ impl<C: Chain> Stream<C> {
 /// Records that wait for the task's time to reach theirs.
 ///
 /// ```text
-/// row    key: prefix | time i64 | offset i64 | number u32      value: the record, as a batch
+/// row    key: prefix | time i64 | [microseconds u16] | offset i64 | number u32    value: the record, as a batch
 /// ```
 #[derive(Clone, Debug)]
 pub(super) struct Waiting {
     store_id: StoreId,
     /// How far the operator's records lag behind the task's time.
     delay_ms: i64,
+    /// Whether each value has [`trailing_micros`].
+    pub(super) has_micros: bool,
 }
 
 impl Waiting {
     pub(super) fn new(delay_ms: i64) -> Self {
-        Self { store_id: StoreId::UNOPENED, delay_ms }
+        Self { store_id: StoreId::UNOPENED, delay_ms, has_micros: false }
     }
 
     /// Gives the waiting records a prefix of their own, for an operator that has other rows in the same
@@ -71,7 +73,9 @@ impl Waiting {
         if !task.time.is_behind_records() || due <= task.time.now {
             return false;
         }
-        let place = [ordered(at), record.offset.0.to_be_bytes()].concat();
+        let micros = trailing_micros(record.value.unwrap_or_default()).to_be_bytes();
+        let micros = if self.has_micros { &micros[..] } else { &[] };
+        let place = [&ordered(at), micros, &record.offset.0.to_be_bytes()].concat();
         let row = |number: u32| Key::concat(&[&place, &number.to_be_bytes()]);
         let last = task.state.between(self.store_id, &row(0), &row(u32::MAX)).next_back();
         let last = last.and_then(|(row, _)| row.last_chunk().copied());

@@ -6,6 +6,7 @@ use crate::buffer::Buffer;
 use crate::format::Format;
 use crate::record::Record;
 use crate::task::chain::Chain;
+use crate::task::joins::JoinCounts;
 use crate::task::outcome::EffectKind;
 use crate::task::processor::{Fault, Processor, TaskContext};
 use crate::task::resources::Resources;
@@ -118,6 +119,7 @@ where
         let (rows, at) = (&cx.task.state, record.timestamp());
         let key = record.raw().key;
         let is_there = key.is_some_and(|key| self.rows.find(rows, key, at, &mut self.found));
+        next.meter.join.add(JoinCounts { rows: [1, 1], has_matched: is_there });
         let found = is_there.then(|| self.table.view(Some(&self.found)));
         let found = found.transpose().map_err(|malformed| next.fault(malformed))?;
         self.out.clear();

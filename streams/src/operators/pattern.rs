@@ -122,6 +122,14 @@ where
     V: Format,
     F: for<'a> FnMut(Found<'a, C::Key, C::Value>, &mut Buffer) + Function,
 {
+    /// Sets whether each value ends with the microseconds that its timestamp lacks, as a big-endian `u16`.
+    /// Then they order the records of one millisecond.
+    #[doc(hidden)]
+    pub fn sorted_by_micros(mut self, has_micros: bool) -> Self {
+        self.chain.operator.waiting.has_micros = has_micros;
+        self
+    }
+
     /// Writes a record to `topic` for each match that was started but not completed in time, or that was
     /// dropped because there were too many: the key, what `write` writes, and headers with the reason.
     /// Without this, they are only counted as rejects.

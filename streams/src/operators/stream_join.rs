@@ -4,7 +4,6 @@
 //! Each pair is found once, by the record that arrives second.
 
 use std::ops::Range;
-use std::time::Duration;
 
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::version::ClusterVersion;
@@ -22,76 +21,12 @@ use crate::task::outcome::EffectKind;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
 use crate::task::resources::Resources;
 use crate::topology::stream::Stream;
-use crate::windows::millis;
 
 mod chunks;
+mod window;
 
 use chunks::{CHUNKS, Chunks};
-
-/// How far apart two records may be. A [`Duration`] converts to a window without grace.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct JoinWindow {
-    /// How much older and how much newer a record of the other stream may be, in milliseconds.
-    before: i64,
-    after: i64,
-    grace: i64,
-    matches_max: u32,
-    chunks: Option<Chunks>,
-}
-
-/// The most matches of one record. Their places must fit into one entry of the changelog.
-const MATCHES_MAX: u32 = 1_000_000;
-
-/// Joins records that are at most `time` apart, in either direction.
-pub fn within(time: Duration) -> JoinWindow {
-    let time = millis(time);
-    JoinWindow { before: time, after: time, grace: 0, matches_max: MATCHES_MAX, chunks: None }
-}
-
-impl JoinWindow {
-    /// How much older a record of the other stream may be, if that differs from how much newer it may be.
-    #[must_use]
-    pub fn before(self, time: Duration) -> Self {
-        Self { before: millis(time), ..self }
-    }
-
-    /// How much newer a record of the other stream may be, if that differs from how much older it may be.
-    #[must_use]
-    pub fn after(self, time: Duration) -> Self {
-        Self { after: millis(time), ..self }
-    }
-
-    /// How much longer a record is kept for late ones.
-    #[must_use]
-    pub fn grace(self, grace: Duration) -> Self {
-        Self { grace: millis(grace), ..self }
-    }
-
-    /// The most records of the other stream that one record may match when it arrives: up to 1,000,000,
-    /// which is the default. A record with more fails, and is not kept: see
-    /// [`on_fault`](crate::Topology::on_fault). This limits what a hot key costs, such as that of all guests.
-    #[must_use]
-    pub fn most(self, matches: u32) -> Self {
-        Self { matches_max: matches.min(MATCHES_MAX), ..self }
-    }
-
-    /// How much older and how much newer the matches of a record on this side may be.
-    fn reach(&self, side: u8) -> (i64, i64) {
-        if side == LEFT { (self.before, self.after) } else { (self.after, self.before) }
-    }
-
-    /// When a record of this side, with the timestamp `at`, need not be kept any longer.
-    fn ends(&self, side: u8, at: i64) -> i64 {
-        let (_, newer) = self.reach(side);
-        at.saturating_add(newer).saturating_add(self.grace).saturating_add(1)
-    }
-}
-
-impl From<Duration> for JoinWindow {
-    fn from(time: Duration) -> Self {
-        within(time)
-    }
-}
+pub use window::{JoinWindow, within};
 
 /// Which records are emitted if they have no match.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -601,10 +536,14 @@ where
         let first = row_key(1 - side, key, times.0, 0);
         let last = row_key(1 - side, key, times.1, u32::MAX);
         let most = self.window.matches_max;
-        let found = rows.between(self.store_id, &first, &last).take(most as usize + 1);
+        let window = &self.window;
+        let is_near =
+            |it: &(&[u8], &[u8])| window.admits(side, (at, value), (place_of(it.0).0, it.1));
+        let found =
+            rows.between(self.store_id, &first, &last).filter(is_near).take(most as usize + 1);
         let others = if let Some(chunks) = self.chunks_of(1 - side) {
             // An expired record stays in its chunk until the end of the period has expired.
-            let kept = chunks.between((rows, self.store_id), key, times);
+            let kept = chunks.between((rows, self.store_id), key, times).filter(is_near);
             let kept = kept.filter(|it| self.expiry(1 - side, place_of(it.0).0) > cx.task.time.now);
             let mut all: Vec<_> = kept.take(most as usize + 1).chain(found).collect();
             all.sort_by_key(|it| place_of(it.0).0);
@@ -613,6 +552,7 @@ where
             self.matches.fill(found, value.len())
         };
         let count = self.matches.rows.len() + others.iter().map(Vec::len).sum::<usize>();
+        next.meter.join.count(side.into(), 1, count > 0);
         if count > most as usize {
             return Err(next.fault(FaultCause::TooManyMatches(most)));
         }

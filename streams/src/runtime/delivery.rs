@@ -12,6 +12,7 @@ use vltava_protocol::ids::{Offset, ProducerEpoch, TopicPartition};
 
 use crate::bugs::{Bug, planted};
 use crate::log_access::{AppendError, LogAccess, PartitionAccess, Pending};
+use crate::repartition::is_weighted;
 use crate::state::output::Output;
 
 /// Why nothing more can be delivered now.
@@ -85,6 +86,12 @@ impl Delivery {
 
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Whether all undelivered outputs are weighted rows.
+    pub(crate) fn has_only_weighted(&self) -> bool {
+        let is_done = |sender: &Sender| sender.waiting.is_empty() && sender.sent.is_empty();
+        self.senders.iter().all(|(tp, sender)| is_done(sender) || is_weighted(tp.topic.as_str()))
     }
 
     /// The offset of the first changelog entry with undelivered outputs.

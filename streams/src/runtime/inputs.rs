@@ -12,7 +12,7 @@ use vltava_protocol::record::batch::{BatchHeader, split_batches};
 use crate::bugs::{Bug, planted};
 use crate::log_access::remote::{Continuity, Fetched};
 use crate::log_access::{Position, View, Watch};
-use crate::repartition::is_repartition;
+use crate::repartition::{is_repartition, is_weighted};
 use crate::runtime::reader::{ReadContext, Reader, Response};
 use crate::runtime::shared::Shared;
 use crate::runtime::stamp::Stamp;
@@ -29,6 +29,8 @@ pub(crate) struct Inputs {
     cx: ReadContext,
     /// At the last read, the other inputs had to wait for the global tables.
     awaits_tables: bool,
+    /// Weighted inputs take turns. This one was fed last.
+    last_fed: usize,
 }
 
 struct Input {
@@ -49,10 +51,14 @@ struct Input {
     next: Timestamp,
     /// The tables that are filled from it.
     tables: Vec<SourceTable>,
-    /// Only those tables read it, so a [`TableRepair`] corrects all effects of missed tombstones.
-    is_repairable: bool,
+    /// How many other chains read it. Of these, only weighted tables can repair missed tombstones.
+    others: usize,
+    /// Its end at the last read, unless that may be out of date.
+    end: Option<Offset>,
     /// No tombstone that was removed before this offset matters to the task's state.
     dropped: Offset,
+    /// The same for the current generation of its weighted tables.
+    dropped_in_generation: Offset,
     repair: Option<TableRepair>,
 }
 
@@ -73,7 +79,7 @@ impl Inputs {
             let is_table = program.is_broadcast(topic) || is_first && is_repartition(topic);
             let (ahead, next) = (VecDeque::new(), Timestamp::NONE);
             let (tables, dropped) = (program.tables_of(topic), Offset::ZERO);
-            let is_repairable = tables.len() == program.source_count(topic);
+            let others = program.source_count(topic) - tables.len();
             let [reader, probe] = [(); 2].map(|()| Reader::new(status.access().clone()));
             let (read_at, repair) = (None, None);
             Input {
@@ -87,14 +93,16 @@ impl Inputs {
                 ahead,
                 next,
                 tables,
-                is_repairable,
+                others,
+                end: None,
                 dropped,
+                dropped_in_generation: dropped,
                 repair,
             }
         };
         let all = statuses.into_iter().map(input).collect();
         let cx = ReadContext { now: Instant::now(), waker: Waker::noop().clone() };
-        Self { all, cx, awaits_tables: false }
+        Self { all, cx, awaits_tables: false, last_fed: 0 }
     }
 
     /// Call this at the start of each turn.
@@ -164,7 +172,8 @@ impl Inputs {
             input.ahead.clear();
             input.reader.cancel();
             input.probe.cancel();
-            (input.dropped, input.repair) = (Offset::ZERO, None);
+            input.dropped_in_generation = Offset::ZERO;
+            (input.dropped, input.repair, input.end) = (Offset::ZERO, None, None);
         }
     }
 
@@ -218,16 +227,43 @@ impl Inputs {
             [false, true].into_iter().flat_map(|it| (0..count).map(move |at| (it, at)))
         {
             let input = &mut self.all[at];
-            let is_due = input.is_first == is_first && (input.is_table || are_tables_read);
+            let is_due = input.is_first == is_first
+                && (input.is_table || are_tables_read || input.is_weighted());
             if is_due && input.ahead.is_empty() {
                 let read = input.read(at, task, pipeline, bytes_max, is_step_open, &self.cx);
                 input.read_at = Some((self.cx.now, read.is_err()));
                 read?;
             }
         }
-        let waits =
-            |input: &Input| (input.is_table || are_tables_read) && input.is_out_of_contact();
-        Ok(self.all.iter().any(|input| !input.ahead.is_empty()) && !self.all.iter().any(waits))
+        let must_wait = self.lacks_contact();
+        Ok(self.all.iter().any(|it| !it.ahead.is_empty() && (it.is_weighted() || !must_wait)))
+    }
+
+    /// Whether the inputs that are merged by timestamp must wait for the leader of another one.
+    fn lacks_contact(&self) -> bool {
+        self.all.iter().any(|it| (it.is_table || !self.awaits_tables) && it.is_out_of_contact())
+    }
+
+    /// Feeds the weighted inputs, whose order does not matter. Returns whether the others may follow.
+    fn feed_weighted(&mut self, task: &mut StreamTask) -> bool {
+        if !self.all.iter().any(Input::is_weighted) {
+            return true;
+        }
+        let (count, first) = (self.all.len(), self.last_fed + 1);
+        for at in (first..first + count).map(|at| at % count) {
+            let input = &mut self.all[at];
+            while input.is_weighted()
+                && let Some(batches) = input.ahead.front_mut()
+            {
+                self.last_fed = at;
+                if task.feed_until(at, batches, Timestamp(i64::MAX)).is_some() {
+                    drop_processed(batches, task.position(at));
+                    return false;
+                }
+                input.ahead.pop_front();
+            }
+        }
+        !self.lacks_contact()
     }
 
     /// Whether the other inputs wait until the global tables have been read.
@@ -257,6 +293,9 @@ impl Inputs {
 
     /// Feeds the task, oldest records first, until an input must be read again, or a schema fetched.
     pub(crate) fn feed(&mut self, task: &mut StreamTask) {
+        if !self.feed_weighted(task) {
+            return;
+        }
         while task.stopped().is_none()
             && !task.is_full()
             && task.resources().schemas.wanted().is_none()
@@ -310,6 +349,10 @@ fn fewest_partitions<'t>(
 }
 
 impl Input {
+    fn is_weighted(&self) -> bool {
+        is_weighted(self.status.tp.topic.as_str())
+    }
+
     /// Whether nothing is read ahead, and the leader has not confirmed that there is nothing else. Then
     /// records may still arrive that are older than those of the other inputs.
     fn is_out_of_contact(&self) -> bool {
@@ -343,6 +386,17 @@ impl Input {
         is_step_open: bool,
         cx: &ReadContext,
     ) -> Result<(), Unreadable> {
+        // The last read may have reached the end, although the partition never rests.
+        if let Some(end) = self.end.take() {
+            task.complete_generation(at, end);
+        }
+        if task.needs_generation(at) {
+            if is_step_open {
+                return Err(Unreadable::Now);
+            }
+            tracing::info!(pipeline, source = %self.status.tp, "reading the table again");
+            task.begin_generation(at);
+        }
         let (source, position) = (&self.status.tp, task.read_up_to(at));
         let fetched = self.reader.read(position, bytes_max, cx).map_err(|code| {
             tracing::warn!(pipeline, %source, ?code, "cannot read the input partition");
@@ -350,16 +404,34 @@ impl Input {
         })?;
         let Some(Fetched { view, batches, continuity, .. }) = fetched else { return Ok(()) };
         let View { log_start_offset, tombstones_dropped: dropped, high_watermark, .. } = view;
-        if position.offset < log_start_offset {
-            self.status.on_deleted_unread(pipeline, position.offset, log_start_offset);
+        let has_gap = position.offset < log_start_offset;
+        if self.is_weighted() && (has_gap || matches!(continuity, Continuity::LostFrom(_))) {
+            return Err(Unreadable::Lost(format!(
+                "{source} has lost changes of a table; replace the pipeline with `REBUILD`"
+            )));
+        }
+        let unread = task.first_unread(at);
+        if unread < log_start_offset {
+            self.status.on_deleted_unread(pipeline, unread, log_start_offset);
+        }
+        if has_gap {
             task.skip_to(at, log_start_offset);
             return self.read(at, task, pipeline, bytes_max, is_step_open, cx);
         }
         if position.offset == log_start_offset && position.leader_epoch == LeaderEpoch::NONE {
             // The task has read nothing, so it has no rows for those tombstones to delete.
-            self.dropped = dropped;
+            self.dropped_in_generation = dropped;
+            if unread <= log_start_offset {
+                self.dropped = dropped;
+            }
         }
-        let from = position.offset.max(self.dropped);
+        if position.offset.max(self.dropped_in_generation) < dropped {
+            self.dropped_in_generation = dropped;
+            if task.on_missed_tombstones(at) {
+                return self.read(at, task, pipeline, bytes_max, is_step_open, cx);
+            }
+        }
+        let from = unread.max(self.dropped);
         let has_missed = !batches.is_empty() && from < dropped;
         if has_missed && !planted(Bug::TableKeptOverDropped) {
             tracing::warn!(
@@ -367,7 +439,7 @@ impl Input {
                 "compaction removed tombstones before they were read: tables of this topic drop \
                  those keys, other state does not"
             );
-            if !self.is_repairable {
+            if self.others > task.table_count(at) {
                 // The log does not know how many of these offsets had tombstones, so this is an upper bound.
                 self.status.deleted_unread.add(from, dropped);
             }
@@ -379,6 +451,11 @@ impl Input {
         }
         match continuity {
             Continuity::Whole => {
+                self.end = view.is_in_sync.then_some(high_watermark.max(unread));
+                if self.end.is_some_and(|end| task.complete_generation(at, end)) {
+                    // Another generation may have to follow.
+                    cx.waker.wake_by_ref();
+                }
                 self.ahead.extend(batches);
                 self.peek_timestamp();
                 Ok(())
@@ -388,6 +465,7 @@ impl Input {
             Continuity::LostFrom(offset) => {
                 self.status.on_lost_end(pipeline, offset, position.offset);
                 task.go_to(at, Position { offset, ..position });
+                task.on_truncated(at);
                 self.read(at, task, pipeline, bytes_max, is_step_open, cx)
             }
             Continuity::Behind => Err(Unreadable::Now),

@@ -10,21 +10,25 @@ use crate::log_access::{Committed, Role};
 use crate::runtime::shared::Shared;
 use crate::runtime::task_status::TaskStatus;
 use crate::runtime::{Job, Turn};
+use crate::weighted::{RETAINED_BYTES_MAX, is_weighted};
 
 /// Like `repartition.purge.interval.ms` in Kafka Streams.
 const INTERVAL: Duration = Duration::from_secs(30);
+/// How often it checks whether a weighted partition is filling up, which would make its writers wait.
+const WEIGHTED_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The job that deletes processed records from repartition topics and drained topics.
 pub(crate) struct Purger {
     pipeline: Arc<Shared>,
-    /// When it looks the next time. `None` before its first turn.
+    /// When it purges all partitions. `None` before its first turn.
     due: Option<Instant>,
+    next_check: Option<Instant>,
     asked: Option<(Vec<Arc<TaskStatus>>, Committed)>,
 }
 
 impl Purger {
     pub(crate) fn new(pipeline: Arc<Shared>) -> Self {
-        Self { pipeline, due: None, asked: None }
+        Self { pipeline, due: None, next_check: None, asked: None }
     }
 }
 
@@ -44,20 +48,25 @@ impl Job for Purger {
                     log.delete_records(position.offset);
                 }
             }
-            (self.asked, self.due) = (None, Some(now + INTERVAL));
+            self.asked = None;
         }
         let due = *self.due.get_or_insert(now + INTERVAL);
-        if now < due {
-            return Turn::WaitUntil(due);
+        if let Some(next) = self.next_check.filter(|next| now < *next) {
+            return Turn::WaitUntil(next);
         }
-        let (pipeline, mut tasks) = (&self.pipeline, self.pipeline.tasks());
+        let (program, mut tasks) = (self.pipeline.program(), self.pipeline.tasks());
         tasks.retain(|task| {
-            pipeline.program().is_purged(&task.tp.topic)
-                && task.access().view().role == Role::Leader
+            let (topic, log) = (&task.tp.topic, task.access());
+            let is_filling =
+                || is_weighted(topic.as_str()) && log.retained_bytes() >= RETAINED_BYTES_MAX / 4;
+            (now >= due && program.is_purged(topic) || is_filling())
+                && log.view().role == Role::Leader
         });
+        let due = *self.due.insert(if now >= due { now + INTERVAL } else { due });
+        let has_weights = program.topics().iter().any(|topic| is_weighted(topic.as_str()));
+        let next = *self.next_check.insert(if has_weights { now + WEIGHTED_INTERVAL } else { due });
         if tasks.is_empty() {
-            self.due = Some(now + INTERVAL);
-            return Turn::WaitUntil(now + INTERVAL);
+            return Turn::WaitUntil(next);
         }
         let partitions: Vec<_> = tasks.iter().map(|task| task.partition()).collect();
         let committed = self.pipeline.access().committed(self.pipeline.name(), &partitions);

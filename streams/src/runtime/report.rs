@@ -114,6 +114,11 @@ fn add_node(whole: &mut NodeStatus, part: &NodeStatus) {
             None => whole.fields.push(field.clone()),
         }
     }
+    match (&mut whole.join, &part.join) {
+        (Some((_, known)), Some((_, counts))) => known.add(*counts),
+        (Some(_), None) => {}
+        (None, _) => whole.join.clone_from(&part.join),
+    }
     whole.scattered += part.scattered;
     whole.out_of_order += part.out_of_order;
 }

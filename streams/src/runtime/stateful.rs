@@ -160,6 +160,7 @@ impl StatefulExecutor {
         }
         self.check_leadership(waker)?;
         self.cx.task.resources_mut().version = self.cx.pipeline.access().cluster_version();
+        self.cx.update_wall_clock();
         if self.log.is_replaying() {
             if !self.log.replay(&mut self.cx, &self.leadership, waker)? {
                 let positions = self.start.positions(&mut self.cx, waker)?;
@@ -221,7 +222,8 @@ impl StatefulExecutor {
         let is_step_open = open.is_some();
         let (step, before) =
             (open.unwrap_or_else(|| OpenStep::begin(&self.cx)), self.cx.positions());
-        let mut more = !is_held && self.read(is_step_open)?;
+        let is_congested = self.cx.task.resources().paged.is_congested();
+        let more = !is_held && !is_congested && self.read(is_step_open)?;
         if failure.is_none()
             && step.continues(&self.cx, open_bytes_max)
             && self.cx.positions() != before
@@ -229,10 +231,7 @@ impl StatefulExecutor {
             self.open = Some(step);
             return Ok(true);
         }
-        let mut due = None;
-        if !is_held && !more {
-            (more, due) = self.time.pass(&mut self.cx);
-        }
+        let (more, due) = if is_held { (false, None) } else { self.time.pass(&mut self.cx, more) };
         self.write(waker)?;
         match (failure, due) {
             (
@@ -312,10 +311,15 @@ impl StatefulExecutor {
             let position = positions[at].position;
             has_read |= position.offset > status.access().view().log_start_offset;
             let (tp, id) = (&status.tp, status.access().topic_id());
-            if !is_repartition(&tp.topic) && changelog::is_recreated(self.cx.task.state(), tp, id) {
+            let is_repaired = self.cx.task.has_only_tables(at);
+            if !is_repartition(&tp.topic)
+                && !is_repaired
+                && changelog::is_recreated(self.cx.task.state(), tp, id)
+            {
                 status.on_recreated(self.cx.pipeline.name());
             }
             self.cx.task.go_to(at, position);
+            self.cx.has_changes |= self.cx.task.open_table(at, id, positions[at].is_moved);
             status.set_committable(position);
             status.set_position(position.offset);
         }
@@ -342,6 +346,7 @@ impl StatefulExecutor {
     fn restore_inboxes(&mut self) {
         let (log, epoch) = (self.log.access().topic_id(), self.leadership.active_epoch());
         self.calls.restore(&mut self.cx, log, epoch, self.stores.is_clearing());
+        self.cx.inputs.first().set_events(self.cx.task.unfinished_count());
     }
 
     /// Makes this node the one that reports the task and commits its offsets.
@@ -423,6 +428,7 @@ impl StatefulExecutor {
         }
         let are_tables_read = self.time.are_tables_read(&mut self.cx);
         let (pipeline, bytes_max) = (self.cx.pipeline.name(), self.budget.pinned_bytes);
+        let step_bytes = self.cx.task.step_bytes();
         let read = self.cx.inputs.read(
             &mut self.cx.task,
             pipeline,
@@ -432,6 +438,7 @@ impl StatefulExecutor {
         );
         // The position also moves past deleted records, or back after a loss, without any new record.
         self.cx.has_changes |= self.cx.publish_positions() != before;
+        self.cx.has_changes |= self.cx.task.step_bytes() != step_bytes;
         // After the read: these records may have been placed by a number of partitions that is new.
         self.partitions.check(&mut self.cx)?;
         self.topics.refresh(&self.cx.pipeline, &mut self.cx.task);
@@ -452,7 +459,7 @@ impl StatefulExecutor {
         }
         self.cx.update_clocks();
         self.time.writers.update(&mut self.cx);
-        let (records, step_bytes) = (self.cx.task.records(), self.cx.task.step_bytes());
+        let records = self.cx.task.records();
         self.cx.task.noted(&mut self.cx.notes, |task| self.cx.inputs.feed(task));
         if self.cx.has_read_streams(&before) {
             self.time.on_read(&self.cx, self.cx.task.records() > records);
@@ -567,7 +574,7 @@ impl StatefulExecutor {
             !self.cx.has_changes && self.outbox.due().is_none() && self.steps.are_committed();
         is_ending
             && self.leadership.is_decided(waker)
-            && (is_written && self.outbox.delivery().bytes() == 0
+            && (is_written && self.outbox.is_drained()
                 || self.leadership.epoch().is_none()
                 || self.cx.is_stopped())
     }
@@ -608,6 +615,7 @@ impl Job for StatefulExecutor {
             waker.wake_by_ref();
         }
         self.cx.inputs.first().set_kept_bytes(self.cx.task.state().bytes());
+        self.cx.inputs.first().set_failing_rows(self.cx.task.failing_rows());
         if self.is_over(waker) {
             return Turn::Done;
         }

@@ -10,9 +10,10 @@ use vltava_protocol::ids::REPARTITION_PREFIX;
 use crate::log_access::{LogAccess, Role};
 use crate::runtime::jumps::{FieldStatus, Jump};
 use crate::runtime::shared::Shared;
-use crate::runtime::task_status::{Location, MissingRecords, Restoring, TaskStatus};
+use crate::runtime::task_status::{Location, MissingRecords, Restoring, StoreSize, TaskStatus};
 use crate::runtime::waits::{Cause, Wait, WaitReason};
 use crate::runtime::worker_status::InboxStatus;
+use crate::task::joins::JoinCounts;
 use crate::task::placement::scattered;
 use crate::task::processor::{DEAD_LETTERS, Meter, ProcessorId};
 
@@ -71,6 +72,9 @@ pub struct StatementInfo {
     /// The name of the pipeline that rebuilds this one, while one does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rebuild: Option<String>,
+    /// Why its results may be incomplete, each with advice. Only a report on all nodes has them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// The counters of a node.
@@ -107,6 +111,9 @@ pub struct NodeStatus {
     /// For a join with a table: the fraction of the dropped records has jumped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dropped_jump: Option<Jump>,
+    /// For a join that has had rows: its place in the program, and whether it has found a match.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub join: Option<(String, JoinCounts)>,
     /// The fields of inputs that it reads, if it counts their types, as the operators of SQL do.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fields: Vec<FieldStatus>,
@@ -169,6 +176,12 @@ pub struct TaskInfo {
     pub working_ms: u64,
     /// The size of its state, including its own metadata.
     pub kept_bytes: u64,
+    /// The sizes of its stores. They are reported with the task's first input.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stores: Vec<StoreSize>,
+    /// The rows that a table in SQL lacks at present because they fail, if there are any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failing_rows: Option<u64>,
     /// If its stream is `timed` and not idle: windows wait at this time until it has newer records. In
     /// milliseconds since 1970; -1 before the first record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -314,6 +327,8 @@ impl PipelineStatus {
             late: meter.late,
             faults: meter.faults,
             dropped: meter.dropped,
+            join: (meter.join != JoinCounts::default())
+                .then(|| (node.site.to_string(), meter.join)),
             dropped_jump: state.jumps[at].dropped(now),
             fields: state.jumps[at].fields(node, meter, now),
             scattered: scattered[at],
@@ -416,6 +431,8 @@ impl TaskInfo {
             lag_ms,
             working_ms: task.working_time().as_millis() as u64,
             kept_bytes: task.kept_bytes(),
+            stores: if standby { Vec::new() } else { task.stores.lock().clone() },
+            failing_rows: Some(task.failing_rows()).filter(|rows| *rows > 0),
             event_time: task.event_time().filter(|_| !standby).map(|time| time.0.max(-1)),
             node: node.map(|node| node.0),
             standby,

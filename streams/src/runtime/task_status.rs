@@ -53,6 +53,8 @@ pub(crate) struct TaskStatus {
     pub(crate) vacancy: Waits,
     /// The size of its state store.
     kept_bytes: AtomicU64,
+    failing_rows: AtomicU64,
+    pub(crate) stores: Mutex<Vec<StoreSize>>,
     restoring: Mutex<Option<Restoring>>,
     checkpoint: Mutex<CheckpointStatus>,
     /// The event time of the input, while windows wait for it.
@@ -113,6 +115,8 @@ impl TaskStatus {
             waits: Waits::default(),
             vacancy: Waits::default(),
             kept_bytes: AtomicU64::new(0),
+            failing_rows: AtomicU64::new(0),
+            stores: Mutex::default(),
             restoring: Mutex::default(),
             checkpoint: Mutex::default(),
             event_time: Mutex::default(),
@@ -319,6 +323,14 @@ impl TaskStatus {
         self.kept_bytes.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn failing_rows(&self) -> u64 {
+        self.failing_rows.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_failing_rows(&self, rows: u64) {
+        self.failing_rows.store(rows, Ordering::Relaxed);
+    }
+
     pub(crate) fn set_kept_bytes(&self, bytes: usize) {
         self.kept_bytes.store(bytes as u64, Ordering::Relaxed);
     }
@@ -449,6 +461,20 @@ impl TaskStatus {
     pub(crate) fn is_retired(&self) -> bool {
         self.is_retired.load(Ordering::Acquire)
     }
+}
+
+/// The size of a state store in one task.
+#[derive(Clone, Default, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
+pub struct StoreSize {
+    /// The store's name.
+    pub name: String,
+    /// The number of its rows.
+    pub rows: u64,
+    /// The bytes of its rows and timers, and of what its operator keeps beside them.
+    pub bytes: u64,
+    /// The task has rows that are only on the disk. They are not counted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_partial: bool,
 }
 
 /// The state of a task's checkpoint.

@@ -7,6 +7,7 @@
 //! ```text
 //! row      key: 0 | p, s or d | partition i32 | topic    position, next sequence, delivered sequence
 //!          key: 0 | w | partition i32 | topic | 0 | i64  the last watermark of a writer to an input
+//!          key: 0 | u | partition i32 | topic            the generation of a weighted table
 //!          key: 0 | t                                    the task's time and its clocks
 //!          key: 0 | n                                    the size of the state
 //!          key: 0 | e                                    the sequence of the next event for a worker
@@ -46,7 +47,7 @@ use crate::state::timers::PARKED;
 const OWN: u8 = 0;
 const OUTPUT: u8 = 2;
 /// The second bytes of the keys of the task's own rows.
-const OWN_TAGS: &[u8] = b"deghknprstvwx";
+const OWN_TAGS: &[u8] = b"deghknprstuvwx";
 /// The size of rows and outputs at which an entry is written, even if the step could continue.
 pub(crate) const STEP_BYTES_MAX: usize = 4 << 20;
 
@@ -70,6 +71,8 @@ pub(crate) enum MetadataRow {
     Delivered,
     /// The last watermark from a task that writes to an input: see [`crate::repartition`].
     Writer,
+    /// The pass over a weighted table: see [`crate::task::generations`]. Since cluster version 6.
+    Generation,
 }
 
 impl MetadataRow {
@@ -79,6 +82,7 @@ impl MetadataRow {
             Self::Sequence => b's',
             Self::Delivered => b'd',
             Self::Writer => b'w',
+            Self::Generation => b'u',
         };
         let mut key = vec![OWN, tag];
         key.extend(tp.partition.0.to_be_bytes());

@@ -48,8 +48,8 @@ pub(crate) enum CheckpointError {
     Damaged(String),
     #[error("it has format {0}, and was written by a newer version of Vltava")]
     UnknownVersion(u8),
-    #[error("a key of {0} bytes is too long for the disk, which takes {max}", max = u16::MAX)]
-    KeyTooLong(usize),
+    #[error("more than 256 MiB of its rows have keys that start with the same 64 KiB")]
+    TooManyLongKeys,
     /// Temporary: the tree is still open.
     #[error("it is still in use")]
     InUse,
@@ -87,6 +87,11 @@ pub(crate) trait Tree: Send + Sync {
     /// Whether a merge would only make reads faster: the files are few, and not much larger than the state.
     fn is_compact(&self, _state_bytes: usize) -> bool {
         false
+    }
+
+    /// The size of its files.
+    fn disk_bytes(&self) -> u64 {
+        0
     }
 
     /// Whether there are so many files that the next write should wait for a merge.

@@ -349,7 +349,12 @@ impl StateStore {
         self.scan(Bound::Included(prefix), end.as_deref().map_or(Bound::Unbounded, Bound::Excluded))
     }
 
-    fn range(&self, store: StoreId, first: Bound<&[u8]>, last: Bound<&[u8]>) -> Range<'_> {
+    pub(crate) fn range(
+        &self,
+        store: StoreId,
+        first: Bound<&[u8]>,
+        last: Bound<&[u8]>,
+    ) -> Range<'_> {
         self.searches.update(|count| count + 1);
         assert!(store != StoreId::TASK || last != Bound::Unbounded, "the range includes stores");
         let key_of = |bound: Bound<&[u8]>| match bound {
@@ -413,6 +418,11 @@ impl StateStore {
     pub(crate) fn last_in_memory(&self, store: StoreId, key: &Key) -> Option<&[u8]> {
         self.searches.update(|count| count + 1);
         self.maps.rows(store).range::<Key, _>(..=key).next_back().map(|(key, _)| &key[..])
+    }
+
+    /// The name, the rows and the bytes of each store, without those that are only in the checkpoint.
+    pub(crate) fn sizes_in_memory(&self) -> impl Iterator<Item = (&[u8], usize, usize)> {
+        self.maps.sizes()
     }
 
     /// Bytes of all full keys and values.

@@ -5,13 +5,14 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use vltava_protocol::ids::{Offset, Timestamp, TopicName, TopicPartition};
+use vltava_protocol::ids::{Timestamp, TopicName, TopicPartition};
 
 use super::{StreamTask, panic_reason};
 use crate::contract::{EventResult, ItemAnswer, Output};
 use crate::record::RawRecord;
 use crate::state::store::StateStore;
 use crate::state::timers::Timer;
+use crate::task::generations::Sending;
 use crate::task::inbox::call::{Call, Item, TIMER_REPEATS_MAX};
 use crate::task::inbox::event::{Event, SKIPPED};
 use crate::task::inbox::{ANSWER, Inboxes, Usage};
@@ -44,11 +45,6 @@ impl StreamTask {
             let inputs: Vec<_> = self.inputs.iter().map(|input| &input.source).collect();
             self.resources.inboxes.index(&mut self.resources.state, &inputs);
         }
-    }
-
-    /// See [`Inboxes::first_offsets`].
-    pub(crate) fn first_unanswered(&self) -> Vec<Option<Offset>> {
-        self.resources.inboxes.first_offsets(self.inputs.len())
     }
 
     /// Applies the items of an answered call, until the task stops or its next entry is large enough. Returns
@@ -104,11 +100,13 @@ impl StreamTask {
             let (source, (key, value)) = (&self.source_of(&event), event.own);
             let (Event { offset, timestamp, .. }, headers) = (event, event.headers(&mut headers));
             let record = RawRecord { source, offset, timestamp, key, value, headers };
+            self.resources.sending = Sending { event: Some(sequence), ..Sending::default() };
             if event.is(SKIPPED) && !is_sent {
                 // It is the only event of its item, and fails even if the task stops at faults.
                 self.resources.begin_record();
                 let node = ProcessorId(self.resources.inboxes.all[at].step.node);
                 self.resources.fail(&record, node, SKIPPED_REASON);
+                self.withdraw(at, record);
                 self.resources.begin_record();
                 continue;
             }
@@ -123,6 +121,7 @@ impl StreamTask {
             if let Err(fault) = self.emit(at, record, result, may_run) {
                 let reason = self.resources.failures.reason_of(fault.cause, &record);
                 self.resources.fail(&record, fault.node, &reason);
+                self.withdraw(at, record);
                 // What was rolled back must not count against the later events of the item.
                 self.resources.outputs.record_bytes = item_bytes;
                 if self.resources.stops_on_fault() {
@@ -133,6 +132,15 @@ impl StreamTask {
             self.resources.continue_item();
         }
         Ok(())
+    }
+
+    /// Removes the previous result of a table's row, whose event has failed.
+    fn withdraw(&mut self, at: usize, record: RawRecord<'_>) {
+        if self.resources.sends_rows_of(ProcessorId(self.resources.inboxes.all[at].step.node)) {
+            self.resources.begin_withdrawal();
+            let deleted = self.emit(at, RawRecord { value: None, ..record }, Ok(Vec::new()), true);
+            self.resources.end_withdrawal(deleted.is_ok());
+        }
     }
 
     /// The partition from which an event was read. Only another version of the program may have that input.

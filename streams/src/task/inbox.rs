@@ -187,7 +187,7 @@ impl Inboxes {
     }
 
     /// Whether events were added since the last call of [`Self::index`].
-    pub(super) fn has_unindexed(&self) -> bool {
+    pub(crate) fn has_unindexed(&self) -> bool {
         self.indexed < self.next
     }
 

@@ -18,10 +18,11 @@ use vltava_protocol::record::record::{Record as WireRecord, RecordError, Records
 use crate::crash_notes::TaskNotes;
 use crate::format::{Format, Malformed};
 use crate::record::{RawRecord, Record};
-use crate::repartition::{is_newer, read_watermark, store_watermark};
+use crate::repartition::{is_newer, is_weighted, read_watermark, store_watermark};
 use crate::schemas::decoder::{DecodedParts, Decoder};
 use crate::state::timers::Timer;
 use crate::task::fields::{InputField, TypeCounts};
+use crate::task::joins::JoinCounts;
 use crate::task::resources::Resources;
 use crate::task::time::InputTime;
 
@@ -78,6 +79,9 @@ impl fmt::Display for Site {
 
 /// The operator of the node that stands for [`OnFault::DeadLetter`]. It has no input, but is no source.
 pub(crate) const DEAD_LETTERS: &str = "dead_letters";
+
+/// The formats of a node that emits weighted rows.
+pub(crate) const WEIGHTED: (&str, &str) = ("raw", "weighted rows");
 
 /// One operator of a topology.
 #[derive(Clone, Debug)]
@@ -201,6 +205,8 @@ pub struct Meter {
     pub dropped: u64,
     /// Records that `pattern` or `in_order` has processed after a newer one of their key; at least so many.
     pub out_of_order: u64,
+    /// For a join: whether it has found a match.
+    pub join: JoinCounts,
     /// Records whose processing time was measured. The time includes all later nodes.
     pub timed: u64,
     /// The sum of the measured times, in nanoseconds.
@@ -254,6 +260,7 @@ impl Meter {
             faults,
             dropped,
             out_of_order,
+            join,
             timed,
             spent_ns,
             not_kafkas,
@@ -267,6 +274,7 @@ impl Meter {
         sum.faults += faults;
         sum.dropped += dropped;
         sum.out_of_order += out_of_order;
+        sum.join.add(join);
         sum.timed += timed;
         sum.spent_ns += spent_ns;
         sum.not_kafkas += not_kafkas;
@@ -445,6 +453,9 @@ pub(crate) trait Stage: Send {
     /// Emits the records that its operators have deferred until the end of the step.
     fn flush(&mut self, cx: &mut TaskContext<'_>) -> Result<(), Fault>;
 
+    /// Processes a record as if it had no value. Returns whether that has succeeded.
+    fn delete(&mut self, record: RawRecord<'_>, task: &mut Resources) -> bool;
+
     fn node(&self) -> ProcessorId;
 
     /// Moves the counters since the last report to `meters`, indexed by node.
@@ -513,6 +524,9 @@ pub enum Stop {
     /// What a timer has emitted failed, such as the result of a window. Skipping a record does not help.
     #[error("the output of a timer or window failed: {0}")]
     Timer(String),
+    /// A table in SQL would be wrong if the task continued. Skipping a record does not help.
+    #[error("the table cannot be updated: {0}")]
+    Table(String),
     /// A record or a timer failed at a worker, or its results did. It stays in the inbox of its step.
     #[error("event {id} failed: {reason}")]
     Event {
@@ -555,8 +569,8 @@ pub struct Run<'r> {
     pub(crate) is_first: bool,
     /// If the step has more bytes than this, the next record and all after it are left for another run.
     pub(crate) bytes_max: usize,
-    /// A record has failed, and the task continues.
-    pub(crate) has_failed: bool,
+    /// The records that have failed.
+    pub(crate) failed: Vec<Offset>,
     /// Notes which records are about to be processed, in case the process crashes.
     pub(crate) notes: Option<&'r mut TaskNotes>,
     /// The record being processed, to find it after a panic.
@@ -594,7 +608,7 @@ impl<'r> Run<'r> {
             decoded: DecodedParts::default(),
             is_first: true,
             bytes_max: usize::MAX,
-            has_failed: false,
+            failed: Vec::new(),
             notes: None,
             current: from,
             taken: Meter::default(),
@@ -612,7 +626,10 @@ impl<'r> Run<'r> {
     /// Rolls back what was written for the record, then applies the policy.
     pub(crate) fn fail(&mut self, record: &RawRecord<'_>, node: ProcessorId, reason: &str) {
         self.task.fail(record, node, reason);
-        self.has_failed = true;
+        self.failed.push(record.offset);
+        if is_weighted(record.source.topic.as_str()) {
+            self.task.paged.halt.get_or_insert_with(|| format!("a change has failed: {reason}"));
+        }
         if self.task.stops_on_fault() {
             let (offset, reason) = (record.offset, reason.to_owned());
             self.stop =

@@ -16,12 +16,14 @@ use crate::schemas::Schemas;
 use crate::state::output::OutputBatch;
 use crate::state::store::StateStore;
 use crate::task::clocks::ClockId;
+use crate::task::generations::Sending;
 use crate::task::inbox::Inboxes;
 use crate::task::placement::Placement;
 use crate::task::processor::{FaultCause, Meter, ProcessorNode};
 use crate::task::resources::deferred::Deferred;
 use crate::task::resources::failures::Failures;
 use crate::task::resources::outputs::{OutputId, Outputs};
+use crate::task::resources::paged::Paged;
 use crate::task::time::TaskTime;
 use crate::task::trace::Trace;
 use crate::task::work;
@@ -29,6 +31,7 @@ use crate::task::work;
 pub(crate) mod deferred;
 pub(crate) mod failures;
 pub(crate) mod outputs;
+pub(crate) mod paged;
 
 /// The parts of a task that its operators use.
 #[derive(Debug)]
@@ -36,6 +39,7 @@ pub struct Resources {
     pub(crate) state: StateStore,
     pub(crate) outputs: Outputs,
     pub(crate) deferred: Deferred,
+    pub(crate) paged: Paged,
     pub(crate) time: TaskTime,
     pub(crate) failures: Failures,
     pub(crate) placement: Placement,
@@ -44,10 +48,11 @@ pub struct Resources {
     /// The index of the rows that wait for workers.
     pub(crate) inboxes: Inboxes,
     pub(crate) schemas: Schemas,
+    pub(crate) sending: Sending,
     /// Determines the formats that the operators may write.
     pub(crate) version: ClusterVersion,
     /// For the headers of dead letters.
-    nodes: Arc<[ProcessorNode]>,
+    pub(super) nodes: Arc<[ProcessorNode]>,
     /// The counters of the records that are set aside, indexed by node.
     outlets: Vec<Meter>,
     /// The [work] for the records of this step, without the current one.
@@ -68,12 +73,14 @@ impl Resources {
             state: StateStore::default(),
             outputs: Outputs::default(),
             deferred: Deferred::default(),
+            paged: Paged::default(),
             time: TaskTime::new(),
             failures: Failures::default(),
             placement: Placement::default(),
             trace: Trace::default(),
             inboxes: Inboxes::default(),
             schemas: Schemas::default(),
+            sending: Sending::default(),
             version: ClusterVersion::newest(),
             outlets: vec![Meter::default(); nodes.len()],
             nodes,
@@ -163,7 +170,7 @@ impl Resources {
         // If many timers are due at the same time, some may still have to run.
         let due = self.state.next_due.map_or(i64::MAX, |due| due.0.saturating_sub(1));
         let time = self.time.now.min(Timestamp(due));
-        let time = self.inboxes.hold().map_or(time, |hold| hold.min(time)).max(Timestamp::NONE);
+        let time = self.hold().map_or(time, |hold| hold.min(time)).max(Timestamp::NONE);
         self.outputs.write_watermarks(time, to_all, progress)
     }
 

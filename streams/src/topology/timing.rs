@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use vltava_protocol::ids::{REPARTITION_PREFIX, Timestamp, TopicName};
 
 use crate::format::Format;
-use crate::task::processor::{ProcessorId, ProcessorNode};
+use crate::task::processor::{ProcessorId, ProcessorNode, WEIGHTED};
 use crate::task::time::InputTime;
 use crate::topology::plan::{BuildError, Plan};
 use crate::topology::stream::BoxedStream;
@@ -74,6 +74,8 @@ impl Timing {
         let (nodes, stateful) = (&plan.nodes[..], plan.stateful_nodes());
         let is_table = |at: &usize| TABLES.contains(&nodes[*at].operator);
         let is_timed = |at: &usize| nodes[*at].operator == "timed";
+        // Weighted rows have no order, so time means nothing to their operators.
+        let has_weights = |at: usize| nodes[at].formats == Some(WEIGHTED);
         let after = |topic: &TopicName| {
             let sources = topics.iter().filter(|(_, other)| other == topic);
             reach(nodes, sources.map(|(id, _)| id.0), Across::Task, |_| false)
@@ -84,7 +86,7 @@ impl Timing {
             // Few operators with state never hold a record back.
             let needs_time = |at: usize| match nodes[at].operator {
                 "aggregate" | "changes" | "expire_after" | "late" | "rejects" => false,
-                _ => stateful.contains(&at) || is_end(at),
+                _ => stateful.contains(&at) && !has_weights(at) || is_end(at),
             };
             after.iter().all(|at| is_table(at) || !needs_time(*at))
         };
@@ -93,9 +95,10 @@ impl Timing {
             check_place(nodes, &stateful, *at)?;
         }
         check_workers(nodes, &stateful)?;
-        let timed = reach(nodes, timed_nodes.into_iter(), Across::Pipeline, |_| false);
+        let timed = reach(nodes, timed_nodes.into_iter(), Across::Pipeline, has_weights);
         let sources = topics.iter().map(|(id, _)| id.0).filter(|at| !is_internal(&nodes[*at]));
-        let untimed = reach(nodes, sources, Across::Pipeline, |at| is_timed(&at));
+        let untimed =
+            reach(nodes, sources, Across::Pipeline, |at| is_timed(&at) || has_weights(at));
         let mut all = BTreeMap::new();
         for group in groups {
             let (tables, streams): (Vec<_>, Vec<_>) =

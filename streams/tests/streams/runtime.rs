@@ -14,6 +14,7 @@ mod backfill;
 mod changes;
 mod disk;
 mod faults;
+mod generations;
 mod guarantees;
 mod latency;
 mod limits;
@@ -23,6 +24,7 @@ mod patterns;
 mod schemas;
 mod tables;
 mod topics;
+mod weighted;
 mod workers;
 
 use memory_log::MemoryLog;

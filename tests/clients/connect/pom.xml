@@ -3,7 +3,7 @@
   <groupId>vltava</groupId>
   <artifactId>connect</artifactId>
   <version>1</version>
-  <description>Kafka Connect with its connectors for files, and MirrorMaker</description>
+  <description>Kafka Connect with its connectors for files, MirrorMaker, and Debezium</description>
   <properties>
     <!-- The connectors for files and MirrorMaker are not published for 4.4.0. -->
     <kafka.version>4.3.1</kafka.version>
@@ -26,6 +26,11 @@
       <groupId>org.apache.kafka</groupId>
       <artifactId>connect-mirror</artifactId>
       <version>${kafka.version}</version>
+    </dependency>
+    <dependency>
+      <groupId>io.debezium</groupId>
+      <artifactId>debezium-connector-postgres</artifactId>
+      <version>3.7.1.Final</version>
     </dependency>
     <!-- Without it, nobody learns why a connector has failed. -->
     <dependency>

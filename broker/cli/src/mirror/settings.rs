@@ -3,7 +3,7 @@
 
 use vltava_client::ClientError;
 use vltava_client::admin::{ConfigEntry, Resource};
-use vltava_metadata::config::topic::{PLACEMENT_FOLLOWS, ROWS, topic_key};
+use vltava_metadata::config::topic::{PLACEMENT_FOLLOWS, ROWS, TABLE, topic_key};
 
 use super::environment::Client;
 
@@ -68,7 +68,7 @@ impl Settings {
                 // The other topic may not be mirrored, and the mirror may lack the right.
                 PLACEMENT_FOLLOWS => return None,
                 // Kafka would refuse the topic.
-                ROWS if is_outbound => return None,
+                ROWS | TABLE if is_outbound => return None,
                 // All records would get new timestamps.
                 "message.timestamp.type" if is_outbound => "CreateTime".to_owned(),
                 // Kafka rejects records that are further ahead.

@@ -55,20 +55,26 @@ pub(super) fn describe(status: &PipelineStatus) -> Result<(), CommandError> {
     let times = status.tasks.iter().filter_map(|task| Some((task.event_time?, task)));
     if let Some((time, task)) = times.min_by_key(|(time, _)| *time) {
         let source = format!("{}-{}", task.topic, task.partition);
+        let idle = if status.statement.is_some() { "the option `idle`" } else { "`idle_after`" };
         output::line(&if time < 0 {
             format!(
-                "event time waits for the first record of {source}, so no window closes: see `idle_after`, \
+                "event time waits for the first record of {source}, so no window closes: see {idle}, \
                  or `vltava pipeline finish`"
             )
         } else {
             format!("event time waits for {source}, at {}", time::show(Timestamp(time)))
         })?;
     }
+    let read_first = if status.statement.is_some() {
+        "write TABLE(topic, read_first => true)"
+    } else {
+        "call `read_first` on the table"
+    };
     let joins = status.nodes.iter().filter(|node| node.operator == "join");
     for node in joins.filter(|node| node.dropped > 0 && node.dropped == node.records) {
         output::line(&format!(
             "{} has dropped all its records, because its table had no row for them. If the rows are newer \
-             than the records, call `read_first` on the table",
+             than the records, {read_first}",
             node.name
         ))?;
     }

@@ -16,6 +16,7 @@ const HISTORY_MAX: usize = 1_000;
 const HELP: &str = r"A statement ends with a semicolon:
   SELECT * FROM topic LIMIT 10;        with EMIT CHANGES at its end, it follows new records
   CREATE PIPELINE name AS INSERT INTO topic SELECT …;
+  CREATE TABLE name (id int PRIMARY KEY, …) WITH (topic = 'topic');
   EXPLAIN SELECT …;
   SHOW PIPELINES;                      also PAUSE, RESUME or DROP PIPELINE name;
   SHOW TOPICS;                         or \dt
@@ -124,7 +125,7 @@ fn shortcut(line: &str) -> Option<Shortcut> {
 }
 
 /// Asks a question. Without a terminal, the answer is no.
-pub(super) fn confirm(question: &str) -> Result<bool, CommandError> {
+pub(crate) fn confirm(question: &str) -> Result<bool, CommandError> {
     if !std::io::stdin().is_terminal() {
         return Ok(false);
     }

@@ -1,10 +1,13 @@
 //! `vltava topic alter`: adds partitions, and changes configuration.
 
+use std::io::IsTerminal;
+
 use clap::Args;
 use serde::Serialize;
-use vltava_client::admin::{ConfigChange, Resource};
+use vltava_client::admin::{ConfigChange, ConfigEntry, Resource};
 
 use super::pair;
+use crate::sql::prompt::confirm;
 use crate::{ClientArgs, CommandError, output};
 
 /// `vltava topic alter`.
@@ -44,12 +47,30 @@ struct AlteredJson<'a> {
     altered: bool,
 }
 
+fn is_compacted(entry: &ConfigEntry) -> bool {
+    entry.name == "cleanup.policy" && entry.value.as_ref().is_some_and(|it| it.contains("compact"))
+}
+
 pub(super) async fn run(args: AlterArgs) -> Result<(), CommandError> {
     let mut client = args.client.connect().await?;
     let (name, changes) = (&args.name, args.changes);
     let sets = changes.configs.into_iter().map(|(key, value)| ConfigChange::Set(key, value));
     let deletes = changes.deletes.into_iter().map(ConfigChange::Delete);
     let configs: Vec<ConfigChange> = sets.chain(deletes).collect();
+    if changes.partitions.is_some() {
+        // Adding partitions does not need the permission to describe the configuration.
+        let described = client.describe_configs(&[Resource::Topic(name.clone())]).await?;
+        if described.iter().flatten().flatten().any(is_compacted) {
+            output::warn(
+                "the topic is compacted: the old row of a key that moves is never removed, and can \
+                 return after that key is deleted",
+            );
+            let asks = std::io::stdin().is_terminal() && !args.validate_only && !args.client.json;
+            if asks && !confirm("Add the partitions?")? {
+                return Err(CommandError::Failed("nothing was changed".to_owned()));
+            }
+        }
+    }
     // The configuration first, because added partitions cannot be undone.
     if !configs.is_empty() {
         let topic = Resource::Topic(name.clone());

@@ -155,7 +155,8 @@ rules! {
          inbox is full and has events of that age, the finding is a remark.",
     PipelineWaits [Warning, Info]:
         "Tasks of a pipeline have been unable to continue for 45 seconds. After 10 seconds, or if \
-         an open transaction or a worker explains the wait, the finding is a remark.",
+         an open transaction or a worker explains the wait, the finding is a remark. It is also reported \
+         if the windows of a SQL pipeline wait for the first record of a partition.",
     PipelineHangs [Warning]:
         "The code of a pipeline has been processing the same records for more than 10 seconds.",
     PipelineOffsetsBlocked [Critical]:
@@ -169,9 +170,13 @@ rules! {
     PipelineFieldChanged [Warning]:
         "A field that a SQL pipeline reads is NULL or missing far more often than before, or has another \
          type. The finding stays until that ends or the pipeline restarts, for at most a day.",
-    PipelineJoinDrops [Warning]:
+    PipelineJoinDrops [Warning, Info]:
         "A join with a table finds no row for far more of its records than before, and drops them. The \
-         finding stays until that ends or the pipeline restarts, for at most a day.",
+         finding stays until that ends or the pipeline restarts, for at most a day. It is also reported \
+         for a join in SQL that has never matched, as a remark below 100 rows.",
+    PipelinePlanOutdated [Info]:
+        "A SQL pipeline over tables has the plan of release 1.0, whose results can depend on the history \
+         of its inputs. `REBUILD` gives it the current plan.",
     PipelineKeysNotDecoded [Warning]:
         "A schema for the keys of an input was registered after a SQL pipeline was created, so the \
          pipeline does not decode the keys. Each partition is checked about once a minute.",
@@ -180,7 +185,8 @@ rules! {
          Consumers may misread values. The finding stays for a day, or until the next version.",
     PipelineRejects [Warning, Info]:
         "A pipeline rejects records, or fails to process them. \
-         It is a warning if its dead letters show that its state is at the limit.",
+         It is a warning if its dead letters show that its state is at the limit, or while a table in SQL \
+         has failing rows.",
     PipelineRecordsLate [Info]:
         "Records arrive too late for a pipeline's windows, so they are missing from the results.",
     UserAtLimit [Warning, Info]:
@@ -207,9 +213,9 @@ rules! {
         "One client joins and leaves a group repeatedly, while other members stay.",
     ClientThrottled [Info]:
         "A quota has delayed a client within the last minute, by at least a second in total.",
-    TimestampsWrong [Info]:
+    TimestampsWrong [Warning, Info]:
         "The timestamps of a producer are consistently wrong: too old, in the future, or in \
-         seconds.",
+         seconds. It is a warning if the event times of a SQL pipeline are in 1970.",
     ClientReconnects [Info]:
         "A client opens new connections repeatedly instead of keeping one.",
     SubjectChurning [Info]:

@@ -1,7 +1,7 @@
 //! A topic's configuration: the table of its keys, and the effective values.
 //!
 //! Names, types, defaults and bounds are those of Kafka 4.4 (`TopicConfig`, `LogConfig`). Only `durability`,
-//! `placement.follows` and `vltava.rows` are our own, and `confluent.*` are those of Confluent's broker. The
+//! `placement.follows` and `vltava.*` are our own, and `confluent.*` are those of Confluent's broker. The
 //! metadata contains the values that were set for a topic, as text. After each change, the effective values
 //! are computed once and passed on as the plain fields of a [`TopicConfig`].
 
@@ -24,6 +24,8 @@ pub const PLACEMENT_FOLLOWS: &str = "placement.follows";
 /// What the records of a topic mean to SQL. Its only value is [`ROWS_TABLE`].
 pub const ROWS: &str = "vltava.rows";
 pub const ROWS_TABLE: &str = "table";
+/// The `CREATE TABLE` statement that declares a topic.
+pub const TABLE: &str = "vltava.table";
 
 const CODECS: &[&str] = &["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
 const VALIDATIONS: &[&str] = &["false", "true", "full"];
@@ -231,8 +233,11 @@ config_table! {
         .synonyms(&[same("unclean.leader.election.enable")])
         .no_effect(VOTES);
     /// `table` if each record replaces the previous one with its key. SQL then reads the topic only as
-    /// `TABLE(topic)` or `CHANGES(topic)`. A pipeline sets it when it creates its table. Not a Kafka setting.
+    /// a table, or as `CHANGES(topic)`. A pipeline sets it when it creates its table. Not a Kafka setting.
     _: Option<String> = unset(ROWS).bound(Bound::OneOf(&[ROWS_TABLE]));
+    /// The declaration with which SQL reads the topic. `CREATE TABLE` sets it, and `DROP TABLE` removes it.
+    /// It needs cluster version 6. Not a Kafka setting.
+    _: Option<String> = unset(TABLE).since(ClusterVersion::V6);
 }
 
 impl TopicConfig {

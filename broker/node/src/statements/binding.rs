@@ -1,8 +1,8 @@
 //! Lists the resources that a SQL statement uses, and binds a stored statement again.
 
 use vltava_metadata::MetadataImage;
-use vltava_metadata::statements::{Statement, Uses};
-use vltava_sql::{Plan, ast};
+use vltava_metadata::statements::{Sampled, Statement, Uses};
+use vltava_sql::{Plan, Sample, ast};
 use vltava_streams::Program;
 
 use super::catalog::SqlCatalog;
@@ -28,6 +28,7 @@ pub(super) fn uses_in(image: &MetadataImage, plan: &Plan) -> Uses {
 fn uses_of(plan: &Plan, partitions: impl Fn(&str) -> i32, has_old_timestamps: bool) -> Uses {
     let writes = &plan.writes;
     let topics = writes.topic.iter().chain([&writes.errors]).chain(&writes.late);
+    let sampled = |(topic, Sample { fields, key })| (topic, Sampled { fields, key });
     Uses {
         reads: plan.reads.iter().map(|it| (it.topic.clone(), partitions(&it.topic))).collect(),
         writes: topics.chain(&writes.others).cloned().collect(),
@@ -36,6 +37,8 @@ fn uses_of(plan: &Plan, partitions: impl Fn(&str) -> i32, has_old_timestamps: bo
         secrets: plan.secrets.iter().cloned().collect(),
         workers: plan.workers().cloned().collect(),
         schemas: plan.schemas.clone(),
+        tables: plan.tables().iter().map(|(name, it)| (name.clone(), it.to_string())).collect(),
+        samples: plan.samples().clone().into_iter().map(sampled).collect(),
         has_old_timestamps,
     }
 }

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use vltava_metadata::ClusterVersion;
-use vltava_metadata::config::topic::{ROWS, ROWS_TABLE};
+use vltava_metadata::config::topic::{ROWS, ROWS_TABLE, TABLE};
 use vltava_metadata::image::TopicImage;
 use vltava_metadata::security::Operation;
-use vltava_metadata::statements::Statement;
+use vltava_metadata::statements::{Sampled, Statement};
 use vltava_protocol::ids::NodeId;
 use vltava_schemas::wire::SchemaKey;
-use vltava_sql::{Catalog, DatabaseTable, TopicInfo};
+use vltava_sql::{Catalog, DatabaseTable, Declaration, Sample, TopicInfo};
 use vltava_streams::log_access::schemas::{NoSchema, Registered, SchemaRequest};
 use vltava_streams::{Keys, Sink};
 
@@ -20,6 +20,9 @@ use crate::access::Access;
 
 /// The version of the SQL dialect that release 1.0 runs. Statements get it until the cluster has version 6.
 pub(super) const FIRST_DIALECT: u16 = 1;
+
+/// What the newest records of some topics have.
+pub type Samples = BTreeMap<String, Arc<Sample>>;
 
 /// The topics, schemas and secrets that a user's statements may refer to. Internal topics are excluded.
 /// Secrets are read from files, so do not bind a statement on an async worker.
@@ -33,6 +36,11 @@ pub struct SqlCatalog {
     partitions: BTreeMap<String, i32>,
     /// The lookup of each subject that a statement has referred to. All clones use the same map.
     schemas: Arc<Mutex<BTreeMap<String, SchemaLookup>>>,
+    /// For a stored statement, the texts of its declarations.
+    tables: BTreeMap<String, String>,
+    samples: Samples,
+    /// `None` for the current version of the cluster.
+    version: Option<ClusterVersion>,
     /// Whether this is the catalog of a stored statement, whose schemas are fixed.
     is_stored: bool,
     /// Whether the statement has the [`FIRST_DIALECT`].
@@ -58,9 +66,24 @@ impl Access {
             access: self.clone(),
             partitions: BTreeMap::new(),
             schemas: Arc::default(),
+            tables: BTreeMap::new(),
+            samples: Samples::new(),
+            version: None,
             is_stored: false,
             has_first_dialect: false,
         }
+    }
+
+    /// The visible topics that a name in SQL can mean: the one with that name, and those declared with it.
+    pub(super) fn topics_called(&self, name: &str) -> Vec<Arc<TopicImage>> {
+        let (image, prefix) = (self.node().follower.image(), Declaration::prefix(name));
+        let metadata = self.metadata();
+        let called = image.topics().filter(|topic| {
+            let is_declared = topic.config.get(TABLE).is_some_and(|it| it.starts_with(&prefix));
+            (is_declared || topic.name.as_str() == name)
+                && metadata.visible_topic(&topic.name).is_some_and(|it| !it.kind().is_internal())
+        });
+        called.cloned().collect()
     }
 }
 
@@ -93,6 +116,34 @@ impl Catalog for SqlCatalog {
         }
     }
 
+    fn declaration(&self, name: &str) -> Result<Option<Declaration>, String> {
+        let parse = |text: &String| {
+            Declaration::parse(text)
+                .map_err(|it| format!("the declaration of {name} is invalid: {}", it.message))
+        };
+        if self.is_stored {
+            return self.tables.get(name).map(parse).transpose();
+        }
+        let topics = self.access.topics_called(name);
+        if let [one, other, ..] = &topics[..] {
+            return Err(format!(
+                "{name} means both the topic {} and the topic {}",
+                one.name, other.name
+            ));
+        }
+        let Some(text) = topics.first().and_then(|it| it.config.get(TABLE)) else {
+            return Ok(None);
+        };
+        let mut table = parse(text)?;
+        // The setting may have been copied from another topic.
+        table.topic = topics[0].name.to_string();
+        Ok(Some(table))
+    }
+
+    fn sample(&self, topic: &str) -> Option<Arc<Sample>> {
+        self.samples.get(topic).cloned()
+    }
+
     fn is_stored(&self) -> bool {
         self.is_stored
     }
@@ -102,7 +153,8 @@ impl Catalog for SqlCatalog {
     }
 
     fn is_finalized(&self) -> bool {
-        self.access.node().controller.image().version >= ClusterVersion::V6
+        self.version.unwrap_or_else(|| self.access.node().controller.image().version)
+            >= ClusterVersion::V6
     }
 
     fn keys(&self, secret: &str) -> Result<Keys, String> {
@@ -118,6 +170,12 @@ impl SqlCatalog {
     /// Returns the catalog for a new statement that is bound in this version of the dialect.
     pub(super) fn in_dialect(self, dialect: u16) -> Self {
         Self { has_first_dialect: dialect == FIRST_DIALECT, ..self }
+    }
+
+    /// Returns the catalog for a statement that is stored at this version, even if the cluster is finalized
+    /// while it is bound.
+    pub(super) fn for_new(self, samples: Samples, version: ClusterVersion) -> Self {
+        Self { samples, version: Some(version), ..self }
     }
 
     /// Returns the catalog of a stored statement, with the schemas and partition counts stored for it.
@@ -136,7 +194,19 @@ impl SqlCatalog {
         }
         let (partitions, schemas) = (statement.uses.reads.clone(), Arc::new(Mutex::new(schemas)));
         let has_first_dialect = statement.dialect == FIRST_DIALECT;
-        Ok(Self { access, partitions, schemas, is_stored: true, has_first_dialect })
+        let sample = |(topic, Sampled { fields, key })| (topic, Arc::new(Sample { fields, key }));
+        let samples = statement.uses.samples.clone().into_iter().map(sample).collect();
+        let tables = statement.uses.tables.clone();
+        Ok(Self {
+            access,
+            partitions,
+            schemas,
+            tables,
+            samples,
+            version: None,
+            is_stored: true,
+            has_first_dialect,
+        })
     }
 
     /// Fetches the pending schemas, which binding has treated as missing. Returns `true` if one of them
@@ -162,6 +232,13 @@ impl SqlCatalog {
             self.schemas.lock().insert(subject, lookup);
         }
         must_bind_again
+    }
+
+    /// Returns the name of the table that a topic is declared as.
+    pub fn declared_name(&self, topic: &str) -> Option<String> {
+        let metadata = self.access.metadata();
+        // It is the first name in quotes. Parsing the declarations of all topics could take seconds.
+        metadata.visible_topic(topic)?.config.get(TABLE)?.split('"').nth(1).map(str::to_owned)
     }
 
     /// Clears the cached schemas, so that the next statement uses the latest versions.

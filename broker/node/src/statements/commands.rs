@@ -28,7 +28,7 @@ use vltava_sql::{Plan, Span, SqlError};
 use vltava_streams::log_access::schemas::{NoSchema, SchemaRequest};
 
 use super::binding::{DIALECT, bind_stored, uses_in};
-use super::catalog::{FIRST_DIALECT, SqlCatalog, is_table};
+use super::catalog::{FIRST_DIALECT, Samples, SqlCatalog, is_table};
 use super::compare::compare;
 use super::requests::{ask, ask_coordinator};
 use super::system;
@@ -92,17 +92,18 @@ pub enum StatementError {
 
 impl Access {
     /// Creates a pipeline, and its outputs that are missing. A replacement takes two calls: the first returns
-    /// a [`Preview`], and the second has its token as `confirmed`.
+    /// a [`Preview`], and the second has its token as `confirmed`. The caller reads the `samples`.
     pub async fn create_statement(
         &self,
         create: &CreatePipeline,
+        samples: &Samples,
         confirmed: Option<&str>,
     ) -> Result<Created, StatementError> {
         let mut change = self.begin(|| {
             let action = Action::new("pipeline.create", "pipeline", &create.name.text);
             action.and("statement", create.text.as_str())
         });
-        let created = Self::clone(&change).store(&mut change, create, confirmed).await;
+        let created = Self::clone(&change).store(&mut change, create, samples, confirmed).await;
         finish(change, created.as_ref().err());
         created
     }
@@ -111,6 +112,7 @@ impl Access {
         &self,
         change: &mut Change,
         create: &CreatePipeline,
+        samples: &Samples,
         confirmed: Option<&str>,
     ) -> Result<Created, StatementError> {
         let (name, node) = (&create.name, self.node());
@@ -118,13 +120,7 @@ impl Access {
         self.require(Operation::AlterConfigs, name)?;
         let owner = self.owner_setting();
         let image = node.controller.newest_image().await.map_err(|it| refused(it, name.span))?;
-        let plan = self.bind(create, DIALECT).await?;
-        if let Some(span) = plan.names_types().filter(|_| image.version < ClusterVersion::V6) {
-            let message =
-                "a pipeline needs cluster version 6 for this, because release 1.0 cannot run it";
-            let help = "upgrade all nodes, and run `vltava cluster finalize`";
-            return Err(StatementError::Invalid(SqlError::new(span, message, help)));
-        }
+        let plan = self.bind_new(create, samples, image.version).await?;
         let mut new = NewStatement {
             name: name.text.clone(),
             text: create.text.clone(),
@@ -145,6 +141,8 @@ impl Access {
             new.mode = if create.rebuild { Mode::Rebuild(fence) } else { Mode::Replace(fence) };
             let keeps_dialect = !create.rebuild
                 && old.dialect < new.dialect
+                && plan.tables().is_empty()
+                && plan.samples().is_empty()
                 && self.bind(create, old.dialect).await.is_ok_and(|it| !it.has_stores_of(&plan));
             if keeps_dialect {
                 // Only the plan of that dialect has all the stores of the old statement.
@@ -244,8 +242,29 @@ impl Access {
         Ok(true)
     }
 
+    /// Binds a statement that is to be stored in a cluster of this version.
+    async fn bind_new(
+        &self,
+        create: &CreatePipeline,
+        samples: &Samples,
+        version: ClusterVersion,
+    ) -> Result<Plan, StatementError> {
+        let catalog = self.sql_catalog().for_new(samples.clone(), version);
+        let plan = Self::bind_in(catalog, create).await?;
+        if let Some(span) = plan.names_types().filter(|_| version < ClusterVersion::V6) {
+            let message =
+                "a pipeline needs cluster version 6 for this, because release 1.0 cannot run it";
+            let help = "upgrade all nodes, and run `vltava cluster finalize`";
+            return Err(StatementError::Invalid(SqlError::new(span, message, help)));
+        }
+        Ok(plan)
+    }
+
     async fn bind(&self, create: &CreatePipeline, dialect: u16) -> Result<Plan, StatementError> {
-        let catalog = self.sql_catalog().in_dialect(dialect);
+        Self::bind_in(self.sql_catalog().in_dialect(dialect), create).await
+    }
+
+    async fn bind_in(catalog: SqlCatalog, create: &CreatePipeline) -> Result<Plan, StatementError> {
         loop {
             let (shared, tree) = (catalog.clone(), create.clone());
             let plan = blocking(move || Plan::of_pipeline(&tree, &shared)).await?;
@@ -288,7 +307,7 @@ impl Access {
         checked.map_err(|_| self.denied(&right, name.span))
     }
 
-    fn denied(&self, right: &MissingRight, span: Span) -> StatementError {
+    pub(super) fn denied(&self, right: &MissingRight, span: Span) -> StatementError {
         let help = format!(
             "an administrator can grant it with `{}`",
             right.grant(&self.caller().principal)

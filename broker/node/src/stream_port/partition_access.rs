@@ -22,6 +22,7 @@ use vltava_streams::log_access::remote::{self, RemoteRead};
 use vltava_streams::log_access::{
     AppendError, PartitionAccess, Pending, Position, Role, Ticket, View, Watch,
 };
+use vltava_streams::weighted::{RETAINED_BYTES_MAX, is_weighted};
 
 use super::remote::begin_read;
 use crate::Node;
@@ -167,6 +168,10 @@ impl PartitionAccess for ClusterPartition {
         }
     }
 
+    fn retained_bytes(&self) -> u64 {
+        self.local().map_or(0, |local| local.view().retained_bytes())
+    }
+
     fn delete_records(&self, before: Offset) {
         let deleted = self.local().map(|local| local.delete_records(before));
         if let Some(Err(code)) = deleted {
@@ -238,6 +243,11 @@ fn append_here(
         ErrorCode::InvalidTopicException => AppendError::Invalid(format!("{code:?}")),
         _ => not_led_here(partition, epoch),
     })?;
+    if is_weighted(partition.tp().topic.as_str())
+        && partition.view().retained_bytes() >= RETAINED_BYTES_MAX
+    {
+        return Err(AppendError::Full);
+    }
     let own = is_own.then(|| admission.accept_own(batch, node.clock.now())).flatten();
     let validate = || validation::validate_without_waiting(node, partition, &admission, batch);
     let validated = own.map_or_else(validate, Ok).map_err(|rejected| match rejected.code {

@@ -104,6 +104,7 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
     PipelineStats {
         is_lag_unknown: status.is_lag_unknown(),
         cannot_start: false,
+        statement: super::statements::stats(&status, &node.follower.image()),
         waits: waits(tasks),
         workers: workers::backlogs(&status, &nodes),
         other_leaders: distinct(

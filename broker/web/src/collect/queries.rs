@@ -166,6 +166,11 @@ impl Collector {
             PipelineReport::combine(responses.parts.into_iter().flatten(), &unanswered);
         for report in &mut reports {
             visible::hide_in_status(&mut report.status, &self.access);
+            let stats =
+                super::statements::stats(&report.status, &self.shared.node.follower.image());
+            if let Some((statement, stats)) = report.status.statement.as_mut().zip(stats) {
+                statement.warnings = vltava_findings::rules::statement_warnings(&stats);
+            }
         }
         (reports, unanswered)
     }

@@ -151,6 +151,7 @@ fn restrict_to_own_resources(stats: &mut NodeStats, metadata: &Metadata<'_>) {
         if metadata.hides_statement(&pipeline.name) {
             pipeline.nodes.clear();
             pipeline.jumps.clear();
+            pipeline.statement = None;
             pipeline.scattered.fill(TOPIC_HIDDEN.to_owned());
         }
     }
@@ -208,6 +209,10 @@ fn hide_in_pipeline(pipeline: &mut PipelineStats, sees_topic: &dyn Fn(&str) -> b
     for wait in waits.filter(|wait| !sees_topic(&wait.topic)) {
         (wait.topic, wait.cause) = (TOPIC_HIDDEN.to_owned(), WAIT_HIDDEN.to_owned());
     }
+    let empty = pipeline.statement.as_mut().and_then(|it| it.empty_partition.as_mut());
+    if let Some((topic, _)) = empty.filter(|(topic, _)| !sees_topic(topic)) {
+        TOPIC_HIDDEN.clone_into(topic);
+    }
     pipeline.fails_at.take_if(|record| !sees_topic(&record.topic));
     pipeline.jumps.retain(|jump| jump.field.as_ref().is_none_or(|field| sees_topic(&field.topic)));
     pipeline.dead_letter_topic.take_if(|topic| !sees_topic(topic));
@@ -254,6 +259,7 @@ pub(crate) fn hide_in_status(status: &mut PipelineStatus, access: &Access) {
         }
     }
     status.statement = metadata.visible_statement(&status.name).map(|statement| StatementInfo {
+        warnings: Vec::new(),
         text: statement.text.clone(),
         owner: statement.owner_name().to_owned(),
         rebuild: metadata.rebuild_of(&status.name).cloned(),
@@ -263,6 +269,7 @@ pub(crate) fn hide_in_status(status: &mut PipelineStatus, access: &Access) {
     }
     if metadata.hides_statement(&status.name) {
         status.nodes.clear();
+        status.tasks.iter_mut().for_each(|task| task.stores.clear());
     }
     hide_pipeline_topics(status, &metadata);
 }

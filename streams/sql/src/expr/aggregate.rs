@@ -1,29 +1,34 @@
 //! Aggregates, and their state as bytes.
 //!
 //! Sums are exact, with 76 digits. So the order of the rows does not matter, and subtracting a row leaves
-//! nothing of it. Changelogs contain the state, so its bytes must never change:
+//! nothing of it. Dialect 2 never subtracts from this state, and rounds a fraction with more digits.
+//! Changelogs contain the state, so its bytes must never change:
 //!
 //! ```text
 //! count                   count
-//! min, max                count, a packed value
+//! min, max, first, last   count, a packed value
 //! sum, avg                count, the sum of the numbers, the packed sum of the intervals or NULL
 //! bool_and, bool_or       count, the number of trues as a sum, NULL
 //! variances, deviations   count, the sum, NULL, the sum of the squares
 //! array_agg, string_agg   the rows of a list, as a packed text
+//! percentiles             count, each packed value with its count, NULL
 //! ```
+
+mod input;
+mod percentile;
+mod totals;
 
 use std::cmp::Ordering;
 
 use ethnum::I256;
 
-use super::compile::{Scope, compile};
 use super::functions::Param;
 use super::list::List;
-use super::{Outcome, Program, operators};
-use crate::ast::{Call, Expr, ExprKind};
-use crate::error::SqlError;
+use super::{Outcome, operators};
 use crate::value::encoding::{read_integer, read_value, write_integer, write_value};
-use crate::value::{Arena, Decimal, Failure, Value, Wide};
+use crate::value::{Arena, DIGITS_MAX, Decimal, Failure, Value, Wide};
+use percentile::{Method, Percentile};
+pub(crate) use totals::Totals;
 
 /// A function of all rows of a group. Each one skips NULLs; the input of a list is an array of its arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +46,13 @@ pub(crate) enum Aggregate {
     StddevSamp,
     ArrayAgg,
     StringAgg,
+    /// The lists with `ORDER BY`.
+    SortedArray,
+    SortedText,
+    /// The value of the first row in some order.
+    First,
+    Last,
+    Percentile(Percentile),
 }
 
 pub(super) const AGGREGATES: &[(&str, Aggregate)] = &[
@@ -62,52 +74,34 @@ pub(super) const AGGREGATES: &[(&str, Aggregate)] = &[
     ("jsonb_agg", Aggregate::ArrayAgg),
     ("json_agg", Aggregate::ArrayAgg),
     ("string_agg", Aggregate::StringAgg),
+    ("arg_min", Aggregate::First),
+    ("first_value", Aggregate::First),
+    ("arg_max", Aggregate::Last),
+    ("last_value", Aggregate::Last),
+    ("median", Aggregate::Percentile(Percentile::median(Method::Continuous))),
+    ("percentile_cont", Aggregate::Percentile(Percentile::median(Method::Continuous))),
+    ("percentile_disc", Aggregate::Percentile(Percentile::median(Method::Discrete))),
+    ("approx_percentile", Aggregate::Percentile(Percentile::median(Method::Approximate))),
 ];
 
 impl Aggregate {
+    pub(crate) fn of_no_rows(self) -> Value<'static> {
+        if self == Self::Count { Value::integer(0) } else { Value::Null }
+    }
+
     pub(crate) fn named(name: &str) -> Option<Self> {
         AGGREGATES.iter().find(|(it, _)| *it == name).map(|(_, aggregate)| *aggregate)
     }
 
-    /// What a row adds: the argument, or NULL where `FILTER` does not hold. It fails for a value of the wrong
-    /// type. `DISTINCT` and `OVER` are left to the caller.
-    pub(crate) fn input(self, call: &Call, scope: &mut dyn Scope) -> Result<Program, SqlError> {
-        let (name, span) = (&call.name.text, call.name.span);
-        let mut input = match (self, &*call.args) {
-            (Self::ArrayAgg, [_]) | (Self::StringAgg, [_, _]) => {
-                Expr { kind: ExprKind::Array(call.args.clone()), span }
-            }
-            (Self::StringAgg, _) => {
-                let help = "write string_agg(name, ', ')";
-                return Err(SqlError::new(span, "string_agg takes two arguments", help));
-            }
-            (_, [arg]) => arg.clone(),
-            (Self::Count, []) => Expr { kind: ExprKind::Bool(true), span },
-            _ => {
-                let message = format!("{name} takes one argument");
-                return Err(SqlError::new(span, message, format_args!("write {name}(total)")));
-            }
-        };
-        let label = super::canonical(&input).into();
-        if let Some(filter) = &call.filter {
-            let branches = vec![(filter.clone(), input)];
-            input = Expr { kind: ExprKind::Case { value: None, branches, otherwise: None }, span };
-        }
-        let program = compile(&input, scope)?;
-        Ok(match self {
-            Self::Count | Self::ArrayAgg | Self::StringAgg => program,
-            Self::Min | Self::Max => program.checked(Param::Scalar, label),
-            Self::BoolAnd | Self::BoolOr => program.checked(Param::Bool, label),
-            Self::Sum | Self::Avg => program.checked(Param::Amount, label),
-            _ => program.checked(Param::Number, label),
-        })
+    pub(crate) fn is_in_first_dialect(self) -> bool {
+        !matches!(self, Self::First | Self::Last | Self::Percentile(_)) && !self.is_sorted_list()
     }
 
     /// Fails if the value could not be added even to an empty group.
     #[inline]
     pub(crate) fn check(self, value: Value<'_>) -> Result<(), Failure> {
         match (self, value) {
-            (Self::Count | Self::Min | Self::Max, _)
+            (Self::Count | Self::Min | Self::Max | Self::Percentile(_), _)
             | (Self::Sum | Self::Avg, Value::Number(_))
             | (_, Value::Null) => Ok(()),
             _ => Accumulator::new(self).add(value),
@@ -115,16 +109,22 @@ impl Aggregate {
     }
 
     /// Writes the state after `old` has left the group and `new` has entered it. Either may be NULL.
+    /// See [`Accumulator::rounding`] for `rounds`.
     #[inline]
     pub(crate) fn update<'a>(
         self,
         mut state: &'a [u8],
         old: Value<'a>,
         new: Value<'a>,
+        rounds: bool,
         out: &mut Vec<u8>,
     ) -> Result<(), Failure> {
         if !old.is_null() || new.is_null() || self.add_directly(state, new, out).is_none() {
-            let mut accumulator = Accumulator::read(self, &mut state)?;
+            if matches!(self, Self::Percentile(_)) && !new.is_null() {
+                write_integer(read_integer::<i64>(&mut state).map_or(0, i128::from) + 1, out);
+                return percentile::insert(if state.is_empty() { &[0] } else { state }, new, out);
+            }
+            let mut accumulator = Accumulator::read(self, &mut state)?.rounding(rounds);
             // `min` and `max` cannot subtract, not even a NULL.
             if !old.is_null() {
                 accumulator.subtract(old)?;
@@ -166,7 +166,7 @@ impl Aggregate {
     /// The result of `min` or `max`. Of equal values, it is the new one.
     #[inline]
     fn extreme<'a>(self, old: Value<'a>, new: Value<'a>) -> Outcome<'a> {
-        let worse = if self == Self::Min { Ordering::Greater } else { Ordering::Less };
+        let worse = if self.is_least() { Ordering::Greater } else { Ordering::Less };
         Ok(if new.compare(old)? == Some(worse) { old } else { new })
     }
 
@@ -177,22 +177,39 @@ impl Aggregate {
         let direct = match (self, read_integer::<i64>(&mut rest)) {
             (Self::Min | Self::Max, Some(1..)) => read_value(&mut rest),
             (Self::Sum, Some(1..)) => read_sum(rest).map(Value::Number),
+            (Self::Percentile(it), Some(count @ 1..)) => {
+                return it
+                    .result((count, 0), std::iter::from_fn(|| percentile::read_entry(&mut rest)));
+            }
             _ => None,
         };
-        direct.map_or_else(|| Accumulator::read(self, &mut state)?.result(arena), Ok)
+        direct.map_or_else(|| Accumulator::read(self, &mut state)?.rounding(true).result(arena), Ok)
     }
 
     /// Whether [`Accumulator::subtract`] works. `min` and `max` would need all values for that.
     pub(crate) fn can_subtract(self) -> bool {
-        !matches!(self, Self::Min | Self::Max)
+        !self.is_extreme() && !matches!(self, Self::Percentile(_))
+    }
+
+    /// Whether its result depends only on the least input, or only on the greatest.
+    pub(crate) fn is_extreme(self) -> bool {
+        matches!(self, Self::Min | Self::Max | Self::First | Self::Last)
+    }
+
+    pub(crate) fn is_least(self) -> bool {
+        matches!(self, Self::Min | Self::First)
     }
 
     pub(crate) fn is_list(self) -> bool {
-        matches!(self, Self::ArrayAgg | Self::StringAgg)
+        matches!(self, Self::ArrayAgg | Self::StringAgg) || self.is_sorted_list()
     }
 
-    fn has_sum(self) -> bool {
-        !matches!(self, Self::Count | Self::Min | Self::Max) && !self.is_list()
+    fn is_sorted_list(self) -> bool {
+        matches!(self, Self::SortedArray | Self::SortedText)
+    }
+
+    pub(crate) fn has_sum(self) -> bool {
+        matches!(self, Self::Sum | Self::Avg | Self::BoolAnd | Self::BoolOr) || self.has_squares()
     }
 
     fn has_squares(self) -> bool {
@@ -211,6 +228,9 @@ pub(crate) struct Accumulator<'a> {
     value: Value<'a>,
     /// A list uses no other field.
     list: List<'a>,
+    /// The values of a percentile in any order, each with its count.
+    histogram: Vec<(Value<'a>, i64)>,
+    rounds: bool,
 }
 
 impl<'a> Accumulator<'a> {
@@ -223,7 +243,15 @@ impl<'a> Accumulator<'a> {
             squares: zero,
             value: Value::Null,
             list: List::default(),
+            histogram: Vec::new(),
+            rounds: false,
         }
+    }
+
+    /// With `rounds`, a sum loses the digits after the point that do not fit, instead of rejecting a row.
+    pub(crate) fn rounding(mut self, rounds: bool) -> Self {
+        self.rounds = rounds;
+        self
     }
 
     /// Reads what [`Accumulator::write`] has written, and advances. No bytes are no rows.
@@ -241,6 +269,9 @@ impl<'a> Accumulator<'a> {
             return self.list.push(rows).ok();
         }
         self.count = read_integer(bytes)?;
+        while matches!(self.aggregate, Aggregate::Percentile(_)) && *bytes.first()? != 0 {
+            self.histogram.push(percentile::read_entry(bytes)?);
+        }
         if self.aggregate.has_sum() {
             self.sum = read_wide(bytes)?;
         }
@@ -258,6 +289,11 @@ impl<'a> Accumulator<'a> {
             return self.list.write(out);
         }
         write_integer(self.count.into(), out);
+        if !self.histogram.is_empty() {
+            for equal in self.sorted().chunk_by(|a, b| a.0.total_cmp(b.0).is_eq()) {
+                percentile::write_entry((equal[0].0, equal.iter().map(|it| it.1).sum()), out);
+            }
+        }
         if self.aggregate.has_sum() {
             write_wide(self.sum, out);
         }
@@ -267,6 +303,23 @@ impl<'a> Accumulator<'a> {
         if self.aggregate.has_squares() {
             write_wide(self.squares, out);
         }
+    }
+
+    fn sorted(&self) -> Vec<(Value<'a>, i64)> {
+        let mut all = self.histogram.clone();
+        all.sort_by(|a, b| a.0.total_cmp(b.0));
+        all
+    }
+
+    fn add_histogram(&mut self, more: &[(Value<'a>, i64)]) -> Result<(), Failure> {
+        if let (Some(&(old, _)), Some(&(new, _))) = (self.histogram.first(), more.first())
+            && old.rank() != new.rank()
+        {
+            return Err(Failure::mismatch("compare", new, old));
+        }
+        self.count += more.iter().map(|it| it.1).sum::<i64>();
+        self.histogram.extend(more);
+        Ok(())
     }
 
     pub(crate) fn add(&mut self, value: Value<'a>) -> Result<(), Failure> {
@@ -280,17 +333,18 @@ impl<'a> Accumulator<'a> {
     }
 
     fn change(&mut self, value: Value<'a>, sign: i64) -> Result<(), Failure> {
-        use Aggregate::{ArrayAgg, Avg, BoolAnd, BoolOr, Count, Max, Min, StringAgg, Sum};
+        use Aggregate::{Avg, BoolAnd, BoolOr, Count, First, Last, Max, Min, Sum};
         let mut one = Self { count: sign, ..Self::new(self.aggregate) };
         match (self.aggregate, value) {
             (_, Value::Null) => return Ok(()),
-            (ArrayAgg | StringAgg, Value::Json(row)) if sign > 0 => return self.list.push(row),
-            (ArrayAgg | StringAgg, Value::Json(row)) => {
+            (Aggregate::Percentile(_), _) => return self.add_histogram(&[(value, 1)]),
+            (it, Value::Json(row)) if it.is_list() && sign > 0 => return self.list.push(row),
+            (it, Value::Json(row)) if it.is_list() => {
                 self.list.remove(row);
                 return Ok(());
             }
             (Count, _) => {}
-            (Min | Max, _) => one.value = value,
+            (Min | Max | First | Last, _) => one.value = value,
             (BoolAnd | BoolOr, Value::Bool(it)) => {
                 one.sum = Decimal::from(sign * i64::from(it)).into();
             }
@@ -316,21 +370,24 @@ impl<'a> Accumulator<'a> {
             return Ok(());
         }
         let value = match (self.aggregate, self.value, other.value) {
+            (Aggregate::Percentile(_), ..) => return self.add_histogram(&other.histogram),
             (_, _, new) if self.count == 0 => new,
-            (Aggregate::Min | Aggregate::Max, old, new) => self.aggregate.extreme(old, new)?,
+            (it, old, new) if it.is_extreme() => it.extreme(old, new)?,
             (_, Value::Null, Value::Null) => Value::Null,
             (_, Value::Interval(a), Value::Interval(b)) => operators::interval(a.plus(b))?,
             _ => return Err(Failure::new("cannot add numbers and intervals")),
         };
         let (mut sum, mut squares) = (self.sum, self.squares);
+        let rounds = self.rounds;
+        let plus = |a: Wide, b| if rounds { a.plus_rounded(b) } else { a.plus(b) };
         if self.aggregate.has_sum() {
-            sum = sum.plus(other.sum).ok_or_else(Failure::overflow)?;
+            sum = plus(sum, other.sum).ok_or_else(Failure::overflow)?;
         }
         if self.aggregate.has_squares() {
-            squares = squares.plus(other.squares).ok_or_else(Failure::overflow)?;
+            squares = plus(squares, other.squares).ok_or_else(Failure::overflow)?;
         }
         let count = self.count.checked_add(other.count).ok_or_else(Failure::overflow)?;
-        let merged = Self { count, sum, squares, value, ..Self::new(self.aggregate) };
+        let merged = Self { count, sum, squares, value, rounds, ..Self::new(self.aggregate) };
         // The row that causes an overflow is refused. A window that closes later could refuse nothing.
         // A row can always leave its group: then it is the result that fails.
         if other.count > 0 && self.aggregate.has_squares() {
@@ -346,6 +403,9 @@ impl<'a> Accumulator<'a> {
         match self.aggregate {
             Aggregate::ArrayAgg => self.list.to_array(arena),
             Aggregate::StringAgg => self.list.to_text(arena),
+            Aggregate::SortedArray => self.list.sorted(arena)?.to_array(arena),
+            Aggregate::SortedText => self.list.sorted(arena)?.to_text(arena),
+            Aggregate::First | Aggregate::Last => input::chosen(self.value, arena),
             _ => self.scalar(),
         }
     }
@@ -358,7 +418,8 @@ impl<'a> Accumulator<'a> {
             Aggregate::BoolAnd => Ok(Value::Bool(self.sum.coefficient == I256::from(self.count))),
             Aggregate::BoolOr => Ok(Value::Bool(self.sum.coefficient > 0)),
             Aggregate::Sum if self.value.is_null() => operators::decimal(self.sum.narrowed()),
-            Aggregate::Sum | Aggregate::Min | Aggregate::Max => Ok(self.value),
+            it if it == Aggregate::Sum || it.is_extreme() => Ok(self.value),
+            Aggregate::Percentile(it) => it.result((self.count, 0), self.sorted().into_iter()),
             Aggregate::Avg if self.value.is_null() => {
                 operators::decimal(self.sum.divided(self.count.into()))
             }
@@ -373,7 +434,16 @@ impl<'a> Accumulator<'a> {
         let is_sample = matches!(self.aggregate, Aggregate::VarSamp | Aggregate::StddevSamp);
         let count = Decimal::from(self.count);
         let negated = Wide { coefficient: self.sum.coefficient.checked_neg()?, ..self.sum };
-        let numerator = self.squares.times(count.into())?.plus(self.sum.times(negated)?)?;
+        let exact = || self.squares.times(count.into())?.plus(self.sum.times(negated)?);
+        let rounded = || {
+            let squares = self.squares.with_digits(DIGITS_MAX)?.times(count.into())?;
+            let product =
+                self.sum.with_digits(DIGITS_MAX)?.times(negated.with_digits(DIGITS_MAX)?)?;
+            // Further digits of the difference would be those of rounding errors.
+            let [squares, product] = [squares, product].map(|it| it.with_digits(DIGITS_MAX - 3));
+            squares?.plus_rounded(product?)?.plus(Wide::default())
+        };
+        let numerator = exact().or_else(|| self.rounds.then(rounded)?)?;
         if numerator.coefficient <= 0 {
             return Some(0.into());
         }

@@ -3,7 +3,10 @@
 //! The shapes of stores contain these texts. If one changes, running statements lose their state.
 
 use super::cast::Type;
-use crate::ast::{BinaryOperator, Call, Expr, ExprKind, Name, OrderBy};
+use crate::ast::{
+    BinaryOperator, Call, Expr, ExprKind, Frame, FrameBound, Name, OrderBy, SelectItem,
+    SubqueryKind,
+};
 
 /// The expression as SQL, with fixed spacing and case, and brackets around nested operators.
 pub(crate) fn canonical(expr: &Expr) -> String {
@@ -65,6 +68,13 @@ impl Printer<'_> {
             }
             ExprKind::Call(call) => self.call(call),
             ExprKind::Query(_) => "(SELECT …)".into(),
+            ExprKind::Subquery(query) => match &query.kind {
+                SubqueryKind::Scalar => format!("({})", query.text),
+                SubqueryKind::Exists => format!("EXISTS ({})", query.text),
+                SubqueryKind::Any { values, operator } => {
+                    format!("(({}) {} ANY ({}))", self.list(values), symbol(*operator), query.text)
+                }
+            },
         }
     }
 
@@ -104,6 +114,29 @@ impl Printer<'_> {
         format!("{} {words} {}", self.operand(left), self.operand(right))
     }
 
+    fn order(&self, keys: &[OrderBy]) -> String {
+        let text = |key: &OrderBy| {
+            let direction = if key.is_descending { " DESC" } else { "" };
+            let nulls = match (key.is_descending, key.nulls_first) {
+                (false, true) => " NULLS FIRST",
+                (true, false) => " NULLS LAST",
+                _ => "",
+            };
+            format!("{}{direction}{nulls}", self.text(&key.expr))
+        };
+        join(keys.iter().map(text), ", ")
+    }
+
+    fn bounds(&self, Frame { start, end, .. }: &Frame) -> String {
+        let text = |bound: &FrameBound, side: &str| match bound {
+            FrameBound::Unbounded => format!("UNBOUNDED {side}"),
+            FrameBound::Preceding(distance) => format!("{} PRECEDING", self.operand(distance)),
+            FrameBound::CurrentRow => "CURRENT ROW".to_owned(),
+            FrameBound::Following(distance) => format!("{} FOLLOWING", self.operand(distance)),
+        };
+        format!("BETWEEN {} AND {}", text(start, "PRECEDING"), text(end, "FOLLOWING"))
+    }
+
     fn call(&self, call: &Call) -> String {
         let name = &call.name.text;
         let distinct = if call.is_distinct { "DISTINCT " } else { "" };
@@ -112,21 +145,20 @@ impl Printer<'_> {
         } else {
             self.list(&call.args)
         };
-        let mut parts = vec![format!("{name}({distinct}{args})")];
+        let order = match (self.order(&call.order_by), call.is_within_group) {
+            (order, _) if order.is_empty() => order,
+            (order, true) => format!(") WITHIN GROUP (ORDER BY {order}"),
+            (order, false) => format!(" ORDER BY {order}"),
+        };
+        let mut parts = vec![format!("{name}({distinct}{args}{order})")];
         parts.extend(call.filter.iter().map(|it| format!("FILTER (WHERE {})", self.text(it))));
         if let Some(over) = &call.over {
-            let order = |it: &OrderBy| {
-                let direction = if it.is_descending { " DESC" } else { "" };
-                let nulls = match (it.is_descending, it.nulls_first) {
-                    (false, true) => " NULLS FIRST",
-                    (true, false) => " NULLS LAST",
-                    _ => "",
-                };
-                format!("{}{direction}{nulls}", self.text(&it.expr))
-            };
+            let is_range = over.frame.as_ref().is_some_and(|frame| frame.is_range);
+            let bounds = over.frame.as_ref().map(|frame| self.bounds(frame)).unwrap_or_default();
             let clauses = [
                 ("PARTITION BY", self.list(&over.partition_by)),
-                ("ORDER BY", join(over.order_by.iter().map(order), ", ")),
+                ("ORDER BY", self.order(&over.order_by)),
+                (if is_range { "RANGE" } else { "ROWS" }, bounds),
             ];
             let clauses = clauses.iter().filter(|(_, list)| !list.is_empty());
             let clauses = join(clauses.map(|(words, list)| format!("{words} {list}")), " ");
@@ -181,6 +213,11 @@ pub(crate) fn children(expr: &Expr) -> Vec<&Expr> {
         | ExprKind::Text(_)
         | ExprKind::Path(_)
         | ExprKind::Query(_) => Vec::new(),
+        // The expressions of the query have their own scope.
+        ExprKind::Subquery(query) => match &query.kind {
+            SubqueryKind::Any { values, .. } => values.iter().collect(),
+            SubqueryKind::Scalar | SubqueryKind::Exists => Vec::new(),
+        },
         ExprKind::Field(value, _)
         | ExprKind::Not(value)
         | ExprKind::Negate(value)
@@ -198,7 +235,8 @@ pub(crate) fn children(expr: &Expr) -> Vec<&Expr> {
             value.as_deref().into_iter().chain(branches).chain(otherwise.as_deref()).collect()
         }
         ExprKind::Call(call) => {
-            let mut children: Vec<_> = call.args.iter().chain(&call.filter).collect();
+            let order = call.order_by.iter().map(|key| &key.expr);
+            let mut children: Vec<_> = call.args.iter().chain(order).chain(&call.filter).collect();
             if let Some(over) = &call.over {
                 children.extend(&over.partition_by);
                 children.extend(over.order_by.iter().map(|order| &order.expr));
@@ -215,6 +253,13 @@ pub(crate) fn column_name(expr: &Expr) -> Option<&str> {
         ExprKind::Field(_, name) => Some(&name.text),
         ExprKind::Call(call) => Some(call.worker().unwrap_or(&call.name.text)),
         ExprKind::Cast { value, .. } | ExprKind::Index(value, _) => column_name(value),
+        ExprKind::Subquery(it) => match (&it.kind, &it.query.selects[0].items[..]) {
+            (SubqueryKind::Exists, _) => Some("exists"),
+            (SubqueryKind::Scalar, [SelectItem::Expr { expr, alias }]) => {
+                alias.as_ref().map(|alias| &*alias.text).or_else(|| column_name(expr))
+            }
+            _ => None,
+        },
         _ => None,
     }
 }

@@ -35,6 +35,7 @@ pub(crate) trait Scope {
 pub(crate) enum Binding {
     Slot(usize),
     Constant(OwnedValue),
+    Computed(Program),
 }
 
 pub(crate) fn compile(expr: &Expr, scope: &mut dyn Scope) -> Result<Program, SqlError> {
@@ -94,6 +95,7 @@ impl Code {
     fn bound(mut self, binding: Binding) -> Self {
         match binding {
             Binding::Slot(slot) => self.steps.push(Step::Slot(slot)),
+            Binding::Computed(it) => (self.steps, self.depth) = (it.steps.to_vec(), it.depth),
             Binding::Constant(value) => self.steps.push(Step::Constant(value.into())),
         }
         self
@@ -105,7 +107,7 @@ impl Code {
 
     fn into_program(self) -> Program {
         let Self { steps, depth, label, .. } = self;
-        Program { steps: steps.into(), depth, label, is_lenient: false }
+        Program { steps: steps.into(), depth, label, is_lenient: false, comparison: None }
     }
 
     /// Appends steps that run with `below` values on the stack.
@@ -424,9 +426,11 @@ fn resolve(call: &ast::Call) -> Result<&'static Function, SqlError> {
     let name = &*call.name.text;
     let error = |message: String, help: &str| Err(SqlError::new(call.name.span, message, help));
     if call.over.is_some() {
-        let help =
-            "only row_number() has it, in a subquery whose places WHERE limits; or use TUMBLE";
+        let help = "use it in SELECT or QUALIFY";
         return error(format!("{name} cannot have OVER here"), help);
+    }
+    if ["row_number", "rank", "dense_rank", "lag", "lead"].contains(&name) {
+        return error(format!("{name} needs OVER"), "add OVER (PARTITION BY … ORDER BY …)");
     }
     if Aggregate::named(name).is_some() {
         let help = "use it in SELECT or HAVING, and not within another aggregate";
@@ -437,6 +441,9 @@ fn resolve(call: &ast::Call) -> Result<&'static Function, SqlError> {
         return error("now() is not allowed in a pipeline".into(), help);
     }
     let function = functions::find(&call.name, call.args.len(), AGGREGATES.iter().map(|it| it.0))?;
+    if !call.order_by.is_empty() {
+        return error(format!("{name} is not an aggregate"), "remove ORDER BY");
+    }
     if call.is_distinct || call.filter.is_some() {
         return error(format!("{name} is not an aggregate"), "remove DISTINCT and FILTER");
     }

@@ -80,6 +80,19 @@ impl<'a> List<'a> {
         self.pieces.iter().flat_map(|&piece| piece.split(SEPARATOR)).map(Value::Json)
     }
 
+    /// Sorts rows whose first element is their sort key, and removes that element.
+    pub(super) fn sorted(&self, arena: &'a Arena) -> Result<Self, Failure> {
+        let mut pieces: SmallVec<[&'a str; 3]> =
+            self.pieces.iter().flat_map(|&piece| piece.split(SEPARATOR)).collect();
+        pieces.sort_unstable();
+        for row in &mut pieces {
+            let mut out = arena.writer();
+            write!(out, "[{}", row.split_once(',').ok_or_else(Failure::damaged)?.1);
+            *row = out.finish()?;
+        }
+        Ok(Self { pieces, bytes: self.bytes })
+    }
+
     /// The result of `array_agg`, whose rows are `[value]`.
     pub(super) fn to_array(&self, arena: &'a Arena) -> Outcome<'a> {
         if self.pieces.is_empty() {

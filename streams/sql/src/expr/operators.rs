@@ -115,7 +115,7 @@ pub(super) fn division_by_zero() -> Failure {
     Failure::new("division by zero")
 }
 
-fn add<'a>(left: Value<'a>, right: Value<'a>) -> Outcome<'a> {
+pub(crate) fn add<'a>(left: Value<'a>, right: Value<'a>) -> Outcome<'a> {
     let sum = match (left, right) {
         (Value::Number(a), Value::Number(b)) => return decimal(a.plus(b)),
         (Value::Date(_), Value::Number(days)) => later_date(left, days),
@@ -163,7 +163,7 @@ fn later_date<'a>(date: Value<'_>, days: Decimal) -> Option<Outcome<'a>> {
     Some(time::checked(micros).map(Value::date))
 }
 
-fn multiply<'a>(left: Value<'a>, right: Value<'a>) -> Outcome<'a> {
+pub(crate) fn multiply<'a>(left: Value<'a>, right: Value<'a>) -> Outcome<'a> {
     match (left, right) {
         (Value::Number(a), Value::Number(b)) => decimal(a.times(b)),
         (Value::Interval(length), Value::Number(factor))

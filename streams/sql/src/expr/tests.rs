@@ -345,7 +345,7 @@ fn updates_of_encoded_states_equal_those_of_an_accumulator() {
             let (mut next, mut expected, mut actual) = (model.clone(), Vec::new(), Vec::new());
             assert_eq!(aggregate.check(new).is_ok(), Accumulator::new(aggregate).add(new).is_ok());
             let is_accepted = (!leaves || next.subtract(old).is_ok()) && next.add(new).is_ok();
-            assert_eq!(aggregate.update(&state, old, new, &mut actual).is_ok(), is_accepted);
+            assert_eq!(aggregate.update(&state, old, new, false, &mut actual).is_ok(), is_accepted);
             if is_accepted {
                 next.write(&mut expected);
                 assert_eq!(actual, expected, "{model:?} - {old:?} + {new:?}");

@@ -18,14 +18,16 @@ pub(super) mod partial;
 use std::sync::Arc;
 use std::time::Duration;
 
-use vltava_streams::{Buffer, RawRecord, Timestamp, expiring, raw, sessions};
+use vltava_streams::{
+    Buffer, Chain, RawRecord, Stream, Timestamp, Windowed, expiring, raw, sessions,
+};
 
 use super::bytes::{
     PARTIAL, RowFormat, STATE, damaged, length_of, read_pair, read_part, write_part,
 };
 use super::keyed::{Encode, NullKeys};
 use super::reader::Layout;
-use super::{Branch, Lowering, Records, Total, checked};
+use super::{Branch, Lowering, Records, checked};
 use crate::error::Span;
 use crate::expr::{Accumulator, Aggregate};
 use crate::plan::hash;
@@ -48,6 +50,8 @@ struct Aggregates {
     is_over_table: bool,
     /// Whether the key is [`KeyForm::Written`]. Then its value follows the inputs of the calls.
     stores_key: bool,
+    /// See [`Accumulator::rounding`].
+    rounds: bool,
 }
 
 struct Call {
@@ -111,7 +115,9 @@ impl Lowering<'_> {
         let format = format.positional();
         let marked = if has_marks { self.mark_stores(store, &used, &texts) } else { Vec::new() };
         let records = self.distinct(records, format.clone(), marked, windows.cloned());
-        let aggregates = Arc::new(Aggregates { calls, input: format, is_over_table, stores_key });
+        let rounds = !tree.has_first_dialect && !is_over_table;
+        let aggregates =
+            Arc::new(Aggregates { calls, input: format, is_over_table, stores_key, rounds });
         let version = self.keep(store, &[]);
         let added = self.stores.last_mut().expect("it was just added");
         added.aggregates = texts;
@@ -119,11 +125,34 @@ impl Lowering<'_> {
             used.iter().map(|call| tree.columns[call.input].exact_text.clone()).collect();
         let records = self.accumulate(records, plan, (&aggregates, keep)).version(version);
         let groups = Groups { aggregates, keys: input.key.slots.clone(), window: window.clone() };
-        let is_table = window.is_none();
-        if tree.output.is_query && is_table && input.key.slots.is_empty() {
-            self.totals.push(Total { store: store.name.clone(), span, if_empty: None });
+        if let Some(window) = window.as_ref().filter(|_| tree.options.emits_updates()) {
+            return self.early_results(records, groups, window.clone());
         }
+        let is_table = window.is_none();
         Branch { is_table, is_settled: is_table, ..self.branch(records, Layout::Groups(groups)) }
+    }
+
+    /// The updates of windows as a table, whose key ends with the window.
+    fn early_results(&self, records: Records, mut groups: Groups, window: Window) -> Branch {
+        let count = groups.keys.len();
+        groups.keys.extend(window.key());
+        let keyed = records.flat_map((raw(), raw()), move |record, out| {
+            checked(|arena| {
+                let values = arena.slots(count + 2);
+                read_key(record.key.unwrap_or_default(), &mut values[..count])?;
+                values[count..].copy_from_slice(&bounds(&window, &record.raw())?);
+                let key = value::key(&values[..count + window.key().count()], arena)?;
+                out.emit(Some(key), record.value);
+                Ok(())
+            });
+        });
+        let branch = self.branch(keyed.boxed(), Layout::Groups(groups));
+        Branch { is_table: true, is_settled: true, ..branch }
+    }
+
+    fn windowed<C: Chain, W>(&self, records: Stream<C>, windows: W) -> Windowed<C, W> {
+        let windowed = records.window(windows).late_to(self.late());
+        if self.tree.options.emits_updates() { windowed.emit_updates() } else { windowed }
     }
 
     fn accumulate(
@@ -142,18 +171,15 @@ impl Lowering<'_> {
                     })
                     .boxed()
             }
-            Some(WindowKind::Tumble(windows) | WindowKind::Hop(windows)) => records
-                .window(windows.clone().grace(self.grace()))
-                .late_to(self.late())
+            Some(WindowKind::Tumble(windows) | WindowKind::Hop(windows)) => self
+                .windowed(records, windows.clone().grace(self.grace()))
                 .aggregate(name, raw(), move |state, row, out| {
                     own.update(state.flatten(), row.value, out);
                 })
                 .boxed(),
             Some(WindowKind::Session(gap)) => {
                 let merging = aggregates.clone();
-                records
-                    .window(sessions(*gap).grace(self.grace()))
-                    .late_to(self.late())
+                self.windowed(records, sessions(*gap).grace(self.grace()))
                     .aggregate(
                         name,
                         raw(),
@@ -233,7 +259,7 @@ impl Aggregates {
                     }
                     parts.extend_from_slice(&set);
                 } else {
-                    call.function.update(before, *old, *new, &mut parts)?;
+                    call.function.update(before, *old, *new, self.rounds, &mut parts)?;
                 }
                 let length = length_of(Some(&parts[start..]));
                 parts[start - length.len()..start].copy_from_slice(&length);
@@ -281,7 +307,8 @@ impl Aggregates {
                     add_to_set(&mut part, key, times)?;
                 }
             } else {
-                let mut accumulator = Accumulator::read(call.function, &mut first)?;
+                let mut accumulator =
+                    Accumulator::read(call.function, &mut first)?.rounding(self.rounds);
                 accumulator.merge(&Accumulator::read(call.function, &mut second)?)?;
                 accumulator.write(&mut part);
             }
@@ -311,6 +338,17 @@ fn typed_key<'a>(
     )))
 }
 
+/// The start and the end of the window whose result a record is.
+fn bounds<'a>(window: &Window, record: &RawRecord<'_>) -> Result<[Value<'a>; 2], Failure> {
+    let bounds = vltava_streams::Window::read(record.headers).ok_or_else(damaged)?;
+    let (start, mut end) = (bounds.start.0, bounds.end.0);
+    if let WindowKind::Session(gap) = window.kind {
+        // The operator ends a session right after its last record.
+        end = end.saturating_add(gap.as_millis() as i64 - 1);
+    }
+    Ok([start, end].map(Value::from_millis))
+}
+
 impl Groups {
     /// Sets the slots of keys, bounds and aggregates. A record without a value is a group without rows.
     pub(super) fn read<'a>(
@@ -327,19 +365,13 @@ impl Groups {
             self.keys.iter().zip(keys).for_each(|(slot, key)| slots[*slot] = *key);
         }
         if let Some(window) = &self.window {
-            let bounds = vltava_streams::Window::read(record.headers).ok_or_else(damaged)?;
-            let (start, mut end) = (bounds.start.0, bounds.end.0);
-            if let WindowKind::Session(gap) = window.kind {
-                // The operator ends a session right after its last record.
-                end = end.saturating_add(gap.as_millis() as i64 - 1);
-            }
-            (slots[window.start], slots[window.end]) =
-                (Value::from_millis(start), Value::from_millis(end));
+            [slots[window.start], slots[window.end]] = bounds(window, record)?;
         }
         for call in &self.aggregates.calls {
             let mut part = state.part(call.id)?;
             if call.has_set {
-                let mut accumulator = Accumulator::new(call.function);
+                let mut accumulator =
+                    Accumulator::new(call.function).rounding(self.aggregates.rounds);
                 while !part.is_empty() {
                     let mut value = [Value::Null];
                     read_key(next_in_set(&mut part)?.0, &mut value)?;

@@ -30,6 +30,8 @@ const RESULT: u8 = 0xfb;
 pub(super) const PARTIAL: u8 = 0xfc;
 /// The [typed key](value::key) of NULL.
 pub(super) const NULL_GROUP: &[u8] = &[0xff, 0];
+/// The text of a key that is a single NULL.
+pub(super) const NULL_TEXT: &[u8] = b"[null]";
 const MISSING: u32 = u32::MAX;
 /// How bytes that are not UTF-8 are a value.
 const BINARY: (&str, &str) = ("{\"base64\":\"", "\"}");
@@ -75,6 +77,10 @@ impl RowFormat {
             slots: (0..self.slots.len()).collect(),
             optional: Vec::new(),
         }
+    }
+
+    pub(super) fn into_header(self) -> Vec<u8> {
+        self.header
     }
 
     pub(super) fn slots(&self) -> &[Slot] {

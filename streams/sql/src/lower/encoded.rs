@@ -14,7 +14,9 @@ use vltava_schemas::{
 };
 use vltava_streams::{Encoded, RawRecord, Schemas, Side, TypeCounts};
 
+use super::declared::{check_key, to_json};
 use super::reader::{Each, Layout, Parts, Reader};
+use crate::debezium::{Events, Logicals, row_after};
 use crate::plan::tree::{Member, Op, Slot};
 use crate::value::json::write_string;
 use crate::value::{Arena, Decimal, Failure, Value, time};
@@ -30,8 +32,15 @@ pub(super) struct Context<'c> {
     pub(super) projections: &'c mut Projections,
 }
 
+/// What a step has derived from the schemas of its records.
+#[derive(Clone, Default)]
+pub(super) struct Projections {
+    versions: Versions,
+    events: Events,
+}
+
 /// By the id of a schema and its message.
-pub(super) type Projections = BTreeMap<(u32, MessageId), Version>;
+type Versions = BTreeMap<(u32, MessageId), Version>;
 
 /// How the records of one schema are read.
 #[derive(Clone)]
@@ -63,7 +72,7 @@ impl Reader {
         &'a self,
         record: &RawRecord<'a>,
         exact_key: Option<(Slot, &'a str)>,
-        Context { types, schemas, projections }: Context<'_>,
+        cx: Context<'_>,
         arena: &'a Arena,
         each: &mut Each<'_>,
     ) -> Result<(), Failure> {
@@ -72,8 +81,15 @@ impl Reader {
             slots[slot] = Value::Text(key);
         }
         let (Layout::Json { parts, .. }, Some(value)) = (&self.layout, record.value) else {
-            return self.rows_in(slots, record, types, arena, each);
+            return self.rows_in(slots, record, cx.types, arena, each);
         };
+        if let Some(decoding) = &parts.decoding {
+            check_key(record.key)?;
+            if let Some(declared) = &decoding.envelope {
+                return self.event_rows((parts, declared), record, cx, slots, arena, each);
+            }
+        }
+        let Context { types, schemas, projections } = cx;
         let needs =
             |is_it: fn(&Member) -> bool| parts.others.iter().any(|(member, _)| is_it(member));
         let encoded = || Encoded::in_batch(Side::Value, value, record.headers);
@@ -107,7 +123,7 @@ impl Reader {
             return Ok(());
         }
         let Version { projection, resolution, has_new_unions, changes, .. } =
-            self.version(parts, (id, message), schema, projections);
+            self.version(parts, (id, message), schema, &mut projections.versions);
         if *has_new_unions {
             parts.note_new_unions(slots);
         }
@@ -158,6 +174,35 @@ impl Reader {
         self.run_checked(cut, projection.early_ops, record.timestamp, slots, arena, each)
     }
 
+    /// Reads a change event of Debezium. Only the columns that are needed are converted, and can fail.
+    fn event_rows<'a>(
+        &'a self,
+        (parts, declared): (&Parts, &Logicals),
+        record: &RawRecord<'a>,
+        cx: Context<'_>,
+        slots: &mut [Value<'a>],
+        arena: &'a Arena,
+        each: &mut Each<'_>,
+    ) -> Result<(), Failure> {
+        let Context { types, schemas, projections } = cx;
+        let value = record.value.unwrap_or_default();
+        let (json, schema) = to_json(Side::Value, value, record, schemas, arena)?;
+        let (event, logicals) = projections.events.open(json, schema, arena)?;
+        let Some(after) = row_after(event, arena)? else { return Ok(()) };
+        let logicals = logicals.unwrap_or(declared);
+        let is_whole = parts.is_whole || parts.others.iter().any(|it| it.0 == Member::Value);
+        let row = if is_whole { logicals.whole(after, arena)? } else { after };
+        if let Some((object, fields)) = &parts.object {
+            fields.read(after.as_bytes(), slots, arena)?;
+            for (name, slot) in fields.iter() {
+                slots[slot] = logicals.convert(name, slots[slot], arena)?;
+            }
+            slots[*object] = Value::Json(row);
+        }
+        parts.finish(&RawRecord { value: Some(row.as_bytes()), ..*record }, types, slots, arena)?;
+        self.run(0, record.timestamp, slots, arena, each)
+    }
+
     /// Runs the [early](Projection::early_ops) steps. Returns whether the row passes their conditions.
     #[inline]
     fn run_early<'a>(
@@ -183,7 +228,7 @@ impl Reader {
         parts: &Parts,
         key: (u32, MessageId),
         schema: &Arc<Schema>,
-        all: &'p mut Projections,
+        all: &'p mut Versions,
     ) -> &'p Version {
         if all.len() > PROJECTIONS_MAX {
             all.clear();

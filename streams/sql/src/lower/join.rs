@@ -149,8 +149,11 @@ impl Lowering<'_> {
     ) -> (Records, RowFormat, Matched) {
         let (keeps_left, keeps_right) = (join.keeps_left, join.keeps_right);
         let nulls = |keeps: bool| if keeps { NullKeys::Keep } else { NullKeys::Drop };
-        let (mut one, left) = self.rows(&join.left, &needed[0], nulls(keeps_left));
-        let (mut other, right) = self.rows(&join.right, &needed[1], nulls(keeps_right));
+        let time = |side: usize| join.micros.map(|(_, times)| times[side]);
+        let (mut one, left) =
+            self.rows_with_micros(&join.left, &needed[0], nulls(keeps_left), time(0));
+        let (mut other, right) =
+            self.rows_with_micros(&join.right, &needed[1], nulls(keeps_right), time(1));
         self.at(span);
         match join.method {
             // In event time, the clock has removed late records. Results of timers lag on purpose.
@@ -169,6 +172,8 @@ impl Lowering<'_> {
         let most = options.matches_limit.map(|most| u32::try_from(most).unwrap_or(u32::MAX));
         let mut store = join.store.clone();
         let window = self.join_window(join, &mut store.shape).map(|it| it.grace(self.grace()));
+        let window =
+            window.map(|it| join.micros.map_or(it, |([least, most], _)| it.in_micros(least, most)));
         let joined = match window.map(|window| most.map_or(window, |most| window.most(most))) {
             Some(window) if keeps_right => {
                 one.outer_join_within(name, other, window, raw(), |_, left, right, out| {
@@ -244,7 +249,7 @@ impl Lowering<'_> {
     ) -> (Records, RowFormat, Matched) {
         let reference = Key { slots: reference.to_vec(), form: join.right.key.form };
         let left = self.format(&needed[0]);
-        let one = self.referring(&join.left, reference, &left, &join.store.name);
+        let one = self.referring(&join.left, reference, &left);
         let (other, right) = self.rows(&join.right, &needed[1], NullKeys::Drop);
         self.at(span);
         let keeps_left = join.keeps_left;

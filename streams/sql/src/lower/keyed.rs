@@ -65,6 +65,27 @@ impl Lowering<'_> {
         (self.keyed(input, (&format, format.slots()), nulls, &plain(format.clone())), format)
     }
 
+    /// Like [`Self::rows`]. With a `time`, each row is followed by the microseconds that its timestamp lacks.
+    pub(super) fn rows_with_micros(
+        &mut self,
+        input: &Keyed,
+        needed: &Slots,
+        nulls: NullKeys,
+        time: Option<Slot>,
+    ) -> (Records, RowFormat) {
+        let Some(time) = time else { return self.rows(input, needed, nulls) };
+        let format = self.format(needed);
+        let written = format.clone();
+        let encode: Encode = Arc::new(move |slots, _, out| {
+            written.write(slots, out);
+            out.extend(slots[time].micros_in_millisecond().to_be_bytes());
+            Ok(())
+        });
+        let read = needed.iter().chain(&input.key.slots).copied().chain([time]);
+        let branches = self.node(&input.node, read.collect());
+        (self.keyed_branches(input, branches, (&format, format.slots()), nulls, &encode), format)
+    }
+
     /// Records whose values `encode` writes. The rows in them have `format`; a statement cannot continue with
     /// those of one whose `columns` differ.
     ///
@@ -97,7 +118,7 @@ impl Lowering<'_> {
             let (key, encode) = (key.clone(), encode.clone());
             let mut records = match &input.rows {
                 Some(store) => {
-                    let rows = self.step_to_store(branch, with_reference(key, encode), &store.name);
+                    let rows = self.step(branch, with_reference(key, encode));
                     let is_sent = input.repartition.is_some();
                     let changes = rows.changes(&store.name, (raw(), raw()), move |change, out| {
                         let rows = [change.before.flatten(), change.after.flatten()];
@@ -172,12 +193,11 @@ impl Lowering<'_> {
         input: &Keyed,
         reference: Key,
         format: &RowFormat,
-        store: &str,
     ) -> Records {
         let needed = format.slots().iter().chain(&reference.slots).copied().collect();
         let branch = self.node(&input.node, needed).pop().expect("a table has one branch");
         let key = KeyWriter { key: reference, nulls: NullKeys::Keep, placed_by: None };
-        self.step_to_store(branch, with_reference(key, plain(format.clone())), store)
+        self.step(branch, with_reference(key, plain(format.clone())))
     }
 }
 

@@ -10,7 +10,8 @@ use vltava_schemas::{Branches, SchemaType, Type};
 use vltava_streams::{Emitter, Event, RawRecord, Timestamp, raw};
 
 use super::bytes::{
-    NULL_GROUP, binary, gather, read_pair, read_result, topic_key, write_pair, write_result,
+    NULL_GROUP, NULL_TEXT, binary, gather, read_pair, read_result, topic_key, write_pair,
+    write_result,
 };
 use super::keyed::NULL_KEY;
 use super::keys::encode_key;
@@ -29,8 +30,8 @@ pub const SORT_HEADER: &str = "vltava.sort";
 /// The most topics that `_topic` names in one task. The records for further ones go to the target.
 const TOPICS_MAX: usize = 100;
 
-struct Writer {
-    output: Output,
+pub(super) struct Writer {
+    pub(super) output: Output,
     row: RowWriter,
     fields: Vec<Slot>,
     /// How far `_time` may be after the timestamp of its record.
@@ -45,14 +46,15 @@ impl Lowering<'_> {
     pub(super) fn output(&mut self, target: &str) {
         let tree = self.tree;
         let writer = Arc::new(Writer::new(tree));
-        for branch in self.node(&tree.root, writer.needed()) {
-            if let Layout::Groups(groups) = &branch.reader.layout
-                && groups.keys.is_empty()
-                && groups.window.is_none()
-                && let Some(total) = self.totals.last_mut()
-            {
-                total.if_empty = writer.without_record(&branch.reader).ok();
+        if let Some(key) = tree.output.table.as_ref().filter(|_| tree.root.is_weighted()) {
+            let records = self.weighted_results(key, writer, target);
+            match &tree.uses.push {
+                Some((worker, store)) => self.push(records, worker, store),
+                None => _ = records.to(target),
             }
+            return;
+        }
+        for branch in self.node(&tree.root, writer.needed()) {
             let records = self.results(branch, writer.clone());
             if let Some((worker, store)) = &tree.uses.push {
                 self.push(records, worker, store);
@@ -84,7 +86,7 @@ impl Lowering<'_> {
         }
         // A row that no longer passes a condition is deleted, and one that never did is not.
         let store = self.own_store("written", "keys of the result".to_owned());
-        let records = self.step_to_store(branch, write, &store.name);
+        let records = self.step(branch, write);
         let written = records.changes(&store.name, (raw(), raw()), |change, out| {
             out.emit(change.key, change.after.flatten());
         });
@@ -149,7 +151,7 @@ impl Writer {
         Self { output, row, fields, ahead: tree.options.ahead, can_collide }
     }
 
-    fn needed(&self) -> Slots {
+    pub(super) fn needed(&self) -> Slots {
         let Output { table, key, time, headers, topic, order, .. } = &self.output;
         let key = Some(*key).filter(|_| table.is_none());
         let parts =
@@ -208,7 +210,7 @@ impl Writer {
             _ => None,
         };
         let key = encode_key(output, key, exact_key, arena)?;
-        let value = self.value(slots, record, arena)?;
+        let value = self.value(slots, record.value, arena)?;
         let time = output.time.map(|slot| self.time(slots[slot], record)).transpose()?;
         let headers = output.headers.map(|slot| headers(slots[slot], arena)).transpose()?;
         match output.topic.map(|slot| topic(slots[slot])).transpose()? {
@@ -237,10 +239,10 @@ impl Writer {
     }
 
     /// The value of the record for a row.
-    fn value<'a>(
+    pub(super) fn value<'a>(
         &self,
         slots: &[Value<'a>],
-        from: &RawRecord<'a>,
+        from: Option<&'a [u8]>,
         arena: &'a Arena,
     ) -> Result<&'a [u8], Failure> {
         let Output { originals, copied_id, is_dry, .. } = &self.output;
@@ -248,7 +250,7 @@ impl Writer {
         // This also keeps what no schema describes, such as the unknown fields of Protobuf.
         let is_copied =
             |value: &&[u8]| split_prefix(value).is_ok_and(|(id, _)| Some(id) == *copied_id);
-        if let Some(value) = from.value.filter(is_copied) {
+        if let Some(value) = from.filter(is_copied) {
             return Ok(if *is_dry { row.as_bytes() } else { value });
         }
         if self.output.value_encoder.is_none() {
@@ -351,7 +353,10 @@ impl Writer {
         let key = self.output.table.as_ref().filter(|_| !self.output.is_query);
         let (Some(key), Some(bytes)) = (key, record.key) else { return Ok(record.key) };
         match key.form {
-            KeyForm::Written if bytes == NULL_GROUP => return Err(Failure::new(NULL_KEY)),
+            KeyForm::Written if bytes == NULL_GROUP => return self.key_text(None).map(Some),
+            KeyForm::Written if bytes == NULL_TEXT && self.output.has_null_key => {
+                return Err(Failure::new("its key is [null], which is that of the NULL group"));
+            }
             KeyForm::Topic | KeyForm::Written => return Ok(record.key),
             KeyForm::Typed => {}
         }
@@ -361,21 +366,36 @@ impl Writer {
         if values.iter().any(|it| it.is_null()) && value::key(values, arena)? != bytes {
             return Err(Failure::new(NULL_KEY));
         }
-        topic_key(values, arena)?.map(Some).ok_or_else(|| Failure::new(NULL_KEY))
+        self.key_text(topic_key(values, arena)?).map(Some)
     }
 
     fn time(&self, value: Value<'_>, record: &RawRecord<'_>) -> Result<Timestamp, Failure> {
-        match millis_of(value)? {
-            ..0 => Err(Failure::new("_time is before 1970, which a timestamp cannot be")),
-            time if time.saturating_sub(record.timestamp.0) > self.ahead.as_millis() as i64 => {
-                let ahead = show(self.ahead);
-                Err(Failure::new(format!(
-                    "_time is more than {ahead} after the timestamp of its record: raise the option ahead"
-                )))
-            }
-            time => Ok(Timestamp(time)),
-        }
+        let time = timestamp(value)?;
+        check_ahead(time, record.timestamp, self.ahead).map(|()| time)
     }
+
+    /// The key of a table's row in its topic, from the text of its values. A single NULL has none.
+    pub(super) fn key_text<'a>(&self, text: Option<&'a [u8]>) -> Result<&'a [u8], Failure> {
+        text.or(self.output.has_null_key.then_some(NULL_TEXT)).ok_or_else(|| Failure::new(NULL_KEY))
+    }
+}
+
+/// The timestamp for a value of `_time`.
+pub(super) fn timestamp(value: Value<'_>) -> Result<Timestamp, Failure> {
+    match millis_of(value)? {
+        ..0 => Err(Failure::new("_time is before 1970, which a timestamp cannot be")),
+        time => Ok(Timestamp(time)),
+    }
+}
+
+pub(super) fn check_ahead(time: Timestamp, of: Timestamp, ahead: Duration) -> Result<(), Failure> {
+    if time.0.saturating_sub(of.0) <= ahead.as_millis() as i64 {
+        return Ok(());
+    }
+    Err(Failure::new(format!(
+        "_time is more than {} after the timestamp of its record: raise the option ahead",
+        show(ahead)
+    )))
 }
 
 /// See [`write_declared`].
@@ -441,7 +461,7 @@ fn topic(value: Value<'_>) -> Result<Option<&str>, Failure> {
 
 type Header<'a> = (&'a str, Option<&'a [u8]>);
 
-fn headers<'a>(object: Value<'a>, arena: &'a Arena) -> Result<Vec<Header<'a>>, Failure> {
+pub(super) fn headers<'a>(object: Value<'a>, arena: &'a Arena) -> Result<Vec<Header<'a>>, Failure> {
     match object {
         Value::Null => return Ok(Vec::new()),
         Value::Json(text) if text.starts_with('{') => {}

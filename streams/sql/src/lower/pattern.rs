@@ -26,6 +26,8 @@ struct Matcher {
     conditions: BTreeMap<String, Formula>,
     measures: Vec<(Slot, Formula)>,
     output: RowFormat,
+    /// See [`Accumulator::rounding`].
+    rounds: bool,
 }
 
 /// The rows that a formula sees.
@@ -49,12 +51,19 @@ impl Lowering<'_> {
         let formulas = plan.conditions.values().chain(measures.iter().map(|(_, formula)| formula));
         let keys = plan.input.key.slots.iter().copied().filter(|slot| needed.contains(slot));
         let read = formulas.flat_map(Formula::slots).chain(keys).collect();
-        let (records, input) = self.rows(&plan.input, &read, NullKeys::Group);
+        let (records, input) =
+            self.rows_with_micros(&plan.input, &read, NullKeys::Group, plan.time);
         self.at(span);
         let (version, output) = (self.keep(store, input.slots()), self.format(needed));
         let (slot_count, conditions) = (self.tree.columns.len(), plan.conditions.clone());
-        let matcher =
-            Arc::new(Matcher { input, slot_count, conditions, measures, output: output.clone() });
+        let matcher = Arc::new(Matcher {
+            input,
+            slot_count,
+            conditions,
+            measures,
+            output: output.clone(),
+            rounds: !self.tree.has_first_dialect,
+        });
         let mut pattern = steps(&plan.pattern, &matcher).after_match(plan.after_match.clone());
         // The end of a query's input completes a match that could have taken more rows.
         if let Some(within) =
@@ -75,6 +84,7 @@ impl Lowering<'_> {
                 });
             },
         );
+        let records = records.sorted_by_micros(plan.time.is_some());
         self.branch(records.version(version).boxed(), Layout::Row(output))
     }
 }
@@ -169,7 +179,7 @@ impl Matcher {
                 Choice::First(before) => chosen.iter().nth_back(before),
                 Choice::Last(after) => chosen.get(after),
                 Choice::All(function) => {
-                    let mut all = Accumulator::new(function);
+                    let mut all = Accumulator::new(function).rounding(self.rounds);
                     chosen.iter().rev().try_for_each(|row| all.add(value_of(row)?))?;
                     slots[*result] = all.result(arena)?;
                     continue;

@@ -8,6 +8,7 @@ use vltava_streams::{InputField, JsonType, RawRecord, Timestamp, TypeCounts};
 use super::aggregate::Groups;
 use super::bytes::{RowFormat, damaged, gather, read_list, read_pair, topic_key, value_of};
 use super::originals::has_nanos;
+use crate::declaration::Decoding;
 use crate::expr::{Program, SEARCHED_MAX};
 use crate::plan::tree::{Column, KeyTarget, Member, Op, Slot, Slots};
 use crate::value::{Arena, Failure, Fields, RowWriter, Value};
@@ -53,6 +54,8 @@ pub(super) struct Parts {
     pub(super) topic: Option<String>,
     /// The slot of the whole object and its fields, if any of them is needed.
     pub(super) object: Option<(Slot, Fields)>,
+    /// See [`Column::decoding`].
+    pub(super) decoding: Option<Arc<Decoding>>,
     /// See [`Column::schema`].
     pub(super) schema: Option<Arc<Schema>>,
     /// See [`Column::target`].
@@ -90,6 +93,7 @@ pub(super) struct Pairs {
 }
 
 #[derive(Clone)]
+#[allow(clippy::large_enum_variant, reason = "an operator has only one")]
 pub(super) enum Matched {
     Json(Parts),
     Row(RowFormat),
@@ -259,13 +263,16 @@ impl Reader {
                 }
                 Op::Filter(condition) if condition.is_true(slots, arena)? => {}
                 Op::Filter(_) => return Ok(()),
-                Op::Unnest { element, array, keeps_empty } => {
+                Op::Unnest { element, array, keeps_empty, number } => {
                     let mut elements = array.eval(slots, arena)?.elements(arena)?.peekable();
                     let null =
                         (*keeps_empty && elements.peek().is_none()).then_some(Ok(Value::Null));
-                    for value in elements.chain(null) {
+                    for (count, value) in (1..).zip(elements.chain(null)) {
                         arena.charge(ROW_WORK)?;
                         slots[*element] = value?;
+                        if let Some(number) = number {
+                            slots[*number] = Value::integer(count);
+                        }
                         if let Some(fields) = fields {
                             read_element(fields, slots[*element], slots, arena)?;
                         }
@@ -282,6 +289,7 @@ impl Reader {
     pub(super) fn can_drop(&self) -> bool {
         self.ops.iter().any(|(op, _)| matches!(op, Op::Filter(_)))
             || matches!(&self.layout, Layout::Json { parts, .. } if parts.message.is_some())
+            || matches!(&self.layout, Layout::Json { parts, .. } if parts.decoding.is_some())
             || matches!(self.layout, Layout::Called { has_dropped: true, .. })
             || matches!(&self.layout, Layout::Joined(it) if !it.keeps_left && !it.conditions.is_empty())
     }
@@ -357,6 +365,7 @@ impl Parts {
         let cut_fields = cut_fields.map(|(name, slot)| (name.to_owned(), slot)).collect();
         Self {
             topic: topic.map(str::to_owned),
+            decoding: columns[record].decoding.clone(),
             schema: columns[record].schema.clone(),
             target: columns[record].target.clone(),
             target_message: columns[record].target_message,
@@ -379,7 +388,7 @@ impl Parts {
         let is_stored = |(member, _): &(Member, Slot)| {
             matches!(member, Member::Key | Member::Value) || member.is_optional()
         };
-        self.message.is_none() && self.others.iter().all(is_stored)
+        self.message.is_none() && self.decoding.is_none() && self.others.iter().all(is_stored)
     }
 
     /// Reads a record of JSON. See [`Self::finish`] for the result.

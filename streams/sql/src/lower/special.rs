@@ -43,6 +43,7 @@ impl Lowering<'_> {
                 return self.function((input, function), store, needed.clone(), span);
             }
             Special::Worker(worker) => self.keyed_worker(worker, store, needed, span),
+            Special::Over(over) => self.stream_over(over, store, needed, span),
             Special::Pattern(pattern) => self.pattern(pattern, store, needed, span),
             Special::Silence { input, time } => self.silence(input, *time, store, needed, span),
             Special::Clusters { input, clusters, features, results } => {

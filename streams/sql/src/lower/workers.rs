@@ -21,7 +21,7 @@ use super::reader::{Layout, Parts};
 use super::{Branch, Lowering, Records, Row, checked};
 use crate::error::Span;
 use crate::plan::tree::special::{Function, KeyedWorker};
-use crate::plan::tree::{Node, Slots, Store};
+use crate::plan::tree::{Node, Slots, Source, Store};
 use crate::value::{Arena, Failure, RowWriter, read_value};
 
 const NULL_KEY: &str = "its key for the worker is NULL: write coalesce(…, 'unknown') there";
@@ -59,7 +59,9 @@ impl Lowering<'_> {
             let layout = Layout::Called { row: kept.clone(), result: function.result, has_dropped };
             let branch = Branch { is_table, is_after_worker: true, ..self.branch(records, layout) };
             // Nearly all that follows a table has a store before its first repartition.
-            called.push(if is_table { self.away_from_worker(branch, &store) } else { branch });
+            // Results that get weights are shuffled anyway.
+            let must_leave = is_table && !matches!(*input.source, Source::Upserts(_));
+            called.push(if must_leave { self.away_from_worker(branch, &store) } else { branch });
         }
         called
     }

@@ -81,6 +81,16 @@ impl Names<'_, '_> {
         }
     }
 
+    /// Notes that an expression gives records their time.
+    pub(super) fn note_event_time(&mut self, expr: &Expr) {
+        if let ExprKind::Path(path) = &expr.kind
+            && let Ok(column) = self.resolve(path)
+            && let Some(field) = self.binder.note_field(path, column)
+        {
+            field.is_event_time = true;
+        }
+    }
+
     fn note_time(&mut self, field: &Expr, other: &Expr, is_start: bool) {
         if let (ExprKind::Path(path), ExprKind::Text(text)) = (&field.kind, &other.kind)
             && Written::parse(text).is_some()

@@ -275,6 +275,10 @@ impl Names<'_, '_> {
                 });
                 flows.collect()
             }
+            ExprKind::Subquery(_) => {
+                let result = self.binder.subqueries.result_at(expr.span);
+                result.map_or_else(|| Flows::of(None), |slot| self.binder.flows(slot))
+            }
             ExprKind::Call(call) => flows_of_call(call, &mut of),
             _ => Flows::of(None),
         }
@@ -313,9 +317,12 @@ fn flows_of_call(call: &Call, of: &mut dyn FnMut(&Expr) -> Flows) -> Flows {
         }
         ("coalesce" | "greatest" | "least", all) => all.iter().map(of).collect(),
         (
-            "min" | "max" | "first" | "last" | "prev" | "nullif" | "to_json" | "array_remove",
+            "min" | "max" | "first" | "last" | "prev" | "nullif" | "to_json" | "array_remove"
+            | "arg_min" | "arg_max" | "first_value" | "last_value",
             [value, ..],
         ) => of(value),
+        ("lag" | "lead", all) => all.iter().step_by(2).map(of).collect(),
+        ("percentile_disc", _) => call.order_by.iter().map(|key| of(&key.expr)).collect(),
         ("array_agg" | "json_agg" | "json_build_array", all) => {
             all.iter().map(|it| of(it).inside(&Step::Item)).collect()
         }

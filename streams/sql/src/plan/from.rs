@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use vltava_schemas::{Step, Type};
-use vltava_streams::{hopping, tumbling};
 
-use super::options::{boolean, dotted, length, show, text};
+use super::options::{boolean, dotted, length};
 use super::scope::Names;
-use super::tree::{Key, KeyForm, Member, Node, Op, Reading, Source, ValueOf, Window, WindowKind};
+use super::tree::{Key, KeyForm, Member, Node, Op, Reading, Source, ValueOf, Window};
 use super::{Binder, Input, Placed, Relation, Rows, TEXT_BYTES_MAX, shorten};
 use crate::ast::{self, Argument, Expr, ExprKind, Name, RelationKind};
 use crate::error::{Span, SqlError, closest};
@@ -21,8 +20,14 @@ const FUNCTIONS: [(&str, &str); 15] = [
     ("changes", "CHANGES(topic [, message => 'name'])"),
     ("message", "MESSAGE(topic, 'name')"),
     ("timed", "TIMED(topic, time)"),
-    ("tumble", "TUMBLE(topic, time, size [, zone => 'Europe/Prague'])"),
-    ("hop", "HOP(topic, time, slide, size [, zone => 'Europe/Prague'])"),
+    (
+        "tumble",
+        "TUMBLE(topic, time, size [, zone => 'Europe/Prague'] [, offset => INTERVAL '6 hours'])",
+    ),
+    (
+        "hop",
+        "HOP(topic, time, slide, size [, zone => 'Europe/Prague'] [, offset => INTERVAL '6 hours'])",
+    ),
     ("session", "SESSION(topic, time, gap)"),
     ("unnest", "FROM orders o, UNNEST(o.items) AS item"),
     ("seal", "SEAL(topic, 'secret', field, …)"),
@@ -36,8 +41,6 @@ const FUNCTIONS: [(&str, &str); 15] = [
     ("association_rules", "ASSOCIATION_RULES(topic, time, size, items [, item => 'sku'])"),
     ("worker", "WORKER(name, topic, key)"),
 ];
-/// The most windows that one record may be in.
-const OVERLAP_MAX: u128 = 1000;
 
 /// One or more joined items of `FROM`.
 pub(super) struct Joined {
@@ -50,7 +53,7 @@ pub(super) struct Joined {
 /// The arguments of a function in `FROM`.
 pub(super) struct Arguments<'a> {
     function: &'a Name,
-    usage: &'static str,
+    pub(super) usage: &'static str,
     all: Vec<(Option<&'a Name>, &'a Expr)>,
 }
 
@@ -96,17 +99,33 @@ impl<'a> Binder<'a> {
         self.check_size(relation.span, 0)?;
         let mut joined = match &relation.kind {
             RelationKind::Named(name) => self.named(&name.text, name.span)?,
-            RelationKind::Query(query) => self.subquery(query)?,
+            RelationKind::Query(query) | RelationKind::Lateral(query) => self.subquery(query)?,
+            RelationKind::Joined(first, joins) => {
+                let all = self.sources(first, joins)?;
+                self.joined(all, None)?
+            }
             RelationKind::Function { name, args } => {
                 let args = args.iter().map(|Argument { name, value }| (name.as_ref(), value));
-                self.function(name, args.collect())?
+                self.with_streams(|binder| binder.function(name, args.collect()))?
             }
-            RelationKind::Pattern(clause) => self.pattern(clause, relation.span)?,
+            RelationKind::Pattern(clause) => {
+                self.with_streams(|binder| binder.pattern(clause, relation.span))?
+            }
         };
+        joined.relations[0].rename(&relation.columns)?;
         if let Some(alias) = &relation.alias {
             joined.relations[0].alias = Some(alias.text.clone());
         }
         Ok(joined)
+    }
+
+    /// Binds a function in `FROM`. Its arguments stay streams, so they cannot use the columns of outer rows.
+    fn with_streams<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
+        let outer =
+            (std::mem::take(&mut self.enclosing), std::mem::replace(&mut self.is_argument, true));
+        let result = bind(self);
+        (self.enclosing, self.is_argument) = outer;
+        result
     }
 
     /// A relation that is the argument of a function.
@@ -144,13 +163,43 @@ impl<'a> Binder<'a> {
         // It sees only the queries before it.
         let later = self.with.split_off(at);
         let (_, query) = later[0];
+        let inner = self.enclosing.split_off(self.enclosing.partition_point(|it| it.with <= at));
         let mut joined = self.subquery(query)?;
+        self.enclosing.extend(inner);
         self.with.extend(later);
         joined.relations[0].alias = Some(name.to_owned());
         Ok(joined)
     }
 
+    /// A topic, or a declared table.
     fn scan(
+        &mut self,
+        name: &str,
+        span: Span,
+        reading: Reading,
+        selected: Option<&Expr>,
+    ) -> Result<Joined, SqlError> {
+        let Some(table) = self.declaration(name, reading, span)? else {
+            return self.scan_topic(name, span, reading, selected);
+        };
+        let reading =
+            if reading == Reading::Records { Reading::Table { keep: None } } else { reading };
+        let mut joined = self.scan_topic(&table.topic, span, reading, selected)?;
+        if reading != Reading::Changes {
+            if let Some(message) = selected.filter(|_| table.has_envelope()) {
+                return Err(SqlError::new(
+                    message.span,
+                    "an envelope has no messages",
+                    "leave it out",
+                ));
+            }
+            self.apply_declaration(&table, &mut joined.rows, &mut joined.relations[0])?;
+        }
+        joined.relations[0].alias = Some(name.to_owned());
+        Ok(joined)
+    }
+
+    fn scan_topic(
         &mut self,
         topic: &str,
         span: Span,
@@ -281,55 +330,6 @@ impl<'a> Binder<'a> {
         }
     }
 
-    fn windows(&mut self, name: &str, args: &Arguments<'a>) -> Result<Joined, SqlError> {
-        let zone = args.named("zone").map(text).transpose()?;
-        let in_zone = |windows: vltava_streams::TimeWindows| match &zone {
-            Some(zone) => windows.in_zone(zone),
-            None => windows,
-        };
-        let (input, time, kind, mut text) = match name {
-            "tumble" => {
-                let [input, time, size] = args.positional(&["zone"])?;
-                let size = length(size)?;
-                let kind = WindowKind::Tumble(in_zone(tumbling(size)));
-                (input, time, kind, format!("tumble {}", show(size)))
-            }
-            "hop" => {
-                let [input, time, slide, size] = args.positional(&["zone"])?;
-                let (span, slide, size) = (slide.span, length(slide)?, length(size)?);
-                if slide > size || size.as_millis() > slide.as_millis() * OVERLAP_MAX {
-                    let message = format!("the size must be 1 to {OVERLAP_MAX} times the slide");
-                    return Err(SqlError::new(span, message, format!("write {}", args.usage)));
-                }
-                let kind = WindowKind::Hop(in_zone(hopping(size, slide)));
-                (input, time, kind, format!("hop {} every {}", show(size), show(slide)))
-            }
-            _ => {
-                let [input, time, gap] = args.positional(&[])?;
-                let gap = length(gap)?;
-                (input, time, WindowKind::Session(gap), format!("session {}", show(gap)))
-            }
-        };
-        if let (WindowKind::Tumble(windows) | WindowKind::Hop(windows), Some(written)) =
-            (&kind, args.named("zone"))
-            && let Some(error) = windows.zone_error()
-        {
-            return Err(SqlError::new(written.span, error, "without a zone, windows follow UTC"));
-        }
-        if name != "session" {
-            text = format!("{text} in {}", zone.as_deref().unwrap_or("UTC"));
-        }
-        let mut joined = self.timed_argument(input, time)?;
-        let of = format!("{} {text}", joined.rows.origin);
-        let start = self.typed_column(&format!("({of}).window_start"), Type::Timestamp);
-        let end = self.typed_column(&format!("({of}).window_end"), Type::Timestamp);
-        let items = &mut joined.relations[0].items;
-        items.retain(|(name, _)| !matches!(name.as_deref(), Some("window_start" | "window_end")));
-        items.push((Some("window_start".to_owned()), start));
-        items.push((Some("window_end".to_owned()), end));
-        Ok(Joined { window: Some(Window { kind, text, start, end }), ..joined })
-    }
-
     /// A stream that is an argument, with its time from another one.
     pub(super) fn timed_argument(
         &mut self,
@@ -352,6 +352,7 @@ impl<'a> Binder<'a> {
     pub(super) fn timed(&mut self, mut joined: Joined, expr: &Expr) -> Result<Joined, SqlError> {
         let rows = &mut joined.rows;
         let time = Names::new(self, &joined.relations, rows.time).slot(expr, &mut rows.node.ops)?;
+        Names::new(self, &joined.relations, rows.time).note_event_time(expr);
         let rows = joined.rows;
         if time == rows.time {
             return Ok(Joined { rows, ..joined });
@@ -385,8 +386,8 @@ impl<'a> Binder<'a> {
             return Err(SqlError::new(span, "UNNEST needs one array and a name", help));
         };
         if left.rows.table.is_some() {
-            let message = "UNNEST cannot follow a table, which has one row for each key";
-            return Err(SqlError::new(span, message, "read a stream, such as CHANGES(topic)"));
+            self.check_dialect("UNNEST over a table", span)?;
+            left.rows = self.weighted(left.rows);
         }
         let on = join.on.as_ref().filter(|on| on.kind != ExprKind::Bool(true));
         let keeps_empty = match (join.kind, on) {
@@ -404,21 +405,30 @@ impl<'a> Binder<'a> {
         if let Some(Type::Array(item)) = left.names(self).type_of(value, &|_| 0).as_deref() {
             self.columns[element].ty = Some(Arc::new(Type::clone(item)));
         }
-        left.rows.node.ops.push(Op::Unnest { element, array, keeps_empty });
+        let number = left.rows.table.as_mut().map(|key| {
+            let number = self.member(element, &Member::Offset);
+            *key = Key { slots: [&key.slots[..], &[number]].concat(), form: KeyForm::Typed };
+            number
+        });
+        left.rows.rank = None;
+        left.rows.node.ops.push(Op::Unnest { element, array, keeps_empty, number });
+        if let Some(name) = join.relation.columns.get(1) {
+            return Err(SqlError::new(name.span, "UNNEST has one column", "remove this name"));
+        }
+        let column = join.relation.columns.first().map(|name| name.text.clone());
         let kind = if keeps_empty { " LEFT JOIN" } else { "," };
         left.rows.origin =
             shorten(&format!("{}{kind} UNNEST({text})", left.rows.origin), TEXT_BYTES_MAX);
         left.add(
             Relation {
                 alias: Some(alias.text.clone()),
-                items: vec![(None, element)],
-                is_element: true,
+                is_element: column.is_none(),
+                items: vec![(column, element)],
                 ..left.relations[0].clone()
             },
             alias.span,
         )?;
-        self.filter(&mut left, on)?;
-        Ok(left)
+        self.filter(left, on)
     }
 }
 
@@ -453,10 +463,32 @@ impl Joined {
     }
 }
 
+impl Relation {
+    /// Gives its first columns other names.
+    pub(super) fn rename(&mut self, names: &[Name]) -> Result<(), SqlError> {
+        for (at, name) in names.iter().enumerate() {
+            let Some((Some(own), _)) = self.items.get_mut(at) else {
+                let help = "select the columns by their names, without *";
+                return Err(SqlError::new(name.span, "no column is known at this position", help));
+            };
+            own.clone_from(&name.text);
+        }
+        let count =
+            |name: &Name| self.items.iter().filter(|it| it.0.as_ref() == Some(&name.text)).count();
+        names.iter().find(|name| count(name) > 1).map_or(Ok(()), |Name { text, span }| {
+            Err(SqlError::new(
+                *span,
+                format!("two columns are called {text}"),
+                "choose another name",
+            ))
+        })
+    }
+}
+
 /// Checks that no other relation has the alias of a new one.
 pub(super) fn check_alias(all: &[Relation], new: &Relation, span: Span) -> Result<(), SqlError> {
     match &new.alias {
-        Some(alias) if all.iter().any(|other| other.alias == new.alias) => {
+        Some(alias) if !new.is_merged() && all.iter().any(|other| other.alias == new.alias) => {
             let message = format!("two inputs are called {alias}");
             Err(SqlError::new(span, message, "give one of them another name, with AS"))
         }

@@ -3,11 +3,12 @@
 use vltava_schemas::Type;
 
 use super::scope::Names;
+use super::tree::weighted::{TableGroup, Weighted};
 use super::tree::{AggregateCall, Aggregation, Node, Op, Slot, Source, Window};
 use super::{Binder, Rows, TEXT_BYTES_MAX, shorten};
 use crate::ast::{Call, Expr, ExprKind, Name};
 use crate::error::{Span, SqlError};
-use crate::expr::{Aggregate, Binding, children};
+use crate::expr::{Aggregate, Binding, Program, children};
 
 /// The groups of a `SELECT`, while its expressions are compiled.
 pub(super) struct Group {
@@ -90,22 +91,26 @@ impl Names<'_, '_> {
         if let Some((_, known)) = group.aggregates.iter().find(|(other, _)| *other == identity) {
             return Ok(Some(known.result));
         }
+        self.binder.check_aggregate(function, call)?;
         if group.is_over_table && !function.can_subtract() {
-            let name = &call.name.text;
-            let message = format!("{name} cannot follow a table, whose rows can be deleted");
-            let help = "use ORDER BY with LIMIT 1, or row_number()";
-            return Err(SqlError::new(call.name.span, message, help));
+            self.binder
+                .check_dialect(&format!("{} over a table", call.name.text), call.name.span)?;
         }
-        let (program, text) = (function.input(call, self)?, self.describe(expr));
+        let aliases = std::mem::take(&mut self.aliases);
+        let ((function, program), text) = (function.bind(call, self)?, self.describe(expr));
+        self.aliases = aliases;
         // The input has a slot of its own, so that a stored row says which aggregate each value is for.
         let (input, result) = (self.binder.column(&text), self.binder.column(&text));
         self.binder.columns[input].exact_text = self.describe_exactly(expr);
         self.binder.columns[result].ty = self.type_of(expr, &|_| 0);
         self.binder.columns[result].flows = Some(self.flows(expr, &|_| 0));
         group.before.push(Op::Let(input, program));
-        let is_distinct = call.is_distinct && function.can_subtract();
+        let is_distinct = call.is_distinct && !function.is_extreme();
+        // An input with sort keys equals that of no other call.
         let arguments =
-            (function.is_list(), call.args.iter().map(|it| self.identify(it)).collect());
+            if call.order_by.is_empty() { &call.args[..] } else { std::slice::from_ref(expr) };
+        let arguments =
+            (function.is_list(), arguments.iter().map(|it| self.identify(it)).collect());
         let call = AggregateCall { function, is_distinct, arguments, input, result };
         group.aggregates.push((identity, call));
         Ok(Some(result))
@@ -139,6 +144,76 @@ impl Names<'_, '_> {
 }
 
 impl Binder<'_> {
+    /// Rejects an aggregate that the statement's dialect does not have.
+    pub(super) fn check_aggregate(&self, function: Aggregate, call: &Call) -> Result<(), SqlError> {
+        if function.is_in_first_dialect() {
+            Ok(())
+        } else {
+            self.check_dialect(&call.name.text, call.name.span)
+        }
+    }
+
+    /// The groups of a table, and the slots with the results of these aggregates.
+    pub(super) fn table_group(
+        &mut self,
+        rows: Rows,
+        key: Vec<Slot>,
+        aggregates: &[(Aggregate, Slot)],
+        span: Span,
+    ) -> (Rows, Vec<Slot>) {
+        let calls = aggregates.iter().map(|&(function, input)| {
+            let result = self.hidden_column(&format!("{function:?}({})", self.texts(&[input])));
+            plain_call(function, input, result)
+        });
+        let calls: Vec<_> = calls.collect();
+        let results = calls.iter().map(|call| call.result).collect();
+        let text = format!("({} by {})._time", rows.origin, self.texts(&key));
+        let time = self.typed_column(&text, Type::Timestamp);
+        (self.weighted_groups(rows, (key, time), calls, span), results)
+    }
+
+    /// The `time` of a group is the latest of its rows.
+    fn weighted_groups(
+        &mut self,
+        rows: Rows,
+        (key, time): (Vec<Slot>, Slot),
+        mut aggregates: Vec<AggregateCall>,
+        span: Span,
+    ) -> Rows {
+        let rows = self.weighted(rows);
+        let (words, origin) = self.describe_groups(&rows, (&key, None), &aggregates);
+        aggregates.push(plain_call(Aggregate::Max, rows.time, time));
+        let store = self.table_store(&words, &origin);
+        let groups = TableGroup { input: rows.node, key: key.clone(), aggregates, store };
+        Rows::of_table(
+            Node::new(Source::Weighted(Weighted::Group(groups)), span),
+            key,
+            time,
+            &origin,
+        )
+    }
+
+    /// The words for the name of their store, and their origin.
+    fn describe_groups(
+        &mut self,
+        rows: &Rows,
+        (key, window): (&[Slot], Option<&Window>),
+        aggregates: &[AggregateCall],
+    ) -> (String, String) {
+        let mut by = match self.texts(key) {
+            keys if keys.is_empty() => "all".to_owned(),
+            keys => format!("by {keys}"),
+        };
+        by.extend(window.iter().flat_map(|window| [", ", window.text.as_str()]));
+        let origin = format!("({} grouped {by})", rows.origin);
+        for call in aggregates {
+            // Those of two subqueries must differ, although `count(*)` names no column.
+            let text = &mut self.columns[call.result].text;
+            *text = shorten(&format!("{text} of {origin}"), TEXT_BYTES_MAX);
+        }
+        (format!("group {by}"), origin)
+    }
+
     /// One row for each group: a table, or with a window a stream.
     pub(super) fn aggregation(
         &mut self,
@@ -149,28 +224,71 @@ impl Binder<'_> {
     ) -> Rows {
         rows.node.ops.extend(group.before);
         let slots: Vec<_> = group.keys.iter().map(|(_, slot)| *slot).collect();
-        let mut by = match self.texts(&slots) {
-            keys if keys.is_empty() => "all".to_owned(),
-            keys => format!("by {keys}"),
-        };
-        by.extend(window.iter().flat_map(|window| [", ", window.text.as_str()]));
-        let origin = format!("({} grouped {by})", rows.origin);
-        let store = self.store(&format!("group {by}"), origin.clone(), &rows);
-        for (_, call) in &group.aggregates {
-            // Those of two subqueries must differ, although `count(*)` names no column.
-            let text = &mut self.columns[call.result].text;
-            *text = shorten(&format!("{text} of {origin}"), TEXT_BYTES_MAX);
+        let aggregates: Vec<_> = group.aggregates.into_iter().map(|(_, call)| call).collect();
+        // The state of a group over a stream has room for only some thousand values.
+        let keeps_values = self.options.keep.is_none()
+            && aggregates
+                .iter()
+                .any(|call| matches!(call.function, Aggregate::Percentile(it) if it.is_exact()));
+        if self.has_weights() && window.is_none() && (rows.table.is_some() || keeps_values) {
+            let mut rows =
+                self.weighted_groups(rows, (slots.clone(), group.time), aggregates, span);
+            rows.node.ops.push(Op::Key(group.key, slots));
+            return rows;
         }
+        let (words, origin) = self.describe_groups(&rows, (&slots, window.as_ref()), &aggregates);
+        let store = self.store(&words, origin.clone(), &rows);
         let filters = rows.filters.clone();
+        let is_total = self.ends && slots.is_empty() && window.is_none();
         let (input, placed) = self.grouped(rows, slots);
-        let key = input.key.clone();
-        let aggregates = group.aggregates.into_iter().map(|(_, call)| call).collect();
+        let mut key = input.key.clone();
+        let updated = window.clone().filter(|_| self.options.emits_updates());
+        key.slots.extend(updated.iter().flat_map(Window::key));
         let aggregation =
             Aggregation { input, aggregates, window: window.clone(), store, needs_key: false };
         let mut node = Node::new(Source::Aggregation(aggregation), span);
         node.ops.extend([Op::Key(group.key, key.slots.clone()), Op::Time(group.time)]);
+        if updated.is_some() {
+            self.make_key(group.key, &key.slots);
+            return Rows {
+                table: Some(key),
+                time: group.time,
+                ..self.after(node, &origin, filters)
+            };
+        }
         let table = window.is_none().then_some(key);
         let rows = self.after(node, &origin, filters);
-        Rows { table, placed: Some(placed), time: group.time, window, ..rows }
+        let rows = Rows { table, placed: Some(placed), time: group.time, window, ..rows };
+        if is_total { self.weighted(rows) } else { rows }
     }
+
+    /// The same rows, with weights.
+    ///
+    /// A group over a stream has no row until it has a record, but SQL without `GROUP BY` always has one. So
+    /// a further group copies its aggregates.
+    pub(super) fn weighted(&mut self, mut rows: Rows) -> Rows {
+        let total = match &mut *rows.node.source {
+            Source::Aggregation(it) if it.input.key.slots.is_empty() && it.window.is_none() => it,
+            _ => return self.add_weights(rows),
+        };
+        let (mut calls, mut ops) = (Vec::new(), Vec::new());
+        for call in &mut total.aggregates {
+            let [own, copy] = [(); 2].map(|()| self.hidden_column(&self.texts(&[call.result])));
+            let both = [Program::slot(copy), Program::constant(call.function.of_no_rows())];
+            ops.push(Op::Let(std::mem::replace(&mut call.result, own), Program::first_of(&both)));
+            calls.push(plain_call(Aggregate::Min, own, copy));
+        }
+        ops.extend(rows.node.ops.drain(..).filter(|op| !matches!(op, Op::Time(_))));
+        let (span, time) = (rows.node.span, rows.time);
+        rows.time = self.hidden_column("_time");
+        rows.node.ops.push(Op::Time(rows.time));
+        let rows = self.add_weights(rows);
+        let mut rows = self.weighted_groups(rows, (Vec::new(), time), calls, span);
+        rows.node.ops.extend(ops);
+        rows
+    }
+}
+
+fn plain_call(function: Aggregate, input: Slot, result: Slot) -> AggregateCall {
+    AggregateCall { function, is_distinct: false, arguments: (false, Vec::new()), input, result }
 }

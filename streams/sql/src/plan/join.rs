@@ -3,22 +3,29 @@
 //! ```text
 //! stream, table     each record looks up the rows with its key
 //! stream, stream    records with equal keys that are close in time
-//! table, table      a table, by the key of one of them
+//! table, table      in dialect 1, a table by the key of one of them; otherwise see `table_join`
 //! ```
+
+mod first_dialect;
 
 use std::ops::Range;
 use std::time::Duration;
 
 use vltava_streams::within;
 
-use super::from::{Joined, check_alias};
+use super::correlation::needs_equality;
+use super::from::Joined;
 use super::options::{duration, show};
 use super::scope::{Names, conjuncts};
-use super::tree::{Join, JoinMethod, Key, KeyForm, Keyed, Node, Slot, Source, WindowKind};
+use super::tree::weighted::{TableJoin, TableJoinKind};
+use super::tree::{
+    Join, JoinMethod, Key, KeyForm, Keyed, Node, Op, Reading, Slot, Source, WindowKind,
+};
 use super::{Binder, Placed, Relation, Rows};
-use crate::ast::{self, BinaryOperator, Expr, ExprKind, JoinKind, RelationKind};
+use crate::ast::{self, BinaryOperator, Expr, ExprKind, JoinKind};
 use crate::error::{Span, SqlError};
 use crate::expr::Program;
+use crate::value::Value;
 
 pub(super) const WRITE_TABLE: &str =
     "write the table with a pipeline, and join with TABLE(its topic)";
@@ -48,7 +55,7 @@ struct Equality<'e> {
     slots: [Option<Slot>; 2],
 }
 
-/// What conditions say about the right time less the left one, in milliseconds.
+/// What conditions say about the right time less the left one, in microseconds.
 #[derive(Clone)]
 struct Distance<'e> {
     times: [&'e Expr; 2],
@@ -57,37 +64,33 @@ struct Distance<'e> {
     most: Option<i64>,
     /// Whether the operands are known to be times.
     is_time: bool,
+    /// Whether the join compares microseconds. Timestamps have none, and dialect 1 ignores them.
+    has_micros: bool,
 }
 
-impl<'a> Binder<'a> {
-    /// `first_read` is the index of the left side's first topic.
+impl Binder<'_> {
+    /// `reads` has the topics of each side, as indexes of the binder's.
     pub(super) fn join(
         &mut self,
-        left: Joined,
-        join: &'a ast::Join,
-        first_read: usize,
+        sides: [Joined; 2],
+        join: &ast::Join,
+        on: Option<&Expr>,
+        reads: [Range<usize>; 2],
     ) -> Result<Joined, SqlError> {
-        if let RelationKind::Function { name, args } = &join.relation.kind
-            && name.text.eq_ignore_ascii_case("unnest")
-        {
-            return self.unnest(left, join, args);
-        }
-        let (middle, span) = (self.reads.len(), join.relation.span);
-        let right = self.relation(&join.relation)?;
-        right.check_no_window(span)?;
-        check_alias(&left.relations, &right.relations[0], span)?;
+        let [left, right] = sides.map(|side| Joined { rows: self.upserts(side.rows), ..side });
+        let span = join.relation.span;
         let is = |kind| [kind, JoinKind::Full].contains(&join.kind);
         let mut joining = Joining {
             relations: [&left.relations[..], &right.relations[..]].concat(),
             time: left.rows.time,
             sides: [left, right],
             keeps: [is(JoinKind::Left), is(JoinKind::Right)],
-            reads: [first_read..middle, middle..self.reads.len()],
+            reads,
             equalities: Vec::new(),
             others: Vec::new(),
             span,
         };
-        for condition in join.on.iter().flat_map(conjuncts) {
+        for condition in on.into_iter().flat_map(conjuncts) {
             joining.add(self, condition)?;
         }
         match joining.sides.each_ref().map(|side| side.rows.table.is_some()) {
@@ -109,6 +112,77 @@ impl<'a> Binder<'a> {
         let keys = joining.keys(self, form)?;
         // The table keeps all its rows, so that its state does not depend on the conditions.
         let conditions = joining.conditions(self, [!joining.keeps[0], false])?;
+        self.finish_lookup(joining, keys, conditions)
+    }
+
+    /// Lets each record of a stream look up a subquery: its only row, or with a mark whether it has any.
+    pub(super) fn look_up_subquery(
+        &mut self,
+        [mut stream, mut table]: [Rows; 2],
+        kind: TableJoinKind,
+        on: Vec<Program>,
+        (reads, span): (Range<usize>, Span),
+    ) -> Result<Rows, SqlError> {
+        if let Some(read) = self.reads[reads.clone()].iter().find(|read| !read.is_table) {
+            let message = "the subquery of a stream can read only tables";
+            let help = "read TABLE(topic), or join the two streams within an interval";
+            return Err(SqlError::new(read.span, message, help));
+        }
+        let is_streamed = |topic: &str| {
+            stream.node.all().iter().any(|node| {
+                matches!(&*node.source, Source::Scan { topic: own, reading: Reading::Records | Reading::Changes, .. } if own == topic)
+            })
+        };
+        if let Some(read) = self.reads[reads.clone()].iter().find(|read| is_streamed(&read.topic)) {
+            let message = "the subquery of a stream cannot read the topic of that stream";
+            return Err(SqlError::new(read.span, message, "read it as a table in both places"));
+        }
+        let TableJoin { inputs, keys, matches_null, conditions, .. } =
+            self.unnamed_join([stream.node, table.node], kind, on);
+        [stream.node, table.node] = inputs;
+        let inner = table.node.slots(&self.columns);
+        if matches_null.contains(&true)
+            || conditions.iter().flat_map(Program::slots).any(|it| inner.contains(&it))
+        {
+            return Err(needs_equality(span));
+        }
+        let mut ops = Vec::new();
+        if let TableJoinKind::Mark(mark) = kind {
+            table = self.table_group(table, keys[1].slots.clone(), &[], span).0;
+            let [yes, no] = [true, false].map(|it| Program::constant(Value::Bool(it)));
+            let found = self.compute(&mut table.node, "row", yes);
+            ops.push(Op::Let(mark, Program::first_of(&[Program::slot(found), no])));
+        }
+        let table = self.upserts(Rows { table: Some(keys[1].clone()), ..table });
+        let joining = Joining {
+            time: stream.time,
+            sides: [stream, table].map(|rows| Joined { rows, relations: Vec::new(), window: None }),
+            keeps: [true, false],
+            reads: [0..0, reads],
+            relations: Vec::new(),
+            equalities: Vec::new(),
+            others: Vec::new(),
+            span,
+        };
+        let conditions = conditions.into_iter().map(|it| (it, "a subquery".to_owned())).collect();
+        let mut rows = self.finish_lookup(joining, keys, conditions)?.rows;
+        rows.node.ops.extend(ops);
+        Ok(rows)
+    }
+
+    fn finish_lookup(
+        &mut self,
+        mut joining: Joining<'_>,
+        keys: [Key; 2],
+        conditions: Vec<(Program, String)>,
+    ) -> Result<Joined, SqlError> {
+        let [stream, mut table] = joining.sides;
+        if self.needs_weights(&table.rows) && table.rows.key() != keys[1].slots {
+            // Its rows get other keys, so a row that is in two partitions would match twice.
+            let rows = self.weighted(table.rows);
+            table.rows = self.upserts(rows);
+        }
+        joining.sides = [stream, table];
         if direct(&joining.sides[0].rows, &keys[0]) != direct(&joining.sides[1].rows, &keys[1]) {
             distrust(&mut joining.sides[0].rows);
         }
@@ -137,57 +211,22 @@ impl<'a> Binder<'a> {
         Ok(Joined { rows: Rows { time, window, ..joined.rows }, ..joined })
     }
 
-    fn join_tables(&mut self, mut joining: Joining<'_>) -> Result<Joined, SqlError> {
-        if joining.keeps == [false, true] || !joining.keeps[0] && joining.right_key().is_none() {
-            joining = joining.swapped();
-        }
-        let Some(form) = joining.use_right_key() else {
-            let message = "a row could match many rows of the other table";
-            let help =
-                "compare the key of the table that is joined: its _key, or all of its GROUP BY";
-            return Err(SqlError::new(joining.span, message, help));
-        };
-        let [left, right] = joining.keys(self, Some(form))?;
-        let own = joining.sides[0].rows.table.clone().expect("it is a table");
-        let is_full = joining.keeps[1];
-        if left == own && form == KeyForm::Typed && !is_full {
-            // Both tables can have a group whose key is NULL, and these do not match.
-            joining.others.extend(joining.equalities.iter().map(|equality| equality.condition));
-        }
-        let conditions = joining.conditions(self, joining.pushable())?;
-        if is_full && (left != own || !conditions.is_empty()) {
-            let help = "compare only the keys of two topics or two GROUP BY, or write LEFT JOIN";
-            return Err(SqlError::new(joining.span, "this FULL JOIN is not possible", help));
-        }
-        let method = if left == own { JoinMethod::ByKey } else { JoinMethod::Foreign(left.slots) };
-        let keys = [own.clone(), right];
-        if matches!(method, JoinMethod::ByKey) {
-            joining.align(&keys);
-        }
-        let sides: Vec<_> = own.slots.iter().zip(&keys[1].slots).map(|it| [*it.0, *it.1]).collect();
-        let mut joined = self.finish_join(joining, method, (keys, conditions), "");
-        if is_full {
-            // Either side can be NULL, so no column has the key.
-            let slots: Vec<_> = own.slots.iter().map(|_| self.column("_key")).collect();
-            for (slot, sides) in slots.iter().zip(sides) {
-                self.columns[*slot].flows = Some(sides.iter().map(|it| self.flows(*it)).collect());
-                self.columns[*slot].key_of = sides.map(|it| vec![it]).into();
-            }
-            (joined.rows.table, joined.rows.placed) = (Some(Key { slots, ..own }), None);
-        }
-        Ok(joined)
-    }
-
     fn interval(&mut self, mut joining: Joining<'_>) -> Result<Joined, SqlError> {
         joining.sides[0].check_no_window(joining.span)?;
         let window = joining.sides[0].rows.window.clone().filter(|_| joining.has_equal_windows());
-        let (mut least, mut most) = (0, 0);
+        let (mut least, mut most, mut micros) = (0, 0, None);
         if window.is_none() {
             let distance = joining.take_distance(self)?;
             (least, most) = (distance.least.unwrap_or(0), distance.most.unwrap_or(0));
+            let timestamps = joining.sides.each_ref().map(|side| side.rows.time);
             let [left, right] = joining.sides;
             let left = self.timed(left, distance.times[0])?;
             joining.sides = [left, self.timed(right, distance.times[1])?];
+            let times = [0, 1].map(|side| {
+                let Rows { node, time, .. } = &joining.sides[side].rows;
+                node.event_time().filter(|_| *time != timestamps[side]).unwrap_or(*time)
+            });
+            micros = distance.has_micros.then_some(([least, most], times));
         }
         let keys = joining.keys(self, None)?;
         let conditions = joining.conditions(self, joining.pushable())?;
@@ -197,11 +236,21 @@ impl<'a> Binder<'a> {
             return Err(SqlError::new(joining.span, message, help));
         }
         joining.align(&keys);
-        let [before, after] =
-            [-least, most].map(|millis| Duration::from_millis(millis.max(0).unsigned_abs()));
+        let [before, after] = [-least, most].map(|limit| {
+            let limit = limit.max(0).unsigned_abs();
+            Duration::from_millis(if micros.is_some() {
+                limit.div_ceil(1000)
+            } else {
+                limit / 1000
+            })
+        });
         let method = JoinMethod::Interval(within(after).before(before), before + after);
-        let text = format!(" from -{} to {}", show(before), show(after));
-        let joined = self.finish_join(joining, method, (keys, conditions), &text);
+        let mut text = format!(" from -{} to {}", show(before), show(after));
+        text.extend(micros.map(|_| format!(" ({least} to {most} microseconds)")));
+        let mut joined = self.finish_join(joining, method, (keys, conditions), &text);
+        if let Source::Join(join) = &mut *joined.rows.node.source {
+            join.micros = micros;
+        }
         Ok(Joined { rows: Rows { window, ..joined.rows }, ..joined })
     }
 
@@ -254,7 +303,8 @@ impl<'a> Binder<'a> {
             !keeps[0] || !matches!(method, JoinMethod::Lookup { .. } | JoinMethod::Interval(..));
         let [keeps_left, keeps_right] = keeps;
         let (left_window, left, right) = (left.window, left_input, right_input);
-        let join = Join { method, left, right, keeps_left, keeps_right, conditions, store };
+        let join =
+            Join { method, left, right, keeps_left, keeps_right, micros: None, conditions, store };
         let rows = self.after(Node::new(Source::Join(join), span), &origin, filters);
         let mut rows = Rows { table, placed: Some(placed).filter(|_| is_placed), ..rows };
         for text in texts {
@@ -437,12 +487,13 @@ impl<'e> Joining<'e> {
                         with TABLE(…)";
             return Err(SqlError::new(self.span, message, help));
         };
-        // The operator's interval always includes two equal times.
+        // In milliseconds, the operator's interval always includes two equal times.
         let is_applied = |it: &Option<Distance<'_>>| {
             it.as_ref().is_some_and(|it| {
                 it.identities == distance.identities
-                    && it.least.is_none_or(|least| least <= 0)
-                    && it.most.is_none_or(|most| most >= 0)
+                    && (it.has_micros
+                        || it.least.is_none_or(|least| least <= 0)
+                            && it.most.is_none_or(|most| most >= 0))
             })
         };
         for (condition, distances) in &found {
@@ -466,7 +517,7 @@ impl<'e> Joining<'e> {
         let Some((pair, is_swapped)) = self.opposite(binder, [one, other])? else {
             return Ok(None);
         };
-        let limit = one_ms.unwrap_or(0) - other_ms.unwrap_or(0);
+        let limit = 1000 * (one_ms.unwrap_or(0) - other_ms.unwrap_or(0));
         // The limits of `other - one`.
         let (least, most) = match operator {
             BinaryOperator::Less => (Some(limit + 1), None),
@@ -481,7 +532,8 @@ impl<'e> Joining<'e> {
         let are_timestamps = pair.slots == self.sides.each_ref().map(|side| Some(side.rows.time));
         let is_time = are_timestamps || one_ms.is_some() || other_ms.is_some();
         let identities = pair.operands.map(|time| self.names(binder).identify(time));
-        Ok(Some(Distance { times: pair.operands, identities, least, most, is_time }))
+        let has_micros = binder.has_weights() && !are_timestamps;
+        Ok(Some(Distance { times: pair.operands, identities, least, most, is_time, has_micros }))
     }
 }
 

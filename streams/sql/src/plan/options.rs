@@ -9,11 +9,12 @@ use vltava_streams::{Limits, Start, Timestamp};
 use crate::ast::{Expr, ExprKind, Name, TypeName};
 use crate::error::{Span, SqlError, closest};
 use crate::expr::constant;
-use crate::value::Value;
+use crate::value::{Interval, Value};
 
-const NAMES: [&str; 14] = [
+const NAMES: [&str; 15] = [
     "ahead",
     "cpu_limit",
+    "emit",
     "errors",
     "format",
     "grace",
@@ -46,6 +47,8 @@ pub(crate) struct Options {
     pub(crate) start: Start,
     pub(crate) keep: Option<Duration>,
     pub(crate) within: Option<Duration>,
+    /// Whether the option `emit` asks for updates, and where it is written.
+    pub(super) emit: Option<(bool, Span)>,
     /// Never rely on how producers have partitioned a topic.
     pub(crate) repartition: bool,
     pub(crate) matches_limit: Option<usize>,
@@ -85,6 +88,11 @@ impl Options {
         Ok(options)
     }
 
+    /// Whether windows give a table with their results so far.
+    pub(crate) fn emits_updates(&self) -> bool {
+        matches!(self.emit, Some((true, _)))
+    }
+
     fn new(errors: String) -> Self {
         Self {
             errors,
@@ -95,6 +103,7 @@ impl Options {
             start: Start::Beginning,
             keep: None,
             within: None,
+            emit: None,
             repartition: false,
             matches_limit: None,
             limits: Limits::default(),
@@ -105,6 +114,7 @@ impl Options {
 
     fn set(&mut self, name: &Name, value: &Expr) -> Result<(), SqlError> {
         match name.text.to_ascii_lowercase().as_str() {
+            "emit" => self.emit = Some((asks_for_updates(value)?, name.span)),
             "errors" => self.errors = topic(value)?,
             "format" => self.format = Some(format(value)?),
             "message" => self.message = Some(Name { text: text(value)?, span: value.span }),
@@ -183,8 +193,8 @@ pub(crate) fn count(expr: &Expr) -> Result<usize, SqlError> {
     })
 }
 
-/// An interval, or a text that is one. It can be zero.
-pub(crate) fn duration(expr: &Expr) -> Result<Duration, SqlError> {
+/// An interval, or a text that is one.
+pub(super) fn interval(expr: &Expr) -> Result<Interval, SqlError> {
     let is_text = matches!(expr.kind, ExprKind::Text(_));
     let to = TypeName { name: Name { text: "interval".to_owned(), span: expr.span }, args: vec![] };
     let cast = ExprKind::Cast { value: Box::new(expr.clone()), to, is_try: false };
@@ -194,9 +204,14 @@ pub(crate) fn duration(expr: &Expr) -> Result<Duration, SqlError> {
         let help = "write it as INTERVAL '1 minute'";
         return Err(SqlError::new(expr.span, "an interval is expected here", help));
     };
+    Ok(interval)
+}
+
+/// An interval of a fixed length. It can be zero.
+pub(crate) fn duration(expr: &Expr) -> Result<Duration, SqlError> {
     let is_valid =
         |it: &Duration| *it <= DURATION_MAX && it.subsec_nanos().is_multiple_of(1_000_000);
-    interval.to_duration().filter(is_valid).ok_or_else(|| {
+    interval(expr)?.to_duration().filter(is_valid).ok_or_else(|| {
         let message = "this interval must have a fixed length, from 0 to 100 years";
         SqlError::new(
             expr.span,
@@ -232,6 +247,18 @@ fn format(expr: &Expr) -> Result<Format, SqlError> {
             let help = "write 'avro', 'protobuf', 'json_schema' or 'json'";
             Err(SqlError::new(expr.span, "this is not a valid format", help))
         }
+    }
+}
+
+fn asks_for_updates(expr: &Expr) -> Result<bool, SqlError> {
+    match text(expr)?.to_ascii_lowercase().as_str() {
+        "final" => Ok(false),
+        "updates" => Ok(true),
+        _ => Err(SqlError::new(
+            expr.span,
+            "this is not a valid value of emit",
+            "write 'final' or 'updates'",
+        )),
     }
 }
 

@@ -4,8 +4,9 @@ use super::from::needs_from;
 use super::join::WRITE_TABLE;
 use super::options::{Options, check_written};
 use super::select::Selected;
-use super::tree::{KeyForm, KeyTypes, Keyed, Op, Output, Slot, Source, Store, Tree};
-use super::{Binder, Bound, Input};
+use super::tree::weighted::Weighted;
+use super::tree::{Key, KeyForm, KeyTypes, Keyed, Node, Op, Output, Slot, Source, Store, Tree};
+use super::{Binder, Bound, Input, Rows};
 use crate::ast::{CreatePipeline, Target};
 use crate::error::{Span, SqlError};
 
@@ -24,11 +25,20 @@ impl Binder<'_> {
             return Err(SqlError::new(*span, message, help));
         }
         let Selected { mut rows, relation, spans, order } = selected;
+        let named = relation.items.iter().find(|it| it.0.as_deref() == Some("_key"));
+        let named = named.filter(|_| create.is_some()).map(|(_, slot)| *slot);
+        let mut key = relation.key;
+        if self.has_weights() && rows.table.is_some() {
+            (rows, key) = self.keyed_result(rows, relation.key, named);
+        }
+        let is_copy = self.make_copy(&mut rows);
         let mut output = Output {
             fields: Vec::new(),
             table: rows.table,
             origin: rows.origin,
-            key: relation.key,
+            key,
+            is_copy,
+            has_null_key: self.has_weights(),
             time: None,
             headers: None,
             topic: None,
@@ -68,37 +78,10 @@ impl Binder<'_> {
             }
         }
         if let Some(create) = create {
-            self.check_target(create, &output)?;
-            self.encode(create, &mut output, &rows.node, &field_spans)?;
-            if let Some(message) = &self.options.message {
-                if output.value_encoder.is_none() || self.options.format.is_some() {
-                    let reason = "only a schema that the target already has can have this message";
-                    return Err(SqlError::new(
-                        message.span,
-                        reason,
-                        "register it, or remove the option",
-                    ));
-                }
-                self.uses.names_types = Some(message.span);
-            }
-            let is_filter = |op: &Op| matches!(op, Op::Filter(_));
-            match &mut *rows.node.source {
-                Source::Nothing => return Err(needs_from(rows.node.span)),
-                // A record whose group is NULL fails at once, where it is still whole, unless a condition may
-                // drop that group. The row of a table must not fail there, because it would stay in its old
-                // group. In both cases the NULL group is computed, and only its result fails.
-                Source::Aggregation(groups) if output.table.is_some() => {
-                    let is_over_table = groups.input.rows.is_some();
-                    groups.needs_key = !is_over_table && !rows.node.ops.iter().any(is_filter);
-                    if groups.input.key.slots.len() == 1 {
-                        self.key_as_written(&mut groups.input, &groups.store);
-                        output.table = Some(groups.input.key.clone());
-                    }
-                }
-                _ => {}
-            }
+            self.bind_target(create, &mut output, &mut rows.node, &field_spans)?;
         }
         self.check_lookups()?;
+        self.check_keys()?;
         let Self { columns, options, is_timed, reads, uses, fields, .. } = self;
         let tree = Tree {
             root: rows.node,
@@ -112,6 +95,90 @@ impl Binder<'_> {
             shared: Vec::new(),
         };
         Ok(Bound { tree, reads: each_once(reads) })
+    }
+
+    /// Checks what a pipeline writes, and chooses its schemas. `spans` has the place of each field.
+    fn bind_target(
+        &mut self,
+        create: &CreatePipeline,
+        output: &mut Output,
+        node: &mut Node,
+        spans: &[Span],
+    ) -> Result<(), SqlError> {
+        self.check_target(create, output)?;
+        let root = match &*node.source {
+            Source::Weighted(Weighted::Source(source)) if output.is_copy => &source.input,
+            _ => &*node,
+        };
+        self.encode(create, output, root, spans)?;
+        // A schema or a database would take the key of NULL for a text.
+        output.has_null_key &= output.key_encoder.is_none() && self.uses.database.is_none();
+        if let Some(message) = &self.options.message {
+            if output.value_encoder.is_none() || self.options.format.is_some() {
+                let reason = "only a schema that the target already has can have this message";
+                return Err(SqlError::new(
+                    message.span,
+                    reason,
+                    "register it, or remove the option",
+                ));
+            }
+            self.uses.names_types = Some(message.span);
+        }
+        let is_filter = |op: &Op| matches!(op, Op::Filter(_));
+        match &mut *node.source {
+            Source::Nothing => return Err(needs_from(node.span)),
+            // A record whose group is NULL fails at once, where it is still whole, unless a condition may
+            // drop that group. The row of a table must not fail there, because it would stay in its old
+            // group. In both cases the NULL group is computed, and only its result fails.
+            Source::Aggregation(groups) if output.table.is_some() && groups.window.is_none() => {
+                let is_over_table = groups.input.rows.is_some();
+                groups.needs_key =
+                    !output.has_null_key && !is_over_table && !node.ops.iter().any(is_filter);
+                if groups.input.key.slots.len() == 1 {
+                    self.key_as_written(&mut groups.input, &groups.store);
+                    output.table = Some(groups.input.key.clone());
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Whether rows are a table of dialect 2 that no operator over streams has made.
+    pub(super) fn needs_weights(&self, rows: &Rows) -> bool {
+        let is_scan = matches!(*rows.node.source, Source::Scan { .. });
+        self.has_weights() && rows.table.is_some() && (is_scan || rows.node.is_weighted())
+    }
+
+    /// A table with the key of its records, and the slot with the text of that key. `own` is the `_key` that
+    /// its rows have, and `named` the column that the statement calls `_key`.
+    fn keyed_result(&mut self, rows: Rows, own: Slot, named: Option<Slot>) -> (Rows, Slot) {
+        if !self.needs_weights(&rows) && named.is_none_or(|it| it == own || rows.key() == [it]) {
+            return (rows, own);
+        }
+        let mut rows = self.weighted(rows);
+        let slot = named.unwrap_or(own);
+        let is_key = rows.key() == [slot] || self.columns[slot].key_of == [rows.key()];
+        if !is_key && named.is_some() {
+            rows.table = Some(Key { slots: vec![slot], form: KeyForm::Topic });
+        }
+        self.used_keys.extend(rows.key());
+        (rows, if is_key || named.is_some() { slot } else { self.hidden_column("_key") })
+    }
+
+    /// If each row comes from one record of a table and has its key, moves all steps to the task that reads
+    /// the record. See [`Output::is_copy`].
+    fn make_copy(&self, rows: &mut Rows) -> bool {
+        let Rows { node: Node { source, ops, .. }, table: Some(key), .. } = rows else {
+            return false;
+        };
+        let Source::Weighted(Weighted::Source(source)) = &mut **source else { return false };
+        let is_copy = source.key(&self.columns).is_some_and(|own| key.slots == [own])
+            && !ops.iter().any(|op| matches!(op, Op::Unnest { .. }));
+        if is_copy {
+            source.input.ops.append(ops);
+        }
+        is_copy
     }
 
     fn key_as_written(&mut self, input: &mut Keyed, store: &Store) {

@@ -85,11 +85,13 @@ impl<'a> Binder<'a> {
             }
         };
         // The operator drops its partial matches if any of these changes.
-        let shape = format!("{origin} {after_match:?} within {:?}", self.options.within);
+        let mut shape = format!("{origin} {after_match:?} within {:?}", self.options.within);
+        let time = rows.node.event_time().filter(|_| self.has_weights());
+        shape.extend(time.map(|_| " in microseconds"));
         let mut store = self.store(&format!("pattern {by}"), shape, &rows);
         store.filters.clone_from(&filters);
         let (input, placed) = self.grouped(rows, partition.clone());
-        let recognizer = Recognizer { input, pattern, after_match, conditions, measures };
+        let recognizer = Recognizer { time, input, pattern, after_match, conditions, measures };
         let mut rows = self.special(Special::Pattern(recognizer), store, span, &origin);
         let key = self.column(&format!("{origin}._key"));
         self.make_key(key, &partition);
@@ -346,8 +348,9 @@ impl Scope for Match<'_, '_> {
             return Err(SqlError::new(call.name.span, message, "remove it"));
         }
         let Some(function) = function else { return self.navigate(call).map(Some) };
+        self.names.binder.check_aggregate(function, call)?;
         let mut scope = Argument { outer: self, variable: None };
-        let argument = function.input(call, &mut scope)?;
+        let (function, argument) = function.bind(call, &mut scope)?;
         let variable = scope.variable;
         Ok(Some(self.add(variable, Choice::All(function), argument)))
     }

@@ -197,6 +197,12 @@ impl Names<'_, '_> {
             return None;
         }
         let mut of_path = |path: &[Name]| {
+            if path[0].text.is_empty() {
+                return self.binder.columns[self.binder.subqueries.result_at(path[0].span)?]
+                    .ty
+                    .as_deref()
+                    .cloned();
+            }
             let path = &path[skip(path)..];
             let (slot, taken) = self.resolve(path).ok()?;
             self.binder.type_within(slot, &path[taken..]).ok()?.cloned()

@@ -10,7 +10,7 @@ use super::originals::TYPE_OF;
 use super::tree::{Member, Op, Slot, Window};
 use super::{Binder, Relation, TEXT_BYTES_MAX, shorten};
 use crate::ast::{Expr, ExprKind, Name};
-use crate::error::SqlError;
+use crate::error::{Span, SqlError};
 use crate::expr::{Binding, Program, Scope, canonical_with, children, compile, quoted};
 use crate::value::{OwnedValue, Value};
 
@@ -30,11 +30,16 @@ pub(super) struct Names<'s, 'a> {
     pub(super) group: Option<Group>,
     /// The slots of the expressions that are computed already, by their [identity](Self::identify).
     pub(super) computed: BTreeMap<String, Slot>,
+    /// The results of the window functions, by their places in the text.
+    pub(super) windows: Vec<(Span, Slot)>,
+    /// In `QUALIFY`: the columns of the `SELECT`.
+    pub(super) aliases: BTreeMap<String, Program>,
 }
 
 impl<'s, 'a> Names<'s, 'a> {
     pub(super) fn new(binder: &'s mut Binder<'a>, relations: &'s [Relation], time: Slot) -> Self {
-        Self { binder, relations, time, window: None, group: None, computed: BTreeMap::new() }
+        let (computed, windows, aliases) = Default::default();
+        Self { binder, relations, time, window: None, group: None, computed, windows, aliases }
     }
 
     /// Compiles an expression, and describes it.
@@ -106,12 +111,13 @@ impl<'s, 'a> Names<'s, 'a> {
 
     /// The column with which a path starts, and how many of its names that takes.
     pub(super) fn resolve(&mut self, path: &[Name]) -> Result<(Slot, usize), SqlError> {
-        let (slot, taken) = self.resolve_start(path)?;
+        let (slot, taken) =
+            self.resolve_outside(path)?.map_or_else(|| self.resolve_here(path), Ok)?;
         self.binder.type_within(slot, &path[taken..])?;
         Ok((slot, taken))
     }
 
-    fn resolve_start(&mut self, path: &[Name]) -> Result<(Slot, usize), SqlError> {
+    pub(super) fn resolve_here(&mut self, path: &[Name]) -> Result<(Slot, usize), SqlError> {
         let (first, relations) = (&path[0], self.relations);
         let by_alias = relations.iter().find(|it| it.alias.as_ref() == Some(&first.text));
         match (by_alias, path.get(1)) {
@@ -119,10 +125,20 @@ impl<'s, 'a> Names<'s, 'a> {
             (Some(relation), None) if relation.is_element => return Ok((relation.items[0].1, 1)),
             _ => {}
         }
+        if let Some(slot) =
+            relations.iter().rev().filter(|it| it.is_merged()).find_map(|it| named(it, first))
+        {
+            return Ok((slot, 1));
+        }
         let named: Vec<_> = relations.iter().filter(|it| named(it, first).is_some()).collect();
         let is_open =
             |it: &&Relation| !it.is_element && self.objects_with(it, first).next().is_some();
-        let candidates = match first.text.as_str() {
+        // A column of a subquery hides the fields of topics, but a declared column must not.
+        let has_declared = self.binder.uses.tables.values().any(|it| !it.columns.is_empty());
+        let mut candidates = match first.text.as_str() {
+            name if has_declared && !named.is_empty() && !is_metadata(name) => {
+                relations.iter().collect()
+            }
             _ if !named.is_empty() => named,
             "_time" if !relations.is_empty() => return Ok((self.time, 1)),
             name if name == "_key" || part_of_record(name).is_some() => {
@@ -130,6 +146,7 @@ impl<'s, 'a> Names<'s, 'a> {
             }
             _ => relations.iter().filter(is_open).collect(),
         };
+        self.binder.narrow(&mut candidates, |binder, it| binder.has_column(it, &first.text));
         match candidates[..] {
             [relation] => Ok((self.column_of(relation, first)?, 1)),
             [] => Err(self.unknown(first, relations)),
@@ -159,7 +176,9 @@ impl<'s, 'a> Names<'s, 'a> {
                 _ => {}
             }
         }
-        match self.objects_with(relation, name).collect::<Vec<_>>()[..] {
+        let mut objects: Vec<_> = self.objects_with(relation, name).collect();
+        self.binder.narrow(&mut objects, |binder, it| binder.has_field(it, &name.text));
+        match objects[..] {
             [object] => Ok(self.binder.member(object, &Member::Field(name.text.clone()))),
             [] => Err(self.unknown(name, std::slice::from_ref(relation))),
             _ => {
@@ -200,11 +219,14 @@ impl<'s, 'a> Names<'s, 'a> {
 
 impl Scope for Names<'_, '_> {
     fn substitute(&mut self, expr: &Expr) -> Result<Option<Binding>, SqlError> {
+        if let ExprKind::Path(path) = &expr.kind
+            && let Some(program) = self.aliases.get(&path[0].text).filter(|_| path.len() == 1)
+        {
+            return Ok(Some(Binding::Computed(program.clone())));
+        }
         if let ExprKind::Call(call) = &expr.kind {
             if call.over.is_some() {
-                let message = "the only window function is row_number(), as a column of a subquery";
-                let help = "for sums over time, use TUMBLE or HOP with GROUP BY";
-                return Err(SqlError::new(call.name.span, message, help));
+                return Ok(Some(Binding::Slot(self.window_result(call)?)));
             }
             let now = self.binder.now.filter(|_| call.args.is_empty());
             let value = match (call.name.text.as_str(), now) {
@@ -216,6 +238,7 @@ impl Scope for Names<'_, '_> {
                 return Ok(Some(Binding::Constant(OwnedValue::new(value))));
             }
         }
+        self.check_aggregate_is_inner(expr)?;
         self.note_comparison(expr);
         self.check_comparison(expr)?;
         self.binder.check_type_names(expr)?;
@@ -223,6 +246,9 @@ impl Scope for Names<'_, '_> {
             (Some(slot), _) => Ok(Some(Binding::Slot(slot))),
             (None, ExprKind::Call(call)) if call.name.text == TYPE_OF => {
                 Ok(Some(Binding::Slot(self.type_test(call)?)))
+            }
+            (None, ExprKind::Subquery(_)) => {
+                Ok(Some(Binding::Computed(self.subquery_value(expr)?)))
             }
             (None, _) => Ok(self.worker_result(expr)?.map(Binding::Slot)),
         }
@@ -233,7 +259,7 @@ impl Scope for Names<'_, '_> {
         self.binder.note_field(path, (slot, taken));
         let is_bound = self.window.is_some_and(|it| slot == it.start || slot == it.end);
         let name = &path[taken - 1];
-        if self.group.is_some() && !is_bound {
+        if self.group.is_some() && !is_bound && self.binder.columns[slot].outer.is_none() {
             return self.grouped_column(path, slot, taken);
         }
         if self.group.is_none() && is_bound {
@@ -247,6 +273,10 @@ impl Scope for Names<'_, '_> {
 
 pub(super) fn words(path: &[Name]) -> Vec<String> {
     path.iter().map(|name| name.text.clone()).collect()
+}
+
+pub(super) fn is_metadata(name: &str) -> bool {
+    matches!(name, "_key" | "_time") || part_of_record(name).is_some()
 }
 
 fn part_of_record(name: &str) -> Option<Member> {

@@ -70,7 +70,7 @@ impl<'a> Binder<'a> {
         // As the only element of an array, the new object is checked whichever columns are selected, and its
         // fields are read in one pass.
         let array = Program::call(run, object);
-        joined.rows.node.ops.push(Op::Unnest { element, array, keeps_empty: false });
+        joined.rows.node.ops.push(Op::Unnest { element, array, keeps_empty: false, number: None });
         let relation = &mut joined.relations[0];
         // The record's `_value` would be the old object.
         (relation.items, relation.record) = (vec![(None, element)], None);
@@ -95,7 +95,13 @@ impl<'a> Binder<'a> {
             slot == output.key || output.table.as_ref().is_some_and(|key| key.slots == [slot])
         };
         let Some(at) = output.fields.iter().position(|(_, slot)| is_key(*slot)) else {
-            return error("no column has the key of the rows", "select it, as in _key AS id");
+            let can_choose = self.has_weights() && output.table.is_some();
+            let help = if can_choose {
+                "select a unique column twice, as in id, id AS _key"
+            } else {
+                "select it, as in _key AS id"
+            };
+            return error("no column has the key of the rows", help);
         };
         let key = columns.remove(at);
         if columns.is_empty() {

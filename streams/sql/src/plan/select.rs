@@ -1,4 +1,7 @@
-//! Queries: `WITH`, `UNION ALL`, and the clauses of a `SELECT` in the order in which they apply.
+//! Queries: `WITH`, and the clauses of a `SELECT` in the order in which they apply.
+
+mod ranking;
+mod sets;
 
 use std::collections::BTreeSet;
 
@@ -7,7 +10,9 @@ use vltava_schemas::Type;
 use super::from::{Joined, needs_from};
 use super::group::has_aggregate;
 use super::options::count;
+use super::over::Ordered;
 use super::scope::{Names, conjuncts};
+use super::sources::Sources;
 use super::tree::{Column, Key, KeyForm, Node, Op, Slot, SortKey, Source, Top};
 use super::workers::Before;
 use super::{Binder, Relation, Rows, TEXT_BYTES_MAX, shorten};
@@ -63,38 +68,68 @@ impl<'a> Binder<'a> {
         self.with.extend(&query.with);
         let mut selected = match &query.selects[..] {
             [select] => self.select(select, &query.order_by)?,
-            _ => self.union(query)?,
+            _ => self.combine(query)?,
         };
         self.with.truncate(depth);
+        selected.relation.rename(&query.columns)?;
         match (query.order_by.first(), query.limit) {
+            (_, Some(_)) if is_answer && self.ends => {
+                selected.order.extend(self.ties(&selected.rows))
+            }
             _ if is_answer => {}
             (None, None) => {}
+            (Some(_), None) if selected.rows.table.is_some() && self.has_weights() => {
+                selected.order.clear();
+                self.uses.ignores_order |=
+                    query.selects[0].distinct.as_ref().is_none_or(Vec::is_empty);
+            }
             (Some(first), None) => {
                 let message = "rows that never end cannot be sorted";
                 let help = "add LIMIT, to get a table of the first rows";
                 return Err(SqlError::new(first.expr.span, message, help));
             }
-            (None, Some((_, span))) => {
-                let message = "LIMIT needs an order here";
-                return Err(SqlError::new(span, message, "add ORDER BY, or remove LIMIT"));
-            }
-            (Some(_), Some((limit, span))) => {
-                let (order, place) = (std::mem::take(&mut selected.order), self.column("place"));
-                let ranking = Ranking { partition: Vec::new(), order, place, span };
-                selected.rows = self.top(selected.rows, ranking)?;
-                self.limit(&mut selected.rows, usize::try_from(limit).unwrap_or(usize::MAX), span)?;
+            (_, Some(limit)) => {
+                let order = std::mem::take(&mut selected.order);
+                selected.rows = self.first_rows(selected.rows, order, limit)?;
                 selected.relation.time = selected.rows.time;
             }
         }
         Ok(selected)
     }
 
-    fn select(&mut self, select: &'a Select, order_by: &[OrderBy]) -> Result<Selected, SqlError> {
-        let mut from = self.from(select)?;
+    fn select(
+        &mut self,
+        select: &'a Select,
+        order_by: &'a [OrderBy],
+    ) -> Result<Selected, SqlError> {
+        let outer = std::mem::take(&mut self.subqueries);
+        let limited = self.note_limits(select);
+        let from = self.from(select)?;
+        self.limited = limited;
+        self.subqueries.allow(expressions(select).map(|(expr, _)| expr).chain(&select.group_by));
+        self.subqueries
+            .allow([&select.filter, &select.having, &select.qualify].into_iter().flatten());
+        self.subqueries
+            .allow(order_by.iter().map(|key| &key.expr).chain(select.distinct.iter().flatten()));
         // Those of `FROM` are about the inputs of its functions and joins.
         self.type_tests.clear();
         self.calls.allow(true);
-        self.filter(&mut from, select.filter.as_ref())?;
+        let from = self.joined(from, select.filter.as_ref())?;
+        if from.window.is_some() {
+            from.check_stream(select.filter.as_ref().map_or(select.span, |it| it.span))?;
+        }
+        let selected = self.select_from(from, select, order_by);
+        self.subqueries = outer;
+        selected
+    }
+
+    /// The clauses after `WHERE`.
+    fn select_from(
+        &mut self,
+        from: Joined,
+        select: &Select,
+        order_by: &[OrderBy],
+    ) -> Result<Selected, SqlError> {
         let mut names = from.names(self);
         let is_grouped = !select.group_by.is_empty()
             || select.having.is_some()
@@ -105,38 +140,57 @@ impl<'a> Binder<'a> {
             let by: Vec<_> = select.group_by.iter().map(|key| selected_as(select, key)).collect();
             names.group_by(&by, &from.rows, select.span)?;
         }
-        let having = select.having.iter().flat_map(conjuncts).map(|it| names.program(it));
+        let having = select.having.iter().flat_map(conjuncts).map(|it| names.condition(it));
         let having = having.collect::<Result<Vec<_>, _>>().map_err(|it| in_having(select, it))?;
+        let is_stream = from.rows.table.is_none() && (!is_grouped || from.window.is_some());
+        let windows = names.windows_of(select, order_by, is_stream)?;
+        let qualify = names.qualify(select)?;
         let mut projection = Projection::default();
-        for item in &select.items {
+        let is_tested = select.distinct.is_none() && names.binder.tested.contains(&select.span);
+        for item in select
+            .items
+            .iter()
+            .filter(|it| !is_tested || !matches!(it, SelectItem::All { of: None, .. }))
+        {
             projection.add(&mut names, item)?;
         }
         let distinct = select.distinct.as_ref().map(|on| projection.distinct(&mut names, on));
-        let distinct = distinct.transpose()?;
+        let mut distinct = distinct.transpose()?;
         let order = projection.order(&mut names, order_by, true)?;
         let group = names.group;
         let Joined { mut rows, relations, window } = from;
         self.check_type_tests(&rows.node)?;
         let (mut record, mut key) = (None, rows.time);
         if let Some(group) = group {
-            check_has_from(&rows)?;
+            rows.check_has_from()?;
             key = group.key;
             self.call_workers(&mut rows, Before::Groups);
+            rows = self.join_subqueries(rows, false)?;
             rows = self.aggregation(rows, group, window, select.span);
         } else if let Some(first) = relations.first() {
             let written = first.items.iter().find(|(name, _)| name.as_deref() == Some("_key"));
             (record, key) = (first.record, written.map_or(first.key, |(_, slot)| *slot));
         }
-        for (condition, text) in having {
-            self.call_workers(&mut rows, Before::Condition(&condition));
-            rows.filter(condition, text, &self.columns);
-        }
+        rows = having.into_iter().try_fold(rows, |rows, it| self.restrict(rows, it))?;
+        rows = self.apply_windows(rows, windows, &qualify)?;
+        rows = qualify.conditions.into_iter().try_fold(rows, |rows, it| self.restrict(rows, it))?;
         self.call_workers(&mut rows, Before::Columns);
         self.calls.allow(false);
+        rows = self.join_subqueries(rows, true)?;
+        if relations.is_empty() {
+            key = rows.time;
+        }
         rows.node.ops.append(&mut projection.ops);
         if let Some(ranking) = projection.ranking {
             self.ranks.push((ranking.place, ranking.span));
             rows = self.top(rows, ranking)?;
+        }
+        let is_distinct_table =
+            rows.table.is_some() && select.distinct.as_ref().is_some_and(Vec::is_empty);
+        if let Some(on) = distinct.take_if(|_| rows.table.is_some() && !is_distinct_table) {
+            self.check_dialect("DISTINCT over a table", select.span)?;
+            self.check_branches_differ(&on, "DISTINCT ON (…)", select.span)?;
+            rows = self.numbered(rows, on, order.clone(), Some(1), select.span).0;
         }
         if let Some(on) = distinct {
             if let Some(at) = order.iter().position(|key| !on.contains(&key.slot)) {
@@ -144,58 +198,64 @@ impl<'a> Binder<'a> {
                 let help = "to choose a row, use row_number() OVER (PARTITION BY … ORDER BY …)";
                 return Err(SqlError::new(order_by[at].expr.span, message, help));
             }
-            rows = self.dedup(rows, on, select.span)?;
+            if !is_distinct_table {
+                rows = self.dedup(rows, on, select.span)?;
+            }
         }
         let spans = projection.items.iter().map(|item| item.span).collect();
         let items = projection.items.into_iter().map(|item| (item.name, item.slot)).collect();
         let time = rows.time;
         let relation = Relation { alias: None, items, record, key, time, is_element: false };
-        Ok(Selected { rows, relation, spans, order })
+        let selected = Selected { rows, relation, spans, order };
+        if is_distinct_table { self.distinct(selected, select.span) } else { Ok(selected) }
     }
 
-    fn from(&mut self, select: &'a Select) -> Result<Joined, SqlError> {
+    fn from(&mut self, select: &'a Select) -> Result<Sources, SqlError> {
         let Some(first) = &select.from else {
             let rows = self.after(Node::new(Source::Nothing, select.span), "", Vec::new());
-            return Ok(Joined { rows, relations: Vec::new(), window: None });
+            return Ok(Joined { rows, relations: Vec::new(), window: None }.into());
         };
-        let first_read = self.reads.len();
-        let mut joined = self.relation(first)?;
-        for join in &select.joins {
-            joined = self.join(joined, join, first_read)?;
-        }
-        Ok(joined)
+        self.sources(first, &select.joins)
     }
 
-    pub(super) fn filter(&mut self, from: &mut Joined, all: Option<&Expr>) -> Result<(), SqlError> {
-        for condition in all.into_iter().flat_map(conjuncts) {
-            let (program, text) = from.names(self).program(condition)?;
-            if let Some((column, most, is_all)) = upper_limit(condition)
-                && from.rows.rank.is_some()
-                && from.names(self).program(column)?.0.as_slot() == from.rows.rank
-            {
-                self.limit(&mut from.rows, most, condition.span)?;
-                if is_all {
-                    continue;
-                }
+    pub(super) fn filter(
+        &mut self,
+        mut from: Joined,
+        all: Option<&Expr>,
+    ) -> Result<Joined, SqlError> {
+        for expr in all.into_iter().flat_map(conjuncts) {
+            let condition = from.names(self).condition(expr)?;
+            if !self.limit_by(&mut from.rows, &from.relations, expr)? {
+                from.rows = self.restrict(from.rows, condition)?;
             }
-            self.call_workers(&mut from.rows, Before::Condition(&program));
-            if !self.catalog.has_first_dialect() {
-                from.rows.node.filter_right_side(&program, &text, &self.columns);
-            }
-            from.rows.filter(program, text, &self.columns);
         }
-        Ok(())
+        Ok(from)
+    }
+
+    /// Limits the ranking of these rows, if a condition does. Returns whether that replaces the condition.
+    pub(super) fn limit_by(
+        &mut self,
+        rows: &mut Rows,
+        relations: &[Relation],
+        condition: &Expr,
+    ) -> Result<bool, SqlError> {
+        if let Some((column, most, is_all)) = upper_limit(condition)
+            && rows.rank.is_some()
+            && Names::new(self, relations, rows.time).program(column)?.0.as_slot() == rows.rank
+        {
+            self.limit(rows, most, condition.span)?;
+            return Ok(is_all);
+        }
+        Ok(false)
     }
 
     fn top(&mut self, rows: Rows, ranking: Ranking) -> Result<Rows, SqlError> {
-        check_has_from(&rows)?;
+        rows.check_has_from()?;
         let Ranking { partition, order, place, span } = ranking;
-        let direction = |key: &SortKey| {
-            let descending = if key.is_descending { " DESC" } else { "" };
-            let nulls = if key.nulls_first { " NULLS FIRST" } else { "" };
-            format!("{}{descending}{nulls}", self.columns[key.slot].text)
-        };
-        let by = order.iter().map(direction).collect::<Vec<_>>().join(", ");
+        if rows.table.is_some() && self.has_weights() {
+            return Ok(self.over(rows, vec![Ordered::numbering(partition, order, place, span)]));
+        }
+        let by = self.order_text(&order);
         let origin = format!("({} first by {by} per [{}])", rows.origin, self.texts(&partition));
         self.columns[place].text = shorten(&format!("place in {origin}"), TEXT_BYTES_MAX);
         let first = self.texts(&[order[0].slot]);
@@ -209,25 +269,18 @@ impl<'a> Binder<'a> {
 
     /// Sets how many places the ranking keeps.
     fn limit(&mut self, rows: &mut Rows, places: usize, span: Span) -> Result<(), SqlError> {
-        if !(1..=PLACES_MAX).contains(&places) {
+        let is_over =
+            rows.node.is_weighted() && self.ranks.iter().all(|it| Some(it.0) != rows.rank);
+        if !is_over && !(1..=PLACES_MAX).contains(&places) {
             let message = format!("a ranking has 1 to {PLACES_MAX} places");
             return Err(SqlError::new(span, message, "write a limit in that range"));
         }
-        let (Some(place), Some(key)) = (rows.rank.take(), &mut rows.table) else { return Ok(()) };
-        self.columns[place].places = Some(places);
-        rows.origin = format!("{places} of {}", rows.origin);
-        if places == 1 {
-            key.slots.pop();
-        }
+        self.keep_places(rows, places);
         Ok(())
     }
 
     fn dedup(&mut self, rows: Rows, on: Vec<Slot>, span: Span) -> Result<Rows, SqlError> {
-        check_has_from(&rows)?;
-        if rows.table.is_some() {
-            let message = "DISTINCT cannot follow a table, whose rows change";
-            return Err(SqlError::new(span, message, "use GROUP BY, or row_number()"));
-        }
+        rows.check_has_from()?;
         self.check_branches_differ(&on, "DISTINCT ON (…)", span)?;
         let by = self.texts(&on);
         let origin = format!("({} distinct on {by})", rows.origin);
@@ -237,68 +290,17 @@ impl<'a> Binder<'a> {
         let rows = self.after(Node::new(Source::Dedup { input, store }, span), &origin, filters);
         Ok(Rows { time, window, placed: Some(placed), ..rows })
     }
-
-    fn union(&mut self, query: &'a Query) -> Result<Selected, SqlError> {
-        let mut all: Vec<Selected> = Vec::new();
-        for select in &query.selects {
-            let next = self.select(select, &[])?;
-            check_has_from(&next.rows)?;
-            if next.rows.table.is_some() {
-                let message = "UNION ALL cannot combine tables, whose keys could be equal";
-                let help = "combine the streams in a subquery, and group that";
-                return Err(SqlError::new(select.span, message, help));
-            }
-            let stars = |it: &Selected| -> Vec<bool> {
-                it.relation.items.iter().map(|(name, _)| name.is_none()).collect()
-            };
-            if all.first().is_some_and(|first| stars(first) != stars(&next)) {
-                let message = "this SELECT has other columns than the first one";
-                let help = "write the same number of columns, with * in the same places";
-                return Err(SqlError::new(select.span, message, help));
-            }
-            all.push(next);
-        }
-        let mut slots = Vec::new();
-        let mut unite = |part: &dyn Fn(&Relation) -> Option<Slot>| {
-            let parts: Vec<_> = all.iter().map(|it| part(&it.relation)).collect::<Option<_>>()?;
-            let slot = self.column(&format!("({})", self.texts(&parts)));
-            self.columns[slot].prefix =
-                common(parts.iter().map(|it| &self.columns[*it].prefix[..]));
-            self.columns[slot].parts = parts;
-            self.columns[slot].ty = self.common_type(slot);
-            slots.push(slot);
-            Some(slot)
-        };
-        let first = &all[0].relation;
-        let items = first.items.iter().enumerate();
-        let items =
-            items.filter_map(|(at, it)| Some((it.0.clone(), unite(&|it| Some(it.items[at].1))?)));
-        let items: Vec<_> = items.collect();
-        let (record, key) = (unite(&|it| it.record), unite(&|it| Some(it.key)));
-        let origin = all.iter().map(|it| &it.rows.origin[..]).collect::<Vec<_>>().join(" UNION ");
-        let filters = all.iter().flat_map(|it| it.rows.filters.clone()).collect();
-        let (has_state, spans) = (all.iter().any(|it| it.rows.has_state), all[0].spans.clone());
-        let inputs = all.into_iter().map(|it| it.rows.node).collect();
-        let node = Node::new(Source::Union { inputs, slots }, query.selects[0].span);
-        let mut rows = Rows { has_state, ..self.after(node, &format!("({origin})"), filters) };
-        let (key, time) = (key.expect("each branch has a key"), rows.time);
-        let relation = Relation { alias: None, items, record, key, time, is_element: false };
-        let item = |((name, slot), span): (&(Option<String>, Slot), &Span)| Item {
-            name: name.clone(),
-            slot: *slot,
-            span: *span,
-            is_implicit: false,
-        };
-        let items = relation.items.iter().zip(&spans).map(item).collect();
-        let mut projection = Projection { items, ..Projection::default() };
-        let mut names = Names::new(self, std::slice::from_ref(&relation), time);
-        let order = projection.order(&mut names, &query.order_by, true)?;
-        rows.node.ops.append(&mut projection.ops);
-        Ok(Selected { rows, relation, spans, order })
-    }
 }
 
 impl Rows {
+    pub(super) fn check_has_from(&self) -> Result<(), SqlError> {
+        if matches!(*self.node.source, Source::Nothing) {
+            Err(needs_from(self.node.span))
+        } else {
+            Ok(())
+        }
+    }
+
     pub(super) fn filter(&mut self, condition: Program, text: String, columns: &[Column]) {
         self.node.filter(condition, &text, columns);
         self.note_condition(text);
@@ -319,12 +321,21 @@ impl Projection {
     fn add(&mut self, names: &mut Names<'_, '_>, item: &SelectItem) -> Result<(), SqlError> {
         let (expr, alias) = match item {
             SelectItem::Expr { expr, alias } => (expr, alias),
+            SelectItem::Fields(object) => return self.add_fields(names, object),
+            SelectItem::All { of: Some(name), .. } if names.is_only_column(name) => {
+                let kind = ExprKind::Path(vec![name.clone()]);
+                return self.add_fields(names, &Expr { kind, span: name.span });
+            }
             SelectItem::All { of, span } => {
                 return self.add_all(names, of.as_ref().map(|name| name.text.as_str()), *span);
             }
         };
         let slot = match &expr.kind {
-            ExprKind::Call(call) if call.name.text == "row_number" && call.args.is_empty() => {
+            ExprKind::Call(call)
+                if call.name.text == "row_number"
+                    && call.args.is_empty()
+                    && names.windows.is_empty() =>
+            {
                 self.rank(names, call.over.as_ref(), call.name.span)?
             }
             _ => names.slot(expr, &mut self.ops)?,
@@ -347,6 +358,11 @@ impl Projection {
         self.push(Item { name: Some(name), slot, span, is_implicit: false })
     }
 
+    fn add_fields(&mut self, names: &mut Names<'_, '_>, object: &Expr) -> Result<(), SqlError> {
+        let slot = names.object(object, &mut self.ops)?;
+        self.push(Item { name: None, slot, span: object.span, is_implicit: true })
+    }
+
     fn add_all(
         &mut self,
         names: &Names<'_, '_>,
@@ -362,10 +378,21 @@ impl Projection {
         if relations.is_empty() {
             let Some(of) = of else { return Err(needs_from(span)) };
             let message = format!("no input is called {of}");
-            return Err(SqlError::new(span, message, "use a name or an alias from FROM"));
+            return Err(SqlError::new(
+                span,
+                message,
+                format!("use a name or an alias from FROM, or write ({of}).* for a field"),
+            ));
         }
-        for relation in relations {
+        let (merged, others): (Vec<_>, Vec<_>) =
+            relations.into_iter().partition(|it| it.is_merged());
+        let mut hidden = BTreeSet::new();
+        for relation in merged.into_iter().rev().chain(others) {
             for (name, slot) in &relation.items {
+                if hidden.contains(name) {
+                    continue;
+                }
+                hidden.extend(relation.is_merged().then_some(name));
                 // An element need not be an object, so a plain `*` has it as one column.
                 let is_whole = relation.is_element && of.is_none();
                 let name = if is_whole { relation.alias.clone() } else { name.clone() };
@@ -463,18 +490,11 @@ impl Projection {
     }
 }
 
-fn check_has_from(rows: &Rows) -> Result<(), SqlError> {
-    if matches!(*rows.node.source, Source::Nothing) {
-        Err(needs_from(rows.node.span))
-    } else {
-        Ok(())
-    }
-}
-
 /// The expressions of the columns, with their aliases.
 fn expressions(select: &Select) -> impl Iterator<Item = (&Expr, Option<&str>)> {
     select.items.iter().filter_map(|item| match item {
         SelectItem::Expr { expr, alias } => Some((expr, alias.as_ref().map(|it| it.text.as_str()))),
+        SelectItem::Fields(expr) => Some((expr, None)),
         SelectItem::All { .. } => None,
     })
 }

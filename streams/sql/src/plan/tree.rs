@@ -4,6 +4,8 @@
 //! node lists its columns: the lowering works out from the top which slots are needed, and drops the others.
 
 pub(crate) mod special;
+mod walk;
+pub(crate) mod weighted;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,9 +16,12 @@ use vltava_streams::{Encoder, JoinWindow, Keys, Sink, TimeWindows};
 
 use super::options::Options;
 use crate::ast::Name;
+use crate::catalog::Sample;
+use crate::declaration::{Declaration, Decoding};
 use crate::error::Span;
 use crate::expr::{Aggregate, Program};
 use special::Special;
+use weighted::{Upserts, Weighted};
 
 /// The index of a column in [`Tree::columns`], and of its value while a record is processed.
 pub(crate) type Slot = usize;
@@ -65,10 +70,16 @@ pub(crate) struct Uses {
     pub(crate) calls: Vec<Name>,
     /// The worker that gets the results, and their inbox.
     pub(crate) push: Option<(String, Store)>,
+    /// Whether it has an `ORDER BY` without an effect.
+    pub(crate) ignores_order: bool,
     /// See [`Plan::names_types`](crate::Plan::names_types).
     pub(crate) names_types: Option<Span>,
     /// See [`Plan::schemas`](crate::Plan::schemas).
     pub(crate) schemas: BTreeMap<String, u32>,
+    /// See [`Plan::tables`](crate::Plan::tables).
+    pub(crate) tables: BTreeMap<String, Declaration>,
+    /// See [`Plan::samples`](crate::Plan::samples).
+    pub(crate) samples: BTreeMap<String, Sample>,
     /// See [`Plan::new_schema`](crate::Plan::new_schema).
     pub(crate) new_schema: Option<(String, Arc<Schema>)>,
 }
@@ -102,8 +113,16 @@ pub(crate) struct Column {
     pub(crate) prefix: String,
     /// Of a `_key`: whether an operator expects its producers to put equal ones into one partition.
     pub(crate) is_trusted: bool,
+    /// Of a `_key`: the columns of its table's primary key, if that is known.
+    pub(crate) primary_key: Vec<Slot>,
+    /// Of a parameter of a subquery: the column of the outer query.
+    pub(crate) outer: Option<Slot>,
+    /// Of a placeholder in a key: the place of the operator whose rows nothing identifies.
+    pub(crate) missing_key: Option<Span>,
     /// The type of its values, if schemas or casts determine it.
     pub(crate) ty: Option<Arc<Type>>,
+    /// Of a record: how the declaration of its table reads it.
+    pub(crate) decoding: Option<Arc<Decoding>>,
     /// Of a record: the schema of its values, in the version of the statement.
     pub(crate) schema: Option<Arc<Schema>>,
     /// Of a record: the schema of the statement's result, which decides what [`Member::Branches`] lists.
@@ -147,6 +166,8 @@ pub(crate) type NamedFields = BTreeMap<(BTreeSet<String>, Vec<String>), FieldUse
 pub(crate) struct FieldUse {
     /// Whether its name is in double quotes, which may be meant as a text.
     pub(crate) is_quoted: bool,
+    /// Whether it is the event time of its records.
+    pub(crate) is_event_time: bool,
     /// The texts like times with which it is compared, each with whether the operator is `>=` or `<`.
     pub(crate) times: BTreeSet<(String, bool)>,
 }
@@ -226,6 +247,8 @@ pub(crate) enum Source {
     },
     Top(Top),
     Join(Join),
+    Weighted(Weighted),
+    Upserts(Upserts),
     Special {
         special: Special,
         store: Store,
@@ -256,6 +279,8 @@ pub(crate) enum Op {
         element: Slot,
         array: Program,
         keeps_empty: bool,
+        /// A member of the element, for its number from 1.
+        number: Option<Slot>,
     },
 }
 
@@ -291,7 +316,7 @@ pub(crate) struct Keyed {
 }
 
 /// See [`StoreShape`](crate::StoreShape). The lowering adds the stored columns to the shape.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct Store {
     pub(crate) name: String,
     pub(crate) shape: String,
@@ -327,6 +352,14 @@ pub(crate) struct Window {
     pub(crate) end: Slot,
 }
 
+impl Window {
+    /// The bounds that follow the values of `GROUP BY` in the key of an early result.
+    pub(crate) fn key(&self) -> impl Iterator<Item = Slot> {
+        let is_session = matches!(self.kind, WindowKind::Session(_));
+        std::iter::once(self.start).chain(is_session.then_some(self.end))
+    }
+}
+
 #[derive(Clone)]
 pub(crate) enum WindowKind {
     Tumble(TimeWindows),
@@ -344,7 +377,7 @@ pub(crate) struct Top {
     pub(crate) store: Store,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SortKey {
     pub(crate) slot: Slot,
     pub(crate) is_descending: bool,
@@ -359,6 +392,8 @@ pub(crate) struct Join {
     /// Whether rows without a match are kept.
     pub(crate) keeps_left: bool,
     pub(crate) keeps_right: bool,
+    /// Of two streams whose times are fields: the limits of their distance in microseconds, and the times.
+    pub(crate) micros: Option<([i64; 2], [Slot; 2])>,
     /// What a pair with equal keys must also satisfy.
     pub(crate) conditions: Vec<Program>,
     pub(crate) store: Store,
@@ -399,6 +434,10 @@ pub(crate) struct Output {
     pub(crate) topic: Option<Slot>,
     pub(crate) order: Vec<SortKey>,
     pub(crate) is_query: bool,
+    /// Whether the root is a [`weighted::TableSource`] without later steps, and the result has its keys.
+    pub(crate) is_copy: bool,
+    /// Whether a table can have a row whose only key is NULL.
+    pub(crate) has_null_key: bool,
     pub(crate) key_encoder: Option<Arc<Encoder>>,
     pub(crate) key_types: KeyTypes,
     pub(crate) value_encoder: Option<Arc<Encoder>>,
@@ -478,7 +517,10 @@ impl Node {
             Source::Nothing => Slots::new(),
             Source::Scan { record, .. } => with_members(*record).collect(),
             Source::Union { slots, .. } => slots.iter().copied().flat_map(with_members).collect(),
-            Source::Timed { input, .. } => input.slots(columns),
+            Source::Timed { input, .. } | Source::Upserts(Upserts { input, .. }) => {
+                input.slots(columns)
+            }
+            Source::Weighted(weighted) => weighted.slots(columns),
             Source::Aggregation(Aggregation { input, aggregates, window, .. }) => {
                 let results = aggregates.iter().map(|call| call.result);
                 let bounds = window.iter().flat_map(|window| [window.start, window.end]);
@@ -495,22 +537,21 @@ impl Node {
         slots
     }
 
+    /// The slot from which this node takes the time of its records, if it does.
+    pub(crate) fn event_time(&self) -> Option<Slot> {
+        if let Source::Timed { time, .. } = *self.source { Some(time) } else { None }
+    }
+
     /// Whether it may hold rows back until time has passed.
     pub(crate) fn waits(&self) -> bool {
-        match &*self.source {
-            Source::Nothing | Source::Scan { .. } => false,
-            Source::Union { inputs, .. } => inputs.iter().any(Self::waits),
-            Source::Timed { input, .. }
-            | Source::Special { special: Special::Function { input, .. }, .. } => input.waits(),
-            Source::Aggregation(it) => it.window.is_some() || it.input.node.waits(),
-            Source::Dedup { input, .. } | Source::Top(Top { input, .. }) => input.node.waits(),
+        self.all().iter().any(|node| match &*node.source {
+            Source::Aggregation(groups) => groups.window.is_some(),
             Source::Join(join) => {
                 matches!(join.method, JoinMethod::Interval(..)) && join.keeps_left
-                    || join.left.node.waits()
-                    || join.right.node.waits()
             }
-            Source::Special { .. } => true,
-        }
+            Source::Special { special, .. } => !matches!(special, Special::Function { .. }),
+            _ => false,
+        })
     }
 
     /// Tests the right side of an inner join of two streams before it is stored, if a condition needs only

@@ -17,9 +17,10 @@ const FIXED: [(&str, Type); 6] = [
     ("like ilike starts_with regexp_like any_equal jsonb_exists jsonb_exists_any jsonb_exists_all bool_and \
       bool_or every", Type::Boolean),
     ("count row_number length char_length character_length octet_length strpos ascii cardinality \
-      array_length jsonb_array_length json_array_length array_position width_bucket scale sign", Type::Long),
+      array_length jsonb_array_length json_array_length array_position width_bucket scale sign rank \
+      dense_rank", Type::Long),
     ("sqrt exp ln log log10 pi radians degrees sin cos tan asin acos atan atan2 var_pop var_samp variance \
-      stddev_pop stddev_samp stddev", Type::Double),
+      stddev_pop stddev_samp stddev approx_percentile", Type::Double),
     ("lower upper initcap btrim trim ltrim rtrim lpad rpad left right substring substr overlay replace \
       translate reverse repeat split_part concat concat_ws format array_to_string chr to_hex md5 sha256 \
       to_char string_agg regexp_replace regexp_substr jsonb_typeof json_typeof jsonb_extract_path_text \
@@ -28,7 +29,7 @@ const FIXED: [(&str, Type); 6] = [
     ("date to_date make_date", Type::Date),
 ];
 
-/// Gives the type of a path.
+/// Gives the type of a path. An empty name stands for the subquery at its place.
 pub(super) type OfPath<'p> = dyn FnMut(&[Name]) -> Option<Type> + 'p;
 
 /// The type of the values of an expression that are not NULL.
@@ -41,6 +42,7 @@ pub(super) fn type_of(expr: &Expr, of_path: &mut OfPath<'_>) -> Option<Type> {
         }),
         ExprKind::Text(_) => Some(Type::Text),
         ExprKind::Path(path) => of_path(path),
+        ExprKind::Subquery(_) => of_path(&[Name { text: String::new(), span: expr.span }]),
         ExprKind::Field(object, name) => field_of(&type_of(object, of_path)?, &name.text).cloned(),
         ExprKind::Index(of, _) => match type_of(of, of_path)? {
             Type::Array(item) | Type::Map(item) => Some(*item),
@@ -220,7 +222,14 @@ fn function(call: &Call, of_path: &mut OfPath<'_>) -> Option<Type> {
     }
     let mut argument = |at: usize| type_of(call.args.get(at)?, of_path);
     match name {
-        "min" | "max" | "abs" | "nullif" | "first" | "last" | "prev" => argument(0),
+        "min" | "max" | "abs" | "nullif" | "first" | "last" | "prev" | "arg_min" | "arg_max"
+        | "first_value" | "last_value" => argument(0),
+        "lag" | "lead" => common(call.args.iter().step_by(2), of_path),
+        "percentile_disc" => type_of(&call.order_by.first()?.expr, of_path),
+        "percentile_cont" | "median" => {
+            let value = call.order_by.first().map(|key| &key.expr).or(call.args.first())?;
+            type_of(value, of_path).filter(is_float).map(|_| Type::Double)
+        }
         "date_trunc" | "date_bin" => argument(1).filter(|it| *it == Type::Timestamp),
         "sum" => widened(&argument(0)?),
         "avg" => argument(0).filter(is_float).map(|_| Type::Double),

@@ -48,6 +48,15 @@ pub(super) enum Before<'p> {
 }
 
 impl Calls {
+    /// Sets the calls of a `SELECT` aside, while one of its subqueries is bound.
+    pub(super) fn suspend(&mut self) -> Self {
+        std::mem::replace(self, Self { count: self.count, ..Self::default() })
+    }
+
+    pub(super) fn resume(&mut self, outer: Self) {
+        *self = Self { count: self.count, ..outer };
+    }
+
     /// Starts or ends the clauses of a `SELECT` that can have calls.
     pub(super) fn allow(&mut self, are_allowed: bool) {
         *self = Self { are_allowed, count: self.count, ..Self::default() };
@@ -101,13 +110,27 @@ impl<'a> Binder<'a> {
         let needed: Vec<_> = self.calls.pending.extract_if(.., is_needed).collect();
         for Pending { function, ops, span, .. } in needed {
             rows.node.ops.extend(ops);
+            // The results are stored by the keys of their rows, so a retraction needs no call.
+            let needs_weights = self.needs_weights(rows);
+            if needs_weights {
+                self.convert(rows, Self::weighted);
+                self.convert(rows, Self::upserts);
+            }
             let shape = format!("the calls of {}", self.texts(&[function.result]));
             let store = self.inbox(&function.worker, shape);
             let input = std::mem::replace(&mut rows.node, Node::new(Source::Nothing, span));
             *rows.node.source =
                 Source::Special { special: Special::Function { input, function }, store };
             (rows.placed, rows.has_state) = (None, true);
+            if needs_weights {
+                self.convert(rows, Self::weighted);
+            }
         }
+    }
+
+    fn convert(&mut self, rows: &mut Rows, convert: fn(&mut Self, Rows) -> Rows) {
+        let empty = Rows::of_table(Node::new(Source::Nothing, rows.node.span), Vec::new(), 0, "");
+        *rows = convert(self, std::mem::replace(rows, empty));
     }
 
     /// `WORKER(name, input, key)`: a record for each output of the worker.

@@ -13,6 +13,8 @@ use vltava_schemas::{Column, MessageId, Schema, Type};
 use vltava_streams::{Encoded, Side};
 
 use super::error::RunError;
+use crate::debezium::{Events, Logicals, row_after};
+use crate::declaration::Declaration;
 use crate::plan::types::type_name;
 use crate::value::{Arena, Failure, Value, with_arena};
 
@@ -109,20 +111,35 @@ pub struct Describer {
     nesting: Vec<(Option<usize>, u64)>,
     /// `None` for those that do not exist.
     schemas: BTreeMap<SchemaKey, Option<Arc<Schema>>>,
+    /// Of a table with an envelope: the declared types, and the reader of its events.
+    envelope: Option<(Logicals, Events)>,
 }
 
 impl Describer {
+    /// Describes the rows of a declared table.
+    pub fn of_table(table: &Declaration) -> Self {
+        let envelope = table.decoding().and_then(|it| Some((it.envelope?, Events::default())));
+        Self { envelope, ..Self::default() }
+    }
+
     /// Examines whole batches, as they are in the log, without the records before `from`.
     pub fn push(&mut self, from: Offset, batches: &Bytes) -> Result<(), RunError> {
         let (mut scratch, mut json) = (Vec::new(), Vec::new());
         each_record(from, batches, &mut |record| {
             self.description.keyless += u64::from(record.key.is_none());
             json.clear();
-            let is_decoded = split_value(record, &mut scratch).is_some_and(|(key, payload)| {
-                let schema = self.schemas.get(&key).and_then(Option::as_ref);
-                schema.is_some_and(|schema| schema.to_json(payload, &mut json).is_ok())
+            let schema = split_value(record, &mut scratch).and_then(|(key, payload)| {
+                self.schemas.get(&key)?.clone().filter(|it| it.to_json(payload, &mut json).is_ok())
             });
-            self.add(if is_decoded { Some(&json) } else { record.value });
+            let value = if schema.is_some() { Some(&json[..]) } else { record.value };
+            with_arena(|arena| {
+                let row = self.envelope.as_mut().and_then(|(declared, events)| {
+                    let (event, logicals) = events.open(value?, schema.as_ref(), arena).ok()?;
+                    let whole = |row| logicals.unwrap_or(declared).whole(row, arena).unwrap_or(row);
+                    Some(row_after(event, arena).ok()?.map(whole).map(str::as_bytes))
+                });
+                self.add(row.unwrap_or(value));
+            });
         })
     }
 

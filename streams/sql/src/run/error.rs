@@ -2,6 +2,8 @@
 
 use std::fmt::Display;
 
+use vltava_streams::in_memory::SpillError;
+
 /// Why a query, a dry run or a `DESCRIBE` has no answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RunError {
@@ -17,6 +19,9 @@ pub enum RunError {
         /// The number of records that were read.
         records: u64,
     },
+    /// The state does not fit into the memory, and the disk cannot take it.
+    #[error("the query exceeds its memory, and cannot continue on the disk: {0}")]
+    Disk(#[from] SpillError),
     /// A topic was deleted after the statement was bound.
     #[error("topic {0} no longer exists")]
     Deleted(String),

@@ -3,13 +3,16 @@
 //! Once every field has been seen, records are no longer examined.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use vltava_protocol::ids::Offset;
 
 use super::describe::each_record;
 use super::error::RunError;
+use crate::catalog::Sample;
 use crate::compile::Plan;
+use crate::debezium::{Events, row_after};
 use crate::error::closest;
 use crate::plan::tree::{FieldUse, NamedFields};
 use crate::value::time::Written;
@@ -20,11 +23,14 @@ const OTHERS_MAX: usize = 1000;
 /// The longest name or value that is kept.
 const TEXT_BYTES_MAX: usize = 100;
 const WARNINGS_MAX: usize = 10;
+/// The times of 1970, in milliseconds, that are probably seconds: as such, they are after 1990.
+pub const SECONDS_AS_MILLIS: std::ops::Range<i64> = 631_152_000..31_536_000_000;
 
 /// Compares the fields that a statement names with records. It does not know those of an `UNNEST`'s elements.
 #[derive(Debug)]
 pub struct FieldCheck {
     named: NamedFields,
+    ignores_order: bool,
     topics: BTreeMap<String, Topic>,
 }
 
@@ -35,16 +41,20 @@ struct Topic {
     /// The number of names in all [`Seen::others`].
     others: usize,
     root: Seen,
+    /// With an envelope.
+    events: Option<Events>,
 }
 
 /// What is known of an object or a field.
 #[derive(Debug, Default)]
 struct Seen {
     exists: bool,
-    /// Whether it is compared with a time, and has only been null so far.
+    /// Whether it is used as a time or compared with one, and has only been null so far.
     needs_example: bool,
     /// Its first value, if that was needed and is a text.
     example: Option<String>,
+    /// The same, if it is a number.
+    number: Option<i64>,
     /// Its fields that the statement names.
     named: BTreeMap<String, Seen>,
     others: BTreeSet<String>,
@@ -59,10 +69,14 @@ impl FieldCheck {
                 let root = &mut all.entry(topic.clone()).or_default().root;
                 let seen =
                     path.iter().fold(root, |it, name| it.named.entry(name.clone()).or_default());
-                seen.needs_example |= !field.times.is_empty();
+                seen.needs_example |= field.is_event_time || !field.times.is_empty();
             }
         }
-        Self { named, topics: all }
+        let is_table = |topic: &str| plan.reads.iter().any(|it| it.is_table && it.topic == topic);
+        for table in plan.tables().values().filter(|it| it.has_envelope() && is_table(&it.topic)) {
+            all.entry(table.topic.clone()).or_default().events = Some(Events::default());
+        }
+        Self { named, ignores_order: plan.ignores_order(), topics: all }
     }
 
     /// Whether more records of a topic can change the warnings.
@@ -73,22 +87,25 @@ impl FieldCheck {
     /// Examines whole batches of a topic, as they are in the log, without the records before `from`.
     pub fn push(&mut self, topic: &str, from: Offset, batches: &Bytes) -> Result<(), RunError> {
         let topic = self.topics.get_mut(topic).filter(|it| !it.root.is_complete());
-        let Some(Topic { records, others, root }) = topic else { return Ok(()) };
+        let Some(Topic { records, others, root, events }) = topic else { return Ok(()) };
         each_record(from, batches, &mut |record| {
-            let Some(Ok(text)) = record.value.map(str::from_utf8) else { return };
-            let object = Value::Json(text.trim_ascii());
-            if object.is_object() && with_arena(|arena| root.add(object, others, arena).is_ok()) {
-                *records += 1;
-            }
+            with_arena(|arena| {
+                let row = row_of(record.value, events.as_mut(), arena);
+                *records += u64::from(row.is_some_and(|row| root.add(row, others, arena).is_ok()));
+            });
         })
     }
 
     /// One sentence for each likely mistake, up to a limit.
     pub fn warnings(&self) -> Vec<String> {
         let all = self.named.iter().filter_map(|((topics, path), field)| {
-            self.missing(topics, path, field).or_else(|| self.compared(topics, path, field))
+            self.missing(topics, path, field)
+                .or_else(|| self.compared(topics, path, field))
+                .or_else(|| self.in_seconds(topics, path, field))
         });
-        all.take(WARNINGS_MAX).collect()
+        let order =
+            "ORDER BY without LIMIT has no effect here, because the rows of a table have no order";
+        all.take(WARNINGS_MAX).chain(self.ignores_order.then(|| order.to_owned())).collect()
     }
 
     /// What the topics have at a path of named fields.
@@ -121,6 +138,26 @@ impl FieldCheck {
         Some(format!("no record read from {topics} has the field {path}, so it is NULL; {help}"))
     }
 
+    fn in_seconds(
+        &self,
+        topics: &BTreeSet<String>,
+        path: &[String],
+        field: &FieldUse,
+    ) -> Option<String> {
+        let mut numbers = self.seen(topics, path).into_iter().filter_map(|it| it.number);
+        let number = numbers.find(|it| field.is_event_time && SECONDS_AS_MILLIS.contains(it))?;
+        let path = path.join(".");
+        Some(format!(
+            "{path} is a number such as {number}, which in milliseconds is a time in 1970; for seconds, \
+             write to_timestamp({path})"
+        ))
+    }
+
+    /// Whether a warning names a field whose times are in 1970.
+    pub(super) fn has_seconds(&self) -> bool {
+        self.named.iter().any(|((topics, path), it)| self.in_seconds(topics, path, it).is_some())
+    }
+
     fn compared(
         &self,
         topics: &BTreeSet<String>,
@@ -145,6 +182,66 @@ impl FieldCheck {
             "{path} is a text such as '{example}', so it is compared with '{text}' as a text, not as a \
              time; write {path}::date, or {path}::{kind}"
         ))
+    }
+}
+
+/// The JSON object in a value, or in the event that it is.
+fn row_of<'a>(
+    value: Option<&'a [u8]>,
+    events: Option<&mut Events>,
+    arena: &'a Arena,
+) -> Option<Value<'a>> {
+    let text = match events {
+        Some(events) => row_after(events.open(value?, None, arena).ok()?.0, arena).ok()??,
+        None => str::from_utf8(value?).ok()?.trim_ascii(),
+    };
+    Some(Value::Json(text)).filter(|it| it.is_object())
+}
+
+/// Collects a [`Sample`] from records.
+#[derive(Debug)]
+pub struct Sampler {
+    sample: Sample,
+    /// With an envelope, the readers of keys and of values.
+    events: Option<[Events; 2]>,
+    /// Whether names were left out, so that the sample could not show that a field is missing.
+    is_cut_off: bool,
+}
+
+impl Sampler {
+    /// With `has_envelope`, the records are Debezium's events.
+    pub fn new(has_envelope: bool) -> Self {
+        let events = has_envelope.then(Default::default);
+        Self { sample: Sample::default(), events, is_cut_off: false }
+    }
+
+    /// Examines whole batches, as they are in the log, without the records before `from`.
+    pub fn push(&mut self, from: Offset, batches: &Bytes) -> Result<(), RunError> {
+        each_record(from, batches, &mut |record| {
+            with_arena(|arena| self.add(record.key, record.value, arena));
+        })
+    }
+
+    /// `None` if there is nothing more to learn from the record.
+    fn add(&mut self, key: Option<&[u8]>, value: Option<&[u8]>, arena: &Arena) -> Option<()> {
+        let row = row_of(value, self.events.as_mut().map(|[_, values]| values), arena)?;
+        let fields = &mut self.sample.fields;
+        for member in row.members('{', arena).ok()? {
+            let name = member.ok()?.name(arena).ok()?;
+            if !fields.contains(name) {
+                self.is_cut_off |= fields.len() == OTHERS_MAX || name.len() > TEXT_BYTES_MAX;
+                fields.extend((!self.is_cut_off).then(|| name.to_owned()));
+            }
+        }
+        let (key, _) = self.events.as_mut()?[0].open(key?, None, arena).ok()?;
+        let names = key.entries(arena).ok()?.map(|entry| fields.get(entry.ok()?.0).cloned());
+        self.sample.key = names.take(OTHERS_MAX).collect::<Option<_>>()?;
+        Some(())
+    }
+
+    /// `None` if the records have no fields, or too many.
+    pub fn finish(self) -> Option<Arc<Sample>> {
+        (!self.is_cut_off && !self.sample.fields.is_empty()).then(|| Arc::new(self.sample))
     }
 }
 
@@ -178,6 +275,8 @@ impl Seen {
                 field.needs_example = false;
                 if let Ok(Value::Text(text)) = member.value(arena) {
                     field.example = (text.len() <= TEXT_BYTES_MAX).then(|| text.to_owned());
+                } else if let Ok(number @ Value::Number(_)) = member.value(arena) {
+                    field.number = number.to_millis().ok();
                 }
             }
             if !field.named.is_empty() && member.json.starts_with('{') {

@@ -28,6 +28,8 @@ pub(super) enum Next {
         partition: i32,
         batch: Bytes,
     },
+    /// The tables that are read first have ended, and the other topics follow.
+    TablesRead,
     Nothing,
 }
 
@@ -45,6 +47,8 @@ pub(super) struct Inputs {
     ready: BinaryHeap<Reverse<(bool, Timestamp, usize)>>,
     /// Whether the order of single records matters. Otherwise, the merge is by steps, which is faster.
     is_ordered: bool,
+    /// Whether [`Next::TablesRead`] has yet to be returned.
+    reads_tables: bool,
     /// The bytes of all batches.
     pub(super) bytes: usize,
     /// The number of records that were returned.
@@ -86,7 +90,8 @@ impl Inputs {
             }
         }
         let (unknown, ready) = ((0..partitions.len()).collect(), BinaryHeap::new());
-        Self { partitions, firsts, unknown, ready, is_ordered, bytes: 0, records: 0 }
+        let reads_tables = reads.iter().any(|it| it.is_read_first);
+        Self { partitions, firsts, unknown, ready, is_ordered, reads_tables, bytes: 0, records: 0 }
     }
 
     pub(super) fn push(
@@ -130,6 +135,9 @@ impl Inputs {
                 return Ok(Next::Read { source: partition.source, partition: partition.index });
             }
             self.unknown.remove(&at);
+        }
+        if self.ready.peek().is_some_and(|it| it.0.0) && std::mem::take(&mut self.reads_tables) {
+            return Ok(Next::TablesRead);
         }
         let Some(Reverse((waits, _, at))) = self.ready.pop() else { return Ok(Next::Nothing) };
         let other = self.ready.peek().filter(|_| self.is_ordered);

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use vltava_streams::in_memory::OwnedRecord;
+use vltava_streams::in_memory::{OwnedRecord, ResultRows};
+use vltava_streams::weighted::{WEIGHT_HEADER, is_weighted};
 use vltava_streams::{ORIGIN_HEADER, REASON_HEADER};
 
 use super::Mode;
@@ -18,6 +19,8 @@ const REJECTED_MAX: usize = 100;
 const SHOWN_BYTES_MAX: usize = 1024;
 /// What a row takes in memory besides its texts, in bytes.
 const ROW_BYTES: usize = 256;
+/// How much of a table one step moves to the answer.
+const LISTED_BYTES_MAX: usize = 1 << 20;
 
 /// A row of a result.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -71,7 +74,7 @@ pub struct Answer {
 }
 
 /// A row, and the bytes by which it is sorted.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 struct Entry {
     order: Vec<u8>,
     row: Row,
@@ -108,13 +111,18 @@ pub(super) struct Results {
     rejects: Vec<String>,
     limit: u64,
     rows_max: usize,
-    table: BTreeMap<Option<Vec<u8>>, Entry>,
+    /// Its entries as JSON. Each key follows a byte that says whether there is one.
+    pub(super) table: ResultRows,
+    /// The last key of `table` that was added to `entries`, once that has begun.
+    listed: Option<Vec<u8>>,
     entries: Vec<Entry>,
     /// The number of rows that were added to `entries`.
     count: u64,
     bytes: usize,
     columns: Describer,
     rejected: Vec<Rejected>,
+    /// The weights of the failing rows of tables, by their reasons and values.
+    failing: BTreeMap<(String, Option<String>), i64>,
     pub(super) rejected_count: u64,
 }
 
@@ -135,12 +143,14 @@ impl Results {
             rejects: writes.late.iter().chain([&writes.errors]).cloned().collect(),
             limit,
             rows_max: rows_max.min(usize::try_from(limit).unwrap_or(usize::MAX)),
-            table: BTreeMap::new(),
+            table: ResultRows::default(),
+            listed: None,
             entries: Vec::new(),
             count: 0,
             bytes: 0,
             columns: Describer::default(),
             rejected: Vec::new(),
+            failing: BTreeMap::new(),
             rejected_count: 0,
         }
     }
@@ -161,17 +171,35 @@ impl Results {
         }
         let is_table = self.table_topic.as_ref().is_some_and(|it| it == topic || it.is_empty());
         let (key, entry) = (record.key.clone(), entry_of(topic, record));
-        if !is_table {
+        if !is_table || self.listed.is_some() {
             return self.append(entry);
         }
-        let key_bytes = key.as_ref().map_or(0, Vec::len);
-        let before = if entry.row.value.is_some() {
-            self.bytes += entry.bytes() + key_bytes;
-            self.table.insert(key, entry)
-        } else {
-            self.table.remove(&key)
-        };
-        self.bytes -= before.map_or(0, |before| before.bytes() + key_bytes);
+        let key = key.map_or_else(|| vec![0], |key| [&[1], &key[..]].concat());
+        let json =
+            entry.row.value.is_some().then(|| serde_json::to_vec(&entry).expect("it has no map"));
+        self.table.put(&key, json.as_deref());
+    }
+
+    /// Adds the next rows of the finished table to the answer. Returns whether there were any.
+    pub(super) fn list_table(&mut self) -> bool {
+        if self.is_full() {
+            return false;
+        }
+        let (listed, mut entries, mut bytes) = (self.listed.get_or_insert_default(), Vec::new(), 0);
+        for (key, json) in self.table.after(listed) {
+            entries.push(serde_json::from_slice::<Entry>(json).expect("`add` has written it"));
+            key.clone_into(listed);
+            bytes += json.len() + ROW_BYTES;
+            if bytes >= LISTED_BYTES_MAX {
+                break;
+            }
+        }
+        for mut entry in entries {
+            // The JSON value null is read as no value.
+            entry.row.value.get_or_insert_default();
+            self.append(entry);
+        }
+        bytes > 0
     }
 
     fn append(&mut self, entry: Entry) {
@@ -199,15 +227,41 @@ impl Results {
     }
 
     fn reject(&mut self, record: &OwnedRecord) {
-        self.rejected_count += 1;
+        let shown = |bytes: &[u8]| text(&bytes[..bytes.len().min(SHOWN_BYTES_MAX)]);
+        let reason = record.header_text(REASON_HEADER).unwrap_or("it is late").to_owned();
+        let (origin, value) =
+            (record.header_text(ORIGIN_HEADER), record.value.as_deref().map(shown));
+        // The header of a user's record must not hide it.
+        let is_row = origin.and_then(|it| it.split('/').next()).is_some_and(is_weighted);
+        let weight = record.header_text(WEIGHT_HEADER).and_then(|it| it.parse::<i64>().ok());
+        if let Some(weight) = weight.filter(|_| is_row) {
+            let bytes = ROW_BYTES + reason.len() + value.as_ref().map_or(0, String::len);
+            let row = (reason, value);
+            let before = self.failing.remove(&row).inspect(|_| self.bytes -= bytes);
+            let sum = before.unwrap_or(0).wrapping_add(weight);
+            if sum != 0 {
+                self.bytes += bytes;
+                self.failing.insert(row, sum);
+            }
+            return;
+        }
+        let (origin, key) = (origin.map(str::to_owned), record.key.as_deref().map(shown));
+        self.add_rejected(Rejected { reason, origin, key, value }, 1);
+    }
+
+    fn add_rejected(&mut self, rejected: Rejected, count: u64) {
+        self.rejected_count = self.rejected_count.saturating_add(count);
         if self.rejected.len() < REJECTED_MAX {
-            let shown = |bytes: &[u8]| text(&bytes[..bytes.len().min(SHOWN_BYTES_MAX)]);
-            self.rejected.push(Rejected {
-                reason: record.header_text(REASON_HEADER).unwrap_or("it is late").to_owned(),
-                origin: record.header_text(ORIGIN_HEADER).map(str::to_owned),
-                key: record.key.as_deref().map(shown),
-                value: record.value.as_deref().map(shown),
-            });
+            self.rejected.push(rejected);
+        }
+    }
+
+    /// Rejects the rows of tables that still fail at the end.
+    pub(super) fn reject_failing(&mut self) {
+        for ((reason, value), weight) in std::mem::take(&mut self.failing) {
+            if let Ok(count) = u64::try_from(weight) {
+                self.add_rejected(Rejected { reason, origin: None, key: None, value }, count);
+            }
         }
     }
 
@@ -225,9 +279,6 @@ impl Results {
 
     /// The answer, as far as it concerns the outputs.
     pub(super) fn finish(mut self) -> Answer {
-        for entry in std::mem::take(&mut self.table).into_values() {
-            self.append(entry);
-        }
         let mut rows_omitted = 0;
         if self.mode != Mode::Changes {
             self.choose();

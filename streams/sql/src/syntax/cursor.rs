@@ -1,44 +1,52 @@
 //! The place in the tokens, and the parts from which all clauses are made.
 
+use std::collections::BTreeMap;
+
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::dialect::Vltava;
-use super::expression::{Converter, extend};
+use super::expression::{Converter, Part, Windows, extend};
 use super::hints;
-use super::tokens::{is_bare_alias, is_one_of, is_reserved, offset_of, span_of, starts_with};
-use crate::ast::{Expr, Name, OrderBy};
+use super::tokens::{
+    AFTER_QUERY, NESTING_MAX, is_bare_alias, is_one_of, is_reserved, offset_of, same_level,
+    span_of, starts_query, starts_with,
+};
+use crate::ast::{Expr, Name, OrderBy, Subquery, SubqueryKind};
 use crate::error::{Span, SqlError};
 
 /// How deep `sqlparser` may recurse: a level for each pair of parentheses, and each right operand. A
 /// level takes up to 56 KiB of the stack in a debug build.
 const RECURSION_MAX: usize = 24;
 
-/// How deep queries and patterns may be nested.
-const NESTING_MAX: usize = 12;
-
 pub(super) type Parsed<T> = Result<T, SqlError>;
 
-/// Reads the tokens of a text from left to right. It never goes back.
+/// Reads the tokens of a text from left to right. It goes back only for the queries in an expression, and
+/// after it has read a `WINDOW` clause ahead.
 pub(super) struct Cursor<'a> {
     text: &'a str,
-    dialect: &'a Vltava,
+    pub(super) dialect: &'a Vltava,
     parser: Parser<'a>,
     nesting: usize,
     /// The number of `SELECT`s and relations in the current statement.
     pub(super) parts: usize,
+    /// The named windows of the current `SELECT`.
+    pub(super) windows: Windows,
+    /// Flink's `SESSION` in the current `FROM`, and its `PARTITION BY`.
+    pub(super) session: Option<(Span, Vec<Name>)>,
 }
 
 impl<'a> Cursor<'a> {
     pub(super) fn new(text: &'a str, dialect: &'a Vltava, tokens: Vec<TokenWithSpan>) -> Self {
         let parser = Parser::new(dialect).with_recursion_limit(RECURSION_MAX);
         let parser = parser.with_tokens_with_locations(tokens);
-        Self { text, dialect, parser, nesting: 0, parts: 0 }
+        Self { text, dialect, parser, nesting: 0, parts: 0, windows: Windows::new(), session: None }
     }
 
     /// Resets the limits that apply to each statement, and returns the index of its first token.
     pub(super) fn begin_statement(&mut self) -> usize {
         self.parts = 0;
+        self.dialect.new_syntax.set(None);
         self.dialect.operators.set(0);
         self.parser.index()
     }
@@ -71,6 +79,27 @@ impl<'a> Cursor<'a> {
             words.split(' ').for_each(|_| self.parser.advance_token());
         }
         is_next
+    }
+
+    /// Like [`Self::eat`], for syntax that dialect 1 does not have.
+    pub(super) fn eat_new(&mut self, words: &str) -> bool {
+        if self.sees(words) {
+            self.dialect.note_new(self.span());
+        }
+        self.eat(words)
+    }
+
+    /// Whether a query in parentheses follows `skipped` other tokens.
+    pub(super) fn sees_subquery(&self, skipped: usize) -> bool {
+        *self.peek(skipped) == Token::LParen
+            && starts_query(&self.parser, self.parser.index() + skipped + 1, AFTER_QUERY)
+    }
+
+    /// Moves to the token with this index.
+    fn seek(&mut self, index: usize) {
+        (index..self.parser.index()).for_each(|_| self.parser.prev_token());
+        (self.parser.index()..index).for_each(|_| self.parser.advance_token());
+        self.dialect.furthest.set(index);
     }
 
     /// Passes these words and symbols, which must come next.
@@ -207,6 +236,88 @@ impl<'a> Cursor<'a> {
     ) -> Parsed<Our> {
         let start = self.parser.index();
         let tree = parse(&mut self.parser).map_err(|it| self.dialect.error(&self.parser, &it))?;
-        convert(Converter::new(&self.parser, self.dialect.marks.take(), start), &tree)
+        let (marks, end) = (self.dialect.marks.take(), self.parser.index());
+        let mut queries = BTreeMap::new();
+        for at in self.dialect.queries.take() {
+            self.seek(at);
+            queries.insert(at, self.measured(Self::query_in_expression)?);
+        }
+        self.seek(end);
+        let parts = (queries, &self.windows);
+        convert(Converter::new(&self.parser, self.dialect, marks, parts, start), &tree)
+    }
+
+    /// Parses something that becomes a part of an expression, and measures it.
+    fn measured<T>(&mut self, parse: fn(&mut Self) -> Parsed<T>) -> Parsed<Part<T>> {
+        let position = |this: &Self| this.parser.index() + this.dialect.copied.get();
+        let (outer, start) = (self.dialect.deepest.take(), position(self));
+        let tree = parse(self)?;
+        let depth = self.dialect.deepest.replace(outer);
+        Ok(Part { tree, depth, tokens: position(self) - start })
+    }
+
+    fn query_in_expression(&mut self) -> Parsed<Box<Subquery>> {
+        let (query, text) = self.with_words(|this| this.nested(Self::query))?;
+        self.expect(")")?;
+        Ok(Box::new(Subquery { kind: SubqueryKind::Scalar, query, text }))
+    }
+
+    /// Like [`Self::text_from`], with fixed spacing and without comments.
+    fn words_from(&self, start: usize) -> String {
+        let words = (start..self.parser.index()).map(|at| match &self.parser.token_at(at).token {
+            Token::SingleQuotedString(text) => format!("'{}'", text.replace('\'', "''")),
+            Token::Word(word) if word.quote_style.is_some() => {
+                format!("\"{}\"", word.value.replace('"', "\"\""))
+            }
+            word if is_reserved(word) => word.to_string().to_uppercase(),
+            other => other.to_string(),
+        });
+        words.collect::<Vec<_>>().join(" ")
+    }
+
+    /// Parses something, and also returns its [words](Self::words_from).
+    pub(super) fn with_words<T>(
+        &mut self,
+        parse: fn(&mut Self) -> Parsed<T>,
+    ) -> Parsed<(T, String)> {
+        let start = self.parser.index();
+        Ok((parse(self)?, self.words_from(start)))
+    }
+
+    /// Reads the `WINDOW` clause of the `SELECT` at the cursor ahead, because its names are used before it.
+    /// Returns the indexes of its start and its end.
+    pub(super) fn read_windows(&mut self) -> Parsed<Option<(usize, usize)>> {
+        self.windows.clear();
+        let (parser, here) = (&self.parser, self.parser.index());
+        let sees = |at: usize, words| starts_with((at..).map(|at| parser.token_at(at)), words);
+        let is_own = |at: &usize| !sees(*at, "select") || sees(at - 1, ".") || sees(at - 1, "as");
+        let is_clause = |at: &usize| sees(*at, "window") && sees(at + 2, "as (");
+        let found = same_level(parser, here).take_while(is_own).find(is_clause);
+        let Some(start) = found else { return Ok(None) };
+        self.seek(start);
+        self.eat_new("WINDOW");
+        self.list(|this| {
+            let Name { text, span } = this.name()?;
+            this.expect("AS (")?;
+            let window = this.measured(|this| {
+                this.convert(Parser::parse_window_spec, |mut converter, spec| {
+                    converter.window(spec)
+                })
+            })?;
+            match this.windows.insert(text, window) {
+                Some(_) => Err(SqlError::new(span, "two windows have this name", "rename one")),
+                None => Ok(()),
+            }
+        })?;
+        let end = self.parser.index();
+        self.seek(here);
+        Ok(Some((start, end)))
+    }
+
+    /// Passes the clause that [`Self::read_windows`] has found, if it comes next.
+    pub(super) fn skip_windows(&mut self, clause: Option<(usize, usize)>) {
+        if let Some((_, end)) = clause.filter(|(start, _)| *start == self.parser.index()) {
+            self.seek(end);
+        }
     }
 }

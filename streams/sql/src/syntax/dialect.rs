@@ -14,9 +14,11 @@ use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::Token;
 
-use super::hints::{subquery, unexpected};
-use super::tokens::{Lexical, is, is_one_of, is_reserved, span_of, starts_with};
-use crate::error::SqlError;
+use super::hints::unexpected;
+use super::tokens::{
+    Lexical, is, is_one_of, is_reserved, same_level, span_of, starts_query, starts_with,
+};
+use crate::error::{Span, SqlError};
 
 /// The most operators in a statement. A chain of them is a tree of that depth, which `sqlparser` drops
 /// recursively.
@@ -87,7 +89,15 @@ pub(super) struct Vltava {
     /// The indexes of the tokens that are operators, or keywords that start an operand.
     pub(super) marks: RefCell<BTreeSet<usize>>,
     /// The index of the last token that was examined.
-    furthest: Cell<usize>,
+    pub(super) furthest: Cell<usize>,
+    /// The indexes at which the queries in the current expression start.
+    pub(super) queries: RefCell<BTreeSet<usize>>,
+    /// See [`CreatePipeline::new_syntax`](crate::ast::CreatePipeline::new_syntax).
+    pub(super) new_syntax: Cell<Option<Span>>,
+    /// The greatest depth of the expressions in the current subquery or window.
+    pub(super) deepest: Cell<usize>,
+    /// The tokens of the text that the names of windows have stood for.
+    pub(super) copied: Cell<usize>,
     /// Why the dialect has stopped the parser.
     refusal: RefCell<Option<SqlError>>,
 }
@@ -132,6 +142,38 @@ impl Vltava {
         Err(ParserError::RecursionLimitExceeded)
     }
 
+    /// Notes syntax that dialect 1 does not have.
+    pub(super) fn note_new(&self, span: Span) {
+        self.new_syntax.set(self.new_syntax.get().or(Some(span)));
+    }
+
+    /// Skips a query, which the cursor parses after the expression. A placeholder has its index.
+    fn skip_query(&self, parser: &mut Parser<'_>) -> Result<Expr, ParserError> {
+        let (start, span) = (parser.index(), parser.peek_token_ref().span);
+        self.note_new(span_of(span));
+        self.queries.borrow_mut().insert(start);
+        self.count_operators(parser, 1).transpose()?;
+        let end = same_level(parser, start).last().unwrap_or(start);
+        (start..end).for_each(|_| parser.advance_token());
+        Ok(Expr::Value(ValueWithSpan { value: Value::Placeholder(start.to_string()), span }))
+    }
+
+    /// Stops the parser if the statement has too many operators.
+    fn count_operators(
+        &self,
+        parser: &Parser<'_>,
+        more: usize,
+    ) -> Option<Result<Expr, ParserError>> {
+        self.operators.set(self.operators.get() + more);
+        (self.operators.get() > OPERATORS_MAX).then(|| {
+            self.refuse(SqlError::new(
+                span_of(parser.peek_token_ref().span),
+                format_args!("the statement has more than {OPERATORS_MAX} operators"),
+                "write x IN (1, 2, …) instead of a chain of OR, or split it into several pipelines",
+            ))
+        })
+    }
+
     fn reach(&self, parser: &Parser<'_>) {
         self.furthest.set(self.furthest.get().max(parser.index()));
     }
@@ -152,13 +194,10 @@ impl Vltava {
                 self.mark(parser);
                 Some(special(parser, keyword))
             }
-            _ if is_one_of(first, "select with") && is(&parser.get_current_token().token, "(") => {
-                Some(self.refuse(subquery(parser, parser.index())))
-            }
             _ if is_reserved(first) || is(first, "descriptor") && *second == Token::LParen => {
                 Some(self.refuse(unexpected(parser, parser.index(), OPERAND)))
             }
-            _ => Some(named(parser)),
+            _ => Some(named(self, parser)),
         }
     }
 }
@@ -186,7 +225,7 @@ fn special(parser: &mut Parser<'_>, keyword: Keyword) -> Result<Expr, ParserErro
 }
 
 /// Parses a field, a function, or a literal with a type.
-fn named(parser: &mut Parser<'_>) -> Result<Expr, ParserError> {
+fn named(dialect: &Vltava, parser: &mut Parser<'_>) -> Result<Expr, ParserError> {
     let is_interval = is(&parser.peek_token_ref().token, "interval");
     let name = parser.parse_identifier()?;
     let [next, unit] = parser.peek_tokens_ref();
@@ -203,6 +242,13 @@ fn named(parser: &mut Parser<'_>) -> Result<Expr, ParserError> {
     parser.advance_token();
     if has_unit {
         parser.advance_token();
+        // The precision in `DAY (3)` does not change the value. That of seconds would round it.
+        let is_whole = is_one_of(&parser.get_current_token().token, "year month day hour minute");
+        let next = parser.peek_tokens_ref().map(|it| &it.token);
+        if is_whole && matches!(next, [Token::LParen, Token::Number(..), Token::RParen]) {
+            dialect.note_new(span_of(parser.peek_token_ref().span));
+            (0..3).for_each(|_| parser.advance_token());
+        }
     }
     let data_type = DataType::Custom(ObjectName::from(vec![name]), Vec::new());
     Ok(Expr::TypedString(TypedString { data_type, value, uses_odbc_syntax: false }))
@@ -232,6 +278,11 @@ impl Dialect for Vltava {
             return Some(self.refuse(too_deep(parser, self.furthest.get())));
         };
         self.attempts_left.set(left);
+        if parser.get_current_token().token == Token::LParen
+            && starts_query(parser, parser.index(), "union intersect except")
+        {
+            return Some(self.skip_query(parser));
+        }
         match &parser.peek_token_ref().token {
             Token::Word(word) => {
                 let keyword = word.keyword;
@@ -257,20 +308,13 @@ impl Dialect for Vltava {
         _: &Expr,
         _: u8,
     ) -> Option<Result<Expr, ParserError>> {
-        self.operators.set(self.operators.get() + usize::from(self.mark(parser)));
         // After `IN (`, it first tries a query, whose parentheses need far more stack.
         let is_list =
             |at: &usize| starts_with((*at..).map(|at| parser.token_at(at)), "in ( ( ( ( ( (");
         if let Some(at) = (parser.index()..parser.index() + 2).find(is_list) {
             return Some(self.refuse(too_deep(parser, at + 6)));
         }
-        (self.operators.get() > OPERATORS_MAX).then(|| {
-            self.refuse(SqlError::new(
-                span_of(parser.peek_token_ref().span),
-                format_args!("the statement has more than {OPERATORS_MAX} operators"),
-                "write x IN (1, 2, …) instead of a chain of OR, or split it into several pipelines",
-            ))
-        })
+        self.count_operators(parser, usize::from(self.mark(parser)))
     }
 
     fn get_next_precedence(&self, parser: &Parser<'_>) -> Option<Result<u8, ParserError>> {

@@ -4,22 +4,39 @@
 //! operator. Patterns name all fields of a node that change its meaning: one that a later release adds fails
 //! the build.
 
-use std::collections::BTreeSet;
+mod parts;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use sqlparser::ast as their;
 use sqlparser::ast::Expr as Their;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
-use super::dialect::{Level, level, too_deep};
+use super::dialect::{Level, Vltava, level, too_deep};
 use super::tokens::{is, span_of};
-use crate::ast::{BinaryOperator, Call, Expr, ExprKind, Name, OrderBy, Over, TypeName};
+use crate::ast::{
+    BinaryOperator, Call, Expr, ExprKind, Name, OrderBy, Over, Subquery, SubqueryKind, TypeName,
+};
 use crate::error::{Span, SqlError};
 
 /// The greatest depth of an expression. A chain of `AND` or `OR` is one level.
 const DEPTH_MAX: usize = 64;
 
 type Converted = Result<Expr, SqlError>;
+
+/// The named windows of a `SELECT`.
+pub(super) type Windows = BTreeMap<String, Part<Over>>;
+/// The queries in an expression, by the indexes of their first tokens.
+type Queries = BTreeMap<usize, Part<Box<Subquery>>>;
+
+/// A part of an expression that is parsed by itself.
+pub(super) struct Part<T> {
+    pub(super) tree: T,
+    /// The greatest depth of its expressions.
+    pub(super) depth: usize,
+    pub(super) tokens: usize,
+}
 
 /// Converts one expression.
 pub(super) struct Converter<'a> {
@@ -28,12 +45,21 @@ pub(super) struct Converter<'a> {
     /// The index of the last mark, or of the start.
     last: usize,
     depth: usize,
+    dialect: &'a Vltava,
+    queries: Queries,
+    windows: &'a Windows,
 }
 
 impl<'a> Converter<'a> {
     /// A converter for the expression that starts at the token with the index `start`.
-    pub(super) fn new(parser: &'a Parser<'a>, marks: BTreeSet<usize>, start: usize) -> Self {
-        Self { parser, marks, last: start, depth: 0 }
+    pub(super) fn new(
+        parser: &'a Parser<'a>,
+        dialect: &'a Vltava,
+        marks: BTreeSet<usize>,
+        (queries, windows): (Queries, &'a Windows),
+        start: usize,
+    ) -> Self {
+        Self { parser, marks, last: start, depth: 0, dialect, queries, windows }
     }
 
     pub(super) fn expr(&mut self, mut expr: &Their) -> Converted {
@@ -41,6 +67,7 @@ impl<'a> Converter<'a> {
             expr = inner;
         }
         self.deeper(1, |this| match expr {
+            _ if parts::is_query(expr) => this.subquery(expr, SubqueryKind::Scalar),
             Their::BinaryOp { left, op, right } => this.binary(left, op, right),
             Their::Function(function) => this.function(function),
             Their::CompoundFieldAccess { root, access_chain } => this.access(root, access_chain),
@@ -60,11 +87,16 @@ impl<'a> Converter<'a> {
         Ok(OrderBy { expr: self.expr(expr)?, is_descending, nulls_first })
     }
 
-    fn deeper(&mut self, levels: usize, convert: impl FnOnce(&mut Self) -> Converted) -> Converted {
+    fn deeper<T>(
+        &mut self,
+        levels: usize,
+        convert: impl FnOnce(&mut Self) -> Result<T, SqlError>,
+    ) -> Result<T, SqlError> {
         if self.depth + levels > DEPTH_MAX {
             return Err(too_deep(self.parser, self.marks.first().copied().unwrap_or(self.last)));
         }
         self.depth += levels;
+        self.dialect.deepest.update(|deepest| deepest.max(self.depth));
         let converted = convert(self);
         self.depth -= levels;
         converted
@@ -181,6 +213,9 @@ impl<'a> Converter<'a> {
     fn predicate(&mut self, expr: &Their) -> Converted {
         let Some((value, is_negated)) = subject(expr) else { return self.special(expr) };
         self.deeper(usize::from(is_negated), |this| {
+            if let Some(query) = parts::compared_query(expr) {
+                return Ok(negate(is_negated, this.any(value, expr, query)?));
+            }
             let value = this.boxed(value)?;
             let span = this.mark();
             let kind = this.predicate_of(value, expr, span)?;
@@ -239,7 +274,7 @@ impl<'a> Converter<'a> {
                 }
             }
             _ => {
-                let help = "write x = ANY(array), x <> ALL(array), or a chain of AND or OR";
+                let help = "write x = ANY(list), x <> ALL(list), or a chain of AND or OR";
                 return Err(self.lacks("ANY or ALL with this operator", help));
             }
         })
@@ -374,10 +409,12 @@ impl<'a> Converter<'a> {
             return Err(lacks(span, "such call", "write name(a, b)"));
         };
         let their::FunctionArgumentList { duplicate_treatment, args, clauses } = list;
-        if !clauses.is_empty() || !within_group.is_empty() {
-            let help =
-                "put a condition after the call, as FILTER (WHERE …), and leave ORDER BY out";
-            return Err(lacks(span, "clause between the parentheses of a function", help));
+        if let [their::FunctionArg::Unnamed(their::FunctionArgExpr::Expr(query))] = &args[..]
+            && name.text == "exists"
+            && parts::is_query(query)
+            && matches!((filter, over, &clauses[..], &within_group[..]), (None, None, [], []))
+        {
+            return Ok(Expr { span, ..self.subquery(query, SubqueryKind::Exists)? });
         }
         if name.text == "position" {
             return Err(lacks(span, "such call", "write position('@' IN email)"));
@@ -408,9 +445,12 @@ impl<'a> Converter<'a> {
         if !named.is_empty() {
             self.interval_parts(named, &mut converted, span)?;
         }
+        let order_by = self.order_in_call(clauses, within_group, span)?;
+        let is_within_group = !within_group.is_empty();
         let filter = filter.as_deref().map(|it| self.expr(it)).transpose()?;
-        let over = over.as_ref().map(|it| self.over(it, span)).transpose()?;
-        let call = Call { name, args: converted, is_distinct, filter, over };
+        let over = over.as_ref().map(|it| self.over(it)).transpose()?;
+        let call =
+            Call { name, args: converted, is_distinct, order_by, is_within_group, filter, over };
         Ok(Expr { kind: ExprKind::Call(Box::new(call)), span })
     }
 
@@ -442,21 +482,6 @@ impl<'a> Converter<'a> {
         let zero = || Expr { kind: ExprKind::Number("0".to_owned()), span };
         args.extend(parts.into_iter().map(|(_, part)| part.unwrap_or_else(zero)));
         Ok(())
-    }
-
-    fn over(&mut self, window: &their::WindowType, span: Span) -> Result<Over, SqlError> {
-        let their::WindowType::WindowSpec(their::WindowSpec {
-            partition_by,
-            order_by,
-            window_name: None,
-            window_frame: None,
-        }) = window
-        else {
-            return Err(lacks(span, "named window", "write OVER (PARTITION BY … ORDER BY …)"));
-        };
-        let partition_by = self.all(partition_by)?;
-        let order_by = order_by.iter().map(|it| self.order_by(it)).collect::<Result<_, _>>()?;
-        Ok(Over { partition_by, order_by })
     }
 }
 
@@ -539,7 +564,15 @@ fn negate(is_negated: bool, expr: Expr) -> Expr {
 
 fn call(name: &str, span: Span, args: Vec<Expr>) -> Expr {
     let name = Name { text: name.to_owned(), span };
-    let call = Call { name, args, is_distinct: false, filter: None, over: None };
+    let call = Call {
+        name,
+        args,
+        is_distinct: false,
+        order_by: Vec::new(),
+        is_within_group: false,
+        filter: None,
+        over: None,
+    };
     Expr { kind: ExprKind::Call(Box::new(call)), span }
 }
 

@@ -8,13 +8,12 @@ use super::tokens::{is_reserved, span_of, starts_with};
 use crate::error::SqlError;
 
 const PIPELINE: &str = "write CREATE PIPELINE name AS INSERT INTO topic SELECT …";
-const UNDECLARED: &str = "topics are not declared: read one as FROM orders or FROM TABLE(customers), and write \
+const UNDECLARED: &str = "streams are not declared: read a topic as FROM orders, and write \
     one with CREATE PIPELINE name AS INSERT INTO topic SELECT …";
 const WINDOWS: &str = "write FROM TUMBLE(orders, _time, INTERVAL '1 minute'), or HOP or SESSION, and add \
     window_start to GROUP BY";
 const PRODUCE: &str =
     "write a record with the row's key, with `vltava produce`; one without a value deletes the row";
-const SUBQUERY: &str = "put the query in FROM, in parentheses, and JOIN it";
 
 /// The first tokens, of which `|` separates alternatives; what they start; and what to write instead.
 const HINTS: &[(&str, &str, &str)] = &[
@@ -23,7 +22,7 @@ const HINTS: &[(&str, &str, &str)] = &[
         "CREATE STREAM or CREATE SOURCE",
         UNDECLARED,
     ),
-    ("create table|create or replace table|create temporary", "CREATE TABLE", UNDECLARED),
+    ("create temporary", "temporary table", "write CREATE TABLE, or a query of WITH"),
     (
         "create view|create materialized|create or replace view|create sink",
         "view or sink",
@@ -44,11 +43,15 @@ const HINTS: &[(&str, &str, &str)] = &[
         "INSERT outside of a pipeline",
         "put CREATE PIPELINE name AS before it, or write records with `vltava produce`",
     ),
-    ("values", "VALUES", "write SELECT … FROM topic, or write records with `vltava produce`"),
+    (
+        "values|( values",
+        "VALUES",
+        "write SELECT … FROM topic, or write records with `vltava produce`",
+    ),
     ("update|delete|truncate", "statement that changes rows", PRODUCE),
     ("alter", "ALTER", "write CREATE OR REPLACE PIPELINE with the new statement"),
     (
-        "drop stream|drop table|drop topic|drop view|drop materialized|terminate",
+        "drop stream|drop topic|drop view|drop materialized|terminate",
         "such statement",
         "write DROP PIPELINE name, or run `vltava topic delete`",
     ),
@@ -74,12 +77,14 @@ const HINTS: &[(&str, &str, &str)] = &[
     ("if not exists", "IF NOT EXISTS", "write CREATE OR REPLACE PIPELINE"),
     ("window tumbling|window hopping|window session", "WINDOW clause", WINDOWS),
     (
-        "table ( tumble (|table ( hop (|table ( session (|table ( cumulate (|descriptor (",
-        "TABLE or DESCRIPTOR around a window",
-        WINDOWS,
+        "table ( cumulate (",
+        "CUMULATE",
+        "write TUMBLE(orders, _time, INTERVAL '1 day') in a pipeline WITH (emit = 'updates')",
     ),
-    ("window", "named window", "write OVER (PARTITION BY … ORDER BY …) after the function"),
-    ("rows|range|groups", "window frame", WINDOWS),
+    ("descriptor (", "DESCRIPTOR in this place", WINDOWS),
+    ("groups|exclude", "such window frame", "write ROWS or RANGE with two bounds"),
+    ("ignore nulls|respect nulls", "IGNORE NULLS or RESPECT NULLS", "remove those rows with WHERE"),
+    ("with ties", "WITH TIES", "write QUALIFY rank() OVER (ORDER BY …) <= 10"),
     (
         "emit final|emit on",
         "such EMIT",
@@ -95,32 +100,15 @@ const HINTS: &[(&str, &str, &str)] = &[
         "PARTITION BY in this place",
         "name the key in the columns: SELECT customer AS _key, …",
     ),
-    ("within group", "WITHIN GROUP", "use min, max or avg, or row_number() OVER (ORDER BY …)"),
     (
         "within",
         "WITHIN",
         "in a join, write AND b._time BETWEEN a._time AND a._time + INTERVAL '10 minutes'; for a pattern, set the pipeline's option within",
     ),
     ("for system_time", "FOR SYSTEM_TIME", "write JOIN TABLE(customers) c ON o.customer = c._key"),
-    ("using (|natural", "join without ON", "write JOIN … ON a.id = b.id"),
-    (
-        "union select|union distinct|union (",
-        "UNION without ALL",
-        "write UNION ALL, and SELECT DISTINCT around it to drop duplicates",
-    ),
-    ("intersect", "INTERSECT", "JOIN the two on their columns"),
-    (
-        "except",
-        "EXCEPT",
-        "name the columns that you want; for rows, write LEFT JOIN … WHERE b.id IS NULL",
-    ),
+    ("natural", "NATURAL JOIN", "write JOIN … USING (id)"),
+    ("except (", "EXCEPT for columns", "name the columns that you want"),
     ("offset", "OFFSET", "continue after the last row with WHERE"),
-    ("fetch first|fetch next", "FETCH", "write LIMIT 10"),
-    (
-        "qualify",
-        "QUALIFY",
-        "write SELECT * FROM (SELECT *, row_number() OVER (…) AS place FROM …) WHERE place <= 3",
-    ),
     ("tablesample", "TABLESAMPLE", "write WHERE _offset % 100 = 0"),
     ("into", "SELECT INTO", PIPELINE),
     ("recursive", "recursive query", "write each level as a JOIN"),
@@ -174,9 +162,4 @@ pub(super) fn lacking(parser: &Parser<'_>, index: usize) -> Option<SqlError> {
         format_args!("there is no {what}"),
         help,
     ))
-}
-
-/// The error for a query, starting at `index`, where a value is needed.
-pub(super) fn subquery(parser: &Parser<'_>, index: usize) -> SqlError {
-    SqlError::new(span_of(parser.token_at(index).span), "a query cannot be a value", SUBQUERY)
 }

@@ -67,7 +67,7 @@ impl Cursor<'_> {
     }
 
     fn repeated(&mut self) -> Parsed<Pattern> {
-        let pattern = self.part()?;
+        let pattern = self.pattern_part()?;
         let span = self.span();
         let Some((min, max)) = self.quantifier()? else { return Ok(pattern) };
         if max.is_some_and(|max| max < min.max(1)) {
@@ -80,7 +80,7 @@ impl Cursor<'_> {
         Ok(Pattern::Repeat { pattern: Box::new(pattern), min, max })
     }
 
-    fn part(&mut self) -> Parsed<Pattern> {
+    fn pattern_part(&mut self) -> Parsed<Pattern> {
         let pattern = if self.eat("PERMUTE (") {
             Pattern::Permute(self.list(Self::name)?)
         } else if self.eat("(") {

@@ -4,26 +4,22 @@ use sqlparser::tokenizer::Token;
 
 use super::cursor::{Cursor, Parsed};
 use super::tokens::{is, is_bare_alias, is_one_of};
-use crate::ast::{
-    Argument, Expr, ExprKind, Join, JoinKind, Name, Query, Relation, RelationKind, Select,
-    SelectItem,
-};
-use crate::error::SqlError;
+use crate::ast::{Query, Relation, RelationKind, Select, SelectItem, SetOperator};
+use crate::error::{Span, SqlError};
 
 /// The most `SELECT`s and relations in a statement. Each makes its plan deeper.
 const PARTS_MAX: usize = 64;
 
-const JOINS: [(&str, JoinKind); 10] = [
-    (",", JoinKind::Cross),
-    ("CROSS JOIN", JoinKind::Cross),
-    ("JOIN", JoinKind::Inner),
-    ("INNER JOIN", JoinKind::Inner),
-    ("LEFT JOIN", JoinKind::Left),
-    ("LEFT OUTER JOIN", JoinKind::Left),
-    ("RIGHT JOIN", JoinKind::Right),
-    ("RIGHT OUTER JOIN", JoinKind::Right),
-    ("FULL JOIN", JoinKind::Full),
-    ("FULL OUTER JOIN", JoinKind::Full),
+/// The word of a set operator, and its meanings with and without `ALL`.
+type SetWord = (&'static str, SetOperator, SetOperator);
+
+/// The set operators by their precedence, from the weakest.
+const SET_WORDS: [&[SetWord]; 2] = [
+    &[
+        ("UNION", SetOperator::UnionAll, SetOperator::Union),
+        ("EXCEPT", SetOperator::ExceptAll, SetOperator::Except),
+    ],
+    &[("INTERSECT", SetOperator::IntersectAll, SetOperator::Intersect)],
 ];
 
 impl Cursor<'_> {
@@ -33,26 +29,78 @@ impl Cursor<'_> {
     }
 
     pub(super) fn query(&mut self) -> Parsed<Query> {
+        let outer = (std::mem::take(&mut self.windows), self.session.take());
         let with = self.list_after("WITH", |this| {
             this.refuse(&["RECURSIVE"])?;
             let name = this.name()?;
-            this.refuse_columns()?;
+            let columns = this.columns()?;
             this.expect("AS")?;
-            Ok((name, *this.subquery()?))
+            Ok((name, Query { columns, ..*this.subquery()? }))
         })?;
-        let mut selects = vec![self.term()?];
-        while self.eat("UNION ALL") {
-            selects.push(self.term()?);
-        }
+        let query = self.combined(0)?;
         let order_by = self.list_after("ORDER BY", Self::order_by)?;
         let span = self.span();
-        let has_limit = !self.eat("LIMIT ALL") && self.eat("LIMIT");
-        let limit = has_limit.then(|| self.number()).transpose()?.map(|limit| (limit, span));
-        Ok(Query { with, selects, order_by, limit })
+        let limit = self.limit()?.map(|limit| (limit, span));
+        (self.windows, self.session) = outer;
+        Ok(Query { with, order_by, limit, ..query })
+    }
+
+    fn limit(&mut self) -> Parsed<Option<u64>> {
+        if !self.eat_new("FETCH FIRST") && !self.eat_new("FETCH NEXT") {
+            return (!self.eat("LIMIT ALL") && self.eat("LIMIT"))
+                .then(|| self.number())
+                .transpose();
+        }
+        let limit = if is_one_of(self.peek(0), "row rows") { 1 } else { self.number()? };
+        if !self.eat("ROW") {
+            self.expect("ROWS")?;
+        }
+        self.expect("ONLY")?;
+        Ok(Some(limit))
+    }
+
+    /// Parses terms with the set operators of this level of precedence, and of stronger ones.
+    fn combined(&mut self, level: usize) -> Parsed<Query> {
+        let Some(words) = SET_WORDS.get(level) else { return self.term().map(query_of) };
+        let mut query = self.combined(level + 1)?;
+        while let Some(operator) = self.set_operator(words)? {
+            if query.operator != operator {
+                query = Query { operator, ..query_of(self.single(query)?) };
+            }
+            let next = self.combined(level + 1)?;
+            query.selects.push(self.single(next)?);
+        }
+        Ok(query)
+    }
+
+    fn set_operator(&mut self, words: &[SetWord]) -> Parsed<Option<SetOperator>> {
+        if !self.sees_subquery(1) {
+            self.refuse(&["EXCEPT ("])?;
+        }
+        let span = self.span();
+        let Some(&(_, all, distinct)) = words.iter().find(|it| self.eat(it.0)) else {
+            return Ok(None);
+        };
+        let operator = if !self.eat("DISTINCT") && self.eat("ALL") { all } else { distinct };
+        if operator != SetOperator::UnionAll {
+            self.dialect.note_new(span);
+        }
+        Ok(Some(operator))
+    }
+
+    /// The result of [`Self::combined`] as one `SELECT`.
+    fn single(&mut self, mut query: Query) -> Parsed<Select> {
+        if query.selects.len() == 1 {
+            return Ok(query.selects.remove(0));
+        }
+        // It adds a `SELECT` and a relation.
+        self.parts += 1;
+        self.count_part()?;
+        Ok(select_all(query.selects[0].span, Box::new(query)))
     }
 
     /// Parses a query in parentheses.
-    fn subquery(&mut self) -> Parsed<Box<Query>> {
+    pub(super) fn subquery(&mut self) -> Parsed<Box<Query>> {
         self.expect("(")?;
         let query = self.nested(Self::query)?;
         self.expect(")")?;
@@ -66,24 +114,13 @@ impl Cursor<'_> {
         if !self.sees("(") {
             return self.select();
         }
-        let from =
-            Some(Relation { kind: RelationKind::Query(self.subquery()?), alias: None, span });
-        let (items, joins, group_by) = (vec![SelectItem::All { of: None, span }], vec![], vec![]);
-        Ok(Select {
-            span,
-            distinct: None,
-            items,
-            from,
-            joins,
-            filter: None,
-            group_by,
-            having: None,
-        })
+        Ok(select_all(span, self.subquery()?))
     }
 
     fn select(&mut self) -> Parsed<Select> {
         let span = self.span();
         self.expect("SELECT")?;
+        let windows = self.read_windows()?;
         let distinct = if self.eat("DISTINCT ON (") {
             let on = self.list(Self::expr)?;
             self.expect(")")?;
@@ -106,7 +143,12 @@ impl Cursor<'_> {
             this.expr()
         })?;
         let having = self.expr_after("HAVING")?;
-        Ok(Select { span, distinct, items, from, joins, filter, group_by, having })
+        self.check_session(&group_by)?;
+        // Dialects differ in the order of these two clauses.
+        self.skip_windows(windows);
+        let qualify = self.eat_new("QUALIFY").then(|| self.expr()).transpose()?;
+        self.skip_windows(windows);
+        Ok(Select { span, distinct, items, from, joins, filter, group_by, having, qualify })
     }
 
     fn item(&mut self) -> Parsed<SelectItem> {
@@ -119,103 +161,15 @@ impl Cursor<'_> {
         if self.eat("*") {
             return Ok(SelectItem::All { of, span });
         }
-        Ok(SelectItem::Expr { expr: self.expr()?, alias: self.alias()? })
+        let expr = self.expr()?;
+        self.refuse(&["IGNORE NULLS", "RESPECT NULLS"])?;
+        if self.eat_new(". *") {
+            return Ok(SelectItem::Fields(expr));
+        }
+        Ok(SelectItem::Expr { expr, alias: self.alias()? })
     }
 
-    fn joins(&mut self) -> Parsed<Vec<Join>> {
-        let mut joins = Vec::new();
-        while let Some((_, kind)) = JOINS.into_iter().find(|(words, _)| self.eat(words)) {
-            let relation = self.relation()?;
-            let on = if kind == JoinKind::Cross {
-                None
-            } else {
-                Some(self.expr_after("ON")?.ok_or_else(|| self.unexpected("ON and a condition"))?)
-            };
-            joins.push(Join { kind, relation, on });
-        }
-        Ok(joins)
-    }
-
-    fn relation(&mut self) -> Parsed<Relation> {
-        self.count_part()?;
-        // A function always sees the relations before it.
-        if is(self.peek(2), "(") && matches!(self.peek(1), Token::Word(_)) {
-            self.eat("LATERAL");
-        }
-        if self.sees("LATERAL (") {
-            let help = "JOIN the query ON a condition, or write UNNEST(o.items)";
-            return Err(SqlError::new(self.span(), "there is no LATERAL query", help));
-        }
-        self.refuse(&[
-            "TABLE ( TUMBLE (",
-            "TABLE ( HOP (",
-            "TABLE ( SESSION (",
-            "TABLE ( CUMULATE (",
-        ])?;
-        let (span, kind) = if self.sees("(") {
-            (self.span(), RelationKind::Query(self.subquery()?))
-        } else {
-            let name = self.dotted_name()?;
-            (
-                name.span,
-                if self.eat("(") { self.function(name)? } else { RelationKind::Named(name) },
-            )
-        };
-        let relation = Relation { kind, alias: self.relation_alias()?, span };
-        let span = self.span();
-        if !self.eat("MATCH_RECOGNIZE") {
-            return Ok(relation);
-        }
-        let kind = RelationKind::Pattern(self.match_recognize(relation)?);
-        Ok(Relation { kind, alias: self.relation_alias()?, span })
-    }
-
-    /// Parses a function in `FROM`, after its opening parenthesis.
-    fn function(&mut self, Name { text, span }: Name) -> Parsed<RelationKind> {
-        let name = Name { text: text.to_lowercase(), span };
-        let args = if self.sees(")") { Vec::new() } else { self.list(Self::argument)? };
-        if let Some(Argument { value: Expr { kind: ExprKind::Binary(..), span }, .. }) =
-            args.first()
-            && name.text != "unnest"
-        {
-            let help = "write a name with a dash in quotes, as \"orders-eu\"";
-            return Err(SqlError::new(*span, "this is not the name of a topic", help));
-        }
-        self.expect(")")?;
-        Ok(RelationKind::Function { name, args })
-    }
-
-    fn argument(&mut self) -> Parsed<Argument> {
-        let name = is(self.peek(1), "=>").then(|| self.label()).transpose()?;
-        self.eat("=>");
-        let span = self.span();
-        if self.sees("TABLE") && matches!(self.peek(1), Token::Word(_)) {
-            let help = "write the topic alone: TUMBLE(orders, _time, INTERVAL '1 minute')";
-            return Err(SqlError::new(span, "there is no TABLE before an argument", help));
-        }
-        let value = if self.sees("( SELECT") || self.sees("( WITH") {
-            Expr { kind: ExprKind::Query(self.subquery()?), span }
-        } else {
-            self.expr()?
-        };
-        Ok(Argument { name, value })
-    }
-
-    fn relation_alias(&mut self) -> Parsed<Option<Name>> {
-        let alias = self.alias()?;
-        self.refuse_columns()?;
-        Ok(alias)
-    }
-
-    pub(super) fn refuse_columns(&self) -> Parsed<()> {
-        if !self.sees("(") || self.sees("( SELECT") {
-            return Ok(());
-        }
-        let help = "leave it out, and name the columns in SELECT, with AS";
-        Err(SqlError::new(self.span(), "there is no list of columns after a name", help))
-    }
-
-    fn count_part(&mut self) -> Parsed<()> {
+    pub(super) fn count_part(&mut self) -> Parsed<()> {
         self.parts += 1;
         if self.parts <= PARTS_MAX {
             return Ok(());
@@ -223,4 +177,17 @@ impl Cursor<'_> {
         let message = format_args!("the statement has more than {PARTS_MAX} SELECTs and relations");
         Err(SqlError::new(self.span(), message, "split it into several pipelines"))
     }
+}
+
+fn query_of(select: Select) -> Query {
+    let (with, order_by, limit, columns) = Default::default();
+    Query { with, selects: vec![select], operator: SetOperator::UnionAll, order_by, limit, columns }
+}
+
+/// `SELECT * FROM (query)`
+fn select_all(span: Span, query: Box<Query>) -> Select {
+    let from =
+        Relation { kind: RelationKind::Query(query), alias: None, columns: Vec::new(), span };
+    let items = vec![SelectItem::All { of: None, span }];
+    Select { span, items, from: Some(from), ..Select::default() }
 }

@@ -4,10 +4,11 @@ use sqlparser::tokenizer::Token;
 
 use super::cursor::{Cursor, Parsed};
 use super::tokens::is_one_of;
-use crate::ast::{CreatePipeline, Statement, Target};
+use crate::ast::{CreatePipeline, CreateTable, Expr, Name, Statement, Target, TypeName};
+use crate::error::SqlError;
 
 const STATEMENTS: &str = "SELECT, CREATE PIPELINE, DROP PIPELINE, PAUSE PIPELINE, RESUME PIPELINE, EXPLAIN, \
-    SHOW PIPELINES, SHOW TOPICS or DESCRIBE";
+    CREATE TABLE, DROP TABLE, SHOW PIPELINES, SHOW TOPICS or DESCRIBE";
 
 impl Cursor<'_> {
     /// Parses all statements of the text.
@@ -36,6 +37,13 @@ impl Cursor<'_> {
         if self.eat("DROP PIPELINE") {
             let if_exists = self.eat("IF EXISTS");
             Ok(Statement::DropPipeline { name: self.dotted_name()?, if_exists })
+        } else if self.eat("DROP TABLE") {
+            let if_exists = self.eat("IF EXISTS");
+            Ok(Statement::DropTable { name: self.dotted_name()?, if_exists })
+        } else if self.eat("CREATE TABLE") {
+            self.create_table(false)
+        } else if self.eat("CREATE OR REPLACE TABLE") {
+            self.create_table(true)
         } else if self.eat("PAUSE PIPELINE") {
             self.dotted_name().map(Statement::PausePipeline)
         } else if self.eat("RESUME PIPELINE") {
@@ -69,6 +77,29 @@ impl Cursor<'_> {
         self.refuse(&["IF NOT EXISTS"])?;
         let name = self.dotted_name()?;
         let rebuild = self.eat("REBUILD");
+        let options = self.options()?;
+        self.expect("AS")?;
+        if !self.eat("INSERT INTO") {
+            return Err(self.unexpected("INSERT INTO and the topic for the results"));
+        }
+        let ((target, query), words) = self.with_words(|it| Ok((it.target()?, it.query()?)))?;
+        let text = self.text_from(start).to_owned();
+        let new_syntax = self.dialect.new_syntax.get();
+        let create = CreatePipeline {
+            name,
+            or_replace,
+            rebuild,
+            options,
+            target,
+            query,
+            text,
+            words,
+            new_syntax,
+        };
+        Ok(Statement::CreatePipeline(create))
+    }
+
+    fn options(&mut self) -> Parsed<Vec<(Name, Expr)>> {
         let options = self.list_after("WITH (", |this| {
             let name = this.label()?;
             this.expect("=")?;
@@ -77,14 +108,55 @@ impl Cursor<'_> {
         if !options.is_empty() {
             self.expect(")")?;
         }
-        self.expect("AS")?;
-        if !self.eat("INSERT INTO") {
-            return Err(self.unexpected("INSERT INTO and the topic for the results"));
+        Ok(options)
+    }
+
+    fn create_table(&mut self, or_replace: bool) -> Parsed<Statement> {
+        self.begin_statement();
+        let if_not_exists = !or_replace && self.eat("IF NOT EXISTS");
+        let (name, (columns, primary_key, options)) = (self.dotted_name()?, Default::default());
+        let mut table =
+            CreateTable { name, or_replace, if_not_exists, columns, primary_key, options };
+        if self.eat("(") {
+            self.table_element(&mut table)?;
+            while self.eat(",") {
+                self.table_element(&mut table)?;
+            }
+            self.expect(")")?;
         }
-        let (target, query) = (self.target()?, self.query()?);
-        let text = self.text_from(start).to_owned();
-        let create = CreatePipeline { name, or_replace, rebuild, options, target, query, text };
-        Ok(Statement::CreatePipeline(create))
+        table.options = self.options()?;
+        if self.sees("AS") {
+            let help = "write CREATE PIPELINE name AS INSERT INTO topic SELECT …";
+            return Err(SqlError::new(self.span(), "there is no CREATE TABLE with a query", help));
+        }
+        Ok(Statement::CreateTable(table))
+    }
+
+    /// Parses a column, or `PRIMARY KEY (…)`.
+    fn table_element(&mut self, table: &mut CreateTable) -> Parsed<()> {
+        let span = self.span();
+        let key = if self.sees("PRIMARY KEY (") && self.eat("PRIMARY KEY") {
+            self.columns()?
+        } else {
+            let (column, mut name) = (self.name()?, self.name()?);
+            name.text.make_ascii_lowercase();
+            let args = self.list_after("(", Self::number)?;
+            if !args.is_empty() {
+                self.expect(")")?;
+            }
+            table.columns.push((column.clone(), TypeName { name, args }));
+            self.eat("NOT NULL");
+            if !self.eat("PRIMARY KEY") {
+                return Ok(());
+            }
+            self.eat("NOT NULL");
+            vec![column]
+        };
+        self.eat("NOT ENFORCED");
+        if std::mem::replace(&mut table.primary_key, key).is_empty() {
+            return Ok(());
+        }
+        Err(SqlError::new(span, "a table has only one primary key", "write PRIMARY KEY (a, b)"))
     }
 
     fn target(&mut self) -> Parsed<Target> {
@@ -100,7 +172,14 @@ impl Cursor<'_> {
         } else {
             Target::Topic(self.dotted_name()?)
         };
-        self.refuse_columns()?;
+        if self.sees("(") && !self.sees("( SELECT") {
+            if !self.sees_subquery(0) {
+                let message = "there is no list of columns after a name";
+                let help = "leave it out, and name the columns in SELECT, with AS";
+                return Err(SqlError::new(self.span(), message, help));
+            }
+            self.dialect.note_new(self.span());
+        }
         Ok(target)
     }
 }

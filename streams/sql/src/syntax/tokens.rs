@@ -5,12 +5,19 @@
 
 use sqlparser::dialect::Dialect;
 use sqlparser::keywords::Keyword;
+use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{self, Location, Token, TokenWithSpan, Tokenizer, Word};
 
 use crate::error::{Span, SqlError};
 
 /// The most bytes of a text.
 pub const TEXT_BYTES_MAX: usize = 64 << 10;
+
+/// How deep queries and patterns may be nested.
+pub(super) const NESTING_MAX: usize = 12;
+
+/// What can follow a part of a query that is in parentheses.
+pub(super) const AFTER_QUERY: &str = ") union intersect except order limit fetch";
 
 /// Words that are names only in quotes.
 const RESERVED: &str = "and as asc case desc distinct else end false from group having in is join limit \
@@ -186,8 +193,16 @@ fn is_keyword(word: &Word, before: &[TokenWithSpan], rest: &[TokenWithSpan]) -> 
         | K::END | K::ESCAPE | K::FALSE | K::FIRST | K::FOR | K::FROM | K::ILIKE | K::IN | K::IS | K::LAST
         | K::LEADING | K::LIKE | K::NOT | K::NOTNULL | K::NULL | K::NULLS | K::OR | K::ORDER | K::PARTITION
         | K::PLACING | K::THEN | K::TO | K::TRAILING | K::TRUE | K::UNKNOWN | K::WHEN | K::WHERE => true,
-        K::ALL | K::ANY | K::CAST | K::EXTRACT | K::OVER | K::OVERLAY | K::POSITION | K::SOME
+        K::ALL | K::ANY | K::CAST | K::EXTRACT | K::OVERLAY | K::POSITION | K::SOME
         | K::SUBSTRING | K::TRIM | K::TRY_CAST => precedes("("),
+        K::OVER => precedes("(") || follows(")"),
+        K::ROWS | K::RANGE => !precedes(")"),
+        K::PRECEDING | K::FOLLOWING => precedes("and") || precedes(")") || precedes("exclude"),
+        K::UNBOUNDED => precedes("preceding") || precedes("following"),
+        K::CURRENT => precedes("row"),
+        K::ROW => follows("current"),
+        K::WITHIN => precedes("group ("),
+        K::GROUP => follows("within") && precedes("("),
         K::ARRAY => precedes("["),
         K::FILTER => precedes("( where"),
         K::SIMILAR => precedes("to"),
@@ -228,6 +243,39 @@ pub(super) fn is_reserved(token: &Token) -> bool {
 /// Whether a token can be an alias without `AS`.
 pub(super) fn is_bare_alias(token: &Token) -> bool {
     matches!(token, Token::Word(_)) && !is_reserved(token) && !is_one_of(token, NOT_ALIASES)
+}
+
+/// The indexes of the tokens from `start` on that are not in further parentheses. The last one is that of
+/// the closing parenthesis, or of the end of the statement.
+pub(super) fn same_level<'p>(
+    parser: &'p Parser<'_>,
+    start: usize,
+) -> impl Iterator<Item = usize> + 'p {
+    let mut depth = 0;
+    let all = (start..).map_while(move |at| {
+        let before = depth;
+        match parser.token_at(at).token {
+            _ if depth < 0 => return None,
+            Token::LParen => depth += 1,
+            Token::RParen => depth -= 1,
+            Token::EOF | Token::SemiColon => depth = -1,
+            _ => {}
+        }
+        Some((before == 0 || depth < 0).then_some(at))
+    });
+    all.flatten()
+}
+
+/// Whether a query starts at an index. If its first part is in parentheses, one of the words `next` must
+/// follow them.
+pub(super) fn starts_query(parser: &Parser<'_>, start: usize, next: &str) -> bool {
+    let token = |at: usize| &parser.token_at(at).token;
+    let first = (start..start + NESTING_MAX).find(|at| *token(*at) != Token::LParen);
+    let Some(first) = first.filter(|at| is_one_of(token(*at), "select with")) else { return false };
+    (start..first).all(|open| {
+        let after = same_level(parser, open).nth(1);
+        after.is_some_and(|at| is_one_of(token(at), if open == start { next } else { AFTER_QUERY }))
+    })
 }
 
 /// Our form of a span. Of one with several lines, it keeps the first character.

@@ -363,6 +363,21 @@ impl Wide {
         Some(Self { coefficient: raise(self)?.checked_add(raise(other)?)?, scale })
     }
 
+    /// Rounded to at most this many significant digits. Its scale can become negative.
+    pub(crate) fn with_digits(self, digits: i32) -> Option<Self> {
+        self.rescaled(self.scale - (self.digits() - digits).max(0), Rounding::HalfAwayFromZero)
+    }
+
+    /// The exact sum if it fits, and otherwise without the last digits after the point.
+    pub(crate) fn plus_rounded(self, other: Self) -> Option<Self> {
+        self.plus(other).or_else(|| {
+            let whole = (self.digits() - self.scale).max(other.digits() - other.scale);
+            let scale = (2 * DIGITS_MAX - 2 - whole).max(0);
+            let round = |it: Self| it.rescaled(scale, Rounding::HalfAwayFromZero);
+            round(self)?.plus(round(other)?)
+        })
+    }
+
     pub(crate) fn times(self, other: Self) -> Option<Self> {
         let coefficient = multiply(self.coefficient, other.coefficient)?;
         Some(Self { coefficient, scale: self.scale + other.scale })

@@ -6,6 +6,7 @@
 //! -- topic totals [partitions=3] [table]
 //! -- schema orders-value avro|protobuf|json TEXT            encodes the records after it
 //! -- in orders [key=c1] [time=2024-01-01T10:00:00Z] [partition=1] [header.x=y] {"id":1}
+//! -- dialect 1                                              only for this block
 //! SELECT …;
 //! -- out [topic] [key=…] [time=…] [header.x=y] {"id":1}     each row; of a table, the final ones
 //! -- change …                                               instead: each record, in order
@@ -26,7 +27,7 @@ use vltava_protocol::ids::{PartitionIndex, Timestamp};
 use vltava_schemas::SchemaType;
 use vltava_sql::ast::Statement;
 use vltava_sql::run::{Answer, Mode, Row};
-use vltava_sql::{Plan, SqlError, parse};
+use vltava_sql::{Declaration, Plan, SqlError, parse};
 use vltava_streams::testing::TestRecord;
 
 use crate::support::{Cluster, LIMITS, values};
@@ -103,6 +104,15 @@ fn comments<'a>(text: &'a str, word: &str) -> Vec<&'a str> {
 }
 
 fn load(cluster: &mut Cluster, text: &str) {
+    cluster.has_first_dialect = comments(text, "dialect") == ["1"];
+    // A declaration lasts for the rest of its page.
+    for statement in parse(text).unwrap_or_default() {
+        if let Statement::CreateTable(create) = statement
+            && let Ok(table) = Declaration::new(&create)
+        {
+            cluster.declare(&table.to_string());
+        }
+    }
     for line in comments(text, "topic") {
         let mut words = line.split(' ');
         let topic = cluster.create(words.next().unwrap());

@@ -217,6 +217,11 @@ fn deep_and_long_statements_run_or_are_refused() {
             ("", "SELECT a + a + a AS a FROM (", "SELECT a FROM t", ")", ""),
             ("", "SELECT count(*) AS a FROM (", "SELECT a FROM t", ") GROUP BY a", ""),
             ("", "WITH w AS (", "SELECT a FROM t", ") SELECT a FROM w UNION ALL SELECT a FROM w", ""),
+            ("SELECT ", "abs(abs(abs(abs((SELECT ", "a", " FROM TABLE(t))))))", " AS a FROM TABLE(t)"),
+            ("SELECT a FROM ", "(", "TABLE(t)", ")", ""),
+            ("SELECT a FROM TABLE(t) o WHERE ", "a NOT IN (SELECT count(*) FROM TABLE(t) WHERE a < o.a AND ", "b", ")", ""),
+            ("SELECT a FROM TABLE(t) o WHERE ", "", "b", " AND a > (SELECT count(*) FROM TABLE(t) WHERE a < o.a)", ""),
+            ("", "", "SELECT a FROM TABLE(t)", " EXCEPT SELECT a FROM TABLE(t) UNION SELECT a FROM TABLE(t)", ""),
             ("", "", "SELECT a FROM t", " UNION ALL SELECT a FROM t", ""),
             ("SELECT * FROM t MATCH_RECOGNIZE (PARTITION BY s ORDER BY _time MEASURES LAST(x.a) AS a PATTERN (", "(", "x", "){2}", ") DEFINE x AS b)"),
         ];

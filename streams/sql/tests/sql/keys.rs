@@ -82,7 +82,11 @@ fn check_key(format: SchemaType, schema: &str, payload: &[u8]) {
     ] {
         assert_eq!(keys(query), copied, "{query}: {schema}, {payload:?}");
     }
-    for query in ["SELECT * FROM TABLE(a)", "SELECT count(*) AS n FROM a GROUP BY _key"] {
+    for query in [
+        "SELECT * FROM TABLE(a)",
+        "SELECT count(*) AS n FROM a GROUP BY _key",
+        "SELECT count(*) AS n FROM TABLE(a) GROUP BY _key",
+    ] {
         let result = keys(query);
         assert!(result == copied || result == (Vec::new(), 1), "{query}: {schema}, {result:?}");
     }

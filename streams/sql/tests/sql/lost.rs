@@ -43,7 +43,7 @@ const VALUES: [(&str, &[u8], &[&str]); 9] = [
 ];
 
 /// Each of them passes on the value at `$`.
-pub(crate) const PATHS: [&str; 11] = [
+pub(crate) const PATHS: [&str; 12] = [
     "SELECT coalesce($, NULL) AS w FROM a",
     "SELECT CASE WHEN _offset = 0 THEN $ ELSE 'x' END AS w FROM a",
     "SELECT e AS w FROM a, UNNEST(ARRAY[$]) AS e",
@@ -55,6 +55,15 @@ pub(crate) const PATHS: [&str; 11] = [
     "SELECT $ AS w FROM (SELECT 1 AS one FROM s) AS s JOIN TABLE(a) AS t ON t._key = s._key",
     "SELECT WORKER.echo($) AS w FROM a",
     "SELECT * FROM WORKER(echo, (SELECT $ AS w FROM a), _key)",
+    "SELECT coalesce($, NULL) AS w FROM TABLE(a)",
+];
+
+/// The same, for constructs that only dialect 2 has.
+const NEW_PATHS: [&str; 3] = [
+    "SELECT first_value($) OVER (ORDER BY _key) AS w FROM TABLE(a)",
+    "SELECT arg_max($, _key) AS w FROM TABLE(a) GROUP BY _key",
+    "SELECT w FROM (SELECT (SELECT x.w FROM (SELECT $ AS w FROM TABLE(a)) x) AS w FROM TABLE(a)) \
+     WHERE w IS NOT NULL",
 ];
 
 fn union(types: &[&str]) -> String {
@@ -175,7 +184,7 @@ fn schemas(cluster: &Cluster) -> Vec<&str> {
 
 #[test]
 fn value_keeps_its_branch_on_every_path_or_is_rejected() {
-    for path in PATHS {
+    for path in PATHS.into_iter().chain(NEW_PATHS) {
         let (mut written, mut repaired) = (0, 0);
         each_case("b-value", |cluster, expected, is_union| {
             let all = schemas(cluster);

@@ -3,22 +3,28 @@
 #![allow(clippy::unwrap_used)]
 
 mod copies;
+mod debezium;
 mod dialects;
+mod edges;
 mod examples;
 mod fields;
 mod fuzz;
 mod groups;
+mod hints;
 mod keys;
 mod lost;
 mod names;
 mod nanoseconds;
 mod operators;
 mod options;
+mod over;
 mod plans;
 mod run;
 mod samples;
 mod schemas;
+mod spill;
 mod support;
+mod syntax;
 mod tables;
 mod warnings;
 mod workers;

@@ -12,7 +12,11 @@ use crate::support::Cluster;
 
 /// A pipeline over topics with three partitions, but `wide`, which has five.
 pub(crate) fn plan(options: &str, query: &str) -> Plan {
-    let mut cluster = Cluster::default();
+    plan_in(2, options, query)
+}
+
+fn plan_in(dialect: u8, options: &str, query: &str) -> Plan {
+    let mut cluster = Cluster { has_first_dialect: dialect == 1, ..Cluster::default() };
     for (topic, partitions) in [("a", 3), ("b", 3), ("wide", 5)] {
         cluster.create(topic).partitions = partitions;
     }
@@ -21,7 +25,11 @@ pub(crate) fn plan(options: &str, query: &str) -> Plan {
 }
 
 fn program(query: &str) -> Program {
-    plan("", query).topology("p", None).build().unwrap()
+    program_in(2, query)
+}
+
+fn program_in(dialect: u8, query: &str) -> Program {
+    plan_in(dialect, "", query).topology("p", None).build().unwrap()
 }
 
 /// The final rows of the result.
@@ -101,7 +109,7 @@ fn shapes_of_stores_change_only_if_their_state_would_be_wrong() {
 
 /// Each statement is replaced by the one with the second text in place of `?`.
 #[test]
-fn what_is_stored_of_a_table_depends_on_its_conditions_and_expressions() {
+fn what_dialect_1_stores_of_a_table_depends_on_its_conditions_and_expressions() {
     let groups = |topic| format!("(SELECT k, count(*) AS n FROM {topic} GROUP BY k)");
     let both = format!("FROM {} l JOIN {} r ON l.k = r.k", groups("a"), groups("b"));
     let (joined, numbers) = ("TABLE(a) a JOIN TABLE(b) b ON a.k = b._key", ["0", "1"]);
@@ -131,7 +139,7 @@ fn what_is_stored_of_a_table_depends_on_its_conditions_and_expressions() {
         ("SELECT sum(n) FROM (SELECT count(*) AS n FROM a WHERE x > ? GROUP BY k)", numbers, true),
         ("SELECT b.y FROM a JOIN TABLE(b) b ON a.k = b._key WHERE b.y > ?", numbers, true),
     ] {
-        let [old, new] = [old, new].map(|text| plan("", &query.replace('?', text)));
+        let [old, new] = [old, new].map(|text| plan_in(1, "", &query.replace('?', text)));
         let shapes = |plan: &Plan| -> Vec<_> {
             plan.stores.iter().map(|store| (store.name.clone(), store.shape.clone())).collect()
         };
@@ -154,13 +162,15 @@ fn keys_are_checked_where_a_pipeline_relies_on_their_partitions() {
         ("WITH (repartition = true)", "SELECT count(*) FROM a GROUP BY _key", 0),
         ("WITH (repartition = true)", "SELECT count(*) FROM TABLE(a)", 1),
     ] {
-        let program = plan(options, query).topology("p", None).build().unwrap();
+        // Dialect 2 does not rely on the partitions of a table.
+        let dialect = if query.contains("TABLE(") { 1 } else { 2 };
+        let program = plan_in(dialect, options, query).topology("p", None).build().unwrap();
         let checks = program.nodes().iter().filter(|node| node.operator == "check_keys");
         assert_eq!(checks.count(), expected, "{query}");
     }
 }
 
-/// The row that is first has the key until it is deleted, and each change of the other is rejected.
+/// In dialect 1, the first row has the key until it is deleted, and each change of the other is rejected.
 #[test]
 fn rows_with_one_key_in_the_topic_never_replace_each_other() {
     let ranked = "SELECT g, row_number() OVER (PARTITION BY g ORDER BY n) AS r FROM TABLE(a)";
@@ -170,7 +180,7 @@ fn rows_with_one_key_in_the_topic_never_replace_each_other() {
         format!("SELECT l.g FROM {groups} l LEFT JOIN TABLE(b) b ON l.g = b._key"),
     ] {
         let mut random = ChaCha8Rng::seed_from_u64(0);
-        let mut driver = TestDriver::new(program(&query)).partitions("a", 3).crashing();
+        let mut driver = TestDriver::new(program_in(1, &query)).partitions("a", 3).crashing();
         let (mut exists, mut owners, mut result) = ([false; 6], [None; 3], BTreeMap::new());
         for _ in 0..100 {
             let at = random.random_range(0..6);
@@ -284,9 +294,10 @@ fn results_over_a_changing_table_equal_plain_loops_after_each_record() {
         (&format!("SELECT k FROM ({ranked}) WHERE r < 3"), ranking),
         ("SELECT r.n FROM TABLE(a) l JOIN TABLE(a) r ON l.g = r._key AND r.n >= l.n", references),
     ];
-    for (seed, (query, expected)) in (0..).zip(cases) {
+    for (dialect, (seed, (query, expected))) in (0..).zip(cases).flat_map(|it| [(1, it), (2, it)]) {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
-        let mut driver = TestDriver::new(program(query)).partitions("a", 3).crashing().on_disk();
+        let mut driver =
+            TestDriver::new(program_in(dialect, query)).partitions("a", 3).crashing().on_disk();
         let (mut rows, mut result) = (Rows::new(), BTreeMap::new());
         for _ in 0..300 {
             let key = random.random_range(0..12).to_string();

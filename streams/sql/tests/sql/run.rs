@@ -9,7 +9,7 @@ use vltava_streams::testing::TestRecord;
 
 use crate::support::{Cluster, LIMITS, START, batch, values};
 
-fn plan(cluster: &Cluster, text: &str) -> Plan {
+pub(crate) fn plan(cluster: &Cluster, text: &str) -> Plan {
     let plan = parse(text).and_then(|statements| cluster.plan(&statements[0]));
     plan.unwrap_or_else(|error| panic!("{}", error.render(text))).unwrap()
 }
@@ -240,11 +240,27 @@ fn rows_that_repeat_a_large_key_fail_their_record() {
 }
 
 #[test]
-fn subquery_that_aggregates_no_records_gets_a_warning() {
-    let warnings = |least| {
-        let text = format!("SELECT count(*) FROM (SELECT count(*) FROM t WHERE n >= {least})");
-        answer(&numbers(2), &text, Mode::Answer, 9).warnings
-    };
-    assert_eq!(warnings(1), [""; 0]);
-    assert!(warnings(2)[0].contains("column 23 has aggregated no records"), "{:?}", warnings(2));
+fn subquery_that_aggregates_no_records_has_a_row() {
+    let text = "SELECT count(*) AS k, sum(c) AS c, sum(m) AS m \
+        FROM (SELECT count(*) AS c, max(n) AS m FROM t WHERE n >= 2)";
+    let rows = |records| values(&answer(&numbers(records), text, Mode::Answer, 9)).concat();
+    assert_eq!(rows(2), r#"{"k":1,"c":0,"m":null}"#);
+    assert_eq!(rows(4), r#"{"k":1,"c":2,"m":3}"#);
+}
+
+#[test]
+fn query_rejects_only_the_rows_that_fail_in_the_end() {
+    let mut cluster = Cluster::default();
+    // The rows are so large that the group gets them before the input has ended.
+    for key in 0..8 {
+        cluster.send(
+            "t",
+            TestRecord::new(key.to_string(), format!(r#"{{"s":"{}"}}"#, "x".repeat(600_000))),
+        );
+    }
+    for (divisor, expected) in [("(count(*) = 8)::int", (1, 0)), ("(count(*) * 0)", (0, 1))] {
+        let text = format!("SELECT length(max(_key || s)) / {divisor} AS n FROM TABLE(t)");
+        let answer = answer(&cluster, &text, Mode::Answer, 9);
+        assert_eq!((answer.rows.len(), answer.rejected_count), expected, "{divisor}");
+    }
 }

@@ -10,12 +10,20 @@ use crate::support::{Cluster, START};
 
 #[test]
 fn state_of_statements_matches_its_samples() {
-    let mut samples = Samples::new("sql");
-    let mut cluster = Cluster { has_first_dialect: true, ..Cluster::default() };
+    check(Samples::new("sql"), "samples.txt", true);
+}
+
+#[test]
+fn state_and_plans_of_tables_in_dialect_2_match_their_samples() {
+    check(Samples::new("sql-tables"), "table_samples.txt", false);
+}
+
+fn check(mut samples: Samples, file: &str, has_first_dialect: bool) {
+    let mut cluster = Cluster { has_first_dialect, ..Cluster::default() };
     cluster.create("a");
     cluster.create("b");
     // Each line has the name, the options and the query of a pipeline.
-    let pipelines = std::fs::read_to_string("tests/sql/samples.txt").unwrap();
+    let pipelines = std::fs::read_to_string(format!("tests/sql/{file}")).unwrap();
     for line in pipelines.lines() {
         let [name, options, query] = line.split('|').collect::<Vec<_>>()[..] else {
             panic!("{line}")
@@ -23,6 +31,10 @@ fn state_of_statements_matches_its_samples() {
         let text = format!("CREATE PIPELINE p {options} AS INSERT INTO out {query}");
         let plan = parse(&text).and_then(|statements| cluster.plan(&statements[0]));
         let plan = plan.unwrap_or_else(|error| panic!("{}", error.render(&text))).unwrap();
+        if !has_first_dialect {
+            let stores: Vec<_> = plan.stores.iter().map(|it| &it.name[..]).collect();
+            samples.text(format!("{name}.stores"), stores.join(" "));
+        }
         let mut driver = TestDriver::new(plan.topology("p", None).build().unwrap());
         for (at, topic) in [(1, "b"), (2, "a"), (3, "a")] {
             let value = format!(r#"{{"k":"k","n":{at}.5,"j":[1],"t":"2024-01-01T00:00:00Z"}}"#);

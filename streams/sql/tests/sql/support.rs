@@ -12,8 +12,8 @@ use vltava_protocol::record::record::Header;
 use vltava_schemas::wire::SchemaKey;
 use vltava_schemas::{MessageId, Schema, SchemaType};
 use vltava_sql::ast::Statement;
-use vltava_sql::run::{Answer, Limits, Mode, Run, RunError, Step};
-use vltava_sql::{Catalog, DatabaseTable, Plan, SqlError, TopicInfo};
+use vltava_sql::run::{Answer, Limits, Mode, Run, RunError, Sampler, Step};
+use vltava_sql::{Catalog, DatabaseTable, Declaration, Plan, Sample, SqlError, TopicInfo};
 use vltava_streams::log_access::schemas::{NoSchema, Registered};
 use vltava_streams::testing::TestRecord;
 use vltava_streams::{Encoder, Keys, Sink, SinkConnection, SinkError, SinkSource};
@@ -32,6 +32,8 @@ pub(crate) struct Cluster {
     pub(crate) records: Vec<(String, TestRecord)>,
     /// The versions of all subjects, the oldest first.
     pub(crate) schemas: Vec<(String, Registered)>,
+    /// The declarations, the oldest first.
+    pub(crate) tables: Vec<Declaration>,
     pub(crate) is_stored: bool,
     pub(crate) has_first_dialect: bool,
 }
@@ -58,6 +60,21 @@ impl Catalog for Cluster {
         Ok(self.schemas.iter().rfind(|it| it.0 == subject).map(|it| it.1.clone()))
     }
 
+    fn declaration(&self, name: &str) -> Result<Option<Declaration>, String> {
+        Ok(self.tables.iter().rfind(|it| it.name == name || it.topic == name).cloned())
+    }
+
+    fn sample(&self, topic: &str) -> Option<Arc<Sample>> {
+        let mut sampler =
+            Sampler::new(self.declaration(topic).unwrap().is_some_and(|it| it.has_envelope()));
+        for (_, record) in self.records.iter().filter(|it| it.0 == topic) {
+            sampler
+                .push(Offset::ZERO, &batch(0, Codec::None, std::slice::from_ref(record)))
+                .unwrap();
+        }
+        sampler.finish()
+    }
+
     fn is_stored(&self) -> bool {
         self.is_stored
     }
@@ -79,6 +96,13 @@ impl Cluster {
     /// A topic, which is created with one partition if it does not exist.
     pub(crate) fn create(&mut self, topic: &str) -> &mut TopicInfo {
         self.topics.entry(topic.to_owned()).or_insert(TopicInfo { partitions: 1, is_table: false })
+    }
+
+    /// Runs a `CREATE TABLE`.
+    pub(crate) fn declare(&mut self, text: &str) {
+        let table = Declaration::parse(text).unwrap();
+        self.create(&table.topic);
+        self.tables.push(table);
     }
 
     /// Writes a record; by default, a millisecond after the previous one.
@@ -129,6 +153,7 @@ impl Cluster {
             Statement::Select { query, emit_changes } => {
                 Plan::of_query(query, *emit_changes, NOW, self).map(Some)
             }
+            Statement::CreateTable(create) => Declaration::new(create).map(|_| None),
             Statement::Explain(statement) => self.plan(statement),
             _ => Ok(None),
         }
@@ -137,7 +162,16 @@ impl Cluster {
     /// Runs a plan. With [`Mode::Changes`], each record arrives after the previous one is processed,
     /// except those of a table that is read first. Otherwise they are all there from the start.
     pub(crate) fn run(&self, plan: &Plan, mode: Mode, limits: Limits) -> Result<Answer, RunError> {
-        let mut run = Run::new(plan, self, mode, limits)?;
+        self.complete(Run::new(plan, self, mode, limits)?, plan, mode)
+    }
+
+    /// Like [`Self::run`], for a run that the caller has prepared.
+    pub(crate) fn complete(
+        &self,
+        mut run: Run,
+        plan: &Plan,
+        mode: Mode,
+    ) -> Result<Answer, RunError> {
         let mut ends = BTreeMap::new();
         let mut batches = Vec::new();
         for (topic, record) in &self.records {

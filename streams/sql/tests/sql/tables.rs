@@ -1,4 +1,4 @@
-//! Groups over tables with random histories, against a model that computes them from the current rows.
+//! Groups over tables in dialect 1 with random histories, against a model of the current rows.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::support::Cluster;
 type Rows = BTreeMap<String, Value>;
 
 fn start(from: &str) -> TestDriver {
-    let mut cluster = Cluster::default();
+    let mut cluster = Cluster { has_first_dialect: true, ..Cluster::default() };
     cluster.create("customers");
     cluster.create("orders");
     let text = format!(

@@ -12,7 +12,7 @@ use crate::support::{Cluster, LIMITS, batch};
 fn cluster() -> Cluster {
     let mut cluster = Cluster::default();
     let usual = r#"{"airport":"JFK","fahrenheit":80,"none":null,"to":{"city":"Brno"},"items":[{"n":1}],
-        "hour":"2013-06-07T10:00:00Z","day":"2013-06-07","card":"1"}"#;
+        "hour":"2013-06-07T10:00:00Z","day":"2013-06-07","card":"1","epoch":1370599200}"#;
     for value in [usual; 299].into_iter().chain([r#" {"r\u0061re":1,"to":{"zip":1}} "#]) {
         cluster.send("t", TestRecord::new("k", value));
     }
@@ -37,6 +37,10 @@ fn likely_mistake_with_a_field_gets_one_warning() {
         ("SELECT fahrenheit, \"farenheit\" FROM t", near),
         ("SELECT count(*) FROM (SELECT * FROM t) GROUP BY farenheit", near),
         ("SELECT airport FROM t ORDER BY farenheit LIMIT 1", near),
+        (
+            "CREATE PIPELINE p AS INSERT INTO v SELECT name FROM TABLE(u) ORDER BY name",
+            "has no effect",
+        ),
         ("SELECT farenheit FROM SEAL(t, 's', card)", near),
         ("CREATE PIPELINE p AS INSERT INTO v SELECT * FROM t WHERE farenheit > 90", near),
         (
@@ -65,6 +69,14 @@ fn likely_mistake_with_a_field_gets_one_warning() {
         ("SELECT * FROM t WHERE '2013-06-07' < hour", "hour::timestamptz"),
         ("SELECT * FROM t WHERE hour > '2013-06-07T11:00:00+02:00'", "as a text"),
         ("SELECT * FROM t WHERE day IN ('2013-6-7')", "as a text"),
+        ("SELECT * FROM TIMED(t, epoch)", "1970; for seconds, write to_timestamp(epoch)"),
+        ("SELECT count(*) FROM TUMBLE(t, epoch + 1, '1 day') GROUP BY window_end", "are in 1970"),
+        (
+            "SELECT u.name FROM t LEFT JOIN TABLE(u) u ON t.card = u._key",
+            "no match; its keys are like 1 on one side, and like JFK on the other",
+        ),
+        ("SELECT 1 FROM TABLE(u) a, TABLE(u) b WHERE a.name = b._key", "like Kennedy"),
+        ("SELECT 1 FROM u JOIN t ON u.name = t.card AND u._time = t._time", "has found no match"),
     ] {
         let found = warnings(&cluster, text);
         assert!(matches!(&found[..], [only] if only.contains(part)), "{text}: {found:?}");
@@ -83,6 +95,9 @@ fn correct_statement_gets_no_warning() {
         "SELECT item.n FROM t, UNNEST(t.items) item",
         "SELECT window_start, count(*) FROM TUMBLE(t, hour, INTERVAL '1 day') GROUP BY window_start",
         "SELECT a FROM empty",
+        "SELECT count(*) FROM TUMBLE(t, to_timestamp(epoch), '1 day') GROUP BY window_end",
+        "SELECT 1 FROM TABLE(u) a, TABLE(u) b WHERE a.name = b.name",
+        "SELECT 1 FROM TABLE(u) a, TABLE(empty) b WHERE a.name = b.name",
         "SELECT a FROM binary",
         "SELECT * FROM t WHERE hour >= '2013-06-07' AND hour < '2013-06-08' AND day = '2013-06-07'",
         "SELECT * FROM t WHERE hour = '2013-06-07T10:00:00Z' AND hour::date = '2013-06-07'",

@@ -150,7 +150,9 @@ fn groups_of_a_table_subtract_the_results_that_they_have_added() {
                 rows.remove(&key);
             } else {
                 driver.send("t", record);
-                rows.insert(key, (team.to_string(), given.try_recv().unwrap()));
+                if rows.get(&key).is_none_or(|(old, _)| *old != team.to_string()) {
+                    rows.insert(key, (team.to_string(), given.try_recv().unwrap()));
+                }
             }
             assert!(given.try_recv().is_err(), "seed {seed}: a deletion or an old row was sent");
             if random.random_ratio(1, 8) {

@@ -1,5 +1,7 @@
 //! The timers and the pieces of a join of two streams.
 
+use std::time::Duration;
+
 use super::*;
 use crate::format::utf8;
 use crate::state::store::TIMER;

@@ -60,7 +60,6 @@ impl Calls {
         let limits = InboxLimits { bytes: program.inbox.bytes.min(share), ..program.inbox };
         cx.task.inboxes_mut().0.limits = Some(limits);
         cx.task.restore_inboxes(id_prefix, u64::from(epoch) << 32);
-        cx.inputs.first().set_events(cx.task.inboxes().events());
         self.awaits_clearing = is_clearing;
     }
 

@@ -58,6 +58,14 @@ impl Execution {
         next
     }
 
+    /// Sets the time of the weighted operators' timers. It never goes back while the task is active.
+    pub(super) fn update_wall_clock(&mut self) {
+        let paged = &mut self.task.resources_mut().paged;
+        if !paged.operators.is_empty() {
+            paged.now = paged.now.max(self.pipeline.access().now());
+        }
+    }
+
     /// Whether the next records must wait, because a process may have crashed while processing them.
     pub(super) fn awaits_crash_check(&mut self, positions: &[Position], fired: Timestamp) -> bool {
         let access = self.pipeline.access();
@@ -79,6 +87,9 @@ impl Execution {
             return;
         }
         let news = self.inputs.statuses().filter(|status| status.stop(reason)).count();
+        if self.task.resources().paged.needs_rebuild {
+            self.inputs.statuses().for_each(|status| status.require_decision());
+        }
         if news > 0 {
             let (pipeline, source) = (self.pipeline.name(), &self.inputs.first().tp);
             tracing::error!(pipeline, %source, reason, "the task stops");

@@ -27,6 +27,9 @@ const UNDELIVERED_MAX: usize = 10_000;
 #[derive(Default)]
 pub(super) struct Outbox {
     delivery: Delivery,
+    /// A weighted partition has rejected outputs, and no others wait. It may be full until its reader continues,
+    /// so a pause or the end of the pipeline leaves these outputs in the changelog.
+    is_held_back: bool,
     last_entry: Option<Instant>,
     /// When to write the positions and deliveries that are in no entry yet.
     due: Option<Instant>,
@@ -61,6 +64,7 @@ impl Outbox {
     ) -> Option<DeliveryError> {
         let access = cx.pipeline.access().as_ref();
         let (delivered, failure) = self.delivery.advance(access, waker);
+        self.is_held_back = failure.is_some() && self.delivery.has_only_weighted();
         // Otherwise they are sent again after a restart, even to a topic that was created again meanwhile.
         if delivered.iter().any(|output| !is_repartition(&output.tp.topic)) {
             self.on_unwritten(cx.now);
@@ -116,7 +120,9 @@ impl Outbox {
     /// when its offsets are committed. Nor does a paused task wait for a partition that no longer exists.
     pub(super) fn update_committable(&mut self, cx: &Execution, cannot_deliver: bool) {
         let is_stuck = cannot_deliver
-            && (cx.is_stopped() || cx.pipeline.is_paused() && self.is_output_missing(cx));
+            && (cx.is_stopped()
+                || cx.is_halted() && self.is_held_back
+                || cx.pipeline.is_paused() && self.is_output_missing(cx));
         let undelivered =
             self.delivery.oldest_entry().filter(|_| !is_stuck).unwrap_or(Offset(i64::MAX));
         while let Some((end, reached)) = self.committed.pop_front_if(|it| it.0 <= undelivered) {
@@ -133,6 +139,11 @@ impl Outbox {
     pub(super) fn delivered(&self) -> Option<&Reached> {
         let (end, reached) = self.committable.as_ref()?;
         self.delivery.oldest_entry().is_none_or(|oldest| *end <= oldest).then_some(reached)
+    }
+
+    /// Whether a task that ends need not wait for any output.
+    pub(super) fn is_drained(&self) -> bool {
+        self.delivery.bytes() == 0 || self.is_held_back
     }
 
     /// Whether a committed step is not committable yet.

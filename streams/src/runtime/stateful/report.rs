@@ -5,6 +5,7 @@ use std::time::Instant;
 use vltava_protocol::ids::TopicPartition;
 
 use super::StatefulExecutor;
+use crate::runtime::task_status::StoreSize;
 use crate::runtime::waits::{Cause, WaitReason};
 
 impl StatefulExecutor {
@@ -21,8 +22,26 @@ impl StatefulExecutor {
         let postponed = self.wait_schedule.postpone(self.cx.now);
         if postponed.is_none() {
             self.list_causes(is_active);
+            self.measure_stores();
         }
         due.into_iter().chain(postponed).min()
+    }
+
+    fn measure_stores(&self) {
+        let (state, mut all) = (self.cx.task.known(), self.cx.inputs.first().stores.lock());
+        all.iter_mut().for_each(|size| (size.rows, size.bytes) = (0, 0));
+        for (name, rows, bytes) in state.sizes_in_memory().filter(|it| !it.0.starts_with(b"\0")) {
+            // The runtime's own stores start with a zero, and the second prefix of a store ends with one.
+            let (name, rows) = name.strip_suffix(b"\0").map_or((name, rows), |name| (name, 0));
+            let name = String::from_utf8_lossy(name);
+            let at = all.iter().position(|size| size.name == name).unwrap_or_else(|| {
+                all.push(StoreSize { name: name.into_owned(), ..StoreSize::default() });
+                all.len() - 1
+            });
+            all[at].rows += rows as u64;
+            all[at].bytes += bytes as u64;
+            all[at].is_partial = !state.is_in_memory();
+        }
     }
 
     fn list_causes(&mut self, is_active: bool) {

@@ -58,7 +58,7 @@ impl StatefulExecutor {
     /// that follows from it has been delivered.
     fn finish(&mut self, ends: &[(String, Offset)], until: Option<Timestamp>) -> StoreReply {
         let refusal = self.cx.pipeline.why_unfinished(self.cx.is_stopped());
-        // A record whose event waits for a worker is not done.
+        // A record that waits for a worker or for a page is not done.
         let has_reached = |position_of: fn(&TaskStatus) -> Offset,
                            unanswered: &[Option<Offset>]| {
             self.cx.inputs.statuses().enumerate().all(|(at, status)| {
@@ -67,7 +67,7 @@ impl StatefulExecutor {
                 end.is_some_and(|(_, end)| position_of(status).min(waiting) >= *end)
             })
         };
-        if refusal.is_some() || !has_reached(TaskStatus::position, &self.cx.task.first_unanswered())
+        if refusal.is_some() || !has_reached(TaskStatus::position, &self.cx.task.first_unfinished())
         {
             return StoreReply { refusal, ..StoreReply::default() };
         }

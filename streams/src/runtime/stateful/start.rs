@@ -41,6 +41,8 @@ pub(super) struct StartPosition {
     pub(super) position: Position,
     /// It is before the position in the changelog.
     pub(super) is_back: bool,
+    /// An operator has moved it.
+    pub(super) is_moved: bool,
 }
 
 impl Start {
@@ -101,7 +103,8 @@ impl Start {
                 let (pipeline, source) = (cx.pipeline.name(), &status.tp);
                 tracing::info!(pipeline, %source, %to, clears_state = is_back, "the offset was reset");
             }
-            positions.push(StartPosition { position, is_back });
+            let is_moved = known[at].is_some_and(|known| position.offset != known.offset);
+            positions.push(StartPosition { position, is_back, is_moved });
         }
         Ok(positions)
     }

@@ -59,7 +59,7 @@ pub(super) struct Reached {
     pub(super) positions: Vec<Position>,
     /// All timers before this time have run.
     pub(super) fired_before: Timestamp,
-    /// The number of events that wait for workers, and by input the first offset with such an event.
+    /// The number of events that wait for workers or pages, and by input the first offset with one.
     pub(super) events: usize,
     pub(super) unanswered: Vec<Option<Offset>>,
 }

@@ -8,7 +8,7 @@ use vltava_protocol::ids::{Timestamp, TopicPartition};
 use super::execution::Execution;
 use super::writers::{Writers, is_unsure_of_writers};
 use crate::bugs::{Bug, planted};
-use crate::repartition::WatermarkSchedule;
+use crate::repartition::{WatermarkSchedule, is_weighted};
 use crate::runtime::silence::{Silence, TICK};
 use crate::state::changelog;
 use crate::state::store::StoreId;
@@ -72,8 +72,8 @@ impl Timekeeper {
     pub(super) fn on_entry(&mut self, cx: &mut Execution) {
         let (partitions, progress) = (cx.task.repartitions(), cx.task.progress());
         let time = cx.task.fired_before();
-        if cx.task.inboxes().hold().is_some() {
-            // It is not idle while a worker has yet to answer.
+        if cx.task.resources().hold().is_some() {
+            // It is not idle while a worker has yet to answer, or pages are left.
             self.watermarks.on_read();
         }
         let (to_all, progress) = self.watermarks.on_write(partitions, time, progress, cx.now);
@@ -90,10 +90,31 @@ impl Timekeeper {
     /// Runs due timers, and advances time while the inputs are silent. Returns whether there may be more to
     /// do now, and when to call it again. A node without contact to a leader does not know whether an input
     /// is silent.
-    pub(super) fn pass(&mut self, cx: &mut Execution) -> (bool, Option<Instant>) {
+    pub(super) fn pass(&mut self, cx: &mut Execution, has_read: bool) -> (bool, Option<Instant>) {
+        if has_read {
+            self.wake(cx);
+            return (true, None);
+        }
         let next_idle = cx.update_clocks();
         let (has_more, next) = self.run_timers(cx);
-        (has_more, next.into_iter().chain(next_idle).min())
+        let has_pages = self.wake(cx);
+        let paged = &cx.task.resources().paged;
+        // The wall clock can jump.
+        let left_ms = paged.next_due().map(|due| due.0.saturating_sub(paged.now.0).clamp(0, 1000));
+        let next_timer = left_ms.map(|ms| cx.now + Duration::from_millis(ms.unsigned_abs()));
+        (has_more || has_pages, [next, next_idle, next_timer].into_iter().flatten().min())
+    }
+
+    /// Requests an entry if a weighted operator has work without new records, and returns whether one has.
+    fn wake(&self, cx: &mut Execution) -> bool {
+        if cx.task.resources().paged.awaits_end() {
+            let mut inputs = cx.inputs.statuses().filter(|it| is_weighted(it.tp.topic.as_str()));
+            let are_read = inputs.all(|it| cx.task.have_writers_passed(&it.tp, self.began));
+            cx.task.resources_mut().paged.are_inputs_read = are_read;
+        }
+        let has_work = cx.task.wake();
+        cx.has_changes |= has_work;
+        has_work
     }
 
     fn run_timers(&mut self, cx: &mut Execution) -> (bool, Option<Instant>) {
@@ -121,7 +142,7 @@ impl Timekeeper {
             return (false, is_unsure.then(|| now + TICK));
         }
         // The entry with the next answer has a watermark.
-        let readers = if cx.task.inboxes().hold().is_some() { 0 } else { cx.task.repartitions() };
+        let readers = if cx.task.resources().hold().is_some() { 0 } else { cx.task.repartitions() };
         let next_watermark = self.watermarks.on_silence(readers, &cx.task.progress(), now);
         if next_watermark.is_some_and(|next| next <= now) {
             cx.has_changes = true;
@@ -165,7 +186,9 @@ impl Timekeeper {
         if missing.is_empty() {
             return true;
         }
-        if missing.iter().any(|table| !cx.task.have_writers_passed(table, self.began)) {
+        if cx.task.resources().has_unfinished()
+            || missing.iter().any(|table| !cx.task.have_writers_passed(table, self.began))
+        {
             return false;
         }
         known.extend(missing.iter().map(|table| table.topic.to_string()));

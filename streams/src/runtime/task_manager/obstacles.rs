@@ -7,6 +7,7 @@ use vltava_protocol::ids::{CHANGELOG_PREFIX, TopicName};
 
 use crate::log_access::LogAccess;
 use crate::state::changelog::name_of;
+use crate::task::processor::Site;
 use crate::topology::Program;
 
 /// A changelog of this pipeline that this version of the program does not use.
@@ -76,8 +77,15 @@ pub(super) fn of_partitions(
     } else {
         "put `repartition` after its stream".to_owned()
     };
-    let advice =
-        format!("{change}, and start over with `vltava pipeline reset {name} --to-earliest`");
+    let is_sql = program.nodes().iter().any(|node| matches!(node.site, Site::Text { .. }));
+    let advice = if is_sql && !program.is_looked_up(topic) {
+        format!(
+            "give its statement the option repartition = true, and run it as `CREATE OR REPLACE PIPELINE \
+             {name} REBUILD`; if it writes a stream, drop it and create it again"
+        )
+    } else {
+        format!("{change}, and start over with `vltava pipeline reset {name} --to-earliest`")
+    };
     if let Some((other, others)) = topics.iter().find(|(_, others)| *others != partitions) {
         return Some(format!(
             "{topic} and {other} are read together, but have {partitions} and {others} partitions: give them \

@@ -3,9 +3,9 @@
 //! A write adds sorted files and then replaces the tree's manifest, so it needs no write-ahead log. Every
 //! block has a checksum, which is checked when the block is read.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
-use std::ops::Bound;
+use std::ops::{Bound, RangeBounds};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,12 +21,16 @@ use lsm_tree::{
 use parking_lot::Mutex;
 use vltava_protocol::ids::PartitionIndex;
 
-use super::{Change, CheckpointError, Disk, LogId, Tree, TreeRange};
+use super::{Change, CheckpointError, Disk, LogId, MARK, Tree, TreeRange};
+
+mod long_keys;
+
+use long_keys::{KEY_BYTES_MAX, bucket_key};
 
 /// The prefix of the trees' directories.
 const PREFIX: &str = "rows-";
-/// The longest key that a tree supports.
-const KEY_BYTES_MAX: usize = u16::MAX as usize;
+/// Precedes the mark once a tree has had [`long_keys`]. Release 1.0 takes it for an unknown version.
+const HAS_BUCKETS: &[u8] = &[0x80];
 /// The most open files of all trees.
 const OPEN_FILES_MAX: usize = 256;
 /// The most writes that may wait for a merge. A read may have to check the files of each.
@@ -67,6 +71,11 @@ impl LsmDisk {
             cache: Arc::new(Cache::with_capacity_bytes(cache_bytes as u64)),
             files: Arc::new(DescriptorTable::new(OPEN_FILES_MAX)),
         }
+    }
+
+    /// Sets the most open files of all its trees.
+    pub(crate) fn with_open_files(self, count: usize) -> Self {
+        Self { files: Arc::new(DescriptorTable::new(count)), ..self }
     }
 
     fn claim(&self, log: LogId) -> Result<Claim, CheckpointError> {
@@ -141,34 +150,61 @@ impl Drop for Claim {
     }
 }
 
+impl LsmTree {
+    fn stored(&self, key: &[u8]) -> Result<Option<Bytes>, CheckpointError> {
+        Ok(self.tree.get(key, NOW)?.map(Bytes::from))
+    }
+}
+
 impl Tree for LsmTree {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, CheckpointError> {
-        if key.len() > KEY_BYTES_MAX {
-            return Ok(None);
-        }
-        Ok(self.tree.get(key, NOW)?.map(Bytes::from))
+        let row = self.stored(bucket_key(key).unwrap_or(key))?;
+        Ok(row.and_then(|row| match key.get(KEY_BYTES_MAX..) {
+            Some(rest) => long_keys::read(row).remove(rest),
+            None if key == MARK && row.starts_with(HAS_BUCKETS) => {
+                Some(row.slice(HAS_BUCKETS.len()..))
+            }
+            None => Some(row),
+        }))
     }
 
     fn range(&self, first: Bound<&[u8]>, last: Bound<&[u8]>) -> TreeRange {
-        // The tree accepts no longer bounds. It has no longer keys either, so these select the same rows.
-        let first = cut(first).map_or(first, Bound::Excluded);
-        let last = cut(last).map_or(last, Bound::Included);
-        Box::new(self.tree.range::<&[u8], _>((first, last), NOW, None).map(|row| {
-            let (key, value) = row.into_inner()?;
-            Ok((key.into(), value.into()))
+        let ((first, long_first), (last, long_last)) = (cut(first), cut(last));
+        let bounds = (long_first, long_last);
+        Box::new(self.tree.range::<&[u8], _>((first, last), NOW, None).flat_map(move |row| {
+            let (row, long) = match row.into_inner() {
+                Ok((key, bucket)) if key.len() == KEY_BYTES_MAX => {
+                    let rows = long_keys::read(bucket.into()).into_iter();
+                    let rows = rows
+                        .map(|(rest, value)| (Bytes::from([&key[..], &rest[..]].concat()), value));
+                    (None, rows.filter(|(key, _)| bounds.contains(key)).map(Ok).collect())
+                }
+                Ok((key, value)) => (Some(Ok((key.into(), value.into()))), Vec::new()),
+                Err(error) => (Some(Err(error.into())), Vec::new()),
+            };
+            row.into_iter().chain(long)
         }))
     }
 
     fn ingest(&self, changes: &[Change<'_>]) -> Result<(), CheckpointError> {
-        if let Some((key, _)) = changes.iter().find(|(key, _)| key.len() > KEY_BYTES_MAX) {
-            return Err(CheckpointError::KeyTooLong(key.len()));
+        let rows = changes.chunk_by(|a, b| bucket_key(a.0).is_some_and(|it| b.0.starts_with(it)));
+        let mut replaced = BTreeMap::new();
+        for (key, changes) in rows.clone().filter_map(|it| Some((bucket_key(it[0].0)?, it))) {
+            replaced.insert(key, long_keys::changed(self.stored(key)?, changes)?);
+        }
+        if let Some(&(MARK, Some(mark))) = changes.first()
+            && (!replaced.is_empty()
+                || self.stored(MARK)?.is_some_and(|it| it.starts_with(HAS_BUCKETS)))
+        {
+            replaced.insert(MARK, Some([HAS_BUCKETS, mark].concat()));
         }
         guarded(|| {
             let mut files = self.tree.ingestion()?;
-            for (key, value) in changes {
-                match value {
-                    Some(value) => files.write(*key, *value)?,
-                    None => files.write_tombstone(*key)?,
+            for (key, value) in rows.map(|changes| changes[0]) {
+                let key = bucket_key(key).unwrap_or(key);
+                match replaced.get(key).map_or(value, Option::as_deref) {
+                    Some(value) => files.write(key, value)?,
+                    None => files.write_tombstone(key)?,
                 }
             }
             files.finish()
@@ -191,6 +227,10 @@ impl Tree for LsmTree {
             && self.tree.disk_space() <= (state_bytes + state_bytes / 8) as u64
     }
 
+    fn disk_bytes(&self) -> u64 {
+        self.tree.disk_space()
+    }
+
     fn is_congested(&self) -> bool {
         self.tree.l0_run_count() >= UNMERGED_MAX
     }
@@ -211,10 +251,14 @@ fn log_of(name: &str) -> Option<LogId> {
     Some((topic.parse().ok()?, PartitionIndex(partition.parse().ok()?)))
 }
 
-/// The start of a bound that is longer than any key.
-fn cut(bound: Bound<&[u8]>) -> Option<&[u8]> {
-    let (Bound::Included(key) | Bound::Excluded(key)) = bound else { return None };
-    (key.len() > KEY_BYTES_MAX).then(|| &key[..KEY_BYTES_MAX])
+/// A bound for the tree, and one for the keys in the buckets that it selects.
+fn cut(bound: Bound<&[u8]>) -> (Bound<&[u8]>, Bound<Bytes>) {
+    match bound {
+        Bound::Included(key) | Bound::Excluded(key) if key.len() >= KEY_BYTES_MAX => {
+            (Bound::Included(&key[..KEY_BYTES_MAX]), bound.map(Bytes::copy_from_slice))
+        }
+        _ => (bound, Bound::Unbounded),
+    }
 }
 
 /// Calls the library, which panics on some kinds of damage.

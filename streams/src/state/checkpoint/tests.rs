@@ -170,16 +170,24 @@ fn open_tree_cannot_be_removed() {
 }
 
 #[test]
-fn key_too_long_for_the_tree_is_an_error_only_when_written() {
+fn keys_too_long_for_the_tree_keep_their_values_and_their_order() {
     let directory = tempfile::tempdir().unwrap();
     let tree = LsmDisk::new(directory.path(), 1 << 20).create(log()).unwrap();
-    let long = vec![1; 70_000];
-    let written = tree.ingest(&[(&long, Some(b""))]);
-    assert!(matches!(written, Err(CheckpointError::KeyTooLong(70_000))));
-    tree.ingest(&[(&[1], Some(b"")), (&[2], Some(b""))]).unwrap();
-    assert_eq!(tree.get(&long).unwrap(), None);
-    assert_eq!(tree.range(Bound::Included(&long), Bound::Unbounded).count(), 1);
-    assert_eq!(tree.range(Bound::Unbounded, Bound::Excluded(&long)).count(), 1);
+    let mut keys = [1, 65_534, 65_535, 65_536, 70_000].map(|length| vec![1; length]).to_vec();
+    keys.extend([vec![2; 70_000], vec![3]]);
+    let changes = keys.iter().map(|key| (&key[..], Some(&key[1..])));
+    Checkpoint::write(tree.clone(), changes.collect(), mark(1)).unwrap();
+    let removed = [keys.remove(5), keys.remove(3)];
+    let changes = removed.iter().map(|key| (&key[..], None));
+    Checkpoint::write(tree.clone(), changes.collect(), mark(2)).unwrap();
+    assert_eq!(Checkpoint::open(tree.clone()).unwrap().mark, mark(2));
+    for key in keys.iter().chain(&removed) {
+        assert!(tree.get(key).unwrap().as_deref() == keys.contains(key).then_some(&key[1..]));
+        let later = tree.range(Bound::Excluded(key), Bound::Unbounded);
+        assert!(later.map(|row| row.unwrap().0).eq(keys.iter().filter(|it| *it > key)));
+        let earlier = tree.range(Bound::Excluded(MARK), Bound::Included(key)).rev();
+        assert!(earlier.map(|row| row.unwrap().0).eq(keys.iter().rev().filter(|it| *it <= key)));
+    }
 }
 
 #[test]

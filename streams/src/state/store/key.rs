@@ -54,7 +54,7 @@ impl Key {
     }
 
     /// The first key after all keys that start with `prefix`, if there is one.
-    pub(super) fn after_prefix(prefix: &[u8]) -> Option<Self> {
+    pub(crate) fn after_prefix(prefix: &[u8]) -> Option<Self> {
         let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
         Some(Self::concat(&[&prefix[..last], &[prefix[last] + 1]]))
     }

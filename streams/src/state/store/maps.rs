@@ -68,6 +68,8 @@ pub(super) struct Maps {
 struct Map {
     layout: Layout,
     rows: BTreeMap<Key, Row>,
+    /// The bytes of their full keys and values.
+    bytes: usize,
 }
 
 /// Converts between the keys of a map and full keys.
@@ -89,6 +91,7 @@ pub(super) struct Slot<'m> {
     entry: Entry<'m, Key, Row>,
     layout: &'m Layout,
     size: &'m mut Size,
+    map_bytes: &'m mut usize,
 }
 
 /// The parts of a full key. Only a timer has a `due`, and the task's own rows have no `prefix`.
@@ -116,6 +119,7 @@ impl Maps {
         self.all.extend([false, true].map(|has_timers| Map {
             layout: Layout { prefix: prefix.to_vec(), has_timers },
             rows: BTreeMap::new(),
+            bytes: 0,
         }));
         store
     }
@@ -128,6 +132,13 @@ impl Maps {
             Some(due) => (store.timers(), Key::concat(&[due, rest])),
             None => (store, Key::from_slice(rest)),
         }
+    }
+
+    /// The name of each store, the number of its rows, and the bytes of its rows and timers.
+    pub(super) fn sizes(&self) -> impl Iterator<Item = (&[u8], usize, usize)> {
+        self.all.as_chunks::<2>().0.iter().filter_map(|[own, timers]| {
+            Some((own.layout.prefix.get(2..)?, own.rows.len(), own.bytes + timers.bytes))
+        })
     }
 
     pub(super) fn size(&self) -> Size {
@@ -145,8 +156,8 @@ impl Maps {
 
     #[inline]
     pub(super) fn slot(&mut self, store: StoreId, key: Key) -> Slot<'_> {
-        let Map { layout, rows } = &mut self.all[store.0];
-        Slot { entry: rows.entry(key), layout, size: &mut self.size }
+        let Map { layout, rows, bytes } = &mut self.all[store.0];
+        Slot { entry: rows.entry(key), layout, size: &mut self.size, map_bytes: bytes }
     }
 
     pub(super) fn slot_by_full_key(&mut self, full_key: &[u8]) -> Slot<'_> {
@@ -162,12 +173,14 @@ impl Maps {
     /// Drops the rows whose last change is in an entry before this offset.
     pub(super) fn drop_before(&mut self, end: Offset) {
         self.size = Size::default();
-        for Map { layout, rows } in &mut self.all {
+        for Map { layout, rows, bytes } in &mut self.all {
+            let before = self.size.bytes;
             let all = std::mem::take(rows).into_iter();
             for (key, row) in all.filter(|(_, row)| row.changed_in >= end) {
                 self.size.replace(layout.full_key_bytes(&key), None, Some(&row.value));
                 rows.insert(key, row);
             }
+            *bytes = self.size.bytes - before;
         }
     }
 
@@ -193,7 +206,7 @@ impl Maps {
             Bound::Excluded(key) => Some(key.to_vec()),
             Bound::Unbounded => None,
         };
-        let parts = self.all.iter().filter_map(|Map { layout, rows }| {
+        let parts = self.all.iter().filter_map(|Map { layout, rows, .. }| {
             let start = Bound::Included(layout.lower_bound(&start)?);
             let end = end.as_ref().and_then(|end| layout.lower_bound(end));
             let rows = rows.range((start, end.map_or(Bound::Unbounded, Bound::Excluded)));
@@ -278,7 +291,8 @@ impl Slot<'_> {
 
     pub(super) fn set(self, value: Option<&[u8]>, last_write: WriteId, changed_in: Offset) {
         let key_bytes = self.full_key_bytes();
-        let Self { entry, size, .. } = self;
+        let Self { entry, size, map_bytes, .. } = self;
+        let other_bytes = size.bytes - *map_bytes;
         match entry {
             Entry::Vacant(entry) => {
                 size.replace(key_bytes, None, value);
@@ -298,6 +312,7 @@ impl Slot<'_> {
                 }
             }
         }
+        *map_bytes = size.bytes - other_bytes;
     }
 }
 

@@ -96,9 +96,17 @@ impl StateStore {
 
     /// Moves all rows to a tree in memory, for a task without a changelog.
     pub(crate) fn spill_to_memory(&mut self) {
+        self.spill_all(self.tree().unwrap_or_else(|| Arc::new(MemoryTree::default())));
+    }
+
+    /// The tree with the rows that are not in memory.
+    pub(crate) fn tree(&self) -> Option<Arc<dyn Tree>> {
+        self.overlay.as_ref().map(|overlay| overlay.tree.clone())
+    }
+
+    /// Moves all rows to [`Self::tree`], or the first time to an empty one, for a task without a changelog.
+    pub(crate) fn spill_all(&mut self, tree: Arc<dyn Tree>) {
         let overlay = self.overlay.as_ref();
-        let new = || Arc::new(MemoryTree::default()) as Arc<dyn Tree>;
-        let tree = overlay.map_or_else(new, |overlay| overlay.tree.clone());
         let rows: Vec<_> = Merged(self.maps.scan(Bound::Unbounded, Bound::Unbounded)).collect();
         let removed = overlay.into_iter().flat_map(|overlay| overlay.removed.keys());
         let mut changes: BTreeMap<_, _> = removed.map(|key| (&key[..], None)).collect();

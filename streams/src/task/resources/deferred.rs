@@ -4,6 +4,7 @@
 //! and before the watermarks of that entry. So they are not state, and they are never late because of this.
 
 use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::record::record::Headers;
@@ -11,17 +12,17 @@ use vltava_protocol::record::record::Headers;
 use crate::bugs::{Bug, planted};
 use crate::record::RawRecord;
 use crate::repartition::Progress;
-use crate::task::StreamTask;
 use crate::task::processor::{FaultCause, Stop, TaskContext};
 use crate::task::resources::Resources;
 use crate::task::resources::failures::take_failure;
 use crate::task::resources::outputs::RECORD_BYTES_MAX;
+use crate::task::{StreamTask, panic_reason};
 
 /// The deferred records of all operators of a task.
 #[derive(Default, Debug)]
 pub(crate) struct Deferred {
     queues: Vec<Queue>,
-    /// The bytes that were deferred since the last flush. They count toward the size of the step.
+    /// The bytes of the deferred records. They count toward the size of the step.
     pub(super) bytes: usize,
 }
 
@@ -49,7 +50,13 @@ impl Deferred {
     }
 
     pub(crate) fn take(&mut self, queue: usize) -> Queue {
-        std::mem::take(&mut self.queues[queue])
+        let queue = std::mem::take(&mut self.queues[queue]);
+        self.bytes = self.bytes.saturating_sub(queue.bytes.len() + size_of_val(&queue.records[..]));
+        queue
+    }
+
+    pub(super) fn has(&self, queue: usize) -> bool {
+        self.queues[queue].count() > 0
     }
 
     /// Removes what a failed record has added.
@@ -105,9 +112,11 @@ impl StreamTask {
     /// Lets the operators emit their deferred records, and returns whether there were any. After an error,
     /// the positions are ahead of the outputs, so the step must not be committed.
     pub(crate) fn flush(&mut self) -> Result<bool, Stop> {
-        if self.resources.deferred.bytes == 0 {
+        let Resources { paged, deferred, .. } = &mut self.resources;
+        if !std::mem::take(&mut paged.is_woken) && deferred.bytes == 0 && paged.halt.is_none() {
             return Ok(false);
         }
+        paged.flushed_at = paged.now;
         self.resources.begin_record();
         if planted(Bug::WatermarkBeforeFlush) {
             self.write_watermarks(true, &Progress { idle: None, ..self.progress() });
@@ -120,10 +129,18 @@ impl StreamTask {
             let headers = Headers::default();
             let origin = RawRecord { source, offset, timestamp, key: None, value: None, headers };
             let mut cx = TaskContext { origin, task: resources };
-            let flushed = input.stages.iter_mut().try_for_each(|stage| stage.flush(&mut cx));
+            let flushed = input.stages.iter_mut().try_for_each(|stage| {
+                catch_unwind(AssertUnwindSafe(|| stage.flush(&mut cx))).unwrap_or_else(|panic| {
+                    Err(cx.task.failures.of_closure(stage.node(), panic_reason(panic.as_ref())))
+                })
+            });
             flushed.map_err(|fault| Stop::Timer(resources.failures.reason_of(fault.cause, &origin)))
         });
         resources.deferred.bytes = 0;
+        if let Some(reason) = &resources.paged.halt {
+            return Err(Stop::Table(reason.clone()));
+        }
+        self.note_settled();
         flushed.map(|()| true)
     }
 }

@@ -14,7 +14,7 @@ use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_protocol::record::record::{Record as WireRecord, Records};
 
-use crate::repartition::{Progress, is_repartition, watermark};
+use crate::repartition::{Progress, is_repartition, is_weighted, watermark};
 use crate::state::output::OutputBatch;
 use crate::task::processor::FaultCause;
 use crate::task::trace::Trace;
@@ -188,6 +188,12 @@ impl Outputs {
 
     pub(crate) fn known(&self) -> impl Iterator<Item = &TopicName> {
         self.topics.iter().filter(|it| it.is_known && !it.is_refused).map(|topic| &topic.name)
+    }
+
+    /// Whether a batch of a topic has room for a record with this much content.
+    pub(crate) fn fits(&self, name: &str, content: usize) -> bool {
+        let bytes = BATCH_HEADER_BYTES + RECORD_HEADER_BYTES + content;
+        self.by_name.get(name).is_none_or(|id| bytes <= self.topics[id.0].batch_bytes_max)
     }
 
     pub(crate) fn partitions_of(&self, name: &TopicName) -> Option<i32> {
@@ -366,6 +372,7 @@ impl Topic {
             _ if self.is_broadcast => return 0..count,
             _ if count == 1 => 0,
             Some(key) => partition_of_key(key, count as i32).0 as usize,
+            None if is_weighted(self.name.as_str()) => return 0..count,
             None => self.sticky,
         };
         at..at + 1

@@ -261,6 +261,13 @@ impl MemoryLog {
         self.partition(topic, 0).unwrap().state.lock().tombstones_dropped = before;
     }
 
+    /// Removes the batches with these base offsets, as compaction does.
+    pub(crate) fn remove(&self, topic: &str, offsets: &[i64]) {
+        let is_kept =
+            |it: &Bytes| !offsets.contains(&BatchHeader::parse(it).unwrap().base_offset.0);
+        self.partition(topic, 0).unwrap().state.lock().batches.retain(is_kept);
+    }
+
     pub(crate) fn withhold(&self, topic: &str, offsets: i64) {
         self.partition(topic, 0).unwrap().state.lock().withheld = offsets;
     }
@@ -381,6 +388,10 @@ impl MemoryLog {
     /// The number of batches in a topic's first partition.
     pub(crate) fn batches(&self, topic: &str) -> usize {
         self.partition(topic, 0).unwrap().state.lock().batches.len()
+    }
+
+    pub(crate) fn batch_bytes_max(&self, topic: &str) -> usize {
+        self.partition(topic, 0).unwrap().state.lock().batches.iter().map(Bytes::len).max().unwrap()
     }
 
     /// Refuses all appends to a topic's first partition, or none.

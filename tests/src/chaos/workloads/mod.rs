@@ -13,6 +13,7 @@ mod schemas;
 mod sender;
 mod share;
 mod sql;
+mod tables;
 mod throttled;
 mod transactional;
 
@@ -79,6 +80,7 @@ const KINDS: &[Kind] = &[
     Kind::new(&["ordered"], share::start_ordered),
     Kind::new(&["compacted"], compacted::start),
     Kind::new(&["sql"], sql::start),
+    Kind::new(&["tables"], tables::start),
     Kind::new(&["called"], called::start),
     Kind::new(&["schemas"], schemas::start),
     Kind::new(&["recreated"], recreated::start),

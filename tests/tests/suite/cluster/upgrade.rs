@@ -13,6 +13,7 @@ use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
 use vltava_metadata::ClusterVersion;
 use vltava_tests::harness::broker::stable_port;
 use vltava_tests::harness::cluster::LoadedCluster;
+use vltava_tests::harness::sql::Sql;
 use vltava_tests::harness::tools::Tools;
 use vltava_tests::harness::{
     Broker, BrokerOptions, Cluster, Failed, RawClient, Release, Suite, Tested, eventually, process,
@@ -195,6 +196,12 @@ pub(super) fn replaced_statement_keeps_the_stores_of_its_dialect() -> Tested {
         store(&broker, name, query)?;
     }
     Release::Current.restart(&mut broker)?;
+    // Release 1.0 could read none of these after a rollback.
+    let sql = Sql::at(broker.admin());
+    sql.refuse("CREATE TABLE a (x int)", "cluster version 6")?;
+    sql.refuse("CREATE PIPELINE p AS INSERT INTO b SELECT (x).* FROM a", "release 1.0")?;
+    sql.refuse("CREATE PIPELINE p AS INSERT INTO b SELECT * FROM marks", "TABLE(marks)")?;
+    expect_failure(broker.bootstrap(), "topic create b --config vltava.table=x", "version 6")?;
     expect(broker.bootstrap(), "cluster finalize", "from 5 to 6")?;
     for (old, query) in statements {
         let new = format!("new_{old}");

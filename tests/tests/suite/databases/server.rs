@@ -39,7 +39,7 @@ pub(crate) struct Server {
     pub(crate) kind: Kind,
     /// Holds the data in `data`.
     directory: TempDir,
-    port: u16,
+    pub(crate) port: u16,
     process: Mutex<Option<Process>>,
 }
 
@@ -162,6 +162,7 @@ impl Server {
                     let mut command = self.command("postgres");
                     command.args(["-c", "listen_addresses=127.0.0.1", "-c", "fsync=off"]);
                     command.args(["-p", &self.port.to_string(), "-c", "ssl=on"]);
+                    command.args(["-c", "wal_level=logical"]);
                     for (name, file) in [("cert", "pem"), ("key", "key")] {
                         let set = format!("ssl_{name}_file={}", self.path(file).display());
                         command.args(["-c", &set]);

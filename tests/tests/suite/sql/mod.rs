@@ -4,8 +4,12 @@
 
 mod expressions;
 mod pipelines;
+mod tables;
+mod tpch_cluster;
+mod tpch_source;
 
-use vltava_tests::harness::{Suite, Tested, rounds};
+use postgres::{Client, NoTls, SimpleQueryMessage};
+use vltava_tests::harness::{Suite, Tested, rounds, seed};
 
 use super::databases::server::{Kind, Server};
 
@@ -14,6 +18,37 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(expressions_equal_postgresql).needs(&needs).takes(6, 100);
     suite.add(pipelines::nexmark_equals_postgresql).needs(&needs).takes(10, 100);
     suite.add(pipelines::pipelines_equal_postgresql).needs(&needs).takes(10, 100);
+    suite.add(tables_equal_postgresql_after_any_history).needs(&needs).takes(12, 100);
+    suite.add(tpch_equals_postgresql).needs(&needs).takes(12, 100);
+    suite.add(tpch_survives_kills_while_the_cluster_grows).needs(&needs).exclusive();
+}
+
+fn tables_equal_postgresql_after_any_history() -> Tested {
+    with_postgres(|postgres| {
+        tables::random::check(seed()..seed() + u64::from(rounds(100)), postgres)
+    })
+}
+
+fn tpch_equals_postgresql() -> Tested {
+    with_postgres(tables::tpch::check)
+}
+
+fn tpch_survives_kills_while_the_cluster_grows() -> Tested {
+    with_postgres(tpch_cluster::check)?
+}
+
+fn with_postgres<T>(test: impl FnOnce(&mut tables::Postgres<'_>) -> T) -> Tested<T> {
+    let server = Server::start(Kind::Postgres)?;
+    let mut client = Client::connect(&server.address("postgres"), NoTls)?;
+    client.batch_execute("SET timezone = 'UTC'; SET jit = off")?;
+    Ok(test(&mut |sql| {
+        let messages = client.simple_query(sql).map_err(|error| format!("{error:?}"))?;
+        let rows = messages.iter().filter_map(|message| match message {
+            SimpleQueryMessage::Row(row) => row.get(0).map(str::to_owned),
+            _ => None,
+        });
+        Ok(rows.collect())
+    }))
 }
 
 fn expressions_equal_postgresql() -> Tested {

@@ -29,7 +29,7 @@ fn await_true(cluster: &Cluster, holds: impl Fn() -> Tested<bool>) -> Tested {
 }
 
 /// Starts a node again, and waits until the cluster can lose another one.
-fn bring_back(cluster: &mut Cluster, node: usize) -> Tested {
+pub(crate) fn bring_back(cluster: &mut Cluster, node: usize) -> Tested {
     cluster.node(node).restart()?;
     cluster.await_that(|cluster| {
         let mut all = topics(&cluster.bootstrap())?;

@@ -17,7 +17,7 @@ use crate::suite::BINARY;
 use crate::suite::databases::server::{Kind, Server};
 
 const KEYS: &str = "a=AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=";
-const POSITIONS: &str = "CREATE TABLE vltava_positions (sink text, topic_id text, part int, \
+pub(super) const POSITIONS: &str = "CREATE TABLE vltava_positions (sink text, topic_id text, part int, \
     next bigint NOT NULL, epoch int NOT NULL, generation int NOT NULL, PRIMARY KEY (sink, topic_id, part))";
 
 /// A node with the topic `accounts`, and the secrets `crm` and `keys`.

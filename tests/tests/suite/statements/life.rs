@@ -6,7 +6,7 @@ use serde_json::Value;
 use vltava_tests::harness::reader::read_topic;
 use vltava_tests::harness::sql::Sql;
 use vltava_tests::harness::{
-    Broker, BrokerOptions, RawClient, Tested, eventually, process, requests,
+    Broker, BrokerOptions, RawBatch, RawClient, Tested, eventually, now_ms, process, requests,
 };
 use vltava_tests::numbers::{COUNTS, NUMBERS};
 
@@ -30,6 +30,16 @@ fn output(broker: &Broker, arguments: &str) -> Tested<String> {
     Ok(output.stdout + &output.stderr)
 }
 
+/// Writes a record for each line, which is a key, `|` and a value.
+fn produce_lines(broker: &Broker, topic: &str, lines: &str) -> Tested {
+    let mut command = vltava();
+    command.args(["produce", topic, "--key-separator", "|"]);
+    command.env("VLTAVA_BOOTSTRAP", broker.bootstrap());
+    let output = process::run(&mut command, lines.as_bytes(), Duration::from_mins(1))?;
+    assert!(output.status.success(), "{}", output.stderr);
+    Ok(())
+}
+
 fn copy(name: &str, from: &str, to: &str) -> String {
     format!("CREATE PIPELINE {name} AS INSERT INTO {to} SELECT * FROM {from}")
 }
@@ -47,7 +57,10 @@ pub(super) fn invalid_statement_leaves_nothing() -> Tested {
         (copy("p", "\"__streams.first.orders\"", "c"), "__streams.first.orders"),
         (copy("p", "orders", "\"__repartition.sums.x\""), "internal topic"),
         // The topic is marked as a table.
-        (copy("p", "totals", "c"), "TABLE(totals)"),
+        (copy("p", "totals", "b"), "the result is a table"),
+        ("CREATE TABLE a WITH (topic = 'c')".to_owned(), "already means the topic a"),
+        ("CREATE TABLE t WITH (topic = '__consumer_offsets')".to_owned(), "internal topic"),
+        ("DROP TABLE orders".to_owned(), "no table orders"),
         (SUMS.replace("sums", "p").replace("totals", "b"), "not marked"),
         ("DROP PIPELINE p".to_owned(), "does not exist"),
     ] {
@@ -56,6 +69,35 @@ pub(super) fn invalid_statement_leaves_nothing() -> Tested {
     sql.run("DROP PIPELINE IF EXISTS p")?;
     assert_eq!(topics(broker.bootstrap())?, before);
     Ok(())
+}
+
+pub(super) fn pipeline_keeps_its_declarations_and_sampled_fields() -> Tested {
+    let (mut broker, sql) = start()?;
+    let bootstrap = &broker.bootstrap().to_owned();
+    let produce = |topic: &str, key: &str, value: &str| {
+        let mut command = vltava();
+        command.args(["produce", topic, "--key-separator", "|"]).env("VLTAVA_BOOTSTRAP", bootstrap);
+        process::succeed(&mut command, format!("{key}|{value}").as_bytes(), Duration::from_mins(1))
+    };
+    let declare = "CREATE TABLE rates WITH (topic = 'pg.rates', envelope = 'debezium')";
+    sql.run(declare)?;
+    sql.refuse(declare, "OR REPLACE")?;
+    produce("pg.rates", r#"{"id":1}"#, r#"{"op":"c","after":{"id":1,"rate":2}}"#)?;
+    produce("orders", "a", r#"{"currency":1,"total":5}"#)?;
+    sql.run(
+        "CREATE PIPELINE p AS INSERT INTO totals \
+         SELECT total * rate AS spent FROM TABLE(orders) JOIN rates ON currency = id",
+    )?;
+    let has = |spent: i64| Ok(totals(bootstrap, "spent")? == [("a".to_owned(), spent)].into());
+    eventually("the rows are joined", || has(10))?;
+
+    sql.run("DROP TABLE rates")?;
+    sql.refuse("SELECT * FROM rates", "no topic rates")?;
+    produce("orders", "a", r#"{"currency":1,"total":7,"rate":0}"#)?;
+    broker.kill9()?;
+    broker.restart()?;
+    produce("pg.rates", r#"{"id":1}"#, r#"{"op":"u","after":{"id":1,"rate":3}}"#)?;
+    eventually("the stored statement reads as before", || has(21))
 }
 
 pub(super) fn name_of_a_program_or_a_group_is_rejected() -> Tested {
@@ -203,14 +245,7 @@ pub(super) fn statement_without_its_input_is_stopped_until_that_returns() -> Tes
 pub(super) fn renamed_field_and_dropping_join_are_findings() -> Tested {
     let (broker, sql) = start()?;
     create_topic(broker.bootstrap(), "customers")?;
-    let produce = |topic: &str, lines: String| -> Tested {
-        let mut command = vltava();
-        command.args(["produce", topic, "--key-separator", "|"]);
-        command.env("VLTAVA_BOOTSTRAP", broker.bootstrap());
-        let output = process::run(&mut command, lines.as_bytes(), Duration::from_mins(1))?;
-        assert!(output.status.success(), "{}", output.stderr);
-        Ok(())
-    };
+    let produce = |topic, lines: String| produce_lines(&broker, topic, &lines);
     produce("customers", "c1|{\"city\":\"Brno\"}\n".to_owned())?;
     sql.run(
         "CREATE PIPELINE shop AS INSERT INTO sales SELECT o.total, c.city \
@@ -233,4 +268,75 @@ pub(super) fn renamed_field_and_dropping_join_are_findings() -> Tested {
 
     produce("orders", "k|{\"customer\":\"c1\",\"total\":1}\n".repeat(2000))?;
     eventually("both findings end", || Ok(is_clear(&output(&broker, "doctor --all")?)))
+}
+
+/// The task after the shuffle stops at its limit, so its topic fills up.
+pub(super) fn lag_of_a_table_stays_in_its_input() -> Tested {
+    const CHANGES: i64 = 140;
+    let (broker, sql) = start()?;
+    let statement = |limit: &str| {
+        format!(
+            "CREATE OR REPLACE PIPELINE p WITH (state_limit = '{limit}') AS INSERT INTO totals \
+             SELECT max(_offset) AS last, max(note) IS NULL AS is_empty FROM TABLE(orders)"
+        )
+    };
+    sql.run(&statement("16 KiB"))?;
+    let value = format!(r#"{{"note":"{}"}}"#, "x".repeat(900_000));
+    let batch = RawBatch::of_value(&value, now_ms()).encode();
+    let request = requests::produce_request("orders", 0, -1, batch);
+    let mut leader = requests::leader(broker.bootstrap(), "orders", 0)?;
+    for _ in 0..CHANGES {
+        assert_eq!(leader.call(9, &request)?.responses[0].partition_responses[0].error_code, 0);
+    }
+    eventually("the reader waits after 64 MiB", || {
+        let report = sql.report("p")?;
+        Ok(report["tasks"].as_array().into_iter().flatten().any(|task| {
+            let is_waiting = task["topic"] == "orders" && task["waits"]["reason"] == "output";
+            is_waiting
+                && task["committable_offset"].as_i64().is_some_and(|it| (60..90).contains(&it))
+        }))
+    })?;
+    sql.run(&statement("1 GiB"))?;
+    eventually("the table is complete", || {
+        Ok(totals(broker.bootstrap(), "last")?.into_values().eq([CHANGES - 1]))
+    })
+}
+
+pub(super) fn incomplete_results_are_reported_until_they_are_repaired() -> Tested {
+    let (broker, _) = start()?;
+    let run = |text: &str| output(&broker, &format!("sql -c {}", text.replace(' ', "\t")));
+    produce_lines(&broker, "orders", r#"a|{"n":0,"parent":"b","at":1700000000}"#)?;
+    let ratios =
+        "CREATE PIPELINE ratios AS INSERT INTO ratios SELECT 1 / n AS r FROM TABLE(orders)";
+    assert!(!run(ratios)?.contains("REBUILD"));
+    run("CREATE PIPELINE pairs AS INSERT INTO pairs \
+        SELECT b.n FROM TABLE(orders) a JOIN TABLE(orders) b ON a.parent = b._key")?;
+    let created = run("CREATE PIPELINE timed AS INSERT INTO timed \
+        SELECT count(*) AS n FROM TUMBLE(orders, at, '1 minute') GROUP BY window_start")?;
+    assert!(created.contains("write to_timestamp(at)"), "{created}");
+    let problems =
+        [("ratios", "1 failing row"), ("pairs", "without any match"), ("timed", "idle =")];
+    for (name, problem) in problems {
+        eventually(problem, || {
+            let described = output(&broker, &format!("pipeline describe {name}"))?;
+            let all = [described, output(&broker, "doctor --all")?, run("SHOW PIPELINES")?];
+            Ok(all.iter().all(|report| report.contains(problem)))
+        })?;
+    }
+    assert!(output(&broker, "doctor")?.contains("event times in 1970"));
+    eventually("describe shows the row of a store", || {
+        let described = output(&broker, "pipeline describe pairs")?;
+        Ok(described.lines().any(|it| it.split_whitespace().take(2).eq(["rows-of-orders", "1"])))
+    })?;
+
+    let row = |key| format!("{key}|{}\n", r#"{"n":1,"parent":"b","at":1700000001}"#);
+    produce_lines(&broker, "orders", &('a'..='z').map(row).collect::<String>())?;
+    eventually("the problems end", || {
+        let report = output(&broker, "doctor --all")?;
+        Ok(problems.iter().all(|it| !report.contains(it.1))
+            && !records(broker.bootstrap(), "ratios")?.is_empty())
+    })?;
+    run("DROP PIPELINE ratios")?;
+    assert!(run(ratios)?.contains("ratios has rows that this pipeline has not written"));
+    Ok(())
 }

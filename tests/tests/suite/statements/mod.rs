@@ -1,28 +1,40 @@
 //! The life of SQL pipelines: created, replaced, rebuilt and dropped, on one node and through crashes. Their
 //! tables are compared with a plain loop over the input.
 
-mod cluster;
+pub(super) mod cluster;
 mod database;
+mod debezium;
 mod life;
+mod spill;
 
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use vltava_tests::harness::reader::read_topic;
-use vltava_tests::harness::{RawBatch, RawClient, Suite, Tested, eventually, now_ms, requests};
+use vltava_tests::harness::{
+    Need, RawBatch, RawClient, Suite, Tested, eventually, now_ms, requests,
+};
 
 use super::databases::server::Kind;
 
 pub(super) fn add(suite: &mut Suite) {
     suite.add(life::invalid_statement_leaves_nothing).takes(1, 40);
+    suite.add(life::pipeline_keeps_its_declarations_and_sampled_fields).takes(4, 40);
     suite.add(life::name_of_a_program_or_a_group_is_rejected).takes(1, 40);
     suite.add(life::statement_without_its_input_is_stopped_until_that_returns).takes(3, 40);
     suite.add(life::record_whose_route_cannot_exist_fails_alone).takes(2, 40);
     suite.add(life::renamed_field_and_dropping_join_are_findings).takes(4, 40);
+    suite.add(life::incomplete_results_are_reported_until_they_are_repaired).takes(8, 60);
     suite.add(life::replacement_keeps_state_and_drop_removes_it).takes(15, 60);
     suite.add(life::rebuild_writes_only_differences).takes(15, 60);
+    suite.add(life::lag_of_a_table_stays_in_its_input).takes(15, 60);
     suite.add(cluster::sums_are_exact_through_sigkill_and_on_a_new_node).takes(15, 60);
     suite.add(cluster::drop_and_rebuild_complete_after_sigkill).takes(15, 60);
+    suite.add(spill::files_are_limited_and_removed_also_after_a_crash).takes(3, 60);
+    suite
+        .add(debezium::joined_table_equals_its_query_in_postgresql)
+        .needs(&[Kind::Postgres.need(), Need::Maven("connect")])
+        .takes(12, 80);
     let postgres = [Kind::Postgres.need()];
     suite
         .add(database::postgresql_table_equals_a_loop_through_sigkill)
@@ -43,7 +55,7 @@ const REBUILT: &str = "CREATE OR REPLACE PIPELINE sums REBUILD AS INSERT INTO to
 
 type Table = BTreeMap<String, i64>;
 
-fn create_topic(bootstrap: &str, name: &str) -> Tested {
+pub(super) fn create_topic(bootstrap: &str, name: &str) -> Tested {
     let request = requests::create_topic_request(name, PARTITIONS, &[]);
     let response = RawClient::connect(bootstrap)?.call(7, &request)?;
     assert_eq!(response.topics[0].error_code, 0, "{response:?}");
@@ -95,7 +107,7 @@ fn await_sums(bootstrap: &str, key: fn(&str) -> String) -> Tested {
 }
 
 /// The names of all topics but those of the coordinators.
-fn topics(bootstrap: &str) -> Tested<Vec<String>> {
+pub(super) fn topics(bootstrap: &str) -> Tested<Vec<String>> {
     let request = requests::metadata_request(&[]).with_topics(None);
     let response = RawClient::connect(bootstrap)?.call(12, &request)?;
     let names = response.topics.into_iter().filter_map(|topic| Some(topic.name?.0.to_string()));

@@ -103,6 +103,11 @@ impl Cursor {
         })
     }
 
+    /// Whether no offset is left to read.
+    pub(super) fn is_empty(&self) -> bool {
+        self.ranges.iter().all(|range| range.next >= range.end)
+    }
+
     pub(super) fn partitions(&self) -> i32 {
         self.ranges.len() as i32
     }

@@ -1,14 +1,15 @@
 //! The topics that the pipelines of a dry run would have written, for its later statements.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use vltava_node::statements::SqlCatalog;
+use vltava_node::statements::{Samples, SqlCatalog};
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header};
 use vltava_sql::run::{Answer, Row};
-use vltava_sql::{Catalog, DatabaseTable, Plan, TopicInfo};
+use vltava_sql::{Catalog, DatabaseTable, Declaration, Plan, Sample, TopicInfo};
 use vltava_streams::log_access::schemas::Registered;
 use vltava_streams::{Keys, Sink};
 
@@ -22,6 +23,11 @@ pub(super) struct Topics {
     pub(super) cluster: SqlCatalog,
     results: BTreeMap<String, Results>,
     bytes: usize,
+    /// The declarations of a dry run, by their topics.
+    tables: BTreeMap<String, Declaration>,
+    /// The topics whose samples the current statement has asked for, and those that were found.
+    pub(super) wanted: RefCell<BTreeSet<String>>,
+    pub(super) samples: Samples,
 }
 
 #[derive(Default)]
@@ -36,7 +42,16 @@ struct Results {
 
 impl Topics {
     pub(super) fn new(cluster: SqlCatalog) -> Self {
-        Self { cluster, results: BTreeMap::new(), bytes: 0 }
+        let (results, tables, wanted, samples) = Default::default();
+        Self { cluster, results, bytes: 0, tables, wanted, samples }
+    }
+
+    /// Adds a declaration, and an empty topic if it has none.
+    pub(super) fn declare(&mut self, table: Declaration) {
+        if self.topic(&table.topic).is_none() {
+            self.results.entry(table.topic.clone()).or_default().is_table = true;
+        }
+        self.tables.insert(table.topic.clone(), table);
     }
 
     /// Adds the results of a pipeline.
@@ -102,6 +117,16 @@ impl Catalog for Topics {
     fn schema(&self, subject: &str) -> Result<Option<Registered>, String> {
         let own = subject.strip_suffix("-value").and_then(|topic| self.results.get(topic));
         own.map_or_else(|| self.cluster.schema(subject), |results| Ok(results.schema.clone()))
+    }
+
+    fn declaration(&self, name: &str) -> Result<Option<Declaration>, String> {
+        let own = self.tables.values().find(|it| it.name == name || it.topic == name);
+        own.map_or_else(|| self.cluster.declaration(name), |table| Ok(Some(table.clone())))
+    }
+
+    fn sample(&self, topic: &str) -> Option<Arc<Sample>> {
+        self.wanted.borrow_mut().insert(topic.to_owned());
+        self.samples.get(topic).cloned()
     }
 
     fn keys(&self, secret: &str) -> Result<Keys, String> {

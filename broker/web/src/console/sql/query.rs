@@ -67,7 +67,10 @@ impl Query {
         let is_stream = matches!(mode, Mode::Changes);
         let place = session.admit(is_stream)?;
         let limits = Limits { rows_max, bytes_max: BYTES_MAX };
-        let run = session.prepare(|| Run::new(plan, topics, mode, limits))??;
+        let mut run = session.prepare(|| Run::new(plan, topics, mode, limits))??;
+        // Unsealed values must not reach the disk.
+        run.set_spill(session.access().query_spill().filter(|_| plan.secrets.is_empty()));
+        run.set_clock(session.access().clock().now());
         let mut inputs = Vec::new();
         for source in run.sources() {
             if let Some(records) = topics.records(&source.topic)? {

@@ -1,14 +1,17 @@
 //! Runs the statements of a request, one after the other.
 
+use std::collections::BTreeSet;
+
 use serde::Serialize;
 use serde_json::value::to_raw_value;
 use vltava_findings::text::{self, plural};
+use vltava_metadata::security::{Operation, Resource};
 use vltava_node::statements::{Created, StatementError};
 use vltava_protocol::ids::Offset;
 use vltava_sql::answer::{Confirmation, Line, ROWS_DEFAULT, ROWS_MAX, Request, Summary};
-use vltava_sql::ast::{self, CreatePipeline, Name, Statement};
-use vltava_sql::run::{Describer, FieldCheck, Mode, Row};
-use vltava_sql::{Catalog, Input, Plan, SqlError};
+use vltava_sql::ast::{self, CreatePipeline, CreateTable, Name, Statement};
+use vltava_sql::run::{Describer, FieldCheck, Mode, Row, Sampler};
+use vltava_sql::{Catalog, Declaration, Input, Plan, Span, SqlError};
 use vltava_streams::{PipelineReport, PipelineStatus};
 
 use super::cursor::Cursor;
@@ -57,7 +60,15 @@ impl Runner<'_> {
             Statement::ShowTopics => self.show_topics(),
             Statement::ShowPipelines => self.show_pipelines(),
             Statement::CreatePipeline(create) if self.request.dry_run => self.try_pipeline(create),
+            Statement::CreateTable(create) if self.request.dry_run => {
+                self.topics.declare(Declaration::new(create)?);
+                self.say(format!(
+                    "{} is declared for this dry run",
+                    text::excerpt(&create.name.text)
+                ))
+            }
             Statement::DropPipeline { name, .. }
+            | Statement::DropTable { name, .. }
             | Statement::PausePipeline(name)
             | Statement::ResumePipeline(name)
                 if self.request.dry_run =>
@@ -71,6 +82,8 @@ impl Runner<'_> {
             }
             Statement::CreatePipeline(create) => return self.create(index, create),
             Statement::DropPipeline { name, if_exists } => self.drop_pipeline(name, *if_exists),
+            Statement::CreateTable(create) => self.create_table(create),
+            Statement::DropTable { name, if_exists } => self.drop_table(name, *if_exists),
             Statement::PausePipeline(name) => self.set_paused(name, true),
             Statement::ResumePipeline(name) => self.set_paused(name, false),
         }?;
@@ -85,15 +98,56 @@ impl Runner<'_> {
         self.request.max_rows.unwrap_or(default).clamp(1, ROWS_MAX)
     }
 
-    /// Binds with the latest schemas. They are fetched in between, because computing must not wait.
-    fn bind<T>(&mut self, bind: &dyn Fn(&Topics) -> Result<T, SqlError>) -> Result<T, Stop> {
+    /// Binds with the latest schemas and samples. They are fetched between attempts, because computing must
+    /// not wait.
+    fn try_bind<T>(&mut self, bind: &dyn Fn(&Topics) -> T) -> Result<T, Stop> {
         self.topics.cluster.forget_schemas();
+        let mut sampled = BTreeSet::new();
+        self.topics.samples.clear();
         loop {
             let bound = self.session.prepare(|| bind(&self.topics))?;
-            if !self.session.wait(self.topics.cluster.fetch_schemas())? {
-                return Ok(bound?);
+            let wanted = &self.topics.wanted.take() - &sampled;
+            if self.session.wait(self.topics.cluster.fetch_schemas())? {
+                continue;
+            }
+            if wanted.is_empty() {
+                return Ok(bound);
+            }
+            for topic in wanted {
+                self.sample(&topic)?;
+                sampled.insert(topic);
             }
         }
+    }
+
+    fn bind<T>(&mut self, bind: &dyn Fn(&Topics) -> Result<T, SqlError>) -> Result<T, Stop> {
+        Ok(self.try_bind(bind)??)
+    }
+
+    /// Reads the names in the newest records of a topic, if the caller may see them.
+    fn sample(&mut self, topic: &str) -> Result<(), Stop> {
+        let table = self.topics.declaration(topic).ok().flatten();
+        let mut sampler = Sampler::new(table.is_some_and(|it| it.has_envelope()));
+        let _place = self.session.admit(false)?;
+        if let Some(records) = self.topics.records(topic)? {
+            self.session.work(|| sampler.push(Offset::ZERO, &records))??;
+        } else {
+            match self.session.begin_reading(topic, Span::default()) {
+                Err(Stop::Failed(SqlError { message, .. })) => {
+                    let warning = format!("the fields of {topic} are not known: {message}");
+                    return self.session.send(&Line::Warning(warning));
+                }
+                begun => begun?,
+            }
+            let mut cursor = Cursor::open(self.session, topic, Some(DESCRIBED_RECORDS))?;
+            for partition in 0..cursor.partitions() {
+                while let Some(batches) = cursor.next(self.session, partition)? {
+                    self.session.work(|| sampler.push(batches.from, &batches.bytes))??;
+                }
+            }
+        }
+        self.topics.samples.extend(sampler.finish().map(|sample| (topic.to_owned(), sample)));
+        Ok(())
     }
 
     fn bind_query(&mut self, query: &ast::Query, emit_changes: bool) -> Result<Plan, Stop> {
@@ -178,10 +232,17 @@ impl Runner<'_> {
             nulls: u64,
             example: Option<&'a str>,
         }
+        let invalid =
+            |reason| SqlError::new(topic.span, reason, "DROP TABLE removes a declaration");
+        let table = self.topics.declaration(&topic.text).map_err(invalid)?;
+        let text = table.as_ref().map_or(&topic.text, |table| &table.topic).clone();
+        let topic = &Name { text, span: topic.span };
+        table.iter().try_for_each(|table| self.say(table.to_string()))?;
         if self.topics.topic(&topic.text).is_none() {
             return Err(missing("topic", topic, "SHOW TOPICS"));
         }
-        let (_place, mut describer) = (self.session.admit(false)?, Describer::default());
+        let _place = self.session.admit(false)?;
+        let mut describer = table.as_ref().map(Describer::of_table).unwrap_or_default();
         let (mut is_sample, subject) = (false, format!("{}-value", topic.text));
         if let Some(records) = self.topics.records(&topic.text)? {
             self.session.work(|| describer.push(Offset::ZERO, &records))??;
@@ -203,7 +264,9 @@ impl Runner<'_> {
         }
         let mut found = describer.finish();
         let failed = |reason| SqlError::new(topic.span, reason, "try again");
-        if let Some(declared) = self.bind(&|topics| topics.schema(&subject).map_err(failed))? {
+        if table.is_none_or(|table| !table.has_envelope())
+            && let Some(declared) = self.bind(&|topics| topics.schema(&subject).map_err(failed))?
+        {
             self.session.prepare(|| found.declare(&declared.schema))?;
             let format = declared.schema.schema_type();
             self.say(format!("the columns are those of {subject}: {format}, id {}", declared.id))?;
@@ -237,11 +300,14 @@ impl Runner<'_> {
             topic: &'a str,
             partitions: i32,
             kind: &'static str,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            declared_as: Option<String>,
         }
         let listed = |topic: &String| {
             let info = self.topics.topic(topic)?;
-            let kind = if info.is_table { "table" } else { "stream" };
-            Some(row(&Listed { topic, partitions: info.partitions, kind }))
+            let declared_as = self.topics.cluster.declared_name(topic);
+            let kind = if info.is_table || declared_as.is_some() { "table" } else { "stream" };
+            Some(row(&Listed { topic, partitions: info.partitions, kind, declared_as }))
         };
         let rows = self.session.prepare(|| {
             let mut names = self.topics.topic_names();
@@ -266,6 +332,7 @@ impl Runner<'_> {
             let waits = status.tasks.iter().find_map(|task| task.waits.as_ref());
             let waits = waits.filter(|_| status.state == "waiting").map(ToString::to_string);
             let error = status.tasks.iter().find_map(|task| task.error.clone());
+            let warning = status.statement.as_ref().and_then(|it| it.warnings.first().cloned());
             let lag: i64 = status.tasks.iter().map(|task| task.lag).sum();
             // A stopped task may have read records whose results it cannot write.
             let is_lag_known = !status.is_lag_unknown() && (lag > 0 || stopped.is_none());
@@ -274,7 +341,7 @@ impl Runner<'_> {
                 state: &status.state,
                 lag: is_lag_known.then_some(lag),
                 owner: status.statement.as_ref().map(|statement| statement.owner.as_str()),
-                reason: status.reason.clone().or(stopped).or(error).or(waits),
+                reason: status.reason.clone().or(stopped).or(error).or(waits).or(warning),
             })
         });
         self.send_rows(rows.collect(), Summary::default())
@@ -303,11 +370,18 @@ impl Runner<'_> {
     fn create(&mut self, index: usize, create: &CreatePipeline) -> Result<Option<Line>, Stop> {
         let confirmed = self.request.confirmed.as_ref().filter(|it| it.statement == index);
         let token = confirmed.map(|confirmed| confirmed.token.as_str());
-        let created =
-            self.session.complete(self.session.access().create_statement(create, token))??;
+        // This reads the samples. The node reports and audits an error in the statement.
+        let plan = self.try_bind(&|topics| Plan::of_pipeline(create, topics))?;
+        let earlier_rows = plan
+            .as_ref()
+            .ok()
+            .filter(|_| token.is_none())
+            .and_then(|plan| self.earlier_rows(create, plan));
+        let command = self.session.access().create_statement(create, &self.topics.samples, token);
+        let created = self.session.complete(command)??;
         // A replacement has had its warnings with its preview. The check is only advice, and may fail.
-        if token.is_none() {
-            for warning in self.check_fields(create).unwrap_or_default() {
+        if let (Ok(plan), None) = (&plan, token) {
+            for warning in self.check_fields(plan).unwrap_or_default() {
                 self.session.send(&Line::Warning(warning))?;
             }
             self.session.flush()?;
@@ -324,17 +398,38 @@ impl Runner<'_> {
                     None => "created",
                 };
                 self.say(format!("pipeline {} {done}", create.name.text))?;
+                earlier_rows
+                    .into_iter()
+                    .try_for_each(|it| self.session.send(&Line::Warning(it)))?;
                 notes.into_iter().try_for_each(|note| self.say(note))?;
                 Ok(None)
             }
         }
     }
 
+    /// The warning for a new pipeline whose table exists, unless that is known to be empty.
+    fn earlier_rows(&self, create: &CreatePipeline, plan: &Plan) -> Option<String> {
+        let table = plan.writes.topic.as_deref().filter(|_| plan.writes.is_table)?;
+        self.topics.topic(table)?;
+        let may_read =
+            self.session.access().metadata().may(Operation::Read, Resource::Topic(table.into()));
+        let has =
+            match may_read.then(|| Cursor::open_at_once(self.session, table, DESCRIBED_RECORDS)) {
+                Some(Ok(cursor)) if cursor.is_empty() => return None,
+                Some(Ok(_)) => "has",
+                _ => "may have",
+            };
+        Some(format!(
+            "{table} {has} rows that this pipeline has not written, and they stay; to remove them, run the \
+             statement again as `CREATE OR REPLACE PIPELINE {} REBUILD`",
+            create.name.text
+        ))
+    }
+
     /// The warnings about the fields of a pipeline, by the newest records. Fails if these cannot be read at
     /// once.
-    fn check_fields(&mut self, create: &CreatePipeline) -> Result<Vec<String>, Stop> {
-        let plan = self.bind_pipeline(create)?;
-        let mut check = self.session.prepare(|| FieldCheck::new(&plan))?;
+    fn check_fields(&mut self, plan: &Plan) -> Result<Vec<String>, Stop> {
+        let mut check = self.session.prepare(|| FieldCheck::new(plan))?;
         for Input { topic, span, .. } in &plan.reads {
             if !check.needs(topic) {
                 continue;
@@ -351,6 +446,22 @@ impl Runner<'_> {
             }
         }
         self.session.prepare(|| check.warnings())
+    }
+
+    fn create_table(&mut self, create: &CreateTable) -> Result<(), Stop> {
+        let notes = self.session.complete(self.session.access().create_table(create))??;
+        let done = if notes.is_some() { "declared" } else { "exists already" };
+        self.say(format!("table {} {done}", text::excerpt(&create.name.text)))?;
+        notes.into_iter().flatten().try_for_each(|note| self.say(note))
+    }
+
+    fn drop_table(&mut self, name: &Name, if_exists: bool) -> Result<(), Stop> {
+        let topic = self.session.complete(self.session.access().drop_table(name, if_exists))??;
+        let name = text::excerpt(&name.text);
+        self.say(match topic {
+            Some(topic) => format!("table {name} dropped; the topic {topic} and its records stay"),
+            None => format!("table {name} does not exist"),
+        })
     }
 
     fn drop_pipeline(&mut self, name: &Name, if_exists: bool) -> Result<(), Stop> {

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use vltava_streams::{Clusters, Rate, Rules, TimeWindows};
 
-use super::{Column, Keyed, Node, Slot, Slots};
+use super::weighted::OverCall;
+use super::{Column, Keyed, Node, Slot, Slots, SortKey};
 use crate::expr::{Aggregate, Program};
 
 /// An operator that standard SQL does not have, or `MATCH_RECOGNIZE`.
@@ -18,6 +19,15 @@ pub(crate) enum Special {
     Rules { input: Node, baskets: Baskets, rules: Rules, results: Results },
     Function { input: Node, function: Function },
     Worker(KeyedWorker),
+    Over(StreamOver),
+}
+
+/// The window functions of a stream with the same partitions and order. That starts with the time.
+#[derive(Clone)]
+pub(crate) struct StreamOver {
+    pub(crate) input: Keyed,
+    pub(crate) order: Vec<SortKey>,
+    pub(crate) calls: Vec<OverCall>,
 }
 
 /// A call of a worker without state.
@@ -79,6 +89,9 @@ impl Special {
         match self {
             Self::Pattern(pattern) => pattern.results().collect(),
             Self::Silence { input, .. } => input.node.slots(columns),
+            Self::Over(StreamOver { input, calls, .. }) => {
+                calls.iter().map(|call| call.result).chain(input.node.slots(columns)).collect()
+            }
             Self::RateLimit { input, .. } => input.slots(columns),
             Self::Clusters { results, .. } | Self::Rules { results, .. } => results.slots(),
             Self::Function { input, function } => {
@@ -100,6 +113,8 @@ impl Results {
 /// A bound `MATCH_RECOGNIZE`.
 #[derive(Clone)]
 pub(crate) struct Recognizer {
+    /// The time whose microseconds order the rows of one millisecond.
+    pub(crate) time: Option<Slot>,
     pub(crate) input: Keyed,
     pub(crate) pattern: Part,
     pub(crate) after_match: vltava_streams::AfterMatch,

@@ -1,0 +1,116 @@
+//! SQL pipelines that run, but whose results are incomplete or probably not what was meant.
+
+use super::{About, Commands, Finding, Level, Rule, step};
+use crate::stats::{JoinStats, PipelineStats, StatementStats};
+use crate::text::{name, plural};
+
+/// With fewer rows on each side, a join without a match is only a remark.
+const JOINED_ROWS_MIN: u64 = 100;
+
+struct Problem {
+    level: Level,
+    rule: Rule,
+    /// The predicate of a sentence about the pipeline.
+    title: String,
+    cause: String,
+    advice: &'static str,
+}
+
+pub(super) fn pipeline(pipeline: &PipelineStats, commands: &Commands) -> Vec<Finding> {
+    let finding = |Problem { level, rule, title, cause, advice }| Finding {
+        level,
+        rule,
+        title: format!("Pipeline {} {title}", name(&pipeline.name)),
+        cause,
+        steps: vec![step(
+            format!("{advice} To see the statement:"),
+            commands.about("pipeline describe", &pipeline.name),
+        )],
+        about: About::Pipeline(pipeline.name.clone()),
+    };
+    pipeline.statement.iter().flat_map(problems).map(finding).collect()
+}
+
+/// The same problems as texts, for the status of a pipeline.
+pub fn statement_warnings(stats: &StatementStats) -> Vec<String> {
+    problems(stats).map(|it| format!("It {}. {} {}", it.title, it.cause, it.advice)).collect()
+}
+
+fn problems(stats: &StatementStats) -> impl Iterator<Item = Problem> {
+    let failing = (stats.failing_rows > 0).then(|| Problem {
+        level: Level::Warning,
+        rule: Rule::PipelineRejects,
+        title: format!("has {}", plural(stats.failing_rows, "failing row")),
+        cause: "The result lacks them until they are corrected or deleted.".to_owned(),
+        advice: "The pipeline's topic for errors has the rows and the reasons.",
+    });
+    let empty = stats.empty_partition.as_ref().filter(|_| stats.has_event_time);
+    let empty = empty.map(|(topic, partition)| Problem {
+        level: Level::Warning,
+        rule: Rule::PipelineWaits,
+        title: "waits for a partition without records".to_owned(),
+        cause: format!("No window closes before the first record of {topic}-{partition}."),
+        advice: "Write to that partition, or add WITH (idle = '1 minute') to the statement.",
+    });
+    let in_1970 = stats.is_in_1970.then(|| Problem {
+        level: Level::Warning,
+        rule: Rule::TimestampsWrong,
+        title: "has event times in 1970".to_owned(),
+        cause: "A number is read as milliseconds since 1970.".to_owned(),
+        advice: "For seconds, write to_timestamp(seconds).",
+    });
+    let old_plan = stats.has_old_plan.then(|| Problem {
+        level: Level::Info,
+        rule: Rule::PipelinePlanOutdated,
+        title: "computes its table as release 1.0 did".to_owned(),
+        cause: "A failed row, a missed tombstone or an added partition can leave wrong results.".to_owned(),
+        advice: "If its inputs still have all rows, run it as `CREATE OR REPLACE PIPELINE … REBUILD`.",
+    });
+    let joins = stats.joins.values().filter_map(unmatched);
+    [failing, empty, in_1970].into_iter().flatten().chain(joins).chain(old_plan)
+}
+
+fn unmatched(join: &JoinStats) -> Option<Problem> {
+    let rows = join.left_rows.max(join.right_rows);
+    (!join.has_matched && join.left_rows.min(join.right_rows) > 0).then(|| Problem {
+        level: if rows < JOINED_ROWS_MIN { Level::Info } else { Level::Warning },
+        rule: Rule::PipelineJoinDrops,
+        title: format!("has a join without any match, at {}", join.site),
+        cause: format!("The join has had {} since the pipeline was started.", plural(rows, "row")),
+        advice: "Run the SELECT as a query, which shows a key of each side.",
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::findings;
+    use super::super::tests::titles;
+    use super::*;
+    use crate::stats::NodeStats;
+
+    #[test]
+    fn problems_are_decided_by_all_nodes_together() {
+        let of = |parts: [StatementStats; 2]| {
+            let nodes = parts.map(|part| {
+                let (name, statement) = ("p".to_owned(), Some(part));
+                let pipelines = vec![PipelineStats { name, statement, ..Default::default() }];
+                NodeStats { pipelines, ..NodeStats::default() }
+            });
+            titles(&findings(&nodes, &[], &Commands::default())).concat()
+        };
+        let join = |left_rows, right_rows, has_matched| {
+            let join = JoinStats { site: "line 1".to_owned(), left_rows, right_rows, has_matched };
+            StatementStats { joins: [(String::new(), join)].into(), ..Default::default() }
+        };
+        let title = "Pipeline `p` has a join without any match, at line 1";
+        assert_eq!(of([join(100, 0, false), join(0, 1, false)]), format!("W {title}"));
+        assert_eq!(of([join(99, 0, false), join(0, 1, false)]), format!("I {title}"));
+        assert_eq!(of([join(100, 0, false), join(100, 0, false)]), "");
+        assert_eq!(of([join(100, 100, false), join(1, 1, true)]), "");
+        let empty =
+            StatementStats { empty_partition: Some(("t".to_owned(), 2)), ..Default::default() };
+        let timed = StatementStats { has_event_time: true, ..Default::default() };
+        assert_eq!(of([empty.clone(), empty.clone()]), "");
+        assert_eq!(of([empty, timed]), "W Pipeline `p` waits for a partition without records");
+    }
+}

@@ -1,0 +1,39 @@
+//! Finds the signs of incomplete results in the status of a SQL pipeline.
+
+use vltava_findings::stats::{JoinStats, StatementStats};
+use vltava_metadata::statements::Statement;
+use vltava_metadata::{ClusterVersion, MetadataImage};
+use vltava_sql::run::SECONDS_AS_MILLIS;
+use vltava_streams::{JoinCounts, NodeStatus, PipelineStatus};
+
+/// The operators with which dialect 1 follows the rows of a table.
+const TABLE_OPERATORS: [&str; 3] = ["changes", "join_foreign", "join_table"];
+
+/// `None` for a pipeline in Rust.
+pub(super) fn stats(status: &PipelineStatus, image: &MetadataImage) -> Option<StatementStats> {
+    let statement = image.statements.get(&status.name)?;
+    let tasks = status.tasks.iter().filter(|task| !task.standby);
+    let times = || tasks.clone().filter_map(|task| task.event_time);
+    let empty = tasks.clone().find(|task| task.event_time == Some(-1) && task.lag == 0);
+    let join = |node: &NodeStatus| {
+        let (site, JoinCounts { rows: [left_rows, right_rows], has_matched }) =
+            node.join.clone()?;
+        Some((node.name.clone(), JoinStats { site, left_rows, right_rows, has_matched }))
+    };
+    Some(StatementStats {
+        failing_rows: tasks.clone().filter_map(|it| it.failing_rows).fold(0, u64::saturating_add),
+        joins: status.nodes.iter().filter_map(join).collect(),
+        empty_partition: empty.map(|task| (task.topic.clone(), task.partition)),
+        has_event_time: times().any(|time| time >= 0),
+        is_in_1970: times().any(|time| SECONDS_AS_MILLIS.contains(&time)),
+        has_old_plan: image.version >= ClusterVersion::V6 && has_old_plan(statement, status),
+    })
+}
+
+/// Whether a statement of dialect 1 computes a table from tables, which it can read only with `TABLE(…)`.
+fn has_old_plan(statement: &Statement, status: &PipelineStatus) -> bool {
+    statement.dialect == 1
+        && statement.uses.table.is_some()
+        && status.nodes.iter().any(|node| TABLE_OPERATORS.contains(&node.operator.as_str()))
+        && statement.text.to_ascii_lowercase().split('(').any(|it| it.trim_end().ends_with("table"))
+}

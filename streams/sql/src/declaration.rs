@@ -1,0 +1,211 @@
+//! What `CREATE TABLE` says about a topic. Its stored form is the text of that statement.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use crate::ast::{CreateTable, Expr, ExprKind, Name, Statement, TypeName};
+use crate::debezium::{Logical, Logicals};
+use crate::error::{Span, SqlError};
+use crate::expr::CastType;
+
+/// The most bytes of a declaration's text. Each statement that reads the table stores a copy.
+const BYTES_MAX: usize = 16 << 10;
+
+/// Each option but `topic`, with its values.
+const OPTIONS: [(&str, &[&str]); 3] = [
+    ("decimals", &["base64", "string"]),
+    ("envelope", &["debezium"]),
+    ("key_format", &["int32", "int64"]),
+];
+
+/// How the records of a topic are read as the rows of a table. It is displayed as its statement.
+#[derive(Clone, Debug, Default)]
+pub struct Declaration {
+    /// The name of the table.
+    pub name: String,
+    /// The topic with its records.
+    pub topic: String,
+    pub(crate) columns: Vec<(String, TypeName)>,
+    pub(crate) primary_key: Vec<String>,
+    options: BTreeSet<(&'static str, &'static str)>,
+}
+
+impl Declaration {
+    /// Checks a statement.
+    pub fn new(create: &CreateTable) -> Result<Self, SqlError> {
+        let mut table = Self::plain(&create.name.text);
+        check_unique(create.options.iter().map(|(it, _)| (it.text.to_lowercase(), it.span)))?;
+        check_unique(create.columns.iter().map(|(it, _)| (it.text.clone(), it.span)))?;
+        for (name, value) in &create.options {
+            table.set(name, value)?;
+        }
+        for (Name { text, span }, ty) in &create.columns {
+            let parts = ["_key", "_time", "_value", "_headers", "_topic", "_partition", "_offset"];
+            if parts.contains(&&**text) {
+                return Err(SqlError::new(
+                    *span,
+                    format!("every table has {text}"),
+                    "leave it out",
+                ));
+            }
+            CastType::named(&cast_to(ty))?;
+            table.columns.push((text.clone(), ty.clone()));
+        }
+        for Name { text, span } in &create.primary_key {
+            if table.has_all_columns() && table.columns.iter().all(|(own, _)| own != text) {
+                return Err(SqlError::new(
+                    *span,
+                    format!("there is no column {text}"),
+                    "declare it",
+                ));
+            }
+            table.primary_key.push(text.clone());
+        }
+        let (message, help) = if table.option("decimals").is_some() && !table.has_envelope() {
+            ("only an envelope has the option decimals".to_owned(), "remove it")
+        } else if table.to_string().len() > BYTES_MAX {
+            (format!("the declaration has more than {BYTES_MAX} bytes"), "declare fewer columns")
+        } else {
+            return Ok(table);
+        };
+        Err(SqlError::new(create.name.span, message, help))
+    }
+
+    /// Reads the text of one `CREATE TABLE`.
+    pub fn parse(text: &str) -> Result<Self, SqlError> {
+        match &crate::syntax::parse(text)?[..] {
+            [Statement::CreateTable(create)] => Self::new(create),
+            _ => Err(SqlError::new(Span::default(), "it is not a declaration", "use CREATE TABLE")),
+        }
+    }
+
+    /// How the text of each declaration with this name starts.
+    pub fn prefix(name: &str) -> String {
+        format!("CREATE TABLE {} ", quoted(name))
+    }
+
+    /// The declaration that says only that a topic is a table.
+    pub(crate) fn plain(topic: &str) -> Self {
+        Self { name: topic.to_owned(), topic: topic.to_owned(), ..Self::default() }
+    }
+
+    fn set(&mut self, name: &Name, value: &Expr) -> Result<(), SqlError> {
+        let ExprKind::Text(text) = &value.kind else {
+            return Err(SqlError::new(
+                value.span,
+                "a text is expected here",
+                "write it in single quotes",
+            ));
+        };
+        if name.text.eq_ignore_ascii_case("topic") {
+            self.topic.clone_from(text);
+            return Ok(());
+        }
+        let Some((option, values)) = OPTIONS.iter().find(|it| name.text.eq_ignore_ascii_case(it.0))
+        else {
+            let help = "the options are topic, envelope, decimals and key_format";
+            return Err(SqlError::new(
+                name.span,
+                format!("a table has no option {}", name.text),
+                help,
+            ));
+        };
+        let known = values.iter().find(|it| text.eq_ignore_ascii_case(it)).ok_or_else(|| {
+            let help = format!("write '{}'", values.join("' or '"));
+            SqlError::new(value.span, format!("{option} cannot have this value"), help)
+        })?;
+        self.options.insert((option, known));
+        Ok(())
+    }
+
+    fn option(&self, name: &str) -> Option<&'static str> {
+        self.options.iter().find(|it| it.0 == name).map(|it| it.1)
+    }
+
+    /// Whether the records are Debezium's change events.
+    pub fn has_envelope(&self) -> bool {
+        self.option("envelope").is_some()
+    }
+
+    /// Whether the table has only its declared columns. With an envelope, it has all those of its rows.
+    pub(crate) fn has_all_columns(&self) -> bool {
+        !self.columns.is_empty() && !self.has_envelope()
+    }
+
+    /// `None` if the records are read like those of any topic.
+    pub(crate) fn decoding(&self) -> Option<Decoding> {
+        let logical = |(name, ty): &(String, TypeName)| {
+            // Debezium chooses the unit by the precision of the column.
+            let unit = match ty.args.first() {
+                Some(0..=3) => 1_000_000,
+                Some(4..=6) | None => 1_000,
+                Some(_) => 1,
+            };
+            let logical = match CastType::named(&cast_to(ty)).ok()? {
+                CastType::Decimal(digits) if self.option("decimals") != Some("string") => {
+                    Logical::Decimal(digits.map(|(_, scale)| scale))
+                }
+                CastType::Date => Logical::Date,
+                CastType::Local => Logical::Timestamp(unit),
+                _ if ty.name.text == "time" => Logical::Time(unit),
+                _ => return None,
+            };
+            Some((name.clone(), logical))
+        };
+        let envelope = self
+            .has_envelope()
+            .then(|| Logicals(self.columns.iter().filter_map(logical).collect()));
+        let key_bytes = self.option("key_format").map(|it| if it == "int32" { 4 } else { 8 });
+        (envelope.is_some() || key_bytes.is_some()).then_some(Decoding { envelope, key_bytes })
+    }
+}
+
+/// How a declared table reads its records.
+#[derive(Debug)]
+pub(crate) struct Decoding {
+    /// Of Debezium's events: the logical types of those without a schema.
+    pub(crate) envelope: Option<Logicals>,
+    /// Of keys that are big-endian integers: their length.
+    pub(crate) key_bytes: Option<usize>,
+}
+
+/// The type to which a declared column is cast. A text is never shortened, and a time is not rounded.
+pub(crate) fn cast_to(declared: &TypeName) -> TypeName {
+    let text = match &*declared.name.text {
+        "char" | "character" | "character varying" | "varchar" | "uuid" | "time" => "text",
+        name @ ("timestamp" | "timestamptz") => name,
+        _ => return declared.clone(),
+    };
+    TypeName { name: Name { text: text.to_owned(), span: declared.name.span }, args: Vec::new() }
+}
+
+fn check_unique(mut names: impl Iterator<Item = (String, Span)>) -> Result<(), SqlError> {
+    let mut seen = BTreeSet::new();
+    names.find(|(name, _)| !seen.insert(name.clone())).map_or(Ok(()), |(name, span)| {
+        Err(SqlError::new(span, format!("{name} is listed twice"), "list it once"))
+    })
+}
+
+/// Names always have quotes, so that no later keyword changes a stored text.
+fn quoted(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+impl fmt::Display for Declaration {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let list = |all: Vec<String>| (!all.is_empty()).then(|| format!("({})", all.join(", ")));
+        let columns = self.columns.iter().map(|(name, ty)| {
+            let args = list(ty.args.iter().map(u32::to_string).collect()).unwrap_or_default();
+            format!("{} {}{args}", quoted(name), ty.name.text)
+        });
+        let key = list(self.primary_key.iter().map(|name| quoted(name)).collect());
+        f.write_str(&Self::prefix(&self.name))?;
+        if let Some(all) = list(columns.chain(key.map(|it| format!("PRIMARY KEY {it}"))).collect())
+        {
+            write!(f, "{all} ")?;
+        }
+        write!(f, "WITH (topic = '{}'", self.topic.replace('\'', "''"))?;
+        self.options.iter().try_for_each(|(name, value)| write!(f, ", {name} = '{value}'"))?;
+        f.write_str(")")
+    }
+}

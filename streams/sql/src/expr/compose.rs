@@ -1,0 +1,83 @@
+//! Programs that the planner makes from other programs.
+
+use std::sync::Arc;
+
+use super::functions::{Args, Body};
+use super::{Outcome, Program, Run, Step, operators};
+use crate::ast::BinaryOperator;
+use crate::value::{OwnedValue, Value};
+
+/// The parts of a condition that compares two values. A join can compute each of them on its own side.
+#[derive(Clone, Debug)]
+pub(crate) struct Comparison {
+    /// `None` for `IS NOT DISTINCT FROM`.
+    pub(crate) operator: Option<BinaryOperator>,
+    /// Each with its text.
+    pub(crate) operands: [(Program, String); 2],
+}
+
+impl Comparison {
+    pub(crate) fn is_equality(&self) -> bool {
+        self.operator.is_none_or(|it| it == BinaryOperator::Equal)
+    }
+
+    pub(crate) fn into_program(self) -> Program {
+        let function = self.operator.map_or(operators::IS_NOT_DISTINCT, operators::binary);
+        let Body::Plain(run) = function.body else { unreachable!("no operator is prepared") };
+        let run: Run = Arc::new(move |values, arena| {
+            if function.is_strict && values.iter().any(|it| it.is_null()) {
+                Ok(Value::Null)
+            } else {
+                run(Args { values, arena })
+            }
+        });
+        let operands = self.operands.clone().map(|(program, _)| program);
+        Program::applied(run, &operands).comparing(self)
+    }
+}
+
+impl Program {
+    pub(crate) fn constant(value: Value<'_>) -> Self {
+        Self { steps: [Step::Constant(OwnedValue::new(value).into())].into(), ..Self::slot(0) }
+    }
+
+    /// Calls a function with the results of programs, also if they are NULL.
+    pub(crate) fn combining(
+        operands: &[Self],
+        run: for<'a> fn(&[Value<'a>]) -> Outcome<'a>,
+    ) -> Self {
+        Self::applied(Arc::new(move |values, _| run(values)), operands)
+    }
+
+    /// The first result that is not NULL.
+    pub(crate) fn first_of(operands: &[Self]) -> Self {
+        Self::combining(operands, |values| {
+            Ok(values.iter().copied().find(|it| !it.is_null()).unwrap_or(Value::Null))
+        })
+    }
+
+    /// Notes the parts of a condition.
+    pub(crate) fn comparing(self, comparison: Comparison) -> Self {
+        Self { comparison: Some(comparison.into()), ..self }
+    }
+
+    pub(crate) fn comparison(&self) -> Option<&Comparison> {
+        self.comparison.as_deref()
+    }
+
+    /// The same computation from other slots.
+    pub(crate) fn renamed(&self, new: &dyn Fn(usize) -> usize) -> Self {
+        let mut copy = self.clone();
+        for step in Arc::make_mut(&mut copy.steps) {
+            if let Step::Slot(slot) | Step::Common(slot, _) | Step::Compared(slot, ..) = step {
+                *slot = new(*slot);
+            }
+        }
+        for (operand, _) in
+            copy.comparison.iter_mut().flat_map(|it| &mut Arc::make_mut(it).operands)
+        {
+            *operand = operand.renamed(new);
+        }
+        copy
+    }
+}

@@ -1,0 +1,302 @@
+//! An aggregate of values that can be retracted, for groups and for the frames of window functions.
+//!
+//! ```text
+//! key of a value   the group or partition | number of the aggregate u16 | sortable value
+//! sortable value   the type and the bytes of a text or of JSON, or: sort key | packed value | its length u8
+//! results          1, or 2 if one has failed | for each function: a packed value, or 0xFF and a packed reason
+//! ```
+
+use std::ops::Bound::{Excluded, Included, Unbounded};
+
+use smallvec::SmallVec;
+use vltava_streams::weighted::{Halt, Out, State, Weight};
+
+use crate::expr::{Accumulator, Aggregate, Totals};
+use crate::value::encoding::{read_integer, write_integer};
+use crate::value::{
+    self, Arena, Failure, Value, read_key, read_value, with_arena, write_sort_key, write_value,
+};
+
+/// The index of the store with the weight of each value.
+const VALUES: usize = 1;
+/// The first byte of results.
+pub(super) const COMPUTED: u8 = 1;
+const FAILED: u8 = 2;
+const REASON: u8 = 0xff;
+
+/// A key of a store, or a position before one.
+pub(super) type Place = SmallVec<[u8; 128]>;
+
+/// What a [`Bag`] computes.
+#[derive(Clone, Copy)]
+pub(super) struct Aggregator {
+    pub(super) number: u16,
+    pub(super) function: Aggregate,
+    pub(super) is_distinct: bool,
+    /// Whether no value is ever retracted.
+    pub(super) only_grows: bool,
+}
+
+/// The state of an aggregate, without its stored values.
+#[derive(Clone, Default)]
+pub(super) struct Bag {
+    totals: Totals,
+    /// Of a percentile: the key of its last result, and the number of values before that key.
+    mark: Vec<u8>,
+    before: i64,
+}
+
+impl Bag {
+    /// No bytes are no values.
+    pub(super) fn read(&mut self, bytes: &mut &[u8]) -> Result<(), Halt> {
+        self.mark.clear();
+        if bytes.is_empty() {
+            (self.totals, self.before) = Default::default();
+            return Ok(());
+        }
+        (self.totals, self.before) = (intact(Totals::read(bytes))?, intact(read_integer(bytes))?);
+        self.mark.extend_from_slice(read_place(bytes)?);
+        Ok(())
+    }
+
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        self.totals.write(out);
+        write_integer(self.before.into(), out);
+        write_place(&self.mark, out);
+    }
+}
+
+impl Aggregator {
+    /// Gives equal values of a `DISTINCT` aggregate the same bytes.
+    pub(super) fn input<'a>(
+        self,
+        value: Value<'a>,
+        arena: &'a Arena,
+    ) -> Result<Value<'a>, Failure> {
+        let mut values = [value];
+        if self.is_distinct {
+            read_key(value::key(&values, arena)?, &mut values)?;
+        }
+        Ok(values[0])
+    }
+
+    fn reads_values(self) -> bool {
+        self.function != Aggregate::Count && !self.function.has_sum()
+    }
+
+    fn prefix(self, owner: &[u8]) -> Place {
+        joined(owner, &self.number.to_be_bytes())
+    }
+
+    fn weight(self, stored: &[u8]) -> Weight {
+        if self.is_distinct { 1 } else { State::weight(stored) }
+    }
+
+    /// `owner` is the prefix of the group or the partition.
+    #[inline]
+    pub(super) fn add(
+        self,
+        (owner, bag): (&[u8], &mut Bag),
+        value: Value<'_>,
+        mut weight: Weight,
+        state: &mut State<'_>,
+    ) -> Result<(), Halt> {
+        if value.is_null() {
+            return Ok(());
+        }
+        if self.is_distinct || self.reads_values() {
+            let prefix = self.prefix(owner);
+            let key = key_of(&prefix, value);
+            let total = state.add(VALUES, &key, weight)?;
+            if self.is_distinct {
+                weight = i64::from(total > 0) - i64::from(total > weight);
+            }
+            if key[..] < bag.mark[..] {
+                bag.before = bag.before.checked_add(weight).ok_or_else(Halt::overflow)?;
+            }
+            if self.only_grows
+                && self.function.is_extreme()
+                && let Some(second) = self.best(&prefix, 1, state).map(Place::from_slice)
+            {
+                state.put(VALUES, &second, None);
+            }
+        }
+        bag.totals.add(self.function, value, weight).ok_or_else(|| invalid_sum(weight))
+    }
+
+    /// The key of the value that has this many better ones.
+    fn best<'s>(self, prefix: &[u8], place: usize, state: &'s State<'_>) -> Option<&'s [u8]> {
+        let found = if self.function.is_least() {
+            state.scan(VALUES, prefix, Unbounded).nth(place)
+        } else {
+            state.scan_back(VALUES, prefix, Unbounded).nth(place)
+        };
+        Some(found?.0)
+    }
+
+    /// Appends the result. Returns false if the page is used up first; the next call continues.
+    pub(super) fn write_result(
+        self,
+        (owner, bag): (&[u8], &mut Bag),
+        results: &mut Vec<u8>,
+        state: &State<'_>,
+        out: &mut Out,
+    ) -> bool {
+        if bag.totals.count == 0 || !self.reads_values() {
+            bag.mark.clear();
+            push_result(bag.totals.result(self.function), results);
+            return true;
+        }
+        let prefix = self.prefix(owner);
+        if let Aggregate::Percentile(it) = self.function
+            && !self.move_mark((&prefix, bag), |count| it.position(count).0, state, out)
+        {
+            return false;
+        }
+        with_arena(|arena| push_result(self.result((&prefix, bag), state, out, arena), results));
+        true
+    }
+
+    /// Moves the mark toward the value with some index. Returns whether it has arrived.
+    fn move_mark(
+        self,
+        (prefix, bag): (&[u8], &mut Bag),
+        index_among: impl Fn(i64) -> i64,
+        state: &State<'_>,
+        out: &mut Out,
+    ) -> bool {
+        let index = index_among(bag.totals.count);
+        loop {
+            let next = if bag.before > index {
+                let previous = state.scan_back(VALUES, prefix, Excluded(&bag.mark)).next();
+                previous.map(|(key, weight)| (key, -self.weight(weight)))
+            } else {
+                let mut later = state.scan(VALUES, prefix, Included(&bag.mark));
+                let passed = later.next().map(|it| self.weight(it.1));
+                later.next().map(|it| it.0).zip(passed.filter(|it| *it <= index - bag.before))
+            };
+            let Some((key, passed)) = next else { return true };
+            key.clone_into(&mut bag.mark);
+            bag.before += passed;
+            out.visit(key.len());
+            if out.is_full() {
+                return false;
+            }
+        }
+    }
+
+    fn result<'a>(
+        self,
+        (prefix, bag): (&[u8], &Bag),
+        state: &'a State<'_>,
+        out: &mut Out,
+        arena: &'a Arena,
+    ) -> Result<Value<'a>, Failure> {
+        bag.totals.check_types()?;
+        let value = |key: &'a [u8]| value_of(&key[prefix.len()..]);
+        let mut all = Accumulator::new(self.function);
+        if self.function.is_extreme() {
+            all.add(self.best(prefix, 0, state).and_then(value).ok_or_else(Failure::damaged)?)?;
+            return all.result(arena);
+        }
+        let values = state.scan(VALUES, prefix, Included(&bag.mark));
+        let values = values.map(|(key, weight)| Some((value(key)?, self.weight(weight))));
+        if let Aggregate::Percentile(it) = self.function {
+            return it.result((bag.totals.count, bag.before), values.map_while(|it| it));
+        }
+        // The limit of a list ends these loops.
+        for entry in values {
+            let (value, weight) = entry.ok_or_else(Failure::damaged)?;
+            for _ in 0..weight {
+                out.visit(value.size());
+                all.add(value)?;
+            }
+        }
+        all.result(arena)
+    }
+}
+
+fn key_of(prefix: &[u8], value: Value<'_>) -> Place {
+    with_arena(|arena| {
+        let mut bytes = arena.buffer();
+        if let Value::Text(text) | Value::Json(text) = value {
+            bytes.push(value.rank());
+            bytes.extend_from_slice(text.as_bytes());
+        } else {
+            write_sort_key(value, false, false, &mut bytes);
+            let start = bytes.len();
+            write_value(value, &mut bytes);
+            let length = bytes.len() - start;
+            bytes.push(length as u8);
+        }
+        joined(prefix, &bytes)
+    })
+}
+
+fn value_of(sortable: &[u8]) -> Option<Value<'_>> {
+    let (rank, rest) = sortable.split_first()?;
+    if let Some(kind) = [Value::Text, Value::Json].into_iter().find(|it| it("").rank() == *rank) {
+        return str::from_utf8(rest).ok().map(kind);
+    }
+    let (length, rest) = rest.split_last()?;
+    read_value(&mut &rest[rest.len().checked_sub((*length).into())?..])
+}
+
+fn push_result(result: Result<Value<'_>, Failure>, results: &mut Vec<u8>) {
+    match result {
+        Ok(value) => write_value(value, results),
+        Err(failure) => {
+            results[0] = FAILED;
+            results.push(REASON);
+            write_value(Value::Text(&failure.to_string()), results);
+        }
+    }
+}
+
+/// The packed values of some results, or the reason of the first one that has failed.
+pub(super) fn read_results(results: &[u8]) -> Result<&[u8], &str> {
+    let mut rest = results.get(1..).unwrap_or_default();
+    if results.first() == Some(&COMPUTED) {
+        return Ok(rest);
+    }
+    // The last attempt takes the `REASON`, which is the tag of no value.
+    while read_value(&mut rest).is_some() {}
+    Err(if let Some(Value::Text(reason)) = read_value(&mut rest) {
+        reason
+    } else {
+        "it is damaged"
+    })
+}
+
+/// Emits a row with its results, or counts it as failing. Without results, there is no row.
+pub(super) fn emit((header, row): (&[u8], &[u8]), results: &[u8], weight: Weight, out: &mut Out) {
+    match read_results(results) {
+        Ok(values) => out.emit(&[row, values], weight),
+        Err(_) if results.is_empty() => {}
+        Err(reason) => out.fail(&[header, row].concat(), weight, reason),
+    }
+}
+
+pub(super) fn joined(first: &[u8], second: &[u8]) -> Place {
+    let mut place = Place::from_slice(first);
+    place.extend_from_slice(second);
+    place
+}
+
+pub(super) fn write_place(place: &[u8], out: &mut Vec<u8>) {
+    write_integer(place.len() as i128, out);
+    out.extend_from_slice(place);
+}
+
+pub(super) fn read_place<'a>(bytes: &mut &'a [u8]) -> Result<&'a [u8], Halt> {
+    intact(read_integer::<usize>(bytes).and_then(|length| bytes.split_off(..length)))
+}
+
+pub(super) fn intact<T>(read: Option<T>) -> Result<T, Halt> {
+    read.ok_or_else(Halt::damaged)
+}
+
+/// Why this weight could not be added to a count.
+pub(super) fn invalid_sum(weight: Weight) -> Halt {
+    if weight < 0 { Halt::negative_weight() } else { Halt::overflow() }
+}

@@ -1,0 +1,128 @@
+//! Groups of weighted rows. A group whose result cannot be computed is a failing row until its rows change.
+//!
+//! ```text
+//! state of a group   number of rows | a bag for each aggregate | the results that it has emitted
+//! ```
+
+use std::sync::Arc;
+
+use vltava_streams::weighted::{Call, Halt, Out, Progress, State, WeightedOperator, push_key};
+
+use super::bag::{Aggregator, Bag, COMPUTED, emit, intact, invalid_sum};
+use super::{Table, WriteRow};
+use crate::error::Span;
+use crate::lower::Lowering;
+use crate::lower::bytes::{NULL_GROUP, gather};
+use crate::plan::tree::weighted::{TableGroup, Weighted};
+use crate::plan::tree::{Key, KeyForm, Slots, Source};
+use crate::value::encoding::{read_integer, write_integer};
+use crate::value::{self, Value, read_value, write_value};
+
+const GROUPS: usize = 0;
+/// The typed key of no values, with which all packed keys start.
+const NO_VALUES: &[u8] = &[NULL_GROUP[0]];
+
+#[derive(Clone)]
+struct Group {
+    /// The bags are those of the current call.
+    aggregates: Vec<(Aggregator, Bag)>,
+    has_key: bool,
+    letter_header: Vec<u8>,
+    buffers: [Vec<u8>; 4],
+}
+
+impl Lowering<'_> {
+    pub(super) fn weighted_group(
+        &mut self,
+        plan: &TableGroup,
+        needed: &Slots,
+        span: Span,
+    ) -> Table {
+        let mut used: Vec<_> =
+            plan.aggregates.iter().filter(|it| needed.contains(&it.result)).collect();
+        used.sort_by_key(|call| &self.tree.columns[call.result].text);
+        let only_grows = matches!(&*plan.input.source, Source::Weighted(Weighted::Changes(it)) if it.store.is_none());
+        let inputs = used.iter().zip(0..).map(|(call, number)| {
+            let (function, is_distinct) = (call.function, call.is_distinct);
+            (Aggregator { number, function, is_distinct, only_grows }, call.input)
+        });
+        let (inputs, slots): (Vec<_>, _) = (inputs.collect(), plan.key.clone());
+        let operator = Group {
+            aggregates: inputs.iter().map(|it| (it.0, Bag::default())).collect(),
+            has_key: !slots.is_empty(),
+            letter_header: self.letter_header(&slots),
+            buffers: Default::default(),
+        };
+        let table =
+            self.table(&plan.input, inputs.iter().map(|it| it.1).chain(slots.clone()).collect());
+        let write: WriteRow = Arc::new(move |values, arena, out| {
+            let mut row = arena.buffer();
+            for (aggregator, slot) in &inputs {
+                write_value(aggregator.input(values[*slot], arena)?, &mut row);
+            }
+            out.emit(value::key(gather(&slots, values, arena), arena)?, &row);
+            Ok(())
+        });
+        let key = Key { slots: plan.key.clone(), form: KeyForm::Typed };
+        let rows = self.arrange_with(table, &key, &plan.store.name, &write);
+        self.at(span);
+        let columns = plan.key.iter().copied().chain(used.iter().map(|it| it.result)).collect();
+        self.operate(vec![rows], &plan.store, operator, columns, Some(key.slots))
+    }
+}
+
+impl WeightedOperator for Group {
+    const NAME: &'static str = "group";
+    const STORES: &'static [&'static str] = &["", ".values"];
+
+    fn apply(
+        &mut self,
+        call: Call<'_>,
+        state: &mut State<'_>,
+        out: &mut Out,
+    ) -> Result<Progress, Halt> {
+        self.buffers.iter_mut().for_each(Vec::clear);
+        let [owner, old, new, bytes] = &mut self.buffers;
+        push_key(call.key, owner);
+        let mut stored = state.get(GROUPS, call.key).unwrap_or(&[0]);
+        let mut rows: i64 = intact(read_integer(&mut stored))?;
+        self.aggregates.iter_mut().try_for_each(|(_, bag)| bag.read(&mut stored))?;
+        old.extend_from_slice(stored);
+        // A call pauses only while it moves a percentile, and has added its changes by then.
+        for (mut row, weight) in call.changes.iter().filter(|_| call.cursor.is_none()) {
+            rows = rows
+                .checked_add(weight)
+                .filter(|it| *it >= 0)
+                .ok_or_else(|| invalid_sum(weight))?;
+            for (aggregator, bag) in &mut self.aggregates {
+                aggregator.add((owner, bag), intact(read_value(&mut row))?, weight, state)?;
+            }
+        }
+        let exists = rows > 0 || !self.has_key;
+        new.extend(exists.then_some(COMPUTED));
+        let mut aggregates = self.aggregates.iter_mut();
+        let is_done =
+            !exists || aggregates.all(|(it, bag)| it.write_result((owner, bag), new, state, out));
+        write_integer(rows.into(), bytes);
+        self.aggregates.iter().for_each(|(_, bag)| bag.write(bytes));
+        bytes.extend_from_slice(if is_done { new } else { old });
+        state.put(GROUPS, call.key, exists.then_some(&bytes[..]));
+        if !is_done {
+            return Ok(Progress::Paused(vec![0]));
+        }
+        if old != new {
+            bytes.clear();
+            match call.key.strip_prefix(NO_VALUES) {
+                Some(packed) => bytes.extend_from_slice(packed),
+                None => write_value(Value::Text(intact(str::from_utf8(call.key).ok())?), bytes),
+            }
+            emit((&self.letter_header, bytes), old, -1, out);
+            emit((&self.letter_header, bytes), new, 1, out);
+        }
+        Ok(Progress::Done)
+    }
+
+    fn initial_key(&self) -> Option<&[u8]> {
+        (!self.has_key).then_some(NO_VALUES)
+    }
+}

@@ -1,0 +1,216 @@
+//! Declared tables, the input that has a column without an alias, and the columns of `field.*`.
+
+use std::sync::Arc;
+
+use vltava_schemas::{MessageId, SchemaType, Type};
+
+use super::scope::Names;
+use super::tree::{Member, Op, Reading, Slot, ValueOf};
+use super::types::field_of;
+use super::{Binder, Relation, Rows, hash};
+use crate::ast::{CreatePipeline, Expr, ExprKind, Name, Target};
+use crate::debezium::{Logical, Logicals};
+use crate::declaration::{Declaration, cast_to};
+use crate::error::{Span, SqlError};
+
+impl Binder<'_> {
+    fn find_declaration(&self, name: &str, span: Span) -> Result<Option<Declaration>, SqlError> {
+        let help = "remove a declaration with DROP TABLE and the name of its topic";
+        self.catalog.declaration(name).map_err(|reason| SqlError::new(span, reason, help))
+    }
+
+    /// The declaration for a name in `FROM`. A marked topic gets one if it is read by its plain name, so that
+    /// a stored statement does not depend on the mark.
+    pub(super) fn declaration(
+        &mut self,
+        name: &str,
+        reading: Reading,
+        span: Span,
+    ) -> Result<Option<Declaration>, SqlError> {
+        if !self.has_weights() {
+            return Ok(None);
+        }
+        let is_marked = reading == Reading::Records
+            && !self.catalog.is_stored()
+            && self.catalog.topic(name).is_some_and(|it| it.is_table);
+        let found = self.find_declaration(name, span)?;
+        let found = found.or_else(|| is_marked.then(|| Declaration::plain(name)));
+        self.uses.tables.extend(found.clone().map(|table| (name.to_owned(), table)));
+        Ok(found)
+    }
+
+    /// Rejects a target whose declaration could not read the results.
+    pub(super) fn check_declared_target(&self, create: &CreatePipeline) -> Result<(), SqlError> {
+        let Target::Topic(Name { text, span }) = &create.target else { return Ok(()) };
+        let message = match self.find_declaration(text, *span)? {
+            Some(table) if table.decoding().is_some() => {
+                format!("a pipeline cannot write the envelope or the key format of {text}")
+            }
+            Some(table) if table.topic != *text => {
+                format!("{text} is not a topic, but the table of the topic {}", table.topic)
+            }
+            _ => return Ok(()),
+        };
+        Err(SqlError::new(*span, message, "write to another topic"))
+    }
+
+    /// Applies a declaration to the scan of its topic.
+    pub(super) fn apply_declaration(
+        &mut self,
+        table: &Declaration,
+        rows: &mut Rows,
+        relation: &mut Relation,
+    ) -> Result<(), SqlError> {
+        let (record, span) = (relation.items[0].1, rows.node.span);
+        let mut key = table.primary_key.clone();
+        if let Some(decoding) = table.decoding() {
+            self.columns[record].decoding = Some(Arc::new(decoding));
+            if table.has_envelope() {
+                self.unwrap_schema(record, span)?;
+                if key.is_empty() {
+                    key = self.key_of_events(record, &table.topic);
+                }
+            }
+            self.columns[record].key_schema = None;
+            // Producers have chosen partitions by the encoded keys.
+            rows.placed = None;
+            rows.origin = format!("{} declared {:08x}", rows.origin, hash(&table.to_string()));
+        }
+        let path = |name: &str| [Name { text: name.to_owned(), span }];
+        let mut names = Names::new(self, std::slice::from_ref(relation), rows.time);
+        let mut items = Vec::new();
+        for (name, ty) in &table.columns {
+            // With the alias, the name cannot mean a column of an outer query.
+            let kind = ExprKind::Path([path(&table.topic), path(name)].concat());
+            let value = Box::new(Expr { kind, span });
+            let kind = ExprKind::Cast { value, to: cast_to(ty), is_try: false };
+            items.push((Some(name.clone()), names.slot(&Expr { kind, span }, &mut rows.node.ops)?));
+        }
+        if table.has_all_columns() {
+            relation.items.clear();
+        }
+        relation.items.extend(items);
+        for name in key {
+            self.type_within(record, &path(&name))?;
+            let cast = relation.items.iter().find(|(own, _)| own.as_ref() == Some(&name));
+            let slot = cast.map_or_else(|| self.member(record, &Member::Field(name)), |it| it.1);
+            self.columns[relation.key].primary_key.push(slot);
+        }
+        self.check_size(span, 0)
+    }
+
+    /// Gives a record the columns of its field `after`, with the types that they are converted to.
+    fn unwrap_schema(&mut self, record: Slot, span: Span) -> Result<(), SqlError> {
+        let record = &mut self.columns[record];
+        let (schema, event) = (record.schema.take(), record.ty.take());
+        let Some(schema) = schema.filter(|it| it.schema_type() == SchemaType::Avro) else {
+            return Ok(());
+        };
+        let after = event.as_deref().and_then(|it| field_of(it, "after")).cloned();
+        let (Some(Type::Record(mut columns)), Ok(logicals)) = (after, Logicals::of_avro(&schema))
+        else {
+            let message = "the schema of this topic is not that of Debezium's events";
+            return Err(SqlError::new(span, message, "declare the table without an envelope"));
+        };
+        for column in &mut columns {
+            column.ty = match (logicals.0.get(&column.name), &column.ty) {
+                (None, _) | (_, Type::Decimal { .. }) => continue,
+                (Some(Logical::Date), Type::Int | Type::Date) => Type::Date,
+                (Some(Logical::Instant), Type::Text) => Type::Timestamp,
+                (Some(Logical::Time(_)), Type::Int | Type::Long | Type::Time) => Type::Text,
+                (Some(_), _) => Type::Any,
+            };
+        }
+        record.ty = Some(Arc::new(Type::Record(columns)));
+        Ok(())
+    }
+
+    /// The fields of Debezium's keys, if they are known and all of them are columns.
+    fn key_of_events(&mut self, record: Slot, topic: &str) -> Vec<String> {
+        let key: Vec<_> = if let Some(schema) = &self.columns[record].key_schema {
+            schema.columns(MessageId::FIRST).into_iter().flatten().map(|it| it.name).collect()
+        } else {
+            let Some(sample) = self.catalog.sample(topic) else { return Vec::new() };
+            self.uses.samples.entry(topic.to_owned()).or_default().key.clone_from(&sample.key);
+            sample.key.clone()
+        };
+        let is_in_row = key.iter().all(|name| self.has_field(record, name) == Some(true));
+        if is_in_row { key } else { Vec::new() }
+    }
+
+    /// Whether a relation has a column: by its declaration, its schema, or else the newest records. `None` if
+    /// that is not known.
+    pub(super) fn has_column(&mut self, relation: &Relation, name: &str) -> Option<bool> {
+        if relation.items.iter().any(|(own, _)| own.as_deref() == Some(name)) {
+            return Some(true);
+        }
+        let objects = relation.items.iter().filter(|it| it.0.is_none() && !relation.is_element);
+        self.any_has_field(&objects.map(|it| it.1).collect::<Vec<_>>(), name)
+    }
+
+    fn any_has_field(&mut self, objects: &[Slot], name: &str) -> Option<bool> {
+        let all: Vec<_> = objects.iter().map(|object| self.has_field(*object, name)).collect();
+        if all.contains(&Some(true)) { Some(true) } else { (!all.contains(&None)).then_some(false) }
+    }
+
+    /// Like [`Self::has_column`], for an object.
+    pub(super) fn has_field(&mut self, object: Slot, name: &str) -> Option<bool> {
+        if let Some(columns) = self.declared(object) {
+            return Some(columns.iter().any(|it| it.name == name));
+        }
+        let column = &self.columns[object];
+        if !column.parts.is_empty() {
+            return self.any_has_field(&column.parts.clone(), name);
+        }
+        let ValueOf { topic, added } = column.value_of.as_ref().filter(|_| self.has_weights())?;
+        if added.iter().any(|own| own == name) {
+            return Some(true);
+        }
+        // `CHANGES` reads whole events, but the sample has their rows.
+        let has_events =
+            self.uses.tables.values().any(|it| it.topic == *topic && it.has_envelope());
+        if has_events && column.decoding.is_none() {
+            return None;
+        }
+        let found = self.catalog.sample(topic)?.fields.get(name).cloned();
+        let fields = &mut self.uses.samples.entry(topic.clone()).or_default().fields;
+        fields.extend(found);
+        Some(fields.contains(name))
+    }
+
+    /// Keeps only those of several candidates for a name that are known to have it, if any is.
+    pub(super) fn narrow<T: Copy>(
+        &mut self,
+        candidates: &mut Vec<T>,
+        has_name: impl Fn(&mut Self, T) -> Option<bool>,
+    ) {
+        if candidates.len() > 1 && self.has_weights() {
+            let mut known = candidates.clone();
+            known.retain(|it| has_name(self, *it) == Some(true));
+            if !known.is_empty() {
+                *candidates = known;
+            }
+        }
+    }
+}
+
+impl Names<'_, '_> {
+    /// Whether a name before `.*` may be a column, and is no input.
+    pub(super) fn is_only_column(&mut self, name: &Name) -> bool {
+        self.relations.iter().all(|it| it.alias.as_ref() != Some(&name.text))
+            && self.relations.iter().any(|it| self.binder.has_column(it, &name.text) != Some(false))
+    }
+
+    /// The slot of an object whose fields are columns. It is read as the only element of an `UNNEST`.
+    pub(super) fn object(&mut self, object: &Expr, ops: &mut Vec<Op>) -> Result<Slot, SqlError> {
+        self.binder.check_dialect("* after a field", object.span)?;
+        let kind = ExprKind::Array(vec![object.clone()]);
+        let (array, _) = self.program(&Expr { kind, span: object.span })?;
+        let text = self.describe(object);
+        let element = self.binder.column(&format!("({text})"));
+        self.binder.columns[element].flows = Some(self.flows(object, &|_| 0));
+        self.binder.columns[element].ty = self.type_of(object, &|_| 0);
+        ops.push(Op::Unnest { element, array, keeps_empty: false, number: None });
+        Ok(element)
+    }
+}

@@ -1,0 +1,126 @@
+//! Walks over the nodes of a tree.
+
+use super::special::{KeyedWorker, Recognizer, Special, StreamOver};
+use super::weighted::{TableChanges, TableJoinKind, TableSource, Upserts, Weighted};
+use super::{Aggregation, Column, Node, Op, Slot, Slots, Source, Store, Top};
+use crate::expr::Program;
+
+impl Node {
+    /// Whether its rows have weights.
+    pub(crate) fn is_weighted(&self) -> bool {
+        match &*self.source {
+            Source::Weighted(_) => true,
+            Source::Union { inputs, .. } => inputs.iter().any(Self::is_weighted),
+            _ => false,
+        }
+    }
+
+    pub(crate) fn inputs(&self) -> Vec<&Self> {
+        match &*self.source {
+            Source::Nothing | Source::Scan { .. } => Vec::new(),
+            Source::Union { inputs, .. } => inputs.iter().collect(),
+            Source::Timed { input, .. } | Source::Upserts(Upserts { input, .. }) => vec![input],
+            Source::Aggregation(Aggregation { input, .. })
+            | Source::Dedup { input, .. }
+            | Source::Top(Top { input, .. }) => vec![&input.node],
+            Source::Join(join) => vec![&join.left.node, &join.right.node],
+            Source::Weighted(Weighted::Source(it)) => vec![&it.input],
+            Source::Weighted(Weighted::Changes(it)) => vec![&it.input],
+            Source::Weighted(Weighted::Join(it)) => it.inputs.iter().collect(),
+            Source::Weighted(Weighted::Group(it)) => vec![&it.input],
+            Source::Weighted(Weighted::Over(it)) => vec![&it.input],
+            Source::Weighted(Weighted::Recent(it)) => vec![&it.input],
+            Source::Special { special, .. } => match special {
+                Special::Pattern(Recognizer { input, .. })
+                | Special::Over(StreamOver { input, .. })
+                | Special::Silence { input, .. }
+                | Special::Worker(KeyedWorker { input, .. }) => vec![&input.node],
+                Special::RateLimit { input, .. }
+                | Special::Clusters { input, .. }
+                | Special::Rules { input, .. }
+                | Special::Function { input, .. } => vec![input],
+            },
+        }
+    }
+
+    /// This node, and all that it is computed from.
+    pub(crate) fn all(&self) -> Vec<&Self> {
+        let (mut all, mut next) = (Vec::new(), vec![self]);
+        while let Some(node) = next.pop() {
+            next.extend(node.inputs());
+            all.push(node);
+        }
+        all
+    }
+
+    /// Whether a step or a join in any of those nodes reads such a slot.
+    pub(crate) fn reads(&self, is_wanted: &dyn Fn(Slot) -> bool) -> bool {
+        self.all().into_iter().any(|node| {
+            let conditions = match &*node.source {
+                Source::Join(join) => &join.conditions[..],
+                Source::Weighted(Weighted::Join(join)) => &join.conditions,
+                _ => &[],
+            };
+            node.ops
+                .iter()
+                .filter_map(Op::program)
+                .chain(conditions)
+                .flat_map(Program::slots)
+                .any(is_wanted)
+        })
+    }
+}
+
+impl Op {
+    pub(crate) fn program(&self) -> Option<&Program> {
+        match self {
+            Self::Let(_, it) | Self::Filter(it) | Self::Unnest { array: it, .. } => Some(it),
+            Self::Time(_) | Self::Key(..) => None,
+        }
+    }
+
+    pub(crate) fn program_mut(&mut self) -> Option<&mut Program> {
+        match self {
+            Self::Let(_, it) | Self::Filter(it) | Self::Unnest { array: it, .. } => Some(it),
+            Self::Time(_) | Self::Key(..) => None,
+        }
+    }
+}
+
+impl Weighted {
+    /// The slots that have values after it.
+    pub(super) fn slots(&self, columns: &[Column]) -> Slots {
+        let (mut slots, more) = match self {
+            Self::Source(TableSource { input, .. }) | Self::Changes(TableChanges { input, .. }) => {
+                return input.slots(columns);
+            }
+            Self::Recent(recent) => return recent.input.slots(columns),
+            Self::Join(join) => match join.kind {
+                TableJoinKind::Mark(mark) => (join.inputs[0].slots(columns), Slots::from([mark])),
+                _ => (join.inputs[0].slots(columns), join.inputs[1].slots(columns)),
+            },
+            Self::Group(group) => (
+                group.key.iter().copied().collect(),
+                group.aggregates.iter().map(|it| it.result).collect(),
+            ),
+            Self::Over(over) => {
+                (over.input.slots(columns), over.calls.iter().map(|it| it.result).collect())
+            }
+        };
+        slots.extend(more);
+        slots
+    }
+
+    /// Its inputs and its store.
+    pub(crate) fn parts_mut(&mut self) -> (&mut [Node], Option<&mut Store>) {
+        let (input, store) = match self {
+            Self::Source(it) => (&mut it.input, Some(&mut it.store)),
+            Self::Changes(it) => (&mut it.input, it.store.as_mut()),
+            Self::Join(it) => return (&mut it.inputs, Some(&mut it.store)),
+            Self::Group(it) => (&mut it.input, Some(&mut it.store)),
+            Self::Over(it) => (&mut it.input, Some(&mut it.store)),
+            Self::Recent(it) => (&mut it.input, Some(&mut it.store)),
+        };
+        (std::slice::from_mut(input), store)
+    }
+}

@@ -1,0 +1,212 @@
+//! The readers of weighted tables, and how they repair what they have missed.
+//!
+//! A reader has no rows. It sends each record to the task of its key, marked with a *generation*. After
+//! missed tombstones, a reset or the recreation of the topic, it starts a new generation and reads the
+//! partition again. It then tells all tasks that the generation is complete, and they retract older rows.
+//!
+//! **Invariant:** a generation is complete only at the current end of the partition. Compaction can remove
+//! a record before it is read again, and only a later record then has its key.
+
+use std::iter::successors;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use serde::{Deserialize, Serialize};
+use vltava_protocol::ids::{Offset, Timestamp, TopicId};
+use vltava_protocol::record::record::Headers;
+
+use super::{Input, StreamTask};
+use crate::bugs::named::planted;
+use crate::log_access::Position;
+use crate::record::RawRecord;
+use crate::state::changelog::MetadataRow;
+use crate::state::store::StoreId;
+use crate::state::timers::Timer;
+use crate::task::processor::{InputBatch, ProcessorId, Run, Stage, TaskContext};
+use crate::task::resources::Resources;
+use crate::task::resources::failures::take_failure;
+
+/// The operator that sends the rows of a table to the tasks that store them.
+pub(crate) const SEND_ROWS: &str = "send_rows";
+/// How many earlier topics with the same name are remembered.
+pub(crate) const DELETED_TOPICS_MAX: usize = 16;
+
+/// One pass of a reader over its partition.
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Generation {
+    pub(crate) number: u32,
+    /// A hash of the topic's id, and those of the earlier topics with its name.
+    pub(crate) topic: u32,
+    pub(crate) deleted_topics: Vec<u32>,
+    /// The log was truncated, so the offsets of older generations cannot be compared with its own.
+    pub(crate) has_new_offsets: bool,
+    /// The records before this offset are read again only for tables.
+    pub(super) streams_from: i64,
+    is_incomplete: bool,
+    /// Another generation must follow.
+    is_outdated: bool,
+}
+
+/// What [`SEND_ROWS`] needs to know about the current record.
+#[derive(Default, Debug)]
+pub(crate) struct Sending {
+    pub(crate) generation: Generation,
+    /// The sequence of the event, if the record is the result of a worker.
+    pub(crate) event: Option<u64>,
+    /// The record has failed, and is now passed on as a deletion.
+    pub(crate) has_failed: bool,
+}
+
+impl StreamTask {
+    /// How many chains read an input as a weighted table.
+    pub(crate) fn table_count(&self, input: usize) -> usize {
+        self.inputs[input].tables
+    }
+
+    /// Whether generations repair all effects of an input's records.
+    pub(crate) fn has_only_tables(&self, input: usize) -> bool {
+        self.table_count(input) == self.inputs[input].stages.len()
+    }
+
+    /// `None` unless the input is read as a weighted table.
+    fn generation(&self, input: usize) -> Option<Generation> {
+        let Input { source, tables: 1.., .. } = &self.inputs[input] else { return None };
+        let row = self.resources.state.get(StoreId::TASK, &MetadataRow::Generation.key(source));
+        Some(row.and_then(|row| serde_json::from_slice(row).ok()).unwrap_or_default())
+    }
+
+    /// Call this before the records of an input are processed.
+    pub(super) fn load_generation(&mut self, input: usize) {
+        let generation = self.generation(input).unwrap_or_default();
+        self.resources.sending = Sending { generation, ..Sending::default() };
+    }
+
+    fn update_generation(&mut self, input: usize, update: impl FnOnce(&mut Generation)) -> bool {
+        let Some(before) = self.generation(input) else { return false };
+        let mut after = before.clone();
+        update(&mut after);
+        if after != before {
+            let key = MetadataRow::Generation.key(&self.inputs[input].source);
+            let row = serde_json::to_vec(&after).expect("it has only numbers and flags");
+            self.resources.state.put(StoreId::TASK, &key, Some(&row));
+            self.resources.begin_record();
+        }
+        after != before
+    }
+
+    /// Call this when an input has got its start position. Returns whether the state has changed.
+    pub(crate) fn open_table(&mut self, input: usize, id: TopicId, is_reset: bool) -> bool {
+        let words = id.0.as_bytes().as_chunks().0.iter();
+        let topic = words.fold(0, |hash, word| hash ^ u32::from_be_bytes(*word));
+        let position = self.position(input);
+        self.update_generation(input, |it| {
+            // The first generation of a running pipeline is 1.
+            let is_new = it.number == 0;
+            if !is_new && it.topic != topic {
+                it.deleted_topics.insert(0, it.topic);
+                it.deleted_topics.retain(|deleted| *deleted != topic);
+                it.deleted_topics.truncate(DELETED_TOPICS_MAX);
+            }
+            if is_reset || if is_new { position > Offset::ZERO } else { it.topic != topic } {
+                (it.is_outdated, it.is_incomplete, it.streams_from) = (true, false, position.0);
+            }
+            (it.number, it.topic) = (it.number.max(1), topic);
+        })
+    }
+
+    /// Asks for a new generation. A running one is completed first, so that frequent compaction cannot keep
+    /// the reader from reaching the end. Returns whether that is new.
+    pub(crate) fn on_missed_tombstones(&mut self, input: usize) -> bool {
+        self.update_generation(input, |it| it.is_outdated = true)
+    }
+
+    /// Asks for a new generation, because the input has lost the records after its position.
+    pub(crate) fn on_truncated(&mut self, input: usize) {
+        let position = self.position(input);
+        self.update_generation(input, |it| {
+            (it.is_outdated, it.is_incomplete, it.has_new_offsets) = (true, false, true);
+            it.streams_from = position.0;
+        });
+    }
+
+    /// The position of an input, or the one from which it has gone back for a generation.
+    pub(crate) fn first_unread(&self, input: usize) -> Offset {
+        self.position(input).max(Offset(self.generation(input).map_or(0, |it| it.streams_from)))
+    }
+
+    pub(crate) fn needs_generation(&self, input: usize) -> bool {
+        self.generation(input).is_some_and(|it| it.is_outdated && !it.is_incomplete)
+    }
+
+    /// Goes back to the start of the log.
+    pub(crate) fn begin_generation(&mut self, input: usize) {
+        let streams_from = self.first_unread(input);
+        self.update_generation(input, |it| {
+            (it.number, it.streams_from) = (it.number.saturating_add(1), streams_from.0);
+            (it.is_outdated, it.is_incomplete) = (false, true);
+        });
+        self.go_to(input, Position::at(Offset::ZERO));
+    }
+
+    /// Completes the generation of an input that has been read to its `end`. Returns whether it has.
+    pub(crate) fn complete_generation(&mut self, input: usize, end: Offset) -> bool {
+        if self.position(input) < end && !planted("generation is ended early") {
+            return false;
+        }
+        let Some(generation) = self.generation(input).filter(|it| it.is_incomplete) else {
+            return false;
+        };
+        let Self { inputs, resources, .. } = self;
+        let Input { source, stages, tables, .. } = &mut inputs[input];
+        let payload = &serde_json::to_vec(&(source.partition.0, generation)).unwrap_or_default();
+        let (timestamp, headers) = (resources.time.now.max(Timestamp(0)), Headers::default());
+        let origin = RawRecord { source, offset: end, timestamp, key: None, value: None, headers };
+        let timer = Timer { due: timestamp, store: StoreId::TASK, payload };
+        resources.begin_record();
+        let mut cx = TaskContext { origin, task: resources };
+        if stages[..*tables].iter_mut().any(|stage| stage.on_timer(timer, &mut cx).is_err()) {
+            resources.roll_back();
+            return false;
+        }
+        self.update_generation(input, |it| (it.is_incomplete, it.has_new_offsets) = (false, false))
+    }
+}
+
+impl Run<'_> {
+    /// Ends the run of a table's chain. What it has sent stays, even if a record fails in another chain.
+    pub(super) fn settle_table(&mut self, stage: &mut dyn Stage, batch: &InputBatch<'_>) {
+        let mut records = batch.records().map_while(Result::ok);
+        for offset in self.failed.drain(..) {
+            let Some(record) = records.find(|record| record.offset == offset) else { break };
+            self.task.begin_withdrawal();
+            let deleted = catch_unwind(AssertUnwindSafe(|| stage.delete(record, self.task)));
+            self.task.end_withdrawal(deleted.unwrap_or(false));
+        }
+        self.task.begin_record();
+    }
+}
+
+impl Resources {
+    /// Whether the records of a source or a worker become the entries of a table.
+    pub(crate) fn sends_rows_of(&self, node: ProcessorId) -> bool {
+        let mut senders = self.nodes.iter().filter(|it| it.operator == SEND_ROWS);
+        let before =
+            |id: &ProcessorId| Some(&self.nodes[id.0]).filter(|it| it.worker.is_none())?.input;
+        senders.any(|it| successors(it.input, before).last() == Some(node))
+    }
+
+    /// A record that has failed now passes through its chain again, without its value. So the previous row of
+    /// its key is removed.
+    pub(super) fn begin_withdrawal(&mut self) {
+        self.begin_record();
+        self.sending.has_failed = true;
+    }
+
+    /// If that has failed too, the key is invalid, and has never had a row.
+    pub(super) fn end_withdrawal(&mut self, has_succeeded: bool) {
+        self.sending.has_failed = false;
+        if !has_succeeded {
+            take_failure();
+            self.roll_back();
+        }
+    }
+}

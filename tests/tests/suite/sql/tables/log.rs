@@ -1,0 +1,189 @@
+//! Topics in memory, and the queries over them.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use vltava_protocol::ids::{Offset, Timestamp};
+use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
+use vltava_protocol::record::compression::Codec;
+use vltava_protocol::record::partitioner::partition_of_key;
+use vltava_sql::ast::Statement;
+use vltava_sql::run::{Limits, Mode, Run, Step};
+use vltava_sql::{Catalog, Declaration, Plan, TopicInfo, parse};
+use vltava_streams::Keys;
+use vltava_streams::log_access::schemas::NoSchema;
+
+use super::Checked;
+
+/// 2024-01-01T00:00:00Z
+const START: Timestamp = Timestamp(1_704_067_200_000);
+
+#[derive(Clone)]
+pub(super) struct Record {
+    pub(super) offset: i64,
+    time: Timestamp,
+    pub(super) key: String,
+    pub(super) value: Option<String>,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Partition {
+    pub(super) records: Vec<Record>,
+    pub(super) end: i64,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Topic {
+    pub(super) partitions: Vec<Partition>,
+    pub(super) is_marked: bool,
+    declaration: Option<Declaration>,
+}
+
+#[derive(Clone)]
+pub(super) struct Log {
+    pub(super) topics: BTreeMap<String, Topic>,
+    /// The wall clock.
+    pub(super) now: Timestamp,
+    /// The timestamp of the last record. Each record has a later one.
+    newest: Timestamp,
+}
+
+impl Catalog for Log {
+    fn topic(&self, name: &str) -> Option<TopicInfo> {
+        let topic = self.topics.get(name)?;
+        Some(TopicInfo { partitions: topic.partitions.len() as i32, is_table: topic.is_marked })
+    }
+
+    fn topic_names(&self) -> Vec<String> {
+        self.topics.keys().cloned().collect()
+    }
+
+    fn declaration(&self, name: &str) -> Result<Option<Declaration>, String> {
+        Ok(self.topics.get(name).and_then(|topic| topic.declaration.clone()))
+    }
+
+    fn keys(&self, secret: &str) -> Result<Keys, String> {
+        Err(format!("there is no secret {secret}"))
+    }
+}
+
+impl Log {
+    /// Creates a topic for each `CREATE TABLE` in `declarations`.
+    pub(super) fn new(declarations: &str, partitions: usize) -> Self {
+        let mut log = Self { topics: BTreeMap::new(), now: START, newest: START };
+        for statement in parse(declarations).unwrap() {
+            let Statement::CreateTable(create) = statement else { panic!("{statement:?}") };
+            log.create(&create.name.text, partitions).declaration =
+                Some(Declaration::new(&create).unwrap());
+        }
+        log
+    }
+
+    /// Creates a topic, or replaces it with an empty one that has the same settings.
+    pub(super) fn create(&mut self, name: &str, partitions: usize) -> &mut Topic {
+        let topic = self.topics.entry(name.to_owned()).or_default();
+        topic.partitions = vec![Partition::default(); partitions];
+        topic
+    }
+
+    pub(super) fn write(&mut self, topic: &str, key: &str, value: Option<String>) {
+        let count = self.topics[topic].partitions.len() as i32;
+        self.write_to(topic, partition_of_key(key.as_bytes(), count).0 as usize, key, value);
+    }
+
+    pub(super) fn write_to(&mut self, topic: &str, index: usize, key: &str, value: Option<String>) {
+        self.newest = Timestamp(self.newest.max(self.now).0 + 1);
+        let Partition { records, end } = &mut self.topics.get_mut(topic).unwrap().partitions[index];
+        records.push(Record { offset: *end, time: self.newest, key: key.to_owned(), value });
+        *end += 1;
+    }
+
+    /// Deletes each key of a topic from all partitions that have it.
+    pub(super) fn delete_all(&mut self, topic: &str) {
+        for (index, partition) in self.topics[topic].partitions.clone().iter().enumerate() {
+            for record in newest(partition.records.iter()).filter(|it| it.value.is_some()) {
+                self.write_to(topic, index, &record.key, None);
+            }
+        }
+    }
+
+    pub(super) fn plan(&self, text: &str) -> Result<Plan, String> {
+        let plan = parse(text).and_then(|statements| match &statements[0] {
+            Statement::CreatePipeline(create) => Plan::of_pipeline(create, self),
+            Statement::Select { query, .. } => Plan::of_query(query, false, self.now, self),
+            other => panic!("{other:?}"),
+        });
+        plan.map_err(|error| format!("it is rejected: {}", error.render(text)))
+    }
+
+    /// The rows of a finished query.
+    pub(super) fn query(&self, text: &str) -> Checked<Vec<String>> {
+        let limits = Limits { rows_max: usize::MAX, bytes_max: usize::MAX };
+        let mut run = Run::new(&self.plan(text)?, self, Mode::Answer, limits)?;
+        loop {
+            match run.step()? {
+                Step::Read { source, partition } => {
+                    let topic = &self.topics[&run.sources()[source].topic];
+                    for records in topic.partitions[partition as usize].batches(0, 500) {
+                        run.push(source, partition, Offset::ZERO, &records)?;
+                    }
+                    run.end(source, partition);
+                }
+                Step::Schema(key) => run.provide_schema(key, &Err(NoSchema::Missing)),
+                Step::Busy => {}
+                Step::Idle | Step::Done => break,
+            }
+        }
+        let rows = run.finish()?.rows;
+        Ok(rows.iter().flat_map(|row| &row.value).map(|it| it.get().to_owned()).collect())
+    }
+}
+
+impl Topic {
+    pub(super) fn records(&self) -> impl Iterator<Item = &Record> {
+        self.partitions.iter().flat_map(|partition| &partition.records)
+    }
+
+    /// The newest value of each key.
+    pub(super) fn rows(&self) -> Vec<&str> {
+        newest(self.records()).filter_map(|record| record.value.as_deref()).collect()
+    }
+
+    /// Removes old values and tombstones. A tombstone stays if another partition has its key, because the
+    /// topic would otherwise describe another table.
+    pub(super) fn compact(&mut self) {
+        for index in 0..self.partitions.len() {
+            let records = std::mem::take(&mut self.partitions[index].records);
+            let stays = |record: &&Record| {
+                record.value.is_some() || self.records().any(|other| other.key == record.key)
+            };
+            let mut kept: Vec<_> = newest(records.iter()).filter(stays).cloned().collect();
+            kept.sort_unstable_by_key(|record| record.offset);
+            self.partitions[index].records = kept;
+        }
+    }
+}
+
+impl Partition {
+    /// The records from an offset on, in batches of at most `size`.
+    pub(super) fn batches(&self, from: i64, size: usize) -> impl Iterator<Item = Bytes> {
+        let records = &self.records[self.records.partition_point(|it| it.offset < from)..];
+        let runs = records.chunk_by(|a, b| a.offset + 1 == b.offset);
+        runs.flat_map(move |run| run.chunks(size)).map(batch)
+    }
+}
+
+fn newest<'a>(records: impl Iterator<Item = &'a Record>) -> impl Iterator<Item = &'a Record> {
+    let mut records: Vec<_> = records.collect();
+    records.sort_unstable_by_key(|record| record.time);
+    records.into_iter().map(|it| (&it.key, it)).collect::<BTreeMap<_, _>>().into_values()
+}
+
+fn batch(records: &[Record]) -> Bytes {
+    let mut builder = BatchBuilder::new(Codec::None, None);
+    for Record { time, key, value, .. } in records {
+        builder.append(*time, Some(key.as_bytes()), value.as_ref().map(String::as_bytes), &[]);
+    }
+    let fields = BatchFields { base_offset: Offset(records[0].offset), ..BatchFields::default() };
+    builder.build(&fields).unwrap()
+}

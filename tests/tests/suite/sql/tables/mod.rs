@@ -1,0 +1,14 @@
+//! A pipeline over tables equals its query and PostgreSQL, whatever the history. This needs no broker.
+
+mod history;
+mod log;
+mod pipeline;
+pub(crate) mod random;
+pub(crate) mod rows;
+mod statements;
+pub(crate) mod tpch;
+
+/// Runs statements in one session of PostgreSQL, and returns the first column of their rows.
+pub(crate) type Postgres<'a> = dyn FnMut(&str) -> Result<Vec<String>, String> + 'a;
+
+type Checked<T = ()> = Result<T, Box<dyn std::error::Error>>;

@@ -1,0 +1,161 @@
+//! The 22 queries of TPC-H as tables. PostgreSQL changes the data, and a trigger captures the changes.
+
+use super::super::tpch_source::{tables, template};
+use super::log::Log;
+use super::pipeline::Pipeline;
+use super::rows::{as_json, compare, compare_with_postgres};
+use super::{Checked, Postgres};
+
+/// The declarations, for both systems.
+pub(crate) const TABLES: &str = include_str!("tpch_tables.sql");
+
+/// The parameters that the specification gives for validation.
+const PARAMETERS: [&str; 22] = [
+    "90",
+    "15,BRASS,EUROPE",
+    "BUILDING,1995-03-15",
+    "1993-07-01",
+    "ASIA,1994-01-01",
+    "1994-01-01,0.06,24",
+    "FRANCE,GERMANY",
+    "BRAZIL,AMERICA,ECONOMY ANODIZED STEEL",
+    "green",
+    "1993-10-01",
+    "GERMANY,0.0001",
+    "MAIL,SHIP,1994-01-01",
+    "special,requests",
+    "1995-09-01",
+    "1996-01-01",
+    "Brand#45,MEDIUM POLISHED,49,14,23,45,19,3,36,9",
+    "Brand#23,MED BOX",
+    "300",
+    "Brand#12,Brand#23,Brand#34,1,10,20",
+    "forest,1994-01-01,CANADA",
+    "SAUDI ARABIA",
+    "13,31,23,29,30,18,17",
+];
+
+const CAPTURE: &str = "CREATE TEMP TABLE captured (id serial, change text);
+    CREATE INDEX ON lineitem (l_partkey);
+    CREATE FUNCTION pg_temp.capture() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+        INSERT INTO captured (change) SELECT concat_ws('|', TG_TABLE_NAME,
+            string_agg(to_jsonb(coalesce(NEW, OLD)) ->> name, '-'), to_json(NEW)) FROM unnest(TG_ARGV) name;
+        RETURN NULL;
+    END $$";
+
+pub(crate) struct Change {
+    pub(crate) table: String,
+    pub(crate) key: String,
+    pub(crate) row: Option<String>,
+}
+
+/// The numbers in `VLTAVA_TPCH_QUERIES`, such as `2,17` or `all`, or else those in `default`.
+pub(crate) fn numbers(default: &str) -> Vec<usize> {
+    match std::env::var("VLTAVA_TPCH_QUERIES").as_deref().unwrap_or(default) {
+        "all" => (1..=PARAMETERS.len()).collect(),
+        list => list.split(',').map(|number| number.parse().unwrap()).collect(),
+    }
+}
+
+/// The text of a query, with the number of rows that the specification asks for.
+pub(crate) fn query(number: usize) -> String {
+    let mut text = template(number).replace(":s", "0");
+    let parameters: Vec<_> = PARAMETERS[number - 1].split(',').collect();
+    for (at, parameter) in parameters.iter().enumerate().rev() {
+        text = text.replace(&format!(":{}", at + 1), parameter);
+    }
+    let statements: Vec<_> = text.split(';').map(str::trim).collect();
+    let first = statements[0];
+    match number {
+        2 | 18 | 21 => format!("{first} limit 100"),
+        3 => format!("{first} limit 10"),
+        10 => format!("{first} limit 20"),
+        15 => {
+            let view = first.replace("create view", "with").replace("select", "(select");
+            format!("{view}) {}", statements[1])
+        }
+        _ => first.to_owned(),
+    }
+}
+
+/// The current rows of a query in PostgreSQL, which does not accept a precision for days.
+pub(crate) fn expected(number: usize, postgres: &mut Postgres<'_>) -> Vec<String> {
+    postgres(&as_json(&query(number).replace("day (3)", "day"))).unwrap()
+}
+
+/// Loads the tables in round 0, and changes them in later rounds.
+pub(crate) fn changes(round: usize, postgres: &mut Postgres<'_>) -> Vec<Change> {
+    if round == 0 {
+        load(postgres);
+    } else {
+        postgres(&include_str!("tpch_changes.sql").replace('$', &round.to_string())).unwrap();
+    }
+    let lines = postgres("SELECT change FROM captured ORDER BY id; TRUNCATE captured").unwrap();
+    let change = |line: &String| {
+        let mut parts = line.splitn(3, '|').map(str::to_owned);
+        Change { table: parts.next().unwrap(), key: parts.next().unwrap(), row: parts.next() }
+    };
+    lines.iter().map(change).collect()
+}
+
+fn load(postgres: &mut Postgres<'_>) {
+    postgres(&(TABLES.replace("CREATE", "CREATE TEMP") + CAPTURE)).unwrap();
+    for ((table, rows), key) in tables().iter().zip(TABLES.split("PRIMARY KEY (").skip(1)) {
+        let (key, _) = key.split_once(')').unwrap();
+        let values =
+            |row: &String| format!("('{}')", row.trim_end_matches('|').replace('|', "','"));
+        let rows = rows.iter().map(values).collect::<Vec<_>>().join(",");
+        // The other orders are left for the refreshes.
+        let condition = match table.as_str() {
+            "orders" | "lineitem" => format!("{}_orderkey % 23 > 4", &table[..1]),
+            _ => "true".to_owned(),
+        };
+        // At a small scale, the generator repeats keys of `partsupp`.
+        postgres(&format!(
+            "CREATE TEMP TABLE all_{table} (LIKE {table}); INSERT INTO all_{table} VALUES {rows};
+             CREATE TRIGGER capture AFTER INSERT OR UPDATE OR DELETE ON {table}
+                 FOR EACH ROW EXECUTE FUNCTION pg_temp.capture({key});
+             INSERT INTO {table} SELECT * FROM all_{table} WHERE {condition} ON CONFLICT DO NOTHING;
+             ANALYZE {table}"
+        ))
+        .unwrap();
+    }
+}
+
+/// Compares each pipeline with PostgreSQL after each round, and at the end with its query.
+pub(crate) fn check(postgres: &mut Postgres<'_>) {
+    let numbers = numbers("all");
+    let (mut log, mut logs) = (Log::new(TABLES, 3), Vec::new());
+    let mut results = vec![Vec::new(); numbers.len()];
+    for round in 0..4 {
+        for Change { table, key, row } in changes(round, postgres) {
+            log.write(&table, &key, row);
+        }
+        logs.push(log.clone());
+        for (number, results) in numbers.iter().zip(&mut results) {
+            results.push(expected(*number, postgres));
+        }
+    }
+    let failures = numbers.iter().zip(results).filter_map(|(number, results)| {
+        Some(format!("Q{number}: {}", check_query(&query(*number), &logs, &results).err()?))
+    });
+    let failures: Vec<_> = failures.collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+}
+
+fn check_query(query: &str, logs: &[Log], results: &[Vec<String>]) -> Checked {
+    let (mut last, result) = (logs.last().unwrap().clone(), results.last().unwrap());
+    if result.iter().all(|row| row.contains(": null")) || *result == results[0] {
+        return Err("its result in PostgreSQL is empty, or has not changed".into());
+    }
+    let (mut pipeline, mut rows) = (Pipeline::new(query, &logs[0])?, Vec::new());
+    for (log, expected) in logs.iter().zip(results) {
+        pipeline.take_steps(log, 4)?;
+        pipeline.fail_over();
+        rows = pipeline.catch_up(log)?;
+        pipeline.check_that_no_row_fails()?;
+        compare_with_postgres(&rows, expected)?;
+    }
+    compare("the query", &rows, &last.query(query)?)?;
+    pipeline.check_that_no_row_remains(&mut last)
+}

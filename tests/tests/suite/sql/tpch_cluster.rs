@@ -1,0 +1,84 @@
+//! TPC-H with updates, on a cluster that grows from three to five nodes while nodes are killed.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
+use vltava_tests::harness::load::producer_config;
+use vltava_tests::harness::reader::read_topic;
+use vltava_tests::harness::sql::Sql;
+use vltava_tests::harness::{Cluster, Tested, eventually};
+
+use super::tables::Postgres;
+use super::tables::rows::compare_with_postgres;
+use super::tables::tpch::{self, Change};
+use crate::suite::BINARY;
+use crate::suite::statements::cluster::bring_back;
+use crate::suite::statements::{create_topic, topics};
+
+pub(super) fn check(postgres: &mut Postgres<'_>) -> Tested {
+    let numbers = tpch::numbers("13,17,22");
+    let mut cluster = Cluster::start(BINARY, 3)?;
+    cluster.await_coordinators()?;
+    let sql = Sql::at(cluster.node(1).admin());
+    for declaration in tpch::TABLES.split_terminator(";\n") {
+        let table = declaration.split(' ').nth(2).unwrap();
+        create_topic(&cluster.bootstrap(), table)?;
+        cluster.await_in_sync(table, 3)?;
+        sql.run(declaration)?;
+    }
+    for number in &numbers {
+        let query = tpch::query(*number);
+        sql.run(&format!("CREATE PIPELINE q{number} AS INSERT INTO q{number} {query}"))?;
+    }
+    let producer = producer_config(&cluster.bootstrap()).create()?;
+    for (round, killed) in [1, 2, 4, 3].into_iter().enumerate() {
+        let changes = tpch::changes(round, postgres);
+        let (before, after) = changes.split_at(changes.len() * 3 / 4);
+        if matches!(round, 1 | 2) {
+            grow(&mut cluster)?;
+        }
+        write(&producer, before)?;
+        cluster.node(killed).kill9()?;
+        write(&producer, after)?;
+        bring_back(&mut cluster, killed)?;
+        for number in &numbers {
+            await_rows(&cluster, &format!("q{number}"), &tpch::expected(*number, postgres))?;
+        }
+    }
+    Ok(())
+}
+
+/// Adds a node, and moves some of the topics to the newest three nodes. Their tasks follow them.
+fn grow(cluster: &mut Cluster) -> Tested {
+    let new = cluster.join()? as i32;
+    let mut topics = topics(&cluster.bootstrap())?;
+    topics.retain(|topic| !topic.starts_with("__streams."));
+    let mut moved = topics.iter().step_by(new as usize);
+    moved.try_for_each(|topic| cluster.reassign(topic, &[new, new - 1, new - 2]))
+}
+
+fn write(producer: &ThreadedProducer<DefaultProducerContext>, changes: &[Change]) -> Tested {
+    for changes in changes.chunks(5_000) {
+        for Change { table, key, row } in changes {
+            let record = BaseRecord { payload: row.as_deref(), ..BaseRecord::to(table).key(key) };
+            producer.send(record).map_err(|(error, _)| error)?;
+        }
+        producer.flush(Duration::from_mins(2))?;
+    }
+    Ok(())
+}
+
+fn await_rows(cluster: &Cluster, topic: &str, expected: &[String]) -> Tested {
+    let partitions = cluster.partitions(topic)?.len() as i32;
+    let mut compared = Ok(());
+    let waited = eventually("the table is complete", || {
+        let records = read_topic(&cluster.bootstrap(), topic, partitions)?.into_iter().flatten();
+        let newest: BTreeMap<_, _> = records.map(|it| (it.key, it.value)).collect();
+        let rows = newest.into_values().flatten().map(String::from_utf8);
+        compared = compare_with_postgres(&rows.collect::<Result<Vec<_>, _>>()?, expected);
+        Ok(compared.is_ok())
+    });
+    compared.map_err(|difference| format!("{topic}: {difference}"))?;
+    waited
+}

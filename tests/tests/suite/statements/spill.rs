@@ -1,0 +1,24 @@
+//! The files of queries that exceed their memory.
+
+use vltava_tests::harness::sql::Sql;
+use vltava_tests::harness::{Broker, BrokerOptions, RawBatch, Tested, now_ms, requests};
+
+use crate::suite::BINARY;
+
+pub(super) fn files_are_limited_and_removed_also_after_a_crash() -> Tested {
+    let mut broker = Broker::start(BrokerOptions::new(BINARY).set("sql.query.disk.bytes", "1000"))?;
+    super::create_topic(broker.bootstrap(), "t")?;
+    let request = requests::produce_request("t", 0, -1, RawBatch::of(1000, now_ms()).encode());
+    let response = requests::leader(broker.bootstrap(), "t", 0)?.call(9, &request)?;
+    assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
+    let query = "SELECT count(*) FROM t GROUP BY _offset HAVING max(repeat('x', 100000)) = ''";
+    Sql::at(broker.admin()).refuse(query, "need more than 1000 bytes")?;
+    let directory = broker.data_dir().join("query-state");
+    assert_eq!(directory.read_dir()?.count(), 0);
+
+    broker.kill9()?;
+    std::fs::create_dir(directory.join("0"))?;
+    broker.restart()?;
+    assert!(!directory.exists());
+    Ok(())
+}
