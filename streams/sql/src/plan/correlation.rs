@@ -149,7 +149,7 @@ impl Binder<'_> {
             |link: &Link| own.is_empty() && matches!(link, Link::Conditions(it) if it.is_empty());
         match join.kind {
             TableJoinKind::Full => {
-                right = Link::Values(self.supply(outer, &mut join.inputs[1], right)?)
+                right = Link::Values(self.supply(outer, &mut join.inputs[1], right)?);
             }
             _ if is_free(&right) => return Ok(left),
             TableJoinKind::Inner if is_free(&left) => return Ok(right),

@@ -74,7 +74,7 @@ impl<'a> Binder<'a> {
         selected.relation.rename(&query.columns)?;
         match (query.order_by.first(), query.limit) {
             (_, Some(_)) if is_answer && self.ends => {
-                selected.order.extend(self.ties(&selected.rows))
+                selected.order.extend(self.ties(&selected.rows));
             }
             _ if is_answer => {}
             (None, None) => {}
