@@ -231,7 +231,12 @@ fn shared_marks_give_the_results_of_separate_ones() {
     let counts = [1, 2, 3, 4, 5, 6, 7, 8, 9]
         .map(|at| format!("count(DISTINCT v) FILTER (WHERE id % {at} = 1) AS c{at}"));
     let more = counts.join(", ") + ", count(DISTINCT n) AS cn, avg(DISTINCT n) AS an";
-    for (seed, (options, rest, _)) in (0..).zip(STATEMENTS) {
+    // Groups over a table have no marks, and other operators in dialect 2.
+    let streams = (0..).zip(STATEMENTS).filter(|(_, it)| !it.1.contains("TABLE"));
+    for (seed, (options, rest, _)) in streams {
+        // Dialect 1 rejects a record whose only key is NULL.
+        let filtered = |from| format!("{from}WHERE k IS NOT NULL GROUP BY k");
+        let rest = rest.strip_suffix("GROUP BY k").map_or_else(|| rest.to_owned(), filtered);
         let query = format!("SELECT {more}, {AGGREGATES} {rest}");
         let plans = [true, false].map(|is_first| plan(options, &query, is_first));
         let has_marks = plans[1].stores.iter().any(|it| it.name.starts_with("distinct-"));
