@@ -1,6 +1,6 @@
 //! Runs an operator with the stores of [`State`] over a stream, in the order of time: `OVER` in SQL.
 //!
-//! A record waits until its millisecond has passed, because it sees the others with the same time. Timers with
+//! A record waits until its millisecond has passed, because it sees all others of that time. Timers with
 //! one due time run in the order of their bytes, which is that of the places of their records.
 //!
 //! ```text

@@ -3,7 +3,7 @@
 //! ```text
 //! key of a value   the group or partition | number of the aggregate u16 | sortable value
 //! sortable value   the type and the bytes of a text or of JSON, or: sort key | packed value | its length u8
-//! results          1, or 2 if one has failed | for each function: a packed value, or 0xFF and a packed reason
+//! results          1, or 2 if one has failed | for each function: a packed value, or 0xFF and a reason
 //! ```
 
 use std::ops::Bound::{Excluded, Included, Unbounded};

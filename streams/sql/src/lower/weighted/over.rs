@@ -1,4 +1,4 @@
-//! Window functions over weighted rows. Each row is stored in its order, with the results that it has emitted.
+//! Window functions over weighted rows. Each row is stored in its order, with its emitted results.
 //!
 //! A call first inserts and removes its rows. For each change, it then computes the rows whose frames have
 //! that change, and continues until a row keeps its results: ranks follow from those of the previous row. A

@@ -6,7 +6,7 @@
 //! ```text
 //! item          sort keys | what breaks ties | inputs | columns | where the last three start, each u32
 //! row           key: partition | item | number of the copy u64     value: nothing, or three ranks | results
-//! bags          key: partition                                     value: for each aggregate: two places | bag
+//! bags          key: partition                                     value: per aggregate: two places | bag
 //! ```
 
 use std::ops::Bound::{Excluded, Included, Unbounded};
