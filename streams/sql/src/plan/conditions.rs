@@ -8,7 +8,7 @@ use super::tree::weighted::{Recent, Weighted};
 use super::tree::{Node, Slots, Source};
 use super::workers::Before;
 use super::{Binder, Rows};
-use crate::ast::{BinaryOperator, Expr, ExprKind};
+use crate::ast::{BinaryOperator, Expr, ExprKind, Select};
 use crate::error::{Span, SqlError};
 use crate::expr::{Comparison, Program};
 
@@ -115,6 +115,13 @@ impl Names<'_, '_> {
 }
 
 impl Binder<'_> {
+    /// Whether a query that ends has a time filter here. Later operators must then be those of tables, as in
+    /// a pipeline. Without any, the rows stay a stream, so that `LIMIT` can end the reading.
+    pub(super) fn is_table_in_pipeline(&self, select: &Select) -> bool {
+        let mut conditions = select.filter.iter().flat_map(conjuncts);
+        self.ends && !self.is_argument && conditions.any(|it| expiry(it).is_some())
+    }
+
     /// The rows that satisfy a condition.
     pub(super) fn restrict(
         &mut self,

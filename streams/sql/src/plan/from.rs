@@ -148,9 +148,12 @@ impl<'a> Binder<'a> {
     }
 
     fn subquery(&mut self, query: &'a ast::Query) -> Result<Joined, SqlError> {
-        let selected = self.query(query, false)?;
+        let mut selected = self.query(query, false)?;
         if matches!(*selected.rows.node.source, Source::Nothing) {
             return Err(needs_from(selected.rows.node.span));
+        }
+        if query.selects.iter().any(|select| self.is_table_in_pipeline(select)) {
+            selected.rows = self.weighted(selected.rows);
         }
         Ok(Joined { rows: selected.rows, relations: vec![selected.relation], window: None })
     }

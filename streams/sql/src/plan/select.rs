@@ -166,6 +166,9 @@ impl<'a> Binder<'a> {
             key = group.key;
             self.call_workers(&mut rows, Before::Groups);
             rows = self.join_subqueries(rows, false)?;
+            if window.is_none() && self.is_table_in_pipeline(select) {
+                rows = self.weighted(rows);
+            }
             rows = self.aggregation(rows, group, window, select.span);
         } else if let Some(first) = relations.first() {
             let written = first.items.iter().find(|(name, _)| name.as_deref() == Some("_key"));
