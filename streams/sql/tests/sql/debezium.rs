@@ -9,10 +9,12 @@
 //! record  TOPIC  KEY  VALUE         Avro is in base64, and `-` is null
 //! ```
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use serde_json::value::RawValue;
 use vltava_schemas::{Schema, SchemaType};
 use vltava_sql::run::{Answer, Mode};
 use vltava_streams::log_access::schemas::Registered;
@@ -60,6 +62,11 @@ fn answer(format: &str, text: &str) -> Answer {
     cluster.run(&plan(&cluster, text), Mode::Answer, LIMITS).unwrap()
 }
 
+/// The exact texts of a row's fields, without their order: `*` puts declared columns last.
+fn fields(row: &str) -> String {
+    format!("{:?}", serde_json::from_str::<BTreeMap<&str, &RawValue>>(row).unwrap())
+}
+
 #[test]
 fn columns_have_the_values_of_the_database() {
     let columns = "day, id, customer, total, rate, weight, placed, packed, paid, slot, is_gift, share, \
@@ -69,13 +76,13 @@ fn columns_have_the_values_of_the_database() {
         concat!(
             r#"{"day":"1969-12-31","id":128,"customer":2,"total":-1.29,"rate":-1.5,"weight":1000000,"#,
             r#""placed":"1969-12-31T23:59:59.999999","packed":"1900-01-01T00:00:00","#,
-            r#""paid":"1969-12-31T23:00:00Z","slot":"00:00:00","is_gift":false,"share":-2.5,"#,
+            r#""paid":"1969-12-31T23:00:00+00:00","slot":"00:00:00","is_gift":false,"share":-2.5,"#,
             r#""token":null,"details":[1, null],"tags":[]}"#,
         ),
         concat!(
             r#"{"day":"2024-02-29","id":1,"customer":1,"total":12.50,"rate":0.000123,"#,
             r#""weight":12345678901234567890.123456789,"placed":"2024-02-29T10:30:00.123456","#,
-            r#""packed":"2024-02-29T11:00:00.123","paid":"2024-02-29T10:00:00.654321Z","#,
+            r#""packed":"2024-02-29T11:00:00.123","paid":"2024-02-29T10:00:00.654321+00:00","#,
             r#""slot":"10:30:00.5","is_gift":true,"share":0.1,"#,
             r#""token":"a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11","details":{"floor": 3},"tags":["a","b c"]}"#,
         ),
@@ -84,8 +91,16 @@ fn columns_have_the_values_of_the_database() {
         for columns in ["*", columns] {
             let text =
                 format!("SELECT {columns} FROM orders WHERE day < date '2024-03-02' ORDER BY day");
-            assert_eq!(values(&answer(format, &text)), expected, "{format}: {text}");
+            let found: Vec<_> =
+                values(&answer(format, &text)).iter().map(|it| fields(it)).collect();
+            assert_eq!(found, expected.map(fields), "{format}: {text}");
         }
+        let text = "SELECT day + 1 AS next, o.details.floor FROM orders o WHERE is_gift AND packed > placed";
+        assert_eq!(
+            values(&answer(format, text)),
+            [r#"{"next":"2024-03-01","floor":3}"#],
+            "{format}"
+        );
     }
 }
 
@@ -109,7 +124,7 @@ fn omitted_value_and_truncation_are_reported() {
         for (text, rows, reason) in [
             ("SELECT id, notes FROM customers", 2, "REPLICA IDENTITY FULL"),
             ("SELECT * FROM customers", 2, "REPLICA IDENTITY FULL"),
-            ("SELECT id FROM orders", 3, "key"),
+            ("SELECT id FROM orders", 3, "TRUNCATE"),
         ] {
             let Answer { rows: found, rejected, .. } = answer(format, text);
             assert_eq!((found.len(), rejected.len()), (rows, 1), "{format}: {text}: {rejected:?}");

@@ -42,7 +42,8 @@ fn answers_on_the_disk_equal_those_in_memory() {
         "SELECT a.n % 5 AS g, min(a.pad) AS a, max(b.pad) AS b, count(*) AS c \
          FROM TABLE(t) a LEFT JOIN TABLE(t) b ON a.n = b.id GROUP BY 1",
         "SELECT n, lag(pad) OVER (ORDER BY n) AS before FROM TABLE(t) ORDER BY n % 50, n",
-        "SELECT n, max(pad) AS pad FROM TUMBLE(t, INTERVAL '1 hour') GROUP BY window_start, n ORDER BY n % 50, n",
+        "SELECT n, max(pad) AS pad FROM TUMBLE(t, _time, INTERVAL '1 hour') \
+         GROUP BY window_start, n ORDER BY n % 50, n",
     ] {
         assert!(matches!(run(text, TINY, None), Err(RunError::Memory { .. })), "{text}");
         let expected = run(text, Limits { rows_max: TINY.rows_max, ..LIMITS }, None).unwrap();

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use vltava_tests::harness::process::Process;
+use vltava_kit::Process;
 use vltava_tests::harness::sql::Sql;
 use vltava_tests::harness::{Broker, BrokerOptions, Tested, eventually, toolchain};
 
@@ -78,7 +78,7 @@ pub(super) fn joined_table_equals_its_query_in_postgresql() -> Tested {
         let topics = super::topics(broker.bootstrap())?;
         Ok(topics.iter().filter(|it| it.contains(".public.")).count() == 2 * formats.len())
     })
-    .map_err(|error| format!("{error}\n{}", connect.stderr_tail()))?;
+    .map_err(|error| format!("{error:?}\n{}", connect.stderr_tail()))?;
 
     for (format, _) in &formats {
         server.run("", &format!("CREATE TABLE {format} (LIKE expected, PRIMARY KEY (id))"));
@@ -88,7 +88,7 @@ pub(super) fn joined_table_equals_its_query_in_postgresql() -> Tested {
         server.run("", changes);
         for (format, _) in &formats {
             await_expected(&server, format)
-                .map_err(|error| format!("{error}\n{}", connect.stderr_tail()))?;
+                .map_err(|error| format!("{error:?}\n{}", connect.stderr_tail()))?;
         }
     }
     Ok(())
