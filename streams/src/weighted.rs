@@ -95,8 +95,8 @@ impl Weighted {
     }
 
     /// Replaces each row by any number of rows with its weight. `write` gets the key and the row, and must
-    /// depend on nothing else. After an error, the row gives none and counts as failing. The value of its dead
-    /// letter is `header` and the row.
+    /// depend on nothing else. After an error, the row gives none and counts as failing. The value of its
+    /// dead letter is `header` and the row.
     pub fn map<F>(self, header: &[u8], write: F) -> Self
     where
         F: FnMut(&[u8], &[u8], &mut Rows) -> Result<(), String> + Function,

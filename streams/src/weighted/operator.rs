@@ -219,8 +219,8 @@ impl Out {
         }
     }
 
-    /// Emits a plain record, which replaces the previous one of this step if that has the same key. The result
-    /// can set its timestamp and its headers.
+    /// Emits a plain record, which replaces the previous one of this step if that has the same key. The
+    /// result can set its timestamp and its headers.
     pub fn upsert(&mut self, key: &[u8], value: Option<&[u8]>) -> &mut Emitter {
         self.visit(key.len() + value.map_or(0, <[u8]>::len));
         self.upserts.emit(Some(key), value);

@@ -27,8 +27,8 @@ const UNDELIVERED_MAX: usize = 10_000;
 #[derive(Default)]
 pub(super) struct Outbox {
     delivery: Delivery,
-    /// A weighted partition has rejected outputs, and no others wait. It may be full until its reader continues,
-    /// so a pause or the end of the pipeline leaves these outputs in the changelog.
+    /// A weighted partition has rejected outputs, and no others wait. It may be full until its reader
+    /// continues, so a pause or the end of the pipeline leaves these outputs in the changelog.
     is_held_back: bool,
     last_entry: Option<Instant>,
     /// When to write the positions and deliveries that are in no entry yet.
