@@ -326,7 +326,9 @@ impl Writer {
             return Err(Unwritten::Stale("the start of the changelog has passed it"));
         }
         let (entries, end) = self.read(from, target.end.offset)?;
-        let mut changes = Vec::new();
+        // Each row has an offset, and the mark is one more change.
+        let rows = (end.offset.0 - from.offset.0).clamp(0, 2 * ROWS_MAX);
+        let mut changes = Vec::with_capacity(rows as usize + 1);
         for entry in &entries {
             changelog::changes(entry, &mut changes).ok_or(Unwritten::Unreadable)?;
         }

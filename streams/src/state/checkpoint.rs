@@ -136,7 +136,8 @@ impl Checkpoint {
             tree.ingest(&[(MARK, Some(&row))])?;
         }
         changes.push((MARK, Some(&row)));
-        tree.ingest(&last_of_each_key(&changes))?;
+        changes = last_of_each_key(&changes);
+        tree.ingest(&changes)?;
         Ok(Self { tree, mark })
     }
 }

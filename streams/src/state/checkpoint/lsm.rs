@@ -39,9 +39,16 @@ const HAS_BUCKETS: &[u8] = &[0x80];
 /// The most open files of all trees.
 const OPEN_FILES_MAX: usize = 256;
 /// The most writes that may wait for a merge. A read may have to check the files of each.
-const UNMERGED_MAX: usize = 32;
+const UNMERGED_MAX: usize = 48;
+/// After this many writes, a merge is not put off.
+const UNMERGED_DUE: usize = 32;
+/// How many rows of a write are prefetched together.
+const PREFETCHED_ROWS: usize = 32;
+const CACHE_LINE_BYTES: usize = 64;
 /// A range is searched in the files of each unmerged write. After this many ranges, a merge is not put off.
 const RANGES_MAX: usize = 1000;
+/// A large tree allows more, because a range costs about as much as merging this many bytes.
+const RANGE_BYTES: usize = 16 << 10;
 /// The size of the files that a merge writes.
 const FILE_BYTES: u64 = 64 << 20;
 /// Reads the newest version.
@@ -67,8 +74,7 @@ struct LsmTree {
     files: Arc<DescriptorTable>,
     /// Numbers the writes and the merges.
     sequence: SequenceNumberCounter,
-    /// The keys of the unmerged files that were written since the tree was opened.
-    filters: Mutex<BTreeMap<TableId, Filter>>,
+    filters: Mutex<Filters>,
     /// Whether the last lookup has found its key.
     has_found: AtomicBool,
     /// The ranges that were read since there was last nothing to merge.
@@ -77,20 +83,24 @@ struct LsmTree {
     _claim: Claim,
 }
 
+/// The keys of the unmerged files that were written since the tree was opened.
+#[derive(Default)]
+struct Filters {
+    by_file: BTreeMap<TableId, Filter>,
+    /// For each run in one `version` of the tree, the filter that all its files share.
+    by_run: Vec<Option<Filter>>,
+    version: Option<u64>,
+}
+
 /// A Bloom filter with two bytes per key. It answers from one word, whereas the filter in a file needs a
 /// search in its index and a block from the cache.
 #[derive(Clone)]
 struct Filter(Arc<[u64]>);
 
 impl Filter {
-    fn of(changes: &[Change<'_>]) -> Self {
-        let mut words = vec![0; changes.len() / 4 + 1];
-        for (key, _) in changes {
-            let (word, bits) =
-                Self::locate(Builder::get_hash(bucket_key(key).unwrap_or(key)), words.len());
-            words[word] |= bits;
-        }
-        Self(words.into())
+    fn add(words: &mut [u64], key: &[u8]) {
+        let (word, bits) = Self::locate(Builder::get_hash(key), words.len());
+        words[word] |= bits;
     }
 
     fn may_contain(&self, hash: u64) -> bool {
@@ -208,10 +218,13 @@ impl LsmTree {
         };
         let read = |place| Block::from_file(&open, place, CompressionType::None);
         let mut place = file.regions.tli;
-        for _ in 0..2 {
+        for is_top in [true, false] {
             let keep = |block: &Block| file.cache.insert_block(id, place.offset(), block.clone());
             let cached = file.cache.get_block(id, place.offset());
             let index = IndexBlock::new(cached.map_or_else(|| read(place).inspect(keep), Ok)?);
+            if !is_top {
+                prefetch(index.as_slice().iter().step_by(CACHE_LINE_BYTES));
+            }
             let mut entries = index.iter();
             let entry = entries.seek(key, NOW).then(|| entries.next());
             let Some(entry) = entry.flatten() else { return Ok(None) };
@@ -223,19 +236,29 @@ impl LsmTree {
     fn stored(&self, key: &[u8]) -> Result<Option<Bytes>, CheckpointError> {
         // All rows are in files, and the runs of files are ordered from the newest to the oldest.
         let (version, hash) = (self.tree.current_version(), Builder::get_hash(key));
-        let mut runs = version.iter_levels().flat_map(|level| level.iter()).peekable();
-        let (filters, mut found) = (self.filters.lock(), None);
-        while found.is_none()
-            && let Some(run) = runs.next()
-        {
-            let Some(file) = run.get_for_key(key) else { continue };
-            let is_likely = match filters.get(&file.id()) {
+        let runs = || version.iter_levels().flat_map(|level| level.iter());
+        let (mut filters, mut found) = (self.filters.lock(), None);
+        if filters.version != Some(version.id()) {
+            let shared = runs().map(|run| {
+                let mut all = run.iter().map(|file| filters.by_file.get(&file.id()));
+                let first = all.next()??;
+                all.all(|it| it.is_some_and(|it| Arc::ptr_eq(&it.0, &first.0)))
+                    .then(|| first.clone())
+            });
+            (filters.by_run, filters.version) = (shared.collect(), Some(version.id()));
+        }
+        for (at, filter) in filters.by_run.iter().enumerate() {
+            let is_likely = match filter {
                 Some(filter) if !filter.may_contain(hash) => continue,
                 Some(_) => true,
-                None => runs.peek().is_none() && self.has_found.load(Relaxed),
+                None => at + 1 == filters.by_run.len() && self.has_found.load(Relaxed),
             };
+            let Some(file) = runs().nth(at).and_then(|run| run.get_for_key(key)) else { continue };
             found =
                 if is_likely { self.read_row(file, key, hash)? } else { file.get(key, NOW, hash)? };
+            if found.is_some() {
+                break;
+            }
         }
         self.has_found.store(found.is_some(), Relaxed);
         Ok(found.filter(|row| !row.is_tombstone()).map(|row| row.value.into()))
@@ -288,8 +311,15 @@ impl Tree for LsmTree {
         guarded(|| {
             let earlier = self.tree.current_version().l0().list_ids();
             let mut files = self.tree.ingestion()?;
-            for (key, value) in rows.map(|changes| changes[0]) {
+            let mut words = vec![0; changes.len() / 4 + 1];
+            for (at, (key, value)) in rows.map(|changes| changes[0]).enumerate() {
+                if at % PREFETCHED_ROWS == 0 {
+                    let next = changes[at..].iter().take(PREFETCHED_ROWS);
+                    prefetch(next.clone().filter_map(|it| it.0.first()));
+                    prefetch(next.filter_map(|it| it.1?.last()));
+                }
                 let key = bucket_key(key).unwrap_or(key);
+                Filter::add(&mut words, key);
                 match replaced.get(key).map_or(value, Option::as_deref) {
                     Some(value) => files.write(key, value)?,
                     None => files.write_tombstone(key)?,
@@ -298,10 +328,12 @@ impl Tree for LsmTree {
             files.finish()?;
             // A merge adds no file to the first level, so the new ones are from this write.
             let (filter, unmerged) =
-                (Filter::of(changes), self.tree.current_version().l0().list_ids());
+                (Filter(words.into()), self.tree.current_version().l0().list_ids());
             let mut filters = self.filters.lock();
-            filters.retain(|file, _| unmerged.contains(file));
-            filters.extend(unmerged.difference(&earlier).map(|file| (*file, filter.clone())));
+            let mut by_file = std::mem::take(&mut *filters).by_file;
+            by_file.retain(|file, _| unmerged.contains(file));
+            by_file.extend(unmerged.difference(&earlier).map(|file| (*file, filter.clone())));
+            filters.by_file = by_file;
             Ok(())
         })
     }
@@ -322,9 +354,10 @@ impl Tree for LsmTree {
     }
 
     fn is_compact(&self, state_bytes: usize) -> bool {
-        self.tree.l0_run_count() < UNMERGED_MAX / 2
-            && self.ranges.load(Relaxed) < RANGES_MAX
-            && self.tree.disk_space() <= (state_bytes + state_bytes / 8) as u64
+        let bytes = self.tree.disk_space() as usize;
+        self.tree.l0_run_count() < UNMERGED_DUE
+            && self.ranges.load(Relaxed) < RANGES_MAX.max(bytes / RANGE_BYTES)
+            && bytes <= state_bytes + state_bytes / 8
     }
 
     fn disk_bytes(&self) -> u64 {
@@ -343,6 +376,11 @@ impl From<lsm_tree::Error> for CheckpointError {
             error => Self::Damaged(format!("{error:?}")),
         }
     }
+}
+
+/// Reads bytes that are needed soon, so that the processor waits for all their cache misses at once.
+fn prefetch<'a>(bytes: impl Iterator<Item = &'a u8>) {
+    std::hint::black_box(bytes.fold(0, |all, byte| all ^ byte));
 }
 
 /// The changelog that a directory with this name belongs to.

@@ -98,10 +98,10 @@ fn lsm_tree_behaves_like_a_map() {
 fn tree_is_compact_until_it_has_old_versions_many_files_or_many_scans() {
     let (directory, value) = (tempfile::tempdir().unwrap(), vec![7; 100_000]);
     let tree = LsmDisk::new(directory.path(), 1 << 20).create(log()).unwrap();
-    for writes in 1..=16 {
+    for writes in 1..=32 {
         Checkpoint::write(tree.clone(), vec![(b"key", Some(&value))], mark(writes)).unwrap();
         assert_eq!(tree.is_compact(value.len()), writes == 1);
-        assert_eq!(tree.is_compact(1 << 30), writes < 16);
+        assert_eq!(tree.is_compact(1 << 30), writes < 32);
     }
     while tree.merge().unwrap() {}
     assert!(tree.is_compact(value.len()));

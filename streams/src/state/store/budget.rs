@@ -10,8 +10,8 @@ use crate::state::checkpoint::lsm::LsmDisk;
 /// The cache for the disk is one part in this many of the budget.
 const CACHE_PART: usize = 8;
 const CACHE_BYTES_MIN: usize = 1 << 20;
-/// Half of the budget, up to this, is left for the buffers and filters of checkpoints and for running steps.
-const BUFFER_BYTES_MAX: usize = 128 << 20;
+/// Five eighths of the budget, up to this, are left for the checkpoints' buffers and filters and for steps.
+const BUFFER_BYTES_MAX: usize = 160 << 20;
 /// A smaller state is replayed so fast that it needs no checkpoint, unless it must spill.
 const CHECKPOINTED_BYTES_MIN: usize = 16 << 20;
 
@@ -45,7 +45,7 @@ impl StateBudget {
     pub(crate) fn new(bytes: usize, directory: Option<&Path>) -> Arc<Self> {
         let cache_bytes = (bytes / CACHE_PART).max(CACHE_BYTES_MIN);
         let disk = directory.map(|it| Arc::new(LsmDisk::new(it, cache_bytes)) as Arc<dyn Disk>);
-        let row_bytes = bytes - bytes / CACHE_PART - (bytes / 2).min(BUFFER_BYTES_MAX);
+        let row_bytes = bytes - bytes / CACHE_PART - (bytes / 8 * 5).min(BUFFER_BYTES_MAX);
         Self::with_disk(row_bytes, disk, Sizes { state_min: CHECKPOINTED_BYTES_MIN })
     }
 
@@ -140,7 +140,7 @@ mod tests {
     #[test]
     fn rows_leave_room_for_the_cache_and_the_buffers() {
         let rows = [0, 64, 1024].map(|mib| StateBudget::new(mib << 20, None).bytes >> 20);
-        assert_eq!(rows, [0, 24, 768]);
+        assert_eq!(rows, [0, 16, 736]);
     }
 
     #[test]
