@@ -323,7 +323,7 @@ impl StatefulExecutor {
             status.set_position(position.offset);
         }
         if is_back {
-            changelog::begin_clearing(self.cx.task.state());
+            stores::begin_reset(&mut self.cx);
         }
         self.stores.reconcile(&mut self.cx, has_read);
         self.partitions.restore(&mut self.cx);

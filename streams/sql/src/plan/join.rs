@@ -182,6 +182,10 @@ impl Binder<'_> {
             let rows = self.weighted(table.rows);
             table.rows = self.upserts(rows);
         }
+        if let Source::Upserts(upserts) = &mut *table.rows.node.source {
+            // These steps compute the keys. A row can fail alone only while it has a weight.
+            upserts.input.ops.append(&mut table.rows.node.ops);
+        }
         joining.sides = [stream, table];
         if direct(&joining.sides[0].rows, &keys[0]) != direct(&joining.sides[1].rows, &keys[1]) {
             distrust(&mut joining.sides[0].rows);

@@ -18,6 +18,9 @@ use crate::workers::answer;
 fn plan(options: &str, select: &str) -> Plan {
     let mut cluster = Cluster::default();
     cluster.create("t").partitions = 2;
+    if select.ends_with("FROM events") {
+        cluster.declare("CREATE TABLE events WITH (topic = 't', envelope = 'debezium')");
+    }
     let text = format!("CREATE PIPELINE p {options} AS INSERT INTO out {select}");
     let plan = parse(&text).and_then(|statements| cluster.plan(&statements[0]));
     plan.unwrap_or_else(|error| panic!("{}", error.render(&text))).unwrap()
@@ -82,7 +85,7 @@ fn record(time: i64, change: &str) -> TestRecord {
 /// Checks the outputs of a history, and that a planted bug changes them.
 fn check(bug: Option<&'static str>, expected: &str, history: impl Fn() -> Vec<String>) {
     assert_eq!(history().join(","), expected);
-    if bug.is_some() && cfg!(debug_assertions) {
+    if bug.is_some() {
         plant(bug);
         assert_ne!(history().join(","), expected, "{bug:?}");
         plant(None);
@@ -92,6 +95,19 @@ fn check(bug: Option<&'static str>, expected: &str, history: impl Fn() -> Vec<St
 fn outputs(select: &str, changes: &str) -> Vec<String> {
     let mut pipeline = Pipeline::new(select);
     changes.split(',').map(|change| pipeline.send(change)).collect()
+}
+
+#[test]
+fn truncation_stays_a_failing_row() {
+    let mut pipeline = Pipeline::new("SELECT n FROM events");
+    let insert = |key| TestRecord::new(key, r#"{"op":"c","after":{"n":1}}"#);
+    let truncate = TestRecord::keyless(r#"{"op":"t"}"#);
+    let events = [(0, insert("a"), "a=1"), (1, truncate, "!"), (2, insert("b"), "b=1!")];
+    for (offset, event, expected) in events {
+        let batch = batch(offset, Codec::None, &[event.at(START)]);
+        pipeline.stepper.feed(&TopicName::new("t"), PartitionIndex(0), batch);
+        assert_eq!(pipeline.outputs(), expected);
+    }
 }
 
 #[test]
@@ -180,6 +196,25 @@ fn rows_expire_by_their_timestamps_and_leave_no_state() {
     // A task that has just started does not know the watermarks yet.
     (0..3).for_each(|_| pipeline.stepper.advance(Duration::from_secs(5)));
     assert_eq!(pipeline.stepper.state_bytes(), 0);
+}
+
+#[test]
+fn row_expires_although_steady_input_keeps_up_a_backlog() {
+    let mut pipeline = Pipeline::new("SELECT n FROM TABLE(t, keep => INTERVAL '10 seconds')");
+    assert_eq!(pipeline.send("a=1"), "a=1");
+    let records: Vec<_> = ('b'..='z').map(|key| record(100_000, &format!("{key}=1"))).collect();
+    let Pipeline { mut stepper, mut offset } = pipeline;
+    let has_expired = [(0, 6), (15_000, 10), (60_000, 300)].map(|(time, steps)| {
+        stepper.set_clock(Timestamp(START.0 + time));
+        (0..steps).any(|_| {
+            let (batch, mut is_deleted) = (batch(offset, Codec::None, &records), false);
+            stepper.feed(&TopicName::new("t"), PartitionIndex(0), batch);
+            offset += records.len() as i64;
+            stepper.step(&mut |_, _, record| is_deleted |= record.value.is_none()).unwrap();
+            is_deleted
+        })
+    });
+    assert_eq!(has_expired, [false, false, true]);
 }
 
 #[test]

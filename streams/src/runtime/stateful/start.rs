@@ -18,6 +18,7 @@ use super::execution::Execution;
 use crate::bugs::{Bug, planted};
 use crate::crash_notes::TaskNotes;
 use crate::log_access::{Committed, Pending, Position};
+use crate::repartition::is_weighted;
 use crate::runtime::Pause;
 use crate::state::changelog;
 
@@ -95,11 +96,13 @@ impl Start {
         let mut positions = Vec::with_capacity(known.len());
         for (at, status) in cx.inputs.statuses().enumerate() {
             let stale = planted(Bug::StaleStartOffset).then(|| status.committable());
-            let position = reset[at].or(known[at]).or(stale).or(committed[at]);
+            // The changes of a table must be neither skipped nor repeated.
+            let reset = reset[at].filter(|_| !is_weighted(status.tp.topic.as_str()));
+            let position = reset.or(known[at]).or(stale).or(committed[at]);
             let log_start = || Position::at(status.access().view().log_start_offset);
             let position = position.unwrap_or_else(log_start);
             let is_back = known[at].is_some_and(|known| position.offset < known.offset);
-            if let Some(to) = reset[at].map(|reset| reset.offset) {
+            if let Some(to) = reset.map(|reset| reset.offset) {
                 let (pipeline, source) = (cx.pipeline.name(), &status.tp);
                 tracing::info!(pipeline, %source, %to, clears_state = is_back, "the offset was reset");
             }

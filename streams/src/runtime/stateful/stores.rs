@@ -5,6 +5,7 @@ use crate::runtime::store_request::StoreReply;
 use crate::state::changelog::{self, CLEARING, RETURNING, SCHEMAS};
 use crate::state::schema::{self, SchemaChange};
 use crate::state::store::{StateStore, StoreId};
+use crate::task::processor::WEIGHTED;
 
 /// How many bytes of keys are removed per entry when stores are cleared.
 const CLEARED_BYTES: usize = 1 << 20;
@@ -106,4 +107,18 @@ impl Stores {
             Err(reason) => StoreReply { refusal: Some(reason), ..StoreReply::default() },
         }
     }
+}
+
+/// Starts to clear the stores of a task that has moved back. Those with weighted rows stay, because later
+/// tasks still have these rows, and need their retractions.
+pub(super) fn begin_reset(cx: &mut Execution) {
+    let (program, rows) = (cx.pipeline.program(), cx.task.state());
+    let names = program.stores_of(&cx.inputs.first().tp.topic).into_keys();
+    let (kept, cleared): (Vec<_>, Vec<_>) = names
+        .partition(|name| program.store(name).is_some_and(|it| it.0.formats == Some(WEIGHTED)));
+    if kept.is_empty() {
+        return changelog::begin_clearing(rows);
+    }
+    changelog::clear_stores(rows, &cleared);
+    rows.put(StoreId::TASK, changelog::TIME, None);
 }

@@ -13,6 +13,9 @@ use crate::task::resources::Resources;
 /// The rows and the bytes at which a page is full.
 const PAGE_ROWS: usize = 1000;
 pub(crate) const PAGE_BYTES: usize = 1 << 20;
+/// A task that has had unfinished work for this long empties its backlogs before it reads on. Otherwise
+/// steady input could hold back its timers, its watermarks and the end of a rebuild forever.
+const UNSETTLED_MS_MAX: i64 = 30_000;
 /// The store with the number of failing rows. No operator's store has this name.
 const FAILING: &str = "\0failing";
 
@@ -40,6 +43,8 @@ pub(crate) struct Paged {
     /// The task's time and its positions when it last had no unfinished work.
     pub(crate) settled_time: Timestamp,
     settled_positions: Vec<Offset>,
+    /// The wall clock since which it has had some.
+    unsettled_since: Option<Timestamp>,
     failing: Option<StoreId>,
 }
 
@@ -51,7 +56,7 @@ pub(crate) struct Unfinished {
     pub(crate) queue: usize,
     /// The index of its node, which is greater than those of its inputs.
     pub(crate) node: usize,
-    /// It has a copy in the chain of each input. Only the last one works, because all inputs have flushed then.
+    /// It has a copy in the chain of each input. Only the last one works, after all inputs have flushed.
     pub(crate) copies: usize,
     pub(crate) flushed_copies: usize,
     pub(crate) has_backlog: bool,
@@ -78,6 +83,7 @@ impl Default for Paged {
             needs_rebuild: false,
             settled_time: NEVER,
             settled_positions: Vec::new(),
+            unsettled_since: None,
             failing: None,
         }
     }
@@ -95,8 +101,11 @@ impl Paged {
         self.operators.iter().any(|it| it.has_work(self.now, self.are_inputs_read))
     }
 
+    /// Whether the task must not read.
     pub(crate) fn is_congested(&self) -> bool {
-        self.operators.iter().any(|it| it.is_congested)
+        let unsettled_ms = self.unsettled_since.map_or(0, |it| self.now.0.saturating_sub(it.0));
+        let is_overdue = unsettled_ms > UNSETTLED_MS_MAX;
+        self.operators.iter().any(|it| it.is_congested || is_overdue && it.has_backlog)
     }
 
     /// Whether an operator waits until the inputs have been read to their end.
@@ -164,9 +173,12 @@ impl StreamTask {
     }
 
     pub(super) fn note_settled(&mut self) {
-        if !self.resources.paged.operators.is_empty() && !self.resources.has_unfinished() {
-            let Resources { paged, time, .. } = &mut self.resources;
-            paged.settled_time = time.now;
+        let has_unfinished = self.resources.has_unfinished();
+        let Resources { paged, time, .. } = &mut self.resources;
+        if has_unfinished {
+            paged.unsettled_since.get_or_insert(paged.now);
+        } else if !paged.operators.is_empty() {
+            (paged.settled_time, paged.unsettled_since) = (time.now, None);
             paged.settled_positions.clear();
             paged.settled_positions.extend(self.inputs.iter().map(|input| input.position));
         }

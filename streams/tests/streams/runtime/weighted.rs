@@ -190,3 +190,15 @@ fn pause_and_end_do_not_wait_for_a_full_partition() {
     log.refuse(SHUFFLE, None);
     assert_eq!(count(&log, &start(counting(0, expand), &log, &threads)), "99");
 }
+
+#[test]
+fn offset_that_is_moved_back_repeats_no_change() {
+    for topic in ["in", "__repartition.t.keys.__rows"] {
+        let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
+        log.set("in", "a", Some("5"));
+        assert_eq!(count(&log, &start(counting(0, expand), &log, &threads)), "5");
+        log.reset_offset("t", topic, 0);
+        log.set("in", "b", Some("1"));
+        assert_eq!(count(&log, &start(counting(0, expand), &log, &threads)), "6", "{topic}");
+    }
+}
