@@ -95,6 +95,8 @@ pub struct Program {
     partitions: BTreeMap<String, i32>,
     /// How each node depends on keys.
     by_key: Arc<[ByKey]>,
+    /// The topics that [wait for themselves](Self::waits_for_itself). A query asks for them in every step.
+    loops: OnceLock<BTreeSet<TopicName>>,
     /// The groups of topics that are read by the same tasks.
     groups: Vec<Vec<TopicName>>,
     /// See [`plan::ranks`].
@@ -297,6 +299,7 @@ impl Topology {
             ranks,
             has_state,
             partitions: std::mem::take(&mut plan.partitions),
+            loops: OnceLock::new(),
             by_key: placement::by_key(&plan.nodes, &plan.stateful_nodes()),
             stores: std::mem::take(&mut plan.stores),
             name: self.new_name.clone().unwrap_or_else(|| plan.name.clone()),
@@ -490,8 +493,8 @@ impl Program {
     /// The node that writes an internal topic which the program also reads.
     fn writer_of(&self, topic: &TopicName) -> Option<&ProcessorNode> {
         self.nodes.iter().find(|node| {
-            let is_writer = ["repartition", "broadcast"].contains(&node.operator);
-            is_writer && node.topic.as_deref() == Some(topic.as_str())
+            matches!(&node.topic, Some(own) if own == topic.as_str())
+                && matches!(node.operator, "repartition" | "broadcast")
         })
     }
 
@@ -503,6 +506,11 @@ impl Program {
     /// Whether the records in a topic depend on the tasks that read it. In such a loop, no task can be the
     /// first to announce how far its time has advanced.
     pub(crate) fn waits_for_itself(&self, topic: &TopicName) -> bool {
+        let find = || self.topics().into_iter().filter(|it| self.is_in_loop(it)).collect();
+        self.loops.get_or_init(find).contains(topic)
+    }
+
+    fn is_in_loop(&self, topic: &TopicName) -> bool {
         let (mut seen, mut next) =
             (BTreeSet::new(), self.written_from(topic).into_iter().collect::<Vec<_>>());
         while let Some(from) = next.pop() {

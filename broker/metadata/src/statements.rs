@@ -99,6 +99,12 @@ pub struct Sampled {
 }
 
 impl Uses {
+    /// The size of its declarations and samples.
+    pub(crate) fn copied_bytes(&self) -> usize {
+        let names = self.samples.values().flat_map(|it| it.fields.iter().chain(&it.key));
+        self.tables.values().chain(names).map(String::len).sum()
+    }
+
     /// Whether the statement may write to a topic.
     pub fn writes_to(&self, topic: &str) -> bool {
         self.writes.contains(topic) || self.prefix.as_ref().is_some_and(|it| topic.starts_with(it))

@@ -10,6 +10,8 @@ use crate::expr::CastType;
 
 /// The most bytes of a declaration's text. Each statement that reads the table stores a copy.
 const BYTES_MAX: usize = 16 << 10;
+/// The longest name of a table, as of a topic.
+const NAME_BYTES_MAX: usize = 249;
 
 /// Each option but `topic`, with its values.
 const OPTIONS: [(&str, &[&str]); 3] = [
@@ -63,6 +65,11 @@ impl Declaration {
         }
         let (message, help) = if table.option("decimals").is_some() && !table.has_envelope() {
             ("only an envelope has the option decimals".to_owned(), "remove it")
+        } else if table.name.len() > NAME_BYTES_MAX || table.name.contains('"') {
+            (
+                format!("the name has a quote, or more than {NAME_BYTES_MAX} bytes"),
+                "choose another name",
+            )
         } else if table.to_string().len() > BYTES_MAX {
             (format!("the declaration has more than {BYTES_MAX} bytes"), "declare fewer columns")
         } else {

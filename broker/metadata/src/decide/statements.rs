@@ -18,7 +18,10 @@ use crate::statements::{
 pub const STATEMENTS_MAX: usize = 2_000;
 /// The most bytes of one text.
 pub const TEXT_BYTES_MAX: usize = 64 << 10;
-/// The most bytes of all texts together. Every node has them in memory, and every snapshot repeats them.
+/// The most bytes of the declarations and samples that one statement stores.
+const COPIED_BYTES_MAX: usize = 256 << 10;
+/// The most bytes of all texts and those copies. Every node has them in memory, and every snapshot repeats
+/// them.
 pub const TEXTS_BYTES_MAX: usize = 8 << 20;
 /// The longest name. The names of internal topics contain it twice.
 pub const NAME_BYTES_MAX: usize = 64;
@@ -49,8 +52,8 @@ pub enum Refusal {
     #[error("another pipeline writes to {0}, too, and a rebuild would delete its rows")]
     SharedTable(String),
     #[error(
-        "a cluster has at most {STATEMENTS_MAX} statements, of {TEXT_BYTES_MAX} bytes each and \
-         {TEXTS_BYTES_MAX} together"
+        "a cluster has at most {STATEMENTS_MAX} statements, of {TEXT_BYTES_MAX} bytes each, with \
+         {COPIED_BYTES_MAX} bytes of declarations each, and of {TEXTS_BYTES_MAX} together"
     )]
     Limit,
 }
@@ -94,10 +97,13 @@ pub fn define(image: &MetadataImage, new: &NewStatement) -> Decision<Fence> {
         }
     };
     let others = image.statements.iter().filter(|(other, _)| **other != name);
-    let sizes: Vec<_> = others.clone().map(|(_, other)| other.text.len()).collect();
+    let sizes: Vec<_> =
+        others.clone().map(|(_, other)| other.text.len() + other.uses.copied_bytes()).collect();
+    let copied = new.uses.copied_bytes();
     if sizes.len() >= STATEMENTS_MAX
         || new.text.len() > TEXT_BYTES_MAX
-        || sizes.iter().sum::<usize>() + new.text.len() > TEXTS_BYTES_MAX
+        || copied > COPIED_BYTES_MAX
+        || sizes.iter().sum::<usize>() + new.text.len() + copied > TEXTS_BYTES_MAX
     {
         return Err(Refusal::Limit.into());
     }

@@ -203,7 +203,8 @@ impl SqlCatalog {
             schemas,
             tables,
             samples,
-            version: None,
+            // Its plan must not depend on how much of the metadata this node has.
+            version: (!has_first_dialect).then_some(ClusterVersion::V6),
             is_stored: true,
             has_first_dialect,
         })

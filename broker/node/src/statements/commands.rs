@@ -121,10 +121,15 @@ impl Access {
         let owner = self.owner_setting();
         let image = node.controller.newest_image().await.map_err(|it| refused(it, name.span))?;
         let plan = self.bind_new(create, samples, image.version).await?;
+        let dialect = if image.version < ClusterVersion::V6 { FIRST_DIALECT } else { DIALECT };
+        let old = image.statements.get(&name.text).filter(|_| create.or_replace);
+        let kept = self.in_old_dialect(create, old.filter(|it| it.dialect < dialect), &plan).await;
+        let keeps_dialect = kept.is_some();
+        let (dialect, plan) = kept.unwrap_or((dialect, plan));
         let mut new = NewStatement {
             name: name.text.clone(),
             text: create.text.clone(),
-            dialect: if image.version < ClusterVersion::V6 { FIRST_DIALECT } else { DIALECT },
+            dialect,
             owner,
             uses: uses_in(&image, &plan),
             mode: Mode::Create,
@@ -135,19 +140,10 @@ impl Access {
         }
         let outputs = missing_outputs(&image, &new.uses, create, &plan)?;
         let mut preview = None;
-        if let Some(old) = image.statements.get(&name.text).filter(|_| create.or_replace) {
+        if let Some(old) = old {
             self.require(Operation::Delete, name)?;
             let fence = old.fence(&name.text);
             new.mode = if create.rebuild { Mode::Rebuild(fence) } else { Mode::Replace(fence) };
-            let keeps_dialect = !create.rebuild
-                && old.dialect < new.dialect
-                && plan.tables().is_empty()
-                && plan.samples().is_empty()
-                && self.bind(create, old.dialect).await.is_ok_and(|it| !it.has_stores_of(&plan));
-            if keeps_dialect {
-                // Only the plan of that dialect has all the stores of the old statement.
-                new.dialect = old.dialect;
-            }
             let preview = preview.insert(self.preview(create, old, &plan, new.dialect).await?);
             let note =
                 "To keep its state, it keeps the plan and the rules for schemas of release 1.0.";
@@ -258,6 +254,19 @@ impl Access {
             return Err(StatementError::Invalid(SqlError::new(span, message, help)));
         }
         Ok(plan)
+    }
+
+    /// The dialect of a replaced statement and the new plan in it, if only that plan can continue its stores.
+    /// That dialect would ignore declarations.
+    async fn in_old_dialect(
+        &self,
+        create: &CreatePipeline,
+        old: Option<&Arc<Statement>>,
+        plan: &Plan,
+    ) -> Option<(u16, Plan)> {
+        let dialect = old.filter(|_| !create.rebuild && plan.tables().is_empty())?.dialect;
+        let kept = self.bind(create, dialect).await.ok()?;
+        (!kept.has_stores_of(plan)).then_some((dialect, kept))
     }
 
     async fn bind(&self, create: &CreatePipeline, dialect: u16) -> Result<Plan, StatementError> {

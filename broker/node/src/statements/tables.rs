@@ -35,7 +35,9 @@ impl Access {
             let help = "upgrade all nodes, and run `vltava cluster finalize`";
             return invalid("CREATE TABLE needs cluster version 6".to_owned(), help);
         }
-        if topic.starts_with("__") || image.topic(topic).is_some_and(|it| it.kind().is_internal()) {
+        if topic.starts_with("__")
+            || self.metadata().visible_topic(topic).is_some_and(|it| it.kind().is_internal())
+        {
             return invalid(
                 format!("{topic} is the name of an internal topic"),
                 "choose another topic",

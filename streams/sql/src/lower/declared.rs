@@ -49,7 +49,12 @@ fn key_of<'a>(
     schemas: &Schemas,
     arena: &'a Arena,
 ) -> Result<Option<&'a [u8]>, Failure> {
-    let Some(key) = record.key else { return Ok(None) };
+    let Some(key) = record.key else {
+        // The table stays wrong after such an event, so the event must count as a failing row.
+        let reason = "there is none; the event is a TRUNCATE, which deletes no rows here, or its table has \
+            no primary key";
+        return if decoding.envelope.is_some() { Err(Failure::new(reason)) } else { Ok(None) };
+    };
     if let Some(length) = decoding.key_bytes {
         if key.len() != length {
             return Err(Failure::new(format_args!(

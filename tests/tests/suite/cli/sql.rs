@@ -182,7 +182,11 @@ fn query_prints_exact_and_escaped_rows() -> Tested {
     }
 
     produce(&broker, "hostile", "{\"\\u001b[2J\":\r\"\\u001b[2J\u{9b}\u{202e}\"}\n\u{1b}[2J\n")?;
-    for statement in ["SELECT * FROM hostile", "DESCRIBE hostile", "SELECT \u{202e}\u{1b}[2J"] {
+    let declared = "CREATE OR REPLACE TABLE \"\u{1b}[2J\" (\"\u{202e}\" int) WITH (topic = 'declared'); \
+        DESCRIBE declared; SHOW TOPICS";
+    for statement in
+        [declared, "SELECT * FROM hostile", "DESCRIBE hostile", "SELECT \u{202e}\u{1b}[2J"]
+    {
         for format in [&[][..], &["--json"], &["try"]] {
             let Output { stdout, stderr, .. } = sql(&broker, format, statement)?;
             let printed = stdout + &stderr;

@@ -62,6 +62,14 @@ const ROUTES: &[Route] = &[
     (Admin, "POST /sql", "", r#"{"sql":"SHOW TOPICS; SHOW PIPELINES",?:1}"#),
     (Admin, "POST /sql", "", r#"{"sql":"SHOW TOPICS; SHOW PIPELINES; DESCRIBE \"{topic}\""}"#),
     (Admin, "POST /sql", "", r#"{"sql":"SELECT a FROM \"{topic}\"","dry_run":true}"#),
+    (Admin, "POST /sql", "", r#"{"sql":"CREATE TABLE t WITH (topic = '{topic}')"}"#),
+    (Admin, "POST /sql", "", r#"{"sql":"DROP TABLE \"{near topic}\""}"#),
+    (
+        Admin,
+        "POST /sql",
+        "",
+        r#"{"sql":"CREATE TABLE \"{topic}\"; DESCRIBE \"{topic}\"","dry_run":true}"#,
+    ),
     // A suggestion must not reveal a topic.
     (Admin, "POST /sql", "", r#"{"sql":"SELECT * FROM \"{near topic}\""}"#),
     (Admin, "POST /sql", "", r#"{"sql":"DROP PIPELINE a","confirmed":{"statement":0,"token":?}}"#),

@@ -2,15 +2,17 @@
 
 use serde_json::json;
 use vltava_tests::harness::http::request;
+use vltava_tests::harness::sql::Sql;
 use vltava_tests::harness::{Broker, RawBatch, RawClient, Shared, Suite, Tested, now_ms, requests};
 
 use super::pages::basic;
-use super::permissions::{DESCRIBE, READ, Rules, TOPIC};
+use super::permissions::{ALTER_CONFIGS, CREATE, DESCRIBE, READ, Rules, TOPIC};
 use super::{PASSWORD, new_user};
 use crate::suite::cli::sql::Lines;
 
 pub(super) fn add(suite: &mut Suite, broker: &Shared<Broker>) {
     suite.add_with(broker, sql_query_needs_its_permission_and_ends_with_it).takes(1, 30);
+    suite.add_with(broker, declarations_and_samples_need_permissions).takes(1, 30);
     suite.add_with(broker, sql_is_rejected_with_a_wrong_login_and_from_other_pages).takes(1, 30);
 }
 
@@ -40,6 +42,44 @@ fn sql_query_needs_its_permission_and_ends_with_it(broker: &Broker) -> Tested {
     produce(r#"{"a":2}"#)?;
     assert_eq!(lines.read()?["error"]["help"], *right);
     Ok(())
+}
+
+fn declarations_and_samples_need_permissions(broker: &Broker) -> Tested {
+    let (topic, name) = (requests::unique("declared"), requests::unique("table"));
+    let user = new_user(broker)?;
+    let mut rules = Rules::of(broker, &user)?;
+    let sql = Sql::at(broker.admin()).logged_in(&user, PASSWORD);
+    let create = format!("CREATE OR REPLACE TABLE \"{name}\" WITH (topic = '{topic}')");
+    let remove = format!("DROP TABLE \"{name}\"");
+    sql.refuse(&create, &format!("create --topic {topic}"))?;
+    rules.allow_on(TOPIC, &topic, CREATE)?;
+    sql.run(&create)?;
+
+    // The declaration of a hidden topic is hidden too.
+    sql.refuse(&remove, "is declared")?;
+    for statement in ["DESCRIBE", "SELECT * FROM"] {
+        let last = sql.send(&format!("{statement} \"{name}\""), &json!(null))?;
+        assert!(last["error"].is_object() && !last.to_string().contains(&topic), "{last}");
+    }
+    rules.allow_on(TOPIC, &topic, DESCRIBE)?;
+    for text in [&create, &remove] {
+        sql.refuse(text, &format!("alter-configs --topic {topic}"))?;
+    }
+
+    // Only a reader learns which input has a field.
+    let admin = &mut RawClient::connect(broker.bootstrap())?;
+    let other = requests::create_topic(admin, "sampled", 1, &[])?;
+    requests::produce(admin, &other, RawBatch::of_value(r#"{"n":1}"#, now_ms()).encode())?;
+    let explain = format!("EXPLAIN SELECT n FROM TABLE(\"{other}\") a, \"{name}\" b");
+    rules.allow_on(TOPIC, &other, DESCRIBE)?;
+    sql.refuse(&explain, "a.n or b.n")?;
+    rules.allow_on(TOPIC, &other, READ)?;
+    sql.run(&explain)?;
+
+    rules.allow_on(TOPIC, &topic, ALTER_CONFIGS)?;
+    sql.run(&create)?;
+    sql.run(&remove)?;
+    sql.refuse(&remove, "is declared")
 }
 
 fn sql_is_rejected_with_a_wrong_login_and_from_other_pages(broker: &Broker) -> Tested {

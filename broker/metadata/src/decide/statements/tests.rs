@@ -109,6 +109,22 @@ fn number_and_size_are_limited() {
     }
 }
 
+#[test]
+fn declarations_count_toward_the_size() {
+    let mut image = MetadataImage::default();
+    let mut declared = |at: usize, bytes: usize| {
+        let mut statement = new(&format!("p{at}"), &["a"], "b");
+        statement.text.clear();
+        statement.uses.tables.insert("a".to_owned(), "x".repeat(bytes));
+        create(&mut image, &statement)
+    };
+    assert_eq!(declared(0, COPIED_BYTES_MAX + 1), Err(Refusal::Limit));
+    for at in 1..=TEXTS_BYTES_MAX / COPIED_BYTES_MAX {
+        declared(at, COPIED_BYTES_MAX).unwrap();
+    }
+    assert_eq!(declared(0, 1), Err(Refusal::Limit));
+}
+
 /// Compares with the transitive closure of the graph of topics.
 #[test]
 fn statement_is_refused_exactly_if_it_closes_a_cycle() {
