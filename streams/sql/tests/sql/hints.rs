@@ -86,7 +86,7 @@ fn every_hint_with_sql_leads_to_a_statement_that_gives_rows() {
         match line.strip_prefix("not run: ") {
             Some(hint) => seen.push(hint.to_owned()),
             None => {
-                failures.extend(follow(line, &mut seen).err().map(|it| format!("{line}\n  {it}")))
+                failures.extend(follow(line, &mut seen).err().map(|it| format!("{line}\n  {it}")));
             }
         }
     }

@@ -19,14 +19,19 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(pipelines::nexmark_equals_postgresql).needs(&needs).takes(10, 100);
     suite.add(pipelines::pipelines_equal_postgresql).needs(&needs).takes(10, 100);
     suite.add(tables_equal_postgresql_after_any_history).needs(&needs).takes(12, 100);
-    suite.add(tpch_equals_postgresql).needs(&needs).takes(12, 100);
+    suite.add(random_histories_find_the_planted_bugs).needs(&needs).takes(4, 100);
+    suite.add(tpch_equals_postgresql).needs(&needs).takes(5, 100);
     suite.add(tpch_survives_kills_while_the_cluster_grows).needs(&needs).exclusive();
 }
 
 fn tables_equal_postgresql_after_any_history() -> Tested {
     with_postgres(|postgres| {
-        tables::random::check(seed()..seed() + u64::from(rounds(100)), postgres)
+        tables::random::check(seed()..seed() + u64::from(rounds(200)), postgres);
     })
+}
+
+fn random_histories_find_the_planted_bugs() -> Tested {
+    with_postgres(tables::random::find_planted_bugs)
 }
 
 fn tpch_equals_postgresql() -> Tested {
