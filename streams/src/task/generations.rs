@@ -37,8 +37,8 @@ pub(crate) struct Generation {
     /// A hash of the topic's id, and those of the earlier topics with its name.
     pub(crate) topic: u32,
     pub(crate) deleted_topics: Vec<u32>,
-    /// The log was truncated, so the offsets of older generations cannot be compared with its own.
-    pub(crate) has_new_offsets: bool,
+    /// How often the log was truncated. Offsets from before and after a truncation cannot be compared.
+    pub(crate) truncations: u8,
     /// The records before this offset are read again only for tables.
     pub(super) streams_from: i64,
     is_incomplete: bool,
@@ -123,7 +123,8 @@ impl StreamTask {
     pub(crate) fn on_truncated(&mut self, input: usize) {
         let position = self.position(input);
         self.update_generation(input, |it| {
-            (it.is_outdated, it.is_incomplete, it.has_new_offsets) = (true, false, true);
+            (it.is_outdated, it.is_incomplete) = (true, false);
+            it.truncations = it.truncations.wrapping_add(1);
             it.streams_from = position.0;
         });
     }
@@ -167,7 +168,7 @@ impl StreamTask {
             resources.roll_back();
             return false;
         }
-        self.update_generation(input, |it| (it.is_incomplete, it.has_new_offsets) = (false, false))
+        self.update_generation(input, |it| it.is_incomplete = false)
     }
 }
 

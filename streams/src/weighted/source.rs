@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! key      0 | the key of the record; or nothing, if the row says that a generation is complete
-//! entry    partition u32 | generation u32 | offset u64 | topic u32 | flags u8 | timestamp | part with the row
+//! entry    partition u32 | generation u32 | offset u64 | topic u32 | flags u8 | timestamp | row as a part
 //! ```
 //!
 //! The changes of a key are sorted by their bytes, so the entries of a partition stay in order.
@@ -41,7 +41,8 @@ const SWEEP: u8 = 2;
 /// The flags of an entry. One that has neither of the first two is a deletion.
 const HAS_ROW: u8 = 1;
 const HAS_FAILED: u8 = 2;
-const HAS_NEW_OFFSETS: u8 = 4;
+/// The other bits have the low bits of [`Generation::truncations`].
+const TRUNCATIONS: u8 = !(HAS_ROW | HAS_FAILED);
 /// How often the deletions that the watermarks have not passed are checked.
 const FORGET_INTERVAL_MS: i64 = 5000;
 const AT_ONCE: Timestamp = Timestamp(0);
@@ -89,7 +90,8 @@ impl<'a> Entry<'a> {
 
     /// A record that is read again must not bring back an old value.
     fn replaces(&self, stored: &Self) -> bool {
-        let is_other_log = self.topic != stored.topic || self.flags & HAS_NEW_OFFSETS != 0;
+        let is_other_log =
+            self.topic != stored.topic || (self.flags ^ stored.flags) & TRUNCATIONS != 0;
         (self.offset >= stored.offset || is_other_log && self.generation > stored.generation)
             && !(self.flags & HAS_FAILED != 0 && planted("failing row keeps its old version"))
     }
@@ -159,7 +161,7 @@ impl Operator<Raw, Raw> for SendRows {
             topic: generation.topic,
             flags: flag(HAS_ROW, raw.value.is_some())
                 | flag(HAS_FAILED, *has_failed)
-                | flag(HAS_NEW_OFFSETS, generation.has_new_offsets),
+                | (generation.truncations << TRUNCATIONS.trailing_zeros()),
             // All results of a key come from one task, so its deletion need not wait for others.
             timestamp: if event.is_some() { i64::MIN } else { raw.timestamp.0 },
             row: raw.value.unwrap_or_default(),
@@ -245,7 +247,7 @@ impl TableSource {
             return Ok(());
         }
         state.put(ENTRIES, key, Some(&self.after[..]).filter(|it| !it.is_empty()));
-        let content = |all| newest(all).map(|it| (it.flags & !HAS_NEW_OFFSETS, it.row));
+        let content = |all| newest(all).map(|it| (it.flags & !TRUNCATIONS, it.row));
         let has_changed = content(&before[..]) != content(&after[..]);
         for (entries, weight) in [(&before[..], -1), (&after[..], 1)] {
             match content(entries).filter(|_| has_changed) {

@@ -49,13 +49,18 @@ pub(super) fn check(postgres: &mut Postgres<'_>) -> Tested {
     Ok(())
 }
 
-/// Adds a node, and moves some of the topics to the newest three nodes. Their tasks follow them.
+/// Adds a node, and waits until the balancer has moved the state of a task there.
 fn grow(cluster: &mut Cluster) -> Tested {
     let new = cluster.join()? as i32;
-    let mut topics = topics(&cluster.bootstrap())?;
-    topics.retain(|topic| !topic.starts_with("__streams."));
-    let mut moved = topics.iter().step_by(new as usize);
-    moved.try_for_each(|topic| cluster.reassign(topic, &[new, new - 1, new - 2]))
+    cluster.await_that(|cluster| {
+        for topic in topics(&cluster.bootstrap())?.iter().filter(|it| it.starts_with("__streams."))
+        {
+            if cluster.partitions(topic)?.iter().any(|it| it.leader_id.0 == new) {
+                return Ok(Some(()));
+            }
+        }
+        Ok(None)
+    })
 }
 
 fn write(producer: &ThreadedProducer<DefaultProducerContext>, changes: &[Change]) -> Tested {

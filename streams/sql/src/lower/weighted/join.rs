@@ -361,7 +361,7 @@ impl Rules {
     }
 
     /// The ranges of left keys whose counts stay, if right operands are replaced by others of their type: the
-    /// NULLs, and the values of that type below or above all of them. This is RisingWave's dynamic filter.
+    /// NULLs, and the values of that type below or above all of them. This is known as a dynamic filter.
     fn unaffected(&self, prefix: &[u8], call: Call<'_>) -> Vec<Range<Vec<u8>>> {
         let weights = call.changes.iter().map(|(_, weight)| i128::from(weight));
         if self.inequality.is_none() || call.input == LEFT || weights.sum::<i128>() != 0 {

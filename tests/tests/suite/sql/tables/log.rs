@@ -1,6 +1,7 @@
 //! Topics in memory, and the queries over them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use vltava_protocol::ids::{Offset, Timestamp};
@@ -9,7 +10,7 @@ use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_sql::ast::Statement;
 use vltava_sql::run::{Limits, Mode, Run, Step};
-use vltava_sql::{Catalog, Declaration, Plan, TopicInfo, parse};
+use vltava_sql::{Catalog, Declaration, Plan, Sample, TopicInfo, parse};
 use vltava_streams::Keys;
 use vltava_streams::log_access::schemas::NoSchema;
 
@@ -60,6 +61,15 @@ impl Catalog for Log {
 
     fn declaration(&self, name: &str) -> Result<Option<Declaration>, String> {
         Ok(self.topics.get(name).and_then(|topic| topic.declaration.clone()))
+    }
+
+    /// The fields of the random rows. All other topics are declared.
+    fn sample(&self, topic: &str) -> Option<Arc<Sample>> {
+        let fields = ["k", "j", "n", "m", "at"].map(str::to_owned).into();
+        self.topics[topic]
+            .declaration
+            .is_none()
+            .then(|| Arc::new(Sample { fields, key: Vec::new() }))
     }
 
     fn keys(&self, secret: &str) -> Result<Keys, String> {

@@ -26,6 +26,7 @@ pub(super) struct Pipeline {
     positions: BTreeMap<String, Vec<i64>>,
     /// The output, by key.
     rows: BTreeMap<String, String>,
+    written: usize,
     last_error: Option<String>,
 }
 
@@ -62,6 +63,7 @@ impl Pipeline {
             random: ChaCha8Rng::seed_from_u64(0),
             batch_records: 200,
             rows: BTreeMap::new(),
+            written: 0,
             last_error: None,
         })
     }
@@ -85,6 +87,7 @@ impl Pipeline {
         self.stepper.limit_reads(limits.collect());
         Ok(self.stepper.step(&mut |topic, is_internal, record| {
             if topic == "results" {
+                self.written += 1;
                 let key = record.key_text().unwrap().to_owned();
                 match record.value_text() {
                     Some(row) => self.rows.insert(key, row.to_owned()),
@@ -173,6 +176,19 @@ impl Pipeline {
         });
         compare("a new pipeline", &found, &expected)?;
         Ok(new)
+    }
+
+    /// A repair that finds nothing must not delete a row, even for a moment.
+    pub(super) fn check_that_rereading_changes_nothing(
+        &mut self,
+        log: &Log,
+        topic: &str,
+    ) -> Checked {
+        let (mut compacted, written) = (log.clone(), self.written);
+        // A row that was deleted can return until its tombstone is read again.
+        self.compact(&mut compacted, topic);
+        self.catch_up(log)?;
+        (self.written == written).then_some(()).ok_or_else(|| "a repair has written rows".into())
     }
 
     /// Deletes all rows. The stores must then have only what they have without any input, such as a count of 0.

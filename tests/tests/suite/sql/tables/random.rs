@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
+use vltava_streams::weighted::plant;
 
 use super::history::{self, Event, INVALID, STREAM, TOPICS};
 use super::log::Log;
@@ -16,6 +17,39 @@ use super::{Checked, Postgres};
 const COLUMNS: &str = "k text PRIMARY KEY, j text, n numeric, m numeric, at timestamptz";
 /// How many of the cases that fail are reduced to a short history.
 const REDUCED_MAX: usize = 3;
+
+/// Each bug that can be planted, with a statement that it affects.
+const BUGS: [(&str, &str); 12] = [
+    ("a change is applied during its key's scan", UNEQUAL),
+    ("a cursor is not stored", UNEQUAL),
+    (
+        "a match count ignores the weight",
+        "SELECT k FROM marked a WHERE EXISTS (SELECT 1 FROM marked b WHERE a.m <> b.m)",
+    ),
+    ("deletion is forgotten early", SUMS),
+    ("failing row keeps its old version", SUMS),
+    ("generation is ended early", SUMS),
+    ("sum keeps an old scale", SUMS),
+    (
+        "output deletes at a retraction",
+        "SELECT a.k, b.n FROM marked a JOIN declared b ON a.j = b.k",
+    ),
+    ("NOT IN ignores NULL", "SELECT k FROM marked WHERE k NOT IN (SELECT j FROM declared)"),
+    (
+        "a condition passes an outer join",
+        "SELECT a.k FROM marked a LEFT JOIN declared b ON a.j = b.k WHERE b.n IS NULL",
+    ),
+    (
+        "a correlated count gives NULL",
+        "SELECT (SELECT count(*) FROM declared b WHERE b.j = a.k) AS n FROM marked a",
+    ),
+    (
+        "the dynamic filter omits its boundary",
+        "SELECT k FROM marked WHERE m > (SELECT min(m) FROM declared)",
+    ),
+];
+const UNEQUAL: &str = "SELECT a.k, b.m FROM marked a LEFT JOIN marked b ON a.m < b.m";
+const SUMS: &str = "SELECT j, sum(n) AS n FROM declared GROUP BY j";
 
 #[derive(Clone)]
 struct Case {
@@ -30,14 +64,7 @@ pub(crate) fn check(seeds: Range<u64>, postgres: &mut Postgres<'_>) {
     let given = std::env::var("VLTAVA_TEST_STATEMENT").ok();
     let (cases, mut failed, mut with_rows) = (seeds.end - seeds.start, Vec::new(), 0);
     for seed in seeds {
-        let mut random = ChaCha8Rng::seed_from_u64(seed);
-        let mut queries = statements::generate(&mut random);
-        if let Some(given) = &given {
-            queries = vec![given.clone()];
-        }
-        let statement = queries.pop().unwrap();
-        let topics: Vec<_> = TOPICS.into_iter().filter(|it| statement.contains(it)).collect();
-        let mut case = Case { seed, statement, events: history::generate(&mut random, &topics) };
+        let (mut case, queries) = Case::new(seed, given.as_deref());
         match case.outcome(postgres) {
             Ok(has_rows) => with_rows += u64::from(has_rows),
             Err(error) => {
@@ -55,7 +82,34 @@ pub(crate) fn check(seeds: Range<u64>, postgres: &mut Postgres<'_>) {
     assert!(with_rows >= cases / 2);
 }
 
+/// Checks that each planted bug makes a case fail that passes without it.
+pub(crate) fn find_planted_bugs(postgres: &mut Postgres<'_>) {
+    postgres(&format!("CREATE TEMP TABLE shape ({COLUMNS})")).unwrap();
+    let mut missed = Vec::new();
+    for (bug, statement) in BUGS {
+        plant(Some(bug));
+        let mut cases = (0..300).map(|seed| Case::new(seed, Some(statement)).0);
+        let failed = cases.find(|case| case.outcome(postgres).is_err());
+        plant(None);
+        match failed {
+            Some(case) => assert_eq!(case.outcome(postgres).err(), None, "{statement}"),
+            None => missed.push(bug),
+        }
+    }
+    assert!(missed.is_empty(), "no case finds {missed:?}");
+}
+
 impl Case {
+    /// Also returns the subqueries of a random statement.
+    fn new(seed: u64, given: Option<&str>) -> (Self, Vec<String>) {
+        let mut random = ChaCha8Rng::seed_from_u64(seed);
+        let mut queries =
+            given.map_or_else(|| statements::generate(&mut random), |it| vec![it.to_owned()]);
+        let statement = queries.pop().unwrap();
+        let topics: Vec<_> = TOPICS.into_iter().filter(|it| statement.contains(it)).collect();
+        (Self { seed, statement, events: history::generate(&mut random, &topics) }, queries)
+    }
+
     /// Continues with the first subquery that fails alone, and returns its error.
     fn reduce_statement(
         &mut self,
@@ -149,6 +203,7 @@ impl Case {
             log.query(&ours(&self.statement)).map_err(|it| format!("as a query: {it}"))?;
         compare("the query", &rows, &queried)?;
         pipeline.compare_with_a_new_one(log)?;
+        pipeline.check_that_rereading_changes_nothing(log, "declared")?;
         Ok(has_rows)
     }
 
