@@ -152,7 +152,8 @@ pub(super) fn sum(queue: &Queue) -> Result<Vec<Change<'_>>, Halt> {
             all.push(Change { key, input: input[0], row, weight, timestamp });
         }
     }
-    all.sort_unstable_by_key(|it| (it.key, it.input, it.row));
+    // Shuffles send sorted runs, which the stable sort only merges.
+    all.sort_by_key(|it| (it.key, it.input, it.row));
     let mut has_overflowed = false;
     all.dedup_by(|next, sum| {
         let is_same = (next.row, next.key, next.input) == (sum.row, sum.key, sum.input);

@@ -74,6 +74,7 @@ impl Operator<Raw, Raw> for Input {
 trait Hosted {
     fn apply(&mut self, _: Call<'_>, _: &mut State<'_>, _: &mut Out) -> Result<Progress, Halt>;
     fn on_timer(&mut self, _: &[u8], _: &mut State<'_>, _: &mut Out) -> Result<(), Halt>;
+    fn end_step(&mut self, _: &mut State<'_>);
 }
 
 impl<O: WeightedOperator> Hosted for O {
@@ -88,6 +89,10 @@ impl<O: WeightedOperator> Hosted for O {
 
     fn on_timer(&mut self, what: &[u8], state: &mut State<'_>, out: &mut Out) -> Result<(), Halt> {
         WeightedOperator::on_timer(self, what, state, out)
+    }
+
+    fn end_step(&mut self, state: &mut State<'_>) {
+        WeightedOperator::end_step(self, state);
     }
 }
 
@@ -227,6 +232,7 @@ impl Flush<'_> {
         if self.unfinished().needs_start {
             self.start(initial)?;
         }
+        self.with_state(|operator, state, _| operator.end_step(state));
         self.write_upserts()?;
         match self.cx.task.failures.state_bytes_max {
             Some(limit) if self.cx.task.state.bytes() > limit.max(state_bytes) => {
@@ -351,6 +357,18 @@ impl Flush<'_> {
         }
     }
 
+    fn with_state<T>(
+        &mut self,
+        work: impl FnOnce(&mut dyn Hosted, &mut State<'_>, &mut Out) -> T,
+    ) -> T {
+        let Resources { state: rows, paged, outputs, .. } = &mut *self.cx.task;
+        let (now, watermark) = (paged.now, paged.settled_time);
+        let unfinished = &mut paged.operators[self.at];
+        let timers = (unfinished.store, &mut unfinished.due);
+        let mut state = State { rows, stores: self.stores, outputs, timers, now, watermark };
+        work(&mut *self.operator, &mut state, &mut self.out)
+    }
+
     /// Calls the operator with an empty page, and passes its results on.
     fn call<T>(
         &mut self,
@@ -358,12 +376,7 @@ impl Flush<'_> {
         work: impl FnOnce(&mut dyn Hosted, &mut State<'_>, &mut Out) -> Result<T, Halt>,
     ) -> Result<T, Halt> {
         (self.out.rows, self.out.bytes, self.out.timestamp) = (0, 0, timestamp);
-        let Resources { state: rows, paged, outputs, .. } = &mut *self.cx.task;
-        let (now, watermark) = (paged.now, paged.settled_time);
-        let unfinished = &mut paged.operators[self.at];
-        let timers = (unfinished.store, &mut unfinished.due);
-        let mut state = State { rows, stores: self.stores, outputs, timers, now, watermark };
-        let result = work(&mut *self.operator, &mut state, &mut self.out)?;
+        let result = self.with_state(work)?;
         self.budget.rows = self.budget.rows.saturating_sub(self.out.rows.max(1));
         self.budget.work = self.budget.work.saturating_sub(self.out.bytes);
         self.cx.task.begin_record();

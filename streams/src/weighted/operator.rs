@@ -38,6 +38,9 @@ pub trait WeightedOperator: Clone + Send + Sync + 'static {
         Ok(())
     }
 
+    /// Follows the last call of a step, and stores what the calls have collected.
+    fn end_step(&mut self, _state: &mut State<'_>) {}
+
     /// A key that gets one call without changes, when the inputs have first been read to their end.
     fn initial_key(&self) -> Option<&[u8]> {
         None

@@ -6,6 +6,7 @@
 //! ```text
 //! key      0 | the key of the record; or nothing, if the row says that a generation is complete
 //! entry    partition u32 | generation u32 | offset u64 | topic u32 | flags u8 | timestamp | row as a part
+//! list     the latest timestamp of its deletions i64 | each key as a part
 //! ```
 //!
 //! The changes of a key are sorted by their bytes, so the entries of a partition stay in order.
@@ -30,7 +31,7 @@ use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
 use crate::topology::operator::{Next, Operator};
 use crate::windows::millis;
 
-/// The stores: the entries by key; the keys that have only deletions, by time; the deleted topics.
+/// The stores: the entries by key; lists of the keys that have only deletions; the deleted topics.
 const ENTRIES: usize = 0;
 const DELETIONS: usize = 1;
 const TOPICS: usize = 2;
@@ -45,6 +46,8 @@ const HAS_FAILED: u8 = 2;
 const TRUNCATIONS: u8 = !(HAS_ROW | HAS_FAILED);
 /// How often the deletions that the watermarks have not passed are checked.
 const FORGET_INTERVAL_MS: i64 = 5000;
+/// The size at which a list ends. Each row that is filtered out is a deletion, so they must be cheap.
+const LIST_BYTES: usize = 512;
 const AT_ONCE: Timestamp = Timestamp(0);
 
 /// What a record says about its key.
@@ -95,6 +98,14 @@ impl<'a> Entry<'a> {
         (self.offset >= stored.offset || is_other_log && self.generation > stored.generation)
             && !(self.flags & HAS_FAILED != 0 && planted("failing row keeps its old version"))
     }
+}
+
+fn read_entries(mut bytes: &[u8]) -> Result<Entries<'_>, Halt> {
+    let mut entries = Entries::new();
+    while !bytes.is_empty() {
+        entries.push(Entry::read(&mut bytes)?);
+    }
+    Ok(entries)
 }
 
 fn take<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], Halt> {
@@ -184,11 +195,36 @@ impl Operator<Raw, Raw> for SendRows {
     }
 }
 
+/// The list of deleted keys that this step has yet to store. A key stays in its list if it changes again.
+#[derive(Clone, Default, Debug)]
+struct List {
+    latest: Option<i64>,
+    keys: Vec<u8>,
+}
+
+impl List {
+    fn add(&mut self, key: &[u8], at: i64, state: &mut State<'_>) {
+        self.latest = self.latest.max(Some(at));
+        write_part(&[key], &mut self.keys);
+        if self.keys.len() >= LIST_BYTES {
+            self.store(state);
+        }
+    }
+
+    fn store(&mut self, state: &mut State<'_>) {
+        let Some(latest) = self.latest.take() else { return };
+        state.put(DELETIONS, &[&ordered(latest)[..], &self.keys[..]].concat(), Some(b""));
+        state.set_timer(next_check(state.now()), &[FORGET]);
+        self.keys.clear();
+    }
+}
+
 /// Stores the entries of a table, and emits the changes of its rows.
 #[derive(Clone, Default, Debug)]
 pub struct TableSource {
     keep_ms: Option<i64>,
-    /// No deletion up to this time is stored. It only saves searches.
+    list: List,
+    /// No list up to this time is stored. It only saves searches.
     forgotten: Option<Timestamp>,
     /// Buffers for the entries of a key before and after a change.
     before: Vec<u8>,
@@ -215,12 +251,12 @@ impl TableSource {
         state: &mut State<'_>,
         out: &mut Out,
     ) -> Result<(), Halt> {
-        state.get(ENTRIES, key).unwrap_or_default().clone_into(&mut self.before);
+        let deleted = state.get(TOPICS, b"").unwrap_or_default().as_chunks::<4>().0.to_vec();
+        let (now, watermark) = (state.now(), state.watermark());
+        let place = state.rows.row_mut(state.stores[ENTRIES], key);
+        place.get().unwrap_or_default().clone_into(&mut self.before);
         out.visit(key.len() + self.before.len());
-        let (mut before, mut rest) = (Entries::new(), &self.before[..]);
-        while !rest.is_empty() {
-            before.push(Entry::read(&mut rest)?);
-        }
+        let before = read_entries(&self.before)?;
         let mut after = before.clone();
         for mut bytes in added {
             let entry = Entry::read(&mut bytes)?;
@@ -230,14 +266,12 @@ impl TableSource {
                 None => after.push(entry),
             }
         }
-        let (deleted, now) =
-            (state.get(TOPICS, b"").unwrap_or_default().as_chunks().0, state.now());
         let expiry = |it: &Entry<'_>| Some(Timestamp(it.timestamp.saturating_add(self.keep_ms?)));
         let has_expired = |it: &Entry<'_>| expiry(it).is_some_and(|due| due <= now);
         after.retain(|it| {
             !is_stale(it) && !has_expired(it) && !deleted.contains(&it.topic.to_be_bytes())
         });
-        let is_passed = |at| at <= state.watermark().0 || planted("deletion is forgotten early");
+        let is_passed = |at| at <= watermark.0 || planted("deletion is forgotten early");
         if deleted_at(&after).is_some_and(is_passed) {
             after.clear();
         }
@@ -246,7 +280,10 @@ impl TableSource {
         if self.after == self.before {
             return Ok(());
         }
-        state.put(ENTRIES, key, Some(&self.after[..]).filter(|it| !it.is_empty()));
+        place.set(Some(&self.after[..]).filter(|it| !it.is_empty()));
+        if let (None, Some(at)) = (deleted_at(&before), deleted_at(&after)) {
+            self.list.add(key, at, state);
+        }
         let content = |all| newest(all).map(|it| (it.flags & !TRUNCATIONS, it.row));
         let has_changed = content(&before[..]) != content(&after[..]);
         for (entries, weight) in [(&before[..], -1), (&after[..], 1)] {
@@ -256,11 +293,9 @@ impl TableSource {
                 Some((HAS_FAILED, _)) => out.count_failing(weight),
                 _ => {}
             }
-            if let Some(at) = deleted_at(entries) {
-                let row = joined(&ordered(at), key, &mut self.after);
-                state.put(DELETIONS, row, (weight > 0).then_some(b""));
-                state.set_timer(next_check(now), &[FORGET]);
-            } else if let Some(due) = newest(entries).as_ref().and_then(expiry) {
+            if entries.iter().any(Entry::exists)
+                && let Some(due) = newest(entries).as_ref().and_then(expiry)
+            {
                 let set = if weight > 0 { State::set_timer } else { State::drop_timer };
                 set(state, due, joined(&[EXPIRE], key, &mut self.after));
             }
@@ -269,22 +304,36 @@ impl TableSource {
     }
 
     /// Removes a page of the deletions that the watermarks have passed.
-    fn forget(&mut self, state: &mut State<'_>, out: &mut Out) {
-        let (passed, mut row) = (ordered(state.watermark().0), Vec::new());
+    fn forget(&mut self, state: &mut State<'_>, out: &mut Out) -> Result<(), Halt> {
+        let (watermark, mut row) = (state.watermark(), Vec::new());
         while next_key(state, DELETIONS, &mut row) {
-            let (at, key) = row.split_at(passed.len().min(row.len()));
-            if at > &passed[..] {
+            let mut keys = &row[..];
+            if take::<8>(&mut keys)? > ordered(watermark.0) {
                 state.set_timer(next_check(state.now()), &[FORGET]);
                 break;
             }
-            state.put(ENTRIES, key, None);
+            while !keys.is_empty() {
+                let key = read_part(&mut keys)?;
+                let place = state.rows.row_mut(state.stores[ENTRIES], key);
+                let stored = place.get().unwrap_or_default();
+                out.visit(key.len() + stored.len());
+                let deleted = deleted_at(&read_entries(stored)?[..]);
+                match deleted {
+                    Some(at) if at <= watermark.0 => place.set(None),
+                    Some(at) => {
+                        drop(place);
+                        self.list.add(key, at, state);
+                    }
+                    None => {}
+                }
+            }
             state.put(DELETIONS, &row, None);
-            out.visit(row.len());
             if out.is_full() {
-                return;
+                return Ok(());
             }
         }
-        self.forgotten = Some(state.watermark());
+        self.forgotten = Some(watermark);
+        Ok(())
     }
 
     /// Starts to remove what a generation has not renewed. A deleted topic may have had more partitions,
@@ -355,15 +404,19 @@ impl WeightedOperator for TableSource {
         }
         // A timer alone would not keep up with a backfill.
         if self.forgotten < Some(state.watermark()) {
-            self.forget(state, out);
+            self.forget(state, out)?;
         }
         Ok(Progress::Done)
+    }
+
+    fn end_step(&mut self, state: &mut State<'_>) {
+        self.list.store(state);
     }
 
     fn on_timer(&mut self, what: &[u8], state: &mut State<'_>, out: &mut Out) -> Result<(), Halt> {
         match what {
             [FORGET] => {
-                self.forget(state, out);
+                self.forget(state, out)?;
                 if out.is_full() {
                     state.set_timer(AT_ONCE, what);
                 }
