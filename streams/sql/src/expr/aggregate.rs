@@ -119,7 +119,7 @@ impl Aggregate {
         rounds: bool,
         out: &mut Vec<u8>,
     ) -> Result<(), Failure> {
-        if !old.is_null() || new.is_null() || self.add_directly(state, new, out).is_none() {
+        if !old.is_null() || self.add_directly(state, new, out).is_none() {
             if matches!(self, Self::Percentile(_)) && !new.is_null() {
                 write_integer(read_integer::<i64>(&mut state).map_or(0, i128::from) + 1, out);
                 return percentile::insert(if state.is_empty() { &[0] } else { state }, new, out);
@@ -138,23 +138,30 @@ impl Aggregate {
     /// The most common updates, which need no [`Accumulator`]. With `None`, it has written nothing.
     #[inline]
     fn add_directly(self, mut state: &[u8], new: Value<'_>, out: &mut Vec<u8>) -> Option<()> {
-        let count = i128::from(
-            read_integer::<i64>(&mut state).filter(|it| (1..i64::MAX).contains(it))? + 1,
-        );
+        let before: i64 = if state.is_empty() { 0 } else { read_integer(&mut state)? };
+        let count = i128::from(before.checked_add((!new.is_null()).into())?);
         match (self, new) {
             (Self::Count, _) => write_integer(count, out),
+            _ if before < 0 || new.is_null() => return None,
             (Self::Sum | Self::Avg, Value::Number(number)) => {
-                let sum = read_sum(state)?;
-                let factor =
-                    10_i128.checked_pow((sum.scale() - number.scale()).try_into().ok()?)?;
-                let added = number.coefficient().checked_mul(factor)?;
+                let sum =
+                    if before == 0 { Decimal::new(0, number.scale()) } else { read_sum(state) }?;
+                let mut added = number.coefficient();
+                if sum.scale() != number.scale() {
+                    let exponent = u32::try_from(sum.scale() - number.scale()).ok()?;
+                    added = added.checked_mul(10_i128.checked_pow(exponent)?)?;
+                }
                 let sum = Decimal::new(sum.coefficient().checked_add(added)?, sum.scale())?;
                 write_integer(count, out);
                 write_wide(sum.into(), out);
                 write_value(Value::Null, out);
             }
             (Self::Min | Self::Max, _) => {
-                let best = self.extreme(read_value(&mut state)?, new).ok()?;
+                let best = if before == 0 {
+                    new
+                } else {
+                    self.extreme(read_value(&mut state)?, new).ok()?
+                };
                 write_integer(count, out);
                 write_value(best, out);
             }
@@ -172,18 +179,27 @@ impl Aggregate {
 
     /// The result for a group with this state.
     #[inline]
-    pub(crate) fn result<'a>(self, mut state: &'a [u8], arena: &'a Arena) -> Outcome<'a> {
+    pub(crate) fn result<'a>(
+        self,
+        mut state: &'a [u8],
+        rounds: bool,
+        arena: &'a Arena,
+    ) -> Outcome<'a> {
         let mut rest = state;
         let direct = match (self, read_integer::<i64>(&mut rest)) {
             (Self::Min | Self::Max, Some(1..)) => read_value(&mut rest),
             (Self::Sum, Some(1..)) => read_sum(rest).map(Value::Number),
+            (Self::Avg, Some(count @ 1..)) => read_sum(rest)
+                .and_then(|sum| Wide::from(sum).divided(count.into()))
+                .map(Value::Number),
             (Self::Percentile(it), Some(count @ 1..)) => {
                 return it
                     .result((count, 0), std::iter::from_fn(|| percentile::read_entry(&mut rest)));
             }
             _ => None,
         };
-        direct.map_or_else(|| Accumulator::read(self, &mut state)?.rounding(true).result(arena), Ok)
+        direct
+            .map_or_else(|| Accumulator::read(self, &mut state)?.rounding(rounds).result(arena), Ok)
     }
 
     /// Whether [`Accumulator::subtract`] works. `min` and `max` would need all values for that.
@@ -339,7 +355,7 @@ impl<'a> Accumulator<'a> {
 
     fn change(&mut self, value: Value<'a>, sign: i64) -> Result<(), Failure> {
         use Aggregate::{Avg, BoolAnd, BoolOr, Count, First, Last, Max, Min, Sum};
-        let mut one = Self { count: sign, ..Self::new(self.aggregate) };
+        let (mut sum, mut squares, mut kept) = (Wide::default(), Wide::default(), Value::Null);
         match (self.aggregate, value) {
             (_, Value::Null) => return Ok(()),
             (Aggregate::Percentile(_), _) => return self.add_histogram(&[(value, 1)]),
@@ -349,21 +365,21 @@ impl<'a> Accumulator<'a> {
                 return Ok(());
             }
             (Count, _) => {}
-            (Min | Max | First | Last, _) => one.value = value,
+            (Min | Max | First | Last, _) => kept = value,
             (BoolAnd | BoolOr, Value::Bool(it)) => {
-                one.sum = Decimal::from(sign * i64::from(it)).into();
+                sum = Decimal::from(sign * i64::from(it)).into();
             }
             (BoolAnd | BoolOr, _) => return Err(Param::Bool.refuse(value, "the value")),
-            (Sum | Avg, Value::Interval(it)) => one.value = operators::interval(it.times(sign))?,
+            (Sum | Avg, Value::Interval(it)) => kept = operators::interval(it.times(sign))?,
             (_, Value::Number(number)) => {
-                one.sum = if sign < 0 { number.negated() } else { number }.into();
+                sum = if sign < 0 { number.negated() } else { number }.into();
                 if self.aggregate.has_squares() {
-                    one.squares = one.sum.times(number.into()).ok_or_else(Failure::overflow)?;
+                    squares = sum.times(number.into()).ok_or_else(Failure::overflow)?;
                 }
             }
             _ => return Err(Param::Number.refuse(value, "the value")),
         }
-        self.merge(&one)
+        self.add_rows(sign, [sum, squares], kept)
     }
 
     /// Adds the rows of another one. After a failure, it is unchanged.
@@ -374,8 +390,15 @@ impl<'a> Accumulator<'a> {
         if other.count == 0 {
             return Ok(());
         }
-        let value = match (self.aggregate, self.value, other.value) {
-            (Aggregate::Percentile(_), ..) => return self.add_histogram(&other.histogram),
+        if matches!(self.aggregate, Aggregate::Percentile(_)) {
+            return self.add_histogram(&other.histogram);
+        }
+        self.add_rows(other.count, [other.sum, other.squares], other.value)
+    }
+
+    /// Adds some rows. `added` has the sum of their numbers, and that of the squares.
+    fn add_rows(&mut self, rows: i64, added: [Wide; 2], value: Value<'a>) -> Result<(), Failure> {
+        let value = match (self.aggregate, self.value, value) {
             (_, _, new) if self.count == 0 => new,
             (it, old, new) if it.is_extreme() => it.extreme(old, new)?,
             (_, Value::Null, Value::Null) => Value::Null,
@@ -386,21 +409,23 @@ impl<'a> Accumulator<'a> {
         let rounds = self.rounds;
         let plus = |a: Wide, b| if rounds { a.plus_rounded(b) } else { a.plus(b) };
         if self.aggregate.has_sum() {
-            sum = plus(sum, other.sum).ok_or_else(Failure::overflow)?;
+            sum = plus(sum, added[0]).ok_or_else(Failure::overflow)?;
         }
         if self.aggregate.has_squares() {
-            squares = plus(squares, other.squares).ok_or_else(Failure::overflow)?;
+            squares = plus(squares, added[1]).ok_or_else(Failure::overflow)?;
         }
-        let count = self.count.checked_add(other.count).ok_or_else(Failure::overflow)?;
-        let merged = Self { count, sum, squares, value, rounds, ..Self::new(self.aggregate) };
+        let count = self.count.checked_add(rows).ok_or_else(Failure::overflow)?;
         // The row that causes an overflow is refused. A window that closes later could refuse nothing.
         // A row can always leave its group: then it is the result that fails.
-        if other.count > 0 && self.aggregate.has_squares() {
-            merged.scalar()?;
-        } else if other.count > 0 && self.aggregate.has_sum() {
+        if rows > 0 && self.aggregate.has_squares() {
+            Self { count, sum, squares, value, rounds, ..Self::new(self.aggregate) }.scalar()?;
+        } else if rows > 0 && self.aggregate.has_sum() {
             sum.narrowed().ok_or_else(Failure::overflow)?;
         }
-        *self = if count == 0 { Self::new(self.aggregate) } else { merged };
+        (self.count, self.sum, self.squares, self.value) = (count, sum, squares, value);
+        if count == 0 {
+            *self = Self::new(self.aggregate);
+        }
         Ok(())
     }
 

@@ -349,7 +349,8 @@ fn updates_of_encoded_states_equal_those_of_an_accumulator() {
             if is_accepted {
                 next.write(&mut expected);
                 assert_eq!(actual, expected, "{model:?} - {old:?} + {new:?}");
-                let result = with_arena(|arena| format!("{:?}", aggregate.result(&actual, arena)));
+                let result =
+                    with_arena(|arena| format!("{:?}", aggregate.result(&actual, false, arena)));
                 assert_eq!(result, format!("{:?}", next.scalar()));
                 (model, state) = (next, actual);
             }

@@ -387,7 +387,7 @@ impl Groups {
                 // The value is built in its slot, and not copied out of a `Result`.
                 slots[call.result] = Value::integer(read_count(part)?);
             } else {
-                slots[call.result] = call.function.result(part, arena)?;
+                slots[call.result] = call.function.result(part, self.aggregates.rounds, arena)?;
             }
         }
         Ok(())

@@ -395,6 +395,14 @@ impl Wide {
 
     /// The quotient, with the scale of PostgreSQL's `select_div_scale`. `None` also for a division by zero.
     pub(crate) fn divided(self, divisor: Decimal) -> Option<Decimal> {
+        if let (Ok(a), Ok(b)) =
+            (u64::try_from(self.coefficient), u64::try_from(divisor.coefficient()))
+            && self.scale == 0
+            && divisor.scale() == 0
+            && let Some(quotient) = divide_integers(a, b)
+        {
+            return Some(quotient);
+        }
         let divisor = Self::from(divisor);
         let ((weight, first), (divisor_weight, divisor_first)) =
             (self.leading(), divisor.leading());
@@ -421,6 +429,20 @@ impl From<Decimal> for Wide {
     fn from(number: Decimal) -> Self {
         Self { coefficient: I256::new(number.coefficient), scale: number.scale() }
     }
+}
+
+/// [`Wide::divided`] for positive integers, which most averages have. It needs no arithmetic in 256 bits.
+fn divide_integers(dividend: u64, divisor: u64) -> Option<Decimal> {
+    let leading = |number: u64| {
+        let zeros = number.checked_ilog10()? / 4 * 4;
+        Some((zeros as i32, number / POWERS[zeros as usize] as u64))
+    };
+    let ((zeros, first), (divisor_zeros, divisor_first)) = (leading(dividend)?, leading(divisor)?);
+    let scale = QUOTIENT_DIGITS - zeros + divisor_zeros + 4 * i32::from(first <= divisor_first);
+    // Each number has 0 to 16 such zeros, so the scale is 0 to 36.
+    let raised = u128::from(dividend).checked_mul(POWERS[scale as usize].unsigned_abs())?;
+    let quotient = raised.checked_add(u128::from(divisor / 2))? / u128::from(divisor);
+    Decimal::new(quotient.try_into().ok()?, scale)
 }
 
 fn power(exponent: i32) -> Option<I256> {
@@ -472,6 +494,19 @@ impl Short {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn positive_integers_have_the_quotient_of_their_negations() {
+        let edges = [0, 1, 2, 3, 9_999, 10_000, 30_001, 1 << 29, 1 << 54, i128::from(u64::MAX)];
+        let quotient = |a: i128, b: i128| {
+            Wide::from(Decimal::new(a, 0)?).divided(Decimal::new(b, 0)?).map(|it| it.to_string())
+        };
+        for a in edges {
+            for b in edges {
+                assert_eq!(quotient(a, b), quotient(-a, -b), "{a} / {b}");
+            }
+        }
+    }
 
     #[test]
     fn arithmetic_in_128_bits_equals_that_in_256() {
