@@ -191,7 +191,7 @@ impl Pipeline {
         (self.written == written).then_some(()).ok_or_else(|| "a repair has written rows".into())
     }
 
-    /// Deletes all rows. The stores must then have only what they have without any input, such as a count of 0.
+    /// Deletes all rows. The stores must then be as without any input, where they can have a count of 0.
     pub(super) fn check_that_no_row_remains(&mut self, log: &mut Log) -> Checked {
         let mut empty = log.clone();
         for topic in self.positions.keys() {

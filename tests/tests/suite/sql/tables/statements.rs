@@ -4,7 +4,7 @@
 //! numbers `n` and `m`. All can be NULL, and rows can be equal. Where ties would leave a choice, rows are
 //! ordered by all columns.
 //!
-//! In [`GRAMMAR`], `<name>` is one choice of that rule, and `<R>` is a relation of a lower depth. A use such as
+//! In [`GRAMMAR`], `<name>` is one choice of that rule, and `<R>` is a relation of a lower depth. The use
 //! `<condition b>` replaces `@` with the alias. `«ours¦theirs»` has the texts for Vltava and for PostgreSQL.
 
 use rand::RngExt;
