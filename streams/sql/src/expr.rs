@@ -70,6 +70,8 @@ pub(crate) struct Program {
     label: Label,
     /// See [`Self::lenient`].
     is_lenient: bool,
+    /// Whether the planner expects a date or a timestamp as its result.
+    pub(crate) is_time: bool,
     comparison: Option<Arc<Comparison>>,
 }
 
@@ -117,8 +119,8 @@ struct Call {
 
 impl Program {
     pub(crate) fn slot(slot: usize) -> Self {
-        let steps = [Step::Slot(slot)].into();
-        Self { steps, depth: 1, label: "the value".into(), is_lenient: false, comparison: None }
+        let (steps, label) = ([Step::Slot(slot)].into(), "the value".into());
+        Self { steps, depth: 1, label, is_lenient: false, is_time: false, comparison: None }
     }
 
     /// A condition that is true where this one fails. It suits an early test that is repeated later.

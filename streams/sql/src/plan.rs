@@ -31,6 +31,7 @@ pub(crate) mod special;
 mod subquery;
 mod table_join;
 mod tables;
+mod times;
 pub(crate) mod tree;
 pub(crate) mod types;
 mod windows;
@@ -287,10 +288,13 @@ impl<'a> Binder<'a> {
         let slot = match program.as_slot() {
             // Only programs may read a parameter, because only they are rewritten.
             Some(slot) if self.columns[slot].outer.is_some() => self.column_like(slot),
-            Some(slot) => return slot,
+            Some(slot) => slot,
             None => self.column(text),
         };
-        ops.push(Op::Let(slot, program));
+        self.columns[slot].is_time |= program.is_time;
+        if program.as_slot() != Some(slot) {
+            ops.push(Op::Let(slot, program));
+        }
         slot
     }
 

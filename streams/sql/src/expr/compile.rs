@@ -107,7 +107,14 @@ impl Code {
 
     fn into_program(self) -> Program {
         let Self { steps, depth, label, .. } = self;
-        Program { steps: steps.into(), depth, label, is_lenient: false, comparison: None }
+        Program {
+            steps: steps.into(),
+            depth,
+            label,
+            is_lenient: false,
+            is_time: false,
+            comparison: None,
+        }
     }
 
     /// Appends steps that run with `below` values on the stack.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::functions::{Args, Body};
 use super::{Outcome, Program, Run, Step, operators};
 use crate::ast::BinaryOperator;
-use crate::value::{OwnedValue, Value};
+use crate::value::{Failure, OwnedValue, Value, read_value, write_value};
 
 /// The parts of a condition that compares two values. A join can compute each of them on its own side.
 #[derive(Clone, Debug)]
@@ -54,6 +54,30 @@ impl Program {
         Self::combining(operands, |values| {
             Ok(values.iter().copied().find(|it| !it.is_null()).unwrap_or(Value::Null))
         })
+    }
+
+    /// A text with one character for each byte of a packed value. So no key takes 1.50 for 1.5.
+    pub(crate) fn packed(slot: usize) -> Self {
+        let run: Run = Arc::new(|values, arena| {
+            let (mut bytes, mut text) = (arena.buffer(), arena.row_writer());
+            write_value(values[0], &mut bytes);
+            for byte in bytes.as_slice() {
+                text.push(char::from(*byte));
+            }
+            text.finish().map(Value::Text)
+        });
+        Self::call(run, slot)
+    }
+
+    /// The inverse of [`Self::packed`].
+    pub(crate) fn unpacked(slot: usize) -> Self {
+        let run: Run = Arc::new(|values, arena| {
+            let Value::Text(text) = values[0] else { return Err(Failure::damaged()) };
+            let mut bytes = arena.buffer();
+            bytes.extend(text.chars().filter_map(|it| u8::try_from(it).ok()));
+            read_value(&mut bytes.finish()).ok_or_else(Failure::damaged)
+        });
+        Self::call(run, slot)
     }
 
     /// Notes the parts of a condition.

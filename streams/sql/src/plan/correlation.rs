@@ -12,7 +12,7 @@ use super::Binder;
 use super::tree::weighted::{TableGroup, TableJoin, TableJoinKind, Weighted};
 use super::tree::{Keyed, Node, Op, Slot, Source};
 use crate::error::{Span, SqlError};
-use crate::expr::Program;
+use crate::expr::{Comparison, Program};
 
 /// The most operators that a statement may repeat for domains, and for the NULLs of `NOT IN`.
 const COPIES_MAX: usize = 200;
@@ -32,7 +32,7 @@ pub(super) struct Outer<'o> {
 pub(super) enum Link {
     /// Those that satisfy these conditions.
     Conditions(Vec<Program>),
-    /// Those that have its parameters in these slots.
+    /// Those that have its parameters in these slots, [packed](Program::packed).
     Values(Parameters),
 }
 
@@ -78,7 +78,9 @@ impl Binder<'_> {
             }
             if let Some(program) = op.program_mut().filter(|it| outer.is_read_by(it)) {
                 let values = self.supply(outer, node, link)?;
-                *program = with_values(program, &values);
+                let mut read = values.clone();
+                read.retain(|parameter, _| program.slots().any(|slot| slot == *parameter));
+                *program = with_values(program, &self.unpack(&read, node));
                 link = Link::Values(values);
             }
             node.ops.push(op);
@@ -156,8 +158,9 @@ impl Binder<'_> {
             _ => {}
         }
         let mut values = self.supply(outer, &mut join.inputs[0], left)?;
-        let mut conditions = self.conditions_of(&right, &values);
-        conditions.extend(own.iter().map(|it| with_values(it, &values)));
+        let plain = self.unpack(&values, &mut join.inputs[0]);
+        let mut conditions = self.conditions_of(&right, &plain);
+        conditions.extend(own.iter().map(|it| with_values(it, &plain)));
         self.connect(join, conditions);
         if let (TableJoinKind::Full, Link::Values(others)) = (join.kind, right) {
             for (parameter, slot) in &mut values {
@@ -207,12 +210,30 @@ impl Binder<'_> {
         match link {
             Link::Conditions(all) => all.iter().map(|it| with_values(it, values)).collect(),
             Link::Values(own) => {
-                own.iter().map(|(it, slot)| self.same([values[it], *slot])).collect()
+                let all = own.iter().map(|(it, slot)| {
+                    let text = format!("packed({})", self.texts(&[values[it]]));
+                    [(Program::packed(values[it]), text), self.described(*slot)]
+                });
+                all.map(|operands| Comparison { operator: None, operands }.into_program()).collect()
             }
         }
     }
 
-    /// Gives the rows of a node the values of the parameters.
+    /// Computes the values of parameters from their packed ones.
+    fn unpack(&mut self, packed: &Parameters, node: &mut Node) -> Parameters {
+        let mut values = Parameters::new();
+        for (&parameter, &from) in packed {
+            let slot = self.column_like(parameter);
+            if self.is_topic_key(parameter) {
+                self.columns[slot].key_of = vec![vec![parameter]];
+            }
+            node.ops.push(Op::Let(slot, Program::unpacked(from)));
+            values.insert(parameter, slot);
+        }
+        values
+    }
+
+    /// Gives the rows of a node the packed values of the parameters.
     fn supply(
         &mut self,
         outer: &Outer<'_>,
@@ -245,16 +266,19 @@ impl Binder<'_> {
             input = &join.inputs[0];
         }
         let shape = format!("values of {}", self.texts(&key));
-        let (input, store) = (self.copy(input, span)?, self.table_store(&shape, &shape));
-        let group = Weighted::Group(TableGroup { input, key, aggregates: Vec::new(), store });
+        let (mut input, store) = (self.copy(input, span)?, self.table_store(&shape, &shape));
+        let key: Vec<_> =
+            key.iter().map(|it| self.compute(&mut input, "packed", Program::packed(*it))).collect();
         // A union of one input hides the slots of the copy, which the outer rows have too.
-        let (inputs, mut slots) = (vec![Node::new(Source::Weighted(group), span)], Vec::new());
-        let values =
-            outer.parameters.iter().map(|(it, slot)| (*it, self.united(vec![*slot], &mut slots)));
-        let values = values.collect();
-        let domain = Node::new(Source::Union { inputs, slots }, span);
+        let mut slots = Vec::new();
+        let united = key.iter().map(|slot| self.united(vec![*slot], &mut slots));
+        let values: Parameters = outer.parameters.keys().copied().zip(united).collect();
+        let group = Weighted::Group(TableGroup { input, key, aggregates: Vec::new(), store });
+        let inputs = vec![Node::new(Source::Weighted(group), span)];
+        let mut domain = Node::new(Source::Union { inputs, slots }, span);
+        let plain = self.unpack(&values, &mut domain);
         let inputs = [domain, replace(node, Node::new(Source::Nothing, span))];
-        *node = self.join_nodes(inputs, kind, self.conditions_of(link, &values), (&shape, span));
+        *node = self.join_nodes(inputs, kind, self.conditions_of(link, &plain), (&shape, span));
         Ok(values)
     }
 

@@ -416,7 +416,20 @@ impl<'e> Joining<'e> {
         }
         let is_key = |slots: &Vec<Slot>| self.relations.iter().any(|it| *slots == [it.key]);
         let own = if slots.iter().any(is_key) { KeyForm::Topic } else { KeyForm::Typed };
-        Ok(slots.map(|slots| Key { slots, form: form.unwrap_or(own) }))
+        let (form, [left, right]) = (form.unwrap_or(own), &mut slots);
+        for pair in left.iter_mut().zip(right).map(<[&mut Slot; 2]>::from) {
+            let [one, other] = pair.each_ref().map(|slot| &binder.columns[**slot].ty);
+            if binder.has_weights()
+                && form == KeyForm::Typed
+                && (one.is_none() || one != other)
+                && pair.iter().any(|slot| binder.is_time(**slot))
+            {
+                for (slot, side) in pair.into_iter().zip(&mut self.sides) {
+                    *slot = binder.time_key(*slot, &mut side.rows.node);
+                }
+            }
+        }
+        Ok(slots.map(|slots| Key { slots, form }))
     }
 
     /// The sides whose rows can be dropped before the join.

@@ -92,6 +92,7 @@ impl Binder<'_> {
     pub(super) fn column_like(&mut self, other: Slot) -> Slot {
         let slot = self.hidden_column(&self.texts(&[other]));
         self.columns[slot].ty = self.columns[other].ty.clone();
+        self.columns[slot].is_time = self.is_time(other);
         self.columns[slot].flows = Some(self.flows(other));
         slot
     }

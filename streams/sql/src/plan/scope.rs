@@ -44,8 +44,9 @@ impl<'s, 'a> Names<'s, 'a> {
 
     /// Compiles an expression, and describes it.
     pub(super) fn program(&mut self, expr: &Expr) -> Result<(Program, String), SqlError> {
-        let program = compile(expr, self)?;
+        let mut program = compile(expr, self)?;
         self.binder.check_size(expr.span, 0)?;
+        program.is_time = self.binder.has_weights() && self.is_time(expr);
         Ok((program, shorten(&self.describe(expr), TEXT_BYTES_MAX)))
     }
 

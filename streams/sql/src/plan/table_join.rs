@@ -42,7 +42,9 @@ impl Binder<'_> {
         for equality in
             conditions.iter().filter_map(Program::comparison).filter(|it| it.is_equality())
         {
-            let found = inputs_of(equality, &slots);
+            // A time can equal several texts.
+            let is_time = |at: usize| equality.operands[at].0.is_time;
+            let found = inputs_of(equality, &slots).filter(|it| !is_time(it[0]) || is_time(it[1]));
             pairs.extend(found.map(|all| all.map(|at| equality.operands[at].0.as_slot())));
         }
         let equated: Vec<_> = pairs.iter().filter_map(|pair| pair[1]).collect();
@@ -94,6 +96,7 @@ impl Binder<'_> {
         let slot = self.column(&format!("coalesce({})", self.texts(&sides)));
         let [left, right] = sides.map(|side| self.columns[side].ty.clone());
         self.columns[slot].ty = left.filter(|it| Some(it) == right.as_ref());
+        self.columns[slot].is_time = sides.iter().any(|it| self.is_time(*it));
         self.columns[slot].flows = Some(sides.iter().map(|it| self.flows(*it)).collect());
         ops.push(Op::Let(slot, Program::first_of(&sides.map(Program::slot))));
         slot
@@ -188,6 +191,9 @@ impl Binder<'_> {
     pub(super) fn operand(&mut self, of: &Comparison, at: usize, node: &mut Node) -> Slot {
         let (program, text) = &of.operands[at];
         let slot = self.assign(program.clone(), text, &mut node.ops);
+        if of.is_equality() && of.operands.iter().any(|it| it.0.is_time) {
+            return self.time_key(slot, node);
+        }
         let meets_key = of.operands[1 - at].0.as_slot().is_some_and(|it| self.is_topic_key(it));
         let is_text = self.columns[slot].ty.as_deref() == Some(&Type::Text);
         if of.operator != Some(BinaryOperator::Equal) || !meets_key || is_text {
@@ -205,17 +211,18 @@ impl Binder<'_> {
             && matches!(slots, [Some(one), Some(other)] if self.is_topic_key(one) || self.is_topic_key(other))
     }
 
-    fn is_topic_key(&self, slot: Slot) -> bool {
+    pub(super) fn is_topic_key(&self, slot: Slot) -> bool {
         let column = &self.columns[slot];
         self.record_of_key(slot).is_some()
             || !column.key_of.is_empty()
             || column.outer.is_some_and(|it| self.is_topic_key(it))
-            || matches!(column.parts[..], [only] if self.is_topic_key(only))
     }
 
     /// A column as an operand.
     pub(super) fn described(&self, slot: Slot) -> (Program, String) {
-        (Program::slot(slot), self.texts(&[slot]))
+        let mut program = Program::slot(slot);
+        program.is_time = self.is_time(slot);
+        (program, self.texts(&[slot]))
     }
 
     /// The condition `a IS NOT DISTINCT FROM b`.

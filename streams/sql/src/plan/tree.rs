@@ -121,6 +121,8 @@ pub(crate) struct Column {
     pub(crate) missing_key: Option<Span>,
     /// The type of its values, if schemas or casts determine it.
     pub(crate) ty: Option<Arc<Type>>,
+    /// Whether its expression gives dates or timestamps. Not all of those have a type.
+    pub(crate) is_time: bool,
     /// Of a record: how the declaration of its table reads it.
     pub(crate) decoding: Option<Arc<Decoding>>,
     /// Of a record: the schema of its values, in the version of the statement.
