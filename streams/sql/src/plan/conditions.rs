@@ -139,6 +139,8 @@ impl Binder<'_> {
     ) -> Result<Rows, SqlError> {
         if let Some(includes_equal) = expiry {
             rows.check_has_from()?;
+            self.relations += 1;
+            self.check_size(span, 0)?;
             rows = self.weighted(rows);
             rows = self.join_subqueries_of(rows, &program)?;
             let until = self.compute(&mut rows.node, "expiry", program);

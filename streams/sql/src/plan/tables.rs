@@ -236,11 +236,17 @@ impl Binder<'_> {
         let read: Slots = condition.slots().collect();
         let has = |node: &Node| read.is_subset(&node.slots(&self.columns));
         let is_in = |key: &[Slot]| !key.is_empty() && read.iter().all(|slot| key.contains(slot));
+        // A function could tell 1.50 from 1.5, and so remove only a part of a group.
+        let is_plain = condition.comparison().is_some_and(|comparison| {
+            comparison.operands.iter().all(|(it, _)| it.slots().next() == it.as_slot())
+        });
         let input = match source {
             Source::Weighted(Weighted::Source(it)) if has(&it.input) => &mut it.input,
             Source::Weighted(Weighted::Recent(it)) if has(&it.input) => &mut it.input,
-            Source::Weighted(Weighted::Group(it)) if is_in(&it.key) => &mut it.input,
-            Source::Weighted(Weighted::Over(it)) if is_in(&it.partition) => &mut it.input,
+            Source::Weighted(Weighted::Group(it)) if is_plain && is_in(&it.key) => &mut it.input,
+            Source::Weighted(Weighted::Over(it)) if is_plain && is_in(&it.partition) => {
+                &mut it.input
+            }
             Source::Weighted(Weighted::Join(join)) => {
                 let is_inner = join.kind == TableJoinKind::Inner
                     || planted("a condition passes an outer join");
