@@ -39,8 +39,8 @@ pub(super) fn compare(old: &Plan, new: &Plan) -> Result<Vec<String>, String> {
     if table.is_some_and(|table| key_schema(old, table) != key_schema(new, table)) {
         return Err("the keys of its table have another schema, and so other bytes".to_owned());
     }
-    let mut notes = compare_stores(&old.stores, &new.stores)?;
     new.check_state_of(old)?;
+    let mut notes = compare_stores(&old.stores, &new.stores)?;
     let text = |plan: &Plan| plan.output_schema().map(|it| it.schema.text().to_owned());
     if table.is_some() && text(old) != text(new) {
         notes.push("A row keeps its old schema until it changes.".to_owned());

@@ -453,7 +453,8 @@ impl Joined {
         if self.rows.table.is_none() {
             return Ok(());
         }
-        let help = "use a stream, such as CHANGES(topic) or the results of a window";
+        let help = "group a table by date_trunc('day', time), or use a stream; CHANGES(topic) has \
+            every version of each row";
         Err(SqlError::new(span, "this is a table, whose rows have no order in time", help))
     }
 

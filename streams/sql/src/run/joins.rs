@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use vltava_streams::in_memory::OwnedRecord;
-use vltava_streams::weighted::{is_weighted, key_in};
+use vltava_streams::weighted::{TableSource, WeightedOperator, is_weighted, key_in};
 use vltava_streams::{Meter, ProcessorId, ProcessorNode};
 
 use crate::value::{Value, read_key, record_key, with_arena};
@@ -25,6 +25,8 @@ pub(super) struct JoinKeys {
 #[derive(Debug, Default)]
 struct Side {
     keys: usize,
+    /// Whether the topic has the entries of a table, whose keys have a prefix.
+    has_entries: bool,
     /// The start of the first key.
     example: String,
     /// The types of each value of the keys, without NULL.
@@ -45,7 +47,10 @@ impl JoinKeys {
         let joins = nodes.iter().enumerate().filter(|(_, node)| node.operator.contains("join"));
         let joins: Vec<_> = joins.filter_map(join).collect();
         let topics = joins.iter().flat_map(|(.., topics)| topics);
-        Self { sides: topics.map(|topic| (topic.clone(), Side::default())).collect(), joins }
+        let tables = nodes.iter().filter(|node| node.operator == TableSource::NAME);
+        let tables: BTreeSet<_> = tables.filter_map(|node| topic_of(node.input)).collect();
+        let side = |topic: &str| Side { has_entries: tables.contains(topic), ..Side::default() };
+        Self { sides: topics.map(|topic| (topic.clone(), side(topic))).collect(), joins }
     }
 
     /// Examines a record that a task has written for another.
@@ -64,7 +69,8 @@ impl JoinKeys {
         if side.example.is_empty() {
             side.example = with_arena(|arena| {
                 let text = count.and_then(|count| record_key(&values[..count], arena).ok()?);
-                let text = text.unwrap_or(key);
+                let entry = TableSource::record_key(key).filter(|_| side.has_entries);
+                let text = entry.or(text).unwrap_or(key);
                 let plain = str::from_utf8(text).ok().filter(|it| !it.contains(char::is_control));
                 let shown = plain.map_or_else(|| text.escape_ascii().to_string(), str::to_owned);
                 shown.chars().take(EXAMPLE_CHARS_MAX).collect()

@@ -49,6 +49,8 @@ const HINTS: &[(&str, &str, &str)] = &[
         "write SELECT … FROM topic, or write records with `vltava produce`",
     ),
     ("update|delete|truncate", "statement that changes rows", PRODUCE),
+    ("alter table", "ALTER TABLE", "declare it again with CREATE OR REPLACE TABLE"),
+    ("show create table", "SHOW CREATE TABLE", "DESCRIBE name shows the declaration"),
     ("alter", "ALTER", "write CREATE OR REPLACE PIPELINE with the new statement"),
     (
         "drop stream|drop topic|drop view|drop materialized|terminate",

@@ -76,6 +76,7 @@ fn likely_mistake_with_a_field_gets_one_warning() {
             "no match; its keys are like 1 on one side, and like JFK on the other",
         ),
         ("SELECT 1 FROM TABLE(u) a, TABLE(u) b WHERE a.name = b._key", "like Kennedy"),
+        ("SELECT 1 FROM TABLE(u) a, TABLE(u) b WHERE a.name = b._key", "like JFK"),
         ("SELECT 1 FROM u JOIN t ON u.name = t.card AND u._time = t._time", "has found no match"),
     ] {
         let found = warnings(&cluster, text);
