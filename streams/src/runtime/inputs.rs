@@ -394,7 +394,10 @@ impl Input {
             if is_step_open {
                 return Err(Unreadable::Now);
             }
-            tracing::info!(pipeline, source = %self.status.tp, "reading the table again");
+            tracing::warn!(
+                pipeline, source = %self.status.tp,
+                "reading the table again; if this repeats, raise its `delete.retention.ms`"
+            );
             task.begin_generation(at);
         }
         let (source, position) = (&self.status.tp, task.read_up_to(at));

@@ -167,7 +167,7 @@ impl State<'_> {
         self.now
     }
 
-    /// The time that the watermarks of all writers had passed when the task last had no changes to apply.
+    /// The time up to which the changes of all writers, even idle ones, have arrived and been applied.
     pub fn watermark(&self) -> Timestamp {
         self.watermark
     }

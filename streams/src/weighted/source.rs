@@ -251,7 +251,8 @@ impl TableSource {
         state: &mut State<'_>,
         out: &mut Out,
     ) -> Result<(), Halt> {
-        let deleted = state.get(TOPICS, b"").unwrap_or_default().as_chunks::<4>().0.to_vec();
+        let deleted = state.get(TOPICS, b"").unwrap_or_default().as_chunks::<4>().0;
+        let deleted = SmallVec::<[[u8; 4]; DELETED_TOPICS_MAX]>::from_slice(deleted);
         let (now, watermark) = (state.now(), state.watermark());
         let place = state.rows.row_mut(state.stores[ENTRIES], key);
         place.get().unwrap_or_default().clone_into(&mut self.before);

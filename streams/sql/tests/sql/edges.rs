@@ -163,6 +163,22 @@ fn newest_record_of_all_partitions_counts() {
 }
 
 #[test]
+fn deletion_waits_for_a_reader_that_was_idle() {
+    for deletion in ["a", "a=0"] {
+        check(Some("deletion is forgotten early"), "", || {
+            let mut pipeline = Pipeline::new("SELECT n FROM TABLE(t) WHERE n > 0");
+            assert_eq!(pipeline.send("z=1"), "z=1");
+            for offset in 0..4 {
+                let batch = batch(offset, Codec::None, &[record(20, deletion)]);
+                pipeline.stepper.feed(&TopicName::new("t"), PartitionIndex(1), batch);
+                pipeline.stepper.step(&mut |_, _, _| {}).unwrap();
+            }
+            vec![pipeline.send_to(0, 10, "a=1")]
+        });
+    }
+}
+
+#[test]
 fn generation_removes_only_the_rows_that_are_gone() {
     check(Some("generation is ended early"), "b c d", || {
         let mut pipeline = Pipeline::new("SELECT n FROM TABLE(t)");

@@ -41,8 +41,10 @@ pub(crate) struct Paged {
     /// Whether only a rebuild ends that halt.
     pub(crate) needs_rebuild: bool,
     /// The task's time and its positions when it last had no unfinished work.
-    pub(crate) settled_time: Timestamp,
+    settled_time: Timestamp,
     settled_positions: Vec<Offset>,
+    /// The time up to which all writers had delivered their records by then.
+    pub(crate) watermark: Timestamp,
     /// The wall clock since which it has had some.
     unsettled_since: Option<Timestamp>,
     failing: Option<StoreId>,
@@ -83,6 +85,7 @@ impl Default for Paged {
             needs_rebuild: false,
             settled_time: NEVER,
             settled_positions: Vec::new(),
+            watermark: NEVER,
             unsettled_since: None,
             failing: None,
         }
@@ -179,6 +182,7 @@ impl StreamTask {
             paged.unsettled_since.get_or_insert(paged.now);
         } else if !paged.operators.is_empty() {
             (paged.settled_time, paged.unsettled_since) = (time.now, None);
+            paged.watermark = time.delivered.unwrap_or(time.now);
             paged.settled_positions.clear();
             paged.settled_positions.extend(self.inputs.iter().map(|input| input.position));
         }
