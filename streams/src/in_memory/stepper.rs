@@ -89,7 +89,9 @@ impl Stepper {
     pub fn feed(&mut self, topic: &TopicName, partition: PartitionIndex, batch: Bytes) {
         let topic = self.runner.topics.get_mut(topic).expect("the program reads the topic");
         let (batches, end) = &mut topic.partitions[partition.0 as usize];
-        *end = split(&batch).expect("the batch has a header").0.end_offset();
+        let header = split(&batch).expect("the batch has a header").0;
+        *end = header.end_offset();
+        self.runner.fed_until = self.runner.fed_until.map(|_| header.timestamp_of(0));
         batches.push(batch);
     }
 
@@ -102,7 +104,9 @@ impl Stepper {
     /// For a query whose intermediate results nobody sees. Weighted operators wait for [`Self::end_input`]
     /// while an input has at most `bytes`, and so retract less. A failing row has a dead letter with a
     /// [`WEIGHT_HEADER`](crate::weighted::WEIGHT_HEADER) for each change.
+    /// The batches of a table must be fed in the order of their first timestamps.
     pub fn keep_only_final_results(&mut self, bytes: usize) {
+        self.runner.fed_until = Some(Timestamp::NONE);
         self.runner.unread_bytes_max = self.runner.unread_bytes_max.min(bytes);
         let InMemoryRunner { program, postponed, tasks, .. } = &mut self.runner;
         postponed.extend(program.upstream_first().into_iter().rev());

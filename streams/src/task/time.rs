@@ -11,8 +11,9 @@ use crate::state::changelog;
 use crate::state::store::{StateStore, StoreId};
 use crate::task::clocks::{Clocks, NEVER};
 
-/// How long it may take a node to learn that an idle writer has new input, or that it cannot know.
-const IDLE_DOUBT: Duration = Duration::from_secs(10);
+/// How long it may take a node to learn that an idle writer has new input, or that it cannot know. A replica
+/// that is in sync can be 10 seconds behind.
+const IDLE_DOUBT: Duration = Duration::from_secs(20);
 
 /// What the records of an input mean for the time of its task.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -187,10 +188,10 @@ impl StreamTask {
     }
 
     /// Does what the watermarks of its writers would: the newest of their times, and the limit that they set.
-    /// No record may be on its way.
-    pub(crate) fn follow_writers(&mut self, newest: Timestamp, limit: Timestamp) {
+    /// No record before `fed` may be on its way.
+    pub(crate) fn follow_writers(&mut self, newest: Timestamp, limit: Timestamp, fed: Timestamp) {
         self.resources.time.writers_limit = limit;
-        self.resources.time.delivered = Some(newest.min(limit));
+        self.resources.time.delivered = Some(newest.min(limit).min(fed));
         self.pass_time(newest.min(self.time_max()));
         self.resources.time.apply_clocks();
     }

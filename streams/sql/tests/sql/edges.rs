@@ -179,6 +179,21 @@ fn deletion_waits_for_a_reader_that_was_idle() {
 }
 
 #[test]
+fn large_query_keeps_a_deletion_that_is_ahead_of_other_partitions() {
+    check(Some("deletion is forgotten early"), ",,,", || {
+        let mut pipeline = Pipeline::new("SELECT n FROM TABLE(t)");
+        pipeline.stepper.keep_only_final_results(0);
+        let ahead = batch(0, Codec::None, &[record(1, "y"), record(20, "a")]);
+        pipeline.stepper.feed(&TopicName::new("t"), PartitionIndex(1), ahead);
+        let mut all =
+            vec![pipeline.outputs(), pipeline.send_to(0, 2, "z"), pipeline.send_to(0, 10, "a=1")];
+        pipeline.stepper.end_input();
+        all.push(pipeline.outputs());
+        all
+    });
+}
+
+#[test]
 fn generation_removes_only_the_rows_that_are_gone() {
     check(Some("generation is ended early"), "b c d", || {
         let mut pipeline = Pipeline::new("SELECT n FROM TABLE(t)");
