@@ -1,6 +1,6 @@
 //! A statement that is ready to run: what it reads, writes and stores, and its topology.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::error::{Span, SqlError};
 use crate::lower::{StoreShape, WEIGHTED_SHUFFLE, constant_rows, lower, share};
 use crate::plan::options::Options;
 use crate::plan::tree::weighted::Weighted;
-use crate::plan::tree::{NamedFields, Source, Tree};
+use crate::plan::tree::{NamedFields, Node, Op, Reading, Source, Tree};
 use crate::plan::{Bound, Input, bind_pipeline, bind_query};
 
 /// The topic to which the topology of a query writes its rows. It exists only in memory.
@@ -179,8 +179,12 @@ impl Plan {
         &self.tree.uses.samples
     }
 
-    pub(crate) fn ignores_order(&self) -> bool {
-        self.tree.uses.ignores_order
+    /// The warnings that need no records.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let order =
+            "ORDER BY without LIMIT has no effect here, because the rows of a table have no order";
+        let order = self.tree.uses.ignores_order.then(|| order.to_owned());
+        order.into_iter().chain(self.tree.uses.other_key.clone()).collect()
     }
 
     pub(crate) fn named_fields(&self) -> &NamedFields {
@@ -239,6 +243,11 @@ impl Plan {
 
     /// A weighted row is retracted by computing it again, which must give the same bytes.
     fn check_rows_of(&self, old: &Self) -> Result<(), String> {
+        if let (Some(own), Some(others)) = (self.lookups(), old.lookups()) {
+            let cause =
+                "a table that it looks up has other columns, conditions, schemas or declarations";
+            return if own == others { Ok(()) } else { Err(cause.to_owned()) };
+        }
         let [own, others] = [self, old].map(|plan| {
             let Tree { columns, options, .. } = &*plan.tree;
             let texts: Vec<_> = columns.iter().map(|it| (&it.text, &it.ty)).collect();
@@ -253,6 +262,55 @@ impl Plan {
             () => return Ok(()),
         };
         Err(format!("the stored rows of its tables were computed with {cause}"))
+    }
+
+    /// All that its weighted rows depend on, if they are only the rows of topics that streams look up.
+    fn lookups(&self) -> Option<Vec<String>> {
+        let nodes = self.tree.root.all();
+        let tables: Vec<_> = nodes.iter().filter_map(|node| self.lookup(node)).collect();
+        let is_all = tables.len() == nodes.iter().filter(|node| node.is_weighted()).count();
+        let stores = self.stores.iter().filter(|it| it.aggregates.is_empty());
+        let columns = stores.map(|it| format!("{:?}", it.exact_texts));
+        is_all.then(|| columns.chain(tables).collect())
+    }
+
+    /// Describes the table of such a lookup, if each of its steps has an exact text.
+    fn lookup(&self, node: &Node) -> Option<String> {
+        let Source::Join(join) = &*node.source else { return None };
+        let Source::Upserts(upserts) = &*join.right.node.source else { return None };
+        let Source::Weighted(Weighted::Source(rows)) = &*upserts.input.source else { return None };
+        let Source::Scan { topic, reading: Reading::Table { keep }, record } = &*rows.input.source
+        else {
+            return None;
+        };
+        let steps = rows.input.ops.iter().chain(&upserts.input.ops).map(|op| match op {
+            Op::Let(_, program) => Some(("let", program.exact_text.as_deref()?)),
+            Op::Filter(program) => Some(("where", program.exact_text.as_deref()?)),
+            Op::Time(_) => Some(("time", "")),
+            Op::Key(..) | Op::Unnest { .. } => None,
+        });
+        let steps: Vec<_> = steps.collect::<Option<_>>()?;
+        let schemas = ["key", "value"].map(|part| self.schemas.get(&format!("{topic}-{part}")));
+        let declared =
+            self.tables().values().find(|it| it.topic == *topic).map(ToString::to_string);
+        let (shape, message) = (&upserts.store.shape, self.tree.columns[*record].message);
+        Some(format!("{:?}", (shape, upserts.key.form, keep, message, steps, schemas, declared)))
+    }
+
+    /// The topics of which each record with a key either is a weighted row, or counts as a failing one.
+    pub(crate) fn weighted_topics(&self) -> BTreeSet<String> {
+        let mut other_scans = BTreeMap::<&String, i32>::new();
+        for node in self.tree.root.all() {
+            if let Source::Scan { topic, .. } = &*node.source {
+                *other_scans.entry(topic).or_default() += 1;
+            } else if let Source::Weighted(Weighted::Source(rows)) = &*node.source
+                && let Source::Scan { topic, .. } = &*rows.input.source
+                && !self.schemas.contains_key(&format!("{topic}-key"))
+            {
+                *other_scans.entry(topic).or_default() -= 1;
+            }
+        }
+        other_scans.into_iter().filter(|it| it.1 == 0).map(|it| it.0.clone()).collect()
     }
 
     /// The names of all workers that it calls or pushes to. One may occur twice.

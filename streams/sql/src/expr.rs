@@ -70,8 +70,10 @@ pub(crate) struct Program {
     label: Label,
     /// See [`Self::lenient`].
     is_lenient: bool,
-    /// Whether the planner expects a date or a timestamp as its result.
+    /// Whether the planner expects a date, a timestamp or an interval as its result.
     pub(crate) is_time: bool,
+    /// A text without aliases that no other expression has, if the planner knows one.
+    pub(crate) exact_text: Option<Arc<str>>,
     comparison: Option<Arc<Comparison>>,
 }
 
@@ -120,7 +122,15 @@ struct Call {
 impl Program {
     pub(crate) fn slot(slot: usize) -> Self {
         let (steps, label) = ([Step::Slot(slot)].into(), "the value".into());
-        Self { steps, depth: 1, label, is_lenient: false, is_time: false, comparison: None }
+        Self {
+            steps,
+            depth: 1,
+            label,
+            is_lenient: false,
+            is_time: false,
+            exact_text: None,
+            comparison: None,
+        }
     }
 
     /// A condition that is true where this one fails. It suits an early test that is repeated later.

@@ -71,6 +71,7 @@ pub struct StoreShape {
     /// continue.
     pub aggregates: Vec<String>,
     /// For each of them, a text that distinguishes it from others that would be stored under the same one.
+    /// A store of weighted rows has such a text for each column.
     pub exact_texts: Vec<String>,
     /// The conditions on streams that its records have passed. If they change, the state continues, but rests
     /// on the old ones. Those on the rows of tables are part of the shape.

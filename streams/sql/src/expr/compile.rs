@@ -113,6 +113,7 @@ impl Code {
             label,
             is_lenient: false,
             is_time: false,
+            exact_text: None,
             comparison: None,
         }
     }

@@ -156,7 +156,12 @@ impl Lowering<'_> {
     ) -> Weighted {
         let own = self.own_store(&store.name, store.shape.clone());
         let store = Store { filters: store.filters.clone(), ..own };
-        Weighted::operate(inputs, &store.name, &self.keep(&store, columns), operator)
+        let version = self.keep(&store, columns);
+        if let Some(kept) = self.stores.last_mut() {
+            let all = columns.iter().map(|slot| &self.tree.columns[*slot]);
+            kept.exact_texts = all.map(|it| format!("{} {}", it.text, it.exact_text)).collect();
+        }
+        Weighted::operate(inputs, &store.name, &version, operator)
     }
 }
 

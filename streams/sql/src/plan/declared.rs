@@ -5,7 +5,7 @@ use std::sync::Arc;
 use vltava_schemas::{MessageId, SchemaType, Type};
 
 use super::scope::Names;
-use super::tree::{Member, Op, Reading, Slot, ValueOf};
+use super::tree::{Member, Op, Output, Reading, Slot, ValueOf};
 use super::types::field_of;
 use super::{Binder, Relation, Rows, hash};
 use crate::ast::{CreatePipeline, Expr, ExprKind, Name, Target};
@@ -52,6 +52,30 @@ impl Binder<'_> {
             _ => return Ok(()),
         };
         Err(SqlError::new(*span, message, "write to another topic"))
+    }
+
+    /// A warning, unless the columns of the target's primary key are those of the result's key.
+    pub(super) fn other_key(&self, create: &CreatePipeline, output: &Output) -> Option<String> {
+        let Target::Topic(Name { text, .. }) = &create.target else { return None };
+        let names = self.catalog.declaration(text).ok()??.primary_key;
+        let is_named = |slot: Slot, name: &String| {
+            output.fields.iter().any(|(own, field)| match own {
+                Some(own) => own == name && *field == slot,
+                None => self.columns[*field].members.contains(&(Member::Field(name.clone()), slot)),
+            })
+        };
+        let key =
+            output.table.as_ref().map_or(std::slice::from_ref(&output.key), |it| &it.slots[..]);
+        let is_same = key.len() == names.len()
+            && key.iter().all(|slot| names.iter().any(|name| is_named(*slot, name)));
+        (!is_same && !names.is_empty()).then(|| {
+            format!(
+                "{text} declares the primary key ({}), but the result has the key ({}); to change that, \
+                 select the key AS _key",
+                names.join(", "),
+                self.texts(key)
+            )
+        })
     }
 
     /// Applies a declaration to the scan of its topic.

@@ -106,6 +106,7 @@ impl Binder<'_> {
         spans: &[Span],
     ) -> Result<(), SqlError> {
         self.check_target(create, output)?;
+        self.uses.other_key = self.other_key(create, output);
         let root = match &*node.source {
             Source::Weighted(Weighted::Source(source)) if output.is_copy => &source.input,
             _ => &*node,

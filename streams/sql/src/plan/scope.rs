@@ -47,6 +47,7 @@ impl<'s, 'a> Names<'s, 'a> {
         let mut program = compile(expr, self)?;
         self.binder.check_size(expr.span, 0)?;
         program.is_time = self.binder.has_weights() && self.is_time(expr);
+        program.exact_text = Some(self.describe_exactly(expr).into());
         Ok((program, shorten(&self.describe(expr), TEXT_BYTES_MAX)))
     }
 
@@ -61,6 +62,8 @@ impl<'s, 'a> Names<'s, 'a> {
         let is_new = program.as_slot().is_none();
         let slot = self.binder.assign(program, &text, ops);
         if is_new {
+            self.binder.columns[slot].is_date =
+                self.binder.columns[slot].is_time && self.is_date(expr);
             self.binder.columns[slot].exact_text = self.describe_exactly(expr);
             self.binder.columns[slot].ty = self.type_of(expr, &|_| 0);
             self.binder.columns[slot].copy_of = self.copied(expr).ok().flatten();

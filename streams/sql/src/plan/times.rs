@@ -1,4 +1,4 @@
-//! Times in the keys of joins.
+//! Times in the keys of joins and of `UNION`. Here, an interval counts as a time.
 //!
 //! A time equals every text that spells it, but two texts are equal only by their bytes. No key can serve
 //! both rules, so the planner must know which equalities compare times.
@@ -8,16 +8,29 @@ use vltava_schemas::Type;
 use super::Binder;
 use super::scope::Names;
 use super::tree::{Node, Op, Slot};
-use crate::ast::{BinaryOperator, Expr, ExprKind};
-use crate::expr::{CastType, Program, children};
+use super::types::type_of;
+use crate::ast::BinaryOperator::{Add, Divide, Multiply, Subtract};
+use crate::ast::{Expr, ExprKind};
+use crate::expr::{CastType, Program};
 use crate::value::Value;
 
 /// The functions that return times.
 const FUNCTIONS: &str = "now current_date timezone date date_trunc date_bin date_add date_subtract \
-    to_date to_timestamp make_date make_timestamp make_timestamptz";
+    to_date to_timestamp make_date make_timestamp make_timestamptz make_interval age";
 
 impl Names<'_, '_> {
-    /// Whether an expression gives dates or timestamps.
+    /// Whether an expression is known to give dates, also in a statement without schemas.
+    pub(super) fn is_date(&mut self, expr: &Expr) -> bool {
+        let ty = type_of(expr, &mut |path| {
+            // A subquery has an empty name.
+            path.first().filter(|name| !name.text.is_empty())?;
+            let (slot, _) = self.resolve(path).ok()?;
+            (!self.binder.dates(slot).contains(&false)).then_some(Type::Date)
+        });
+        ty == Some(Type::Date)
+    }
+
+    /// Whether an expression gives times.
     pub(super) fn is_time(&mut self, expr: &Expr) -> bool {
         match &expr.kind {
             ExprKind::Path(path) => self.resolve(path).is_ok_and(|it| self.binder.is_time(it.0)),
@@ -29,14 +42,16 @@ impl Names<'_, '_> {
             ExprKind::Cast { to, .. } => {
                 matches!(
                     CastType::named(to),
-                    Ok(CastType::Instant | CastType::Local | CastType::Date)
+                    Ok(CastType::Instant | CastType::Local | CastType::Date | CastType::Interval)
                 )
             }
-            ExprKind::Binary(left, BinaryOperator::Add, right) => {
-                is_interval(left) != is_interval(right) || self.is_time(left) || self.is_time(right)
-            }
-            ExprKind::Binary(left, BinaryOperator::Subtract, right) => {
-                is_interval(right) || self.is_time(left) && !self.is_time(right)
+            ExprKind::Negate(value) => self.is_time(value),
+            ExprKind::Binary(left, Add | Subtract | Multiply | Divide, right) => {
+                match [self.is_time(left), self.is_time(right)] {
+                    // The difference of two dates is a number.
+                    [true, true] => !(self.is_date(left) && self.is_date(right)),
+                    [one, other] => one || other,
+                }
             }
             ExprKind::Case { branches, otherwise, .. } => branches
                 .iter()
@@ -44,7 +59,7 @@ impl Names<'_, '_> {
                 .chain(otherwise.as_deref())
                 .any(|it| self.is_time(it)),
             ExprKind::Call(call) => match call.name.text.as_str() {
-                "coalesce" | "greatest" | "least" | "lag" | "lead" => {
+                "coalesce" | "greatest" | "least" | "lag" | "lead" | "sum" | "avg" => {
                     call.args.iter().any(|it| self.is_time(it))
                 }
                 "min" | "max" | "nullif" | "arg_min" | "arg_max" | "first_value" | "last_value" => {
@@ -59,7 +74,7 @@ impl Names<'_, '_> {
 }
 
 impl Binder<'_> {
-    /// Whether a column has dates or timestamps.
+    /// Whether a column has times.
     pub(super) fn is_time(&self, slot: Slot) -> bool {
         let column = &self.columns[slot];
         column.is_time
@@ -67,28 +82,40 @@ impl Binder<'_> {
             || column.parts.iter().any(|part| self.is_time(*part))
     }
 
-    /// Computes a column in which equal dates, timestamps and their texts have the same bytes.
+    /// Computes a column in which equal times and their texts have the same bytes.
     pub(super) fn time_key(&mut self, slot: Slot, node: &mut Node) -> Slot {
         let key = self.column(&format!("time({})", self.texts(&[slot])));
         self.columns[key].is_time = true;
-        let program = Program::combining(&[Program::slot(slot)], |values| {
+        let mut program = Program::combining(&[Program::slot(slot)], |values| {
             Ok(match values[0].to_time() {
                 Some(date @ Value::Date(_)) => date.micros().map_or(date, Value::Local),
-                time => time.unwrap_or(values[0]),
+                Some(time) => time,
+                None => values[0].to_interval().map_or(values[0], Value::Interval),
             })
         });
+        program.exact_text = Some(self.texts(&[key]).into());
         node.ops.push(Op::Let(key, program));
         key
     }
-}
 
-fn is_interval(expr: &Expr) -> bool {
-    match &expr.kind {
-        ExprKind::Cast { to, .. } => matches!(CastType::named(to), Ok(CastType::Interval)),
-        ExprKind::Call(call) => matches!(call.name.text.as_str(), "make_interval" | "age"),
-        ExprKind::Negate(_) | ExprKind::Binary(_, BinaryOperator::Multiply, _) => {
-            children(expr).into_iter().any(is_interval)
+    /// For each branch of a union, or else for the column itself: whether it is known to have dates.
+    fn dates(&self, slot: Slot) -> Vec<bool> {
+        let column = &self.columns[slot];
+        if column.parts.is_empty() {
+            return vec![column.is_date || column.ty.as_deref() == Some(&Type::Date)];
         }
-        _ => false,
+        column.parts.iter().flat_map(|part| self.dates(*part)).collect()
+    }
+
+    /// The column by which duplicates are found. In a union, a date equals its midnight, in UTC.
+    pub(super) fn distinct_key(&mut self, slot: Slot, node: &mut Node) -> Slot {
+        let dates = self.dates(slot);
+        if !(self.has_weights() && dates.contains(&true) && dates.contains(&false)) {
+            return slot;
+        }
+        let program = Program::combining(&[Program::slot(slot)], |values| {
+            Ok(values[0].to_time().and_then(Value::micros).map_or(values[0], Value::Local))
+        });
+        self.compute(node, &format!("time{}", self.texts(&[slot])), program)
     }
 }

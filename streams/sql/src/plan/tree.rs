@@ -72,6 +72,8 @@ pub(crate) struct Uses {
     pub(crate) push: Option<(String, Store)>,
     /// Whether it has an `ORDER BY` without an effect.
     pub(crate) ignores_order: bool,
+    /// The warning that the result does not have the declared primary key of its target.
+    pub(crate) other_key: Option<String>,
     /// See [`Plan::names_types`](crate::Plan::names_types).
     pub(crate) names_types: Option<Span>,
     /// See [`Plan::schemas`](crate::Plan::schemas).
@@ -121,8 +123,10 @@ pub(crate) struct Column {
     pub(crate) missing_key: Option<Span>,
     /// The type of its values, if schemas or casts determine it.
     pub(crate) ty: Option<Arc<Type>>,
-    /// Whether its expression gives dates or timestamps. Not all of those have a type.
+    /// Whether its expression gives dates, timestamps or intervals. Not all of those have a type.
     pub(crate) is_time: bool,
+    /// Whether it is known to give dates.
+    pub(crate) is_date: bool,
     /// Of a record: how the declaration of its table reads it.
     pub(crate) decoding: Option<Arc<Decoding>>,
     /// Of a record: the schema of its values, in the version of the statement.

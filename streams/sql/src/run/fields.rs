@@ -30,7 +30,7 @@ pub const SECONDS_AS_MILLIS: std::ops::Range<i64> = 631_152_000..31_536_000_000;
 #[derive(Debug)]
 pub struct FieldCheck {
     named: NamedFields,
-    ignores_order: bool,
+    of_plan: Vec<String>,
     topics: BTreeMap<String, Topic>,
 }
 
@@ -76,7 +76,7 @@ impl FieldCheck {
         for table in plan.tables().values().filter(|it| it.has_envelope() && is_table(&it.topic)) {
             all.entry(table.topic.clone()).or_default().events = Some(Events::default());
         }
-        Self { named, ignores_order: plan.ignores_order(), topics: all }
+        Self { named, of_plan: plan.warnings(), topics: all }
     }
 
     /// Whether more records of a topic can change the warnings.
@@ -103,9 +103,7 @@ impl FieldCheck {
                 .or_else(|| self.compared(topics, path, field))
                 .or_else(|| self.in_seconds(topics, path, field))
         });
-        let order =
-            "ORDER BY without LIMIT has no effect here, because the rows of a table have no order";
-        all.take(WARNINGS_MAX).chain(self.ignores_order.then(|| order.to_owned())).collect()
+        all.take(WARNINGS_MAX).chain(self.of_plan.iter().cloned()).collect()
     }
 
     /// What the topics have at a path of named fields.

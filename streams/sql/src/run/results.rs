@@ -1,6 +1,6 @@
 //! Collects what a run writes: rows, and rejected records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -123,6 +123,10 @@ pub(super) struct Results {
     rejected: Vec<Rejected>,
     /// The weights of the failing rows of tables, by their reasons and values.
     failing: BTreeMap<(String, Option<String>), i64>,
+    /// The tables whose rejected records do not count if no row fails at the end.
+    correctable_topics: BTreeSet<String>,
+    /// The first of those records, and the number of all.
+    correctable: (Vec<Rejected>, u64),
     pub(super) rejected_count: u64,
 }
 
@@ -151,6 +155,8 @@ impl Results {
             columns: Describer::default(),
             rejected: Vec::new(),
             failing: BTreeMap::new(),
+            correctable_topics: plan.weighted_topics(),
+            correctable: (Vec::new(), 0),
             rejected_count: 0,
         }
     }
@@ -232,9 +238,9 @@ impl Results {
         let (origin, value) =
             (record.header_text(ORIGIN_HEADER), record.value.as_deref().map(shown));
         // The header of a user's record must not hide it.
-        let is_row = origin.and_then(|it| it.split('/').next()).is_some_and(is_weighted);
+        let topic = origin.and_then(|it| it.split('/').next());
         let weight = record.header_text(WEIGHT_HEADER).and_then(|it| it.parse::<i64>().ok());
-        if let Some(weight) = weight.filter(|_| is_row) {
+        if let Some(weight) = weight.filter(|_| topic.is_some_and(is_weighted)) {
             let bytes = ROW_BYTES + reason.len() + value.as_ref().map_or(0, String::len);
             let row = (reason, value);
             let before = self.failing.remove(&row).inspect(|_| self.bytes -= bytes);
@@ -246,7 +252,17 @@ impl Results {
             return;
         }
         let (origin, key) = (origin.map(str::to_owned), record.key.as_deref().map(shown));
-        self.add_rejected(Rejected { reason, origin, key, value }, 1);
+        // A record without a key, or with one that is too large, never becomes a failing row.
+        let is_correctable = self.mode == Mode::Answer
+            && key.as_ref().is_some_and(|it| it.len() < SHOWN_BYTES_MAX)
+            && topic.is_some_and(|it| self.correctable_topics.contains(it));
+        let rejected = Rejected { reason, origin, key, value };
+        if !is_correctable {
+            return self.add_rejected(rejected, 1);
+        }
+        self.correctable.0.push(rejected);
+        self.correctable.0.truncate(REJECTED_MAX);
+        self.correctable.1 += 1;
     }
 
     fn add_rejected(&mut self, rejected: Rejected, count: u64) {
@@ -258,6 +274,10 @@ impl Results {
 
     /// Rejects the rows of tables that still fail at the end.
     pub(super) fn reject_failing(&mut self) {
+        let (records, mut all) = std::mem::take(&mut self.correctable);
+        for rejected in records {
+            self.add_rejected(rejected, std::mem::take(&mut all));
+        }
         for ((reason, value), weight) in std::mem::take(&mut self.failing) {
             if let Ok(count) = u64::try_from(weight) {
                 self.add_rejected(Rejected { reason, origin: None, key: None, value }, count);

@@ -18,6 +18,7 @@ use crate::workers::answer;
 fn plan(options: &str, select: &str) -> Plan {
     let mut cluster = Cluster::default();
     cluster.create("t").partitions = 2;
+    cluster.create("s");
     if select.ends_with("FROM events") {
         cluster.declare("CREATE TABLE events WITH (topic = 't', envelope = 'debezium')");
     }
@@ -285,5 +286,22 @@ fn only_the_same_query_continues_with_weighted_rows() {
     assert_eq!(same.check_state_of(&old), Ok(()));
     for columns in ["b.x - a.x AS d", "a.x - b.x AS e"] {
         assert!(plan("", &format!("SELECT {columns} {from}")).check_state_of(&old).is_err());
+    }
+}
+
+#[test]
+fn lookup_continues_unless_its_table_changes() {
+    let text = "SELECT s.x AS x, u.v FROM s JOIN (SELECT * FROM TABLE(t) WHERE t.o.a.b > 0) u \
+        ON s.n = u.n + 1";
+    for (from, to, continues) in [
+        ("s.x AS x", "s.x * 2 AS y", true),
+        ("u.v", "upper(u.v) AS v", true),
+        ("+ 1", "+ 1 WHERE s.x > 0", true),
+        ("+ 1", "+ 2", false),
+        ("u.v", "u.w", false),
+        ("a.b", r#""a.b""#, false),
+    ] {
+        let checked = plan("", &text.replace(from, to)).check_state_of(&plan("", text));
+        assert_eq!(checked.is_ok(), continues, "{to}: {checked:?}");
     }
 }

@@ -121,3 +121,16 @@ fn check_needs_no_more_records_once_it_has_seen_all_fields() {
         );
     }
 }
+
+#[test]
+fn other_key_than_that_of_the_target_gets_a_warning() {
+    let mut cluster = cluster();
+    cluster.declare("CREATE TABLE o (name text PRIMARY KEY)");
+    for (rest, count) in
+        [("FROM TABLE(u)", 1), (", name AS _key FROM TABLE(u)", 0), ("FROM u GROUP BY name", 0)]
+    {
+        let found =
+            warnings(&cluster, &format!("CREATE PIPELINE p AS INSERT INTO o SELECT name {rest}"));
+        assert_eq!(found.concat().matches("primary key (name)").count(), count, "{rest}");
+    }
+}

@@ -103,14 +103,16 @@ impl<'a> Binder<'a> {
 
     /// Removes duplicates. The key of a table becomes its columns.
     pub(super) fn distinct(&mut self, mut all: Selected, span: Span) -> Result<Selected, SqlError> {
-        let slots = each_once(&all.slots());
+        let columns = each_once(&all.slots());
+        let slots: Vec<_> =
+            columns.iter().map(|it| self.distinct_key(*it, &mut all.rows.node)).collect();
         if all.rows.table.is_none() {
             return Ok(Selected { rows: self.dedup(all.rows, slots, span)?, ..all });
         }
         self.check_dialect("DISTINCT over a table", span)?;
         self.check_branches_differ(&slots, "DISTINCT ON (…)", span)?;
-        if all.stars().contains(&true) {
-            // A group would not keep the fields of the object.
+        if all.stars().contains(&true) || slots != columns {
+            // A group would not keep the fields of the object, or the times themselves.
             all.rows = self.numbered(all.rows, slots, Vec::new(), Some(1), span).0;
             return Ok(all);
         }
