@@ -44,7 +44,8 @@ impl<C: Chain> Stream<C> {
 /// Records that wait for the task's time to reach theirs.
 ///
 /// ```text
-/// row    key: prefix | time i64 | [microseconds u16] | offset i64 | number u32    value: the record, as a batch
+/// row    key: prefix | time i64 | [microseconds u16] | offset i64 | number u32
+///        value: the record, as a batch
 /// ```
 #[derive(Clone, Debug)]
 pub(super) struct Waiting {

@@ -46,8 +46,8 @@ use crate::state::timers::PARKED;
 
 const OWN: u8 = 0;
 const OUTPUT: u8 = 2;
-/// The second bytes of the keys of the task's own rows.
-const OWN_TAGS: &[u8] = b"deghknprstuvwx";
+/// The second bytes of the keys of the task's own rows. Only cluster version 6 has the last one.
+const OWN_TAGS: &[u8] = b"deghknprstvwxu";
 /// The size of rows and outputs at which an entry is written, even if the step could continue.
 pub(crate) const STEP_BYTES_MAX: usize = 4 << 20;
 
@@ -463,7 +463,9 @@ mod tests {
         {
             samples.bytes("key", &key);
         }
-        samples.text("own-rows", OWN_TAGS.escape_ascii());
+        let (of_version_5, added) = OWN_TAGS.split_at(13);
+        samples.text("own-rows", of_version_5.escape_ascii());
+        samples.text("own-rows", added.escape_ascii());
         let tags: Vec<_> = (0..=u8::MAX).filter(|tag| is_known(&[*tag, b't'])).collect();
         samples.bytes("rows", &tags);
         samples.text("topic", name_of("app", &tp("in").topic));

@@ -12,12 +12,12 @@ use crate::contract::{EventResult, ItemAnswer, Output};
 use crate::record::RawRecord;
 use crate::state::store::StateStore;
 use crate::state::timers::Timer;
-use crate::task::generations::Sending;
 use crate::task::inbox::call::{Call, Item, TIMER_REPEATS_MAX};
 use crate::task::inbox::event::{Event, SKIPPED};
 use crate::task::inbox::{ANSWER, Inboxes, Usage};
 use crate::task::processor::{Fault, FaultCause, ProcessorId, Stop, TaskContext};
 use crate::task::resources::failures::take_failure;
+use crate::task::resources::sending::Sending;
 
 /// The reason in the dead letter of a skipped event.
 const SKIPPED_REASON: &str = "it was skipped with `vltava pipeline skip`";

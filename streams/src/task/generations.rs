@@ -10,7 +10,6 @@
 use std::iter::successors;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use serde::{Deserialize, Serialize};
 use vltava_protocol::ids::{Offset, Timestamp, TopicId};
 use vltava_protocol::record::record::Headers;
 
@@ -24,37 +23,12 @@ use crate::state::timers::Timer;
 use crate::task::processor::{InputBatch, ProcessorId, Run, Stage, TaskContext};
 use crate::task::resources::Resources;
 use crate::task::resources::failures::take_failure;
+use crate::task::resources::sending::{Generation, Sending};
 
 /// The operator that sends the rows of a table to the tasks that store them.
 pub(crate) const SEND_ROWS: &str = "send_rows";
 /// How many earlier topics with the same name are remembered.
 pub(crate) const DELETED_TOPICS_MAX: usize = 16;
-
-/// One pass of a reader over its partition.
-#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Generation {
-    pub(crate) number: u32,
-    /// A hash of the topic's id, and those of the earlier topics with its name.
-    pub(crate) topic: u32,
-    pub(crate) deleted_topics: Vec<u32>,
-    /// How often the log was truncated. Offsets from before and after a truncation cannot be compared.
-    pub(crate) truncations: u8,
-    /// The records before this offset are read again only for tables.
-    pub(super) streams_from: i64,
-    is_incomplete: bool,
-    /// Another generation must follow.
-    is_outdated: bool,
-}
-
-/// What [`SEND_ROWS`] needs to know about the current record.
-#[derive(Default, Debug)]
-pub(crate) struct Sending {
-    pub(crate) generation: Generation,
-    /// The sequence of the event, if the record is the result of a worker.
-    pub(crate) event: Option<u64>,
-    /// The record has failed, and is now passed on as a deletion.
-    pub(crate) has_failed: bool,
-}
 
 impl StreamTask {
     /// How many chains read an input as a weighted table.

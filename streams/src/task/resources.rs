@@ -16,7 +16,6 @@ use crate::schemas::Schemas;
 use crate::state::output::OutputBatch;
 use crate::state::store::StateStore;
 use crate::task::clocks::ClockId;
-use crate::task::generations::Sending;
 use crate::task::inbox::Inboxes;
 use crate::task::placement::Placement;
 use crate::task::processor::{FaultCause, Meter, ProcessorNode};
@@ -24,6 +23,7 @@ use crate::task::resources::deferred::Deferred;
 use crate::task::resources::failures::Failures;
 use crate::task::resources::outputs::{OutputId, Outputs};
 use crate::task::resources::paged::Paged;
+use crate::task::resources::sending::Sending;
 use crate::task::time::TaskTime;
 use crate::task::trace::Trace;
 use crate::task::work;
@@ -32,6 +32,7 @@ pub(crate) mod deferred;
 pub(crate) mod failures;
 pub(crate) mod outputs;
 pub(crate) mod paged;
+pub(crate) mod sending;
 
 /// The parts of a task that its operators use.
 #[derive(Debug)]

@@ -267,7 +267,7 @@ impl Flush<'_> {
         !self.has_emitted_left
             && self.budget.rows > 0
             && self.step_bytes() <= self.budget.bytes
-            && self.cx.task.step_work() <= self.budget.work
+            && self.cx.task.step_work() < self.budget.work
     }
 
     /// Applies the changes that one key has in this step, until a call pauses.

@@ -26,8 +26,9 @@ use crate::format::Raw;
 use crate::record::{RawRecord, Record};
 use crate::state::store::StoreId;
 use crate::state::timers::{Timer, ordered};
-use crate::task::generations::{DELETED_TOPICS_MAX, Generation, Sending};
+use crate::task::generations::DELETED_TOPICS_MAX;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
+use crate::task::resources::sending::{Generation, Sending};
 use crate::topology::operator::{Next, Operator};
 use crate::windows::millis;
 

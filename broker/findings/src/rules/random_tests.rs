@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
-use serde::de::value::{Error, SeqDeserializer};
+use serde::de::value::{Error, MapDeserializer, SeqDeserializer};
 use serde::de::{Deserializer, IntoDeserializer, Visitor};
 use serde::forward_to_deserialize_any;
 
@@ -151,6 +151,10 @@ impl<'de> Deserializer<'de> for Random<'_> {
         visitor.visit_seq(SeqDeserializer::new(std::iter::repeat_n(self, len)))
     }
 
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_map(MapDeserializer::new(std::iter::repeat_n((self, self), self.below(3))))
+    }
+
     fn deserialize_struct<V: Visitor<'de>>(
         self,
         _: &'static str,
@@ -170,7 +174,7 @@ impl<'de> Deserializer<'de> for Random<'_> {
     }
 
     forward_to_deserialize_any! {
-        i8 u32 u64 f32 char str bytes byte_buf unit unit_struct newtype_struct tuple_struct map
+        i8 u32 u64 f32 char str bytes byte_buf unit unit_struct newtype_struct tuple_struct
         identifier ignored_any
     }
 }

@@ -130,7 +130,8 @@ impl Binder<'_> {
         }
         let is_streamed = |topic: &str| {
             stream.node.all().iter().any(|node| {
-                matches!(&*node.source, Source::Scan { topic: own, reading: Reading::Records | Reading::Changes, .. } if own == topic)
+                let Source::Scan { topic: own, reading, .. } = &*node.source else { return false };
+                own == topic && matches!(reading, Reading::Records | Reading::Changes)
             })
         };
         if let Some(read) = self.reads[reads.clone()].iter().find(|read| is_streamed(&read.topic)) {

@@ -3,6 +3,8 @@
 //! A time equals every text that spells it, but two texts are equal only by their bytes. No key can serve
 //! both rules, so the planner must know which equalities compare times.
 
+use std::sync::Arc;
+
 use vltava_schemas::Type;
 
 use super::Binder;
@@ -12,7 +14,7 @@ use super::types::type_of;
 use crate::ast::BinaryOperator::{Add, Divide, Multiply, Subtract};
 use crate::ast::{Expr, ExprKind};
 use crate::expr::{CastType, Program};
-use crate::value::Value;
+use crate::value::{Arena, Decimal, Failure, Value, record_key};
 
 /// The functions that return times.
 const FUNCTIONS: &str = "now current_date timezone date date_trunc date_bin date_add date_subtract \
@@ -86,7 +88,11 @@ impl Binder<'_> {
     pub(super) fn time_key(&mut self, slot: Slot, node: &mut Node) -> Slot {
         let key = self.column(&format!("time({})", self.texts(&[slot])));
         self.columns[key].is_time = true;
-        let mut program = Program::combining(&[Program::slot(slot)], |values| {
+        let mut value = Program::slot(slot);
+        if self.is_topic_key(slot) {
+            value = Program::applied(Arc::new(number_of_key), &[value]);
+        }
+        let mut program = Program::combining(&[value], |values| {
             Ok(match values[0].to_time() {
                 Some(date @ Value::Date(_)) => date.micros().map_or(date, Value::Local),
                 Some(time) => time,
@@ -118,4 +124,17 @@ impl Binder<'_> {
         });
         self.compute(node, &format!("time{}", self.texts(&[slot])), program)
     }
+}
+
+/// The number that has this `_key`, or else the key itself. What the planner takes for an interval can be
+/// the number of days between two dates, which must find its key.
+fn number_of_key<'a>(values: &[Value<'a>], arena: &'a Arena) -> Result<Value<'a>, Failure> {
+    if let Value::Text(text) = values[0]
+        && values[0].to_time().is_none()
+        && let Some(number) = Decimal::parse(text).map(Value::Number)
+        && record_key(&[number], arena)? == Some(text.as_bytes())
+    {
+        return Ok(number);
+    }
+    Ok(values[0])
 }

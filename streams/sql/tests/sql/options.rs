@@ -5,7 +5,7 @@ use std::time::Duration;
 use vltava_streams::testing::{TestDriver, TestRecord};
 use vltava_streams::{REASON_HEADER, Timestamp};
 
-use crate::plans::plan;
+use crate::plans::{plan, plan_in};
 
 fn driver(options: &str, query: &str) -> TestDriver {
     TestDriver::new(plan(options, query).topology("p", None).build().unwrap())
@@ -39,7 +39,9 @@ fn row_of_a_table_with_keep_leaves_its_group_when_it_is_that_old() {
 #[test]
 fn row_that_failed_at_the_state_limit_is_not_subtracted_later() {
     let query = "SELECT count(*) AS n, count(DISTINCT x) AS d FROM TABLE(a) GROUP BY g";
-    let mut driver = driver("WITH (state_limit = '16 KiB')", query);
+    // In dialect 2, no row fails at the limit: the task stops.
+    let plan = plan_in(1, "WITH (state_limit = '16 KiB')", query);
+    let mut driver = TestDriver::new(plan.topology("p", None).build().unwrap());
     // The task of the table has a value once, and that of the group twice.
     let large = format!(r#"{{"g":"g","x":"{}"}}"#, "x".repeat(10_000));
     driver.send("a", TestRecord::new("small", r#"{"g":"g","x":"x"}"#));

@@ -154,7 +154,7 @@ fn aggregates_of_a_changed_table_equal_those_of_a_window() {
             &format!("{select} {kind}(t, at, INTERVAL '2 hours') GROUP BY window_start"),
             &stream,
         );
-        for bug in [Some("sum keeps an old scale").filter(|_| cfg!(debug_assertions)), None] {
+        for bug in [Some("sum keeps an old scale"), None] {
             plant(bug);
             let actual = results(&format!("{select} TABLE(t)"), &history);
             assert_eq!(actual == expected, bug.is_none(), "{actual:?} {expected:?}");

@@ -99,12 +99,14 @@ fn errors_within_new_syntax_have_their_places() {
 
 #[test]
 fn declaration_keeps_its_stored_text() {
-    let text = r#"create table "a""b" ("end" NUMERIC(9,2) not null primary key, t timestamp with time zone)
+    let text = r#"create table "a b" ("end" NUMERIC(9,2) not null primary key, "t""u" timestamp with time zone)
         with (KEY_FORMAT = 'int64', topic = 'x')"#;
-    let stored = r#"CREATE TABLE "a""b" ("end" numeric(9, 2), "t" timestamp with time zone, PRIMARY KEY ("end")) WITH (topic = 'x', key_format = 'int64')"#;
+    let stored = r#"CREATE TABLE "a b" ("end" numeric(9, 2), "t""u" timestamp with time zone, PRIMARY KEY ("end")) WITH (topic = 'x', key_format = 'int64')"#;
     for text in [text, stored] {
         assert_eq!(Declaration::parse(text).unwrap().to_string(), stored);
     }
+    let quoted = Declaration::parse(&stored.replace("a b", r#"a""b"#));
+    assert!(quoted.is_err_and(|error| error.message.contains("has a quote")));
 }
 
 #[test]

@@ -95,6 +95,7 @@ struct State {
     held: Option<Vec<Waker>>,
     /// The most bytes that were read at once.
     read_bytes_max: usize,
+    batch_limit: Option<usize>,
     wakers: Vec<Waker>,
     /// The epoch of each producer, and the first and last sequences of its batches.
     sequences: BTreeMap<ProducerId, (ProducerEpoch, Vec<(Sequence, Sequence)>)>,
@@ -394,6 +395,11 @@ impl MemoryLog {
         self.partition(topic, 0).unwrap().state.lock().batches.iter().map(Bytes::len).max().unwrap()
     }
 
+    /// Lets a topic's first partition accept batches as large as a broker's changelogs do.
+    pub(crate) fn accept_large_batches(&self, topic: &str) {
+        self.partition(topic, 0).unwrap().state.lock().batch_limit = Some(64 << 20);
+    }
+
     /// Refuses all appends to a topic's first partition, or none.
     pub(crate) fn refuse(&self, topic: &str, error: Option<AppendError>) {
         self.partition(topic, 0).unwrap().state.lock().refusal = error;
@@ -653,7 +659,7 @@ impl PartitionAccess for Replica {
             if state.is_gone {
                 return Err(AppendError::Elsewhere(None));
             }
-            if batch.len() > BATCH_BYTES_MAX {
+            if batch.len() > state.batch_limit.unwrap_or(BATCH_BYTES_MAX) {
                 return Err(AppendError::Invalid("MessageTooLarge".to_owned()));
             }
             if let Some(error) = state.refusal.clone() {

@@ -94,7 +94,8 @@ fn expand(rows: Weighted) -> Weighted {
 }
 
 fn count(log: &Arc<MemoryLog>, pipeline: &Pipeline) -> String {
-    pipeline.catch_up(Instant::now() + TIMEOUT).unwrap();
+    let caught_up = pipeline.catch_up(Instant::now() + TIMEOUT);
+    assert!(caught_up.is_ok(), "{caught_up:?}: {:?}", pipeline.status().tasks);
     log.table("out")["all"].clone()
 }
 
@@ -132,9 +133,12 @@ fn chained_pages_survive_failovers_and_delay_catching_up() {
 fn page_whose_rows_grow_takes_several_steps() {
     let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
     let pipeline = start(counting(100 << 10, expand), &log, &threads);
+    let changelog = "__streams.t.__repartition.t.keys.__rows";
+    assert_eq!(count(&log, &pipeline), "0");
+    log.accept_large_batches(changelog);
     log.set("in", "a", Some("90"));
     assert_eq!(count(&log, &pipeline), "90");
-    assert!(log.batch_bytes_max("__streams.t.__repartition.t.keys.__rows") < 5 << 20);
+    assert!(log.batch_bytes_max(changelog) < 5 << 20);
 }
 
 #[test]

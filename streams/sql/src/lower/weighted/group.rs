@@ -41,7 +41,10 @@ impl Lowering<'_> {
         let mut used: Vec<_> =
             plan.aggregates.iter().filter(|it| needed.contains(&it.result)).collect();
         used.sort_by_key(|call| &self.tree.columns[call.result].text);
-        let only_grows = matches!(&*plan.input.source, Source::Weighted(Weighted::Changes(it)) if it.store.is_none());
+        let only_grows = matches!(
+            &*plan.input.source,
+            Source::Weighted(Weighted::Changes(it)) if it.store.is_none()
+        );
         let inputs = used.iter().zip(0..).map(|(call, number)| {
             let (function, is_distinct) = (call.function, call.is_distinct);
             (Aggregator { number, function, is_distinct, only_grows }, call.input)

@@ -1,0 +1,29 @@
+//! What the reader of a weighted table sends along with each record.
+
+use serde::{Deserialize, Serialize};
+
+/// One pass of a reader over its partition.
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Generation {
+    pub(crate) number: u32,
+    /// A hash of the topic's id, and those of the earlier topics with its name.
+    pub(crate) topic: u32,
+    pub(crate) deleted_topics: Vec<u32>,
+    /// How often the log was truncated. Offsets from before and after a truncation cannot be compared.
+    pub(crate) truncations: u8,
+    /// The records before this offset are read again only for tables.
+    pub(in crate::task) streams_from: i64,
+    pub(in crate::task) is_incomplete: bool,
+    /// Another generation must follow.
+    pub(in crate::task) is_outdated: bool,
+}
+
+/// What the operator `send_rows` needs to know about the current record.
+#[derive(Default, Debug)]
+pub(crate) struct Sending {
+    pub(crate) generation: Generation,
+    /// The sequence of the event, if the record is the result of a worker.
+    pub(crate) event: Option<u64>,
+    /// The record has failed, and is now passed on as a deletion.
+    pub(crate) has_failed: bool,
+}
