@@ -23,6 +23,7 @@ use crate::state::checkpoint::CheckpointError;
 use crate::state::timers::{Timer, due_of, ordered};
 
 pub(crate) mod budget;
+mod gaps;
 mod journal;
 mod key;
 mod maps;

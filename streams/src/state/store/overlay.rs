@@ -12,12 +12,13 @@
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use vltava_protocol::ids::Offset;
 
+use super::gaps::{Gaps, half_open, successor};
 use super::{Key, KeyParts, Merged, ROW_BYTES, Size, StateStore, StoreId, TIMER, WriteId, noted};
 use crate::bugs::{Bug, planted};
 use crate::state::checkpoint::memory::MemoryTree;
@@ -32,6 +33,7 @@ pub(super) struct Overlay {
     since: Offset,
     /// The last key in the tree, by map and first byte of the key in that map: see [`Self::is_after_last`].
     last_keys: RefCell<BTreeMap<(StoreId, u8), Option<Key>>>,
+    gaps: RefCell<Gaps>,
     /// The size of the whole store.
     pub(super) size: Size,
     /// The last key that was loaded, while it loads.
@@ -118,8 +120,8 @@ impl StateStore {
 
     /// Reads the rows that the maps lack from this tree.
     fn rely_on(&mut self, tree: Arc<dyn Tree>, removed: BTreeMap<Key, Offset>, since: Offset) {
-        let (size, (last_keys, loaded, at_hand)) = (self.size(), Default::default());
-        let overlay = Overlay { tree, removed, since, last_keys, size, loaded, at_hand };
+        let (size, (last_keys, gaps, loaded, at_hand)) = (self.size(), Default::default());
+        let overlay = Overlay { tree, removed, since, last_keys, gaps, size, loaded, at_hand };
         self.overlay = Some(Box::new(overlay));
     }
 
@@ -202,8 +204,13 @@ impl Overlay {
         (first, last): (Bound<&[u8]>, Bound<&[u8]>),
         failure: &'r OnceCell<CheckpointError>,
     ) -> SavedRows<'r> {
-        let Self { tree, removed, at_hand, .. } = self;
-        SavedRows { rows: tree.range(first, last), removed, at_hand, failure }
+        let (unread, gaps) = (half_open(first, last), self.gaps.borrow());
+        let rows: TreeRange = match unread.as_ref().map(|keys| gaps.trim(keys)) {
+            Some(keys) if keys.is_empty() => Box::new(std::iter::empty()),
+            Some(keys) => self.tree.range(Bound::Included(keys.start), Bound::Excluded(keys.end)),
+            None => self.tree.range(first, last),
+        };
+        SavedRows { rows, unread, overlay: self, failure }
     }
 
     /// Drops the rows that were read.
@@ -217,8 +224,9 @@ impl Overlay {
 /// The rows in a range of the tree whose keys were not removed. It ends at the first error.
 pub(super) struct SavedRows<'r> {
     rows: TreeRange,
-    removed: &'r BTreeMap<Key, Offset>,
-    at_hand: &'r AtHand,
+    /// The whole range, until the first read has found the gap at one of its ends.
+    unread: Option<Range<Key>>,
+    overlay: &'r Overlay,
     failure: &'r OnceCell<CheckpointError>,
 }
 
@@ -227,14 +235,15 @@ impl<'r> SavedRows<'r> {
         &mut self,
         next: impl Fn(&mut TreeRange) -> Option<<TreeRange as Iterator>::Item>,
     ) -> Option<(&'r [u8], &'r [u8])> {
+        let Overlay { removed, at_hand, .. } = self.overlay;
         loop {
             let row = next(&mut self.rows);
             let Some((key, value)) = row.and_then(|row| noted(row, self.failure)) else {
                 self.rows = Box::new(std::iter::empty());
                 return None;
             };
-            if key != MARK && !self.removed.contains_key(&key[..]) {
-                return Some((self.at_hand.keep(key), self.at_hand.keep(value)));
+            if key != MARK && !removed.contains_key(&key[..]) {
+                return Some((at_hand.keep(key), at_hand.keep(value)));
             }
         }
     }
@@ -244,13 +253,23 @@ impl<'r> Iterator for SavedRows<'r> {
     type Item = (&'r [u8], &'r [u8]);
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.read(Iterator::next)
+        let row = self.read(Iterator::next);
+        if let Some(Range { start, end }) = self.unread.take() {
+            let end = row.map_or(end, |(key, _)| Key::from_slice(key));
+            self.overlay.gaps.borrow_mut().add(start..end);
+        }
+        row
     }
 }
 
 impl DoubleEndedIterator for SavedRows<'_> {
     fn next_back(&mut self) -> Option<Self::Item> {
-        self.read(DoubleEndedIterator::next_back)
+        let row = self.read(DoubleEndedIterator::next_back);
+        if let Some(Range { start, end }) = self.unread.take() {
+            let start = row.map_or(start, |(key, _)| successor(key));
+            self.overlay.gaps.borrow_mut().add(start..end);
+        }
+        row
     }
 }
 

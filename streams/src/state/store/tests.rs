@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -10,7 +11,7 @@ use rand_chacha::ChaCha8Rng;
 use super::*;
 use crate::log_access::Position;
 use crate::state::checkpoint::memory::MemoryTree;
-use crate::state::checkpoint::{Checkpoint, Mark, Tree};
+use crate::state::checkpoint::{Change, Checkpoint, Mark, Tree, TreeRange};
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 /// The rows of an entry. In these tests, an entry takes one offset.
@@ -328,6 +329,49 @@ fn range_after_the_spilled_rows_is_read_from_memory() {
     let is_in_memory = [(b"a6", b"a9"), (b"a5", b"a9"), (b"a6", b"b9")]
         .map(|(first, last)| matches!(rows.between(store, first, last), Range::Memory(_)));
     assert_eq!(is_in_memory, [true, false, false]);
+}
+
+/// Counts the rows that its ranges return.
+#[derive(Default)]
+struct CountingTree(MemoryTree, Arc<AtomicUsize>);
+
+impl Tree for CountingTree {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, CheckpointError> {
+        self.0.get(key)
+    }
+
+    fn range(&self, first: Bound<&[u8]>, last: Bound<&[u8]>) -> TreeRange {
+        let count = self.1.clone();
+        Box::new(self.0.range(first, last).inspect(move |_| {
+            count.fetch_add(1, Ordering::Relaxed);
+        }))
+    }
+
+    fn ingest(&self, changes: &[Change<'_>]) -> Result<(), CheckpointError> {
+        self.0.ingest(changes)
+    }
+}
+
+#[test]
+fn removed_rows_on_the_disk_are_skipped_only_once() {
+    let (mut rows, tree) = (StateStore::default(), Arc::new(CountingTree::default()));
+    let store = rows.open(PREFIXES[0]);
+    for key in 0..=u8::MAX {
+        rows.put(store, &[key], Some(b""));
+    }
+    rows.spill_all(tree.clone());
+    for key in 0..100_u8 {
+        assert_eq!(rows.behind(store, b"").next().unwrap().0, [key]);
+        assert_eq!(rows.behind(store, b"").next_back().unwrap().0, [!key]);
+        rows.put(store, &[key], None);
+        rows.put(store, &[!key], None);
+    }
+    assert!(tree.1.load(Ordering::Relaxed) < 1000);
+    rows.put(store, &[7], Some(b""));
+    for _ in 0..2 {
+        assert_eq!(rows.behind(store, b"").next().unwrap().0, [7_u8]);
+        rows.spill_all(tree.clone());
+    }
 }
 
 #[test]
