@@ -176,6 +176,18 @@ impl Decimal {
         })
     }
 
+    /// How the result of [`Self::plus`] compares with the exact sum.
+    pub(crate) fn cmp_exact_sum(self, a: Self, b: Self) -> Ordering {
+        if self.scale() >= a.scale().max(b.scale()) {
+            return Ordering::Equal;
+        }
+        // In this order, each difference is small enough.
+        let (large, small) = if a.abs() < b.abs() { (b, a) } else { (a, b) };
+        let rest = Wide::from(self).plus(large.negated().into());
+        let error = rest.and_then(|it| it.plus(small.negated().into()));
+        error.map_or(Ordering::Equal, |it| it.coefficient.cmp(&I256::ZERO))
+    }
+
     pub(crate) fn times(self, other: Self) -> Option<Self> {
         if let (Ok(a), Ok(b)) = (i64::try_from(self.coefficient), i64::try_from(other.coefficient))
             && let Some(product) =

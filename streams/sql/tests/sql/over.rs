@@ -163,6 +163,16 @@ fn aggregates_of_a_changed_table_equal_those_of_a_window() {
 }
 
 #[test]
+fn limits_of_a_range_are_not_rounded() {
+    let rows = [(0, "-1e-40"), (1, "1e-300"), (2, "1"), (3, "-1")].map(|(id, n)| row(id, 0, n));
+    for order in ["n", "n DESC"] {
+        let window = format!("ORDER BY {order} RANGE BETWEEN 1 PRECEDING AND 1 FOLLOWING");
+        let select = format!("SELECT count(*) OVER ({window}) AS c FROM TABLE(t)");
+        assert_eq!(results(&select, &rows), [2, 2, 3, 3].map(|it| format!(r#"{{"c":{it}}}"#)));
+    }
+}
+
+#[test]
 fn work_of_a_change_does_not_depend_on_the_number_of_rows() {
     for select in [
         "SELECT min(n), median(n), count(DISTINCT n) FROM TABLE(t)",

@@ -9,6 +9,7 @@
 //! bags          key: partition                                     value: per aggregate: two places | bag
 //! ```
 
+use std::cmp::Ordering;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
@@ -253,15 +254,25 @@ impl Partition {
             Edge::Range { distance, is_following } if !self.input(key, 0)?.is_null() => {
                 let (own, order) = (self.input(key, 0)?, self.functions.order[0]);
                 let sign = Value::integer(if is_following == order.is_descending { -1 } else { 1 });
-                let Ok(limit) = multiply(distance, sign).and_then(|it| add(own, it)) else {
+                let moved = multiply(distance, sign).and_then(|it| Ok((it, add(own, it)?)));
+                let Ok((step, limit)) = moved else {
                     // The limit is beyond all values of the type, which is the first byte of a sort key.
                     return Ok(beside(&key[..=self.prefix.len()], is_following));
                 };
+                // No value lies between a rounded limit and the exact one, so only its side matters.
+                let side = match [limit, own, step] {
+                    [Value::Number(sum), Value::Number(a), Value::Number(b)] => {
+                        sum.cmp_exact_sum(a, b)
+                    }
+                    _ => Ordering::Equal,
+                };
+                let is_after =
+                    if side.is_eq() { is_end } else { side.is_gt() == order.is_descending };
                 with_arena(|arena| {
                     let mut start = arena.buffer();
                     start.extend_from_slice(&self.prefix);
                     write_sort_key(limit, order.is_descending, order.nulls_first, &mut start);
-                    beside(&start, is_end)
+                    beside(&start, is_after)
                 })
             }
             Edge::Peers | Edge::Range { .. } => beside(self.parts(key)?[0], is_end),
