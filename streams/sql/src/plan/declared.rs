@@ -219,6 +219,16 @@ impl Binder<'_> {
 }
 
 impl Names<'_, '_> {
+    /// Whether an expression is the plain name of a declared column that an input has.
+    pub(super) fn is_declared(&self, expr: &Expr) -> bool {
+        let ExprKind::Path(path) = &expr.kind else { return false };
+        let [name] = &path[..] else { return false };
+        let mut declared = self.binder.uses.tables.values().flat_map(|it| &it.columns);
+        let mut items = self.relations.iter().flat_map(|it| &it.items);
+        declared.any(|(own, _)| *own == name.text)
+            && items.any(|(own, _)| own.as_ref() == Some(&name.text))
+    }
+
     /// Whether a name before `.*` may be a column, and is no input.
     pub(super) fn is_only_column(&mut self, name: &Name) -> bool {
         self.relations.iter().all(|it| it.alias.as_ref() != Some(&name.text))

@@ -137,7 +137,11 @@ impl<'a> Binder<'a> {
             || expressions(select).map(|(expr, _)| expr).any(has_aggregate)
             || order_by.iter().any(|key| has_aggregate(&key.expr));
         if is_grouped {
-            let by: Vec<_> = select.group_by.iter().map(|key| selected_as(select, key)).collect();
+            let by: Vec<_> = select
+                .group_by
+                .iter()
+                .map(|key| if names.is_declared(key) { key } else { selected_as(select, key) })
+                .collect();
             names.group_by(&by, &from.rows, select.span)?;
         }
         let having = select.having.iter().flat_map(conjuncts).map(|it| names.condition(it));
