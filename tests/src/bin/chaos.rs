@@ -91,7 +91,8 @@ fn run(arguments: &Arguments) -> Tested {
             report::capture(|| disasters::run(own, &plan_disasters(seed)))?;
         } else {
             let schedule = plan(seed, arguments.steps);
-            report::capture(|| chaos::run(binaries, &schedule, arguments.only.as_deref()))?;
+            let selects = |name: &str| arguments.only.as_deref().is_none_or(|only| only == name);
+            report::capture(|| chaos::run(binaries, &schedule, &selects))?;
         }
         if Instant::now() >= end {
             println!("seeds {first} to {seed} passed");

@@ -45,26 +45,31 @@ pub struct Binaries<'a> {
     pub pipelines: Option<&'a str>,
 }
 
-/// Runs one round on a new cluster, and prints its steps and what each workload has done. With
-/// `only`, the workload with that name runs alone.
+/// Runs one round on a new cluster, and prints its steps and what each workload has done. `selects`
+/// says whether the workload with a name takes part.
 ///
 /// Errors: a check has failed. The error names the directory with the logs of the nodes.
-pub fn run(binaries: Binaries<'_>, schedule: &Schedule, only: Option<&str>) -> Tested {
+pub fn run(binaries: Binaries<'_>, schedule: &Schedule, selects: &dyn Fn(&str) -> bool) -> Tested {
     let Schedule { seed, layout, steps } = schedule;
     println!("seed {seed}: {layout:?}, {} steps", steps.len());
     let joining = steps.iter().filter(|step| **step == Step::Grow).count();
     let site = Arc::new(Site::new(binaries, layout.founders() + joining)?);
     let mut nodes = Nodes::start(binaries.pipelines.unwrap_or(binaries.vltava), &site, *layout)?;
-    run_on(&site, &mut nodes, steps, only).map_err(|failed| {
+    run_on(&site, &mut nodes, steps, selects).map_err(|failed| {
         let saved = nodes.save_logs(*seed).map(|path| path.display().to_string());
         let logs = saved.unwrap_or_else(|failed| format!("not saved: {}", message(&failed)));
         Failed::from(format!("seed {seed}: {}\nlogs: {logs}", message(&failed)))
     })
 }
 
-fn run_on(site: &Arc<Site>, nodes: &mut Nodes, steps: &[Step], only: Option<&str>) -> Tested {
+fn run_on(
+    site: &Arc<Site>,
+    nodes: &mut Nodes,
+    steps: &[Step],
+    selects: &dyn Fn(&str) -> bool,
+) -> Tested {
     let begun = Instant::now();
-    let workloads = Arc::new(Workloads::start(site, only)?);
+    let workloads = Arc::new(Workloads::start(site, selects)?);
     let watchdog = watchdog::start(Arc::clone(site), Arc::clone(&workloads));
     let mut round = Round { site, nodes, workloads: &workloads, watchdog: &watchdog };
     round.await_progress()?;

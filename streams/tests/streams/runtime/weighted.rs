@@ -150,7 +150,8 @@ fn failing_rows_are_counted_across_restarts_until_they_are_retracted() {
     let pipeline = start(counting(0, expand), &log, &threads);
     until("the restored count", || failing(&pipeline) == Some(1));
     log.set("in", "a", None);
-    assert_eq!((count(&log, &pipeline).as_str(), failing(&pipeline)), ("0", None));
+    assert_eq!(count(&log, &pipeline), "0");
+    until("no failing row", || failing(&pipeline).is_none());
     assert_eq!(log.values("errors"), ["row 99"]);
 }
 

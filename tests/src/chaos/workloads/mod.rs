@@ -111,14 +111,14 @@ pub(super) type Progress = BTreeMap<Counter, u64>;
 pub(super) struct Workloads(Vec<(&'static Kind, Box<dyn Workload>)>);
 
 impl Workloads {
-    pub(super) fn start(site: &Site, only: Option<&str>) -> Tested<Self> {
+    pub(super) fn start(site: &Site, selects: &dyn Fn(&str) -> bool) -> Tested<Self> {
         let kinds = KINDS
             .iter()
-            .filter(|kind| site.has_rust_pipelines || kind.prefixes != pipeline::PREFIXES);
-        if let Some(name) = only.filter(|name| kinds.clone().all(|kind| kind.name != *name)) {
-            return Err(format!("there is no workload {name}").into());
+            .filter(|kind| site.has_rust_pipelines || kind.prefixes != pipeline::PREFIXES)
+            .filter(|kind| selects(kind.name));
+        if kinds.clone().next().is_none() {
+            return Err("there is no such workload".into());
         }
-        let kinds = kinds.filter(|kind| only.is_none_or(|name| kind.name == name));
         side_by_side(kinds.map(|kind| (kind, ())), |kind, ()| (kind.start)(site, kind.name))
             .map(Self)
     }

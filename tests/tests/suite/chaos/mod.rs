@@ -8,23 +8,26 @@ use crate::suite::{BINARY, PIPELINES_BINARY};
 
 mod disasters;
 
+/// The workloads with many internal topics, which have a round of their own.
+const HEAVY: [&str; 2] = ["pipeline", "tables"];
+
 pub(super) fn add(suite: &mut Suite) {
     // They check for progress, which nodes cannot make on saturated processors. Without optimization, all
     // workloads together saturate two slow cores.
     suite.add(clients_and_sql_survive_faults_and_an_operator).exclusive();
-    suite.add(rust_pipelines_survive_faults_and_an_operator).exclusive();
+    suite.add(rust_pipelines_and_tables_survive_faults_and_an_operator).exclusive();
     suite.add(disasters::advice_after_disasters_loses_only_what_a_plan_names).takes(40, 50);
 }
 
 fn clients_and_sql_survive_faults_and_an_operator() -> Tested {
-    short_round(None, None)
+    short_round(None, &|name| !HEAVY.contains(&name))
 }
 
-fn rust_pipelines_survive_faults_and_an_operator() -> Tested {
-    short_round(Some(PIPELINES_BINARY), Some("pipeline"))
+fn rust_pipelines_and_tables_survive_faults_and_an_operator() -> Tested {
+    short_round(Some(PIPELINES_BINARY), &|name| HEAVY.contains(&name))
 }
 
-fn short_round(pipelines: Option<&str>, only: Option<&str>) -> Tested {
+fn short_round(pipelines: Option<&str>, selects: &dyn Fn(&str) -> bool) -> Tested {
     let binaries = Binaries { vltava: BINARY, pipelines };
     let steps = vec![
         Step::Command(Command::BalanceLeaders, None),
@@ -35,5 +38,5 @@ fn short_round(pipelines: Option<&str>, only: Option<&str>) -> Tested {
             Some(Fault::Terminate { node: 1, ms: 2590 }),
         ),
     ];
-    chaos::run(binaries, &Schedule { seed: 0, layout: Layout::FromThree, steps }, only)
+    chaos::run(binaries, &Schedule { seed: 0, layout: Layout::FromThree, steps }, selects)
 }

@@ -64,7 +64,8 @@ fn grow(cluster: &mut Cluster) -> Tested {
 }
 
 fn write(producer: &ThreadedProducer<DefaultProducerContext>, changes: &[Change]) -> Tested {
-    for changes in changes.chunks(5_000) {
+    // The queue of the producer is limited.
+    for changes in changes.chunks(1_000) {
         for Change { table, key, row } in changes {
             let record = BaseRecord { payload: row.as_deref(), ..BaseRecord::to(table).key(key) };
             producer.send(record).map_err(|(error, _)| error)?;
