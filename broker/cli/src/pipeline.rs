@@ -444,7 +444,7 @@ fn print_losses(task: &TaskInfo) -> Result<(), CommandError> {
 
 /// Prints the size of each store in all tasks together. It is a lower bound if rows are only on the disk.
 fn print_stores(status: &PipelineStatus) -> Result<(), CommandError> {
-    let mut all: Vec<_> = status.tasks.iter().flat_map(|task| &task.stores).collect();
+    let mut all: Vec<_> = status.tasks.iter().filter_map(|it| it.stores.get()).flatten().collect();
     all.sort_unstable_by_key(|size| &size.name);
     let stores = all.chunk_by(|one, next| one.name == next.name).filter_map(|parts| {
         let (rows, bytes) =

@@ -330,8 +330,10 @@ fn add(whole: &mut PipelineStats, part: &PipelineStats) {
     add_distinct(&mut whole.writes, &part.writes);
     add_distinct(&mut whole.scattered, &part.scattered);
     whole.out_of_order += part.out_of_order;
-    if let Some(part) = &part.statement {
-        whole.statement.get_or_insert_default().add(part);
+    match (whole.statement.get_mut(), part.statement.get()) {
+        (Some(known), Some(more)) => known.add(more),
+        (Some(_), None) => {}
+        (None, _) => whole.statement.clone_from(&part.statement),
     }
     whole.p50_us = whole.p50_us.max(part.p50_us);
     whole.p99_us = whole.p99_us.max(part.p99_us);

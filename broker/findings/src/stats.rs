@@ -8,6 +8,7 @@
 use std::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
+use vltava_protocol::format::Since;
 
 pub use self::diagnosis::{Diagnosis, FailingKey, GrowingBacklog, Stall, StallCause, Undecided};
 pub use self::statement::{JoinStats, StatementStats};
@@ -340,9 +341,9 @@ pub struct PipelineStats {
     pub out_of_order: u64,
     /// The shares of its records that have jumped.
     pub jumps: Vec<PipelineJump>,
-    /// `None` for a pipeline in Rust, and from a node of release 1.0.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub statement: Option<StatementStats>,
+    /// Absent for a pipeline in Rust.
+    #[serde(default, skip_serializing_if = "Since::is_absent")]
+    pub statement: Since<6, StatementStats>,
     /// Its topology, in the order in which the operators were added.
     pub nodes: Vec<PipelineNode>,
     /// Its inputs, including internal topics other than its own.

@@ -230,6 +230,11 @@ impl MetadataRecord {
     )]
     pub fn since(&self) -> ClusterVersion {
         let of_fields = match self {
+            Self::Statement { name: _, state: Some(state) }
+                if !(state.uses.tables.is_empty() && state.uses.samples.is_empty()) =>
+            {
+                ClusterVersion::V6
+            }
             Self::Cluster { id: _ }
             | Self::Version { version: _ }
             | Self::Broker {
@@ -433,6 +438,13 @@ mod tests {
             let error = MetadataRecord::decode(text.as_bytes()).unwrap_err().to_string();
             assert!(error.contains(expected), "{text}: {error}");
         }
+    }
+
+    #[test]
+    fn newer_key_that_the_first_release_has_stored_for_a_plugin_is_ignored() {
+        let text = r#"{"v":5,"record":{"BrokerConfig":{"node":1,"config":{"sql.query.disk.bytes":"9G"}}}}"#;
+        let record = MetadataRecord::decode(text.as_bytes()).unwrap();
+        assert!(matches!(record, MetadataRecord::BrokerConfig { config, .. } if config.is_empty()));
     }
 
     #[test]

@@ -114,7 +114,7 @@ fn add_node(whole: &mut NodeStatus, part: &NodeStatus) {
             None => whole.fields.push(field.clone()),
         }
     }
-    match (&mut whole.join, &part.join) {
+    match (whole.join.get_mut(), part.join.get()) {
         (Some((_, known)), Some((_, counts))) => known.add(*counts),
         (Some(_), None) => {}
         (None, _) => whole.join.clone_from(&part.join),

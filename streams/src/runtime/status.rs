@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
+use vltava_protocol::format::Since;
 use vltava_protocol::ids::REPARTITION_PREFIX;
+use vltava_protocol::version::ClusterVersion;
 
 use crate::log_access::{LogAccess, Role};
 use crate::runtime::jumps::{FieldStatus, Jump};
@@ -72,7 +74,8 @@ pub struct StatementInfo {
     /// The name of the pipeline that rebuilds this one, while one does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rebuild: Option<String>,
-    /// Why its results may be incomplete, each with advice. Only a report on all nodes has them.
+    /// Why its results may be incomplete, each with advice. Only a report on all nodes has them, so
+    /// they are never sent between nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -112,8 +115,8 @@ pub struct NodeStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dropped_jump: Option<Jump>,
     /// For a join that has had rows: its place in the program, and whether it has found a match.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub join: Option<(String, JoinCounts)>,
+    #[serde(default, skip_serializing_if = "Since::is_absent")]
+    pub join: Since<6, (String, JoinCounts)>,
     /// The fields of inputs that it reads, if it counts their types, as the operators of SQL do.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fields: Vec<FieldStatus>,
@@ -140,6 +143,11 @@ impl NodeStatus {
 #[allow(clippy::trivially_copy_pass_by_ref)] // As serde calls it.
 fn is_none(count: &u64) -> bool {
     *count == 0
+}
+
+/// A field that is absent without a value, and until the cluster has version 6.
+fn since_6<T: Default>(cluster: ClusterVersion, value: Option<T>) -> Since<6, T> {
+    value.map_or_else(Since::default, |value| Since::new(cluster, value))
 }
 
 /// The progress of a task.
@@ -177,11 +185,11 @@ pub struct TaskInfo {
     /// The size of its state, including its own metadata.
     pub kept_bytes: u64,
     /// The sizes of its stores. They are reported with the task's first input.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub stores: Vec<StoreSize>,
+    #[serde(default, skip_serializing_if = "Since::is_absent")]
+    pub stores: Since<6, Vec<StoreSize>>,
     /// The rows that a table in SQL lacks at present because they fail, if there are any.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub failing_rows: Option<u64>,
+    #[serde(default, skip_serializing_if = "Since::is_absent")]
+    pub failing_rows: Since<6, u64>,
     /// If its stream is `timed` and not idle: windows wait at this time until it has newer records. In
     /// milliseconds since 1970; -1 before the first record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -291,7 +299,8 @@ impl PipelineStatus {
     }
 
     pub(crate) fn of(shared: &Shared, now: Instant) -> Self {
-        let info = |task: &TaskStatus| TaskInfo::of(task, shared.access().as_ref(), now);
+        let version = shared.access().cluster_version();
+        let info = |task: &TaskStatus| TaskInfo::of(task, shared.access().as_ref(), version, now);
         let mut tasks: Vec<_> = shared.tasks().iter().map(|task| info(task)).collect();
         tasks.extend(shared.sinks.all().iter().map(|sink| TaskInfo {
             sink: Some(sink.sink.clone()),
@@ -327,8 +336,10 @@ impl PipelineStatus {
             late: meter.late,
             faults: meter.faults,
             dropped: meter.dropped,
-            join: (meter.join != JoinCounts::default())
-                .then(|| (node.site.to_string(), meter.join)),
+            join: since_6(
+                version,
+                (meter.join != JoinCounts::default()).then(|| (node.site.to_string(), meter.join)),
+            ),
             dropped_jump: state.jumps[at].dropped(now),
             fields: state.jumps[at].fields(node, meter, now),
             scattered: scattered[at],
@@ -381,7 +392,7 @@ impl TaskInfo {
         u64::try_from(self.lag - in_progress).unwrap_or(0).saturating_sub(events)
     }
 
-    fn of(task: &TaskStatus, logs: &dyn LogAccess, now: Instant) -> Self {
+    fn of(task: &TaskStatus, logs: &dyn LogAccess, version: ClusterVersion, now: Instant) -> Self {
         let (committable, standby, led) =
             (task.committable_offset(), task.is_standby(), task.led());
         let node = logs.leader(&led);
@@ -418,6 +429,7 @@ impl TaskInfo {
         let inboxes = if standby { Vec::new() } else { task.inboxes(logs.now()) };
         let lag = if standby { lag } else { lag.saturating_add(task.events()) };
         let lag_ms = inboxes.iter().map(|inbox| inbox.oldest_ms as i64).fold(lag_ms, i64::max);
+        let stores = (!standby).then(|| task.stores.lock().clone());
         Self {
             topic: task.tp.topic.to_string(),
             partition: task.tp.partition.0,
@@ -431,8 +443,8 @@ impl TaskInfo {
             lag_ms,
             working_ms: task.working_time().as_millis() as u64,
             kept_bytes: task.kept_bytes(),
-            stores: if standby { Vec::new() } else { task.stores.lock().clone() },
-            failing_rows: Some(task.failing_rows()).filter(|rows| *rows > 0),
+            stores: since_6(version, stores.filter(|all| !all.is_empty())),
+            failing_rows: since_6(version, Some(task.failing_rows()).filter(|rows| *rows > 0)),
             event_time: task.event_time().filter(|_| !standby).map(|time| time.0.max(-1)),
             node: node.map(|node| node.0),
             standby,

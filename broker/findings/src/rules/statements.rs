@@ -28,7 +28,7 @@ pub(super) fn pipeline(pipeline: &PipelineStats, commands: &Commands) -> Vec<Fin
         )],
         about: About::Pipeline(pipeline.name.clone()),
     };
-    pipeline.statement.iter().flat_map(problems).map(finding).collect()
+    pipeline.statement.get().into_iter().flat_map(problems).map(finding).collect()
 }
 
 /// The same problems as texts, for the status of a pipeline.
@@ -83,6 +83,9 @@ fn unmatched(join: &JoinStats) -> Option<Problem> {
 
 #[cfg(test)]
 mod tests {
+    use vltava_metadata::ClusterVersion;
+    use vltava_protocol::format::Since;
+
     use super::super::findings;
     use super::super::tests::titles;
     use super::*;
@@ -92,7 +95,7 @@ mod tests {
     fn problems_are_decided_by_all_nodes_together() {
         let of = |parts: [StatementStats; 2]| {
             let nodes = parts.map(|part| {
-                let (name, statement) = ("p".to_owned(), Some(part));
+                let (name, statement) = ("p".to_owned(), Since::new(ClusterVersion::V6, part));
                 let pipelines = vec![PipelineStats { name, statement, ..Default::default() }];
                 NodeStats { pipelines, ..NodeStats::default() }
             });

@@ -16,6 +16,7 @@ use super::no_effect::{
 };
 use super::settings::Settings;
 use super::value::{CleanupPolicy, CompressionType, ConnectionsPerIp};
+use crate::ClusterVersion;
 
 mod checks;
 mod flags;
@@ -548,7 +549,8 @@ config_table! {
     sql_cpu_percent: Option<i32> = unset("sql.cpu.percent").at_least(1);
     /// The disk space for the state of all SQL queries that exceed their memory. A query that needs more
     /// fails. Not a Kafka setting.
-    sql_query_disk_bytes: i64 = key("sql.query.disk.bytes", "4294967296").at_least(0);
+    sql_query_disk_bytes: i64 =
+        key("sql.query.disk.bytes", "4294967296").at_least(0).since(ClusterVersion::V6);
     /// The maximum size of the state of one task of a SQL pipeline. At the limit, a record that would add to
     /// the state fails. Not a Kafka setting.
     sql_task_state_bytes: i64 = key("sql.task.state.bytes", "4294967296").at_least(1);

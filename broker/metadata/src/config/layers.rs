@@ -169,7 +169,9 @@ impl BrokerConfig {
     pub fn effective(&self, layers: &Layers<'_>) -> Result<Self, ConfigError> {
         Self::checked(self.flags.clone(), self.settings.clone(), |key| {
             let own = |given: &Given| given.name == key.name;
-            layers.of_broker(key).into_iter().find(own).map(|given| given.value)
+            let value = layers.of_broker(key).into_iter().find(own).map(|given| given.value);
+            // In a process that acts as an older build, no layer has the newer keys.
+            value.or_else(|| key.default.map(str::to_owned))
         })
     }
 }

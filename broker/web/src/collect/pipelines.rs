@@ -10,6 +10,7 @@ use vltava_metadata::image::TopicKind;
 use vltava_node::Node;
 use vltava_node::partition::Partition;
 use vltava_node::partition::inflater::Inflater;
+use vltava_protocol::format::Since;
 use vltava_protocol::ids::{CHANGELOG_PREFIX, Offset, PartitionIndex, TopicName};
 use vltava_protocol::record::batch::split_batches;
 use vltava_streams::{
@@ -101,10 +102,12 @@ fn of_one(node: &Node, status: PipelineStatus, window: &Window) -> PipelineStats
         nodes.iter().filter(|node| node.input.is_none() && node.operator != "dead_letters");
     let inputs =
         inputs.filter(|node| node.topic.as_ref().is_some_and(|topic| reads.contains(topic)));
+    let image = node.follower.image();
+    let statement = super::statements::stats(&status, &image);
     PipelineStats {
         is_lag_unknown: status.is_lag_unknown(),
         cannot_start: false,
-        statement: super::statements::stats(&status, &node.follower.image()),
+        statement: statement.map_or_else(Since::default, |it| Since::new(image.version, it)),
         waits: waits(tasks),
         workers: workers::backlogs(&status, &nodes),
         other_leaders: distinct(

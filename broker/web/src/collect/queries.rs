@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use vltava_findings::group_report::GroupReport;
 use vltava_findings::mirror;
 use vltava_findings::stats::NodeStats;
-use vltava_metadata::ClusterVersion;
 use vltava_metadata::image::OFFSETS_TOPIC;
 use vltava_metadata::security::{Operation, Resource, TopicKey};
 use vltava_node::peer_request;
@@ -71,10 +70,7 @@ peer_request!(History -> HistoryPart, QUERY_TIMEOUT, ConsoleHistory);
 
 impl ClusterQuery for Stats {
     fn run(&self, collector: &Collector, _: &Cancellation) -> NodeStats {
-        let mut stats = NodeStats::clone(&collector.shared.sampler.stats());
-        if collector.may_have_first_release() {
-            stats.pipelines.iter_mut().for_each(|it| it.statement = None);
-        }
+        let stats = NodeStats::clone(&collector.shared.sampler.stats());
         let alerting = collector.alerting_stats(&stats.alerting);
         NodeStats { unreachable: collector.unreachable_nodes(), alerting, ..stats }
     }
@@ -140,24 +136,11 @@ impl ClusterQuery for Pipelines {
         let sees_all = collector.access.metadata().may(Operation::Describe, Resource::Cluster);
         let mut all = collector.shared.node.pipelines.statuses(self.name.as_deref());
         all.retain(|status| sees_all || collector.may_describe_group(&status.name));
-        if collector.may_have_first_release() {
-            for status in &mut all {
-                status.nodes.iter_mut().for_each(|node| node.join = None);
-                for task in &mut status.tasks {
-                    (task.stores, task.failing_rows) = (Vec::new(), None);
-                }
-            }
-        }
         all.into_iter().map(|status| (collector.access.node_id().0, status)).collect()
     }
 }
 
 impl Collector {
-    /// Whether a node may run release 1.0, which rejects a response with a field that it does not know.
-    fn may_have_first_release(&self) -> bool {
-        self.shared.node.follower.image().version < ClusterVersion::V6
-    }
-
     /// The statistics of all nodes, without what the caller may not see.
     pub(crate) async fn visible_stats(&self) -> Responses<NodeStats> {
         let mut responses = self.all_stats().await;

@@ -15,13 +15,14 @@ pub(super) fn stats(status: &PipelineStatus, image: &MetadataImage) -> Option<St
     let tasks = status.tasks.iter().filter(|task| !task.standby);
     let times = || tasks.clone().filter_map(|task| task.event_time);
     let empty = tasks.clone().find(|task| task.event_time == Some(-1) && task.lag == 0);
+    let failing = tasks.clone().filter_map(|task| task.failing_rows.get().copied());
     let join = |node: &NodeStatus| {
         let (site, JoinCounts { rows: [left_rows, right_rows], has_matched }) =
-            node.join.clone()?;
+            node.join.get()?.clone();
         Some((node.name.clone(), JoinStats { site, left_rows, right_rows, has_matched }))
     };
     Some(StatementStats {
-        failing_rows: tasks.clone().filter_map(|it| it.failing_rows).fold(0, u64::saturating_add),
+        failing_rows: failing.fold(0, u64::saturating_add),
         joins: status.nodes.iter().filter_map(join).collect(),
         empty_partition: empty.map(|task| (task.topic.clone(), task.partition)),
         has_event_time: times().any(|time| time >= 0),

@@ -19,6 +19,7 @@ use vltava_metadata::image::TopicKind;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::statements::{base_name, namespace_of};
 use vltava_node::access::{Access, Metadata};
+use vltava_protocol::format::Since;
 use vltava_protocol::ids::CHANGELOG_PREFIX;
 use vltava_streams::{PipelineStatus, StatementInfo};
 
@@ -151,7 +152,7 @@ fn restrict_to_own_resources(stats: &mut NodeStats, metadata: &Metadata<'_>) {
         if metadata.hides_statement(&pipeline.name) {
             pipeline.nodes.clear();
             pipeline.jumps.clear();
-            pipeline.statement = None;
+            pipeline.statement = Since::default();
             pipeline.scattered.fill(TOPIC_HIDDEN.to_owned());
         }
     }
@@ -209,7 +210,7 @@ fn hide_in_pipeline(pipeline: &mut PipelineStats, sees_topic: &dyn Fn(&str) -> b
     for wait in waits.filter(|wait| !sees_topic(&wait.topic)) {
         (wait.topic, wait.cause) = (TOPIC_HIDDEN.to_owned(), WAIT_HIDDEN.to_owned());
     }
-    let empty = pipeline.statement.as_mut().and_then(|it| it.empty_partition.as_mut());
+    let empty = pipeline.statement.get_mut().and_then(|it| it.empty_partition.as_mut());
     if let Some((topic, _)) = empty.filter(|(topic, _)| !sees_topic(topic)) {
         TOPIC_HIDDEN.clone_into(topic);
     }
@@ -269,7 +270,7 @@ pub(crate) fn hide_in_status(status: &mut PipelineStatus, access: &Access) {
     }
     if metadata.hides_statement(&status.name) {
         status.nodes.clear();
-        status.tasks.iter_mut().for_each(|task| task.stores.clear());
+        status.tasks.iter_mut().for_each(|task| task.stores = Since::default());
     }
     hide_pipeline_topics(status, &metadata);
 }

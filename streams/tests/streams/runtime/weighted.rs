@@ -144,7 +144,8 @@ fn page_whose_rows_grow_takes_several_steps() {
 #[test]
 fn failing_rows_are_counted_across_restarts_until_they_are_retracted() {
     let (log, threads) = (MemoryLog::new(&[("in", 1)]), runtime());
-    let failing = |it: &Pipeline| it.status().tasks.iter().find_map(|task| task.failing_rows);
+    let failing =
+        |it: &Pipeline| it.status().tasks.iter().find_map(|task| task.failing_rows.get().copied());
     log.set("in", "a", Some("100"));
     assert_eq!(count(&log, &start(counting(0, expand), &log, &threads)), "99");
     let pipeline = start(counting(0, expand), &log, &threads);

@@ -10,6 +10,7 @@ use std::path::Path;
 
 use kafka_protocol::messages::UpdateFeaturesRequest;
 use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
+use serde_json::{Value, json};
 use vltava_metadata::ClusterVersion;
 use vltava_tests::harness::broker::stable_port;
 use vltava_tests::harness::cluster::LoadedCluster;
@@ -20,6 +21,8 @@ use vltava_tests::harness::{
 };
 
 use super::{NODES, TIMEOUT};
+use crate::suite::statements::cluster::bring_back;
+use crate::suite::statements::{create_topic, records, write_to_all};
 use crate::suite::{BINARY, vltava};
 
 /// Only [`Release::Next`] has them.
@@ -212,6 +215,84 @@ pub(super) fn replaced_statement_keeps_the_stores_of_its_dialect() -> Tested {
             assert!(printed.contains("with all of its state"), "{printed}");
             assert_eq!(printed.contains("release 1.0"), name == old, "{printed}");
         }
+    }
+    Ok(())
+}
+
+/// Orders wait in the state of a join while nodes change their release, and then get their payments.
+pub(super) fn join_continues_and_is_reported_in_a_mixed_cluster() -> Tested {
+    let mixed = |options, node| if node == 2 { Release::First.options(options) } else { options };
+    let mut cluster = Cluster::start_with(BINARY, NODES, mixed)?;
+    let bootstrap = cluster.bootstrap();
+    for topic in ["orders", "payments", "paid"] {
+        create_topic(&bootstrap, topic)?;
+        cluster.await_in_sync(topic, NODES)?;
+    }
+    cluster.await_coordinators()?;
+    let sql = Sql::at(cluster.node(3).admin());
+    sql.run(
+        "CREATE PIPELINE paid AS INSERT INTO paid SELECT o.id FROM orders o JOIN payments p \
+         ON p.id = o.id AND p._time BETWEEN o._time AND o._time + INTERVAL '1 hour'",
+    )?;
+    let write =
+        |topic| (0..12).try_for_each(|id| write_to_all(&bootstrap, topic, &json!({ "id": id })));
+    let new_fields = || -> Tested<[bool; 2]> {
+        let report = sql.report("paid")?.to_string();
+        Ok([r#""join":"#, r#""stores":"#].map(|field| report.contains(field)))
+    };
+    write("orders")?;
+    write("payments")?;
+    await_pairs(&cluster)?;
+    await_reports(&mut cluster, 2)?;
+    // Node 1 runs release 1.0 until the last round.
+    for (node, release) in [(1, Release::First), (2, Release::Current), (1, Release::Current)] {
+        cluster.node(node).next_options(|options| release.options(options));
+        bring_back(&mut cluster, node)?;
+        write("payments")?;
+        await_pairs(&cluster)?;
+        await_reports(&mut cluster, 1)?;
+        assert_eq!(new_fields()?, [false; 2]);
+    }
+    expect(&bootstrap, "cluster finalize", "from 5 to 6")?;
+    write("payments")?;
+    await_pairs(&cluster)?;
+    eventually("the report has the new fields", || Ok(new_fields()? == [true; 2]))
+}
+
+/// Waits until `paid` has exactly one record for each pair of an order and its payment.
+fn await_pairs(cluster: &Cluster) -> Tested {
+    let ids = |topic: &str| -> Tested<Vec<Option<i64>>> {
+        let all = records(&cluster.bootstrap(), topic)?;
+        let mut ids: Vec<_> = all.iter().map(|(_, value)| value["id"].as_i64()).collect();
+        ids.sort_unstable();
+        Ok(ids)
+    };
+    cluster.await_that(|_| {
+        let (orders, payments, paid) = (ids("orders")?, ids("payments")?, ids("paid")?);
+        let pairs = orders.iter().flat_map(|id| payments.iter().filter(move |it| *it == id));
+        if pairs.eq(&paid) { Ok(Some(())) } else { Err(Failed::from(format!("paid: {paid:?}"))) }
+    })
+}
+
+/// Waits until a node understands the statistics of all nodes, and this build's commands understand it.
+fn await_reports(cluster: &mut Cluster, node: usize) -> Tested {
+    let admin = cluster.node(node).admin().to_owned();
+    let bootstrap = cluster.node(node).bootstrap().to_owned();
+    let ask = |command: &str| {
+        process::run(vltava().args(command.split(' ')).arg("--admin").arg(&admin), b"", TIMEOUT)
+    };
+    cluster.await_that(|_| {
+        let report = Sql::at(&admin).report("paid")?;
+        let doctor: Value = serde_json::from_str(&ask("doctor --all --json")?.stdout)?;
+        if report["runs_on"] != json!([1, 2, 3]) || doctor["nodes"] != NODES {
+            return Err(Failed::from(format!("node {node} misses a node: {report} {doctor}")));
+        }
+        // Release 1.0 gives this command no findings, so only its table is checked.
+        Ok(run(&bootstrap, "cluster status")?.stdout.contains("voter").then_some(()))
+    })?;
+    for command in ["pipeline list", "pipeline describe paid"] {
+        let output = ask(command)?;
+        assert!(output.status.success() && output.stdout.contains("paid"), "{output:?}");
     }
     Ok(())
 }

@@ -62,21 +62,25 @@ pub(super) fn create_topic(bootstrap: &str, name: &str) -> Tested {
     Ok(())
 }
 
-/// Writes an order to each partition. One may be written twice, so tests compare with the topic.
 fn order(bootstrap: &str, customer: &str, total: i64) -> Tested {
-    let value = json!({ "customer": customer, "total": total }).to_string();
+    write_to_all(bootstrap, "orders", &json!({ "customer": customer, "total": total }))
+}
+
+/// Writes a value to each partition. One may be written twice, so tests compare with the topic.
+pub(super) fn write_to_all(bootstrap: &str, topic: &str, value: &Value) -> Tested {
+    let value = value.to_string();
     (0..PARTITIONS).try_for_each(|partition| {
-        eventually("an order is written", || {
+        eventually("a record is written", || {
             let batch = RawBatch::of_value(&value, now_ms()).encode();
-            let request = requests::produce_request("orders", partition, -1, batch);
-            let response = requests::leader(bootstrap, "orders", partition)?.call(9, &request)?;
+            let request = requests::produce_request(topic, partition, -1, batch);
+            let response = requests::leader(bootstrap, topic, partition)?.call(9, &request)?;
             Ok(response.responses[0].partition_responses[0].error_code == 0)
         })
     })
 }
 
 /// The keys and values of a topic, partition after partition. A deletion is null.
-fn records(bootstrap: &str, topic: &str) -> Tested<Vec<(String, Value)>> {
+pub(super) fn records(bootstrap: &str, topic: &str) -> Tested<Vec<(String, Value)>> {
     let records = read_topic(bootstrap, topic, PARTITIONS)?.into_iter().flatten();
     let parsed = records.map(|record| {
         let value = serde_json::from_slice(record.value.as_deref().unwrap_or(b"null"))?;
