@@ -265,6 +265,16 @@ impl LsmTree {
     }
 }
 
+/// The library closes only the files that it deletes. The others would keep their space after a removal.
+impl Drop for LsmTree {
+    fn drop(&mut self) {
+        let Ok(version) = guarded(|| Ok(self.tree.current_version())) else { return };
+        for file in version.iter_tables() {
+            self.files.remove_for_table(&(self.tree.id(), file.id()).into());
+        }
+    }
+}
+
 impl Tree for LsmTree {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, CheckpointError> {
         let row = self.stored(bucket_key(key).unwrap_or(key))?;

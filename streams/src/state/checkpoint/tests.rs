@@ -173,6 +173,23 @@ fn open_tree_cannot_be_removed() {
     assert_eq!(disk.list().unwrap(), []);
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn closed_tree_has_no_open_files() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().canonicalize().unwrap();
+    let has_open_files = || {
+        let mut all = fs::read_dir("/proc/self/fd").unwrap().flatten();
+        all.any(|it| fs::read_link(it.path()).is_ok_and(|file| file.starts_with(&path)))
+    };
+    let disk = LsmDisk::new(&path, 1 << 20);
+    let tree = disk.create(log()).unwrap();
+    tree.ingest(&[(&b"k"[..], Some(&b"v"[..]))]).unwrap();
+    assert!(tree.get(b"k").unwrap().is_some() && has_open_files());
+    drop(tree);
+    assert!(!has_open_files());
+}
+
 #[test]
 fn keys_too_long_for_the_tree_keep_their_values_and_their_order() {
     let directory = tempfile::tempdir().unwrap();
