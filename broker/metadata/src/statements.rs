@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use vltava_protocol::ids::{CHANGELOG_PREFIX, Offset, REPARTITION_PREFIX, RESULTS_PREFIX};
+use vltava_protocol::ids::{CHANGELOG_PREFIX, Offset, REPARTITION_PREFIX, RESULTS_PREFIX, TopicId};
 
 /// What separates the name of a pipeline from the number of its rebuild.
 pub const REBUILD_INFIX: &str = "--rebuild-";
@@ -67,6 +67,10 @@ pub struct Uses {
     pub writes: BTreeSet<String>,
     /// The output that is a table.
     pub table: Option<String>,
+    /// The id of that topic and its number of partitions when the statement's state began. Only a statement
+    /// over tables has them, because it can always be rebuilt. Since cluster version 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub table_layout: Option<(TopicId, usize)>,
     /// It also writes to any topic whose name starts with this.
     pub prefix: Option<String>,
     pub secrets: BTreeSet<String>,

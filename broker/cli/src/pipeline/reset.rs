@@ -33,7 +33,8 @@ pub struct ResetArgs {
     #[arg(long, value_name = "TOPIC,...", num_args = 0.., require_equals = true, value_delimiter = ',')]
     drop_outputs: Option<Vec<String>>,
     /// Accept the loss of results that cannot be computed again: those of events that wait for a worker, and
-    /// with --drop-outputs those whose input is skipped or no longer exists.
+    /// with --drop-outputs those whose input is skipped or no longer exists. Also accept that a SQL table
+    /// keeps the rows that the pipeline has yet to delete.
     #[arg(long)]
     force: bool,
     /// Admin listener of any broker. `VLTAVA_BOOTSTRAP` changes the default.
@@ -82,13 +83,7 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
         return remove(&name, &admin, &mut connected, client.json).await;
     }
     let status: PipelineStatus = read(&admin, &known)?;
-    if status.nodes.is_empty() {
-        let reason = format!(
-            "{}. A reset needs its tasks, and permission to describe its topics",
-            headline(&status)
-        );
-        return Err(CommandError::Failed(reason));
-    }
+    check_resettable(&status, force).map_err(CommandError::Failed)?;
     let sources = sources(&status);
     let outputs = match &drop_outputs {
         Some(named) => outputs(&mut connected, &status, named).await?,
@@ -152,6 +147,25 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), CommandError> {
     }
     table(&moved)?;
     output::line(&format!("{name} was reset, and is {}", status.state))
+}
+
+fn check_resettable(status: &PipelineStatus, force: bool) -> Result<(), String> {
+    if status.nodes.is_empty() {
+        return Err(format!(
+            "{}. A reset needs its tasks, and permission to describe its topics",
+            headline(status)
+        ));
+    }
+    // Only the store of this operator knows which rows the result has.
+    if !force && status.nodes.iter().any(|it| it.operator == "table_output" && it.name == "result")
+    {
+        let name = &status.name;
+        return Err(format!(
+            "a reset can leave outdated rows in the table of {name}: run its statement as `CREATE OR \
+             REPLACE PIPELINE {name} REBUILD`, or add --force. Nothing was changed"
+        ));
+    }
+    Ok(())
 }
 
 /// Warns that the first windows lack the records that a reset skips.

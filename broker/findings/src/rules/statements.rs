@@ -37,6 +37,13 @@ pub fn statement_warnings(stats: &StatementStats) -> Vec<String> {
 }
 
 fn problems(stats: &StatementStats) -> impl Iterator<Item = Problem> {
+    let changed = stats.has_changed_table.then(|| Problem {
+        level: Level::Warning,
+        rule: Rule::PipelineTableChanged,
+        title: "writes a table whose topic was deleted or has got more partitions".to_owned(),
+        cause: "It writes only changes, so older rows are missing or in the wrong partitions.".to_owned(),
+        advice: "If its inputs still have all rows, run it as `CREATE OR REPLACE PIPELINE … REBUILD`.",
+    });
     let failing = (stats.failing_rows > 0).then(|| Problem {
         level: Level::Warning,
         rule: Rule::PipelineRejects,
@@ -67,7 +74,7 @@ fn problems(stats: &StatementStats) -> impl Iterator<Item = Problem> {
         advice: "If its inputs still have all rows, run it as `CREATE OR REPLACE PIPELINE … REBUILD`.",
     });
     let joins = stats.joins.values().filter_map(unmatched);
-    [failing, empty, in_1970].into_iter().flatten().chain(joins).chain(old_plan)
+    [changed, failing, empty, in_1970].into_iter().flatten().chain(joins).chain(old_plan)
 }
 
 fn unmatched(join: &JoinStats) -> Option<Problem> {

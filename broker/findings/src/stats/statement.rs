@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 /// What the tasks of a SQL pipeline have noticed, on one node or on all.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a separate problem")]
 pub struct StatementStats {
     /// The rows that its table lacks at present because they fail.
     pub failing_rows: u64,
@@ -20,6 +21,8 @@ pub struct StatementStats {
     pub is_in_1970: bool,
     /// It has release 1.0's plan over tables, and the cluster can run the current one.
     pub has_old_plan: bool,
+    /// The topic of its table was deleted, or has got more partitions.
+    pub has_changed_table: bool,
 }
 
 /// What a join has seen since its pipeline was started.
@@ -48,5 +51,6 @@ impl StatementStats {
         self.has_event_time |= part.has_event_time;
         self.is_in_1970 |= part.is_in_1970;
         self.has_old_plan |= part.has_old_plan;
+        self.has_changed_table |= part.has_changed_table;
     }
 }

@@ -33,6 +33,7 @@ fn uses_of(plan: &Plan, partitions: impl Fn(&str) -> i32, has_old_timestamps: bo
         reads: plan.reads.iter().map(|it| (it.topic.clone(), partitions(&it.topic))).collect(),
         writes: topics.chain(&writes.others).cloned().collect(),
         table: writes.topic.clone().filter(|_| writes.is_table),
+        table_layout: None,
         prefix: writes.prefix.clone(),
         secrets: plan.secrets.iter().cloned().collect(),
         workers: plan.workers().cloned().collect(),
@@ -60,7 +61,9 @@ pub(super) fn bind_stored(catalog: &SqlCatalog, statement: &Statement) -> Result
     let plan = Plan::of_pipeline(create, catalog).map_err(invalid)?;
     // Permissions and cycles were checked for the stored list of resources, so the plan must match it.
     let partitions = |topic: &str| reads.get(topic).copied().unwrap_or_default();
-    if uses_of(&plan, partitions, statement.uses.has_old_timestamps) != statement.uses {
+    let mut uses = uses_of(&plan, partitions, statement.uses.has_old_timestamps);
+    uses.table_layout = statement.uses.table_layout;
+    if uses != statement.uses {
         return Err(
             "its statement now uses other topics than when it was created: replace it".to_owned()
         );

@@ -179,6 +179,13 @@ impl Access {
         });
         new.uses.schemas.extend(self.register_schema(create, &plan).await?);
         self.create_outputs(outputs, false, create, &plan).await?;
+        if dialect > FIRST_DIALECT && plan.reads.iter().all(|it| it.is_table) {
+            let newest = node.controller.newest_image().await.map_err(refusal)?;
+            let table = new.uses.table.as_ref().and_then(|table| newest.topic(table));
+            let layout = table.map(|it| (it.id, it.partitions.len()));
+            let continued = old.filter(|_| !create.rebuild);
+            new.uses.table_layout = continued.map_or(layout, |it| it.uses.table_layout);
+        }
         let stored =
             change.commit(async |it| it.change_statement(&|image| define(image, &new)).await).await;
         let fence = stored.map_err(refusal)?;

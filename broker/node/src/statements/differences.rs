@@ -15,6 +15,7 @@ use vltava_metadata::security::Operation;
 use vltava_metadata::statements::{Fence, Statement};
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
 use vltava_protocol::record::batch::split_batches;
+use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header, Record};
 
 use crate::access::Access;
@@ -27,6 +28,9 @@ const ROW_OVERHEAD: usize = 192;
 const BATCH_BYTES_MAX: usize = 512 << 10;
 /// How long a read or an append may wait.
 const WAIT: Duration = Duration::from_secs(10);
+/// The timestamp with which a key is deleted from a partition that it has left. Of the records of a key in
+/// several partitions, the newest counts, so a later one would hide the row.
+const MOVED: Timestamp = Timestamp(0);
 
 /// The update of a table, while nothing else writes to it.
 pub(super) struct TableUpdate<'a> {
@@ -41,13 +45,14 @@ pub(super) struct TableUpdate<'a> {
 impl TableUpdate<'_> {
     /// Returns for each partition of the rebuild's rows the offset as of which the table has them.
     pub(super) async fn run(&self) -> Result<Vec<Offset>, String> {
-        let mut ends = Vec::new();
-        for index in (0..self.rows.partitions.len() as i32).map(PartitionIndex) {
+        let (mut ends, count) = (Vec::new(), self.rows.partitions.len() as i32);
+        for index in (0..count).map(PartitionIndex) {
             let (old_end, new_end) =
                 (self.end(self.table, index).await?, self.end(self.rows, index).await?);
             let mut parts = vec![Part::ALL];
             while let Some(part) = parts.pop() {
-                let mut differences = Differences::new(part, PART_BYTES_MAX);
+                let place = Place { index, count };
+                let mut differences = Differences::new(place, part, PART_BYTES_MAX);
                 self.read(self.table, index, old_end, Side::Old, &mut differences).await?;
                 self.read(self.rows, index, new_end, Side::New, &mut differences).await?;
                 if differences.is_full() {
@@ -116,6 +121,19 @@ impl TableUpdate<'_> {
     }
 }
 
+/// One of the `count` partitions of the table.
+#[derive(Clone, Copy)]
+struct Place {
+    index: PartitionIndex,
+    count: i32,
+}
+
+impl Place {
+    fn has(self, key: &[u8]) -> bool {
+        partition_of_key(key, self.count) == self.index
+    }
+}
+
 /// The keys whose hash leaves this remainder.
 #[derive(Clone, Copy)]
 struct Part {
@@ -148,6 +166,7 @@ enum Side {
 
 /// The newest row of each key of a part, on both sides.
 struct Differences {
+    place: Place,
     part: Part,
     rows: BTreeMap<Vec<u8>, [Option<Row>; 2]>,
     bytes: usize,
@@ -170,8 +189,8 @@ impl Row {
 }
 
 impl Differences {
-    fn new(part: Part, bytes_max: usize) -> Self {
-        Self { part, rows: BTreeMap::new(), bytes: 0, bytes_max }
+    fn new(place: Place, part: Part, bytes_max: usize) -> Self {
+        Self { place, part, rows: BTreeMap::new(), bytes: 0, bytes_max }
     }
 
     /// Whether the part must be split. Then it takes no more rows.
@@ -212,7 +231,10 @@ impl Differences {
         self.bytes -= known.as_ref().map_or(0, size);
         let mut sides = known.unwrap_or_default();
         let header = |it: Header<'_>| (it.key.to_vec(), it.value.map(<[u8]>::to_vec));
-        sides[side as usize] = record.value.map(|value| {
+        // An earlier tombstone of a moved key could hide the row too, so it is replaced like a row.
+        let is_left = matches!(side, Side::Old) && timestamp > MOVED && !self.place.has(key);
+        let value = record.value.or(is_left.then_some(&[][..]));
+        sides[side as usize] = value.map(|value| {
             let headers = record.headers.iter().map(header).collect();
             Row { timestamp, value: value.to_vec(), headers }
         });
@@ -222,8 +244,9 @@ impl Differences {
         }
     }
 
-    /// The records that turn the old side into the new one. Deletions have the timestamp `now`.
+    /// The records that turn the old side into the new one. Deletions are at `now`, or at [`MOVED`].
     fn into_batches(self, bytes_max: usize, now: Timestamp) -> impl Iterator<Item = Bytes> {
+        let place = self.place;
         let differs = |(_, [old, new]): &(Vec<u8>, [Option<Row>; 2])| {
             old.as_ref().map(|row| &row.value) != new.as_ref().map(|row| &row.value)
         };
@@ -238,7 +261,8 @@ impl Differences {
                 let headers = row.iter().flat_map(|row| &row.headers);
                 let headers: Vec<_> =
                     headers.map(|(key, value)| Header { key, value: value.as_deref() }).collect();
-                let timestamp = row.as_ref().map_or(now, |row| row.timestamp);
+                let deleted = if place.has(&key) { now } else { MOVED };
+                let timestamp = row.as_ref().map_or(deleted, |row| row.timestamp);
                 builder.append(
                     timestamp,
                     Some(&key),
@@ -284,6 +308,24 @@ mod tests {
     }
 
     #[test]
+    fn moved_key_ends_with_a_tombstone_that_hides_no_row() {
+        let place = Place { index: PartitionIndex(1 - partition_of_key(b"k", 2).0), count: 2 };
+        let correct = |log: &[Bytes]| {
+            let mut differences = Differences::new(place, Part::ALL, 1 << 20);
+            differences.add_batches(Side::Old, log, Offset::ZERO..Offset(1)).unwrap();
+            differences.into_batches(300, Timestamp(9)).collect::<Vec<_>>()
+        };
+        let log = |timestamp, value: Option<&[u8]>| {
+            let mut builder = BatchBuilder::new(Codec::None, None);
+            builder.append(timestamp, Some(b"k"), value, &[]);
+            vec![builder.build(&BatchFields::default()).unwrap()]
+        };
+        assert_eq!(correct(&log(Timestamp(5), Some(b"v"))), log(MOVED, None));
+        assert_eq!(correct(&log(Timestamp(5), None)), log(MOVED, None));
+        assert!(correct(&log(MOVED, None)).is_empty());
+    }
+
+    #[test]
     fn differences_turn_the_old_table_into_the_new_one_and_skip_equal_rows() {
         for seed in 0..100 {
             let mut random = ChaCha8Rng::seed_from_u64(seed);
@@ -292,7 +334,8 @@ mod tests {
                 (random.random_range(0..100_usize), [1, 2_000, 1 << 20][seed as usize % 3]);
             let (mut written, mut parts) = (old.clone(), vec![Part::ALL]);
             while let Some(part) = parts.pop() {
-                let mut differences = Differences::new(part, memory);
+                let place = Place { index: PartitionIndex(0), count: 1 };
+                let mut differences = Differences::new(place, part, memory);
                 for (side, log, end) in [(Side::Old, &old, 100), (Side::New, &new, end as i64)] {
                     differences
                         .add_batches(side, &[batch(log)], Offset::ZERO..Offset(end))

@@ -21,6 +21,8 @@ pub(super) fn stats(status: &PipelineStatus, image: &MetadataImage) -> Option<St
             node.join.get()?.clone();
         Some((node.name.clone(), JoinStats { site, left_rows, right_rows, has_matched }))
     };
+    let table = statement.uses.table.as_ref().and_then(|table| image.topic(table));
+    let layout = table.map(|it| (it.id, it.partitions.len()));
     Some(StatementStats {
         failing_rows: failing.fold(0, u64::saturating_add),
         joins: status.nodes.iter().filter_map(join).collect(),
@@ -28,6 +30,7 @@ pub(super) fn stats(status: &PipelineStatus, image: &MetadataImage) -> Option<St
         has_event_time: times().any(|time| time >= 0),
         is_in_1970: times().any(|time| SECONDS_AS_MILLIS.contains(&time)),
         has_old_plan: image.version >= ClusterVersion::V6 && has_old_plan(statement, status),
+        has_changed_table: statement.uses.table_layout.is_some_and(|it| Some(it) != layout),
     })
 }
 

@@ -340,3 +340,21 @@ pub(super) fn incomplete_results_are_reported_until_they_are_repaired() -> Teste
     assert!(run(ratios)?.contains("ratios has rows that this pipeline has not written"));
     Ok(())
 }
+
+pub(super) fn deleted_table_is_reported_until_it_is_rebuilt() -> Tested {
+    let (broker, sql) = start()?;
+    let text = "CREATE OR REPLACE PIPELINE sums AS INSERT INTO totals SELECT n FROM TABLE(orders)";
+    let is_complete = || Ok(totals(broker.bootstrap(), "n")?.into_values().eq([1]));
+    let is_reported = || output(&broker, "doctor").map(|it| it.contains("PipelineTableChanged"));
+    produce_lines(&broker, "orders", r#"a|{"n":1}"#)?;
+    sql.run(text)?;
+    eventually("the row is written", is_complete)?;
+    assert!(output(&broker, "pipeline reset sums --to-earliest")?.contains("sums REBUILD"));
+
+    requests::delete_topic(&mut RawClient::connect(broker.bootstrap())?, "totals")?;
+    sql.run(text)?;
+    eventually("the loss is reported after a replacement", is_reported)?;
+    sql.run(&text.replace(" AS", " REBUILD AS"))?;
+    eventually("the row is back", is_complete)?;
+    eventually("the finding ends", || Ok(!is_reported()?))
+}
