@@ -25,7 +25,7 @@ use vltava_protocol::ids::{Offset, TopicPartition};
 
 use crate::bugs::{Bug, planted};
 use crate::log_access::{AppendError, Role, Watch};
-use crate::repartition::is_repartition;
+use crate::repartition::{is_repartition, is_weighted};
 use crate::runtime::delivery::DeliveryError;
 use crate::runtime::inputs::{Inputs, Unreadable};
 use crate::runtime::output_topics::OutputTopics;
@@ -311,7 +311,7 @@ impl StatefulExecutor {
             has_read |= position.offset > status.access().view().log_start_offset;
             let (tp, id) = (&status.tp, status.access().topic_id());
             let is_repaired = self.cx.task.has_only_tables(at);
-            if !is_repartition(&tp.topic)
+            if (!is_repartition(&tp.topic) || is_weighted(tp.topic.as_str()))
                 && !is_repaired
                 && changelog::is_recreated(self.cx.task.state(), tp, id)
             {

@@ -119,3 +119,11 @@ fn topic_can_be_recreated_with_fewer_partitions_and_grow_again() {
     pipeline.watch().refresh();
     await_rows(&log, "");
 }
+
+#[test]
+fn deleted_shuffle_is_reported() {
+    let (log, threads) = (stopped(), runtime());
+    log.delete("__repartition.t.by-key.__rows");
+    let pipeline = start(topology(), &log, &threads);
+    until("the report", || pipeline.status().tasks.iter().any(|it| it.recreated_ago_ms.is_some()));
+}
