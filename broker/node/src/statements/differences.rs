@@ -14,7 +14,7 @@ use vltava_metadata::image::TopicImage;
 use vltava_metadata::security::Operation;
 use vltava_metadata::statements::{Fence, Statement};
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
-use vltava_protocol::record::batch::split_batches;
+use vltava_protocol::record::batch::{TimestampType, split_batches};
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header, Record};
 
@@ -102,7 +102,18 @@ impl TableUpdate<'_> {
         let failed = |code| format!("cannot write to {}-{index}: {code}", self.table.name);
         let config =
             self.access.topic(Operation::Describe, self.table.id).and_then(|it| it.config());
-        let bytes_max = config.map_err(failed)?.max_message_bytes.unsigned_abs() as usize;
+        let config = config.map_err(failed)?;
+        let keeps_timestamp = config.message_timestamp_type == TimestampType::CreateTime
+            && config.message_timestamp_before_max_ms >= self.access.clock().now().0;
+        let Differences { place, rows, .. } = &differences;
+        if !keeps_timestamp && rows.iter().any(|(key, [_, new])| new.is_none() && !place.has(key)) {
+            return Err(format!(
+                "keys of {} have moved to other partitions: until the switch is complete, set its \
+                 message.timestamp.type to CreateTime and remove the limit message.timestamp.before.max.ms",
+                self.table.name
+            ));
+        }
+        let bytes_max = config.max_message_bytes.unsigned_abs() as usize;
         for batch in
             differences.into_batches(bytes_max.min(BATCH_BYTES_MAX), self.access.clock().now())
         {
