@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use rand::{RngExt, SeedableRng};
@@ -173,16 +174,16 @@ fn open_tree_cannot_be_removed() {
     assert_eq!(disk.list().unwrap(), []);
 }
 
-#[cfg(target_os = "linux")]
 #[test]
 fn closed_tree_has_no_open_files() {
     let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().canonicalize().unwrap();
+    let identity = |path: PathBuf| fs::metadata(path).ok().map(|it| (it.ino(), it.len()));
     let has_open_files = || {
-        let mut all = fs::read_dir("/proc/self/fd").unwrap().flatten();
-        all.any(|it| fs::read_link(it.path()).is_ok_and(|file| file.starts_with(&path)))
+        let own: Vec<_> = files_in(directory.path()).into_iter().filter_map(identity).collect();
+        let open = fs::read_dir("/dev/fd").unwrap().flatten();
+        open.filter_map(|it| identity(it.path())).any(|file| own.contains(&file))
     };
-    let disk = LsmDisk::new(&path, 1 << 20);
+    let disk = LsmDisk::new(directory.path(), 1 << 20);
     let tree = disk.create(log()).unwrap();
     tree.ingest(&[(&b"k"[..], Some(&b"v"[..]))]).unwrap();
     assert!(tree.get(b"k").unwrap().is_some() && has_open_files());
