@@ -321,12 +321,14 @@ impl Lowering<'_> {
     /// The operator that reads the records of a branch, and writes each row.
     fn step(&self, branch: Branch, write: Write) -> Records {
         let is_settled = branch.is_settled;
-        let records = Self::step_with_failures(branch, write);
+        let deletion = (!self.tree.has_first_dialect).then(|| write.clone());
+        let records = Self::step_with_failures(branch, write, deletion);
         if is_settled { self.reject_failed(records) } else { records }
     }
 
     /// Like [`Self::step`], but it leaves the records with a [`FAILED_HEADER`] to the next operator.
-    fn step_with_failures(branch: Branch, write: Write) -> Records {
+    /// Before such a record, `deletion` writes that of its row, so that no outdated result stays.
+    fn step_with_failures(branch: Branch, write: Write, deletion: Option<Write>) -> Records {
         let Branch { records, reader, is_table, is_settled, .. } = branch;
         let (fields, reader) = (reader.fields(), Arc::new(reader.with_common_steps()));
         let mut projections = Projections::default();
@@ -340,6 +342,14 @@ impl Lowering<'_> {
                 match with_arena(|arena| run(&reader, is_table, &write, input, cx, arena, out)) {
                     Ok(()) => {}
                     Err(failure) if is_settled => {
+                        if let Some(write) = &deletion {
+                            checked(|arena| {
+                                write(
+                                    Row { slots: None, record: &record, exact_key: None, arena },
+                                    out,
+                                )
+                            });
+                        }
                         out.emit(record.key, None);
                         out.set_header(FAILED_HEADER, Some(failure.to_string().as_bytes()));
                     }

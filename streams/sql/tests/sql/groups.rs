@@ -249,7 +249,10 @@ fn shared_marks_give_the_results_of_separate_ones() {
                     driver.fail_over();
                 }
             }
-            driver.read("out").into_iter().map(|it| (it.key, it.value)).collect::<Vec<_>>()
+            let mut changes = driver.read("out");
+            // Only dialect 2 deletes a result that fails.
+            changes.retain(|it| it.value.is_some() || !rest.contains("AS fails"));
+            changes.into_iter().map(|it| (it.key, it.value)).collect::<Vec<_>>()
         });
         assert!(!old.is_empty() && old == new, "{rest}");
     }

@@ -39,7 +39,7 @@ impl Lowering<'_> {
     /// so that it is counted until it changes. No packed row starts like that JSON.
     fn changes_in_place(&mut self, branch: Branch, store: &Store, columns: &[Slot]) -> Weighted {
         let branch = Branch { is_settled: true, ..branch };
-        let records = Self::step_with_failures(branch, packed(columns.to_vec()));
+        let records = Self::step_with_failures(branch, packed(columns.to_vec()), None);
         let rows = records.flat_map((raw(), raw()), |record, out| {
             let letter = failure_of(&record.raw()).map(|reason| {
                 let mut key = Vec::new();
