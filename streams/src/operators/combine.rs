@@ -1,4 +1,4 @@
-//! Combines the records of one step before they are repartitioned.
+//! Combines the records of one step, so that fewer of them are written.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -10,14 +10,14 @@ use super::{Function, Next, Operator};
 use crate::buffer::Buffer;
 use crate::format::Format;
 use crate::record::{RawRecord, Record};
-use crate::task::chain::{Chain, Root};
+use crate::task::chain::Chain;
 use crate::task::outcome::EffectKind;
 use crate::task::processor::{Fault, Processor, TaskContext};
 use crate::task::resources::Resources;
 use crate::task::resources::deferred::Queue;
 use crate::topology::stream::Stream;
 
-/// Decides which records [`Stream::repartition_combined`] combines, and how.
+/// Decides which records [`Stream::combine`] combines, and how.
 #[doc(hidden)]
 pub trait Combiner: Function {
     /// Records with the same key and the same class are combined.
@@ -36,19 +36,18 @@ pub trait Combiner: Function {
 }
 
 impl<C: Chain> Stream<C> {
-    /// For SQL: like [`Stream::repartition`], but combines records of one step. The result has the position
-    /// of the first record, and the timestamp of the latest one. All records lose their headers. It needs
-    /// cluster version 6, because release 1.0 does not know [`EffectKind::Combined`].
+    /// For SQL: emits the records at the end of their step, and combines some of them. The result has the
+    /// position of the first record, and the timestamp of the latest one. All records lose their headers, and
+    /// none may be a null. It needs cluster version 6, because release 1.0 does not know
+    /// [`EffectKind::Combined`].
     #[doc(hidden)]
     #[track_caller]
-    pub fn repartition_combined(
+    pub fn combine<B: Combiner>(
         self,
-        name: &str,
-        combiner: impl Combiner,
-    ) -> Stream<Root<C::Key, C::Value>> {
+        combiner: B,
+    ) -> Stream<impl Chain<Key = C::Key, Value = C::Value> + use<C, B>> {
         let formats = self.chain.formats();
-        let operator = Combine { formats, combiner, queue: 0, value: Buffer::default() };
-        self.then("combine", operator).repartition(name)
+        self.then("combine", Combine { formats, combiner, queue: 0, value: Buffer::default() })
     }
 }
 

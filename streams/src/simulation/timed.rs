@@ -59,7 +59,8 @@ pub(super) fn count(records: Stream<Root<Utf8, Utf8>>) {
             let key = (number_of(record.value) % 5).to_string();
             out.emit(Some(key.as_bytes()), Some(&1_i64.to_be_bytes()[..]));
         })
-        .repartition_combined("by-number", Counts)
+        .combine(Counts)
+        .repartition("by-number")
         .window(tumbling(millis(WINDOW_MS)))
         .aggregate("windows", int64(), |sum, it, out| out.int64(sum.unwrap_or(0) + it.value))
         .map_values(utf8(), |it, out| out.text(&it.value.to_string()))

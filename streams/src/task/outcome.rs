@@ -50,7 +50,7 @@ pub enum EffectKind {
     Written,
     /// It was passed to another task, through an internal topic.
     Passed,
-    /// It was passed to another task, added up with any similar records of its step. Since cluster version 6.
+    /// It was combined with any similar records of its step, so its trace ends. Since cluster version 6.
     Combined,
     /// It has more effects than a task notes for one record. This is the first of the others.
     More,

@@ -135,7 +135,7 @@ impl Lowering<'_> {
                 let partials = self.partials.get(name).cloned();
                 let name = if at == 0 { name.clone() } else { format!("{name}.{}", at + 1) };
                 records = match partials {
-                    Some(partials) => records.repartition_combined(&name, partials),
+                    Some(partials) => records.combine(partials).repartition(&name),
                     None => records.repartition(&name),
                 };
                 let texts = self.shaped_texts(columns);

@@ -7,7 +7,7 @@ use vltava_protocol::ids::{Offset, PartitionIndex, TopicName, TopicPartition};
 use vltava_protocol::record::record::Headers;
 use vltava_schemas::wire::split_prefix;
 use vltava_schemas::{Branches, SchemaType, Type};
-use vltava_streams::{Emitter, Event, RawRecord, Timestamp, raw};
+use vltava_streams::{Buffer, Combiner, Emitter, Event, RawRecord, Timestamp, raw};
 
 use super::bytes::{
     NULL_GROUP, NULL_TEXT, binary, gather, read_pair, read_result, topic_key, write_pair,
@@ -74,7 +74,11 @@ impl Lowering<'_> {
     }
 
     /// The records of the result.
-    fn results(&mut self, branch: Branch, writer: Arc<Writer>) -> Records {
+    fn results(&mut self, mut branch: Branch, writer: Arc<Writer>) -> Records {
+        let is_updated = matches!(branch.reader.layout, Layout::Groups(_) | Layout::Ranked(..));
+        if self.tree.options.emits_latest() && branch.is_table && is_updated {
+            branch.records = branch.records.combine(Latest).boxed();
+        }
         let (can_collide, can_drop) = (writer.can_collide, branch.reader.can_drop());
         let write: Write = Arc::new(move |row, out| writer.write(row, out));
         let Some(key) = self.tree.output.table.as_ref().filter(|_| can_collide || can_drop) else {
@@ -115,6 +119,23 @@ impl Lowering<'_> {
             });
         });
         first.version(self.keep(&store, &key.slots)).boxed()
+    }
+}
+
+/// Keeps the last state that a step has given to a group, or to a place of a ranking. Over a stream, neither
+/// is ever deleted, and dialect 2 computes all other tables with weighted rows.
+#[derive(Clone)]
+struct Latest;
+
+impl Combiner for Latest {
+    type Class = ();
+
+    fn class(&self, _: Timestamp, _: &[u8]) -> Option<()> {
+        Some(())
+    }
+
+    fn combine<'a>(&self, states: impl Iterator<Item = &'a [u8]>, out: &mut Buffer) {
+        out.bytes(states.last().unwrap_or_default());
     }
 }
 

@@ -47,8 +47,8 @@ pub(crate) struct Options {
     pub(crate) start: Start,
     pub(crate) keep: Option<Duration>,
     pub(crate) within: Option<Duration>,
-    /// Whether the option `emit` asks for updates, and where it is written.
-    pub(super) emit: Option<(bool, Span)>,
+    /// The option `emit`, and where it is written.
+    pub(super) emit: Option<(Emit, Span)>,
     /// Never rely on how producers have partitioned a topic.
     pub(crate) repartition: bool,
     pub(crate) matches_limit: Option<usize>,
@@ -57,6 +57,17 @@ pub(crate) struct Options {
     pub(crate) format: Option<Format>,
     /// The message of the target's Protobuf schema.
     pub(crate) message: Option<Name>,
+}
+
+/// Which of its interim results a pipeline writes.
+#[derive(Clone, Copy)]
+pub(super) enum Emit {
+    /// The final result of each window, and every change of a group or a ranking.
+    Final,
+    /// Also every change of a window.
+    Updates,
+    /// Like `Final`, but only the last change of a row in each step.
+    Latest,
 }
 
 /// The format of the values that a pipeline writes.
@@ -90,7 +101,12 @@ impl Options {
 
     /// Whether windows give a table with their results so far.
     pub(crate) fn emits_updates(&self) -> bool {
-        matches!(self.emit, Some((true, _)))
+        matches!(self.emit, Some((Emit::Updates, _)))
+    }
+
+    /// Whether a result that changes several times in one step is written only once.
+    pub(crate) fn emits_latest(&self) -> bool {
+        matches!(self.emit, Some((Emit::Latest, _)))
     }
 
     fn new(errors: String) -> Self {
@@ -114,7 +130,7 @@ impl Options {
 
     fn set(&mut self, name: &Name, value: &Expr) -> Result<(), SqlError> {
         match name.text.to_ascii_lowercase().as_str() {
-            "emit" => self.emit = Some((asks_for_updates(value)?, name.span)),
+            "emit" => self.emit = Some((emit(value)?, name.span)),
             "errors" => self.errors = topic(value)?,
             "format" => self.format = Some(format(value)?),
             "message" => self.message = Some(Name { text: text(value)?, span: value.span }),
@@ -250,14 +266,15 @@ fn format(expr: &Expr) -> Result<Format, SqlError> {
     }
 }
 
-fn asks_for_updates(expr: &Expr) -> Result<bool, SqlError> {
+fn emit(expr: &Expr) -> Result<Emit, SqlError> {
     match text(expr)?.to_ascii_lowercase().as_str() {
-        "final" => Ok(false),
-        "updates" => Ok(true),
+        "final" => Ok(Emit::Final),
+        "updates" => Ok(Emit::Updates),
+        "latest" => Ok(Emit::Latest),
         _ => Err(SqlError::new(
             expr.span,
             "this is not a valid value of emit",
-            "write 'final' or 'updates'",
+            "write 'final', 'updates' or 'latest'",
         )),
     }
 }

@@ -170,6 +170,39 @@ fn both_dialects_give_the_same_results() {
 }
 
 #[test]
+fn latest_results_give_the_same_table_with_fewer_records() {
+    let ranked = "SELECT k, d, place FROM (SELECT *, row_number() OVER (PARTITION BY k ORDER BY d DESC, t) \
+                  AS place FROM a) WHERE place <=";
+    for query in [
+        "SELECT k, count(DISTINCT n), max(mixed) FROM a GROUP BY k",
+        "SELECT k, sum(n) FROM a GROUP BY k HAVING count(*) % 2 = 0",
+        "SELECT k, 6 / (count(*) % 3) AS x FROM a GROUP BY k",
+        &format!("{ranked} 1"),
+        &format!("{ranked} 3"),
+    ] {
+        let mut counts = [0, 0];
+        for seed in 0..10 {
+            let random = &mut ChaCha8Rng::seed_from_u64(seed);
+            let inputs = [records(random, true)];
+            let [all, latest] = [(0, "final"), (1, "latest")].map(|(at, emit)| {
+                let text =
+                    format!("CREATE PIPELINE p WITH (emit = '{emit}') AS INSERT INTO out {query}");
+                let mut written =
+                    run(&plan(&text, 1, false), &inputs, || random.random_range(1..60));
+                let changes = written.remove("out").unwrap_or_default();
+                counts[at] += changes.len();
+                let mut table: BTreeMap<_, _> =
+                    changes.into_iter().map(|it| (it.key, it.value)).collect();
+                table.retain(|_, row| row.is_some());
+                table
+            });
+            assert_eq!(all, latest, "seed {seed}: {query}");
+        }
+        assert!(counts[1] < counts[0] * 3 / 4, "{counts:?}: {query}");
+    }
+}
+
+#[test]
 fn shared_windows_can_group_by_the_start_of_earlier_windows() {
     let query = ", h AS (SELECT sum(c) AS total FROM TUMBLE((SELECT c, window_start AS s FROM g), _time, \
                  INTERVAL '1 minute') GROUP BY s, window_end) SELECT total FROM h UNION ALL SELECT total \

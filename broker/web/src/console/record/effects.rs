@@ -211,7 +211,7 @@ fn describe(
             format!("{node} passed it to another task; what happened there is not known")
         }
         EffectKind::Combined => {
-            format!("{node} added it to a partial result for the task of its window")
+            format!("{node} combined it with similar records; what happened then is not known")
         }
         EffectKind::More => format!("it had more effects, from {node} on, which are not known"),
     };
