@@ -32,8 +32,19 @@ impl Admin {
 
     /// Creates a pipeline that writes the rows of a query to `target`.
     pub(crate) fn create(&self, name: &str, target: &str, query: &str) -> Result<(), BenchError> {
+        self.create_with(name, OPTIONS, target, query)
+    }
+
+    /// Like [`Self::create`], with other options than Nexmark's.
+    pub(crate) fn create_with(
+        &self,
+        name: &str,
+        options: &str,
+        target: &str,
+        query: &str,
+    ) -> Result<(), BenchError> {
         let sql =
-            format!("CREATE PIPELINE \"{name}\" WITH ({OPTIONS}) AS INSERT INTO {target} {query}");
+            format!("CREATE PIPELINE \"{name}\" WITH ({options}) AS INSERT INTO {target} {query}");
         let lines = body(self.agent.post(self.url("sql")).send_json(json!({ "sql": sql })))?;
         let last = lines.lines().rfind(|line| !line.is_empty()).unwrap_or_default();
         let is_done = serde_json::from_str(last).is_ok_and(|last: Value| last.get("end").is_some());

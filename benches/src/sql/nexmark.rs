@@ -1,4 +1,5 @@
-//! The table of Nexmark's queries: each runs in Flink without and with mini-batches, and in each broker.
+//! The table of Nexmark's queries: each runs in Flink without and with mini-batches, and in each broker
+//! without and with `emit = 'latest'`.
 //!
 //! All runs of a query get the same records, and must have the results of its first run. If one of them
 //! fails, the query gets no figures.
@@ -11,13 +12,15 @@ use vltava_benches::nexmark::Query;
 use super::flink::{CONFIGURATIONS, Flink};
 use super::input::Input;
 use super::job::{self, MEASURED_PARTS, Measurement, PARTITIONS};
-use super::statement::Statement;
+use super::statement::{Statement, WITH_INTERIM_ROWS};
 use crate::error::{BenchError, foreign};
 
 /// There are 10,000 events per second of event time, in all topics together.
 const PERIOD_US: u64 = 100;
 const WARM_UP_PARTS_MIN: usize = 4;
 const WARM_UP_PARTS_MAX: usize = 8;
+/// The counterpart of Flink's mini-batches.
+const LATEST: &str = "latest";
 
 /// The compared systems, with their names. The configurations of Flink come first.
 pub(super) struct Comparison<'a> {
@@ -32,7 +35,8 @@ pub(super) struct Comparison<'a> {
 enum System<'a> {
     /// Flink with additional settings.
     Flink(&'a Flink, &'static str),
-    Broker(&'a Path),
+    /// A binary, with a value of the option `emit`.
+    Broker(&'a Path, &'static str),
 }
 
 /// The figures of one query.
@@ -59,7 +63,8 @@ impl<'a> Comparison<'a> {
             let name =
                 if brokers.len() == 1 { "Vltava".to_owned() } else { format!("Vltava {number}") };
             eprintln!("{name} is {}", binary.display());
-            systems.push((name, System::Broker(binary)));
+            systems.push((name.clone(), System::Broker(binary, "final")));
+            systems.push((format!("{name} with {LATEST}"), System::Broker(binary, LATEST)));
         }
         Self { systems, baselines, part_records: records / MEASURED_PARTS as u32, repetitions }
     }
@@ -82,12 +87,19 @@ impl<'a> Comparison<'a> {
 
     pub(super) fn measure(&self, query: &Query) -> Result<Row, BenchError> {
         let (mut input, mut first) = (self.input(query), None);
-        let count = self.systems.len();
+        let (count, mut runs) = (self.systems.len(), 0);
         let (mut rates, mut marks) = (vec![Vec::new(); count], vec![""; count]);
         let mut written = vec![String::new(); count];
         let thousands = f64::from(self.part_records) * MEASURED_PARTS as f64 / 1e3;
         for at in (0..self.repetitions).flat_map(|_| 0..count) {
             let ((name, system), started) = (&self.systems[at], Instant::now());
+            if matches!(system, System::Broker(_, LATEST))
+                && !WITH_INTERIM_ROWS.contains(&query.name)
+            {
+                // The plan is that of the previous run.
+                (rates[at], written[at]) = (rates[at - 1].clone(), written[at - 1].clone());
+                continue;
+            }
             let run = system.run(query, &mut input, first.as_ref()).map_err(foreign(name))?;
             eprintln!(
                 "{} in {name} took {:.0?}; CPU seconds: warm-up {:.2?}, measured {:.2}, JIT meanwhile {:.2}",
@@ -103,6 +115,7 @@ impl<'a> Comparison<'a> {
                 marks[at] = " (warming)";
             }
             first.get_or_insert(run);
+            runs += 1;
         }
         let rates: Vec<f64> = rates.into_iter().map(median).collect();
         let best = rates[..self.baselines].iter().copied().fold(0.0, f64::max);
@@ -112,7 +125,7 @@ impl<'a> Comparison<'a> {
         cells.extend(rates.iter().zip(&marks).map(|(rate, mark)| format!("{rate:.0}{mark}")));
         cells.extend(ratios.iter().map(|ratio| format!("{ratio:.2}")));
         cells.push(written.join(", "));
-        cells.push(format!("{rows}, {}", if count > 1 { "equal" } else { "not compared" }));
+        cells.push(format!("{rows}, {}", if runs > 1 { "equal" } else { "not compared" }));
         Ok(Row { cells, ratios, is_warming: marks.iter().any(|mark| !mark.is_empty()) })
     }
 
@@ -148,14 +161,14 @@ impl System<'_> {
         let parts = match (first, self) {
             (Some(first), _) => first.warm_up.len()..=first.warm_up.len(),
             (None, Self::Flink(..)) => WARM_UP_PARTS_MIN..=WARM_UP_PARTS_MAX,
-            (None, Self::Broker(_)) => WARM_UP_PARTS_MIN..=WARM_UP_PARTS_MIN,
+            (None, Self::Broker(..)) => WARM_UP_PARTS_MIN..=WARM_UP_PARTS_MIN,
         };
         let run = match self {
             Self::Flink(flink, settings) => {
                 flink.run(query.name, settings, input, |it, input| job::measure(it, input, &parts))
             }
-            Self::Broker(binary) => {
-                job::measure(&mut Statement::start(binary, query, input)?, input, &parts)
+            Self::Broker(binary, emit) => {
+                job::measure(&mut Statement::start((binary, emit), query, input)?, input, &parts)
             }
         }?;
         if let Some(first) = first {

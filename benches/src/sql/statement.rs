@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use vltava_benches::nexmark::Query;
+use vltava_benches::nexmark::{OPTIONS, Query};
 use vltava_kit::Broker;
 
 use super::admin::Admin;
@@ -20,6 +20,8 @@ pub(super) const SETTINGS: [&str; 1] = ["log.durability=page-cache"];
 const MEMORY: &str = "streams.state.memory.bytes=8589934592";
 /// The queries whose result is a table.
 const TABLES: [&str; 8] = ["q3", "q4", "q9", "q15", "q16", "q17", "q18", "q19"];
+/// The tables whose interim rows the option `emit` omits. The others are computed from tables, and always do.
+pub(super) const WITH_INTERIM_ROWS: [&str; 6] = ["q9", "q15", "q16", "q17", "q18", "q19"];
 const RESULTS: &str = "results";
 
 /// Dropping it kills the broker.
@@ -31,7 +33,12 @@ pub(super) struct Statement {
 }
 
 impl Statement {
-    pub(super) fn start(binary: &Path, query: &Query, input: &Input) -> Result<Self, BenchError> {
+    /// `emit` is the value of that option.
+    pub(super) fn start(
+        (binary, emit): (&Path, &str),
+        query: &Query,
+        input: &Input,
+    ) -> Result<Self, BenchError> {
         let broker = launch(serving(binary, &[SETTINGS[0], MEMORY]).admin(ANY_PORT))?;
         let (admin, mut client) = (Admin::of(&broker), Client::connect(broker.address())?);
         input.create_topics(&mut client, "")?;
@@ -39,7 +46,12 @@ impl Statement {
         let mut configs = vec![LASTING];
         configs.extend(TABLES.contains(&query.name).then_some(("vltava.rows", "table")));
         client.create_topic_with(RESULTS, PARTITIONS, 1, &configs)?;
-        admin.create(query.name, RESULTS, query.text)?;
+        admin.create_with(
+            query.name,
+            &format!("{OPTIONS}, emit = '{emit}'"),
+            RESULTS,
+            query.text,
+        )?;
         Ok(Self { name: query.name, broker, admin, client })
     }
 }
