@@ -49,6 +49,8 @@ const CACHE_LINE_BYTES: usize = 64;
 const RANGES_MAX: usize = 1000;
 /// A large tree allows more, because a range costs about as much as merging this many bytes.
 const RANGE_BYTES: usize = 16 << 10;
+/// The cache may reject a block that exceeds one part in this many, because it is divided among the cores.
+const CACHED_PART: u64 = 1024;
 /// The size of the files that a merge writes.
 const FILE_BYTES: u64 = 64 << 20;
 /// Reads the newest version.
@@ -212,8 +214,12 @@ impl LsmTree {
         hash: u64,
     ) -> lsm_tree::Result<Option<InternalValue>> {
         let id = (self.tree.id(), file.id()).into();
-        let (Some(open), Some(_)) = (self.files.access_for_table(&id), file.regions.index) else {
-            // The file is closed, or its index does not have two levels.
+        let is_cacheable =
+            u64::from(file.regions.tli.size()) <= file.cache.capacity() / CACHED_PART;
+        let open = self.files.access_for_table(&id).filter(|_| is_cacheable);
+        let (Some(open), Some(_)) = (open, file.regions.index) else {
+            // The file is closed, its index does not have two levels, or long keys have made the top level
+            // so large that each lookup would read it again. The library keeps it in memory.
             return file.get(key, NOW, hash);
         };
         let read = |place| Block::from_file(&open, place, CompressionType::None);

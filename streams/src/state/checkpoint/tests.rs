@@ -192,6 +192,24 @@ fn closed_tree_has_no_open_files() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn lookup_of_a_long_key_reads_only_a_few_blocks() {
+    let bytes_read = || {
+        let counters = fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
+        let count = counters.lines().find_map(|line| line.strip_prefix("rchar: "));
+        count.map_or(0, |count| count.parse::<u64>().unwrap())
+    };
+    let directory = tempfile::tempdir().unwrap();
+    let tree = LsmDisk::new(directory.path(), 1 << 20).create(log()).unwrap();
+    let keys: Vec<_> = (0..400_u32).map(|n| n.to_be_bytes().repeat(1100)).collect();
+    let changes: Vec<_> = keys.iter().map(|key| (&key[..], Some(&b"v"[..]))).collect();
+    tree.ingest(&changes).unwrap();
+    let before = bytes_read();
+    assert!(keys[..10].iter().all(|key| tree.get(key).unwrap().is_some()));
+    assert!(bytes_read() - before < 1 << 20);
+}
+
+#[test]
 fn keys_too_long_for_the_tree_keep_their_values_and_their_order() {
     let directory = tempfile::tempdir().unwrap();
     let tree = LsmDisk::new(directory.path(), 1 << 20).create(log()).unwrap();
