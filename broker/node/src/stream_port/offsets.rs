@@ -18,6 +18,7 @@ use vltava_metadata::statements::Fence;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{NodeId, Offset};
 use vltava_streams::log_access::{Position, TopicIdPartition};
+use vltava_streams::weighted::is_weighted;
 
 use super::{PIPELINES, access};
 use crate::Node;
@@ -79,12 +80,16 @@ pub async fn committed_here(
     match response.wait().await? {
         GroupResponse::OffsetFetch(topics) => {
             let fetched = topics.into_iter().flat_map(|topic| topic.partitions);
-            let position = |FetchedOffset { offset, leader_epoch, metadata, .. }: FetchedOffset| {
-                let is_meant = !by_others || &*metadata != OF_PIPELINE;
+            let position = |fetched: FetchedOffset, topic: &str| {
+                let FetchedOffset { offset, leader_epoch, metadata, .. } = fetched;
+                let is_own = &*metadata == OF_PIPELINE;
+                // A task skips no weighted rows, so those before an operator's offset must not be purged.
+                let is_meant = if by_others { !is_own } else { is_own || !is_weighted(topic) };
                 let position = Position { offset, leader_epoch };
                 (is_meant && offset >= Offset::ZERO).then_some(position)
             };
-            Ok(fetched.map(|(_, fetched)| position(fetched)).collect())
+            let topics = partitions.iter().map(|partition| partition.tp.topic.as_str());
+            Ok(fetched.zip(topics).map(|((_, fetched), topic)| position(fetched, topic)).collect())
         }
         other => Err(failure(&other)),
     }
