@@ -11,7 +11,7 @@ use base64::prelude::BASE64_STANDARD;
 use serde_json::Value as Json;
 use vltava_schemas::{Schema, SchemaType};
 
-use crate::value::{Arena, Decimal, Failure, Value, time};
+use crate::value::{Arena, Decimal, Failure, Interval, Value, time};
 
 /// What stands for an unchanged TOAST value in a text, in bytes, and in arrays of UUIDs and of integers.
 const PLACEHOLDERS: [&str; 4] = [
@@ -33,6 +33,8 @@ pub(crate) enum Logical {
     /// A time of day, in units of this many nanoseconds.
     Time(i128),
     Instant,
+    /// A number of microseconds.
+    Interval,
     Json,
 }
 
@@ -200,6 +202,7 @@ impl Logical {
             "MicroTime" => Self::Time(1_000),
             "NanoTime" => Self::Time(1),
             "ZonedTimestamp" => Self::Instant,
+            "MicroDuration" => Self::Interval,
             "Json" => Self::Json,
             _ => return None,
         })
@@ -236,6 +239,10 @@ impl Logical {
                 out.push_str(if micros < 0 { "-" } else { "" });
                 time::write_clock(micros.unsigned_abs(), &mut out);
                 Value::Text(out.finish()?)
+            }
+            (Self::Interval, Value::Number(count)) => {
+                let micros = count.to_i64().ok_or_else(Failure::overflow)?;
+                Value::Interval(Interval { micros, ..Interval::default() })
             }
             (Self::Date, Value::Text(_)) => Value::date(parsed()?),
             (Self::Timestamp(_), Value::Text(_)) => Value::Local(parsed()?),

@@ -153,6 +153,7 @@ impl Declaration {
                     Logical::Decimal(digits.map(|(_, scale)| scale))
                 }
                 CastType::Date => Logical::Date,
+                CastType::Interval => Logical::Interval,
                 CastType::Local => Logical::Timestamp(unit),
                 _ if ty.name.text == "time" => Logical::Time(unit),
                 _ => return None,
@@ -179,7 +180,9 @@ pub(crate) struct Decoding {
 /// The type to which a declared column is cast. A text is never shortened, and a time is not rounded.
 pub(crate) fn cast_to(declared: &TypeName) -> TypeName {
     let text = match &*declared.name.text {
-        "char" | "character" | "character varying" | "varchar" | "uuid" | "time" => "text",
+        "char" | "character" | "character varying" | "varchar" | "uuid" | "time" | "timetz" => {
+            "text"
+        }
         name @ ("timestamp" | "timestamptz") => name,
         _ => return declared.clone(),
     };

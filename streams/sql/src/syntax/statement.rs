@@ -144,6 +144,9 @@ impl Cursor<'_> {
             if !args.is_empty() {
                 self.expect(")")?;
             }
+            if !self.eat("WITHOUT TIME ZONE") && self.eat("WITH TIME ZONE") {
+                name.text.push_str("tz");
+            }
             table.columns.push((column.clone(), TypeName { name, args }));
             self.eat("NOT NULL");
             if !self.eat("PRIMARY KEY") {
