@@ -49,12 +49,31 @@ impl Sources {
     }
 }
 
+/// Rejects the joins of other dialects whose first word was parsed as an alias. They would be inner joins.
+fn check_kinds(first: &ast::Relation, joins: &[ast::Join]) -> Result<(), SqlError> {
+    let mut alias = first.alias.as_ref();
+    for join in joins {
+        if let Some(Name { text, span }) = alias.filter(|_| !join.is_comma)
+            && ["anti", "semi", "asof"].iter().any(|it| text.eq_ignore_ascii_case(it))
+        {
+            let help = "write WHERE EXISTS (…), NOT EXISTS (…), or JOIN LATERAL (… ORDER BY … LIMIT 1); \
+                if it is an alias, choose another";
+            return Err(SqlError::new(*span, format!("there is no {text} JOIN"), help));
+        }
+        alias = join.relation.alias.as_ref().filter(|_| join.kind == JoinKind::Cross);
+    }
+    Ok(())
+}
+
 impl<'a> Binder<'a> {
     pub(super) fn sources(
         &mut self,
         first: &'a ast::Relation,
         joins: &'a [ast::Join],
     ) -> Result<Sources, SqlError> {
+        if self.has_weights() {
+            check_kinds(first, joins)?;
+        }
         let (first_read, mut after_comma) = (self.reads.len(), 0);
         let mut all = Sources::from(self.source(first)?);
         for join in joins {
