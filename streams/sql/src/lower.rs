@@ -41,6 +41,7 @@ use crate::plan::shorten;
 use crate::plan::tree::{Keyed, Node, Op, Reading, Slot, Slots, Source, Store, Tree};
 use crate::value::{Arena, Failure, Fields, Value, with_arena};
 use aggregate::partial::Partials;
+pub(crate) use bytes::DROPPED_ROWS;
 use bytes::RowFormat;
 use encoded::{Context, Projections};
 use keyed::NullKeys;

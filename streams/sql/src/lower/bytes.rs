@@ -30,6 +30,8 @@ const RESULT: u8 = 0xfb;
 pub(super) const PARTIAL: u8 = 0xfc;
 /// The [typed key](value::key) of NULL.
 pub(super) const NULL_GROUP: &[u8] = &[0xff, 0];
+/// The key of the rows that a join of tables only counts, because their own key has a NULL.
+pub(crate) const DROPPED_ROWS: &[u8] = b"\xff\xffdropped rows";
 /// The text of a key that is a single NULL.
 pub(super) const NULL_TEXT: &[u8] = b"[null]";
 const MISSING: u32 = u32::MAX;

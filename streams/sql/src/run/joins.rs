@@ -6,6 +6,7 @@ use vltava_streams::in_memory::OwnedRecord;
 use vltava_streams::weighted::{TableSource, WeightedOperator, is_weighted, key_in};
 use vltava_streams::{Meter, ProcessorId, ProcessorNode};
 
+use crate::lower::DROPPED_ROWS;
 use crate::value::{Value, read_key, record_key, with_arena};
 
 /// How many keys of each side are examined.
@@ -61,7 +62,7 @@ impl JoinKeys {
         } else {
             record.key.as_deref()
         };
-        let Some((side, key)) = side.zip(key) else { return };
+        let Some((side, key)) = side.zip(key.filter(|it| *it != DROPPED_ROWS)) else { return };
         side.keys += 1;
         let mut values = [Value::Null; VALUES_MAX];
         // A key does not say how many values it has.

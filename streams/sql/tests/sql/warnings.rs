@@ -77,6 +77,11 @@ fn likely_mistake_with_a_field_gets_one_warning() {
         ),
         ("SELECT 1 FROM TABLE(u) a, TABLE(u) b WHERE a.name = b._key", "like Kennedy"),
         ("SELECT 1 FROM TABLE(u) a, TABLE(u) b WHERE a.name = b._key", "like JFK"),
+        ("SELECT 1 FROM TABLE(u) a JOIN TABLE(u) b ON nullif(a._key, 'JFK') = b.name", "no match"),
+        (
+            "SELECT 1 FROM TABLE(u) a FULL JOIN TABLE(u) b ON nullif(a._key, 'JFK') = b.name",
+            "no match",
+        ),
         ("SELECT 1 FROM u JOIN t ON u.name = t.card AND u._time = t._time", "has found no match"),
     ] {
         let found = warnings(&cluster, text);

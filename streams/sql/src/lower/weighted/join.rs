@@ -22,7 +22,7 @@ use super::{Table, WriteRow, pack, unpack};
 use crate::error::Span;
 use crate::expr::Program;
 use crate::lower::Lowering;
-use crate::lower::bytes::{NULL_GROUP, key_of};
+use crate::lower::bytes::{DROPPED_ROWS, NULL_GROUP, key_of};
 use crate::plan::tree::weighted::{Inequality, TableJoin, TableJoinKind};
 use crate::plan::tree::{KeyForm, Slot, Slots};
 use crate::value::encoding::{read_integer, write_integer};
@@ -127,7 +127,8 @@ impl Lowering<'_> {
         self.operate(inputs.into(), &join.store, operator, emitted, placed)
     }
 
-    /// The rows of a side. Unless it is preserved, those whose key matches nothing are dropped.
+    /// The rows of a side. Unless it is preserved, those whose key matches nothing become equal, so
+    /// that a step sends them as one change.
     fn join_input(&mut self, join: &TableJoin, side: usize, columns: &[Slot]) -> Weighted {
         let (key, columns) = (join.keys[side].clone(), columns.to_vec());
         let needed = columns.iter().chain(&key.slots).copied().collect();
@@ -141,6 +142,8 @@ impl Lowering<'_> {
                 let mut row = arena.buffer();
                 pack(&columns, slots, &mut row);
                 out.emit(key_of(&key, slots, arena)?.unwrap_or(NULL_GROUP), &row);
+            } else {
+                out.emit(DROPPED_ROWS, &[]);
             }
             Ok(())
         });
@@ -170,8 +173,9 @@ impl WeightedOperator for Join {
         out: &mut Out,
     ) -> Result<Progress, Halt> {
         let is_preserved = self.rules.kind.preserves(call.input);
-        if is_preserved && self.rules.matches_nothing(call.key) {
-            for (row, weight) in call.changes.iter() {
+        if call.key == DROPPED_ROWS || is_preserved && self.rules.matches_nothing(call.key) {
+            out.count_join(call, self.has_matched);
+            for (row, weight) in call.changes.iter().filter(|_| is_preserved) {
                 self.rules.emit_alone(call.input, row, weight, false, out);
             }
             return Ok(Progress::Done);
