@@ -190,8 +190,23 @@ impl Access {
             change.commit(async |it| it.change_statement(&|image| define(image, &new)).await).await;
         let fence = stored.map_err(refusal)?;
         tracing::info!(pipeline = fence.name, owner = %self.caller().principal, "stored a statement");
-        let notes = note.into_iter().chain(waits).chain(self.ignored_schemas(&plan).await);
+        let notes = note.into_iter().chain(waits).chain(self.other_writer(&image, &new));
+        let notes = notes.chain(self.ignored_schemas(&plan).await);
         Ok(Created::Done { notes: notes.chain(self.await_start(&fence).await).collect() })
+    }
+
+    /// The note for a statement whose table is also written by another one.
+    fn other_writer(&self, image: &MetadataImage, new: &NewStatement) -> Option<String> {
+        let table = new.uses.table.as_ref()?;
+        let writers = image.statements.iter().filter(|(_, it)| it.uses.writes.contains(table));
+        let other = writers.map(|(name, _)| base_name(name)).find(|name| *name != new.name)?;
+        let is_visible = self.metadata().may(Operation::Describe, Resource::Group(other))
+            && !self.metadata().hides_statement(other);
+        let other = if is_visible { other } else { "another pipeline" };
+        Some(format!(
+            "The table {table} is also written by {other}, so each can replace or delete the rows of the \
+             other. REBUILD works only after one of them is dropped."
+        ))
     }
 
     /// The note for a statement with `_topic`, if topics that it can write have schemas.

@@ -338,6 +338,8 @@ pub(super) fn incomplete_results_are_reported_until_they_are_repaired() -> Teste
     })?;
     run("DROP PIPELINE ratios")?;
     assert!(run(ratios)?.contains("ratios has rows that this pipeline has not written"));
+    let second = run(&ratios.replacen("ratios", "second", 1))?;
+    assert!(second.contains("The table ratios is also written by ratios"), "{second}");
     Ok(())
 }
 
