@@ -35,6 +35,9 @@ impl Cursor<'_> {
             let name = this.name()?;
             let columns = this.columns()?;
             this.expect("AS")?;
+            if !this.eat_new("MATERIALIZED") {
+                this.eat_new("NOT MATERIALIZED");
+            }
             Ok((name, Query { columns, ..*this.subquery()? }))
         })?;
         let query = self.combined(0)?;

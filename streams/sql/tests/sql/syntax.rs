@@ -35,6 +35,8 @@ fn new_syntax_means_its_plain_form_and_needs_dialect_2() {
         ("SELECT o.* FROM t", "SELECT a AS x FROM t"),
         ("SELECT (o).* FROM t", "SELECT a AS x FROM t"),
         ("WITH w (x) AS (SELECT a FROM t) SELECT * FROM w", "SELECT a AS x FROM t"),
+        ("WITH v AS MATERIALIZED (SELECT a FROM t), w AS NOT MATERIALIZED (SELECT a FROM v) SELECT * FROM w", "SELECT a FROM t"),
+        ("SELECT count(*) OVER (ORDER BY _time RANGE '1 day' PRECEDING) AS a FROM t WHERE a = 1", "SELECT 1 AS a"),
         ("SELECT count(*) FROM TABLE(HOP(TABLE t, DESCRIPTOR(at), INTERVAL '1' SECOND, INTERVAL '2' SECONDS)) GROUP BY window_start",
          "SELECT count(*) FROM HOP(t, at, INTERVAL '1 second', INTERVAL '2 seconds') GROUP BY window_start"),
         ("SELECT a FROM SESSION(DATA => TABLE t PARTITION BY a, TIMECOL => DESCRIPTOR(at), GAP => INTERVAL '5' SECOND) GROUP BY a, window_start",

@@ -35,6 +35,14 @@ pub(super) fn compared_query(expr: &Their) -> Option<&Their> {
     is_query(right).then_some(right)
 }
 
+/// The distance in a frame. `sqlparser` makes an interval of a plain text there, as in `'1 day' PRECEDING`.
+fn distance(expr: &Their) -> &Their {
+    match expr {
+        Their::Interval(their::Interval { value, leading_field: None, .. }) => value,
+        _ => expr,
+    }
+}
+
 impl Converter<'_> {
     pub(super) fn subquery(&mut self, placeholder: &Their, kind: SubqueryKind) -> Converted {
         let found = query_at(placeholder).and_then(|at| self.queries.remove_entry(&at));
@@ -151,8 +159,8 @@ impl Converter<'_> {
         let mut bound = |bound: &their::WindowFrameBound| match bound {
             CurrentRow => Ok(FrameBound::CurrentRow),
             Preceding(None) | Following(None) => Ok(FrameBound::Unbounded),
-            Preceding(Some(distance)) => self.expr(distance).map(FrameBound::Preceding),
-            Following(Some(distance)) => self.expr(distance).map(FrameBound::Following),
+            Preceding(Some(it)) => self.expr(distance(it)).map(FrameBound::Preceding),
+            Following(Some(it)) => self.expr(distance(it)).map(FrameBound::Following),
         };
         let is_range = *units == their::WindowFrameUnits::Range;
         Ok(Frame { is_range, start: bound(start)?, end: bound(end)? })
