@@ -116,6 +116,22 @@ impl Names<'_, '_> {
         Ok(Some(result))
     }
 
+    /// Rejects `count(o.*)` and `count(o)` for an input `o`. They would count a field with that name.
+    pub(super) fn check_counts_column(&mut self, call: &Call) -> Result<(), SqlError> {
+        if let ("count", [Expr { kind: ExprKind::Path(path), span }]) =
+            (call.name.text.as_str(), &call.args[..])
+            && let [Name { text, .. }] = &path[..]
+            && self.binder.has_weights()
+            && self.relations.iter().any(|it| !it.is_element && it.alias.as_ref() == Some(text))
+            && self.relations.iter().all(|it| self.binder.has_column(it, text) != Some(true))
+        {
+            let message = format!("{text} is an input, and count takes a column");
+            let help = "write count(*), or count a column with the alias of its input before it";
+            return Err(SqlError::new(*span, message, help));
+        }
+        Ok(())
+    }
+
     /// A path in grouped rows. Its first `taken` names are the column in `slot` of the rows before.
     pub(super) fn grouped_column(
         &mut self,

@@ -229,6 +229,7 @@ impl Scope for Names<'_, '_> {
             return Ok(Some(Binding::Computed(program.clone())));
         }
         if let ExprKind::Call(call) = &expr.kind {
+            self.check_counts_column(call)?;
             if call.over.is_some() {
                 return Ok(Some(Binding::Slot(self.window_result(call)?)));
             }

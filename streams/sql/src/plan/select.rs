@@ -66,10 +66,16 @@ impl<'a> Binder<'a> {
     ) -> Result<Selected, SqlError> {
         let depth = self.with.len();
         self.with.extend(&query.with);
+        // A condition around a set operation or a `LIMIT` cannot limit a ranking within it.
+        let limited = self.limited.clone();
+        if query.selects.len() > 1 || query.limit.is_some() {
+            self.limited.clear();
+        }
         let mut selected = match &query.selects[..] {
             [select] => self.select(select, &query.order_by)?,
             _ => self.combine(query)?,
         };
+        self.limited = limited;
         self.with.truncate(depth);
         selected.relation.rename(&query.columns)?;
         match (query.order_by.first(), query.limit) {
@@ -192,12 +198,14 @@ impl<'a> Binder<'a> {
             self.ranks.push((ranking.place, ranking.span));
             rows = self.top(rows, ranking)?;
         }
-        let is_distinct_table =
-            rows.table.is_some() && select.distinct.as_ref().is_some_and(Vec::is_empty);
-        if let Some(on) = distinct.take_if(|_| rows.table.is_some() && !is_distinct_table) {
-            self.check_dialect("DISTINCT over a table", select.span)?;
-            self.check_branches_differ(&on, "DISTINCT ON (…)", select.span)?;
-            rows = self.numbered(rows, on, order.clone(), Some(1), select.span).0;
+        let has_all_columns = select.distinct.as_ref().is_some_and(Vec::is_empty);
+        let is_distinct_table = rows.table.is_some() && has_all_columns;
+        let is_ranking = |on: &mut Vec<Slot>| {
+            let chooses = self.has_weights() && order.iter().any(|key| !on.contains(&key.slot));
+            !has_all_columns && (rows.table.is_some() || chooses)
+        };
+        if let Some(on) = distinct.take_if(is_ranking) {
+            rows = self.first_of_each(rows, on, order.clone(), select.span)?;
         }
         if let Some(on) = distinct {
             if let Some(at) = order.iter().position(|key| !on.contains(&key.slot)) {
@@ -230,6 +238,12 @@ impl<'a> Binder<'a> {
         mut from: Joined,
         all: Option<&Expr>,
     ) -> Result<Joined, SqlError> {
+        // After the join with a subquery, the rows are no longer a ranking.
+        for expr in all.filter(|it| has_subquery(it)).into_iter().flat_map(conjuncts) {
+            if !has_subquery(expr) {
+                self.limit_by(&mut from.rows, &from.relations, expr)?;
+            }
+        }
         for expr in all.into_iter().flat_map(conjuncts) {
             let condition = from.names(self).condition(expr)?;
             if !self.limit_by(&mut from.rows, &from.relations, expr)? {
@@ -504,6 +518,10 @@ fn expressions(select: &Select) -> impl Iterator<Item = (&Expr, Option<&str>)> {
         SelectItem::Fields(expr) => Some((expr, None)),
         SelectItem::All { .. } => None,
     })
+}
+
+fn has_subquery(expr: &Expr) -> bool {
+    matches!(expr.kind, ExprKind::Subquery(_)) || children(expr).into_iter().any(has_subquery)
 }
 
 /// Corrects an error in `HAVING` that is about the alias of a column.

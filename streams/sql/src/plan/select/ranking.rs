@@ -2,6 +2,8 @@
 //!
 //! Over a stream, a `row_number()` with a limit has its own operator, which stores only the first rows.
 
+use vltava_schemas::Type;
+
 use super::{PLACES_MAX, Ranking, expressions, upper_limit};
 use crate::ast::{Expr, ExprKind, OrderBy, Select};
 use crate::error::{Span, SqlError};
@@ -41,6 +43,7 @@ impl Names<'_, '_> {
         let is_top = is_stream
             && calls.len() == 1
             && select.qualify.is_none()
+            && select.distinct.is_none()
             && expressions(select).any(is_limited);
         if is_top || !self.binder.has_weights() {
             return Ok(Windows::default());
@@ -140,6 +143,22 @@ impl<'a> Binder<'a> {
             (_, key) => key,
         };
         key.iter().map(|&slot| SortKey { slot, is_descending: false, nulls_first: false }).collect()
+    }
+
+    /// `DISTINCT ON`: a table of the first row of each partition.
+    pub(super) fn first_of_each(
+        &mut self,
+        rows: Rows,
+        partition: Vec<Slot>,
+        order: Vec<SortKey>,
+        span: Span,
+    ) -> Result<Rows, SqlError> {
+        self.check_dialect("DISTINCT over a table", span)?;
+        self.check_branches_differ(&partition, "DISTINCT ON (…)", span)?;
+        let place = self.typed_column("place", Type::Long);
+        let mut rows = self.top(rows, Ranking { partition, order, place, span })?;
+        self.keep_places(&mut rows, 1);
+        Ok(rows)
     }
 
     /// `LIMIT`: a table of the first rows.
