@@ -32,7 +32,7 @@ impl Names<'_, '_> {
         ty == Some(Type::Date)
     }
 
-    /// Whether an expression gives times.
+    /// Whether an expression gives times, or an array of them.
     pub(super) fn is_time(&mut self, expr: &Expr) -> bool {
         match &expr.kind {
             ExprKind::Path(path) => self.resolve(path).is_ok_and(|it| self.binder.is_time(it.0)),
@@ -47,7 +47,8 @@ impl Names<'_, '_> {
                     Ok(CastType::Instant | CastType::Local | CastType::Date | CastType::Interval)
                 )
             }
-            ExprKind::Negate(value) => self.is_time(value),
+            ExprKind::Negate(value) | ExprKind::Index(value, _) => self.is_time(value),
+            ExprKind::Array(items) => items.iter().any(|it| self.is_time(it)),
             ExprKind::Binary(left, Add | Subtract | Multiply | Divide, right) => {
                 match [self.is_time(left), self.is_time(right)] {
                     // The difference of two dates is a number.
@@ -64,9 +65,8 @@ impl Names<'_, '_> {
                 "coalesce" | "greatest" | "least" | "lag" | "lead" | "sum" | "avg" => {
                     call.args.iter().any(|it| self.is_time(it))
                 }
-                "min" | "max" | "nullif" | "arg_min" | "arg_max" | "first_value" | "last_value" => {
-                    call.args.first().is_some_and(|it| self.is_time(it))
-                }
+                "min" | "max" | "nullif" | "arg_min" | "arg_max" | "first_value" | "last_value"
+                | "array_agg" => call.args.first().is_some_and(|it| self.is_time(it)),
                 "percentile_disc" => call.order_by.iter().any(|it| self.is_time(&it.expr)),
                 name => FUNCTIONS.split(' ').any(|it| it == name),
             },
