@@ -50,7 +50,7 @@ const RANGES_MAX: usize = 1000;
 /// A large tree allows more, because a range costs about as much as merging this many bytes.
 const RANGE_BYTES: usize = 16 << 10;
 /// The cache may reject a block that exceeds one part in this many, because it is divided among the cores.
-const CACHED_PART: u64 = 1024;
+const CACHED_PART: u64 = 512;
 /// The size of the files that a merge writes.
 const FILE_BYTES: u64 = 64 << 20;
 /// Reads the newest version.

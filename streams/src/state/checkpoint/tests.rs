@@ -192,8 +192,8 @@ fn closed_tree_has_no_open_files() {
 }
 
 #[test]
-#[cfg(target_os = "linux")]
 fn lookup_of_a_long_key_reads_only_a_few_blocks() {
+    // Only Linux has this counter.
     let bytes_read = || {
         let counters = fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
         let count = counters.lines().find_map(|line| line.strip_prefix("rchar: "));
