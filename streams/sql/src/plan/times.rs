@@ -32,7 +32,16 @@ impl Names<'_, '_> {
         ty == Some(Type::Date)
     }
 
-    /// Whether an expression gives times, or an array of them.
+    /// Whether the elements of an array are times. `ARRAY[day, id]` itself must not be taken for a time,
+    /// because it would then not find the `_key` with these values.
+    pub(super) fn has_times(&mut self, array: &Expr) -> bool {
+        match &array.kind {
+            ExprKind::Array(items) => items.iter().any(|it| self.is_time(it)),
+            _ => self.is_time(array),
+        }
+    }
+
+    /// Whether an expression gives times, or is an `array_agg` of them.
     pub(super) fn is_time(&mut self, expr: &Expr) -> bool {
         match &expr.kind {
             ExprKind::Path(path) => self.resolve(path).is_ok_and(|it| self.binder.is_time(it.0)),
@@ -47,8 +56,8 @@ impl Names<'_, '_> {
                     Ok(CastType::Instant | CastType::Local | CastType::Date | CastType::Interval)
                 )
             }
-            ExprKind::Negate(value) | ExprKind::Index(value, _) => self.is_time(value),
-            ExprKind::Array(items) => items.iter().any(|it| self.is_time(it)),
+            ExprKind::Negate(value) => self.is_time(value),
+            ExprKind::Index(array, _) => self.has_times(array),
             ExprKind::Binary(left, Add | Subtract | Multiply | Divide, right) => {
                 match [self.is_time(left), self.is_time(right)] {
                     // The difference of two dates is a number.
