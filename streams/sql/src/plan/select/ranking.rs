@@ -56,6 +56,7 @@ impl Names<'_, '_> {
                     over.order_by.iter_mut().map(|key| &mut key.expr).chain(&mut over.partition_by);
                 for key in keys.chain(&mut call.args) {
                     if let Some((column, _)) = aliases(select).find(|it| name_of(key) == Some(it.1))
+                        && !self.is_declared(key)
                     {
                         key.clone_from(column);
                     }
