@@ -5,7 +5,8 @@ use std::ops::Range;
 use vltava_client::security::random;
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::config::resource::ResourceKind;
-use vltava_metadata::decide::configs::{ConfigChange, ConfigTarget};
+use vltava_metadata::config::topic::TABLE;
+use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
 use vltava_metadata::decide::quotas::QuotaChange;
 use vltava_metadata::decide::security::{AclFilter, CredentialChanges};
 use vltava_metadata::decide::{
@@ -34,6 +35,11 @@ impl Access {
     ) -> Vec<Result<CreatedTopic, ControlError>> {
         let may = |access: &Self, topic: &NewTopic| {
             access.check_creation(&topic.name)?;
+            for (key, value) in &topic.configs {
+                if let (TABLE, Some(text)) = (key.as_str(), value) {
+                    access.check_table_name(&topic.name, text)?;
+                }
+            }
             access.check_placement(topic.follows_another())
         };
         let create = async |it: Controller, topics| {
@@ -103,6 +109,22 @@ impl Access {
     /// `placement.follows` moves partitions, so setting it needs the same right as a reassignment.
     fn check_placement(&self, is_set: bool) -> Result<(), ErrorCode> {
         if is_set { self.check(Operation::Alter, Resource::Cluster) } else { Ok(()) }
+    }
+
+    /// Tables and topics share their names in SQL. So a declaration that gives its topic a new name needs the
+    /// right to configure the topic with that name, or to create it if it is missing.
+    pub(crate) fn check_table_name(&self, topic: &str, declaration: &str) -> Result<(), ErrorCode> {
+        // The name is the first text in quotes.
+        let name = declaration.split('"').nth(1).unwrap_or(topic);
+        let (metadata, resource) = (self.metadata(), Resource::Topic(TopicKey::Name(name)));
+        let old = metadata.visible_topic(topic).and_then(|it| it.config.get(TABLE));
+        let is_own = name == topic || old.and_then(|it| it.split('"').nth(1)) == Some(name);
+        let may_create = metadata.may(Operation::Create, Resource::Cluster)
+            || metadata.may(Operation::Create, resource);
+        if is_own || may_create && self.node.follower.image().topic(name).is_none() {
+            return Ok(());
+        }
+        self.check(Operation::AlterConfigs, resource)
     }
 
     /// Creates `__consumer_offsets`, `__transaction_state`, `_schemas` or `__audit`, if it does not exist.
@@ -197,6 +219,11 @@ impl Access {
         let may = |access: &Self, change: &ConfigChange| match &change.target {
             ConfigTarget::Topic(name) => {
                 access.check_change(Operation::AlterConfigs, TopicKey::Name(name))?;
+                for (key, operation) in &change.operations {
+                    if let (TABLE, ConfigOperation::Set(text)) = (key.as_str(), operation) {
+                        access.check_table_name(name, text)?;
+                    }
+                }
                 access.check_placement(change.sets_placement(&self.node.follower.image()))
             }
             ConfigTarget::Resource(ResourceKind::Group, name) => {

@@ -53,6 +53,10 @@ impl Access {
                 return invalid(message, "choose another name");
             }
         }
+        if self.check_table_name(topic, &table.to_string()).is_err() {
+            let right = MissingRight::new(Operation::AlterConfigs, ResourceType::Topic, name);
+            return Err(self.denied(&right, span));
+        }
         let Some(existing) = self.topics_called(topic).pop() else {
             self.create_topic_of(&table, span).await?;
             return Ok(Some(vec![format!(

@@ -51,6 +51,8 @@ fn declarations_and_samples_need_permissions(broker: &Broker) -> Tested {
     let sql = Sql::at(broker.admin()).logged_in(&user, PASSWORD);
     let create = format!("CREATE OR REPLACE TABLE \"{name}\" WITH (topic = '{topic}')");
     let remove = format!("DROP TABLE \"{name}\"");
+    sql.refuse(&create, &format!("alter-configs --topic {name}"))?;
+    rules.allow_on(TOPIC, &name, ALTER_CONFIGS)?;
     sql.refuse(&create, &format!("create --topic {topic}"))?;
     rules.allow_on(TOPIC, &topic, CREATE)?;
     sql.run(&create)?;
