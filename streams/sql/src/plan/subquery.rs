@@ -7,6 +7,7 @@
 use std::mem::{replace, take};
 use std::ops::Range;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use vltava_schemas::Type;
 use vltava_streams::weighted::planted;
@@ -21,7 +22,7 @@ use super::{Binder, Relation, Rows};
 use crate::ast::{BinaryOperator, Expr, ExprKind, Query, Subquery, SubqueryKind};
 use crate::error::{Span, SqlError};
 use crate::expr::{Aggregate, Comparison, Program, children};
-use crate::value::{Failure, OwnedValue, Value, with_arena};
+use crate::value::{Arena, Failure, OwnedValue, Value, record_key, with_arena};
 
 /// A query around the current one.
 pub(super) struct Enclosing {
@@ -430,7 +431,7 @@ impl<'a> Binder<'a> {
                 )))
             })
         } else {
-            let all: Vec<_> = comparisons.iter().cloned().map(Comparison::into_program).collect();
+            let all: Vec<_> = comparisons.iter().map(|it| self.as_in_join(it.clone())).collect();
             let differs =
                 Program::combining(&all, |it| Ok(Value::Bool(it.contains(&Value::Bool(false)))));
             let operands =
@@ -445,6 +446,20 @@ impl<'a> Binder<'a> {
         });
         rows.node.ops.push(Op::Let(result, program));
         Ok(rows)
+    }
+
+    /// A condition in which a number can equal a `_key`, as it does in the key of a join.
+    fn as_in_join(&self, mut comparison: Comparison) -> Program {
+        let programs = comparison.operands.each_ref().map(|it| &it.0);
+        if comparison.operator == Some(BinaryOperator::Equal)
+            && programs.iter().all(|it| !it.is_time)
+            && programs.iter().any(|it| it.as_slot().is_some_and(|slot| self.is_topic_key(slot)))
+        {
+            for (program, _) in &mut comparison.operands {
+                *program = Program::applied(Arc::new(text_of_key), std::slice::from_ref(&*program));
+            }
+        }
+        comparison.into_program()
     }
 
     /// Adds the columns of at most one inner row, or a mark, to each outer row.
@@ -511,6 +526,12 @@ pub(super) fn inline(rows: &mut Rows, node: Node, parameters: &Parameters) -> Re
         });
     }
     Ok(())
+}
+
+/// The key that a value has in a topic.
+fn text_of_key<'a>(values: &[Value<'a>], arena: &'a Arena) -> Result<Value<'a>, Failure> {
+    let text = record_key(&values[..1], arena)?.and_then(|it| str::from_utf8(it).ok());
+    Ok(text.map_or(Value::Null, Value::Text))
 }
 
 /// Takes the value of a subquery, and the number of its rows.
