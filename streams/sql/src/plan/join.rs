@@ -109,7 +109,15 @@ impl Binder<'_> {
             return Err(SqlError::new(joining.span, message, "write stream LEFT JOIN TABLE(…)"));
         }
         let form = joining.use_right_key();
-        let keys = joining.keys(self, form)?;
+        let mut keys = joining.keys(self, form)?;
+        let [own, wanted] = &mut keys;
+        for (slot, other) in own.slots.iter_mut().zip(&wanted.slots) {
+            // After a group or a union, a `_key` is a text in a typed key.
+            if self.has_weights() && wanted.form == KeyForm::Typed && self.is_topic_key(*other) {
+                let text = self.texts(&[*slot]);
+                *slot = self.key_in_topic(*slot, &text, &mut joining.sides[0].rows.node);
+            }
+        }
         // The table keeps all its rows, so that its state does not depend on the conditions.
         let conditions = joining.conditions(self, [!joining.keeps[0], false])?;
         self.finish_lookup(joining, keys, conditions)

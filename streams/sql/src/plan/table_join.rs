@@ -195,8 +195,15 @@ impl Binder<'_> {
             return self.time_key(slot, node);
         }
         let meets_key = of.operands[1 - at].0.as_slot().is_some_and(|it| self.is_topic_key(it));
-        let is_text = self.columns[slot].ty.as_deref() == Some(&Type::Text);
-        if of.operator != Some(BinaryOperator::Equal) || !meets_key || is_text {
+        if of.operator != Some(BinaryOperator::Equal) || !meets_key {
+            return slot;
+        }
+        self.key_in_topic(slot, text, node)
+    }
+
+    /// A column with the key that a value has in a topic. `text` describes the value.
+    pub(super) fn key_in_topic(&mut self, slot: Slot, text: &str, node: &mut Node) -> Slot {
+        if self.columns[slot].ty.as_deref() == Some(&Type::Text) {
             return slot;
         }
         let key = self.typed_column(&format!("key({text})"), Type::Text);
