@@ -114,8 +114,8 @@ impl Access {
     /// Tables and topics share their names in SQL. So a declaration that gives its topic a new name needs the
     /// right to configure the topic with that name, or to create it if it is missing.
     pub(crate) fn check_table_name(&self, topic: &str, declaration: &str) -> Result<(), ErrorCode> {
-        // The name is the first text in quotes.
-        let name = declaration.split('"').nth(1).unwrap_or(topic);
+        // The name is the first text in quotes. It must be the same in the stored text, which is trimmed.
+        let name = declaration.trim().split('"').nth(1).unwrap_or(topic);
         let (metadata, resource) = (self.metadata(), Resource::Topic(TopicKey::Name(name)));
         let old = metadata.visible_topic(topic).and_then(|it| it.config.get(TABLE));
         let is_own = name == topic || old.and_then(|it| it.split('"').nth(1)) == Some(name);
