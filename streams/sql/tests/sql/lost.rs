@@ -121,7 +121,8 @@ pub(crate) fn result_with(
         Stepper::new(plan.topology("p", None).build().unwrap(), &partitions, 1).unwrap();
     let mut results = Vec::new();
     let mut note = |topic: &str, _: bool, record: TestRecord| {
-        if topic == "b" {
+        // A group whose result fails is also deleted.
+        if topic == "b" && record.value.is_some() {
             let part = record.value.filter(|it| it[0] == 0).or(record.key);
             results.push(Ok(part.unwrap().split_off(5)));
         } else if let Some((_, reason)) = record.headers.iter().find(|it| it.0 == REASON_HEADER) {
