@@ -439,6 +439,7 @@ fn release(buffer: &mut Vec<u8>) {
     buffer.shrink_to(BUFFER_BYTES_KEPT_MAX);
 }
 
+#[inline]
 fn row_key(side: u8, key: &[u8], at: i64, number: u32) -> Key {
     let length = (key.len() as u32).to_be_bytes();
     Key::concat(&[&[side], &length, key, &ordered(at), &number.to_be_bytes()])

@@ -31,7 +31,7 @@ mod merged;
 mod overlay;
 
 pub(crate) use journal::Changes;
-use journal::{Journal, WriteId};
+use journal::{Before, Journal, WriteId};
 pub(crate) use key::Key;
 pub(crate) use maps::{FullKey, GLOBAL, STORE, StoreId, TIMER};
 use maps::{KeyParts, Maps, Row, Slot};
@@ -128,6 +128,7 @@ impl StateStore {
     }
 
     /// Searches for a row in order to read it and then write it. A key that is not inline is allocated.
+    #[inline]
     pub(crate) fn row_mut(&mut self, store: StoreId, key: &[u8]) -> RowMut<'_> {
         store.assert_owns(key);
         self.search(store, Key::from_slice(key))
@@ -293,6 +294,7 @@ impl StateStore {
     }
 
     /// Starts a record: the changes of the previous one can no longer be rolled back.
+    #[inline]
     pub(crate) fn begin_record(&mut self) {
         self.journal.begin_record();
         (self.written.by_record, self.written.growth) = (0, 0);
@@ -302,7 +304,13 @@ impl StateStore {
     /// Reverts the changes of the current record.
     pub(crate) fn roll_back(&mut self) {
         let mut journal = std::mem::take(&mut self.journal);
-        journal.roll_back(|(key, value), before, previous| {
+        journal.roll_back(|key, before, previous| {
+            let value = self.maps.slot_by_full_key(key).row().map(|row| row.value.clone());
+            let value = value.as_deref();
+            let before = match before {
+                Before::Value(before) => before,
+                Before::Length(length) => value.map(|value| &value[..length]),
+            };
             self.set_unlogged(key, before, previous);
             if let Some(overlay) = &mut self.overlay {
                 overlay.size.replace(key.len(), value, before);
@@ -316,7 +324,7 @@ impl StateStore {
     /// Ends a step and its last record. Returns the changes since the last call.
     pub(crate) fn take_changes(&mut self) -> Changes {
         self.written = Written::default();
-        self.journal.take()
+        self.journal.take(&mut self.maps)
     }
 
     /// The size of the changes since then. Repeated changes count again.
@@ -470,6 +478,22 @@ impl RowMut<'_> {
             overlay.on_change((key, value), entry);
         }
         slot.set(value, write, entry);
+    }
+
+    /// Appends to the value, or creates the row. Only the first change in a step copies the whole value.
+    pub(crate) fn append(self, bytes: &[u8]) {
+        let row = self.slot.row();
+        if !row.is_some_and(|row| self.journal.record_append(row.last_write, row.value.len())) {
+            let value = self.get().map(|before| [before, bytes].concat());
+            return self.set(Some(value.as_deref().unwrap_or(bytes)));
+        }
+        self.written.by_step += bytes.len();
+        self.written.by_record += bytes.len();
+        self.written.growth += bytes.len() as isize;
+        if let Some(overlay) = self.overlay {
+            overlay.size.bytes += bytes.len();
+        }
+        self.slot.append(bytes);
     }
 }
 

@@ -2,7 +2,7 @@
 //! tombstones, but a search must scan the records. So it suits a side that is rarely read.
 //!
 //! ```text
-//! chunk    key: that of a row with a fifth side, and the end of a period    value: next number u32 | records
+//! chunk    key: that of a row with a fifth side, and the end of a period    value: records
 //! record   place | length of the key u32 | length of the value u32 | key | value of a row
 //! ```
 //! The join's key is either in the key of the chunk or in each record. The records of a period are in the
@@ -29,7 +29,7 @@ const PERIOD_MASK: i64 = 1023;
 const FIRST: u32 = 1 << 31;
 /// The number of the chunk to which records are added.
 const OPEN: u32 = u32::MAX;
-/// Adding a record copies its chunk, so only a chunk with one record is larger than this.
+/// Each step logs the chunks that it changes, so only a chunk with one record is larger than this.
 const CHUNK_BYTES_MAX: usize = 1280;
 /// The bytes in all periods of one search, without the last record of each.
 const SCANNED_BYTES_MAX: i64 = 32 << 20;
@@ -83,28 +83,30 @@ impl Chunks {
     ) -> bool {
         let open = rows.row_mut(store, &self.row(key, at, OPEN));
         let old = open.get().unwrap_or_default();
-        let number = old.first_chunk().copied().map_or(FIRST, u32::from_be_bytes);
+        let number =
+            old.get(..PLACE_BYTES).map_or(FIRST, |first| place_of(first).1) + old.len() as u32;
         if number - FIRST >= self.period_bytes_max {
             return false;
         }
         let own_key: &[u8] = if self.is_by_key { &[] } else { key };
         let bytes = HEAD_BYTES + own_key.len() + value.len();
-        // The buffer gets the chunk that is closed, if any, and then the open one.
+        // The buffer gets the chunk that is closed, if any, and then the record.
         let closed = if old.len() + bytes > CHUNK_BYTES_MAX { old.len() } else { 0 };
         buffer.clear();
         buffer.extend_from_slice(&old[..closed]);
-        buffer.extend_from_slice(&(number + bytes as u32).to_be_bytes());
-        buffer.extend_from_slice(old.get(closed + size_of::<u32>()..).unwrap_or_default());
         buffer.extend_from_slice(&ordered(at));
         for field in [number, own_key.len() as u32, value.len() as u32] {
             buffer.extend_from_slice(&field.to_be_bytes());
         }
         buffer.extend_from_slice(own_key);
         buffer.extend_from_slice(value);
-        open.set(Some(&buffer[closed..]));
         if closed > 0 {
+            open.set(Some(&buffer[closed..]));
             rows.put(store, &self.row(key, at, number - 1), Some(&buffer[..closed]));
-        } else if number == FIRST {
+        } else {
+            open.append(buffer);
+        }
+        if number == FIRST {
             rows.set_timer(expiry(at | PERIOD_MASK), store, &self.row(key, at, 0));
         }
         true
@@ -163,7 +165,7 @@ pub(super) fn remove(rows: &mut StateStore, store: StoreId, first: &[u8], now: T
 }
 
 fn records(chunk: &[u8]) -> impl Iterator<Item = Kept<'_>> {
-    let mut end = size_of::<u32>();
+    let mut end = 0;
     std::iter::from_fn(move || {
         let (place, rest) = chunk[end..].split_at_checked(PLACE_BYTES)?;
         let (key_bytes, rest) = rest.split_first_chunk::<4>()?;

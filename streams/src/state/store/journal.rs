@@ -1,16 +1,17 @@
-//! The writes of the current step, in order. They become the rows of its changelog entry without a search or
-//! a sort, and the last ones are reverted if their record fails.
+//! The writes of the current step, in order. They become the rows of its changelog entry without a sort, and
+//! the last ones are reverted if their record fails.
 //!
-//! A row in memory refers to its last write. The next write of that row overwrites this one or makes it
-//! obsolete, so an entry has only the last value. A removed row refers to nothing, so its tombstone stays
-//! even if the key is used again. A row that is created and removed within one step is not in the entry.
+//! A row in memory refers to its last write, and further values of that row share this write, so an entry has
+//! only the last value. If the length changes, the write becomes *stale*, and gets its value at the end of
+//! the step. A removed row refers to nothing, so its tombstone stays even if the key is used again. A row
+//! that is created and removed within one step is not in the entry.
 //!
-//! **Invariant:** applying the writes that are not obsolete, in order, turns the state before the step into
-//! the current one.
+//! **Invariant:** after [`Journal::refresh`], applying the writes that are not obsolete, in order, turns the
+//! state before the step into the current one.
 
 use std::ops::Range;
 
-use super::{FullKey, Slot};
+use super::{FullKey, Maps, Slot};
 use crate::bugs::{Bug, planted};
 use crate::state::checkpoint::Change;
 
@@ -35,10 +36,12 @@ pub(crate) struct Changes {
 }
 
 struct Write {
-    /// The position of the key in [`Changes::bytes`]. The value follows the key.
+    /// The positions in [`Changes::bytes`].
     key: Range<usize>,
-    value_end: Option<usize>,
+    value: Option<Range<usize>>,
     is_obsolete: bool,
+    /// The row in memory has a newer value.
+    is_stale: bool,
     /// The row was created in this step. If its key had an earlier row, that one has its own tombstone.
     is_new: bool,
 }
@@ -53,10 +56,23 @@ pub(super) struct Journal {
     pub(super) reused_bytes: usize,
     /// The writes and bytes of the previous step. The first write reserves them, because growing copies.
     expected: (usize, usize),
-    /// For each write of the current record, the row's previous write, its value in `undo_bytes`, and whether
-    /// that write was overwritten.
-    undo: Vec<(WriteId, Option<Range<usize>>, bool)>,
+    /// One for each change of the current record.
+    undo: Vec<Undo>,
     undo_bytes: Vec<u8>,
+}
+
+struct Undo {
+    /// The last write of the row before the change, and whether the change has shared it.
+    previous: WriteId,
+    is_repeated: bool,
+    before: Before<Range<usize>>,
+}
+
+/// A row before a change.
+pub(super) enum Before<V> {
+    Value(Option<V>),
+    /// The change has appended to a value of this length.
+    Length(usize),
 }
 
 impl Changes {
@@ -81,24 +97,9 @@ impl Changes {
     /// Completes a write whose key was just appended.
     #[inline]
     fn end_write(&mut self, key: Range<usize>, value: Option<&[u8]>, is_new: bool) {
-        let value_end = value.map(|value| append(&mut self.bytes, value).end);
-        self.writes.push(Write { key, value_end, is_obsolete: is_new && value.is_none(), is_new });
-    }
-
-    /// Replaces the value of a write if no other write has to move. Returns the position of its key.
-    #[inline]
-    fn overwrite(&mut self, at: usize, value: &[u8]) -> Option<Range<usize>> {
-        let is_last = at + 1 == self.writes.len();
-        let Write { key, value_end, .. } = &mut self.writes[at];
-        if *value_end == Some(key.end + value.len()) {
-            self.bytes[key.end..][..value.len()].copy_from_slice(value);
-        } else if is_last {
-            self.bytes.truncate(key.end);
-            *value_end = Some(append(&mut self.bytes, value).end);
-        } else {
-            return None;
-        }
-        Some(key.clone())
+        let value = value.map(|value| append(&mut self.bytes, value));
+        let is_obsolete = is_new && value.is_none();
+        self.writes.push(Write { key, value, is_obsolete, is_stale: false, is_new });
     }
 
     /// The rows in the order in which they must be applied.
@@ -106,8 +107,8 @@ impl Changes {
         self.writes.iter().filter(|write| !write.is_obsolete).map(|write| self.row(write))
     }
 
-    fn row(&self, Write { key, value_end, .. }: &Write) -> Change<'_> {
-        (&self.bytes[key.clone()], value_end.map(|end| &self.bytes[key.end..end]))
+    fn row(&self, Write { key, value, .. }: &Write) -> Change<'_> {
+        (&self.bytes[key.clone()], value.clone().map(|value| &self.bytes[value]))
     }
 }
 
@@ -129,21 +130,24 @@ impl Journal {
         previous: WriteId,
     ) -> (WriteId, &[u8]) {
         let mut is_new = before.is_none();
-        let before = before.map(|before| append(&mut self.undo_bytes, before));
+        let before_bytes = before.map_or(0, <[u8]>::len);
+        let before = Before::Value(before.map(|before| append(&mut self.undo_bytes, before)));
         if let Some(at) = self.in_this_step(previous) {
-            let write = &self.changes.writes[at];
+            let write = &mut self.changes.writes[at];
             let is_last = !write.is_obsolete && write.key.len() == slot.full_key_bytes();
             assert!(is_last, "a row does not refer to its last write");
             is_new = write.is_new || planted(Bug::TombstoneOmitted);
-            if let Some(value) = value.filter(|_| slot.is_in_store())
-                && let Some(key) = self.changes.overwrite(at, value)
-            {
-                let room = before.as_ref().map_or(0, |range| range.end - range.start);
-                self.reused_bytes += value.len().min(room).min(REUSED_BYTES_MAX);
-                self.undo.push((previous, before, true));
-                return (previous, &self.changes.bytes[key]);
+            if let Some(value) = value.filter(|_| slot.is_in_store()) {
+                let place = write.value.clone().filter(|place| place.len() == value.len());
+                write.is_stale |= place.is_none();
+                if let Some(place) = place.filter(|_| !write.is_stale) {
+                    self.changes.bytes[place].copy_from_slice(value);
+                }
+                self.reused_bytes += value.len().min(before_bytes).min(REUSED_BYTES_MAX);
+                self.undo.push(Undo { previous, is_repeated: true, before });
+                return (previous, &self.changes.bytes[write.key.clone()]);
             }
-            self.changes.writes[at].is_obsolete = true;
+            write.is_obsolete = true;
         }
         let Self { changes, earlier, expected, undo, .. } = self;
         changes.writes.reserve(std::mem::take(&mut expected.0));
@@ -152,8 +156,29 @@ impl Journal {
         slot.append_full_key(&mut changes.bytes);
         let end = changes.bytes.len();
         changes.end_write(start..end, value, is_new);
-        undo.push((previous, before, false));
+        undo.push(Undo { previous, is_repeated: false, before });
         (WriteId(*earlier + changes.writes.len() as u64), &changes.bytes[start..end])
+    }
+
+    /// Notes that a row with a value of this length grows. Does nothing and returns `false` if its last write
+    /// belongs to an earlier step.
+    pub(super) fn record_append(&mut self, previous: WriteId, length: usize) -> bool {
+        let Some(at) = self.in_this_step(previous) else { return false };
+        self.changes.writes[at].is_stale = true;
+        self.undo.push(Undo { previous, is_repeated: true, before: Before::Length(length) });
+        true
+    }
+
+    /// Gives the stale writes the values of their rows. The current record can then not be rolled back.
+    pub(super) fn refresh(&mut self, maps: &mut Maps) {
+        self.begin_record();
+        let Changes { writes, bytes } = &mut self.changes;
+        for write in writes.iter_mut().filter(|write| write.is_stale && !write.is_obsolete) {
+            let mut slot = maps.slot_by_full_key(&bytes[write.key.clone()]);
+            let row = slot.row_mut().expect("the rows of the current step stay in memory");
+            row.shrink();
+            (write.value, write.is_stale) = (Some(append(bytes, &row.value)), false);
+        }
     }
 
     /// The index of a write, unless it belongs to an earlier step.
@@ -171,20 +196,21 @@ impl Journal {
         self.undo_bytes.clear();
     }
 
-    /// Removes the writes of the current record, newest first. `revert` gets each, with the `before` and
-    /// `previous` of [`Self::record`].
-    pub(super) fn roll_back(&mut self, mut revert: impl FnMut(Change<'_>, Option<&[u8]>, WriteId)) {
-        while let Some((previous, before, is_overwritten)) = self.undo.pop() {
-            let before = before.map(|range| &self.undo_bytes[range]);
-            if let (true, Some(at), Some(value)) =
-                (is_overwritten, self.in_this_step(previous), before)
-            {
-                revert(self.changes.row(&self.changes.writes[at]), before, previous);
-                self.changes.overwrite(at, value).expect("all later writes are reverted");
+    /// Removes the changes of the current record, newest first. `revert` gets the full key of each, and the
+    /// row and its last write as they were before.
+    pub(super) fn roll_back(&mut self, mut revert: impl FnMut(&[u8], Before<&[u8]>, WriteId)) {
+        while let Some(Undo { previous, is_repeated, before }) = self.undo.pop() {
+            let before = match before {
+                Before::Value(range) => Before::Value(range.map(|range| &self.undo_bytes[range])),
+                Before::Length(length) => Before::Length(length),
+            };
+            if let Some(at) = self.in_this_step(previous).filter(|_| is_repeated) {
+                revert(self.changes.row(&self.changes.writes[at]).0, before, previous);
+                self.changes.writes[at].is_stale = true;
                 continue;
             }
             let write = self.changes.writes.pop().expect("a record is within one step");
-            revert(self.changes.row(&write), before, previous);
+            revert(self.changes.row(&write).0, before, previous);
             self.changes.bytes.truncate(write.key.start);
             if let Some(at) = self.in_this_step(previous) {
                 let write = &mut self.changes.writes[at];
@@ -195,7 +221,8 @@ impl Journal {
     }
 
     /// Ends the step. The buffers are not kept, because the memory budget does not count them.
-    pub(super) fn take(&mut self) -> Changes {
+    pub(super) fn take(&mut self, maps: &mut Maps) -> Changes {
+        self.refresh(maps);
         let earlier = self.earlier + self.changes.writes.len() as u64;
         let Changes { writes, bytes } = &self.changes;
         let expected = (writes.len().next_power_of_two(), bytes.len().next_power_of_two());

@@ -32,6 +32,8 @@ const DUE_BYTES: usize = size_of::<i64>();
 
 /// A value is overwritten in place if at most this many bytes of its allocation stay unused.
 const UNUSED_BYTES_MAX: usize = 16;
+/// A value that grows within a step gets room for this multiple of its length.
+const GROWTH_FACTOR: usize = 4;
 
 /// The key of a row in the changelog and in the checkpoint.
 pub(crate) type FullKey = SmallVec<[u8; 128]>;
@@ -269,6 +271,13 @@ impl Slot<'_> {
         }
     }
 
+    pub(super) fn row_mut(&mut self) -> Option<&mut Row> {
+        match &mut self.entry {
+            Entry::Occupied(entry) => Some(entry.get_mut()),
+            Entry::Vacant(_) => None,
+        }
+    }
+
     #[inline]
     pub(super) fn full_key(&self) -> FullKey {
         self.layout.full_key(self.entry.key())
@@ -287,6 +296,17 @@ impl Slot<'_> {
     /// Whether the row belongs to a store, and not to the task itself.
     pub(super) fn is_in_store(&self) -> bool {
         !self.layout.prefix.is_empty()
+    }
+
+    /// Appends to the value of its row, with room for more until [`Row::shrink`].
+    pub(super) fn append(mut self, bytes: &[u8]) {
+        self.size.bytes += bytes.len();
+        *self.map_bytes += bytes.len();
+        let value = &mut self.row_mut().expect("only a row in memory grows in place").value;
+        if value.len() + bytes.len() > value.capacity() {
+            value.grow(GROWTH_FACTOR * (value.len() + bytes.len()));
+        }
+        value.extend_from_slice(bytes);
     }
 
     pub(super) fn set(self, value: Option<&[u8]>, last_write: WriteId, changed_in: Offset) {
@@ -317,6 +337,13 @@ impl Slot<'_> {
 }
 
 impl Row {
+    /// Frees the unused room of its value, which the memory budget does not count.
+    pub(super) fn shrink(&mut self) {
+        if self.value.capacity() > self.value.len() + UNUSED_BYTES_MAX {
+            self.value = SmallVec::from_slice(&self.value);
+        }
+    }
+
     fn overwrite(&mut self, value: &[u8], write: WriteId, entry: Offset) {
         (self.last_write, self.changed_in) = (write, entry);
         if (value.len()..=value.len() + UNUSED_BYTES_MAX).contains(&self.value.capacity()) {

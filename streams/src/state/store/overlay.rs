@@ -108,6 +108,7 @@ impl StateStore {
 
     /// Moves all rows to [`Self::tree`], or the first time to an empty one, for a task without a changelog.
     pub(crate) fn spill_all(&mut self, tree: Arc<dyn Tree>) {
+        self.journal.refresh(&mut self.maps);
         let overlay = self.overlay.as_ref();
         let rows: Vec<_> = Merged(self.maps.scan(Bound::Unbounded, Bound::Unbounded)).collect();
         let removed = overlay.into_iter().flat_map(|overlay| overlay.removed.keys());

@@ -151,6 +151,18 @@ impl World {
         self.written.by_record += bytes;
     }
 
+    fn append(&mut self) {
+        let ((store, prefix), key) = (self.pick(&{ self.stores }), self.key());
+        let bytes = vec![self.random.random(); self.random.random_range(0..30)];
+        self.rows.row_mut(store, &key).append(&bytes);
+        let value = self.model.entry([prefix, &key].concat()).or_default();
+        value.extend(&bytes);
+        let counted = self.rows.changed_bytes() - self.written.by_step;
+        assert!([bytes.len(), prefix.len() + key.len() + value.len()].contains(&counted));
+        self.written.by_step += counted;
+        self.written.by_record += counted;
+    }
+
     fn read(&mut self) {
         let (store, prefix) = self.pick(&{ self.stores });
         let (mut keys, mut bounds) = ([self.key(), self.key()], [self.bound(), self.bound()]);
@@ -186,7 +198,12 @@ impl World {
         set(&mut self.model, SIZE, Some(&[0; 16]));
         let size = [bytes_of(&self.model), self.model.len()].map(|it| (it as u64).to_be_bytes());
         set(&mut self.model, SIZE, Some(size.as_flattened()));
+        let counted = self.rows.changed_bytes() - self.rows.reused_bytes();
         let (mut changes, from) = (self.rows.take_changes(), self.bound());
+        let logged = changes.rows().map(|(key, value)| key.len() + value.map_or(0, <[u8]>::len));
+        assert!(logged.sum::<usize>() <= counted, "the entry exceeds the size of its step");
+        let mut rows = self.stores.iter().flat_map(|it| self.rows.maps.rows(it.0).values());
+        assert!(rows.all(|row| row.value.capacity() <= row.value.len() + 16));
         // A compaction rewrites some rows.
         changes.add_missing(self.rows.scan_after(&from).take(3));
         let entry = changes.rows().map(|(key, value)| (key.to_vec(), value.map(<[u8]>::to_vec)));
@@ -261,7 +278,8 @@ fn store_equals_a_plain_map() {
         let mut world = World::new(seed);
         for _ in 0..2_000 {
             match world.random.random_range(0..100) {
-                0..64 => world.write(),
+                0..48 => world.write(),
+                48..64 => world.append(),
                 64..72 => world.read(),
                 72..82 => {
                     world.rows.begin_record();
