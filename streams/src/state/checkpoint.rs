@@ -84,7 +84,7 @@ pub(crate) trait Tree: Send + Sync {
         Ok(false)
     }
 
-    /// Whether a merge can wait: the files are few, not much larger than the state, and rarely scanned.
+    /// Whether a merge can wait: the files are few, at most twice the state, and rarely scanned.
     fn is_compact(&self, _state_bytes: usize) -> bool {
         false
     }

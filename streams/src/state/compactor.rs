@@ -16,7 +16,7 @@ const LOG_BYTES_MIN: usize = 128 * UNIT;
 const LOG_TO_ROWS: usize = 4;
 /// It may be longer by up to this size, and up to this many times the rows. A task with many outputs or with
 /// rows that soon expire would otherwise rewrite its rows all the time.
-const EXTRA_BYTES_MAX: usize = if cfg!(test) { 16 * UNIT } else { 64 << 20 };
+const EXTRA_BYTES_MAX: usize = if cfg!(test) { 16 * UNIT } else { 128 << 20 };
 const EXTRA_TO_ROWS: usize = 16;
 /// How many bytes of old rows are rewritten per new byte, and the minimum per entry.
 const REWRITTEN_PER_BYTE: usize = 2;

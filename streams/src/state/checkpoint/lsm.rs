@@ -373,7 +373,7 @@ impl Tree for LsmTree {
         let bytes = self.tree.disk_space() as usize;
         self.tree.l0_run_count() < UNMERGED_DUE
             && self.ranges.load(Relaxed) < RANGES_MAX.max(bytes / RANGE_BYTES)
-            && bytes <= state_bytes + state_bytes / 8
+            && bytes <= 2 * state_bytes
     }
 
     fn disk_bytes(&self) -> u64 {
