@@ -4,7 +4,7 @@
 //! which ones in a file that the next process reads:
 //!
 //! ```text
-//! usually                a range of offsets, about every 100 us
+//! usually                a range of offsets, about every millisecond
 //! after one crash        one record at a time, alone in the process
 //! after two crashes      nothing: the record fails, and `on_fault` applies
 //! ```
@@ -36,7 +36,7 @@ const CRASHES_MAX: u32 = 2;
 const ANY_ANSWER: (i64, i64) = (-2, -1);
 /// The time that one note should cover: long enough to make its cost negligible, and short enough to process
 /// its records one by one after a crash.
-const RANGE_TIME: Duration = Duration::from_micros(100);
+const RANGE_TIME: Duration = Duration::from_millis(1);
 const RANGE_MAX: i64 = 256;
 /// How long a task that took over from a dead node processes one record at a time.
 const SINGLE_STEP_TIME: Duration = Duration::from_secs(1);
