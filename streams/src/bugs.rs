@@ -131,6 +131,7 @@ impl Bug {
     pub(crate) const QUICK: &[Self] = &[
         Self::OutputBeforeCommit,
         Self::StateKeptAfterLoss,
+        Self::EntryInLaterEpoch,
         Self::DeliveredWhenAppended,
         Self::TablesReadNotWritten,
         Self::TombstoneOmitted,
