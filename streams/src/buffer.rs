@@ -22,6 +22,7 @@ pub struct Buffer {
 }
 
 impl Buffer {
+    #[inline]
     pub(crate) fn clear(&mut self) {
         self.bytes.clear();
         self.is_present = false;
@@ -133,6 +134,7 @@ struct Emitted {
 }
 
 impl Emitter {
+    #[inline]
     pub(crate) fn clear(&mut self) {
         self.bytes.clear();
         self.bytes.shrink_to(EMITTER_BYTES_KEPT_MAX);
@@ -223,6 +225,7 @@ impl Emitter {
         self.records.len()
     }
 
+    #[inline]
     pub(crate) fn has_negative_timestamp(&self) -> bool {
         self.records.iter().any(|record| record.timestamp.is_some_and(|time| time.0 < 0))
     }
@@ -260,6 +263,7 @@ impl Emitter {
     }
 }
 
+#[inline]
 fn part<'a>(bytes: &'a [u8], range: Option<&Range<usize>>) -> Option<&'a [u8]> {
     range.map(|range| &bytes[range.clone()])
 }

@@ -160,6 +160,7 @@ impl Format for Raw {
 
     const NAME: &'static str = "raw";
 
+    #[inline]
     fn view(self, bytes: Option<&[u8]>) -> Result<Option<&[u8]>, Malformed> {
         Ok(bytes)
     }
@@ -180,6 +181,7 @@ impl Format for Blob {
 
     const NAME: &'static str = "bytes";
 
+    #[inline]
     fn view(self, bytes: Option<&[u8]>) -> Result<&[u8], Malformed> {
         present(bytes, "bytes")
     }
@@ -200,6 +202,7 @@ impl Format for Utf8 {
 
     const NAME: &'static str = "utf8";
 
+    #[inline]
     fn view(self, bytes: Option<&[u8]>) -> Result<&str, Malformed> {
         let bytes = present(bytes, "utf8")?;
         std::str::from_utf8(bytes)
@@ -222,6 +225,7 @@ impl Format for Int32 {
 
     const NAME: &'static str = "int32";
 
+    #[inline]
     fn view(self, bytes: Option<&[u8]>) -> Result<i32, Malformed> {
         array(bytes, "int32").map(i32::from_be_bytes)
     }
@@ -236,6 +240,7 @@ impl Format for Int64 {
 
     const NAME: &'static str = "int64";
 
+    #[inline]
     fn view(self, bytes: Option<&[u8]>) -> Result<i64, Malformed> {
         array(bytes, "int64").map(i64::from_be_bytes)
     }
@@ -250,6 +255,7 @@ impl Format for JsonFormat {
 
     const NAME: &'static str = "json";
 
+    #[inline]
     fn view(self, bytes: Option<&[u8]>) -> Result<Json<'_>, Malformed> {
         let bytes = present(bytes, "json")?;
         if let Ok((_, payload)) = split_prefix(bytes) {
@@ -284,6 +290,7 @@ impl<F: Format> Format for Nullable<F> {
         self.0.decodes_to()
     }
 
+    #[inline]
     fn view(self, bytes: Option<&[u8]>) -> Result<Option<F::View<'_>>, Malformed> {
         bytes.map(|bytes| self.0.view(Some(bytes))).transpose()
     }

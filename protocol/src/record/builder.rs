@@ -309,6 +309,7 @@ fn seal_compressed(
     Ok(Bytes::from(batch))
 }
 
+#[inline]
 fn nullable_bytes(bytes: Option<&[u8]>) -> usize {
     match bytes {
         Some(bytes) => varint_bytes(bytes.len() as i32) + bytes.len(),
@@ -316,6 +317,7 @@ fn nullable_bytes(bytes: Option<&[u8]>) -> usize {
     }
 }
 
+#[inline]
 pub(super) fn put_nullable(out: &mut impl BufMut, bytes: Option<&[u8]>) {
     match bytes {
         Some(bytes) => {

@@ -106,6 +106,7 @@ impl<'a> Records<'a> {
 impl<'a> Iterator for Records<'a> {
     type Item = Result<Record<'a>, RecordError>;
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         match self.left {
             ..0 => Some(self.fail(RecordError::Count(self.left))),
@@ -122,6 +123,7 @@ impl<'a> Iterator for Records<'a> {
     }
 }
 
+#[inline]
 fn parse_record<'a>(rest: &mut &'a [u8]) -> Result<Record<'a>, RecordError> {
     let length = read_varint(rest).ok_or(RecordError::Truncated)?;
     let length = usize::try_from(length).map_err(|_| RecordError::Truncated)?;
@@ -133,6 +135,7 @@ fn parse_record<'a>(rest: &mut &'a [u8]) -> Result<Record<'a>, RecordError> {
     Ok(record)
 }
 
+#[inline]
 fn parse_body<'a>(body: &mut &'a [u8]) -> Option<Record<'a>> {
     let (&attributes, after) = body.split_first()?;
     *body = after;
@@ -147,6 +150,7 @@ fn parse_body<'a>(body: &mut &'a [u8]) -> Option<Record<'a>> {
     Some(Record { attributes, timestamp_delta, offset_delta, key, value, headers })
 }
 
+#[inline]
 fn check_headers(mut rest: &[u8], count: u32) -> Result<(), RecordError> {
     // A header has at least two bytes, so an absurd count is refused without a loop.
     if count as usize > rest.len() / 2 {
@@ -229,6 +233,7 @@ pub struct HeadersIter<'a> {
 impl<'a> Iterator for HeadersIter<'a> {
     type Item = Header<'a>;
 
+    #[inline]
     fn next(&mut self) -> Option<Header<'a>> {
         self.headers.count = self.headers.count.checked_sub(1)?;
         read_header(&mut self.headers.rest)

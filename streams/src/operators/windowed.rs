@@ -150,6 +150,7 @@ pub(crate) struct Held {
 }
 
 impl Held {
+    #[inline]
     pub(crate) fn decode(row: &[u8]) -> Option<Self> {
         let (at, rest) = row.split_first_chunk()?;
         let (is_present, value) = rest.split_first()?;
@@ -159,6 +160,7 @@ impl Held {
         })
     }
 
+    #[inline]
     pub(super) fn encode(&self) -> SmallVec<[u8; 128]> {
         let mut row = SmallVec::from_slice(&self.at.to_be_bytes());
         row.push(u8::from(self.value.is_some()));

@@ -244,6 +244,7 @@ impl Meter {
         self.spent_ns as f64 / self.timed.max(1) as f64 * self.records as f64
     }
 
+    #[inline]
     pub(crate) fn count(&mut self, record: &RawRecord<'_>) {
         self.records += 1;
         self.bytes +=

@@ -155,10 +155,14 @@ impl Resources {
         node: ProcessorId,
         done: Result<(), Fault>,
     ) -> Result<(), Fault> {
-        let is_suspect = has_failed() || self.state.touched_bytes() > 0 || work::is_exceeded();
+        let is_suspect = has_failed()
+            || work::is_exceeded()
+            || self.state.touched_bytes() > 0
+                && (self.is_record_too_large() || self.exceeded_state_limit().is_some());
         if is_suspect { self.check(node, done) } else { done }
     }
 
+    #[cold]
     fn check(&mut self, node: ProcessorId, done: Result<(), Fault>) -> Result<(), Fault> {
         if let Some(reason) = take_failure() {
             // Another fault is only an effect: the closure has written nothing, for example.
@@ -168,17 +172,26 @@ impl Resources {
         if work::is_exceeded() {
             return Err(Fault { node, cause: FaultCause::TooMuchWork });
         }
-        if self.outputs.record_bytes + self.state.touched_bytes() > RECORD_BYTES_MAX {
+        if self.is_record_too_large() {
             return Err(Fault { node, cause: FaultCause::TooMuch });
         }
-        match self.failures.state_bytes_max {
-            Some(limit) if self.state.has_grown() && self.state.bytes() > limit => {
-                // Only time makes room, by closing windows. So it must advance with this record, too.
-                self.time.clocks.keep();
-                Err(Fault { node, cause: FaultCause::StateLimit(limit) })
-            }
-            _ => Ok(()),
-        }
+        let Some(limit) = self.exceeded_state_limit() else { return Ok(()) };
+        // Only time makes room, by closing windows. So it must advance with this record, too.
+        self.time.clocks.keep();
+        Err(Fault { node, cause: FaultCause::StateLimit(limit) })
+    }
+
+    #[inline]
+    fn is_record_too_large(&self) -> bool {
+        self.outputs.record_bytes + self.state.touched_bytes() > RECORD_BYTES_MAX
+    }
+
+    /// The limit of the state, if the current record has increased the state beyond it.
+    #[inline]
+    fn exceeded_state_limit(&self) -> Option<usize> {
+        self.failures
+            .state_bytes_max
+            .filter(|limit| self.state.has_grown() && self.state.bytes() > *limit)
     }
 
     /// Rolls back what was written for a record, counts it, and writes its dead letter.
