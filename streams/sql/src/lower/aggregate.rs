@@ -23,7 +23,7 @@ use vltava_streams::{
 };
 
 use super::bytes::{
-    PARTIAL, RowFormat, STATE, damaged, length_of, read_pair, read_part, write_part,
+    PAIR, PARTIAL, RowFormat, STATE, damaged, length_of, read_pair, read_part, write_part,
 };
 use super::keyed::{Encode, NullKeys};
 use super::reader::Layout;
@@ -197,8 +197,8 @@ impl Lowering<'_> {
 
 /// Writes the inputs of the aggregates. One of the wrong type fails here, where its record is still whole.
 fn checked_inputs(plan: &Aggregation, format: &RowFormat, calls: &[Call]) -> Encode {
-    let functions: Vec<_> =
-        calls.iter().map(|call| call.function).zip(format.slots().iter().copied()).collect();
+    let functions = calls.iter().map(|call| call.function).zip(format.slots().iter().copied());
+    let functions: Vec<_> = functions.filter(|it| it.0 != Aggregate::Count).collect();
     let (format, keys) = (format.clone(), plan.input.key.slots.clone());
     let overlap = match plan.window.as_ref().map(|window| &window.kind) {
         Some(WindowKind::Hop(windows)) => windows.windows_at(Timestamp(1 << 42)).count(),
@@ -242,11 +242,12 @@ impl Aggregates {
             for (at, call) in self.calls.iter().enumerate() {
                 let old = old.get(at).unwrap_or(&Value::Null);
                 let new = new.get(at).unwrap_or(&Value::Null);
-                let (rest, before) = (state.rest, state.part(call.id)?);
-                let is_next = !before.is_empty() && rest.starts_with(&call.id);
-                if is_next && old.is_null() && new.is_null() {
-                    continue;
-                }
+                let rest = state.rest;
+                let before = match state.next_part(call.id) {
+                    Some([_, ..]) if old.is_null() && new.is_null() => continue,
+                    Some(before) => before,
+                    None => state.part(call.id)?,
+                };
                 parts.extend_from_slice(&uncopied[..uncopied.len() - rest.len()]);
                 uncopied = state.rest;
                 parts.extend_from_slice([call.id, length_of(None)].as_flattened());
@@ -278,7 +279,8 @@ impl Aggregates {
         });
     }
 
-    /// An input that a row lacks is NULL: the row is older than its aggregate.
+    /// An input that a row lacks is NULL: the row is older than its aggregate. So is one that the
+    /// [marks](super::distinct) list as repeated.
     fn inputs<'a>(
         &self,
         row: Option<&'a [u8]>,
@@ -286,7 +288,13 @@ impl Aggregates {
     ) -> Result<&'a [Value<'a>], Failure> {
         let Some(row) = row else { return Ok(&[]) };
         let inputs = arena.slots(self.input.slots().len());
-        self.input.read_some(row, inputs)?;
+        let [row, repeated] =
+            if row.starts_with(&[PAIR]) { read_pair(Some(row))? } else { [Some(row), None] };
+        self.input.read_some(row.unwrap_or_default(), inputs)?;
+        for at in repeated.unwrap_or_default().as_chunks().0 {
+            *inputs.get_mut(usize::from(u16::from_be_bytes(*at))).ok_or_else(damaged)? =
+                Value::Null;
+        }
         Ok(inputs)
     }
 
@@ -363,12 +371,6 @@ impl Groups {
         arena: &'a Arena,
     ) -> Result<(), Failure> {
         let mut state = State::new(record.value)?;
-        if !self.keys.is_empty() {
-            let keys = arena.slots(self.keys.len());
-            let stored = self.aggregates.stores_key.then(|| state.part(KEY_ID)).transpose()?;
-            read_key(stored.or(record.key).unwrap_or_default(), keys)?;
-            self.keys.iter().zip(keys).for_each(|(slot, key)| slots[*slot] = *key);
-        }
         if let Some(window) = &self.window {
             [slots[window.start], slots[window.end]] = bounds(window, record)?;
         }
@@ -390,6 +392,12 @@ impl Groups {
                 slots[call.result] = call.function.result(part, self.aggregates.rounds, arena)?;
             }
         }
+        if !self.keys.is_empty() {
+            let keys = arena.slots(self.keys.len());
+            let stored = self.aggregates.stores_key.then(|| state.part(KEY_ID)).transpose()?;
+            read_key(stored.or(record.key).unwrap_or_default(), keys)?;
+            self.keys.iter().zip(keys).for_each(|(slot, key)| slots[*slot] = *key);
+        }
         Ok(())
     }
 }
@@ -410,16 +418,34 @@ impl<'a> State<'a> {
     /// The part of an aggregate; empty if it has none yet. Usually it is the next one.
     #[inline]
     fn part(&mut self, id: [u8; 4]) -> Result<&'a [u8], Failure> {
-        let mut rest = if self.rest.starts_with(&id) { self.rest } else { self.all };
-        while let Some(own) = rest.split_off(..id.len()) {
-            let part = read_part(&mut rest)?;
-            if own == id {
-                self.rest = rest;
-                return Ok(part.unwrap_or_default());
-            }
+        if let Some(part) = self.next_part(id) {
+            return Ok(part);
         }
-        Ok(&[])
+        let Some([part, rest]) = find_part(self.all, id)? else { return Ok(&[]) };
+        self.rest = rest;
+        Ok(part)
     }
+
+    /// Takes the next part if it has this id.
+    #[inline]
+    fn next_part(&mut self, id: [u8; 4]) -> Option<&'a [u8]> {
+        let (length, rest) = self.rest.strip_prefix(&id)?.split_first_chunk()?;
+        let (part, rest) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
+        self.rest = rest;
+        Some(part)
+    }
+}
+
+/// The part with an id, and the parts after it.
+#[cold]
+fn find_part(mut parts: &[u8], id: [u8; 4]) -> Result<Option<[&[u8]; 2]>, Failure> {
+    while let Some(own) = parts.split_off(..id.len()) {
+        let part = read_part(&mut parts)?;
+        if own == id {
+            return Ok(Some([part.unwrap_or_default(), parts]));
+        }
+    }
+    Ok(None)
 }
 
 /// The number in the part of a `count`.

@@ -192,6 +192,7 @@ pub(super) fn read_list(mut list: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || (!list.is_empty()).then(|| read_part(&mut list).ok()?)?)
 }
 
+#[inline]
 pub(super) fn write_pair(first: Option<&[u8]>, second: Option<&[u8]>, out: &mut Buffer) {
     out.bytes(&[PAIR]);
     write_part(first, out);
@@ -209,6 +210,7 @@ pub(super) fn pair<'a>(first: &[u8], second: &[u8], arena: &'a Arena) -> &'a [u8
     out.finish()
 }
 
+#[inline]
 pub(super) fn read_pair(pair: Option<&[u8]>) -> Result<[Option<&[u8]>; 2], Failure> {
     let mut parts = pair.and_then(|pair| pair.strip_prefix(&[PAIR])).ok_or_else(damaged)?;
     Ok([read_part(&mut parts)?, read_part(&mut parts)?])

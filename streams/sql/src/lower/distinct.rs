@@ -2,21 +2,24 @@
 //!
 //! ```text
 //! key, dialect 1   a pair of the group's key, and: expiry i64, or -1 | the value's key
-//! key, dialect 2   in a window: its end i64 | length varint | the value's key | the group's key
+//! key, dialect 2   in a window: its end i64 | the value's packed key | the group's key
 //! value            u8, with a bit for each aggregate of the store that has had the value
 //! ```
 //!
 //! In dialect 1, each aggregate has its own store. In dialect 2, those with equal arguments share one, and
-//! the bytes after the tag of a number are reversed. So growing ids are inserted near the end of the store.
+//! the key of a number is rearranged: see [`write_mark`].
+//!
+//! A row with repeated values is passed on as a pair: the row, and the index u16 of each such input.
 
+use smallvec::SmallVec;
 use vltava_streams::{TimeWindows, Timestamp};
 
-use super::bytes::{RowFormat, pair};
+use super::bytes::{RowFormat, pair, write_pair};
 use super::{Lowering, Records, checked};
 use crate::plan::hash;
 use crate::plan::tree::{AggregateCall, Store};
-use crate::value::encoding::write_integer;
-use crate::value::{self, Value, with_arena};
+use crate::value::encoding::write_packed_key;
+use crate::value::{self, Arena, Failure, Value, with_arena};
 
 /// The indexes of the aggregates that share a store, and its name and version.
 type MarkStore = (Vec<usize>, (String, String));
@@ -48,7 +51,7 @@ impl Lowering<'_> {
         stores
     }
 
-    /// Replaces the input of an aggregate with NULL if its mark shows that it has had the value before.
+    /// Lists the inputs of each row whose marks show that their aggregates have had the value before.
     pub(super) fn distinct(
         &self,
         records: Records,
@@ -69,7 +72,7 @@ impl Lowering<'_> {
             checked(|arena| {
                 let (inputs, mut bytes) = (arena.slots(format.slots().len()), arena.buffer());
                 format.read_some(record.value.unwrap_or_default(), inputs)?;
-                let mut has_repeated = false;
+                let mut repeated = SmallVec::<[[u8; 2]; 16]>::new();
                 for (store, positions) in positions.iter().enumerate() {
                     // The inputs of one store are equal, except where `FILTER` has made them NULL.
                     let has_value = |at: &usize| u8::from(!inputs[*at].is_null());
@@ -79,28 +82,26 @@ impl Lowering<'_> {
                     if let Some(prefix) = prefix {
                         bytes.extend_from_slice(&prefix.to_be_bytes());
                     }
-                    // Each store has its own limit of work, and `insert` checks that of the record.
-                    let known = with_arena(|own| {
-                        value::key(&inputs[at..=at], own).map(|key| {
-                            if is_shared {
-                                write_mark(inputs[at], key, group, &mut bytes);
-                                return insert(store, &bytes, bits, due);
-                            }
-                            bytes.extend_from_slice(key);
-                            insert(store, pair(group, &bytes, own), bits, due)
-                        })
-                    })?;
-                    let Some(known) = known else { return Ok(()) };
-                    for (bit, &at) in positions.iter().enumerate() {
-                        if (known & bits) >> bit & 1 == 1 {
-                            (inputs[at], has_repeated) = (Value::Null, true);
-                        }
+                    let known = if is_shared {
+                        write_mark(inputs[at], group, arena, &mut bytes)?;
+                        insert(store, &bytes, bits, due)
+                    } else {
+                        // Each store has its own limit of work, and `insert` checks that of the record.
+                        with_arena(|own| {
+                            value::key(&inputs[at..=at], own).map(|key| {
+                                bytes.extend_from_slice(key);
+                                insert(store, pair(group, &bytes, own), bits, due)
+                            })
+                        })?
+                    };
+                    let Some(mut known) = known.map(|known| known & bits) else { return Ok(()) };
+                    while let Some(&at) = positions.get(known.trailing_zeros() as usize) {
+                        repeated.push((at as u16).to_be_bytes());
+                        known &= known - 1;
                     }
                 }
-                if has_repeated {
-                    bytes.clear();
-                    format.write(inputs, &mut bytes);
-                    out.bytes(&bytes);
+                if !repeated.is_empty() {
+                    write_pair(record.value, Some(repeated.as_flattened()), out);
                 }
                 Ok(())
             });
@@ -108,13 +109,26 @@ impl Lowering<'_> {
     }
 }
 
-/// Writes what follows the end of the window in dialect 2. `key` is that of `value`.
-fn write_mark(value: Value<'_>, key: &[u8], group: &[u8], out: &mut Vec<u8>) {
-    write_integer(key.len() as i128, out);
-    let after_tag = out.len() + 2;
-    out.extend_from_slice(key);
+/// Writes what follows the end of the window in dialect 2.
+///
+/// The first byte of a number's key is replaced by its length, the others are reversed, and all are inverted.
+/// So the newest of growing ids are neighbors, and come first, where the search in a node of the map begins.
+fn write_mark<'a>(
+    value: Value<'a>,
+    group: &[u8],
+    arena: &'a Arena,
+    out: &mut Vec<u8>,
+) -> Result<(), Failure> {
+    let start = out.len();
+    write_packed_key(&[value], arena, out)?;
     if let Value::Number(_) = value {
-        out[after_tag..].reverse();
+        let key = &mut out[start..];
+        key[0] = key.len() as u8;
+        key[1..].reverse();
+        for byte in key {
+            *byte = !*byte;
+        }
     }
     out.extend_from_slice(group);
+    Ok(())
 }

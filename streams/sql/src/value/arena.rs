@@ -216,6 +216,14 @@ impl<'a> Writer<'a> {
     /// Writes a number with leading zeros, up to `width` digits.
     #[inline]
     pub(crate) fn push_digits(&mut self, mut number: u64, width: usize) {
+        let digit = |place: u64| char::from(b'0' + (number / place % 10) as u8);
+        match (width, number) {
+            (2, ..100) => return [10, 1].into_iter().for_each(|it| self.push(digit(it))),
+            (4, ..10_000) => {
+                return [1000, 100, 10, 1].into_iter().for_each(|it| self.push(digit(it)));
+            }
+            _ => {}
+        }
         let mut digits = [b'0'; 20];
         let mut start = digits.len();
         while number > 0 {

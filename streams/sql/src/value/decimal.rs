@@ -14,7 +14,7 @@ const SCALE_MAX: i32 = 400;
 /// A quotient or a root has at least this many significant digits.
 const QUOTIENT_DIGITS: i32 = 16;
 
-const POWERS: [i128; 39] = {
+pub(super) const POWERS: [i128; 39] = {
     let mut powers = [1; 39];
     let mut index = 1;
     while index < powers.len() {

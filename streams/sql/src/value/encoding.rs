@@ -10,7 +10,7 @@
 //! Changelogs contain these bytes, so they must never change.
 
 use super::arena::Arena;
-use super::decimal::{DIGITS_MAX, Decimal};
+use super::decimal::{DIGITS_MAX, Decimal, POWERS};
 use super::interval::Interval;
 use super::jsonb::{self, Style};
 use super::time::{self, DAY};
@@ -29,11 +29,23 @@ fn unpack<'a>(mut bytes: &'a [u8], values: &mut [Value<'a>]) -> Result<&'a [u8],
 
 /// A key for groups and joins: equal exactly for equal values. NULL is a value. A single text is its UTF-8,
 /// as the keys of ordinary producers are.
+#[inline]
 pub(crate) fn key<'a>(values: &[Value<'a>], arena: &'a Arena) -> Result<&'a [u8], Failure> {
     if let [Value::Text(text)] = values {
         return Ok(text.as_bytes());
     }
     let mut out = arena.buffer();
+    write_packed_key(values, arena, &mut out)?;
+    Ok(out.finish())
+}
+
+/// Appends a [`key`] in the form for several values. No such key is a prefix of another with as many values.
+#[inline]
+pub(crate) fn write_packed_key<'a>(
+    values: &[Value<'a>],
+    arena: &'a Arena,
+    out: &mut Vec<u8>,
+) -> Result<(), Failure> {
     out.push(PACKED_KEY);
     for &value in values {
         arena.charge(value.size())?;
@@ -41,9 +53,9 @@ pub(crate) fn key<'a>(values: &[Value<'a>], arena: &'a Arena) -> Result<&'a [u8]
             Value::Json(_) => Value::Json(jsonb::canonical(value, arena)?),
             _ => value.normalized(),
         };
-        write_value(value, &mut out);
+        write_value(value, out);
     }
-    Ok(out.finish())
+    Ok(())
 }
 
 /// The values of a [`key`].
@@ -95,9 +107,10 @@ pub(crate) fn write_sort_key(
         Value::Null => return out[start] = if nulls_first { 0 } else { u8::MAX },
         Value::Bool(value) => out.push(value.into()),
         Value::Number(number) => {
-            let exponent = i64::from(number.digits() - number.scale() + 1000) * number.signum();
+            let digits = number.digits();
+            let exponent = i64::from(digits - number.scale() + 1000) * number.signum();
             out.extend(((exponent + 2000) as u16).to_be_bytes());
-            let padding = 10_i128.pow((DIGITS_MAX - number.digits()) as u32);
+            let padding = POWERS[(DIGITS_MAX - digits) as usize];
             out.extend(signed(number.coefficient() * padding));
         }
         Value::Text(text) | Value::Json(text) => {
@@ -120,24 +133,34 @@ pub(crate) fn write_sort_key(
 #[inline(always)]
 #[expect(clippy::inline_always, reason = "a call costs more than writing a NULL or a boolean")]
 pub(crate) fn write_value(value: Value<'_>, out: &mut Vec<u8>) {
-    let mut write = |tag: u8, integers: &[i128]| {
-        out.push(tag);
-        for &integer in integers {
-            write_integer(integer, out);
-        }
-    };
     match value {
         Value::Null => out.push(0),
         Value::Bool(value) => out.push(1 + u8::from(value)),
-        Value::Number(number) => write(3, &[number.scale().into(), number.coefficient()]),
+        Value::Number(number) if number.scale() == 0 => {
+            out.extend_from_slice(&[3, 0]);
+            write_integer(number.coefficient(), out);
+        }
+        Value::Number(number) => {
+            write_tagged(3, &[number.scale().into(), number.coefficient()], out)
+        }
         Value::Text(text) | Value::Json(text) => {
-            write(if matches!(value, Value::Text(_)) { 4 } else { 9 }, &[text.len() as i128]);
+            out.push(if matches!(value, Value::Text(_)) { 4 } else { 9 });
+            write_integer(text.len() as i128, out);
             out.extend_from_slice(text.as_bytes());
         }
-        Value::Instant(micros) => write(5, &[micros.into()]),
-        Value::Local(micros) => write(6, &[micros.into()]),
-        Value::Date(days) => write(7, &[days.into()]),
-        Value::Interval(it) => write(8, &[it.months.into(), it.days.into(), it.micros.into()]),
+        Value::Instant(micros) => write_tagged(5, &[micros.into()], out),
+        Value::Local(micros) => write_tagged(6, &[micros.into()], out),
+        Value::Date(days) => write_tagged(7, &[days.into()], out),
+        Value::Interval(it) => {
+            write_tagged(8, &[it.months.into(), it.days.into(), it.micros.into()], out)
+        }
+    }
+}
+
+fn write_tagged(tag: u8, integers: &[i128], out: &mut Vec<u8>) {
+    out.push(tag);
+    for &integer in integers {
+        write_integer(integer, out);
     }
 }
 
@@ -162,6 +185,12 @@ pub(crate) fn read_value<'a>(bytes: &mut &'a [u8]) -> Option<Value<'a>> {
         1 => Value::Bool(false),
         2 => Value::Bool(true),
         3 => {
+            if let [0, rest @ ..] = *bytes
+                && let Some((integer, rest)) = split_short_integer(rest)
+            {
+                *bytes = rest;
+                return Some(Value::integer(integer));
+            }
             let scale = read_integer(bytes)?;
             Value::Number(Decimal::new(read_integer(bytes)?, scale)?)
         }
@@ -181,8 +210,24 @@ pub(crate) fn read_value<'a>(bytes: &mut &'a [u8]) -> Option<Value<'a>> {
     })
 }
 
+/// The bit of each byte of a varint that says whether another byte follows.
+const CONTINUES: u32 = 0x8080_8080;
+
+/// Appends a zigzag varint. Up to four bytes take no loop, whose length the processor could not predict.
 #[inline]
 pub(crate) fn write_integer(integer: i128, out: &mut Vec<u8>) {
+    if !(0..1 << 27).contains(&integer) {
+        return write_long_integer(integer, out);
+    }
+    let zigzag = (integer as u32) << 1;
+    let halves = (zigzag & 0x3fff) | ((zigzag & 0xfff_c000) << 2);
+    let word = (halves & 0x007f_007f) | ((halves & 0x3f80_3f80) << 1);
+    let (last, start) = ((word | 1).ilog2() / 8, out.len());
+    out.extend_from_slice(&(word | (CONTINUES & ((1 << (8 * last)) - 1))).to_le_bytes());
+    out.truncate(start + last as usize + 1);
+}
+
+fn write_long_integer(integer: i128, out: &mut Vec<u8>) {
     let mut rest = (integer << 1 ^ integer >> 127) as u128;
     while rest >= 0x80 {
         out.push(rest as u8 | 0x80);
@@ -193,26 +238,39 @@ pub(crate) fn write_integer(integer: i128, out: &mut Vec<u8>) {
 
 #[inline]
 pub(crate) fn read_integer<T: TryFrom<i128>>(bytes: &mut &[u8]) -> Option<T> {
-    // Nine bytes have 63 bits.
+    let Some((integer, rest)) = split_short_integer(bytes) else {
+        let (integer, rest) = split_integer(bytes)?;
+        *bytes = rest;
+        return integer.try_into().ok();
+    };
+    *bytes = rest;
+    i128::from(integer).try_into().ok()
+}
+
+/// A varint of at most 63 bits, and the bytes after it.
+#[inline(always)]
+#[expect(clippy::inline_always, reason = "a call costs more than reading a few bytes")]
+fn split_short_integer(bytes: &[u8]) -> Option<(i64, &[u8])> {
     let mut zigzag = 0_i64;
-    for (at, &byte) in bytes.iter().take(9).enumerate() {
+    // A loop with a constant bound is unrolled.
+    for at in 0..9 {
+        let byte = *bytes.get(at)?;
         zigzag |= i64::from(byte & 0x7f) << (7 * at);
         if byte < 0x80 {
-            *bytes = &bytes[at + 1..];
-            return i128::from(zigzag >> 1 ^ -(zigzag & 1)).try_into().ok();
+            return Some((zigzag >> 1 ^ -(zigzag & 1), &bytes[at + 1..]));
         }
     }
-    read_long_integer(bytes)?.try_into().ok()
+    None
 }
 
 #[cold]
-fn read_long_integer(bytes: &mut &[u8]) -> Option<i128> {
+fn split_integer(mut bytes: &[u8]) -> Option<(i128, &[u8])> {
     let mut zigzag = 0_u128;
     for shift in (0..128).step_by(7) {
         let byte = *bytes.split_off_first()?;
         zigzag |= u128::from(byte & 0x7f) << shift;
         if byte < 0x80 {
-            return Some((zigzag >> 1) as i128 ^ -((zigzag & 1) as i128));
+            return Some(((zigzag >> 1) as i128 ^ -((zigzag & 1) as i128), bytes));
         }
     }
     None

@@ -202,7 +202,7 @@ pub(super) fn check_case<'a>(
 /// Writes rows as JSON objects.
 #[derive(Clone, Debug)]
 pub(crate) struct RowWriter {
-    /// `"name":` for a named column, `None` for a `*`.
+    /// `,"name":` for a named column, `None` for a `*`.
     prefixes: Arc<[Option<Box<str>>]>,
     named: Arc<Fields>,
     stars: usize,
@@ -217,7 +217,7 @@ impl RowWriter {
             with_arena(|arena| {
                 let name =
                     Value::Text(name).to_json(arena).expect("a statement is shorter than a row");
-                format!("{name}:").into()
+                format!(",{name}:").into()
             })
         };
         let prefixes: Arc<[_]> = columns.into_iter().map(|name| name.map(&mut prefix)).collect();
@@ -239,10 +239,11 @@ impl RowWriter {
         }
         let mut out = arena.row_writer();
         out.push('{');
+        let mut is_first = true;
         for (prefix, &value) in self.prefixes.iter().zip(values) {
             if let Some(prefix) = prefix {
-                out.separate();
-                out.push_str(prefix);
+                out.push_str(if is_first { &prefix[1..] } else { prefix });
+                is_first = false;
                 value.write_json(&mut out);
                 continue;
             }
@@ -251,6 +252,7 @@ impl RowWriter {
                 if self.named.slot(member.name(arena)?).is_none() {
                     member.write_name(&mut out);
                     out.push_str(member.json);
+                    is_first = false;
                 }
             }
         }

@@ -30,6 +30,22 @@ fn read(record: &str, wanted: &[&str]) -> String {
 }
 
 #[test]
+fn integers_equal_the_varints_of_kafkas_records() {
+    let mut random = ChaCha8Rng::seed_from_u64(1);
+    for power in (0..63).map(|shift| 1_i64 << shift) {
+        for integer in [power - 1, power, -power, -power - 1, random.random_range(0..power)] {
+            let (mut bytes, mut expected) = (vec![7], vec![7]);
+            encoding::write_integer(integer.into(), &mut bytes);
+            vltava_protocol::record::varint::put_varlong(&mut expected, integer);
+            assert_eq!(bytes, expected, "{integer}");
+            let mut rest = &bytes[1..];
+            assert_eq!((encoding::read_integer(&mut rest), rest.len()), (Some(integer), 0));
+            assert_eq!(encoding::read_integer::<i64>(&mut &bytes[1..bytes.len() - 1]), None);
+        }
+    }
+}
+
+#[test]
 fn mutated_json_is_accepted_exactly_if_serde_json_accepts_it() {
     let seeds = [
         r#"{"a":[1,-2.5e+3,{"b":null,"c":[]},true],"long enough é":"x\n\u00e9\ud83d\ude00\\","d":{}}"#,
