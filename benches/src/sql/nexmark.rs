@@ -21,6 +21,7 @@ const WARM_UP_PARTS_MIN: usize = 4;
 const WARM_UP_PARTS_MAX: usize = 8;
 /// The counterpart of Flink's mini-batches.
 const LATEST: &str = "latest";
+const WARMING: &str = " (warming)";
 
 /// The compared systems, with their names. The configurations of Flink come first.
 pub(super) struct Comparison<'a> {
@@ -96,7 +97,7 @@ impl<'a> Comparison<'a> {
             if matches!(system, System::Broker(_, LATEST))
                 && !WITH_INTERIM_ROWS.contains(&query.name)
             {
-                // The plan is that of the previous run.
+                marks[at] = " (same run)";
                 (rates[at], written[at]) = (rates[at - 1].clone(), written[at - 1].clone());
                 continue;
             }
@@ -112,7 +113,7 @@ impl<'a> Comparison<'a> {
             rates[at].push(thousands / run.spent.seconds());
             written[at] = run.rows.records.to_string();
             if run.spent.is_compiling() {
-                marks[at] = " (warming)";
+                marks[at] = WARMING;
             }
             first.get_or_insert(run);
             runs += 1;
@@ -126,7 +127,7 @@ impl<'a> Comparison<'a> {
         cells.extend(ratios.iter().map(|ratio| format!("{ratio:.2}")));
         cells.push(written.join(", "));
         cells.push(format!("{rows}, {}", if runs > 1 { "equal" } else { "not compared" }));
-        Ok(Row { cells, ratios, is_warming: marks.iter().any(|mark| !mark.is_empty()) })
+        Ok(Row { cells, ratios, is_warming: marks.contains(&WARMING) })
     }
 
     /// Prints the lowest and the median ratio of each broker. There must be a row.
