@@ -109,15 +109,7 @@ impl Binder<'_> {
             return Err(SqlError::new(joining.span, message, "write stream LEFT JOIN TABLE(…)"));
         }
         let form = joining.use_right_key();
-        let mut keys = joining.keys(self, form)?;
-        let [own, wanted] = &mut keys;
-        for (slot, other) in own.slots.iter_mut().zip(&wanted.slots) {
-            // After a group or a union, a `_key` is a text in a typed key.
-            if self.has_weights() && wanted.form == KeyForm::Typed && self.is_topic_key(*other) {
-                let text = self.texts(&[*slot]);
-                *slot = self.key_in_topic(*slot, &text, &mut joining.sides[0].rows.node);
-            }
-        }
+        let keys = joining.keys(self, form)?;
         // The table keeps all its rows, so that its state does not depend on the conditions.
         let conditions = joining.conditions(self, [!joining.keeps[0], false])?;
         self.finish_lookup(joining, keys, conditions)
@@ -426,16 +418,16 @@ impl<'e> Joining<'e> {
         let is_key = |slots: &Vec<Slot>| self.relations.iter().any(|it| *slots == [it.key]);
         let own = if slots.iter().any(is_key) { KeyForm::Topic } else { KeyForm::Typed };
         let (form, [left, right]) = (form.unwrap_or(own), &mut slots);
-        for pair in left.iter_mut().zip(right).map(<[&mut Slot; 2]>::from) {
-            let [one, other] = pair.each_ref().map(|slot| &binder.columns[**slot].ty);
-            if binder.has_weights()
-                && form == KeyForm::Typed
-                && (one.is_none() || one != other)
-                && pair.iter().any(|slot| binder.is_time(**slot))
-            {
-                for (slot, side) in pair.into_iter().zip(&mut self.sides) {
-                    *slot = binder.time_key(*slot, &mut side.rows.node);
-                }
+        if binder.has_weights() && form == KeyForm::Typed {
+            for (left, right) in left.iter_mut().zip(right) {
+                let pair = [*left, *right];
+                let [one, other] = pair.map(|slot| &binder.columns[slot].ty);
+                let is_time =
+                    (one.is_none() || one != other) && pair.iter().any(|it| binder.is_time(*it));
+                [*left, *right] = [0, 1].map(|side| {
+                    let meets_key = binder.is_topic_key(pair[1 - side]);
+                    binder.join_key(pair[side], meets_key, is_time, &mut self.sides[side].rows.node)
+                });
             }
         }
         Ok(slots.map(|slots| Key { slots, form }))

@@ -187,28 +187,31 @@ impl Binder<'_> {
         ))
     }
 
-    /// Computes one operand. A value that must equal a `_key` becomes the key that it has in a topic.
+    /// Computes one operand, in the form in which a join compares it.
     pub(super) fn operand(&mut self, of: &Comparison, at: usize, node: &mut Node) -> Slot {
         let (program, text) = &of.operands[at];
         let slot = self.assign(program.clone(), text, &mut node.ops);
-        if of.is_equality() && of.operands.iter().any(|it| it.0.is_time) {
-            return self.time_key(slot, node);
-        }
-        let meets_key = of.operands[1 - at].0.as_slot().is_some_and(|it| self.is_topic_key(it));
-        if of.operator != Some(BinaryOperator::Equal) || !meets_key {
-            return slot;
-        }
-        self.key_in_topic(slot, text, node)
+        let is_time = of.is_equality() && of.operands.iter().any(|it| it.0.is_time);
+        let meets_key = of.operator == Some(BinaryOperator::Equal)
+            && of.operands[1 - at].0.as_slot().is_some_and(|it| self.is_topic_key(it));
+        self.join_key(slot, meets_key, is_time, node)
     }
 
-    /// A column with the key that a value has in a topic. `text` describes the value.
-    pub(super) fn key_in_topic(&mut self, slot: Slot, text: &str, node: &mut Node) -> Slot {
-        if self.columns[slot].ty.as_deref() == Some(&Type::Text) {
-            return slot;
+    /// The column by whose bytes a join compares one side of an equality. A value that meets a `_key` becomes
+    /// the key that it has in a topic. `is_time` says whether either side has times.
+    pub(super) fn join_key(
+        &mut self,
+        mut slot: Slot,
+        meets_key: bool,
+        is_time: bool,
+        node: &mut Node,
+    ) -> Slot {
+        if meets_key && self.columns[slot].ty.as_deref() != Some(&Type::Text) {
+            let key = self.typed_column(&format!("key({})", self.texts(&[slot])), Type::Text);
+            node.ops.push(Op::Key(key, vec![slot]));
+            slot = key;
         }
-        let key = self.typed_column(&format!("key({text})"), Type::Text);
-        node.ops.push(Op::Key(key, vec![slot]));
-        key
+        if is_time { self.time_key(slot, meets_key || self.is_topic_key(slot), node) } else { slot }
     }
 
     /// Whether a comparison is an equality of a column with a `_key`.

@@ -32,16 +32,7 @@ impl Names<'_, '_> {
         ty == Some(Type::Date)
     }
 
-    /// Whether the elements of an array are times. `ARRAY[day, id]` itself must not be taken for a time,
-    /// because it would then not find the `_key` with these values.
-    pub(super) fn has_times(&mut self, array: &Expr) -> bool {
-        match &array.kind {
-            ExprKind::Array(items) => items.iter().any(|it| self.is_time(it)),
-            _ => self.is_time(array),
-        }
-    }
-
-    /// Whether an expression gives times, or is an `array_agg` of them.
+    /// Whether an expression gives times, or arrays with times.
     pub(super) fn is_time(&mut self, expr: &Expr) -> bool {
         match &expr.kind {
             ExprKind::Path(path) => self.resolve(path).is_ok_and(|it| self.binder.is_time(it.0)),
@@ -56,8 +47,8 @@ impl Names<'_, '_> {
                     Ok(CastType::Instant | CastType::Local | CastType::Date | CastType::Interval)
                 )
             }
-            ExprKind::Negate(value) => self.is_time(value),
-            ExprKind::Index(array, _) => self.has_times(array),
+            ExprKind::Negate(value) | ExprKind::Index(value, _) => self.is_time(value),
+            ExprKind::Array(items) => items.iter().any(|it| self.is_time(it)),
             ExprKind::Binary(left, Add | Subtract | Multiply | Divide, right) => {
                 match [self.is_time(left), self.is_time(right)] {
                     // The difference of two dates is a number.
@@ -71,11 +62,12 @@ impl Names<'_, '_> {
                 .chain(otherwise.as_deref())
                 .any(|it| self.is_time(it)),
             ExprKind::Call(call) => match call.name.text.as_str() {
-                "coalesce" | "greatest" | "least" | "lag" | "lead" | "sum" | "avg" => {
-                    call.args.iter().any(|it| self.is_time(it))
-                }
+                "coalesce" | "greatest" | "least" | "lag" | "lead" | "sum" | "avg"
+                | "array_append" | "array_cat" => call.args.iter().any(|it| self.is_time(it)),
                 "min" | "max" | "nullif" | "arg_min" | "arg_max" | "first_value" | "last_value"
-                | "array_agg" => call.args.first().is_some_and(|it| self.is_time(it)),
+                | "array_agg" | "array_remove" => {
+                    call.args.first().is_some_and(|it| self.is_time(it))
+                }
                 "percentile_disc" => call.order_by.iter().any(|it| self.is_time(&it.expr)),
                 name => FUNCTIONS.split(' ').any(|it| it == name),
             },
@@ -93,12 +85,13 @@ impl Binder<'_> {
             || column.parts.iter().any(|part| self.is_time(*part))
     }
 
-    /// Computes a column in which equal times and their texts have the same bytes.
-    pub(super) fn time_key(&mut self, slot: Slot, node: &mut Node) -> Slot {
+    /// Computes a column in which equal times and their texts have the same bytes. `is_key` says whether
+    /// the values are the texts of keys.
+    pub(super) fn time_key(&mut self, slot: Slot, is_key: bool, node: &mut Node) -> Slot {
         let key = self.column(&format!("time({})", self.texts(&[slot])));
         self.columns[key].is_time = true;
         let mut value = Program::slot(slot);
-        if self.is_topic_key(slot) {
+        if is_key {
             value = Program::applied(Arc::new(number_of_key), &[value]);
         }
         let mut program = Program::combining(&[value], |values| {
