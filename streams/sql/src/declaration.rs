@@ -86,9 +86,11 @@ impl Declaration {
         }
     }
 
-    /// How the text of each declaration with this name starts.
-    pub fn prefix(name: &str) -> String {
-        format!("CREATE TABLE {} ", quoted(name))
+    /// The name by which statements find a topic with this setting, even if the rest of the text is invalid.
+    /// Only a text that starts like the stored form has one. Surrounding spaces are not stored.
+    pub fn name_in(text: &str) -> Option<&str> {
+        let (name, rest) = text.trim().strip_prefix("CREATE TABLE \"")?.split_once('"')?;
+        rest.starts_with(' ').then_some(name)
     }
 
     /// The declaration that says only that a topic is a table.
@@ -209,7 +211,7 @@ impl fmt::Display for Declaration {
             format!("{} {}{args}", quoted(name), ty.name.text)
         });
         let key = list(self.primary_key.iter().map(|name| quoted(name)).collect());
-        f.write_str(&Self::prefix(&self.name))?;
+        write!(f, "CREATE TABLE {} ", quoted(&self.name))?;
         if let Some(all) = list(columns.chain(key.map(|it| format!("PRIMARY KEY {it}"))).collect())
         {
             write!(f, "{all} ")?;

@@ -20,6 +20,7 @@ use vltava_metadata::security::{Operation, Resource, TopicKey};
 use vltava_metadata::workers::Worker;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, TopicId, TopicName};
+use vltava_sql::Declaration;
 
 use super::{Access, Action, actions};
 use crate::controller::Controller;
@@ -114,11 +115,10 @@ impl Access {
     /// Tables and topics share their names in SQL. So a declaration that gives its topic a new name needs the
     /// right to configure the topic with that name, or to create it if it is missing.
     pub(crate) fn check_table_name(&self, topic: &str, declaration: &str) -> Result<(), ErrorCode> {
-        // The name is the first text in quotes. It must be the same in the stored text, which is trimmed.
-        let name = declaration.trim().split('"').nth(1).unwrap_or(topic);
+        let name = Declaration::name_in(declaration).unwrap_or(topic);
         let (metadata, resource) = (self.metadata(), Resource::Topic(TopicKey::Name(name)));
         let old = metadata.visible_topic(topic).and_then(|it| it.config.get(TABLE));
-        let is_own = name == topic || old.and_then(|it| it.split('"').nth(1)) == Some(name);
+        let is_own = name == topic || old.and_then(|it| Declaration::name_in(it)) == Some(name);
         let may_create = metadata.may(Operation::Create, Resource::Cluster)
             || metadata.may(Operation::Create, resource);
         if is_own || may_create && self.node.follower.image().topic(name).is_none() {

@@ -76,11 +76,11 @@ impl Access {
 
     /// The visible topics that a name in SQL can mean: the one with that name, and those declared with it.
     pub(super) fn topics_called(&self, name: &str) -> Vec<Arc<TopicImage>> {
-        let (image, prefix) = (self.node().follower.image(), Declaration::prefix(name));
+        let image = self.node().follower.image();
         let metadata = self.metadata();
         let called = image.topics().filter(|topic| {
-            let is_declared = topic.config.get(TABLE).is_some_and(|it| it.starts_with(&prefix));
-            (is_declared || topic.name.as_str() == name)
+            let declared = topic.config.get(TABLE).and_then(|it| Declaration::name_in(it));
+            (declared == Some(name) || topic.name.as_str() == name)
                 && metadata.visible_topic(&topic.name).is_some_and(|it| !it.kind().is_internal())
         });
         called.cloned().collect()

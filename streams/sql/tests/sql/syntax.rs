@@ -112,6 +112,26 @@ fn declaration_keeps_its_stored_text() {
 }
 
 #[test]
+fn setting_gives_a_name_only_if_it_starts_like_a_stored_declaration() {
+    for name in ["a", "a ", " a", "A b"] {
+        let stored = Declaration::parse(&format!("create table \"{name}\" (n int)")).unwrap();
+        for text in [stored.to_string(), format!(" {stored}\n")] {
+            assert_eq!(Declaration::name_in(&text), Some(name), "{text}");
+        }
+    }
+    for (text, name) in [
+        (r#"CREATE TABLE "a" is invalid"#, Some("a")),
+        (r#"CREATE TABLE "a "#, None),
+        (r#"CREATE TABLE "a" "#, None),
+        (r#"CREATE TABLE "a""b" (n int)"#, None),
+        (r#"CREATE TABLE a ("n" int)"#, None),
+        (r#"/* "b" */ CREATE TABLE "a" (n int)"#, None),
+    ] {
+        assert_eq!(Declaration::name_in(text), name, "{text}");
+    }
+}
+
+#[test]
 fn keys_of_javas_serializers_are_numbers() {
     let mut cluster = Cluster::default();
     for key in [&(-2_i32).to_be_bytes()[..], &603_i64.to_be_bytes()] {
