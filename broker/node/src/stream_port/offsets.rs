@@ -82,17 +82,22 @@ pub async fn committed_here(
             let fetched = topics.into_iter().flat_map(|topic| topic.partitions);
             let position = |fetched: FetchedOffset, topic: &str| {
                 let FetchedOffset { offset, leader_epoch, metadata, .. } = fetched;
-                let is_own = &*metadata == OF_PIPELINE;
-                // A task skips no weighted rows, so those before an operator's offset must not be purged.
-                let is_meant = if by_others { !is_own } else { is_own || !is_weighted(topic) };
                 let position = Position { offset, leader_epoch };
-                (is_meant && offset >= Offset::ZERO).then_some(position)
+                (is_reported(topic, &metadata, by_others) && offset >= Offset::ZERO)
+                    .then_some(position)
             };
             let topics = partitions.iter().map(|partition| partition.tp.topic.as_str());
             Ok(fetched.zip(topics).map(|((_, fetched), topic)| position(fetched, topic)).collect())
         }
         other => Err(failure(&other)),
     }
+}
+
+/// Whether [`committed`] returns an offset that was committed with this metadata.
+fn is_reported(topic: &str, metadata: &str, by_others: bool) -> bool {
+    let is_own = metadata == OF_PIPELINE;
+    // A task skips no weighted rows, so those before an operator's offset must not be purged.
+    if by_others { !is_own } else { is_own || !is_weighted(topic) }
 }
 
 /// Whether consumers of either protocol are members of a pipeline's group.
@@ -169,5 +174,18 @@ pub(crate) fn failure(response: &GroupResponse) -> ErrorCode {
     match response {
         GroupResponse::Failed(code) => *code,
         _ => ErrorCode::UnknownServerError,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{OF_PIPELINE, is_reported};
+
+    #[test]
+    fn reset_offset_of_weighted_rows_is_hidden_from_the_purger() {
+        let (weighted, plain) = ("__repartition.p.by-id.__rows", "__repartition.p.by-id");
+        assert!(!is_reported(weighted, "", false));
+        assert!(is_reported(weighted, OF_PIPELINE, false));
+        assert!(is_reported(plain, "", false));
     }
 }
