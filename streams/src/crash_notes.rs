@@ -9,7 +9,7 @@
 //! after two crashes      nothing: the record fails, and `on_fault` applies
 //! ```
 //!
-//! Nodes exchange their crashes when they connect, so one record ends at most two processes of a cluster. A
+//! Nodes exchange their crashes when they connect, so one record usually ends two processes of a cluster. A
 //! task that takes over from a dead node does not know why that node died, so it also starts with one record
 //! at a time. A record with a known crash waits for a while until all other nodes are connected, because they
 //! may have crashed at it, too.
@@ -78,6 +78,10 @@ struct Crash {
 }
 
 impl Crash {
+    fn is_range(&self) -> bool {
+        self.until.abs_diff(self.from) > 1
+    }
+
     fn is_at(&self, at: i64) -> bool {
         (self.from..self.until).contains(&at)
     }
@@ -90,9 +94,12 @@ impl Crash {
     }
 }
 
-/// How often processes have crashed at a record or timer.
+/// How often processes have crashed at a record or timer. All ranges together count once, because they do not
+/// identify a record.
 fn times<'a>(crashes: impl Iterator<Item = &'a Crash> + Clone, at: i64) -> u32 {
-    let known: u32 = crashes.clone().filter(|it| it.is_at(at)).map(|it| it.times).sum();
+    let mut here = crashes.clone().filter(|it| it.is_at(at));
+    let alone: u32 = here.clone().filter(|it| !it.is_range()).map(|it| it.times).sum();
+    let known = alone + u32::from(here.any(Crash::is_range));
     let guessed = crashes.filter(|it| !it.is_at(at)).map(|it| it.times_at(at)).max();
     known + guessed.unwrap_or(0)
 }
@@ -594,6 +601,19 @@ mod tests {
             let _ = task.must_wait(Offset(0), Offset(0), NEVER, || true);
             assert_eq!(work(&mut task, 0..200), [99]);
         }
+    }
+
+    #[test]
+    fn overlapping_ranges_of_two_nodes_reject_no_record() {
+        let [first, second] = [(0, 100), (50, 150)].map(|range| {
+            let file = File::default();
+            notes(&file.process(), 0).write(range, None);
+            file.crash().process()
+        });
+        first.hear(NodeId(7), &second.own());
+        let mut task = notes(&first, 0);
+        assert!(task.must_wait(Offset(0), Offset(0), NEVER, || true));
+        assert_eq!(work(&mut task, 0..200), [0; 0]);
     }
 
     /// Runs a program that crashes at one value. Returns the file that it leaves, and its outputs.
