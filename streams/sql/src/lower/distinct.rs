@@ -82,18 +82,15 @@ impl Lowering<'_> {
                     if let Some(prefix) = prefix {
                         bytes.extend_from_slice(&prefix.to_be_bytes());
                     }
-                    let known = if is_shared {
-                        write_mark(inputs[at], group, arena, &mut bytes)?;
-                        insert(store, &bytes, bits, due)
-                    } else {
-                        // Each store has its own limit of work, and `insert` checks that of the record.
-                        with_arena(|own| {
-                            value::key(&inputs[at..=at], own).map(|key| {
-                                bytes.extend_from_slice(key);
-                                insert(store, pair(group, &bytes, own), bits, due)
-                            })
-                        })?
-                    };
+                    // Each store has its own limit of work, and `insert` checks that of the record.
+                    let known = with_arena(|own| {
+                        if is_shared {
+                            write_mark(inputs[at], group, own, &mut bytes)?;
+                            return Ok(insert(store, &bytes, bits, due));
+                        }
+                        bytes.extend_from_slice(value::key(&inputs[at..=at], own)?);
+                        Ok::<_, Failure>(insert(store, pair(group, &bytes, own), bits, due))
+                    })?;
                     let Some(mut known) = known.map(|known| known & bits) else { return Ok(()) };
                     while let Some(&at) = positions.get(known.trailing_zeros() as usize) {
                         repeated.push((at as u16).to_be_bytes());
@@ -111,8 +108,8 @@ impl Lowering<'_> {
 
 /// Writes what follows the end of the window in dialect 2.
 ///
-/// The first byte of a number's key is replaced by its length, the others are reversed, and all are inverted.
-/// So the newest of growing ids are neighbors, and come first, where the search in a node of the map begins.
+/// The first byte of a number's key is replaced by its length, and the others are reversed. So growing ids
+/// are inserted near the end of the store.
 fn write_mark<'a>(
     value: Value<'a>,
     group: &[u8],
@@ -125,9 +122,6 @@ fn write_mark<'a>(
         let key = &mut out[start..];
         key[0] = key.len() as u8;
         key[1..].reverse();
-        for byte in key {
-            *byte = !*byte;
-        }
     }
     out.extend_from_slice(group);
     Ok(())

@@ -141,7 +141,7 @@ pub(crate) fn write_value(value: Value<'_>, out: &mut Vec<u8>) {
             write_integer(number.coefficient(), out);
         }
         Value::Number(number) => {
-            write_tagged(3, &[number.scale().into(), number.coefficient()], out)
+            write_tagged(3, &[number.scale().into(), number.coefficient()], out);
         }
         Value::Text(text) | Value::Json(text) => {
             out.push(if matches!(value, Value::Text(_)) { 4 } else { 9 });
@@ -152,7 +152,7 @@ pub(crate) fn write_value(value: Value<'_>, out: &mut Vec<u8>) {
         Value::Local(micros) => write_tagged(6, &[micros.into()], out),
         Value::Date(days) => write_tagged(7, &[days.into()], out),
         Value::Interval(it) => {
-            write_tagged(8, &[it.months.into(), it.days.into(), it.micros.into()], out)
+            write_tagged(8, &[it.months.into(), it.days.into(), it.micros.into()], out);
         }
     }
 }
