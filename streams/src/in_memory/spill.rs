@@ -113,7 +113,7 @@ impl Spill {
         let create = || self.disk.create((TopicId::ZERO, PartitionIndex(index)));
         let tree = rows.tree().map_or_else(create, Ok)?;
         rows.spill_all(tree.clone());
-        while !tree.is_compact(rows.bytes()) && tree.merge()? {}
+        while !tree.is_compact(rows.bytes() + rows.bytes() / 8) && tree.merge()? {}
         let before = self.used.insert(index, tree.disk_bytes()).unwrap_or(0);
         self.shared.used.fetch_add(self.used[&index].wrapping_sub(before), Relaxed);
         Ok(())

@@ -31,6 +31,8 @@ use crate::state::checkpoint::{Checkpoint, CheckpointError, Disk, LogId, Mark};
 pub(super) const ROWS_MAX: i64 = 500_000;
 /// How many bytes of the changelog are read at once.
 const READ_BYTES: usize = 4 << 20;
+/// Old versions of rows cause a merge once the files are this many times as large as the state.
+const FILES_TO_ROWS: usize = 2;
 /// The pause after a failure doubles up to this.
 const PAUSE_MAX: Duration = Duration::from_mins(1);
 /// How often it checks whether a full disk has space again.
@@ -384,7 +386,7 @@ impl Job for Merger {
         };
         let row_bytes = state.row_bytes;
         drop(state);
-        if row_bytes.is_some_and(|bytes| saved.tree.is_compact(bytes)) {
+        if row_bytes.is_some_and(|bytes| saved.tree.is_compact(bytes * FILES_TO_ROWS)) {
             return Turn::Wait;
         }
         if !self.0.pipeline.access().has_space() {

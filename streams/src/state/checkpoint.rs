@@ -84,8 +84,8 @@ pub(crate) trait Tree: Send + Sync {
         Ok(false)
     }
 
-    /// Whether a merge can wait: the files are few, at most twice the state, and rarely scanned.
-    fn is_compact(&self, _state_bytes: usize) -> bool {
+    /// Whether a merge can wait: the files are few, have at most this size, and are rarely scanned.
+    fn is_compact(&self, _bytes_max: usize) -> bool {
         false
     }
 

@@ -324,7 +324,8 @@ impl StateStore {
     /// Ends a step and its last record. Returns the changes since the last call.
     pub(crate) fn take_changes(&mut self) -> Changes {
         self.written = Written::default();
-        self.journal.take(&mut self.maps)
+        *self.searches.get_mut() += self.journal.refresh(&mut self.maps);
+        self.journal.take()
     }
 
     /// The size of the changes since then. Repeated changes count again.
@@ -332,7 +333,7 @@ impl StateStore {
         self.written.by_step
     }
 
-    /// The part of [`Self::changed_bytes`] that needs neither memory nor room in the entry.
+    /// The part of [`Self::changed_bytes`] that needs no room in the entry.
     pub(crate) fn reused_bytes(&self) -> usize {
         self.journal.reused_bytes
     }

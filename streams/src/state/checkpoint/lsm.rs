@@ -369,11 +369,11 @@ impl Tree for LsmTree {
         Ok(has_merged)
     }
 
-    fn is_compact(&self, state_bytes: usize) -> bool {
+    fn is_compact(&self, bytes_max: usize) -> bool {
         let bytes = self.tree.disk_space() as usize;
         self.tree.l0_run_count() < UNMERGED_DUE
             && self.ranges.load(Relaxed) < RANGES_MAX.max(bytes / RANGE_BYTES)
-            && bytes <= 2 * state_bytes
+            && bytes <= bytes_max
     }
 
     fn disk_bytes(&self) -> u64 {

@@ -101,16 +101,16 @@ fn tree_is_compact_until_it_has_old_versions_many_files_or_many_scans() {
     let tree = LsmDisk::new(directory.path(), 1 << 20).create(log()).unwrap();
     for writes in 1..=32 {
         Checkpoint::write(tree.clone(), vec![(b"key", Some(&value))], mark(writes)).unwrap();
-        assert_eq!(tree.is_compact(value.len()), writes == 1);
+        assert_eq!(tree.is_compact(110_000), writes == 1);
         assert_eq!(tree.is_compact(1 << 30), writes < 32);
     }
     while tree.merge().unwrap() {}
-    assert!(tree.is_compact(value.len()));
+    assert!(tree.is_compact(110_000));
     for _ in 0..1000 {
         drop(tree.range(Bound::Unbounded, Bound::Unbounded));
     }
-    assert!(!tree.is_compact(value.len()));
-    assert!(!tree.merge().unwrap() && tree.is_compact(value.len()));
+    assert!(!tree.is_compact(110_000));
+    assert!(!tree.merge().unwrap() && tree.is_compact(110_000));
 }
 
 fn files_in(directory: &Path) -> Vec<PathBuf> {

@@ -169,8 +169,9 @@ impl Journal {
         true
     }
 
-    /// Gives the stale writes the values of their rows. The current record can then not be rolled back.
-    pub(super) fn refresh(&mut self, maps: &mut Maps) {
+    /// Gives the stale writes the values of their rows, and returns their number. This ends the record.
+    pub(super) fn refresh(&mut self, maps: &mut Maps) -> u64 {
+        let mut count = 0;
         self.begin_record();
         let Changes { writes, bytes } = &mut self.changes;
         for write in writes.iter_mut().filter(|write| write.is_stale && !write.is_obsolete) {
@@ -178,7 +179,9 @@ impl Journal {
             let row = slot.row_mut().expect("the rows of the current step stay in memory");
             row.shrink();
             (write.value, write.is_stale) = (Some(append(bytes, &row.value)), false);
+            count += 1;
         }
+        count
     }
 
     /// The index of a write, unless it belongs to an earlier step.
@@ -220,9 +223,9 @@ impl Journal {
         }
     }
 
-    /// Ends the step. The buffers are not kept, because the memory budget does not count them.
-    pub(super) fn take(&mut self, maps: &mut Maps) -> Changes {
-        self.refresh(maps);
+    /// Ends the step, after [`Self::refresh`]. The buffers are not kept, because the memory budget does not
+    /// count them.
+    pub(super) fn take(&mut self) -> Changes {
         let earlier = self.earlier + self.changes.writes.len() as u64;
         let Changes { writes, bytes } = &self.changes;
         let expected = (writes.len().next_power_of_two(), bytes.len().next_power_of_two());
