@@ -46,7 +46,7 @@ impl<'s, 'a> Names<'s, 'a> {
     pub(super) fn program(&mut self, expr: &Expr) -> Result<(Program, String), SqlError> {
         let mut program = compile(expr, self)?;
         self.binder.check_size(expr.span, 0)?;
-        // Unlike a time, `ARRAY[day, id]` finds at most one `_key`, so its join can keep the left key.
+        // Unlike a time, an array of times finds at most one `_key`, so its join can keep the left key.
         let is_array = matches!(expr.kind, ExprKind::Array(_));
         program.is_time = self.binder.has_weights() && !is_array && self.is_time(expr);
         program.exact_text = Some(self.describe_exactly(expr).into());

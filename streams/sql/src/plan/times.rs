@@ -32,7 +32,22 @@ impl Names<'_, '_> {
         ty == Some(Type::Date)
     }
 
-    /// Whether an expression gives times, or arrays with times.
+    /// Whether the elements of an array are compared as times.
+    pub(super) fn has_times(&mut self, array: &Expr) -> bool {
+        match &array.kind {
+            ExprKind::Array(items) => items.iter().any(|it| self.is_time(it)),
+            _ => self.is_time(array),
+        }
+    }
+
+    /// Whether the parts of an array have only times, apart from NULL. If `ARRAY[day, code]` counted, the
+    /// codes `'1'` and `'01'` would be equal as intervals.
+    fn are_times(&mut self, parts: &[Expr]) -> bool {
+        let mut parts = parts.iter().filter(|it| it.kind != ExprKind::Null).peekable();
+        parts.peek().is_some() && parts.all(|it| self.is_time(it))
+    }
+
+    /// Whether an expression gives times, or arrays of times.
     pub(super) fn is_time(&mut self, expr: &Expr) -> bool {
         match &expr.kind {
             ExprKind::Path(path) => self.resolve(path).is_ok_and(|it| self.binder.is_time(it.0)),
@@ -47,8 +62,9 @@ impl Names<'_, '_> {
                     Ok(CastType::Instant | CastType::Local | CastType::Date | CastType::Interval)
                 )
             }
-            ExprKind::Negate(value) | ExprKind::Index(value, _) => self.is_time(value),
-            ExprKind::Array(items) => items.iter().any(|it| self.is_time(it)),
+            ExprKind::Negate(value) => self.is_time(value),
+            ExprKind::Index(array, _) => self.has_times(array),
+            ExprKind::Array(items) => self.are_times(items),
             ExprKind::Binary(left, Add | Subtract | Multiply | Divide, right) => {
                 match [self.is_time(left), self.is_time(right)] {
                     // The difference of two dates is a number.
@@ -62,8 +78,10 @@ impl Names<'_, '_> {
                 .chain(otherwise.as_deref())
                 .any(|it| self.is_time(it)),
             ExprKind::Call(call) => match call.name.text.as_str() {
-                "coalesce" | "greatest" | "least" | "lag" | "lead" | "sum" | "avg"
-                | "array_append" | "array_cat" => call.args.iter().any(|it| self.is_time(it)),
+                "coalesce" | "greatest" | "least" | "lag" | "lead" | "sum" | "avg" => {
+                    call.args.iter().any(|it| self.is_time(it))
+                }
+                "array_append" | "array_cat" => self.are_times(&call.args),
                 "min" | "max" | "nullif" | "arg_min" | "arg_max" | "first_value" | "last_value"
                 | "array_agg" | "array_remove" => {
                     call.args.first().is_some_and(|it| self.is_time(it))
