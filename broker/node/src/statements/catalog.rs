@@ -238,8 +238,9 @@ impl SqlCatalog {
     /// Returns the name of the table that a topic is declared as.
     pub fn declared_name(&self, topic: &str) -> Option<String> {
         let metadata = self.access.metadata();
-        // It is the first name in quotes. Parsing the declarations of all topics could take seconds.
-        metadata.visible_topic(topic)?.config.get(TABLE)?.split('"').nth(1).map(str::to_owned)
+        // Parsing the declarations of all topics could take seconds.
+        let text = metadata.visible_topic(topic)?.config.get(TABLE)?;
+        Some(Declaration::name_in(text).unwrap_or(topic).to_owned())
     }
 
     /// Clears the cached schemas, so that the next statement uses the latest versions.
