@@ -46,9 +46,7 @@ impl<'s, 'a> Names<'s, 'a> {
     pub(super) fn program(&mut self, expr: &Expr) -> Result<(Program, String), SqlError> {
         let mut program = compile(expr, self)?;
         self.binder.check_size(expr.span, 0)?;
-        // Unlike a time, an array of times finds at most one `_key`, so its join can keep the left key.
-        let is_array = matches!(expr.kind, ExprKind::Array(_));
-        program.is_time = self.binder.has_weights() && !is_array && self.is_time(expr);
+        program.is_time = self.binder.has_weights() && self.is_time(expr);
         program.exact_text = Some(self.describe_exactly(expr).into());
         Ok((program, shorten(&self.describe(expr), TEXT_BYTES_MAX)))
     }
@@ -63,8 +61,9 @@ impl<'s, 'a> Names<'s, 'a> {
         }
         let is_new = program.as_slot().is_none();
         let slot = self.binder.assign(program, &text, ops);
+        let has_times = self.binder.has_weights() && self.has_times(expr);
+        self.binder.columns[slot].has_times |= has_times;
         if is_new {
-            self.binder.columns[slot].is_time = self.binder.has_weights() && self.is_time(expr);
             self.binder.columns[slot].is_date =
                 self.binder.columns[slot].is_time && self.is_date(expr);
             self.binder.columns[slot].exact_text = self.describe_exactly(expr);

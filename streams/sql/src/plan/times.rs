@@ -32,40 +32,48 @@ impl Names<'_, '_> {
         ty == Some(Type::Date)
     }
 
-    /// Whether the elements of an array are compared as times.
-    pub(super) fn has_times(&mut self, array: &Expr) -> bool {
-        match &array.kind {
-            ExprKind::Array(items) => items.iter().any(|it| self.is_time(it)),
-            _ => self.is_time(array),
-        }
-    }
-
-    /// Whether the parts of an array have only times, apart from NULL. If `ARRAY[day, code]` counted, the
-    /// codes `'1'` and `'01'` would be equal as intervals.
-    fn are_times(&mut self, parts: &[Expr]) -> bool {
-        let mut parts = parts.iter().filter(|it| it.kind != ExprKind::Null).peekable();
-        parts.peek().is_some() && parts.all(|it| self.is_time(it))
-    }
-
-    /// Whether an expression gives times, or arrays of times.
+    /// Whether an expression gives times.
     pub(super) fn is_time(&mut self, expr: &Expr) -> bool {
+        self.gives_times(expr, false)
+    }
+
+    /// Whether the elements of an array are times.
+    pub(super) fn has_times(&mut self, array: &Expr) -> bool {
+        self.gives_times(array, true)
+    }
+
+    /// Whether the parts of an array have only times, apart from untyped literals. The first `arrays` parts
+    /// are arrays. If `ARRAY[day, code]` counted, the codes `'1'` and `'01'` would be equal as intervals.
+    fn are_times(&mut self, parts: &[Expr], arrays: usize) -> bool {
+        let is_typed = |it: &Expr| !matches!(it.kind, ExprKind::Null | ExprKind::Text(_));
+        let mut parts = parts.iter().enumerate().filter(|it| is_typed(it.1)).peekable();
+        parts.peek().is_some() && parts.all(|(at, it)| self.gives_times(it, at < arrays))
+    }
+
+    fn gives_times(&mut self, expr: &Expr, in_array: bool) -> bool {
+        let of_column = |binder: &Binder<'_>, slot: Slot| {
+            if in_array { binder.has_times(slot) } else { binder.is_time(slot) }
+        };
         match &expr.kind {
-            ExprKind::Path(path) => self.resolve(path).is_ok_and(|it| self.binder.is_time(it.0)),
+            ExprKind::Path(path) => self.resolve(path).is_ok_and(|it| of_column(self.binder, it.0)),
             ExprKind::Subquery(_) => self
                 .binder
                 .subqueries
                 .result_at(expr.span)
-                .is_some_and(|it| self.binder.is_time(it)),
-            ExprKind::Cast { to, .. } => {
+                .is_some_and(|it| of_column(self.binder, it)),
+            ExprKind::Cast { to, .. } if !in_array => {
                 matches!(
                     CastType::named(to),
                     Ok(CastType::Instant | CastType::Local | CastType::Date | CastType::Interval)
                 )
             }
-            ExprKind::Negate(value) => self.is_time(value),
-            ExprKind::Index(array, _) => self.has_times(array),
-            ExprKind::Array(items) => self.are_times(items),
-            ExprKind::Binary(left, Add | Subtract | Multiply | Divide, right) => {
+            ExprKind::Negate(value) if !in_array => self.is_time(value),
+            ExprKind::Index(array, index) if !in_array => match item_at(array, index) {
+                Some(item) => self.is_time(item),
+                None => self.has_times(array),
+            },
+            ExprKind::Array(items) if in_array => self.are_times(items, 0),
+            ExprKind::Binary(left, Add | Subtract | Multiply | Divide, right) if !in_array => {
                 match [self.is_time(left), self.is_time(right)] {
                     // The difference of two dates is a number.
                     [true, true] => !(self.is_date(left) && self.is_date(right)),
@@ -76,18 +84,22 @@ impl Names<'_, '_> {
                 .iter()
                 .map(|it| &it.1)
                 .chain(otherwise.as_deref())
-                .any(|it| self.is_time(it)),
+                .any(|it| self.gives_times(it, in_array)),
             ExprKind::Call(call) => match call.name.text.as_str() {
                 "coalesce" | "greatest" | "least" | "lag" | "lead" | "sum" | "avg" => {
-                    call.args.iter().any(|it| self.is_time(it))
+                    call.args.iter().any(|it| self.gives_times(it, in_array))
                 }
-                "array_append" | "array_cat" => self.are_times(&call.args),
+                "array_agg" => in_array && self.are_times(&call.args, 0),
+                "array_append" => in_array && self.are_times(&call.args, 1),
+                "array_cat" => in_array && self.are_times(&call.args, 2),
                 "min" | "max" | "nullif" | "arg_min" | "arg_max" | "first_value" | "last_value"
-                | "array_agg" | "array_remove" => {
-                    call.args.first().is_some_and(|it| self.is_time(it))
+                | "array_remove" => {
+                    call.args.first().is_some_and(|it| self.gives_times(it, in_array))
                 }
-                "percentile_disc" => call.order_by.iter().any(|it| self.is_time(&it.expr)),
-                name => FUNCTIONS.split(' ').any(|it| it == name),
+                "percentile_disc" => {
+                    call.order_by.iter().any(|it| self.gives_times(&it.expr, in_array))
+                }
+                name => !in_array && FUNCTIONS.split(' ').any(|it| it == name),
             },
             _ => false,
         }
@@ -101,6 +113,12 @@ impl Binder<'_> {
         column.is_time
             || matches!(column.ty.as_deref(), Some(Type::Date | Type::Timestamp))
             || column.parts.iter().any(|part| self.is_time(*part))
+    }
+
+    /// Whether a column has arrays of times.
+    pub(super) fn has_times(&self, slot: Slot) -> bool {
+        let column = &self.columns[slot];
+        column.has_times || column.parts.iter().any(|part| self.has_times(*part))
     }
 
     /// Computes a column in which equal times and their texts have the same bytes. `is_key` says whether
@@ -144,6 +162,14 @@ impl Binder<'_> {
         });
         self.compute(node, &format!("time{}", self.texts(&[slot])), program)
     }
+}
+
+/// The item of `ARRAY[…]` that a literal index selects.
+fn item_at<'e>(array: &'e Expr, index: &Expr) -> Option<&'e Expr> {
+    let (ExprKind::Array(items), ExprKind::Number(digits)) = (&array.kind, &index.kind) else {
+        return None;
+    };
+    items.get(digits.parse::<usize>().ok()?.checked_sub(1)?)
 }
 
 /// The number that has this `_key`, or else the key itself. What the planner takes for an interval can be

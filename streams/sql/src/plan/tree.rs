@@ -123,8 +123,10 @@ pub(crate) struct Column {
     pub(crate) missing_key: Option<Span>,
     /// The type of its values, if schemas or casts determine it.
     pub(crate) ty: Option<Arc<Type>>,
-    /// Whether its expression gives times, intervals or arrays of them. Not all of those have a type.
+    /// Whether its expression gives dates, timestamps or intervals. Not all of those have a type.
     pub(crate) is_time: bool,
+    /// Whether it gives arrays of those. Unlike a time, such an array finds at most one `_key`.
+    pub(crate) has_times: bool,
     /// Whether it is known to give dates.
     pub(crate) is_date: bool,
     /// Of a record: how the declaration of its table reads it.
