@@ -45,7 +45,6 @@ impl Names<'_, '_> {
     /// Whether the parts of an array have only times, apart from untyped literals. The first `arrays` parts
     /// are arrays. If `ARRAY[day, code]` counted, the codes `'1'` and `'01'` would be equal as intervals.
     fn are_times(&mut self, parts: &[Expr], arrays: usize) -> bool {
-        let is_typed = |it: &Expr| !matches!(it.kind, ExprKind::Null | ExprKind::Text(_));
         let mut parts = parts.iter().enumerate().filter(|it| is_typed(it.1)).peekable();
         parts.peek().is_some() && parts.all(|(at, it)| self.gives_times(it, at < arrays))
     }
@@ -161,6 +160,15 @@ impl Binder<'_> {
             Ok(values[0].to_time().and_then(Value::micros).map_or(values[0], Value::Local))
         });
         self.compute(node, &format!("time{}", self.texts(&[slot])), program)
+    }
+}
+
+/// Whether an expression is more than NULL, a text literal, or an array of those.
+fn is_typed(expr: &Expr) -> bool {
+    match &expr.kind {
+        ExprKind::Null | ExprKind::Text(_) => false,
+        ExprKind::Array(items) => items.iter().any(is_typed),
+        _ => true,
     }
 }
 
