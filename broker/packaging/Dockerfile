@@ -1,5 +1,5 @@
 # An image with the broker and the time zones, built from source. `release` packs one with the same settings
-# (image.json) without Docker. In the root of the workspace:
+# (image.json) without Docker, and with profile-guided optimization. In the root of the workspace:
 #
 #   docker build -f broker/packaging/Dockerfile -t localhost/vltava .
 #   docker run -d --name vltava -p 127.0.0.1:9092:9092 -v vltava:/data localhost/vltava

@@ -97,7 +97,9 @@ fn small_static_program_packs_to_valid_and_reproducible_files() -> Tested {
 fn scripts_pass_shellcheck() -> Tested {
     let scripts = [
         "../fixtures/pack",
+        "build",
         "check",
+        "pgo-rustc",
         "release",
         "debian/postinst",
         "debian/postrm",
