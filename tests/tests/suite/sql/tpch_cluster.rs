@@ -18,7 +18,8 @@ use crate::suite::statements::{create_topic, topics};
 
 pub(super) fn check(postgres: &mut Postgres<'_>) -> Tested {
     let numbers = tpch::numbers("13,17,22");
-    let mut cluster = Cluster::start(BINARY, 3)?;
+    let binary = std::env::var("VLTAVA_TEST_TPCH_BROKER").unwrap_or_else(|_| BINARY.to_owned());
+    let mut cluster = Cluster::start(&binary, 3)?;
     cluster.await_coordinators()?;
     let sql = Sql::at(cluster.node(1).admin());
     for declaration in tpch::TABLES.split_terminator(";\n") {

@@ -12,10 +12,10 @@ pub(crate) fn template(number: usize) -> String {
     tpchgen::q_and_a::queries::query(number as i32).unwrap().to_owned()
 }
 
-/// The rows of each table, with a bar after each column. `VLTAVA_TPCH_SCALE` is the scale factor. Without it,
-/// that is 0.001, with a fifth of the orders.
+/// The rows of each table, with a bar after each column. `VLTAVA_TEST_TPCH_SCALE` is the scale factor.
+/// Without it, that is 0.001, with a fifth of the orders.
 pub(crate) fn tables() -> Vec<(String, Vec<String>)> {
-    let scale = std::env::var("VLTAVA_TPCH_SCALE");
+    let scale = std::env::var("VLTAVA_TEST_TPCH_SCALE");
     let (scale, parts) = scale.map_or((0.001, 5), |scale| (scale.parse().unwrap(), 1));
     let words = Distributions::static_default();
     // The standard pool of comments has 300 MB.

@@ -49,9 +49,9 @@ pub(crate) struct Change {
     pub(crate) row: Option<String>,
 }
 
-/// The numbers in `VLTAVA_TPCH_QUERIES`, such as `2,17` or `all`, or else those in `default`.
+/// The numbers in `VLTAVA_TEST_TPCH_QUERIES`, such as `2,17` or `all`, or else those in `default`.
 pub(crate) fn numbers(default: &str) -> Vec<usize> {
-    match std::env::var("VLTAVA_TPCH_QUERIES").as_deref().unwrap_or(default) {
+    match std::env::var("VLTAVA_TEST_TPCH_QUERIES").as_deref().unwrap_or(default) {
         "all" => (1..=PARAMETERS.len()).collect(),
         list => list.split(',').map(|number| number.parse().unwrap()).collect(),
     }
