@@ -8,6 +8,7 @@ mod keys;
 mod nexmark;
 mod rows;
 mod statement;
+mod tpch;
 
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -47,15 +48,16 @@ const IDLE_QUERY: Query =
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     /// The broker to measure; by default `vltava` next to this program, which is built if it does not exist.
-    /// Repeat it to compare builds in the table `nexmark`. The tables `idle` and `keys` use the first, and
+    /// Repeat it to compare builds in the table `nexmark`. The other tables use the first, but
     /// the comparison with Rust always runs in a broker inside this program.
     #[arg(long)]
     broker: Vec<PathBuf>,
-    /// Only these tables (`rust`, `guarantees`, `nexmark`, `idle`, `keys`) or rows (such as `q5`),
-    /// separated by commas.
+    /// Only these tables (`rust`, `guarantees`, `nexmark`, `idle`, `keys`, `tpch`) or rows (such as `q5` or
+    /// `tpch3`), separated by commas. By default, all tables but `tpch` are measured.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// The measured records of a row; by default 2,000,000 in the table `nexmark`, and 600,000 in others.
+    /// In `tpch`, it is the size of `lineitem`, which has 6,000,000 rows at scale 1.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1000..=10_000_000))]
     records: Option<u32>,
     /// How often each of Nexmark's queries runs in each system. The table has the medians.
@@ -97,7 +99,9 @@ impl Failures {
 }
 
 pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
-    let mut names = vec!["rust", "guarantees", "nexmark", "idle", "keys"];
+    let tpch_names = tpch::names();
+    let mut names = vec!["rust", "guarantees", "nexmark", "idle", "keys", "tpch"];
+    names.extend(tpch_names.iter().map(String::as_str));
     names.extend(TWINS.iter().map(|twin| twin.query).chain(Query::all()).map(|query| query.name));
     if let Some(unknown) = options.only.iter().find(|only| !names.contains(&only.as_str())) {
         return Err(foreign("--only")(format!("{unknown} is not one of {}", names.join(", "))));
@@ -111,6 +115,7 @@ pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
     if options.wants("keys", "keys") {
         failures.note("keys", keys::compare(&brokers[0]));
     }
+    tpch::print_table(options, &brokers[0], &mut failures);
     beside_flink(options, &brokers, &mut failures)?;
     if failures.0.is_empty() { Ok(()) } else { Err(foreign("measuring")(failures.0.join(", "))) }
 }

@@ -14,7 +14,8 @@ use vltava_streams::{FinishError, PipelineStatus, TaskInfo};
 use crate::client::Client;
 use crate::error::{BenchError, foreign};
 
-const TIMEOUT: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(10);
+const ROWS_MAX: u32 = 100_000;
 const POLL: Duration = Duration::from_millis(20);
 
 pub(crate) struct Admin {
@@ -45,10 +46,16 @@ impl Admin {
     ) -> Result<(), BenchError> {
         let sql =
             format!("CREATE PIPELINE \"{name}\" WITH ({options}) AS INSERT INTO {target} {query}");
-        let lines = body(self.agent.post(self.url("sql")).send_json(json!({ "sql": sql })))?;
+        self.run(&sql).map(drop)
+    }
+
+    /// Runs statements that must succeed, and returns the lines of the response.
+    pub(crate) fn run(&self, sql: &str) -> Result<String, BenchError> {
+        let request = json!({ "sql": sql, "max_rows": ROWS_MAX });
+        let lines = body(self.agent.post(self.url("sql")).send_json(request))?;
         let last = lines.lines().rfind(|line| !line.is_empty()).unwrap_or_default();
         let is_done = serde_json::from_str(last).is_ok_and(|last: Value| last.get("end").is_some());
-        if is_done { Ok(()) } else { Err(foreign("creating a statement")(lines)) }
+        if is_done { Ok(lines) } else { Err(foreign("running a statement")(lines)) }
     }
 
     pub(crate) fn create_worker(&self, name: &str, url: &str) -> Result<(), BenchError> {

@@ -74,7 +74,8 @@ impl Input {
 }
 
 impl Part {
-    /// Events with a key are placed by Kafka's default partitioner, and the others round-robin.
+    /// Events with a key are placed by Kafka's default partitioner, and the others round-robin. An empty
+    /// value becomes a tombstone.
     pub(super) fn new(events: impl Iterator<Item = Event>, partitions: i32) -> Self {
         let mut part = Self { batches: Vec::new(), end_time: 0 };
         let mut events = events.zip((0..partitions).cycle()).peekable();
@@ -88,7 +89,12 @@ impl Part {
                 builders
                     .entry((topic, partition))
                     .or_insert_with(|| BatchBuilder::new(Codec::None, None))
-                    .append(Timestamp(time), key, Some(value.as_bytes()), &[]);
+                    .append(
+                        Timestamp(time),
+                        key,
+                        (!value.is_empty()).then_some(value.as_bytes()),
+                        &[],
+                    );
                 bytes += value.len();
                 part.end_time = time;
             }

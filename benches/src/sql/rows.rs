@@ -66,7 +66,10 @@ impl Rows {
 }
 
 /// The rows that only the first of two sorted lists has, and those that only the second has.
-fn differences<'a>(mut left: &'a [String], mut right: &'a [String]) -> [Vec<&'a String>; 2] {
+pub(super) fn differences<'a>(
+    mut left: &'a [String],
+    mut right: &'a [String],
+) -> [Vec<&'a String>; 2] {
     let (mut only_left, mut only_right) = (Vec::new(), Vec::new());
     while let Some((one, other)) = left.first().zip(right.first()) {
         match one.cmp(other) {
@@ -100,7 +103,7 @@ fn are_ties(
     Ok(unknown.is_empty())
 }
 
-fn sorted(
+pub(super) fn sorted(
     rows: impl Iterator<Item = impl AsRef<[u8]>>,
     keeps: impl Fn(&str) -> bool,
 ) -> Result<Vec<String>, BenchError> {

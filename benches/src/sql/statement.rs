@@ -17,12 +17,12 @@ use crate::vltava::{ANY_PORT, launch, serving};
 /// The same guarantees as Kafka's.
 pub(super) const SETTINGS: [&str; 1] = ["log.durability=page-cache"];
 /// The size of Flink's heap.
-const MEMORY: &str = "streams.state.memory.bytes=8589934592";
+pub(super) const MEMORY: &str = "streams.state.memory.bytes=8589934592";
 /// The queries whose result is a table.
 const TABLES: [&str; 8] = ["q3", "q4", "q9", "q15", "q16", "q17", "q18", "q19"];
 /// The tables whose interim rows the option `emit` omits. The others are computed from tables, and always do.
 pub(super) const WITH_INTERIM_ROWS: [&str; 6] = ["q9", "q15", "q16", "q17", "q18", "q19"];
-const RESULTS: &str = "results";
+pub(super) const RESULTS: &str = "results";
 
 /// Dropping it kills the broker.
 pub(super) struct Statement {

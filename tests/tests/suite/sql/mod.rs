@@ -6,6 +6,7 @@ mod expressions;
 mod pipelines;
 mod tables;
 mod tpch_cluster;
+#[path = "../../../../benches/src/sql/tpch/source.rs"]
 mod tpch_source;
 
 use postgres::{Client, NoTls, SimpleQueryMessage};

@@ -12,6 +12,7 @@ use vltava_tests::harness::{Cluster, Tested, eventually};
 use super::tables::Postgres;
 use super::tables::rows::compare_with_postgres;
 use super::tables::tpch::{self, Change};
+use super::tpch_source;
 use crate::suite::BINARY;
 use crate::suite::statements::cluster::bring_back;
 use crate::suite::statements::{create_topic, topics};
@@ -22,14 +23,14 @@ pub(super) fn check(postgres: &mut Postgres<'_>) -> Tested {
     let mut cluster = Cluster::start(&binary, 3)?;
     cluster.await_coordinators()?;
     let sql = Sql::at(cluster.node(1).admin());
-    for declaration in tpch::TABLES.split_terminator(";\n") {
+    for declaration in tpch_source::TABLES.split_terminator(";\n") {
         let table = declaration.split(' ').nth(2).unwrap();
         create_topic(&cluster.bootstrap(), table)?;
         cluster.await_in_sync(table, 3)?;
         sql.run(declaration)?;
     }
     for number in &numbers {
-        let query = tpch::query(*number);
+        let query = tpch_source::query(*number);
         sql.run(&format!("CREATE PIPELINE q{number} AS INSERT INTO q{number} {query}"))?;
     }
     let producer = producer_config(&cluster.bootstrap()).create()?;

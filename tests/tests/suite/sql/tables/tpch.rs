@@ -1,39 +1,10 @@
 //! The 22 queries of TPC-H as tables. PostgreSQL changes the data, and a trigger captures the changes.
 
-use super::super::tpch_source::{tables, template};
+use super::super::tpch_source::{QUERIES, TABLES, query, tables};
 use super::log::Log;
 use super::pipeline::Pipeline;
 use super::rows::{as_json, compare, compare_with_postgres};
 use super::{Checked, Postgres};
-
-/// The declarations, for both systems.
-pub(crate) const TABLES: &str = include_str!("tpch_tables.sql");
-
-/// The parameters that the specification gives for validation.
-const PARAMETERS: [&str; 22] = [
-    "90",
-    "15,BRASS,EUROPE",
-    "BUILDING,1995-03-15",
-    "1993-07-01",
-    "ASIA,1994-01-01",
-    "1994-01-01,0.06,24",
-    "FRANCE,GERMANY",
-    "BRAZIL,AMERICA,ECONOMY ANODIZED STEEL",
-    "green",
-    "1993-10-01",
-    "GERMANY,0.0001",
-    "MAIL,SHIP,1994-01-01",
-    "special,requests",
-    "1995-09-01",
-    "1996-01-01",
-    "Brand#45,MEDIUM POLISHED,49,14,23,45,19,3,36,9",
-    "Brand#23,MED BOX",
-    "300",
-    "Brand#12,Brand#23,Brand#34,1,10,20",
-    "forest,1994-01-01,CANADA",
-    "SAUDI ARABIA",
-    "13,31,23,29,30,18,17",
-];
 
 const CAPTURE: &str = "CREATE TEMP TABLE captured (id serial, change text);
     CREATE INDEX ON lineitem (l_partkey);
@@ -52,29 +23,8 @@ pub(crate) struct Change {
 /// The numbers in `VLTAVA_TEST_TPCH_QUERIES`, such as `2,17` or `all`, or else those in `default`.
 pub(crate) fn numbers(default: &str) -> Vec<usize> {
     match std::env::var("VLTAVA_TEST_TPCH_QUERIES").as_deref().unwrap_or(default) {
-        "all" => (1..=PARAMETERS.len()).collect(),
+        "all" => (1..=QUERIES).collect(),
         list => list.split(',').map(|number| number.parse().unwrap()).collect(),
-    }
-}
-
-/// The text of a query, with the number of rows that the specification asks for.
-pub(crate) fn query(number: usize) -> String {
-    let mut text = template(number).replace(":s", "0");
-    let parameters: Vec<_> = PARAMETERS[number - 1].split(',').collect();
-    for (at, parameter) in parameters.iter().enumerate().rev() {
-        text = text.replace(&format!(":{}", at + 1), parameter);
-    }
-    let statements: Vec<_> = text.split(';').map(str::trim).collect();
-    let first = statements[0];
-    match number {
-        2 | 18 | 21 => format!("{first} limit 100"),
-        3 => format!("{first} limit 10"),
-        10 => format!("{first} limit 20"),
-        15 => {
-            let view = first.replace("create view", "with").replace("select", "(select");
-            format!("{view}) {}", statements[1])
-        }
-        _ => first.to_owned(),
     }
 }
 
@@ -98,15 +48,19 @@ pub(crate) fn changes(round: usize, postgres: &mut Postgres<'_>) -> Vec<Change> 
     lines.iter().map(change).collect()
 }
 
+/// `VLTAVA_TEST_TPCH_SCALE` is the scale factor. Without it, that is 0.001, with a fifth of the orders.
 fn load(postgres: &mut Postgres<'_>) {
+    let scale = std::env::var("VLTAVA_TEST_TPCH_SCALE");
+    let (scale, parts) = scale.map_or((0.001, 5), |scale| (scale.parse().unwrap(), 1));
+    let tables = tables(scale, parts);
     postgres(&(TABLES.replace("CREATE", "CREATE TEMP") + CAPTURE)).unwrap();
-    for ((table, rows), key) in tables().iter().zip(TABLES.split("PRIMARY KEY (").skip(1)) {
+    for ((table, rows), key) in tables.iter().zip(TABLES.split("PRIMARY KEY (").skip(1)) {
         let (key, _) = key.split_once(')').unwrap();
         let values =
             |row: &String| format!("('{}')", row.trim_end_matches('|').replace('|', "','"));
         let rows = rows.iter().map(values).collect::<Vec<_>>().join(",");
         // The other orders are left for the refreshes.
-        let condition = match table.as_str() {
+        let condition = match *table {
             "orders" | "lineitem" => format!("{}_orderkey % 23 > 4", &table[..1]),
             _ => "true".to_owned(),
         };
