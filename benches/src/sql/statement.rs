@@ -73,6 +73,10 @@ impl Job for Statement {
     fn finish(&mut self, until: i64) -> Result<Rows, BenchError> {
         self.admin.catch_up(self.name, Some(until))?;
         self.admin.check(self.name)?;
-        Rows::read(self.broker.address(), (RESULTS, PARTITIONS), TABLES.contains(&self.name))
+        let is_table = TABLES.contains(&self.name);
+        let rows = Rows::read(self.broker.address(), (RESULTS, PARTITIONS), is_table)?;
+        // An instrumented binary writes its profile only if it is not killed.
+        self.broker.terminate()?;
+        Ok(rows)
     }
 }

@@ -115,7 +115,7 @@ pub(super) fn print_table(options: &Options, binary: &Path, failures: &mut Failu
 fn print_row(binary: &Path, name: &str, query: &str, tables: &[Table]) -> Result<f64, BenchError> {
     let words: Vec<&str> = query.split(|it: char| !it.is_alphanumeric() && it != '_').collect();
     let tables: Vec<&Table> = tables.iter().filter(|table| words.contains(&table.name)).collect();
-    let broker = launch(serving(binary, &[SETTINGS[0], MEMORY]).admin(ANY_PORT))?;
+    let mut broker = launch(serving(binary, &[SETTINGS[0], MEMORY]).admin(ANY_PORT))?;
     let (admin, mut client) = (Admin::of(&broker), Client::connect(broker.address())?);
     for table in &tables {
         client.create_lasting_topic(table.name, PARTITIONS)?;
@@ -141,6 +141,8 @@ fn print_row(binary: &Path, name: &str, query: &str, tables: &[Table]) -> Result
     let rows = Rows::read(broker.address(), (RESULTS, PARTITIONS), true)?;
     admin.check(name)?;
     compare(&rows, &admin.run(query)?)?;
+    // An instrumented binary writes its profile only if it is not killed.
+    broker.terminate()?;
     let (total, written, count) = (records[0] + records[1], rows.records, rows.sorted.len());
     let all = total as f64 / (seconds[0] + seconds[1]) / 1e3;
     let [inserts, changes] = [0_usize, 1].map(|phase| records[phase] as f64 / seconds[phase] / 1e3);
