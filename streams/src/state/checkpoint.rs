@@ -28,6 +28,11 @@ pub(crate) const MARK: &[u8] = &[0];
 /// The version of the mark and the rows.
 const VERSION: u8 = 1;
 const MARK_BYTES: usize = 29;
+/// How many rows of a write are prefetched together.
+const PREFETCHED_ROWS: usize = 32;
+/// How many bytes of each key one pass of the sort compares, and the most common bytes that it skips.
+const PART_BYTES: usize = 11;
+const SKIPPED_BYTES_MAX: usize = 256;
 
 /// A partition of a changelog. Each has at most one checkpoint on a node.
 pub(crate) type LogId = (TopicId, PartitionIndex);
@@ -151,23 +156,24 @@ impl Checkpoint {
 /// part of the key, padded with zeros, 11 bytes | length of the part u8 | index of the change u32
 /// ```
 fn last_of_each_key<'a>(changes: &[Change<'a>]) -> Vec<Change<'a>> {
-    const PART_BYTES: usize = 11;
     let change = |number: u128| changes[number as u32 as usize];
     let mut order: Vec<u128> = (0..changes.len()).map(|index| index as u128).collect();
     let mut unsorted = vec![(order.as_mut_slice(), 0_usize)];
     while let Some((group, start)) = unsorted.pop() {
-        for number in &mut *group {
-            let rest = &change(*number).0[start..];
-            let padded = || std::array::from_fn(|at| rest.get(at).copied().unwrap_or(0));
-            let bytes: [u8; 16] = rest.first_chunk().copied().unwrap_or_else(padded);
-            let (part, length) = (u128::from_be_bytes(bytes) >> 40, rest.len().min(PART_BYTES));
-            *number = (part << 40) | ((length as u128) << 32) | u128::from(*number as u32);
+        let start = start + common_bytes(group.iter().map(|number| &change(*number).0[start..]));
+        for numbers in group.chunks_mut(PREFETCHED_ROWS) {
+            prefetch(numbers.iter().filter_map(|number| change(*number).0.get(start)));
+            for number in numbers {
+                let key = change(*number).0;
+                let (part, length) = (word_at(key, start) >> 40, PART_BYTES.min(key.len() - start));
+                *number = (part << 40) | ((length as u128) << 32) | u128::from(*number as u32);
+            }
         }
         // The sort is stable, so the last change of each key stays last.
         group.sort_by_key(|number| *number >> 32);
         for equal in group.chunk_by_mut(|a, b| *a >> 32 == *b >> 32).filter(|it| it.len() > 1) {
             let last = equal[equal.len() - 1];
-            if change(last).0.len() < start + PART_BYTES {
+            if usize::from((last >> 32) as u8) < PART_BYTES {
                 equal.fill(last);
             } else {
                 unsorted.push((equal, start + PART_BYTES));
@@ -176,6 +182,33 @@ fn last_of_each_key<'a>(changes: &[Change<'a>]) -> Vec<Change<'a>> {
     }
     order.dedup();
     order.into_iter().map(change).collect()
+}
+
+/// The length of the common prefix that a pass skips. It is 0 unless skipping saves a whole pass.
+fn common_bytes<'a>(mut keys: impl Iterator<Item = &'a [u8]>) -> usize {
+    let first = keys.next().unwrap_or_default();
+    let mut common = &first[..first.len().min(SKIPPED_BYTES_MAX)];
+    while common.len() >= PART_BYTES {
+        let Some(key) = keys.find(|key| !key.starts_with(common)) else { return common.len() };
+        common = &common[..common.iter().zip(key).take_while(|(a, b)| a == b).count()];
+    }
+    0
+}
+
+/// The 16 bytes of a key from `start` on, padded with zeros.
+#[inline]
+fn word_at(key: &[u8], start: usize) -> u128 {
+    let end = key.len().min(start + 16);
+    let word = match key[..end].last_chunk() {
+        Some(bytes) => u128::from_be_bytes(*bytes),
+        None => key.iter().fold(0, |word, byte| (word << 8) | u128::from(*byte)),
+    };
+    word.unbounded_shl(8 * (start + 16 - end) as u32)
+}
+
+/// Reads bytes that are needed soon, so that the processor waits for all their cache misses at once.
+fn prefetch<'a>(bytes: impl Iterator<Item = &'a u8>) {
+    std::hint::black_box(bytes.fold(0, |all, byte| all ^ byte));
 }
 
 impl Mark {

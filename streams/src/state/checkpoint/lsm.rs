@@ -26,7 +26,9 @@ use lsm_tree::{
 use parking_lot::Mutex;
 use vltava_protocol::ids::PartitionIndex;
 
-use super::{Change, CheckpointError, Disk, LogId, MARK, Tree, TreeRange};
+use super::{
+    Change, CheckpointError, Disk, LogId, MARK, PREFETCHED_ROWS, Tree, TreeRange, prefetch,
+};
 
 mod long_keys;
 
@@ -42,8 +44,6 @@ const OPEN_FILES_MAX: usize = 256;
 const UNMERGED_MAX: usize = 48;
 /// After this many writes, a merge is not put off.
 const UNMERGED_DUE: usize = 32;
-/// How many rows of a write are prefetched together.
-const PREFETCHED_ROWS: usize = 32;
 const CACHE_LINE_BYTES: usize = 64;
 /// A range is searched in the files of each unmerged write. After this many ranges, a merge is not put off.
 const RANGES_MAX: usize = 1000;
@@ -100,9 +100,14 @@ struct Filters {
 struct Filter(Arc<[u64]>);
 
 impl Filter {
-    fn add(words: &mut [u64], key: &[u8]) {
-        let (word, bits) = Self::locate(Builder::get_hash(key), words.len());
-        words[word] |= bits;
+    /// Adds all keys in one loop, during which the words stay in the processor's cache.
+    fn new(hashes: &[u64]) -> Self {
+        let mut words = vec![0_u64; hashes.len() / 4 + 1];
+        for hash in hashes {
+            let (word, bits) = Self::locate(*hash, words.len());
+            words[word] |= bits;
+        }
+        Self(words.into())
     }
 
     fn may_contain(&self, hash: u64) -> bool {
@@ -327,7 +332,7 @@ impl Tree for LsmTree {
         guarded(|| {
             let earlier = self.tree.current_version().l0().list_ids();
             let mut files = self.tree.ingestion()?;
-            let mut words = vec![0; changes.len() / 4 + 1];
+            let mut hashes = Vec::with_capacity(changes.len());
             for (at, (key, value)) in rows.map(|changes| changes[0]).enumerate() {
                 if at % PREFETCHED_ROWS == 0 {
                     let next = changes[at..].iter().take(PREFETCHED_ROWS);
@@ -335,7 +340,7 @@ impl Tree for LsmTree {
                     prefetch(next.filter_map(|it| it.1?.last()));
                 }
                 let key = bucket_key(key).unwrap_or(key);
-                Filter::add(&mut words, key);
+                hashes.push(Builder::get_hash(key));
                 match replaced.get(key).map_or(value, Option::as_deref) {
                     Some(value) => files.write(key, value)?,
                     None => files.write_tombstone(key)?,
@@ -344,7 +349,7 @@ impl Tree for LsmTree {
             files.finish()?;
             // A merge adds no file to the first level, so the new ones are from this write.
             let (filter, unmerged) =
-                (Filter(words.into()), self.tree.current_version().l0().list_ids());
+                (Filter::new(&hashes), self.tree.current_version().l0().list_ids());
             let mut filters = self.filters.lock();
             let mut by_file = std::mem::take(&mut *filters).by_file;
             by_file.retain(|file, _| unmerged.contains(file));
@@ -392,11 +397,6 @@ impl From<lsm_tree::Error> for CheckpointError {
             error => Self::Damaged(format!("{error:?}")),
         }
     }
-}
-
-/// Reads bytes that are needed soon, so that the processor waits for all their cache misses at once.
-fn prefetch<'a>(bytes: impl Iterator<Item = &'a u8>) {
-    std::hint::black_box(bytes.fold(0, |all, byte| all ^ byte));
 }
 
 /// The changelog that a directory with this name belongs to.

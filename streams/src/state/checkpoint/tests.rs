@@ -38,8 +38,11 @@ fn rows_of(
 fn changes_are_sorted_like_a_map() {
     let mut random = ChaCha8Rng::seed_from_u64(1);
     // Most bytes equal the padding, so many keys repeat or differ only in their length.
-    let mut key = |bytes: u32| (0..bytes).map(|_| u8::from(random.random_ratio(1, 20))).collect();
-    let rows: Vec<(Vec<u8>, _)> = (0..5_000_u32).map(|n| (key(n % 40), n.to_be_bytes())).collect();
+    let mut key = |n: u32| {
+        let rest = (0..n % 40).map(|_| u8::from(random.random_ratio(1, 20)));
+        std::iter::repeat_n(7_u8, [0, 30, 400][n as usize % 3]).chain(rest).collect()
+    };
+    let rows: Vec<(Vec<u8>, _)> = (0..5_000_u32).map(|n| (key(n), n.to_be_bytes())).collect();
     let changes: Vec<_> = rows.iter().map(|(key, value)| (&key[..], Some(&value[..]))).collect();
     let model: BTreeMap<_, _> = changes.iter().copied().collect();
     assert!(last_of_each_key(&changes).into_iter().eq(model));
