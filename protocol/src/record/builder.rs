@@ -117,6 +117,7 @@ impl BatchBuilder {
     }
 
     /// Returns the current position, to which [`BatchBuilder::truncate`] can go back.
+    #[inline]
     pub fn mark(&self) -> Mark {
         Mark {
             bytes: self.batch.len(),
@@ -141,6 +142,7 @@ impl BatchBuilder {
     }
 
     /// Number of records in the builder.
+    #[inline]
     pub fn record_count(&self) -> i32 {
         self.record_count
     }
@@ -151,11 +153,13 @@ impl BatchBuilder {
     }
 
     /// Whether there are no records.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.record_count == 0
     }
 
     /// Uncompressed size of the batch if it were built now.
+    #[inline]
     pub fn bytes(&self) -> usize {
         self.batch.len()
     }

@@ -309,6 +309,7 @@ impl Slot<'_> {
         value.extend_from_slice(bytes);
     }
 
+    #[inline]
     pub(super) fn set(self, value: Option<&[u8]>, last_write: WriteId, changed_in: Offset) {
         let key_bytes = self.full_key_bytes();
         let Self { entry, size, map_bytes, .. } = self;
@@ -317,11 +318,10 @@ impl Slot<'_> {
             Entry::Vacant(entry) => {
                 size.replace(key_bytes, None, value);
                 if let Some(value) = value {
-                    entry.insert(Row {
-                        value: SmallVec::from_slice(value),
-                        last_write,
-                        changed_in,
-                    });
+                    // The value is filled in place, because a move of bytes that were just written is slow.
+                    let empty = SmallVec::with_capacity(value.len());
+                    let row = entry.insert(Row { value: empty, last_write, changed_in });
+                    row.value.extend_from_slice(value);
                 }
             }
             Entry::Occupied(entry) => {
