@@ -113,10 +113,17 @@ impl Spill {
         let create = || self.disk.create((TopicId::ZERO, PartitionIndex(index)));
         let tree = rows.tree().map_or_else(create, Ok)?;
         rows.spill_all(tree.clone());
-        while !tree.is_compact(rows.bytes() + rows.bytes() / 8) && tree.merge()? {}
-        let before = self.used.insert(index, tree.disk_bytes()).unwrap_or(0);
-        self.shared.used.fetch_add(self.used[&index].wrapping_sub(before), Relaxed);
-        Ok(())
+        loop {
+            let before = self.used.insert(index, tree.disk_bytes()).unwrap_or(0);
+            self.shared.used.fetch_add(self.used[&index].wrapping_sub(before), Relaxed);
+            // A merge copies the files, so none starts beyond the limit.
+            if self.shared.used.load(Relaxed) > self.shared.bytes_max
+                || tree.is_compact(rows.bytes() + rows.bytes() / 8)
+                || !tree.merge()?
+            {
+                return Ok(());
+            }
+        }
     }
 }
 

@@ -74,13 +74,26 @@ pub struct Answer {
 }
 
 /// A row, and the bytes by which it is sorted.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug)]
 struct Entry {
     order: Vec<u8>,
     row: Row,
 }
 
 impl Entry {
+    /// Writes `length of the order u32 | order | row as JSON`.
+    fn encode(&self) -> Vec<u8> {
+        let mut bytes = [&(self.order.len() as u32).to_be_bytes()[..], &self.order[..]].concat();
+        serde_json::to_writer(&mut bytes, &self.row).expect("it has no map");
+        bytes
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (length, rest) = bytes.split_first_chunk::<4>()?;
+        let (order, row) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
+        Some(Self { order: order.to_vec(), row: serde_json::from_slice(row).ok()? })
+    }
+
     fn bytes(&self) -> usize {
         let Row { topic, key, headers, value, .. } = &self.row;
         let headers = headers.iter().flat_map(|(name, value)| value.iter().chain([name]));
@@ -111,7 +124,7 @@ pub(super) struct Results {
     rejects: Vec<String>,
     limit: u64,
     rows_max: usize,
-    /// Its entries as JSON. Each key follows a byte that says whether there is one.
+    /// Its encoded entries, without their keys. Each key follows a byte that says whether there is one.
     pub(super) table: ResultRows,
     /// The last key of `table` that was added to `entries`, once that has begun.
     listed: Option<Vec<u8>>,
@@ -171,19 +184,17 @@ impl Results {
     }
 
     /// Adds a record that the topology has written to a topic.
-    pub(super) fn add(&mut self, topic: &str, record: OwnedRecord) {
+    pub(super) fn add(&mut self, topic: &str, mut record: OwnedRecord) {
         if self.rejects.iter().any(|it| it == topic) {
             return self.reject(&record);
         }
         let is_table = self.table_topic.as_ref().is_some_and(|it| it == topic || it.is_empty());
-        let (key, entry) = (record.key.clone(), entry_of(topic, record));
         if !is_table || self.listed.is_some() {
-            return self.append(entry);
+            return self.append(entry_of(topic, record));
         }
-        let key = key.map_or_else(|| vec![0], |key| [&[1], &key[..]].concat());
-        let json =
-            entry.row.value.is_some().then(|| serde_json::to_vec(&entry).expect("it has no map"));
-        self.table.put(&key, json.as_deref());
+        let key = record.key.take().map_or_else(|| vec![0], |key| [&[1], &key[..]].concat());
+        let stored = record.value.is_some().then(|| entry_of(topic, record).encode());
+        self.table.put(&key, stored.as_deref());
     }
 
     /// Adds the next rows of the finished table to the answer. Returns whether there were any.
@@ -192,10 +203,12 @@ impl Results {
             return false;
         }
         let (listed, mut entries, mut bytes) = (self.listed.get_or_insert_default(), Vec::new(), 0);
-        for (key, json) in self.table.after(listed) {
-            entries.push(serde_json::from_slice::<Entry>(json).expect("`add` has written it"));
+        for (key, stored) in self.table.after(listed) {
+            let mut entry = Entry::decode(stored).expect("`add` has written it");
+            entry.row.key = key.strip_prefix(&[1_u8]).map(text);
+            entries.push(entry);
             key.clone_into(listed);
-            bytes += json.len() + ROW_BYTES;
+            bytes += key.len() + stored.len() + ROW_BYTES;
             if bytes >= LISTED_BYTES_MAX {
                 break;
             }

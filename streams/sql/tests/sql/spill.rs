@@ -68,6 +68,16 @@ fn query_beyond_the_disk_limit_fails_and_returns_its_space() {
 }
 
 #[test]
+fn wide_sorted_rows_need_little_more_space_than_their_values_and_sort_keys() {
+    let directory = tempfile::tempdir().unwrap();
+    // The result has 533 rows of 3 KB, and their sort keys are as long.
+    let disk = QueryDisk::new(directory.path().to_owned(), 4_500_000);
+    let text = "SELECT n, repeat(max(pad), 30) AS wide FROM t WHERE n > 0 GROUP BY n ORDER BY wide";
+    let limits = Limits { bytes_max: 1 << 20, ..TINY };
+    assert_eq!(run(text, limits, disk.open(Box::new(|| false))).unwrap().rows_omitted, 523);
+}
+
+#[test]
 fn lost_files_fail_the_query() {
     let directory = tempfile::tempdir().unwrap();
     let disk = QueryDisk::new(directory.path().to_owned(), 1 << 30);

@@ -23,13 +23,14 @@ use lsm_tree::{
     AbstractTree, AnyTree, Cache, CompressionType, Config, DescriptorTable, Guard, InternalValue,
     SeqNo, SequenceNumberCounter, Table, TableId,
 };
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use vltava_protocol::ids::PartitionIndex;
 
 use super::{
     Change, CheckpointError, Disk, LogId, MARK, PREFETCHED_ROWS, Tree, TreeRange, prefetch,
 };
 
+mod block_size;
 mod long_keys;
 
 use long_keys::{KEY_BYTES_MAX, bucket_key};
@@ -72,7 +73,8 @@ struct Claim {
 }
 
 struct LsmTree {
-    tree: AnyTree,
+    /// Only a change of the block size takes the write lock, and it never waits for it.
+    tree: RwLock<AnyTree>,
     files: Arc<DescriptorTable>,
     /// Numbers the writes and the merges.
     sequence: SequenceNumberCounter,
@@ -153,9 +155,12 @@ impl LsmDisk {
             .use_descriptor_table(Some(self.files.clone()))
             .index_block_partitioning_policy(PinningPolicy::all(true))
             .filter_block_partitioning_policy(PinningPolicy::all(true));
-        let tree = guarded(|| config.open())?;
+        let mut tree = guarded(|| config.open())?;
+        let block_bytes = block_size::choose(&tree, &[]);
+        block_size::set(&mut tree, block_bytes);
         // Otherwise, old versions of a row would hide new ones.
         sequence.set(tree.get_highest_persisted_seqno().map_or(0, |highest| highest + 1));
+        let tree = RwLock::new(tree);
         let (files, (filters, has_found, ranges)) = (self.files.clone(), Default::default());
         Ok(Arc::new(LsmTree { tree, files, sequence, filters, has_found, ranges, _claim: claim }))
     }
@@ -165,6 +170,11 @@ impl Disk for LsmDisk {
     fn open(&self, log: LogId) -> Result<Option<Arc<dyn Tree>>, CheckpointError> {
         let claim = self.claim(log)?;
         if !claim.path.is_dir() {
+            return Ok(None);
+        }
+        if !claim.path.join("current").try_exists()? {
+            // The process has ended while it created or removed the tree.
+            claim.remove()?;
             return Ok(None);
         }
         check_manifest(&claim.path)?;
@@ -218,7 +228,7 @@ impl LsmTree {
         key: &[u8],
         hash: u64,
     ) -> lsm_tree::Result<Option<InternalValue>> {
-        let id = (self.tree.id(), file.id()).into();
+        let id = (self.tree.read().id(), file.id()).into();
         let is_cacheable =
             u64::from(file.regions.tli.size()) <= file.cache.capacity() / CACHED_PART;
         let open = self.files.access_for_table(&id).filter(|_| is_cacheable);
@@ -246,7 +256,7 @@ impl LsmTree {
 
     fn stored(&self, key: &[u8]) -> Result<Option<Bytes>, CheckpointError> {
         // All rows are in files, and the runs of files are ordered from the newest to the oldest.
-        let (version, hash) = (self.tree.current_version(), Builder::get_hash(key));
+        let (version, hash) = (self.tree.read().current_version(), Builder::get_hash(key));
         let runs = || version.iter_levels().flat_map(|level| level.iter());
         let (mut filters, mut found) = (self.filters.lock(), None);
         if filters.version != Some(version.id()) {
@@ -279,9 +289,9 @@ impl LsmTree {
 /// The library closes only the files that it deletes. The others would keep their space after a removal.
 impl Drop for LsmTree {
     fn drop(&mut self) {
-        let Ok(version) = guarded(|| Ok(self.tree.current_version())) else { return };
+        let Ok(version) = guarded(|| Ok(self.tree.read().current_version())) else { return };
         for file in version.iter_tables() {
-            self.files.remove_for_table(&(self.tree.id(), file.id()).into());
+            self.files.remove_for_table(&(self.tree.read().id(), file.id()).into());
         }
     }
 }
@@ -302,7 +312,8 @@ impl Tree for LsmTree {
         self.ranges.fetch_add(1, Relaxed);
         let ((first, long_first), (last, long_last)) = (cut(first), cut(last));
         let bounds = (long_first, long_last);
-        Box::new(self.tree.range::<&[u8], _>((first, last), NOW, None).flat_map(move |row| {
+        let stored = self.tree.read().range::<&[u8], _>((first, last), NOW, None);
+        Box::new(stored.flat_map(move |row| {
             let (row, long) = match row.into_inner() {
                 Ok((key, bucket)) if key.len() == KEY_BYTES_MAX => {
                     let rows = long_keys::read(bucket.into()).into_iter();
@@ -330,8 +341,14 @@ impl Tree for LsmTree {
             replaced.insert(MARK, Some([HAS_BUCKETS, mark].concat()));
         }
         guarded(|| {
-            let earlier = self.tree.current_version().l0().list_ids();
-            let mut files = self.tree.ingestion()?;
+            let block_bytes = block_size::choose(&self.tree.read(), changes);
+            // During a read or a merge, the previous size stays until a later write.
+            if let Some(mut tree) = self.tree.try_write() {
+                block_size::set(&mut tree, block_bytes);
+            }
+            let tree = self.tree.read();
+            let earlier = tree.current_version().l0().list_ids();
+            let mut files = tree.ingestion()?;
             let mut hashes = Vec::with_capacity(changes.len());
             for (at, (key, value)) in rows.map(|changes| changes[0]).enumerate() {
                 if at % PREFETCHED_ROWS == 0 {
@@ -348,8 +365,7 @@ impl Tree for LsmTree {
             }
             files.finish()?;
             // A merge adds no file to the first level, so the new ones are from this write.
-            let (filter, unmerged) =
-                (Filter::new(&hashes), self.tree.current_version().l0().list_ids());
+            let (filter, unmerged) = (Filter::new(&hashes), tree.current_version().l0().list_ids());
             let mut filters = self.filters.lock();
             let mut by_file = std::mem::take(&mut *filters).by_file;
             by_file.retain(|file, _| unmerged.contains(file));
@@ -362,10 +378,10 @@ impl Tree for LsmTree {
     fn merge(&self) -> Result<bool, CheckpointError> {
         let (before, is_congested) = (self.sequence.get(), self.is_congested());
         // No reader needs an old version of a row.
-        guarded(|| self.tree.compact(Arc::new(Leveled::default()), NOW))?;
+        guarded(|| self.tree.read().compact(Arc::new(Leveled::default()), NOW))?;
         if is_congested && self.sequence.get() == before {
             // The strategy has found nothing to merge, and writes would wait forever.
-            guarded(|| self.tree.major_compact(FILE_BYTES, NOW))?;
+            guarded(|| self.tree.read().major_compact(FILE_BYTES, NOW))?;
         }
         let has_merged = self.sequence.get() != before;
         if !has_merged {
@@ -375,18 +391,20 @@ impl Tree for LsmTree {
     }
 
     fn is_compact(&self, bytes_max: usize) -> bool {
-        let bytes = self.tree.disk_space() as usize;
-        self.tree.l0_run_count() < UNMERGED_DUE
+        let bytes = self.tree.read().disk_space() as usize;
+        self.tree.read().l0_run_count() < UNMERGED_DUE
             && self.ranges.load(Relaxed) < RANGES_MAX.max(bytes / RANGE_BYTES)
             && bytes <= bytes_max
     }
 
     fn disk_bytes(&self) -> u64 {
-        self.tree.disk_space()
+        // `disk_space` omits the indexes and filters. They precede the metadata, which is small.
+        let version = self.tree.read().current_version();
+        version.iter_tables().map(|file| *file.regions.metadata.offset()).sum()
     }
 
     fn is_congested(&self) -> bool {
-        self.tree.l0_run_count() >= UNMERGED_MAX
+        self.tree.read().l0_run_count() >= UNMERGED_MAX
     }
 }
 
@@ -432,7 +450,11 @@ fn check_manifest(tree: &Path) -> Result<(), CheckpointError> {
     let damaged = || CheckpointError::Damaged("the manifest does not match its checksum".into());
     let (number, rest) = current.split_first_chunk().ok_or_else(damaged)?;
     let mut found = ChecksummedWriter::new(io::sink());
-    found.write_all(&fs::read(tree.join(format!("v{}", u64::from_le_bytes(*number))))?)?;
+    let manifest = tree.join(format!("v{}", u64::from_le_bytes(*number)));
+    if !manifest.try_exists()? {
+        return Err(CheckpointError::Damaged("the manifest is missing".into()));
+    }
+    found.write_all(&fs::read(manifest)?)?;
     let is_intact = rest.starts_with(&found.checksum().into_u128().to_le_bytes());
     is_intact.then_some(()).ok_or_else(damaged)
 }

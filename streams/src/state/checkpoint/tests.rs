@@ -204,12 +204,53 @@ fn lookup_of_a_long_key_reads_only_a_few_blocks() {
     };
     let directory = tempfile::tempdir().unwrap();
     let tree = LsmDisk::new(directory.path(), 1 << 20).create(log()).unwrap();
-    let keys: Vec<_> = (0..400_u32).map(|n| n.to_be_bytes().repeat(1100)).collect();
+    let keys: Vec<_> = (0..1200_u32).map(|n| n.to_be_bytes().repeat(1100)).collect();
     let changes: Vec<_> = keys.iter().map(|key| (&key[..], Some(&b"v"[..]))).collect();
     tree.ingest(&changes).unwrap();
     let before = bytes_read();
     assert!(keys[..10].iter().all(|key| tree.get(key).unwrap().is_some()));
-    assert!(bytes_read() - before < 1 << 20);
+    assert!(bytes_read() - before < 2 << 20);
+}
+
+#[test]
+fn indexes_of_long_keys_are_small_and_count_as_disk_space() {
+    for length in [3000_usize, 10_000] {
+        let directory = tempfile::tempdir().unwrap();
+        let keys: Vec<_> = (0..512_u32).map(|n| n.to_be_bytes().repeat(length / 4)).collect();
+        let check = |counted: u64| {
+            let files = files_in(directory.path());
+            let found: u64 = files.iter().map(|it| fs::metadata(it).unwrap().len()).sum();
+            assert!(found < (keys.len() * length * 6 / 5) as u64, "{length}: {found}");
+            assert!((found * 97 / 100..=found).contains(&counted), "{counted} of {found}");
+        };
+        let tree = LsmDisk::new(directory.path(), 1 << 20).create(log()).unwrap();
+        // The first write has no long keys.
+        Checkpoint::write(tree.clone(), Vec::new(), mark(1)).unwrap();
+        for part in keys.chunks(128) {
+            let changes = part.iter().map(|key| (&key[..], Some(&b"v"[..])));
+            Checkpoint::write(tree.clone(), changes.collect(), mark(2)).unwrap();
+        }
+        check(tree.disk_bytes());
+        drop(tree);
+        let tree = open(directory.path()).unwrap().tree;
+        assert!(tree.merge().unwrap());
+        check(tree.disk_bytes());
+        let rows = tree.range(Bound::Excluded(MARK), Bound::Unbounded);
+        assert!(rows.map(|row| row.unwrap().0).eq(keys.iter()));
+    }
+}
+
+#[test]
+fn partly_removed_tree_is_no_failure_of_the_disk() {
+    let directory = tempfile::tempdir().unwrap();
+    let disk = LsmDisk::new(directory.path(), 1 << 20);
+    drop(disk.create(log()).unwrap());
+    let files = files_in(directory.path());
+    let remove = |name: &str| fs::remove_file(files.iter().find(|it| it.ends_with(name)).unwrap());
+    remove("v0").unwrap();
+    assert!(matches!(disk.open(log()), Err(CheckpointError::Damaged(_))));
+    remove("current").unwrap();
+    assert!(disk.open(log()).unwrap().is_none() && disk.list().unwrap().is_empty());
 }
 
 #[test]
