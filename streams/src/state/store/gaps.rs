@@ -9,8 +9,10 @@ use std::ops::{Bound, Range};
 use super::key::Key;
 
 const GAPS_MAX: usize = 32;
-/// The memory budget does not count the gaps, so those with longer keys are not kept.
-const KEY_BYTES_MAX: usize = 2 << 10;
+/// The memory budget does not count the gaps, so fewer are kept if their keys exceed this size together.
+const BYTES_MAX: usize = 1 << 20;
+/// This many are kept whatever their size, because one change can search several ranges.
+const GAPS_MIN: usize = 4;
 
 /// The gaps that were used last, oldest first. They do not touch each other.
 #[derive(Default)]
@@ -27,17 +29,21 @@ impl Gaps {
     }
 
     pub(super) fn add(&mut self, Range { mut start, mut end }: Range<Key>) {
-        if start >= end || start.len().max(end.len()) > KEY_BYTES_MAX {
+        if start >= end {
             return;
         }
         while let Some(at) = self.0.iter().position(|gap| gap.start <= end && start <= gap.end) {
             let gap = self.0.remove(at);
             (start, end) = (start.min(gap.start), end.max(gap.end));
         }
-        if self.0.len() == GAPS_MAX {
+        self.0.push(start..end);
+        while self.0.len() > GAPS_MAX || (self.0.len() > GAPS_MIN && self.bytes() > BYTES_MAX) {
             self.0.remove(0);
         }
-        self.0.push(start..end);
+    }
+
+    fn bytes(&self) -> usize {
+        self.0.iter().map(|gap| gap.start.len() + gap.end.len()).sum()
     }
 }
 

@@ -30,6 +30,8 @@ pub(super) struct Overlay {
     /// The keys that were removed from the offset `since` on, each with the offset of the entry with its last
     /// removal. The maps may have a newer row.
     removed: BTreeMap<Key, Offset>,
+    /// The memory of `removed`. Each key counts like a row without a value.
+    removed_bytes: usize,
     since: Offset,
     /// The last key in the tree, by map and first byte of the key in that map: see [`Self::is_after_last`].
     last_keys: RefCell<BTreeMap<(StoreId, u8), Option<Key>>>,
@@ -64,10 +66,9 @@ impl StateStore {
 
     /// The approximate memory that it uses now.
     pub(crate) fn memory_bytes(&self) -> usize {
-        let removed = self.overlay.as_ref().map_or(0, |overlay| overlay.removed.len());
+        let removed = self.overlay.as_ref().map_or(0, |overlay| overlay.removed_bytes);
         let Size { bytes, rows } = self.maps.size();
-        // A removed row has a smaller slot, but its full key is often too long to be inline.
-        bytes + (rows + removed) * ROW_BYTES
+        bytes + rows * ROW_BYTES + removed
     }
 
     /// The approximate memory that it would use with all rows.
@@ -122,7 +123,9 @@ impl StateStore {
     /// Reads the rows that the maps lack from this tree.
     fn rely_on(&mut self, tree: Arc<dyn Tree>, removed: BTreeMap<Key, Offset>, since: Offset) {
         let (size, (last_keys, gaps, loaded, at_hand)) = (self.size(), Default::default());
-        let overlay = Overlay { tree, removed, since, last_keys, gaps, size, loaded, at_hand };
+        let removed_bytes = removed.keys().map(|key| key.len() + ROW_BYTES).sum();
+        let overlay =
+            Overlay { tree, removed, removed_bytes, since, last_keys, gaps, size, loaded, at_hand };
         self.overlay = Some(Box::new(overlay));
     }
 
@@ -154,8 +157,8 @@ impl StateStore {
 impl Overlay {
     /// Records a change in the entry at this offset.
     pub(super) fn on_change(&mut self, (key, value): Change<'_>, entry: Offset) {
-        if value.is_none() {
-            self.removed.insert(Key::from_slice(key), entry);
+        if value.is_none() && self.removed.insert(Key::from_slice(key), entry).is_none() {
+            self.removed_bytes += key.len() + ROW_BYTES;
         }
     }
 

@@ -393,6 +393,26 @@ fn removed_rows_on_the_disk_are_skipped_only_once() {
 }
 
 #[test]
+fn long_removed_keys_count_as_memory_and_are_skipped_only_once() {
+    let (mut rows, tree) = (StateStore::default(), Arc::new(CountingTree::default()));
+    let store = rows.open(PREFIXES[0]);
+    for byte in 0..100_u8 {
+        rows.put(store, &[byte; 3000], Some(b""));
+    }
+    let bytes = rows.memory_bytes();
+    rows.spill_all(tree.clone());
+    for byte in 0..100_u8 {
+        assert_eq!(rows.behind(store, b"").next().unwrap().0[0], byte);
+        // A key that is removed twice counts once.
+        for value in [None, Some(&b""[..]), None] {
+            rows.put(store, &[byte; 3000], value);
+        }
+    }
+    assert!(tree.1.load(Ordering::Relaxed) < 1000);
+    assert_eq!(rows.memory_bytes(), bytes);
+}
+
+#[test]
 fn value_is_overwritten_in_place_unless_that_wastes_memory() {
     let mut rows = StateStore::default();
     let store = rows.open(PREFIXES[0]);

@@ -42,7 +42,8 @@ pub(super) fn choose(tree: &AnyTree, changes: &[Change<'_>]) -> u32 {
     (weighted / total.max(1) * TOP_PART).clamp(BLOCK_BYTES_MIN, BLOCK_BYTES_MAX) as u32
 }
 
-/// Sets the size for later writes and merges. Reads do not depend on it.
+/// Sets the size for later writes and merges. Reads do not depend on it. The library has no setter, and this
+/// does nothing while the tree has a clone.
 pub(super) fn set(tree: &mut AnyTree, bytes: u32) {
     if let AnyTree::Standard(tree) = tree
         && let Some(inner) = Arc::get_mut(&mut tree.0)
