@@ -93,7 +93,7 @@ impl Binder<'_> {
         let slot = self.hidden_column(&self.texts(&[other]));
         self.columns[slot].ty = self.columns[other].ty.clone();
         self.columns[slot].is_time = self.is_time(other);
-        self.columns[slot].has_times = self.has_times(other);
+        self.columns[slot].has_times = self.is_time_array(other);
         self.columns[slot].flows = Some(self.flows(other));
         slot
     }

@@ -187,7 +187,7 @@ impl Names<'_, '_> {
                 let ty = binder.columns[value].ty.clone();
                 binder.columns[result].ty = ty;
                 binder.columns[result].is_time = binder.is_time(value);
-                binder.columns[result].has_times = binder.has_times(value);
+                binder.columns[result].has_times = binder.is_time_array(value);
                 binder.columns[result].flows = Some(binder.flows(value));
                 let count = (!rows.key().is_empty()).then(|| binder.hidden_column("rows"));
                 if let Some(count) = count {

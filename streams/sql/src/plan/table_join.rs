@@ -97,7 +97,7 @@ impl Binder<'_> {
         let [left, right] = sides.map(|side| self.columns[side].ty.clone());
         self.columns[slot].ty = left.filter(|it| Some(it) == right.as_ref());
         self.columns[slot].is_time = sides.iter().any(|it| self.is_time(*it));
-        self.columns[slot].has_times = sides.iter().any(|it| self.has_times(*it));
+        self.columns[slot].has_times = sides.iter().any(|it| self.is_time_array(*it));
         self.columns[slot].flows = Some(sides.iter().map(|it| self.flows(*it)).collect());
         ops.push(Op::Let(slot, Program::first_of(&sides.map(Program::slot))));
         slot

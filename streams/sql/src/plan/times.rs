@@ -42,7 +42,7 @@ impl Names<'_, '_> {
         self.gives_times(array, true)
     }
 
-    /// Whether the parts of an array have only times, apart from untyped literals. The first `arrays` parts
+    /// Whether the parts of an array have only times, apart from NULL. The first `arrays` parts
     /// are arrays. If `ARRAY[day, code]` counted, the codes `'1'` and `'01'` would be equal as intervals.
     fn are_times(&mut self, parts: &[Expr], arrays: usize) -> bool {
         let mut parts = parts.iter().enumerate().filter(|it| is_typed(it.1)).peekable();
@@ -51,7 +51,7 @@ impl Names<'_, '_> {
 
     fn gives_times(&mut self, expr: &Expr, in_array: bool) -> bool {
         let of_column = |binder: &Binder<'_>, slot: Slot| {
-            if in_array { binder.has_times(slot) } else { binder.is_time(slot) }
+            if in_array { binder.is_time_array(slot) } else { binder.is_time(slot) }
         };
         match &expr.kind {
             ExprKind::Path(path) => self.resolve(path).is_ok_and(|it| of_column(self.binder, it.0)),
@@ -115,9 +115,9 @@ impl Binder<'_> {
     }
 
     /// Whether a column has arrays of times.
-    pub(super) fn has_times(&self, slot: Slot) -> bool {
+    pub(super) fn is_time_array(&self, slot: Slot) -> bool {
         let column = &self.columns[slot];
-        column.has_times || column.parts.iter().any(|part| self.has_times(*part))
+        column.has_times || column.parts.iter().any(|part| self.is_time_array(*part))
     }
 
     /// Computes a column in which equal times and their texts have the same bytes. `is_key` says whether
@@ -163,10 +163,10 @@ impl Binder<'_> {
     }
 }
 
-/// Whether an expression is more than NULL, a text literal, or an array of those.
+/// Whether an expression is more than NULL or an array of NULL. A text literal stays a text in an array.
 fn is_typed(expr: &Expr) -> bool {
     match &expr.kind {
-        ExprKind::Null | ExprKind::Text(_) => false,
+        ExprKind::Null => false,
         ExprKind::Array(items) => items.iter().any(is_typed),
         _ => true,
     }
