@@ -7,8 +7,10 @@ use vltava_tests::harness::{Broker, RawBatch, RawClient, Shared, Suite, Tested, 
 
 use super::pages::basic;
 use super::permissions::{ALTER_CONFIGS, CREATE, DESCRIBE, READ, Rules, TOPIC};
-use super::{PASSWORD, new_user};
+use super::{PASSWORD, connect_as, new_user, set_config};
 use crate::suite::cli::sql::Lines;
+
+const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
 
 pub(super) fn add(suite: &mut Suite, broker: &Shared<Broker>) {
     suite.add_with(broker, sql_query_needs_its_permission_and_ends_with_it).takes(1, 30);
@@ -81,7 +83,18 @@ fn declarations_and_samples_need_permissions(broker: &Broker) -> Tested {
     rules.allow_on(TOPIC, &topic, ALTER_CONFIGS)?;
     sql.run(&create)?;
     sql.run(&remove)?;
-    sql.refuse(&remove, "is declared")
+    sql.refuse(&remove, "is declared")?;
+
+    // A client that sets the declaration directly cannot take the name of a hidden topic either.
+    let hidden = requests::create_topic(admin, "hidden", 1, &[])?;
+    let text = format!("CREATE TABLE \"{hidden}\" WITH (topic = '{topic}')");
+    let declare = || {
+        set_config(&mut connect_as(broker, &user)?, (TOPIC, topic.as_str()), "vltava.table", &text)
+    };
+    assert_eq!(declare()?, TOPIC_AUTHORIZATION_FAILED);
+    rules.allow_on(TOPIC, &hidden, ALTER_CONFIGS)?;
+    assert_eq!(declare()?, 0);
+    Ok(())
 }
 
 fn sql_is_rejected_with_a_wrong_login_and_from_other_pages(broker: &Broker) -> Tested {
