@@ -1,5 +1,5 @@
-//! A record at which a closure overflows its stack ends two processes, and then fails like any other bad
-//! record: on one node, and in a cluster that temporarily loses its majority.
+//! A record at which a closure overflows its stack usually ends two processes, and then fails like any other
+//! bad record: on one node, and in a cluster that temporarily loses its majority.
 
 use vltava_streams::REASON_HEADER;
 use vltava_tests::fragile::{FATAL, FRAGILE, failed, survived};
@@ -57,6 +57,17 @@ pub(crate) fn fatal_record_is_skipped_after_two_crashes() -> Tested {
     Ok(())
 }
 
+/// The nodes whose processes have ended.
+fn ended(cluster: &mut Cluster) -> Tested<Vec<usize>> {
+    let mut nodes = Vec::new();
+    for node in 1..=NODES {
+        if !cluster.node(node).is_running()? {
+            nodes.push(node);
+        }
+    }
+    Ok(nodes)
+}
+
 pub(crate) fn fatal_record_is_skipped_after_it_crashed_two_nodes() -> Tested {
     let binary = PIPELINES_BINARY;
     let mut cluster =
@@ -65,18 +76,27 @@ pub(crate) fn fatal_record_is_skipped_after_it_crashed_two_nodes() -> Tested {
         cluster.await_in_sync(name, NODES)?;
         let leader = cluster.leader(name, 0)?;
         send(&mut RawClient::connect(cluster.node(leader).bootstrap())?, name)?;
-        let ended = until("the end of two nodes", || {
-            let mut ended = Vec::new();
-            for node in 1..=NODES {
-                if !cluster.node(node).is_running()? {
-                    ended.push(node);
-                }
+        until("the end of two nodes", || Ok((ended(&mut cluster)?.len() >= 2).then_some(())))?;
+        // If the second node takes over before it misses the first, both note only a range of records. Then
+        // it takes a third crash to identify the record.
+        let mut crashes = 0;
+        until("the result", || {
+            for node in ended(&mut cluster)? {
+                crashes += 1;
+                cluster.node(node).begin_restart()?;
             }
-            Ok((ended.len() == 2).then_some(ended))
+            assert!(crashes <= 3, "{}", cluster.stderr_tails());
+            let mut are_ready = true;
+            for node in 1..=NODES {
+                are_ready &= cluster.node(node).is_ready()?;
+            }
+            if !are_ready {
+                return Ok(None);
+            }
+            // That crash can interrupt a read.
+            Ok(is_through(&cluster.bootstrap(), name).ok().flatten())
         })?;
-        cluster.restart(&ended)?;
         cluster.await_in_sync(name, NODES)?;
-        until("the result", || is_through(&cluster.bootstrap(), name))?;
         for node in 1..=NODES {
             assert!(cluster.node(node).is_running()?, "{}", cluster.stderr_tails());
         }
