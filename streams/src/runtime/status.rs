@@ -187,7 +187,7 @@ pub struct TaskInfo {
     /// The sizes of its stores. They are reported with the task's first input.
     #[serde(default, skip_serializing_if = "Since::is_absent")]
     pub stores: Since<6, Vec<StoreSize>>,
-    /// The rows that a table in SQL lacks at present because they fail, if there are any.
+    /// The rows that a table in SQL or a sink lacks at present because they fail, if there are any.
     #[serde(default, skip_serializing_if = "Since::is_absent")]
     pub failing_rows: Since<6, u64>,
     /// If its stream is `timed` and not idle: windows wait at this time until it has newer records. In

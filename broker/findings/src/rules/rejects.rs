@@ -57,8 +57,11 @@ fn rejects(pipeline: &PipelineStats, commands: &Commands) -> Option<Finding> {
         name(&pipeline.name),
         plural(per_minute, "record")
     );
+    // A sink keeps the previous rows. For SQL, the finding about failing rows reports that.
+    let is_stale = pipeline.statement.is_absent()
+        && pipeline.nodes.iter().any(|it| it.operator == "sink" && it.rejects_per_s > 0.0);
     Some(Finding {
-        level: if is_full { Level::Warning } else { Level::Info },
+        level: if is_full || is_stale { Level::Warning } else { Level::Info },
         rule: Rule::PipelineRejects,
         title,
         cause: format!("That is {share:.1} % of its input{because}."),
@@ -161,6 +164,17 @@ mod tests {
             let reasons = vec![(reason.to_owned(), 1)];
             let found =
                 of_two_nodes(&PipelineStats { rejects_per_s: 1.0, reasons, ..Default::default() });
+            assert_eq!(found[0].level, level);
+        }
+    }
+
+    #[test]
+    fn records_that_a_sink_rejects_are_a_warning() {
+        for (operator, level) in [("map", Level::Info), ("sink", Level::Warning)] {
+            let operator = operator.to_owned();
+            let nodes = vec![PipelineNode { operator, rejects_per_s: 1.0, ..Default::default() }];
+            let found =
+                of_two_nodes(&PipelineStats { rejects_per_s: 1.0, nodes, ..Default::default() });
             assert_eq!(found[0].level, level);
         }
     }

@@ -188,8 +188,8 @@ rules! {
          Consumers may misread values. The finding stays for a day, or until the next version.",
     PipelineRejects [Warning, Info]:
         "A pipeline rejects records, or fails to process them. \
-         It is a warning if its dead letters show that its state is at the limit, or while a table in SQL \
-         has failing rows.",
+         It is a warning if its dead letters show that its state is at the limit, if a sink rejects them, \
+         or while a table in SQL has failing rows.",
     PipelineRecordsLate [Info]:
         "Records arrive too late for a pipeline's windows, so they are missing from the results.",
     UserAtLimit [Warning, Info]:

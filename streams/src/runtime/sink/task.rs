@@ -1,12 +1,13 @@
 //! Writes one partition to a sink, transaction by transaction. Every call may block, so it has its own
 //! thread.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
+use vltava_protocol::format::stable_hash;
 use vltava_protocol::ids::{Offset, TopicName};
 
 use super::chunk::Chunk;
@@ -40,6 +41,8 @@ const RETRY_STOPPED: Duration = Duration::from_secs(30);
 const DEAD_LETTER_WAIT: Duration = Duration::from_secs(30);
 /// The most bytes of a reason that are encrypted, so that the result fits the header of a dead letter.
 const SEALED_REASON_BYTES_MAX: usize = 1000;
+/// The most rejected keys that a task remembers.
+const REJECTED_MAX: usize = 100_000;
 /// What is shown for a record that is retried, if dead letters are encrypted.
 const SEALED_REFUSAL: &str = "it rejects a record, for a reason that may quote sealed values";
 
@@ -56,6 +59,8 @@ pub(super) struct SinkTask {
     narrowing: Narrowing,
     /// The offsets of the records in the last transaction.
     given: Vec<Offset>,
+    /// The hashes of the keys whose newest record the sink has rejected. They count as failing rows.
+    rejected: BTreeSet<u64>,
     /// When the position was last read.
     polled_at: Option<Instant>,
     /// Errors since the last success or stop.
@@ -82,6 +87,7 @@ impl SinkTask {
             chunk: Chunk::empty(),
             narrowing: Narrowing::new(Offset::NONE),
             given: Vec::new(),
+            rejected: BTreeSet::new(),
             polled_at: None,
             errors: 0,
             conflicts: None,
@@ -126,6 +132,8 @@ impl SinkTask {
             if !is_leader {
                 // An error on this node does not matter any more.
                 self.status.succeed();
+                self.rejected.clear();
+                self.status.task.set_failing_rows(0);
             }
             return Some(POLL_INTERVAL);
         }
@@ -149,6 +157,7 @@ impl SinkTask {
             }
             Err(error) => self.on_error(error),
         }
+        self.status.task.set_failing_rows(self.rejected.len() as u64);
         None
     }
 
@@ -169,7 +178,10 @@ impl SinkTask {
         task.set_committable(position);
         let (count, next) = match self.narrowing.arrive(position.offset) {
             Some(_) => {
-                let (_, behind) = self.chunk.records(&task.tp, position, 1)?;
+                let (skipped, behind) = self.chunk.records(&task.tp, position, 1)?;
+                if self.rejected.len() < REJECTED_MAX {
+                    self.rejected.extend(skipped.iter().filter_map(key_hash));
+                }
                 connection.commit(&[], behind)?;
                 (0, behind)
             }
@@ -247,6 +259,9 @@ impl SinkTask {
         }
         let changes: Vec<RawRecord<'_>> = changes.into_values().collect();
         connection.commit(&changes, next)?;
+        for hash in changes.iter().filter_map(key_hash) {
+            self.rejected.remove(&hash);
+        }
         if let Some(first) = records.first() {
             self.pipeline.observe(first.timestamp, begun.elapsed(), records.len() as u32);
         }
@@ -393,6 +408,10 @@ impl SinkTask {
         task.report_outlets(&mut self.pipeline.state.lock().meters);
         Ok(())
     }
+}
+
+fn key_hash(record: &RawRecord<'_>) -> Option<u64> {
+    record.key.map(|key| stable_hash(&[key]))
 }
 
 impl Drop for SinkTask {

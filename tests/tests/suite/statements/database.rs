@@ -12,6 +12,7 @@ use vltava_tests::harness::{
     Broker, BrokerOptions, RawBatch, Tested, batch, eventually, now_ms, requests,
 };
 
+use super::life::output;
 use super::{PARTITIONS, create_topic};
 use crate::suite::BINARY;
 use crate::suite::databases::server::{Kind, Server};
@@ -130,6 +131,12 @@ pub(super) fn rejected_row_stays_sealed_and_outage_is_shown() -> Tested {
         let sealed = String::from_utf8_lossy(sealed.as_deref().unwrap_or_default());
         assert!(keys.open(&sealed).is_some_and(|it| it.contains("4111 1111")), "{sealed}");
     }
+
+    let doctor_says = |text: &str| output(&setup.broker, "doctor").map(|it| it.contains(text));
+    setup.set(2, Some(json!({ "card": keys.seal("card", "4222 2222") })))?;
+    eventually("the rejected update is reported too", || doctor_says("2 failing rows"))?;
+    setup.set(1, Some(json!({ "card": keys.seal("card", "4111") })))?;
+    eventually("the repaired row no longer counts", || doctor_says("1 failing row"))?;
 
     setup.server.kill();
     setup.set(2, Some(json!({ "card": keys.seal("card", "4333") })))?;

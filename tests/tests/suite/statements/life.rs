@@ -22,7 +22,7 @@ fn start() -> Tested<(Broker, Sql)> {
 }
 
 /// All that a command prints, whether it succeeds or not.
-fn output(broker: &Broker, arguments: &str) -> Tested<String> {
+pub(super) fn output(broker: &Broker, arguments: &str) -> Tested<String> {
     let mut command = vltava();
     command.args(arguments.split(' ')).args(["--admin", broker.admin()]);
     command.env("VLTAVA_BOOTSTRAP", broker.bootstrap());
