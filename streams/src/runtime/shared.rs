@@ -17,6 +17,7 @@ use crate::runtime::task_status::TaskStatus;
 use crate::runtime::throttle::CpuShare;
 use crate::runtime::{Job, Spawner};
 use crate::task::StreamTask;
+use crate::task::joins::JoinCounts;
 use crate::task::placement::warn_of_scattered;
 use crate::task::processor::Meter;
 use crate::topology::Program;
@@ -269,7 +270,7 @@ impl Shared {
         self.wakers.lock().iter().for_each(Waker::wake_by_ref);
     }
 
-    /// Adds what a task has counted.
+    /// Adds what a task has counted. The counts of its joins go to its own state instead.
     pub(crate) fn collect(&self, task: &mut StreamTask, busy: Duration) {
         let mut state = self.state.lock();
         let (State { meters, jumps, .. }, now) = (&mut *state, Instant::now());
@@ -278,6 +279,13 @@ impl Shared {
         state.busy += busy;
         state.has_scattered = state.has_scattered
             || warn_of_scattered(self.name(), self.program.nodes(), &state.meters);
+        let joins = state.meters.iter_mut().map(|it| std::mem::take(&mut it.join)).enumerate();
+        let joins: Vec<_> = joins.filter(|it| it.1 != JoinCounts::default()).collect();
+        // The task may have to read the disk.
+        drop(state);
+        for (node, counts) in joins {
+            task.resources_mut().count_join(node, counts);
+        }
     }
 
     /// Records the latency of a committed batch. `first_timestamp` is that of its first record; none of its

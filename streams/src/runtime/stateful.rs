@@ -615,6 +615,7 @@ impl Job for StatefulExecutor {
         }
         self.cx.inputs.first().set_kept_bytes(self.cx.task.state().bytes());
         self.cx.inputs.first().set_failing_rows(self.cx.task.failing_rows());
+        *self.cx.inputs.first().joins.lock() = self.cx.task.resources_mut().joins_row().to_vec();
         if self.is_over(waker) {
             return Turn::Done;
         }

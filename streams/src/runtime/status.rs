@@ -18,6 +18,7 @@ use crate::runtime::worker_status::InboxStatus;
 use crate::task::joins::JoinCounts;
 use crate::task::placement::scattered;
 use crate::task::processor::{DEAD_LETTERS, Meter, ProcessorId};
+use crate::task::resources::joins::read_joins;
 
 /// A task that works on one read for longer than this is reported as stuck.
 const STUCK_MS: u64 = 10_000;
@@ -114,7 +115,7 @@ pub struct NodeStatus {
     /// For a join with a table: the fraction of the dropped records has jumped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dropped_jump: Option<Jump>,
-    /// For a join that has had rows: its place in the program, and whether it has found a match.
+    /// For a join in SQL that has had rows: its place in the program, and whether it has found a match.
     #[serde(default, skip_serializing_if = "Since::is_absent")]
     pub join: Since<6, (String, JoinCounts)>,
     /// The fields of inputs that it reads, if it counts their types, as the operators of SQL do.
@@ -314,6 +315,7 @@ impl PipelineStatus {
             (worker, tasks.iter().filter(is_before).map(TaskInfo::unread).sum::<u64>())
         };
         let unread = all.iter().filter_map(|node| node.worker.clone()).map(unread).collect();
+        let joins = joins_of(shared);
         let state = shared.state.lock();
         let micros = |at: usize, meter: &Meter| {
             let followers = all.iter().zip(&state.meters);
@@ -338,7 +340,7 @@ impl PipelineStatus {
             dropped: meter.dropped,
             join: since_6(
                 version,
-                (meter.join != JoinCounts::default()).then(|| (node.site.to_string(), meter.join)),
+                joins.get(&node.name).map(|counts| (node.site.to_string(), *counts)),
             ),
             dropped_jump: state.jumps[at].dropped(now),
             fields: state.jumps[at].fields(node, meter, now),
@@ -369,6 +371,20 @@ impl PipelineStatus {
             tasks,
         }
     }
+}
+
+/// The counts of the joins in this node's tasks. A standby adds only its matches, which the cluster must
+/// still know while the task's leader is down.
+fn joins_of(shared: &Shared) -> BTreeMap<String, JoinCounts> {
+    let mut sums = BTreeMap::<String, JoinCounts>::new();
+    for task in &shared.tasks() {
+        let joins = read_joins(&task.joins.lock());
+        for (node, counts) in joins {
+            let rows = if task.is_standby() { [0; 2] } else { counts.rows };
+            sums.entry(node).or_default().add(JoinCounts { rows, ..counts });
+        }
+    }
+    sums
 }
 
 impl TaskInfo {

@@ -54,6 +54,8 @@ pub(crate) struct TaskStatus {
     /// The size of its state store.
     kept_bytes: AtomicU64,
     failing_rows: AtomicU64,
+    /// A copy of the row with the counts of its joins.
+    pub(crate) joins: Mutex<Vec<u8>>,
     pub(crate) stores: Mutex<Vec<StoreSize>>,
     restoring: Mutex<Option<Restoring>>,
     checkpoint: Mutex<CheckpointStatus>,
@@ -116,6 +118,7 @@ impl TaskStatus {
             vacancy: Waits::default(),
             kept_bytes: AtomicU64::new(0),
             failing_rows: AtomicU64::new(0),
+            joins: Mutex::default(),
             stores: Mutex::default(),
             restoring: Mutex::default(),
             checkpoint: Mutex::default(),

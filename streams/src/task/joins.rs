@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What a join has seen since its pipeline was started.
+/// What a join has seen.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, Debug)]
 pub struct JoinCounts {
     /// The rows of the left and the right side, at least up to the first match. A lookup counts for both.

@@ -30,6 +30,7 @@ use crate::task::work;
 
 pub(crate) mod deferred;
 pub(crate) mod failures;
+pub(crate) mod joins;
 pub(crate) mod outputs;
 pub(crate) mod paged;
 pub(crate) mod sending;
@@ -54,6 +55,8 @@ pub struct Resources {
     pub(crate) version: ClusterVersion,
     /// For the headers of dead letters.
     pub(super) nodes: Arc<[ProcessorNode]>,
+    /// Whether the topology is that of a statement with a join.
+    has_sql_join: bool,
     /// The counters of the records that are set aside, indexed by node.
     outlets: Vec<Meter>,
     /// The [work] for the records of this step, without the current one.
@@ -84,6 +87,9 @@ impl Resources {
             sending: Sending::default(),
             version: ClusterVersion::newest(),
             outlets: vec![Meter::default(); nodes.len()],
+            has_sql_join: nodes
+                .iter()
+                .any(|it| it.site.file().is_none() && it.operator.contains("join")),
             nodes,
             work: 0,
             work_max: usize::MAX,

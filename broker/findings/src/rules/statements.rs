@@ -84,7 +84,7 @@ fn unmatched(join: &JoinStats) -> Option<Problem> {
         level: if rows < JOINED_ROWS_MIN { Level::Info } else { Level::Warning },
         rule: Rule::PipelineJoinDrops,
         title: format!("has a join without any match, at {}", join.site),
-        cause: format!("The join has had {} since the pipeline was started.", plural(rows, "row")),
+        cause: format!("The join has had {}.", plural(rows, "row")),
         advice: "Run the SELECT as a query, which shows a key of each side.",
     })
 }

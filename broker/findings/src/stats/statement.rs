@@ -25,7 +25,7 @@ pub struct StatementStats {
     pub has_changed_table: bool,
 }
 
-/// What a join has seen since its pipeline was started.
+/// What a join has seen since its state began.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct JoinStats {

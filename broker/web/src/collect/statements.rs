@@ -16,7 +16,15 @@ pub(super) fn stats(status: &PipelineStatus, image: &MetadataImage) -> Option<St
     let times = || tasks.clone().filter_map(|task| task.event_time);
     let empty = tasks.clone().find(|task| task.event_time == Some(-1) && task.lag == 0);
     let failing = tasks.clone().filter_map(|task| task.failing_rows.get().copied());
+    let is_restoring = status.tasks.iter().any(|task| task.standby && task.is_lag_unknown);
     let join = |node: &NodeStatus| {
+        // A task that has not restored its state yet may have the only match.
+        if is_restoring && node.operator.contains("join") {
+            return Some((
+                node.name.clone(),
+                JoinStats { has_matched: true, ..JoinStats::default() },
+            ));
+        }
         let (site, JoinCounts { rows: [left_rows, right_rows], has_matched }) =
             node.join.get()?.clone();
         Some((node.name.clone(), JoinStats { site, left_rows, right_rows, has_matched }))

@@ -343,6 +343,35 @@ pub(super) fn incomplete_results_are_reported_until_they_are_repaired() -> Teste
     Ok(())
 }
 
+pub(super) fn joins_remember_across_a_restart_whether_they_have_matched() -> Tested {
+    let (mut broker, sql) = start()?;
+    produce_lines(&broker, "orders", r#"a|{"n":1,"once":"a","never":"x"}"#)?;
+    for name in ["once", "never"] {
+        sql.run(&format!(
+            "CREATE PIPELINE {name} AS INSERT INTO {name} \
+             SELECT a.n FROM TABLE(orders) a LEFT JOIN TABLE(orders) b ON a.{name} = b._key"
+        ))?;
+    }
+    let await_state = |broker: &Broker, rows: usize| {
+        for name in ["once", "never"] {
+            eventually("the rows are joined", || {
+                Ok(records(broker.bootstrap(), name)?.len() >= rows)
+            })?;
+        }
+        eventually("only the join without a match is reported", || {
+            let report = output(broker, "doctor --all")?;
+            Ok(report.contains("`never` has a join") && !report.contains("`once` has a join"))
+        })
+    };
+    await_state(&broker, 1)?;
+    broker.restart()?;
+    await_state(&broker, 1)?;
+    produce_lines(&broker, "orders", r#"b|{"n":2,"once":"x","never":"x"}"#)?;
+    await_state(&broker, 2)?;
+    assert!(!output(&broker, "pipeline describe once")?.contains("without any match"));
+    Ok(())
+}
+
 pub(super) fn deleted_table_is_reported_until_it_is_rebuilt() -> Tested {
     let (broker, sql) = start()?;
     let text = "CREATE OR REPLACE PIPELINE sums AS INSERT INTO totals SELECT n FROM TABLE(orders)";

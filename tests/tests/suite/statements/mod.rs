@@ -25,6 +25,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(life::record_whose_route_cannot_exist_fails_alone).takes(2, 40);
     suite.add(life::renamed_field_and_dropping_join_are_findings).takes(4, 40);
     suite.add(life::incomplete_results_are_reported_until_they_are_repaired).takes(8, 60);
+    suite.add(life::joins_remember_across_a_restart_whether_they_have_matched).takes(8, 60);
     suite.add(life::deleted_table_is_reported_until_it_is_rebuilt).takes(8, 60);
     suite.add(life::replacement_keeps_state_and_drop_removes_it).takes(15, 60);
     suite.add(life::rebuild_writes_only_differences).takes(15, 60);
