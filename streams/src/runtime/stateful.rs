@@ -353,6 +353,7 @@ impl StatefulExecutor {
         self.start = Start::default();
         // Otherwise the task would seem to have no events until its next report.
         self.calls.report(&self.cx, true, &mut Vec::new());
+        self.report_joins();
         for status in self.cx.inputs.statuses() {
             status.set_standby(false);
             status.set_restarting(false);
@@ -615,7 +616,6 @@ impl Job for StatefulExecutor {
         }
         self.cx.inputs.first().set_kept_bytes(self.cx.task.state().bytes());
         self.cx.inputs.first().set_failing_rows(self.cx.task.failing_rows());
-        *self.cx.inputs.first().joins.lock() = self.cx.task.resources_mut().joins_row().to_vec();
         if self.is_over(waker) {
             return Turn::Done;
         }

@@ -18,7 +18,6 @@ use crate::runtime::worker_status::InboxStatus;
 use crate::task::joins::JoinCounts;
 use crate::task::placement::scattered;
 use crate::task::processor::{DEAD_LETTERS, Meter, ProcessorId};
-use crate::task::resources::joins::read_joins;
 
 /// A task that works on one read for longer than this is reported as stuck.
 const STUCK_MS: u64 = 10_000;
@@ -378,7 +377,7 @@ impl PipelineStatus {
 fn joins_of(shared: &Shared) -> BTreeMap<String, JoinCounts> {
     let mut sums = BTreeMap::<String, JoinCounts>::new();
     for task in &shared.tasks() {
-        let joins = read_joins(&task.joins.lock());
+        let joins = task.joins.lock().clone();
         for (node, counts) in joins {
             let rows = if task.is_standby() { [0; 2] } else { counts.rows };
             sums.entry(node).or_default().add(JoinCounts { rows, ..counts });

@@ -1,5 +1,6 @@
 //! The position and the state of a task, shared with its pipeline.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -12,6 +13,7 @@ use crate::runtime::reader::Response;
 use crate::runtime::store_request::PendingRequest;
 use crate::runtime::waits::Waits;
 use crate::runtime::worker_status::InboxStatus;
+use crate::task::joins::JoinCounts;
 use crate::task::processor::Stop;
 
 /// The most requests that wait for a task. It takes none while a closure blocks.
@@ -54,8 +56,8 @@ pub(crate) struct TaskStatus {
     /// The size of its state store.
     kept_bytes: AtomicU64,
     failing_rows: AtomicU64,
-    /// A copy of the row with the counts of its joins.
-    pub(crate) joins: Mutex<Vec<u8>>,
+    /// The counts of its joins, by the names of their nodes.
+    pub(crate) joins: Mutex<BTreeMap<String, JoinCounts>>,
     pub(crate) stores: Mutex<Vec<StoreSize>>,
     restoring: Mutex<Option<Restoring>>,
     checkpoint: Mutex<CheckpointStatus>,

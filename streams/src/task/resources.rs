@@ -30,7 +30,7 @@ use crate::task::work;
 
 pub(crate) mod deferred;
 pub(crate) mod failures;
-pub(crate) mod joins;
+mod joins;
 pub(crate) mod outputs;
 pub(crate) mod paged;
 pub(crate) mod sending;

@@ -23,8 +23,14 @@ impl StatefulExecutor {
         if postponed.is_none() {
             self.list_causes(is_active);
             self.measure_stores();
+            self.report_joins();
         }
         due.into_iter().chain(postponed).min()
+    }
+
+    pub(super) fn report_joins(&mut self) {
+        let joins = self.cx.task.resources_mut().joins();
+        *self.cx.inputs.first().joins.lock() = joins;
     }
 
     fn measure_stores(&self) {
