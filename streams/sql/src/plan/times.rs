@@ -42,7 +42,7 @@ impl Names<'_, '_> {
         self.gives_times(array, true)
     }
 
-    /// Whether the parts of an array have only times, apart from NULL. The first `arrays` parts
+    /// Whether the parts of an array have only times, apart from untyped literals. The first `arrays` parts
     /// are arrays. If `ARRAY[day, code]` counted, the codes `'1'` and `'01'` would be equal as intervals.
     fn are_times(&mut self, parts: &[Expr], arrays: usize) -> bool {
         let mut parts = parts.iter().enumerate().filter(|it| is_typed(it.1)).peekable();
@@ -163,10 +163,11 @@ impl Binder<'_> {
     }
 }
 
-/// Whether an expression is more than NULL or an array of NULL. A text literal stays a text in an array.
+/// Whether an expression is more than NULL, the text of a date or a timestamp, or an array of those.
 fn is_typed(expr: &Expr) -> bool {
     match &expr.kind {
         ExprKind::Null => false,
+        ExprKind::Text(text) => Value::Text(text).to_time().is_none(),
         ExprKind::Array(items) => items.iter().any(is_typed),
         _ => true,
     }
