@@ -616,6 +616,8 @@ impl Job for StatefulExecutor {
         }
         self.cx.inputs.first().set_kept_bytes(self.cx.task.state().bytes());
         self.cx.inputs.first().set_failing_rows(self.cx.task.failing_rows());
+        // An idle task begins no record, and would keep each row that it reads from the disk for its status.
+        self.cx.task.state().release_cache();
         if self.is_over(waker) {
             return Turn::Done;
         }

@@ -21,10 +21,7 @@ impl Resources {
     /// The stored counts, by the names of their nodes.
     pub(crate) fn joins(&mut self) -> BTreeMap<String, JoinCounts> {
         let row = self.open_joins().and_then(|store| self.state.get(store, b""));
-        let all = row.and_then(|row| serde_json::from_slice(row).ok()).unwrap_or_default();
-        // Otherwise an idle task would keep the result of each read from the disk.
-        self.state.release_cache();
-        all
+        row.and_then(|row| serde_json::from_slice(row).ok()).unwrap_or_default()
     }
 
     /// Adds to the stored counts of the node with this index, up to its first match.
