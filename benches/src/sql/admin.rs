@@ -14,6 +14,7 @@ use vltava_streams::{FinishError, PipelineStatus, TaskInfo};
 use crate::client::Client;
 use crate::error::{BenchError, foreign};
 
+/// A query of TPC-H can take minutes.
 const TIMEOUT: Duration = Duration::from_mins(10);
 const ROWS_MAX: u32 = 100_000;
 const POLL: Duration = Duration::from_millis(20);

@@ -11,7 +11,7 @@ use super::input::{Input, Part};
 use super::job::{CpuTime, Job, PARTITIONS};
 use super::rows::Rows;
 use crate::client::{Client, LASTING};
-use crate::error::BenchError;
+use crate::error::{BenchError, foreign};
 use crate::vltava::{ANY_PORT, launch, serving};
 
 /// The same guarantees as Kafka's.
@@ -56,6 +56,12 @@ impl Statement {
     }
 }
 
+/// Stops a broker gracefully, because an instrumented binary writes no profile if it is killed.
+pub(super) fn stop(broker: &mut Broker) -> Result<(), BenchError> {
+    let status = broker.terminate()?;
+    if status.success() { Ok(()) } else { Err(foreign("stopping the broker")(status)) }
+}
+
 impl Job for Statement {
     fn process(&mut self, part: &Part) -> Result<(), BenchError> {
         part.write(&mut self.client, "")?;
@@ -75,8 +81,7 @@ impl Job for Statement {
         self.admin.check(self.name)?;
         let is_table = TABLES.contains(&self.name);
         let rows = Rows::read(self.broker.address(), (RESULTS, PARTITIONS), is_table)?;
-        // An instrumented binary writes its profile only if it is not killed.
-        self.broker.terminate()?;
+        stop(&mut self.broker)?;
         Ok(rows)
     }
 }

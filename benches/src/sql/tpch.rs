@@ -14,7 +14,7 @@ use super::input::Part;
 use super::job::{CpuTime, PARTITIONS, await_idle};
 use super::nexmark::median;
 use super::rows::{Rows, differences, sorted};
-use super::statement::{MEMORY, RESULTS, SETTINGS};
+use super::statement::{MEMORY, RESULTS, SETTINGS, stop};
 use super::{Failures, Options, print_head};
 use crate::client::{Client, LASTING};
 use crate::error::{BenchError, foreign};
@@ -141,8 +141,7 @@ fn print_row(binary: &Path, name: &str, query: &str, tables: &[Table]) -> Result
     let rows = Rows::read(broker.address(), (RESULTS, PARTITIONS), true)?;
     admin.check(name)?;
     compare(&rows, &admin.run(query)?)?;
-    // An instrumented binary writes its profile only if it is not killed.
-    broker.terminate()?;
+    stop(&mut broker)?;
     let (total, written, count) = (records[0] + records[1], rows.records, rows.sorted.len());
     let all = total as f64 / (seconds[0] + seconds[1]) / 1e3;
     let [inserts, changes] = [0_usize, 1].map(|phase| records[phase] as f64 / seconds[phase] / 1e3);

@@ -30,8 +30,9 @@ const VERSION: u8 = 1;
 const MARK_BYTES: usize = 29;
 /// How many rows of a write are prefetched together.
 const PREFETCHED_ROWS: usize = 32;
-/// How many bytes of each key one pass of the sort compares, and the most common bytes that it skips.
+/// How many bytes of each key one pass of the sort compares.
 const PART_BYTES: usize = 11;
+/// The longest common prefix that one pass skips.
 const SKIPPED_BYTES_MAX: usize = 256;
 
 /// A partition of a changelog. Each has at most one checkpoint on a node.
