@@ -56,7 +56,8 @@ pub(crate) struct Options {
     /// `tpch3`), separated by commas. By default, all tables but `tpch` are measured.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// The measured records of a row; by default 2,000,000 in the table `nexmark`, and 600,000 in others.
+    /// The measured records of a row; by default 2,000,000 in the table `nexmark`, 6,000,000 in `keys`, whose
+    /// keys and memory change in proportion, and 600,000 in others.
     /// In `tpch`, it is the size of `lineitem`, which has 6,000,000 rows at scale 1.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1000..=10_000_000))]
     records: Option<u32>,
@@ -113,7 +114,7 @@ pub(crate) fn run(options: &Options) -> Result<(), BenchError> {
     both_guarantees(options, &mut failures);
     at_rest(options, &brokers[0], &mut failures);
     if options.wants("keys", "keys") {
-        failures.note("keys", keys::compare(&brokers[0]));
+        failures.note("keys", keys::compare(&brokers[0], options.records));
     }
     tpch::print_table(options, &brokers[0], &mut failures);
     beside_flink(options, &brokers, &mut failures)?;

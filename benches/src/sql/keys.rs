@@ -13,7 +13,7 @@ use super::admin::Admin;
 use super::input::Part;
 use super::job::{CpuTime, PARTITIONS, await_idle};
 use super::print_head;
-use super::statement::SETTINGS;
+use super::statement::{SETTINGS, stop};
 use crate::client::{Client, LASTING};
 use crate::compare::contents::read_each;
 use crate::error::{BenchError, foreign};
@@ -29,12 +29,16 @@ const PART_RECORDS: usize = 250_000;
 const BUDGET_MIB: u64 = 256;
 const SAMPLE_PERIOD: Duration = Duration::from_millis(50);
 
-pub(super) fn compare(binary: &Path) -> Result<(), BenchError> {
-    let memory = format!("peak RssAnon in MiB, with a budget of {BUDGET_MIB}");
+/// With another number of `records`, the keys and the budget change in proportion.
+pub(super) fn compare(binary: &Path, records: Option<u32>) -> Result<(), BenchError> {
+    let records = records.unwrap_or(MEASURED_RECORDS);
+    let scaled = |size: u64| (size * u64::from(records)).div_ceil(MEASURED_RECORDS.into());
+    let budget_mib = scaled(BUDGET_MIB);
+    let memory = format!("peak RssAnon in MiB, with a budget of {budget_mib}");
     print_head(&["keys of a count", "thousand records per CPU second", "ratio", &memory]);
     let mut first_rate = None;
-    for keys in KEYS {
-        let (rate, peak) = measure(binary, keys)?;
+    for keys in KEYS.map(scaled) {
+        let (rate, peak) = measure(binary, keys, records, budget_mib)?;
         let ratio = rate / *first_rate.get_or_insert(rate);
         println!("| {keys} | {:.0} | {ratio:.2} | {} |", rate / 1e3, peak >> 20);
     }
@@ -42,22 +46,28 @@ pub(super) fn compare(binary: &Path) -> Result<(), BenchError> {
 }
 
 /// Returns the records per CPU second, and the peak of the broker's memory.
-fn measure(binary: &Path, keys: u64) -> Result<(f64, u64), BenchError> {
-    let budget = format!("streams.state.memory.bytes={}", BUDGET_MIB << 20);
-    let broker = launch(serving(binary, &[SETTINGS[0], &budget]).admin(ANY_PORT))?;
+fn measure(
+    binary: &Path,
+    keys: u64,
+    records: u32,
+    budget_mib: u64,
+) -> Result<(f64, u64), BenchError> {
+    let budget = format!("streams.state.memory.bytes={}", budget_mib << 20);
+    let mut broker = launch(serving(binary, &[SETTINGS[0], &budget]).admin(ANY_PORT))?;
     let (admin, mut client) = (Admin::of(&broker), Client::connect(broker.address())?);
     client.create_lasting_topic("events", PARTITIONS)?;
     client.create_topic_with("results", PARTITIONS, 1, &[LASTING, ("vltava.rows", "table")])?;
     admin.create("keys", "results", QUERY)?;
     let hasher = BuildHasherDefault::<DefaultHasher>::new();
-    let random = (0..MEASURED_RECORDS).map(|number| hasher.hash_one(number) % keys);
+    let random = (0..records).map(|number| hasher.hash_one(number) % keys);
     let (before, filling_peak) = process(&broker, 0..keys)?;
     let (after, peak) = process(&broker, random.clone())?;
     admin.check("keys")?;
     let mut expected = vec![1; keys as usize];
     random.for_each(|key| expected[key as usize] += 1);
     check(&broker, &expected)?;
-    Ok((f64::from(MEASURED_RECORDS) / (after - before), peak.max(filling_peak)))
+    stop(&mut broker)?;
+    Ok((f64::from(records) / (after - before), peak.max(filling_peak)))
 }
 
 /// Writes a record for each key, and waits until the broker is idle. Returns its CPU seconds so far, and the
