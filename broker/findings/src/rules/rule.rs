@@ -173,7 +173,8 @@ rules! {
     PipelineJoinDrops [Warning, Info]:
         "A join with a table finds no row for far more of its records than before, and drops them. The \
          finding stays until that ends or the pipeline restarts, for at most a day. It is also reported \
-         for a join in SQL that has never matched, as a remark below 100 rows.",
+         for a join in SQL that has never matched, as a remark below 100 rows. That one remains after a \
+         restart.",
     PipelineTableChanged [Warning]:
         "The output topic of a SQL pipeline over tables was deleted or has got more partitions, so rows \
          are missing or in the wrong partitions. The finding stays until `REBUILD` has corrected them.",
