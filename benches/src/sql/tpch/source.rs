@@ -59,7 +59,8 @@ pub(crate) fn query(number: usize) -> String {
     }
 }
 
-/// The rows of each table, with a bar after each column. Only the first `1 / parts` of the orders are generated.
+/// The rows of each table, with a bar after each column.
+/// Only the first `1 / parts` of the orders are generated.
 pub(crate) fn tables(scale: f64, parts: i32) -> Vec<(&'static str, Vec<String>)> {
     let words = Distributions::static_default();
     // The standard pool of comments has 300 MB.
