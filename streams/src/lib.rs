@@ -126,9 +126,9 @@ pub use format::{
 };
 pub use operators::encryption::{KeyError, Keys};
 pub use operators::{
-    Change, Clusters, Combiner, Event, Excess, GlobalTable, Items, JoinWindow, Rate, Reject, Rules,
-    Store, Table, Tried, Windowed, Work, Worker, expiring, k_means, linked, per_second, rules,
-    within, worker,
+    Change, Clusters, Combiner, Event, Excess, GlobalTable, Items, JoinWindow, MarkStores, Rate,
+    Reject, Rules, Store, Table, Tried, Windowed, Work, Worker, expiring, k_means, linked,
+    per_second, rules, within, worker,
 };
 pub use pattern::{
     AfterMatch, Candidate, Found, Pattern, PatternError, Seen, Taken, Times, in_any_order, one_of,

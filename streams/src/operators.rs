@@ -56,6 +56,7 @@ pub use clusters::{Clusters, k_means, linked};
 pub use combine::Combiner;
 pub use expiry::{Store, expiring};
 pub use global_join::GlobalTable;
+pub use marks::MarkStores;
 pub use mining::Items;
 pub use process::{Event, Work};
 pub use rate_limit::{Excess, Rate, per_second};

@@ -14,28 +14,69 @@ use crate::state::schema::with_version;
 use crate::state::store::StoreId;
 use crate::state::timers::Timer;
 use crate::task::chain::Chain;
-use crate::task::processor::{Fault, Processor, TaskContext};
+use crate::task::processor::{Fault, Processor, ProcessorId, TaskContext};
 use crate::task::resources::Resources;
 use crate::topology::stream::BoxedStream;
 
-/// Sets bits of a key in the store with an index, until an optional expiry. Returns its former bits, or
-/// `None` if the record has exceeded a limit. The record then fails, so the caller should return.
-type Insert<'a> = dyn FnMut(usize, &[u8], u8, Option<Timestamp>) -> Option<u8> + 'a;
+/// The stores of the operator, while it processes a record.
+#[doc(hidden)]
+pub struct MarkStores<'a> {
+    task: &'a mut Resources,
+    node: ProcessorId,
+    stores: &'a [StoreId],
+    delay_ms: i64,
+    row: &'a mut Buffer,
+    fault: Option<Fault>,
+}
+
+impl MarkStores<'_> {
+    /// Calls `change` with a row of the store with this index, or with no bytes if there is none. If it
+    /// writes a value, that replaces the row. A new row is kept until its `expiry`.
+    ///
+    /// Returns `None` if the record has exceeded a limit. The record then fails.
+    #[inline]
+    pub fn update<T>(
+        &mut self,
+        store: usize,
+        key: &[u8],
+        expiry: Option<Timestamp>,
+        change: impl FnOnce(&[u8], &mut Buffer) -> T,
+    ) -> Option<T> {
+        self.task.checked(self.node, Ok(())).map_err(|fault| self.fault = Some(fault)).ok()?;
+        let (state, store) = (&mut self.task.state, self.stores[store]);
+        let row = state.row_mut(store, key);
+        self.row.clear();
+        let result = change(row.get().unwrap_or_default(), self.row);
+        let Some(value) = self.row.get() else { return Some(result) };
+        let expiry = expiry.filter(|_| row.get().is_none());
+        row.set(Some(value));
+        if let Some(expiry) = expiry {
+            state.set_timer(Timestamp(expiry.0.saturating_add(self.delay_ms)), store, key);
+        }
+        Some(result)
+    }
+}
+
+impl std::fmt::Debug for MarkStores<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.stores.fmt(f)
+    }
+}
 
 impl BoxedStream<Raw, Raw> {
-    /// For SQL: `run` can insert keys into these stores, each of which has a name and a version. If it writes
+    /// For SQL: `run` can update the rows of these stores, each of which has a name and a version. If it writes
     /// a value, that replaces the value of the record. Without stores, no operator is added.
     #[doc(hidden)]
     #[track_caller]
     pub fn mark<F>(self, stores: &[(String, String)], run: F) -> Self
     where
-        F: FnMut(&RawRecord<'_>, &mut Insert<'_>, &mut Buffer) + Function,
+        F: FnMut(&RawRecord<'_>, &mut MarkStores<'_>, &mut Buffer) + Function,
     {
         let Some((first, _)) = stores.first() else { return self };
         let prefixes = stores.iter().map(|(name, _)| store_prefix(name)).collect();
-        let (delay_ms, value) = (self.chain.delay_ms(), Buffer::default());
+        let (delay_ms, (row, value)) = (self.chain.delay_ms(), Default::default());
         let stream =
-            self.then("process", Marks { run, delay_ms, prefixes, stores: Vec::new(), value });
+            self.then("process", Marks { run, delay_ms, prefixes, stores: Vec::new(), row, value });
         for (name, version) in stores {
             stream.node.keep(name, Some(with_version(&raw().shape(), version)));
         }
@@ -50,12 +91,13 @@ struct Marks<F> {
     delay_ms: i64,
     prefixes: Vec<Vec<u8>>,
     stores: Vec<StoreId>,
+    row: Buffer,
     value: Buffer,
 }
 
 impl<F> Operator<Raw, Raw> for Marks<F>
 where
-    F: FnMut(&RawRecord<'_>, &mut Insert<'_>, &mut Buffer) + Function,
+    F: FnMut(&RawRecord<'_>, &mut MarkStores<'_>, &mut Buffer) + Function,
 {
     type Key = Raw;
     type Value = Raw;
@@ -74,27 +116,12 @@ where
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<(), Fault> {
-        let mut fault = None;
-        let mut insert = |store: usize, key: &[u8], bits: u8, expiry: Option<Timestamp>| {
-            if let Err(exceeded) = cx.task.checked(next.node, Ok(())) {
-                fault = Some(exceeded);
-                return None;
-            }
-            let (state, store) = (&mut cx.task.state, self.stores[store]);
-            let row = state.row_mut(store, key);
-            let known = row.get().and_then(<[u8]>::first).copied().unwrap_or(0);
-            if known & bits == bits {
-                return Some(known);
-            }
-            row.set(Some(&[known | bits]));
-            if let (Some(expiry), 0) = (expiry, known) {
-                state.set_timer(Timestamp(expiry.0.saturating_add(self.delay_ms)), store, key);
-            }
-            Some(known)
-        };
+        let (task, node, delay_ms) = (&mut *cx.task, next.node, self.delay_ms);
+        let (stores, row) = (&self.stores[..], &mut self.row);
+        let mut stores = MarkStores { task, node, stores, delay_ms, row, fault: None };
         self.value.clear();
-        (self.run)(&record.raw(), &mut insert, &mut self.value);
-        fault.map_or(Ok(()), Err)?;
+        (self.run)(&record.raw(), &mut stores, &mut self.value);
+        stores.fault.map_or(Ok(()), Err)?;
         let value = self.value.get().or(record.raw().value);
         next.process(record.shorten().with_value::<Raw>(value, value), cx)
     }

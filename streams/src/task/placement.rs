@@ -54,7 +54,7 @@ pub(crate) const CHECK_KEYS: &str = "check_keys";
 /// How an operator depends on the keys of its records.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) enum ByKey {
-    /// It does not depend on their partitions.
+    /// It does not depend on their partitions, or this pipeline has placed all of them.
     #[default]
     No,
     /// It stores or looks up something by key.
@@ -179,7 +179,7 @@ pub(crate) fn by_key(nodes: &[ProcessorNode], stateful: &BTreeSet<usize>) -> Arc
             add_sources(nodes, met, &mut sources);
         }
         match sources.len() {
-            1 if sources.contains(&PlacedBy::Nobody) => ByKey::No,
+            1 if !sources.contains(&PlacedBy::Others) => ByKey::No,
             2.. if sources.contains(&PlacedBy::Pipeline) => ByKey::Placed,
             _ => ByKey::Yes,
         }
@@ -324,6 +324,7 @@ mod tests {
             value.text(it.value);
         });
         others.count("parts").group_by("c", utf8(), |it, key| key.text(it.key)).to("out");
+        both("d").repartition("e").count("moved").to("out");
         let plan = t.plan().lock();
         let by_key = by_key(&plan.nodes, &plan.stateful_nodes());
         let of = |name: &str| {
@@ -332,5 +333,6 @@ mod tests {
         assert_eq!(of("waiting"), ByKey::No);
         assert_eq!(of("all"), ByKey::Placed);
         assert_eq!(of("parts"), ByKey::No, "its keys are new");
+        assert_eq!(of("moved"), ByKey::No, "the pipeline has placed all its keys");
     }
 }

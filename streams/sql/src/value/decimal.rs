@@ -132,6 +132,12 @@ impl Decimal {
     /// Without zeros at the end of the fraction.
     #[inline]
     pub(crate) fn trimmed(self) -> Self {
+        if self.scale == 0 { self } else { self.trimmed_fraction() }
+    }
+
+    /// If this were inlined, the compiler would also divide integers, which is slow with 128 bits.
+    #[inline(never)]
+    fn trimmed_fraction(self) -> Self {
         let (mut coefficient, mut scale) = (self.coefficient, self.scale);
         while scale > 0 && coefficient % 10 == 0 {
             (coefficient, scale) = (coefficient / 10, scale - 1);

@@ -259,6 +259,44 @@ fn shared_marks_give_the_results_of_separate_ones() {
 }
 
 #[test]
+fn containers_count_integers_as_sets_do() {
+    let query = "SELECT count(DISTINCT n) AS a, count(DISTINCT n) FILTER (WHERE b) AS b \
+        FROM a GROUP BY _key";
+    let mut driver = TestDriver::new(plan("", query, false).topology("p", None).build().unwrap());
+    let mut random = ChaCha8Rng::seed_from_u64(0);
+    // Each range crosses a boundary of the containers, or of the integers that they can hold.
+    let middles = [0, 1 << 14, 1 << 16, 1 << 22, i64::MIN, i64::MAX].map(i128::from);
+    let mut groups = [(); 2].map(|()| (BTreeSet::new(), BTreeSet::new()));
+    for at in 1..=8000 {
+        let n = middles[random.random_range(..middles.len())] + random.random_range(-150..150);
+        let (group, b) = (random.random_range(..groups.len()), random.random_bool(0.3));
+        let fraction = if random.random() { ".00" } else { "" };
+        let value = format!(r#"{{"n":{n}{fraction},"b":{b}}}"#);
+        driver.send("a", TestRecord::new(group.to_string(), value));
+        let (all, some) = &mut groups[group];
+        all.insert(n);
+        some.extend(b.then_some(n));
+        let expected = format!(r#"{{"a":{},"b":{}}}"#, all.len(), some.len());
+        assert_eq!(driver.read("out")[0].value_text(), Some(&expected[..]), "{n}");
+        if at % 1000 == 0 {
+            driver.fail_over();
+        }
+    }
+}
+
+#[test]
+fn dense_integers_share_their_rows() {
+    let plan = plan("", "SELECT count(DISTINCT n) AS c FROM a GROUP BY _key", false);
+    let mut driver = TestDriver::new(plan.topology("p", None).build().unwrap());
+    let mut rows_after = |numbers: std::ops::Range<i32>| {
+        numbers.for_each(|n| driver.send("a", TestRecord::new("k", format!(r#"{{"n":{n}}}"#))));
+        driver.changelog_rows().len()
+    };
+    let first = rows_after(0..1);
+    assert_eq!(rows_after(0..640), first + 9);
+}
+
+#[test]
 fn shared_marks_continue_after_a_replacement_with_the_same_distinct_aggregates() {
     let (all, some) = ("count(DISTINCT n) AS c", "sum(DISTINCT n) FILTER (WHERE id > 1) AS s");
     let version = |columns: &[&str]| {

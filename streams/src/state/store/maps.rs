@@ -348,10 +348,11 @@ impl Row {
         (self.last_write, self.changed_in) = (write, entry);
         if (value.len()..=value.len() + UNUSED_BYTES_MAX).contains(&self.value.capacity()) {
             self.value.clear();
-            self.value.extend_from_slice(value);
         } else {
-            self.value = SmallVec::from_slice(value);
+            // A value whose length has changed often grows further.
+            self.value = SmallVec::with_capacity(value.len().next_multiple_of(UNUSED_BYTES_MAX));
         }
+        self.value.extend_from_slice(value);
     }
 }
 
