@@ -60,6 +60,15 @@ pub fn functions() -> impl Iterator<Item = FunctionInfo> {
     scalars.chain(AGGREGATES.iter().map(aggregate))
 }
 
+/// Which times the planner expects. A mix of both kinds has the greater one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum TimeKind {
+    /// Dates or timestamps.
+    Point,
+    /// Intervals, or times that may be intervals.
+    Any,
+}
+
 /// A compiled expression.
 #[derive(Clone, Debug)]
 pub(crate) struct Program {
@@ -71,7 +80,7 @@ pub(crate) struct Program {
     /// See [`Self::lenient`].
     is_lenient: bool,
     /// Whether the planner expects a date, a timestamp or an interval as its result.
-    pub(crate) is_time: bool,
+    pub(crate) time_kind: Option<TimeKind>,
     /// A text without aliases that no other expression has, if the planner knows one.
     pub(crate) exact_text: Option<Arc<str>>,
     comparison: Option<Arc<Comparison>>,
@@ -127,7 +136,7 @@ impl Program {
             depth: 1,
             label,
             is_lenient: false,
-            is_time: false,
+            time_kind: None,
             exact_text: None,
             comparison: None,
         }

@@ -291,7 +291,7 @@ impl<'a> Binder<'a> {
             Some(slot) => slot,
             None => self.column(text),
         };
-        self.columns[slot].is_time |= program.is_time;
+        self.columns[slot].time_kind = self.columns[slot].time_kind.max(program.time_kind);
         if program.as_slot() != Some(slot) {
             ops.push(Op::Let(slot, program));
         }

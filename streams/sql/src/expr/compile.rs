@@ -112,7 +112,7 @@ impl Code {
             depth,
             label,
             is_lenient: false,
-            is_time: false,
+            time_kind: None,
             exact_text: None,
             comparison: None,
         }

@@ -403,7 +403,7 @@ impl<'a> Binder<'a> {
         };
         let (array, text) = left.names(self).program(value)?;
         let element = self.column(&format!("unnest({text})"));
-        self.columns[element].is_time = self.has_weights() && left.names(self).has_times(value);
+        self.columns[element].time_kind = left.names(self).item_time_kind(value);
         self.columns[element].flows =
             Some(left.names(self).flows(value, &|_| 0).member(&Step::Item));
         if let Some(Type::Array(item)) = left.names(self).type_of(value, &|_| 0).as_deref() {

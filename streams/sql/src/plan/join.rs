@@ -422,11 +422,11 @@ impl<'e> Joining<'e> {
             for (left, right) in left.iter_mut().zip(right) {
                 let pair = [*left, *right];
                 let [one, other] = pair.map(|slot| &binder.columns[slot].ty);
-                let is_time =
-                    (one.is_none() || one != other) && pair.iter().any(|it| binder.is_time(*it));
+                let kind = binder.time_kind(pair[0]).max(binder.time_kind(pair[1]));
+                let kind = kind.filter(|_| one.is_none() || one != other);
                 [*left, *right] = [0, 1].map(|side| {
                     let meets_key = binder.is_topic_key(pair[1 - side]);
-                    binder.join_key(pair[side], meets_key, is_time, &mut self.sides[side].rows.node)
+                    binder.join_key(pair[side], meets_key, kind, &mut self.sides[side].rows.node)
                 });
             }
         }

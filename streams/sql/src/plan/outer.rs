@@ -92,8 +92,8 @@ impl Binder<'_> {
     pub(super) fn column_like(&mut self, other: Slot) -> Slot {
         let slot = self.hidden_column(&self.texts(&[other]));
         self.columns[slot].ty = self.columns[other].ty.clone();
-        self.columns[slot].is_time = self.is_time(other);
-        self.columns[slot].has_times = self.is_time_array(other);
+        self.columns[slot].time_kind = self.time_kind(other);
+        self.columns[slot].item_time_kind = self.item_time_kind(other);
         self.columns[slot].flows = Some(self.flows(other));
         slot
     }

@@ -46,7 +46,7 @@ impl<'s, 'a> Names<'s, 'a> {
     pub(super) fn program(&mut self, expr: &Expr) -> Result<(Program, String), SqlError> {
         let mut program = compile(expr, self)?;
         self.binder.check_size(expr.span, 0)?;
-        program.is_time = self.binder.has_weights() && self.is_time(expr);
+        program.time_kind = self.time_kind(expr);
         program.exact_text = Some(self.describe_exactly(expr).into());
         Ok((program, shorten(&self.describe(expr), TEXT_BYTES_MAX)))
     }
@@ -61,11 +61,11 @@ impl<'s, 'a> Names<'s, 'a> {
         }
         let is_new = program.as_slot().is_none();
         let slot = self.binder.assign(program, &text, ops);
-        let has_times = self.binder.has_weights() && self.has_times(expr);
-        self.binder.columns[slot].has_times |= has_times;
+        let kind = self.item_time_kind(expr).max(self.binder.columns[slot].item_time_kind);
+        self.binder.columns[slot].item_time_kind = kind;
         if is_new {
             self.binder.columns[slot].is_date =
-                self.binder.columns[slot].is_time && self.is_date(expr);
+                self.binder.columns[slot].time_kind.is_some() && self.is_date(expr);
             self.binder.columns[slot].exact_text = self.describe_exactly(expr);
             self.binder.columns[slot].ty = self.type_of(expr, &|_| 0);
             self.binder.columns[slot].copy_of = self.copied(expr).ok().flatten();

@@ -186,8 +186,8 @@ impl Names<'_, '_> {
                 let value = items[0].1;
                 let ty = binder.columns[value].ty.clone();
                 binder.columns[result].ty = ty;
-                binder.columns[result].is_time = binder.is_time(value);
-                binder.columns[result].has_times = binder.is_time_array(value);
+                binder.columns[result].time_kind = binder.time_kind(value);
+                binder.columns[result].item_time_kind = binder.item_time_kind(value);
                 binder.columns[result].flows = Some(binder.flows(value));
                 let count = (!rows.key().is_empty()).then(|| binder.hidden_column("rows"));
                 if let Some(count) = count {
@@ -453,7 +453,7 @@ impl<'a> Binder<'a> {
     fn as_in_join(&self, mut comparison: Comparison) -> Program {
         let programs = comparison.operands.each_ref().map(|it| &it.0);
         if comparison.operator == Some(BinaryOperator::Equal)
-            && programs.iter().all(|it| !it.is_time)
+            && programs.iter().all(|it| it.time_kind.is_none())
             && programs.iter().any(|it| it.as_slot().is_some_and(|slot| self.is_topic_key(slot)))
         {
             for (program, _) in &mut comparison.operands {

@@ -7,7 +7,7 @@ use super::tree::{Key, KeyForm, Node, Op, Slot, Slots, Source, Store};
 use super::{Binder, Rows};
 use crate::ast::BinaryOperator;
 use crate::error::Span;
-use crate::expr::{Comparison, Program};
+use crate::expr::{Comparison, Program, TimeKind};
 use crate::value::Value;
 
 /// For each operand of a comparison, the index of the input whose slots it reads, if these differ.
@@ -43,7 +43,7 @@ impl Binder<'_> {
             conditions.iter().filter_map(Program::comparison).filter(|it| it.is_equality())
         {
             // A time can equal several texts.
-            let is_time = |at: usize| equality.operands[at].0.is_time;
+            let is_time = |at: usize| equality.operands[at].0.time_kind.is_some();
             let found = inputs_of(equality, &slots).filter(|it| !is_time(it[0]) || is_time(it[1]));
             pairs.extend(found.map(|all| all.map(|at| equality.operands[at].0.as_slot())));
         }
@@ -96,8 +96,9 @@ impl Binder<'_> {
         let slot = self.column(&format!("coalesce({})", self.texts(&sides)));
         let [left, right] = sides.map(|side| self.columns[side].ty.clone());
         self.columns[slot].ty = left.filter(|it| Some(it) == right.as_ref());
-        self.columns[slot].is_time = sides.iter().any(|it| self.is_time(*it));
-        self.columns[slot].has_times = sides.iter().any(|it| self.is_time_array(*it));
+        self.columns[slot].time_kind = sides.iter().filter_map(|it| self.time_kind(*it)).max();
+        self.columns[slot].item_time_kind =
+            sides.iter().filter_map(|it| self.item_time_kind(*it)).max();
         self.columns[slot].flows = Some(sides.iter().map(|it| self.flows(*it)).collect());
         ops.push(Op::Let(slot, Program::first_of(&sides.map(Program::slot))));
         slot
@@ -192,19 +193,19 @@ impl Binder<'_> {
     pub(super) fn operand(&mut self, of: &Comparison, at: usize, node: &mut Node) -> Slot {
         let (program, text) = &of.operands[at];
         let slot = self.assign(program.clone(), text, &mut node.ops);
-        let is_time = of.is_equality() && of.operands.iter().any(|it| it.0.is_time);
+        let kind = of.operands.iter().filter_map(|it| it.0.time_kind).max();
         let meets_key = of.operator == Some(BinaryOperator::Equal)
             && of.operands[1 - at].0.as_slot().is_some_and(|it| self.is_topic_key(it));
-        self.join_key(slot, meets_key, is_time, node)
+        self.join_key(slot, meets_key, kind.filter(|_| of.is_equality()), node)
     }
 
     /// The column by whose bytes a join compares one side of an equality. A value that meets a `_key` becomes
-    /// the key that it has in a topic. `is_time` says whether either side has times.
+    /// the key that it has in a topic. `kind` says which times the two sides have.
     pub(super) fn join_key(
         &mut self,
         mut slot: Slot,
         meets_key: bool,
-        is_time: bool,
+        kind: Option<TimeKind>,
         node: &mut Node,
     ) -> Slot {
         if meets_key && self.columns[slot].ty.as_deref() != Some(&Type::Text) {
@@ -212,7 +213,8 @@ impl Binder<'_> {
             node.ops.push(Op::Key(key, vec![slot]));
             slot = key;
         }
-        if is_time { self.time_key(slot, meets_key || self.is_topic_key(slot), node) } else { slot }
+        let Some(kind) = kind else { return slot };
+        self.time_key(slot, kind, meets_key || self.is_topic_key(slot), node)
     }
 
     /// Whether a comparison is an equality of a column with a `_key`.
@@ -232,7 +234,7 @@ impl Binder<'_> {
     /// A column as an operand.
     pub(super) fn described(&self, slot: Slot) -> (Program, String) {
         let mut program = Program::slot(slot);
-        program.is_time = self.is_time(slot);
+        program.time_kind = self.time_kind(slot);
         (program, self.texts(&[slot]))
     }
 

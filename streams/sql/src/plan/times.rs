@@ -1,7 +1,8 @@
 //! Times in the keys of joins and of `UNION`. Here, an interval counts as a time.
 //!
 //! A time equals every text that spells it, but two texts are equal only by their bytes. No key can serve
-//! both rules, so the planner must know which equalities compare times.
+//! both rules, so the planner must know which equalities compare times. It must also know which of them can
+//! compare intervals, because ordinary texts such as `'1'` and `'01'` spell the same interval.
 
 use std::sync::Arc;
 
@@ -13,12 +14,12 @@ use super::tree::{Node, Op, Slot};
 use super::types::type_of;
 use crate::ast::BinaryOperator::{Add, Divide, Multiply, Subtract};
 use crate::ast::{Expr, ExprKind};
-use crate::expr::{CastType, Program};
+use crate::expr::{CastType, Program, TimeKind};
 use crate::value::{Arena, Decimal, Failure, Value, record_key};
 
-/// The functions that return times.
+/// The functions that return dates or timestamps.
 const FUNCTIONS: &str = "now current_date timezone date date_trunc date_bin date_add date_subtract \
-    to_date to_timestamp make_date make_timestamp make_timestamptz make_interval age";
+    to_date to_timestamp make_date make_timestamp make_timestamptz";
 
 impl Names<'_, '_> {
     /// Whether an expression is known to give dates, also in a statement without schemas.
@@ -32,110 +33,136 @@ impl Names<'_, '_> {
         ty == Some(Type::Date)
     }
 
-    /// Whether an expression gives times.
-    pub(super) fn is_time(&mut self, expr: &Expr) -> bool {
-        self.gives_times(expr, false)
+    /// Which times an expression gives.
+    pub(super) fn time_kind(&mut self, expr: &Expr) -> Option<TimeKind> {
+        self.kind_of(expr, false)
     }
 
-    /// Whether the elements of an array are times.
-    pub(super) fn has_times(&mut self, array: &Expr) -> bool {
-        self.gives_times(array, true)
+    /// Which times the elements of an array are.
+    pub(super) fn item_time_kind(&mut self, array: &Expr) -> Option<TimeKind> {
+        self.kind_of(array, true)
     }
 
-    /// Whether the parts of an array have only times, apart from untyped literals. The first `arrays` parts
-    /// are arrays. If `ARRAY[day, code]` counted, the codes `'1'` and `'01'` would be equal as intervals.
-    fn are_times(&mut self, parts: &[Expr], arrays: usize) -> bool {
-        let mut parts = parts.iter().enumerate().filter(|it| is_typed(it.1)).peekable();
-        parts.peek().is_some() && parts.all(|(at, it)| self.gives_times(it, at < arrays))
+    /// The kind of an array whose parts are all times, apart from untyped literals. The first `arrays` parts
+    /// are arrays. If `ARRAY[span, code]` counted, the codes `'1'` and `'01'` would be equal as intervals.
+    fn kind_of_parts(&mut self, parts: &[Expr], arrays: usize) -> Option<TimeKind> {
+        let mut kind: Option<TimeKind> = None;
+        for (at, part) in parts.iter().enumerate().filter(|it| is_typed(it.1)) {
+            let own = self.kind_of(part, at < arrays)?;
+            kind = kind.max(Some(own));
+        }
+        kind
     }
 
-    fn gives_times(&mut self, expr: &Expr, in_array: bool) -> bool {
+    fn kind_of(&mut self, expr: &Expr, in_array: bool) -> Option<TimeKind> {
+        use TimeKind::{Any, Point};
+        if !self.binder.has_weights() {
+            return None;
+        }
         let of_column = |binder: &Binder<'_>, slot: Slot| {
-            if in_array { binder.is_time_array(slot) } else { binder.is_time(slot) }
+            if in_array { binder.item_time_kind(slot) } else { binder.time_kind(slot) }
         };
         match &expr.kind {
-            ExprKind::Path(path) => self.resolve(path).is_ok_and(|it| of_column(self.binder, it.0)),
-            ExprKind::Subquery(_) => self
-                .binder
-                .subqueries
-                .result_at(expr.span)
-                .is_some_and(|it| of_column(self.binder, it)),
-            ExprKind::Cast { to, .. } if !in_array => {
-                matches!(
-                    CastType::named(to),
-                    Ok(CastType::Instant | CastType::Local | CastType::Date | CastType::Interval)
-                )
+            ExprKind::Path(path) => {
+                let (slot, _) = self.resolve(path).ok()?;
+                of_column(self.binder, slot)
             }
-            ExprKind::Negate(value) if !in_array => self.is_time(value),
-            ExprKind::Index(array, index) if !in_array => match item_at(array, index) {
-                Some(item) => self.is_time(item),
-                None => self.has_times(array),
+            ExprKind::Subquery(_) => {
+                let slot = self.binder.subqueries.result_at(expr.span)?;
+                of_column(self.binder, slot)
+            }
+            ExprKind::Cast { to, .. } if !in_array => match CastType::named(to).ok()? {
+                CastType::Instant | CastType::Local | CastType::Date => Some(Point),
+                CastType::Interval => Some(Any),
+                _ => None,
             },
-            ExprKind::Array(items) if in_array => self.are_times(items, 0),
-            ExprKind::Binary(left, Add | Subtract | Multiply | Divide, right) if !in_array => {
-                match [self.is_time(left), self.is_time(right)] {
+            ExprKind::Negate(value) if !in_array => self.time_kind(value),
+            ExprKind::Index(array, index) if !in_array => match item_at(array, index) {
+                Some(item) => self.time_kind(item),
+                None => self.item_time_kind(array),
+            },
+            ExprKind::Array(items) if in_array => self.kind_of_parts(items, 0),
+            ExprKind::Binary(left, operator @ (Add | Subtract | Multiply | Divide), right)
+                if !in_array =>
+            {
+                // Any other operand may be a timestamp, whose subtraction gives an interval.
+                let is_cast = matches!(right.kind, ExprKind::Cast { .. });
+                let is_number = matches!(right.kind, ExprKind::Number(_));
+                match (self.time_kind(left), *operator, self.time_kind(right)) {
                     // The difference of two dates is a number.
-                    [true, true] => !(self.is_date(left) && self.is_date(right)),
-                    [one, other] => one || other,
+                    (Some(_), _, Some(_)) if self.is_date(left) && self.is_date(right) => None,
+                    (Some(Point), Add, _) | (_, Add, Some(Point)) => Some(Point),
+                    (Some(Point), Subtract, Some(Any)) if is_cast => Some(Point),
+                    (Some(Point), Subtract, None) if is_number => Some(Point),
+                    (one, _, other) => one.or(other).and(Some(Any)),
                 }
             }
             ExprKind::Case { branches, otherwise, .. } => branches
                 .iter()
                 .map(|it| &it.1)
                 .chain(otherwise.as_deref())
-                .any(|it| self.gives_times(it, in_array)),
+                .filter_map(|it| self.kind_of(it, in_array))
+                .max(),
             ExprKind::Call(call) => match call.name.text.as_str() {
                 "coalesce" | "greatest" | "least" | "lag" | "lead" | "sum" | "avg" => {
-                    call.args.iter().any(|it| self.gives_times(it, in_array))
+                    call.args.iter().filter_map(|it| self.kind_of(it, in_array)).max()
                 }
-                "array_agg" => in_array && self.are_times(&call.args, 0),
-                "array_append" => in_array && self.are_times(&call.args, 1),
-                "array_cat" => in_array && self.are_times(&call.args, 2),
+                "array_agg" if in_array => self.kind_of_parts(&call.args, 0),
+                "array_append" if in_array => self.kind_of_parts(&call.args, 1),
+                "array_cat" if in_array => self.kind_of_parts(&call.args, 2),
                 "min" | "max" | "nullif" | "arg_min" | "arg_max" | "first_value" | "last_value"
-                | "array_remove" => {
-                    call.args.first().is_some_and(|it| self.gives_times(it, in_array))
-                }
-                "percentile_disc" => {
-                    call.order_by.iter().any(|it| self.gives_times(&it.expr, in_array))
-                }
-                name => !in_array && FUNCTIONS.split(' ').any(|it| it == name),
+                | "array_remove" => self.kind_of(call.args.first()?, in_array),
+                "percentile_disc" => self.kind_of(&call.order_by.first()?.expr, in_array),
+                "make_interval" | "age" if !in_array => Some(Any),
+                name => (!in_array && FUNCTIONS.split(' ').any(|it| it == name)).then_some(Point),
             },
-            _ => false,
+            _ => None,
         }
     }
 }
 
 impl Binder<'_> {
-    /// Whether a column has times.
-    pub(super) fn is_time(&self, slot: Slot) -> bool {
+    /// Which times a column has.
+    pub(super) fn time_kind(&self, slot: Slot) -> Option<TimeKind> {
         let column = &self.columns[slot];
-        column.is_time
-            || matches!(column.ty.as_deref(), Some(Type::Date | Type::Timestamp))
-            || column.parts.iter().any(|part| self.is_time(*part))
+        if matches!(column.ty.as_deref(), Some(Type::Date | Type::Timestamp)) {
+            return Some(TimeKind::Point);
+        }
+        column.parts.iter().filter_map(|part| self.time_kind(*part)).chain(column.time_kind).max()
     }
 
-    /// Whether a column has arrays of times.
-    pub(super) fn is_time_array(&self, slot: Slot) -> bool {
+    /// Which times the arrays of a column have.
+    pub(super) fn item_time_kind(&self, slot: Slot) -> Option<TimeKind> {
         let column = &self.columns[slot];
-        column.has_times || column.parts.iter().any(|part| self.is_time_array(*part))
+        let parts = column.parts.iter().filter_map(|part| self.item_time_kind(*part));
+        parts.chain(column.item_time_kind).max()
     }
 
-    /// Computes a column in which equal times and their texts have the same bytes. `is_key` says whether
-    /// the values are the texts of keys.
-    pub(super) fn time_key(&mut self, slot: Slot, is_key: bool, node: &mut Node) -> Slot {
-        let key = self.column(&format!("time({})", self.texts(&[slot])));
-        self.columns[key].is_time = true;
+    /// Computes a column in which equal times of this kind and their texts have the same bytes. `is_key` says
+    /// whether the values are the texts of keys.
+    pub(super) fn time_key(
+        &mut self,
+        slot: Slot,
+        kind: TimeKind,
+        is_key: bool,
+        node: &mut Node,
+    ) -> Slot {
+        let name = if kind == TimeKind::Point { "time" } else { "any_time" };
+        let key = self.column(&format!("{name}({})", self.texts(&[slot])));
+        self.columns[key].time_kind = Some(kind);
         let mut value = Program::slot(slot);
         if is_key {
             value = Program::applied(Arc::new(number_of_key), &[value]);
         }
-        let mut program = Program::combining(&[value], |values| {
-            Ok(match values[0].to_time() {
-                Some(date @ Value::Date(_)) => date.micros().map_or(date, Value::Local),
-                Some(time) => time,
-                None => values[0].to_interval().map_or(values[0], Value::Interval),
-            })
-        });
+        let mut program = match kind {
+            TimeKind::Point => {
+                Program::combining(&[value], |values| Ok(to_point(values[0]).unwrap_or(values[0])))
+            }
+            TimeKind::Any => Program::combining(&[value], |values| {
+                let interval = || values[0].to_interval().map_or(values[0], Value::Interval);
+                Ok(to_point(values[0]).unwrap_or_else(interval))
+            }),
+        };
         program.exact_text = Some(self.texts(&[key]).into());
         node.ops.push(Op::Let(key, program));
         key
@@ -161,6 +188,14 @@ impl Binder<'_> {
         });
         self.compute(node, &format!("time{}", self.texts(&[slot])), program)
     }
+}
+
+/// The timestamp that a value is or spells. A date gives its midnight.
+fn to_point(value: Value<'_>) -> Option<Value<'_>> {
+    Some(match value.to_time()? {
+        date @ Value::Date(_) => date.micros().map_or(date, Value::Local),
+        time => time,
+    })
 }
 
 /// Whether an expression is more than NULL, the text of a date or a timestamp, or an array of those.

@@ -19,7 +19,7 @@ use crate::ast::Name;
 use crate::catalog::Sample;
 use crate::declaration::{Declaration, Decoding};
 use crate::error::Span;
-use crate::expr::{Aggregate, Program};
+use crate::expr::{Aggregate, Program, TimeKind};
 use special::Special;
 use weighted::{Upserts, Weighted};
 
@@ -124,9 +124,9 @@ pub(crate) struct Column {
     /// The type of its values, if schemas or casts determine it.
     pub(crate) ty: Option<Arc<Type>>,
     /// Whether its expression gives dates, timestamps or intervals. Not all of those have a type.
-    pub(crate) is_time: bool,
+    pub(crate) time_kind: Option<TimeKind>,
     /// Whether it gives arrays of those. Unlike a time, such an array finds at most one `_key`.
-    pub(crate) has_times: bool,
+    pub(crate) item_time_kind: Option<TimeKind>,
     /// Whether it is known to give dates.
     pub(crate) is_date: bool,
     /// Of a record: how the declaration of its table reads it.
