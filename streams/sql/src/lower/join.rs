@@ -66,7 +66,7 @@ impl Lowering<'_> {
             });
             let rows = self.app.stream(topic, (raw(), decoded(nullable(json()))));
             let table = rows.expecting(Side::Value, version).into_table(name);
-            return (look_up(records, table, join, is_read_first), left, Matched::Json(parts));
+            return (self.look_up(records, table, join, is_read_first), left, Matched::Json(parts));
         }
         let (mut rows, format) = self.rows(&join.right, &needed[1], NullKeys::Drop);
         self.at(span);
@@ -80,7 +80,37 @@ impl Lowering<'_> {
             rows = listed.version(self.keep(&lists, format.slots())).boxed();
             right = Matched::List(format);
         }
-        (look_up(records, rows.into_table(name), join, is_read_first), left, right)
+        (self.look_up(records, rows.into_table(name), join, is_read_first), left, right)
+    }
+
+    fn look_up<T: Borrowed>(
+        &self,
+        records: Records,
+        mut table: Table<Raw, T>,
+        join: &Join,
+        is_read_first: bool,
+    ) -> Records {
+        if is_read_first {
+            table = table.read_first();
+        }
+        let joined: Records = if join.keeps_left {
+            let joined = records.left_join(&table, raw(), |record, row, out| {
+                write_pair(record.value, row.and_then(T::bytes), out);
+            });
+            joined.boxed()
+        } else {
+            records
+                .join(&table, raw(), |record, row, out| {
+                    write_pair(record.value, T::bytes(row), out)
+                })
+                .boxed()
+        };
+        if self.tree.has_first_dialect {
+            // Metrics and dead letters keep the names of release 1.0.
+            return joined;
+        }
+        // The counts of its matches are stored under its name, so a replacement must not change that.
+        joined.named(&format!("lookup-in-{}", join.store.name))
     }
 
     /// The topic of the table, if its records can be stored as they are. Then the store does not depend on
@@ -303,26 +333,6 @@ fn mark_null_keys(records: Records, count: usize) -> Records {
         });
     });
     marked.boxed()
-}
-
-fn look_up<T: Borrowed>(
-    records: Records,
-    mut table: Table<Raw, T>,
-    join: &Join,
-    is_read_first: bool,
-) -> Records {
-    if is_read_first {
-        table = table.read_first();
-    }
-    if join.keeps_left {
-        let joined = records.left_join(&table, raw(), |record, row, out| {
-            write_pair(record.value, row.and_then(T::bytes), out);
-        });
-        return joined.boxed();
-    }
-    records
-        .join(&table, raw(), |record, row, out| write_pair(record.value, T::bytes(row), out))
-        .boxed()
 }
 
 /// Applies a pair of an old row and a new one to the list of the rows with one key.

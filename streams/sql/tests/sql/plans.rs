@@ -170,6 +170,16 @@ fn keys_are_checked_where_a_pipeline_relies_on_their_partitions() {
     }
 }
 
+/// The counts of a join's matches are stored under its name.
+#[test]
+fn lookup_keeps_its_name_in_a_replacement() {
+    for start in ["a", "a LEFT", "a CROSS JOIN UNNEST(a.list) AS e LEFT"] {
+        let program = program(&format!("SELECT b.n FROM {start} JOIN TABLE(b) b ON a.x = b._key"));
+        let lookup = program.nodes().iter().find(|node| node.operator.contains("join")).unwrap();
+        assert_eq!(lookup.name, "lookup-in-table-b._key", "{start}");
+    }
+}
+
 /// In dialect 1, the first row has the key until it is deleted, and each change of the other is rejected.
 #[test]
 fn rows_with_one_key_in_the_topic_never_replace_each_other() {

@@ -36,3 +36,20 @@ impl Resources {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::task::processor::{ProcessorNode, Site};
+
+    #[test]
+    fn counts_match_their_sample() {
+        let node = ProcessorNode::new("join", None, None, Site::Text { line: 1, column: 1 });
+        let mut task = Resources::new(vec![ProcessorNode { name: "j".to_owned(), ..node }].into());
+        task.count_join(0, JoinCounts { rows: [1, 2], has_matched: true });
+        let mut samples = vltava_samples::Samples::new("join-counts");
+        let store = task.open_joins().unwrap();
+        samples.record("row", &store_prefix(JOINS), task.state.get(store, b""));
+        samples.check();
+    }
+}
