@@ -21,11 +21,13 @@ use crate::harness::{Tested, Worker, eventually};
 
 const COPY: &str = "CREATE PIPELINE sql_copy AS INSERT INTO sql_copies SELECT * FROM sql";
 
-/// Each number gives another text with the same result.
+/// Each number gives another text with the same result. Every second one omits interim rows.
 fn sums(number: u32) -> String {
+    let emit = ["latest", "final"][number as usize % 2];
     format!(
-        "CREATE OR REPLACE PIPELINE sql_sum REBUILD AS INSERT INTO sql_sums SELECT part, count(*) AS count, \
-         sum(number) AS sum FROM sql WHERE number > -1 - {number} GROUP BY part"
+        "CREATE OR REPLACE PIPELINE sql_sum REBUILD WITH (emit = '{emit}') AS INSERT INTO sql_sums \
+         SELECT part, count(*) AS count, sum(number) AS sum FROM sql WHERE number > -1 - {number} \
+         GROUP BY part"
     )
 }
 
