@@ -20,7 +20,6 @@ use crate::task::processor::Meter;
 use crate::task::time::InputTime;
 use crate::task::work;
 use crate::topology::Program;
-use crate::weighted::{TableSource, WeightedOperator};
 
 mod record;
 mod spill;
@@ -63,8 +62,6 @@ pub(crate) struct InMemoryRunner {
     /// The first topics of the tasks that wait for the end of their input, the last one first.
     postponed: Vec<TopicName>,
     unread_bytes_max: usize,
-    /// In a query: the first timestamp of the last batch. Other partitions may have records from then on.
-    fed_until: Option<Timestamp>,
     /// Stands for the time 0 where tasks need an instant.
     origin: Instant,
     /// Whether the bytes and the work of a turn are limited, as in a [`Stepper`]. Tasks can then overtake
@@ -109,7 +106,6 @@ impl InMemoryRunner {
             read_limits: Vec::new(),
             postponed: Vec::new(),
             unread_bytes_max: UNREAD_BYTES_MAX,
-            fed_until: None,
             is_bounded,
         }
     }
@@ -157,7 +153,7 @@ impl InMemoryRunner {
         let topic = inputs.first().and_then(|(topic, _)| self.topics.get(topic));
         task.set_place(partition, topic.map_or(0, |topic| topic.partitions.len() as i32));
         if inputs.first().is_some_and(|(first, _)| self.timed_writers(first).next().is_some()) {
-            task.follow_writers(NEVER, NEVER, NEVER);
+            task.follow_writers(NEVER, NEVER);
         }
         task.restore_inboxes(format!("{}-{partition}", inputs[0].0), 0);
         task
@@ -195,11 +191,6 @@ impl InMemoryRunner {
         self.update_idle();
         let (mut spent, mut has_called) = (0, false);
         let (blocked, mut is_any_full) = self.blocked_tasks();
-        // The source of a large table needs watermarks, or it would keep each key that is filtered out.
-        let has_source = |first: &TopicName| {
-            self.program.stores_of(first).values().any(|it| it.starts_with(TableSource::NAME))
-        };
-        self.postponed.retain(|first| blocked.contains(first) || !has_source(first));
         for ((topic, partition), task) in
             self.tasks.iter_mut().filter(|it| !blocked.contains(&it.0.0))
         {
@@ -362,7 +353,7 @@ impl InMemoryRunner {
             }
             let Some((newest, task)) = newest.zip(self.tasks.get_mut(&key)) else { continue };
             let before = (task.time(), task.time_max());
-            task.follow_writers(newest, limit, self.fed_until.unwrap_or(newest));
+            task.follow_writers(newest, limit);
             has_changed |= before != (task.time(), task.time_max());
         }
         has_changed

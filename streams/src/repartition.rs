@@ -139,8 +139,6 @@ pub(crate) struct RepartitionInput {
 pub(crate) struct InputWatermark {
     /// The newest time of a writer.
     pub(crate) newest: Timestamp,
-    /// The oldest time of a writer, even an idle one.
-    pub(crate) oldest: Timestamp,
     /// The sum of what they have read.
     pub(crate) read: i64,
     /// No writer will emit anything older than this.
@@ -170,14 +168,13 @@ impl RepartitionInput {
         // A writer that has not seen what another one has may still receive records as old as its own time.
         let newest_upstream = writers.iter().map(|(_, (_, progress))| progress.upstream).max();
         let (newest, limit) = (Timestamp::NONE, Timestamp(i64::MAX));
-        let mut all =
-            InputWatermark { newest, oldest: limit, read: 0, limit, is_idle: true, slowest: None };
+        let mut all = InputWatermark { newest, read: 0, limit, is_idle: true, slowest: None };
         for (task, (time, Progress { upstream, read, idle })) in writers {
             let is_current = Some(upstream) == newest_upstream;
             let ends = self.ends.get(task as usize).map_or(&[][..], Vec::as_slice);
             let has_read = |it: &Idle| ends.iter().zip(&it.positions).all(|(end, at)| at >= end);
             let idle = idle.filter(|idle| is_current && has_read(idle));
-            (all.oldest, all.newest) = (all.oldest.min(time), all.newest.max(time));
+            all.newest = all.newest.max(time);
             all.read = all.read.wrapping_add(read);
             all.is_idle &= idle.is_some();
             all.slowest =

@@ -588,7 +588,7 @@ impl StreamTask {
         self.resources.time.now = self.resources.time.clocks.restore(&clocks.encode(*now));
         self.resources.time.clocks.copy_idle(clocks);
         self.resources.time.writers_limit = *writers_limit;
-        self.resources.time.delivered = from.resources.time.delivered;
+        self.resources.paged.topics.clone_from(&from.resources.paged.topics);
         self.stop = from.stop.take();
     }
 

@@ -91,7 +91,6 @@ impl Stepper {
         let (batches, end) = &mut topic.partitions[partition.0 as usize];
         let header = split(&batch).expect("the batch has a header").0;
         *end = header.end_offset();
-        self.runner.fed_until = self.runner.fed_until.map(|_| header.timestamp_of(0));
         batches.push(batch);
     }
 
@@ -104,16 +103,14 @@ impl Stepper {
     /// For a query whose intermediate results nobody sees. Weighted operators wait for [`Self::end_input`]
     /// while an input has at most `bytes`, and so retract less. A failing row has a dead letter with a
     /// [`WEIGHT_HEADER`](crate::weighted::WEIGHT_HEADER) for each change.
-    /// The batches of a table must be fed in the order of their first timestamps.
     pub fn keep_only_final_results(&mut self, bytes: usize) {
-        self.runner.fed_until = Some(Timestamp::NONE);
         self.runner.unread_bytes_max = self.runner.unread_bytes_max.min(bytes);
         let InMemoryRunner { program, postponed, tasks, .. } = &mut self.runner;
         postponed.extend(program.upstream_first().into_iter().rev());
         postponed
             .retain(|first| program.read_with(first).iter().all(|it| is_weighted(it.as_str())));
         for task in tasks.values_mut() {
-            task.resources_mut().paged.shows_weights = true;
+            task.resources_mut().paged.is_query = true;
         }
     }
 
@@ -132,27 +129,17 @@ impl Stepper {
         self.runner.tasks.values().map(StreamTask::failing_rows).fold(0, u64::saturating_add)
     }
 
-    /// Replaces a partition of a weighted table by its compacted log, or by that of a new topic with its
-    /// name. The next steps read it in a new generation. Without `is_recreated`, offsets must be kept.
+    /// Replaces a partition of a weighted table by its compacted log. The next steps read it in a new
+    /// generation.
     ///
     /// # Panics
     /// If the program does not read the partition.
-    pub fn reread(
-        &mut self,
-        topic: &TopicName,
-        partition: PartitionIndex,
-        batches: Vec<Bytes>,
-        is_recreated: bool,
-    ) {
+    pub fn reread(&mut self, topic: &TopicName, partition: PartitionIndex, batches: Vec<Bytes>) {
         let InMemoryRunner { program, tasks, topics, .. } = &mut self.runner;
         let group = program.read_with(topic);
         let input = group.iter().position(|it| it == topic).expect("it is in its own group");
         let task = tasks.get_mut(&(group[0].clone(), partition)).expect("the partition has a task");
         task.begin_generation(input);
-        if is_recreated {
-            task.on_truncated(input);
-            task.begin_generation(input);
-        }
         let log = &mut topics.get_mut(topic).expect("the program reads the topic").partitions;
         log[partition.0 as usize] = (Vec::new(), Offset::ZERO);
         for batch in batches {

@@ -459,6 +459,12 @@ impl Input {
                     // Another generation may have to follow.
                     cx.waker.wake_by_ref();
                 }
+                // Compaction never removes the last record.
+                task.report_removed(
+                    at,
+                    log_start_offset,
+                    dropped.min(Offset(high_watermark.0 - 1)),
+                );
                 self.ahead.extend(batches);
                 self.peek_timestamp();
                 Ok(())

@@ -41,6 +41,7 @@ use crate::state::output::producer_epoch;
 
 mod calls;
 mod checkpoints;
+mod deleted_topics;
 mod execution;
 mod leadership;
 mod outbox;
@@ -55,6 +56,7 @@ mod time;
 mod writers;
 
 use calls::Calls;
+use deleted_topics::DeletedTopics;
 use execution::Execution;
 use leadership::Leadership;
 use outbox::Outbox;
@@ -82,6 +84,7 @@ pub(crate) struct StatefulExecutor {
     calls: Calls,
     stores: Stores,
     partitions: PartitionGuard,
+    deleted_topics: DeletedTopics,
     topics: OutputTopics,
     schemas: SchemaFetcher,
     budget: TaskBudget,
@@ -138,6 +141,7 @@ impl StatefulExecutor {
             time: Timekeeper::new(),
             calls: Calls::default(),
             stores: Stores::default(),
+            deleted_topics: DeletedTopics::default(),
             partitions: PartitionGuard::new(is_keyed),
             topics: OutputTopics::default(),
             schemas: SchemaFetcher::default(),
@@ -223,7 +227,7 @@ impl StatefulExecutor {
         let (step, before) =
             (open.unwrap_or_else(|| OpenStep::begin(&self.cx)), self.cx.positions());
         let is_congested = self.cx.task.resources().paged.is_congested();
-        let more = !is_held && !is_congested && self.read(is_step_open)?;
+        let more = !is_held && !is_congested && self.read(is_step_open, waker)?;
         let step_bytes = self.cx.task.step_bytes();
         let (more, due) = if is_held { (false, None) } else { self.time.pass(&mut self.cx, more) };
         let has_advanced = self.cx.positions() != before || self.cx.task.step_bytes() > step_bytes;
@@ -416,7 +420,7 @@ impl StatefulExecutor {
     }
 
     /// Reads and processes what is available. Returns whether there may be more.
-    fn read(&mut self, is_step_open: bool) -> Result<bool, Pause> {
+    fn read(&mut self, is_step_open: bool, waker: &Waker) -> Result<bool, Pause> {
         assert!(!self.start.is_reset(), "the task reads before its reset is committed");
         let before = self.cx.positions();
         if self.cx.awaits_crash_check(&before, self.time.fired_before()) {
@@ -426,6 +430,7 @@ impl StatefulExecutor {
             self.cx.has_changes = true;
             return Ok(true);
         }
+        self.deleted_topics.check(&mut self.cx, waker)?;
         let are_tables_read = self.time.are_tables_read(&mut self.cx);
         let (pipeline, bytes_max) = (self.cx.pipeline.name(), self.budget.pinned_bytes);
         let step_bytes = self.cx.task.step_bytes();

@@ -23,12 +23,16 @@ use crate::state::timers::Timer;
 use crate::task::processor::{InputBatch, ProcessorId, Run, Stage, TaskContext};
 use crate::task::resources::Resources;
 use crate::task::resources::failures::take_failure;
-use crate::task::resources::sending::{Generation, Sending};
+use crate::task::resources::sending::{Generation, Notice, Removed, Sending};
 
 /// The operator that sends the rows of a table to the tasks that store them.
 pub(crate) const SEND_ROWS: &str = "send_rows";
-/// How many earlier topics with the same name are remembered.
-pub(crate) const DELETED_TOPICS_MAX: usize = 16;
+
+/// The short form of a topic's id that each entry has.
+pub(crate) fn topic_hash(id: TopicId) -> u32 {
+    let words = id.0.as_bytes().as_chunks().0.iter();
+    words.fold(u32::MAX, |hash, word| hash ^ u32::from_be_bytes(*word))
+}
 
 impl StreamTask {
     /// How many chains read an input as a weighted table.
@@ -69,17 +73,10 @@ impl StreamTask {
 
     /// Call this when an input has got its start position. Returns whether the state has changed.
     pub(crate) fn open_table(&mut self, input: usize, id: TopicId, is_reset: bool) -> bool {
-        let words = id.0.as_bytes().as_chunks().0.iter();
-        let topic = words.fold(0, |hash, word| hash ^ u32::from_be_bytes(*word));
-        let position = self.position(input);
+        let (topic, position) = (topic_hash(id), self.position(input));
         self.update_generation(input, |it| {
             // The first generation of a running pipeline is 1.
             let is_new = it.number == 0;
-            if !is_new && it.topic != topic {
-                it.deleted_topics.insert(0, it.topic);
-                it.deleted_topics.retain(|deleted| *deleted != topic);
-                it.deleted_topics.truncate(DELETED_TOPICS_MAX);
-            }
             if is_reset || if is_new { position > Offset::ZERO } else { it.topic != topic } {
                 (it.is_outdated, it.is_incomplete, it.streams_from) = (true, false, position.0);
             }
@@ -118,6 +115,7 @@ impl StreamTask {
         self.update_generation(input, |it| {
             (it.number, it.streams_from) = (it.number.saturating_add(1), streams_from.0);
             (it.is_outdated, it.is_incomplete) = (false, true);
+            it.removed = Removed::default();
         });
         self.go_to(input, Position::at(Offset::ZERO));
     }
@@ -130,11 +128,36 @@ impl StreamTask {
         let Some(generation) = self.generation(input).filter(|it| it.is_incomplete) else {
             return false;
         };
+        self.notify(input, Notice::Complete(generation.number))
+            && self.update_generation(input, |it| it.is_incomplete = false)
+    }
+
+    /// Reports the offsets before which an input has no records and no tombstones any more, so that those
+    /// deletions are forgotten. The notice waits until it follows all their entries.
+    pub(crate) fn report_removed(&mut self, input: usize, records: Offset, tombstones: Offset) {
+        let end = records.max(tombstones);
+        if end <= Offset::ZERO || self.position(input) < end {
+            return;
+        }
+        let Some(known) = self.generation(input).filter(|it| !it.is_outdated) else { return };
+        let removed = Removed {
+            generation: known.number,
+            records: records.0.max(known.removed.records),
+            tombstones: tombstones.0.max(known.removed.tombstones),
+        };
+        if removed != known.removed && self.notify(input, Notice::Removed(removed)) {
+            self.update_generation(input, |it| it.removed = removed);
+        }
+    }
+
+    /// Sends a notice to all tasks that store the rows of an input. Returns whether it has.
+    fn notify(&mut self, input: usize, notice: Notice) -> bool {
+        let offset = self.position(input);
         let Self { inputs, resources, .. } = self;
         let Input { source, stages, tables, .. } = &mut inputs[input];
-        let payload = &serde_json::to_vec(&(source.partition.0, generation)).unwrap_or_default();
+        let payload = &serde_json::to_vec(&(source.partition.0, notice)).unwrap_or_default();
         let (timestamp, headers) = (resources.time.now.max(Timestamp(0)), Headers::default());
-        let origin = RawRecord { source, offset: end, timestamp, key: None, value: None, headers };
+        let origin = RawRecord { source, offset, timestamp, key: None, value: None, headers };
         let timer = Timer { due: timestamp, store: StoreId::TASK, payload };
         resources.begin_record();
         let mut cx = TaskContext { origin, task: resources };
@@ -142,7 +165,7 @@ impl StreamTask {
             resources.roll_back();
             return false;
         }
-        self.update_generation(input, |it| it.is_incomplete = false)
+        true
     }
 }
 

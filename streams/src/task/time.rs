@@ -1,6 +1,6 @@
 //! The time of a task: which inputs advance it, and how it is stored.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use vltava_protocol::ids::{Offset, Timestamp, TopicPartition};
 
@@ -10,10 +10,6 @@ use crate::repartition::{InputWatermark, RepartitionInput};
 use crate::state::changelog;
 use crate::state::store::{StateStore, StoreId};
 use crate::task::clocks::{Clocks, NEVER};
-
-/// How long it may take a node to learn that an idle writer has new input, or that it cannot know. A replica
-/// that is in sync can be 10 seconds behind.
-const IDLE_DOUBT: Duration = Duration::from_secs(20);
 
 /// What the records of an input mean for the time of its task.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -37,11 +33,6 @@ pub(crate) struct TaskTime {
     pub(crate) clocks: Clocks,
     /// The upper limit of the task's time: writers to its inputs may still emit records that are this old.
     pub(crate) writers_limit: Timestamp,
-    /// All writers have delivered their records up to this time; `None` without writers. The task's time can
-    /// be ahead of it, because a writer that counts as idle may just have got input.
-    pub(crate) delivered: Option<Timestamp>,
-    /// An earlier time of the task that waits for [`Self::confirm_delivery`], and since when.
-    unconfirmed: Option<(Timestamp, Instant)>,
     /// The newest time of the writers, and how much they had read by then.
     pub(crate) upstream: (Timestamp, i64),
     /// The inputs that are repartition topics.
@@ -58,8 +49,6 @@ impl TaskTime {
             now: NEVER,
             clocks: Clocks::default(),
             writers_limit: Timestamp(i64::MAX),
-            delivered: None,
-            unconfirmed: None,
             upstream: (Timestamp::NONE, 0),
             repartition_inputs: Vec::new(),
             looked_up: Vec::new(),
@@ -109,7 +98,6 @@ impl TaskTime {
         let all = self.streamed_inputs().map(|input| input.watermark(state));
         let Some(all) = all.collect::<Option<Vec<InputWatermark>>>() else {
             self.writers_limit = self.now;
-            (self.delivered, self.unconfirmed) = (Some(NEVER), None);
             return;
         };
         let newest = all.iter().map(|input| input.newest).max();
@@ -120,17 +108,6 @@ impl TaskTime {
             self.upstream = (newest, read);
             self.now = self.now.max(self.certain(newest));
         }
-        let oldest = all.iter().map(|input| input.oldest.min(self.now)).min();
-        self.delivered = self.delivered.max(oldest);
-    }
-
-    /// An idle writer has delivered everything up to a time if it still has nothing to read [`IDLE_DOUBT`]
-    /// after the task got there. Call this after applying the watermarks with the current ends.
-    pub(crate) fn confirm_delivery(&mut self, now: Instant) {
-        if let Some((time, _)) = self.unconfirmed.take_if(|it| it.1 + IDLE_DOUBT <= now) {
-            self.delivered = self.delivered.max(Some(time.min(self.writers_limit)));
-        }
-        self.unconfirmed.get_or_insert((self.now, now));
     }
 }
 
@@ -188,46 +165,9 @@ impl StreamTask {
     }
 
     /// Does what the watermarks of its writers would: the newest of their times, and the limit that they set.
-    /// No record before `fed` may be on its way.
-    pub(crate) fn follow_writers(&mut self, newest: Timestamp, limit: Timestamp, fed: Timestamp) {
+    pub(crate) fn follow_writers(&mut self, newest: Timestamp, limit: Timestamp) {
         self.resources.time.writers_limit = limit;
-        self.resources.time.delivered = Some(newest.min(limit).min(fed));
         self.pass_time(newest.min(self.time_max()));
         self.resources.time.apply_clocks();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use vltava_protocol::ids::{PartitionIndex, ProducerId};
-
-    use super::*;
-    use crate::repartition::{Idle, Progress, store_watermark};
-
-    #[test]
-    fn idle_writer_has_delivered_only_if_it_still_has_no_input_later() {
-        let source = TopicPartition::new("r", PartitionIndex(0));
-        let (mut time, mut rows, start) = (TaskTime::new(), StateStore::default(), Instant::now());
-        let input = RepartitionInput { source: source.clone(), writers: 2, ends: Vec::new() };
-        time.repartition_inputs.push(input);
-        // Writer 0 has reported itself as idle at a position, and writer 1 is busy.
-        let mut delivered = |periods: u32, times: [i64; 2], position, end| {
-            for (task, at) in (0..).zip(times) {
-                let idle = Idle { due: Timestamp(i64::MAX), positions: vec![Offset(position)] };
-                let idle = (task == 0).then_some(idle);
-                let progress = Progress { upstream: (Timestamp::NONE, 0), read: 0, idle }.encode();
-                store_watermark(&mut rows, &source, ProducerId(task), Timestamp(at), &progress);
-            }
-            time.repartition_inputs[0].ends = vec![vec![Offset(end)]];
-            time.apply_watermarks(&rows);
-            time.confirm_delivery(start + IDLE_DOUBT * periods);
-            time.delivered.unwrap().0
-        };
-        assert_eq!(delivered(0, [5, 20], 1, 1), 5, "its new input is not known yet");
-        assert_eq!(delivered(0, [5, 20], 1, 1), 5);
-        assert_eq!(delivered(9, [5, 20], 1, 2), 5, "it does not read that input");
-        assert_eq!(delivered(9, [10, 30], 2, 2), 10, "its own time counts at once");
-        assert_eq!(delivered(10, [10, 40], 2, 2), 20);
-        assert_eq!(delivered(11, [10, 40], 2, 2), 40);
     }
 }

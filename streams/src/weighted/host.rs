@@ -362,10 +362,10 @@ impl Flush<'_> {
         work: impl FnOnce(&mut dyn Hosted, &mut State<'_>, &mut Out) -> T,
     ) -> T {
         let Resources { state: rows, paged, outputs, .. } = &mut *self.cx.task;
-        let (now, watermark) = (paged.now, paged.watermark);
+        let (now, topics) = (paged.now, &mut paged.topics);
         let unfinished = &mut paged.operators[self.at];
         let timers = (unfinished.store, &mut unfinished.due);
-        let mut state = State { rows, stores: self.stores, outputs, timers, now, watermark };
+        let mut state = State { rows, stores: self.stores, outputs, timers, now, topics };
         work(&mut *self.operator, &mut state, &mut self.out)
     }
 

@@ -11,7 +11,7 @@ use crate::buffer::Emitter;
 use crate::state::store::{Key, StateStore, StoreId};
 use crate::task::joins::JoinCounts;
 use crate::task::resources::outputs::Outputs;
-use crate::task::resources::paged::PAGE_BYTES;
+use crate::task::resources::paged::{PAGE_BYTES, TableTopics};
 
 /// An operator with state. All of that must be in its stores.
 pub trait WeightedOperator: Clone + Send + Sync + 'static {
@@ -78,7 +78,7 @@ pub struct State<'a> {
     /// The store of the timers, and a time before which none is due.
     pub(super) timers: (StoreId, &'a mut Timestamp),
     pub(super) now: Timestamp,
-    pub(super) watermark: Timestamp,
+    pub(super) topics: &'a mut TableTopics,
 }
 
 impl State<'_> {
@@ -165,11 +165,6 @@ impl State<'_> {
     /// The wall clock. It does not change during a step.
     pub fn now(&self) -> Timestamp {
         self.now
-    }
-
-    /// The time up to which the changes of all writers, even idle ones, have arrived and been applied.
-    pub fn watermark(&self) -> Timestamp {
-        self.watermark
     }
 
     /// Sets a timer on the wall clock. One in the past runs as soon as possible.

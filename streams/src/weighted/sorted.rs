@@ -107,10 +107,10 @@ impl<O> Sorted<O> {
         task: &mut Resources,
         work: impl FnOnce(&mut O, &mut State<'_>, &mut Vec<u8>) -> Result<T, Halt>,
     ) -> Option<T> {
-        let (rows, now, watermark) = (&mut task.state, task.paged.now, task.time.now);
+        let (rows, now, topics) = (&mut task.state, task.paged.now, &mut task.paged.topics);
         let timers = (self.waiting, &mut Timestamp(0));
         let mut state =
-            State { rows, stores: &self.stores, outputs: &task.outputs, timers, now, watermark };
+            State { rows, stores: &self.stores, outputs: &task.outputs, timers, now, topics };
         self.bytes.clear();
         work(&mut self.operator, &mut state, &mut self.bytes)
             .map_err(|it| fail_record(it.reason))

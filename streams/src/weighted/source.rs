@@ -4,13 +4,16 @@
 //! [`TableSource`] stores the last entry of each partition. The newest of them is the row of the key.
 //!
 //! ```text
-//! key      0 | the key of the record; or nothing, if the row says that a generation is complete
+//! key      0 | the key of the record; or nothing, if the row is a notice of a reader
 //! entry    partition u32 | generation u32 | offset u64 | topic u32 | flags u8 | timestamp | row as a part
-//! list     the latest timestamp of its deletions i64 | each key as a part
 //! ```
 //!
 //! The changes of a key are sorted by their bytes, so the entries of a partition stay in order.
+//!
+//! **Invariant:** a deletion is stored for as long as the topic has its record, because another partition can
+//! get an older record of its key at any time. A row that is filtered out is a deletion too.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::time::Duration;
 
@@ -25,30 +28,32 @@ use crate::bugs::named::planted;
 use crate::format::Raw;
 use crate::record::{RawRecord, Record};
 use crate::state::store::StoreId;
-use crate::state::timers::{Timer, ordered};
-use crate::task::generations::DELETED_TOPICS_MAX;
+use crate::state::timers::Timer;
 use crate::task::processor::{Fault, FaultCause, Processor, TaskContext};
-use crate::task::resources::sending::{Generation, Sending};
+use crate::task::resources::sending::{Notice, Removed, Sending};
 use crate::topology::operator::{Next, Operator};
 use crate::windows::millis;
 
-/// The stores: the entries by key; lists of the keys that have only deletions; the deleted topics.
+/// The store of the entries by key.
 const ENTRIES: usize = 0;
-const DELETIONS: usize = 1;
-const TOPICS: usize = 2;
-/// The first bytes of the timers.
-const FORGET: u8 = 0;
-const EXPIRE: u8 = 1;
-const SWEEP: u8 = 2;
+/// The store with a [`Removed`] for each partition. Its empty key has the topics that entries are from.
+const TOPICS: usize = 1;
+/// The first byte of the timer that expires a key.
+const EXPIRE: u8 = 0;
+/// Those of the sweeps: for older generations, for a deleted topic, and for deletions that have left the topic.
+const SWEEP_GENERATIONS: u8 = 1;
+const SWEEP_TOPIC: u8 = 2;
+const SWEEP_DELETIONS: u8 = 3;
 /// The flags of an entry. One that has neither of the first two is a deletion.
 const HAS_ROW: u8 = 1;
 const HAS_FAILED: u8 = 2;
-/// The other bits have the low bits of [`Generation::truncations`].
-const TRUNCATIONS: u8 = !(HAS_ROW | HAS_FAILED);
-/// How often the deletions that the watermarks have not passed are checked.
-const FORGET_INTERVAL_MS: i64 = 5000;
-/// The size at which a list ends. Each row that is filtered out is a deletion, so they must be cheap.
-const LIST_BYTES: usize = 512;
+const IS_TOMBSTONE: u8 = 4;
+/// The other bits count the truncations of the partition.
+const TRUNCATIONS: u8 = !(HAS_ROW | HAS_FAILED | IS_TOMBSTONE);
+/// A sweep reads all entries, so one for deletions serves all notices of this period.
+const SWEEP_INTERVAL_MS: i64 = 3_600_000;
+/// The timestamp of an entry whose key cannot be in another partition. Such a deletion is not stored.
+const UNRIVALED: i64 = i64::MIN;
 const AT_ONCE: Timestamp = Timestamp(0);
 
 /// What a record says about its key.
@@ -92,6 +97,14 @@ impl<'a> Entry<'a> {
         self.flags & (HAS_ROW | HAS_FAILED) != 0
     }
 
+    /// Whether retention or compaction has removed its record.
+    fn is_removed(&self, removed: &Removed) -> bool {
+        let is_before = |end: i64| self.offset.cast_signed() < end;
+        self.generation == removed.generation
+            && (is_before(removed.records)
+                || self.flags & IS_TOMBSTONE != 0 && is_before(removed.tombstones))
+    }
+
     /// A record that is read again must not bring back an old value.
     fn replaces(&self, stored: &Self) -> bool {
         let is_other_log =
@@ -113,14 +126,9 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], Halt> {
     bytes.split_off(..N).and_then(|it| it.try_into().ok()).ok_or_else(Halt::damaged)
 }
 
-/// The entry that decides. A deletion loses a tie, so it can be forgotten once the watermarks reach it.
+/// The entry that decides. A deletion loses a tie.
 fn newest<'a>(entries: &[Entry<'a>]) -> Option<Entry<'a>> {
     entries.iter().max_by_key(|it| (it.timestamp, it.exists(), it.partition)).copied()
-}
-
-/// The timestamp of the last deletion, if there is nothing else.
-fn deleted_at(entries: &[Entry<'_>]) -> Option<i64> {
-    newest(entries).filter(|_| !entries.iter().any(Entry::exists)).map(|it| it.timestamp)
 }
 
 /// See [`BoxedStream::table_entries`](crate::BoxedStream::table_entries).
@@ -166,6 +174,9 @@ impl Operator<Raw, Raw> for SendRows {
         let (raw, Sending { generation, event, has_failed }) = (record.raw(), &cx.task.sending);
         let key = raw.key.ok_or_else(|| next.fault(FaultCause::NoKey))?;
         let flag = |flag: u8, is_set: bool| if is_set { flag } else { 0 };
+        // All results of a key come from one task, and a query sees no partition that is added later.
+        let is_only_reader = cx.task.paged.is_query && cx.task.placement.partitions == 1;
+        let is_unrivaled = event.is_some() || is_only_reader && raw.value.is_none() && !*has_failed;
         let entry = Entry {
             partition: raw.source.partition.0.cast_unsigned(),
             generation: generation.number,
@@ -173,9 +184,9 @@ impl Operator<Raw, Raw> for SendRows {
             topic: generation.topic,
             flags: flag(HAS_ROW, raw.value.is_some())
                 | flag(HAS_FAILED, *has_failed)
+                | flag(IS_TOMBSTONE, cx.origin.value.is_none())
                 | (generation.truncations << TRUNCATIONS.trailing_zeros()),
-            // All results of a key come from one task, so its deletion need not wait for others.
-            timestamp: if event.is_some() { i64::MIN } else { raw.timestamp.0 },
+            timestamp: if is_unrivaled { UNRIVALED } else { raw.timestamp.0 },
             row: raw.value.unwrap_or_default(),
         };
         self.entry.clear();
@@ -183,40 +194,16 @@ impl Operator<Raw, Raw> for SendRows {
         self.send(&[&[0], key], raw, next, cx)
     }
 
-    /// The end of a generation arrives like a timer of the task itself.
+    /// A [`Notice`] arrives like a timer of the task itself.
     fn on_timer<N: Processor<Raw, Raw>>(
         &mut self,
         timer: Timer<'_>,
         next: &mut Next<'_, N>,
         cx: &mut TaskContext<'_>,
     ) -> Result<bool, Fault> {
-        let Some(completed) = timer.of(StoreId::TASK) else { return Ok(false) };
-        completed.clone_into(&mut self.entry);
+        let Some(notice) = timer.of(StoreId::TASK) else { return Ok(false) };
+        notice.clone_into(&mut self.entry);
         self.send(&[], cx.origin, next, cx).map(|()| true)
-    }
-}
-
-/// The list of deleted keys that this step has yet to store. A key stays in its list if it changes again.
-#[derive(Clone, Default, Debug)]
-struct List {
-    latest: Option<i64>,
-    keys: Vec<u8>,
-}
-
-impl List {
-    fn add(&mut self, key: &[u8], at: i64, state: &mut State<'_>) {
-        self.latest = self.latest.max(Some(at));
-        write_part(&[key], &mut self.keys);
-        if self.keys.len() >= LIST_BYTES {
-            self.store(state);
-        }
-    }
-
-    fn store(&mut self, state: &mut State<'_>) {
-        let Some(latest) = self.latest.take() else { return };
-        state.put(DELETIONS, &[&ordered(latest)[..], &self.keys[..]].concat(), Some(b""));
-        state.set_timer(next_check(state.now()), &[FORGET]);
-        self.keys.clear();
     }
 }
 
@@ -224,9 +211,8 @@ impl List {
 #[derive(Clone, Default, Debug)]
 pub struct TableSource {
     keep_ms: Option<i64>,
-    list: List,
-    /// No list up to this time is stored. It only saves searches.
-    forgotten: Option<Timestamp>,
+    /// The topics of the entries that this step has added.
+    topics: Vec<u32>,
     /// Buffers for the entries of a key before and after a change.
     before: Vec<u8>,
     after: Vec<u8>,
@@ -243,18 +229,17 @@ impl TableSource {
         key.get(1..)
     }
 
-    /// Adds entries to a key, removes the stale ones, and emits the difference.
+    /// Adds entries to a key, removes the stale ones, and emits the difference. `is_stale` is also told
+    /// whether the key has only deletions.
     fn update<'n>(
         &mut self,
         key: &[u8],
         added: impl Iterator<Item = &'n [u8]>,
-        is_stale: impl Fn(&Entry<'_>) -> bool,
+        is_stale: impl Fn(&Entry<'_>, bool) -> bool,
         state: &mut State<'_>,
         out: &mut Out,
     ) -> Result<(), Halt> {
-        let deleted = state.get(TOPICS, b"").unwrap_or_default().as_chunks::<4>().0;
-        let deleted = SmallVec::<[[u8; 4]; DELETED_TOPICS_MAX]>::from_slice(deleted);
-        let (now, watermark) = (state.now(), state.watermark());
+        let now = state.now();
         let place = state.rows.row_mut(state.stores[ENTRIES], key);
         place.get().unwrap_or_default().clone_into(&mut self.before);
         out.visit(key.len() + self.before.len());
@@ -262,6 +247,12 @@ impl TableSource {
         let mut after = before.clone();
         for mut bytes in added {
             let entry = Entry::read(&mut bytes)?;
+            if state.topics.deleted.contains(&entry.topic) {
+                continue;
+            }
+            if entry.topic != 0 && !self.topics.contains(&entry.topic) {
+                self.topics.push(entry.topic);
+            }
             match after.iter_mut().find(|it| it.partition == entry.partition) {
                 Some(stored) if entry.replaces(stored) => *stored = entry,
                 Some(_) => {}
@@ -270,12 +261,10 @@ impl TableSource {
         }
         let expiry = |it: &Entry<'_>| Some(Timestamp(it.timestamp.saturating_add(self.keep_ms?)));
         let has_expired = |it: &Entry<'_>| expiry(it).is_some_and(|due| due <= now);
-        after.retain(|it| {
-            !is_stale(it) && !has_expired(it) && !deleted.contains(&it.topic.to_be_bytes())
-        });
-        let is_passed = |at| at <= watermark.0 || planted("deletion is forgotten early");
-        if deleted_at(&after).is_some_and(is_passed) {
-            after.clear();
+        let is_deleted = !after.iter().any(Entry::exists);
+        after.retain(|it| !is_stale(it, is_deleted) && !has_expired(it));
+        if is_deleted {
+            after.retain(|it| it.timestamp != UNRIVALED && !planted("deletion is forgotten early"));
         }
         self.after.clear();
         after.iter().for_each(|entry| entry.write(&mut self.after));
@@ -283,10 +272,7 @@ impl TableSource {
             return Ok(());
         }
         place.set(Some(&self.after[..]).filter(|it| !it.is_empty()));
-        if let (None, Some(at)) = (deleted_at(&before), deleted_at(&after)) {
-            self.list.add(key, at, state);
-        }
-        let content = |all| newest(all).map(|it| (it.flags & !TRUNCATIONS, it.row));
+        let content = |all| newest(all).map(|it| (it.flags & (HAS_ROW | HAS_FAILED), it.row));
         let has_changed = content(&before[..]) != content(&after[..]);
         for (entries, weight) in [(&before[..], -1), (&after[..], 1)] {
             match content(entries).filter(|_| has_changed) {
@@ -295,9 +281,7 @@ impl TableSource {
                 Some((HAS_FAILED, _)) => out.count_failing(weight),
                 _ => {}
             }
-            if entries.iter().any(Entry::exists)
-                && let Some(due) = newest(entries).as_ref().and_then(expiry)
-            {
+            if let Some(due) = newest(entries).as_ref().and_then(expiry) {
                 let set = if weight > 0 { State::set_timer } else { State::drop_timer };
                 set(state, due, joined(&[EXPIRE], key, &mut self.after));
             }
@@ -305,61 +289,42 @@ impl TableSource {
         Ok(())
     }
 
-    /// Removes a page of the deletions that the watermarks have passed.
-    fn forget(&mut self, state: &mut State<'_>, out: &mut Out) -> Result<(), Halt> {
-        let (watermark, mut row) = (state.watermark(), Vec::new());
-        while next_key(state, DELETIONS, &mut row) {
-            let mut keys = &row[..];
-            if take::<8>(&mut keys)? > ordered(watermark.0) {
-                state.set_timer(next_check(state.now()), &[FORGET]);
-                break;
+    /// Schedules the sweep that the notice of a reader asks for.
+    fn on_notice(notice: &[u8], state: &mut State<'_>) -> Result<(), Halt> {
+        let (partition, notice): (u32, Notice) =
+            serde_json::from_slice(notice).map_err(|_| Halt::damaged())?;
+        match notice {
+            Notice::Complete(generation) => {
+                state.set_timer(AT_ONCE, &sweep_timer(SWEEP_GENERATIONS, partition, generation));
             }
-            while !keys.is_empty() {
-                let key = read_part(&mut keys)?;
-                let place = state.rows.row_mut(state.stores[ENTRIES], key);
-                let stored = place.get().unwrap_or_default();
-                out.visit(key.len() + stored.len());
-                let deleted = deleted_at(&read_entries(stored)?[..]);
-                match deleted {
-                    Some(at) if at <= watermark.0 => place.set(None),
-                    Some(at) => {
-                        drop(place);
-                        self.list.add(key, at, state);
-                    }
-                    None => {}
-                }
-            }
-            state.put(DELETIONS, &row, None);
-            if out.is_full() {
-                return Ok(());
+            Notice::Removed(removed) => {
+                // The notices of a step are not in order.
+                let key = partition.to_be_bytes();
+                let known = state.get(TOPICS, &key).and_then(read_removed).unwrap_or_default();
+                let row = serde_json::to_vec(&removed.max(known)).expect("it has only numbers");
+                state.put(TOPICS, &key, Some(&row));
+                let due = (state.now().0 / SWEEP_INTERVAL_MS + 1).saturating_mul(SWEEP_INTERVAL_MS);
+                state.set_timer(Timestamp(due), &sweep_timer(SWEEP_DELETIONS, 0, 0));
             }
         }
-        self.forgotten = Some(watermark);
         Ok(())
     }
 
-    /// Starts to remove what a generation has not renewed. A deleted topic may have had more partitions,
-    /// whose readers are gone.
-    fn begin_sweep(completed: &[u8], state: &mut State<'_>) -> Result<(), Halt> {
-        let (partition, Generation { number, deleted_topics, .. }): (u32, _) =
-            serde_json::from_slice(completed).map_err(|_| Halt::damaged())?;
-        let mut deleted = state.get(TOPICS, b"").unwrap_or_default().as_chunks().0.to_vec();
-        for topic in deleted_topics.into_iter().rev().map(u32::to_be_bytes) {
-            deleted.retain(|known| *known != topic);
-            deleted.insert(0, topic);
-            deleted.truncate(DELETED_TOPICS_MAX);
-            state.put(TOPICS, b"", Some(deleted.as_flattened()));
-        }
-        let timer = [&[SWEEP][..], &partition.to_be_bytes(), &number.to_be_bytes()];
-        state.set_timer(AT_ONCE, &timer.concat());
-        Ok(())
-    }
-
-    /// Continues that for a page. The timer ends with the last key that was checked.
+    /// Removes the stale entries of a page of keys. The timer ends with the last key that was checked.
     fn sweep(&mut self, timer: &[u8], state: &mut State<'_>, out: &mut Out) -> Result<(), Halt> {
         let mut rest = &timer[1..];
-        let [partition, generation] = [take(&mut rest)?, take(&mut rest)?].map(u32::from_be_bytes);
-        let is_stale = |it: &Entry<'_>| it.partition == partition && it.generation < generation;
+        let [subject, generation] = [take(&mut rest)?, take(&mut rest)?].map(u32::from_be_bytes);
+        let removed: BTreeMap<u32, Removed> = state
+            .scan(TOPICS, b"", Bound::Unbounded)
+            .filter_map(|(key, row)| {
+                Some((u32::from_be_bytes(*key.first_chunk()?), read_removed(row)?))
+            })
+            .collect();
+        let is_stale = |entry: &Entry<'_>, is_deleted: bool| match timer[0] {
+            SWEEP_GENERATIONS => entry.partition == subject && entry.generation < generation,
+            SWEEP_TOPIC => entry.topic == subject,
+            _ => is_deleted && removed.get(&entry.partition).is_some_and(|it| entry.is_removed(it)),
+        };
         let mut key = rest.to_vec();
         while next_key(state, ENTRIES, &mut key) {
             self.update(&key, std::iter::empty(), is_stale, state, out)?;
@@ -372,8 +337,13 @@ impl TableSource {
     }
 }
 
-fn next_check(now: Timestamp) -> Timestamp {
-    Timestamp((now.0 / FORGET_INTERVAL_MS + 1).saturating_mul(FORGET_INTERVAL_MS))
+/// The timer that starts a sweep. Its subject is a partition or a topic.
+fn sweep_timer(kind: u8, subject: u32, generation: u32) -> Vec<u8> {
+    [&[kind][..], &subject.to_be_bytes(), &generation.to_be_bytes()].concat()
+}
+
+fn read_removed(row: &[u8]) -> Option<Removed> {
+    serde_json::from_slice(row).ok()
 }
 
 fn joined<'b>(first: &[u8], second: &[u8], buffer: &'b mut Vec<u8>) -> &'b [u8] {
@@ -390,7 +360,7 @@ fn next_key(state: &State<'_>, store: usize, key: &mut Vec<u8>) -> bool {
 
 impl WeightedOperator for TableSource {
     const NAME: &'static str = "table_source";
-    const STORES: &'static [&'static str] = &["", ".deletions", ".topics"];
+    const STORES: &'static [&'static str] = &["", ".topics"];
 
     fn apply(
         &mut self,
@@ -400,33 +370,39 @@ impl WeightedOperator for TableSource {
     ) -> Result<Progress, Halt> {
         let mut rows = changes.iter().map(|(row, _)| row);
         if key.is_empty() {
-            rows.try_for_each(|completed| Self::begin_sweep(completed, state))?;
+            rows.try_for_each(|notice| Self::on_notice(notice, state))?;
         } else {
-            self.update(key, rows, |_| false, state, out)?;
-        }
-        // A timer alone would not keep up with a backfill.
-        if self.forgotten < Some(state.watermark()) {
-            self.forget(state, out)?;
+            self.update(key, rows, |_, _| false, state, out)?;
         }
         Ok(Progress::Done)
     }
 
+    /// Tells the runtime which topics the entries are from, and starts a sweep for each deleted one.
     fn end_step(&mut self, state: &mut State<'_>) {
-        self.list.store(state);
+        let before = state.get(TOPICS, b"").unwrap_or_default();
+        let before = SmallVec::<[u8; 16]>::from_slice(before);
+        self.topics.extend(before.as_chunks::<4>().0.iter().map(|it| u32::from_be_bytes(*it)));
+        self.topics.sort_unstable();
+        self.topics.dedup();
+        self.after.clear();
+        for topic in self.topics.drain(..) {
+            if state.topics.deleted.contains(&topic) {
+                state.set_timer(AT_ONCE, &sweep_timer(SWEEP_TOPIC, topic, 0));
+            } else {
+                state.topics.stored.insert(topic);
+                self.after.extend(topic.to_be_bytes());
+            }
+        }
+        if self.after[..] != before[..] {
+            state.put(TOPICS, b"", Some(&self.after[..]).filter(|it| !it.is_empty()));
+        }
     }
 
     fn on_timer(&mut self, what: &[u8], state: &mut State<'_>, out: &mut Out) -> Result<(), Halt> {
         match what {
-            [FORGET] => {
-                self.forget(state, out)?;
-                if out.is_full() {
-                    state.set_timer(AT_ONCE, what);
-                }
-            }
-            [EXPIRE, key @ ..] => self.update(key, std::iter::empty(), |_| false, state, out)?,
-            [SWEEP, ..] => self.sweep(what, state, out)?,
-            _ => return Err(Halt::damaged()),
+            [EXPIRE, key @ ..] => self.update(key, std::iter::empty(), |_, _| false, state, out),
+            [SWEEP_GENERATIONS | SWEEP_TOPIC | SWEEP_DELETIONS, ..] => self.sweep(what, state, out),
+            _ => Err(Halt::damaged()),
         }
-        Ok(())
     }
 }

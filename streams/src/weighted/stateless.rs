@@ -78,7 +78,7 @@ impl TaskContext<'_> {
         // It wraps, so that the retractions always bring it back to 0.
         let count = row.get().map_or(0, number_in).wrapping_add(weight);
         row.set((count != 0).then_some(&count.to_be_bytes()[..]));
-        if self.task.paged.shows_weights
+        if self.task.paged.is_query
             && is_weighted(letter.source.topic.as_str())
             && !reason.is_empty()
         {

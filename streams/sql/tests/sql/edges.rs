@@ -146,7 +146,7 @@ fn row_with_a_time_in_the_future_fails_until_it_changes() {
 fn newest_record_of_all_partitions_counts() {
     check(Some("deletion is forgotten early"), ",,a=2,,a=4,a", || {
         let mut pipeline = Pipeline::new("SELECT n FROM TABLE(t)");
-        // The deletion arrives first, but no watermark has passed it.
+        // The deletion arrives first.
         let first = batch(0, Codec::None, &[record(20, "a")]);
         pipeline.stepper.feed(&TopicName::new("t"), PartitionIndex(1), first);
         pipeline.stepper.step(&mut |_, _, _| {}).unwrap();
@@ -164,19 +164,22 @@ fn newest_record_of_all_partitions_counts() {
 }
 
 #[test]
-fn deletion_waits_for_a_reader_that_was_idle() {
-    for deletion in ["a", "a=0"] {
-        check(Some("deletion is forgotten early"), "", || {
-            let mut pipeline = Pipeline::new("SELECT n FROM TABLE(t) WHERE n > 0");
-            assert_eq!(pipeline.send("z=1"), "z=1");
-            for offset in 0..4 {
-                let batch = batch(offset, Codec::None, &[record(20, deletion)]);
-                pipeline.stepper.feed(&TopicName::new("t"), PartitionIndex(1), batch);
-                pipeline.stepper.step(&mut |_, _, _| {}).unwrap();
-            }
-            vec![pipeline.send_to(0, 10, "a=1")]
-        });
-    }
+fn deletion_hides_older_records_for_as_long_as_the_topic_has_it() {
+    check(Some("deletion is forgotten early"), ",b=1,", || {
+        let mut pipeline = Pipeline::new("SELECT n FROM TABLE(t) WHERE n > 0");
+        for change in ["a", "b", "c=0"] {
+            pipeline.send_to(1, 20, change);
+        }
+        let mut all = Vec::new();
+        for (day, change) in [(1, "a=1"), (2, "b=1"), (3, "c=1")] {
+            pipeline.stepper.set_clock(Timestamp(START.0 + day * 86_400_000));
+            assert_eq!(pipeline.outputs(), "");
+            all.push(pipeline.send_to(0, 10, change));
+            pipeline.stepper.drop_tombstones();
+            assert_eq!(pipeline.outputs(), "");
+        }
+        all
+    });
 }
 
 #[test]
@@ -206,12 +209,7 @@ fn generation_removes_only_the_rows_that_are_gone() {
             pipeline.send(change);
         }
         let log = (0..).zip(changes).map(|(at, it)| batch(at, Codec::None, &[record(at, it)]));
-        pipeline.stepper.reread(
-            &TopicName::new("t"),
-            PartitionIndex(0),
-            log.skip(3).collect(),
-            false,
-        );
+        pipeline.stepper.reread(&TopicName::new("t"), PartitionIndex(0), log.skip(3).collect());
         vec![pipeline.outputs()]
     });
 }
@@ -225,8 +223,6 @@ fn rows_expire_by_their_timestamps_and_leave_no_state() {
         pipeline.stepper.advance(Duration::from_secs(5));
         assert_eq!(pipeline.outputs(), expected);
     }
-    // A task that has just started does not know the watermarks yet.
-    (0..3).for_each(|_| pipeline.stepper.advance(Duration::from_secs(5)));
     assert_eq!(pipeline.stepper.state_bytes(), 0);
 }
 
@@ -250,9 +246,9 @@ fn row_expires_although_steady_input_keeps_up_a_backlog() {
 }
 
 #[test]
-fn query_does_not_keep_the_keys_that_it_filters_out() {
+fn query_of_one_partition_does_not_keep_the_keys_that_it_filters_out() {
     let mut cluster = Cluster::default();
-    cluster.create("t").partitions = 2;
+    cluster.create("t").partitions = 1;
     for n in 0..3000 {
         cluster.send("t", TestRecord::new(format!("{n:2000}"), format!(r#"{{"n":{n}}}"#)));
     }

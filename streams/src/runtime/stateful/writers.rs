@@ -93,7 +93,6 @@ impl Writers {
             input.ends = tasks.iter_mut().zip(0..).map(ends).collect();
         }
         cx.task.apply_watermarks();
-        cx.task.resources_mut().time.confirm_delivery(cx.now);
     }
 
     /// The writer that holds back time while a timer or a join with a global table waits for it.

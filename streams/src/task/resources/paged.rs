@@ -2,6 +2,8 @@
 //!
 //! All of it is in stores. These fields only save searches, and a new task assumes that there is work.
 
+use std::collections::BTreeSet;
+
 use vltava_protocol::ids::{Offset, Timestamp};
 
 use crate::state::changelog::{self, STEP_BYTES_MAX, store_prefix, times_prefix};
@@ -34,8 +36,8 @@ pub(crate) struct Paged {
     pub(crate) are_inputs_read: bool,
     /// The next flush has work even if no record was deferred.
     pub(super) is_woken: bool,
-    /// The retractions of failing rows are dead letters too.
-    pub(crate) shows_weights: bool,
+    /// The task belongs to a finite query, where the retractions of failing rows are dead letters too.
+    pub(crate) is_query: bool,
     /// Why the step must not be committed.
     pub(crate) halt: Option<String>,
     /// Whether only a rebuild ends that halt.
@@ -43,11 +45,18 @@ pub(crate) struct Paged {
     /// The task's time and its positions when it last had no unfinished work.
     settled_time: Timestamp,
     settled_positions: Vec<Offset>,
-    /// The time up to which all writers had delivered their records by then.
-    pub(crate) watermark: Timestamp,
     /// The wall clock since which it has had some.
     unsettled_since: Option<Timestamp>,
     failing: Option<StoreId>,
+    pub(crate) topics: TableTopics,
+}
+
+/// The topics from which the task has got the entries of tables, by the hashes of their ids.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct TableTopics {
+    /// Those that are not known to be deleted.
+    pub(crate) stored: BTreeSet<u32>,
+    pub(crate) deleted: BTreeSet<u32>,
 }
 
 /// What one operator has yet to do.
@@ -80,12 +89,12 @@ impl Default for Paged {
             flushed_at: NEVER,
             are_inputs_read: false,
             is_woken: false,
-            shows_weights: false,
+            is_query: false,
             halt: None,
             needs_rebuild: false,
             settled_time: NEVER,
             settled_positions: Vec::new(),
-            watermark: NEVER,
+            topics: TableTopics::default(),
             unsettled_since: None,
             failing: None,
         }
@@ -99,6 +108,15 @@ impl Unfinished {
 }
 
 impl Paged {
+    /// Makes the next flush start to remove the entries of a topic.
+    pub(crate) fn on_topic_deleted(&mut self, topic: u32) {
+        self.topics.stored.remove(&topic);
+        self.topics.deleted.insert(topic);
+        for operator in &mut self.operators {
+            operator.due = NEVER;
+        }
+    }
+
     /// Whether an operator can continue without new records.
     pub(crate) fn has_work(&self) -> bool {
         self.operators.iter().any(|it| it.has_work(self.now, self.are_inputs_read))
@@ -182,7 +200,6 @@ impl StreamTask {
             paged.unsettled_since.get_or_insert(paged.now);
         } else if !paged.operators.is_empty() {
             (paged.settled_time, paged.unsettled_since) = (time.now, None);
-            paged.watermark = time.delivered.unwrap_or(time.now);
             paged.settled_positions.clear();
             paged.settled_positions.extend(self.inputs.iter().map(|input| input.position));
         }

@@ -6,9 +6,10 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Generation {
     pub(crate) number: u32,
-    /// A hash of the topic's id, and those of the earlier topics with its name.
+    /// A hash of the topic's id. It is 0 for the results of a worker, and in a query.
     pub(crate) topic: u32,
-    pub(crate) deleted_topics: Vec<u32>,
+    /// What the reader has last reported as removed.
+    pub(in crate::task) removed: Removed,
     /// How often the log was truncated. Offsets from before and after a truncation cannot be compared.
     pub(crate) truncations: u8,
     /// The records before this offset are read again only for tables.
@@ -16,6 +17,22 @@ pub(crate) struct Generation {
     pub(in crate::task) is_incomplete: bool,
     /// Another generation must follow.
     pub(in crate::task) is_outdated: bool,
+}
+
+/// The offsets before which a partition has no records, and no tombstones. They hold for one generation.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) struct Removed {
+    pub(crate) generation: u32,
+    pub(crate) records: i64,
+    pub(crate) tombstones: i64,
+}
+
+/// What a reader tells all tasks that store its rows.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum Notice {
+    /// The generation with this number is complete.
+    Complete(u32),
+    Removed(Removed),
 }
 
 /// What the operator `send_rows` needs to know about the current record.

@@ -121,6 +121,22 @@ fn topic_can_be_recreated_with_fewer_partitions_and_grow_again() {
 }
 
 #[test]
+fn rows_of_a_topic_that_no_remaining_reader_has_seen_are_removed() {
+    let (log, threads) = (stopped(), runtime());
+    // The reader of partition 0 does not run any more.
+    log.follow("__streams.t.in", true);
+    log.delete("in");
+    log.grow("in", 2);
+    write(&log, 1, "y2");
+    let pipeline = start(topology(), &log, &threads);
+    await_rows(&log, "y2");
+    log.delete("in");
+    log.grow("in", 1);
+    pipeline.watch().refresh();
+    await_rows(&log, "");
+}
+
+#[test]
 fn deleted_shuffle_is_reported() {
     let (log, threads) = (stopped(), runtime());
     log.delete("__repartition.t.by-key.__rows");

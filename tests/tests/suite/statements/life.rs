@@ -302,6 +302,40 @@ pub(super) fn lag_of_a_table_stays_in_its_input() -> Tested {
     })
 }
 
+pub(super) fn table_follows_late_records_and_a_smaller_topic() -> Tested {
+    let (broker, sql) = start()?;
+    let write = |partition: i32, key: &str, n: i32, at: &str| -> Tested {
+        let mut command = vltava();
+        command.args("produce orders --format jsonl --key-field k --timestamp-field at".split(' '));
+        command.args(["--partition", &partition.to_string(), "--bootstrap", broker.bootstrap()]);
+        let line = format!(r#"{{"k":"{key}","n":{n},"at":"2024-01-01T{at}:00Z"}}"#);
+        let output = process::run(&mut command, line.as_bytes(), Duration::from_mins(1))?;
+        assert!(output.status.success(), "{}", output.stderr);
+        Ok(())
+    };
+    let await_keys = |keys: &'static str| {
+        eventually(keys, || Ok(totals(broker.bootstrap(), "n")?.keys().eq(keys.split(' '))))
+    };
+    write(1, "a", 0, "02:00")?;
+    for (partition, key) in [(0, "x"), (1, "y"), (2, "z")] {
+        write(partition, key, 1, "03:00")?;
+    }
+    let text = "CREATE PIPELINE p AS INSERT INTO totals SELECT n FROM TABLE(orders) WHERE n > 0";
+    sql.run(text)?;
+    await_keys("x y z")?;
+    for (key, at) in [("b", "04:00"), ("a", "01:00"), ("c", "04:00")] {
+        write(0, key, 1, at)?;
+    }
+    await_keys("b c x y z")?;
+
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    requests::delete_topic(&mut client, "orders")?;
+    let created = client.call(7, &requests::create_topic_request("orders", 1, &[]))?;
+    assert_eq!(created.topics[0].error_code, 0);
+    write(0, "a", 1, "01:00")?;
+    await_keys("a")
+}
+
 pub(super) fn incomplete_results_are_reported_until_they_are_repaired() -> Tested {
     let (broker, _) = start()?;
     let run = |text: &str| output(&broker, &format!("sql -c {}", text.replace(' ', "\t")));

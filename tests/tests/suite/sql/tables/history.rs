@@ -13,6 +13,8 @@ pub(super) const INVALID: &str = "invalid";
 pub(super) enum Event {
     /// A topic, a key and a value. The pipeline does not see the record before its next steps.
     Write(&'static str, String, Option<String>),
+    /// The same in any partition, with a timestamp that is this many milliseconds old.
+    WriteLate(&'static str, String, Option<String>, usize, i64),
     /// The pipeline takes this many steps, in each of which some deliveries are delayed.
     Steps(u32),
     FailOver,
@@ -21,7 +23,8 @@ pub(super) enum Event {
     /// Compaction removes tombstones, which the pipeline may not have read.
     Compact(&'static str),
     AddPartition(&'static str),
-    Recreate(&'static str),
+    /// The new topic has this many partitions.
+    Recreate(&'static str, usize),
     /// The pipeline reads all its input, and is compared.
     Check,
 }
@@ -39,7 +42,9 @@ pub(super) fn generate(random: &mut ChaCha8Rng, topics: &[&'static str]) -> Vec<
             events.push(match random.random_range(0..40) {
                 0 | 1 if has_faults && is_table => Event::Compact(topic),
                 2 if has_faults && is_table => Event::AddPartition(topic),
-                3 if has_faults && is_table && random.random() => Event::Recreate(topic),
+                3 if has_faults && is_table && random.random() => {
+                    Event::Recreate(topic, random.random_range(1..4))
+                }
                 4..8 if has_invalid_rows && is_table && round < 2 => {
                     invalid.push(Event::Write(topic, key.clone(), Some(value)));
                     let row = format!(r#"{{"k":"{key}","j":"k0","n":"{INVALID}","m":1}}"#);
@@ -52,6 +57,11 @@ pub(super) fn generate(random: &mut ChaCha8Rng, topics: &[&'static str]) -> Vec<
                 8..11 => Event::FailOver,
                 11 | 12 => Event::Wait,
                 13..20 => Event::Write(topic, key, None),
+                20..27 if has_faults && is_table => {
+                    let value = random.random_ratio(2, 3).then_some(value);
+                    let age_ms = 1_i64 << random.random_range(0..18_u32);
+                    Event::WriteLate(topic, key, value, random.random_range(0..12), age_ms)
+                }
                 _ => Event::Write(topic, key, Some(value)),
             });
             if random.random_ratio(1, pace) {

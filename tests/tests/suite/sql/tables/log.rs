@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use vltava_protocol::ids::{Offset, Timestamp};
+use vltava_protocol::ids::{Offset, Timestamp, TopicId};
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::partitioner::partition_of_key;
@@ -36,6 +36,7 @@ pub(super) struct Partition {
 #[derive(Clone, Default)]
 pub(super) struct Topic {
     pub(super) partitions: Vec<Partition>,
+    pub(super) id: TopicId,
     pub(super) is_marked: bool,
     declaration: Option<Declaration>,
 }
@@ -45,8 +46,9 @@ pub(super) struct Log {
     pub(super) topics: BTreeMap<String, Topic>,
     /// The wall clock.
     pub(super) now: Timestamp,
-    /// The timestamp of the last record. Each record has a later one.
+    /// The timestamp of the last record. Each record has a later one, unless it is late.
     newest: Timestamp,
+    created_topics: u128,
 }
 
 impl Catalog for Log {
@@ -80,7 +82,8 @@ impl Catalog for Log {
 impl Log {
     /// Creates a topic for each `CREATE TABLE` in `declarations`.
     pub(super) fn new(declarations: &str, partitions: usize) -> Self {
-        let mut log = Self { topics: BTreeMap::new(), now: START, newest: START };
+        let mut log =
+            Self { topics: BTreeMap::new(), now: START, newest: START, created_topics: 0 };
         for statement in parse(declarations).unwrap() {
             let Statement::CreateTable(create) = statement else { panic!("{statement:?}") };
             log.create(&create.name.text, partitions).declaration =
@@ -92,6 +95,8 @@ impl Log {
     /// Creates a topic, or replaces it with an empty one that has the same settings.
     pub(super) fn create(&mut self, name: &str, partitions: usize) -> &mut Topic {
         let topic = self.topics.entry(name.to_owned()).or_default();
+        self.created_topics += 1;
+        topic.id = TopicId::from_bits(self.created_topics);
         topic.partitions = vec![Partition::default(); partitions];
         topic
     }
@@ -108,10 +113,30 @@ impl Log {
         *end += 1;
     }
 
+    /// Writes a record with an old timestamp that no other record has. `index` wraps around.
+    pub(super) fn write_late(
+        &mut self,
+        name: &str,
+        index: usize,
+        key: &str,
+        value: Option<String>,
+        age_ms: i64,
+    ) {
+        let topic = self.topics.get_mut(name).unwrap();
+        let mut time = Timestamp(self.newest.0 - age_ms);
+        while topic.records().any(|record| record.time == time) {
+            time.0 -= 1;
+        }
+        let index = index % topic.partitions.len();
+        let Partition { records, end } = &mut topic.partitions[index];
+        records.push(Record { offset: *end, time, key: key.to_owned(), value });
+        *end += 1;
+    }
+
     /// Deletes each key of a topic from all partitions that have it.
     pub(super) fn delete_all(&mut self, topic: &str) {
         for (index, partition) in self.topics[topic].partitions.clone().iter().enumerate() {
-            for record in newest(partition.records.iter()).filter(|it| it.value.is_some()) {
+            for record in last_by_key(partition.records.iter()).filter(|it| it.value.is_some()) {
                 self.write_to(topic, index, &record.key, None);
             }
         }
@@ -154,20 +179,25 @@ impl Topic {
         self.partitions.iter().flat_map(|partition| &partition.records)
     }
 
-    /// The newest value of each key.
+    /// The value of each key: the newest among the last records of all partitions.
     pub(super) fn rows(&self) -> Vec<&str> {
-        newest(self.records()).filter_map(|record| record.value.as_deref()).collect()
+        let last = self.partitions.iter().flat_map(|it| last_by_key(it.records.iter()));
+        let mut last: Vec<_> = last.collect();
+        last.sort_unstable_by_key(|record| record.time);
+        last_by_key(last.into_iter()).filter_map(|record| record.value.as_deref()).collect()
     }
 
     /// Removes old values and tombstones. A tombstone stays if another partition has its key, because the
     /// topic would otherwise describe another table.
-    pub(super) fn compact(&mut self) {
+    pub(super) fn compact(&mut self, keeps_tombstones: bool) {
         for index in 0..self.partitions.len() {
             let records = std::mem::take(&mut self.partitions[index].records);
             let stays = |record: &&Record| {
-                record.value.is_some() || self.records().any(|other| other.key == record.key)
+                keeps_tombstones
+                    || record.value.is_some()
+                    || self.records().any(|other| other.key == record.key)
             };
-            let mut kept: Vec<_> = newest(records.iter()).filter(stays).cloned().collect();
+            let mut kept: Vec<_> = last_by_key(records.iter()).filter(stays).cloned().collect();
             kept.sort_unstable_by_key(|record| record.offset);
             self.partitions[index].records = kept;
         }
@@ -183,10 +213,8 @@ impl Partition {
     }
 }
 
-fn newest<'a>(records: impl Iterator<Item = &'a Record>) -> impl Iterator<Item = &'a Record> {
-    let mut records: Vec<_> = records.collect();
-    records.sort_unstable_by_key(|record| record.time);
-    records.into_iter().map(|it| (&it.key, it)).collect::<BTreeMap<_, _>>().into_values()
+fn last_by_key<'a>(records: impl Iterator<Item = &'a Record>) -> impl Iterator<Item = &'a Record> {
+    records.map(|it| (&it.key, it)).collect::<BTreeMap<_, _>>().into_values()
 }
 
 fn batch(records: &[Record]) -> Bytes {

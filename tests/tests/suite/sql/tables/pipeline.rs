@@ -1,6 +1,7 @@
 //! A pipeline that follows a [`Log`] in memory, with random batches and a random order of delivery.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -56,6 +57,9 @@ impl Pipeline {
         let counts = inputs.clone().map(|(topic, count)| (topic, count as i32)).collect();
         let mut stepper = Stepper::new(program, &counts, internal_partitions)?;
         stepper.set_clock(log.now);
+        for (topic, count) in inputs.clone() {
+            open(&mut stepper, log, &topic, 0..count);
+        }
         Ok(Self {
             positions: inputs.map(|(topic, count)| (topic, vec![0; count])).collect(),
             plan,
@@ -126,20 +130,25 @@ impl Pipeline {
     }
 
     pub(super) fn compact(&mut self, log: &mut Log, topic: &str) {
-        log.topics.get_mut(topic).unwrap().compact();
-        self.reread(log, topic, false);
+        log.topics.get_mut(topic).unwrap().compact(false);
+        self.reread(log, topic);
     }
 
-    pub(super) fn recreate(&mut self, log: &mut Log, topic: &str) {
-        log.create(topic, log.topics[topic].partitions.len());
-        self.reread(log, topic, true);
+    pub(super) fn recreate(&mut self, log: &mut Log, topic: &str, partitions: usize) {
+        let deleted = log.topics[topic].id;
+        log.create(topic, partitions);
+        if let Some(positions) = self.positions.get_mut(topic) {
+            *positions = vec![0; partitions];
+            self.stepper.delete_topic(&TopicName::new(topic), deleted);
+            open(&mut self.stepper, log, topic, 0..partitions);
+        }
     }
 
-    fn reread(&mut self, log: &Log, topic: &str, is_recreated: bool) {
+    fn reread(&mut self, log: &Log, topic: &str) {
         for (index, position) in self.positions.get_mut(topic).into_iter().flatten().enumerate() {
             let (name, partition) = (TopicName::new(topic), &log.topics[topic].partitions[index]);
             let batches = partition.batches(0, self.batch_records).collect();
-            self.stepper.reread(&name, PartitionIndex(index as i32), batches, is_recreated);
+            self.stepper.reread(&name, PartitionIndex(index as i32), batches);
             *position = partition.end;
         }
     }
@@ -149,7 +158,7 @@ impl Pipeline {
         log.topics.get_mut(topic).unwrap().partitions.push(Partition::default());
         if let Some(positions) = self.positions.get_mut(topic) {
             positions.push(0);
-            self.stepper.add_partition(&TopicName::new(topic));
+            open(&mut self.stepper, log, topic, positions.len() - 1..positions.len());
         }
     }
 
@@ -185,8 +194,8 @@ impl Pipeline {
         topic: &str,
     ) -> Checked {
         let (mut compacted, written) = (log.clone(), self.written);
-        // A row that was deleted can return until its tombstone is read again.
-        self.compact(&mut compacted, topic);
+        compacted.topics.get_mut(topic).unwrap().compact(true);
+        self.reread(&compacted, topic);
         self.catch_up(log)?;
         (self.written == written).then_some(()).ok_or_else(|| "a repair has written rows".into())
     }
@@ -199,16 +208,27 @@ impl Pipeline {
             empty.create(topic, 1);
         }
         self.catch_up(log)?;
+        self.stepper.drop_tombstones();
+        self.catch_up(log)?;
         self.wait(log, 3600);
         self.catch_up(log)?;
         let new =
             self.compare_with_a_new_one(&empty).map_err(|it| format!("without rows, {it}"))?;
         let [found, expected] = [&*self, &new].map(|pipeline| {
             let counts = pipeline.stepper.row_counts().into_iter();
+            // These stores have a row for each partition.
+            let counts = counts.filter(|(store, _)| !store.contains(".topics"));
             counts.map(|(store, count)| format!("{count} rows in {store}")).collect::<Vec<_>>()
         });
         assert!(!found.is_empty(), "a table has stores");
         Ok(compare("one that never had rows", &found, &expected)?)
+    }
+}
+
+fn open(stepper: &mut Stepper, log: &Log, topic: &str, partitions: Range<usize>) {
+    for index in partitions {
+        let partition = PartitionIndex(index as i32);
+        stepper.open_partition(&TopicName::new(topic), partition, log.topics[topic].id);
     }
 }
 

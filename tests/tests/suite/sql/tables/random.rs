@@ -156,12 +156,15 @@ impl Case {
         for event in &self.events {
             match *event {
                 Event::Write(topic, ref key, ref value) => log.write(topic, key, value.clone()),
+                Event::WriteLate(topic, ref key, ref value, partition, age_ms) => {
+                    log.write_late(topic, partition, key, value.clone(), age_ms);
+                }
                 Event::Steps(count) => pipeline.take_steps(&log, count)?,
                 Event::FailOver => pipeline.fail_over(),
                 Event::Wait => pipeline.wait(&mut log, 30),
                 Event::Compact(topic) => pipeline.compact(&mut log, topic),
                 Event::AddPartition(topic) => pipeline.add_partition(&mut log, topic),
-                Event::Recreate(topic) => pipeline.recreate(&mut log, topic),
+                Event::Recreate(topic, count) => pipeline.recreate(&mut log, topic, count),
                 Event::Check => has_rows |= self.compare(&mut pipeline, &log, postgres)?,
             }
         }
