@@ -30,7 +30,7 @@ mod metric;
 mod plot;
 mod pump;
 mod report;
-mod results;
+pub(crate) mod results;
 mod rows;
 mod suite;
 mod target;

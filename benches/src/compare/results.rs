@@ -31,7 +31,7 @@ pub(crate) struct Spread {
 
 impl Spread {
     /// Returns `None` if there are no figures.
-    pub(super) fn of(mut figures: Vec<f64>) -> Option<Self> {
+    pub(crate) fn of(mut figures: Vec<f64>) -> Option<Self> {
         figures.sort_by(f64::total_cmp);
         let middle = figures.len() / 2;
         let upper = *figures.get(middle)?;

@@ -13,6 +13,7 @@ use super::flink::{CONFIGURATIONS, Flink};
 use super::input::Input;
 use super::job::{self, MEASURED_PARTS, Measurement, PARTITIONS};
 use super::statement::{Statement, WITH_INTERIM_ROWS};
+use crate::compare::results::Spread;
 use crate::error::{BenchError, foreign};
 
 /// There are 10,000 events per second of event time, in all topics together.
@@ -118,6 +119,7 @@ impl<'a> Comparison<'a> {
             first.get_or_insert(run);
             runs += 1;
         }
+        let median = |rates: Vec<f64>| Spread::of(rates).expect("each system has a run").median;
         let rates: Vec<f64> = rates.into_iter().map(median).collect();
         let best = rates[..self.baselines].iter().copied().fold(0.0, f64::max);
         let ratios: Vec<f64> = rates[self.baselines..].iter().map(|rate| rate / best).collect();
@@ -134,11 +136,8 @@ impl<'a> Comparison<'a> {
     pub(super) fn summarize(&self, rows: &[Row]) {
         for (at, (name, _)) in self.systems[self.baselines..].iter().enumerate() {
             let ratios: Vec<f64> = rows.iter().map(|row| row.ratios[at]).collect();
-            let lowest = ratios.iter().copied().fold(f64::INFINITY, f64::min);
-            println!(
-                "\nThe lowest ratio of {name} is {lowest:.2}, and the median is {:.2}.",
-                median(ratios)
-            );
+            let Spread { min, median, .. } = Spread::of(ratios).expect("there is a row");
+            println!("\nThe lowest ratio of {name} is {min:.2}, and the median is {median:.2}.");
         }
         let warming = rows.iter().filter(|row| row.is_warming).count();
         if warming > 0 {
@@ -177,9 +176,4 @@ impl System<'_> {
         }
         Ok(run)
     }
-}
-
-pub(super) fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values[values.len() / 2].midpoint(values[(values.len() - 1) / 2])
 }

@@ -12,11 +12,11 @@ use vltava_benches::nexmark::Event;
 use super::admin::Admin;
 use super::input::Part;
 use super::job::{CpuTime, PARTITIONS, await_idle};
-use super::nexmark::median;
 use super::rows::{Rows, differences, sorted};
 use super::statement::{MEMORY, RESULTS, SETTINGS, stop};
 use super::{Failures, Options, print_head};
 use crate::client::{Client, LASTING};
+use crate::compare::results::Spread;
 use crate::error::{BenchError, foreign};
 use crate::vltava::{ANY_PORT, launch, serving};
 
@@ -106,8 +106,8 @@ pub(super) fn print_table(options: &Options, binary: &Path, failures: &mut Failu
             .extend(failures.note(name, print_row(binary, name, &source::query(*number), &tables)));
     }
     if rates.len() == queries.len() {
-        let lowest = rates.iter().copied().fold(f64::INFINITY, f64::min);
-        println!("\nThe lowest rate is {lowest:.1}, and the median is {:.1}.", median(rates));
+        let Spread { min, median, .. } = Spread::of(rates).expect("there is a query");
+        println!("\nThe lowest rate is {min:.1}, and the median is {median:.1}.");
     }
 }
 
@@ -140,13 +140,13 @@ fn print_row(binary: &Path, name: &str, query: &str, tables: &[Table]) -> Result
     // The rows are read before the query runs, so that a measurement that has ended early fails.
     let rows = Rows::read(broker.address(), (RESULTS, PARTITIONS), true)?;
     admin.check(name)?;
-    compare(&rows, &admin.run(query)?)?;
+    let outcome = compare(&rows, &admin.run(query)?)?;
     stop(&mut broker)?;
     let (total, written, count) = (records[0] + records[1], rows.records, rows.sorted.len());
     let all = total as f64 / (seconds[0] + seconds[1]) / 1e3;
     let [inserts, changes] = [0_usize, 1].map(|phase| records[phase] as f64 / seconds[phase] / 1e3);
     println!(
-        "| {name} | {all:.1} | {inserts:.1} | {changes:.1} | {total} | {written} | {count}, equal |"
+        "| {name} | {all:.1} | {inserts:.1} | {changes:.1} | {total} | {written} | {count}, {outcome} |"
     );
     Ok(all)
 }
@@ -162,8 +162,9 @@ struct Row {
     value: Box<RawValue>,
 }
 
-/// Returns an error with examples unless the response to a query has exactly these rows.
-fn compare(rows: &Rows, response: &str) -> Result<(), BenchError> {
+/// Returns an error with examples unless the response to a query has exactly these rows. An empty result
+/// proves nothing, but it is no error, because small scales have some.
+fn compare(rows: &Rows, response: &str) -> Result<&'static str, BenchError> {
     let mut expected: Vec<Row> = Vec::new();
     for line in response.lines().filter(|line| !line.is_empty()) {
         let line: Line = serde_json::from_str(line).map_err(foreign("reading a response"))?;
@@ -171,10 +172,26 @@ fn compare(rows: &Rows, response: &str) -> Result<(), BenchError> {
     }
     let expected = sorted(expected.iter().map(|row| row.value.get()), |_| true)?;
     if expected == rows.sorted {
-        return Ok(());
+        return Ok(if expected.is_empty() { "not verified" } else { "equal" });
     }
     let [missing, extra] = differences(&expected, &rows.sorted)
         .map(|rows| rows.first().copied().map_or("none", String::as_str));
     let examples = format!("a row only in the query: {missing}; only in the table: {extra}");
     Err(foreign("comparing the results")(examples))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn empty_result_is_not_reported_as_equal() {
+        let response = r#"{"row":{"value":{"n":1}}}"#;
+        let none = Rows { records: 0, sorted: Vec::new() };
+        let one =
+            Rows { records: 1, sorted: sorted(std::iter::once(r#"{"n":1}"#), |_| true).unwrap() };
+        assert_eq!(compare(&none, "").unwrap(), "not verified");
+        assert_eq!(compare(&one, response).unwrap(), "equal");
+        assert!(compare(&none, response).is_err());
+    }
 }
