@@ -184,7 +184,7 @@ impl Run {
         // The key of a table can be in several partitions.
         let is_ordered = plan.reads.iter().any(|input| input.is_table)
             || has_state && nodes.iter().any(|node| !UNORDERED.contains(&node.operator));
-        // Weighted sources compare the timestamps themselves, so it is enough to order the batches.
+        // Weighted sources compare the timestamps themselves, so the order does not matter.
         let is_postponed = mode == Mode::Answer
             && sources.iter().all(|it| it.is_table)
             && nodes.iter().any(|node| node.topic.as_deref().is_some_and(is_weighted));

@@ -126,9 +126,10 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], Halt> {
     bytes.split_off(..N).and_then(|it| it.try_into().ok()).ok_or_else(Halt::damaged)
 }
 
-/// The entry that decides. A deletion loses a tie.
+/// The entry that decides. A tombstone loses a tie, but a filter has no influence on which record wins.
 fn newest<'a>(entries: &[Entry<'a>]) -> Option<Entry<'a>> {
-    entries.iter().max_by_key(|it| (it.timestamp, it.exists(), it.partition)).copied()
+    let has_value = |it: &Entry<'_>| it.exists() || it.flags & IS_TOMBSTONE == 0;
+    entries.iter().max_by_key(|it| (it.timestamp, has_value(it), it.partition)).copied()
 }
 
 /// See [`BoxedStream::table_entries`](crate::BoxedStream::table_entries).

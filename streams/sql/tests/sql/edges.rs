@@ -164,6 +164,15 @@ fn newest_record_of_all_partitions_counts() {
 }
 
 #[test]
+fn filter_does_not_decide_between_equal_timestamps() {
+    let mut pipeline = Pipeline::new("SELECT n FROM TABLE(t) WHERE n > 0");
+    assert_eq!(pipeline.send_to(0, 10, "a=1"), "a=1");
+    assert_eq!(pipeline.send_to(1, 10, "a"), "");
+    assert_eq!(pipeline.send_to(1, 10, "a=2"), "a=2");
+    assert_eq!(pipeline.send_to(1, 10, "a=0"), "a");
+}
+
+#[test]
 fn deletion_hides_older_records_for_as_long_as_the_topic_has_it() {
     check(Some("deletion is forgotten early"), ",b=1,", || {
         let mut pipeline = Pipeline::new("SELECT n FROM TABLE(t) WHERE n > 0");
