@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use vltava_protocol::ids::TopicId;
 use vltava_streams::weighted::{
     Call, Halt, Out, Progress, State, TableSource, Weighted, WeightedOperator,
 };
@@ -134,6 +135,18 @@ fn rows_of_a_topic_that_no_remaining_reader_has_seen_are_removed() {
     log.grow("in", 1);
     pipeline.watch().refresh();
     await_rows(&log, "");
+}
+
+#[test]
+fn rows_of_a_topic_that_is_newer_than_the_metadata_are_kept() {
+    let (log, threads) = (stopped(), runtime());
+    let pipeline = start(topology(), &log, &threads);
+    log.stale.lock().insert("in".to_owned(), (TopicId::from_bits(7), 2));
+    pipeline.watch().refresh();
+    until("the node has caught up", || log.stale.lock().is_empty());
+    pipeline.watch().refresh();
+    write(&log, 0, "d1");
+    await_rows(&log, "a2 b1 c1 d1 z1");
 }
 
 #[test]

@@ -56,8 +56,8 @@ pub(crate) struct MemoryLog {
     is_closed: AtomicBool,
     /// Whether committed offsets are forgotten soon.
     is_forgetful: AtomicBool,
-    /// The topics that have grown without this node's knowledge, each with the partitions that it knows.
-    stale: Mutex<BTreeMap<String, i32>>,
+    /// The topics that have changed without this node's knowledge, each with the id and partitions that it knows.
+    pub(crate) stale: Mutex<BTreeMap<String, (TopicId, i32)>>,
     /// The topics whose replicas have left this node.
     moved: Mutex<BTreeSet<TopicId>>,
     /// That of the faults, if there are any.
@@ -201,7 +201,7 @@ impl MemoryLog {
 
     /// Like [`Self::grow`], but the node learns of it only when it catches up.
     pub(crate) fn grow_elsewhere(&self, topic: &str, partitions: i32) {
-        let known = self.partitions(topic) as i32;
+        let known = (self.partition(topic, 0).unwrap().topic, self.partitions(topic) as i32);
         self.stale.lock().insert(topic.to_owned(), known);
         self.grow(topic, partitions);
     }
@@ -459,9 +459,9 @@ impl LogAccess for MemoryLog {
         let topics = self.topics.lock();
         let (id, partitions) = topics.get(name.as_str())?;
         let stale = self.stale.lock().get(name.as_str()).copied();
-        let partitions = stale.unwrap_or(partitions.len() as i32);
+        let (id, partitions) = stale.unwrap_or((*id, partitions.len() as i32));
         let is_compacted = name.starts_with("keyed-");
-        Some(Topic { id: *id, partitions, batch_bytes_max: BATCH_BYTES_MAX, is_compacted })
+        Some(Topic { id, partitions, batch_bytes_max: BATCH_BYTES_MAX, is_compacted })
     }
 
     fn catch_up(&self) -> Pending<ErrorCode> {
