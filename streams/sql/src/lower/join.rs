@@ -101,7 +101,7 @@ impl Lowering<'_> {
         } else {
             records
                 .join(&table, raw(), |record, row, out| {
-                    write_pair(record.value, T::bytes(row), out)
+                    write_pair(record.value, T::bytes(row), out);
                 })
                 .boxed()
         };
