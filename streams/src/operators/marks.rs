@@ -64,8 +64,8 @@ impl std::fmt::Debug for MarkStores<'_> {
 }
 
 impl BoxedStream<Raw, Raw> {
-    /// For SQL: `run` can update the rows of these stores, each of which has a name and a version. If it writes
-    /// a value, that replaces the value of the record. Without stores, no operator is added.
+    /// For SQL: `run` can update the rows of these stores, each of which has a name and a version. If it
+    /// writes a value, that replaces the value of the record. Without stores, no operator is added.
     #[doc(hidden)]
     #[track_caller]
     pub fn mark<F>(self, stores: &[(String, String)], run: F) -> Self

@@ -40,7 +40,8 @@ const ENTRIES: usize = 0;
 const TOPICS: usize = 1;
 /// The first byte of the timer that expires a key.
 const EXPIRE: u8 = 0;
-/// Those of the sweeps: for older generations, for a deleted topic, and for deletions that have left the topic.
+/// Those of the sweeps: for older generations, for a deleted topic, and for deletions that have left the
+/// topic.
 const SWEEP_GENERATIONS: u8 = 1;
 const SWEEP_TOPIC: u8 = 2;
 const SWEEP_DELETIONS: u8 = 3;

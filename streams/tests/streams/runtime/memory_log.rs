@@ -56,7 +56,8 @@ pub(crate) struct MemoryLog {
     is_closed: AtomicBool,
     /// Whether committed offsets are forgotten soon.
     is_forgetful: AtomicBool,
-    /// The topics that have changed without this node's knowledge, each with the id and partitions that it knows.
+    /// The topics that have changed without this node's knowledge, each with the id and partitions that it
+    /// knows.
     pub(crate) stale: Mutex<BTreeMap<String, (TopicId, i32)>>,
     /// The topics whose replicas have left this node.
     moved: Mutex<BTreeSet<TopicId>>,
