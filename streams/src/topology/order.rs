@@ -32,6 +32,16 @@ impl Program {
         firsts
     }
 
+    /// The repartition topics, each after all that are upstream of its tasks. In a loop, each is only after
+    /// the topic from which its own records come.
+    pub(crate) fn repartitions_in_order(&self) -> Vec<TopicName> {
+        let mut topics = self.topics_in_order();
+        topics.retain(is_repartition);
+        topics
+            .sort_by_cached_key(|it| self.upstream(&self.read_with(it)[0], Links::Internal).len());
+        topics
+    }
+
     /// The inputs of the tasks that call a worker, and of all tasks whose records reach those.
     pub(crate) fn topics_before(&self, worker: &str) -> BTreeSet<TopicName> {
         let steps = self.nodes.iter().filter(|node| node.worker.as_deref() == Some(worker));

@@ -3,6 +3,7 @@
 //! User topics come first, so a start that lacks one leaves nothing behind. Topics whose partitions do not
 //! fit together are no error here: their tasks report that as an obstacle, which ends when they fit.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use vltava_protocol::ErrorCode;
@@ -54,8 +55,12 @@ pub(super) fn source_partitions(
     for topic in sinks.chain(topics.iter().filter(|topic| !is_repartition(topic))) {
         find_topic(program, access, topic)?;
     }
-    for topic in topics.iter().filter(|topic| is_repartition(topic)) {
-        let partitions = own_partitions(program, access, topic);
+    // Topics that are read together need the same number of partitions, even if an input grows meanwhile.
+    let mut decided = BTreeMap::new();
+    for topic in &program.repartitions_in_order() {
+        let group = program.read_with(topic);
+        let partitions =
+            *decided.entry(group).or_insert_with(|| own_partitions(program, access, topic));
         let known = access.topic(topic);
         let is_wrong = |it: Topic| it.partitions != partitions && !is_written(access, topic, it);
         let is_outgrown = known.is_some_and(is_wrong);
@@ -63,7 +68,6 @@ pub(super) fn source_partitions(
             delete(access, vec![topic.clone()])?;
         }
         if is_outgrown || known.is_none() {
-            let group = program.group_of(topic);
             let fits = |other: &&TopicName| {
                 access.topic(other).is_some_and(|it| it.partitions >= partitions)
             };

@@ -7,7 +7,7 @@ use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedPr
 use vltava_tests::harness::load::producer_config;
 use vltava_tests::harness::reader::read_topic;
 use vltava_tests::harness::sql::Sql;
-use vltava_tests::harness::{Cluster, Tested, eventually};
+use vltava_tests::harness::{Cluster, RawClient, Tested, eventually, requests};
 
 use super::tables::Postgres;
 use super::tables::rows::compare_with_postgres;
@@ -15,7 +15,7 @@ use super::tables::tpch::{self, Change};
 use super::tpch_source;
 use crate::suite::BINARY;
 use crate::suite::statements::cluster::bring_back;
-use crate::suite::statements::{create_topic, topics};
+use crate::suite::statements::topics;
 
 pub(super) fn check(postgres: &mut Postgres<'_>) -> Tested {
     let numbers = tpch::numbers("13,17,22");
@@ -23,9 +23,12 @@ pub(super) fn check(postgres: &mut Postgres<'_>) -> Tested {
     let mut cluster = Cluster::start(&binary, 3)?;
     cluster.await_coordinators()?;
     let sql = Sql::at(cluster.node(1).admin());
-    for declaration in tpch_source::TABLES.split_terminator(";\n") {
+    let declarations = tpch_source::TABLES.split_terminator(";\n");
+    for (declaration, partitions) in declarations.zip([1, 1, 2, 1, 2, 2, 3, 3]) {
         let table = declaration.split(' ').nth(2).unwrap();
-        create_topic(&cluster.bootstrap(), table)?;
+        let request = requests::create_topic_request(table, partitions, &[]);
+        let created = RawClient::connect(&cluster.bootstrap())?.call(7, &request)?;
+        assert_eq!(created.topics[0].error_code, 0, "{created:?}");
         cluster.await_in_sync(table, 3)?;
         sql.run(declaration)?;
     }

@@ -336,6 +336,29 @@ pub(super) fn table_follows_late_records_and_a_smaller_topic() -> Tested {
     await_keys("a")
 }
 
+pub(super) fn joined_tables_can_have_different_numbers_of_partitions() -> Tested {
+    let (broker, sql) = start()?;
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    for (topic, partitions) in [("a", 1), ("b", 2), ("c", 4)] {
+        let created = client.call(7, &requests::create_topic_request(topic, partitions, &[]))?;
+        assert_eq!(created.topics[0].error_code, 0);
+        produce_lines(&broker, topic, r#"k|{"n":7}"#)?;
+    }
+    for [x, y, z] in [["a", "b", "c"], ["b", "a", "c"], ["c", "b", "a"]] {
+        let name = [x, y, z].concat();
+        let table = [("cleanup.policy", "compact"), ("vltava.rows", "table")];
+        client.call(7, &requests::create_topic_request(&name, super::PARTITIONS, &table))?;
+        sql.run(&format!(
+            "CREATE PIPELINE {name} AS INSERT INTO {name} SELECT x.n FROM TABLE({x}) x \
+             JOIN TABLE({y}) y ON x.n = y.n WHERE x.n IN (SELECT z.n FROM TABLE({z}) z)"
+        ))?;
+        eventually("the join has its row", || {
+            Ok(records(broker.bootstrap(), &name)?.iter().any(|(_, row)| row["n"] == 7))
+        })?;
+    }
+    Ok(())
+}
+
 pub(super) fn incomplete_results_are_reported_until_they_are_repaired() -> Tested {
     let (broker, _) = start()?;
     let run = |text: &str| output(&broker, &format!("sql -c {}", text.replace(' ', "\t")));

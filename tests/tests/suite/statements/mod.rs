@@ -27,6 +27,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(life::incomplete_results_are_reported_until_they_are_repaired).takes(8, 60);
     suite.add(life::joins_remember_across_a_restart_whether_they_have_matched).takes(8, 60);
     suite.add(life::deleted_table_is_reported_until_it_is_rebuilt).takes(8, 60);
+    suite.add(life::joined_tables_can_have_different_numbers_of_partitions).takes(8, 60);
     suite.add(life::table_follows_late_records_and_a_smaller_topic).takes(8, 60);
     suite.add(life::replacement_keeps_state_and_drop_removes_it).takes(15, 60);
     suite.add(life::rebuild_writes_only_differences).takes(15, 60);
