@@ -84,14 +84,13 @@ impl JoinKeys {
         }
     }
 
-    /// One sentence for each join whose sides have no type in common, or that has never matched.
+    /// One sentence for each join whose sides have different types, or that has never matched.
     pub(super) fn warnings(&self, meters: &[Meter]) -> Vec<String> {
         let list = |types: &BTreeSet<&str>| types.iter().copied().collect::<Vec<_>>().join(" or ");
         let warning = |(node, site, topics): &(usize, String, [String; 2])| {
             let [left, right] = topics.each_ref().map(|topic| &self.sides[topic]);
             let mut pairs = left.types.iter().zip(&right.types);
-            let Some((left, right)) =
-                pairs.find(|(a, b)| a.is_disjoint(b) && !a.is_empty() && !b.is_empty())
+            let Some((left, right)) = pairs.find(|(a, b)| a != b && !a.is_empty() && !b.is_empty())
             else {
                 let (left, right) = (&left.example, &right.example);
                 let keys = (!left.is_empty() && !right.is_empty()).then(|| {

@@ -175,18 +175,6 @@ fn join_of_numbers_with_text_gets_a_warning() {
 }
 
 #[test]
-fn join_whose_sides_have_a_type_in_common_gets_no_warning() {
-    let mut cluster = Cluster::default();
-    for (topic, value) in [("a", r#"{"id":1}"#), ("b", r#"{"id":1}"#), ("b", r#"{"id":"x"}"#)] {
-        cluster.send(topic, TestRecord::keyless(value));
-    }
-    let query = "SELECT a.id FROM a JOIN b ON a.id = b.id \
-        AND b._time BETWEEN a._time AND a._time + INTERVAL '1 minute'";
-    let joined = answer(&cluster, query, Mode::Try, 9);
-    assert_eq!((joined.rows.len(), joined.warnings), (1, vec![]));
-}
-
-#[test]
 fn description_counts_the_types_of_nested_fields() {
     let records = [
         TestRecord::new("k", r#"{"id":1,"to":{"city":"Brno"},"items":[{"sku":"a"},{},null]}"#),
