@@ -3,7 +3,6 @@
 //! User topics come first, so a start that lacks one leaves nothing behind. Topics whose partitions do not
 //! fit together are no error here: their tasks report that as an obstacle, which ends when they fit.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use vltava_protocol::ErrorCode;
@@ -55,19 +54,17 @@ pub(super) fn source_partitions(
     for topic in sinks.chain(topics.iter().filter(|topic| !is_repartition(topic))) {
         find_topic(program, access, topic)?;
     }
-    // Topics that are read together need the same number of partitions, even if an input grows meanwhile.
-    let mut decided = BTreeMap::new();
     for topic in &program.repartitions_in_order() {
-        let group = program.read_with(topic);
-        let partitions =
-            *decided.entry(group).or_insert_with(|| own_partitions(program, access, topic));
+        // This comes first, so that a topic which another node creates meanwhile does not count as wrong.
         let known = access.topic(topic);
+        let partitions = own_partitions(program, access, topic);
         let is_wrong = |it: Topic| it.partitions != partitions && !is_written(access, topic, it);
         let is_outgrown = known.is_some_and(is_wrong);
         if is_outgrown {
             delete(access, vec![topic.clone()])?;
         }
         if is_outgrown || known.is_none() {
+            let group = program.group_of(topic);
             let fits = |other: &&TopicName| {
                 access.topic(other).is_some_and(|it| it.partitions >= partitions)
             };
@@ -111,7 +108,8 @@ fn missing(program: &Program, topic: &TopicName) -> RunError {
 
 /// The number of partitions of a repartition topic: that of the largest user topic that is read with it,
 /// because the others can only grow, or of one that has records. Otherwise what the program sets, or the
-/// number of the largest topic from which its records come.
+/// number of the largest topic from which its records come. Nodes can disagree about that while the topic
+/// grows, so the first repartition topic that exists decides for all that are read with it.
 fn own_partitions(program: &Program, access: &dyn LogAccess, name: &TopicName) -> i32 {
     let group = program.group_of(name);
     let of_users = group.iter().filter(|other| !is_repartition(other));
@@ -121,7 +119,8 @@ fn own_partitions(program: &Program, access: &dyn LogAccess, name: &TopicName) -
     let wanted = || group.iter().find_map(|other| program.partitions_of(other));
     let from = group.iter().filter_map(|other| access.topic(&program.written_from(other)?));
     let partitions = largest.or_else(|| group.iter().find_map(written)).or_else(wanted);
-    partitions.or_else(|| from.map(|topic| topic.partitions).max()).unwrap_or(1)
+    let existing = || group.iter().filter_map(|other| Some(access.topic(other)?.partitions)).max();
+    partitions.or_else(existing).or_else(|| from.map(|topic| topic.partitions).max()).unwrap_or(1)
 }
 
 /// Whether anything may have been written to a topic. Without a replica in sync, the leader is asked.
