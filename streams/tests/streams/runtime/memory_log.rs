@@ -56,8 +56,7 @@ pub(crate) struct MemoryLog {
     is_closed: AtomicBool,
     /// Whether committed offsets are forgotten soon.
     is_forgetful: AtomicBool,
-    /// The topics that have changed without this node's knowledge, each with the id and partitions that it
-    /// knows.
+    /// The id and the partitions that this node knows of each topic that has changed elsewhere.
     pub(crate) stale: Mutex<BTreeMap<String, (TopicId, i32)>>,
     /// The topics whose replicas have left this node.
     moved: Mutex<BTreeSet<TopicId>>,
