@@ -416,9 +416,9 @@ fn long_removed_keys_count_as_memory_and_are_skipped_only_once() {
 fn value_is_overwritten_in_place_unless_that_wastes_memory() {
     let mut rows = StateStore::default();
     let store = rows.open(PREFIXES[0]);
-    let capacities = [1000, 990, 1000, 100].map(|length| {
+    let capacities = [1000, 990, 1000, 100, 110].map(|length| {
         rows.put(store, b"k", Some(&vec![7; length]));
         rows.maps.rows(store)[&b"k"[..]].value.capacity()
     });
-    assert_eq!(capacities, [1000, 1000, 1000, 100]);
+    assert_eq!(capacities, [1000, 1000, 1000, 112, 112]);
 }
