@@ -35,7 +35,7 @@ fn joins() -> Topology {
 #[test]
 fn first_start_with_unequal_partitions_stops_the_tasks_until_they_fit() {
     let referring = "__repartition.joins.addressed.referring";
-    // Something else has left an empty repartition topic.
+    // Another node has created one repartition topic while the inputs were smaller.
     let log = MemoryLog::new(&[("orders", 4), ("customers", 2), (referring, 2)]);
     let threads = runtime();
     let pipeline = start(joins(), &log, &threads);
@@ -46,7 +46,9 @@ fn first_start_with_unequal_partitions_stops_the_tasks_until_they_fit() {
     );
     let refused = pipeline.finish(None, TIMEOUT);
     assert!(matches!(refused, Err(FinishError::Refused(_))), "{refused:?}");
-    assert_eq!(log.partitions(referring), 4);
+    for topic in [referring, "__repartition.joins.addressed.referred"] {
+        assert_eq!(log.partitions(topic), 2, "{topic}");
+    }
     log.grow("customers", 4);
     pipeline.watch().refresh();
     until("all tasks", || pipeline.is_whole());
@@ -278,7 +280,8 @@ fn merged_topics_without_keyed_state_may_grow_one_after_the_other() {
 
 #[test]
 fn topic_that_outgrows_its_repartition_topic_stops_the_tasks_until_a_reset() {
-    let log = MemoryLog::new(&[("orders", 2), ("returns", 2), ("out", 1)]);
+    let by_item = "__repartition.both.by-item";
+    let log = MemoryLog::new(&[("orders", 2), ("returns", 2), ("out", 1), (by_item, 1)]);
     let topology = || {
         let t = Topology::new("both");
         let text = (utf8(), utf8());
@@ -294,6 +297,7 @@ fn topic_that_outgrows_its_repartition_topic_stops_the_tasks_until_a_reset() {
     let threads = runtime();
     let send = || (0..20).for_each(|item| log.set("returns", "r", Some(&format!("item {item}"))));
     let pipeline = start(topology(), &log, &threads);
+    assert_eq!(log.partitions(by_item), 2, "an empty topic is created again");
     send();
     until("the first counts", || log.values("out").len() == 20);
     drop(pipeline);
