@@ -15,15 +15,15 @@ use crate::operators::{Held, window_rows, windows_between};
 use crate::repartition::is_repartition;
 use crate::runtime::blocking::{repeat, wait};
 use crate::runtime::pipeline::Pipeline;
+pub use crate::runtime::store_request::ROWS_MAX;
 use crate::runtime::store_request::{
-    ForwardedRequest, PendingRequest, RowRange, StoreReply, StoreRequest, decode, forwarded,
+    ForwardedRequest, PAGE_AND_NEXT, PendingRequest, RowRange, StoreReply, StoreRequest, decode,
+    forwarded, limited,
 };
 use crate::state::changelog::{global_prefix, name_of, store_prefix};
 
 /// How long to wait for a response: a task may be replaying its changelog.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
-/// The most rows per response.
-pub const ROWS_MAX: usize = 1000;
 
 /// The value of a key. If the store has several per key, that of one window or one version.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -43,6 +43,8 @@ pub struct Answered {
     pub kept: Vec<Kept>,
     /// The response reflects all records before these offsets.
     pub positions: Vec<(TopicPartition, Offset)>,
+    /// Whether a [paged](StoreReader::paged) query has left out rows: later keys, or older values of a key.
+    pub is_cut: bool,
 }
 
 /// Why a query failed.
@@ -75,6 +77,8 @@ pub struct StoreReader<'p> {
     prefix: Vec<u8>,
     has_several: bool,
     format: &'static str,
+    /// The limit of its requests.
+    limit: usize,
 }
 
 impl Pipeline {
@@ -105,6 +109,7 @@ impl Pipeline {
             prefix,
             has_several,
             format,
+            limit: ROWS_MAX,
         })
     }
 
@@ -208,6 +213,13 @@ impl Pipeline {
 }
 
 impl StoreReader<'_> {
+    /// Also limits responses by size: each ends with the row at which its keys and values reach 256 KiB.
+    /// [`Answered::is_cut`] tells whether there are more rows.
+    #[must_use]
+    pub fn paged(self) -> Self {
+        Self { limit: PAGE_AND_NEXT, ..self }
+    }
+
     /// The name of the values' format.
     pub fn format(&self) -> &'static str {
         self.format
@@ -221,7 +233,7 @@ impl StoreReader<'_> {
             let row = [&self.prefix, key].concat();
             (row.clone(), row)
         };
-        self.of_key(key, &RowRange { first, last, limit: ROWS_MAX, from_end: true })
+        self.of_key(key, &RowRange { first, last, limit: self.limit, from_end: true })
     }
 
     /// The value of a key at a time. If there are several, the one with the latest start at or before it.
@@ -234,27 +246,26 @@ impl StoreReader<'_> {
     }
 
     /// The values of the keys from `from` to `to`, both inclusive, or to the end. If the response has
-    /// [`ROWS_MAX`] rows, continue after the last key.
+    /// [`ROWS_MAX`] rows or is cut, continue after the last key.
     pub fn range(&self, from: &[u8], to: Option<&[u8]>) -> Result<Answered, QueryError> {
         if self.has_several {
             return Err(QueryError::NoRange(self.name.clone()));
         }
         let last = to.map_or_else(|| self.end(), |to| [&self.prefix, to].concat());
         let first = [&self.prefix, from].concat();
-        let rows = RowRange { first, last, limit: ROWS_MAX, from_end: false };
-        let mut found = Answered { kept: Vec::new(), positions: Vec::new() };
+        let rows = RowRange { first, last, limit: self.limit, from_end: false };
+        let mut found = StoreReply::default();
         for partition in 0..self.pipeline.partitions(&self.source) {
             let tp = TopicPartition::new(self.source.clone(), PartitionIndex(partition));
-            let part =
-                self.read(self.pipeline.ask_anywhere(&tp, &StoreRequest::Rows(rows.clone()))?);
-            found.kept.extend(part.kept);
+            let part = self.pipeline.ask_anywhere(&tp, &StoreRequest::Rows(rows.clone()))?;
+            found.rows.extend(part.rows.into_iter().filter(|row| row.0.starts_with(&self.prefix)));
             found.positions.extend(part.positions);
             // Each task has a copy of a global table.
-            found.kept.sort_unstable_by(|one, other| one.key.cmp(&other.key));
-            found.kept.dedup_by(|one, other| one.key == other.key);
-            found.kept.truncate(ROWS_MAX);
+            found.rows.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+            found.rows.dedup_by(|one, other| one.0 == other.0);
+            found.rows = limited(found.rows.into_iter(), self.limit).0;
         }
-        Ok(found)
+        Ok(self.read(found, &rows))
     }
 
     /// A key after the store's last row. If a row has this key, it belongs to another store and is skipped.
@@ -275,12 +286,12 @@ impl StoreReader<'_> {
             likely.extend((0..count).map(PartitionIndex));
         }
         let request = StoreRequest::Rows(rows.clone());
-        let mut nothing = Answered { kept: Vec::new(), positions: Vec::new() };
+        let mut nothing = Answered { kept: Vec::new(), positions: Vec::new(), is_cut: false };
         let (mut tried, mut is_answered) = (BTreeSet::new(), true);
         for partition in likely.into_iter().filter(|partition| tried.insert(*partition)) {
             let tp = TopicPartition::new(self.source.clone(), partition);
-            match self.pipeline.ask_anywhere(&tp, &request).map(|reply| self.read(reply)) {
-                Ok(found) if !found.kept.is_empty() => return Ok(found),
+            match self.pipeline.ask_anywhere(&tp, &request).map(|reply| self.read(reply, rows)) {
+                Ok(found) if found.is_cut || !found.kept.is_empty() => return Ok(found),
                 Ok(found) => nothing.positions.extend(found.positions),
                 Err(_) => is_answered = false,
             }
@@ -288,14 +299,24 @@ impl StoreReader<'_> {
         is_answered.then_some(nothing).ok_or(QueryError::Unanswered)
     }
 
-    fn read(&self, reply: StoreReply) -> Answered {
-        let kept = reply.rows.into_iter().filter_map(|(row, value)| self.kept(&row, value));
+    fn read(&self, mut reply: StoreReply, range: &RowRange) -> Answered {
+        if range.from_end {
+            reply.rows.reverse();
+        }
+        let (mut rows, is_cut) = limited(reply.rows.into_iter(), range.limit);
+        if is_cut {
+            rows.pop();
+        }
+        if range.from_end {
+            rows.reverse();
+        }
+        let kept = rows.into_iter().filter_map(|(row, value)| self.kept(&row, value));
         let position = |(topic, partition, offset): (String, i32, i64)| {
             let tp = TopicPartition::new(TopicName::new(&topic), PartitionIndex(partition));
             (tp, Offset(offset))
         };
         let positions = reply.positions.into_iter().map(position).collect();
-        Answered { kept: kept.collect(), positions }
+        Answered { kept: kept.collect(), positions, is_cut }
     }
 
     fn kept(&self, row: &[u8], value: Vec<u8>) -> Option<Kept> {

@@ -11,6 +11,31 @@ use vltava_protocol::ids::{Offset, Timestamp, TopicPartition};
 use crate::state::store::{FullKey, StateStore};
 use crate::task::outcome::{InputRecord, Outcome};
 
+/// The most rows per response.
+pub const ROWS_MAX: usize = 1000;
+/// A page ends with the row at which its keys and values reach this size.
+const PAGE_BYTES: usize = 256 << 10;
+/// As the limit of a [`RowRange`], this requests a page and the row after it. Release 1.0 never sends it, so
+/// its nodes, which would not notice that a page is cut, get all rows that they request.
+pub(crate) const PAGE_AND_NEXT: usize = ROWS_MAX + 1;
+
+/// A full key and its value.
+type Row = (Vec<u8>, Vec<u8>);
+
+/// The first of `rows` that `limit` admits, and whether the last of them is the row after a page.
+pub(crate) fn limited(rows: impl Iterator<Item = Row>, limit: usize) -> (Vec<Row>, bool) {
+    let (mut taken, mut bytes) = (Vec::new(), 0);
+    for row in rows.take(limit) {
+        let is_full = bytes >= PAGE_BYTES || taken.len() == ROWS_MAX;
+        bytes += row.0.len() + row.1.len();
+        taken.push(row);
+        if is_full && limit == PAGE_AND_NEXT {
+            return (taken, true);
+        }
+    }
+    (taken, false)
+}
+
 /// A request about the stores of a task.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum StoreRequest {
@@ -54,11 +79,11 @@ impl RowRange {
             // The caller may have swapped the bounds.
             Vec::new()
         } else if self.from_end {
-            let mut rows: Vec<_> = rows().rev().take(self.limit).map(owned).collect();
+            let (mut rows, _) = limited(rows().rev().map(owned), self.limit);
             rows.reverse();
             rows
         } else {
-            rows().take(self.limit).map(owned).collect()
+            limited(rows().map(owned), self.limit).0
         };
         let position =
             |(tp, at): (&TopicPartition, Offset)| (tp.topic.to_string(), tp.partition.0, at.0);
@@ -140,6 +165,21 @@ mod tests {
         assert_eq!(found(b"a", b"c", 2, false), b"ab");
         assert_eq!(found(b"a", b"c", 2, true), b"bc");
         assert_eq!(found(b"c", b"a", 9, false), b"");
+    }
+
+    #[test]
+    fn a_page_is_limited_by_rows_and_by_bytes() {
+        for (rows, bytes, limit, expected) in [
+            (ROWS_MAX, 1, PAGE_AND_NEXT, (ROWS_MAX, false)),
+            (2 * ROWS_MAX, 1, PAGE_AND_NEXT, (ROWS_MAX + 1, true)),
+            (2, PAGE_BYTES / 2, PAGE_AND_NEXT, (2, false)),
+            (9, PAGE_BYTES / 2, PAGE_AND_NEXT, (3, true)),
+            (9, 2 * PAGE_BYTES, PAGE_AND_NEXT, (2, true)),
+            (9, PAGE_BYTES, ROWS_MAX, (9, false)),
+        ] {
+            let (taken, is_cut) = limited((0..rows).map(|_| (Vec::new(), vec![0; bytes])), limit);
+            assert_eq!((taken.len(), is_cut), expected, "{rows} rows of {bytes} bytes");
+        }
     }
 
     #[test]

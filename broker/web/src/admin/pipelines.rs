@@ -1,5 +1,6 @@
 //! Admin pages of the pipelines in the cluster. Every node serves them, whether it has the pipeline or not.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json, Router};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use serde_json::value::RawValue;
 use tokio::task::JoinError;
 use tokio::time::{Instant, timeout, timeout_at};
 use vltava_metadata::decide::{ControlError, TopicRef};
@@ -64,7 +66,7 @@ const REMOTE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 ///
 /// `GET /pipelines/<name>/stores/<store>/<key>` queries a state store for a key (`?at=` a time, in
 /// milliseconds), or without the key for a range (`?from=`, `?to=`): `{"kept": [{"key", "start", "value"}],
-/// "positions": […]}`.
+/// "positions": […]}`. A page that leaves out rows also has `"is_cut": true`.
 pub(super) fn routes(node: &Arc<Node>, collector: &Collector) -> Router {
     Router::new()
         .route("/pipelines", get(list))
@@ -498,6 +500,7 @@ fn query_store(
         return refusal;
     }
     let found = pipeline.store(store).and_then(|store| {
+        let store = store.paged();
         let found = match (key, query.at) {
             (Some(key), Some(at)) => store.get_at(key.as_bytes(), Timestamp(at)),
             (Some(key), None) => store.get(key.as_bytes()),
@@ -516,23 +519,50 @@ fn query_store(
         Ok(found) => found,
         Err(error) => return query_failed(&error),
     };
-    let value = |bytes: &[u8]| match (format, std::str::from_utf8(bytes)) {
-        ("int64", _) => json!(bytes.try_into().map(i64::from_be_bytes).ok()),
-        (_, Ok(text)) => serde_json::from_str(text).unwrap_or_else(|_| json!(text)),
-        _ => json!(bytes),
-    };
-    let row = |kept: &Kept| {
-        let mut row =
-            json!({ "key": String::from_utf8_lossy(&kept.key), "value": value(&kept.value) });
-        if let Some(start) = kept.start {
-            row["start"] = json!(start.0);
-        }
-        row
-    };
     let position = |(tp, offset): &(TopicPartition, Offset)| json!({ "topic": tp.topic.as_str(), "partition": tp.partition.0, "offset": offset.0 });
-    let kept: Vec<_> = found.kept.iter().map(row).collect();
-    let positions: Vec<_> = found.positions.iter().map(position).collect();
-    Json(json!({ "kept": kept, "positions": positions })).into_response()
+    let kept = found.kept.iter().map(|kept| StoreRow::new(kept, format)).collect();
+    let positions = found.positions.iter().map(position).collect();
+    Json(StorePage { kept, positions, is_cut: found.is_cut }).into_response()
+}
+
+#[derive(Serialize)]
+struct StorePage<'a> {
+    kept: Vec<StoreRow<'a>>,
+    positions: Vec<serde_json::Value>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_cut: bool,
+}
+
+#[derive(Serialize)]
+struct StoreRow<'a> {
+    key: Cow<'a, str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    start: Option<i64>,
+    value: StoreValue<'a>,
+}
+
+/// Borrows the stored bytes, because a tree of JSON values can be many times larger.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum StoreValue<'a> {
+    Number(Option<i64>),
+    Json(&'a RawValue),
+    Text(&'a str),
+    Bytes(&'a [u8]),
+}
+
+impl<'a> StoreRow<'a> {
+    fn new(kept: &'a Kept, format: &str) -> Self {
+        let bytes = kept.value.as_slice();
+        let value = match (format, std::str::from_utf8(bytes)) {
+            ("int64", _) => StoreValue::Number(bytes.try_into().map(i64::from_be_bytes).ok()),
+            (_, Ok(text)) => {
+                serde_json::from_str(text).map_or(StoreValue::Text(text), StoreValue::Json)
+            }
+            _ => StoreValue::Bytes(bytes),
+        };
+        Self { key: String::from_utf8_lossy(&kept.key), start: kept.start.map(|it| it.0), value }
+    }
 }
 
 fn query_failed(error: &QueryError) -> Response {
