@@ -1,103 +1,66 @@
 //! Handles requests of other nodes: checks their membership, decodes the request, and calls its handler.
 //!
-//! Each kind of request has its own file, with an `async fn handle(cx, request)`. To add one, create the
-//! file, add a line to `HANDLERS`, and define a [`PeerRequest`] where the request is sent. A handler has
-//! the rights of the caller for which the other node sent the request.
+//! Each [`PeerRequest`] has one row in `HANDLERS`. A handler has the permissions of the caller for which the
+//! other node sent the request.
 //!
 //! A starting node receives requests before it has found its cluster. Until then, it only describes itself,
 //! accepts heartbeats, and passes messages to its replica of group 0.
-
-// All handlers have the same signature, even if they have nothing to wait for or only borrow the request.
-#![allow(clippy::unused_async, clippy::needless_pass_by_value)]
 
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use serde_json::value::{RawValue, to_raw_value};
-use vltava_metadata::security::Caller;
-use vltava_node::Node;
+use vltava_metadata::security::{Caller, Operation};
 use vltava_node::access::Access;
 use vltava_node::access::append::append_request;
 use vltava_node::access::find_offset::FindOffset;
 use vltava_node::access::group_changes::ChangeGroup;
+use vltava_node::access::lag::lags_here;
 use vltava_node::access::read::ReadRecords;
 use vltava_node::access::share::ShareRecords;
 use vltava_node::access::transaction::{AbortTransaction, VerifyTransaction};
 use vltava_node::audit::topic::AppendAudit;
-use vltava_node::background::rollout::ReportReplicas;
+use vltava_node::background::rollout::{self, ReportReplicas};
 use vltava_node::controller::repair::VerifyReplica;
-use vltava_node::controller::repair::batches::CopyBatch;
+use vltava_node::controller::repair::batches::{BatchCopy, CopyBatch};
 use vltava_node::controller::unclean::DescribeLogs;
-use vltava_node::coordinator::hanging::CheckTransactions;
+use vltava_node::coordinator::hanging::{CheckTransactions, check_here};
 use vltava_node::coordinator::markers::WriteMarkers;
+use vltava_node::partition::damage::Verdict;
 use vltava_node::partitions::Partitions;
 use vltava_node::peers::appends::{Append, Appending, Refused};
 use vltava_node::peers::identity::NodeIdentity;
-use vltava_node::peers::indirect::ListLeaders;
+use vltava_node::peers::indirect::{Announcement, ListLeaders};
 use vltava_node::peers::listener::PeerService;
 use vltava_node::peers::messages::{
     AppendMetadata, CommitPipelineOffsets, DescribeNode, DescribePipeline, DiscardMetadata,
-    Heartbeat, JoinCluster, Lags, LogEnds, PipelineOffsets, QueryPipeline, RecoverUnclean,
-    ReportCompaction, ResumePipeline, SkipMetadata, StatementRequest, StoreVersion,
+    Heartbeat, JoinCluster, Lags, LogEnds, PipelineOffsets, PipelineState, QueryPipeline,
+    RecoverUnclean, ReportCompaction, ResumePipeline, SkipMetadata, StatementRequest, StoreVersion,
     TransferLeadership,
 };
 use vltava_node::peers::reads::Read;
 use vltava_node::peers::request::relay::Relay;
-use vltava_node::peers::request::{Call, PeerApi, PeerRefusal, PeerRequest, Reply, newer};
+use vltava_node::peers::request::{Call, PeerRefusal, PeerRequest, Reply, newer};
 use vltava_node::peers::{Peers, membership};
 use vltava_node::registry::RegistryRequest;
+use vltava_node::stream_port::offsets;
 use vltava_node::stream_port::partition_access::append_for;
 use vltava_node::stream_port::remote::open_for;
+use vltava_node::{Node, statements, tasks};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::format::from_json;
 use vltava_protocol::ids::NodeId;
 use vltava_replication::replica::message::PeerMessage;
 use vltava_storage::log::Durability;
+use vltava_streams::Pipeline;
 use vltava_streams::log_access::PartitionAccess;
 use vltava_web::admin::PipelineRequest;
 use vltava_web::collect::log_bounds::LogBounds;
 use vltava_web::collect::{AnnounceStop, Collector, ExchangeAlerts, coordinated, queries, series};
 use vltava_web::console::{Browse, OutputQuery, ProcessQuery, RecordQuery, Search, SettingsQuery};
 
-mod abort_transaction;
-mod announce_stop;
-mod append_audit;
-mod append_metadata;
-mod change_group;
-mod check_transactions;
-mod commit_pipeline_offsets;
-mod console;
-mod copy_batch;
-mod describe_logs;
-mod describe_node;
-mod describe_pipeline;
-mod discard_metadata;
-mod exchange_alerts;
-mod find_offset;
-mod heartbeat;
-mod join_cluster;
-mod lags;
-mod list_leaders;
-mod log_ends;
-mod pipeline_offsets;
-mod pipeline_request;
-mod query_pipeline;
-mod read_records;
-mod recover_unclean;
-mod registry_request;
-mod relay;
-mod report_compaction;
-mod report_replicas;
-mod resume_pipeline;
-mod share_records;
-mod skip_metadata;
-mod statement_request;
-mod store_version;
-mod transfer_leadership;
-mod verify_replica;
-mod verify_transaction;
-mod write_markers;
+mod members;
 
 /// The maximum size of most requests.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
@@ -112,10 +75,12 @@ type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// One kind of request.
 struct Handler {
-    api: PeerApi,
+    api: u8,
     request_bytes_max: usize,
     /// Whether nodes outside the cluster may send it, too.
     is_open: bool,
+    /// Whether this node passes it on to a third one, in response to a [`Relay`].
+    is_relayed: bool,
     respond: for<'a> fn(PeerContext<'a>, Box<RawValue>) -> Boxed<'a, Reply>,
     /// Adds the samples of the request and its response.
     #[cfg(test)]
@@ -132,79 +97,206 @@ impl Handler {
     const fn open(self) -> Self {
         Self { is_open: true, ..self }
     }
+
+    /// Allows relaying the request. Its handler must not depend on which node has sent it.
+    const fn relayed(self) -> Self {
+        Self { is_relayed: true, ..self }
+    }
 }
 
-/// The table entry of a request, which `$file::handle` handles.
+/// The row of a request. The body evaluates to the response. It may use `await`, and `?` to reject the
+/// request.
 macro_rules! handler {
-    ($file:ident, $request:ty) => {
+    (|$cx:ident, $name:tt: $request:ty| $body:expr) => {
         Handler {
             api: <$request as PeerRequest>::API,
             request_bytes_max: REQUEST_BYTES_MAX,
             is_open: false,
-            respond: |cx, request| Box::pin(respond::<$request, _>(cx, request, $file::handle)),
+            is_relayed: false,
+            respond: |$cx, json| {
+                Box::pin(async move {
+                    let $name: $request = from_json(json.get().as_bytes()).map_err(unsupported)?;
+                    drop(json);
+                    let response: <$request as PeerRequest>::Response = $body;
+                    Reply::Ok(to_raw_value(&response).expect("a response is valid JSON"))
+                })
+            },
             #[cfg(test)]
             sample: tests::sample::<$request>,
         }
     };
 }
 
+/// The row of a query for the console or the alerts.
+macro_rules! query {
+    ($query:ty) => {
+        handler!(|cx, it: $query| cx.collector()?.acting_as(cx.by.clone()).query_local(it).await?)
+    };
+}
+
 /// All requests, in the order of their API numbers.
 static HANDLERS: &[Handler] = &[
-    handler!(describe_node, DescribeNode).open(),
-    handler!(join_cluster, JoinCluster).open(),
-    handler!(heartbeat, Heartbeat),
-    handler!(append_metadata, AppendMetadata).up_to(METADATA_BYTES_MAX),
-    handler!(skip_metadata, SkipMetadata),
-    handler!(discard_metadata, DiscardMetadata),
-    handler!(transfer_leadership, TransferLeadership),
-    handler!(log_ends, LogEnds).up_to(LIST_BYTES_MAX),
-    handler!(recover_unclean, RecoverUnclean).up_to(LIST_BYTES_MAX),
-    handler!(read_records, ReadRecords),
-    handler!(describe_pipeline, DescribePipeline),
-    handler!(resume_pipeline, ResumePipeline),
-    handler!(query_pipeline, QueryPipeline),
-    handler!(pipeline_offsets, PipelineOffsets).up_to(LIST_BYTES_MAX),
-    handler!(commit_pipeline_offsets, CommitPipelineOffsets).up_to(LIST_BYTES_MAX),
-    handler!(lags, Lags),
-    handler!(console, queries::Stats),
-    handler!(console, queries::Topics),
-    handler!(console, SettingsQuery),
-    handler!(console, queries::Topic),
-    handler!(console, queries::Group),
-    handler!(console, Search),
-    handler!(console, RecordQuery),
-    handler!(verify_transaction, VerifyTransaction).up_to(LIST_BYTES_MAX),
-    handler!(write_markers, WriteMarkers).up_to(LIST_BYTES_MAX),
-    handler!(check_transactions, CheckTransactions),
-    handler!(report_compaction, ReportCompaction).up_to(LIST_BYTES_MAX),
-    handler!(share_records, ShareRecords).up_to(LIST_BYTES_MAX),
-    handler!(console, queries::History).up_to(LIST_BYTES_MAX),
-    handler!(relay, Relay),
-    handler!(list_leaders, ListLeaders),
-    handler!(find_offset, FindOffset),
-    handler!(console, queries::Pipelines),
-    handler!(console, OutputQuery),
-    handler!(pipeline_request, PipelineRequest),
-    handler!(statement_request, StatementRequest),
-    handler!(registry_request, RegistryRequest).up_to(METADATA_BYTES_MAX),
-    handler!(append_audit, AppendAudit).up_to(LIST_BYTES_MAX),
-    handler!(console, series::Series),
-    handler!(console, Browse),
-    handler!(console, coordinated::Transactions),
-    handler!(console, coordinated::Groups),
-    handler!(console, ProcessQuery),
-    handler!(exchange_alerts, ExchangeAlerts).up_to(METADATA_BYTES_MAX),
-    handler!(change_group, ChangeGroup),
-    handler!(announce_stop, AnnounceStop),
-    handler!(console, series::Measure),
-    handler!(abort_transaction, AbortTransaction),
-    handler!(console, LogBounds),
-    handler!(store_version, StoreVersion),
-    handler!(report_replicas, ReportReplicas),
-    handler!(verify_replica, VerifyReplica),
-    handler!(describe_logs, DescribeLogs).up_to(LIST_BYTES_MAX),
-    handler!(copy_batch, CopyBatch),
+    handler!(|cx, _: DescribeNode| members::describe_node(&cx)).open().relayed(),
+    handler!(|cx, it: JoinCluster| members::join_cluster(&cx, it).await?).open(),
+    handler!(|cx, it: Heartbeat| members::heartbeat(&cx, it)?),
+    handler!(|cx, it: AppendMetadata| {
+        let AppendMetadata { at, records } = it;
+        cx.node()?.controller.append_at(at, &records).await?
+    })
+    .up_to(METADATA_BYTES_MAX),
+    handler!(|cx, it: SkipMetadata| cx.node()?.controller.skip_record(it.offset).await?),
+    handler!(|cx, _: DiscardMetadata| members::discard_metadata(&cx).await?),
+    handler!(|cx, it: TransferLeadership| {
+        let (topic, index) = it.partition;
+        let partition = cx.node()?.partitions.get_by_id(topic, index);
+        partition.is_some_and(|partition| partition.transfer_leadership_to(it.to))
+    }),
+    handler!(|cx, it: LogEnds| cx.node()?.controller.log_ends(&it.of)).up_to(LIST_BYTES_MAX),
+    handler!(|cx, it: RecoverUnclean| cx.node()?.controller.recover_unclean(&it.partitions).await)
+        .up_to(LIST_BYTES_MAX),
+    handler!(|cx, it: ReadRecords| {
+        let access = cx.access()?;
+        let topic = access.topic(Operation::Read, it.topic)?;
+        let read = topic.read_here(it.partition, it.start(), it.wait()).await?;
+        read.ok_or(ErrorCode::NotLeaderOrFollower)?
+    }),
+    handler!(|cx, it: DescribePipeline| describe_pipeline(&cx, &it)?),
+    handler!(|cx, it: ResumePipeline| {
+        cx.node()?.pipelines.resume(&it.pipeline);
+    }),
+    handler!(|cx, it: QueryPipeline| query_pipeline(&cx, it).await?),
+    handler!(|cx, it: PipelineOffsets| offsets::committed_here(&cx.access()?, it).await?)
+        .up_to(LIST_BYTES_MAX),
+    handler!(|cx, it: CommitPipelineOffsets| offsets::commit_here(&cx.access()?, it).await?)
+        .up_to(LIST_BYTES_MAX),
+    handler!(|cx, it: Lags| {
+        let node = cx.node()?.clone();
+        // This may read files.
+        tasks::spawn_blocking(move || lags_here(&node, &it)).await.unwrap_or_default()
+    }),
+    query!(queries::Stats).relayed(),
+    query!(queries::Topics).relayed(),
+    query!(SettingsQuery).relayed(),
+    query!(queries::Topic).relayed(),
+    query!(queries::Group).relayed(),
+    query!(Search).relayed(),
+    query!(RecordQuery).relayed(),
+    handler!(|cx, it: VerifyTransaction| {
+        let (access, id) = (cx.access()?, it.id.clone());
+        access.transaction(Operation::Write, &id)?.verify_here(it).await?
+    })
+    .up_to(LIST_BYTES_MAX),
+    handler!(|cx, it: WriteMarkers| cx.node()?.markers.write_here(it).await).up_to(LIST_BYTES_MAX),
+    handler!(|cx, it: CheckTransactions| check_here(&cx.node()?.transactions, &it)?),
+    handler!(|cx, it: ReportCompaction| report_compaction(&cx, it)?).up_to(LIST_BYTES_MAX),
+    handler!(|cx, it: ShareRecords| {
+        let access = cx.access()?;
+        access.group(Operation::Read, &it.group)?.share_here(it.request).await?
+    })
+    .up_to(LIST_BYTES_MAX),
+    query!(queries::History).up_to(LIST_BYTES_MAX).relayed(),
+    handler!(|cx, it: Relay| {
+        find(it.api).filter(|handler| handler.is_relayed).ok_or(ErrorCode::InvalidRequest)?;
+        cx.service.peers.relay(cx.by, it).await?
+    }),
+    handler!(|cx, _: ListLeaders| {
+        let node = cx.node()?;
+        node.peers.leaders.announced_by(node.node_id).into_iter().map(Announcement::from).collect()
+    })
+    .relayed(),
+    handler!(|cx, it: FindOffset| {
+        let access = cx.access()?;
+        let topic = access.topic(Operation::Describe, it.topic)?;
+        topic.find_offset_here(it.partition, it.time).await?
+    }),
+    query!(queries::Pipelines).relayed(),
+    query!(OutputQuery).relayed(),
+    handler!(|cx, it: PipelineRequest| it.respond(cx.node()?, cx.access()?).await),
+    handler!(|cx, it: StatementRequest| statements::respond(cx.node()?, it).await?),
+    // The sender has checked the permissions.
+    handler!(|cx, it: RegistryRequest| cx.node()?.registry.execute(&it).await)
+        .up_to(METADATA_BYTES_MAX),
+    handler!(|cx, it: AppendAudit| {
+        let node = cx.node()?;
+        node.audit.appender.append(&node.partitions, it.events, node.clock.now()).await?;
+    })
+    .up_to(LIST_BYTES_MAX),
+    query!(series::Series).relayed(),
+    query!(Browse).relayed(),
+    query!(coordinated::Transactions).relayed(),
+    query!(coordinated::Groups).relayed(),
+    query!(ProcessQuery).relayed(),
+    handler!(|cx, it: ExchangeAlerts| cx.collector()?.on_exchange(it).await)
+        .up_to(METADATA_BYTES_MAX)
+        .relayed(),
+    handler!(|cx, it: ChangeGroup| cx.access()?.change_group_here(it).await?),
+    handler!(|cx, it: AnnounceStop| cx.collector()?.on_announcement(cx.from.node_id(), it)),
+    query!(series::Measure),
+    handler!(|cx, it: AbortTransaction| cx.access()?.abort_transaction_here(it).await?),
+    query!(LogBounds).relayed(),
+    handler!(|cx, it: StoreVersion| {
+        let executed = it.execute(cx.service.partitions.log_dir().version.clone()).await;
+        executed.map_err(|reason| PeerRefusal::new(ErrorCode::FeatureUpdateFailed, reason))?;
+    }),
+    handler!(|cx, _: ReportReplicas| rollout::report(cx.node()?, cx.from.node_id()).await),
+    handler!(|cx, it: VerifyReplica| {
+        cx.node()?.partitions.by_replica(it.replica).map_or(Verdict::Unknown, |partition| {
+            // If the sender has a replica of this partition, that one is damaged.
+            partition.note_damage_on(cx.from.node_id());
+            partition.verdict()
+        })
+    }),
+    handler!(|cx, it: DescribeLogs| cx.node()?.controller.describe_logs(it.of).await)
+        .up_to(LIST_BYTES_MAX),
+    handler!(|cx, it: CopyBatch| copy_batch(&cx, it).await?),
 ];
+
+/// Reports whether a pipeline runs on this node.
+fn describe_pipeline(
+    cx: &PeerContext<'_>,
+    request: &DescribePipeline,
+) -> Result<PipelineState, PeerRefusal> {
+    let pipeline = cx.node()?.pipelines.get(&request.pipeline);
+    Ok(PipelineState {
+        is_running: pipeline.as_ref().is_some_and(Pipeline::is_running),
+        is_known: pipeline.is_some(),
+        can_lead: pipeline.as_ref().is_some_and(Pipeline::can_lead),
+        active_inputs: pipeline.as_ref().map_or(0, Pipeline::active_inputs),
+        restoring: pipeline.as_ref().map(Pipeline::restoring).unwrap_or_default(),
+    })
+}
+
+/// Queries the state of a pipeline's task on this node.
+async fn query_pipeline(
+    cx: &PeerContext<'_>,
+    request: QueryPipeline,
+) -> Result<Option<Box<RawValue>>, PeerRefusal> {
+    let Some(pipeline) = cx.node()?.pipelines.get(&request.pipeline) else { return Ok(None) };
+    // This waits for the task.
+    let answer = tasks::spawn_blocking(move || pipeline.answer(request.query.get()));
+    let answer = answer.await.ok().flatten();
+    Ok(answer.map(|answer| RawValue::from_string(answer).expect("a response is JSON")))
+}
+
+/// Receives from a follower's node how far its replicas have compacted their logs.
+fn report_compaction(
+    cx: &PeerContext<'_>,
+    request: ReportCompaction,
+) -> Result<Vec<bool>, PeerRefusal> {
+    let partitions = &cx.node()?.partitions;
+    let recorded = request.of.into_iter().map(|((topic, index), replica, end)| {
+        partitions.get_by_id(topic, index).is_some_and(|it| it.note_compacted(replica, end))
+    });
+    Ok(recorded.collect())
+}
+
+/// Sends a verified batch of a local replica to a node whose own copy of it is damaged.
+async fn copy_batch(cx: &PeerContext<'_>, request: CopyBatch) -> Result<BatchCopy, PeerRefusal> {
+    let partitions = cx.node()?.partitions.clone();
+    let read = tasks::spawn_blocking(move || request.read(&partitions)).await;
+    let failed = |reason: String| PeerRefusal::new(ErrorCode::KafkaStorageError, reason);
+    read.map_err(|panic| failed(panic.to_string()))?.map_err(|error| failed(error.to_string()))
+}
 
 /// Provides this node's services to other nodes.
 #[derive(Debug)]
@@ -285,30 +377,13 @@ impl PeerContext<'_> {
     }
 }
 
-/// Decodes a request, calls its handler and encodes the response. This is all that is compiled once for each
-/// type of request.
-async fn respond<'a, R, F>(
-    cx: PeerContext<'a>,
-    request: Box<RawValue>,
-    handle: impl FnOnce(PeerContext<'a>, R) -> F,
-) -> Reply
-where
-    R: PeerRequest,
-    F: Future<Output = Result<R::Response, PeerRefusal>>,
-{
-    let decoded = from_json(request.get().as_bytes()).map_err(unsupported)?;
-    drop(request);
-    let response = handle(cx, decoded).await?;
-    Ok(to_raw_value(&response).expect("strings, numbers and lists are valid JSON"))
-}
-
 /// A newer node may send a request that this version cannot decode.
 fn unsupported(error: serde_json::Error) -> PeerRefusal {
     PeerRefusal::new(ErrorCode::UnsupportedVersion, newer("request", &error).to_string())
 }
 
 fn find(api: u8) -> Option<&'static Handler> {
-    HANDLERS.iter().find(|handler| handler.api as u8 == api)
+    HANDLERS.iter().find(|handler| handler.api == api)
 }
 
 impl PeerService for PeerHandlers {
@@ -371,12 +446,12 @@ mod tests {
     #[test]
     fn each_api_has_one_handler() {
         for (at, handler) in HANDLERS.iter().enumerate() {
-            assert_eq!(handler.api as usize, at, "the table is in the order of the numbers");
+            assert_eq!(usize::from(handler.api), at, "the table is in the order of the numbers");
         }
     }
 
     pub(super) fn sample<R: PeerRequest>(samples: &mut vltava_samples::Samples) {
-        let api = R::API as u8;
+        let api = R::API;
         samples.json::<R>(&format!("request-{api}"));
         samples.json::<R::Response>(&format!("response-{api}"));
     }

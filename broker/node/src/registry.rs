@@ -37,7 +37,7 @@ use self::leader::Leader;
 use crate::clock::Clock;
 use crate::controller::Controller;
 use crate::partitions::Partitions;
-use crate::peers::request::{PeerApi, PeerRequest};
+use crate::peers::request::PeerRequest;
 use crate::peers::{Peers, hello};
 use crate::tasks;
 
@@ -359,7 +359,7 @@ impl RegistryRequest {
 }
 
 impl PeerRequest for RegistryRequest {
-    const API: PeerApi = PeerApi::RegistryRequest;
+    const API: u8 = 36;
     const PURPOSE: hello::Purpose = hello::Purpose::Reads;
     type Response = Result<Response, Failure>;
 

@@ -27,7 +27,7 @@ pub struct FoundOffset {
     pub high_watermark: Offset,
 }
 
-peer_request!(FindOffset -> FoundOffset, Duration::from_secs(5));
+peer_request!(31, FindOffset -> FoundOffset, Duration::from_secs(5));
 
 impl Topic<'_> {
     /// Sends a [`FindOffset`] to the leader of a partition.

@@ -46,7 +46,7 @@ pub struct ChangeGroup {
     change: GroupChange,
 }
 
-peer_request!(ChangeGroup -> u64, 2 * COMMIT_MAX);
+peer_request!(44, ChangeGroup -> u64, 2 * COMMIT_MAX);
 
 impl GroupChange {
     /// The right that it needs on the group. It also needs `READ` on each topic that it names.

@@ -19,7 +19,7 @@ use super::Topic;
 use crate::partition::committed::read_verified;
 use crate::partition::{Leadership, Partition, Waiter};
 use crate::peers::hello::Purpose;
-use crate::peers::request::{PeerApi, PeerError, PeerRequest};
+use crate::peers::request::{PeerError, PeerRequest};
 use crate::tasks;
 
 /// How often a waiting read checks whether its partition has a leader.
@@ -54,7 +54,7 @@ pub struct RecordsRead {
 }
 
 impl PeerRequest for ReadRecords {
-    const API: PeerApi = PeerApi::ReadRecords;
+    const API: u8 = 9;
     const PURPOSE: Purpose = Purpose::Reads;
     type Response = RecordsRead;
 

@@ -18,7 +18,7 @@ pub struct ShareRecords {
     pub request: ShareRequest,
 }
 
-peer_request!(ShareRecords -> ShareResponse, Duration::from_secs(5));
+peer_request!(27, ShareRecords -> ShareResponse, Duration::from_secs(5));
 
 impl Group<'_> {
     /// The settings of a share group.

@@ -46,7 +46,7 @@ pub struct VerifiedTransaction {
     pub are_members: Vec<bool>,
 }
 
-peer_request!(VerifyTransaction -> VerifiedTransaction, 2 * VERIFICATION_MAX);
+peer_request!(23, VerifyTransaction -> VerifiedTransaction, 2 * VERIFICATION_MAX);
 
 /// Aborts a transaction, and fences its producer. Sent to the node that coordinates the transactional id.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -56,7 +56,7 @@ pub struct AbortTransaction {
     pub started: Timestamp,
 }
 
-peer_request!(AbortTransaction -> (), 2 * VERIFICATION_MAX);
+peer_request!(47, AbortTransaction -> (), 2 * VERIFICATION_MAX);
 
 /// A transactional id that the caller may use for the operation that it named. It need not exist.
 #[derive(Clone, Copy, Debug)]

@@ -38,7 +38,7 @@ pub struct AppendAudit {
     pub events: Vec<Event>,
 }
 
-peer_request!(AppendAudit -> (), 2 * APPEND_MAX);
+peer_request!(37, AppendAudit -> (), 2 * APPEND_MAX);
 
 /// The first of these events, as many as make a batch. Each comes with its encoded size.
 pub(crate) fn batch_of<'a>(events: impl Iterator<Item = (&'a Event, usize)>) -> Vec<Event> {

@@ -34,7 +34,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// serving node would let all others stop.
 const LIVING_TIMEOUTS: u32 = 5;
 
-peer_request!(ReportReplicas -> ReplicaReport, Duration::from_secs(3));
+peer_request!(50, ReportReplicas -> ReplicaReport, Duration::from_secs(3));
 
 /// Asks a node for its intent, and for the state of the partitions that it shares with the sender.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

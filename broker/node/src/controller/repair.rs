@@ -26,7 +26,7 @@ use crate::peer_request;
 
 pub mod batches;
 
-peer_request!(VerifyReplica -> Verdict, Duration::from_secs(3));
+peer_request!(51, VerifyReplica -> Verdict, Duration::from_secs(3));
 
 /// Asks for the [verdict](crate::partition::Partition::verdict) on a replica. The sender's replica of that
 /// partition, if it still has one, is damaged.

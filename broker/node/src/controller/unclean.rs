@@ -37,7 +37,7 @@ pub type PartitionKey = (TopicId, PartitionIndex);
 /// The key that stands for the log of group 0.
 const METADATA: PartitionKey = (TopicId::ZERO, PartitionIndex(0));
 
-peer_request!(DescribeLogs -> Vec<LogReport>, Duration::from_secs(10));
+peer_request!(52, DescribeLogs -> Vec<LogReport>, Duration::from_secs(10));
 
 /// Requests the state and the intact end of the receiver's replica of each partition. It replaces [`LogEnds`]
 /// from cluster version 6 on.

@@ -46,7 +46,7 @@ pub struct CheckTransactions {
     transactions: Vec<(ProducerId, PartitionId)>,
 }
 
-peer_request!(CheckTransactions -> Vec<bool>, Duration::from_secs(3));
+peer_request!(25, CheckTransactions -> Vec<bool>, Duration::from_secs(3));
 
 /// A producer's transaction that is open in a partition led by this node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -58,7 +58,7 @@ pub struct WriteMarkers {
     coordinator_epoch: LeaderEpoch,
 }
 
-peer_request!(WriteMarkers -> Vec<bool>, WRITE_MAX);
+peer_request!(24, WriteMarkers -> Vec<bool>, WRITE_MAX);
 
 /// Sends the markers of decided transactions to the partition leaders, and writes those for this node.
 #[derive(Debug)]

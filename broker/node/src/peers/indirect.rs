@@ -18,7 +18,7 @@ use crate::peer_request;
 /// How often a node is asked within `cluster.node.timeout.ms`.
 const QUERIES_PER_TIMEOUT: u32 = 3;
 
-peer_request!(ListLeaders -> Vec<Announcement>, Duration::from_secs(3));
+peer_request!(30, ListLeaders -> Vec<Announcement>, Duration::from_secs(3));
 
 /// Asks a node for the announcements that it would send over a new link.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

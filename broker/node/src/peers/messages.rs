@@ -22,25 +22,25 @@ const SHORT: Duration = Duration::from_secs(3);
 /// For requests that wait for a commit or for a task.
 const LONG: Duration = Duration::from_secs(10);
 
-peer_request!(DescribeNode -> NodeDescription, SHORT);
-peer_request!(JoinCluster -> NodeDescription, Duration::from_secs(20));
-peer_request!(Heartbeat -> HeartbeatResponse, SHORT);
-peer_request!(AppendMetadata -> MetadataAppend, LONG);
-peer_request!(SkipMetadata -> (), LONG);
-peer_request!(StoreVersion -> (), LONG);
-peer_request!(DiscardMetadata -> (), SHORT);
-peer_request!(TransferLeadership -> bool, SHORT);
-peer_request!(LogEnds -> Vec<Option<(u64, u64)>>, LONG);
-peer_request!(RecoverUnclean -> Vec<bool>, LONG);
-peer_request!(DescribePipeline -> PipelineState, SHORT);
-peer_request!(ResumePipeline -> (), SHORT);
-peer_request!(QueryPipeline -> Option<Box<RawValue>>, LONG);
-peer_request!(PipelineOffsets -> Vec<Option<Position>>, LONG);
-peer_request!(CommitPipelineOffsets -> (), LONG);
-peer_request!(StatementRequest -> bool, LONG);
-peer_request!(ReportCompaction -> Vec<bool>, SHORT);
+peer_request!(0, DescribeNode -> NodeDescription, SHORT);
+peer_request!(1, JoinCluster -> NodeDescription, Duration::from_secs(20));
+peer_request!(2, Heartbeat -> HeartbeatResponse, SHORT);
+peer_request!(3, AppendMetadata -> MetadataAppend, LONG);
+peer_request!(4, SkipMetadata -> (), LONG);
+peer_request!(49, StoreVersion -> (), LONG);
+peer_request!(5, DiscardMetadata -> (), SHORT);
+peer_request!(6, TransferLeadership -> bool, SHORT);
+peer_request!(7, LogEnds -> Vec<Option<(u64, u64)>>, LONG);
+peer_request!(8, RecoverUnclean -> Vec<bool>, LONG);
+peer_request!(10, DescribePipeline -> PipelineState, SHORT);
+peer_request!(11, ResumePipeline -> (), SHORT);
+peer_request!(12, QueryPipeline -> Option<Box<RawValue>>, LONG);
+peer_request!(13, PipelineOffsets -> Vec<Option<Position>>, LONG);
+peer_request!(14, CommitPipelineOffsets -> (), LONG);
+peer_request!(35, StatementRequest -> bool, LONG);
+peer_request!(26, ReportCompaction -> Vec<bool>, SHORT);
 // These serve interactive requests, and a missing lag does no harm.
-peer_request!(Lags -> Vec<Option<Lag>>, Duration::from_secs(1));
+peer_request!(15, Lags -> Vec<Option<Lag>>, Duration::from_secs(1));
 
 /// Asks a node to identify itself, and for its knowledge of the cluster.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

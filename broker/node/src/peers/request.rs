@@ -37,69 +37,10 @@ pub mod relay;
 /// The caller of the requests that a node sends on its own behalf.
 pub const THIS_NODE: Caller = Caller::system("node");
 
-/// The kinds of requests, with their numbers on the wire.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[repr(u8)]
-pub enum PeerApi {
-    DescribeNode = 0,
-    JoinCluster = 1,
-    Heartbeat = 2,
-    AppendMetadata = 3,
-    SkipMetadata = 4,
-    DiscardMetadata = 5,
-    TransferLeadership = 6,
-    LogEnds = 7,
-    RecoverUnclean = 8,
-    ReadRecords = 9,
-    DescribePipeline = 10,
-    ResumePipeline = 11,
-    QueryPipeline = 12,
-    PipelineOffsets = 13,
-    CommitPipelineOffsets = 14,
-    Lags = 15,
-    ConsoleStats = 16,
-    ConsoleTopics = 17,
-    ConsoleSettings = 18,
-    ConsoleTopic = 19,
-    ConsoleGroup = 20,
-    ConsoleSearch = 21,
-    ConsoleRecord = 22,
-    VerifyTransaction = 23,
-    WriteMarkers = 24,
-    CheckTransactions = 25,
-    ReportCompaction = 26,
-    ShareRecords = 27,
-    ConsoleHistory = 28,
-    Relay = 29,
-    ListLeaders = 30,
-    FindOffset = 31,
-    ConsolePipelines = 32,
-    ConsoleOutputs = 33,
-    PipelineRequest = 34,
-    StatementRequest = 35,
-    RegistryRequest = 36,
-    AppendAudit = 37,
-    ConsoleCharts = 38,
-    ConsoleBrowse = 39,
-    ConsoleTransactions = 40,
-    ConsoleGroups = 41,
-    ConsoleNode = 42,
-    ConsoleAlerts = 43,
-    ChangeGroup = 44,
-    AnnounceStop = 45,
-    ConsoleMeasure = 46,
-    AbortTransaction = 47,
-    ConsoleLogBounds = 48,
-    StoreVersion = 49,
-    ReportReplicas = 50,
-    VerifyReplica = 51,
-    DescribeLogs = 52,
-    CopyBatch = 53,
-}
-
 /// A request to another node. Defined by the module that needs the response.
 pub trait PeerRequest: Serialize + DeserializeOwned + Send + Sync + 'static {
-    const API: PeerApi;
+    /// Its number on the wire, which is also its position in the table of handlers.
+    const API: u8;
     /// The connections that the request uses. Requests that wait for an event must not delay the others.
     const PURPOSE: Purpose = Purpose::Requests;
     type Response: Serialize + DeserializeOwned + Send + 'static;
@@ -108,16 +49,12 @@ pub trait PeerRequest: Serialize + DeserializeOwned + Send + Sync + 'static {
     fn timeout(&self) -> Duration;
 }
 
-/// Implements [`PeerRequest`] for a request with a fixed timeout: `peer_request!(Request -> Response,
-/// timeout)`. If the [`PeerApi`] has another name than the request, that name follows the timeout.
+/// Implements [`PeerRequest`] for a request with a fixed timeout.
 #[macro_export]
 macro_rules! peer_request {
-    ($request:ident -> $response:ty, $timeout:expr) => {
-        $crate::peer_request!($request -> $response, $timeout, $request);
-    };
-    ($request:ident -> $response:ty, $timeout:expr, $api:ident) => {
+    ($api:literal, $request:ident -> $response:ty, $timeout:expr) => {
         impl $crate::peers::request::PeerRequest for $request {
-            const API: $crate::peers::request::PeerApi = $crate::peers::request::PeerApi::$api;
+            const API: u8 = $api;
             type Response = $response;
 
             fn timeout(&self) -> std::time::Duration {
@@ -309,7 +246,7 @@ enum Destination<'a> {
 
 /// A request of any type, ready to be sent.
 struct Encoded {
-    api: PeerApi,
+    api: u8,
     purpose: Purpose,
     timeout: Duration,
     call: Call,
@@ -322,7 +259,7 @@ impl Encoded {
     }
 
     async fn send(&self, stream: &mut Stream) -> io::Result<Reply> {
-        let mut frame = vec![self.api as u8];
+        let mut frame = vec![self.api];
         serde_json::to_writer(&mut frame, &self.call)?;
         hello::write_bytes(stream, &frame).await?;
         hello::read(stream).await
@@ -341,11 +278,11 @@ pub fn newer(what: &str, error: &serde_json::Error) -> Newer {
     newer
 }
 
-fn forwarding_error(api: PeerApi, node: NodeId, error: PeerError) -> ErrorCode {
+fn forwarding_error(api: u8, node: NodeId, error: PeerError) -> ErrorCode {
     match error {
         PeerError::Refused(refusal) => refusal.code(),
         PeerError::Unanswered(error) => {
-            tracing::debug!(?api, %node, %error, "cannot forward request");
+            tracing::debug!(api, %node, %error, "cannot forward request");
             ErrorCode::CoordinatorNotAvailable
         }
     }

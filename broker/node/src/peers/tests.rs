@@ -14,7 +14,7 @@ use super::intake::Intake;
 use super::listener::{PeerListener, PeerService};
 use super::messages::{DiscardMetadata, NodeDescription};
 use super::reads::Read;
-use super::request::{PeerApi, PeerRefusal};
+use super::request::{PeerRefusal, PeerRequest};
 use super::tls::tests::TestTls;
 use super::*;
 use crate::limits::request_memory::RequestMemory;
@@ -241,7 +241,7 @@ impl PeerService for Counting {
     }
 
     async fn respond(&self, _: &NodeIdentity, api: u8, _: Bytes) -> Vec<u8> {
-        if api == PeerApi::DescribeNode as u8 {
+        if api == messages::DescribeNode::API {
             self.described.notify_one();
             return serde_json::to_vec(&Ok::<_, PeerRefusal>(NodeDescription::default())).unwrap();
         }

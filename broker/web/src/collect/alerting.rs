@@ -44,8 +44,8 @@ pub struct AnnounceStop {
     is_stopping: bool,
 }
 
-peer_request!(ExchangeAlerts -> Option<Ledger>, QUERY_TIMEOUT, ConsoleAlerts);
-peer_request!(AnnounceStop -> (), ANNOUNCE_TIMEOUT);
+peer_request!(43, ExchangeAlerts -> Option<Ledger>, QUERY_TIMEOUT);
+peer_request!(45, AnnounceStop -> (), ANNOUNCE_TIMEOUT);
 
 /// The state of alerting on one node.
 pub(crate) struct Alerting {

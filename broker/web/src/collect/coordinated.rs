@@ -34,8 +34,8 @@ pub enum Transactions {
     Named(String),
 }
 
-peer_request!(Groups -> Part<GroupEntry>, QUERY_TIMEOUT, ConsoleGroups);
-peer_request!(Transactions -> Part<TransactionEntry>, QUERY_TIMEOUT, ConsoleTransactions);
+peer_request!(41, Groups -> Part<GroupEntry>, QUERY_TIMEOUT);
+peer_request!(40, Transactions -> Part<TransactionEntry>, QUERY_TIMEOUT);
 
 /// A node's part of a list.
 #[derive(Debug, Serialize, Deserialize)]

@@ -33,7 +33,7 @@ pub struct Bounds {
     pub(crate) at_time: Option<Offset>,
 }
 
-peer_request!(LogBounds -> Vec<(Place, Bounds)>, QUERY_TIMEOUT, ConsoleLogBounds);
+peer_request!(48, LogBounds -> Vec<(Place, Bounds)>, QUERY_TIMEOUT);
 
 impl ClusterQuery for LogBounds {
     fn run(&self, collector: &Collector, cancellation: &Cancellation) -> Vec<(Place, Bounds)> {

@@ -61,12 +61,12 @@ pub struct Pipelines {
     name: Option<String>,
 }
 
-peer_request!(Pipelines -> Vec<(i32, PipelineStatus)>, QUERY_TIMEOUT, ConsolePipelines);
-peer_request!(Stats -> NodeStats, QUERY_TIMEOUT, ConsoleStats);
-peer_request!(Topics -> Vec<TopicTotals>, QUERY_TIMEOUT, ConsoleTopics);
-peer_request!(Topic -> TopicPart, QUERY_TIMEOUT, ConsoleTopic);
-peer_request!(Group -> Result<GroupReport, i16>, QUERY_TIMEOUT, ConsoleGroup);
-peer_request!(History -> HistoryPart, QUERY_TIMEOUT, ConsoleHistory);
+peer_request!(32, Pipelines -> Vec<(i32, PipelineStatus)>, QUERY_TIMEOUT);
+peer_request!(16, Stats -> NodeStats, QUERY_TIMEOUT);
+peer_request!(17, Topics -> Vec<TopicTotals>, QUERY_TIMEOUT);
+peer_request!(19, Topic -> TopicPart, QUERY_TIMEOUT);
+peer_request!(20, Group -> Result<GroupReport, i16>, QUERY_TIMEOUT);
+peer_request!(28, History -> HistoryPart, QUERY_TIMEOUT);
 
 impl ClusterQuery for Stats {
     fn run(&self, collector: &Collector, _: &Cancellation) -> NodeStats {

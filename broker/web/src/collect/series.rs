@@ -55,8 +55,8 @@ pub struct Series {
     span: Span,
 }
 
-peer_request!(Measure -> Reading, QUERY_TIMEOUT, ConsoleMeasure);
-peer_request!(Series -> Vec<Sample>, QUERY_TIMEOUT, ConsoleCharts);
+peer_request!(46, Measure -> Reading, QUERY_TIMEOUT);
+peer_request!(38, Series -> Vec<Sample>, QUERY_TIMEOUT);
 
 /// What the collectors of a node share.
 #[derive(Default)]

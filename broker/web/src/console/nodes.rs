@@ -30,7 +30,7 @@ pub struct Process {
     uptime_ms: u64,
 }
 
-peer_request!(ProcessQuery -> Process, QUERY_TIMEOUT, ConsoleNode);
+peer_request!(42, ProcessQuery -> Process, QUERY_TIMEOUT);
 
 /// `GET /console/api/cluster`. Commands read the id to verify that they have reached the right cluster.
 #[derive(Debug, Default, Serialize)]

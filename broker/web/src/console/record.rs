@@ -33,7 +33,7 @@ pub struct RecordQuery {
     offset: i64,
 }
 
-peer_request!(RecordQuery -> RecordPart, QUERY_TIMEOUT, ConsoleRecord);
+peer_request!(22, RecordQuery -> RecordPart, QUERY_TIMEOUT);
 
 /// The data of one node about a record.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -27,7 +27,7 @@ use vltava_node::access::Access;
 use vltava_node::partition::Partition;
 use vltava_node::partition::committed::{hidden, inspect_verified, open_transactions};
 use vltava_node::peers::hello::Purpose;
-use vltava_node::peers::request::{PeerApi, PeerRequest};
+use vltava_node::peers::request::PeerRequest;
 use vltava_protocol::ids::{Offset, ProducerId, Timestamp};
 use vltava_protocol::record::Records;
 use vltava_protocol::record::batch::{BatchHeader, split_batches};
@@ -163,7 +163,7 @@ impl Search {
 }
 
 impl PeerRequest for Search {
-    const API: PeerApi = PeerApi::ConsoleSearch;
+    const API: u8 = 21;
     const PURPOSE: Purpose = Purpose::Reads;
     type Response = SearchResult;
 

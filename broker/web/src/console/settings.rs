@@ -73,7 +73,7 @@ struct ChangeSetting {
     for_all_nodes: bool,
 }
 
-peer_request!(SettingsQuery -> Option<Vec<Setting>>, QUERY_TIMEOUT, ConsoleSettings);
+peer_request!(18, SettingsQuery -> Option<Vec<Setting>>, QUERY_TIMEOUT);
 
 pub(super) fn routes() -> Router<ConsoleState> {
     Router::new()

@@ -9,7 +9,6 @@ use kafka_protocol::messages::offset_commit_request::{
 };
 use kafka_protocol::messages::{GroupId, OffsetCommitRequest};
 use serde_json::{Value, json};
-use vltava_node::peers::request::PeerApi;
 use vltava_protocol::ErrorCode;
 use vltava_tests::harness::broker::stable_port;
 use vltava_tests::harness::{
@@ -25,6 +24,30 @@ const ABSURD: u64 = 1 << 62;
 
 /// The special value for the earliest offset in ListOffsets.
 const EARLIEST: i64 = -2;
+
+/// The requests that these tests send, with their numbers on the wire.
+#[derive(Clone, Copy, Debug)]
+enum PeerApi {
+    DescribeNode = 0,
+    Heartbeat = 2,
+    AppendMetadata = 3,
+    DiscardMetadata = 5,
+    ConsolePipelines = 32,
+    ConsoleOutputs = 33,
+    PipelineRequest = 34,
+    ConsoleCharts = 38,
+    ConsoleBrowse = 39,
+    ConsoleTransactions = 40,
+    ConsoleGroups = 41,
+    ConsoleNode = 42,
+    ConsoleAlerts = 43,
+    ChangeGroup = 44,
+    AnnounceStop = 45,
+    ConsoleMeasure = 46,
+    AbortTransaction = 47,
+    ConsoleLogBounds = 48,
+    ReportReplicas = 50,
+}
 
 /// Connects to a node as `from`, and sends a request if the connection is for requests.
 fn connect(

@@ -41,7 +41,7 @@ static SEARCHING: Semaphore = Semaphore::const_new(1);
 type Failure = Box<dyn Error + Send + Sync>;
 
 // Without an index file, the other node reads the headers of a whole segment.
-peer_request!(CopyBatch -> BatchCopy, Duration::from_mins(1));
+peer_request!(53, CopyBatch -> BatchCopy, Duration::from_mins(1));
 
 /// Asks for one batch of a replica. Requires cluster version 6.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

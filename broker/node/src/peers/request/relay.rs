@@ -13,32 +13,10 @@ use vltava_metadata::security::Caller;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::NodeId;
 
-use super::{Call, Destination, Encoded, PeerApi, PeerError, PeerRefusal, PeerRequest, decode};
+use super::{Call, Destination, Encoded, PeerError, PeerRefusal, PeerRequest, decode};
 use crate::peers::Peers;
 use crate::peers::hello::Purpose;
 
-/// The requests that may be relayed.
-const QUERIES: [PeerApi; 19] = [
-    PeerApi::ListLeaders,
-    PeerApi::DescribeNode,
-    PeerApi::ConsoleStats,
-    PeerApi::ConsoleTopics,
-    PeerApi::ConsoleTopic,
-    PeerApi::ConsoleGroup,
-    PeerApi::ConsoleSearch,
-    PeerApi::ConsoleRecord,
-    PeerApi::ConsoleHistory,
-    PeerApi::ConsolePipelines,
-    PeerApi::ConsoleOutputs,
-    PeerApi::ConsoleCharts,
-    PeerApi::ConsoleBrowse,
-    PeerApi::ConsoleTransactions,
-    PeerApi::ConsoleGroups,
-    PeerApi::ConsoleNode,
-    PeerApi::ConsoleAlerts,
-    PeerApi::ConsoleSettings,
-    PeerApi::ConsoleLogBounds,
-];
 /// How many nodes are asked to relay a request.
 const RELAYS_MAX: usize = 3;
 /// The time for the additional hop.
@@ -48,13 +26,13 @@ const HOP: Duration = Duration::from_secs(1);
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Relay {
     to: NodeId,
-    api: u8,
+    pub api: u8,
     timeout_ms: u16,
     request: Box<RawValue>,
 }
 
 impl PeerRequest for Relay {
-    const API: PeerApi = PeerApi::Relay;
+    const API: u8 = 29;
     const PURPOSE: Purpose = Purpose::Reads;
     type Response = Box<RawValue>;
 
@@ -80,7 +58,7 @@ impl Peers {
         Encoded { api, timeout, call, .. }: Encoded,
     ) -> Result<Box<RawValue>, PeerError> {
         let timeout_ms = u16::try_from(timeout.as_millis()).unwrap_or(u16::MAX);
-        let relay = Relay { to, api: api as u8, timeout_ms, request: call.request };
+        let relay = Relay { to, api, timeout_ms, request: call.request };
         let others: Vec<_> = self.nodes.read().keys().copied().filter(|it| *it != to).collect();
         let mut response = Err(io::Error::from(io::ErrorKind::HostUnreachable).into());
         for other in others.into_iter().filter(|it| self.is_alive(*it)).take(RELAYS_MAX) {
@@ -92,12 +70,11 @@ impl Peers {
         response
     }
 
-    /// Sends a query for another node. Errors: `BROKER_NOT_AVAILABLE` if this node does not reach the
-    /// receiver either, `INVALID_REQUEST` for a request that is not a query.
+    /// Sends a query for another node. The caller has checked that it may be relayed.
+    ///
+    /// Errors: `BROKER_NOT_AVAILABLE` if this node does not reach the receiver either.
     pub async fn relay(&self, by: Caller, relay: Relay) -> Result<Box<RawValue>, PeerRefusal> {
         let Relay { to, api, timeout_ms, request } = relay;
-        let api =
-            QUERIES.into_iter().find(|it| *it as u8 == api).ok_or(ErrorCode::InvalidRequest)?;
         if !self.is_alive(to) {
             return Err(ErrorCode::BrokerNotAvailable.into());
         }

@@ -13,7 +13,7 @@ use vltava_metadata::security::{Operation, Resource};
 use vltava_node::Node;
 use vltava_node::access::{self, Access};
 use vltava_node::peers::hello::Purpose;
-use vltava_node::peers::request::{PeerApi, PeerRequest};
+use vltava_node::peers::request::PeerRequest;
 
 use super::{
     Action, await_start, describe_elsewhere, execute, execute_without_tasks, failed, no_pipeline,
@@ -42,7 +42,7 @@ pub struct Page {
 }
 
 impl PeerRequest for PipelineRequest {
-    const API: PeerApi = PeerApi::PipelineRequest;
+    const API: u8 = 34;
     const PURPOSE: Purpose = Purpose::Reads;
     type Response = Page;
 

@@ -32,7 +32,7 @@ const STEP_BYTES: u64 = 1 << 20;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct OutputQuery(Vec<(String, Effect)>);
 
-peer_request!(OutputQuery -> Vec<Option<Followed>>, QUERY_TIMEOUT, ConsoleOutputs);
+peer_request!(33, OutputQuery -> Vec<Option<Followed>>, QUERY_TIMEOUT);
 
 /// What has become of an output.
 #[derive(Clone, Debug, Serialize, Deserialize)]

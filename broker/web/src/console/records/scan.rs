@@ -16,7 +16,7 @@ use vltava_node::access::Access;
 use vltava_node::partition::Partition;
 use vltava_node::partition::committed::{hidden, inspect_verified, is_aborted, open_transactions};
 use vltava_node::peers::hello::Purpose;
-use vltava_node::peers::request::{PeerApi, PeerRequest};
+use vltava_node::peers::request::PeerRequest;
 use vltava_protocol::ids::{Offset, PartitionIndex, ProducerId, Timestamp, TopicId};
 use vltava_protocol::record::Records;
 use vltava_protocol::record::batch::{BatchHeader, split_batches};
@@ -135,7 +135,7 @@ pub(super) enum UnreadReason {
 }
 
 impl PeerRequest for Browse {
-    const API: PeerApi = PeerApi::ConsoleBrowse;
+    const API: u8 = 39;
     const PURPOSE: Purpose = Purpose::Reads;
     type Response = BrowsePart;
 
