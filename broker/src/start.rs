@@ -304,6 +304,7 @@ async fn start_node(
         markers,
         pipelines: Arc::new(Pipelines::new(&config)),
         workers,
+        resources: Arc::default(),
         validator: Validator::default(),
         quotas: Arc::new(ClientQuotas::new(&config)),
         audit: Audit::new(&config, clock.clone(), metrics.audit.clone()),

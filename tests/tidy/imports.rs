@@ -14,6 +14,7 @@ const NODE_LAYERS: &[&str] = &[
     "tasks",
     "wakeups",
     "clock",
+    "resources",
     "limits",
     "security",
     "telemetry",

@@ -28,6 +28,7 @@ use crate::partitions::Partitions;
 use crate::peers::Peers;
 use crate::pipelines::Pipelines;
 use crate::registry::RegistryRuntime;
+use crate::resources::Resources;
 use crate::security::guesses::Guesses;
 use crate::security::issued::IssuedCertificate;
 use crate::security::oauth::IdentityProvider;
@@ -47,6 +48,7 @@ pub mod partitions;
 pub mod peers;
 pub mod pipelines;
 pub mod registry;
+pub mod resources;
 pub mod security;
 pub mod statements;
 pub mod stream_port;
@@ -75,6 +77,7 @@ pub struct Node {
     pub registry: RegistryRuntime,
     pub pipelines: Arc<Pipelines>,
     pub workers: Arc<Workers>,
+    pub resources: Arc<Resources>,
     pub validator: Validator,
     pub quotas: Arc<ClientQuotas>,
     pub audit: Audit,

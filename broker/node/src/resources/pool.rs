@@ -1,0 +1,305 @@
+//! A limited amount of something that users compete for: bytes of memory, or requests in progress.
+//!
+//! ```text
+//! a limited user ──> the user's limit ──> the total without the reserve ──> the total
+//! a super user, or the node itself ───────────────────────────────────────> the total
+//! ```
+//!
+//! Each limit is first come, first served. A user who is at their own limit waits there, and so does not
+//! delay other users. An amount above a limit counts as that limit, so the largest request passes, alone.
+//! All waiting is cancel-safe.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::{Instant, timeout_at};
+
+/// The limits of a [`Pool`], all in the same unit.
+#[derive(Clone, Copy, Debug)]
+pub struct PoolLimits {
+    pub total: usize,
+    /// What one limited user may hold.
+    pub per_user: usize,
+    /// The part of the total that limited users cannot take.
+    pub reserve: usize,
+}
+
+/// A pool, as one user may use it. Clones refer to the same pool.
+#[derive(Clone, Debug)]
+pub struct Pool {
+    common: Arc<Common>,
+    /// What is left of the user's limit; `None` if only the total applies.
+    user: Option<Arc<Semaphore>>,
+}
+
+#[derive(Debug)]
+struct Common {
+    limits: PoolLimits,
+    total: Semaphore,
+    unreserved: Semaphore,
+    users: Mutex<BTreeMap<String, Weak<Semaphore>>>,
+    used: AtomicUsize,
+    waiting: AtomicUsize,
+}
+
+/// A part of a pool. Dropping it releases that part.
+#[derive(Debug)]
+pub struct Held {
+    pool: Pool,
+    amount: usize,
+}
+
+/// The limit that a reservation has reached, with its value.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Exhausted {
+    #[error("this user has reached the limit of {0}")]
+    User(usize),
+    #[error("this node has reached the limit of {0}")]
+    Node(usize),
+}
+
+impl Pool {
+    /// A pool of which one user may take everything.
+    pub fn new(total: usize) -> Self {
+        Self::with_limits(PoolLimits { total, per_user: total, reserve: 0 })
+    }
+
+    /// A pool with limits for users. They are adjusted so that a user can hold at least 1.
+    pub fn with_limits(limits: PoolLimits) -> Self {
+        let total = limits.total.clamp(1, Semaphore::MAX_PERMITS);
+        let reserve = limits.reserve.min(total - 1);
+        let per_user = limits.per_user.clamp(1, total - reserve);
+        let common = Common {
+            limits: PoolLimits { total, per_user, reserve },
+            total: Semaphore::new(total),
+            unreserved: Semaphore::new(total - reserve),
+            users: Mutex::default(),
+            used: AtomicUsize::new(0),
+            waiting: AtomicUsize::new(0),
+        };
+        Self { common: Arc::new(common), user: None }
+    }
+
+    /// The same pool for a limited user. With `None`, only the total applies, including the reserve.
+    #[must_use]
+    pub fn of(&self, user: Option<&str>) -> Self {
+        let user = user.map(|name| {
+            let mut users = self.common.users.lock();
+            if let Some(known) = users.get(name).and_then(Weak::upgrade) {
+                return known;
+            }
+            users.retain(|_, limit| limit.strong_count() > 0);
+            let limit = Arc::new(Semaphore::new(self.common.limits.per_user));
+            users.insert(name.to_owned(), Arc::downgrade(&limit));
+            limit
+        });
+        Self { common: Arc::clone(&self.common), user }
+    }
+
+    /// The size of the pool.
+    pub fn total(&self) -> usize {
+        self.common.limits.total
+    }
+
+    /// What all users hold together.
+    pub fn used(&self) -> usize {
+        self.common.used.load(Ordering::Relaxed)
+    }
+
+    /// The number of reservations that wait, of all users.
+    pub fn waiting(&self) -> usize {
+        self.common.waiting.load(Ordering::Relaxed)
+    }
+
+    /// Whether `amount` could be reserved without waiting.
+    pub fn has(&self, amount: usize) -> bool {
+        let amount = self.counted(amount);
+        self.semaphores().into_iter().flatten().all(|it| it.available_permits() >= amount)
+    }
+
+    /// A reservation of 0, which can [grow](Held::grow_to).
+    pub fn nothing(&self) -> Held {
+        Held { pool: self.clone(), amount: 0 }
+    }
+
+    /// Reserves `amount` without waiting.
+    pub fn try_reserve(&self, amount: usize) -> Result<Held, Exhausted> {
+        let amount = self.counted(amount);
+        let mut permits = [None, None, None];
+        for (permit, semaphore) in permits.iter_mut().zip(self.semaphores()) {
+            let Some(semaphore) = semaphore else { continue };
+            *permit = semaphore.try_acquire_many(amount as u32).ok();
+            if permit.is_none() {
+                break;
+            }
+        }
+        if permits[2].is_some() {
+            return Ok(self.hold(amount, permits));
+        }
+        drop(permits);
+        Err(self.exhausted(amount))
+    }
+
+    /// Reserves `amount`, and waits for it at most until `deadline`.
+    pub async fn reserve(&self, amount: usize, deadline: Instant) -> Result<Held, Exhausted> {
+        let held = timeout_at(deadline, self.acquire(amount)).await;
+        held.map_err(|_| self.exhausted(self.counted(amount)))
+    }
+
+    /// Reserves `amount`, however long that takes. Callers that already hold a part of this pool could wait
+    /// for each other forever: they need a deadline, or another way to make progress.
+    pub async fn acquire(&self, amount: usize) -> Held {
+        if let Ok(held) = self.try_reserve(amount) {
+            return held;
+        }
+        let amount = self.counted(amount);
+        let _waiting = Waiting::begin(&self.common.waiting);
+        let [user, unreserved, total] = self.semaphores();
+        let user = wait_for(user, amount).await;
+        let unreserved = wait_for(unreserved, amount).await;
+        let total = wait_for(total, amount).await;
+        self.hold(amount, [user, unreserved, total])
+    }
+
+    /// The limits that apply, in the order in which they are acquired.
+    fn semaphores(&self) -> [Option<&Semaphore>; 3] {
+        let unreserved = self.user.is_some().then_some(&self.common.unreserved);
+        [self.user.as_deref(), unreserved, Some(&self.common.total)]
+    }
+
+    /// How much of `amount` counts.
+    fn counted(&self, amount: usize) -> usize {
+        let PoolLimits { total, per_user, .. } = self.common.limits;
+        let limit = if self.user.is_some() { per_user } else { total };
+        amount.min(limit).min(u32::MAX as usize)
+    }
+
+    fn hold(&self, amount: usize, permits: [Option<SemaphorePermit<'_>>; 3]) -> Held {
+        for permit in permits.into_iter().flatten() {
+            permit.forget();
+        }
+        self.common.used.fetch_add(amount, Ordering::Relaxed);
+        Held { pool: self.clone(), amount }
+    }
+
+    fn exhausted(&self, amount: usize) -> Exhausted {
+        let PoolLimits { total, per_user, reserve } = self.common.limits;
+        match &self.user {
+            Some(user) if user.available_permits() < amount => Exhausted::User(per_user),
+            Some(_) => Exhausted::Node(total - reserve),
+            None => Exhausted::Node(total),
+        }
+    }
+}
+
+impl Held {
+    /// How much is held.
+    pub fn amount(&self) -> usize {
+        self.amount
+    }
+
+    /// Grows to at least `amount`, and waits for that at most until `deadline`.
+    pub async fn grow_to(&mut self, amount: usize, deadline: Instant) -> Result<(), Exhausted> {
+        let missing = self.pool.counted(amount).saturating_sub(self.amount);
+        let more = self.pool.reserve(missing, deadline).await?;
+        self.merge(more);
+        Ok(())
+    }
+
+    /// Adds another reservation of the same pool and user.
+    pub(crate) fn merge(&mut self, mut other: Self) {
+        assert!(Arc::ptr_eq(&self.pool.common, &other.pool.common));
+        self.amount += std::mem::take(&mut other.amount);
+    }
+
+    /// Releases all but `amount`.
+    pub fn shrink_to(&mut self, amount: usize) {
+        let released = self.amount.saturating_sub(amount);
+        self.amount -= released;
+        self.pool.common.used.fetch_sub(released, Ordering::Relaxed);
+        for semaphore in self.pool.semaphores().into_iter().rev().flatten() {
+            semaphore.add_permits(released);
+        }
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.shrink_to(0);
+    }
+}
+
+/// Counts a reservation while it waits.
+struct Waiting<'a>(&'a AtomicUsize);
+
+impl<'a> Waiting<'a> {
+    fn begin(count: &'a AtomicUsize) -> Self {
+        count.fetch_add(1, Ordering::Relaxed);
+        Self(count)
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+async fn wait_for(semaphore: Option<&Semaphore>, amount: usize) -> Option<SemaphorePermit<'_>> {
+    Some(semaphore?.acquire_many(amount as u32).await.expect("it is never closed"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn pool() -> Pool {
+        Pool::with_limits(PoolLimits { total: 10, per_user: 5, reserve: 2 })
+    }
+
+    fn soon() -> Instant {
+        Instant::now() + Duration::from_secs(1)
+    }
+
+    #[test]
+    fn users_are_limited_and_cannot_take_the_reserve() {
+        let pool = pool();
+        let ada = pool.of(Some("ada")).try_reserve(5).unwrap();
+        assert_eq!(pool.of(Some("ada")).try_reserve(1).unwrap_err(), Exhausted::User(5));
+        assert_eq!(pool.of(Some("bob")).try_reserve(4).unwrap_err(), Exhausted::Node(8));
+        let bob = pool.of(Some("bob")).try_reserve(3).unwrap();
+        let admin = pool.try_reserve(2).unwrap();
+        assert_eq!((pool.used(), pool.has(1)), (10, false));
+        drop((ada, bob, admin));
+        assert_eq!((pool.used(), pool.has(10)), (0, true));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waiting_user_delays_no_other_user() {
+        let ada = pool().of(Some("ada"));
+        let mut held = ada.acquire(5).await;
+        let mut waiting = Box::pin(ada.acquire(2));
+        assert!(timeout_at(soon(), &mut waiting).await.is_err());
+        assert_eq!(ada.waiting(), 1);
+        assert!(ada.of(Some("bob")).try_reserve(3).is_ok());
+        held.shrink_to(3);
+        assert_eq!(timeout_at(soon(), waiting).await.unwrap().amount(), 2);
+        assert_eq!((ada.used(), ada.waiting()), (3, 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn amount_above_the_limit_passes_alone() {
+        let ada = pool().of(Some("ada"));
+        let (mut large, other) = (ada.acquire(1).await, ada.acquire(1).await);
+        assert_eq!(large.grow_to(100, soon()).await, Err(Exhausted::User(5)));
+        drop(other);
+        assert_eq!(large.grow_to(100, soon()).await, Ok(()));
+        assert_eq!(large.grow_to(200, soon()).await, Ok(()));
+        assert_eq!(ada.used(), 5);
+    }
+}
