@@ -12,6 +12,10 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use serde_json::value::{RawValue, to_raw_value};
 use vltava_metadata::security::{Caller, Operation};
+use vltava_monitor::collect::log_bounds::LogBounds;
+use vltava_monitor::collect::{
+    AnnounceStop, Collector, ExchangeAlerts, coordinated, queries, series,
+};
 use vltava_node::access::Access;
 use vltava_node::access::append::append_request;
 use vltava_node::access::find_offset::FindOffset;
@@ -56,8 +60,6 @@ use vltava_storage::log::Durability;
 use vltava_streams::Pipeline;
 use vltava_streams::log_access::PartitionAccess;
 use vltava_web::admin::PipelineRequest;
-use vltava_web::collect::log_bounds::LogBounds;
-use vltava_web::collect::{AnnounceStop, Collector, ExchangeAlerts, coordinated, queries, series};
 use vltava_web::console::{Browse, OutputQuery, ProcessQuery, RecordQuery, Search, SettingsQuery};
 
 mod members;

@@ -32,6 +32,7 @@ use vltava_metadata::image::{BrokerInfo, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use vltava_metadata::limits::UserLimits;
 use vltava_metadata::live_config::LiveConfig;
 use vltava_metadata::security::Policy;
+use vltava_monitor::collect::Collector;
 use vltava_node::access::validation::Validator;
 use vltava_node::access::verdict::VerdictSource;
 use vltava_node::audit::Audit;
@@ -66,7 +67,6 @@ use vltava_protocol::ids::NodeId;
 use vltava_storage::disk::Disk;
 use vltava_storage::disk::mapped::{DirLock, LockError, MappedDisk};
 use vltava_streams::Runtime;
-use vltava_web::collect::Collector;
 use vltava_web::http::HttpServer;
 pub use vltava_web::rest::SealedTopics;
 

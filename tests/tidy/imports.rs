@@ -61,7 +61,7 @@ const STREAMS_LAYERS: &[&str] = &[
 ];
 
 /// The code outside `vltava-node` that may use `Node`: what starts it, and what collects its statistics.
-const NODE_USERS: &[&str] = &["broker/src/", "broker/web/src/admin", "broker/web/src/collect"];
+const NODE_USERS: &[&str] = &["broker/src/", "broker/monitor/", "broker/web/src/admin"];
 
 /// A module, as the directory of its crate followed by its path.
 type Module = Vec<String>;
@@ -212,7 +212,9 @@ fn pure_crates_do_not_use_tokio() {
         "broker/client/",
         "broker/examples/",
         "broker/kafka/",
+        "broker/monitor/",
         "broker/node/",
+        "broker/query/",
         "broker/tests/",
         "broker/web/",
         "benches/",

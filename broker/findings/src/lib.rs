@@ -5,7 +5,7 @@
 //! ```
 //!
 //! **Invariant:** a finding is a pure function of the nodes' statistics, so everything that shows findings
-//! reports the same. `vltava-web` collects the statistics.
+//! reports the same. `vltava-monitor` collects the statistics.
 
 pub mod action;
 pub mod alerting;

@@ -6,6 +6,7 @@ use tokio::time::timeout;
 use vltava_client::security::ClientSecurity;
 use vltava_client::{Client, LATEST, Outgoing, Producer, ProducerOptions, Versions, admin, text};
 use vltava_metadata::decide::NewTopic;
+use vltava_monitor::collect::health_problems;
 use vltava_node::partition::admission::Writer;
 use vltava_protocol::ids::{
     Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, Timestamp,
@@ -15,7 +16,6 @@ use vltava_protocol::messages::produce_request::{PartitionProduceData, TopicProd
 use vltava_protocol::record::Codec;
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::validate::Validated;
-use vltava_web::collect::health_problems;
 
 use super::*;
 

@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use vltava_monitor::alerts::Alerts;
+use vltava_monitor::collect::Collector;
+use vltava_monitor::collect::series::Recorder;
 use vltava_node::Node;
 use vltava_node::background::audit::AuditWriter;
 use vltava_node::background::cleaner::Cleaner;
@@ -10,9 +13,6 @@ use vltava_node::background::rollout::ReadinessCheck;
 use vltava_node::background::scrubber::Scrubber;
 use vltava_node::background::threads::Housekeeper;
 use vltava_node::statements::StatementTasks;
-use vltava_web::alerts::Alerts;
-use vltava_web::collect::Collector;
-use vltava_web::collect::series::Recorder;
 
 /// The background tasks of a node. Dropping this stops them.
 pub(super) type BackgroundTasks = (

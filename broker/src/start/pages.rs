@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use tokio::net::TcpListener;
 use vltava_metadata::config::BrokerConfig;
+use vltava_monitor::collect::Collector;
 use vltava_node::Node;
 use vltava_node::access::Access;
 use vltava_node::access::handshakes::Handshakes;
 use vltava_node::security::tls::ListenerTls;
-use vltava_web::collect::Collector;
 use vltava_web::http::HttpServer;
 use vltava_web::rest::{SealedTopics, Served};
 use vltava_web::{admin, rest};
@@ -50,6 +50,9 @@ impl Pages {
         tls: Option<&Handshakes>,
         sealed: SealedTopics,
     ) -> Result<Self, StartError> {
+        if admin.is_some() {
+            vltava_monitor::metrics::register(node);
+        }
         let admin = admin.map(|it| admin::start(it, node, collector, tls.cloned(), sealed.clone()));
         let serve = |listener: Option<TcpListener>, served| {
             let access = Access::new(node.clone(), listeners::anonymous_caller());

@@ -25,6 +25,8 @@ use tokio::sync::watch;
 use vltava_findings::health::HealthProblem;
 use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::config::console_url::ConsoleUrl;
+use vltava_monitor::collect::visible::shows_records;
+use vltava_monitor::collect::{Collector, health_problems};
 use vltava_node::Node;
 use vltava_node::access::handshakes::Handshakes;
 use vltava_node::background::rollout::unready_reason;
@@ -35,8 +37,6 @@ use vltava_node::telemetry::metrics::Metrics;
 
 use self::guard::Guard;
 pub use self::pipelines::forward::{Page, PipelineRequest};
-use crate::collect::visible::shows_records;
-use crate::collect::{Collector, health_problems};
 use crate::console;
 use crate::http::login::HttpLogin;
 use crate::http::routing::get;
@@ -45,15 +45,8 @@ use crate::http::{
 };
 use crate::rest::SealedTopics;
 
-mod certificate_metrics;
-mod group_metrics;
 mod guard;
-mod node_metrics;
-mod pipeline_metrics;
 mod pipelines;
-mod quota_metrics;
-mod token_metrics;
-mod worker_metrics;
 mod workers;
 
 /// Connections at a time: a 64th of the file descriptors, within these bounds. One address gets half of them.
@@ -80,13 +73,6 @@ pub fn start(
     tls: Option<Handshakes>,
     sealed: SealedTopics,
 ) -> io::Result<HttpServer> {
-    node_metrics::register(node);
-    certificate_metrics::register(node);
-    group_metrics::register(node);
-    pipeline_metrics::register(node);
-    quota_metrics::register(node);
-    token_metrics::register(node);
-    worker_metrics::register(node);
     let (access, login) = (collector.access().clone(), HttpLogin::default());
     let console = console::routes(collector.clone(), login.clone(), sealed);
     let pipelines = pipelines::routes(node, collector).merge(workers::routes(node, collector));

@@ -15,6 +15,7 @@
 //! **Invariant:** the size of a response is bounded by what the page shows, not by the size of the cluster.
 
 use axum::Router;
+use vltava_monitor::collect::Collector;
 
 use self::context::ConsoleState;
 pub use self::nodes::ProcessQuery;
@@ -22,7 +23,6 @@ pub use self::record::{OutputQuery, RecordQuery};
 pub use self::records::Browse;
 pub use self::search::Search;
 pub use self::settings::SettingsQuery;
-use crate::collect::Collector;
 use crate::http::login::HttpLogin;
 use crate::rest::{RecordWriter, SealedTopics};
 

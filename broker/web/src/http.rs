@@ -112,7 +112,7 @@ struct Client {
 
 /// Signals the shutdown of a listener to requests that wait for a long time. Clones share the signal.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct HttpShutdown(watch::Sender<bool>);
+pub(crate) struct HttpShutdown(pub(crate) watch::Sender<bool>);
 
 /// A running listener. Dropping it lets its connections finish in the background.
 #[derive(Debug)]

@@ -20,9 +20,9 @@ use axum::response::{IntoResponse, Response};
 use vltava_findings::text;
 use vltava_metadata::security::acl::{ResourceType, command};
 use vltava_metadata::security::{Operation, Principal, Resource, TopicKey};
+use vltava_monitor::collect::visible::{RECORDS_HIDDEN, is_protected, shows_records};
 use vltava_node::access::Access;
 
-use crate::collect::visible::{RECORDS_HIDDEN, is_protected, shows_records};
 use crate::http::Requester;
 use crate::http::login::HttpLogin;
 

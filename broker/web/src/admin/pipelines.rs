@@ -17,6 +17,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 use vltava_metadata::decide::{ControlError, TopicRef};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::statements::{base_name, namespace_of};
+use vltava_monitor::collect::Collector;
+use vltava_monitor::collect::visible::{hide_in_status, sees_pipeline_topic, sources};
 use vltava_node::Node;
 use vltava_node::access::Access;
 use vltava_node::peers::messages::{DescribePipeline, PipelineState};
@@ -27,8 +29,6 @@ use vltava_streams::{FinishError, Kept, Pipeline, PipelineStatus, QueryError, Ru
 use self::forward::anywhere;
 use super::blocking;
 use super::guard::missing_right;
-use crate::collect::Collector;
-use crate::collect::visible::{hide_in_status, sees_pipeline_topic, sources};
 use crate::http::routing::{get, post};
 
 pub(super) mod forward;

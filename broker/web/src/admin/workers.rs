@@ -17,13 +17,13 @@ use vltava_metadata::decide::ControlError;
 use vltava_metadata::decide::workers::Refusal;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::workers::{CONCURRENCY, TIMEOUT_MS, Worker};
+use vltava_monitor::collect::Collector;
+use vltava_monitor::collect::visible::is_protected;
 use vltava_node::Node;
 use vltava_node::access::Access;
 
 use super::guard::missing_right;
 use super::pipelines::failed;
-use crate::collect::Collector;
-use crate::collect::visible::is_protected;
 use crate::http::routing::{get, post};
 
 /// The most characters of the reason why a body is invalid, which may repeat parts of it.

@@ -5,12 +5,12 @@ use vltava_findings::action::Action;
 use vltava_findings::text::{duration, name, plural};
 use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
 use vltava_metadata::security::{Operation, Resource};
+use vltava_monitor::collect::queries;
 use vltava_protocol::ids::NodeId;
 
 use super::change::{self, Change, Effect, Preview};
 use super::context::{ConsoleState, RequestContext, resource_of};
 use super::error::ApiError;
-use crate::collect::queries;
 
 /// The setting that lists the nodes that hold no partitions.
 const DRAINED: &str = "cluster.drain.nodes";

@@ -12,12 +12,12 @@ use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarg
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::shell::option;
 use vltava_metadata::time;
+use vltava_monitor::collect::history::Event;
 
 use super::change::{self, Change, Effect, Preview};
 use super::context::{ConsoleState, RequestContext};
 use super::error::ApiError;
 use super::list::{ListParams, Page, ROWS_MAX};
-use crate::collect::history::Event;
 use crate::http::routing::get;
 
 pub(super) fn routes() -> Router<ConsoleState> {
@@ -88,7 +88,7 @@ async fn alerts(
     let webhook = sees_settings.then(|| WebhookRow {
         is_configured: config.findings_webhook_file.is_some(),
         level: config.findings_webhook_level.clone(),
-        waiting: cx.collector.alerting().ledger.lock().due().len(),
+        waiting: cx.collector.alerts_waiting(),
         failure: failure.map(|failure| sentence(&failure.reason)),
     });
     let mut unconfirmed = cx.collector.unconfirmed(&cluster.findings);

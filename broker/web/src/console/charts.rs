@@ -9,11 +9,11 @@ use axum::extract::Query;
 use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 use vltava_metadata::security::{Operation, Resource};
+use vltava_monitor::collect::series::{Key, Kind, Metric, Sample, Span};
 
 use super::context::{ConsoleState, RequestContext};
 use super::error::ApiError;
 use super::range::RangeParams;
-use crate::collect::series::{Key, Kind, Metric, Sample, Span};
 use crate::http::routing::get;
 
 const RANGE_DEFAULT_MS: i64 = 15 * 60_000;

@@ -9,11 +9,11 @@ use vltava_findings::overview::ShownFinding;
 use vltava_findings::rules::About;
 use vltava_findings::stats::{ClientStats, NodeStats};
 use vltava_metadata::security::{Operation, Resource};
+use vltava_monitor::collect::clients::CLIENTS_MAX;
 use vltava_protocol::error_code::ErrorCode;
 
 use super::context::{ConsoleState, RequestContext};
 use super::list::{ListParams, Page};
-use crate::collect::clients::CLIENTS_MAX;
 use crate::http::routing::get;
 
 /// `GET /console/api/clients`. The filter applies to ids, users, addresses, software and topics.

@@ -13,11 +13,11 @@ use vltava_findings::overview::Cluster;
 use vltava_findings::rules::{Commands, Step};
 use vltava_metadata::config::broker::host_and_port;
 use vltava_metadata::security::{Operation, Principal, Resource, TopicKey};
+use vltava_monitor::collect::Collector;
+use vltava_monitor::collect::visible::{RECORDS_HIDDEN, is_protected, shows_records};
 use vltava_node::access::Access;
 
 use super::error::ApiError;
-use crate::collect::Collector;
-use crate::collect::visible::{RECORDS_HIDDEN, is_protected, shows_records};
 use crate::http::login::{HttpLogin, LoginFailure};
 use crate::http::{Requester, name_of};
 use crate::rest::RecordWriter;

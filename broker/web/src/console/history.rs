@@ -6,12 +6,12 @@ use std::ops::Range;
 use axum::extract::Query;
 use axum::{Json, Router};
 use serde::Serialize;
+use vltava_monitor::collect::history::{Event, HISTORY_MS, HistoryPart, LateGroups, open_findings};
+use vltava_monitor::collect::queries;
 
 use super::context::{ConsoleState, RequestContext};
 use super::error::ApiError;
 use super::range::RangeParams;
-use crate::collect::history::{Event, HISTORY_MS, HistoryPart, LateGroups, open_findings};
-use crate::collect::queries;
 use crate::http::routing::get;
 
 const MINUTE_MS: i64 = 60_000;

@@ -8,12 +8,12 @@ use vltava_findings::rules::About;
 use vltava_findings::stats::NodeStats;
 use vltava_metadata::config::broker::host_and_port;
 use vltava_metadata::security::{Operation, Resource};
+use vltava_monitor::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
 use vltava_node::peer_request;
 use vltava_protocol::ids::NodeId;
 
 use super::actions::drain_action;
 use super::context::{ConsoleState, RequestContext};
-use crate::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
 use crate::http::routing::get;
 
 /// Asks a node about its process. The node that started the query checks the rights of its caller.

@@ -4,9 +4,9 @@
 use std::ops::Range;
 
 use serde::Deserialize;
+use vltava_monitor::collect::history::HISTORY_MS;
 
 use super::error::ApiError;
-use crate::collect::history::HISTORY_MS;
 
 /// The shortest time. The longest is that of the history.
 const LENGTH_MS_MIN: i64 = 60_000;

@@ -5,6 +5,7 @@ use std::time::Instant;
 use serde::{Deserialize, Serialize};
 use vltava_findings::stats::PipelineStats;
 use vltava_metadata::security::{Operation, Resource};
+use vltava_monitor::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT, queries};
 use vltava_node::peer_request;
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicName, TopicPartition};
 use vltava_streams::{InputRecord, ORIGIN_HEADER, Outcome};
@@ -13,7 +14,6 @@ pub use self::effects::OutputQuery;
 use self::effects::{PipelineTrace, WORK_MAX, follow};
 use super::error::ApiError;
 use super::search::{Decoding, RecordView, Search, SearchResult};
-use crate::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT, queries};
 
 mod effects;
 

@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use vltava_coordinator::patterns::PatternError;
 use vltava_metadata::image::{SCHEMAS_TOPIC, TopicKind};
 use vltava_metadata::security::Operation;
+use vltava_monitor::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
 use vltava_node::access::Access;
 use vltava_node::partition::Partition;
 use vltava_node::partition::committed::{hidden, inspect_verified, open_transactions};
@@ -39,7 +40,6 @@ pub(super) use self::filter::Filter;
 pub(super) use self::pattern::Pattern;
 use self::view::time_of;
 pub(super) use self::view::{Decoding, RecordView};
-use crate::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
 
 /// The longest duration of a search.
 pub(super) const BUDGET_MS_MAX: u64 = 10_000;

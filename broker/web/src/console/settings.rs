@@ -12,13 +12,13 @@ use vltava_metadata::decide::ControlError;
 use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::shell::{argument, option};
+use vltava_monitor::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
 use vltava_node::peer_request;
 use vltava_protocol::ids::NodeId;
 
 use super::change::{self, Change, Effect, Preview};
 use super::context::{ConsoleState, RequestContext};
 use super::error::ApiError;
-use crate::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
 use crate::http::routing::get;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -1,18 +1,6 @@
 //! `POST /sql`: runs statements with the rights of the caller. [`vltava_sql::answer`] has the format.
 //!
-//! ```text
-//! client <──lines── session ── statements ─┬─ query ── cursor ──> partitions, here or at their leaders
-//!                   its thread and limits  └─ pipelines are changed through `Access`
-//! ```
-//!
 //! The status is 200 once the request is understood. The last line says whether its statements have run.
-
-mod capacity;
-mod cursor;
-mod dry_run;
-mod query;
-mod session;
-mod statements;
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -29,11 +17,10 @@ use hyper::body::Frame;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use vltava_findings::text;
-use vltava_node::tasks::spawn_blocking;
-use vltava_sql::answer::Request;
+use vltava_node::limits::quotas::HTTP_CLIENT_ID;
+use vltava_query::{Capacity, FrontEnd};
+use vltava_sql::answer::{Line, Request};
 
-use self::capacity::Capacity;
-use self::session::Session;
 use super::assets::add_security_headers;
 use super::context::{ConsoleState, RequestContext};
 use super::error::ApiError;
@@ -58,14 +45,23 @@ async fn run(
         let error = text::excerpt(&error.to_string());
         ApiError::BadRequest(format!(r#"The body must be like {{"sql": "SHOW TOPICS"}}: {error}"#))
     })?;
-    let (sender, lines) = mpsc::channel(1);
-    let session = Session::new(cx.collector, &capacity, shutdown, sender);
-    // The response owns the thread: it ends at its next wait once `lines` is dropped.
-    drop(spawn_blocking(move || session.serve(|session| statements::run(session, &request))));
+    let front_end = FrontEnd { client_id: HTTP_CLIENT_ID, encode, shutdown: shutdown.0 };
+    let lines = vltava_query::start(cx.collector, &capacity, front_end, request);
     let mut heartbeat = interval_at(Instant::now() + HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL);
     heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let body = Body::new(ResponseBody { lines, heartbeat });
     Ok(([(header::CONTENT_TYPE, "application/x-ndjson")], body).into_response())
+}
+
+/// Appends a line of JSON.
+fn encode(line: &Line, buffer: &mut Vec<u8>) {
+    let start = buffer.len();
+    serde_json::to_writer(&mut *buffer, line).expect("a line has no maps");
+    // The value of a record may have line breaks between its tokens.
+    for byte in buffer[start..].iter_mut().filter(|byte| matches!(byte, b'\n' | b'\r')) {
+        *byte = b' ';
+    }
+    buffer.push(b'\n');
 }
 
 struct ResponseBody {

@@ -10,15 +10,15 @@ use vltava_findings::rules::{About, Level};
 use vltava_metadata::config::TopicConfig;
 use vltava_metadata::image::{TopicImage, TopicKind};
 use vltava_metadata::security::{Operation, Resource};
+use vltava_monitor::collect::queries;
+use vltava_monitor::collect::topics::{self, TopicTotals};
+use vltava_monitor::collect::visible::sees_settings;
 
 use self::changes::{AddPartitions, CreateTopic, DeleteTopic};
 use self::replicas::Replicas;
 use super::change;
 use super::context::{ConsoleState, RequestContext};
 use super::list::{ListParams, Page};
-use crate::collect::queries;
-use crate::collect::topics::{self, TopicTotals};
-use crate::collect::visible::sees_settings;
 use crate::http::routing::get;
 
 mod changes;

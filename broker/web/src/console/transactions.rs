@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 use vltava_coordinator::transaction::records::TransactionState;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::time;
+use vltava_monitor::collect::coordinated::{Gaps, Listing, TransactionEntry, Transactions};
+use vltava_monitor::collect::log_bounds::Place;
 use vltava_node::access::transaction::AbortTransaction;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
@@ -16,8 +18,6 @@ use super::change::{self, Change, Effect, Preview};
 use super::context::{ConsoleState, RequestContext};
 use super::error::ApiError;
 use super::list::{ListParams, Page};
-use crate::collect::coordinated::{Gaps, Listing, TransactionEntry, Transactions};
-use crate::collect::log_bounds::Place;
 use crate::http::routing::get;
 
 pub(super) fn routes() -> Router<ConsoleState> {

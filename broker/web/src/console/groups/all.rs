@@ -8,8 +8,8 @@ use axum::extract::Query;
 use serde::Serialize;
 use vltava_findings::rules::{About, Level};
 use vltava_findings::stats::GroupStats;
+use vltava_monitor::collect::coordinated::{Gaps, GroupEntry, Listing};
 
-use crate::collect::coordinated::{Gaps, GroupEntry, Listing};
 use crate::console::context::RequestContext;
 use crate::console::list::{ListParams, Page};
 

@@ -13,9 +13,9 @@ use vltava_findings::group_report::{
 use vltava_findings::overview::ShownFinding;
 use vltava_findings::rules::About;
 use vltava_metadata::security::{Operation, Resource};
+use vltava_monitor::collect::queries::SetAsideList;
 
 use super::target::is_queue;
-use crate::collect::queries::SetAsideList;
 use crate::console::context::RequestContext;
 use crate::console::error::ApiError;
 use crate::console::list::{ListParams, Page, ROWS_MAX};

@@ -7,11 +7,11 @@ use vltava_client::group::scope::Scope;
 use vltava_findings::group_report::SharedReport;
 use vltava_findings::text::plural;
 use vltava_metadata::security::Operation;
+use vltava_monitor::collect::queries::SetAsideList;
 use vltava_node::access::group_changes::{GroupChange, TopicOffsets};
 use vltava_protocol::ids::{Offset, PartitionIndex};
 
 use super::target;
-use crate::collect::queries::SetAsideList;
 use crate::console::change::{Change, Effect, Preview};
 use crate::console::context::RequestContext;
 use crate::console::error::ApiError;

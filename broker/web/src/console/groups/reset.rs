@@ -19,12 +19,12 @@ use vltava_findings::group_report::GroupReport;
 use vltava_findings::text::{excerpt, plural, sentence};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::time;
+use vltava_monitor::collect::log_bounds::{Bounds, PARTITIONS_MAX, Place};
+use vltava_monitor::collect::queries::SetAsideList;
 use vltava_node::access::group_changes::{GroupChange, TopicOffsets};
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
 
 use super::target::{self, is_queue};
-use crate::collect::log_bounds::{Bounds, PARTITIONS_MAX, Place};
-use crate::collect::queries::SetAsideList;
 use crate::console::change::{Change, Effect, Preview};
 use crate::console::context::RequestContext;
 use crate::console::error::ApiError;

@@ -7,12 +7,12 @@ use vltava_findings::group_report::GroupReport;
 use vltava_findings::text::{excerpt, sentence};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::shell::{argument, option};
+use vltava_monitor::collect::log_bounds::PARTITIONS_MAX;
+use vltava_monitor::collect::queries::SetAsideList;
 use vltava_node::access::group_changes::GroupChange;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::PartitionIndex;
 
-use crate::collect::log_bounds::PARTITIONS_MAX;
-use crate::collect::queries::SetAsideList;
 use crate::console::context::RequestContext;
 use crate::console::error::ApiError;
 

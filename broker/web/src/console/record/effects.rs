@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use vltava_findings::stats::PipelineStats;
 use vltava_metadata::security::{Operation, Resource};
+use vltava_monitor::collect::visible::sees_pipeline_topic;
+use vltava_monitor::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
 use vltava_node::partition::Partition;
 use vltava_node::partition::committed::inspect_verified;
 use vltava_node::peer_request;
@@ -16,8 +18,6 @@ use vltava_protocol::record::batch::split_batches;
 use vltava_streams::{Effect, EffectKind, InputRecord, Outcome, OutputRecord, RecordId};
 
 use super::OUTPUT_BYTES_MAX;
-use crate::collect::visible::sees_pipeline_topic;
-use crate::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
 use crate::console::search::{Decoding, RecordView};
 
 /// The most outputs of one record that are followed, in all pipelines.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde::Serialize;
 use vltava_metadata::image::TopicImage;
+use vltava_monitor::collect::Collector;
 use vltava_node::tasks::Tasks;
 use vltava_protocol::ids::{NodeId, PartitionIndex};
 
@@ -13,7 +14,6 @@ use super::scan::{
     Browse, BrowsePart, Gap, GapReason, PartitionPart, Reading, Unread, UnreadReason,
 };
 use super::shown::ShownRecord;
-use crate::collect::Collector;
 
 /// The records between two cursors.
 #[derive(Debug, Default, Serialize)]

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use vltava_metadata::security::Operation;
+use vltava_monitor::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
 use vltava_node::access::Access;
 use vltava_node::partition::Partition;
 use vltava_node::partition::committed::{hidden, inspect_verified, is_aborted, open_transactions};
@@ -25,7 +26,6 @@ use vltava_storage::read_view::{AbortedTransaction, ReadView};
 use super::cursor::Position;
 use super::merge::{Direction, Lane, Mark, by_lane, merge};
 use super::shown::ShownRecord;
-use crate::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
 use crate::console::search::{Decoding, Filter};
 
 /// How long a node searches for the records of a page.

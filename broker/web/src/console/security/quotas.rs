@@ -17,11 +17,11 @@ use vltava_metadata::quotas::{
 };
 use vltava_metadata::security::{Operation, Resource, acl};
 use vltava_metadata::shell;
+use vltava_monitor::collect::Responses;
 use vltava_node::access::Access;
 use vltava_node::limits::quotas::HTTP_CLIENT_ID;
 
 use super::rights::{self, blocking};
-use crate::collect::Responses;
 use crate::console::change::{Change, Effect, Preview};
 use crate::console::context::RequestContext;
 use crate::console::error::ApiError;

@@ -3,9 +3,8 @@
 
 use vltava_findings::text::{bytes, count, duration, excerpt, plural};
 use vltava_metadata::config::TopicConfig;
-
-use crate::collect::cleanup::CleanupState;
-use crate::collect::topics::{Deletion, PartitionRow};
+use vltava_monitor::collect::cleanup::CleanupState;
+use vltava_monitor::collect::topics::{Deletion, PartitionRow};
 
 /// One sentence for each thing that an operator should know before changing the policy, or waiting for it.
 pub(super) fn explain(

@@ -11,11 +11,11 @@ use vltava_findings::overview::ShownFinding;
 use vltava_findings::stats::rounded;
 use vltava_findings::text::plural;
 use vltava_metadata::security::{Operation, Resource};
+use vltava_monitor::collect::queries;
+use vltava_monitor::collect::topics::{self, Deletion, PartitionRow, Reader, TopicTotals};
 
 use super::replicas::Replicas;
 use super::{TopicRow, cleanup, visible_config};
-use crate::collect::queries;
-use crate::collect::topics::{self, Deletion, PartitionRow, Reader, TopicTotals};
 use crate::console::context::RequestContext;
 use crate::console::error::ApiError;
 use crate::console::list::{ListParams, Page};

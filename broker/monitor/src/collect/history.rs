@@ -10,37 +10,37 @@ use vltava_findings::rules::{About, Finding, Level, Rule};
 use super::journal::Entry;
 
 /// How far back the history is read: a week.
-pub(crate) const HISTORY_MS: i64 = 7 * 86_400_000;
+pub const HISTORY_MS: i64 = 7 * 86_400_000;
 
 /// Entries of the history. In the response to a query, the newest come first.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HistoryPart {
-    pub(crate) events: Vec<Event>,
-    pub(crate) late: Vec<LateGroups>,
+    pub events: Vec<Event>,
+    pub late: Vec<LateGroups>,
 }
 
 /// A finding that opened or was resolved, or a change to the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Event {
-    pub(crate) at_ms: i64,
-    pub(crate) kind: EventKind,
+pub struct Event {
+    pub at_ms: i64,
+    pub kind: EventKind,
     /// When the finding was first seen.
-    pub(crate) since_ms: i64,
+    pub since_ms: i64,
     /// `Info` for a change.
-    pub(crate) level: Level,
+    pub level: Level,
     /// `Other` for a change.
-    pub(crate) rule: Rule,
-    pub(crate) title: String,
-    pub(crate) cause: String,
+    pub rule: Rule,
+    pub title: String,
+    pub cause: String,
     /// The command of the finding's first step.
-    pub(crate) command: Option<String>,
-    pub(crate) about: About,
+    pub command: Option<String>,
+    pub about: About,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum EventKind {
+pub enum EventKind {
     /// A finding opened, or its level changed.
     Opened,
     /// A finding no longer applies.
@@ -51,14 +51,14 @@ pub(crate) enum EventKind {
 
 /// The groups that were late in one minute, with their greatest lag.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct LateGroups {
-    pub(crate) at_ms: i64,
-    pub(crate) lags_ms: BTreeMap<String, i64>,
+pub struct LateGroups {
+    pub at_ms: i64,
+    pub lags_ms: BTreeMap<String, i64>,
 }
 
 impl HistoryPart {
     /// Combines the responses of several nodes. The newest events come first.
-    pub(crate) fn merge(parts: Vec<Self>) -> Self {
+    pub fn merge(parts: Vec<Self>) -> Self {
         let mut all = Self::default();
         for part in parts {
             all.events.extend(part.events);
@@ -109,7 +109,7 @@ impl Event {
 }
 
 /// The findings that are still open after `events`, the most urgent first. `events` has the newest first.
-pub(crate) fn open_findings(events: &[Event]) -> Vec<Event> {
+pub fn open_findings(events: &[Event]) -> Vec<Event> {
     let mut open = HashMap::new();
     for event in events.iter().rev() {
         let key = (event.rule, &event.about);

@@ -38,15 +38,15 @@ use self::topics::Reader;
 mod alerting;
 mod audit;
 mod certificates;
-pub(crate) mod cleanup;
-pub(crate) mod clients;
+pub mod cleanup;
+pub mod clients;
 pub mod coordinated;
 mod disk;
 mod formats;
 mod group_report;
 mod groups;
 mod health;
-pub(crate) mod history;
+pub mod history;
 mod journal;
 mod limits;
 pub mod log_bounds;
@@ -66,15 +66,15 @@ pub mod series;
 mod space;
 mod statements;
 mod time_lags;
-pub(crate) mod topics;
+pub mod topics;
 mod trackers;
 mod transactions;
 mod verdict;
-pub(crate) mod visible;
+pub mod visible;
 mod workers;
 
 /// How long other nodes may take to respond, so that one that hangs does not block a page.
-pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+pub const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Searches at a time on a node. Further ones wait.
 pub(crate) const SEARCHES_MAX: usize = 2;
 
@@ -93,24 +93,24 @@ pub trait ClusterQuery: PeerRequest + Clone {
 pub struct Cancellation(Weak<()>);
 
 impl Cancellation {
-    pub(crate) fn is_cancelled(&self) -> bool {
+    pub fn is_cancelled(&self) -> bool {
         self.0.strong_count() == 0
     }
 }
 
 /// The responses of all nodes to a query.
-pub(crate) struct Responses<T> {
+pub struct Responses<T> {
     /// The response of this node first, then the others by node id.
-    pub(crate) parts: Vec<T>,
+    pub parts: Vec<T>,
     /// Live nodes that did not respond, or whose response could not be read.
-    pub(crate) unresponsive: Vec<i32>,
+    pub unresponsive: Vec<i32>,
     /// Nodes that neither this one reaches, nor those that it has asked to relay the query.
-    pub(crate) down: Vec<i32>,
+    pub down: Vec<i32>,
 }
 
 impl<T> Responses<T> {
     /// The nodes whose parts are missing.
-    pub(crate) fn missing(&self) -> Vec<i32> {
+    pub fn missing(&self) -> Vec<i32> {
         [&self.unresponsive[..], &self.down].concat()
     }
 }
@@ -162,7 +162,7 @@ impl Collector {
     }
 
     /// The node, with the rights of the caller.
-    pub(crate) fn access(&self) -> &Access {
+    pub fn access(&self) -> &Access {
         &self.access
     }
 
@@ -186,11 +186,7 @@ impl Collector {
 
     /// Runs a query on another node, through a third one if the link is down; `None` if there is no response
     /// in time.
-    pub(crate) async fn query_node<Q: PeerRequest>(
-        &self,
-        node: NodeId,
-        query: &Q,
-    ) -> Option<Q::Response> {
+    pub async fn query_node<Q: PeerRequest>(&self, node: NodeId, query: &Q) -> Option<Q::Response> {
         let (peers, caller) = (&self.shared.node.peers, self.access.caller().clone());
         if self.access.is_alive(node) {
             peers.ask_as(caller, node, query).await.ok()
@@ -200,7 +196,7 @@ impl Collector {
     }
 
     /// Runs a query on all nodes, concurrently.
-    pub(crate) async fn query_all<Q: ClusterQuery>(&self, query: Q) -> Responses<Q::Response> {
+    pub async fn query_all<Q: ClusterQuery>(&self, query: Q) -> Responses<Q::Response> {
         let (mut tasks, mut pending) = (Tasks::default(), Vec::new());
         for node in self.other_nodes() {
             let (collector, query) = (self.clone(), query.clone());
@@ -235,19 +231,19 @@ impl Collector {
     }
 
     /// The number of partitions of a topic that no node leads, or one of the `missing` ones.
-    pub(crate) fn leaderless(&self, topic: &TopicImage, missing: &[i32]) -> u64 {
+    pub fn leaderless(&self, topic: &TopicImage, missing: &[i32]) -> u64 {
         sampler::leaderless(&self.shared.node, topic, |node| !missing.contains(&node.0))
     }
 
     /// The groups coordinated here that have committed offsets for a topic, as far as the caller may
     /// describe them, and how many of those are left out. Reads files.
-    pub(crate) fn readers(&self, topic: &str) -> (Vec<Reader>, usize) {
+    pub fn readers(&self, topic: &str) -> (Vec<Reader>, usize) {
         topics::readers(&self.shared.node, topic, |group| self.may_describe_group(group))
     }
 
     /// The pipelines that process a partition on this node, as far as the caller may describe them. Each
     /// has the offset before which it has processed all records.
-    pub(crate) fn pipeline_offsets(
+    pub fn pipeline_offsets(
         &self,
         topic: &str,
         partition: PartitionIndex,
@@ -258,7 +254,7 @@ impl Collector {
     }
 
     /// What a pipeline has done with a record, if its task runs here and the caller may describe it. Blocks.
-    pub(crate) fn why(
+    pub fn why(
         &self,
         pipeline: &str,
         source: &TopicPartition,
@@ -268,7 +264,7 @@ impl Collector {
         pipeline.filter(|it| self.may_describe_group(it.name()))?.why(source, record)
     }
 
-    pub(crate) fn may_describe_group(&self, group: &str) -> bool {
+    pub fn may_describe_group(&self, group: &str) -> bool {
         self.access.metadata().may(Operation::Describe, Resource::Group(group))
     }
 

@@ -32,11 +32,11 @@ pub(super) struct Tier {
 
 /// Consecutive points of one tier.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Span {
+pub struct Span {
     /// The start of the first point, in milliseconds since the Unix epoch.
-    pub(crate) start_ms: i64,
-    pub(crate) step_ms: i64,
-    pub(crate) points: usize,
+    pub start_ms: i64,
+    pub step_ms: i64,
+    pub points: usize,
 }
 
 /// A point with its place in the store.
@@ -67,7 +67,7 @@ impl Tier {
 
 impl Span {
     /// The finest points that cover a time, as far as it is kept. `time_ms` must not end after `now_ms`.
-    pub(crate) fn covering(time_ms: &Range<i64>, now_ms: i64) -> Self {
+    pub fn covering(time_ms: &Range<i64>, now_ms: i64) -> Self {
         let [.., coarsest] = TIERS;
         let tier = TIERS.into_iter().find(|it| it.oldest(now_ms) <= time_ms.start);
         let tier = tier.unwrap_or(coarsest);

@@ -13,7 +13,7 @@ use vltava_node::peer_request;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_streams::{PipelineReport, PipelineStatus};
 
-pub(crate) use super::group_report::SetAsideList;
+pub use super::group_report::SetAsideList;
 use super::history::HistoryPart;
 use super::topics::{self, TopicPart, TopicTotals};
 use super::{
@@ -28,19 +28,19 @@ pub struct Stats;
 /// The totals of the topics whose names contain `filter`, in any case.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Topics {
-    pub(crate) filter: String,
+    pub filter: String,
 }
 
 /// The partitions and the readers of one topic.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Topic {
-    pub(crate) name: String,
+    pub name: String,
 }
 
 /// The report on a group by its coordinator. Other nodes respond with an error code.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Group {
-    pub(crate) name: String,
+    pub name: String,
     #[serde(default)]
     set_aside: SetAsideList,
 }
@@ -49,9 +49,9 @@ pub struct Group {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct History {
     /// The time of the events.
-    pub(crate) events: RangeInclusive<i64>,
+    pub events: RangeInclusive<i64>,
     /// The time of the lags.
-    pub(crate) late: RangeInclusive<i64>,
+    pub late: RangeInclusive<i64>,
 }
 
 /// The status of one pipeline or of all, as far as the caller may describe them, with the id of the node. The
@@ -142,7 +142,7 @@ impl ClusterQuery for Pipelines {
 
 impl Collector {
     /// The statistics of all nodes, without what the caller may not see.
-    pub(crate) async fn visible_stats(&self) -> Responses<NodeStats> {
+    pub async fn visible_stats(&self) -> Responses<NodeStats> {
         let mut responses = self.all_stats().await;
         let (metadata, shows_records) =
             (self.access.metadata(), visible::shows_records(&self.access));
@@ -155,10 +155,7 @@ impl Collector {
     }
 
     /// The reports on one pipeline or on all, from all nodes, and the nodes that did not answer.
-    pub(crate) async fn pipeline_reports(
-        &self,
-        name: Option<String>,
-    ) -> (Vec<PipelineReport>, Vec<i32>) {
+    pub async fn pipeline_reports(&self, name: Option<String>) -> (Vec<PipelineReport>, Vec<i32>) {
         let responses = self.query_all(Pipelines { name }).await;
         let mut unanswered = responses.missing();
         unanswered.sort_unstable();
@@ -177,12 +174,12 @@ impl Collector {
 
     /// The report on a group from its coordinator, whichever node that is. Errors: `GROUP_ID_NOT_FOUND`,
     /// also for a group that the caller may not describe; `NOT_COORDINATOR` if no node coordinates it.
-    pub(crate) async fn group_report(&self, name: &str) -> Result<GroupReport, ErrorCode> {
+    pub async fn group_report(&self, name: &str) -> Result<GroupReport, ErrorCode> {
         self.group_report_with(name, SetAsideList::Short).await
     }
 
     /// Like [`group_report`](Self::group_report), with so many of the records that were set aside.
-    pub(crate) async fn group_report_with(
+    pub async fn group_report_with(
         &self,
         name: &str,
         set_aside: SetAsideList,

@@ -15,6 +15,8 @@ use tokio::sync::mpsc;
 use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::acl::{ResourceType, command};
 use vltava_metadata::security::{Operation, Resource};
+use vltava_monitor::collect::Collector;
+use vltava_monitor::collect::visible::{RECORDS_HIDDEN, shows_records};
 use vltava_node::access::Access;
 use vltava_node::limits::quotas::Account;
 use vltava_schemas::wire::SchemaKey;
@@ -24,9 +26,7 @@ use vltava_sql::{Span, SqlError};
 use vltava_streams::log_access::schemas::{NoSchema, Registered, SchemaRequest};
 
 use super::capacity::{Activity, Capacity, Permit, Share};
-use crate::collect::Collector;
-use crate::collect::visible::{RECORDS_HIDDEN, shows_records};
-use crate::http::{HttpShutdown, quota};
+use crate::FrontEnd;
 
 /// How long a further query waits, for example for one whose client has just left.
 const ADMISSION_WAIT: Duration = Duration::from_secs(2);
@@ -70,7 +70,7 @@ pub(super) struct Session {
     pub(super) collector: Collector,
     runtime: Handle,
     share: Share,
-    shutdown: HttpShutdown,
+    front_end: FrontEnd,
     sender: mpsc::Sender<Bytes>,
     unsent: Vec<u8>,
     /// The topics that it has read.
@@ -87,19 +87,19 @@ impl Session {
     pub(super) fn new(
         collector: Collector,
         capacity: &Capacity,
-        shutdown: HttpShutdown,
+        front_end: FrontEnd,
         sender: mpsc::Sender<Bytes>,
     ) -> Self {
         let access = collector.access();
         let share = capacity.share(access.refuses().then(|| access.caller().principal.to_string()));
         let (runtime, worked) = (Handle::current(), Duration::ZERO);
         Self {
-            account: quota::account(access),
+            account: access.account(front_end.client_id),
             has_reported_quota: false,
             collector,
             runtime,
             share,
-            shutdown,
+            front_end,
             sender,
             unsent: Vec::new(),
             topics: Vec::new(),
@@ -145,10 +145,11 @@ impl Session {
 
     /// Waits for a change, even if the client leaves: only a node that stops may leave it half done.
     pub(super) fn complete<T>(&self, change: impl Future<Output = T>) -> Result<T, Stop> {
+        let mut shutdown = self.front_end.shutdown.subscribe();
         self.runtime.block_on(async {
             tokio::select! {
                 biased;
-                () = self.shutdown.requested() => Err(Stop::Disconnected),
+                _ = shutdown.wait_for(|is_requested| *is_requested) => Err(Stop::Disconnected),
                 done = change => Ok(done),
             }
         })
@@ -280,12 +281,6 @@ impl Session {
     }
 
     fn append(&mut self, line: &Line) {
-        let start = self.unsent.len();
-        serde_json::to_writer(&mut self.unsent, line).expect("a line has no maps");
-        // The value of a record may have line breaks between its tokens.
-        for byte in self.unsent[start..].iter_mut().filter(|byte| matches!(byte, b'\n' | b'\r')) {
-            *byte = b' ';
-        }
-        self.unsent.push(b'\n');
+        (self.front_end.encode)(line, &mut self.unsent);
     }
 }

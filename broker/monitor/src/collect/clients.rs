@@ -18,7 +18,7 @@ const CLOCK_ERROR_MS: i64 = 60_000;
 /// New connections are counted over at least this time.
 const CONNECTS_MS_MIN: i64 = 30_000;
 /// Clients that are listed.
-pub(crate) const CLIENTS_MAX: usize = 50;
+pub const CLIENTS_MAX: usize = 50;
 
 /// The clients that are connected to this node, were in the last minute, or had records refused: those
 /// with refusals first, then the busiest.

@@ -32,70 +32,70 @@ const MERGE_MS: i64 = 10_000;
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TopicTotals {
-    pub(crate) name: String,
+    pub name: String,
     /// The number of partitions that are included.
-    pub(crate) led: usize,
+    pub led: usize,
     /// Offsets between the log start and the high watermark.
-    pub(crate) records: i64,
+    pub records: i64,
     /// Of one replica.
-    pub(crate) bytes: u64,
-    pub(crate) records_per_s: f64,
+    pub bytes: u64,
+    pub records_per_s: f64,
 }
 
 /// Records that are deleted together.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Deletion {
-    pub(crate) at_ms: i64,
-    pub(crate) records: i64,
-    pub(crate) bytes: u64,
+pub struct Deletion {
+    pub at_ms: i64,
+    pub records: i64,
+    pub bytes: u64,
     /// The number of them that each group has not read.
-    pub(crate) unread: BTreeMap<String, i64>,
+    pub unread: BTreeMap<String, i64>,
 }
 
 /// The data of one node about a topic.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TopicPart {
-    pub(crate) parts: Vec<PartitionRow>,
-    pub(crate) records_per_s: f64,
-    pub(crate) readers: Vec<Reader>,
+    pub parts: Vec<PartitionRow>,
+    pub records_per_s: f64,
+    pub readers: Vec<Reader>,
     /// The number of further readers.
-    pub(crate) more_readers: usize,
-    pub(crate) mirror: Option<MirrorReport>,
+    pub more_readers: usize,
+    pub mirror: Option<MirrorReport>,
 }
 
 /// A partition, as reported by its leader.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct PartitionRow {
-    pub(crate) partition: i32,
-    pub(crate) leader: i32,
-    pub(crate) log_start_offset: i64,
-    pub(crate) high_watermark: i64,
-    pub(crate) records: i64,
-    pub(crate) bytes: u64,
-    pub(crate) oldest_ms: Option<i64>,
-    pub(crate) newest_ms: Option<i64>,
+pub struct PartitionRow {
+    pub partition: i32,
+    pub leader: i32,
+    pub log_start_offset: i64,
+    pub high_watermark: i64,
+    pub records: i64,
+    pub bytes: u64,
+    pub oldest_ms: Option<i64>,
+    pub newest_ms: Option<i64>,
     /// Next deletions: time, first offset, end offset, and bytes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) expiring: Vec<(i64, i64, i64, u64)>,
+    pub expiring: Vec<(i64, i64, i64, u64)>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) cleanup: Option<CleanupState>,
+    pub cleanup: Option<CleanupState>,
 }
 
 /// A group that reads the topic, as reported by its coordinator.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Reader {
-    pub(crate) group: String,
-    pub(crate) lag_ms: i64,
-    pub(crate) lag_records: i64,
+pub struct Reader {
+    pub group: String,
+    pub lag_ms: i64,
+    pub lag_records: i64,
     /// Whether a partition is unavailable.
-    pub(crate) is_lag_unknown: bool,
+    pub is_lag_unknown: bool,
     /// The next offset by partition.
     #[serde(skip_serializing_if = "HashMap::is_empty")]
-    pub(crate) offsets: HashMap<i32, i64>,
+    pub offsets: HashMap<i32, i64>,
 }
 
 /// The totals of the selected topics, as far as this node leads them or has taken their records.
@@ -126,7 +126,7 @@ fn led(node: &Node, topic: &TopicImage) -> impl Iterator<Item = Arc<Partition>> 
 }
 
 /// The limits of time and size that are in effect; negative for none.
-pub(crate) fn retention(config: &TopicConfig) -> (i64, i64) {
+pub fn retention(config: &TopicConfig) -> (i64, i64) {
     if config.cleanup_policy.delete {
         (config.retention_ms, config.retention_bytes)
     } else {
@@ -224,7 +224,7 @@ pub(super) fn readers(
 }
 
 /// The next deletions of all partitions, and which groups have not read them.
-pub(crate) fn deletions(parts: &[PartitionRow], readers: &[Reader]) -> Vec<Deletion> {
+pub fn deletions(parts: &[PartitionRow], readers: &[Reader]) -> Vec<Deletion> {
     let mut all: Vec<_> = parts
         .iter()
         .flat_map(|part| part.expiring.iter().map(|expiring| (part.partition, *expiring)))
@@ -257,7 +257,7 @@ impl Deletion {
 }
 
 /// The totals of several nodes, by topic.
-pub(crate) fn merge(parts: Vec<Vec<TopicTotals>>) -> HashMap<String, TopicTotals> {
+pub fn merge(parts: Vec<Vec<TopicTotals>>) -> HashMap<String, TopicTotals> {
     let mut merged: HashMap<String, TopicTotals> = HashMap::new();
     for part in parts.into_iter().flatten() {
         let Some(sum) = merged.get_mut(&part.name) else {

@@ -26,7 +26,7 @@ const USER_PERMITS: [usize; 4] = [2, 2, 1, 1];
 
 /// The permits of a node. Clones share them.
 #[derive(Clone, Debug)]
-pub(super) struct Capacity {
+pub struct Capacity {
     node: Arc<Pool>,
     users: Arc<Mutex<HashMap<String, Weak<Pool>>>>,
 }

@@ -45,7 +45,7 @@ impl Collector {
     }
 
     /// The statistics and findings that the caller may see, and the ids of the nodes that did not respond.
-    pub(crate) async fn cluster(&self, commands: &Commands) -> (Cluster, Vec<i32>) {
+    pub async fn cluster(&self, commands: &Commands) -> (Cluster, Vec<i32>) {
         let Responses { parts, unresponsive, down } = self.visible_stats().await;
         let mut cluster = Cluster::new(parts, down, commands);
         let (mutes, now_ms) = (self.access.live_config().mutes(), self.access.clock().now().0);
@@ -60,7 +60,7 @@ impl Collector {
     }
 
     /// The open problems that are not among the current findings, as far as the caller may see them.
-    pub(crate) fn unconfirmed(&self, current: &[ShownFinding]) -> Vec<Event> {
+    pub fn unconfirmed(&self, current: &[ShownFinding]) -> Vec<Event> {
         let (mutes, now_ms) = (self.access.live_config().mutes(), self.access.clock().now().0);
         let current: HashSet<_> = current.iter().map(|finding| finding.key()).collect();
         let is_listed = |finding: &Finding| {
@@ -76,12 +76,7 @@ impl Collector {
     }
 
     /// The overview for a result of [`Self::cluster`]. `lists_all` adds remarks and muted findings.
-    pub(crate) fn overview(
-        &self,
-        cluster: Cluster,
-        unresponsive: Vec<i32>,
-        lists_all: bool,
-    ) -> Overview {
+    pub fn overview(&self, cluster: Cluster, unresponsive: Vec<i32>, lists_all: bool) -> Overview {
         let metadata = self.access.metadata();
         let own = metadata.topics(Operation::Describe).filter(|it| it.kind() == TopicKind::Data);
         let (topics, partitions) =

@@ -106,7 +106,7 @@ fn describe(group: &ClassicGroup, metadata: &MetadataImage) -> GroupReport {
 
 /// How many records a report lists that a share group has set aside. They are the newest of each partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(crate) enum SetAsideList {
+pub enum SetAsideList {
     /// [`SET_ASIDE_SHORT`] of each partition.
     #[default]
     Short,

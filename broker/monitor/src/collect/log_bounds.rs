@@ -11,10 +11,10 @@ use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp};
 use super::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
 
 /// Partitions in one query. With the longest topic names, that is 530 kB.
-pub(crate) const PARTITIONS_MAX: usize = 2_000;
+pub const PARTITIONS_MAX: usize = 2_000;
 
 /// A topic's name and one of its partitions.
-pub(crate) type Place = (String, PartitionIndex);
+pub type Place = (String, PartitionIndex);
 
 /// The bounds of those of these partitions that the receiver leads, and the caller may describe.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -26,11 +26,11 @@ pub struct LogBounds {
 /// The bounds of one log.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Bounds {
-    pub(crate) start: Offset,
-    pub(crate) last_stable_offset: Offset,
-    pub(crate) high_watermark: Offset,
+    pub start: Offset,
+    pub last_stable_offset: Offset,
+    pub high_watermark: Offset,
     /// The first record at or after the time of the query, if there is one before the last stable offset.
-    pub(crate) at_time: Option<Offset>,
+    pub at_time: Option<Offset>,
 }
 
 peer_request!(48, LogBounds -> Vec<(Place, Bounds)>, QUERY_TIMEOUT);
@@ -47,7 +47,7 @@ impl ClusterQuery for LogBounds {
 
 impl Collector {
     /// The bounds of at most [`PARTITIONS_MAX`] partitions. Those that are unavailable are missing.
-    pub(crate) async fn log_bounds(
+    pub async fn log_bounds(
         &self,
         partitions: Vec<Place>,
         time: Option<Timestamp>,

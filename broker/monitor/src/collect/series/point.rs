@@ -18,7 +18,7 @@ const ROW_BYTES: usize = size_of::<u64>() + VALUES_BYTES;
 /// What a series is about.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Kind {
+pub enum Kind {
     Cluster,
     Node,
     Topic,
@@ -29,12 +29,12 @@ pub(crate) enum Kind {
 /// Identifies a series: its kind, and a hash of its id. The hash is cryptographic, so that nobody can choose
 /// a name that has the key of another.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-pub(crate) struct Key(u64);
+pub struct Key(u64);
 
 /// What is measured. Over a longer interval, a rate is the mean, and all others are the maximum.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Metric {
+pub enum Metric {
     /// Written to a topic, or to the partitions of a group; read by a pipeline.
     RecordsInPerS,
     /// How fast the offsets of a group advance.
@@ -77,7 +77,7 @@ impl Kind {
     const ALL: [Self; 5] = [Self::Cluster, Self::Node, Self::Topic, Self::Group, Self::Pipeline];
 
     /// The most rows of this kind in a point.
-    pub(crate) const fn rows_max(self) -> usize {
+    pub const fn rows_max(self) -> usize {
         match self {
             Self::Cluster => 1,
             Self::Node | Self::Pipeline => 200,
@@ -86,7 +86,7 @@ impl Kind {
     }
 
     /// What is measured for this kind.
-    pub(crate) fn metrics(self) -> &'static [Metric] {
+    pub fn metrics(self) -> &'static [Metric] {
         use Metric::{
             BytesInPerS, BytesOutPerS, LagMs, LagRecords, P50Us, P99Us, RecordsCommittedPerS,
             RecordsInPerS,
@@ -103,24 +103,24 @@ impl Kind {
 }
 
 impl Key {
-    pub(crate) fn cluster() -> Self {
+    pub fn cluster() -> Self {
         Self::new(Kind::Cluster, &[])
     }
 
-    pub(crate) fn node(id: i32) -> Self {
+    pub fn node(id: i32) -> Self {
         Self::new(Kind::Node, &id.to_be_bytes())
     }
 
     /// By its id, so that a new topic does not continue the series of a deleted one with the same name.
-    pub(crate) fn topic(id: TopicId) -> Self {
+    pub fn topic(id: TopicId) -> Self {
         Self::new(Kind::Topic, id.0.as_bytes())
     }
 
-    pub(crate) fn group(name: &str) -> Self {
+    pub fn group(name: &str) -> Self {
         Self::new(Kind::Group, name.as_bytes())
     }
 
-    pub(crate) fn pipeline(name: &str) -> Self {
+    pub fn pipeline(name: &str) -> Self {
         Self::new(Kind::Pipeline, name.as_bytes())
     }
 
@@ -183,7 +183,7 @@ impl From<[Option<f32>; METRICS]> for Values {
 impl Sample {
     pub(super) const UNKNOWN: Self = Self::Kept(Values::UNKNOWN);
 
-    pub(crate) fn get(self, metric: Metric) -> Option<f32> {
+    pub fn get(self, metric: Metric) -> Option<f32> {
         self.values()?.get(metric)
     }
 

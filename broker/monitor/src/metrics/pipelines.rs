@@ -129,7 +129,7 @@ impl Collector for PipelineMetrics {
                 ConstGauge::new(value(pipeline)).encode(metric)?;
             }
         }
-        super::worker_metrics::encode_backlogs(&mut encoder, &pipelines)?;
+        super::workers::encode_backlogs(&mut encoder, &pipelines)?;
         encode_waits(&mut encoder, &pipelines)
     }
 }

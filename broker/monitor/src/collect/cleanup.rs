@@ -15,24 +15,24 @@ const SAMPLE_BYTES: u64 = 64 << 10;
 /// The progress of retention and compaction in a partition, as reported by its leader.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct CleanupState {
+pub struct CleanupState {
     /// The size of the part that is compacted already.
-    pub(crate) clean_bytes: u64,
+    pub clean_bytes: u64,
     /// The size of the part that the next compaction reads.
-    pub(crate) dirty_bytes: u64,
+    pub dirty_bytes: u64,
     /// When the oldest record of that part was written.
-    pub(crate) dirty_since_ms: Option<i64>,
+    pub dirty_since_ms: Option<i64>,
     /// Records that are too young, or in a segment that is not complete.
-    pub(crate) waiting_bytes: u64,
+    pub waiting_bytes: u64,
     /// The disk space that a compaction waits for.
-    pub(crate) needed_bytes: Option<u64>,
+    pub needed_bytes: Option<u64>,
     /// Whether an open transaction began in a segment that is complete.
-    pub(crate) has_open_transaction: bool,
+    pub has_open_transaction: bool,
     /// The number of records that retention would delete at once, if the policy had `delete`.
-    pub(crate) expired_records: i64,
+    pub expired_records: i64,
     /// Of the newest records: how many were sampled, and how many of them have no key.
-    pub(crate) sampled: i64,
-    pub(crate) without_key: i64,
+    pub sampled: i64,
+    pub without_key: i64,
 }
 
 /// Inspects a partition that is led here. Reads a few records, unless the topic is compacted already.

@@ -6,6 +6,7 @@ use serde::Serialize;
 use serde_json::value::to_raw_value;
 use vltava_findings::text::{self, plural};
 use vltava_metadata::security::{Operation, Resource};
+use vltava_monitor::collect::visible::is_protected;
 use vltava_node::statements::{Created, StatementError};
 use vltava_protocol::ids::Offset;
 use vltava_sql::answer::{Confirmation, Line, ROWS_DEFAULT, ROWS_MAX, Request, Summary};
@@ -18,7 +19,6 @@ use super::cursor::Cursor;
 use super::dry_run::Topics;
 use super::query::Query;
 use super::session::{Session, Stop};
-use crate::collect::visible::is_protected;
 
 /// The newest records that `CREATE PIPELINE` checks, and that `DESCRIBE` reads by default.
 const DESCRIBED_RECORDS: u64 = 1_000;

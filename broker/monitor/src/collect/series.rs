@@ -24,9 +24,9 @@ use vltava_node::tasks::{Tasks, spawn_blocking};
 use self::files::Files;
 use self::merge::{Merger, Round};
 use self::meter::Meter;
-pub(crate) use self::point::{Key, Kind, Metric, Sample};
+pub use self::point::{Key, Kind, Metric, Sample};
 use self::reading::Reading;
-pub(crate) use self::store::Span;
+pub use self::store::Span;
 use self::store::{STEP_MS, Store};
 use super::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT, Responses};
 
@@ -82,7 +82,7 @@ impl ClusterQuery for Series {
 impl Collector {
     /// One sample for each point of the span, from the node that knows most about it, and the nodes that
     /// did not answer. Does not check rights.
-    pub(crate) async fn series(&self, key: Key, span: Span) -> (Vec<Sample>, Vec<i32>) {
+    pub async fn series(&self, key: Key, span: Span) -> (Vec<Sample>, Vec<i32>) {
         let responses = self.query_all(Series { key, span }).await;
         let best = |at: usize| {
             let samples = responses.parts.iter().filter_map(|part| part.get(at).copied());

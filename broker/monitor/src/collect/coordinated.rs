@@ -47,55 +47,55 @@ pub struct Part<T> {
 }
 
 /// The list of all nodes.
-pub(crate) struct Listing<T> {
-    pub(crate) rows: Vec<T>,
-    pub(crate) gaps: Gaps,
-    pub(crate) unanswered: Vec<i32>,
+pub struct Listing<T> {
+    pub rows: Vec<T>,
+    pub gaps: Gaps,
+    pub unanswered: Vec<i32>,
 }
 
 /// What a list lacks.
 #[derive(Clone, Copy, Debug, Serialize)]
-pub(crate) struct Gaps {
+pub struct Gaps {
     /// Rows that did not fit.
-    pub(crate) omitted: usize,
+    pub omitted: usize,
     /// Partitions of the coordinators' topic that no node has reported, as during an election.
-    pub(crate) unavailable_coordinators: usize,
+    pub unavailable_coordinators: usize,
 }
 
 /// A group in a list.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct GroupEntry {
-    pub(crate) name: String,
+    pub name: String,
     /// `classic`, `consumer`, `share`, or `pipeline` for the offsets of one.
     #[serde(rename = "type")]
-    pub(crate) kind: String,
+    pub kind: String,
     /// Kafka's name.
-    pub(crate) state: String,
-    pub(crate) members: usize,
+    pub state: String,
+    pub members: usize,
     /// The partitions with offsets, of the topics that the caller may describe.
-    pub(crate) partitions: usize,
+    pub partitions: usize,
     /// None without such partitions, or if one of them is unavailable.
-    pub(crate) lag_records: Option<i64>,
-    pub(crate) coordinator: i32,
+    pub lag_records: Option<i64>,
+    pub coordinator: i32,
 }
 
 /// A transactional id with its latest transaction.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct TransactionEntry {
-    pub(crate) id: String,
+    pub id: String,
     /// Kafka's name.
-    pub(crate) state: String,
-    pub(crate) producer_id: i64,
-    pub(crate) producer_epoch: i16,
-    pub(crate) timeout_ms: i32,
+    pub state: String,
+    pub producer_id: i64,
+    pub producer_epoch: i16,
+    pub timeout_ms: i32,
     /// When the transaction began, and how long ago; none unless it is open.
-    pub(crate) started_ms: Option<i64>,
-    pub(crate) open_ms: Option<i64>,
-    pub(crate) updated_ms: i64,
-    pub(crate) coordinator: i32,
+    pub started_ms: Option<i64>,
+    pub open_ms: Option<i64>,
+    pub updated_ms: i64,
+    pub coordinator: i32,
     /// Those of the topics that the caller may describe.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) partitions: Vec<(String, PartitionIndex)>,
+    pub partitions: Vec<(String, PartitionIndex)>,
 }
 
 impl ClusterQuery for Groups {
@@ -190,14 +190,14 @@ impl TransactionEntry {
 
 impl Collector {
     /// The groups that the caller may describe, and whose names contain `filter`. In the order of the names.
-    pub(crate) async fn groups(&self, filter: &str) -> Listing<GroupEntry> {
+    pub async fn groups(&self, filter: &str) -> Listing<GroupEntry> {
         let responses = self.query_all(Groups { filter: filter.to_owned() }).await;
         let (unanswered, shards) = (responses.missing(), self.shards(OFFSETS_TOPIC));
         Listing::of(responses.parts, unanswered, shards, |row| row.name.as_str())
     }
 
     /// The transactional ids that the caller may describe, in their order.
-    pub(crate) async fn transactions(&self, query: Transactions) -> Listing<TransactionEntry> {
+    pub async fn transactions(&self, query: Transactions) -> Listing<TransactionEntry> {
         let responses = self.query_all(query).await;
         let (unanswered, shards) = (responses.missing(), self.shards(TRANSACTIONS_TOPIC));
         Listing::of(responses.parts, unanswered, shards, |row| row.id.as_str())

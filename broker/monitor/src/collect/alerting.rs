@@ -143,6 +143,11 @@ fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
 }
 
 impl Collector {
+    /// The number of messages that have not been delivered to the webhook yet.
+    pub fn alerts_waiting(&self) -> usize {
+        self.alerting().ledger.lock().due().len()
+    }
+
     /// Not filtered by the rights of the caller.
     pub(crate) fn alerting(&self) -> &Alerting {
         &self.shared.alerting

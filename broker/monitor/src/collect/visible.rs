@@ -29,7 +29,7 @@ use super::workers::is_for_worker;
 mod workers;
 
 /// The error for a request for records on an unprotected admin listener, which serves only statistics.
-pub(crate) const RECORDS_HIDDEN: &str = "Records are hidden, because other machines can reach this listener, \
+pub const RECORDS_HIDDEN: &str = "Records are hidden, because other machines can reach this listener, \
     and nobody has to log in. Set authorizer.class.name, use an admin listener on 127.0.0.1 without \
     console.url through ssh -L or kubectl port-forward, or set console.records.public=true.";
 const STOP_REASON_HIDDEN: &str = "its reason may quote a record: see the log of the node";
@@ -40,14 +40,14 @@ const TOPIC_HIDDEN: &str = "(hidden)";
 
 /// Whether the admin listener is restricted to local or authenticated users. Through a reverse proxy, other
 /// machines also reach a listener on loopback.
-pub(crate) fn is_protected(access: &Access) -> bool {
+pub fn is_protected(access: &Access) -> bool {
     let config = access.config();
     let is_direct = config.console_url.is_empty();
     config.flags.admin.is_none_or(|addr| addr.ip().is_loopback() && is_direct) || access.refuses()
 }
 
 /// Whether the admin listener shows records to callers with the Read permission.
-pub(crate) fn shows_records(access: &Access) -> bool {
+pub fn shows_records(access: &Access) -> bool {
     is_protected(access) || access.config().console_records_public
 }
 
@@ -223,7 +223,7 @@ fn hide_in_pipeline(pipeline: &mut PipelineStats, sees_topic: &dyn Fn(&str) -> b
 }
 
 /// Whether a caller who may describe a pipeline may also see the name of `topic`, which the pipeline uses.
-pub(crate) fn sees_pipeline_topic(topic: &str, metadata: &Metadata<'_>) -> bool {
+pub fn sees_pipeline_topic(topic: &str, metadata: &Metadata<'_>) -> bool {
     if namespace_of(topic).is_some_and(|it| metadata.hides_statement(base_name(it))) {
         return false;
     }
@@ -237,7 +237,7 @@ pub(crate) fn sees_pipeline_topic(topic: &str, metadata: &Metadata<'_>) -> bool 
 }
 
 /// The topics that a pipeline reads, except the internal topics that connect its own tasks.
-pub(crate) fn sources(status: &PipelineStatus) -> impl Iterator<Item = &str> {
+pub fn sources(status: &PipelineStatus) -> impl Iterator<Item = &str> {
     let topics = status.nodes.iter().filter(|node| node.is_source());
     let topics = topics.filter_map(|node| node.topic.as_deref());
     let topics = topics.chain(status.tasks.iter().map(|task| task.topic.as_str()));
@@ -245,7 +245,7 @@ pub(crate) fn sources(status: &PipelineStatus) -> impl Iterator<Item = &str> {
 }
 
 /// Filters the status of a pipeline for the caller, and adds the SQL statement if the caller may see it.
-pub(crate) fn hide_in_status(status: &mut PipelineStatus, access: &Access) {
+pub fn hide_in_status(status: &mut PipelineStatus, access: &Access) {
     let metadata = access.metadata();
     let may_read = |topic: &str| metadata.may(Operation::Read, Resource::Topic(topic.into()));
     let may_use_secrets = metadata.missing_secret_of(&status.name).is_none();
@@ -294,7 +294,7 @@ fn hide_pipeline_topics(status: &mut PipelineStatus, metadata: &Metadata<'_>) {
 }
 
 /// Whether the caller may see the settings of a topic, and the values that are derived from them.
-pub(crate) fn sees_settings(topic: &str, metadata: &Metadata<'_>) -> bool {
+pub fn sees_settings(topic: &str, metadata: &Metadata<'_>) -> bool {
     metadata.may(Operation::DescribeConfigs, Resource::Topic(topic.into()))
 }
 
@@ -315,7 +315,7 @@ pub(super) fn hide_topics(report: &mut GroupReport, metadata: &Metadata<'_>) {
 ///
 /// The text of an event was written for the operator, and cannot be filtered name by name. A caller without
 /// the Describe permission on the cluster therefore sees at most the title.
-pub(crate) fn event(event: Event, metadata: &Metadata<'_>) -> Option<Event> {
+pub fn event(event: Event, metadata: &Metadata<'_>) -> Option<Event> {
     let subject = match &event.about {
         About::Topic(name) => Resource::Topic(name.as_str().into()),
         About::Group(name) | About::Pipeline(name) => Resource::Group(name),

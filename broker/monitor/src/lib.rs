@@ -1,0 +1,13 @@
+//! Monitors a cluster: the statistics of its nodes, their history, alerts and metrics.
+//!
+//! ```text
+//! front ends ──> collect <── alerts        collect: the statistics of all nodes
+//!                   ^─────── metrics
+//! ```
+//!
+//! **Invariant:** this crate reads the `Node` itself, but never passes it to a front end. A front end gets a
+//! [`collect::Collector`], which has the permissions of one caller.
+
+pub mod alerts;
+pub mod collect;
+pub mod metrics;
