@@ -21,6 +21,7 @@ use vltava_node::access::append::append_request;
 use vltava_node::access::find_offset::FindOffset;
 use vltava_node::access::group_changes::ChangeGroup;
 use vltava_node::access::lag::lags_here;
+use vltava_node::access::pipeline_control::PipelineRequest;
 use vltava_node::access::read::ReadRecords;
 use vltava_node::access::share::ShareRecords;
 use vltava_node::access::transaction::{AbortTransaction, VerifyTransaction};
@@ -59,7 +60,6 @@ use vltava_replication::replica::message::PeerMessage;
 use vltava_storage::log::Durability;
 use vltava_streams::Pipeline;
 use vltava_streams::log_access::PartitionAccess;
-use vltava_web::admin::PipelineRequest;
 use vltava_web::console::{Browse, OutputQuery, ProcessQuery, RecordQuery, Search, SettingsQuery};
 
 mod members;
@@ -213,7 +213,7 @@ static HANDLERS: &[Handler] = &[
     }),
     query!(queries::Pipelines).relayed(),
     query!(OutputQuery).relayed(),
-    handler!(|cx, it: PipelineRequest| it.respond(cx.node()?, cx.access()?).await),
+    handler!(|cx, it: PipelineRequest| it.respond(cx.access()?).await),
     handler!(|cx, it: StatementRequest| statements::respond(cx.node()?, it).await?),
     // The sender has checked the permissions.
     handler!(|cx, it: RegistryRequest| cx.node()?.registry.execute(&it).await)

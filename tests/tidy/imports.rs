@@ -61,7 +61,7 @@ const STREAMS_LAYERS: &[&str] = &[
 ];
 
 /// The code outside `vltava-node` that may use `Node`: what starts it, and what collects its statistics.
-const NODE_USERS: &[&str] = &["broker/src/", "broker/monitor/", "broker/web/src/admin"];
+const NODE_USERS: &[&str] = &["broker/src/", "broker/monitor/"];
 
 /// A module, as the directory of its crate followed by its path.
 type Module = Vec<String>;

@@ -14,13 +14,16 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
+use vltava_findings::health::HealthProblem;
 use vltava_metadata::image::TopicImage;
 use vltava_metadata::security::{Caller, Operation, Resource};
 use vltava_node::Node;
 use vltava_node::access::Access;
+use vltava_node::background::rollout;
 use vltava_node::peers::request::PeerRequest;
 use vltava_node::tasks::{Tasks, spawn_blocking};
 use vltava_node::telemetry::failures::ON_DEMAND;
+use vltava_node::telemetry::metrics::Metrics;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, TopicPartition};
 use vltava_streams::{InputRecord, Outcome};
@@ -164,6 +167,21 @@ impl Collector {
     /// The node, with the rights of the caller.
     pub fn access(&self) -> &Access {
         &self.access
+    }
+
+    /// The metrics of this node. They are not filtered, so showing them needs Describe on the cluster.
+    pub fn metrics(&self) -> Arc<Metrics> {
+        Arc::clone(&self.shared.node.metrics)
+    }
+
+    /// What is wrong with this node. Showing the texts needs Describe on the cluster.
+    pub fn health_problems(&self) -> Vec<HealthProblem> {
+        health_problems(&self.shared.node)
+    }
+
+    /// Why this node is not ready, or `None` if it is. This needs no permission.
+    pub fn unready_reason(&self) -> Option<String> {
+        rollout::unready_reason(&self.shared.node)
     }
 
     /// Runs a query on this node only. Dropping the future cancels it. Errors: `UNKNOWN_SERVER_ERROR` if the

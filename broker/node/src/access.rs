@@ -54,6 +54,7 @@ pub mod lag;
 mod limits;
 mod logins;
 mod metadata;
+pub mod pipeline_control;
 mod pipelines;
 mod quotas;
 pub mod read;
@@ -66,6 +67,7 @@ mod tokens;
 pub mod transaction;
 pub mod validation;
 pub mod verdict;
+pub mod visible;
 mod workers;
 
 /// How long a leadership transfer may take, and how often to check whether it is complete.

@@ -53,7 +53,7 @@ impl Pages {
         if admin.is_some() {
             vltava_monitor::metrics::register(node);
         }
-        let admin = admin.map(|it| admin::start(it, node, collector, tls.cloned(), sealed.clone()));
+        let admin = admin.map(|it| admin::start(it, collector, tls.cloned(), sealed.clone()));
         let serve = |listener: Option<TcpListener>, served| {
             let access = Access::new(node.clone(), listeners::anonymous_caller());
             let server = listener.map(|it| rest::start(it, access, tls.cloned(), served));

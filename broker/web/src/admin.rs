@@ -25,18 +25,15 @@ use tokio::sync::watch;
 use vltava_findings::health::HealthProblem;
 use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::config::console_url::ConsoleUrl;
+use vltava_monitor::collect::Collector;
 use vltava_monitor::collect::visible::shows_records;
-use vltava_monitor::collect::{Collector, health_problems};
-use vltava_node::Node;
 use vltava_node::access::handshakes::Handshakes;
-use vltava_node::background::rollout::unready_reason;
 use vltava_node::security::tls::ListenerTls;
 use vltava_node::tasks::spawn_blocking;
 use vltava_node::telemetry::failures::Failures;
 use vltava_node::telemetry::metrics::Metrics;
 
 use self::guard::Guard;
-pub use self::pipelines::forward::{Page, PipelineRequest};
 use crate::console;
 use crate::http::login::HttpLogin;
 use crate::http::routing::get;
@@ -68,17 +65,16 @@ type HealthProblems = Arc<dyn Fn() -> Vec<HealthProblem> + Send + Sync>;
 /// the rights of the node itself. The console writes no values to the `sealed` topics.
 pub fn start(
     listener: TcpListener,
-    node: &Arc<Node>,
     collector: &Collector,
     tls: Option<Handshakes>,
     sealed: SealedTopics,
 ) -> io::Result<HttpServer> {
     let (access, login) = (collector.access().clone(), HttpLogin::default());
     let console = console::routes(collector.clone(), login.clone(), sealed);
-    let pipelines = pipelines::routes(node, collector).merge(workers::routes(node, collector));
-    let (metrics, ready) = (Arc::clone(&node.metrics), ready_page(Arc::clone(node)));
-    let (cluster_id, node) = (node.cluster_id.clone(), Arc::clone(node));
-    let problems: HealthProblems = Arc::new(move || health_problems(&node));
+    let pipelines = pipelines::routes(collector).merge(workers::routes(collector));
+    let (metrics, ready) = (collector.metrics(), ready_page(collector.clone()));
+    let (cluster_id, monitor) = (access.cluster_id().to_owned(), collector.clone());
+    let problems: HealthProblems = Arc::new(move || monitor.health_problems());
     let exposure = if access.refuses() {
         Exposure::Nothing
     } else if shows_records(&access) {
@@ -113,9 +109,9 @@ fn proxied_url(config: &BrokerConfig) -> Option<ConsoleUrl> {
     config.proxied_console().expect("it was checked with the other keys")
 }
 
-fn ready_page(node: Arc<Node>) -> Router {
+fn ready_page(collector: Collector) -> Router {
     let page = move || {
-        std::future::ready(match unready_reason(&node) {
+        std::future::ready(match collector.unready_reason() {
             None => (StatusCode::OK, "ready\n".to_owned()),
             Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason + "\n"),
         })

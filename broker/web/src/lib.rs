@@ -6,7 +6,7 @@
 //! ```
 //!
 //! **Invariant:** a request reaches records, names and changes only through `Access`, with its caller's
-//! rights. Only `admin` uses the `Node` itself.
+//! permissions. This crate never uses the `Node` itself.
 
 pub mod admin;
 pub mod console;

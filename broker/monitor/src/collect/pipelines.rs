@@ -8,6 +8,7 @@ use vltava_findings::stats::{
 };
 use vltava_metadata::image::TopicKind;
 use vltava_node::Node;
+use vltava_node::access::visible::is_for_worker;
 use vltava_node::partition::Partition;
 use vltava_node::partition::inflater::Inflater;
 use vltava_protocol::format::Since;
@@ -205,7 +206,7 @@ fn waits(tasks: &[TaskInfo]) -> Vec<PipelineWait> {
             | WaitReason::Output => WaitKind::Partition,
             WaitReason::OpenTransaction => WaitKind::Transaction,
             WaitReason::Restore => WaitKind::Restore,
-            _ if workers::is_for_worker(wait) => WaitKind::Worker,
+            _ if is_for_worker(wait) => WaitKind::Worker,
             _ => WaitKind::Other,
         },
         topic: wait.topic.clone(),

@@ -15,16 +15,15 @@ use vltava_findings::group_report::GroupReport;
 use vltava_findings::rules::{About, Rule};
 use vltava_findings::schemas::SchemaStats;
 use vltava_findings::stats::{DiskStats, GroupStats, NodeStats, Observed, PipelineStats, WaitKind};
-use vltava_metadata::image::TopicKind;
 use vltava_metadata::security::{Operation, Resource};
-use vltava_metadata::statements::{base_name, namespace_of};
-use vltava_node::access::{Access, Metadata};
+use vltava_node::access::Metadata;
+use vltava_node::access::visible::{STATEMENT_HIDDEN, TOPIC_HIDDEN, hide_stop_reason};
+pub use vltava_node::access::visible::{
+    hide_in_status, is_protected, sees_pipeline_topic, shows_records, sources,
+};
 use vltava_protocol::format::Since;
-use vltava_protocol::ids::CHANGELOG_PREFIX;
-use vltava_streams::{PipelineStatus, StatementInfo};
 
 use super::history::{Event, EventKind};
-use super::workers::is_for_worker;
 
 mod workers;
 
@@ -32,24 +31,7 @@ mod workers;
 pub const RECORDS_HIDDEN: &str = "Records are hidden, because other machines can reach this listener, \
     and nobody has to log in. Set authorizer.class.name, use an admin listener on 127.0.0.1 without \
     console.url through ssh -L or kubectl port-forward, or set console.records.public=true.";
-const STOP_REASON_HIDDEN: &str = "its reason may quote a record: see the log of the node";
-const STATEMENT_HIDDEN: &str = "its reason may name a topic that you may not describe";
 const WAIT_HIDDEN: &str = "the cause is in a topic that you may not describe";
-/// The placeholder for a hidden topic name. It is not a valid name, so no command can act on it.
-const TOPIC_HIDDEN: &str = "(hidden)";
-
-/// Whether the admin listener is restricted to local or authenticated users. Through a reverse proxy, other
-/// machines also reach a listener on loopback.
-pub fn is_protected(access: &Access) -> bool {
-    let config = access.config();
-    let is_direct = config.console_url.is_empty();
-    config.flags.admin.is_none_or(|addr| addr.ip().is_loopback() && is_direct) || access.refuses()
-}
-
-/// Whether the admin listener shows records to callers with the Read permission.
-pub fn shows_records(access: &Access) -> bool {
-    is_protected(access) || access.config().console_records_public
-}
 
 /// Removes all text that may quote a record, except for the topics for which `may_read` is true.
 pub(crate) fn hide_records(stats: &mut NodeStats, may_read: impl Fn(&str) -> bool) {
@@ -68,13 +50,6 @@ pub(crate) fn hide_records(stats: &mut NodeStats, may_read: impl Fn(&str) -> boo
         if !pipeline.cannot_start && !pipeline.reads.iter().all(|topic| may_read(topic)) {
             hide_stop_reason(&mut pipeline.stopped);
         }
-    }
-}
-
-/// Replaces the reason why a task has stopped, in which the task's code or sink may have quoted a record.
-fn hide_stop_reason(stopped: &mut Option<String>) {
-    if let Some(reason) = stopped {
-        STOP_REASON_HIDDEN.clone_into(reason);
     }
 }
 
@@ -219,77 +194,6 @@ fn hide_in_pipeline(pipeline: &mut PipelineStats, sees_topic: &dyn Fn(&str) -> b
     pipeline.dead_letter_topic.take_if(|topic| !sees_topic(topic));
     for node in &mut pipeline.nodes {
         node.topic.take_if(|topic| !sees_topic(topic));
-    }
-}
-
-/// Whether a caller who may describe a pipeline may also see the name of `topic`, which the pipeline uses.
-pub fn sees_pipeline_topic(topic: &str, metadata: &Metadata<'_>) -> bool {
-    if namespace_of(topic).is_some_and(|it| metadata.hides_statement(base_name(it))) {
-        return false;
-    }
-    // The name of a changelog ends with the name of its source topic.
-    let changelog = topic.strip_prefix(CHANGELOG_PREFIX).and_then(|rest| rest.split_once('.'));
-    let topic = changelog.map_or(topic, |(_, source)| source);
-    // Other internal topics are parts of the pipeline.
-    TopicKind::of(topic).is_internal()
-        || metadata.may(Operation::Describe, Resource::Cluster)
-        || metadata.may(Operation::Describe, Resource::Topic(topic.into()))
-}
-
-/// The topics that a pipeline reads, except the internal topics that connect its own tasks.
-pub fn sources(status: &PipelineStatus) -> impl Iterator<Item = &str> {
-    let topics = status.nodes.iter().filter(|node| node.is_source());
-    let topics = topics.filter_map(|node| node.topic.as_deref());
-    let topics = topics.chain(status.tasks.iter().map(|task| task.topic.as_str()));
-    topics.filter(|topic| namespace_of(topic).map(base_name) != Some(base_name(&status.name)))
-}
-
-/// Filters the status of a pipeline for the caller, and adds the SQL statement if the caller may see it.
-pub fn hide_in_status(status: &mut PipelineStatus, access: &Access) {
-    let metadata = access.metadata();
-    let may_read = |topic: &str| metadata.may(Operation::Read, Resource::Topic(topic.into()));
-    let may_use_secrets = metadata.missing_secret_of(&status.name).is_none();
-    let sees_records = shows_records(access) && may_use_secrets && sources(status).all(may_read);
-    workers::hide_in_status(status, &metadata, sees_records);
-    if !sees_records {
-        for task in &mut status.tasks {
-            hide_stop_reason(&mut task.stopped);
-            if task.sink.is_some() {
-                hide_stop_reason(&mut task.error);
-            }
-        }
-    }
-    status.statement = metadata.visible_statement(&status.name).map(|statement| StatementInfo {
-        warnings: Vec::new(),
-        text: statement.text.clone(),
-        owner: statement.owner_name().to_owned(),
-        rebuild: metadata.rebuild_of(&status.name).cloned(),
-    });
-    if let Some(reason) = status.reason.as_mut().filter(|_| status.statement.is_none()) {
-        STATEMENT_HIDDEN.clone_into(reason);
-    }
-    if metadata.hides_statement(&status.name) {
-        status.nodes.clear();
-        status.tasks.iter_mut().for_each(|task| task.stores = Since::default());
-    }
-    hide_pipeline_topics(status, &metadata);
-}
-
-/// Replaces the names of the topics that the caller may not see in the status of a pipeline.
-fn hide_pipeline_topics(status: &mut PipelineStatus, metadata: &Metadata<'_>) {
-    for node in &mut status.nodes {
-        node.fields.retain(|it| sees_pipeline_topic(&it.field.topic, metadata));
-    }
-    let topics = status.nodes.iter_mut().filter_map(|node| node.topic.as_mut());
-    let task_topics = status.tasks.iter_mut().flat_map(|task| {
-        let waits = task.waits.iter_mut().filter(|wait| !is_for_worker(wait));
-        waits.map(|wait| &mut wait.topic).chain([&mut task.topic])
-    });
-    let topics = topics.chain(task_topics);
-    for topic in topics.chain(&mut status.outputs).chain(&mut status.named_outputs) {
-        if !sees_pipeline_topic(topic, metadata) {
-            TOPIC_HIDDEN.clone_into(topic);
-        }
     }
 }
 
@@ -438,28 +342,6 @@ mod tests {
             assert_eq!(counts, (1, 1, 1));
             assert!(!format!("{stats:?}").contains("hidden"), "{stats:?}");
         });
-    }
-
-    #[test]
-    fn status_of_a_visible_pipeline_does_not_reveal_its_topics() {
-        let quantiles = serde_json::json!({ "count": 0, "p50": 0, "p99": 0, "p999": 0, "max": 0 });
-        let status = serde_json::json!({
-            "name": "shop", "state": "running", "outputs": ["secret"], "named_outputs": ["secret"],
-            "latency_us": quantiles, "turnaround_us": quantiles, "busy_seconds": 0,
-            "nodes": [{
-                "name": "source-0", "operator": "source", "topic": "secret",
-                "records": 0, "bytes": 0, "rejects": 0, "faults": 0, "micros": 0,
-                "fields": [{ "topic": "secret", "name": "secret", "types": {} }],
-            }],
-            "tasks": [{
-                "topic": "secret", "partition": 0, "position": 0, "committable_offset": 0,
-                "lag": 0, "lag_ms": 0, "working_ms": 0, "kept_bytes": 0,
-                "waits": { "reason": "changelog", "topic": "__streams.shop.secret", "partition": 0, "ms": 0 },
-            }],
-        });
-        let mut status: PipelineStatus = serde_json::from_value(status).unwrap();
-        as_tenant(|metadata| hide_pipeline_topics(&mut status, metadata));
-        assert!(!format!("{status:?}").contains("secret"), "{status:?}");
     }
 
     #[test]

@@ -2,8 +2,9 @@
 
 use vltava_findings::stats::PipelineNode;
 use vltava_findings::workers::{PipelineWorker, WorkerCalls, WorkerProblem};
+use vltava_node::access::visible::is_for_worker;
 use vltava_node::workers::{Problem, WorkerStats};
-use vltava_streams::{InboxStatus, PipelineStatus, Wait, WaitReason};
+use vltava_streams::{InboxStatus, PipelineStatus};
 
 use super::samples::Window;
 
@@ -57,11 +58,6 @@ pub(super) fn backlogs(status: &PipelineStatus, rates: &[PipelineNode]) -> Vec<P
 /// No backlog for a worker.
 pub(super) fn of(worker: &str) -> PipelineWorker {
     PipelineWorker { worker: worker.to_owned(), ..PipelineWorker::default() }
-}
-
-/// Whether the `topic` of a wait is the name of a worker.
-pub(super) fn is_for_worker(wait: &Wait) -> bool {
-    matches!(wait.reason, WaitReason::Worker | WaitReason::Event)
 }
 
 fn of_inbox(inbox: &InboxStatus) -> PipelineWorker {

@@ -1,7 +1,6 @@
 //! Admin pages of the cluster's workers. Every node serves them.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use axum::body::Bytes;
 use axum::extract::rejection::QueryRejection;
@@ -19,7 +18,6 @@ use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::workers::{CONCURRENCY, TIMEOUT_MS, Worker};
 use vltava_monitor::collect::Collector;
 use vltava_monitor::collect::visible::is_protected;
-use vltava_node::Node;
 use vltava_node::access::Access;
 
 use super::guard::missing_right;
@@ -36,19 +34,13 @@ const REASON_CHARS_MAX: usize = 300;
 ///
 /// `POST /workers/<name>/delete` deletes one, and responds with `{"pipelines": [names]}`: those that wait for
 /// it now. If there may be any, it needs `?force=true`.
-pub(super) fn routes(node: &Arc<Node>, collector: &Collector) -> Router {
+pub(super) fn routes(collector: &Collector) -> Router {
     Router::new()
         .route("/workers", get(list))
         .route("/workers/{name}", get(describe))
         .route("/workers/{name}", post(create))
         .route("/workers/{name}/delete", post(delete))
-        .with_state(Context { node: node.clone(), collector: collector.clone() })
-}
-
-#[derive(Clone)]
-struct Context {
-    node: Arc<Node>,
-    collector: Collector,
+        .with_state(collector.clone())
 }
 
 /// The fields of a [`Worker`], of which only the URL is required.
@@ -71,41 +63,52 @@ struct DeleteQuery {
     force: bool,
 }
 
-impl Context {
-    /// The reports on one worker or on all that the caller may see, and the nodes that did not answer.
-    async fn reports(&self, access: &Access, only: Option<&str>) -> (Vec<WorkerReport>, Vec<i32>) {
-        let stats = self.collector.acting_as(access.caller().clone()).visible_stats().await;
-        let (mut unanswered, metadata) = (stats.missing(), access.metadata());
-        unanswered.sort_unstable();
-        let workers = metadata.visible_workers().map(|(name, worker)| (name, &**worker));
-        let mut workers = workers.filter(|(name, _)| only.is_none_or(|only| only == *name));
-        (WorkerReport::of_all(&mut workers, &stats.parts, &unanswered), unanswered)
-    }
-
-    /// The pipelines that name a worker now, and whether all nodes have answered.
-    async fn pipelines_of(&self, worker: &str) -> (BTreeSet<String>, bool) {
-        let (reports, unanswered) = self.collector.pipeline_reports(None).await;
-        let running = reports.into_iter().map(|report| report.status);
-        let running = running
-            .filter(|status| status.nodes.iter().any(|it| it.worker.as_deref() == Some(worker)));
-        let image = self.node.follower.image();
-        let declared = image.statements.iter().filter(|(_, it)| it.uses.workers.contains(worker));
-        let names = running.map(|status| status.name).chain(declared.map(|(name, _)| name.clone()));
-        (names.collect(), unanswered.is_empty())
-    }
+/// The reports on one worker or on all that the caller may see, and the nodes that did not answer.
+async fn reports(
+    collector: &Collector,
+    access: &Access,
+    only: Option<&str>,
+) -> (Vec<WorkerReport>, Vec<i32>) {
+    let stats = collector.acting_as(access.caller().clone()).visible_stats().await;
+    let (mut unanswered, metadata) = (stats.missing(), access.metadata());
+    unanswered.sort_unstable();
+    let workers = metadata.visible_workers().map(|(name, worker)| (name, &**worker));
+    let mut workers = workers.filter(|(name, _)| only.is_none_or(|only| only == *name));
+    (WorkerReport::of_all(&mut workers, &stats.parts, &unanswered), unanswered)
 }
 
-async fn list(State(cx): State<Context>, Extension(access): Extension<Access>) -> Response {
-    let (workers, unanswered) = cx.reports(&access, None).await;
+/// The pipelines that name a worker now, and whether all nodes have responded. Returns `None` unless the
+/// caller may describe the cluster, and so see the names of all pipelines.
+async fn pipelines_of(
+    collector: &Collector,
+    access: &Access,
+    worker: &str,
+) -> Option<(BTreeSet<String>, bool)> {
+    let (reports, unanswered) = collector.pipeline_reports(None).await;
+    let running = reports.into_iter().map(|report| report.status);
+    let running =
+        running.filter(|status| status.nodes.iter().any(|it| it.worker.as_deref() == Some(worker)));
+    let metadata = access.metadata();
+    let image = metadata.image(Operation::Describe, Resource::Cluster).ok()?;
+    let declared = image.statements.iter().filter(|(_, it)| it.uses.workers.contains(worker));
+    let names = running.map(|status| status.name).chain(declared.map(|(name, _)| name.clone()));
+    Some((names.collect(), unanswered.is_empty()))
+}
+
+async fn list(
+    State(collector): State<Collector>,
+    Extension(access): Extension<Access>,
+) -> Response {
+    let (workers, unanswered) = reports(&collector, &access, None).await;
     Json(json!({ "workers": workers, "unanswered": unanswered })).into_response()
 }
 
 async fn describe(
-    State(cx): State<Context>,
+    State(collector): State<Collector>,
     Extension(access): Extension<Access>,
     Path(name): Path<String>,
 ) -> Response {
-    let (reports, _) = cx.reports(&access, Some(&name)).await;
+    let (reports, _) = reports(&collector, &access, Some(&name)).await;
     reports.first().map_or_else(|| no_worker(&access, &name), |it| Json(it).into_response())
 }
 
@@ -137,7 +140,7 @@ async fn create(
 }
 
 async fn delete(
-    State(cx): State<Context>,
+    State(collector): State<Collector>,
     Extension(access): Extension<Access>,
     Path(name): Path<String>,
     query: Result<Query<DeleteQuery>, QueryRejection>,
@@ -148,15 +151,13 @@ async fn delete(
     let Ok(Query(DeleteQuery { force })) = query else {
         return failed(StatusCode::BAD_REQUEST, "`force` must be true or false");
     };
-    let (pipelines, is_complete) = cx.pipelines_of(&name).await;
-    let pipelines = Vec::from_iter(pipelines);
-    // Whoever sees every worker also sees the names of all pipelines.
-    if !access.metadata().may(Operation::Describe, Resource::Cluster) {
+    let Some((pipelines, is_complete)) = pipelines_of(&collector, &access, &name).await else {
         return failed(
             StatusCode::FORBIDDEN,
             &missing_right(Operation::Describe, Resource::Cluster),
         );
-    }
+    };
+    let pipelines = Vec::from_iter(pipelines);
     let obstacle = match (pipelines.is_empty(), is_complete) {
         (false, _) => {
             Some(format!("is used by {}, which would wait for it", text::plain_list(&pipelines)))

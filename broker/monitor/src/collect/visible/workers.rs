@@ -7,14 +7,9 @@
 //! | why a call has failed | the same, and permission to read the records that the reason may quote |
 
 use vltava_findings::stats::{NodeStats, WaitKind};
-use vltava_metadata::security::{Operation, Resource};
 use vltava_node::access::Metadata;
-use vltava_streams::PipelineStatus;
+use vltava_node::access::visible::{ERROR_HIDDEN, TOPIC_HIDDEN, replace, worker_denial};
 
-use super::super::workers::is_for_worker;
-use super::{TOPIC_HIDDEN, sees_pipeline_topic};
-
-const ERROR_HIDDEN: &str = "the response may quote a record, so it is not shown here";
 const WAIT_HIDDEN: &str = "it waits for a worker";
 
 /// Replaces the errors of the pipelines whose records the caller may not read by the node's own reason for
@@ -40,7 +35,7 @@ pub(super) fn hide_in_stats(stats: &mut NodeStats, metadata: &Metadata<'_>) {
             if metadata.missing_secret_of(&pipeline.name).is_some() {
                 replace(&mut backlog.error, ERROR_HIDDEN);
             }
-            if let Some(denial) = denial(&backlog.worker, metadata) {
+            if let Some(denial) = worker_denial(&backlog.worker, metadata) {
                 replace(&mut backlog.outage, &denial);
                 replace(&mut backlog.error, &denial);
             }
@@ -58,56 +53,8 @@ pub(super) fn hide_in_stats(stats: &mut NodeStats, metadata: &Metadata<'_>) {
     }
 }
 
-/// Removes the same data as [`hide_in_stats`] from the status of a pipeline.
-pub(super) fn hide_in_status(
-    status: &mut PipelineStatus,
-    metadata: &Metadata<'_>,
-    sees_records: bool,
-) {
-    let hides_names = metadata.hides_statement(&status.name);
-    for task in &mut status.tasks {
-        if hides_names {
-            task.inboxes.clear();
-            if let Some(wait) = task.waits.as_mut().filter(|wait| is_for_worker(wait)) {
-                TOPIC_HIDDEN.clone_into(&mut wait.topic);
-            }
-        }
-        for inbox in &mut task.inboxes {
-            let denial = denial(&inbox.worker, metadata);
-            if let Some(denial) = &denial {
-                replace(&mut inbox.outage, denial);
-            }
-            let hidden = denial.as_deref().or((!sees_records).then_some(ERROR_HIDDEN));
-            if let Some(reason) = hidden {
-                replace(&mut inbox.error, reason);
-            }
-            let others = inbox.also_failing.get_mut().into_iter().flatten();
-            for event in inbox.failing.iter_mut().chain(others) {
-                if let Some(reason) = hidden {
-                    reason.clone_into(&mut event.error);
-                }
-                let topic = |origin: &str| origin.split('/').next().unwrap_or_default().to_owned();
-                event.origin.take_if(|origin| !sees_pipeline_topic(&topic(origin), metadata));
-            }
-        }
-    }
-}
-
-/// Why the caller may not see a worker, which need not exist.
-fn denial(worker: &str, metadata: &Metadata<'_>) -> Option<String> {
-    let sees_all = metadata.may(Operation::Describe, Resource::Cluster);
-    metadata.check_worker(worker).err().filter(|_| !sees_all)
-}
-
-fn replace(text: &mut Option<String>, by: &str) {
-    if let Some(text) = text {
-        by.clone_into(text);
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
     use vltava_findings::stats::PipelineStats;
     use vltava_findings::workers::{PipelineWorker, WorkerCalls, WorkerProblem};
 
@@ -142,28 +89,9 @@ mod tests {
     #[test]
     fn visible_pipeline_does_not_reveal_its_worker_or_its_records() {
         let mut stats = stats();
-        let quantiles = json!({ "count": 0, "p50": 0, "p99": 0, "p999": 0, "max": 0 });
-        let status = json!({
-            "name": "shop", "state": "running", "outputs": [], "named_outputs": [], "nodes": [],
-            "latency_us": quantiles, "turnaround_us": quantiles, "busy_seconds": 0,
-            "tasks": [{
-                "topic": "", "partition": 0, "position": 0, "committable_offset": 0,
-                "lag": 0, "lag_ms": 0, "working_ms": 0, "kept_bytes": 0,
-                "inboxes": [{
-                    "step": "s", "worker": "score", "events": 1, "bytes": 1, "oldest_ms": 0, "calls": 0,
-                    "outage": "cannot connect to 10.0.0.7", "error": "card 4111",
-                    "failing": { "id": "a", "origin": "cards/0/1", "failures": 1, "ms": 0, "error": "4111" },
-                    "also_failing": [{ "id": "b", "origin": "cards/0/2", "failures": 1, "ms": 0, "error": "4111" }],
-                }],
-            }],
-        });
-        let mut status: PipelineStatus = serde_json::from_value(status).unwrap();
-        as_tenant(|metadata| {
-            super::super::hide_names(&mut stats, metadata);
-            hide_in_status(&mut status, metadata, false);
-        });
+        as_tenant(|metadata| super::super::hide_names(&mut stats, metadata));
         assert_eq!((stats.workers.len(), stats.pipelines[0].workers.len()), (0, 1));
-        let shown = format!("{stats:?} {status:?}");
-        assert!(!["10.0.0.7", "4111", "cards"].iter().any(|it| shown.contains(it)), "{shown}");
+        let shown = format!("{stats:?}");
+        assert!(!["10.0.0.7", "4111"].iter().any(|it| shown.contains(it)), "{shown}");
     }
 }
