@@ -35,6 +35,7 @@ use crate::clock::Clock;
 use crate::controller::Controller;
 use crate::coordinator::context::Response;
 use crate::partition::{Leadership, Partition};
+use crate::peers::events::LeaderWatch;
 use crate::peers::keys::{KeyIds, MemberKeys};
 use crate::peers::messages::TransferLeadership;
 use crate::pipelines::moves_running_task;
@@ -70,9 +71,8 @@ pub mod verdict;
 pub mod visible;
 mod workers;
 
-/// How long a leadership transfer may take, and how often to check whether it is complete.
+/// How long a leadership transfer may take.
 const TRANSFER_MAX: Duration = Duration::from_secs(2);
-const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// This node, as one caller may use it. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -237,6 +237,11 @@ impl Access {
         self.node.follower.until(is_true).await;
     }
 
+    /// Starts to watch for changes of [`Self::leadership`].
+    pub fn watch_leaders(&self) -> LeaderWatch {
+        self.node.peers.watch_leaders()
+    }
+
     /// The leader of a partition, as known to this node.
     pub fn leadership(&self, topic: &TopicImage, index: PartitionIndex) -> Leadership {
         let local = self.node.partitions.get_by_id(topic.id, index);
@@ -319,12 +324,8 @@ impl Access {
         } else {
             false
         };
-        let is_transferred = async {
-            while self.leadership(topic, index).leader != Some(to) {
-                tokio::time::sleep(TRANSFER_POLL_INTERVAL).await;
-            }
-        };
-        let leads = is_begun && tokio::time::timeout(TRANSFER_MAX, is_transferred).await.is_ok();
+        let is_transferred = || self.leadership(topic, index).leader == Some(to);
+        let leads = is_begun && self.watch_leaders().until(TRANSFER_MAX, is_transferred).await;
         change.finish(may.and(leads.then_some(()).ok_or(ErrorCode::PreferredLeaderNotAvailable)));
         leads
     }

@@ -563,6 +563,7 @@ impl Partition {
             *in_sync = Some(Box::new(new));
         }
         drop(in_sync);
+        self.peers.on_leadership_changed();
         tracing::debug!(partition = %self.identity.tp, leadership = ?now, "leadership");
         true
     }

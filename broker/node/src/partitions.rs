@@ -151,29 +151,29 @@ impl Partitions {
             let replicas = registry.names.get(&topic).and_then(|name| registry.topics.get(name));
             replicas.into_iter().flatten().flatten().cloned().collect()
         };
-        let announced = async {
-            for partition in &partitions {
-                let waiter = Waiter::new();
-                partition.watch(&waiter);
-                let is_out = || partition.leadership().is_offline || partition.is_retired();
-                let out_of_service = async {
-                    while !is_out() {
-                        waiter.notified().await;
-                    }
-                };
-                tokio::select! {
-                    () = self.peers.await_first_leader(topic, partition.tp().partition) => {}
-                    () = out_of_service => {}
-                }
-            }
+        let are_settled = || {
+            partitions.iter().all(|partition| {
+                self.peers.leaders.get(topic, partition.tp().partition).is_some()
+                    || partition.leadership().is_offline
+                    || partition.is_retired()
+            })
         };
         // After a timeout, clients retry by themselves.
-        let _ = tokio::time::timeout(timeout, announced).await;
+        self.peers.watch_leaders().until(timeout, are_settled).await;
     }
 
     /// Waits until all local replicas know their leader, at most for `timeout`.
     pub async fn await_all_leaders(&self, timeout: Duration) {
-        leaders_known(&self.all(), timeout).await;
+        let partitions = self.all();
+        let are_settled = || {
+            partitions.iter().all(|partition| {
+                let leadership = partition.leadership();
+                let is_led_elsewhere = leadership.leader.is_some() && !leadership.is_leader;
+                leadership.is_offline || leadership.confirmed || is_led_elsewhere
+            })
+        };
+        // After a timeout, clients retry by themselves.
+        self.peers.watch_leaders().until(timeout, are_settled).await;
     }
 
     /// The partitions whose replicas need the current tick.
@@ -600,26 +600,4 @@ impl std::fmt::Debug for Partitions {
             .field("replicas", &registry.replicas.len())
             .finish_non_exhaustive()
     }
-}
-
-/// Waits until these partitions know their leader, at most for `timeout`.
-async fn leaders_known(partitions: &[Arc<Partition>], timeout: Duration) {
-    let waiter = Waiter::new();
-    for partition in partitions {
-        partition.watch(&waiter);
-    }
-    let is_settled = |partition: &Partition| {
-        let leadership = partition.leadership();
-        let is_led_elsewhere = leadership.leader.is_some() && !leadership.is_leader;
-        leadership.is_offline || leadership.confirmed || is_led_elsewhere
-    };
-    let all = async {
-        for partition in partitions {
-            while !is_settled(partition) {
-                waiter.notified().await;
-            }
-        }
-    };
-    // After a timeout, clients retry by themselves.
-    let _ = tokio::time::timeout(timeout, all).await;
 }

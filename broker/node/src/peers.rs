@@ -53,7 +53,7 @@ mod addresses;
 pub mod appends;
 pub mod clocks;
 pub mod directory_key;
-mod events;
+pub mod events;
 mod frame_writer;
 pub mod hello;
 pub mod identity;

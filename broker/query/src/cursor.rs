@@ -20,7 +20,6 @@ use super::session::{Session, Stop};
 
 /// How long a partition may be unavailable. An election is much shorter.
 const UNAVAILABLE_MAX: Duration = Duration::from_secs(10);
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The bytes of one read from each partition of a topic, together. A read has at least one batch.
 const READS_BYTES: usize = 16 << 20;
 
@@ -182,7 +181,8 @@ impl Cursor {
         index: PartitionIndex,
         request: &impl AsyncFn(Topic<'_>) -> Result<T, ErrorCode>,
     ) -> Result<T, Stop> {
-        let started = Instant::now();
+        let deadline = Instant::now() + self.timeout;
+        let mut leaders = session.access().watch_leaders();
         loop {
             let attempt =
                 async { request(session.access().topic(Operation::Read, self.id)?).await };
@@ -192,11 +192,12 @@ impl Cursor {
                 Err(_) if session.access().metadata().topic(Operation::Read, self.id).is_err() => {
                     return Err(deleted(&self.name));
                 }
-                Err(code) if started.elapsed() >= self.timeout => {
-                    let message = format!("cannot read {}-{index} ({code})", self.name);
-                    return Err(Stop::failed(message, "see `vltava doctor`"));
+                Err(code) => {
+                    if !session.wait(leaders.changed(deadline.into()))? {
+                        let message = format!("cannot read {}-{index} ({code})", self.name);
+                        return Err(Stop::failed(message, "see `vltava doctor`"));
+                    }
                 }
-                Err(_) => session.sleep(RETRY_PAUSE)?,
             }
         }
     }

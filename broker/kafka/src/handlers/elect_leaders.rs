@@ -17,7 +17,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use vltava_metadata::MetadataImage;
 use vltava_metadata::decide::ControlError;
@@ -49,7 +49,6 @@ const UNCLEAN: i8 = 1;
 /// How long partitions may take to find a leader by themselves before an unclean election, and to report the
 /// new leader after it.
 const ELECTION_MAX: Duration = Duration::from_secs(5);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// An error code and its message.
 type Verdict = (ErrorCode, Option<String>);
@@ -237,10 +236,7 @@ fn offset_to_skip(asked: &TopicPartitions) -> Option<Offset> {
 }
 
 async fn await_leaders(cx: &RequestContext, partitions: &[Partition]) {
-    let end = Instant::now() + ELECTION_MAX;
-    while !partitions.iter().all(|it| is_led(cx, it)) && Instant::now() < end {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    cx.watch_leaders().until(ELECTION_MAX, || partitions.iter().all(|it| is_led(cx, it))).await;
 }
 
 /// The results for the requested partitions of a topic.

@@ -44,9 +44,8 @@ const KEY_TYPE_SHARE: i8 = 2;
 const TRANSACTIONS_FROM: i16 = 1;
 /// First version with share groups (KIP-932).
 const SHARE_FROM: i16 = 6;
-/// How long a request waits for an election, and the pause between two lookups.
+/// How long a request waits for an election.
 const ELECTION_WAIT: Duration = Duration::from_secs(2);
-const ELECTION_PAUSE: Duration = Duration::from_millis(20);
 
 /// The address of a coordinator, or the error.
 type Lookup = Result<(NodeId, String, u16), ErrorCode>;
@@ -71,7 +70,12 @@ pub async fn handle(
     };
     if cx.api_version < BATCHED_FROM {
         let wait = if cx.is_long { Duration::ZERO } else { ELECTION_WAIT };
-        return single(counted(await_elected(wait, || find(&request.key)).await), cx.api_version);
+        let (mut leaders, deadline) = (cx.watch_leaders(), Instant::now() + wait);
+        let mut found = find(&request.key);
+        while found == Err(ErrorCode::CoordinatorNotAvailable) && leaders.changed(deadline).await {
+            found = find(&request.key);
+        }
+        return single(counted(found), cx.api_version);
     }
     let coordinators = request.coordinator_keys.iter().map(|key| {
         let (code, node, host, port) = parts(counted(find(key)));
@@ -84,18 +88,6 @@ pub async fn handle(
             .with_error_message(Some(StrBytes::default()))
     });
     FindCoordinatorResponse::default().with_coordinators(coordinators.collect())
-}
-
-/// Repeats a lookup while the coordinator's partition has no leader, for at most `wait`.
-async fn await_elected(wait: Duration, find: impl Fn() -> Lookup) -> Lookup {
-    let deadline = Instant::now() + wait;
-    loop {
-        match find() {
-            Err(ErrorCode::CoordinatorNotAvailable) if Instant::now() < deadline => {}
-            found => return found,
-        }
-        tokio::time::sleep(ELECTION_PAUSE).await;
-    }
 }
 
 fn single(found: Lookup, version: i16) -> FindCoordinatorResponse {
@@ -158,7 +150,7 @@ async fn create_topic(cx: &RequestContext, topic: &str) {
     // Only once: otherwise a partition that stays without a leader would delay every request.
     let awaited = &cx.shared.awaited_coordinators[usize::from(topic == TRANSACTIONS_TOPIC)];
     if !awaited.load(Ordering::Relaxed) {
-        let _ = tokio::time::timeout(FIRST_LEADERS_MAX, cx.await_first_coordinators(topic)).await;
+        cx.await_first_coordinators(topic, FIRST_LEADERS_MAX).await;
         awaited.store(true, Ordering::Relaxed);
     }
 }
@@ -196,20 +188,6 @@ mod tests {
             ["", "group", ":AAAAAAAAAAAAAAAAAAAAAQ:0", "g:b:1", "g:AAAAAAAAAAAAAAAAAAAAAQ:0:1"]
         {
             assert_eq!(verdict_on(2, key, 6), Err(ErrorCode::InvalidRequest), "{key}");
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn lookup_waits_for_an_election_but_not_for_an_outage() {
-        let unavailable = Err(ErrorCode::CoordinatorNotAvailable);
-        let elected = Ok((NodeId(1), "h".to_owned(), 9));
-        for (election, expected) in
-            [(ELECTION_WAIT / 2, &elected), (ELECTION_WAIT * 2, &unavailable)]
-        {
-            let begun = Instant::now();
-            let find = || if begun.elapsed() < election { &unavailable } else { &elected }.clone();
-            assert_eq!(await_elected(ELECTION_WAIT, find).await, *expected);
-            assert_eq!(begun.elapsed(), election.min(ELECTION_WAIT));
         }
     }
 

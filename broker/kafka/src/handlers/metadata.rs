@@ -42,10 +42,8 @@ pub const API: Api = Api::new(ApiKey::Metadata, 0..=13);
 /// until they have the cluster's metadata.
 const BEGINNING_MAX: Duration = Duration::from_secs(10);
 
-/// How long a request waits for the first leaders of a new topic, and the interval of the checks. librdkafka
-/// would only retry after a second.
+/// How long a request waits for the first leaders of a new topic. librdkafka would only retry after a second.
 pub(super) const FIRST_LEADERS_MAX: Duration = Duration::from_millis(500);
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The most partitions that are checked if a request is for all topics.
 const CHECKED_PARTITIONS_MAX: usize = 10_000;
 
@@ -140,12 +138,7 @@ fn names_controller(cx: &RequestContext) -> bool {
 
 /// Gives new topics a moment to elect their first leaders.
 async fn await_first_leaders(cx: &RequestContext, request: &MetadataRequest) {
-    let are_led = async {
-        while !had_leaders(cx, request) {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    };
-    let _ = tokio::time::timeout(FIRST_LEADERS_MAX, are_led).await;
+    cx.watch_leaders().until(FIRST_LEADERS_MAX, || had_leaders(cx, request)).await;
 }
 
 /// Whether a current or former leader has announced itself for every partition of the requested topics.

@@ -1,6 +1,7 @@
 //! Changes to the cluster's metadata. Each checks the caller's right, calls the controller, and is audited.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use vltava_client::security::random;
 use vltava_metadata::ClusterVersion;
@@ -137,15 +138,17 @@ impl Access {
     }
 
     /// Waits until all partitions of a coordinators' topic have had a leader, if the topic exists. Another
-    /// request may just have created it. The caller must limit the time. Cancel-safe.
-    pub async fn await_first_coordinators(&self, name: &str) {
+    /// request may just have created it. It waits at most for `timeout`. Cancel-safe.
+    pub async fn await_first_coordinators(&self, name: &str, timeout: Duration) {
         let image = self.node.follower.image();
         let Some(topic) = image.topic(name) else { return };
+        let (peers, begun) = (&self.node.peers, tokio::time::Instant::now());
+        let had_leader = |index| peers.leaders.get(topic.id, PartitionIndex(index)).is_some();
+        let had_leaders = || (0..topic.partitions.len() as i32).all(had_leader);
         // The image is published before the coordinators have applied it.
-        if self.node.follower.reached(image.applied).await.is_ok() {
-            for index in (0..topic.partitions.len() as i32).map(PartitionIndex) {
-                self.node.peers.await_first_leader(topic.id, index).await;
-            }
+        let reached = tokio::time::timeout(timeout, self.node.follower.reached(image.applied));
+        if reached.await.is_ok_and(|reached| reached.is_ok()) {
+            peers.watch_leaders().until(timeout.saturating_sub(begun.elapsed()), had_leaders).await;
         }
     }
 

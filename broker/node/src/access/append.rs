@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, ProducerId, TopicId};
+use vltava_protocol::ids::{Offset, PartitionIndex, ProducerId};
 use vltava_protocol::record::BatchHeader;
 
 use super::{Topic, validation};
@@ -19,8 +19,10 @@ use crate::partition::Partition;
 use crate::partition::admission::Writer;
 use crate::peers::appends::{Append, Appending, Refused};
 
-/// The pause between two attempts, and between two checks whether the leader is still alive.
-const PAUSE: Duration = Duration::from_millis(100);
+/// A retry needs this much time before the deadline. Otherwise it would time out with an unknown outcome.
+const RETRY_TIME_MIN: Duration = Duration::from_millis(100);
+/// The time that a leader has for its response even if it is replaced. Only it knows the outcome.
+const RESPONSE_TIME_MIN: Duration = Duration::from_millis(100);
 /// How long a batch from another node may wait for its commit here. The other node does not wait longer.
 const COMMIT_MAX: Duration = Duration::from_mins(1);
 /// Codes on the wire: the batch was not appended, or its outcome is unknown.
@@ -59,16 +61,15 @@ impl Topic<'_> {
         deadline: Instant,
     ) -> Result<Offset, NotCommitted> {
         let producer = BatchHeader::parse(batch).map_or(ProducerId::NONE, |it| it.producer_id);
+        let mut leaders = self.node.peers.watch_leaders();
         loop {
             let appended = self.append_once(index, batch, deadline).await;
             let Err(NotCommitted { code, is_unknown, .. }) = appended else { return appended };
-            let may_retry = code == ErrorCode::NotLeaderOrFollower
-                && (!is_unknown || producer.is_request())
-                && Instant::now() + PAUSE < deadline;
-            if !may_retry {
+            let may_retry =
+                code == ErrorCode::NotLeaderOrFollower && (!is_unknown || producer.is_request());
+            if !may_retry || !leaders.changed(deadline - RETRY_TIME_MIN).await {
                 return appended;
             }
-            sleep(PAUSE).await;
         }
     }
 
@@ -84,31 +85,25 @@ impl Topic<'_> {
         if let Some(local) = local.filter(|local| local.leadership().is_leader) {
             return append_here(self.node, &local, batch, deadline).await;
         }
-        let leader = leader_elsewhere(self.node, topic.id, index);
+        let peers = &self.node.peers;
+        let leader = peers.leader_elsewhere(topic.id, index);
         let leader = leader.ok_or(ErrorCode::NotLeaderOrFollower)?;
-        let answer = self.node.peers.append_alone(leader, (topic.id, index), batch.clone());
-        let is_gone = async {
-            while leader_elsewhere(self.node, topic.id, index) == Some(leader) {
-                sleep(PAUSE).await;
-            }
+        let answer = peers.append_alone(leader, (topic.id, index), batch.clone());
+        let failure = async {
+            sleep_until(deadline.min(Instant::now() + RESPONSE_TIME_MIN)).await;
+            let is_gone = || peers.leader_elsewhere(topic.id, index) != Some(leader);
+            let timeout = deadline.saturating_duration_since(Instant::now());
+            let is_gone = peers.watch_leaders().until(timeout, is_gone).await;
+            if is_gone { ErrorCode::NotLeaderOrFollower } else { ErrorCode::RequestTimedOut }
         };
         tokio::select! {
             answer = answer => match answer {
                 Ok(result) => result.map_err(of_the_wire),
                 Err(_) => Err(NotCommitted::unknown(ErrorCode::NotLeaderOrFollower)),
             },
-            () = is_gone => Err(NotCommitted::unknown(ErrorCode::NotLeaderOrFollower)),
-            () = tokio::time::sleep_until(deadline) => {
-                Err(NotCommitted::unknown(ErrorCode::RequestTimedOut))
-            }
+            code = failure => Err(NotCommitted::unknown(code)),
         }
     }
-}
-
-/// The leader of a partition, if it is another node and alive.
-fn leader_elsewhere(node: &Node, topic: TopicId, index: PartitionIndex) -> Option<NodeId> {
-    let leader = node.peers.leaders.get(topic, index)?.node;
-    (leader != node.node_id && node.peers.is_alive(leader)).then_some(leader)
 }
 
 /// Appends a batch that another node has sent to this one.

@@ -22,8 +22,6 @@ use crate::peers::hello::Purpose;
 use crate::peers::request::{PeerError, PeerRequest};
 use crate::tasks;
 
-/// How often a waiting read checks whether its partition has a leader.
-const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How many bytes are read at once; a single batch may be longer.
 pub const LOG_BYTES_MAX: usize = 1 << 20;
 /// How long another node may take, in addition to the time that it waits for records.
@@ -87,16 +85,17 @@ impl Topic<'_> {
     ) -> Result<RecordsRead, ErrorCode> {
         let (begun, node) = (Instant::now(), self.node);
         let left = || wait.saturating_sub(begun.elapsed());
+        let mut leaders = node.peers.watch_leaders();
         let (topic, leader) = loop {
             if let Some(read) = self.read_here(index, from, left()).await? {
                 return Ok(read);
             }
             let topic = self.image()?.id;
-            let leader = node.peers.leaders.get(topic, index).map(|leader| leader.node);
-            match leader.filter(|it| *it != node.node_id && node.peers.is_alive(*it)) {
-                Some(leader) => break (topic, leader),
-                None if left().is_zero() => return Err(ErrorCode::LeaderNotAvailable),
-                None => tokio::time::sleep(left().min(LEADER_POLL_INTERVAL)).await,
+            if let Some(leader) = node.peers.leader_elsewhere(topic, index) {
+                break (topic, leader);
+            }
+            if !leaders.changed(begun + wait).await {
+                return Err(ErrorCode::LeaderNotAvailable);
             }
         };
         let request = ReadRecords {

@@ -146,8 +146,7 @@ impl MarkerWriter {
         if local.is_some_and(|local| local.leadership().is_leader) {
             return Some(self.peers.own_id());
         }
-        let leader = self.peers.leaders.get(topic, index).map(|leader| leader.node);
-        leader.filter(|leader| *leader != self.peers.own_id() && self.peers.is_alive(*leader))
+        self.peers.leader_elsewhere(topic, index)
     }
 
     /// Returns whether each marker is committed.

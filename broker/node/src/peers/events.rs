@@ -1,16 +1,69 @@
-//! What the start of a cluster and the creation of a topic wait for, so that they need not poll.
+//! The events for which the start of a cluster waits, and the wait for the leaders of partitions.
+
+use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
-use vltava_protocol::ids::{PartitionIndex, TopicId};
+use tokio::time::{Instant, sleep_until, timeout_at};
+use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId};
 use vltava_replication::leaders::Leader;
 
 use super::Peers;
+
+/// The longest wait without an event. No event reports that a node has failed or returned, that the metadata
+/// has changed, or that another node has caught up.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// The minimum time between two wake-ups grows by this step, up to the maximum. A failover causes thousands
+/// of events, and a waiter must not repeat its request for each of them.
+const PAUSE_STEP: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Events {
     cluster_seen: Notify,
     link_opened: watch::Sender<()>,
-    leader_announced: Notify,
+    leadership_changed: watch::Sender<()>,
+}
+
+/// Waits for changes in the leadership of any partition. Create it before the first attempt, so that it also
+/// reports a change during that attempt.
+#[derive(Debug)]
+pub struct LeaderWatch {
+    changes: watch::Receiver<()>,
+    pause: Duration,
+    paused_until: Instant,
+}
+
+impl LeaderWatch {
+    fn new(changes: watch::Receiver<()>) -> Self {
+        Self { changes, pause: Duration::ZERO, paused_until: Instant::now() }
+    }
+
+    /// Waits until another attempt may succeed, at most until `deadline`. Returns false, without waiting, if
+    /// the deadline has already passed. Cancel-safe.
+    pub async fn changed(&mut self, deadline: Instant) -> bool {
+        let now = Instant::now();
+        if now >= deadline {
+            return false;
+        }
+        if timeout_at(deadline.min(now + RECHECK_INTERVAL), self.changes.changed()).await.is_ok() {
+            sleep_until(deadline.min(self.paused_until)).await;
+            self.pause = PAUSE_MAX.min(self.pause + PAUSE_STEP);
+            self.paused_until = Instant::now() + self.pause;
+        }
+        self.changes.mark_unchanged();
+        true
+    }
+
+    /// Waits until `is_true` returns true, at most for `timeout`. Returns whether it has. Cancel-safe.
+    pub async fn until(mut self, timeout: Duration, is_true: impl Fn() -> bool) -> bool {
+        let deadline = Instant::now() + timeout;
+        while !is_true() {
+            if !self.changed(deadline).await {
+                return false;
+            }
+        }
+        true
+    }
 }
 
 impl Peers {
@@ -33,24 +86,61 @@ impl Peers {
         self.events.link_opened.send_replace(());
     }
 
-    /// Waits until any leader of a partition has been announced to this node. Cancel-safe.
-    pub async fn await_first_leader(&self, topic: TopicId, partition: PartitionIndex) {
-        loop {
-            // Created before the check, so that it sees an announcement in between.
-            let announced = self.events.leader_announced.notified();
-            if self.leaders.get(topic, partition).is_some() {
-                return;
-            }
-            announced.await;
-        }
+    /// Starts to watch the announcements of leaders, and the leadership of the local replicas.
+    pub fn watch_leaders(&self) -> LeaderWatch {
+        LeaderWatch::new(self.events.leadership_changed.subscribe())
+    }
+
+    /// Wakes each [`LeaderWatch`]. The change must already be visible.
+    pub(crate) fn on_leadership_changed(&self) {
+        self.events.leadership_changed.send_replace(());
+    }
+
+    /// The announced leader of a partition, if it is another node and alive.
+    pub(crate) fn leader_elsewhere(&self, topic: TopicId, index: PartitionIndex) -> Option<NodeId> {
+        let leader = self.leaders.get(topic, index)?.node;
+        (leader != self.own_id && self.is_alive(leader)).then_some(leader)
     }
 
     /// Records an announcement. Returns whether it is newer than the known one.
     pub(super) fn hear_leader(&self, leader: Leader) -> bool {
         let is_news = self.leaders.hear(leader);
         if is_news {
-            self.events.leader_announced.notify_waiters();
+            self.on_leadership_changed();
         }
         is_news
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(1);
+
+    #[tokio::test(start_paused = true)]
+    async fn change_during_an_attempt_is_not_lost_and_a_flood_of_changes_is_paced() {
+        for (needed, expected) in [(2, true), (200, false)] {
+            let (changes, attempts, begun) = (watch::Sender::new(()), Cell::new(0), Instant::now());
+            let attempt = || {
+                changes.send_replace(());
+                attempts.set(attempts.get() + 1);
+                attempts.get() == needed
+            };
+            let is_done = LeaderWatch::new(changes.subscribe()).until(TIMEOUT, attempt).await;
+            assert_eq!((is_done, begun.elapsed() < RECHECK_INTERVAL), (expected, expected));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn condition_without_an_event_is_noticed_until_the_timeout() {
+        for delay in [Duration::ZERO, TIMEOUT / 2, TIMEOUT, TIMEOUT * 2] {
+            let (changes, begun) = (watch::Sender::new(()), Instant::now());
+            let leaders = LeaderWatch::new(changes.subscribe());
+            let is_done = leaders.until(TIMEOUT, || begun.elapsed() >= delay).await;
+            assert_eq!((is_done, begun.elapsed()), (delay <= TIMEOUT, delay.min(TIMEOUT)));
+        }
     }
 }

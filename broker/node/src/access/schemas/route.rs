@@ -16,9 +16,8 @@ use super::{Result, Schemas};
 use crate::peers::request::PeerError;
 use crate::registry::{Failure, RegistryRequest};
 
-/// How long a request waits for a leader, and the pause between two attempts.
+/// How long a request waits for a leader.
 pub(super) const LEADER_WAIT: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(25);
 
 type Sending<'a> = Pin<Box<dyn Future<Output = Result<Response>> + Send + 'a>>;
 
@@ -38,6 +37,7 @@ impl Schemas {
     ) -> Sending<'_> {
         Box::pin(async move {
             let deadline = Instant::now() + wait;
+            let mut leaders = self.access.watch_leaders();
             loop {
                 let error = match self.attempt(&request).await {
                     Ok(response) => return Ok(response),
@@ -55,7 +55,7 @@ impl Schemas {
                 if is_last {
                     return Err(error);
                 }
-                tokio::time::sleep(PAUSE).await;
+                leaders.changed(deadline).await;
             }
         })
     }
