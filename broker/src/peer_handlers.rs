@@ -44,7 +44,7 @@ use vltava_node::peers::messages::{
     RecoverUnclean, ReportCompaction, ResumePipeline, SkipMetadata, StatementRequest, StoreVersion,
     TransferLeadership,
 };
-use vltava_node::peers::reads::Read;
+use vltava_node::peers::reads::{Opened, Read};
 use vltava_node::peers::request::relay::Relay;
 use vltava_node::peers::request::{Call, PeerRefusal, PeerRequest, Reply, newer};
 use vltava_node::peers::{Peers, membership};
@@ -59,7 +59,7 @@ use vltava_protocol::ids::NodeId;
 use vltava_replication::replica::message::PeerMessage;
 use vltava_storage::log::Durability;
 use vltava_streams::Pipeline;
-use vltava_streams::log_access::PartitionAccess;
+use vltava_streams::log_access::remote::ReadError;
 use vltava_web::console::{Browse, OutputQuery, ProcessQuery, RecordQuery, Search, SettingsQuery};
 
 mod members;
@@ -419,8 +419,8 @@ impl PeerService for PeerHandlers {
         }
     }
 
-    fn open(&self, read: &Read) -> Option<Arc<dyn PartitionAccess>> {
-        open_for(&self.running.get()?.0, read)
+    fn open(&self, read: &Read, by: Option<Caller>) -> Opened {
+        open_for(&self.running.get().ok_or(ReadError::NoLeader)?.0, read, by)
     }
 
     async fn is_member(&self, node: &NodeIdentity) -> bool {

@@ -52,6 +52,8 @@ pub enum ReadError {
     Unreachable,
     /// The leader cannot read its log.
     Unreadable,
+    /// The read is on behalf of a client that lacks the permission.
+    Denied,
 }
 
 /// What one replica has at a position.

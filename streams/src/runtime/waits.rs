@@ -132,7 +132,7 @@ impl From<ReadError> for WaitReason {
         match error {
             ReadError::NoLeader => Self::NoLeader,
             ReadError::Unreachable => Self::Unreachable,
-            ReadError::Unreadable => Self::Unreadable,
+            ReadError::Unreadable | ReadError::Denied => Self::Unreadable,
         }
     }
 }

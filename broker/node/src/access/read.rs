@@ -4,21 +4,28 @@
 //! there are no more, and only the leader that an offset is beyond the end. If the replica on this node
 //! cannot decide, or there is none, the read goes to the leader, on behalf of the same principal.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use vltava_client::{EARLIEST, LATEST, StartOffset};
+use vltava_metadata::ClusterVersion;
 use vltava_protocol::error_code::ErrorCode;
-use vltava_protocol::ids::{Offset, PartitionIndex, TopicId};
+use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, TopicId};
 use vltava_storage::read_view::ReadView;
+use vltava_streams::log_access::remote::{ReadError, ReadState, RemoteRead};
+use vltava_streams::log_access::{Position, View};
 
 use super::Topic;
 use crate::partition::committed::read_verified;
 use crate::partition::{Leadership, Partition, Waiter};
 use crate::peers::hello::Purpose;
+use crate::peers::reads::Read;
 use crate::peers::request::{PeerError, PeerRequest};
 use crate::tasks;
 
@@ -27,7 +34,7 @@ pub const LOG_BYTES_MAX: usize = 1 << 20;
 /// How long another node may take, in addition to the time that it waits for records.
 const ELSEWHERE_MAX: Duration = Duration::from_secs(10);
 
-/// Reads the records of a partition that the receiver leads.
+/// Reads the records of a partition that the receiver leads. From cluster version 6 on, [`Read`] replaces it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReadRecords {
     pub topic: TopicId,
@@ -80,24 +87,89 @@ impl Topic<'_> {
     pub async fn read(
         &self,
         index: PartitionIndex,
-        from: StartOffset,
+        mut from: StartOffset,
         wait: Duration,
     ) -> Result<RecordsRead, ErrorCode> {
-        let (begun, node) = (Instant::now(), self.node);
-        let left = || wait.saturating_sub(begun.elapsed());
+        let (deadline, node) = (Instant::now() + wait, self.node);
+        let left = || deadline.saturating_duration_since(Instant::now());
         let mut leaders = node.peers.watch_leaders();
-        let (topic, leader) = loop {
+        loop {
             if let Some(read) = self.read_here(index, from, left()).await? {
                 return Ok(read);
             }
             let topic = self.image()?.id;
-            if let Some(leader) = node.peers.leader_elsewhere(topic, index) {
-                break (topic, leader);
+            let is_binary = node.follower.image().version >= ClusterVersion::V6;
+            let read = match node.peers.leader_elsewhere(topic, index) {
+                None => Err(ErrorCode::LeaderNotAvailable),
+                Some(leader) if is_binary => {
+                    self.read_at(leader, (topic, index), &mut from, deadline).await
+                }
+                Some(leader) => {
+                    return self.read_as_json(leader, (topic, index), from, left()).await;
+                }
+            };
+            let is_final = match &read {
+                // The leader does not wait at an offset after its last stable one.
+                Ok(read) => read.is_out_of_range || read.from < read.high_watermark,
+                Err(code) => *code != ErrorCode::LeaderNotAvailable,
+            };
+            if is_final || !leaders.changed(deadline).await {
+                // The topic may have been deleted meanwhile.
+                return self.image().and(read);
             }
-            if !leaders.changed(begun + wait).await {
-                return Err(ErrorCode::LeaderNotAvailable);
+        }
+    }
+
+    /// Reads from the leader. `Latest` is replaced with its offset, so that a retry skips no records.
+    async fn read_at(
+        &self,
+        leader: NodeId,
+        (topic, partition): (TopicId, PartitionIndex),
+        from: &mut StartOffset,
+        deadline: Instant,
+    ) -> Result<RecordsRead, ErrorCode> {
+        // For an offset before its log, the leader at once responds with the log's bounds.
+        let mut offset = match *from {
+            StartOffset::Earliest => Offset::ZERO,
+            StartOffset::Latest => Offset::NONE,
+            StartOffset::At(offset) => offset,
+        };
+        let (view, batches) = loop {
+            let read =
+                Read { topic, partition, from: Position::at(offset), bytes_max: LOG_BYTES_MAX };
+            let reading = self.node.peers.read(leader, read, Some(self.caller.clone()));
+            let (view, batches) = response(reading, deadline).await?;
+            match *from {
+                StartOffset::Earliest if offset < view.log_start_offset => {
+                    offset = view.log_start_offset;
+                }
+                StartOffset::Latest => {
+                    offset = view.high_watermark;
+                    *from = StartOffset::At(offset);
+                }
+                _ => break (view, batches),
             }
         };
+        let (log_start_offset, high_watermark) = (view.log_start_offset.0, view.high_watermark.0);
+        let is_out_of_range =
+            !(log_start_offset..=high_watermark + view.withheld).contains(&offset.0);
+        Ok(RecordsRead {
+            from: offset.0,
+            log_start_offset,
+            high_watermark,
+            is_out_of_range,
+            batches,
+        })
+    }
+
+    /// Reads from a leader that may run release 1.0.
+    async fn read_as_json(
+        &self,
+        leader: NodeId,
+        (topic, index): (TopicId, PartitionIndex),
+        from: StartOffset,
+        wait: Duration,
+    ) -> Result<RecordsRead, ErrorCode> {
         let request = ReadRecords {
             topic,
             partition: index,
@@ -106,9 +178,9 @@ impl Topic<'_> {
                 StartOffset::Latest => LATEST,
                 StartOffset::At(offset) => offset.0,
             },
-            wait_ms: u64::try_from(left().as_millis()).unwrap_or(u64::MAX),
+            wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
         };
-        let read = node.peers.ask_as(self.caller.clone(), leader, &request).await;
+        let read = self.node.peers.ask_as(self.caller.clone(), leader, &request).await;
         read.map_err(|error| match error {
             PeerError::Refused(refusal) => refusal.code(),
             PeerError::Unanswered(error) => {
@@ -169,6 +241,25 @@ impl Topic<'_> {
             }
         }
     }
+}
+
+/// Waits for the leader's view and batches. It returns no batches if the leader has none until `deadline`.
+async fn response(
+    mut reading: Box<dyn RemoteRead>,
+    deadline: Instant,
+) -> Result<(View, Vec<Bytes>), ErrorCode> {
+    let mut expiry = pin!(sleep_until(deadline));
+    let done = poll_fn(|cx| match reading.poll(cx.waker()) {
+        ReadState::Pending => Poll::Pending,
+        ReadState::Waiting(view) => expiry.as_mut().poll(cx).map(|()| Ok((view, Vec::new()))),
+        ReadState::Done(fetched) => Poll::Ready(fetched.map(|it| (it.view, it.batches))),
+    });
+    let done = timeout_at(deadline + ELSEWHERE_MAX, done).await;
+    done.unwrap_or(Err(ReadError::Unreachable)).map_err(|error| match error {
+        ReadError::NoLeader | ReadError::Unreachable => ErrorCode::LeaderNotAvailable,
+        ReadError::Unreadable => ErrorCode::KafkaStorageError,
+        ReadError::Denied => ErrorCode::TopicAuthorizationFailed,
+    })
 }
 
 /// Returns the batches from an offset on, as slices of the log's memory-mapped files.

@@ -48,7 +48,7 @@ pub enum Purpose {
     Reads,
     /// Batches for partitions that the listener leads.
     Appends,
-    /// Reads by pipelines, of partitions that the listener leads.
+    /// Reads of partitions that the listener leads: by pipelines and, from cluster version 6 on, by clients.
     PipelineReads,
 }
 

@@ -12,10 +12,10 @@ use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use vltava_client::stream::Stream;
+use vltava_metadata::security;
 use vltava_protocol::ids::NodeId;
 use vltava_replication::codec::{EpochFilter, FRAME_VERSION, PeerFrame, decode};
 use vltava_replication::replica::message::PeerMessage;
-use vltava_streams::log_access::PartitionAccess;
 
 use super::appends::{self, Append, Appending, Refused};
 use super::directory_key::{Side, proven_key};
@@ -23,7 +23,7 @@ use super::hello::{Answer, HELLO_MAX, Hello, NO_CLUSTER_YET, Purpose, Refusal};
 use super::identity::NodeIdentity;
 use super::intake::{Intake, READ_BYTES};
 use super::outbox::Lane;
-use super::reads::{self, Read};
+use super::reads::{self, Opened, Read};
 use super::{Peers, hello, tls};
 use crate::limits::connections::{ActiveRequest, ConnectionLimit, Slot, SlotGuard};
 use crate::limits::request_memory::RequestMemory;
@@ -31,7 +31,7 @@ use crate::telemetry::failures::Failures;
 use crate::{tasks, wakeups};
 
 /// The maximum number of connections that one member may use for requests. It has one more for each
-/// lane, one for appends, and one for the reads of pipelines.
+/// lane, one for appends, and one for the reads of records.
 pub(super) const REQUESTS_MAX: usize = 8;
 /// The same for requests that may wait for records, and must not hold up the others.
 pub(super) const READS_MAX: usize = 1024;
@@ -67,8 +67,8 @@ pub trait PeerService: Send + Sync + 'static {
     /// Appends a batch to a partition that this node leads.
     fn append(&self, append: Append) -> Result<Appending, Refused>;
 
-    /// The local replica that a pipeline of another node wants to read.
-    fn open(&self, read: &Read) -> Option<Arc<dyn PartitionAccess>>;
+    /// The local replica that another node wants to read, for a pipeline or for the client `by`.
+    fn open(&self, read: &Read, by: Option<security::Caller>) -> Opened;
 
     /// Whether the cluster has a member with exactly this identity.
     fn is_member(&self, node: &NodeIdentity) -> impl Future<Output = bool> + Send;
@@ -299,7 +299,7 @@ async fn serve_connection(
             appends::receive(stream, intake, |append| shared.service.append(append)).await
         }
         Purpose::PipelineReads => {
-            let open = |read: &Read| shared.service.open(read);
+            let open = |read: &Read, by| shared.service.open(read, by);
             reads::server::serve(stream, intake, shared.peers.timeout(), open).await
         }
         Purpose::Frames(lane) => {

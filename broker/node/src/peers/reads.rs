@@ -1,4 +1,4 @@
-//! Reads of partitions that other nodes lead, for this node's pipelines.
+//! Reads of partitions that other nodes lead, for this node's pipelines and clients.
 //!
 //! There is one connection to each node, opened on demand, and all reads share it. `frames` has the format,
 //! and `server` the leader's side. While reads are in progress, the leader's node also sends pings.
@@ -21,7 +21,9 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
+use vltava_metadata::security::Caller;
 use vltava_protocol::ids::NodeId;
+use vltava_streams::log_access::PartitionAccess;
 use vltava_streams::log_access::remote::{ReadError, ReadState, RemoteRead};
 
 pub use self::frames::Read;
@@ -82,6 +84,9 @@ struct Slot {
     waker: Option<Waker>,
 }
 
+/// The local replica for a read by another node, or the error for that node.
+pub type Opened = Result<Arc<dyn PartitionAccess>, ReadError>;
+
 /// A read in progress. Dropping it cancels the read.
 struct Reading {
     link: Arc<Link>,
@@ -89,8 +94,14 @@ struct Reading {
 }
 
 impl Peers {
-    /// Starts a read of a partition that `node` leads.
-    pub fn read(self: &Arc<Self>, node: NodeId, read: Read) -> Box<dyn RemoteRead> {
+    /// Starts a read of a partition that `node` leads. That node checks the permission of `by`, which must
+    /// be `None` before cluster version 6.
+    pub fn read(
+        self: &Arc<Self>,
+        node: NodeId,
+        read: Read,
+        by: Option<Caller>,
+    ) -> Box<dyn RemoteRead> {
         if !self.is_alive(node) {
             return Box::new(ReadError::Unreachable);
         }
@@ -101,7 +112,7 @@ impl Peers {
                 tasks::spawn_on(&self.runtime, run(Arc::downgrade(self), node, link.clone()));
             Connection { link, task }
         });
-        connection.link.begin(read)
+        connection.link.begin(read, by)
     }
 }
 
@@ -119,7 +130,7 @@ impl Link {
         Arc::new(Self { state, has_unsent: Notify::new() })
     }
 
-    fn begin(self: &Arc<Self>, read: Read) -> Box<dyn RemoteRead> {
+    fn begin(self: &Arc<Self>, read: Read, by: Option<Caller>) -> Box<dyn RemoteRead> {
         let state = &mut *self.state.lock();
         if state.reads.len() >= READS_MAX || state.unsent.len() >= UNSENT_BYTES_MAX {
             return Box::new(ReadError::Unreachable);
@@ -127,7 +138,7 @@ impl Link {
         let id = state.next_id;
         state.next_id += 1;
         state.reads.insert(id, Slot { read, state: ReadState::Pending, waker: None });
-        Request::Read(id, read).put(&mut state.unsent);
+        Request::Read(id, read, by).put(&mut state.unsent);
         self.has_unsent.notify_one();
         Box::new(Reading { link: self.clone(), id })
     }

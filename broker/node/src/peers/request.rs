@@ -289,7 +289,7 @@ fn forwarding_error(api: u8, node: NodeId, error: PeerError) -> ErrorCode {
 }
 
 /// The original caller of a request. A member of the cluster may send requests on behalf of anyone.
-mod caller {
+pub(super) mod caller {
     use std::net::IpAddr;
 
     use serde::de::Error;
@@ -306,11 +306,11 @@ mod caller {
         host: IpAddr,
     }
 
-    pub(super) fn serialize<S: Serializer>(by: &Caller, to: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(by: &Caller, to: S) -> Result<S::Ok, S::Error> {
         Serialized { principal: by.principal.to_string(), host: by.host }.serialize(to)
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Caller, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Caller, D::Error> {
         let Serialized { principal: text, host } = Serialized::deserialize(from)?;
         let principal = if text == Principal::Anonymous.to_string() {
             Principal::Anonymous

@@ -5,15 +5,16 @@ use std::sync::atomic::AtomicUsize;
 use bytes::Bytes;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
+use vltava_metadata::security::Caller;
 use vltava_replication::codec::FRAME_VERSION;
-use vltava_streams::log_access::PartitionAccess;
+use vltava_streams::log_access::remote::ReadError;
 
 use super::appends::{Append, Appending, Refused};
 use super::hello::{Answer, receive_hello};
 use super::intake::Intake;
 use super::listener::{PeerListener, PeerService};
 use super::messages::{DiscardMetadata, NodeDescription};
-use super::reads::Read;
+use super::reads::{Opened, Read};
 use super::request::{PeerRefusal, PeerRequest};
 use super::tls::tests::TestTls;
 use super::*;
@@ -252,8 +253,8 @@ impl PeerService for Counting {
         Err(Refused::new(1, 0))
     }
 
-    fn open(&self, _: &Read) -> Option<Arc<dyn PartitionAccess>> {
-        None
+    fn open(&self, _: &Read, _: Option<Caller>) -> Opened {
+        Err(ReadError::NoLeader)
     }
 
     async fn is_member(&self, _: &NodeIdentity) -> bool {

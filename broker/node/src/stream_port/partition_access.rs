@@ -45,6 +45,9 @@ pub(super) struct ClusterPartition {
     way: OnceLock<Route>,
     /// The node's runtime. A handle that only reads needs none.
     tasks: Option<Handle>,
+    /// Whether it serves a client of another node instead. A client may read the intact part of a damaged
+    /// log, and may wait at any offset up to the log's end, so uncommitted records count as withheld.
+    pub(super) is_for_client: bool,
 }
 
 enum Route {
@@ -59,7 +62,15 @@ impl ClusterPartition {
         tp: TopicPartition,
         tasks: Option<Handle>,
     ) -> Self {
-        Self { node, topic_id, tp, local: RwLock::default(), way: OnceLock::new(), tasks }
+        Self {
+            node,
+            topic_id,
+            tp,
+            local: RwLock::default(),
+            way: OnceLock::new(),
+            tasks,
+            is_for_client: false,
+        }
     }
 
     fn local(&self) -> Option<Arc<Partition>> {
@@ -108,16 +119,17 @@ impl PartitionAccess for ClusterPartition {
             // A lagging replica could mistake its log for the complete one.
             Some(leader.in_sync.contains(&node.node_id) && node.peers.is_alive(leader.node))
         };
+        let end = if self.is_for_client { view.log_end_offset } else { view.high_watermark };
         View {
             is_in_sync: leadership.confirmed
                 || !leadership.is_leader && is_reachable().unwrap_or(false),
-            withheld: view.high_watermark.0 - view.last_stable_offset.0,
+            withheld: end.0 - view.last_stable_offset.0,
             log_start_offset: view.log_start_offset,
             tombstones_dropped: view.tombstones_dropped,
             high_watermark: view.last_stable_offset,
             leader_epoch: leadership.epoch,
             role: match leadership {
-                _ if leadership.is_offline => Role::Offline,
+                _ if leadership.is_offline && !self.is_for_client => Role::Offline,
                 _ if leadership.is_leader && leadership.confirmed => Role::Leader,
                 _ => Role::Follower,
             },

@@ -1,7 +1,8 @@
 //! The frames of a connection for reads. All integers are big-endian.
 //!
 //! ```text
-//! read       length u32 | id u64 | topic u128 | partition i32 | offset i64 | epoch i32 | bytes_max u32
+//! read       length u32 | id u64 | topic u128 | partition i32 | offset i64 | epoch i32 | bytes_max u32,
+//!            and then the caller, if any
 //! cancel     length u32 | id u64
 //!
 //! response   length u32 | id u64 | kind u8, and then:
@@ -11,12 +12,16 @@
 //! view       log start i64 | tombstones dropped i64 | high watermark i64 | withheld i64 | epoch i32
 //! ```
 //!
-//! A ping is a pending response to no read.
+//! A ping is a pending response to no read. The caller is JSON, as in a peer request, and needs cluster
+//! version 6. The read of a pipeline has none.
 
 use std::io;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
+use serde::{Deserialize, Serialize};
 use uuid::Uuid;
+use vltava_metadata::security::Caller;
+use vltava_protocol::format::from_json;
 use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
 use vltava_replication::codec::FRAME_BYTES_MAX;
 use vltava_streams::log_access::remote::{Continuity, Fetched, ReadError, ReadState};
@@ -24,8 +29,9 @@ use vltava_streams::log_access::{Position, Role, View};
 
 const LENGTH_BYTES: usize = size_of::<u32>();
 const CANCEL_BYTES: usize = 8;
-/// The size of a read, without the length.
-pub(super) const READ_BYTES: usize = 8 + 16 + 4 + 8 + 4 + 4;
+/// The size of a read, without the length and the caller.
+const READ_BYTES: usize = 8 + 16 + 4 + 8 + 4 + 4;
+pub(super) const REQUEST_BYTES_MAX: usize = 1 << 20;
 /// A read gets about this much at most, but at least one batch.
 pub(super) const RECORDS_BYTES_MAX: usize = 8 << 20;
 const RESPONSE_BYTES_MAX: usize = FRAME_BYTES_MAX + RECORDS_BYTES_MAX;
@@ -39,6 +45,7 @@ const RECORDS: u8 = 2;
 const NO_LEADER: u8 = 3;
 const UNREACHABLE: u8 = 4;
 const UNREADABLE: u8 = 5;
+const DENIED: u8 = 6;
 
 /// A read of a partition that the receiving node leads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,11 +58,15 @@ pub struct Read {
 }
 
 /// A frame from the reader's node, with the id of its read.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Request {
-    Read(u64, Read),
+    Read(u64, Read, Option<Caller>),
     Cancel(u64),
 }
+
+#[derive(Serialize, Deserialize)]
+#[serde(transparent)]
+struct CallerJson(#[serde(with = "crate::peers::request::caller")] Caller);
 
 impl Request {
     pub(super) fn put(self, buffer: &mut BytesMut) {
@@ -64,14 +75,17 @@ impl Request {
                 buffer.put_u32(CANCEL_BYTES as u32);
                 buffer.put_u64(id);
             }
-            Self::Read(id, Read { topic, partition, from, bytes_max }) => {
-                buffer.put_u32(READ_BYTES as u32);
+            Self::Read(id, Read { topic, partition, from, bytes_max }, by) => {
+                let encode = |by| serde_json::to_vec(&CallerJson(by)).expect("it is valid JSON");
+                let by = by.map(encode).unwrap_or_default();
+                buffer.put_u32((READ_BYTES + by.len()) as u32);
                 buffer.put_u64(id);
                 buffer.put_slice(topic.0.as_bytes());
                 buffer.put_i32(partition.0);
                 buffer.put_i64(from.offset.0);
                 buffer.put_i32(from.leader_epoch.0);
                 buffer.put_u32(u32::try_from(bytes_max).unwrap_or(u32::MAX));
+                buffer.put_slice(&by);
             }
         }
     }
@@ -80,13 +94,15 @@ impl Request {
     pub(super) fn decode(mut frame: &[u8]) -> io::Result<Self> {
         match frame.len() {
             CANCEL_BYTES => Ok(Self::Cancel(frame.get_u64())),
-            READ_BYTES => {
+            READ_BYTES.. => {
                 let (id, topic) = (frame.get_u64(), TopicId(Uuid::from_u128(frame.get_u128())));
                 let (partition, offset) =
                     (PartitionIndex(frame.get_i32()), Offset(frame.get_i64()));
                 let from = Position { offset, leader_epoch: LeaderEpoch(frame.get_i32()) };
                 let bytes_max = (frame.get_u32() as usize).min(RECORDS_BYTES_MAX);
-                Ok(Self::Read(id, Read { topic, partition, from, bytes_max }))
+                let by =
+                    if frame.is_empty() { None } else { Some(from_json::<CallerJson>(frame)?.0) };
+                Ok(Self::Read(id, Read { topic, partition, from, bytes_max }, by))
             }
             length => Err(io::Error::other(format!("a read cannot have {length} bytes"))),
         }
@@ -103,6 +119,7 @@ pub(super) fn encode_response(id: u64, response: ReadState) -> (BytesMut, Vec<By
         ReadState::Done(Err(ReadError::NoLeader)) => head.put_u8(NO_LEADER),
         ReadState::Done(Err(ReadError::Unreachable)) => head.put_u8(UNREACHABLE),
         ReadState::Done(Err(ReadError::Unreadable)) => head.put_u8(UNREADABLE),
+        ReadState::Done(Err(ReadError::Denied)) => head.put_u8(DENIED),
         ReadState::Waiting(view) => {
             head.put_u8(WAITING);
             put_view(&mut head, &view);
@@ -171,6 +188,7 @@ fn decode_response(mut frame: Bytes) -> Result<Option<(u64, ReadState)>, TryGetE
         NO_LEADER => ReadState::Done(Err(ReadError::NoLeader)),
         UNREACHABLE => ReadState::Done(Err(ReadError::Unreachable)),
         UNREADABLE => ReadState::Done(Err(ReadError::Unreadable)),
+        DENIED => ReadState::Done(Err(ReadError::Denied)),
         WAITING => ReadState::Waiting(get_view(&mut frame)?),
         RECORDS => {
             let view = get_view(&mut frame)?;
@@ -213,11 +231,13 @@ mod tests {
         let mut samples = vltava_samples::Samples::new("peer-reads");
         let from = Position { offset: Offset(3), leader_epoch: LeaderEpoch(4) };
         let (topic, partition) = (TopicId::from_bits(1), PartitionIndex(2));
+        let read = Read { topic, partition, from, bytes_max: 5 };
+        let by = Caller::anonymous("10.0.0.7".parse().unwrap());
         for request in
-            [Request::Read(6, Read { topic, partition, from, bytes_max: 5 }), Request::Cancel(6)]
+            [Request::Read(6, read, None), Request::Read(6, read, Some(by)), Request::Cancel(6)]
         {
             let mut bytes = BytesMut::new();
-            request.put(&mut bytes);
+            request.clone().put(&mut bytes);
             samples.bytes("request", &bytes);
             assert_eq!(Request::decode(&bytes[LENGTH_BYTES..]).unwrap(), request);
         }

@@ -1,4 +1,4 @@
-//! Serves the reads of another node's pipelines.
+//! Serves the reads of another node's pipelines and clients.
 //!
 //! **Invariant:** a read does not stay [`ReadState::Waiting`] when there are records. If the disk or the
 //! connection delays them, the read becomes pending again.
@@ -14,11 +14,12 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufWriter};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
+use vltava_metadata::security::Caller;
 use vltava_streams::log_access::PartitionAccess;
 use vltava_streams::log_access::remote::{ReadError, ReadState};
 
-use super::READS_MAX;
-use super::frames::{PING, READ_BYTES, Read, Request, encode_response};
+use super::frames::{PING, REQUEST_BYTES_MAX, Read, Request, encode_response};
+use super::{Opened, READS_MAX};
 use crate::peers::intake::Intake;
 use crate::tasks;
 
@@ -60,7 +61,7 @@ pub(in crate::peers) async fn serve(
     stream: impl AsyncRead + AsyncWrite,
     mut intake: Intake,
     timeout: Duration,
-    open: impl Fn(&Read) -> Option<Arc<dyn PartitionAccess>>,
+    open: impl Fn(&Read, Option<Caller>) -> Opened,
 ) -> io::Result<()> {
     let (mut reader, writer) = tokio::io::split(stream);
     let (queue, queued) = mpsc::channel(QUEUED_MAX);
@@ -73,14 +74,15 @@ pub(in crate::peers) async fn serve(
         ping.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                frame = intake.frame(&mut reader, |_| READ_BYTES) => match Request::decode(&frame?)? {
+                frame = intake.frame(&mut reader, |_| REQUEST_BYTES_MAX) => match Request::decode(&frame?)? {
                     Request::Cancel(id) => reads.remove(&id).iter().for_each(AbortHandle::abort),
-                    Request::Read(id, read) => {
+                    Request::Read(id, read, by) => {
                         // Reads that the other node has seen end may still be counted here.
                         if reads.len() >= 2 * READS_MAX || reads.contains_key(&id) {
                             return Err(io::Error::other("too many reads, or two with one id"));
                         }
-                        reads.insert(id, tasks.spawn(responder.clone().run(id, read, open(&read))));
+                        let log = open(&read, by);
+                        reads.insert(id, tasks.spawn(responder.clone().run(id, read, log)));
                     }
                 },
                 Some(ended) = tasks.join_next() => match ended {
@@ -123,10 +125,13 @@ async fn send(
 
 impl Responder {
     /// Responds to a read until it is done. Returns its id.
-    async fn run(self, id: u64, read: Read, log: Option<Arc<dyn PartitionAccess>>) -> u64 {
-        let Some(log) = log else {
-            self.send((id, ReadState::Done(Err(ReadError::NoLeader)), None)).await;
-            return id;
+    async fn run(self, id: u64, read: Read, log: Opened) -> u64 {
+        let log = match log {
+            Ok(log) => log,
+            Err(error) => {
+                self.send((id, ReadState::Done(Err(error)), None)).await;
+                return id;
+            }
         };
         let changed = Arc::new(Changed::default());
         let _watch = log.watch(changed.clone().into());

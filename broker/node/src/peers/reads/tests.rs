@@ -86,7 +86,13 @@ fn read(bytes_max: usize) -> Read {
 /// A connection to a node that has `log`, and the result of that node's side.
 fn serve(log: &Arc<Log>) -> (DuplexStream, JoinHandle<io::Result<()>>) {
     let ((client, stream), log) = (tokio::io::duplex(1 << 16), log.clone());
-    let open = move |read: &Read| (read.topic == TOPIC).then(|| log.clone() as _);
+    let open = move |read: &Read, by: Option<Caller>| -> Opened {
+        match by {
+            Some(_) => Err(ReadError::Denied),
+            None if read.topic == TOPIC => Ok(log.clone() as Arc<dyn PartitionAccess>),
+            None => Err(ReadError::NoLeader),
+        }
+    };
     let intake = Intake::new(RequestMemory::new(None));
     (client, tokio::spawn(server::serve(stream, intake, Duration::from_secs(1), open)))
 }
@@ -169,8 +175,8 @@ fn invalid_responses_are_errors() {
 #[tokio::test]
 async fn invalid_requests_end_the_connection_with_an_error() {
     let mut twice = BytesMut::new();
-    Request::Read(1, read(10)).put(&mut twice);
-    Request::Read(1, read(20)).put(&mut twice);
+    Request::Read(1, read(10), None).put(&mut twice);
+    Request::Read(1, read(20), None).put(&mut twice);
     let mut short = BytesMut::new();
     short.put_u32(9);
     short.put_bytes(0, 9);
@@ -185,7 +191,7 @@ async fn invalid_requests_end_the_connection_with_an_error() {
 async fn waiting_read_is_pending_again_while_the_disk_is_slow() {
     let log = Log::new();
     let (link, _server) = connect(&log);
-    let mut reading = link.begin(read(usize::MAX));
+    let mut reading = link.begin(read(usize::MAX), None);
     let waiting = next(&mut reading, &ReadState::Pending).await;
     assert_eq!(waiting, ReadState::Waiting(LEADER));
     let open = View { withheld: 2, ..LEADER };
@@ -204,7 +210,7 @@ async fn read_fails_without_its_leader_or_its_connection() {
     let failed = |error| ReadState::Done(Err(error));
     let (log, waiting) = (Log::new(), ReadState::Waiting(LEADER));
     let (link, server) = connect(&log);
-    let mut unknown = link.begin(Read { topic: TopicId::ZERO, ..read(10) });
+    let mut unknown = link.begin(Read { topic: TopicId::ZERO, ..read(10) }, None);
     assert_eq!(next(&mut unknown, &ReadState::Pending).await, failed(ReadError::NoLeader));
     let faults: [(&dyn Fn(), _); 3] = [
         (&|| log.set(View { role: Role::Follower, ..LEADER }), ReadError::NoLeader),
@@ -213,18 +219,30 @@ async fn read_fails_without_its_leader_or_its_connection() {
     ];
     for (fault, error) in faults {
         log.set(LEADER);
-        let mut reading = link.begin(read(10));
+        let mut reading = link.begin(read(10), None);
         assert_eq!(next(&mut reading, &ReadState::Pending).await, waiting);
         fault();
         assert_eq!(next(&mut reading, &waiting).await, failed(error));
     }
 }
 
+#[tokio::test]
+async fn denied_read_fails_alone() {
+    let (link, _server) = connect(&Log::new());
+    let mut denied = link.begin(read(10), Some(Caller::anonymous("::1".parse().unwrap())));
+    let mut other = link.begin(read(10), None);
+    assert_eq!(
+        next(&mut denied, &ReadState::Pending).await,
+        ReadState::Done(Err(ReadError::Denied))
+    );
+    assert_eq!(next(&mut other, &ReadState::Pending).await, ReadState::Waiting(LEADER));
+}
+
 #[tokio::test(start_paused = true)]
 async fn leader_sends_pings_until_the_read_is_dropped() {
     let log = Log::new();
     let (link, _server) = connect(&log);
-    let reading = link.begin(read(10));
+    let reading = link.begin(read(10), None);
     tokio::time::sleep(Duration::from_mins(1)).await;
     assert!(link.silence().unwrap() < Duration::from_secs(1));
     drop(reading);
