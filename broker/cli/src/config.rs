@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
-use vltava_client::admin::{ConfigChange, ConfigEntry, ConfigSynonym, Resource};
+use vltava_client::admin::{ConfigChange, ConfigEntry, Resource};
 use vltava_protocol::ids::NodeId;
 
 use super::topic::pair;
@@ -146,7 +146,8 @@ async fn describe(args: DescribeArgs) -> Result<(), CommandError> {
         args.keys.contains(&entry.name) || args.keys.is_empty() && is_wanted(entry)
     });
     if args.client.json {
-        let configs = entries.iter().map(EntryJson::of).collect();
+        let configs =
+            entries.iter().map(|entry| EntryJson { entry, no_effect: entry.no_effect() }).collect();
         return output::json(&DescribedJson { resource: resource.to_string(), configs });
     }
     if entries.is_empty() {
@@ -174,44 +175,9 @@ struct DescribedJson<'a> {
 
 #[derive(Serialize)]
 struct EntryJson<'a> {
-    key: &'a str,
-    value: Option<&'a str>,
-    source: &'a str,
-    #[serde(rename = "type")]
-    kind: &'a str,
-    read_only: bool,
-    sensitive: bool,
-    synonyms: Vec<SynonymJson<'a>>,
+    #[serde(flatten)]
+    entry: &'a ConfigEntry,
     no_effect: Option<&'a str>,
-    documentation: Option<&'a str>,
-}
-
-#[derive(Serialize)]
-struct SynonymJson<'a> {
-    key: &'a str,
-    value: Option<&'a str>,
-    source: &'a str,
-}
-
-impl<'a> EntryJson<'a> {
-    fn of(entry: &'a ConfigEntry) -> Self {
-        let synonym = |synonym: &'a ConfigSynonym| SynonymJson {
-            key: &synonym.name,
-            value: synonym.value.as_deref(),
-            source: synonym.source,
-        };
-        Self {
-            key: &entry.name,
-            value: entry.value.as_deref(),
-            source: entry.source,
-            kind: entry.kind,
-            read_only: entry.read_only,
-            sensitive: entry.sensitive,
-            synonyms: entry.synonyms.iter().map(synonym).collect(),
-            no_effect: entry.no_effect(),
-            documentation: entry.documentation.as_deref(),
-        }
-    }
 }
 
 fn show(value: Option<&String>, is_sensitive: bool) -> String {

@@ -9,7 +9,6 @@ pub(super) mod reset;
 mod scope;
 
 use clap::{Args, Subcommand};
-use serde::Serialize;
 use vltava_client::ClientError;
 use vltava_protocol::ErrorCode;
 
@@ -116,29 +115,11 @@ fn with_advice(mut error: ClientError) -> ClientError {
     error
 }
 
-/// A group in the JSON of `vltava group list`.
-#[derive(Serialize)]
-struct ListedJson<'a> {
-    group: &'a str,
-    state: &'a str,
-    #[serde(rename = "type")]
-    kind: &'a str,
-    protocol_type: &'a str,
-    coordinator: i32,
-}
-
 async fn list(args: ListArgs) -> Result<(), CommandError> {
     let mut client = args.client.connect().await?;
     let groups = client.list_groups(&args.states, &args.kinds).await?;
     if args.client.json {
-        let listed = groups.iter().map(|one| ListedJson {
-            group: &one.group,
-            state: &one.state,
-            kind: &one.kind,
-            protocol_type: &one.protocol_type,
-            coordinator: one.coordinator.0,
-        });
-        return output::json(&listed.collect::<Vec<_>>());
+        return output::json(&groups);
     }
     let or_dash = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
     let rows = groups.iter().map(|one| {

@@ -11,7 +11,6 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use vltava_client::admin::{ConfigEntry, Resource};
 use vltava_client::{Client, ClusterTopic};
-use vltava_protocol::ids::NodeId;
 
 use super::{ClientArgs, CommandError, output};
 
@@ -152,39 +151,14 @@ async fn describe(args: DescribeArgs) -> Result<(), CommandError> {
 /// A topic in the JSON of `vltava topic describe`.
 #[derive(Serialize)]
 struct DescribedJson<'a> {
-    topic: &'a str,
-    id: String,
-    internal: bool,
-    partitions: Vec<PartitionJson>,
+    #[serde(flatten)]
+    topic: &'a ClusterTopic,
     /// The values that were set for the topic.
     config: HashMap<String, String>,
 }
 
-#[derive(Serialize)]
-struct PartitionJson {
-    partition: i32,
-    leader: Option<i32>,
-    leader_epoch: i32,
-    replicas: Vec<i32>,
-    isr: Vec<i32>,
-}
-
 fn as_json(topic: &ClusterTopic, configs: Vec<(String, String)>) -> DescribedJson<'_> {
-    let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
-    let partitions = topic.partitions.iter().map(|partition| PartitionJson {
-        partition: partition.index.0,
-        leader: partition.leader.map(|leader| leader.0),
-        leader_epoch: partition.leader_epoch,
-        replicas: ids(&partition.replicas),
-        isr: ids(&partition.isr),
-    });
-    DescribedJson {
-        topic: &topic.name,
-        id: topic.id.to_string(),
-        internal: topic.internal,
-        partitions: partitions.collect(),
-        config: configs.into_iter().collect(),
-    }
+    DescribedJson { topic, config: configs.into_iter().collect() }
 }
 
 fn print(topic: &ClusterTopic, configs: &[(String, String)]) -> Result<(), CommandError> {

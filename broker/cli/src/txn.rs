@@ -61,22 +61,16 @@ pub async fn run(command: TxnCommand) -> Result<(), CommandError> {
 /// A transaction in the JSON of `vltava txn list`.
 #[derive(Serialize)]
 struct ListedJson<'a> {
-    transactional_id: &'a str,
-    state: &'a str,
-    started_ms: Option<i64>,
-    producer_id: i64,
-    coordinator: i32,
+    #[serde(flatten)]
+    listing: &'a TransactionListing,
+    started_ms: Option<Timestamp>,
 }
 
 /// A transaction in the JSON of `vltava txn describe`.
 #[derive(Serialize)]
 struct DescribedJson<'a> {
-    transactional_id: &'a str,
-    state: &'a str,
-    started_ms: Option<i64>,
-    timeout_ms: i32,
-    producer_id: i64,
-    producer_epoch: i16,
+    #[serde(flatten)]
+    description: &'a TransactionDescription,
     partitions: Vec<PartitionJson>,
 }
 
@@ -105,13 +99,7 @@ async fn list(args: ListArgs) -> Result<(), CommandError> {
         }
     }
     if args.client.json {
-        let rows = rows.into_iter().map(|(one, started)| ListedJson {
-            transactional_id: &one.id,
-            state: &one.state,
-            started_ms: started.map(|it| it.0),
-            producer_id: one.producer_id.0,
-            coordinator: one.coordinator.0,
-        });
+        let rows = rows.into_iter().map(|(listing, started_ms)| ListedJson { listing, started_ms });
         return output::json(&rows.collect::<Vec<_>>());
     }
     let row = |(one, started): (&TransactionListing, Option<Timestamp>)| {
@@ -148,15 +136,7 @@ fn as_json(one: &TransactionDescription) -> DescribedJson<'_> {
     let partitions = one.partitions.iter().flat_map(|(topic, indexes)| {
         indexes.iter().map(|index| PartitionJson { topic: topic.clone(), partition: index.0 })
     });
-    DescribedJson {
-        transactional_id: &one.id,
-        state: &one.state,
-        started_ms: one.started.map(|it| it.0),
-        timeout_ms: one.timeout_ms,
-        producer_id: one.producer_id.0,
-        producer_epoch: one.producer_epoch,
-        partitions: partitions.collect(),
-    }
+    DescribedJson { description: one, partitions: partitions.collect() }
 }
 
 fn show(one: &TransactionDescription) -> Result<(), CommandError> {

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use serde::Serialize;
 use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, TopicId};
 use vltava_protocol::messages::create_partitions_request::{
     CreatePartitionsRequest, CreatePartitionsTopic,
@@ -94,20 +95,23 @@ impl std::fmt::Display for Resource {
 }
 
 /// One key of a resource's configuration.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct ConfigEntry {
+    #[serde(rename = "key")]
     pub name: String,
     /// `None` if it is secret, or if it is not set and has no default.
     pub value: Option<String>,
     /// Where the value comes from.
     pub source: &'static str,
     /// Whether it was set explicitly.
+    #[serde(skip)]
     pub is_set: bool,
     /// Whether it cannot be changed while the broker runs.
     pub read_only: bool,
     /// Whether the value is secret.
     pub sensitive: bool,
     /// The type of the value.
+    #[serde(rename = "type")]
     pub kind: &'static str,
     /// All values that apply to the key, from the effective one to the default.
     pub synonyms: Vec<ConfigSynonym>,
@@ -123,9 +127,10 @@ impl ConfigEntry {
 }
 
 /// One of the values that apply to a key.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct ConfigSynonym {
     /// The key under which it was set.
+    #[serde(rename = "key")]
     pub name: String,
     /// The value, if it is not secret.
     pub value: Option<String>,

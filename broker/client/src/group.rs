@@ -12,6 +12,7 @@ pub mod scope;
 pub mod share;
 
 use bytes::Bytes;
+use serde::Serialize;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::NodeId;
 use vltava_protocol::messages::{
@@ -30,7 +31,7 @@ const OFFSETS_TOPIC: &str = "__consumer_offsets";
 const DEAD: &str = "Dead";
 
 /// An entry in a list of groups. Fields that an old broker does not report are empty.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct GroupListing {
     pub group: String,
     /// `consumer` for consumers, empty if the group has only offsets.
@@ -38,17 +39,19 @@ pub struct GroupListing {
     /// `Stable`, `Empty` and so on.
     pub state: String,
     /// `classic`, `consumer`, `share` or `streams`.
+    #[serde(rename = "type")]
     pub kind: String,
     pub coordinator: NodeId,
 }
 
 /// A group with its members.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct GroupDescription {
     pub group: String,
     /// `Stable`, `Empty` and so on.
     pub state: String,
     /// `classic`, `consumer` or `share`.
+    #[serde(rename = "type")]
     pub kind: &'static str,
     /// `consumer` for consumers.
     pub protocol_type: String,
@@ -57,6 +60,7 @@ pub struct GroupDescription {
     /// The epoch of a `consumer` group. The generation of a classic one is not reported.
     pub epoch: Option<i32>,
     pub coordinator: NodeId,
+    #[serde(skip)]
     pub members: Vec<GroupMember>,
 }
 
@@ -68,16 +72,20 @@ impl GroupDescription {
 }
 
 /// One member of a group.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct GroupMember {
+    #[serde(rename = "member")]
     pub member_id: String,
     /// The id of a static member (KIP-345).
+    #[serde(rename = "instance")]
     pub instance_id: Option<String>,
+    #[serde(rename = "client")]
     pub client_id: String,
     /// The address from which it connects.
     pub host: String,
     /// Its subscription. Empty if it is not a consumer, or has not subscribed yet.
     pub topics: Vec<String>,
+    #[serde(skip)]
     pub assignment: Partitions,
 }
 

@@ -6,6 +6,8 @@
 //! coordinator has moved, and never if it may have been executed; only a [`Producer`], which is idempotent,
 //! repeats more. [`admin`] changes the cluster, [`group`] manages groups and joins them, and [`transaction`]
 //! shows and aborts transactions.
+//!
+//! Commands print the types that implement `Serialize`, so scripts depend on their serialized names.
 
 pub mod acls;
 pub mod admin;
@@ -30,6 +32,7 @@ pub mod waiting;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use serde::Serialize;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId, TopicName};
 use vltava_protocol::messages::metadata_request::{MetadataRequest, MetadataRequestTopic};
@@ -184,22 +187,25 @@ pub struct ClusterNode {
 }
 
 /// A topic as the cluster describes it.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct ClusterTopic {
+    #[serde(rename = "topic")]
     pub name: String,
     /// Zero if the broker does not report one.
     pub id: TopicId,
     /// Whether it is an internal topic of the broker.
     pub internal: bool,
     /// Why the topic cannot be described, or 0.
+    #[serde(skip)]
     pub error: i16,
     /// Sorted by index.
     pub partitions: Vec<ClusterPartition>,
 }
 
 /// A partition as the cluster describes it.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct ClusterPartition {
+    #[serde(rename = "partition")]
     pub index: PartitionIndex,
     pub leader: Option<NodeId>,
     pub leader_epoch: i32,
@@ -208,6 +214,7 @@ pub struct ClusterPartition {
     /// The nodes whose replicas are in sync.
     pub isr: Vec<NodeId>,
     /// The nodes that are not available.
+    #[serde(skip)]
     pub offline: Vec<NodeId>,
 }
 

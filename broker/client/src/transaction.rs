@@ -1,5 +1,6 @@
 //! Shows the transactions of a cluster, and aborts them (KIP-664).
 
+use serde::Serialize;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{NodeId, ProducerEpoch, ProducerId, Timestamp};
 use vltava_protocol::messages::describe_transactions_response::TransactionState;
@@ -21,8 +22,9 @@ const TIMEOUT_MS: i32 = 60_000;
 const DESCRIBED_MAX: usize = 1_000;
 
 /// An entry in a list of transactional ids.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct TransactionListing {
+    #[serde(rename = "transactional_id")]
     pub id: String,
     /// `Ongoing`, `CompleteCommit` and so on.
     pub state: String,
@@ -38,8 +40,9 @@ impl TransactionListing {
 }
 
 /// The latest transaction of a transactional id.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct TransactionDescription {
+    #[serde(rename = "transactional_id")]
     pub id: String,
     /// `Ongoing`, `CompleteCommit` and so on.
     pub state: String,
@@ -47,8 +50,10 @@ pub struct TransactionDescription {
     pub producer_epoch: i16,
     pub timeout_ms: i32,
     /// `None` if it has ended.
+    #[serde(rename = "started_ms")]
     pub started: Option<Timestamp>,
     /// Empty if it has ended.
+    #[serde(skip)]
     pub partitions: Partitions,
 }
 

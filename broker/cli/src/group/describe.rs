@@ -46,25 +46,16 @@ pub(super) async fn run(args: DescribeArgs) -> Result<(), CommandError> {
 /// A group in the JSON of `vltava group describe`.
 #[derive(Serialize)]
 struct GroupJson<'a> {
-    group: &'a str,
-    state: &'a str,
-    #[serde(rename = "type")]
-    kind: &'a str,
-    protocol_type: &'a str,
-    assignor: &'a str,
-    epoch: Option<i32>,
-    coordinator: i32,
+    #[serde(flatten)]
+    group: &'a GroupDescription,
     members: Vec<MemberJson<'a>>,
     offsets: Vec<PositionJson<'a>>,
 }
 
 #[derive(Serialize)]
 struct MemberJson<'a> {
-    member: &'a str,
-    instance: Option<&'a str>,
-    client: &'a str,
-    host: &'a str,
-    topics: &'a [String],
+    #[serde(flatten)]
+    member: &'a GroupMember,
     assignment: Vec<AssignmentJson<'a>>,
 }
 
@@ -92,14 +83,7 @@ fn as_json<'a>(group: &'a GroupDescription, positions: &'a [Position]) -> GroupJ
             topic,
             partitions: partitions.iter().map(|index| index.0).collect(),
         });
-        MemberJson {
-            member: &member.member_id,
-            instance: member.instance_id.as_deref(),
-            client: &member.client_id,
-            host: &member.host,
-            topics: &member.topics,
-            assignment: assignment.collect(),
-        }
+        MemberJson { member, assignment: assignment.collect() }
     };
     let position = |position: &'a Position| {
         let committed = position.committed.as_ref();
@@ -115,13 +99,7 @@ fn as_json<'a>(group: &'a GroupDescription, positions: &'a [Position]) -> GroupJ
         }
     };
     GroupJson {
-        group: &group.group,
-        state: &group.state,
-        kind: group.kind,
-        protocol_type: &group.protocol_type,
-        assignor: &group.assignor,
-        epoch: group.epoch,
-        coordinator: group.coordinator.0,
+        group,
         members: group.members.iter().map(member).collect(),
         offsets: positions.iter().map(position).collect(),
     }
