@@ -1,35 +1,33 @@
-//! Requests to the admin listener of a broker, with HTTP/1.0: the broker closes the
-//! connection after its response. [`get_url`] is for other servers.
+//! The HTTP client. These functions send the requests of commands, mostly to the admin listener of a broker.
+//! Nodes use [`connection`] directly.
 
 use std::io;
+use std::io::ErrorKind::{UnexpectedEof, Unsupported};
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1;
-use hyper::{Method, Request, Uri, header};
-use hyper_util::rt::TokioIo;
+use http_body_util::Full;
+use hyper::http::request::Builder;
+use hyper::{HeaderMap, Request, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
+use self::connection::{Connection, Response, address_of};
 use super::connection::dial;
 use super::security::tls::explain;
 use super::security::{ClientSecurity, Login};
-use super::stream::{Stream, TLS_ALERT};
 use super::throttle::Throttle;
 use super::{ClientError, waiting};
 pub(crate) use token::token;
 
+pub mod connection;
 mod token;
 
-/// Maximum size of a response, or of one line of it, and of its headers.
-const RESPONSE_BYTES_MAX: u64 = 64 << 20;
-const HEAD_BYTES_MAX: u64 = 64 << 10;
-const BLANK_LINE: &[u8] = b"\r\n\r\n";
+/// Maximum size of a response, or of one line of it.
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 /// The status and the body of a response.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -73,7 +71,6 @@ pub async fn post_streaming(
 }
 
 /// A response whose body is still arriving. Dropping it closes the connection.
-#[derive(Debug)]
 pub struct StreamingResponse {
     /// 200 means success.
     pub status: u16,
@@ -81,82 +78,54 @@ pub struct StreamingResponse {
     /// The method and the path.
     what: String,
     limit: Duration,
-    body: BufReader<Stream>,
+    response: Response,
+    /// The part of the body that has arrived, but has not been returned yet.
+    unread: Bytes,
 }
 
 impl StreamingResponse {
     /// The next line, without its newline; `None` once no complete line follows. Not cancel-safe.
     pub async fn line(&mut self) -> Result<Option<Vec<u8>>, ClientError> {
-        let mut line = Vec::new();
-        let mut body = (&mut self.body).take(RESPONSE_BYTES_MAX);
-        step(&self.address, &self.what, self.limit, body.read_until(b'\n', &mut line)).await?;
-        Ok((line.pop() == Some(b'\n')).then_some(line))
+        match self.read_until(Some(b'\n')).await {
+            Err(ClientError::Broken { error, .. }) if error.kind() == UnexpectedEof => Ok(None),
+            read => read.map(|mut line| (line.pop() == Some(b'\n')).then_some(line)),
+        }
     }
 
     /// Reads the rest of the body.
-    pub async fn finish(self) -> Result<HttpResponse, ClientError> {
-        let (mut rest, mut body) = (self.body.take(RESPONSE_BYTES_MAX), Vec::new());
-        step(&self.address, &self.what, self.limit, rest.read_to_end(&mut body)).await?;
-        Ok(HttpResponse { status: self.status, body })
+    pub async fn finish(mut self) -> Result<HttpResponse, ClientError> {
+        Ok(HttpResponse { status: self.status, body: self.read_until(None).await? })
+    }
+
+    /// Reads up to and including the delimiter, or to the end of the body.
+    async fn read_until(&mut self, delimiter: Option<u8>) -> Result<Vec<u8>, ClientError> {
+        let (response, unread) = (&mut self.response, &mut self.unread);
+        let read = async move {
+            let mut bytes: Vec<u8> = Vec::new();
+            while bytes.len() <= RESPONSE_BYTES_MAX {
+                if let Some(at) = unread.iter().position(|byte| Some(*byte) == delimiter) {
+                    bytes.extend_from_slice(&unread.split_to(at + 1));
+                    return Ok(bytes);
+                }
+                bytes.extend_from_slice(&unread[..]);
+                unread.clear();
+                let Some(chunk) = response.chunk().await? else { return Ok(bytes) };
+                *unread = chunk;
+            }
+            Err(io::Error::other("the response is larger than 64 MiB"))
+        };
+        step(&self.address, &self.what, self.limit, read).await
     }
 }
 
-/// Sends a GET request to any server, with HTTP/1.1, because some proxies refuse 1.0. `url` must be
-/// percent-encoded.
+/// Sends a GET request to any server. `url` must be percent-encoded.
 pub async fn get_url(
     url: &str,
     limit: Duration,
     security: &ClientSecurity,
 ) -> Result<HttpResponse, ClientError> {
-    let authorization = authorization(security, limit).await?;
-    request_url(url, None, authorization.as_deref(), limit, security.tls.as_ref()).await
-}
-
-/// Like [`get_url`]. With a `form`, it posts that.
-async fn request_url(
-    url: &str,
-    form: Option<&str>,
-    authorization: Option<&str>,
-    limit: Duration,
-    tls: Option<&TlsConnector>,
-) -> Result<HttpResponse, ClientError> {
-    let invalid = || refusal(url, "this is not a valid URL");
-    let uri: Uri = url.parse().map_err(|_| invalid())?;
-    let (scheme, authority) = uri.scheme_str().zip(uri.authority()).ok_or_else(invalid)?;
-    let port = authority.port_u16().unwrap_or(if scheme == "https" { 443 } else { 80 });
-    let address = format!("{scheme}://{}:{port}", authority.host());
-    let (address, stream) = connect(&address, limit, tls, authorization.is_some()).await?;
-    let method = if form.is_some() { Method::POST } else { Method::GET };
-    let what = format!("{method} {}", uri.path());
-    let mut request = Request::builder()
-        .method(method)
-        .uri(uri.path_and_query().map_or("/", |it| it.as_str()))
-        .header(header::HOST, authority.as_str())
-        .header(header::USER_AGENT, "vltava");
-    if let Some(authorization) = authorization {
-        request = request.header(header::AUTHORIZATION, authorization);
-    }
-    if form.is_some() {
-        request = request
-            .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
-            .header(header::ACCEPT, "application/json");
-    }
-    let body = Full::new(Bytes::from(form.unwrap_or_default().to_owned()));
-    let request = request.body(body).map_err(|_| invalid())?;
-    let exchange = async {
-        let handshake = http1::handshake(TokioIo::new(stream)).await;
-        let (mut sender, connection) = handshake.map_err(io::Error::other)?;
-        // The connection ends once the sender and the body are dropped. The request gets its errors.
-        let response = async move {
-            let (head, body) =
-                sender.send_request(request).await.map_err(io::Error::other)?.into_parts();
-            let body = Limited::new(body, RESPONSE_BYTES_MAX as usize).collect().await;
-            let body = body.map_err(io::Error::other)?.to_bytes().to_vec();
-            Ok(HttpResponse { status: head.status.as_u16(), body })
-        };
-        tokio::join!(response, connection).0
-    };
-    step(address, &what, limit, exchange).await
+    let (login, tls) = (authorization(security, limit).await?, security.tls.as_ref());
+    send_once(Request::builder(), url, "", login.as_deref(), limit, tls).await?.finish().await
 }
 
 /// The value of the header `Authorization`, if there is a login.
@@ -176,32 +145,6 @@ fn refusal(address: &str, reason: &'static str) -> ClientError {
     ClientError::Connect { address: address.to_owned(), error: io::Error::other(reason) }
 }
 
-/// Opens a connection on which a secret may be sent, if `has_secret`. Also returns the address without its
-/// scheme.
-async fn connect<'a>(
-    address: &'a str,
-    limit: Duration,
-    tls: Option<&TlsConnector>,
-    has_secret: bool,
-) -> Result<(&'a str, Stream), ClientError> {
-    let (address, is_encrypted) = match address.strip_prefix("https://") {
-        Some(address) => (address, true),
-        None => (address.strip_prefix("http://").unwrap_or(address), false),
-    };
-    let tls = tls.filter(|_| is_encrypted);
-    if is_encrypted && tls.is_none() {
-        return Err(refusal(address, "https:// needs security.protocol=SSL or SASL_SSL"));
-    }
-    let stream = dial(address, limit, tls).await?;
-    if has_secret && !is_encrypted && !stream.is_local() {
-        return Err(refusal(
-            address,
-            "a password or token needs TLS: write https:// before the address",
-        ));
-    }
-    Ok((address, stream))
-}
-
 /// A request that exceeds a quota was not executed. It is repeated when the broker says, unless that is more
 /// than `limit` after the first attempt.
 async fn send(
@@ -212,15 +155,22 @@ async fn send(
     limit: Duration,
     security: &ClientSecurity,
 ) -> Result<StreamingResponse, ClientError> {
+    let scheme = if address.contains("://") { "" } else { "http://" };
+    let url = format!("{scheme}{}{path}", address.trim_end_matches('/'));
     let begun = Instant::now();
     loop {
-        let (response, retry_after) =
-            send_once(method, address, path, json, limit, security).await?;
+        let (login, tls) = (authorization(security, limit).await?, security.tls.as_ref());
+        let request = Request::builder()
+            .method(method)
+            .header(header::CONTENT_TYPE, "application/json")
+            .header(header::CONTENT_LENGTH, json.len());
+        let response = send_once(request, &url, json, login.as_deref(), limit, tls).await?;
         if let (401, Some(Login::Token(login))) = (response.status, &security.login) {
             login.refused();
         }
         let left = limit.saturating_sub(begun.elapsed());
-        let Some(time) = retry_after.filter(|time| response.status == 429 && *time < left) else {
+        let time = retry_after(&response.response.head.headers);
+        let Some(time) = time.filter(|time| response.status == 429 && *time < left) else {
             return Ok(response);
         };
         drop(response);
@@ -228,59 +178,45 @@ async fn send(
     }
 }
 
-/// Splits the address of a listener behind a reverse proxy from its path. Adds the port of its scheme.
-fn split_path(url: &str) -> (String, &str) {
-    let start = url.find("://").map_or(0, |at| at + "://".len());
-    let (address, path) = url.split_at(url[start..].find('/').map_or(url.len(), |at| start + at));
-    let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-    let port = match &url[..start] {
-        "http://" if !has_port => ":80",
-        "https://" if !has_port => ":443",
-        _ => "",
-    };
-    (format!("{address}{port}"), path.trim_end_matches('/'))
-}
-
-/// Also returns the time in `Retry-After`.
+/// Sends a request on a new connection. Without TLS, `authorization` is sent only to this machine.
 async fn send_once(
-    method: &str,
-    address: &str,
-    path: &str,
-    json: &str,
+    mut request: Builder,
+    url: &str,
+    body: &str,
+    authorization: Option<&str>,
     limit: Duration,
-    security: &ClientSecurity,
-) -> Result<(StreamingResponse, Option<Duration>), ClientError> {
-    let authorization = authorization(security, limit).await?;
-    let tls = security.tls.as_ref();
-    let (address, prefix) = split_path(address);
-    let (address, stream) = connect(&address, limit, tls, authorization.is_some()).await?;
-    let authorization = authorization.map(|value| format!("authorization: {value}\r\n"));
-    let authorization = authorization.unwrap_or_default();
-    let request = format!(
-        "{method} {prefix}{path} HTTP/1.0\r\nhost: {address}\r\n{authorization}\
-         content-type: application/json\r\ncontent-length: {}\r\n\r\n{json}",
-        json.len()
-    );
-    let (mut body, mut head) = (BufReader::new(stream), Vec::new());
-    let exchange = async {
-        body.write_all(request.as_bytes()).await?;
-        body.flush().await?;
-        let mut lines = (&mut body).take(HEAD_BYTES_MAX);
-        while !head.ends_with(BLANK_LINE) && lines.read_until(b'\n', &mut head).await? > 0 {}
-        Ok(())
-    };
-    let what = format!("{method} {}", path.split('?').next().unwrap_or(path));
-    step(address, &what, limit, exchange).await?;
-    if head.starts_with(&TLS_ALERT) {
-        return Err(refusal(address, "this port uses TLS: write https:// before the address"));
+    tls: Option<&TlsConnector>,
+) -> Result<StreamingResponse, ClientError> {
+    if let Some(authorization) = authorization {
+        request = request.header(header::AUTHORIZATION, authorization);
     }
-    let status = status_of(&head).ok_or_else(|| ClientError::Malformed {
-        address: address.to_owned(),
-        api: "HTTP",
-        reason: "no status line and headers".to_owned(),
-    })?;
-    let address = address.to_owned();
-    Ok((StreamingResponse { status, address, what, limit, body }, retry_after(&head)))
+    let request = request.uri(url).body(Full::new(Bytes::from(body.to_owned())));
+    let request = request.map_err(|_| refusal(url, "this is not a valid URL"))?;
+    let address = address_of(request.uri());
+    let tls = match request.uri().scheme_str() {
+        Some("http") => None,
+        Some("https") if tls.is_some() => tls,
+        Some("https") => {
+            return Err(refusal(&address, "https:// needs security.protocol=SSL or SASL_SSL"));
+        }
+        _ => return Err(refusal(url, "this is not a valid URL")),
+    };
+    let stream = dial(&address, limit, tls).await?;
+    if authorization.is_some() && tls.is_none() && !stream.is_local() {
+        let reason = "a password or token needs TLS: write https:// before the address";
+        return Err(refusal(&address, reason));
+    }
+    let what = format!("{} {}", request.method(), request.uri().path());
+    let exchange = async { Connection::over(Box::new(stream), None).await?.send(request).await };
+    let response = match step(&address, &what, limit, Box::pin(exchange)).await {
+        Err(ClientError::Broken { error, .. }) if error.kind() == Unsupported => {
+            let reason = "the response is not HTTP; for TLS, write https:// before the address";
+            return Err(refusal(&address, reason));
+        }
+        response => response?,
+    };
+    let status = response.head.status.as_u16();
+    Ok(StreamingResponse { status, address, what, limit, response, unread: Bytes::new() })
 }
 
 async fn step<T>(
@@ -296,15 +232,9 @@ async fn step<T>(
 }
 
 /// At least a second.
-fn retry_after(head: &[u8]) -> Option<Duration> {
-    let mut headers = std::str::from_utf8(head).ok()?.lines().filter_map(|it| it.split_once(':'));
-    let (_, seconds) = headers.find(|(name, _)| name.eq_ignore_ascii_case("retry-after"))?;
+fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+    let seconds = headers.get(header::RETRY_AFTER)?.to_str().ok()?;
     Some(Duration::from_secs(seconds.trim().parse::<u64>().ok()?.max(1)))
-}
-
-fn status_of(head: &[u8]) -> Option<u16> {
-    let head = std::str::from_utf8(head.strip_suffix(BLANK_LINE)?).ok()?;
-    head.strip_prefix("HTTP/1.")?.split(' ').nth(1)?.parse().ok()
 }
 
 /// Percent-encodes a name for use in a path (RFC 3986: all except the unreserved characters).
@@ -319,33 +249,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_may_have_a_path() {
-        for (url, address, path) in [
-            ("a:9644/", "a:9644", ""),
-            ("https://a/b/c/", "https://a:443", "/b/c"),
-            ("http://[::1]/b", "http://[::1]:80", "/b"),
-            ("https://[::1]:8443", "https://[::1]:8443", ""),
+    fn default_port_is_that_of_the_scheme() {
+        for (url, address) in [
+            ("https://a/b/c/", "a:443"),
+            ("http://[::1]/b", "[::1]:80"),
+            ("https://[::1]:8443", "[::1]:8443"),
         ] {
-            assert_eq!(split_path(url), (address.to_owned(), path));
-        }
-    }
-
-    #[test]
-    fn http_responses_are_parsed() {
-        assert_eq!(status_of(b"HTTP/1.1 404 Not Found\r\ncontent-length: 2\r\n\r\n"), Some(404));
-        for foreign in [&b""[..], b"HTTP/1.1 200 OK\r\n", b"\x00\x00\r\n\r\n", b"HTTP/1.1\r\n\r\n"]
-        {
-            assert_eq!(status_of(foreign), None, "{foreign:?}");
+            assert_eq!(address_of(&hyper::Uri::from_static(url)), address);
         }
     }
 
     #[test]
     fn retry_after_is_read_in_seconds() {
-        for (header, seconds) in
-            [("Retry-After: 3", Some(3)), ("retry-after:0", Some(1)), ("retry-after: soon", None)]
-        {
-            let head = format!("HTTP/1.0 429 Too Many Requests\r\n{header}\r\n\r\n");
-            assert_eq!(retry_after(head.as_bytes()), seconds.map(Duration::from_secs));
+        for (value, seconds) in [("3", Some(3)), ("0", Some(1)), ("soon", None)] {
+            let mut headers = HeaderMap::new();
+            headers.insert(header::RETRY_AFTER, header::HeaderValue::from_static(value));
+            assert_eq!(retry_after(&headers), seconds.map(Duration::from_secs));
         }
     }
 

@@ -8,6 +8,7 @@ pub mod issued;
 mod logged_in;
 pub mod login;
 pub mod oauth;
+pub mod outbound;
 pub mod secrets;
 pub mod setup;
 pub mod tls;

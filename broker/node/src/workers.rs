@@ -37,6 +37,7 @@ use self::memory::{AnswerMemory, Held};
 use self::secrets::SecretFile;
 pub use self::stats::{Problem, WorkerStats};
 use crate::clock::Clock;
+use crate::security::outbound;
 use crate::tasks::{self, Task};
 use crate::telemetry::metrics::Histogram;
 
@@ -81,7 +82,7 @@ impl Workers {
         let is_proxied = !config.console_url.is_empty();
         Ok(Self {
             guard: Arc::new(Guard::new(config.flags.node_id, allowed, listeners, is_proxied)),
-            tls: connection::tls(config.workers_truststore_location.as_ref().map(Path::new))?,
+            tls: outbound::tls(config.workers_truststore_location.as_ref().map(Path::new))?,
             secrets_dir: config.workers_secrets_dir.as_ref().map(PathBuf::from),
             memory: AnswerMemory::default(),
             clock,
@@ -236,7 +237,7 @@ impl DirectWorker {
         timeout: Duration,
     ) -> Result<Self, String> {
         let url = url.parse().map_err(|error| format!("invalid URL: {error}"))?;
-        let (tls, clock) = (connection::tls(truststore)?, Arc::default());
+        let (tls, clock) = (outbound::tls(truststore)?, Arc::default());
         Ok(Self(Client::new(url, timeout, tls, SecretFile::at(secret_file), clock)))
     }
 

@@ -69,6 +69,7 @@ mod tests {
             let admin = listener.local_addr().unwrap().to_string();
             let server = async {
                 let (mut socket, _) = listener.accept().await.unwrap();
+                socket.read_u8().await.unwrap();
                 let response = format!("HTTP/1.0 200 OK\r\n\r\n{message}{rest}");
                 socket.write_all(response.as_bytes()).await.unwrap();
                 socket.shutdown().await.unwrap();

@@ -5,10 +5,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hyper::{Request, header};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::{HttpResponse, request_url};
+use super::{HttpResponse, send_once};
 use crate::security::token::{Next, Provider, TokenLogin, TokenSource, checked, parse_response};
 use crate::{ClientError, waiting};
 
@@ -50,7 +51,13 @@ async fn fetch(provider: &Provider, limit: Duration) -> Result<Arc<str>, ClientE
     let failed =
         |reason, is_transient| ClientError::Token { from: url.clone(), reason, is_transient };
     let asked = Instant::now();
-    let request = request_url(url, Some(form), Some(authorization), limit, Some(tls));
+    let head = Request::builder()
+        .method("POST")
+        .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
+        .header(header::ACCEPT, "application/json");
+    let request = async {
+        send_once(head, url, form, Some(authorization), limit, Some(tls)).await?.finish().await
+    };
     // Boxed, or every request of the client would have room for this rare one.
     let response = Box::pin(request).await;
     let response = response.map_err(|error| match &error {

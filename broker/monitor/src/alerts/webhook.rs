@@ -5,7 +5,6 @@
 //! API of Alertmanager, whose path ends with `/alerts`, gets its own list.
 
 use std::io;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::task::JoinError;
@@ -13,10 +12,9 @@ use vltava_findings::alerts::{Message, MessageKind};
 use vltava_findings::rules::Finding;
 use vltava_findings::text::printable;
 use vltava_metadata::time;
-use vltava_node::security::tls::http_client;
+use vltava_node::security::outbound;
 use vltava_protocol::ids::Timestamp;
 
-const TIMEOUT: Duration = Duration::from_secs(10);
 /// The most bytes of a name in a label. PagerDuty refuses a `dedup_key` of more than 255.
 const LABEL_BYTES_MAX: usize = 200;
 
@@ -49,20 +47,6 @@ impl WebhookError {
     }
 }
 
-impl From<ureq::Error> for WebhookError {
-    fn from(error: ureq::Error) -> Self {
-        match error {
-            ureq::Error::StatusCode(status) => Self::Status(status),
-            // Their texts may have the URL.
-            ureq::Error::Http(_) | ureq::Error::BadUri(_) | ureq::Error::RequireHttpsOnly(_) => {
-                Self::Url
-            }
-            ureq::Error::Io(error) => Self::Unreachable(error.to_string()),
-            other => Self::Unreachable(other.to_string()),
-        }
-    }
-}
-
 impl Webhook {
     /// Reads the file. Blocks.
     pub(super) fn read(path: &str) -> Result<Self, WebhookError> {
@@ -85,9 +69,12 @@ impl Webhook {
     /// Posts messages, and returns once the webhook has accepted all. Blocks.
     pub(super) fn send(&self, messages: &[Message], now_ms: i64) -> Result<(), WebhookError> {
         for body in self.bodies(messages, now_ms) {
-            // A redirect would turn the request into a GET, whose success means nothing.
-            let request = http_client(TIMEOUT).post(&self.url).config().max_redirects(0).build();
-            let status = request.send_json(body)?.status();
+            let headers = [("content-type", "application/json; charset=utf-8")];
+            let sent = outbound::post(&self.url, &headers, body.to_string().into_bytes());
+            let status = sent.map_err(|error| match error.kind() {
+                io::ErrorKind::InvalidInput => WebhookError::Url,
+                _ => WebhookError::Unreachable(error.to_string()),
+            })?;
             if !status.is_success() {
                 return Err(WebhookError::Status(status.as_u16()));
             }

@@ -13,8 +13,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::CertificateDer;
-use ureq::Agent;
-use ureq::tls::TlsConfig;
 use vltava_metadata::config::listeners::ClientAuth;
 
 use self::keystore::Keystore;
@@ -56,12 +54,6 @@ pub fn provider() -> Arc<CryptoProvider> {
     #[expect(deprecated, reason = "there is no other way to what else is in it")]
     let provider = ring::default_provider();
     Arc::new(CryptoProvider { kx_groups, ..provider })
-}
-
-/// For requests of this process to other servers.
-pub fn http_client(timeout: Duration) -> Agent {
-    let tls = TlsConfig::builder().unversioned_rustls_crypto_provider(provider()).build();
-    Agent::config_builder().timeout_global(Some(timeout)).tls_config(tls).build().new_agent()
 }
 
 /// The certificate and the key of this node's listeners, and the authorities of their clients.

@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
+use hyper::Uri;
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::common::v1::{AnyValue, InstrumentationScope, KeyValue};
 use opentelemetry_proto::tonic::metrics::v1::MetricsData;
@@ -29,8 +30,6 @@ use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use prost::Message;
 use rand::RngExt;
-use ureq::Agent;
-use ureq::http::Uri;
 use vltava_protocol::api::ApiKey;
 use vltava_protocol::ids::{NodeId, Timestamp, TopicPartition};
 use vltava_protocol::record::validate::Validated;
@@ -38,7 +37,7 @@ use vltava_protocol::record::validate::Validated;
 use super::failures::Failures;
 use super::metrics::Metrics;
 use crate::clock::Clock;
-use crate::security::tls::http_client;
+use crate::security::outbound::{self, TIMEOUT};
 
 mod metrics;
 
@@ -48,7 +47,6 @@ const SPANS_MAX: u64 = 50;
 const WAITING_MAX: usize = 4_096;
 const SEND_EVERY: Duration = Duration::from_secs(5);
 const METRICS_EVERY: Duration = Duration::from_mins(1);
-const TIMEOUT: Duration = Duration::from_secs(10);
 /// The broker waits this long for the last message.
 const END_WITHIN: Duration = Duration::from_secs(2);
 const METRICS_EVERY_MIN: Duration = Duration::from_secs(1);
@@ -260,7 +258,6 @@ fn text(key: &str, value: &str) -> KeyValue {
 struct Exporter {
     metrics: Arc<Metrics>,
     clock: Arc<Clock>,
-    agent: Agent,
     endpoint: String,
     headers: Vec<(String, String)>,
     resource: Resource,
@@ -287,7 +284,6 @@ impl Exporter {
         Self {
             metrics: Arc::clone(metrics),
             clock: Arc::clone(clock),
-            agent: http_client(TIMEOUT),
             endpoint,
             headers: headers(&env::var("OTEL_EXPORTER_OTLP_HEADERS").unwrap_or_default()),
             resource: Resource { attributes, ..Resource::default() },
@@ -330,12 +326,14 @@ impl Exporter {
 
     /// Sends `traces` or `metrics`.
     fn send(&mut self, what: &'static str, message: &impl Message) {
-        let mut request = self.agent.post(format!("{}/v1/{what}", self.endpoint));
-        for (name, value) in &self.headers {
-            request = request.header(name, value);
-        }
-        let request = request.content_type("application/x-protobuf");
-        let sent = request.send(message.encode_to_vec());
+        let url = format!("{}/v1/{what}", self.endpoint);
+        let mut headers = vec![("content-type", "application/x-protobuf")];
+        headers.extend(self.headers.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+        let sent = match outbound::post(&url, &headers, message.encode_to_vec()) {
+            Ok(status) if status.is_success() => Ok(()),
+            Ok(status) => Err(format!("HTTP status {status}")),
+            Err(error) => Err(error.to_string()),
+        };
         if sent.is_err() {
             // The metrics may be sent one round late, after traces that have timed out.
             let interval = self.metrics_every + SEND_EVERY + TIMEOUT;
@@ -345,7 +343,7 @@ impl Exporter {
             Err(error) if self.failed.insert(what) => {
                 tracing::warn!(%error, "cannot export {what} to the OpenTelemetry collector");
             }
-            Ok(_) if self.failed.remove(what) => {
+            Ok(()) if self.failed.remove(what) => {
                 tracing::info!("exporting {what} to the OpenTelemetry collector again");
             }
             _ => {}

@@ -1,26 +1,19 @@
 //! The connections to one URL: how they are opened, and kept between calls.
 
 use std::net::SocketAddr;
-use std::path::Path;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http_body_util::Full;
-use hyper::client::conn::http1::{Builder, SendRequest};
-use hyper_util::rt::TokioIo;
+use hyper::client::conn::http1::SendRequest;
 use parking_lot::Mutex;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
-use vltava_client::stream::Stream;
+use vltava_client::http::connection::Connection as HttpConnection;
 use vltava_metadata::workers::{Host, Permit, WorkerUrl};
 
 use super::guard::Guard;
-use crate::security::tls::provider;
 use crate::tasks::{self, Task};
 
 /// How long it may take to resolve a name, and then to connect to each address, including TLS.
@@ -32,8 +25,6 @@ const RESOLVED_MAX: Duration = Duration::from_secs(1);
 /// An older connection gets no more calls. So calls follow changes in DNS, and none goes to a connection that
 /// a firewall has forgotten.
 const AGE_MAX: Duration = Duration::from_mins(1);
-/// The buffer of a connection, which also limits the head of an answer.
-const BUFFER_BYTES_MAX: usize = 64 << 10;
 
 /// Opens and keeps connections. It never has more than there were calls at one time.
 pub(super) struct Pool {
@@ -135,45 +126,9 @@ impl Pool {
     async fn connect(&self, address: SocketAddr) -> std::io::Result<Connection> {
         let socket = TcpStream::connect(address).await?;
         socket.set_nodelay(true)?;
-        let stream = if self.url.is_encrypted {
-            let name = match &self.url.host {
-                Host::Name(name) => {
-                    ServerName::try_from(name.clone()).map_err(std::io::Error::other)?
-                }
-                Host::Address(address) => ServerName::from(*address),
-            };
-            Stream::Tls(Box::new(self.tls.connect(name, socket).await?.into()))
-        } else {
-            Stream::Plain(socket)
-        };
-        let handshake =
-            Builder::new().max_buf_size(BUFFER_BYTES_MAX).handshake(TokioIo::new(stream));
-        let (sender, connection) = handshake.await.map_err(std::io::Error::other)?;
-        // The call in progress gets its error.
-        let task = Task(tasks::spawn(async move { drop(connection.await) }));
-        Ok(Connection { sender, opened: Instant::now(), _task: task })
+        let host = self.url.host.to_string();
+        let tls = self.url.is_encrypted.then_some((&self.tls, host.as_str()));
+        let HttpConnection { sender, driver } = HttpConnection::over(Box::new(socket), tls).await?;
+        Ok(Connection { sender, opened: Instant::now(), _task: Task(tasks::spawn(driver)) })
     }
-}
-
-/// TLS that trusts the authorities in a PEM file, or without one those that browsers trust.
-pub(super) fn tls(truststore: Option<&Path>) -> Result<TlsConnector, String> {
-    let mut roots = RootCertStore::empty();
-    if let Some(path) = truststore {
-        let refuse = |error: &dyn std::fmt::Display| format!("{}: {error}", path.display());
-        for certificate in CertificateDer::pem_file_iter(path).map_err(|error| refuse(&error))? {
-            let certificate = certificate.map_err(|error| refuse(&error))?;
-            roots.add(certificate).map_err(|error| refuse(&error))?;
-        }
-        if roots.is_empty() {
-            return Err(refuse(&"it contains no PEM certificate"));
-        }
-    } else {
-        roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
-    }
-    let config = ClientConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
-        .expect("ring supports the default versions")
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    Ok(Arc::new(config).into())
 }

@@ -8,22 +8,18 @@
 use std::io::Read;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
+use http_body_util::Full;
+use hyper::{Request, Uri};
 use rustls::CertificateError;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use serde_json::Value;
-use ureq::Agent;
-use ureq::http::Uri;
-use ureq::tls::{Certificate, RootCerts, TlsConfig};
+use tokio_rustls::TlsConnector;
+use vltava_client::http::connection::address_of;
 
-use crate::security::tls::provider;
+use crate::security::outbound;
 
 /// The longest document.
 const DOCUMENT_BYTES_MAX: u64 = 1 << 20;
-/// How long a request may take.
-const REQUEST_MAX: Duration = Duration::from_secs(10);
 const DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
 /// Kubernetes serves its keys only with the second type.
 const MEDIA_TYPES: &str = "application/json, application/jwk-set+json";
@@ -79,7 +75,7 @@ impl Source {
             Location::Discovery { issuer: issuer.to_owned(), document }
         };
         let source = Self { location, truststore: truststore.map(PathBuf::from), token: None };
-        source.authorities()?;
+        source.tls()?;
         Ok(source)
     }
 
@@ -136,22 +132,16 @@ impl Source {
     }
 
     fn get(&self, url: &Uri) -> Result<Value, String> {
-        let tls = TlsConfig::builder().unversioned_rustls_crypto_provider(provider());
-        let mut config = Agent::config_builder()
-            .timeout_global(Some(REQUEST_MAX))
-            .max_redirects(0)
-            .http_status_as_error(false)
-            .tls_config(tls.root_certs(self.authorities()?).build());
-        if is_loopback(url) {
-            config = config.proxy(None);
-        }
-        let mut request = config.build().new_agent().get(url).header("accept", MEDIA_TYPES);
+        let mut request = Request::get(url.clone()).header("accept", MEDIA_TYPES);
         let token = self.token.as_ref().filter(|token| token.is_for(url));
         if let Some(token) = token {
             request = request.header("authorization", format!("Bearer {}", token.read()?));
         }
-        let response = request.call().map_err(|error| explain(&error))?;
-        let status = response.status();
+        let request = request.body(Full::default()).map_err(|error| error.to_string())?;
+        let proxy = if is_loopback(url) { None } else { outbound::proxy_for(url) };
+        let response =
+            outbound::send(request, &self.tls()?, proxy, DOCUMENT_BYTES_MAX as usize + 1);
+        let (status, body) = response.map_err(|error| explain(&error))?;
         if status.is_redirection() {
             return Err(format!("HTTP status {status}; redirects are not followed"));
         }
@@ -164,33 +154,19 @@ impl Source {
         if !status.is_success() {
             return Err(format!("HTTP status {status}"));
         }
-        read_json(response.into_body().into_reader())
+        read_json(body.as_slice())
     }
 
-    fn authorities(&self) -> Result<RootCerts, String> {
-        let Some(path) = &self.truststore else { return Ok(RootCerts::WebPki) };
-        let refuse = |reason: &dyn std::fmt::Display| {
-            format!("sasl.oauthbearer.truststore.location: {}: {reason}", path.display())
-        };
-        let mut all = Vec::new();
-        for one in CertificateDer::pem_file_iter(path).map_err(|error| refuse(&error))? {
-            all.push(Certificate::from_der(&one.map_err(|error| refuse(&error))?).to_owned());
-        }
-        if all.is_empty() {
-            return Err(refuse(&"it contains no PEM certificate"));
-        }
-        Ok(RootCerts::new_with_certs(&all))
+    fn tls(&self) -> Result<TlsConnector, String> {
+        outbound::tls(self.truststore.as_deref())
+            .map_err(|reason| format!("sasl.oauthbearer.truststore.location: {reason}"))
     }
 }
 
 impl TokenFile {
     fn is_for(&self, url: &Uri) -> bool {
-        let origin = |url: &Uri| {
-            let is_https = url.scheme_str() == Some("https");
-            let port = url.port_u16().unwrap_or(if is_https { 443 } else { 80 });
-            (is_https, url.host().map(str::to_ascii_lowercase), port)
-        };
-        origin(url) == origin(&self.issuer)
+        url.scheme() == self.issuer.scheme()
+            && address_of(url).eq_ignore_ascii_case(&address_of(&self.issuer))
     }
 
     fn read(&self) -> Result<String, String> {
@@ -209,8 +185,7 @@ pub(super) fn read_file(path: &Path) -> Result<Value, String> {
     read_json(std::fs::File::open(path).map_err(|error| error.to_string())?)
 }
 
-fn explain(error: &ureq::Error) -> String {
-    let ureq::Error::Io(error) = error else { return error.to_string() };
+fn explain(error: &std::io::Error) -> String {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
             "its certificate is from an unknown certificate authority \
