@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
+use serde_json::json;
 use vltava_client::admin::{ConfigChange, ConfigEntry, Resource};
 use vltava_protocol::ids::NodeId;
 
@@ -199,25 +200,17 @@ fn print_details(entry: &ConfigEntry) -> Result<(), CommandError> {
     output::description(entry.documentation.as_deref().unwrap_or_default())
 }
 
-/// The JSON of `vltava config alter`.
-#[derive(Serialize)]
-struct AlteredJson {
-    resource: String,
-    changes: usize,
-    altered: bool,
-}
-
 async fn alter(args: AlterArgs) -> Result<(), CommandError> {
     let resource = args.resource.resource()?;
     let changes = args.changes.changes();
     let mut client = args.client.connect().await?;
     client.alter_config(&resource, &changes, args.validate_only).await?;
     if args.client.json {
-        return output::json(&AlteredJson {
-            resource: resource.to_string(),
-            changes: changes.len(),
-            altered: !args.validate_only,
-        });
+        return output::json(&json!({
+            "resource": resource.to_string(),
+            "changes": changes.len(),
+            "altered": !args.validate_only,
+        }));
     }
     let what = if args.validate_only { "would be altered" } else { "altered" };
     output::line(&format!("configuration of {resource} {what}"))

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use serde::Serialize;
+use serde_json::json;
 use vltava_client::waiting::Wait;
 use vltava_findings::text::plural;
 use vltava_metadata::shell::word;
@@ -96,13 +96,6 @@ pub struct IssueArgs {
     days: u32,
 }
 
-/// The JSON of the commands that retire.
-#[derive(Serialize)]
-struct RetiredJson<'a> {
-    kept: &'a str,
-    retired: &'a [String],
-}
-
 pub async fn run(command: SecurityCommand) -> Result<(), CommandError> {
     let open = |dir: &Path| Authority::open(dir).map_err(CommandError::failed);
     match command {
@@ -151,7 +144,7 @@ impl RetireArgs {
         change()?;
         let (name, files) = (kind.name(), kind.files());
         if self.client.json {
-            output::json(&RetiredJson { kept, retired })
+            output::json(&json!({ "kept": kept, "retired": retired }))
         } else if retired.is_empty() {
             output::line(&format!("{name} {kept} is the only one"))
         } else {

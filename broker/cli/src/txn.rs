@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use serde_json::json;
 use vltava_client::transaction::{TransactionDescription, TransactionListing};
 use vltava_client::{Client, ClientError};
 use vltava_metadata::time;
@@ -72,13 +73,6 @@ struct DescribedJson<'a> {
     #[serde(flatten)]
     description: &'a TransactionDescription,
     partitions: Vec<PartitionJson>,
-}
-
-/// A transaction in the JSON of `vltava txn abort`.
-#[derive(Serialize)]
-struct AbortedJson {
-    transactional_id: String,
-    aborted: bool,
 }
 
 async fn list(args: ListArgs) -> Result<(), CommandError> {
@@ -165,7 +159,7 @@ async fn abort(args: NamedArgs) -> Result<(), CommandError> {
     }
     let (aborted, failed) = split_results(results);
     if args.client.json {
-        let row = |id| AbortedJson { transactional_id: id, aborted: true };
+        let row = |id| json!({ "transactional_id": id, "aborted": true });
         output::json(&aborted.into_iter().map(row).collect::<Vec<_>>())?;
     } else {
         for id in aborted {

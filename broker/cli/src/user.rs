@@ -5,7 +5,7 @@ use std::io::{BufRead, IsTerminal, Write};
 
 use clap::{Args, Subcommand};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
-use serde::Serialize;
+use serde_json::json;
 use vltava_client::security::random;
 use vltava_client::{ClientError, Versions, text};
 use vltava_findings::text::plural;
@@ -62,26 +62,6 @@ pub struct DeleteArgs {
     client: ClientArgs,
 }
 
-/// The JSON of `vltava user add`.
-#[derive(Serialize)]
-struct AddedJson<'a> {
-    user: &'a str,
-}
-
-/// A user in the JSON of `vltava user list`.
-#[derive(Serialize)]
-struct ListedJson {
-    user: String,
-    mechanisms: Vec<&'static str>,
-}
-
-/// A user in the JSON of `vltava user delete`.
-#[derive(Serialize)]
-struct DeletedJson<'a> {
-    user: &'a str,
-    deleted: bool,
-}
-
 pub async fn run(command: UserCommand) -> Result<(), CommandError> {
     match command {
         UserCommand::Add(args) => add(args).await,
@@ -112,7 +92,7 @@ async fn add(args: AddArgs) -> Result<(), CommandError> {
         ClientError::check(what, result.error_code, result.error_message.as_ref())?;
     }
     if args.client.json {
-        output::json(&AddedJson { user: &args.name })
+        output::json(&json!({ "user": args.name }))
     } else {
         output::line(&format!("user {} can log in", args.name))
     }
@@ -177,7 +157,7 @@ async fn list(args: ClientArgs) -> Result<(), CommandError> {
         (user.user.to_string(), mechanisms.collect::<Vec<_>>())
     });
     if args.json {
-        let user = |(name, mechanisms)| ListedJson { user: name, mechanisms };
+        let user = |(name, mechanisms)| json!({ "user": name, "mechanisms": mechanisms });
         output::json(&users.map(user).collect::<Vec<_>>())
     } else {
         let row = |(name, mechanisms): (String, Vec<_>)| vec![name, output::list(mechanisms)];
@@ -231,7 +211,7 @@ async fn delete(args: DeleteArgs) -> Result<(), CommandError> {
         output::json(
             &deleted
                 .iter()
-                .map(|name| DeletedJson { user: name, deleted: true })
+                .map(|name| json!({ "user": name, "deleted": true }))
                 .collect::<Vec<_>>(),
         )?;
     } else {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use serde::Serialize;
+use serde_json::json;
 use vltava_client::waiting::Wait;
 use vltava_client::{Client, ClientError};
 use vltava_findings::rules::Rule;
@@ -76,15 +77,6 @@ impl RecoverArgs {
     fn report(&self, text: &str) -> Result<(), CommandError> {
         if self.client.json { Ok(()) } else { output::line(text) }
     }
-}
-
-/// The JSON of `vltava cluster recover --skip-metadata`.
-#[derive(Serialize)]
-struct SkipJson {
-    plan_id: String,
-    offset: i64,
-    reason: String,
-    skipped: bool,
 }
 
 /// The JSON of `vltava cluster recover`.
@@ -203,7 +195,9 @@ async fn skip_record(client: &mut Client, args: &RecoverArgs) -> Result<(), Comm
         args.report(&format!("  {}", accept_loss::command(&plan_id)))?;
     }
     if args.client.json {
-        output::json(&SkipJson { plan_id, offset: offset.0, reason, skipped })?;
+        output::json(
+            &json!({ "plan_id": plan_id, "offset": offset.0, "reason": reason, "skipped": skipped }),
+        )?;
     }
     Ok(())
 }

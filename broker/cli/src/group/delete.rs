@@ -2,6 +2,7 @@
 
 use clap::Args;
 use serde::Serialize;
+use serde_json::json;
 use vltava_client::ClientError;
 use vltava_client::group::share::SHARE;
 
@@ -32,13 +33,6 @@ pub struct DeleteOffsetsArgs {
     client: ClientArgs,
 }
 
-/// A group in the JSON of `vltava group delete`.
-#[derive(Serialize)]
-struct DeletedGroupJson<'a> {
-    group: &'a str,
-    deleted: bool,
-}
-
 /// A partition in the JSON of `vltava group delete-offsets`.
 #[derive(Serialize)]
 struct DeletedOffsetJson<'a> {
@@ -59,7 +53,7 @@ pub(super) async fn groups(args: DeleteArgs) -> Result<(), CommandError> {
     drop(progress);
     let (deleted, failed) = split_results(results);
     if args.client.json {
-        let deleted = deleted.iter().map(|group| DeletedGroupJson { group, deleted: true });
+        let deleted = deleted.iter().map(|group| json!({ "group": group, "deleted": true }));
         output::json(&deleted.collect::<Vec<_>>())?;
     } else {
         for group in deleted {

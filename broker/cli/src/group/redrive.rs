@@ -1,7 +1,7 @@
 //! `vltava group redrive`: delivers the records again that a share group has set aside.
 
 use clap::Args;
-use serde::Serialize;
+use serde_json::json;
 use vltava_findings::text::plural;
 
 use super::scope::{Scope, resolve};
@@ -20,13 +20,6 @@ pub struct RedriveArgs {
     offsets: Vec<i64>,
     #[command(flatten)]
     client: ClientArgs,
-}
-
-/// The JSON of `vltava group redrive`.
-#[derive(Serialize)]
-struct RedrivenJson<'a> {
-    group: &'a str,
-    redriven: u64,
 }
 
 pub(super) async fn run(args: RedriveArgs) -> Result<(), CommandError> {
@@ -50,7 +43,7 @@ pub(super) async fn run(args: RedriveArgs) -> Result<(), CommandError> {
         .collect();
     let count = client.redrive(&args.group, &wanted).await?;
     if args.client.json {
-        return output::json(&RedrivenJson { group: &args.group, redriven: count });
+        return output::json(&json!({ "group": args.group, "redriven": count }));
     }
     output::line(&format!(
         "group {}: {} will be delivered again",

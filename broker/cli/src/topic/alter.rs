@@ -3,7 +3,7 @@
 use std::io::IsTerminal;
 
 use clap::Args;
-use serde::Serialize;
+use serde_json::json;
 use vltava_client::admin::{ConfigChange, ConfigEntry, Resource};
 
 use super::pair;
@@ -36,15 +36,6 @@ struct ChangeArgs {
     /// Reset a configuration key to its default. Can be repeated.
     #[arg(long = "delete-config", value_name = "KEY")]
     deletes: Vec<String>,
-}
-
-/// The JSON of `vltava topic alter`.
-#[derive(Serialize)]
-struct AlteredJson<'a> {
-    topic: &'a str,
-    partitions: Option<i32>,
-    config_changes: usize,
-    altered: bool,
 }
 
 fn is_compacted(entry: &ConfigEntry) -> bool {
@@ -84,12 +75,12 @@ pub(super) async fn run(args: AlterArgs) -> Result<(), CommandError> {
         );
     }
     if args.client.json {
-        return output::json(&AlteredJson {
-            topic: name,
-            partitions: changes.partitions,
-            config_changes: configs.len(),
-            altered: !args.validate_only,
-        });
+        return output::json(&json!({
+            "topic": name,
+            "partitions": changes.partitions,
+            "config_changes": configs.len(),
+            "altered": !args.validate_only,
+        }));
     }
     let what = if args.validate_only { "would be altered" } else { "altered" };
     output::line(&format!("topic {name} {what}"))

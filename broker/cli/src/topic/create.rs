@@ -1,7 +1,7 @@
 //! `vltava topic create`.
 
 use clap::Args;
-use serde::Serialize;
+use serde_json::json;
 use vltava_client::admin::{CreatedTopic, NewTopic};
 
 use super::{TOPICS_PER_REQUEST, pair};
@@ -53,24 +53,16 @@ pub(super) async fn run(args: CreateArgs) -> Result<(), CommandError> {
     failed
 }
 
-/// A topic in the JSON of `vltava topic create`.
-#[derive(Serialize)]
-struct CreatedJson<'a> {
-    topic: &'a str,
-    id: String,
-    partitions: i32,
-    replication_factor: i16,
-    created: bool,
-}
-
 fn print(args: &CreateArgs, created: &[(&String, CreatedTopic)]) -> Result<(), CommandError> {
     if args.client.json {
-        let topics = created.iter().map(|(name, topic)| CreatedJson {
-            topic: name,
-            id: topic.id.to_string(),
-            partitions: topic.partitions,
-            replication_factor: topic.replication_factor,
-            created: !args.validate_only,
+        let topics = created.iter().map(|(name, topic)| {
+            json!({
+                "topic": name,
+                "id": topic.id.to_string(),
+                "partitions": topic.partitions,
+                "replication_factor": topic.replication_factor,
+                "created": !args.validate_only,
+            })
         });
         return output::json(&topics.collect::<Vec<_>>());
     }

@@ -1,7 +1,7 @@
 //! `vltava topic delete`.
 
 use clap::Args;
-use serde::Serialize;
+use serde_json::json;
 use vltava_client::admin::Resource;
 use vltava_client::{Client, LATEST};
 use vltava_metadata::image::TopicKind;
@@ -24,13 +24,6 @@ pub struct DeleteArgs {
     client: ClientArgs,
 }
 
-/// A topic in the JSON of `vltava topic delete`.
-#[derive(Serialize)]
-struct DeletedJson<'a> {
-    topic: &'a str,
-    deleted: bool,
-}
-
 pub(super) async fn run(args: DeleteArgs) -> Result<(), CommandError> {
     let mut client = args.client.connect().await?;
     // Kafka's own tool also rejects internal topics.
@@ -50,7 +43,7 @@ pub(super) async fn run(args: DeleteArgs) -> Result<(), CommandError> {
     drop(progress);
     let (deleted, failed) = split_results(results);
     if args.client.json {
-        let deleted = deleted.iter().map(|name| DeletedJson { topic: name, deleted: true });
+        let deleted = deleted.iter().map(|name| json!({ "topic": name, "deleted": true }));
         output::json(&deleted.collect::<Vec<_>>())?;
     } else {
         for name in deleted {
