@@ -43,9 +43,9 @@ use crate::disk::{Disk, NoSpace, check_space};
 use crate::error::{ReadError, damaged};
 use crate::ids::{Generation, ReplicaId};
 use crate::read_view::ReadView;
-use crate::scan::Access;
 use crate::segment::Segment;
 use crate::segments::BatchCursor;
+use crate::walk::Access;
 
 mod key_map;
 mod rewriter;

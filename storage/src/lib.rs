@@ -30,7 +30,7 @@ pub mod recovery;
 pub mod retention;
 #[cfg(test)]
 mod samples;
-mod scan;
+pub mod scan;
 pub mod segment;
 pub mod segment_file;
 pub mod segment_header;
@@ -42,3 +42,4 @@ mod spare_file;
 pub mod state;
 pub mod time_lookup;
 pub mod wal;
+mod walk;

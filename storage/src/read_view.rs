@@ -16,11 +16,11 @@ use crate::bugs::{Bug, planted};
 use crate::error::{ReadError, damaged};
 use crate::ids::{LogIndex, Place};
 use crate::index::BatchStart;
-use crate::scan::Access;
 use crate::segment::Segment;
 use crate::segment_header::SEGMENT_HEADER_BYTES;
 use crate::segments::{BatchCursor, epochs_of, read_batches};
 use crate::slice::LogSlice;
+use crate::walk::Access;
 
 pub use crate::index::AbortedTransaction;
 

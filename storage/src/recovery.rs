@@ -56,13 +56,13 @@ use crate::paths::{
     index_file_name, list_file_name, parse_producers_file_name, parse_segment_file_name,
     replica_dir, segment_path,
 };
-use crate::scan::read_at;
 use crate::segment::Segment;
 use crate::segment_file::SegmentFile;
 use crate::segment_header::{HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::segments::epochs_of;
 use crate::side_file;
 use crate::state::ReplicaState;
+use crate::walk::read_at;
 
 mod cut;
 mod ends;

@@ -1,108 +1,270 @@
-//! Walks over the headers of the batches in a segment.
+//! Verified reads of a log, for all code of a node that interprets batches or records.
 //!
-//! A [`Walker`] reads the file in windows: through the memory map if the range was written recently,
-//! otherwise with `pread`. It never parses records.
+//! **Invariant:** every batch that is returned matches its checksum and continues the offsets of the previous
+//! one. A scan that cannot reach the end of its range ends with an error, so it never omits a batch silently.
+//!
+//! All reads block on the disk. Fetch does not use this module, because its clients verify the batches.
 
 use std::io;
-use std::sync::Arc;
+use std::ops::Range;
 
 use bytes::Bytes;
-use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchError, BatchHeader};
+use vltava_protocol::ids::Offset;
+use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, split_batches, verify_crc};
+use vltava_protocol::record::compression::{CompressionError, decompress};
+use vltava_protocol::record::{Codec, Records};
 
-use crate::segment_file::SegmentFile;
+use crate::error::{ReadError, damaged};
+use crate::read_view::{AbortedTransaction, ReadView};
 
-/// The size of the first window. It is small, because the first batch is often the wanted one.
-const WINDOW_BYTES_MIN: u64 = 1024;
-/// The size of the largest window; each one is twice as large as the previous one.
-const WINDOW_BYTES_MAX: u64 = 16 * 1024;
+/// The most bytes that are decompressed for one sample.
+const SAMPLE_BYTES_MAX: usize = 16 << 20;
 
-/// How a walk reads the file.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Access {
-    /// Through the map: the range was written recently and is in memory.
-    Mapped,
-    /// With `pread`: a full or failing disk is an error, not a signal.
-    Pread,
-}
-
-/// Reads bytes of a segment below a fixed end.
+/// An iterator over the batches in a range of offsets. It holds one [`Chunk`], and ends after an error.
 #[derive(Debug)]
-pub(crate) struct Walker {
-    file: Arc<SegmentFile>,
-    end: u64,
-    access: Access,
-    window: Bytes,
-    window_at: u64,
-    /// The length of the next window.
-    window_bytes: u64,
+pub struct Scan<'a> {
+    view: &'a ReadView,
+    unread: Range<Offset>,
+    chunk_bytes: usize,
+    cache: PageCache,
+    batches: std::vec::IntoIter<Batch>,
 }
 
-/// Why a walk cannot continue.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum WalkError {
-    #[error(transparent)]
-    Io(#[from] io::Error),
-    #[error("no batch at position {position}: {reason}")]
-    Bad { position: u64, reason: BatchError },
+/// How a read treats batches that are not in the page cache.
+#[derive(Clone, Copy, Debug)]
+pub enum PageCache {
+    /// It loads them into the cache.
+    Fill,
+    /// It displaces no other data from the cache. This is for reads that are not repeated.
+    Bypass,
 }
 
-impl Walker {
-    /// A walker over the bytes of `file` before `end`.
-    pub(crate) fn new(file: Arc<SegmentFile>, end: u64, access: Access) -> Self {
-        let (window, window_bytes) = (Bytes::new(), WINDOW_BYTES_MIN);
-        Self { file, end, access, window, window_at: 0, window_bytes }
+/// The consecutive, verified batches of one read.
+#[derive(Debug, Default)]
+pub struct Chunk {
+    runs: Vec<Bytes>,
+    end: Option<Offset>,
+    has_transactions: bool,
+    aborted: Vec<AbortedTransaction>,
+}
+
+/// A verified batch.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Batch {
+    pub header: BatchHeader,
+    /// The whole batch, including its header.
+    pub bytes: Bytes,
+    /// Whether its records belong to an aborted transaction.
+    pub is_aborted: bool,
+}
+
+impl ReadView {
+    /// Scans the batches below the high watermark that have an offset in `range`, in [chunks](Self::chunk)
+    /// of `chunk_bytes`.
+    pub fn scan(&self, range: Range<Offset>, chunk_bytes: usize, cache: PageCache) -> Scan<'_> {
+        let unread = range.start..range.end.min(self.high_watermark);
+        Scan { view: self, unread, chunk_bytes, cache, batches: Vec::new().into_iter() }
     }
 
-    /// The header of the batch at `position`. The whole batch must be before the end.
-    pub(crate) fn header(&mut self, position: u64) -> Result<BatchHeader, WalkError> {
-        let bytes = self.bytes(position, BATCH_HEADER_BYTES)?;
-        let bad = |reason| WalkError::Bad { position, reason };
-        let header = BatchHeader::parse(&bytes).map_err(bad)?;
-        let have = usize::try_from(self.end.saturating_sub(position)).unwrap_or(usize::MAX);
-        if header.size() > have {
-            return Err(bad(BatchError::Truncated { have, need: header.size() }));
+    /// Reads the first batches of a scan: at most `bytes_max`, but at least one if there is any. The chunk
+    /// ends before a damaged batch. If that is the first one, the error is [`ReadError::Damaged`].
+    pub fn chunk(
+        &self,
+        range: Range<Offset>,
+        bytes_max: usize,
+        cache: PageCache,
+    ) -> Result<Chunk, ReadError> {
+        let slices = self.read(range.start, range.end, bytes_max, true)?;
+        let mut chunk = Chunk::default();
+        for slice in &slices {
+            let run = match cache {
+                PageCache::Fill if slice.is_recent() => slice.bytes()?,
+                PageCache::Fill => slice.prefault().and_then(|()| slice.bytes())?,
+                PageCache::Bypass => slice.read_once()?,
+            };
+            let is_intact = chunk.push_intact(run);
+            if chunk.runs.is_empty() {
+                let reason = format!("a batch in {} has a wrong checksum", slice.path().display());
+                return Err(damaged(slice.segment().segment, slice.position(), &reason));
+            }
+            if !is_intact {
+                break;
+            }
         }
-        Ok(header)
-    }
-
-    /// The `length` bytes at `position`; fewer at the end.
-    pub(crate) fn bytes(&mut self, position: u64, length: usize) -> io::Result<Bytes> {
-        let available = self.end.saturating_sub(position);
-        let length = length.min(usize::try_from(available).unwrap_or(usize::MAX));
-        let inside = position >= self.window_at
-            && position + length as u64 <= self.window_at + self.window.len() as u64;
-        if !inside {
-            let window_bytes = self.window_bytes.max(length as u64).min(available);
-            self.window = self.read(position, window_bytes)?;
-            self.window_at = position;
-            self.window_bytes = (2 * self.window_bytes).min(WINDOW_BYTES_MAX);
+        if chunk.has_transactions {
+            chunk.aborted = self.aborted(range.start, &slices);
         }
-        let at = (position - self.window_at) as usize;
-        Ok(self.window.slice(at..(at + length).min(self.window.len())))
+        Ok(chunk)
     }
+}
 
-    /// The `length` bytes at `position`, independent of the window: a slice of the map, or a copy.
-    pub(crate) fn whole(&mut self, position: u64, length: usize) -> io::Result<Bytes> {
-        let bytes = match self.access {
-            Access::Mapped => self.read(position, length as u64)?,
-            // A slice would keep the whole window in memory.
-            Access::Pread => read_at(&self.file, position, length)?,
+impl Scan<'_> {
+    fn read_chunk(&mut self) -> Result<(), ReadError> {
+        let chunk = self.view.chunk(self.unread.clone(), self.chunk_bytes, self.cache)?;
+        let Some(end) = chunk.end else {
+            let reason = format!("the log has no batch at offset {}", self.unread.start);
+            return Err(io::Error::other(reason).into());
         };
-        if bytes.len() == length { Ok(bytes) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
-    }
-
-    fn read(&self, position: u64, length: u64) -> io::Result<Bytes> {
-        match self.access {
-            Access::Mapped => self.file.file.slice(position..position + length),
-            Access::Pread => read_at(&self.file, position, length as usize),
-        }
+        self.unread.start = end;
+        self.batches = chunk.batches().into_iter();
+        Ok(())
     }
 }
 
-/// Copies bytes of a file to memory; fewer at the end of the file.
-pub(crate) fn read_at(file: &SegmentFile, position: u64, length: usize) -> io::Result<Bytes> {
-    let mut buffer = vec![0; length];
-    let read = file.file.read_at(position, &mut buffer)?;
-    buffer.truncate(read);
-    Ok(Bytes::from(buffer))
+impl Iterator for Scan<'_> {
+    type Item = Result<Batch, ReadError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.batches.as_slice().is_empty()
+            && !self.unread.is_empty()
+            && let Err(error) = self.read_chunk()
+        {
+            self.unread.start = self.unread.end;
+            return Some(Err(error));
+        }
+        self.batches.next().map(Ok)
+    }
+}
+
+impl Chunk {
+    /// The offset after the last batch; `None` if the chunk is empty.
+    pub fn end(&self) -> Option<Offset> {
+        self.end
+    }
+
+    /// The batches, including markers and those of aborted transactions.
+    pub fn batches(&self) -> Vec<Batch> {
+        // All headers were parsed when they were verified, so none of them fails here.
+        let batches = self.runs.iter().flat_map(split_batches).flatten();
+        batches
+            .map(|(header, bytes)| Batch { header, bytes, is_aborted: self.is_aborted(&header) })
+            .collect()
+    }
+
+    /// The batches as runs of bytes. Each batch of an aborted transaction is replaced with an empty control
+    /// batch, so that the reader's position still advances.
+    pub fn without_aborted(self) -> Vec<Bytes> {
+        if self.aborted.is_empty() {
+            return self.runs;
+        }
+        let replace = |Batch { mut header, bytes, is_aborted }: Batch| {
+            if !is_aborted {
+                return bytes;
+            }
+            let mut empty = vec![0; BATCH_HEADER_BYTES];
+            header.attributes = header.attributes.with_control();
+            header.record_count = 0;
+            header.seal(&mut empty);
+            Bytes::from(empty)
+        };
+        self.batches().into_iter().map(replace).collect()
+    }
+
+    /// Adds the batches of a run before the first one that may be damaged. Returns whether it has added all.
+    ///
+    /// The checksum does not cover a batch's offset, so each batch must continue the previous one. The log
+    /// checks the first batch of a read against its index, so the next read checks a batch that is left out.
+    fn push_intact(&mut self, mut run: Bytes) -> bool {
+        let mut intact_bytes = 0;
+        for (header, batch) in split_batches(&run).map_while(Result::ok) {
+            if self.end.is_some_and(|end| end != header.base_offset) || !verify_crc(&batch) {
+                break;
+            }
+            intact_bytes += batch.len();
+            self.end = Some(header.end_offset());
+            self.has_transactions |= header.attributes.is_transactional();
+        }
+        let is_intact = intact_bytes == run.len();
+        if intact_bytes > 0 {
+            run.truncate(intact_bytes);
+            self.runs.push(run);
+        }
+        is_intact
+    }
+
+    fn is_aborted(&self, header: &BatchHeader) -> bool {
+        header.attributes.is_transactional()
+            && !header.attributes.is_control()
+            && self.aborted.iter().any(|transaction| {
+                transaction.producer == header.producer_id
+                    && (transaction.first_offset..transaction.marker).contains(&header.base_offset)
+            })
+    }
+}
+
+impl Batch {
+    /// Whether the batch has records that are neither markers nor aborted.
+    pub fn has_data(&self) -> bool {
+        self.header.record_count > 0 && !self.header.attributes.is_control() && !self.is_aborted
+    }
+}
+
+/// Decompresses the batches of one sample, within a budget for all of them. The size of a batch on disk does
+/// not bound that work: a few kilobytes can hold a hundred megabytes of zeros.
+#[derive(Debug, Default)]
+pub struct Inflater {
+    buffer: Vec<u8>,
+    used_bytes: usize,
+}
+
+impl Inflater {
+    /// The records of a batch. The error is [`CompressionError::TooLarge`] if they exceed the budget. A
+    /// failed decompression uses up the budget.
+    pub fn records<'a>(&'a mut self, batch: &'a Batch) -> Result<Records<'a>, CompressionError> {
+        let codec = batch.header.attributes.codec().ok_or(CompressionError::UnknownCodec)?;
+        let mut payload = &batch.bytes[BATCH_HEADER_BYTES..];
+        if codec != Codec::None {
+            let used_bytes = std::mem::replace(&mut self.used_bytes, SAMPLE_BYTES_MAX);
+            if used_bytes >= SAMPLE_BYTES_MAX {
+                return Err(CompressionError::TooLarge(SAMPLE_BYTES_MAX));
+            }
+            self.buffer.clear();
+            decompress(codec, payload, SAMPLE_BYTES_MAX - used_bytes, &mut self.buffer)?;
+            self.used_bytes = used_bytes + self.buffer.len();
+            payload = &self.buffer;
+        }
+        Ok(Records::new(payload, batch.header.record_count))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_protocol::ids::Timestamp;
+    use vltava_protocol::record::{BatchBuilder, BatchFields};
+
+    use super::*;
+
+    fn batch(offset: i64, codec: Codec, value: &[u8]) -> Bytes {
+        let mut builder = BatchBuilder::new(codec, None);
+        builder.append(Timestamp(0), None, Some(value), &[]);
+        let fields = BatchFields { base_offset: Offset(offset), ..BatchFields::default() };
+        builder.build(&fields).unwrap()
+    }
+
+    #[test]
+    fn chunk_ends_before_the_batch_with_any_flipped_bit() {
+        /// The checksum covers neither of these. A wrong epoch changes no record.
+        const OFFSET: Range<usize> = 0..8;
+        const EPOCH: Range<usize> = 12..16;
+        let log = [0, 1, 2, 3].map(|offset| batch(offset, Codec::None, b"value")).concat();
+        let size = log.len() / 4;
+        // The log checks the offset of the first batch.
+        for bit in (8 * OFFSET.end..8 * log.len()).filter(|bit| !EPOCH.contains(&(bit / 8 % size)))
+        {
+            let (mut changed, mut chunk) = (log.clone(), Chunk::default());
+            changed[bit / 8] ^= 1 << (bit % 8);
+            let mut runs = changed.chunks(2 * size).map(Bytes::copy_from_slice);
+            assert!(!runs.all(|run| chunk.push_intact(run)), "bit {bit}");
+            assert_eq!(chunk.runs.concat(), log[..bit / 8 / size * size], "bit {bit}");
+        }
+    }
+
+    #[test]
+    fn batches_beyond_the_budget_are_not_decompressed() {
+        let bytes = batch(0, Codec::Zstd, &vec![0; SAMPLE_BYTES_MAX / 3]);
+        let batch = Batch { header: BatchHeader::parse(&bytes).unwrap(), bytes, is_aborted: false };
+        let mut inflater = Inflater::default();
+        let counts = [(); 4].map(|()| inflater.records(&batch).map(Iterator::count).ok());
+        assert_eq!(counts, [Some(1), Some(1), None, None]);
+    }
 }

@@ -12,8 +12,8 @@ use crate::epochs::{EpochStart, Epochs};
 use crate::error::{ReadError, damaged};
 use crate::ids::{LogIndex, Place};
 use crate::index::BatchStart;
-use crate::scan::{Access, WalkError, Walker};
 use crate::segment::Segment;
+use crate::walk::{Access, WalkError, Walker};
 
 /// The most batches returned at once.
 const BATCHES_MAX: usize = 4096;

@@ -16,8 +16,8 @@ use crate::error::ReadError;
 use crate::ids::LogIndex;
 use crate::log::{PartitionLog, check_covers, newest_snapshot};
 use crate::producers::ProducerTable;
-use crate::scan::read_at;
 use crate::segment::ManifestSegment;
+use crate::walk::read_at;
 
 mod install;
 

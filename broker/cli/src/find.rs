@@ -153,7 +153,8 @@ pub async fn run(args: FindArgs) -> Result<(), CommandError> {
         }
     }
     if has_damage {
-        let reason = "not all records were searched: a log is damaged; see vltava doctor";
+        let reason =
+            "not all records were searched: a log is damaged or unreadable; see vltava doctor";
         return Err(CommandError::failed(reason));
     }
     if lacks_schemas {

@@ -11,17 +11,16 @@
 //! Replay holds no lock. A visitor that needs one locks it for each record, so that requests never wait
 //! for a file to be read.
 
-use std::path::PathBuf;
-
 use bytes::Bytes;
 use vltava_protocol::format::Newer;
 use vltava_protocol::ids::{Offset, ProducerEpoch, ProducerId};
-use vltava_protocol::record::batch::{BatchError, BatchHeader, split_batches, verify_crc};
+use vltava_protocol::record::batch::{BatchError, BatchHeader};
 use vltava_protocol::record::compression::CompressionError;
 use vltava_protocol::record::control::{ControlError, EndTxnMarker, TransactionResult};
 use vltava_protocol::record::record::RecordError;
 use vltava_storage::log::ReadError;
 use vltava_storage::read_view::ReadView;
+use vltava_storage::scan::PageCache;
 
 /// How many bytes of a log are read at a time.
 const READ_BYTES: usize = 1 << 20;
@@ -61,14 +60,6 @@ pub enum ReplayError {
     /// A batch has no readable header.
     #[error(transparent)]
     Batch(#[from] BatchError),
-    /// A batch is damaged.
-    #[error("{} is damaged at position {position}: a batch does not match its checksum or offset", file.display())]
-    Damaged {
-        /// The segment's file.
-        file: PathBuf,
-        /// The position of the batch in the file.
-        position: u64,
-    },
     /// A batch cannot be decompressed.
     #[error("batch at offset {0}: {1}")]
     Inflate(Offset, CompressionError),
@@ -86,10 +77,7 @@ pub enum ReplayError {
 impl ReplayError {
     /// Whether the bytes on the disk differ from those that were written.
     pub fn is_damage(&self) -> bool {
-        matches!(
-            self,
-            Self::Read(ReadError::Damaged { .. }) | Self::Batch(_) | Self::Damaged { .. }
-        )
+        matches!(self, Self::Read(ReadError::Damaged { .. }) | Self::Batch(_))
     }
 }
 
@@ -100,40 +88,13 @@ pub fn visit<E: From<ReplayError>>(
     from: Offset,
     mut visitor: impl FnMut(Offset, Replayed<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
-    let mut at = from.max(view.log_start_offset);
+    let range = from.max(view.log_start_offset)..view.high_watermark;
     let mut inflated = Vec::new();
-    while at < view.high_watermark {
-        let batches = read(view, at)?;
-        assert!(!batches.is_empty(), "a read below the high watermark yields a batch");
-        for (header, batch) in &batches {
-            visit_batch(header, batch, from, &mut inflated, &mut visitor)?;
-            at = header.end_offset();
-        }
+    for batch in view.scan(range, READ_BYTES, PageCache::Fill) {
+        let batch = batch.map_err(ReplayError::Read)?;
+        visit_batch(&batch.header, &batch.bytes, from, &mut inflated, &mut visitor)?;
     }
     Ok(())
-}
-
-fn read(view: &ReadView, from: Offset) -> Result<Vec<(BatchHeader, Bytes)>, ReplayError> {
-    let (mut batches, mut end) = (Vec::new(), None);
-    for slice in view.read(from, view.high_watermark, READ_BYTES, true)? {
-        if !slice.is_recent() {
-            slice.prefault()?;
-        }
-        let mut position = slice.position();
-        for batch in split_batches(&slice.bytes()?) {
-            let (header, bytes) = batch?;
-            // The checksum does not cover the base offset, but offsets are dense, so a
-            // damaged one is noticed.
-            let follows = end.is_none_or(|end| header.base_offset == end);
-            if !follows || !verify_crc(&bytes) {
-                return Err(ReplayError::Damaged { file: slice.path().to_owned(), position });
-            }
-            position += bytes.len() as u64;
-            end = Some(header.end_offset());
-            batches.push((header, bytes));
-        }
-    }
-    Ok(batches)
 }
 
 /// Visits the records of a batch from `from` on. The batch may begin earlier, because a log is

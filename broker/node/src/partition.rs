@@ -37,7 +37,6 @@ mod arrivals;
 pub mod committed;
 pub mod compaction;
 pub mod damage;
-pub mod inflater;
 mod leadership;
 mod peers;
 pub mod progress;

@@ -13,11 +13,11 @@ use crate::error::{ReadError, damaged};
 use crate::ids::{FileId, Generation, LogIndex, ReplicaId, SegmentId};
 use crate::index::SegmentIndex;
 use crate::paths::{index_file_name, list_file_name, replica_dir, segment_path};
-use crate::scan::{Access, WalkError, Walker, read_at};
 use crate::segment::{ManifestSegment, Segment};
 use crate::segment_file::SegmentFile;
 use crate::segment_header::{HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::side_file::{self, Magic};
+use crate::walk::{Access, WalkError, Walker, read_at};
 
 /// Where a segment is. So far, always in the replica's directory.
 const IN_DIRECTORY: u8 = 0;

@@ -23,6 +23,8 @@ use crate::manifest::SnapshotManifest;
 use crate::read_view::ReadView;
 use crate::snapshot::SnapshotInstall;
 
+mod scans;
+
 const KEYS: u64 = 9;
 const SEEDS: u64 = 300;
 const STEPS: u64 = 80;

@@ -17,11 +17,11 @@ use crate::ids::{Generation, LogIndex, Place, SegmentId};
 use crate::manifest::SnapshotManifest;
 use crate::producers::ProducerTable;
 use crate::read_view::ReadView;
-use crate::scan::Access;
 use crate::segment::Segment;
 use crate::segment_file::SegmentFile;
 use crate::segment_header::SEGMENT_HEADER_BYTES;
 use crate::segments::walk_indexes;
+use crate::walk::Access;
 
 /// A complete snapshot that was verified and synced.
 #[derive(Debug)]

@@ -24,10 +24,10 @@ use crate::flusher::side_files::producer_snapshots;
 use crate::ids::{LogIndex, Place, SegmentId};
 use crate::paths::producers_file_name;
 use crate::producers::ProducerTable;
-use crate::scan::Access;
 use crate::segment::Segment;
 use crate::segments::walk_indexes;
 use crate::side_file::{self, Magic};
+use crate::walk::Access;
 
 /// A group's log starts after this index, which has no real batch.
 const VIRTUAL_INDEX: LogIndex = LogIndex(1);

@@ -11,9 +11,9 @@ use crate::error::ReadError;
 use crate::ids::{LogIndex, Place};
 use crate::index::BatchStart;
 use crate::log::EndingTransactions;
-use crate::scan::Access;
 use crate::segment::Segment;
 use crate::segments::{BatchCursor, walk_indexes};
+use crate::walk::Access;
 
 /// Verifies the whole last batch. In the middle of a log, a damaged header does not match the next one. Here,
 /// nothing follows, and everything appended later would get wrong offsets.

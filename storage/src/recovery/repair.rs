@@ -30,10 +30,10 @@ use crate::ids::{LogIndex, ReplicaId, SegmentId};
 use crate::index::{BatchStart, SegmentIndex};
 use crate::paths::index_file_name;
 use crate::read_view::ReadView;
-use crate::scan::{Access, WalkError, Walker};
 use crate::segment::Segment;
 use crate::segments::epochs_of;
 use crate::state::ReplicaState;
+use crate::walk::{Access, WalkError, Walker};
 
 /// How much one step of a search reads.
 const STEP_BYTES: u64 = 1 << 20;

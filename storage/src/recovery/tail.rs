@@ -13,9 +13,9 @@ use crate::control::Control;
 use crate::epochs::Epochs;
 use crate::ids::LogIndex;
 use crate::index::{BatchStart, SegmentIndex};
-use crate::scan::{Access, WalkError, Walker, read_at};
 use crate::segment_file::SegmentFile;
 use crate::segment_header::SEGMENT_HEADER_BYTES;
+use crate::walk::{Access, WalkError, Walker, read_at};
 
 /// How many bytes are searched at a time for the next header.
 const SEARCH_BYTES: usize = 1024;

@@ -5,12 +5,7 @@ use std::collections::HashMap;
 use serde::{Deserialize, Serialize};
 use vltava_metadata::config::TopicConfig;
 use vltava_node::partition::Partition;
-use vltava_node::partition::inflater::Inflater;
 use vltava_protocol::ids::{Offset, Timestamp};
-use vltava_protocol::record::batch::split_batches;
-
-/// How much of the newest records of a partition is searched for those without a key.
-const SAMPLE_BYTES: u64 = 64 << 10;
 
 /// The progress of retention and compaction in a partition, as reported by its leader.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -78,9 +73,11 @@ fn count_expired(partition: &Partition, config: &TopicConfig, now: Timestamp) ->
 /// How many of the newest records were read, and how many of them have no key.
 fn sample(partition: &Partition) -> (i64, i64) {
     let (mut sampled, mut without_key) = (0, 0);
-    visit_newest(partition, |key| {
-        sampled += 1;
-        without_key += i64::from(key.is_none());
+    partition.sample_newest(&mut |_, records| {
+        for record in records.flatten() {
+            sampled += 1;
+            without_key += i64::from(record.key.is_none());
+        }
     });
     (sampled, without_key)
 }
@@ -88,41 +85,15 @@ fn sample(partition: &Partition) -> (i64, i64) {
 /// The most frequent key of the newest records, and its share, if it is most of them.
 pub(super) fn most_frequent_key(partition: &Partition) -> Option<(String, f64)> {
     let (mut counts, mut sampled) = (HashMap::<Vec<u8>, u64>::new(), 0);
-    visit_newest(partition, |key| {
-        sampled += 1;
-        if let Some(key) = key {
-            *counts.entry(key.to_vec()).or_default() += 1;
+    partition.sample_newest(&mut |_, records| {
+        for record in records.flatten() {
+            sampled += 1;
+            if let Some(key) = record.key {
+                *counts.entry(key.to_vec()).or_default() += 1;
+            }
         }
     });
     let (key, count) = counts.into_iter().max_by(|a, b| (a.1, &a.0).cmp(&(b.1, &b.0)))?;
     let is_most = 2 * count > sampled;
     is_most.then(|| (String::from_utf8_lossy(&key).into_owned(), count as f64 / sampled as f64))
-}
-
-/// Calls `visit` with the key of each of the newest records.
-fn visit_newest(partition: &Partition, mut visit: impl FnMut(Option<&[u8]>)) {
-    let view = partition.view();
-    let end = view.high_watermark;
-    let Some(step) = view.step_back(end, SAMPLE_BYTES) else { return };
-    let (mut at, mut inflater) = (step.from, Inflater::default());
-    // The first batch may be larger than the sample, and the newest records come after it.
-    while at < end {
-        let slices = view.read(at, end, SAMPLE_BYTES as usize, true).unwrap_or_default();
-        let from = at;
-        for bytes in slices.iter().filter_map(|slice| slice.read_once().ok()) {
-            for (header, batch) in split_batches(&bytes).flatten() {
-                at = at.max(header.end_offset());
-                if header.attributes.is_control() {
-                    continue;
-                }
-                let Some(records) = inflater.records(&header, &batch) else { continue };
-                for record in records.flatten() {
-                    visit(record.key);
-                }
-            }
-        }
-        if at == from {
-            break;
-        }
-    }
 }

@@ -6,18 +6,16 @@
 
 use std::collections::HashMap;
 
-use bytes::Bytes;
 use serde::de::IgnoredAny;
 use vltava_findings::stats::{NonJsonRecords, RecordPosition, rounded};
 use vltava_node::Node;
 use vltava_node::access::schema_decoder::{Encoded, Side};
 use vltava_node::partition::Partition;
-use vltava_node::partition::inflater::Inflater;
 use vltava_node::telemetry::metrics::clients::ClientProfile;
 use vltava_node::telemetry::metrics::written::WrittenTopic;
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicName};
-use vltava_protocol::record::batch::{BatchHeader, split_batches};
 use vltava_protocol::record::record::Record;
+use vltava_storage::scan::Inflater;
 
 /// Batches that are classified in one sample, records of each, and the largest value.
 const BATCHES_MAX: usize = 50;
@@ -176,7 +174,7 @@ impl ClientFormat {
         for &(at, index, offset) in new.take(*budget) {
             *budget -= 1;
             let partition = node.partitions.get(&written.topic, index);
-            let classified = partition.and_then(|partition| classify(&partition, offset));
+            let classified = partition.map(|partition| classify(&partition, offset));
             for (offset, is_json) in classified.into_iter().flatten() {
                 self.add(is_json, at, (index, offset));
                 all.push(is_json);
@@ -196,14 +194,6 @@ impl ClientFormat {
     }
 }
 
-/// Reads the committed batch that contains `offset`.
-pub(super) fn batch_at(partition: &Partition, offset: Offset) -> Option<(BatchHeader, Bytes)> {
-    let view = partition.view();
-    let slice = view.read(offset, view.high_watermark, 1, true).ok()?.into_iter().next()?;
-    let bytes = slice.read_once().ok()?;
-    split_batches(&bytes).next()?.ok()
-}
-
 /// The key or the value of a record, if it seems to name a schema.
 pub(super) fn encoded<'a>(record: &Record<'a>, side: Side) -> Option<Encoded<'a>> {
     let data = if side == Side::Key { record.key } else { record.value };
@@ -211,15 +201,16 @@ pub(super) fn encoded<'a>(record: &Record<'a>, side: Side) -> Option<Encoded<'a>
 }
 
 /// Classifies the first records of the batch at `offset`, where that is possible.
-fn classify(partition: &Partition, offset: Offset) -> Option<Vec<(Offset, bool)>> {
-    let (header, batch) = batch_at(partition, offset)?;
-    let mut inflater = Inflater::default();
-    let records = inflater.records(&header, &batch)?;
-    let classified = records.flatten().take(RECORDS_MAX).filter_map(|record| {
-        let is_json = is_json(plain_value(&record)?)?;
-        Some((header.offset_of(record.offset_delta), is_json))
+fn classify(partition: &Partition, offset: Offset) -> Vec<(Offset, bool)> {
+    let mut classified = Vec::new();
+    partition.sample(offset..offset.next(), &mut Inflater::default(), &mut |header, records| {
+        for record in records.flatten().take(RECORDS_MAX) {
+            if let Some(is_json) = plain_value(&record).and_then(is_json) {
+                classified.push((header.offset_of(record.offset_delta), is_json));
+            }
+        }
     });
-    Some(classified.collect())
+    classified
 }
 
 /// The value of a record, unless it is null or names a schema.

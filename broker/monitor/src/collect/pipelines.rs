@@ -10,10 +10,8 @@ use vltava_metadata::image::TopicKind;
 use vltava_node::Node;
 use vltava_node::access::visible::is_for_worker;
 use vltava_node::partition::Partition;
-use vltava_node::partition::inflater::Inflater;
 use vltava_protocol::format::Since;
 use vltava_protocol::ids::{CHANGELOG_PREFIX, Offset, PartitionIndex, TopicName};
-use vltava_protocol::record::batch::split_batches;
 use vltava_streams::{
     Jump, Missing, NodeStatus, ORIGIN_HEADER, Pipeline, PipelineStatus, REASON_HEADER, TaskInfo,
     Wait, WaitReason,
@@ -23,8 +21,7 @@ use super::samples::{PipelineCounts, Window};
 use super::visible::sources;
 use super::workers;
 
-/// How much to read from the end of each partition of a dead letter topic.
-const DEAD_LETTERS_BYTES: u64 = 64 << 10;
+/// The most partitions of a dead letter topic that are sampled.
 const DEAD_LETTER_PARTITIONS_MAX: usize = 8;
 /// Reasons that are shown, the most frequent ones.
 const REASONS_MAX: usize = 10;
@@ -261,33 +258,22 @@ fn reasons(node: &Node, dead_letter_topic: &str, sources: &[TaskInfo]) -> Vec<(S
 }
 
 fn count_reasons(partition: &Partition, sources: &[TaskInfo], counts: &mut HashMap<String, u64>) {
-    let view = partition.view();
-    let Some(step) = view.step_back(view.high_watermark, DEAD_LETTERS_BYTES) else { return };
-    let most = 2 * DEAD_LETTERS_BYTES as usize;
-    let slices = view.read(step.from, view.high_watermark, most, true).unwrap_or_default();
-    let mut inflater = Inflater::default();
-    for slice in slices {
-        let Ok(bytes) = slice.read_once() else { return };
-        for (header, batch) in split_batches(&bytes).flatten() {
-            let Some(records) = inflater.records(&header, &batch) else { continue };
-            for record in records.flatten() {
-                let header_value = |name: &str| {
-                    // A record that was rejected before also has the earlier headers.
-                    let found = record.headers.iter().filter(|it| it.key == name.as_bytes()).last();
-                    found.and_then(|header| std::str::from_utf8(header.value?).ok())
-                };
-                let origin =
-                    header_value(ORIGIN_HEADER).and_then(|origin| origin.split('/').next());
-                if let Some(reason) = header_value(REASON_HEADER)
-                    && origin
-                        .is_some_and(|origin| sources.iter().any(|source| source.topic == origin))
-                {
-                    let reason = &reason[..reason.floor_char_boundary(REASON_BYTES_MAX)];
-                    *counts.entry(reason.to_owned()).or_default() += 1;
-                }
+    partition.sample_newest(&mut |_, records| {
+        for record in records.flatten() {
+            let header_value = |name: &str| {
+                // A record that was rejected before also has the earlier headers.
+                let found = record.headers.iter().filter(|it| it.key == name.as_bytes()).last();
+                found.and_then(|header| std::str::from_utf8(header.value?).ok())
+            };
+            let origin = header_value(ORIGIN_HEADER).and_then(|origin| origin.split('/').next());
+            if let Some(reason) = header_value(REASON_HEADER)
+                && origin.is_some_and(|origin| sources.iter().any(|source| source.topic == origin))
+            {
+                let reason = &reason[..reason.floor_char_boundary(REASON_BYTES_MAX)];
+                *counts.entry(reason.to_owned()).or_default() += 1;
             }
         }
-    }
+    });
 }
 
 /// The pipelines with an active task for a partition, each with the offset before which it has processed

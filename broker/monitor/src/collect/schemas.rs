@@ -25,11 +25,11 @@ use vltava_node::access::schema_decoder::Side;
 use vltava_node::access::schemas::{Deleted, RegistryError, SchemaKey, Schemas};
 use vltava_node::access::validation::Deferral;
 use vltava_node::partition::Partition;
-use vltava_node::partition::inflater::Inflater;
 use vltava_node::{Node, tasks};
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp, TopicId};
+use vltava_storage::scan::Inflater;
 
-use super::formats::{batch_at, encoded};
+use super::formats::encoded;
 
 /// The time between two checks of a partition, and the most partitions for one sample.
 const INTERVAL_MS: i64 = 60_000;
@@ -201,20 +201,20 @@ fn read_samples(partition: &Partition, known: Option<Offset>) -> [(Side, Named);
         if offset < start || done.iter().any(|range| range.contains(&offset)) {
             continue;
         }
-        let Some((header, batch)) = batch_at(partition, offset) else { continue };
-        done.push(header.base_offset..=header.offset_of(header.last_offset_delta));
-        let records = inflater.records(&header, &batch).filter(|_| !header.attributes.is_control());
-        for record in records.into_iter().flatten().flatten() {
-            let offset = header.offset_of(record.offset_delta);
-            for (side, named) in &mut named {
-                if let Some(data) = encoded(&record, *side)
-                    && offset >= start
-                    && named.len() < SCHEMAS_MAX
-                {
-                    named.entry(data.key()).or_insert((offset, data.may_be_number()));
+        partition.sample(offset..offset.next(), &mut inflater, &mut |header, records| {
+            done.push(header.base_offset..=header.last_offset());
+            for record in records.flatten() {
+                let offset = header.offset_of(record.offset_delta);
+                for (side, named) in &mut named {
+                    if let Some(data) = encoded(&record, *side)
+                        && offset >= start
+                        && named.len() < SCHEMAS_MAX
+                    {
+                        named.entry(data.key()).or_insert((offset, data.may_be_number()));
+                    }
                 }
             }
-        }
+        });
     }
     named
 }

@@ -7,17 +7,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::task::JoinSet;
-use vltava_coordinator::replay::ReplayError;
 use vltava_metadata::config::topic::TopicConfig;
 use vltava_metadata::security::Operation;
 use vltava_protocol::ids::{NodeId, Offset, Timestamp, TopicPartition};
-use vltava_protocol::record::batch::{TimestampType, split_batches};
+use vltava_protocol::record::batch::TimestampType;
+use vltava_storage::log::ReadError;
 use vltava_storage::read_view::ReadView;
+use vltava_storage::scan::{Batch, Inflater, PageCache};
 
 use super::Access;
 use crate::Node;
-use crate::partition::committed::is_aborted;
-use crate::partition::inflater::Inflater;
 pub use crate::peers::messages::Lag;
 use crate::peers::messages::Lags;
 
@@ -97,11 +96,14 @@ fn lag_here(node: &Node, tp: &TopicPartition, offset: Offset, with_time: bool) -
     let offset = offset.max(Offset::ZERO);
     let mut lag = in_records(&view, offset, &partition.config(), now);
     if with_time {
-        lag.next_record = next_record(&view, offset).ok().flatten();
+        // After an error, the time is unknown.
+        let report = |error: &ReadError| partition.on_read_error(error);
+        lag.next_record = next_record(&view, offset).inspect_err(report).ok().flatten();
         let oldest = if lag.lost > 0 { Some(offset) } else { lag.next_record };
         lag.ms = oldest.and_then(|oldest| {
             let stay = partition.stay(oldest).filter(|_| oldest < lag.end_offset);
-            age(&view, oldest, now).map(|age| stay.map_or(age, |stay| stay.waited(age)))
+            let age = age(&view, oldest, now).inspect_err(report).ok()??;
+            Some(stay.map_or(age, |stay| stay.waited(age)))
         });
     }
     Some(lag)
@@ -129,62 +131,41 @@ fn in_records(view: &ReadView, offset: Offset, config: &TopicConfig, now: Timest
 
 /// The first offset from `offset` on that is neither a marker nor in an aborted transaction, or the end.
 /// It is never before `offset`. `None` if it is further away than [`NEXT_RECORD_READS`] reach.
-fn next_record(view: &ReadView, offset: Offset) -> Result<Option<Offset>, ReplayError> {
+fn next_record(view: &ReadView, offset: Offset) -> Result<Option<Offset>, ReadError> {
     let mut from = offset.max(view.log_start_offset);
     for bytes_max in NEXT_RECORD_READS {
         if from >= view.high_watermark {
             break;
         }
-        let (start, mut aborted) = (from, None);
-        let slices = view.read(start, view.high_watermark, bytes_max, true)?;
-        for slice in &slices {
-            if !slice.is_recent() {
-                slice.prefault()?;
-            }
-            for batch in split_batches(&slice.bytes()?) {
-                let (header, _) = batch?;
-                let is_hidden = header.attributes.is_control()
-                    || header.record_count == 0
-                    || header.attributes.is_transactional()
-                        && is_aborted(
-                            &header,
-                            aborted.get_or_insert_with(|| view.aborted(start, &slices)).as_slice(),
-                        );
-                if !is_hidden {
-                    return Ok(Some(from.max(header.base_offset)));
-                }
-                from = from.max(header.end_offset());
-            }
+        let chunk = view.chunk(from..view.high_watermark, bytes_max, PageCache::Fill)?;
+        if let Some(batch) = chunk.batches().into_iter().find(Batch::has_data) {
+            return Ok(Some(from.max(batch.header.base_offset)));
         }
+        from = chunk.end().unwrap_or(from);
     }
     Ok((from >= view.high_watermark).then_some(from))
 }
 
 /// The age of the record at `offset`.
-fn age(view: &ReadView, offset: Offset, now: Timestamp) -> Option<i64> {
+fn age(view: &ReadView, offset: Offset, now: Timestamp) -> Result<Option<i64>, ReadError> {
     if offset >= view.high_watermark {
-        return Some(0);
+        return Ok(Some(0));
     }
-    let timestamp = timestamp_at(view, offset).ok().flatten();
-    let timestamp = timestamp.filter(|&timestamp| timestamp != Timestamp::NONE)?;
-    Some(now.0.saturating_sub(timestamp.0).max(0))
+    let timestamp = timestamp_at(view, offset)?.filter(|&timestamp| timestamp != Timestamp::NONE);
+    Ok(timestamp.map(|timestamp| now.0.saturating_sub(timestamp.0).max(0)))
 }
 
 /// The time of the first record at or after `offset`.
-fn timestamp_at(view: &ReadView, offset: Offset) -> Result<Option<Timestamp>, ReplayError> {
+fn timestamp_at(view: &ReadView, offset: Offset) -> Result<Option<Timestamp>, ReadError> {
     let from = offset.max(view.log_start_offset);
-    let slices = view.read(from, view.high_watermark, 1, true)?;
-    let Some(slice) = slices.first() else { return Ok(None) };
-    if !slice.is_recent() {
-        slice.prefault()?;
-    }
-    let Some(batch) = split_batches(&slice.bytes()?).next() else { return Ok(None) };
-    let (header, batch) = batch?;
+    let first = view.scan(from..view.high_watermark, 1, PageCache::Fill).next();
+    let Some(batch) = first.transpose()? else { return Ok(None) };
+    let header = batch.header;
     if header.attributes.timestamp_type() == TimestampType::LogAppendTime {
         return Ok(Some(header.max_timestamp));
     }
     let mut inflater = Inflater::default();
-    let Some(records) = inflater.records(&header, &batch) else {
+    let Ok(records) = inflater.records(&batch) else {
         // The batch is too large to decompress for a statistic.
         return Ok(Some(header.max_timestamp));
     };

@@ -26,12 +26,12 @@ use vltava_metadata::security::Operation;
 use vltava_monitor::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
 use vltava_node::access::Access;
 use vltava_node::partition::Partition;
-use vltava_node::partition::committed::{hidden, inspect_verified, open_transactions};
+use vltava_node::partition::committed::{hidden, open_transactions};
 use vltava_node::peers::hello::Purpose;
 use vltava_node::peers::request::PeerRequest;
 use vltava_protocol::ids::{Offset, ProducerId, Timestamp};
 use vltava_protocol::record::Records;
-use vltava_protocol::record::batch::{BatchHeader, split_batches};
+use vltava_protocol::record::batch::BatchHeader;
 use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_storage::log::ReadError;
 use vltava_storage::read_view::ReadView;
@@ -91,7 +91,7 @@ pub struct SearchResult {
     pub(super) leaderless: u64,
     /// Whether records were searched only as bytes, because the registry did not answer.
     pub(super) lacks_schemas: bool,
-    /// Whether the search of a partition has ended at damaged records.
+    /// Whether records were not searched, because they are damaged or cannot be read.
     pub(super) has_damage: bool,
 }
 
@@ -284,15 +284,18 @@ impl<'a> Searcher<'a> {
         if newest_ms < self.from_ms {
             return None;
         }
-        let first_at = |ms: i64| view.offset_for_timestamp(Timestamp(ms)).ok().flatten();
+        // If a lookup fails, the range stays wider, and the scan reports what it cannot read.
+        let first_at = |ms: i64| view.offset_for_timestamp(Timestamp(ms));
         let mut start = view.log_start_offset;
-        if self.from_ms > 0 {
-            start = first_at(self.from_ms)?.0;
+        if self.from_ms > 0
+            && let Ok(first) = first_at(self.from_ms)
+        {
+            start = first?.0;
         }
         let mut end = view.high_watermark;
         let end_ms = self.to_ms.saturating_add(DISORDER_MS);
         if newest_ms > end_ms
-            && let Some((offset, ..)) = first_at(end_ms)
+            && let Ok(Some((offset, ..))) = first_at(end_ms)
         {
             end = offset;
         }
@@ -306,32 +309,26 @@ impl<'a> Searcher<'a> {
     fn step(&mut self, cursor: &mut SearchCursor, cancellation: &Cancellation) -> bool {
         let Some(step) = cursor.view.step_back(cursor.end, STEP_BYTES) else { return false };
         let from = step.from.max(cursor.start);
-        let mut at = from;
-        while at < cursor.end {
-            let SearchCursor { partition, view, end, .. } = &*cursor;
-            let read = inspect_verified(partition, view, at, *end, STEP_BYTES as usize);
-            self.found.has_damage |= match &read {
-                Err(ReadError::Damaged { .. }) => true,
-                Err(ReadError::Io(error)) => error.kind() == ErrorKind::InvalidData,
-                _ => view.is_damaged,
+        self.found.has_damage |= cursor.view.is_damaged;
+        for batch in cursor.partition.scan(&cursor.view, from..cursor.end) {
+            let batch = match batch {
+                Ok(batch) => batch,
+                // The segment was deleted during the search.
+                Err(ReadError::Io(error)) if error.kind() == ErrorKind::NotFound => return false,
+                Err(_) => {
+                    self.found.has_damage = true;
+                    return false;
+                }
             };
-            let Ok((slices, aborted)) = read else { return false };
-            let before = at;
-            for (header, batch) in slices.iter().flat_map(split_batches).flatten() {
-                at = header.end_offset();
-                if !header.attributes.is_control() {
-                    let transaction = hidden(&header, &aborted, &cursor.open);
-                    self.search_batch(cursor, from, &header, &batch, transaction);
-                }
-                if cancellation.is_cancelled()
-                    || Instant::now() >= self.abort_at
-                    || self.filter.is_too_costly()
-                {
-                    return true;
-                }
+            if !batch.header.attributes.is_control() {
+                let transaction = hidden(&batch, &cursor.open);
+                self.search_batch(cursor, from, &batch.header, &batch.bytes, transaction);
             }
-            if at == before {
-                break;
+            if cancellation.is_cancelled()
+                || Instant::now() >= self.abort_at
+                || self.filter.is_too_costly()
+            {
+                return true;
             }
         }
         cursor.end = from;
@@ -357,6 +354,8 @@ impl<'a> Searcher<'a> {
             if self.filter.may_match(header, payload, &self.decoding) {
                 self.search_records(cursor, from, header, payload, transaction);
             }
+        } else {
+            self.found.has_damage = true;
         }
         if inflated.capacity() <= KEPT_BYTES_MAX {
             self.inflated = inflated;

@@ -54,7 +54,7 @@ function summary(found, { limit = SHOWN }) {
       notice("info", `The search stopped at its time limit, at ${when(found.reached_ms)}. `, further),
     found.leaderless > 0 &&
       notice("warning", `Not searched: ${plural(found.leaderless, "partition")} without a leader that responds.`),
-    found.has_damage && notice("warning", "Not all records were searched, because a log is damaged."),
+    found.has_damage && notice("warning", "Not all records were searched, because a log is damaged or unreadable."),
     found.lacks_schemas &&
       notice("warning", "Some records were only searched as bytes, because the schema registry did not respond."),
     h(

@@ -11,10 +11,8 @@ use vltava_metadata::security::{Operation, Resource};
 use vltava_monitor::collect::visible::sees_pipeline_topic;
 use vltava_monitor::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
 use vltava_node::partition::Partition;
-use vltava_node::partition::committed::inspect_verified;
 use vltava_node::peer_request;
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicName, TopicPartition};
-use vltava_protocol::record::batch::split_batches;
 use vltava_streams::{Effect, EffectKind, InputRecord, Outcome, OutputRecord, RecordId};
 
 use super::OUTPUT_BYTES_MAX;
@@ -107,12 +105,8 @@ fn offset_of(partition: &Partition, id: RecordId) -> Option<Offset> {
     let mut end = view.high_watermark;
     for _ in 0..STEPS_MAX {
         let from = view.step_back(end, STEP_BYTES)?.from;
-        let (slices, _) =
-            inspect_verified(partition, &view, from, end, 4 * STEP_BYTES as usize).ok()?;
-        for bytes in slices {
-            let found =
-                split_batches(&bytes).flatten().find_map(|(header, _)| id.offset_in(&header));
-            if let Some(offset) = found {
+        for batch in partition.scan(&view, from..end) {
+            if let Some(offset) = id.offset_in(&batch.ok()?.header) {
                 return Some(Offset(offset));
             }
         }

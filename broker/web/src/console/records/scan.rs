@@ -9,19 +9,19 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use vltava_metadata::security::Operation;
 use vltava_monitor::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
 use vltava_node::access::Access;
 use vltava_node::partition::Partition;
-use vltava_node::partition::committed::{hidden, inspect_verified, is_aborted, open_transactions};
+use vltava_node::partition::committed::{hidden, open_transactions};
 use vltava_node::peers::hello::Purpose;
 use vltava_node::peers::request::PeerRequest;
 use vltava_protocol::ids::{Offset, PartitionIndex, ProducerId, Timestamp, TopicId};
 use vltava_protocol::record::Records;
-use vltava_protocol::record::batch::{BatchHeader, split_batches};
-use vltava_storage::read_view::{AbortedTransaction, ReadView};
+use vltava_protocol::record::batch::BatchHeader;
+use vltava_storage::read_view::ReadView;
+use vltava_storage::scan::{Chunk, PageCache};
 
 use super::cursor::Position;
 use super::merge::{Direction, Lane, Mark, by_lane, merge};
@@ -197,13 +197,6 @@ struct Source {
     is_unreadable: bool,
 }
 
-/// Consecutive batches of a log.
-#[derive(Default)]
-struct Chunk {
-    batches: Vec<(BatchHeader, Bytes)>,
-    aborted: Vec<AbortedTransaction>,
-}
-
 impl Scan<'_> {
     fn run(mut self, access: &Access) -> BrowsePart {
         let (mut sources, mut lanes) = self.open(access);
@@ -285,21 +278,22 @@ impl Scan<'_> {
     /// Examines the next chunk, until a page is full or the time is over. `None` if it cannot be read.
     fn step(&mut self, source: &Source, lane: &mut Lane) -> Option<()> {
         let is_older = self.query.reading.direction() == Direction::Older;
-        let (chunk, last_cut) = if is_older {
-            let (from, mut chunk) = source.chunk_before(lane.scanned, lane.until)?;
-            chunk.batches.reverse();
-            (chunk, from)
+        let (batches, last_cut) = if is_older {
+            let (from, chunk) = source.chunk_before(lane.scanned, lane.until)?;
+            let mut batches = chunk.batches();
+            batches.reverse();
+            (batches, from)
         } else {
             let chunk = source.chunk(lane.scanned, lane.until, source.step_bytes)?;
-            let end = chunk.end().unwrap_or(lane.until);
-            (chunk, end)
+            (chunk.batches(), chunk.end().map_or(lane.until, |end| end.0))
         };
         let mut inflated = Vec::new();
-        for (header, batch) in &chunk.batches {
-            let is_hidden = header.attributes.is_control()
-                || self.query.is_committed && is_aborted(header, &chunk.aborted);
+        for batch in &batches {
+            let header = &batch.header;
+            let is_hidden =
+                header.attributes.is_control() || self.query.is_committed && batch.is_aborted;
             if !is_hidden {
-                let payload = header.payload(batch, &mut inflated).ok()?;
+                let payload = header.payload(&batch.bytes, &mut inflated).ok()?;
                 if !self.examine(source, lane, header, payload)? {
                     return Some(());
                 }
@@ -366,10 +360,10 @@ impl Scan<'_> {
         let (mut shown, mut inflated) = (Vec::new(), Vec::new());
         let (partition, value_bytes) = (&source.partition, self.query.value_bytes);
         while let Some(&next) = offsets.get(shown.len()) {
-            let (chunk, before) = (source.chunk(next, next + 1, 1)?, shown.len());
-            let (header, batch) = chunk.batches.first()?;
-            let transaction = hidden(header, &chunk.aborted, &source.open);
-            for record in header.records(batch, &mut inflated).ok()? {
+            let batch = source.chunk(next, next + 1, 1)?.batches().pop()?;
+            let (header, before) = (&batch.header, shown.len());
+            let transaction = hidden(&batch, &source.open);
+            for record in header.records(&batch.bytes, &mut inflated).ok()? {
                 let (record, Some(&next)) = (record.ok()?, offsets.get(shown.len())) else { break };
                 if header.offset_of(record.offset_delta).0 != next {
                     continue;
@@ -442,10 +436,8 @@ impl Source {
 
     /// The batches from the cut `from` on that begin before `until`: about `bytes`, but at least one.
     fn chunk(&self, from: i64, until: i64, bytes: usize) -> Option<Chunk> {
-        let (slices, aborted) =
-            inspect_verified(&self.partition, &self.view, Offset(from), Offset(until), bytes)
-                .ok()?;
-        Some(Chunk { batches: slices.iter().flat_map(split_batches).flatten().collect(), aborted })
+        let chunk = self.view.chunk(Offset(from)..Offset(until), bytes, PageCache::Bypass);
+        chunk.inspect_err(|error| self.partition.on_read_error(error)).ok()
     }
 
     /// The last batches before a cut, but not before `floor`, and the cut at which they begin.
@@ -458,15 +450,8 @@ impl Source {
         while next < cut {
             let chunk = self.chunk(next, cut, 2 * STEP_BYTES_MAX)?;
             let Some(end) = chunk.end() else { break };
-            (last, next) = ((next, chunk), end);
+            (last, next) = ((next, chunk), end.0);
         }
         Some(last)
-    }
-}
-
-impl Chunk {
-    /// The cut after its last batch.
-    fn end(&self) -> Option<i64> {
-        self.batches.last().map(|(header, _)| header.end_offset().0)
     }
 }

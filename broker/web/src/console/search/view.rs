@@ -9,9 +9,9 @@ use vltava_node::access::Access;
 use vltava_node::access::schema_decoder::{Decoder, Encoded, NotDecoded, Side};
 use vltava_node::access::schemas::{Listed, Schemas};
 use vltava_node::partition::Partition;
-use vltava_node::partition::committed::{hidden, inspect_verified, open_transactions};
+use vltava_node::partition::committed::{hidden, open_transactions};
 use vltava_protocol::ids::{Offset, TopicName};
-use vltava_protocol::record::batch::{BatchHeader, split_batches};
+use vltava_protocol::record::batch::BatchHeader;
 use vltava_protocol::record::{Codec, Record, Records};
 
 /// The most bytes of a key or a header that are shown.
@@ -191,15 +191,14 @@ impl Decoding {
         value_bytes: usize,
     ) -> Option<RecordView> {
         let view = partition.view();
-        let (slices, aborted) =
-            inspect_verified(partition, &view, offset, view.high_watermark, 1).ok()?;
-        let (header, batch) = split_batches(slices.first()?).next()?.ok()?;
+        let batch = partition.scan(&view, offset..offset.checked_add(1)?).next()?.ok()?;
+        let header = batch.header;
         if header.attributes.is_control() {
             return None;
         }
-        let transaction = hidden(&header, &aborted, &open_transactions(partition, &view));
+        let transaction = hidden(&batch, &open_transactions(partition, &view));
         let mut inflated = Vec::new();
-        let mut records = header.records(&batch, &mut inflated).ok()?.flatten();
+        let mut records = header.records(&batch.bytes, &mut inflated).ok()?.flatten();
         let record = records.find(|it| header.offset_of(it.offset_delta) == offset)?;
         let shown =
             self.view(partition, &header, &record, |value| &value[..value.len().min(value_bytes)]);
