@@ -9,6 +9,9 @@
 //! | text that may quote a record | Read on its topic, and permission to use the secrets of its pipeline |
 //! | a statement, and the reason why it has stopped | see [`Metadata::visible_statement`] |
 //! | a worker | see [`workers`] |
+//!
+//! The patterns for the statistics of nodes, groups and pipelines have no `..`, so a new field does not
+//! compile until its visibility is decided here.
 
 use vltava_findings::audit::AuditStats;
 use vltava_findings::group_report::GroupReport;
@@ -70,7 +73,6 @@ pub(crate) fn hide_names(stats: &mut NodeStats, metadata: &Metadata<'_>) {
 
 /// Filters the statistics of a node for a caller without the Describe permission on the cluster.
 fn restrict_to_own_resources(stats: &mut NodeStats, metadata: &Metadata<'_>) {
-    // The pattern has no `..`, so a new field does not compile until its visibility is decided here.
     let NodeStats {
         // These fields contain only numbers and node ids, and stay unchanged.
         node: _,
@@ -163,36 +165,97 @@ fn hide_retention(group: &mut GroupStats, metadata: &Metadata<'_>) {
 
 /// Removes the topics for which `sees_topic` is false from the statistics of a group.
 fn hide_in_group(group: &mut GroupStats, sees_topic: &dyn Fn(&str) -> bool) {
-    group.topics.retain(|topic| sees_topic(topic));
-    group.missed.take_if(|loss| !sees_topic(&loss.topic));
-    group.at_risk.take_if(|loss| !sees_topic(&loss.topic));
+    let GroupStats {
+        // These fields name no topic.
+        name: _,
+        kind: _,
+        state: _,
+        members: _,
+        partitions: _,
+        lag_records: _,
+        lag_ms: _,
+        is_lag_unknown: _,
+        measured_ms: _,
+        records_per_s: _,
+        produced_per_s: _,
+        idle_ms: _,
+        missed_ago_ms: _,
+        services: _,
+        set_aside: _,
+        // These fields are filtered by topic.
+        topics,
+        missed,
+        at_risk,
+        queue,
+        diagnosis,
+    } = group;
+    topics.retain(|topic| sees_topic(topic));
+    missed.take_if(|loss| !sees_topic(&loss.topic));
+    at_risk.take_if(|loss| !sees_topic(&loss.topic));
     let sees_partition =
         |tp: &String| tp.rsplit_once('-').is_some_and(|(topic, _)| sees_topic(topic));
-    group.queue.full_partitions.retain(sees_partition);
-    if let Some(stall) = &mut group.diagnosis.stall {
+    queue.full_partitions.retain(sees_partition);
+    if let Some(stall) = &mut diagnosis.stall {
         stall.positions.retain(|record| sees_topic(&record.topic));
     }
-    if let Some(key) = &mut group.diagnosis.failing_key {
+    if let Some(key) = &mut diagnosis.failing_key {
         key.position.take_if(|record| !sees_topic(&record.topic));
     }
 }
 
 /// Removes or replaces the topics for which `sees_topic` is false in the statistics of a pipeline.
 fn hide_in_pipeline(pipeline: &mut PipelineStats, sees_topic: &dyn Fn(&str) -> bool) {
-    pipeline.reads.retain(|topic| sees_topic(topic));
-    pipeline.writes.retain(|topic| sees_topic(topic));
-    let waits = pipeline.waits.iter_mut().filter(|wait| wait.kind != WaitKind::Worker);
+    let PipelineStats {
+        // These fields name no topic.
+        name: _,
+        state: _,
+        needs_decision: _,
+        cannot_start: _,
+        group_taken: _,
+        lag_records: _,
+        lag_ms: _,
+        is_lag_unknown: _,
+        other_leaders: _,
+        records_per_s: _,
+        rejects_per_s: _,
+        keeps_rejects: _,
+        p50_us: _,
+        p99_us: _,
+        busy_share: _,
+        state_bytes: _,
+        deleted_unread: _,
+        lost_after_reading: _,
+        recreated: _,
+        out_of_order: _,
+        // Other functions filter these fields.
+        stopped: _,
+        reasons: _,
+        workers: _,
+        scattered: _,
+        // These fields are filtered by topic.
+        reads,
+        writes,
+        waits,
+        statement,
+        fails_at,
+        jumps,
+        dead_letter_topic,
+        nodes,
+    } = pipeline;
+    reads.retain(|topic| sees_topic(topic));
+    writes.retain(|topic| sees_topic(topic));
+    let waits = waits.iter_mut().filter(|wait| wait.kind != WaitKind::Worker);
     for wait in waits.filter(|wait| !sees_topic(&wait.topic)) {
         (wait.topic, wait.cause) = (TOPIC_HIDDEN.to_owned(), WAIT_HIDDEN.to_owned());
     }
-    let empty = pipeline.statement.get_mut().and_then(|it| it.empty_partition.as_mut());
+    let empty = statement.get_mut().and_then(|it| it.empty_partition.as_mut());
     if let Some((topic, _)) = empty.filter(|(topic, _)| !sees_topic(topic)) {
         TOPIC_HIDDEN.clone_into(topic);
     }
-    pipeline.fails_at.take_if(|record| !sees_topic(&record.topic));
-    pipeline.jumps.retain(|jump| jump.field.as_ref().is_none_or(|field| sees_topic(&field.topic)));
-    pipeline.dead_letter_topic.take_if(|topic| !sees_topic(topic));
-    for node in &mut pipeline.nodes {
+    fails_at.take_if(|record| !sees_topic(&record.topic));
+    jumps.retain(|jump| jump.field.as_ref().is_none_or(|field| sees_topic(&field.topic)));
+    dead_letter_topic.take_if(|topic| !sees_topic(topic));
+    for node in nodes {
         node.topic.take_if(|topic| !sees_topic(topic));
     }
 }
