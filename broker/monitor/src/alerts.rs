@@ -30,7 +30,7 @@ use vltava_protocol::ids::NodeId;
 use self::changes::ChangeDetector;
 use self::delivery::Delivery;
 use self::late_groups::CurrentMinute;
-use self::metrics::{AlertMetrics, Exported};
+use self::metrics::Exported;
 use crate::collect::history::{Event, EventKind, HistoryPart};
 use crate::collect::visible::hide_records;
 use crate::collect::{Collector, Responses, queries};
@@ -61,7 +61,7 @@ impl Alerts {
     /// Starts the tasks on the current runtime. `collector` must have the rights of the node itself.
     pub fn start(collector: &Collector) -> Self {
         let exported = Arc::default();
-        collector.access().metrics().gather(AlertMetrics::new(&exported));
+        collector.access().metrics().gather(&exported, metrics::write);
         let (checked, checks) = watch::channel(Vec::new());
         let checker = Checker {
             collector: collector.clone(),

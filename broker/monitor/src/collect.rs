@@ -33,7 +33,6 @@ pub use self::alerting::{AnnounceStop, ExchangeAlerts};
 pub use self::health::health_problems;
 use self::history::{Event, HistoryPart, LateGroups};
 use self::journal::Journal;
-use self::metrics::StatsMetrics;
 use self::sampler::Sampler;
 use self::series::SeriesState;
 use self::topics::Reader;
@@ -140,8 +139,8 @@ impl Collector {
     /// from its statistics.
     pub fn new(node: &Arc<Node>) -> Self {
         let sampler = Arc::new(Sampler::new(node.clone()));
-        node.metrics.gather(StatsMetrics::new(&sampler));
-        node.metrics.gather(limits::LimitMetrics(Arc::downgrade(node)));
+        node.metrics.gather(&sampler, metrics::write);
+        node.metrics.gather(node, limits::write_metrics);
         let data_dir = &node.config.flags.data_dir;
         let shared = Shared {
             node: node.clone(),

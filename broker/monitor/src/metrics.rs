@@ -14,11 +14,11 @@ mod workers;
 
 /// Adds these metrics to those of the node. It must be called at most once for a node.
 pub fn register(node: &Arc<Node>) {
-    node::register(node);
-    certificates::register(node);
-    groups::register(node);
-    pipelines::register(node);
-    quotas::register(node);
-    tokens::register(node);
-    workers::register(node);
+    node.metrics.gather(node, node::write);
+    node.metrics.gather(node, certificates::write);
+    node.metrics.gather(node, groups::write);
+    node.metrics.gather(node, pipelines::write);
+    node.metrics.gather(node, quotas::write);
+    node.metrics.gather(node, tokens::write);
+    node.metrics.gather(node, workers::write);
 }

@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use vltava_kafka::connection::ConnectionConfig;
 use vltava_kafka::context::Shared;
-use vltava_kafka::context::shared_metrics::SharedMetrics;
+use vltava_kafka::context::shared_metrics;
 use vltava_kafka::router::router;
 use vltava_kafka::server;
 use vltava_kafka::server::{Limits, ListenerSecurity, Server};
@@ -133,8 +133,8 @@ pub(super) fn serve(
         ..Shared::new(settings, node.limits.clone(), seed)
     };
     let shared = Arc::new(shared);
-    node.metrics
-        .gather(SharedMetrics { memory: connection.memory.clone(), shared: shared.clone() });
+    let memory = connection.memory.clone();
+    node.metrics.gather(&shared, move |shared, page| shared_metrics::write(shared, &memory, page));
     let descriptors = connections_by_descriptors() / listeners.len();
     let of_users = shared.clone();
     node.follower.subscribe(move |before, image| {

@@ -2,16 +2,11 @@
 
 use std::cmp::Reverse;
 use std::fmt;
-use std::sync::Weak;
 
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
-use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::counter::ConstCounter;
-use prometheus_client::metrics::gauge::ConstGauge;
 use vltava_findings::limits::LimitStats;
 use vltava_metadata::limits::{Exceeded, Limit, Usage};
 use vltava_node::Node;
+use vltava_node::telemetry::metrics::Page;
 
 /// A user is near a limit with this part of it.
 const NEAR: f64 = 0.8;
@@ -56,28 +51,14 @@ pub(super) fn stats(node: &Node) -> Vec<LimitStats> {
     refused.chain(near).take(LISTED_MAX).collect()
 }
 
-/// Collects the metrics at each scrape.
-#[derive(Debug)]
-pub(super) struct LimitMetrics(pub(super) Weak<Node>);
-
-impl Collector for LimitMetrics {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let Some(node) = self.0.upgrade() else { return Ok(()) };
-        let help = "Requests and connections that a limit has rejected";
-        let mut family =
-            encoder.encode_descriptor("limit_refusals", help, None, MetricType::Counter)?;
-        for limit in Limit::ALL {
-            let labels = [("setting", limit.setting())];
-            ConstCounter::new(node.limits.refusal_count(*limit))
-                .encode(family.encode_family(&labels)?)?;
-        }
-        let help = "Fraction of a limit that a user has used, for the 100 highest fractions";
-        let mut family =
-            encoder.encode_descriptor("user_limit_ratio", help, None, MetricType::Gauge)?;
-        for (usage, part) in usage(&node) {
-            let labels = [("user", &*usage.user), ("setting", usage.limit.setting())];
-            ConstGauge::new(part).encode(family.encode_family(&labels)?)?;
-        }
-        Ok(())
-    }
+pub(super) fn write_metrics(node: &Node, page: &mut Page<'_>) -> fmt::Result {
+    let count = |limit: &Limit| ([("setting", limit.setting())], node.limits.refusal_count(*limit));
+    let help = "Requests and connections that a limit has rejected";
+    page.counters("limit_refusals", help, Limit::ALL.iter().map(count))?;
+    let usages = usage(node);
+    let ratios = usages
+        .iter()
+        .map(|(usage, part)| ([("user", &*usage.user), ("setting", usage.limit.setting())], *part));
+    let help = "Fraction of a limit that a user has used, for the 100 highest fractions";
+    page.gauges("user_limit_ratio", help, ratios)
 }

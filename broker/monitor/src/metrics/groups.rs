@@ -4,33 +4,19 @@
 //! the lag in time, which requires reading the log of each partition.
 
 use std::fmt;
-use std::sync::{Arc, Weak};
 
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet};
-use prometheus_client::metrics::MetricType;
 use vltava_coordinator::group::counters::Counters;
 use vltava_coordinator::group::ids::GroupId;
 use vltava_coordinator::group::{Group, GroupShard};
 use vltava_node::Node;
+use vltava_node::telemetry::metrics::{Metric, Page};
 
 use crate::collect::progress;
 use crate::collect::progress::{GroupProgress, measure};
 
-/// Registers the metrics of groups.
-pub(super) fn register(node: &Arc<Node>) {
-    // Weak, because the node owns its metrics.
-    node.metrics.gather(GroupMetrics { node: Arc::downgrade(node) });
-}
-
-#[derive(Debug)]
-struct GroupMetrics {
-    node: Weak<Node>,
-}
-
 /// All values of one scrape.
 #[derive(Debug, Default)]
-struct Page {
+struct Values {
     /// The number of groups in each state.
     states: Vec<(&'static str, u64)>,
     counters: Counters,
@@ -54,7 +40,7 @@ impl Line {
     }
 }
 
-impl Page {
+impl Values {
     fn of(node: &Node) -> Self {
         let mut counters = Counters::default();
         for context in node.groups.contexts() {
@@ -100,10 +86,7 @@ fn add(sum: &mut Counters, counters: Counters) {
     sum.rebalances_completed += counters.rebalances_completed;
 }
 
-/// Name, help and value of a counter.
-type Count = (&'static str, &'static str, fn(&Counters) -> u64);
-
-const COUNTS: &[Count] = &[
+const COUNTS: &[Metric<Counters>] = &[
     ("group_offset_commits", "Offsets committed", |c| c.offset_commits),
     ("group_offset_deletions", "Offsets deleted", |c| c.offset_deletions),
     ("group_offsets_expired", "Offsets expired", |c| c.offsets_expired),
@@ -111,43 +94,20 @@ const COUNTS: &[Count] = &[
     ("group_rebalances_completed", "Rebalances completed", |c| c.rebalances_completed),
 ];
 
-impl Collector for GroupMetrics {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let Some(node) = self.node.upgrade() else { return Ok(()) };
-        let page = Page::of(&node);
-        let kind = MetricType::Gauge;
-        let mut groups = encoder.encode_descriptor("groups", "Groups", None, kind)?;
-        for (state, count) in &page.states {
-            groups.encode_family(&[("state", *state)])?.encode_gauge(count)?;
-        }
-        for (name, help, value) in COUNTS {
-            let mut counter = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-            counter.encode_counter::<NoLabelSet, _, u64>(&value(&page.counters), None)?;
-        }
-        let mut members =
-            encoder.encode_descriptor("group_members", "Members of a group", None, kind)?;
-        for line in &page.lines {
-            let labels = line.labels();
-            members.encode_family(&labels)?.encode_gauge(&(line.members as u64))?;
-        }
-        let help = "Unread records";
-        let mut lag = encoder.encode_descriptor("group_lag_records", help, None, kind)?;
-        for line in &page.lines {
-            let labels = line.labels();
-            lag.encode_family(&labels)?.encode_gauge(&line.lag_records)?;
-        }
-        let help = "Age of the oldest unread record, 0 if there is none";
-        let mut lag = encoder.encode_descriptor("group_lag_seconds", help, None, kind)?;
-        for line in &page.lines {
-            if let Some(ms) = line.lag_ms {
-                let labels = line.labels();
-                lag.encode_family(&labels)?.encode_gauge(&(ms as f64 / 1000.0))?;
-            }
-        }
-        let help = "Time to load a coordinator after it became the leader";
-        let histogram = &node.groups.metrics().load_duration;
-        let kind = histogram.metric_type();
-        let name = "group_coordinator_load_duration_seconds";
-        histogram.encode(encoder.encode_descriptor(name, help, None, kind)?)
+pub(super) fn write(node: &Node, page: &mut Page<'_>) -> fmt::Result {
+    let Values { states, counters, lines } = Values::of(node);
+    let states = states.into_iter().map(|(state, count)| ([("state", state)], count));
+    page.gauges("groups", "Groups", states)?;
+    for (name, help, value) in COUNTS {
+        page.counter(name, help, value(&counters))?;
     }
+    let members = lines.iter().map(|line| (line.labels(), line.members));
+    page.gauges("group_members", "Members of a group", members)?;
+    let lags = lines.iter().map(|line| (line.labels(), line.lag_records));
+    page.gauges("group_lag_records", "Unread records", lags)?;
+    let ages = lines.iter().filter_map(|line| Some((line.labels(), line.lag_ms? as f64 / 1000.0)));
+    page.gauges("group_lag_seconds", "Age of the oldest unread record, 0 if there is none", ages)?;
+    let name = "group_coordinator_load_duration_seconds";
+    let help = "Time to load a coordinator after it became the leader";
+    page.histogram(name, help, &node.groups.metrics().load_duration)
 }

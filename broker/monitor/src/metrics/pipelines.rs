@@ -1,29 +1,12 @@
 //! Metrics of the pipelines in this process, gathered at each scrape.
 
 use std::fmt;
-use std::sync::Arc;
 
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
-use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::counter::ConstCounter;
-use prometheus_client::metrics::gauge::ConstGauge;
 use vltava_node::Node;
-use vltava_node::pipelines::Pipelines;
-use vltava_streams::{PipelineStatus, WaitReason};
+use vltava_node::telemetry::metrics::{Metric, Page};
+use vltava_streams::{NodeStatus, PipelineStatus, WaitReason};
 
-/// Registers the metrics of pipelines.
-pub(super) fn register(node: &Node) {
-    node.metrics.gather(PipelineMetrics(node.pipelines.clone()));
-}
-
-#[derive(Debug)]
-struct PipelineMetrics(Arc<Pipelines>);
-
-/// Name, help and value of a count of a node.
-type NodeMetric = (&'static str, &'static str, fn(&vltava_streams::NodeStatus) -> u64);
-
-const NODE_METRICS: &[NodeMetric] = &[
+const NODE_METRICS: &[Metric<NodeStatus>] = &[
     ("pipeline_node_records", "Records that an operator received", |node| node.records),
     ("pipeline_node_bytes", "Key and value bytes that an operator received", |node| node.bytes),
     ("pipeline_node_out_of_order", "Records that arrived too late to be sorted", |node| {
@@ -38,10 +21,7 @@ const NODE_METRICS: &[NodeMetric] = &[
     ),
 ];
 
-/// Name, help and value of a metric of a pipeline.
-type PipelineMetric = (&'static str, &'static str, fn(&PipelineStatus) -> f64);
-
-const PIPELINE_METRICS: &[PipelineMetric] = &[
+const PIPELINE_METRICS: &[Metric<PipelineStatus, f64>] = &[
     ("pipeline_lag_records", "Records whose outputs are not committed yet; NaN if unknown", |p| {
         known_lag(p, p.tasks.iter().map(|task| task.lag as f64).sum())
     }),
@@ -92,44 +72,28 @@ fn known_lag(pipeline: &PipelineStatus, lag: f64) -> f64 {
     if lag > 0.0 || !pipeline.is_lag_unknown() { lag } else { f64::NAN }
 }
 
-fn encode_waits(encoder: &mut DescriptorEncoder<'_>, pipelines: &[PipelineStatus]) -> fmt::Result {
-    let help = "Tasks that have been unable to continue for more than 10 seconds, by reason";
-    let mut family =
-        encoder.encode_descriptor("pipeline_tasks_waiting", help, None, MetricType::Gauge)?;
-    for pipeline in pipelines {
+pub(super) fn write(node: &Node, page: &mut Page<'_>) -> fmt::Result {
+    let pipelines = node.pipelines.statuses(None);
+    let (mut nodes, mut waiting) = (Vec::new(), Vec::new());
+    for pipeline in &pipelines {
+        let label = ("pipeline", pipeline.name.as_str());
+        for node in &pipeline.nodes {
+            nodes.push(([label, ("node", node.name.as_str())], node));
+        }
         for reason in WaitReason::ALL {
             let waits = pipeline.tasks.iter().filter_map(|task| task.waits.as_ref());
             let count = waits.filter(|wait| wait.is_long() && wait.reason == reason).count();
-            let labels = [("pipeline", pipeline.name.as_str()), ("reason", reason.name())];
-            ConstGauge::new(count as f64).encode(family.encode_family(&labels)?)?;
+            waiting.push(([label, ("reason", reason.name())], count as f64));
         }
     }
-    Ok(())
-}
-
-impl Collector for PipelineMetrics {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let pipelines = self.0.statuses(None);
-        for (name, help, value) in NODE_METRICS {
-            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-            for pipeline in &pipelines {
-                for node in &pipeline.nodes {
-                    let labels =
-                        [("pipeline", pipeline.name.as_str()), ("node", node.name.as_str())];
-                    let metric = family.encode_family(&labels)?;
-                    ConstCounter::new(value(node)).encode(metric)?;
-                }
-            }
-        }
-        for (name, help, value) in PIPELINE_METRICS {
-            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-            for pipeline in &pipelines {
-                let labels = [("pipeline", pipeline.name.as_str())];
-                let metric = family.encode_family(&labels)?;
-                ConstGauge::new(value(pipeline)).encode(metric)?;
-            }
-        }
-        super::workers::encode_backlogs(&mut encoder, &pipelines)?;
-        encode_waits(&mut encoder, &pipelines)
+    for (name, help, value) in NODE_METRICS {
+        page.counters(name, help, nodes.iter().map(|(labels, node)| (*labels, value(node))))?;
     }
+    for (name, help, value) in PIPELINE_METRICS {
+        let samples = pipelines.iter().map(|it| ([("pipeline", it.name.as_str())], value(it)));
+        page.gauges(name, help, samples)?;
+    }
+    super::workers::write_backlogs(&pipelines, page)?;
+    let help = "Tasks that have been unable to continue for more than 10 seconds, by reason";
+    page.gauges("pipeline_tasks_waiting", help, waiting)
 }

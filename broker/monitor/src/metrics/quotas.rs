@@ -2,53 +2,21 @@
 //! id is its own choice: the finding `ClientThrottled` names it.
 
 use std::fmt;
-use std::sync::Arc;
 
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
-use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::counter::ConstCounter;
-use prometheus_client::metrics::gauge::ConstGauge;
 use vltava_metadata::quotas::QuotaKey;
 use vltava_node::Node;
-use vltava_node::limits::quotas::ClientQuotas;
+use vltava_node::telemetry::metrics::Page;
 
-/// Registers the metrics.
-pub(super) fn register(node: &Node) {
-    node.metrics.gather(QuotaMetrics(node.quotas.clone()));
-}
-
-#[derive(Debug)]
-struct QuotaMetrics(Arc<ClientQuotas>);
-
-impl Collector for QuotaMetrics {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let (name, help) = (
-            "quota_throttles",
-            "Times that a quota has delayed or rejected a request or a connection",
-        );
-        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-        for key in QuotaKey::ALL {
-            let labels = [("quota", key.name())];
-            ConstCounter::new(self.0.totals(key).0).encode(family.encode_family(&labels)?)?;
-        }
-        let (name, help) =
-            ("quota_throttle_seconds", "Throttle time that quotas have imposed on clients");
-        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-        for key in QuotaKey::ALL {
-            let (labels, seconds) = ([("quota", key.name())], self.0.totals(key).1.as_secs_f64());
-            ConstCounter::new(seconds).encode(family.encode_family(&labels)?)?;
-        }
-        let (name, help) = (
-            "quota_throttled_clients",
-            "Users, client ids and addresses that a quota has throttled within the last minute",
-        );
-        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-        let throttled = self.0.throttled();
-        for key in QuotaKey::ALL {
-            let count = throttled.iter().filter(|(of, ..)| *of == key).count() as u64;
-            ConstGauge::new(count).encode(family.encode_family(&[("quota", key.name())])?)?;
-        }
-        Ok(())
-    }
+pub(super) fn write(node: &Node, page: &mut Page<'_>) -> fmt::Result {
+    let totals = QuotaKey::ALL.map(|key| ([("quota", key.name())], node.quotas.totals(key)));
+    let help = "Times that a quota has delayed or rejected a request or a connection";
+    page.counters("quota_throttles", help, totals.map(|(labels, (count, _))| (labels, count)))?;
+    let seconds = totals.map(|(labels, (_, time))| (labels, time.as_secs_f64()));
+    let help = "Throttle time that quotas have imposed on clients";
+    page.counters("quota_throttle_seconds", help, seconds)?;
+    let throttled = node.quotas.throttled();
+    let count = |key: QuotaKey| throttled.iter().filter(|(of, ..)| *of == key).count();
+    let clients = QuotaKey::ALL.map(|key| ([("quota", key.name())], count(key)));
+    let help = "Users, client ids and addresses that a quota has throttled within the last minute";
+    page.gauges("quota_throttled_clients", help, clients)
 }

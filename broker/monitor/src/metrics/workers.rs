@@ -2,29 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
 
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
-use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::counter::ConstCounter;
-use prometheus_client::metrics::gauge::ConstGauge;
 use vltava_node::Node;
-use vltava_node::workers::{WorkerStats, Workers};
+use vltava_node::telemetry::metrics::{Metric, Page};
+use vltava_node::workers::WorkerStats;
 use vltava_streams::{InboxStatus, PipelineStatus};
 
-/// Registers the metrics of calls.
-pub(super) fn register(node: &Node) {
-    node.metrics.gather(WorkerMetrics(node.workers.clone()));
-}
-
-#[derive(Debug)]
-struct WorkerMetrics(Arc<Workers>);
-
-/// Name, help and value of a gauge of a worker.
-type WorkerMetric = (&'static str, &'static str, fn(&WorkerStats) -> usize);
-
-const WORKER_METRICS: &[WorkerMetric] = &[
+const WORKER_METRICS: &[Metric<WorkerStats, usize>] = &[
     ("worker_calls_open", "Calls that wait for the response of a worker", |it| it.in_flight),
     ("worker_tasks_queued", "Tasks that wait for their turn to call a worker", |it| {
         it.waiting_tasks
@@ -51,51 +35,33 @@ const INBOX_METRICS: &[InboxMetric] = &[
     ),
 ];
 
-impl Collector for WorkerMetrics {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let workers = self.0.stats();
-        let help = "Calls to a worker, by result: success, failure or unavailable";
-        let mut family =
-            encoder.encode_descriptor("worker_calls", help, None, MetricType::Counter)?;
-        for it in &workers {
-            for (result, count) in [
-                ("success", it.successes),
-                ("failure", it.failures),
-                ("unavailable", it.unavailable),
-            ] {
-                let labels = [("worker", it.name.as_str()), ("result", result)];
-                ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
-            }
-        }
-        let (name, help) =
-            ("worker_invalid_answers", "Successful calls whose responses break the contract");
-        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-        for worker in &workers {
-            let labels = [("worker", worker.name.as_str())];
-            ConstCounter::new(worker.invalid_answers).encode(family.encode_family(&labels)?)?;
-        }
-        for (name, help, value) in WORKER_METRICS {
-            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-            for worker in &workers {
-                let labels = [("worker", worker.name.as_str())];
-                ConstGauge::new(value(worker) as u64).encode(family.encode_family(&labels)?)?;
-            }
-        }
-        let (name, help) =
-            ("worker_call_duration_seconds", "Duration of the successful calls to a worker");
-        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
-        for (worker, latencies) in self.0.latencies() {
-            latencies.encode(family.encode_family(&[("worker", worker.as_str())])?)?;
-        }
-        Ok(())
+pub(super) fn write(node: &Node, page: &mut Page<'_>) -> fmt::Result {
+    let workers = node.workers.stats();
+    let calls = workers.iter().flat_map(|worker| {
+        let label = ("worker", worker.name.as_str());
+        [
+            ([label, ("result", "success")], worker.successes),
+            ([label, ("result", "failure")], worker.failures),
+            ([label, ("result", "unavailable")], worker.unavailable),
+        ]
+    });
+    let help = "Calls to a worker, by result: success, failure or unavailable";
+    page.counters("worker_calls", help, calls)?;
+    let invalid = workers.iter().map(|it| ([("worker", it.name.as_str())], it.invalid_answers));
+    let help = "Successful calls whose responses break the contract";
+    page.counters("worker_invalid_answers", help, invalid)?;
+    for (name, help, value) in WORKER_METRICS {
+        let samples = workers.iter().map(|it| ([("worker", it.name.as_str())], value(it)));
+        page.gauges(name, help, samples)?;
     }
+    let latencies = node.workers.latencies().into_iter();
+    let latencies = latencies.map(|(worker, histogram)| ([("worker", worker)], histogram));
+    let help = "Duration of the successful calls to a worker";
+    page.histograms("worker_call_duration_seconds", help, latencies)
 }
 
 /// The backlogs of the tasks that run on this node.
-pub(super) fn encode_backlogs(
-    encoder: &mut DescriptorEncoder<'_>,
-    pipelines: &[PipelineStatus],
-) -> fmt::Result {
+pub(super) fn write_backlogs(pipelines: &[PipelineStatus], page: &mut Page<'_>) -> fmt::Result {
     let mut backlogs: BTreeMap<(&str, &str), (Vec<&InboxStatus>, u64)> = BTreeMap::new();
     for pipeline in pipelines {
         for (worker, unread) in &pipeline.unread {
@@ -105,11 +71,10 @@ pub(super) fn encode_backlogs(
         }
     }
     for (name, help, value) in INBOX_METRICS {
-        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-        for ((pipeline, worker), (inboxes, unread)) in &backlogs {
-            let labels = [("pipeline", *pipeline), ("worker", *worker)];
-            ConstGauge::new(value(inboxes, *unread)).encode(family.encode_family(&labels)?)?;
-        }
+        let samples = backlogs.iter().map(|((pipeline, worker), (inboxes, unread))| {
+            ([("pipeline", *pipeline), ("worker", *worker)], value(inboxes, *unread))
+        });
+        page.gauges(name, help, samples)?;
     }
     Ok(())
 }

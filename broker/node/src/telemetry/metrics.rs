@@ -10,20 +10,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{
-    DescriptorEncoder, EncodeMetric, MetricEncoder, NoLabelSet, text,
-};
+use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use vltava_protocol::error_code::ErrorCode;
 
-use self::clients::{ClientCollector, ClientMetrics};
-use self::telemetry::{ClientTelemetry, TelemetryCollector};
+use self::clients::ClientMetrics;
+pub use self::page::{Metric, Page};
+use self::telemetry::ClientTelemetry;
 
 pub mod clients;
+mod page;
 pub mod telemetry;
 pub mod written;
 
@@ -212,9 +211,13 @@ impl Metrics {
         &self.apis.0[usize::try_from(key).expect("served keys are not negative")].1
     }
 
-    /// Adds metrics that are collected at each scrape.
-    pub fn gather(&self, collector: impl Collector) {
-        self.registry.lock().register_collector(Box::new(collector));
+    /// Calls `write` at each scrape, for as long as `source` exists.
+    pub fn gather<T: Send + Sync + 'static>(
+        &self,
+        source: &Arc<T>,
+        write: impl Fn(&T, &mut Page<'_>) -> fmt::Result + Send + Sync + 'static,
+    ) {
+        self.registry.lock().register_collector(page::collector(source, write));
     }
 
     /// Returns all metrics in Prometheus' text format.
@@ -225,10 +228,10 @@ impl Metrics {
     }
 
     fn register(&self) {
+        self.gather(&self.apis, Apis::write);
+        self.gather(&self.clients, clients::write);
+        self.gather(&self.telemetry, telemetry::write);
         let mut registry = self.registry.lock();
-        registry.register_collector(Box::new(Arc::clone(&self.apis)));
-        registry.register_collector(Box::new(ClientCollector(Arc::clone(&self.clients))));
-        registry.register_collector(Box::new(TelemetryCollector(Arc::clone(&self.telemetry))));
         let connections = &self.connections;
         let of = registry.sub_registry_with_prefix("connections");
         of.register("open", "Client connections now open", connections.open.clone());
@@ -293,58 +296,30 @@ impl fmt::Debug for Metrics {
     }
 }
 
-impl fmt::Debug for Apis {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Apis").finish_non_exhaustive()
-    }
-}
-
-impl Collector for Apis {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+impl Apis {
+    fn write(&self, page: &mut Page<'_>) -> fmt::Result {
         let served = || {
             self.0
                 .iter()
                 .filter(|(name, api)| !name.is_empty() && api.requests.load(Ordering::Relaxed) > 0)
         };
-        let mut requests = encoder.encode_descriptor(
-            "requests",
-            "Requests completed",
-            None,
-            MetricType::Counter,
-        )?;
-        for (name, api) in served() {
-            let count = api.requests.load(Ordering::Relaxed);
-            requests
-                .encode_family(&[("api", *name)])?
-                .encode_counter::<NoLabelSet, _, u64>(&count, None)?;
-        }
-        let mut latency = encoder.encode_descriptor(
-            "request_duration_seconds",
-            "Time from a request's frame to its response",
-            None,
-            MetricType::Histogram,
-        )?;
-        for (name, api) in served() {
-            api.latency.encode(latency.encode_family(&[("api", *name)])?)?;
-        }
-        let mut errors = encoder.encode_descriptor(
-            "request_errors",
-            "Error codes in responses",
-            None,
-            MetricType::Counter,
-        )?;
+        let requests =
+            served().map(|(name, api)| ([("api", *name)], api.requests.load(Ordering::Relaxed)));
+        page.counters("requests", "Requests completed", requests)?;
+        let latencies = served().map(|(name, api)| ([("api", *name)], api.latency.clone()));
+        let help = "Time from a request's frame to its response";
+        page.histograms("request_duration_seconds", help, latencies)?;
+        let mut errors = Vec::new();
         for (name, api) in served() {
             for (place, count) in api.errors.iter().enumerate() {
                 let count = count.load(Ordering::Relaxed);
                 let Some(code) = ErrorCode::from_code(place as i16 - 1) else { continue };
                 if count > 0 {
-                    errors
-                        .encode_family(&[("api", *name), ("error", code.name())])?
-                        .encode_counter::<NoLabelSet, _, u64>(&count, None)?;
+                    errors.push(([("api", *name), ("error", code.name())], count));
                 }
             }
         }
-        Ok(())
+        page.counters("request_errors", "Error codes in responses", errors)
     }
 }
 
@@ -423,6 +398,22 @@ mod tests {
         ] {
             assert_eq!(bucket_of(us), bucket, "{us}");
         }
+    }
+
+    #[test]
+    fn source_is_scraped_until_it_is_dropped() {
+        fn write(source: &AtomicU64, page: &mut Page<'_>) -> fmt::Result {
+            let value = source.load(Ordering::Relaxed);
+            page.counter("a", "A", value)?;
+            page.gauge("b", "B", value)?;
+            page.gauges("c", "C", [([("of", "x")], 0.5_f64)])
+        }
+        let (metrics, source) = (Metrics::default(), Arc::new(AtomicU64::new(7)));
+        metrics.gather(&source, write);
+        let lines = ["vltava_a_total 7\n", "vltava_b 7\n", "vltava_c{of=\"x\"} 0.5\n"];
+        assert_eq!(lines.map(|line| metrics.encode().contains(line)), [true; 3]);
+        drop(source);
+        assert_eq!(lines.map(|line| metrics.encode().contains(line)), [false; 3]);
     }
 
     #[test]

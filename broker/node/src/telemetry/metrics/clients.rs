@@ -15,13 +15,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
-use prometheus_client::metrics::MetricType;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::Timestamp;
 
 use super::written::{EVERY_MS, WrittenBatch, WrittenTopic};
+use super::{Metric, Page};
 
 /// The maximum number of client ids with their own counters.
 pub const CLIENTS_MAX: usize = 100;
@@ -239,37 +237,27 @@ fn label(client_id: &str) -> Box<str> {
     client_id.chars().take(ID_CHARS_MAX).map(shown).collect::<String>().into()
 }
 
-/// The name, the help and the value of a metric.
-type Figure = (&'static str, &'static str, fn(&ClientTraffic) -> &AtomicU64);
-
-const COUNTERS: &[Figure] = &[
-    ("client_requests", "Requests of a client id", |client| &client.requests),
-    ("client_bytes_in", "Bytes of the requests of a client id", |client| &client.bytes_in),
-    ("client_bytes_out", "Bytes of the responses to a client id", |client| &client.bytes_out),
+const COUNTERS: &[Metric<ClientTraffic>] = &[
+    ("client_requests", "Requests of a client id", |it| it.requests.load(Ordering::Relaxed)),
+    ("client_bytes_in", "Bytes of the requests of a client id", |it| {
+        it.bytes_in.load(Ordering::Relaxed)
+    }),
+    ("client_bytes_out", "Bytes of the responses to a client id", |it| {
+        it.bytes_out.load(Ordering::Relaxed)
+    }),
 ];
 
-/// Collects the counters at each scrape.
-#[derive(Debug)]
-pub struct ClientCollector(pub Arc<ClientMetrics>);
-
-impl Collector for ClientCollector {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let known = self.0.known.lock();
-        let mut clients: Vec<(&str, &ClientTraffic)> =
-            known.iter().map(|(id, traffic)| (&**id, &**traffic)).collect();
-        clients.sort_unstable_by_key(|(id, _)| *id);
-        clients.push((OTHER, &self.0.other));
-        for (name, help, value) in COUNTERS {
-            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-            for (client_id, traffic) in &clients {
-                let value = value(traffic).load(Ordering::Relaxed);
-                let labels = [("client_id", *client_id)];
-                let mut metric = family.encode_family(&labels)?;
-                metric.encode_counter::<NoLabelSet, _, u64>(&value, None)?;
-            }
-        }
-        Ok(())
+pub(super) fn write(metrics: &ClientMetrics, page: &mut Page<'_>) -> fmt::Result {
+    let known = metrics.known.lock();
+    let mut clients: Vec<(&str, &ClientTraffic)> =
+        known.iter().map(|(id, traffic)| (&**id, &**traffic)).collect();
+    clients.sort_unstable_by_key(|(id, _)| *id);
+    clients.push((OTHER, &metrics.other));
+    for (name, help, value) in COUNTERS {
+        let samples = clients.iter().map(|(id, traffic)| ([("client_id", *id)], value(traffic)));
+        page.counters(name, help, samples)?;
     }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -282,7 +270,7 @@ mod tests {
 
     fn page(clients: &Arc<ClientMetrics>) -> String {
         let mut registry = Registry::default();
-        registry.register_collector(Box::new(ClientCollector(Arc::clone(clients))));
+        registry.register_collector(super::super::page::collector(clients, write));
         let mut page = String::new();
         text::encode(&mut page, &registry).unwrap();
         page

@@ -7,16 +7,13 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
 
 use parking_lot::Mutex;
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
-use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::gauge::ConstGauge;
 use prost::Message;
 use uuid::Uuid;
 use vltava_protocol::ids::Timestamp;
+
+use super::Page;
 
 /// The maximum number of clients whose metrics are kept. Beyond that, the user with the most clients loses
 /// the one that expires first, so a user cannot displace those of a user who has fewer.
@@ -206,33 +203,27 @@ fn shortened(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(NAME_CHARS_MAX).collect()
 }
 
-/// Collects the values at each scrape.
-#[derive(Debug)]
-pub struct TelemetryCollector(pub Arc<ClientTelemetry>);
-
-impl Collector for TelemetryCollector {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let clients = self.0.0.lock();
-        let mut families: BTreeMap<&str, Vec<(&Labels, f64)>> = BTreeMap::new();
-        for ((name, labels), value) in clients.values().flat_map(|pushed| &pushed.values) {
-            families.entry(name).or_default().push((labels, *value));
-        }
-        for (name, values) in families {
-            let name = format!("telemetry_{name}");
-            let help = "Measured by clients";
-            let mut family = encoder.encode_descriptor(&name, help, None, MetricType::Gauge)?;
-            for (labels, value) in values {
-                let labels: Vec<(&str, &str)> =
-                    labels.iter().map(|(name, value)| (&**name, &**value)).collect();
-                ConstGauge::new(value).encode(family.encode_family(&labels)?)?;
-            }
-        }
-        Ok(())
+pub(super) fn write(telemetry: &ClientTelemetry, page: &mut Page<'_>) -> fmt::Result {
+    let clients = telemetry.0.lock();
+    let mut families: BTreeMap<&str, Vec<(&Labels, f64)>> = BTreeMap::new();
+    for ((name, labels), value) in clients.values().flat_map(|pushed| &pushed.values) {
+        families.entry(name).or_default().push((labels, *value));
     }
+    for (name, values) in families {
+        let samples = values.into_iter().map(|(labels, value)| {
+            let labels: Vec<(&str, &str)> =
+                labels.iter().map(|(name, value)| (&**name, &**value)).collect();
+            (labels, value)
+        });
+        page.gauges(&format!("telemetry_{name}"), "Measured by clients", samples)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use prometheus_client::encoding::text;
     use prometheus_client::registry::Registry;
 
@@ -261,7 +252,7 @@ mod tests {
         };
         let page = || {
             let mut registry = Registry::default();
-            registry.register_collector(Box::new(TelemetryCollector(Arc::clone(&telemetry))));
+            registry.register_collector(super::super::page::collector(&telemetry, write));
             let mut page = String::new();
             text::encode(&mut page, &registry).unwrap();
             page
