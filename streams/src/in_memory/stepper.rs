@@ -151,9 +151,8 @@ impl Stepper {
     pub fn finish(&mut self, until: Timestamp) {
         self.end_input();
         // A task finishes before those that it writes to, so that its results are not late there.
-        let program = &self.runner.program;
-        for topic in program.topics_in_order().iter().rev() {
-            let task = (program.read_with(topic)[0].clone(), until);
+        for first in self.runner.program.upstream_first().into_iter().rev() {
+            let task = (first, until);
             if !self.finishing.contains(&task) {
                 self.finishing.push(task);
             }

@@ -21,6 +21,8 @@ use crate::task::generations::topic_hash;
 pub(super) struct DeletedTopics {
     /// The request for the newest metadata, and the topics that were unknown before it.
     asked: Option<(Pending<ErrorCode>, Vec<u32>)>,
+    /// Whether the last request has failed. Only the first failure of a series is logged.
+    has_failed: bool,
 }
 
 impl DeletedTopics {
@@ -35,6 +37,15 @@ impl DeletedTopics {
         let Poll::Ready(result) = ticket.poll(waker) else { return Ok(()) };
         let suspects = std::mem::take(suspects);
         self.asked = None;
+        if let Err(code) = result
+            && !self.has_failed
+        {
+            let (pipeline, source) = (cx.pipeline.name(), &cx.inputs.first().tp);
+            tracing::warn!(
+                pipeline, %source, ?code, "cannot get the metadata to check for deleted topics; retrying"
+            );
+        }
+        self.has_failed = result.is_err();
         result.map_err(|_| Pause::Retry)?;
         for topic in unknown_topics(cx).into_iter().filter(|topic| suspects.contains(topic)) {
             cx.task.resources_mut().paged.on_topic_deleted(topic);
