@@ -19,11 +19,13 @@ use vltava_protocol::ids::{
 use vltava_protocol::version::ClusterVersion;
 
 use self::calls::{CallRequest, CallTicket};
+use self::quota::TaskQuota;
 use self::remote::{ReadError, RemoteRead};
 use self::schemas::{NoSchema, SchemaRequest, SchemaTicket};
 use crate::crash_notes::CrashNotes;
 
 pub mod calls;
+pub mod quota;
 pub mod remote;
 pub mod schemas;
 pub(crate) mod truncation;
@@ -125,6 +127,12 @@ pub trait LogAccess: Send + Sync {
     /// Why a worker cannot be called at the moment, if it cannot. For display only.
     fn outage(&self, _worker: &str) -> Option<String> {
         Some("this host calls no workers".to_owned())
+    }
+
+    /// The quotas for a new task, or `None` if the pipeline is charged to nobody. Tasks without a changelog
+    /// have no quotas, except for those of sinks.
+    fn quota(&self) -> Option<Box<dyn TaskQuota>> {
+        None
     }
 
     /// The version of the cluster, which determines the fields of a status.

@@ -233,6 +233,9 @@ impl StreamTask {
             self.resources.trace.note_batch(input, header);
         }
         let known = this.rest.take().filter(|(batch, _)| *batch == header.base_offset);
+        if known.is_none() {
+            self.resources.usage.read_bytes += batch.len();
+        }
         let mut scratch = std::mem::take(&mut this.scratch);
         let is_plain = header.attributes.codec() == Some(Codec::None);
         let payload = match known {

@@ -24,6 +24,7 @@ use vltava_protocol::ids::{
 use vltava_protocol::version::ClusterVersion;
 use vltava_streams::CrashNotes;
 use vltava_streams::log_access::calls::{CallRequest, CallTicket};
+use vltava_streams::log_access::quota::TaskQuota;
 use vltava_streams::log_access::schemas::{NoSchema, SchemaRequest, SchemaTicket};
 use vltava_streams::log_access::{
     Committed, LogAccess, PartitionAccess, Position, Ticket, Topic, TopicIdPartition,
@@ -35,6 +36,7 @@ use self::statement::Running;
 use crate::Node;
 use crate::access::Access;
 use crate::clock::Clock;
+use crate::limits::quotas::PipelineQuota;
 
 pub mod offsets;
 pub mod partition_access;
@@ -45,6 +47,10 @@ pub(crate) mod statement;
 
 /// The caller on whose behalf pipelines read and write.
 const PIPELINES: Caller = Caller::system("pipelines");
+
+/// Statements in the dialect of release 1.0 have no quotas. The quotas of their owners were not chosen for
+/// them, so they could fall behind the retention of their inputs. Later dialects need cluster version 6.
+const CHARGED_DIALECT_MIN: u16 = 2;
 
 /// The configuration of changelogs, besides what the controller fixes for internal topics. An entry contains
 /// everything that a step has produced, and must fit into a segment. `vltava topic delete` recognizes the
@@ -316,6 +322,18 @@ impl LogAccess for NodeLogs {
     fn outage(&self, worker: &str) -> Option<String> {
         let node = self.node.upgrade()?;
         self.check_worker(&node, worker).err().or_else(|| node.workers.outage(worker))
+    }
+
+    fn quota(&self) -> Option<Box<dyn TaskQuota>> {
+        let statement = &self.statement.as_ref()?.statement;
+        if statement.dialect < CHARGED_DIALECT_MIN {
+            return None;
+        }
+        let node = self.node.upgrade()?;
+        let owner =
+            access(node.clone()).acting_as_owner(&node.follower.image(), &statement.owner)?;
+        let user = owner.caller().principal.name();
+        Some(Box::new(PipelineQuota::new(&node.quotas, user, self.tasks.clone())))
     }
 
     fn cluster_version(&self) -> ClusterVersion {

@@ -34,6 +34,7 @@ use crate::runtime::shared::Shared;
 use crate::runtime::silence::TICK;
 use crate::runtime::stamp::Stamp;
 use crate::runtime::task_status::{Restoring, TaskStatus};
+use crate::runtime::throttle::QuotaGate;
 use crate::runtime::waits::WaitSchedule;
 use crate::runtime::{Job, Pause, Spawner, TaskBudget, Turn};
 use crate::state::changelog;
@@ -43,6 +44,8 @@ mod calls;
 mod checkpoints;
 mod deleted_topics;
 mod execution;
+#[cfg(test)]
+mod inspection;
 mod leadership;
 mod outbox;
 mod partitions;
@@ -95,6 +98,7 @@ pub(crate) struct StatefulExecutor {
     reported_loss: Option<(Instant, Instant)>,
     /// Set while the task is throttled, because the pipeline has reached its limit of CPU time.
     rests_until: Option<Instant>,
+    quota: QuotaGate,
     /// When the task read its last records.
     since: Instant,
 }
@@ -123,6 +127,7 @@ impl StatefulExecutor {
             pipeline.access().crash_notes().open(pipeline.name(), status.notes_key())
         };
         let notes = inputs.statuses().map(note).collect();
+        let quota = QuotaGate::new(pipeline.access().quota());
         Some(Self {
             cx: Execution {
                 pipeline,
@@ -151,6 +156,7 @@ impl StatefulExecutor {
             wait_schedule: WaitSchedule::default(),
             reported_loss: None,
             rests_until: None,
+            quota,
             since: Instant::now(),
         })
     }
@@ -173,7 +179,9 @@ impl StatefulExecutor {
             return Ok(true);
         }
         self.drain_committed(waker)?;
-        let open_bytes_max = self.budget.uncommitted_bytes / 2;
+        // A throttled task writes its step at once, so that the next task waits for those bytes.
+        let open_bytes_max =
+            if self.quota.is_throttled() { 0 } else { self.budget.uncommitted_bytes / 2 };
         if open.take_if(|step| !step.continues(&self.cx, open_bytes_max)).is_some() {
             self.write(waker)?;
         }
@@ -197,13 +205,14 @@ impl StatefulExecutor {
             self.start.commit_reset(&self.cx, waker)?;
             self.end_start();
         }
-        let is_held = self.cx.is_halted()
+        let is_blocked = self.cx.is_halted()
             || self.rests_until.is_some()
             || self.steps.is_full()
             || self.outbox.is_full()
             || failure.is_some() && self.outbox.is_output_removed(&self.cx)
             || self.log.checkpoints().must_wait()
             || self.outbox.delivery().bytes() > self.budget.uncommitted_bytes;
+        let is_held = is_blocked || self.quota.is_waiting();
         if self.stores.is_clearing() && !is_held {
             self.stores.clear_some(&mut self.cx);
             if self.calls.awaits_clearing && !self.stores.is_clearing() {
@@ -227,7 +236,9 @@ impl StatefulExecutor {
         let (step, before) =
             (open.unwrap_or_else(|| OpenStep::begin(&self.cx)), self.cx.positions());
         let is_congested = self.cx.task.resources().paged.is_congested();
-        let more = !is_held && !is_congested && self.read(is_step_open, waker)?;
+        // A task that waits for its quota reads ahead, to be in contact with other nodes when its turn comes.
+        let reads_ahead = self.quota.is_waiting() && !is_blocked && !self.stores.is_clearing();
+        let more = (!is_held || reads_ahead) && !is_congested && self.read(is_step_open, waker)?;
         let step_bytes = self.cx.task.step_bytes();
         let (more, due) = if is_held { (false, None) } else { self.time.pass(&mut self.cx, more) };
         let has_advanced = self.cx.positions() != before || self.cx.task.step_bytes() > step_bytes;
@@ -448,8 +459,8 @@ impl StatefulExecutor {
         self.partitions.check(&mut self.cx)?;
         self.topics.refresh(&self.cx.pipeline, &mut self.cx.task);
         match read {
-            Ok(true) => {}
-            Ok(false) => return Ok(false),
+            Ok(true) if !self.quota.is_waiting() => {}
+            Ok(_) => return Ok(false),
             Err(Unreadable::Now) => return Err(Pause::Retry),
             Err(Unreadable::Lost(reason)) => {
                 if self.confirm_loss() {
@@ -611,7 +622,11 @@ impl Job for StatefulExecutor {
         // A restore is not limited.
         let is_limited = !self.log.is_replaying() && self.rests_until.is_none();
         let begun = self.cx.pipeline.cpu.begin().filter(|_| is_limited);
+        self.quota.begin(!self.log.is_replaying(), waker);
+        self.cx.task.resources_mut().begin_turn(self.quota.work_max());
         let advanced = self.advance(waker);
+        let usage = std::mem::take(&mut self.cx.task.resources_mut().usage);
+        self.quota.end(usage, matches!(advanced, Ok(true)));
         self.rests_until = self.rests_until.or(self.cx.pipeline.cpu.end(begun, now));
         let advanced = self.check_rows().and(advanced);
         let undelivered = self.outbox.delivery().oldest_entry();
@@ -646,48 +661,5 @@ impl Drop for StatefulExecutor {
         }
         self.cx.pipeline.running.fetch_sub(1, Ordering::AcqRel);
         self.cx.pipeline.ended();
-    }
-}
-
-/// What the simulator checks.
-#[cfg(test)]
-impl StatefulExecutor {
-    /// Its state: as of an offset of the changelog if it follows, or as of its epoch if it
-    /// is active. `None` while something is uncommitted.
-    pub(crate) fn known(
-        &self,
-    ) -> Option<(
-        Result<crate::log_access::Position, vltava_protocol::ids::LeaderEpoch>,
-        &crate::state::store::StateStore,
-    )> {
-        let is_settled = !self.cx.has_changes && self.steps.are_committed();
-        let at = if self.log.is_replaying() {
-            Ok(self.log.replayed_to()?)
-        } else {
-            Err(self.leadership.epoch().filter(|_| is_settled)?)
-        };
-        Some((at, self.cx.task.known()))
-    }
-
-    pub(crate) fn log(&self) -> TopicPartition {
-        let source = &self.cx.inputs.first().tp;
-        TopicPartition::new(
-            changelog::name_of(&self.cx.pipeline.program().namespace, &source.topic),
-            source.partition,
-        )
-    }
-
-    /// The end of its checkpoint.
-    pub(crate) fn checkpoint_end(&self) -> Option<Offset> {
-        self.log.checkpoints().end()
-    }
-
-    /// The epoch in which it is active.
-    pub(crate) fn active_epoch(&self) -> Option<vltava_protocol::ids::LeaderEpoch> {
-        self.leadership.epoch().filter(|_| !self.log.is_replaying())
-    }
-
-    pub(crate) fn is_stopped(&self) -> bool {
-        self.cx.is_stopped()
     }
 }

@@ -1,18 +1,23 @@
-//! Keeps the tasks of a pipeline within its [share of the processor](crate::Limits::cpu_share).
+//! Keeps the tasks of a pipeline within its [share of the processor](crate::Limits::cpu_share), and
+//! within the [quotas of its owner](QuotaGate).
 //!
 //! The pipeline has one clock, which each task advances by the time that it has used, divided by the share. A
 //! task rests until the real time reaches the value that it has left there. So the tasks take turns, and none
 //! starves.
 
+use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::log_access::quota::{Admission, TaskQuota, Usage};
 use crate::runtime::thread_time;
 
 /// How much of its unused share a pipeline may use later, at once.
 const CREDIT: Duration = Duration::from_secs(1);
 const SHARE_MIN: f64 = 0.01;
+/// The [work](crate::count_work) at which the turn of a task with a quota ends, even within a batch.
+const TURN_WORK_MAX: usize = 64 << 20;
 
 /// The share of a pipeline, and its clock.
 pub(crate) struct CpuShare {
@@ -40,6 +45,62 @@ impl CpuShare {
         let mut clock = self.clock.lock();
         *clock = Some(clock.unwrap_or(oldest).max(oldest) + used.div_f64(self.share?));
         clock.filter(|until| *until > now)
+    }
+}
+
+/// Measures the turns of one task, and charges them to the quotas of its pipeline's owner.
+pub(crate) struct QuotaGate {
+    quota: Option<Box<dyn TaskQuota>>,
+    admission: Admission,
+    /// The CPU time of the thread at the start of the turn, if a quota applies.
+    begun: Option<Duration>,
+}
+
+impl QuotaGate {
+    pub(crate) fn new(quota: Option<Box<dyn TaskQuota>>) -> Self {
+        Self { quota, admission: Admission::Unlimited, begun: None }
+    }
+
+    /// Starts a turn. A task that is no longer active still completes its wait, since others wait behind it.
+    pub(crate) fn begin(&mut self, is_active: bool, waker: &Waker) {
+        let must_ask = is_active || self.is_waiting();
+        self.admission = match &mut self.quota {
+            Some(quota) if must_ask => quota.admit(waker),
+            _ => Admission::Unlimited,
+        };
+        self.begun = (self.admission != Admission::Unlimited).then(thread_time);
+    }
+
+    /// Lets the next waiting task continue before this turn ends. Call it before work that may block.
+    pub(crate) fn release(&mut self) {
+        if let (Some(quota), Admission::GrantedAfterWait) = (&mut self.quota, self.admission) {
+            quota.charge(Usage::default());
+        }
+    }
+
+    /// Ends a turn, and charges the bytes in `usage` and the CPU time since its start.
+    pub(crate) fn end(&mut self, usage: Usage, has_more: bool) {
+        if let (Some(quota), Some(begun)) = (&mut self.quota, self.begun) {
+            quota.charge(Usage { cpu_time: thread_time().saturating_sub(begun), ..usage });
+        }
+        if self.admission == Admission::GrantedAfterWait && !has_more {
+            self.admission = Admission::Granted;
+        }
+    }
+
+    /// The most work in this turn.
+    pub(crate) fn work_max(&self) -> usize {
+        if self.admission == Admission::Unlimited { usize::MAX } else { TURN_WORK_MAX }
+    }
+
+    /// Whether the task must not process records in this turn.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.admission == Admission::Waiting
+    }
+
+    /// Whether the task waits, or is between two waits.
+    pub(crate) fn is_throttled(&self) -> bool {
+        matches!(self.admission, Admission::Waiting | Admission::GrantedAfterWait)
     }
 }
 

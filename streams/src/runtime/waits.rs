@@ -69,6 +69,8 @@ pub enum WaitReason {
     Restore,
     /// The task reads it, and is throttled: see [`Limits::cpu_share`](crate::Limits::cpu_share).
     CpuLimit,
+    /// The task reads it, and a quota of the pipeline's owner is used up. It needs cluster version 6.
+    Quota,
     /// It is a worker that fails an event, or all of them: see [`InboxStatus`](crate::InboxStatus).
     Event,
     /// It is a worker that is down, busy or slow.
@@ -79,7 +81,7 @@ pub enum WaitReason {
 
 impl WaitReason {
     /// All reasons.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::NoLeader,
         Self::Unreachable,
         Self::Unreadable,
@@ -96,6 +98,7 @@ impl WaitReason {
         Self::SchemaRefused,
         Self::Restore,
         Self::CpuLimit,
+        Self::Quota,
         Self::Event,
         Self::Worker,
         Self::Writer,
@@ -120,6 +123,7 @@ impl WaitReason {
             Self::SchemaRefused => "schema_refused",
             Self::Restore => "restore",
             Self::CpuLimit => "cpu_limit",
+            Self::Quota => "quota",
             Self::Event => "event",
             Self::Worker => "worker",
             Self::Writer => "writer",
@@ -185,6 +189,9 @@ impl fmt::Display for Wait {
             WaitReason::Restore => write!(f, "state is being restored from {tp}"),
             WaitReason::CpuLimit => {
                 write!(f, "the pipeline's CPU limit throttles the reading of {tp}")
+            }
+            WaitReason::Quota => {
+                write!(f, "a quota of the pipeline's owner throttles the reading of {tp}")
             }
             WaitReason::Event => write!(f, "worker {topic} keeps failing at an event"),
             WaitReason::Worker => write!(f, "worker {topic} does not respond"),

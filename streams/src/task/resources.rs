@@ -10,6 +10,7 @@ use vltava_protocol::record::builder::Unsealed;
 use vltava_protocol::record::record::Record as WireRecord;
 use vltava_protocol::version::ClusterVersion;
 
+use crate::log_access::quota::Usage;
 use crate::record::RawRecord;
 use crate::repartition::Progress;
 use crate::schemas::Schemas;
@@ -63,6 +64,8 @@ pub struct Resources {
     work: usize,
     /// The work at which the task is full.
     pub(crate) work_max: usize,
+    /// The bytes that the task has read and written since they were last charged.
+    pub(crate) usage: Usage,
     /// Records read, without watermarks and without tables that are only looked up.
     pub(crate) records: u64,
     /// Whether long searches run on their own threads. Not in virtual time.
@@ -93,10 +96,18 @@ impl Resources {
             nodes,
             work: 0,
             work_max: usize::MAX,
+            usage: Usage::default(),
             records: 0,
             has_search_threads: false,
             is_refused: false,
         }
+    }
+
+    /// Starts a turn in which the task is full after this much [work].
+    pub(crate) fn begin_turn(&mut self, work_max: usize) {
+        // What this thread has counted so far may be the work of another task.
+        work::take();
+        (self.work, self.work_max) = (0, work_max);
     }
 
     /// Starts a record. The previous one can no longer be rolled back.

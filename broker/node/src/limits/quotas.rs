@@ -13,8 +13,8 @@
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -25,12 +25,16 @@ use vltava_metadata::quotas::{NAME_BYTES_MAX, Name, Quota, QuotaEntity, QuotaKey
 pub use self::account::Account;
 use self::bucket::{Bucket, Shape};
 pub use self::bucket::{Throttled, ThrottledName};
+pub(crate) use self::pipelines::PipelineQuota;
 
 mod account;
 mod bucket;
+mod pipelines;
 
 /// The client id of all requests over HTTP.
 pub const HTTP_CLIENT_ID: &str = "http";
+/// The client id of all SQL pipelines.
+const PIPELINES_CLIENT_ID: &str = "pipelines";
 /// If a user has so many buckets for client ids that have disconnected, its new client ids share one.
 const IDLE_BUCKETS_MAX: usize = 1_000;
 /// The client id of that bucket.
@@ -57,6 +61,8 @@ pub struct ClientQuotas {
     table: Mutex<Table>,
     /// `max.connection.creation.rate`, if it is set.
     all_connections: Mutex<Option<Bucket>>,
+    /// The users whose SQL pipelines have tasks on this node.
+    pipeline_owners: Mutex<HashMap<String, Weak<pipelines::Owner>>>,
     /// By [`QuotaKey`].
     totals: [Totals; QuotaKey::ALL.len()],
 }
@@ -121,6 +127,7 @@ impl ClientQuotas {
             generation: AtomicU64::new(1),
             table: Mutex::default(),
             all_connections: Mutex::default(),
+            pipeline_owners: Mutex::default(),
             totals: Default::default(),
         }
     }
@@ -238,9 +245,9 @@ impl ClientQuotas {
         let exact = |name: &str| Name::of(Some(name));
         let bucket = |quota: Quota| {
             let creator = (quota.entity.client_id == Some(Name::Default)).then_some(user);
-            // Over HTTP, a user cannot choose another id to get away from one that others exhaust.
-            let is_per_user =
-                quota.entity.user.is_some() || creator.is_some() && client_id == HTTP_CLIENT_ID;
+            // A user cannot replace these ids to get away from a quota that others exhaust.
+            let is_fixed = matches!(client_id, HTTP_CLIENT_ID | PIPELINES_CLIENT_ID);
+            let is_per_user = quota.entity.user.is_some() || creator.is_some() && is_fixed;
             let mut shared_by = QuotaEntity {
                 user: is_per_user.then(|| exact(user)),
                 client_id: quota.entity.client_id.as_ref().map(|_| exact(client_id)),

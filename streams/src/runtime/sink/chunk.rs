@@ -47,6 +47,11 @@ impl Chunk {
         Ok(Self { leader_epoch, batches })
     }
 
+    /// The size of its batches in the log.
+    pub(super) fn log_bytes(&self) -> usize {
+        self.batches.iter().map(|(header, _)| header.size()).sum()
+    }
+
     /// The leader epoch of the batch with the first record at or after an offset.
     pub(super) fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
         let mut headers = self.batches.iter().map(|(header, _)| header);

@@ -14,12 +14,14 @@ use super::chunk::Chunk;
 use super::dead_letter::identified;
 use super::narrowing::Narrowing;
 use super::{Sink, SinkConnection, SinkError, SinkNode, SinkSource};
+use crate::log_access::quota::Usage;
 use crate::log_access::truncation::Continuity;
 use crate::log_access::{Position, Role, Watch};
 use crate::record::RawRecord;
 use crate::runtime::blocking::{Signal, wait};
 use crate::runtime::shared::Shared;
 use crate::runtime::sink_status::SinkStatus;
+use crate::runtime::throttle::QuotaGate;
 use crate::runtime::waits::{Cause, WaitReason};
 use crate::task::panic_message;
 use crate::task::processor::{DEAD_LETTERS, OnFault, ProcessorId};
@@ -67,6 +69,9 @@ pub(super) struct SinkTask {
     errors: u32,
     /// The first and the last conflict of a series.
     conflicts: Option<(Instant, Instant)>,
+    quota: QuotaGate,
+    /// The bytes that it has read and written in this turn.
+    usage: Usage,
 }
 
 impl SinkNode {
@@ -91,6 +96,8 @@ impl SinkTask {
             polled_at: None,
             errors: 0,
             conflicts: None,
+            quota: QuotaGate::new(pipeline.access().quota()),
+            usage: Usage::default(),
         }
     }
 
@@ -106,7 +113,11 @@ impl SinkTask {
             if watch.as_ref().is_none_or(|(watched, _)| *watched != changes) {
                 watch = Some((changes, self.status.task.access().watch(waker.clone())));
             }
-            if let Some(pause) = self.turn() {
+            self.quota.begin(self.status.task.access().view().role == Role::Leader, &waker);
+            self.quota.release();
+            let pause = self.turn();
+            self.quota.end(std::mem::take(&mut self.usage), pause.is_none());
+            if let Some(pause) = pause {
                 signal.wait(Instant::now() + pause);
             }
         }
@@ -126,7 +137,10 @@ impl SinkTask {
         let transaction = Cause::transaction(&self.status.task.tp, &view, self.narrowing.position);
         let failure =
             (self.errors > 0).then(|| Cause::new(WaitReason::Sink, &self.status.task.tp, 0));
-        self.status.task.waits.set(failure.or(transaction).filter(|_| !is_resting), Instant::now());
+        let quota =
+            self.quota.is_waiting().then(|| Cause::new(WaitReason::Quota, &self.status.task.tp, 0));
+        let cause = failure.or(transaction).or(quota);
+        self.status.task.waits.set(cause.filter(|_| !is_resting), Instant::now());
         if is_resting {
             (self.connection, self.polled_at) = (None, None);
             if !is_leader {
@@ -135,6 +149,10 @@ impl SinkTask {
                 self.rejected.clear();
                 self.status.task.set_failing_rows(0);
             }
+            return Some(POLL_INTERVAL);
+        }
+        // It waits only between transactions, so none of them times out.
+        if self.quota.is_waiting() {
             return Some(POLL_INTERVAL);
         }
         let pause = self.status.not_before().map(|at| at.saturating_duration_since(Instant::now()));
@@ -219,6 +237,7 @@ impl SinkTask {
             self.chunk = Chunk::empty();
         } else if !self.chunk.holds(from, view.leader_epoch) {
             self.chunk = Chunk::read(log.as_ref(), from, READ_BYTES)?;
+            self.usage.read_bytes += self.chunk.log_bytes();
         }
         match position.continuity(log.as_ref(), self.chunk.epoch_at(from)) {
             Continuity::Whole => Ok(position),
@@ -356,7 +375,10 @@ impl SinkTask {
                 return Err(SinkError::Stop(reason));
             }
             OnFault::Skip => {}
-            OnFault::DeadLetter(topic) => self.write_dead_letter(topic, offset, &reason)?,
+            OnFault::DeadLetter(topic) => {
+                let bytes = self.write_dead_letter(topic, offset, &reason)?;
+                self.usage.written_bytes += bytes;
+            }
         }
         let (sink, source) = (&self.status.sink, &self.status.task.tp);
         tracing::warn!(pipeline = self.pipeline.name(), sink, %source, %offset, reason, "the sink has rejected a record permanently");
@@ -367,12 +389,13 @@ impl SinkTask {
 
     /// Writes the record to the dead-letter topic, and waits until it is committed. The sink's position moves
     /// only afterwards, so it may be sent again, but the partition recognizes it for ten minutes.
+    /// Returns the bytes that it has written.
     fn write_dead_letter(
         &self,
         topic: &str,
         offset: Offset,
         reason: &str,
-    ) -> Result<(), SinkError> {
+    ) -> Result<usize, SinkError> {
         let lost = |what: &str| {
             SinkError::Transient(format!(
                 "cannot write the dead letter for offset {offset}: {what}"
@@ -395,6 +418,7 @@ impl SinkTask {
         task.describe(&name, found);
         task.begin_record();
         task.write_dead_letter(output, record, (self.node, DEAD_LETTERS), reason);
+        let mut bytes = 0;
         for batch in task.close() {
             let partition =
                 access.open(&batch.tp).ok_or_else(|| lost("its topic has no leader"))?;
@@ -404,9 +428,10 @@ impl SinkTask {
             let mut ticket = partition.append(None, &letter).map_err(refused)?;
             let committed = wait(ticket.as_mut(), deadline).ok_or_else(|| lost("no response"))?;
             committed.map_err(refused)?;
+            bytes += letter.len();
         }
         task.report_outlets(&mut self.pipeline.state.lock().meters);
-        Ok(())
+        Ok(bytes)
     }
 }
 

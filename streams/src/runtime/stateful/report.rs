@@ -75,6 +75,9 @@ impl StatefulExecutor {
             causes.append(&mut workers);
             causes.extend(self.schemas.cause(&self.cx.task));
             causes.extend(self.rests_until.map(|_| Cause::new(WaitReason::CpuLimit, &first.tp, 0)));
+            if self.quota.is_throttled() {
+                causes.push(Cause::new(WaitReason::Quota, &first.tp, 0));
+            }
             causes.extend(self.time.writers.slowest(&mut self.cx));
         }
         // The first input stands for the task.

@@ -137,6 +137,7 @@ impl TaskLog {
         let records = BatchHeader::parse(&entry).expect("it was just built").record_count;
         assert!(base_offset + i64::from(records) == end.offset, "an entry has another length");
         assert!(cx.task.known().changed_bytes() == 0, "a change is missing from its entry");
+        cx.task.resources_mut().usage.written_bytes += entry.len() + output_bytes;
         let (unanswered, events) = (cx.task.first_unfinished(), cx.task.unfinished_count());
         let reached = Reached { positions, fired_before, events, unanswered };
         Step { entry_bytes: entry.len(), entry, end, outputs, reached }

@@ -5,6 +5,7 @@
 
 mod http;
 mod kafka;
+mod pipelines;
 mod tools;
 
 use std::time::Duration;
@@ -22,6 +23,8 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(kafka::connections_over_the_rate_of_an_address_wait).takes(2, 20);
     suite.add(http::user_is_throttled_on_every_port_and_named_by_doctor).takes(2, 20);
     suite.add(http::stream_of_records_is_slowed_down).takes(2, 20);
+    suite.add(pipelines::expanding_batch_is_throttled_within_the_batch).takes(6, 40);
+    suite.add(pipelines::reads_and_cpu_time_are_charged).takes(6, 40);
     suite.add(commands_manage_quotas_that_survive_a_restart).takes(2, 20);
     suite
         .add(tools::kafka_configs_prints_what_it_does_with_kafka)

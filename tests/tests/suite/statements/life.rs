@@ -31,7 +31,7 @@ pub(super) fn output(broker: &Broker, arguments: &str) -> Tested<String> {
 }
 
 /// Writes a record for each line, which is a key, `|` and a value.
-fn produce_lines(broker: &Broker, topic: &str, lines: &str) -> Tested {
+pub(crate) fn produce_lines(broker: &Broker, topic: &str, lines: &str) -> Tested {
     let mut command = vltava();
     command.args(["produce", topic, "--key-separator", "|"]);
     command.env("VLTAVA_BOOTSTRAP", broker.bootstrap());

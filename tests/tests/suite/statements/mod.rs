@@ -4,7 +4,7 @@
 pub(super) mod cluster;
 mod database;
 mod debezium;
-mod life;
+pub(super) mod life;
 mod spill;
 
 use std::collections::BTreeMap;

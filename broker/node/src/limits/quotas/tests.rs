@@ -1,7 +1,11 @@
+use std::task::Waker;
+
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
+use tokio::runtime::Handle;
 use tokio::time::{advance, sleep};
 use vltava_metadata::quotas::Rate;
+use vltava_streams::log_access::quota::{Admission, TaskQuota, Usage};
 
 use super::*;
 
@@ -229,5 +233,39 @@ async fn client_that_has_left_is_not_reported_with_a_quota_that_it_no_longer_has
         assert_eq!(node.throttled().len(), 1);
         set(&node, PRODUCE, raised);
         assert_eq!(node.throttled(), []);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn tasks_of_one_owner_take_turns_within_each_quota() {
+    // Each turn uses two seconds of the quota.
+    for (key, usage) in [
+        (PRODUCE, Usage { written_bytes: 100, ..Usage::default() }),
+        (QuotaKey::ConsumerByteRate, Usage { read_bytes: 100, ..Usage::default() }),
+        (QuotaKey::RequestPercentage, Usage { cpu_time: SECOND, ..Usage::default() }),
+    ] {
+        let node = node(&[]);
+        set(&node, key, &[("ada", "", 50.0)]);
+        let task = |user: &str| PipelineQuota::new(&node, user, Handle::current());
+        let mut tasks: Vec<_> = (0..20).map(|_| (task("ada"), 0_u32)).collect();
+        for _ in 0..1000 {
+            for (quota, turns) in &mut tasks {
+                while quota.admit(Waker::noop()) != Admission::Waiting {
+                    quota.charge(usage);
+                    *turns += 1;
+                    assert!(*turns <= 4, "{key:?}");
+                }
+            }
+            // A task that ends while it waits does not block the queue.
+            let mut ending = task("ada");
+            ending.admit(Waker::noop());
+            sleep(SECOND / 10).await;
+            if tasks.iter().all(|(_, turns)| *turns >= 2) {
+                break;
+            }
+        }
+        assert_eq!(task("bob").admit(Waker::noop()), Admission::Unlimited);
+        let seconds = node.now().as_secs();
+        assert!((77..=81).contains(&seconds), "{key:?}: two turns for each took {seconds} s");
     }
 }
