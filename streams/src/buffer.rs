@@ -115,6 +115,8 @@ pub struct Emitter {
     headers: Vec<(Range<usize>, Part)>,
     /// The headers of the record that was last returned, if they differ from the original's.
     encoded: Vec<u8>,
+    /// In a query, the bytes of memory at which it is full.
+    pub(crate) memory_max: Option<usize>,
 }
 
 /// An emitter that one record has made larger returns its memory.
@@ -218,6 +220,18 @@ impl Emitter {
     /// The bytes of the keys, values and headers that were added.
     pub fn added_bytes(&self) -> usize {
         self.bytes.len()
+    }
+
+    /// The memory that the added records use, in bytes.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.bytes.len() + size_of_val(&self.records[..]) + size_of_val(&self.headers[..])
+    }
+
+    /// For SQL: whether the added records exceed the memory that a query has for them.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_full(&self) -> bool {
+        self.memory_max.is_some_and(|max| self.memory_bytes() > max)
     }
 
     /// The number of records.

@@ -200,6 +200,9 @@ impl InMemoryRunner {
             }
             // What this thread has counted outside of a task is not this task's.
             work::take();
+            if self.is_bounded {
+                task.resources_mut().limit_turn_memory();
+            }
             let mut inputs: Vec<_> = self.program.read_with(topic).iter().enumerate().collect();
             inputs.sort_by_key(|(_, topic)| !self.program.is_read_first(topic));
             let paged = &mut task.resources_mut().paged;

@@ -129,6 +129,10 @@ struct Call {
 }
 
 impl Program {
+    pub(crate) fn step_count(&self) -> usize {
+        self.steps.len()
+    }
+
     pub(crate) fn slot(slot: usize) -> Self {
         let (steps, label) = ([Step::Slot(slot)].into(), "the value".into());
         Self {

@@ -445,7 +445,7 @@ fn run<'a>(
         reader.decoded_rows(record, exact, cx, arena, &mut |slots| {
             has_row = true;
             // A row may repeat the key or the columns of its record, which takes no work to compute.
-            if out.added_bytes() > EMITTED_BYTES_MAX {
+            if out.added_bytes() > EMITTED_BYTES_MAX || out.is_full() {
                 return Err(Failure::exhausted());
             }
             write(Row { slots: Some(slots), record, exact_key, arena }, out)

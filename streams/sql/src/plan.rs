@@ -57,6 +57,9 @@ use tree::{Column, Key, KeyForm, Keyed, Member, NamedFields, Node, Op, Slot, Sto
 const RELATIONS_MAX: usize = 64;
 /// The most columns in all parts of a statement.
 const COLUMNS_MAX: usize = 2000;
+/// The most work for binding a new statement. A unit is one visit to a node of an expression. Aliases and
+/// `WITH` repeat expressions, so the length of the text does not bound this.
+const WORK_MAX: usize = 1 << 20;
 /// Longer descriptions of columns and stores end with a hash.
 const TEXT_BYTES_MAX: usize = 300;
 /// The same for the names of stores, which become part of the names of topics.
@@ -150,6 +153,8 @@ struct Binder<'a> {
     hidden_columns: usize,
     /// The number of nodes that subqueries have repeated.
     copies: usize,
+    /// The work so far: see [`WORK_MAX`].
+    work: usize,
 }
 
 /// A node, and what is known about its rows.
@@ -231,6 +236,7 @@ impl<'a> Binder<'a> {
             tested: Vec::new(),
             hidden_columns: 0,
             copies: 0,
+            work: 0,
         }
     }
 
@@ -377,6 +383,16 @@ impl<'a> Binder<'a> {
         }
         let placed = placed.unwrap_or_else(|| Placed { key: key.clone(), partitions: None });
         (Keyed { node: rows.node, key, repartition, placed_by, rows: current }, placed)
+    }
+
+    /// Counts work, and fails beyond [`WORK_MAX`]. A stored statement may be older than that limit.
+    fn charge(&mut self, span: Span, work: usize) -> Result<(), SqlError> {
+        self.work += work;
+        if self.work > WORK_MAX && !self.catalog.is_stored() {
+            let help = "repeat large expressions less often, or split it into several pipelines";
+            return Err(SqlError::new(span, "the statement takes too much work to plan", help));
+        }
+        Ok(())
     }
 
     /// Checks the limits, with this many more columns.

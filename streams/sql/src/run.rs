@@ -396,7 +396,8 @@ impl Run {
         let (state, pending) = stepper.map_or((0, 0), |it| (it.state_bytes(), it.pending_bytes()));
         self.state_bytes = self.state_bytes.max(state);
         let other = pending + self.inputs.bytes + self.results.bytes();
-        let mut stores = state + self.results.table.memory_bytes();
+        let mut stores =
+            stepper.map_or(0, Stepper::state_memory_bytes) + self.results.table.memory_bytes();
         if let (Some(spill), Some(stepper)) = (&mut self.spill, &mut self.stepper) {
             // A write to the disk needs about as much memory as its rows. The minimum prevents tiny writes.
             let room = (self.bytes_max.saturating_sub(other) / 2).max(self.bytes_max / 16);

@@ -289,6 +289,11 @@ impl Stepper {
         self.runner.tasks.values().map(|task| task.known().bytes()).sum()
     }
 
+    /// The approximate memory that this state uses, in bytes.
+    pub fn state_memory_bytes(&self) -> usize {
+        self.runner.tasks.values().map(|task| task.known().memory_bytes()).sum()
+    }
+
     /// How often the current tasks have searched their state for a key or a range.
     pub fn searches(&self) -> u64 {
         self.runner.tasks.values().map(|task| task.known().searches.get()).sum()

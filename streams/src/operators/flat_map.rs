@@ -10,6 +10,9 @@ use crate::task::fields::{InputField, TypeCounts};
 use crate::task::processor::{Fault, Processor, TaskContext};
 use crate::topology::stream::Stream;
 
+/// In a query, a larger emitter returns its memory at once, because each partition has its own.
+const QUERY_BYTES_KEPT_MAX: usize = 16 << 10;
+
 impl<C: Chain> Stream<C> {
     /// Writes any number of records for each record. They are emitted in order, with the timestamp and the
     /// headers of the original unless the closure sets others: see [`Emitter`].
@@ -169,7 +172,17 @@ where
             next.meter.fields = vec![TypeCounts::default(); self.field_count];
         }
         emitter.clear();
+        let room = cx.task.failures.emitter_memory_max;
+        emitter.memory_max = room;
         write(record, &cx.origin, &mut next.meter.fields, &cx.task.schemas, emitter);
-        next.process_all(*formats, emitter, record.raw(), cx)
+        // The later steps run while this one holds its records.
+        cx.task.failures.emitter_memory_max =
+            room.map(|room| room.saturating_sub(emitter.memory_bytes()));
+        let done = next.process_all(*formats, emitter, record.raw(), cx);
+        cx.task.failures.emitter_memory_max = room;
+        if room.is_some() && emitter.memory_bytes() > QUERY_BYTES_KEPT_MAX {
+            *emitter = Emitter::default();
+        }
+        done
     }
 }

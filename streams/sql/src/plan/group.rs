@@ -42,6 +42,7 @@ impl Names<'_, '_> {
     ) -> Result<(), SqlError> {
         let (mut keys, mut before, mut has_window) = (Vec::new(), Vec::new(), false);
         for expr in by {
+            self.binder.charge(expr.span, 1)?;
             if let (ExprKind::Path(path), Some(window)) = (&expr.kind, self.window)
                 && [window.start, window.end].contains(&self.resolve(path)?.0)
             {

@@ -17,6 +17,10 @@ use crate::value::{OwnedValue, Value};
 const DAY_MS: i64 = 86_400_000;
 /// The most columns that an error lists.
 const LISTED_MAX: usize = 30;
+/// The [work](Binder::charge) for a call, which may compute a constant or compile a pattern.
+const CALL_WORK: usize = 32;
+/// The bytes of an expression's text that count as one unit of work.
+const BYTES_PER_WORK: usize = 16;
 
 /// The names that one clause of a `SELECT` can use.
 pub(super) struct Names<'s, 'a> {
@@ -101,6 +105,7 @@ impl<'s, 'a> Names<'s, 'a> {
     ) -> String {
         let (mut texts, mut next) = (BTreeMap::new(), vec![expr]);
         while let Some(expr) = next.pop() {
+            self.binder.work += 1;
             next.extend(children(expr));
             if let ExprKind::Path(path) = &expr.kind
                 && let Ok((slot, taken)) = self.resolve(path)
@@ -110,9 +115,11 @@ impl<'s, 'a> Names<'s, 'a> {
                 texts.insert(words(path), column(self.binder, slot) + &fields.collect::<String>());
             }
         }
-        canonical_with(expr, &|path| {
+        let text = canonical_with(expr, &|path| {
             texts.get(&words(path)).cloned().unwrap_or_else(|| dotted(path))
-        })
+        });
+        self.binder.work += text.len() / BYTES_PER_WORK;
+        text
     }
 
     /// The column with which a path starts, and how many of its names that takes.
@@ -225,12 +232,15 @@ impl<'s, 'a> Names<'s, 'a> {
 
 impl Scope for Names<'_, '_> {
     fn substitute(&mut self, expr: &Expr) -> Result<Option<Binding>, SqlError> {
+        self.binder.charge(expr.span, 1)?;
         if let ExprKind::Path(path) = &expr.kind
             && let Some(program) = self.aliases.get(&path[0].text).filter(|_| path.len() == 1)
         {
+            self.binder.charge(expr.span, program.step_count())?;
             return Ok(Some(Binding::Computed(program.clone())));
         }
         if let ExprKind::Call(call) = &expr.kind {
+            self.binder.charge(expr.span, CALL_WORK)?;
             self.check_counts_column(call)?;
             if call.over.is_some() {
                 return Ok(Some(Binding::Slot(self.window_result(call)?)));

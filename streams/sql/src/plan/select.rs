@@ -143,6 +143,11 @@ impl<'a> Binder<'a> {
             || expressions(select).map(|(expr, _)| expr).any(has_aggregate)
             || order_by.iter().any(|key| has_aggregate(&key.expr));
         if is_grouped {
+            // Each key may search all columns, and the whole expression of one.
+            let largest = expressions(select).map(|(expr, _)| node_count(expr)).max().unwrap_or(0);
+            names
+                .binder
+                .charge(select.span, select.group_by.len() * (select.items.len() + largest))?;
             let by: Vec<_> = select
                 .group_by
                 .iter()
@@ -518,6 +523,10 @@ fn expressions(select: &Select) -> impl Iterator<Item = (&Expr, Option<&str>)> {
         SelectItem::Fields(expr) => Some((expr, None)),
         SelectItem::All { .. } => None,
     })
+}
+
+fn node_count(expr: &Expr) -> usize {
+    1 + children(expr).into_iter().map(node_count).sum::<usize>()
 }
 
 fn has_subquery(expr: &Expr) -> bool {

@@ -264,3 +264,41 @@ fn query_rejects_only_the_rows_that_fail_in_the_end() {
         assert_eq!((answer.rows.len(), answer.rejected_count), expected, "{divisor}");
     }
 }
+
+#[test]
+fn small_rows_count_with_their_memory() {
+    let mut cluster = Cluster::default();
+    let numbers: Vec<i32> = (0..120).collect();
+    cluster.send("t", TestRecord::new("k", format!(r#"{{"l":{numbers:?},"m":{:?}}}"#, [0; 30])));
+    let windows = "SELECT count(*) AS n FROM HOP(t, _time, INTERVAL '1 second', INTERVAL '1000 seconds'), \
+        UNNEST(l) AS u GROUP BY window_start, u";
+    // Without the overhead of their rows, each of these stays within its limit.
+    let rows = "SELECT u FROM t, UNNEST(m) AS u, UNNEST(l) AS v, UNNEST(l) AS w".to_owned();
+    for (text, reason) in [(rows, "too much work"), (format!("{windows}, _key"), "exceed 32 MiB")] {
+        let rejected = answer(&cluster, &text, Mode::Answer, 1).rejected;
+        assert!(rejected.iter().any(|it| it.reason.contains(reason)), "{text}: {rejected:?}");
+    }
+    let limits = Limits { rows_max: 1, bytes_max: 16 << 20 };
+    let repartitioned = cluster.run(&plan(&cluster, windows), Mode::Answer, limits);
+    assert!(matches!(repartitioned, Err(RunError::Memory { .. })));
+}
+
+#[test]
+fn repeated_expressions_exceed_the_work_of_planning_unless_the_statement_is_stored() {
+    let mut cluster = numbers(1);
+    let large = format!("coalesce({}n)", "n, ".repeat(1000));
+    let (long, aliases) = ("a".repeat(40_000), "x, ".repeat(1100));
+    let texts = [
+        format!("SELECT {large} AS x FROM t GROUP BY {}n", "n, ".repeat(1100)),
+        format!("SELECT n || '{long}' AS x FROM t GROUP BY {aliases}x"),
+        format!(
+            "SELECT {large} AS x FROM TABLE(t) QUALIFY rank() OVER (ORDER BY n) = length(concat({aliases}x))"
+        ),
+    ];
+    for text in &texts {
+        let error = cluster.plan(&parse(text).unwrap()[0]).map(drop).unwrap_err();
+        assert_eq!(error.message, "the statement takes too much work to plan");
+    }
+    cluster.is_stored = true;
+    plan(&cluster, &texts[0]);
+}

@@ -86,6 +86,10 @@ pub(crate) struct Failures {
     pub(crate) seal: Option<Seal>,
     /// See [`Limits::task_state_bytes`](crate::Limits::task_state_bytes).
     pub(crate) state_bytes_max: Option<usize>,
+    /// In a query, the bytes of memory that are left for the rows that are made from the current record.
+    pub(crate) emitter_memory_max: Option<usize>,
+    /// In a query, the bytes of memory that the state may reach in this turn.
+    state_memory_max: Option<usize>,
     /// The reason for the last [`FaultCause::Closure`].
     reason: String,
     /// Key and value of the record that a timer has emitted, if that has failed.
@@ -142,6 +146,13 @@ impl Failures {
 }
 
 impl Resources {
+    /// Starts a turn of a query, whose total memory is checked only between turns. Small rows take several
+    /// times their size, so the limit for one record also applies to their memory.
+    pub(crate) fn limit_turn_memory(&mut self) {
+        self.failures.emitter_memory_max = Some(RECORD_BYTES_MAX);
+        self.failures.state_memory_max = Some(self.state.memory_bytes() + RECORD_BYTES_MAX);
+    }
+
     /// Whether the task stops when a record fails.
     pub(crate) fn stops_on_fault(&self) -> bool {
         self.failures.policy == Policy::Stop
@@ -183,7 +194,9 @@ impl Resources {
 
     #[inline]
     fn is_record_too_large(&self) -> bool {
+        let is_exceeded = |max: usize| self.state.has_grown() && self.state.memory_bytes() > max;
         self.outputs.record_bytes + self.state.touched_bytes() > RECORD_BYTES_MAX
+            || self.failures.state_memory_max.is_some_and(is_exceeded)
     }
 
     /// The limit of the state, if the current record has increased the state beyond it.
