@@ -13,7 +13,6 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
 use vltava_findings::health::HealthProblem;
 use vltava_metadata::image::TopicImage;
 use vltava_metadata::security::{Caller, Operation, Resource};
@@ -21,7 +20,8 @@ use vltava_node::Node;
 use vltava_node::access::Access;
 use vltava_node::background::rollout;
 use vltava_node::peers::request::PeerRequest;
-use vltava_node::tasks::{Tasks, spawn_blocking};
+use vltava_node::resources::{Pool, PoolLimits};
+use vltava_node::tasks::{Tasks, WorkTime, spawn_blocking};
 use vltava_node::telemetry::failures::ON_DEMAND;
 use vltava_node::telemetry::metrics::Metrics;
 use vltava_protocol::error_code::ErrorCode;
@@ -78,7 +78,7 @@ mod workers;
 /// How long other nodes may take to respond, so that one that hangs does not block a page.
 pub const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Searches at a time on a node. Further ones wait.
-pub(crate) const SEARCHES_MAX: usize = 2;
+const SEARCHES: PoolLimits = PoolLimits { total: 3, per_user: 1, reserve: 1 };
 
 /// A query that each node runs on its own data. It changes nothing.
 pub trait ClusterQuery: PeerRequest + Clone {
@@ -127,7 +127,7 @@ pub struct Collector {
 struct Shared {
     node: Arc<Node>,
     sampler: Arc<Sampler>,
-    searches: Arc<Semaphore>,
+    searches: Pool,
     alerting: Alerting,
     events: Journal<Event>,
     late_groups: Journal<LateGroups>,
@@ -145,7 +145,7 @@ impl Collector {
         let shared = Shared {
             node: node.clone(),
             sampler,
-            searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
+            searches: Pool::with_limits(SEARCHES),
             alerting: Alerting::load(data_dir),
             events: Journal::new(data_dir),
             late_groups: Journal::new(data_dir),
@@ -186,15 +186,21 @@ impl Collector {
     /// Runs a query on this node only. Dropping the future cancels it. Errors: `UNKNOWN_SERVER_ERROR` if the
     /// query panics.
     pub async fn query_local<Q: ClusterQuery>(&self, query: Q) -> Result<Q::Response, ErrorCode> {
-        let searches = self.shared.searches.clone();
-        let permit = if Q::IS_SEARCH { Some(searches.acquire_owned().await) } else { None };
+        let searches = self.access.portion(&self.shared.searches);
+        let permit = if Q::IS_SEARCH { Some(searches.acquire(1).await) } else { None };
         let (collector, waiting) = (self.clone(), Arc::new(()));
         let cancellation = Cancellation(Arc::downgrade(&waiting));
-        let response = spawn_blocking(move || {
+        let work = move || {
             // The work holds the permit, because it may outlast this future.
             let _permit = permit;
             query.run(&collector, &cancellation)
-        });
+        };
+        let response = if Q::IS_SEARCH {
+            // A search reports its own time, so the request must not measure it again.
+            WorkTime::default().measure(|| spawn_blocking(work))
+        } else {
+            spawn_blocking(work)
+        };
         response.await.map_err(|error| {
             tracing::error!(%error, api = ?Q::API, "cannot run a query of the console");
             ErrorCode::UnknownServerError

@@ -5,16 +5,19 @@
 
 use std::any::Any;
 use std::cell::RefCell;
+use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::{JoinError, JoinHandle, JoinSet};
 
 type Output = Box<dyn Any + Send>;
+type Callback = Box<dyn FnOnce(Duration) + Send>;
 
 thread_local! {
     /// Set while this thread runs [`WorkTime::measure`].
@@ -23,7 +26,28 @@ thread_local! {
 
 /// The time for which a request has used threads, in nanoseconds. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct WorkTime(Arc<AtomicU64>);
+pub struct WorkTime(Arc<Measured>);
+
+#[derive(Default)]
+struct Measured {
+    nanos: AtomicU64,
+    on_end: Mutex<Vec<Callback>>,
+}
+
+impl fmt::Debug for Measured {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Measured").field("nanos", &self.nanos).finish_non_exhaustive()
+    }
+}
+
+impl Drop for Measured {
+    fn drop(&mut self) {
+        let time = Duration::from_nanos(*self.nanos.get_mut());
+        for callback in self.on_end.get_mut().drain(..) {
+            callback(time);
+        }
+    }
+}
 
 impl WorkTime {
     /// Runs `work`, and adds its duration, and that of all work that it passes to [`spawn_blocking`].
@@ -37,13 +61,19 @@ impl WorkTime {
         }
         let (_outer, started) = (Outer(MEASURING.replace(Some(self.clone()))), Instant::now());
         let done = work();
-        self.0.fetch_add(started.elapsed().as_nanos() as u64, Ordering::Relaxed);
+        self.0.nanos.fetch_add(started.elapsed().as_nanos() as u64, Ordering::Relaxed);
         done
     }
 
     /// The time that was added since the last call.
     pub fn take(&self) -> Duration {
-        Duration::from_nanos(self.0.swap(0, Ordering::Relaxed))
+        Duration::from_nanos(self.0.nanos.swap(0, Ordering::Relaxed))
+    }
+
+    /// Calls `callback` with the time that was not taken, once all clones are dropped and all measured work
+    /// has ended. Blocking work outlasts a request whose client has left.
+    pub fn on_end(&self, callback: impl FnOnce(Duration) + Send + 'static) {
+        self.0.on_end.lock().push(Box::new(callback));
     }
 }
 
@@ -125,6 +155,18 @@ mod tests {
         let (sender, receiver) = tokio::sync::oneshot::channel();
         drop(spawn_blocking(move || sender.send(7)));
         assert_eq!(receiver.await, Ok(7));
+    }
+
+    #[tokio::test]
+    async fn measurement_ends_with_its_last_blocking_work() {
+        let (work, (end, mut ended)) = (WorkTime::default(), oneshot::channel());
+        work.on_end(move |time| end.send(time).unwrap());
+        let (finish, finished) = std::sync::mpsc::channel::<()>();
+        drop(work.measure(|| spawn_blocking(move || finished.recv())));
+        drop(work);
+        assert!(ended.try_recv().is_err());
+        drop(finish);
+        assert!(ended.await.is_ok());
     }
 
     #[tokio::test]

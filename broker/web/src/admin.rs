@@ -28,6 +28,7 @@ use vltava_metadata::config::console_url::ConsoleUrl;
 use vltava_monitor::collect::Collector;
 use vltava_monitor::collect::visible::shows_records;
 use vltava_node::access::handshakes::Handshakes;
+use vltava_node::resources::Pool;
 use vltava_node::security::tls::ListenerTls;
 use vltava_node::tasks::spawn_blocking;
 use vltava_node::telemetry::failures::Failures;
@@ -35,10 +36,11 @@ use vltava_node::telemetry::metrics::Metrics;
 
 use self::guard::Guard;
 use crate::console;
+use crate::http::admission::Turns;
 use crate::http::login::HttpLogin;
 use crate::http::routing::get;
 use crate::http::{
-    Exposure, HttpConfig, HttpServer, HttpShutdown, HttpTls, LINGER_TIMEOUT, ResponseMemory,
+    Exposure, HttpConfig, HttpServer, HttpShutdown, HttpTls, LINGER_TIMEOUT, ResponseMemory, usage,
 };
 use crate::rest::SealedTopics;
 
@@ -57,6 +59,8 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 const BODY_BYTES_MAX: usize = 128 << 10;
 /// How long a client may read nothing of its response.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The threads of `/metrics`, and those of `/health`.
+const MONITORING_THREADS: usize = 2;
 
 /// What is wrong with the node, for `/health`.
 type HealthProblems = Arc<dyn Fn() -> Vec<HealthProblem> + Send + Sync>;
@@ -85,6 +89,7 @@ pub fn start(
     let proxied = proxied_url(access.config());
     let guard = from_fn_with_state(Guard { access, login }, guard::authorize);
     let pages = pages(metrics, problems).merge(pipelines).layer(guard).merge(console);
+    let pages = pages.layer(from_fn_with_state(Turns::default(), usage::measure));
     let (tls, failures) = (tls.map(HttpTls::Running), collector.access().failures());
     serve(listener, pages.merge(ready), cluster_id, exposure, proxied, tls, failures)
 }
@@ -180,15 +185,19 @@ fn is_json(headers: &HeaderMap) -> bool {
 
 fn pages(metrics: Arc<Metrics>, health_problems: HealthProblems) -> Router {
     const METRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+    let threads = Pool::new(MONITORING_THREADS);
     let page = move || {
         let metrics = Arc::clone(&metrics);
         // Computing lag reads logs.
-        blocking(move || ([(header::CONTENT_TYPE, METRICS_TYPE)], metrics.encode()).into_response())
+        blocking_in(threads.clone(), move || {
+            ([(header::CONTENT_TYPE, METRICS_TYPE)], metrics.encode()).into_response()
+        })
     };
+    let threads = Pool::new(MONITORING_THREADS);
     let health = move || {
         let health_problems = Arc::clone(&health_problems);
         // It visits every partition, which takes milliseconds for thousands of them.
-        blocking(move || {
+        blocking_in(threads.clone(), move || {
             let problems = health_problems();
             let serves = problems.iter().all(|problem| problem.kind.is_warning());
             let status = if serves { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
@@ -198,6 +207,16 @@ fn pages(metrics: Arc<Metrics>, health_problems: HealthProblems) -> Router {
         })
     };
     Router::new().route("/metrics", get(page)).route("/health", get(health))
+}
+
+/// Builds a page once one of `threads` is free.
+async fn blocking_in(threads: Pool, page: impl FnOnce() -> Response + Send + 'static) -> Response {
+    let held = threads.acquire(1).await;
+    blocking(move || {
+        let _held = held;
+        page()
+    })
+    .await
 }
 
 /// Builds a page on a thread that may block.

@@ -5,6 +5,7 @@
 //!   ([`vltava_node::limits::connections`]). One address gets half of the connections at most, and a reserve
 //!   connection serves what is urgent, such as `/health`.
 //! * A request counts as idle until it is authenticated, and ends with its login (`requester`).
+//! * No user can occupy the listener or its threads (`admission`), and all work is charged (`usage`).
 //! * A request must send its headers in time, and a client must read its response (`socket`).
 //! * Requests from foreign web pages are refused (`origin_guard`).
 
@@ -37,12 +38,14 @@ use vltava_node::tasks;
 use vltava_node::telemetry::failures::Failures;
 use vltava_node::workers::CLUSTER_HEADER;
 
+use self::admission::InProgress;
 pub(crate) use self::origin_guard::{Exposure, name_of};
 use self::requester::CurrentLogin;
 pub(crate) use self::requester::Requester;
 pub(crate) use self::response_memory::{Reservation, ResponseMemory};
 use self::socket::Socket;
 
+pub(crate) mod admission;
 mod linger;
 pub(crate) mod login;
 mod origin_guard;
@@ -51,6 +54,7 @@ mod requester;
 mod response_memory;
 pub(crate) mod routing;
 mod socket;
+pub(crate) mod usage;
 
 /// The maximum size of a request's head, which a single read may exceed, and the maximum number
 /// of its headers.
@@ -127,6 +131,7 @@ struct Shared {
     pages: Router,
     config: HttpConfig,
     connections: ConnectionLimit<Client>,
+    in_progress: Arc<InProgress>,
     /// Whether the listener is bound to loopback.
     is_local: bool,
 }
@@ -154,7 +159,8 @@ impl HttpServer {
     ) -> io::Result<Self> {
         let (addr, shutdown) = (listener.local_addr()?, config.shutdown.clone());
         let (connections, is_local) = (ConnectionLimit::default(), addr.ip().is_loopback());
-        let shared = Arc::new(Shared { pages, config, connections, is_local });
+        let in_progress = Arc::new(InProgress::new(config.connections_max));
+        let shared = Arc::new(Shared { pages, config, connections, in_progress, is_local });
         Ok(Self { addr, shutdown, serving: tasks::spawn(accept(listener, shared)) })
     }
 
@@ -291,7 +297,12 @@ async fn serve(stream: TcpStream, guard: SlotGuard<Client>, shared: Arc<Shared>)
     let login = CurrentLogin::default();
     let certified = certificate.as_ref().and_then(|it| it.login.clone());
     let service = service_fn(|mut request: Request<Incoming>| {
-        let requester = Requester::new(slot.clone(), login.clone(), certified.clone());
+        let requester = Requester::new(
+            slot.clone(),
+            shared.in_progress.clone(),
+            login.clone(),
+            certified.clone(),
+        );
         request.extensions_mut().insert(requester.clone());
         if let Some(uri) = shared.unprefixed(&request) {
             *request.uri_mut() = uri;

@@ -21,7 +21,7 @@ use axum::Router;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
-use axum::middleware::from_fn;
+use axum::middleware::from_fn_with_state;
 use axum::response::IntoResponse;
 use axum::routing::MethodRouter;
 use rustix::process::{Resource as Limit, getrlimit};
@@ -39,9 +39,10 @@ use self::body::{BODY_BYTES_MAX, BodyMemory, announced};
 pub(crate) use self::error::RestError;
 pub(crate) use self::produce::Draft;
 pub(crate) use self::single::{Encoded, RecordWriter, SchemaChoice};
-use self::usage::Usage;
+use crate::http::admission::Turns;
 use crate::http::login::HttpLogin;
 use crate::http::routing::{get, post};
+use crate::http::usage::{self, Usage};
 use crate::http::{
     Exposure, HttpConfig, HttpServer, HttpShutdown, HttpTls, LINGER_TIMEOUT, Requester,
     Reservation, ResponseMemory,
@@ -58,7 +59,6 @@ mod produce;
 mod registry;
 mod single;
 mod strict;
-mod usage;
 mod v2;
 mod v3;
 
@@ -107,8 +107,8 @@ impl FromRequestParts<Self> for Api {
         if is_anonymous && !access.metadata().may(Operation::Describe, Resource::AnyTopic) {
             return Err(RestError::new(StatusCode::UNAUTHORIZED, "this API needs a login"));
         }
-        let usage: &Arc<Usage> =
-            parts.extensions.get().expect("the router adds it to every request");
+        from.admit(&access)?;
+        let usage = Usage::of(&parts.extensions);
         usage.admit(&access, QuotaKey::RequestPercentage).await?;
         Ok(Self { access, usage: usage.clone(), ..api.clone() })
     }
@@ -238,7 +238,7 @@ fn router(routes: Vec<(&'static str, MethodRouter<Api>)>, api: Api) -> Router {
         routes.into_iter().fold(Router::new(), |pages, (path, page)| pages.route(path, page));
     let not_allowed = || async { RestError::method_not_allowed() };
     let pages = pages.fallback(registry::serve).method_not_allowed_fallback(not_allowed);
-    pages.layer(from_fn(usage::measure)).with_state(api)
+    pages.layer(from_fn_with_state(Turns::default(), usage::measure)).with_state(api)
 }
 
 #[cfg(test)]

@@ -12,19 +12,26 @@
 //! | `/workers`, `/workers/{name}` | a login; a user sees those that it may call, or all with the cluster |
 //! | changes of workers | alter the cluster |
 
+use std::sync::Arc;
+
+use axum::body::HttpBody;
 use axum::extract::rejection::RawPathParamsRejection;
 use axum::extract::{MatchedPath, RawPathParams, Request, State};
-use axum::http::{Method, StatusCode};
+use axum::http::{Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use vltava_findings::text;
+use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::acl::{ResourceType, command};
-use vltava_metadata::security::{Operation, Principal, Resource, TopicKey};
+use vltava_metadata::security::{Caller, Operation, Principal, Resource, TopicKey};
 use vltava_monitor::collect::visible::{RECORDS_HIDDEN, is_protected, shows_records};
 use vltava_node::access::Access;
 
 use crate::http::Requester;
+use crate::http::admission::Turn;
 use crate::http::login::HttpLogin;
+use crate::http::quota::OverQuota;
+use crate::http::usage::Usage;
 
 /// The parts that are needed to check requests.
 #[derive(Clone, Debug)]
@@ -38,7 +45,7 @@ pub(super) async fn authorize(
     State(guard): State<Guard>,
     route: Option<MatchedPath>,
     names: Result<RawPathParams, RawPathParamsRejection>,
-    mut request: Request,
+    request: Request,
     next: Next,
 ) -> Response {
     let refuse = |status: StatusCode, reason: String| (status, reason + "\n").into_response();
@@ -58,12 +65,17 @@ pub(super) async fn authorize(
         let reason = "changes need a login, because console.url is set";
         return refuse(StatusCode::FORBIDDEN, reason.to_owned());
     }
+    let usage = Arc::clone(Usage::of(request.extensions()));
     if !guard.access.has_authorizer() {
-        from.activate();
-        request.extensions_mut().insert(guard.access);
-        return next.run(request).await;
+        let anonymous = guard.access.acting_as(Caller::anonymous(from.ip()));
+        return match admit(from, &usage, &anonymous, route, operation).await {
+            Ok(()) => run(guard.access, &usage, operation, request, next).await,
+            Err(over) => too_many(over),
+        };
     }
     if route == "/health" {
+        // It needs no login and is never rejected, so beyond the reserve its connection can be evicted.
+        from.try_admit_monitoring("");
         let caller =
             guard.login.caller_without_waiting(&guard.access, request.headers(), from).await;
         let sees_reasons = guard.access.acting_as(caller).metadata().may(operation, resource);
@@ -81,17 +93,66 @@ pub(super) async fn authorize(
     };
     let is_anonymous = caller.principal == Principal::Anonymous;
     let access = guard.access.acting_as(caller);
+    if route == "/metrics" && access.metadata().may(operation, resource) {
+        from.try_admit_monitoring(access.sender().user);
+    }
+    // This may wait, so the permission is checked afterwards.
+    if let Err(over) = admit(from, &usage, &access, route, operation).await {
+        return too_many(over);
+    }
     // These pages show only what the user may see.
     let is_filtered = route == "/pipelines" || route.starts_with("/workers");
     let is_open = is_filtered && operation == Operation::Describe && !is_anonymous;
     if is_open || access.metadata().check(operation, resource).is_ok() {
-        request.extensions_mut().insert(access);
-        next.run(request).await
+        run(access, &usage, operation, request, next).await
     } else if is_anonymous {
         refuse(StatusCode::UNAUTHORIZED, "this page needs a login".to_owned())
     } else {
         refuse(StatusCode::FORBIDDEN, missing_right(operation, resource))
     }
+}
+
+/// Applies the limits of the caller, and to a query of a store also the quotas.
+async fn admit(
+    from: &Requester,
+    usage: &Usage,
+    access: &Access,
+    route: &str,
+    operation: Operation,
+) -> Result<(), OverQuota> {
+    from.admit(access)?;
+    if ["/health", "/metrics"].contains(&route) {
+        // These pages have their own threads.
+        usage.account(access);
+        return Ok(());
+    }
+    usage.keep_turn(access, Turn::Page).await?;
+    if operation == Operation::Read {
+        usage.admit(access, QuotaKey::RequestPercentage).await?;
+        usage.admit(access, QuotaKey::ConsumerByteRate).await?;
+    }
+    Ok(())
+}
+
+/// Builds the page, and charges the state that it has read.
+async fn run(
+    access: Access,
+    usage: &Usage,
+    operation: Operation,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    request.extensions_mut().insert(access);
+    let response = next.run(request).await;
+    if operation == Operation::Read {
+        usage.charge(QuotaKey::ConsumerByteRate, response.body().size_hint().lower() as usize);
+    }
+    response
+}
+
+fn too_many(over: OverQuota) -> Response {
+    let retry = [(header::RETRY_AFTER, over.seconds)];
+    (StatusCode::TOO_MANY_REQUESTS, retry, format!("{over}\n")).into_response()
 }
 
 fn without_reasons(status: StatusCode) -> &'static str {

@@ -1,6 +1,8 @@
 //! Identifies the user behind a request of the console, and limits what that user sees and may change.
 
 use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use axum::Json;
 use axum::extract::{FromRequestParts, State};
@@ -18,7 +20,9 @@ use vltava_monitor::collect::visible::{RECORDS_HIDDEN, is_protected, shows_recor
 use vltava_node::access::Access;
 
 use super::error::ApiError;
+use crate::http::admission::Turn;
 use crate::http::login::{HttpLogin, LoginFailure};
+use crate::http::usage::Usage;
 use crate::http::{Requester, name_of};
 use crate::rest::RecordWriter;
 
@@ -42,6 +46,9 @@ pub(super) struct RequestContext {
     /// The `Host` header: the address at which the user reaches this listener.
     host: String,
     requester: Requester,
+    pub(super) usage: Arc<Usage>,
+    /// Whether the request has asked for its turn to read.
+    pub(super) is_reading: AtomicBool,
 }
 
 impl FromRequestParts<ConsoleState> for RequestContext {
@@ -57,9 +64,19 @@ impl FromRequestParts<ConsoleState> for RequestContext {
         {
             return Err(ApiError::Unauthorized("Log in to see the cluster.".to_owned()));
         }
+        from.admit(collector.access()).map_err(ApiError::OverQuota)?;
+        let usage = Arc::clone(Usage::of(&parts.extensions));
+        usage.keep_turn(collector.access(), Turn::Page).await.map_err(ApiError::OverQuota)?;
         let host = parts.headers.get(header::HOST).and_then(|host| host.to_str().ok());
         let (host, writer) = (host.unwrap_or_default().to_owned(), state.writer.clone());
-        Ok(Self { collector, writer, host, requester: from.clone() })
+        Ok(Self {
+            collector,
+            writer,
+            host,
+            requester: from.clone(),
+            usage,
+            is_reading: AtomicBool::new(false),
+        })
     }
 }
 

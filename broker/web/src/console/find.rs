@@ -53,6 +53,7 @@ async fn search(
     {
         return Err(ApiError::missing("topic", topic));
     }
+    let account = cx.admit_reading().await?;
     let text = given(query.text);
     if let Some(text) = &text
         && let Err(error) = Pattern::check(text.clone()).await
@@ -76,7 +77,6 @@ async fn search(
         budget_ms: query.budget.unwrap_or(BUDGET_MS_DEFAULT).min(BUDGET_MS_MAX),
         value_bytes: query.bytes.unwrap_or(VALUE_BYTES_DEFAULT).min(VALUE_BYTES_MAX),
     };
-    let account = cx.admit_reading().await?;
     let charge = SearchCharge::start(&account, cx.access().metadata().brokers().len());
     let responses = cx.collector.query_all(search).await;
     charge.end(responses.parts.iter().map(|part| part.took_us));

@@ -1,7 +1,8 @@
-//! Quotas for reading records, and for creating and deleting partitions. Other pages have none, so a
-//! throttled user can see why.
+//! Quotas for reading records, and for creating and deleting partitions. Other pages are charged but
+//! not delayed, so a throttled user can see why.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use axum::body::HttpBody;
@@ -11,11 +12,16 @@ use vltava_node::limits::quotas::Account;
 
 use super::context::RequestContext;
 use super::error::ApiError;
+use crate::http::admission::Turn;
 use crate::http::quota;
 
 impl RequestContext {
-    /// Waits until the user's quotas admit a request for records, unless that takes long.
+    /// Waits until the user's quotas admit a request for records, unless that takes long. A user's reads run
+    /// one at a time, so each is charged before the next one is admitted.
     pub(super) async fn admit_reading(&self) -> Result<Arc<Account>, ApiError> {
+        if !self.is_reading.swap(true, Ordering::Relaxed) {
+            self.usage.keep_turn(self.access(), Turn::Read).await.map_err(ApiError::OverQuota)?;
+        }
         let account = quota::account(self.access());
         for key in [QuotaKey::RequestPercentage, QuotaKey::ConsumerByteRate] {
             quota::admit(&account, key).await.map_err(ApiError::OverQuota)?;

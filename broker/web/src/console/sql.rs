@@ -18,6 +18,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use vltava_findings::text;
 use vltava_node::limits::quotas::HTTP_CLIENT_ID;
+use vltava_node::tasks::WorkTime;
 use vltava_query::{Capacity, FrontEnd};
 use vltava_sql::answer::{Line, Request};
 
@@ -25,6 +26,7 @@ use super::assets::add_security_headers;
 use super::context::{ConsoleState, RequestContext};
 use super::error::ApiError;
 use crate::http::HttpShutdown;
+use crate::http::admission::Turn;
 use crate::http::routing::post;
 
 /// How often a response has an empty line, by which each side notices that the other is gone.
@@ -46,7 +48,12 @@ async fn run(
         ApiError::BadRequest(format!(r#"The body must be like {{"sql": "SHOW TOPICS"}}: {error}"#))
     })?;
     let front_end = FrontEnd { client_id: HTTP_CLIENT_ID, encode, shutdown: shutdown.0 };
-    let lines = vltava_query::start(cx.collector, &capacity, front_end, request);
+    let turn = cx.usage.turn(cx.access(), Turn::Sql).await.map_err(ApiError::OverQuota)?;
+    // The session's thread keeps the turn. It charges its own time, because it mostly waits.
+    let session = WorkTime::default();
+    session.on_end(move |_| drop(turn));
+    let lines =
+        session.measure(|| vltava_query::start(cx.collector, &capacity, front_end, request));
     let mut heartbeat = interval_at(Instant::now() + HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL);
     heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let body = Body::new(ResponseBody { lines, heartbeat });

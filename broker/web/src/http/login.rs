@@ -94,8 +94,7 @@ impl Default for HttpLogin {
 
 impl HttpLogin {
     /// Returns the caller of a request with these headers. Without credentials, it is the user of the
-    /// connection's certificate, or `User:ANONYMOUS`. From now on, the request cannot be evicted, and it ends
-    /// with its login.
+    /// connection's certificate, or `User:ANONYMOUS`. From now on, the request ends with its login.
     pub(crate) async fn caller(
         &self,
         access: &Access,
@@ -105,7 +104,6 @@ impl HttpLogin {
         let login = self.login(access, headers, from).await?.or_else(|| {
             Some(Login { access: access.clone(), user: from.certified()?, expires: None })
         });
-        from.activate();
         let Some(login) = login else { return Ok(Caller::anonymous(from.ip())) };
         let principal = Principal::User(login.user.name.clone());
         from.bind_to(login);
@@ -120,7 +118,6 @@ impl HttpLogin {
         headers: &HeaderMap,
         from: &Requester,
     ) -> Caller {
-        from.activate();
         let awaits_first_user = access.config().cluster_first_user_file.is_some()
             && access.login_metadata().users.is_empty();
         let known = match self.0.urgent.try_acquire() {

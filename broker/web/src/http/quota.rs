@@ -6,17 +6,35 @@ use std::time::Duration;
 use vltava_metadata::quotas::QuotaKey;
 use vltava_node::access::Access;
 use vltava_node::limits::quotas::{Account, HTTP_CLIENT_ID};
+use vltava_node::resources::Exhausted;
 
 /// A request waits at most this long for its quota. Waiting occupies one of few connections.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// A request is refused with 429, because a quota is used up.
+/// A request is refused with 429, because a quota is used up or a limit is reached.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("the quota {} is exceeded: try again in {seconds} s", key.name())]
+#[error("{cause}: try again in {seconds} s")]
 pub(crate) struct OverQuota {
-    key: QuotaKey,
+    cause: Cause,
     /// For `Retry-After`.
     pub(crate) seconds: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+enum Cause {
+    #[error("the quota {} is exceeded", key.name())]
+    Quota { key: QuotaKey },
+    #[error("{limit} {unit}")]
+    Limit { limit: Exhausted, unit: &'static str },
+}
+
+impl OverQuota {
+    /// Logs that a request of `user` is rejected. `unit` is what the limit counts, in the plural.
+    pub(super) fn limit(user: &str, limit: Exhausted, unit: &'static str) -> Self {
+        let cause = Cause::Limit { limit, unit };
+        tracing::warn!(user, reason = %cause, "HTTP request rejected");
+        Self { cause, seconds: 1 }
+    }
 }
 
 /// The account of a request.
@@ -28,7 +46,7 @@ pub(crate) fn account(access: &Access) -> Arc<Account> {
 pub(crate) async fn admit(account: &Account, key: QuotaKey) -> Result<(), OverQuota> {
     let delay = account.throttle(key);
     if delay > WAIT_MAX {
-        return Err(OverQuota { key, seconds: delay.as_secs() + 1 });
+        return Err(OverQuota { cause: Cause::Quota { key }, seconds: delay.as_secs() + 1 });
     }
     account.wait().await;
     Ok(())

@@ -1,7 +1,7 @@
 //! Connects the login of a request with its connection.
 //!
 //! ```text
-//! head ──> body, password check ──> authenticated ──────────────────────> response passed on
+//! head ──> body, password check ──> admitted ───────────────────────────> response passed on
 //!          the connection can be evicted         it cannot, and it closes if the login ends
 //! ```
 //!
@@ -17,9 +17,12 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use vltava_node::access::Access;
 use vltava_node::limits::connections::{ActiveRequest, Slot};
+use vltava_node::resources::Held;
 use vltava_node::security::login::LoggedIn;
 
 use super::Client;
+use super::admission::InProgress;
+use super::quota::OverQuota;
 
 /// The sender of a request, as an extension of that request. The request ends with the last clone.
 #[derive(Clone, Debug)]
@@ -29,6 +32,9 @@ pub(crate) struct Requester(Arc<Inner>);
 struct Inner {
     slot: Arc<Slot<Client>>,
     active: OnceLock<ActiveRequest<Client>>,
+    in_progress: Arc<InProgress>,
+    /// Its part of `in_progress`.
+    held: OnceLock<Vec<Held>>,
     current: CurrentLogin,
     /// The user of the connection's certificate.
     certified: Option<LoggedIn>,
@@ -51,10 +57,12 @@ pub(super) struct Login {
 impl Requester {
     pub(super) fn new(
         slot: Arc<Slot<Client>>,
+        in_progress: Arc<InProgress>,
         current: CurrentLogin,
         certified: Option<LoggedIn>,
     ) -> Self {
-        Self(Arc::new(Inner { slot, active: OnceLock::new(), current, certified }))
+        let (active, held) = (OnceLock::new(), OnceLock::new());
+        Self(Arc::new(Inner { slot, active, in_progress, held, current, certified }))
     }
 
     /// The sender of the request with these extensions.
@@ -71,8 +79,27 @@ impl Requester {
         self.0.certified.clone()
     }
 
+    /// Counts the request for its user, and protects it from eviction. Errors: too many are in progress.
+    pub(crate) fn admit(&self, access: &Access) -> Result<(), OverQuota> {
+        let sender = access.sender();
+        if sender.is_limited && self.0.held.get().is_none() {
+            let held = self.0.in_progress.admit(sender.user, self.ip())?;
+            self.0.held.get_or_init(|| held);
+        }
+        self.activate();
+        Ok(())
+    }
+
+    /// Admits the request from the reserve for monitoring, if `user` has room there.
+    pub(crate) fn try_admit_monitoring(&self, user: &str) {
+        if let Some(held) = self.0.in_progress.admit_monitoring(user) {
+            self.0.held.get_or_init(|| vec![held]);
+            self.activate();
+        }
+    }
+
     /// Protects the connection from eviction until the request ends.
-    pub(crate) fn activate(&self) {
+    pub(super) fn activate(&self) {
         self.0.active.get_or_init(|| ActiveRequest::begin(&self.0.slot));
     }
 

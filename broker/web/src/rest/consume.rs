@@ -26,6 +26,7 @@ use vltava_protocol::ids::{Offset, PartitionIndex};
 use self::page::{PAGE_BYTES, Page, PageError};
 use super::Api;
 use super::error::RestError;
+use crate::http::admission::Turn;
 
 mod page;
 
@@ -60,6 +61,9 @@ pub(super) async fn records(
         // The client continues at another node.
         () = api.shutdown.requested() => readable.read(index, query.from, Duration::ZERO).await,
     };
+    if found.as_ref().is_ok_and(|found| !found.batches.is_empty()) {
+        api.usage.keep_turn(&api.access, Turn::Decode).await?;
+    }
     // The right may have been revoked while the client waited.
     api.topic(Operation::Read, &topic.name)?;
     let found = found.map_err(read_error)?;
@@ -72,9 +76,13 @@ pub(super) async fn records(
     let decoder =
         (!query.is_raw && schemas.exists()).then(|| Decoder::new(&topic.name, Vec::new()));
     let mut page = Page::new(found, query.limit, decoder);
+    let mut inflated_bytes = 0;
     let written = loop {
         let missing;
         (missing, page) = api.compute(move || (page.write(), page)).await;
+        let bytes = std::mem::take(&mut page.inflated_bytes);
+        api.usage.charge(QuotaKey::ConsumerByteRate, bytes);
+        inflated_bytes += bytes;
         let missing = missing.map_err(|error| match error {
             PageError::TooLarge(_) => RestError::unprocessable(error.to_string()),
             PageError::Payload(error) => {
@@ -89,7 +97,8 @@ pub(super) async fn records(
     };
     // The last record may exceed the size of a page.
     let reservation = reservation.grow(written.len()).await.ok_or_else(RestError::busy)?;
-    api.usage.charge(QuotaKey::ConsumerByteRate, written.len());
+    // In total, the larger of the two sizes is charged.
+    api.usage.charge(QuotaKey::ConsumerByteRate, written.len().saturating_sub(inflated_bytes));
     Ok(([(header::CONTENT_TYPE, "application/json")], reservation.body(written)).into_response())
 }
 

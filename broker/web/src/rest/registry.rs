@@ -20,6 +20,7 @@ use self::call::Call;
 use super::body::Incoming;
 use super::error::RestError;
 use super::{Api, content_type};
+use crate::http::admission::Turn;
 
 mod call;
 mod schemas;
@@ -123,6 +124,7 @@ async fn respond(api: &Api, request: Request, is_accepted: bool) -> Result<Respo
     let api = Api::from_request_parts(&mut parts, api).await?;
     let mut incoming = Incoming::new(body, &api.memory);
     let body = if has_body { incoming.whole().await? } else { Bytes::new() };
+    api.usage.keep_turn(&api.access, Turn::Page).await?;
     let call = Call::new(api, &parts, context.as_deref(), segments, body)?;
     let answer = handler(&call).await?;
     let status = if answer.is_empty() { StatusCode::NO_CONTENT } else { StatusCode::OK };

@@ -13,7 +13,7 @@ use vltava_metadata::security::{Operation, Resource};
 use vltava_node::access::schemas::{
     Deleted, Level, Listed, Mode, Reference, RegistryError, Schemas, SubjectVersion, Version, names,
 };
-use vltava_node::tasks::{WorkTime, spawn_blocking};
+use vltava_node::tasks::spawn_blocking;
 use vltava_schemas::Schema;
 
 use super::error::optional;
@@ -116,10 +116,7 @@ pub(super) async fn subject(
         None
     } else {
         let against = registry.version(&subject, params.against.parse()?, Deleted::Include).await?;
-        let work = WorkTime::default();
-        let compared = compare(&registry, &shown, &against, &work).await;
-        account.charge_time(work.take());
-        Some(compared?)
+        Some(compare(&registry, &shown, &against).await?)
     };
     let number = Version::Number(shown.version);
     let mut referenced_by =
@@ -174,10 +171,9 @@ async fn compare(
     registry: &Schemas,
     shown: &SubjectVersion,
     against: &SubjectVersion,
-    work: &WorkTime,
 ) -> Result<Comparison, RegistryError> {
     let [reads, is_read] = match (registry.parse(shown).await, registry.parse(against).await) {
-        (Ok(shown), Ok(against)) => readings(shown, against, work).await,
+        (Ok(shown), Ok(against)) => readings(shown, against).await,
         (Err(error), _) | (_, Err(error)) if error.is_retriable() => return Err(error),
         // The texts can still be compared.
         (Err(error), _) | (_, Err(error)) => [(); 2].map(|()| Reading::unknown(&error)),
@@ -185,14 +181,12 @@ async fn compare(
     Ok(Comparison { against: VersionText::of(against), reads, is_read })
 }
 
-async fn readings(shown: Arc<Schema>, against: Arc<Schema>, work: &WorkTime) -> [Reading; 2] {
+async fn readings(shown: Arc<Schema>, against: Arc<Schema>) -> [Reading; 2] {
     let permit = COMPARING.acquire().await.expect("it is never closed");
-    let compared = work.measure(|| {
-        spawn_blocking(move || {
-            // The work holds the permit, because it continues if the client disconnects.
-            let _permit = permit;
-            [Reading::of(&shown, &against), Reading::of(&against, &shown)]
-        })
+    let compared = spawn_blocking(move || {
+        // The work holds the permit, because it continues if the client disconnects.
+        let _permit = permit;
+        [Reading::of(&shown, &against), Reading::of(&against, &shown)]
     });
     compared.await.unwrap_or_else(|failed| [(); 2].map(|()| Reading::unknown(&failed)))
 }

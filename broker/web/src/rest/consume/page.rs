@@ -12,9 +12,9 @@ use vltava_node::access::read::{LOG_BYTES_MAX, RecordsRead};
 use vltava_node::access::schema_decoder::{Decoder, Encoded, Side};
 use vltava_node::access::schemas::SchemaKey;
 use vltava_protocol::ids::Offset;
-use vltava_protocol::record::Record;
 use vltava_protocol::record::batch::{BatchHeader, split_batches};
 use vltava_protocol::record::record::{Headers, PayloadError};
+use vltava_protocol::record::{Codec, Record, Records};
 
 use crate::rest::json::{Shown, base64};
 
@@ -30,6 +30,8 @@ pub(super) struct Page {
     found: RecordsRead,
     limit: usize,
     pub(super) decoder: Option<Decoder>,
+    /// The size of the batches that were decompressed for it.
+    pub(super) inflated_bytes: usize,
     text: Text,
     /// The records before it are written.
     next: Offset,
@@ -75,7 +77,7 @@ impl Page {
     /// A page for the first records of a read, at most `limit`. Without a decoder, schemas are ignored.
     pub(super) fn new(found: RecordsRead, limit: usize, decoder: Option<Decoder>) -> Self {
         let (text, next) = (Text(br#"{"records":["#.to_vec()), Offset(found.from));
-        Self { found, limit, decoder, text, next, count: 0, lookups: 0 }
+        Self { found, limit, decoder, inflated_bytes: 0, text, next, count: 0, lookups: 0 }
     }
 
     /// Writes records until the page is complete. If it returns a schema instead, call it again once the
@@ -86,7 +88,11 @@ impl Page {
         for (header, batch) in batches.iter().flat_map(|it| split_batches(it).map_while(Result::ok))
         {
             if !header.attributes.is_control() && header.end_offset() > self.next {
-                for record in header.records(&batch, &mut inflated).map_err(PayloadError::from)? {
+                let payload = header.payload(&batch, &mut inflated).map_err(PayloadError::from)?;
+                if header.attributes.codec() != Some(Codec::None) {
+                    self.inflated_bytes += payload.len();
+                }
+                for record in Records::new(payload, header.record_count) {
                     let record = record.map_err(PayloadError::from)?;
                     let (offset, length) =
                         (header.offset_of(record.offset_delta), self.text.0.len());
@@ -200,7 +206,7 @@ mod tests {
     use serde_json::Value;
     use vltava_node::access::schemas::RegistryError;
     use vltava_protocol::ids::Timestamp;
-    use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header};
+    use vltava_protocol::record::{BatchBuilder, BatchFields, Header};
 
     use super::*;
 

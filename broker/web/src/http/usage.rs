@@ -1,0 +1,98 @@
+//! Charges a request to the quotas of its user, who is only known once the request has begun.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+
+use axum::extract::{Request, State};
+use axum::http::Extensions;
+use axum::middleware::Next;
+use axum::response::Response;
+use vltava_metadata::quotas::QuotaKey;
+use vltava_node::access::Access;
+use vltava_node::limits::quotas::Account;
+use vltava_node::resources::Held;
+use vltava_node::tasks::WorkTime;
+
+use super::admission::{Turn, Turns};
+use super::quota::{self, OverQuota};
+
+/// What a request uses. Its processing time is charged when its work ends, also if its client has left.
+#[derive(Debug, Default)]
+pub(crate) struct Usage {
+    /// Not set while the cluster has no quotas.
+    account: OnceLock<Arc<Account>>,
+    work: WorkTime,
+    turns: Turns,
+}
+
+/// Measures a request, and adds its [`Usage`] to it.
+pub(crate) async fn measure(
+    State(turns): State<Turns>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let usage = Arc::new(Usage { account: OnceLock::new(), work: WorkTime::default(), turns });
+    request.extensions_mut().insert(usage.clone());
+    usage.metered(next.run(request)).await
+}
+
+impl Usage {
+    /// The usage of the request with these extensions.
+    pub(crate) fn of(extensions: &Extensions) -> &Arc<Self> {
+        extensions.get().expect("the router adds it to every request")
+    }
+
+    /// The account of the caller, if the cluster has quotas. From now on, the request is charged to it.
+    pub(crate) fn account(&self, access: &Access) -> Option<&Arc<Account>> {
+        let open = || {
+            let account = quota::account(access);
+            let charged = Arc::clone(&account);
+            self.work.on_end(move |time| charged.charge_time(time));
+            account
+        };
+        access.has_quotas().then(|| self.account.get_or_init(open))
+    }
+
+    /// Waits for a turn of the caller, unless that takes long.
+    pub(crate) async fn turn(&self, access: &Access, turn: Turn) -> Result<Held, OverQuota> {
+        self.account(access);
+        self.turns.take(access, turn).await
+    }
+
+    /// Like [`Self::turn`], and keeps the turn until all work of the request has ended. So a client cannot
+    /// get more threads by disconnecting.
+    pub(crate) async fn keep_turn(&self, access: &Access, turn: Turn) -> Result<(), OverQuota> {
+        let held = self.turn(access, turn).await?;
+        self.work.on_end(move |_| drop(held));
+        Ok(())
+    }
+
+    /// Waits until the caller's quota of this key admits the request, unless that takes long.
+    pub(crate) async fn admit(&self, access: &Access, key: QuotaKey) -> Result<(), OverQuota> {
+        let Some(account) = self.account(access) else { return Ok(()) };
+        quota::admit(account, key).await
+    }
+
+    /// Waits until a stream of records may continue, however long that takes. Cancel-safe.
+    pub(crate) async fn pace(&self, access: &Access) {
+        let Some(account) = self.account(access) else { return };
+        account.charge_time(self.work.take());
+        account.throttle(QuotaKey::RequestPercentage);
+        account.throttle(QuotaKey::ProducerByteRate);
+        account.wait().await;
+    }
+
+    /// Charges bytes of records.
+    pub(crate) fn charge(&self, key: QuotaKey, bytes: usize) {
+        if let Some(account) = self.account.get() {
+            account.charge(key, bytes as f64);
+        }
+    }
+
+    /// Runs a part of the request, and measures its processing time.
+    pub(crate) async fn metered<T>(&self, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        poll_fn(|cx| self.work.measure(|| work.as_mut().poll(cx))).await
+    }
+}
