@@ -216,7 +216,7 @@ static HANDLERS: &[Handler] = &[
     handler!(|cx, it: PipelineRequest| it.respond(cx.access()?).await),
     handler!(|cx, it: StatementRequest| statements::respond(cx.node()?, it).await?),
     // The sender has checked the permissions.
-    handler!(|cx, it: RegistryRequest| cx.node()?.registry.execute(&it).await)
+    handler!(|cx, it: RegistryRequest| cx.access()?.schemas().execute_here(&it).await)
         .up_to(METADATA_BYTES_MAX),
     handler!(|cx, it: AppendAudit| {
         let node = cx.node()?;

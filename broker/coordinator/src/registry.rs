@@ -32,6 +32,7 @@ use self::records::{Content, Key};
 mod basis;
 mod decide;
 mod error;
+mod limits;
 mod lookup;
 mod model;
 pub mod names;
@@ -55,11 +56,13 @@ pub struct Registry {
     contexts: BTreeSet<String>,
     /// The byte forms of each key that have a value in the log, with their sizes in memory. Other
     /// registries have ordered the fields of a key differently, and compaction compares bytes.
-    forms: BTreeMap<Key, Vec<(Bytes, usize)>>,
+    forms: BTreeMap<Key, Vec<Form>>,
     /// The deleted keys that still have a form. They would return when their tombstones are compacted away.
     orphans: BTreeSet<Key>,
     /// The sum of the sizes in `forms`.
     bytes: usize,
+    /// The same sum for each owner.
+    bytes_by_owner: BTreeMap<String, usize>,
     highest_id: u32,
     skipped: Option<(u64, String)>,
 }
@@ -69,6 +72,14 @@ struct Entry {
     version: SubjectVersion,
     /// What its registration has changed in the meaning of values.
     warning: Option<String>,
+}
+
+/// A key in the log, with the size and the owner of its record.
+#[derive(Debug)]
+struct Form {
+    key: Bytes,
+    bytes: usize,
+    owner: Option<String>,
 }
 
 /// The versions that have some value.
@@ -91,7 +102,7 @@ impl Registry {
 
     fn try_apply(&mut self, form: &[u8], value: Option<&[u8]>) -> Result<(), String> {
         let Some(key) = Key::decode(form)? else { return Ok(()) };
-        self.note_form(&key, form, value.map(|value| form.len() + value.len() + tree_bytes(value)));
+        self.note_form(&key, form, value);
         let Some(value) = value else {
             self.remove(key);
             return Ok(());
@@ -121,14 +132,22 @@ impl Registry {
         Ok(())
     }
 
-    fn note_form(&mut self, key: &Key, form: &[u8], bytes: Option<usize>) {
+    fn note_form(&mut self, key: &Key, form: &[u8], value: Option<&[u8]>) {
         let forms = self.forms.entry(key.clone()).or_default();
-        if let Some(at) = forms.iter().position(|(known, _)| known == form) {
-            self.bytes -= forms.swap_remove(at).1;
+        if let Some(at) = forms.iter().position(|known| known.key == form) {
+            let Form { bytes, owner, .. } = forms.swap_remove(at);
+            self.bytes -= bytes;
+            if let Some(used) = owner.and_then(|owner| self.bytes_by_owner.get_mut(&owner)) {
+                *used -= bytes;
+            }
         }
-        if let Some(bytes) = bytes {
+        if let Some(value) = value {
+            let (bytes, owner) = (records::memory_bytes(form, value), records::owner_in(value));
             self.bytes += bytes;
-            forms.push((Bytes::copy_from_slice(form), bytes));
+            if let Some(owner) = &owner {
+                *self.bytes_by_owner.entry(owner.clone()).or_default() += bytes;
+            }
+            forms.push(Form { key: Bytes::copy_from_slice(form), bytes, owner });
         } else if forms.is_empty() {
             self.forms.remove(key);
         }

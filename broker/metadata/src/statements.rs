@@ -141,6 +141,11 @@ impl Statement {
         self.owner.rsplit_once(' ').map_or(&self.owner, |(principal, _)| principal)
     }
 
+    /// The size of its text, declarations and samples.
+    pub fn bytes(&self) -> usize {
+        self.text.len() + self.uses.copied_bytes()
+    }
+
     /// The internal topic to which a rebuild writes its rows. It continues to do so after the switch.
     pub fn rebuilt_rows(&self) -> Option<String> {
         self.namespace

@@ -11,6 +11,7 @@
 //!
 //! The outbox survives every crash. The tally and the queue are in memory: a crash loses them.
 
+use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -36,6 +37,9 @@ mod queue;
 mod tally;
 pub mod topic;
 
+/// The bytes of individual events that the changes of one user may add in an interval.
+const DETAILED_BYTES_MAX: usize = 1 << 20;
+
 /// Collects the events of this node.
 #[derive(Debug)]
 pub struct Audit {
@@ -47,6 +51,9 @@ pub struct Audit {
     run: u64,
     next_id: AtomicU64,
     tally: Tally,
+    /// What each user has used of [`DETAILED_BYTES_MAX`]. Routine changes (`true`) are counted separately,
+    /// so that a user's consumers do not displace the details of that user's other changes.
+    detailed_bytes: Mutex<HashMap<(String, bool), usize>>,
     queue: Mutex<Queue>,
     /// Notified when the queue gets an event.
     pub(crate) queued: Notify,
@@ -73,6 +80,7 @@ impl Audit {
             run: u64::from_le_bytes(random()),
             next_id: AtomicU64::new(0),
             tally: Tally::new(),
+            detailed_bytes: Mutex::default(),
             queue: Mutex::default(),
             queued: Notify::new(),
             appender: Appender::default(),
@@ -133,8 +141,25 @@ impl Audit {
         }
     }
 
+    /// The bytes of individual events that a user's changes may still add in this interval.
+    pub(crate) fn room(&self, user: &str, is_routine: bool) -> usize {
+        let used = self.detailed_bytes.lock().get(&(user.to_owned(), is_routine)).copied();
+        DETAILED_BYTES_MAX.saturating_sub(used.unwrap_or(0))
+    }
+
+    /// Takes bytes from the [room](Self::room) of a user, and logs when that is used up.
+    pub(crate) fn charge(&self, user: &str, is_routine: bool, bytes: usize) {
+        let mut by_user = self.detailed_bytes.lock();
+        let used = by_user.entry((user.to_owned(), is_routine)).or_default();
+        if *used < DETAILED_BYTES_MAX && *used + bytes >= DETAILED_BYTES_MAX {
+            tracing::info!(user, "summarizing the audit events of a user until the interval ends");
+        }
+        *used += bytes;
+    }
+
     /// Moves the counts to the queue, and starts to count again.
     pub(crate) fn end_interval(&self) {
+        self.detailed_bytes.lock().clear();
         for event in self.tally.take() {
             self.enqueue(Event { id: self.new_id(), ..event });
         }

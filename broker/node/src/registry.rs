@@ -23,6 +23,7 @@ use vltava_coordinator::registry::{
     Basis, Change, Decision, NewSchema, Prepared, Purpose, Query, Registry, RegistryError,
     Response, Source,
 };
+use vltava_metadata::decide::limits::Limited;
 use vltava_metadata::live_config::LiveConfig;
 use vltava_protocol::ids::LeaderEpoch;
 use vltava_protocol::version::ClusterVersion;
@@ -117,13 +118,18 @@ impl RegistryRuntime {
     }
 
     /// Executes a request, if this node leads. If the future is dropped, a change may still take effect.
-    pub async fn execute(&self, request: &RegistryRequest) -> Result<Response, Failure> {
+    /// The records that it writes are charged to `by`.
+    pub(crate) async fn execute(
+        &self,
+        by: Option<Limited<'_>>,
+        request: &RegistryRequest,
+    ) -> Result<Response, Failure> {
         let leader = Leader::new(self).await?;
         let result = match request {
             RegistryRequest::Query(query) => self.query(query).map_err(Failure::from),
-            RegistryRequest::Change(change) => self.change(&leader, change).await,
+            RegistryRequest::Change(change) => self.change(&leader, by, change).await,
             RegistryRequest::Schema { subject, schema, purpose } => {
-                self.submit(&leader, subject, schema, *purpose).await
+                self.submit(&leader, by, subject, schema, *purpose).await
             }
         };
         let result = match result {
@@ -199,11 +205,17 @@ impl RegistryRuntime {
         stored.map_err(|error| Failure::NotDone(format!("cannot store the highest id: {error}")))
     }
 
-    async fn change(&self, leader: &Leader<'_>, change: &Change) -> Result<Response, Failure> {
+    async fn change(
+        &self,
+        leader: &Leader<'_>,
+        by: Option<Limited<'_>>,
+        change: &Change,
+    ) -> Result<Response, Failure> {
         if leader.follows() {
             return Err(following().into());
         }
-        let decide = |registry: &Registry, _| registry.decide(change).map(Some);
+        let decide =
+            |registry: &Registry, _| self.charged(registry, by, registry.decide(change)?).map(Some);
         let response = self.write(leader, change.removes_ids(), &decide).await?;
         Ok(response.expect("a change is always decided"))
     }
@@ -211,6 +223,7 @@ impl RegistryRuntime {
     async fn submit(
         &self,
         leader: &Leader<'_>,
+        by: Option<Limited<'_>>,
         subject: &str,
         schema: &NewSchema,
         purpose: Purpose,
@@ -228,12 +241,27 @@ impl RegistryRuntime {
             if registry.basis(subject, schema, purpose)? != *basis {
                 return Ok(None);
             }
-            registry.register(&basis, prepared.clone(), highest_id, self.clock.now()).map(Some)
+            let decision =
+                registry.register(&basis, prepared.clone(), highest_id, self.clock.now())?;
+            self.charged(registry, by, decision).map(Some)
         };
         let response = self.write(leader, false, &decide).await?;
         response.ok_or_else(|| {
             Failure::NotDone("the subject keeps being changed by concurrent requests".to_owned())
         })
+    }
+
+    /// Charges a decision to a user. Records have owners only from cluster version 6 on.
+    fn charged(
+        &self,
+        registry: &Registry,
+        by: Option<Limited<'_>>,
+        mut decision: Decision,
+    ) -> Result<Decision, RegistryError> {
+        if let Some(by) = by.filter(|_| self.has_version_6()) {
+            registry.charge(by, &mut decision)?;
+        }
+        Ok(decision)
     }
 
     async fn evaluate(

@@ -298,7 +298,7 @@ impl Registry {
     /// A tombstone for each form of each key.
     fn tombstones(&self, keys: impl IntoIterator<Item = Key>) -> Vec<Record> {
         let forms = keys.into_iter().filter_map(|key| self.forms.get(&key)).flatten();
-        forms.map(|(form, _)| (form.clone(), None)).collect()
+        forms.map(|form| (form.key.clone(), None)).collect()
     }
 
     /// Also completes the deletions that another registry has begun.

@@ -9,7 +9,7 @@
 //! | `CLEAR_SUBJECT`, scope | nothing more: the soft deleted versions earlier in the log are gone |
 //!
 //! Keys are written byte for byte as that registry writes them today, and read in any order of their fields.
-//! It ignores the field that we add to a value, `warning`.
+//! It ignores the fields that we add to a value, `warning` and `vltavaOwner`.
 
 use std::sync::Arc;
 
@@ -22,6 +22,8 @@ use vltava_schemas::scan;
 use super::{Config, Definition, Entry, Mode, SubjectVersion};
 
 const TENANT: &str = "default";
+/// The field of a value with the user to whom the record is charged. Since cluster version 6.
+const OWNER: &str = "vltavaOwner";
 
 /// A key, and a value or a tombstone.
 pub(super) type Record = (Bytes, Option<Bytes>);
@@ -131,7 +133,9 @@ impl Content {
             }
             Key::Config(scope) => {
                 let mut config: Config = parse(bytes, "configuration")?;
-                config.other.retain(|name, _| !matches!(&**name, "subject" | "offset" | "ts"));
+                config
+                    .other
+                    .retain(|name, _| !matches!(&**name, "subject" | "offset" | "ts" | OWNER));
                 Self::Config(scope, config)
             }
             Key::Mode(scope) => Self::Mode(scope, fields()?.mode.ok_or_else(|| missing("mode"))?),
@@ -166,7 +170,8 @@ impl Content {
         };
         value["subject"] = subject.into();
         if let Value::Object(fields) = &mut value {
-            fields.retain(|_, value| !value.is_null());
+            // A configuration can have any field, but a client must not choose the owner.
+            fields.retain(|name, value| !value.is_null() && name != OWNER);
         }
         (key.encode(), Some(value.to_string().into()))
     }
@@ -176,6 +181,28 @@ impl Content {
 pub(super) fn id_in(key: &Key, value: &[u8]) -> u32 {
     let fields = matches!(key, Key::Schema(..)).then(|| parse::<ValueFields>(value, "value").ok());
     fields.flatten().and_then(|fields| fields.id).unwrap_or(0)
+}
+
+/// The user to whom a value is charged.
+pub(super) fn owner_in(value: &[u8]) -> Option<String> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Owned {
+        vltava_owner: Option<String>,
+    }
+    parse::<Owned>(value, "value").ok()?.vltava_owner
+}
+
+/// Adds the owner to a value from [`Content::encode`], which is a JSON object without one.
+pub(super) fn with_owner(value: &[u8], user: &str) -> Bytes {
+    let separator = if value == b"{}" { "" } else { "," };
+    let start = format!(r#"{{"{OWNER}":{}{separator}"#, json!(user));
+    [start.as_bytes(), &value[1..]].concat().into()
+}
+
+/// About how much memory a record takes once it is applied.
+pub(super) fn memory_bytes(key: &[u8], value: &[u8]) -> usize {
+    key.len() + value.len() + tree_bytes(value)
 }
 
 /// About how much memory a JSON text takes as a [`Value`], in addition to its strings. That can be a hundred

@@ -644,6 +644,15 @@ config_table! {
     user_max_overrides: String = key("user.max.overrides", "").cluster_wide();
     /// The maximum number of partitions in the topics of one user. Not a Kafka setting.
     user_max_partitions: i64 = key("user.max.partitions", "5000").at_least(0).cluster_wide();
+    /// The maximum size of the texts and declarations of one user's SQL pipelines. Not a Kafka setting.
+    user_max_pipeline_bytes: i64 =
+        key("user.max.pipeline.bytes", "2097152").at_least(0).cluster_wide().since(ClusterVersion::V6);
+    /// The maximum number of SQL pipelines of one user. Not a Kafka setting.
+    user_max_pipelines: i64 =
+        key("user.max.pipelines", "500").at_least(0).cluster_wide().since(ClusterVersion::V6);
+    /// The maximum memory that one user's entries in the schema registry may take. Not a Kafka setting.
+    user_max_schema_bytes: i64 =
+        key("user.max.schema.bytes", "67108864").at_least(0).cluster_wide().since(ClusterVersion::V6);
     /// The maximum number of partitions in all share sessions of one user with a node. Not a Kafka setting.
     user_max_share_partitions: i64 =
         key("user.max.share.partitions", "200000").at_least(0).cluster_wide();

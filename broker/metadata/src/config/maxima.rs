@@ -51,6 +51,9 @@ limits! {
     Groups: "user.max.groups", "groups", config.user_max_groups;
     NameBytes: "user.max.name.bytes", "bytes in a name", config.user_max_name_bytes;
     Partitions: "user.max.partitions", "partitions", config.user_max_partitions;
+    PipelineBytes: "user.max.pipeline.bytes", "bytes of SQL pipelines", config.user_max_pipeline_bytes;
+    Pipelines: "user.max.pipelines", "SQL pipelines", config.user_max_pipelines;
+    SchemaBytes: "user.max.schema.bytes", "bytes in the schema registry", config.user_max_schema_bytes;
     SharePartitions: "user.max.share.partitions", "partitions in share sessions",
         config.user_max_share_partitions;
     ShareSessions: "user.max.share.sessions", "share sessions", config.user_max_share_sessions;

@@ -6,6 +6,7 @@
 use super::broker::BROKER_KEYS;
 use super::key::{ConfigError, ConfigKey, shown};
 use super::layers::Overrides;
+use super::maxima::{OVERRIDES, USER_PREFIX};
 use super::resource::ResourceKind;
 use super::topic::TOPIC_KEYS;
 use crate::ClusterVersion;
@@ -34,14 +35,14 @@ impl<'a> Stored<'a> {
 
     /// The lowest cluster version that has all these keys and values.
     pub fn since(self) -> ClusterVersion {
-        let versions = self.entries().filter_map(|(_, value, key)| Some(key?.value_since(value)));
+        let versions = self.entries().filter_map(|(_, value, key)| Some(value_since(key?, value)));
         versions.max().unwrap_or_default()
     }
 
     /// Refuses keys and values that are newer than the `current` version of the cluster.
     pub fn check_finalized(self, current: ClusterVersion) -> Result<(), ConfigError> {
         for (name, value, key) in self.entries() {
-            let since = key.map_or(ClusterVersion::FIRST, |key| key.value_since(value));
+            let since = key.map_or(ClusterVersion::FIRST, |key| value_since(key, value));
             if since > current {
                 let setting = format!("{name}={}", shown(value));
                 return Err(ConfigError::NotFinalized { setting, since, current });
@@ -72,6 +73,20 @@ impl<'a> Stored<'a> {
             (name.as_str(), value.as_str(), self.keys.iter().find(|key| key.name == name))
         })
     }
+}
+
+/// The cluster version that a value needs. An override of a limit needs the version of that limit's key,
+/// because an older node rejects the whole configuration if it does not know the limit.
+fn value_since(key: &ConfigKey, value: &str) -> ClusterVersion {
+    if key.name != OVERRIDES {
+        return key.value_since(value);
+    }
+    let versions = value.split(';').filter_map(|entry| {
+        let (_, limit) = entry.rsplit_once('=')?.0.rsplit_once(':')?;
+        let key = BROKER_KEYS.iter().find(|it| it.name.strip_prefix(USER_PREFIX) == Some(limit))?;
+        Some(key.since)
+    });
+    versions.fold(key.since, Ord::max)
 }
 
 #[cfg(test)]
@@ -109,6 +124,13 @@ mod tests {
             assert_eq!(stored.check_finalized(FIRST).is_ok(), since == FIRST, "{name}={value}");
             assert_eq!(stored.check_finalized(NEXT), Ok(()));
         }
+    }
+
+    #[test]
+    fn override_needs_the_version_of_its_limit() {
+        let since = |value: &str| Stored::of_broker(&one(OVERRIDES, value)).since();
+        assert_eq!(since("pipelines:groups=1"), FIRST);
+        assert_eq!(since("a:groups=1;b:pipelines=1"), ClusterVersion::V6);
     }
 
     #[test]

@@ -5,14 +5,17 @@
 
 use std::collections::BTreeSet;
 
+use super::limits::Limited;
 use super::{ControlError, Decision};
-use crate::MetadataImage;
 use crate::config::resource::{PAUSED, ResourceKind};
 use crate::image::TopicKind;
+use crate::limits::Limit;
 use crate::records::MetadataRecord;
+use crate::security::acl::USER;
 use crate::statements::{
     Fence, Phase, REBUILD_INFIX, Statement, Uses, base_name, namespace_of, rebuild_name, rebuild_of,
 };
+use crate::{ClusterVersion, MetadataImage};
 
 /// The most statements of a cluster.
 pub const STATEMENTS_MAX: usize = 2_000;
@@ -97,8 +100,7 @@ pub fn define(image: &MetadataImage, new: &NewStatement) -> Decision<Fence> {
         }
     };
     let others = image.statements.iter().filter(|(other, _)| **other != name);
-    let sizes: Vec<_> =
-        others.clone().map(|(_, other)| other.text.len() + other.uses.copied_bytes()).collect();
+    let sizes: Vec<_> = others.clone().map(|(_, other)| other.bytes()).collect();
     let copied = new.uses.copied_bytes();
     if sizes.len() >= STATEMENTS_MAX
         || new.text.len() > TEXT_BYTES_MAX
@@ -120,6 +122,40 @@ pub fn define(image: &MetadataImage, new: &NewStatement) -> Decision<Fence> {
         namespace,
     };
     Ok(store(name, statement))
+}
+
+/// Like [`define`], but also applies the limits of the new owner. These apply from cluster version 6 on,
+/// because they cannot be raised earlier.
+///
+/// Only growth is rejected. A rebuild is checked like a replacement, so it is possible at the limit.
+pub fn define_limited(
+    image: &MetadataImage,
+    by: Option<Limited<'_>>,
+    new: &NewStatement,
+) -> Decision<Fence> {
+    let decided = define(image, new)?;
+    let Some(Limited { user, limits }) = by.filter(|_| image.version >= ClusterVersion::V6) else {
+        return Ok(decided);
+    };
+    let new_bytes = new.text.len() + new.uses.copied_bytes();
+    let (mut count, mut bytes, mut replaced_bytes) = (1, new_bytes, None);
+    let statements = image.statements.iter();
+    for (name, own) in statements.filter(|(_, it)| it.owner_name().strip_prefix(USER) == Some(user))
+    {
+        if *name == new.name {
+            replaced_bytes = Some(own.bytes());
+        } else {
+            count += 1;
+            bytes += own.bytes();
+        }
+    }
+    if replaced_bytes.is_none() {
+        limits.check(Limit::Pipelines, user, count)?;
+    }
+    if new_bytes > replaced_bytes.unwrap_or(0) {
+        limits.check(Limit::PipelineBytes, user, bytes)?;
+    }
+    Ok(decided)
 }
 
 fn store(name: String, statement: Statement) -> (Option<MetadataRecord>, Fence) {

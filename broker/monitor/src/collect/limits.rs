@@ -15,8 +15,7 @@ const LISTED_MAX: usize = 100;
 
 /// The highest usages, each with its part of the limit.
 fn usage(node: &Node) -> Vec<(Usage, f64)> {
-    let image = node.follower.image();
-    let all = node.limits.usage().into_iter().chain(image.usage()).filter(|it| it.used > 0);
+    let all = node.usage().into_iter().filter(|it| it.used > 0);
     let with_part = |usage: Usage| {
         let part = usage.used as f64 / node.limits.max(usage.limit, &usage.user).max(1) as f64;
         (usage, part)

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use vltava_metadata::audit::{Event, Kind, Outcome};
 use vltava_metadata::decide::{ControlError, RESOURCES_PER_REQUEST_MAX};
+use vltava_metadata::security::{Operation, Resource};
 use vltava_protocol::error_code::ErrorCode;
 
 use super::Access;
@@ -21,6 +22,8 @@ use crate::controller::Controller;
 const MADE: Limits = Limits { individual_events: 100, keys: 10_000, per_user: usize::MAX };
 /// For those that some clients make all the time.
 const ROUTINE: Limits = Limits { individual_events: 10, ..MADE };
+/// For those of a user who has no room for more individual events in this interval.
+const SUMMARIZED: Limits = Limits { individual_events: 0, keys: 1_000, ..MADE };
 /// For attempts that anybody can make.
 const REFUSED: Limits = Limits { individual_events: 10, keys: 200, per_user: 300 };
 /// The most rules in an event.
@@ -135,13 +138,30 @@ impl Access {
     }
 
     /// The controller that commits the events of these changes, and whether it does: while the outbox is
-    /// full, they take the way of all other events.
+    /// full, or if they exceed the caller's limit, they take the way of all other events.
     fn controller_for(&self, changes: &[Change]) -> (Controller, bool) {
         let has_room = !self.node.follower.image().audit.is_full();
         let events = changes.iter().filter(|_| has_room).filter_map(|change| {
             Some(change.completed(Event::clone(change.event.as_ref()?), Outcome::Ok, None))
         });
-        (self.controller().auditing(events.collect()), has_room)
+        let events: Vec<Event> = events.collect();
+        if let Some(user) = self.user_with_audit_limit().filter(|_| !events.is_empty()) {
+            let bytes: usize = events.iter().map(|event| event.encode().len()).sum();
+            if bytes > self.node.audit.room(user, false) {
+                return (self.controller().auditing(Vec::new()), false);
+            }
+            self.node.audit.charge(user, false, bytes);
+        }
+        (self.controller().auditing(events), has_room)
+    }
+
+    /// The caller's name, if its changes are summarized beyond a limit. Those of an administrator never are:
+    /// a flood must not hide which ACLs or settings of the cluster were changed.
+    fn user_with_audit_limit(&self) -> Option<&str> {
+        let (user, metadata) = (self.limited()?.user, self.metadata());
+        let is_administrator = metadata.may(Operation::Alter, Resource::Cluster)
+            || metadata.may(Operation::AlterConfigs, Resource::Cluster);
+        (!is_administrator).then_some(user)
     }
 }
 
@@ -232,14 +252,23 @@ impl Change {
         let audit = &self.access.node.audit;
         // The metadata log may have an event with the first id.
         let event = self.completed(Event { id: audit.new_id(), ..*event }, result, error);
+        let is_made = matches!(result, Outcome::Ok | Outcome::Unknown);
+        let charged = self.access.user_with_audit_limit().filter(|_| is_made);
+        let is_summarized = charged.is_some_and(|user| audit.room(user, self.is_routine) == 0);
         let limits = match result {
             Outcome::Denied | Outcome::Failed => REFUSED,
+            _ if is_summarized => SUMMARIZED,
             _ if self.is_routine => ROUTINE,
             _ => MADE,
         };
-        let category = (Kind::Change, &event.user, &event.action, result);
+        let category = (Kind::Change, &event.user, &event.action, result, is_summarized);
         let key = (category, event.address, &event.resource, error);
-        audit.report(&key, &category, limits, || Some(event.clone()));
+        audit.report(&key, &category, limits, || {
+            if let Some(user) = charged.filter(|_| !is_summarized) {
+                audit.charge(user, self.is_routine, event.encode().len());
+            }
+            Some(event.clone())
+        });
     }
 }
 

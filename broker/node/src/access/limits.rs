@@ -1,12 +1,16 @@
 //! The caller as the limits per user see it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use vltava_coordinator::shard::Sender;
 use vltava_metadata::decide::limits::Limited;
-use vltava_metadata::limits::UserLimits;
+use vltava_metadata::limits::{Limit, Usage, UserLimits};
+use vltava_metadata::security::Caller;
 
 use super::Access;
+use super::statements::EXTERNAL;
+use crate::Node;
 use crate::resources::{Pool, Resources, Use};
 
 impl Access {
@@ -50,5 +54,30 @@ impl Access {
     pub(crate) fn limited(&self) -> Option<Limited<'_>> {
         let Sender { user, is_limited } = self.sender();
         is_limited.then_some(Limited { user, limits: &self.node.limits })
+    }
+}
+
+impl Node {
+    /// What each user holds on this node, in the metadata, and in this node's copy of the schema registry.
+    pub fn usage(&self) -> Vec<Usage> {
+        let image = self.follower.image();
+        let mut pipelines: BTreeMap<(Limit, Arc<str>), usize> = BTreeMap::new();
+        for statement in image.statements.values() {
+            let owner = Caller::from_setting(statement.owner.trim_end_matches(EXTERNAL));
+            let Some(owner) = owner.filter(|it| self.policy.is_limited(it)) else { continue };
+            for (limit, used) in [(Limit::Pipelines, 1), (Limit::PipelineBytes, statement.bytes())]
+            {
+                *pipelines.entry((limit, owner.principal.name().into())).or_default() += used;
+            }
+        }
+        let mut usage = self.limits.usage();
+        usage.extend(image.usage());
+        usage.extend(pipelines.into_iter().map(|((limit, user), used)| Usage {
+            limit,
+            user,
+            used,
+        }));
+        usage.extend(self.registry.copy.read(|registry, _| registry.usage()));
+        usage
     }
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use vltava_metadata::audit::Outcome;
 use vltava_metadata::decide::statements::{
-    Mode, NAME_BYTES_MAX, NewStatement, Refusal, begin_drop, check_name, define,
+    Mode, NAME_BYTES_MAX, NewStatement, Refusal, begin_drop, check_name, define_limited,
 };
 use vltava_metadata::decide::{ControlError, NewTopic};
 use vltava_metadata::security::acl::{ResourceType, SUBJECT_PREFIX};
@@ -155,7 +155,7 @@ impl Access {
             }
             _ => refused(error, name.span),
         };
-        define(&image, &new).map_err(refusal)?;
+        define_limited(&image, self.limited(), &new).map_err(refusal)?;
         self.create_outputs(outputs.clone(), true, create, &plan).await?;
         match preview {
             Some(preview) if confirmed != Some(&preview.token) => {
@@ -186,8 +186,8 @@ impl Access {
             let continued = old.filter(|_| !create.rebuild);
             new.uses.table_layout = continued.map_or(layout, |it| it.uses.table_layout);
         }
-        let stored =
-            change.commit(async |it| it.change_statement(&|image| define(image, &new)).await).await;
+        let decide = |image: &MetadataImage| define_limited(image, self.limited(), &new);
+        let stored = change.commit(async |it| it.change_statement(&decide).await).await;
         let fence = stored.map_err(refusal)?;
         tracing::info!(pipeline = fence.name, owner = %self.caller().principal, "stored a statement");
         let notes = note.into_iter().chain(waits).chain(self.other_writer(&image, &new));
@@ -611,8 +611,13 @@ fn span_of(topic: &str, create: &CreatePipeline, plan: &Plan) -> Span {
 }
 
 fn refused(error: ControlError, span: Span) -> StatementError {
-    let ControlError::Statement(refusal) = error else {
-        return StatementError::Failed(error.to_string());
+    let refusal = match error {
+        ControlError::Statement(refusal) => refusal,
+        ControlError::Limit(exceeded) => {
+            let help = "drop pipelines that are no longer needed, or ask for a higher limit";
+            return StatementError::Invalid(SqlError::new(span, exceeded, help));
+        }
+        other => return StatementError::Failed(other.to_string()),
     };
     let help = match &refusal {
         Refusal::Name => {

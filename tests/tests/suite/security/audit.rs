@@ -36,6 +36,7 @@ pub(super) fn add(suite: &mut Suite) {
         .takes(1, 30);
     suite.add_with(&broker, audit_log_is_read_only_with_a_rule_that_names_it).takes(1, 30);
     suite.add(history::audit_log_equals_a_model_also_after_crashes).takes(3, 50);
+    suite.add(changes_beyond_the_limit_of_a_user_are_summarized).takes(1, 30);
     suite.add(guessing_is_slowed_by_address_and_audited).takes(1, 30);
 }
 
@@ -220,6 +221,27 @@ fn ledger_of_a_mirror_is_changed_only_with_a_permission_on_the_cluster(broker: &
     assert_eq!(refusals()?, 2);
     rules.allow(CLUSTER, ALTER)?;
     assert_eq!(refusals()?, 1);
+    Ok(())
+}
+
+/// The interval only ends when the node stops.
+fn changes_beyond_the_limit_of_a_user_are_summarized() -> Tested {
+    let mut broker = Broker::start(options().set("audit.interval.ms", "3600000"))?;
+    let user = new_user(&broker)?;
+    let topic = requests::create_topic(&mut RawClient::connect(broker.bootstrap())?, "t", 1, &[])?;
+    Rules::of(&broker, &user)?.allow(TOPIC, ALL)?;
+    let mut client = connect_as(&broker, &user)?;
+    // The 18th event with this value reaches 1 MiB.
+    let value = "0".repeat(60_000) + "3600000";
+    for _ in 0..30 {
+        assert_eq!(set_config(&mut client, (TOPIC, topic.as_str()), "retention.ms", &value)?, 0);
+    }
+    let filter = format!("--kind change --user {user} --resource topic:{topic}");
+    await_events(&broker, &filter, |events| events.len() >= 18)?;
+    broker.terminate()?;
+    broker.restart()?;
+    let events = await_events(&broker, &filter, |events| events.len() > 18)?;
+    assert_eq!((events.len(), events[18].count, events[18].details.len()), (19, 12, 0));
     Ok(())
 }
 

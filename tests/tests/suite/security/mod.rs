@@ -19,6 +19,7 @@ mod rotation;
 mod sql;
 mod start;
 mod statements;
+mod teams;
 mod tenant;
 mod tokens;
 mod tools;
@@ -69,6 +70,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(statements::internal_topics_of_a_statement_count_for_its_owner).takes(2, 40);
     suite.add(statements::statement_needs_permissions_on_its_routes_and_secrets).takes(1, 40);
     suite.add(workers::worker_needs_an_allowed_url_and_is_called_only_for_its_users).takes(2, 40);
+    teams::add(suite);
     tokens::add(suite);
     own_client::add(suite);
     audit::add(suite);

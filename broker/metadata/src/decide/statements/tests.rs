@@ -7,6 +7,7 @@ use rand_chacha::ChaCha8Rng;
 use vltava_protocol::ids::TopicId;
 
 use super::*;
+use crate::limits::{Maxima, UserLimits};
 
 fn new(name: &str, reads: &[&str], writes: &str) -> NewStatement {
     let reads = reads.iter().map(|topic| ((*topic).to_owned(), 1)).collect();
@@ -256,4 +257,31 @@ fn table_with_another_writer_is_not_rebuilt() {
     create(&mut image, &new("q", &["a"], "ta*")).unwrap();
     let wanted = NewStatement { mode: Mode::Rebuild(old), ..new("p", &["a"], "table") };
     assert_eq!(create(&mut image, &wanted), Err(Refusal::SharedTable("table".into())));
+}
+
+#[test]
+fn user_above_its_limits_can_replace_and_rebuild_but_not_grow() {
+    let mut image = MetadataImage::default();
+    create(&mut image, &new("first", &["a"], "b")).unwrap();
+    let fence = create(&mut image, &new("second", &["a"], "c")).unwrap();
+    let maxima = Maxima::unlimited().with(Limit::Pipelines, 1).with(Limit::PipelineBytes, 5);
+    let limits = UserLimits::new(maxima);
+    for (user, name, text, mode, expected) in [
+        ("ada", "third", "text", Mode::Create, Some(Limit::Pipelines)),
+        ("bob", "third", "text", Mode::Create, None),
+        ("ada", "second", "same", Mode::Replace(fence.clone()), None),
+        ("ada", "second", "same", Mode::Rebuild(fence.clone()), None),
+        ("ada", "second", "texts", Mode::Replace(fence), Some(Limit::PipelineBytes)),
+    ] {
+        let statement = NewStatement { text: text.to_owned(), mode, ..new(name, &["a"], "c") };
+        let by = Some(Limited { user, limits: &limits });
+        image.version = ClusterVersion::FIRST;
+        define_limited(&image, by, &statement).unwrap();
+        image.version = ClusterVersion::V6;
+        let exceeded = define_limited(&image, by, &statement).err().map(|error| match error {
+            ControlError::Limit(exceeded) => exceeded.limit,
+            other => panic!("{other}"),
+        });
+        assert_eq!(exceeded, expected, "{user}: {statement:?}");
+    }
 }

@@ -83,17 +83,30 @@ impl Schemas {
             return Err(Failure::NotDone(format!("the topic {SCHEMAS_TOPIC} has no leader")));
         };
         if leader == node.node_id {
-            return node.registry.execute(request).await;
+            return self.execute_here(request).await;
         }
-        node.peers.ask(leader, request).await.unwrap_or_else(|error| {
-            let reason = format!("cannot reach node {leader}, which leads it: {error}");
-            Err(match error {
-                PeerError::Unanswered(error) if error.kind() != ErrorKind::ConnectionRefused => {
-                    RegistryError::Unavailable(reason).into()
-                }
-                _ => Failure::NotDone(reason),
-            })
-        })
+        node.peers.ask_as(self.access.caller.clone(), leader, request).await.unwrap_or_else(
+            |error| {
+                let reason = format!("cannot reach node {leader}, which leads it: {error}");
+                Err(match error {
+                    PeerError::Unanswered(error)
+                        if error.kind() != ErrorKind::ConnectionRefused =>
+                    {
+                        RegistryError::Unavailable(reason).into()
+                    }
+                    _ => Failure::NotDone(reason),
+                })
+            },
+        )
+    }
+
+    /// Executes a request if this node leads, within the caller's limits. The node that has received the
+    /// request must have checked the permissions.
+    pub async fn execute_here(
+        &self,
+        request: &RegistryRequest,
+    ) -> std::result::Result<Response, Failure> {
+        self.access.node.registry.execute(self.access.limited(), request).await
     }
 
     async fn ask_copy(&self, request: &RegistryRequest) -> Option<Response> {

@@ -1,0 +1,71 @@
+//! Teams with the permissions that the documentation gives them: what they can store, and what they learn.
+
+use serde_json::json;
+use vltava_tests::harness::sql::Sql;
+use vltava_tests::harness::{Broker, BrokerOptions, Suite, Tested, http, paths, until};
+
+use super::commands::run_as_admin;
+use super::pages::basic;
+use super::{PASSWORD, new_user};
+use crate::suite::BINARY;
+
+pub(super) fn add(suite: &mut Suite) {
+    suite.add(team_stores_pipelines_and_schemas_up_to_its_limits).takes(2, 40);
+}
+
+/// Adds a user with the ACLs of the section "Add a team", and the topic `shop_in`.
+fn add_team(broker: &Broker) -> Tested<String> {
+    let page = std::fs::read_to_string(paths::tests_crate().join("../docs/operate/quotas.md"))?;
+    let user = new_user(broker)?;
+    for rule in page.lines().filter_map(|line| line.strip_prefix("vltava acl allow User:shop ")) {
+        run_as_admin(broker, &format!("acl allow User:{user} {}", rule.replace('\'', "")))?;
+    }
+    run_as_admin(broker, "topic create shop_in")?;
+    Ok(user)
+}
+
+fn team_stores_pipelines_and_schemas_up_to_its_limits() -> Tested {
+    let options = BrokerOptions::new(BINARY).secured().argument("--http").argument("127.0.0.1:0");
+    let options = options.set("user.max.pipelines", "1").set("user.max.schema.bytes", "15000");
+    let mut broker = Broker::start(options)?;
+    let user = add_team(&broker)?;
+    let sql = Sql::at(broker.admin()).logged_in(&user, PASSWORD);
+    let create = |name: &str| {
+        format!("CREATE PIPELINE {name} AS INSERT INTO shop_out SELECT n FROM shop_in")
+    };
+    sql.run(&create("shop_a"))?;
+    sql.refuse(&create("shop_b"), "2 SQL pipelines, and user.max.pipelines allows 1")?;
+    Sql::at(broker.admin()).run(&create("shop_b"))?;
+
+    let login = basic(&user, PASSWORD);
+    let send = |broker: &Broker, line: &str, body: &str| {
+        let headers = [("authorization", &*login), ("content-type", "application/json")];
+        http::request(broker.http()?, line, &headers, body)
+    };
+    let schema = json!({ "type": "record", "name": "R", "doc": "x".repeat(10_000), "fields": [] });
+    let schema = json!({ "schema": schema.to_string() }).to_string();
+    assert_eq!(send(&broker, "POST /subjects/shop_x/versions", &schema)?.status, 200);
+    broker.restart()?;
+    let rejected = until("the registry is loaded", || {
+        let response = send(&broker, "POST /subjects/shop_y/versions", &schema)?;
+        Ok(Some(response).filter(|it| it.status < 500))
+    })?;
+    assert!(rejected.body.contains("user.max.schema.bytes allows 15000"), "{}", rejected.body);
+    let metrics = http::request(broker.admin(), "GET /metrics", &[], "")?.body;
+    for setting in ["user.max.pipelines", "user.max.schema.bytes"] {
+        let series = format!("user_limit_ratio{{user=\"{user}\",setting=\"{setting}\"}}");
+        assert!(metrics.contains(&series), "{series}");
+    }
+    let config = json!({ "alias": "x".repeat(10_000), "vltavaOwner": "other" }).to_string();
+    for (line, body, status) in [
+        ("PUT /config/shop_x", config.as_str(), 422),
+        ("POST /subjects/shop_x/versions", schema.as_str(), 200),
+        ("DELETE /subjects/shop_x", "", 200),
+        ("DELETE /subjects/shop_x?permanent=true", "", 200),
+        ("PUT /config/shop_x", config.as_str(), 200),
+        ("POST /subjects/shop_y/versions", schema.as_str(), 422),
+    ] {
+        assert_eq!(send(&broker, line, body)?.status, status, "{line}");
+    }
+    Ok(())
+}
