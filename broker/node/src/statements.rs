@@ -28,6 +28,7 @@ mod commands;
 mod compare;
 mod differences;
 mod keeper;
+mod outputs;
 mod requests;
 mod runner;
 mod secrets;

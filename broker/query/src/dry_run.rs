@@ -107,6 +107,10 @@ impl Catalog for Topics {
         own.or_else(|| self.cluster.topic(name))
     }
 
+    fn report_missing(&self, topic: &str) {
+        self.cluster.report_missing(topic);
+    }
+
     fn topic_names(&self) -> Vec<String> {
         let mut names = self.cluster.topic_names();
         names

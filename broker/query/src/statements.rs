@@ -239,6 +239,7 @@ impl Runner<'_> {
         let topic = &Name { text, span: topic.span };
         table.iter().try_for_each(|table| self.say(table.to_string()))?;
         if self.topics.topic(&topic.text).is_none() {
+            self.topics.report_missing(&topic.text);
             return Err(missing("topic", topic, "SHOW TOPICS"));
         }
         let _place = self.session.admit(false)?;
@@ -503,6 +504,8 @@ impl Runner<'_> {
 
     fn set_paused(&mut self, name: &Name, is_paused: bool) -> Result<(), Stop> {
         if self.reports(Some(name.text.clone()))?.is_empty() {
+            let group = Resource::Group(&name.text);
+            self.session.access().metadata().report_if_denied(Operation::AlterConfigs, group);
             return Err(missing("pipeline", name, "SHOW PIPELINES"));
         }
         let (session, access) = (&*self.session, self.session.access());

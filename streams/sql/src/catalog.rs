@@ -13,6 +13,9 @@ pub trait Catalog {
     /// A topic, or `None` if it does not exist or is hidden from the author.
     fn topic(&self, name: &str) -> Option<TopicInfo>;
 
+    /// Called when a statement is rejected because it reads a topic that is missing or hidden.
+    fn report_missing(&self, _topic: &str) {}
+
     /// The names of all visible topics, for suggestions.
     fn topic_names(&self) -> Vec<String>;
 

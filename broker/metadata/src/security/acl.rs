@@ -350,6 +350,13 @@ impl AclRules {
         with(name).into_iter().chain(wildcard).flatten().chain(prefixed)
     }
 
+    /// The users and the hosts in the rules for a resource. [`WILDCARD`] stands for all users, and `None` for
+    /// all hosts.
+    pub fn users_of(&self, resource: ResourceType, name: &str) -> Vec<(&str, Option<IpAddr>)> {
+        let rules = self.of(resource, name);
+        rules.map(|rule| (rule.user.as_deref().unwrap_or(WILDCARD), rule.host)).collect()
+    }
+
     /// Decides whether a caller may perform `operation` on the resource with this type and name.
     pub fn decide(
         &self,

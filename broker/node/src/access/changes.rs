@@ -204,6 +204,11 @@ impl Change {
         self.report(outcome, error);
     }
 
+    /// Whether one of its checks has found a permission missing.
+    pub(crate) fn has_denial(&self) -> bool {
+        self.access.trail.as_ref().is_some_and(|trail| trail.0.lock().denying.is_some())
+    }
+
     /// Ends an attempt that turned out to be no change, such as a preview.
     pub(crate) fn discard(&mut self) {
         self.event = None;

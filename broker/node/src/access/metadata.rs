@@ -51,6 +51,22 @@ impl<'a> Metadata<'a> {
         checked
     }
 
+    /// Logs and audits a missing permission, for a request that names a resource and is told that it does not
+    /// exist. Otherwise, names could be tried without a trace.
+    pub fn report_if_denied(&self, operation: Operation, resource: Resource<'_>) {
+        if !self.may(operation, resource) {
+            self.report_denial(operation, resource);
+        }
+    }
+
+    /// Logs and audits a permission that the caller is known to lack.
+    pub(crate) fn report_denial(&self, operation: Operation, resource: Resource<'_>) {
+        if let Some((kind, name)) = self.name_of(resource) {
+            self.log_refusal(operation, kind, &refusals::shortened(&name));
+        }
+        self.report(operation, resource, false);
+    }
+
     /// Like [`Metadata::check`], but also refuses in a dry run.
     pub(super) fn check_even_in_dry_run(
         &self,

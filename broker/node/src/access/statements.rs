@@ -87,7 +87,7 @@ impl Metadata<'_> {
         self.missing_secret(uses)
     }
 
-    pub(crate) fn missing_secret(&self, uses: &Uses) -> Option<MissingRight> {
+    fn missing_secret(&self, uses: &Uses) -> Option<MissingRight> {
         let secret = uses.secrets.iter().find(|secret| !self.may_use_secret(secret))?;
         Some(MissingRight::to_secret(secret))
     }
@@ -95,7 +95,13 @@ impl Metadata<'_> {
     /// The right to a secret that the caller lacks to see a pipeline's state and the reasons of its failures.
     /// They may have values that the pipeline has decrypted.
     pub fn missing_secret_of(&self, pipeline: &str) -> Option<MissingRight> {
-        self.missing_secret(&self.statements().get(pipeline)?.uses)
+        self.missing_secret_in(self.statements().get(pipeline)?)
+    }
+
+    /// The same for a statement. The name of the secret is a part of its text, and is hidden with that.
+    pub(crate) fn missing_secret_in(&self, statement: &Statement) -> Option<MissingRight> {
+        let right = self.missing_secret(&statement.uses)?;
+        Some(if self.sees_text(statement) { right } else { MissingRight::to_secret("<hidden>") })
     }
 
     /// The name of the pipeline that rebuilds one that the caller may describe.
@@ -111,15 +117,18 @@ impl Metadata<'_> {
 
     /// The statement of a pipeline that the caller may describe, if it may also see the text.
     pub fn visible_statement(&self, pipeline: &str) -> Option<&Arc<Statement>> {
-        let statement = self.statements().get(pipeline)?;
+        self.statements().get(pipeline).filter(|statement| self.sees_text(statement))
+    }
+
+    /// Whether the caller may see the text and the owner of a statement.
+    pub(crate) fn sees_text(&self, statement: &Statement) -> bool {
         let Uses { reads, writes, prefix, .. } = &statement.uses;
         let sees =
             |topic: &String| self.may(Operation::Describe, Resource::Topic((&**topic).into()));
-        let is_visible = statement.owner_name() == self.caller().principal.to_string()
+        statement.owner_name() == self.caller().principal.to_string()
             || self.may(Operation::Describe, Resource::Cluster)
             || reads.keys().chain(writes).all(sees)
-                && prefix.iter().all(|prefix| self.may_prefix(Operation::Describe, prefix));
-        is_visible.then_some(statement)
+                && prefix.iter().all(|prefix| self.may_prefix(Operation::Describe, prefix))
     }
 }
 

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::config::topic::{ROWS, ROWS_TABLE, TABLE};
 use vltava_metadata::image::TopicImage;
-use vltava_metadata::security::Operation;
+use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::statements::{Sampled, Statement};
 use vltava_protocol::ids::NodeId;
 use vltava_schemas::wire::SchemaKey;
@@ -94,6 +94,10 @@ impl Catalog for SqlCatalog {
         let partitions =
             self.partitions.get(name).copied().unwrap_or(topic.partitions.len() as i32);
         Some(TopicInfo { partitions, is_table: is_table(topic) })
+    }
+
+    fn report_missing(&self, topic: &str) {
+        self.access.metadata().report_if_denied(Operation::Read, Resource::Topic(topic.into()));
     }
 
     fn topic_names(&self) -> Vec<String> {

@@ -30,6 +30,7 @@ use vltava_streams::log_access::schemas::{NoSchema, SchemaRequest};
 use super::binding::{DIALECT, bind_stored, uses_in};
 use super::catalog::{FIRST_DIALECT, Samples, SqlCatalog, is_table};
 use super::compare::compare;
+use super::outputs::{creation_notes, exposure_warnings};
 use super::requests::{ask, ask_coordinator};
 use super::system;
 use crate::access::schemas::Deleted;
@@ -164,19 +165,14 @@ impl Access {
             Some(_) => {}
             None => self.check_unused(&image, name).await?,
         }
-        let is_kept = |it: &&NewTopic| it.configs.iter().any(|(key, _)| key == "retention.ms");
-        let kept: Vec<_> = outputs.iter().filter(is_kept).map(|it| it.name.as_str()).collect();
+        let mut notes = creation_notes(&outputs);
+        let (author, bound) = (self.clone(), plan.clone());
+        notes.extend(blocking(move || exposure_warnings(&author, &bound)).await?);
         // A worker may come later, and so may the right to it.
         let unusable =
             new.uses.workers.iter().filter_map(|it| self.metadata().check_worker(it).err());
         let waits: Vec<_> =
             unusable.map(|cause| format!("Its records will wait: {cause}.")).collect();
-        let note = (!kept.is_empty()).then(|| {
-            format!(
-                "Created with retention.ms=-1, because the results may be old: {}.",
-                kept.join(", ")
-            )
-        });
         new.uses.schemas.extend(self.register_schema(create, &plan).await?);
         self.create_outputs(outputs, false, create, &plan).await?;
         if dialect > FIRST_DIALECT && plan.reads.iter().all(|it| it.is_table) {
@@ -190,7 +186,7 @@ impl Access {
         let stored = change.commit(async |it| it.change_statement(&decide).await).await;
         let fence = stored.map_err(refusal)?;
         tracing::info!(pipeline = fence.name, owner = %self.caller().principal, "stored a statement");
-        let notes = note.into_iter().chain(waits).chain(self.other_writer(&image, &new));
+        let notes = notes.into_iter().chain(waits).chain(self.other_writer(&image, &new));
         let notes = notes.chain(self.ignored_schemas(&plan).await);
         Ok(Created::Done { notes: notes.chain(self.await_start(&fence).await).collect() })
     }
@@ -364,6 +360,7 @@ impl Access {
         };
         let (owner, caller) = (old.owner_name(), self.caller().principal.to_string());
         if owner != caller {
+            let owner = if self.metadata().sees_text(old) { owner } else { "another user" };
             notes.push(format!("Its owner changes from {owner} to {caller}."));
         }
         let checksum = crc32c([create.text.as_str(), &notes.concat()].concat().as_bytes());
@@ -379,7 +376,7 @@ impl Access {
         dialect: u16,
     ) -> Result<(Effect, Vec<String>), StatementError> {
         let Name { text: name, span } = &create.name;
-        let missing = self.metadata().missing_secret(&old.uses);
+        let missing = self.metadata().missing_secret_in(old);
         if let Some(right) = missing {
             return Err(self.denied(&right, *span));
         }
@@ -396,7 +393,18 @@ impl Access {
             let old = catalog.and_then(|catalog| bind_stored(&catalog, &stored).ok());
             compare(&old.ok_or("the old statement is no longer valid")?, &new)
         });
-        match compared.await? {
+        let mut compared = compared.await?;
+        // The differences quote the old statement.
+        if !self.metadata().sees_text(old) {
+            compared = match compared {
+                Ok(notes) if notes.is_empty() => Ok(notes),
+                Ok(_) => {
+                    Ok(vec!["You may not see the old statement or its differences.".to_owned()])
+                }
+                Err(_) => Err("it differs from the old one, which you may not see".to_owned()),
+            };
+        }
+        match compared {
             Ok(notes) if notes.is_empty() => {
                 let note = format!("{name} continues where it is, with all of its state.");
                 Ok((Effect::Continues, vec![note]))
@@ -531,7 +539,10 @@ impl Access {
 /// Audits a command that has ended before it was committed. Without an error, it was a preview.
 fn finish(mut change: Change, error: Option<&StatementError>) {
     match error {
-        Some(StatementError::Denied(_)) => change.finish_as(Outcome::Denied, None),
+        // For its author, a statement with a hidden topic is only invalid.
+        Some(error) if matches!(error, StatementError::Denied(_)) || change.has_denial() => {
+            change.finish_as(Outcome::Denied, None);
+        }
         Some(_) => change.finish_as(Outcome::Failed, None),
         None => change.discard(),
     }

@@ -7,6 +7,7 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
+use vltava_metadata::security::{Operation, Resource};
 use vltava_sinks::{MySql, Postgres};
 use vltava_sql::DatabaseTable;
 use vltava_streams::{Keys, Sink};
@@ -48,6 +49,9 @@ pub(super) fn database_sink(
 fn load(access: &Access, name: &str) -> Result<String, String> {
     if !access.metadata().may_use_secret(name) {
         let right = MissingRight::to_secret(name);
+        access
+            .metadata()
+            .report_denial(Operation::Read, Resource::Topic(right.name.as_str().into()));
         return Err(format!("not authorized: this needs the permission {right}"));
     }
     let node = access.node_id();

@@ -8,8 +8,8 @@ use vltava_metadata::ClusterVersion;
 use vltava_metadata::config::topic::{ROWS, ROWS_TABLE, TABLE};
 use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
 use vltava_metadata::decide::{ControlError, NewTopic};
-use vltava_metadata::security::Operation;
 use vltava_metadata::security::acl::ResourceType;
+use vltava_metadata::security::{Operation, Resource};
 use vltava_sql::ast::{CreateTable, Name};
 use vltava_sql::{Declaration, Span, SqlError};
 
@@ -100,6 +100,10 @@ impl Access {
         image.map_err(|error| StatementError::Failed(error.to_string()))?;
         let Name { text, span } = name;
         let mut topics = self.topics_called(text);
+        if topics.is_empty() {
+            let topic = Resource::Topic(text.as_str().into());
+            self.metadata().report_if_denied(Operation::AlterConfigs, topic);
+        }
         topics.retain(|topic| topic.config.contains_key(TABLE));
         let (message, help) = match &topics[..] {
             [topic] => {

@@ -104,6 +104,7 @@ async fn preview_pipeline(
 ) -> Result<Preview, ApiError> {
     let parts = cx.collector.query_all(queries::Stats).await.parts;
     if parts.iter().flat_map(|part| &part.pipelines).all(|it| it.name != pipeline) {
+        cx.access().metadata().report_if_denied(Operation::Describe, Resource::Group(pipeline));
         return Err(ApiError::missing("pipeline", pipeline));
     }
     Ok(Preview {

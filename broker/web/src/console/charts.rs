@@ -78,7 +78,11 @@ impl Subject {
         let name = self.name.as_str();
         let if_visible = |kind, key| {
             let is_visible = cx.collector.may_describe_group(name) || sees_cluster(cx);
-            if is_visible { Ok(key) } else { Err(ApiError::missing(kind, name)) }
+            if is_visible {
+                return Ok(key);
+            }
+            cx.access().metadata().report_if_denied(Operation::Describe, Resource::Group(name));
+            Err(ApiError::missing(kind, name))
         };
         match self.kind {
             Kind::Cluster | Kind::Node if !sees_cluster(cx) => {
@@ -87,8 +91,9 @@ impl Subject {
             Kind::Cluster => Ok(Key::cluster()),
             Kind::Node => name.parse().map(Key::node).map_err(|_| ApiError::missing("node", name)),
             Kind::Topic => {
-                let id = cx.access().metadata().visible_topic(name).map(|topic| topic.id);
-                id.map(Key::topic).ok_or_else(|| ApiError::missing("topic", name))
+                let id =
+                    cx.access().metadata().topic(Operation::Describe, name).map(|topic| topic.id);
+                id.map(Key::topic).map_err(|_| ApiError::missing("topic", name))
             }
             Kind::Group => if_visible("group", Key::group(name)),
             Kind::Pipeline => if_visible("pipeline", Key::pipeline(name)),

@@ -10,6 +10,7 @@ use vltava_findings::overview::Cluster;
 use vltava_findings::rules::{About, Level, Step, restart_step};
 use vltava_findings::stats::{PipelineState, PipelineStats};
 use vltava_findings::workers::WorkerCalls;
+use vltava_metadata::security::{Operation, Resource};
 
 use super::context::{ConsoleState, RequestContext};
 use super::error::ApiError;
@@ -52,6 +53,7 @@ async fn page(cx: RequestContext, Path(name): Path<String>) -> Result<Response, 
     let (cluster, unresponsive) = cx.cluster().await;
     let unanswered = [&unresponsive[..], &cluster.down].concat();
     let Some(pipeline) = cluster.pipelines().into_iter().find(|it| it.name == name) else {
+        cx.access().metadata().report_if_denied(Operation::Describe, Resource::Group(&name));
         if unanswered.is_empty() {
             return Err(ApiError::missing("pipeline", &name));
         }

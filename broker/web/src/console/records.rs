@@ -101,7 +101,8 @@ async fn abilities(
     Path(name): Path<String>,
 ) -> Result<Json<Abilities>, ApiError> {
     let metadata = cx.access().metadata();
-    let topic = metadata.visible_topic(&name).ok_or_else(|| ApiError::missing("topic", &name))?;
+    let topic = metadata.topic(Operation::Describe, name.as_str());
+    let topic = topic.map_err(|_| ApiError::missing("topic", &name))?;
     let read_refusal = match cx.check_records() {
         Err(ApiError::Forbidden(reason)) => Some(reason),
         _ => (!cx.may_read(&name)).then_some(READ_DENIED),

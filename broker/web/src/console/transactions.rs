@@ -116,6 +116,9 @@ async fn find(cx: &RequestContext, id: &str) -> Result<(TransactionEntry, Vec<i3
     match rows.pop() {
         Some(transaction) => Ok((transaction, unanswered)),
         None if gaps.unavailable_coordinators == 0 => {
+            cx.access()
+                .metadata()
+                .report_if_denied(Operation::Describe, Resource::TransactionalId(id));
             Err(ApiError::missing("transactional id", id))
         }
         None => Err(ApiError::of_coordinator(ErrorCode::CoordinatorNotAvailable)),

@@ -140,12 +140,16 @@ impl HttpLogin {
         from: &Requester,
     ) -> Result<Option<Login>, LoginFailure> {
         let Some(credentials) = headers.get(header::AUTHORIZATION) else { return Ok(None) };
-        let credentials = credentials.to_str().map_err(|_| LoginFailure::Invalid)?;
-        let (user, expires) = match credentials.split_once(' ').ok_or(LoginFailure::Invalid)? {
+        let malformed = || {
+            access.report_login(from.ip(), "unknown", None, Err(&"the credentials are malformed"));
+            LoginFailure::Invalid
+        };
+        let credentials = credentials.to_str().map_err(|_| malformed())?;
+        let (user, expires) = match credentials.split_once(' ').ok_or_else(malformed)? {
             (scheme, basic) if scheme.eq_ignore_ascii_case("basic") => {
-                let decoded = STANDARD.decode(basic.trim()).map_err(|_| LoginFailure::Invalid)?;
-                let text = String::from_utf8(decoded).map_err(|_| LoginFailure::Invalid)?;
-                let (name, password) = text.split_once(':').ok_or(LoginFailure::Invalid)?;
+                let decoded = STANDARD.decode(basic.trim()).map_err(|_| malformed())?;
+                let text = String::from_utf8(decoded).map_err(|_| malformed())?;
+                let (name, password) = text.split_once(':').ok_or_else(malformed)?;
                 let user = self.check(access, from.ip(), "basic", name, password).await?;
                 (LoggedIn::with_password(name, user), None)
             }
@@ -163,9 +167,10 @@ impl HttpLogin {
                     access.report_login(from.ip(), "console", None, Err(&reason));
                     return Err(LoginFailure::Invalid);
                 };
+                access.report_login(from.ip(), "console", Some(&user.name), Ok(()));
                 (user, Some(Instant::now() + left))
             }
-            _ => return Err(LoginFailure::Invalid),
+            _ => return Err(malformed()),
         };
         Ok(Some(Login { access: access.clone(), user, expires }))
     }

@@ -210,6 +210,7 @@ impl<'a> Binder<'a> {
         selected: Option<&Expr>,
     ) -> Result<Joined, SqlError> {
         let Some(info) = self.catalog.topic(topic) else {
+            self.catalog.report_missing(topic);
             let names = self.catalog.topic_names();
             let help = match closest(topic, names.iter().map(String::as_str)) {
                 Some(near) => format!("write {}", quoted(near)),

@@ -35,6 +35,7 @@ pub(super) fn add(suite: &mut Suite) {
         .add_with(&broker, ledger_of_a_mirror_is_changed_only_with_a_permission_on_the_cluster)
         .takes(1, 30);
     suite.add_with(&broker, audit_log_is_read_only_with_a_rule_that_names_it).takes(1, 30);
+    suite.add_with(&broker, audit_log_has_hidden_names_and_the_use_of_tokens).takes(1, 30);
     suite.add(history::audit_log_equals_a_model_also_after_crashes).takes(3, 50);
     suite.add(changes_beyond_the_limit_of_a_user_are_summarized).takes(1, 30);
     suite.add(guessing_is_slowed_by_address_and_audited).takes(1, 30);
@@ -158,6 +159,32 @@ fn audit_log_has_the_changes_over_http_without_secrets(broker: &Broker) -> Teste
         all.contains("http://127.0.0.1:9") && !all.contains(SECRET) && !all.contains(PASSWORD),
         "{all}"
     );
+    Ok(())
+}
+
+fn audit_log_has_hidden_names_and_the_use_of_tokens(broker: &Broker) -> Tested {
+    let user = new_user(broker)?;
+    Rules::of(broker, &user)?.allow_on(GROUP, "own", ALL)?;
+    let login = json!({ "user": user, "password": PASSWORD }).to_string();
+    let login = Sql::at(broker.admin()).request("POST /console/api/login", &login)?.json()?;
+    let sql = Sql::at(broker.admin()).with_token(login["token"].as_str().ok_or("a token")?);
+    let attempts = [
+        ("SELECT * FROM a", "topic:a"),
+        ("DESCRIBE b", "topic:b"),
+        ("DROP TABLE c", "topic:c"),
+        ("PAUSE PIPELINE d", "group:d"),
+        ("CREATE PIPELINE own AS INSERT INTO e SELECT n FROM f", "pipeline:own"),
+    ];
+    attempts.iter().try_for_each(|(statement, _)| sql.refuse(statement, "no "))?;
+    assert_eq!(sql.request("GET /console/api/pipelines/g", "")?.status, 404);
+    await_events(broker, &format!("--result denied --user {user}"), |events| {
+        let has = |resource: &str| events.iter().any(|event| event.resource == resource);
+        has("group:g") && attempts.iter().all(|(_, resource)| has(resource))
+    })?;
+    // The password was used once, and the token six times.
+    await_events(broker, &format!("--kind login --user {user}"), |events| {
+        events.iter().map(|event| event.count).sum::<u64>() >= 7
+    })?;
     Ok(())
 }
 

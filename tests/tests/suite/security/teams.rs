@@ -11,6 +11,7 @@ use crate::suite::BINARY;
 
 pub(super) fn add(suite: &mut Suite) {
     suite.add(team_stores_pipelines_and_schemas_up_to_its_limits).takes(2, 40);
+    suite.add(pipeline_with_the_prefix_of_a_team_warns_and_stays_hidden).takes(2, 40);
 }
 
 /// Adds a user with the ACLs of the section "Add a team", and the topic `shop_in`.
@@ -67,5 +68,40 @@ fn team_stores_pipelines_and_schemas_up_to_its_limits() -> Tested {
     ] {
         assert_eq!(send(&broker, line, body)?.status, status, "{line}");
     }
+    Ok(())
+}
+
+#[allow(clippy::disallowed_methods, reason = "it acts as the operator")]
+fn pipeline_with_the_prefix_of_a_team_warns_and_stays_hidden() -> Tested {
+    let secrets = tempfile::tempdir()?;
+    std::fs::write(secrets.path().join("crm"), "postgres://crm:hunter2@127.0.0.1:1/crm\n")?;
+    let options =
+        BrokerOptions::new(BINARY).set("secrets.dir", &secrets.path().display().to_string());
+    let broker = Broker::start(options.secured())?;
+    let user = add_team(&broker)?;
+    run_as_admin(&broker, "topic create hr")?;
+    let create = |text: &str| {
+        let body = json!({ "sql": format!("CREATE PIPELINE {text}") }).to_string();
+        Tested::Ok(Sql::at(broker.admin()).request("POST /sql", &body)?.body)
+    };
+    let exposed = create(
+        "shop_a AS INSERT INTO DATABASE crm.counts SELECT n, count(*) AS c FROM hr GROUP BY n",
+    )?;
+    assert!(exposed.contains(&format!("User:{user} may read it, but not hr")), "{exposed}");
+    let safe =
+        create("shop_b AS INSERT INTO payroll SELECT n, count(*) AS c FROM shop_in GROUP BY n")?;
+    assert!(safe.contains("shop_b.errors") && !safe.contains("may read it"), "{safe}");
+
+    let sql = Sql::at(broker.admin()).logged_in(&user, PASSWORD);
+    let state = sql.request("GET /pipelines/shop_a/stores/x", "")?.body;
+    assert!(state.contains("secret:<hidden>"), "{state}");
+    let replace = |name: &str, key: &str| {
+        let query = format!("SELECT {key}, count(*) AS c FROM shop_in GROUP BY {key}");
+        format!("CREATE OR REPLACE PIPELINE {name} AS INSERT INTO shop_out {query}")
+    };
+    sql.refuse(&replace("shop_a", "n"), "secret:<hidden>")?;
+    sql.refuse(&replace("shop_b", "m"), "which you may not see")?;
+    let preview = sql.send(&replace("shop_b", "n"), &json!(null))?.to_string();
+    assert!(preview.contains("Its owner changes from another user"), "{preview}");
     Ok(())
 }
