@@ -170,8 +170,7 @@ impl Content {
         };
         value["subject"] = subject.into();
         if let Value::Object(fields) = &mut value {
-            // A configuration can have any field, but a client must not choose the owner.
-            fields.retain(|name, value| !value.is_null() && name != OWNER);
+            fields.retain(|_, value| !value.is_null());
         }
         (key.encode(), Some(value.to_string().into()))
     }

@@ -104,6 +104,15 @@ impl Metadata<'_> {
         Some(if self.sees_text(statement) { right } else { MissingRight::to_secret("<hidden>") })
     }
 
+    /// Like [`Metadata::missing_secret_of`], but logs and audits a denial, with the name of the secret.
+    pub(crate) fn check_secrets_of(&self, pipeline: &str) -> Result<(), MissingRight> {
+        let statement = self.statements().get(pipeline);
+        if let Some(right) = statement.and_then(|it| self.missing_secret(&it.uses)) {
+            self.report_denial(Operation::Read, Resource::Topic(right.name.as_str().into()));
+        }
+        self.missing_secret_of(pipeline).map_or(Ok(()), Err)
+    }
+
     /// The name of the pipeline that rebuilds one that the caller may describe.
     pub fn rebuild_of(&self, pipeline: &str) -> Option<&String> {
         rebuild_of(self.statements(), pipeline).map(|(name, _)| name)

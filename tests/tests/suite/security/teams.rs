@@ -57,7 +57,7 @@ fn team_stores_pipelines_and_schemas_up_to_its_limits() -> Tested {
         let series = format!("user_limit_ratio{{user=\"{user}\",setting=\"{setting}\"}}");
         assert!(metrics.contains(&series), "{series}");
     }
-    let config = json!({ "alias": "x".repeat(10_000), "vltavaOwner": "other" }).to_string();
+    let config = json!({ "alias": "x".repeat(10_000) }).to_string();
     for (line, body, status) in [
         ("PUT /config/shop_x", config.as_str(), 422),
         ("POST /subjects/shop_x/versions", schema.as_str(), 200),

@@ -59,7 +59,7 @@ pub(super) fn query_store(
 /// The permission that the caller lacks to see a pipeline's state, which is made from its input records.
 fn missing_input(pipeline: &Pipeline, access: &Access) -> Option<String> {
     let (status, metadata) = (pipeline.status(), access.metadata());
-    if let Some(right) = metadata.missing_secret_of(pipeline.name()) {
+    if let Err(right) = metadata.check_secrets_of(pipeline.name()) {
         return Some(format!("not authorized: this needs the permission {right}"));
     }
     let is_denied =

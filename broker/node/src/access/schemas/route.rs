@@ -85,19 +85,16 @@ impl Schemas {
         if leader == node.node_id {
             return self.execute_here(request).await;
         }
-        node.peers.ask_as(self.access.caller.clone(), leader, request).await.unwrap_or_else(
-            |error| {
-                let reason = format!("cannot reach node {leader}, which leads it: {error}");
-                Err(match error {
-                    PeerError::Unanswered(error)
-                        if error.kind() != ErrorKind::ConnectionRefused =>
-                    {
-                        RegistryError::Unavailable(reason).into()
-                    }
-                    _ => Failure::NotDone(reason),
-                })
-            },
-        )
+        let caller = self.access.caller.clone();
+        node.peers.ask_as(caller, leader, request).await.unwrap_or_else(|error| {
+            let reason = format!("cannot reach node {leader}, which leads it: {error}");
+            Err(match error {
+                PeerError::Unanswered(error) if error.kind() != ErrorKind::ConnectionRefused => {
+                    RegistryError::Unavailable(reason).into()
+                }
+                _ => Failure::NotDone(reason),
+            })
+        })
     }
 
     /// Executes a request if this node leads, within the caller's limits. The node that has received the
