@@ -54,6 +54,7 @@ use vltava_node::peers::listener::PeerListener;
 use vltava_node::peers::tls::NodeTlsError;
 use vltava_node::pipelines::Pipelines;
 use vltava_node::registry::RegistryRuntime;
+use vltava_node::resources::Resources;
 use vltava_node::security::guesses::Guesses;
 use vltava_node::security::issued::IssueError;
 use vltava_node::security::oauth::IdentityProvider;
@@ -271,9 +272,10 @@ async fn start_node(
     let (OpenedLogDir { log_dir, flusher }, lock) = open_directory(flags, &faults)?;
 
     let others = [&pages[0], &pages[1], &pages[2], &peer_listener].map(Option::as_ref);
-    let workers = workers(&config, listeners::addresses(&listeners, others), &clock)?;
+    let resources = Arc::new(Resources::new(&config));
+    let workers = workers(&config, listeners::addresses(&listeners, others), &clock, &resources)?;
     let metrics = Arc::new(Metrics::new(handlers::name_of));
-    let peers = cluster::peers(&log_dir, &config, &clock)?;
+    let peers = cluster::peers(&log_dir, &config, &clock, &resources)?;
     let partitions = partitions(&config, &log_dir, &peers, &metrics);
     let threads = Threads::start(flusher, &log_dir, &partitions, metrics.clone());
     let threads = threads.map_err(StartError::Thread)?;
@@ -293,18 +295,20 @@ async fn start_node(
     let limits = UserLimits::following(&live_config);
     let groups = groups(&config, &partitions, &clock, limits.clone());
     let markers = markers(&controller, &groups, &partitions, &peers, &clock);
+    let registry =
+        RegistryRuntime::new(&controller, &partitions, &peers, &clock, &live_config, &resources);
     let node = Arc::new(Node {
         #[cfg(feature = "otlp")]
         otlp: Otlp::start(flags.node_id, &metrics, &clock, &log_dir.failures),
         node_id: flags.node_id,
-        registry: RegistryRuntime::new(&controller, &partitions, &peers, &clock, &live_config),
+        registry,
         controller,
         groups,
         transactions: transactions(&config, &markers, limits.clone()),
         markers,
-        pipelines: Arc::new(Pipelines::new(&config)),
+        pipelines: Arc::new(Pipelines::new(&config, &resources)),
         workers,
-        resources: Arc::default(),
+        resources,
         validator: Validator::default(),
         quotas: Arc::new(ClientQuotas::new(&config)),
         audit: Audit::new(&config, clock.clone(), metrics.audit.clone()),
@@ -406,8 +410,9 @@ fn workers(
     config: &BrokerConfig,
     listeners: Vec<SocketAddr>,
     clock: &Arc<Clock>,
+    resources: &Resources,
 ) -> Result<Arc<Workers>, StartError> {
-    Workers::new(config, listeners, clock.clone())
+    Workers::new(config, listeners, clock.clone(), resources)
         .map(Arc::new)
         .map_err(StartError::WorkerTruststore)
 }

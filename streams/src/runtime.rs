@@ -278,6 +278,12 @@ impl Runtime {
     pub(crate) fn spawner(&self) -> &Spawner {
         &self.spawner
     }
+
+    /// The bytes of memory that the rows of all state stores use now, without the cache and the buffers of
+    /// their checkpoints.
+    pub fn state_memory_bytes(&self) -> usize {
+        self.spawner.state().used()
+    }
 }
 
 impl Spawner {

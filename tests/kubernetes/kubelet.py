@@ -177,6 +177,10 @@ class Pod:
             source = variable.get("valueFrom", {})
             if key := source.get("configMapKeyRef"):
                 value = self.api.call("GET", f"{self.namespace}/configmaps/{key['name']}")["data"][key["key"]]
+            elif field := source.get("resourceFieldRef"):
+                kind, resource = field["resource"].split(".")
+                quantity = self.container["resources"][kind][resource]
+                value = str(int(quantity[:-2]) << {"Mi": 20, "Gi": 30}[quantity[-2:]])
             elif source:
                 value = fields[source["fieldRef"]["fieldPath"]]
             else:

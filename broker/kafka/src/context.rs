@@ -17,6 +17,7 @@ use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::limits::UserLimits;
 use vltava_node::access::{Access, Endpoint};
 use vltava_node::controller::producer_ids::ProducerIds;
+use vltava_node::resources::{Pool, cores};
 use vltava_node::security::login::Login;
 use vltava_node::telemetry::metrics::ApiMetrics;
 use vltava_node::telemetry::metrics::clients::ClientTraffic;
@@ -63,14 +64,12 @@ pub struct Shared {
     pub share_sessions: ShareSessions,
     /// The unused producer ids of the current block.
     pub producer_ids: ProducerIds,
-    /// One permit per core, held by CPU-bound work on the blocking pool whose cost a client controls.
-    pub cores: Arc<Semaphore>,
     /// Held by each long request that runs on the blocking pool.
-    pub long_requests: Arc<Semaphore>,
+    pub long_requests: Pool,
     /// Held while a password is checked, so that clients without a login cannot slow down the others.
-    pub password_checks: Arc<Semaphore>,
+    pub password_checks: Pool,
     /// Held while a client's regular expression is compiled or matched.
-    pub patterns: Arc<Semaphore>,
+    pub patterns: Pool,
     pub sessions: Sessions,
     /// The latest Metadata response with all topics. It depends on the version and on the address at which
     /// the client reaches this node.
@@ -87,16 +86,15 @@ impl Shared {
     /// Creates the state at the start of the node. `seed` is for the ids of fetch sessions.
     pub fn new(config: &BrokerConfig, limits: Arc<UserLimits>, seed: u64) -> Self {
         let slots = config.max_incremental_fetch_session_cache_slots;
-        let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+        let cores = cores();
         Self {
             fetch_sessions: FetchSessions::new(usize::try_from(slots).unwrap_or(0), seed)
                 .reporting_to(limits.clone()),
             share_sessions: ShareSessions::new(limits),
             producer_ids: ProducerIds::default(),
-            cores: Arc::new(Semaphore::new(cores)),
-            long_requests: Arc::new(Semaphore::new(LONG_REQUESTS_PER_CORE * cores)),
-            password_checks: Arc::new(Semaphore::new(cores.div_ceil(2))),
-            patterns: Arc::new(Semaphore::new(cores.div_ceil(2))),
+            long_requests: Pool::new(LONG_REQUESTS_PER_CORE * cores),
+            password_checks: Pool::new(cores.div_ceil(2)),
+            patterns: Pool::new(cores.div_ceil(2)),
             sessions: Sessions::default(),
             all_topics: ResponseCache::default(),
             awaited_coordinators: Default::default(),

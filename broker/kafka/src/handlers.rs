@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::sync::Semaphore;
+use vltava_node::resources::run_holding;
 use vltava_node::tasks;
 use vltava_protocol::api::Api;
 use vltava_protocol::messages::{RequestBody, StrBytes, decode_request};
@@ -298,34 +298,12 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
     }
 }
 
-/// Like [`blocking`], for CPU-bound work whose cost a client controls. Regardless of the number of clients,
-/// no more of it runs at a time than there are cores.
-async fn run_cpu_bound<T: Send + 'static>(
-    cores: &Arc<Semaphore>,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> T {
-    let permit = Arc::clone(cores).acquire_owned().await.expect("it is never closed");
-    blocking(move || {
-        let done = work();
-        // The work holds the permit, not its caller: the work continues if the caller is dropped.
-        drop(permit);
-        done
-    })
-    .await
-}
-
 /// Runs a request that takes long to process on the blocking pool, so that it does not delay other
 /// connections. The number of such requests at a time is limited.
 async fn run_on_blocking_pool(shared: Arc<Shared>, work: Boxed<Stage>) -> Stage {
-    let permits = Arc::clone(&shared.long_requests);
-    let permit = permits.acquire_owned().await.expect("it is never closed");
+    let permit = shared.long_requests.acquire(1).await;
     let runtime = tokio::runtime::Handle::current();
-    blocking(move || {
-        let stage = runtime.block_on(work);
-        drop(permit);
-        stage
-    })
-    .await
+    run_holding(permit, move || runtime.block_on(work)).await
 }
 
 /// Copies a string out of its frame. A slice would keep the whole frame in memory while the request waits,

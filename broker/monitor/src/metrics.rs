@@ -6,6 +6,7 @@ use vltava_node::Node;
 
 mod certificates;
 mod groups;
+mod memory;
 mod node;
 mod pipelines;
 mod quotas;
@@ -17,6 +18,7 @@ pub fn register(node: &Arc<Node>) {
     node.metrics.gather(node, node::write);
     node.metrics.gather(node, certificates::write);
     node.metrics.gather(node, groups::write);
+    node.metrics.gather(node, memory::write);
     node.metrics.gather(node, pipelines::write);
     node.metrics.gather(node, quotas::write);
     node.metrics.gather(node, tokens::write);

@@ -54,6 +54,7 @@ pub mod handshakes;
 pub mod lag;
 mod limits;
 mod logins;
+pub mod memory;
 mod metadata;
 pub mod pipeline_control;
 mod pipelines;

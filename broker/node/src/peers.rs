@@ -47,6 +47,7 @@ use self::reads::Reads;
 use self::request::pool::Pool;
 use self::tls::NodeTls;
 use crate::clock::Clock;
+use crate::resources::Resources;
 use crate::tasks;
 
 mod addresses;
@@ -91,6 +92,7 @@ pub struct Peers {
     /// Records at which pipelines have crashed other nodes. Received before anything else from a node.
     pub crashes: Arc<CrashNotes>,
     events: Events,
+    resources: RwLock<Arc<Resources>>,
     appends: Appends,
     reads: Reads,
     /// Nodes whose disks are full, possibly including this one. They should not lead any partition.
@@ -171,6 +173,7 @@ impl Peers {
             leaders: LeaderTable::default(),
             crashes,
             events: Events::default(),
+            resources: RwLock::default(),
             appends: Appends::default(),
             reads: Reads::default(),
             full: RwLock::default(),
@@ -193,6 +196,11 @@ impl Peers {
 
     pub fn own_id(&self) -> NodeId {
         self.own_id
+    }
+
+    /// Makes the connections use the node's memory. To be called before any of them is opened.
+    pub fn set_resources(&self, resources: Arc<Resources>) {
+        *self.resources.write() = resources;
     }
 
     /// Sets `cluster.node.timeout.ms`. To be called before any connection or replica is opened.

@@ -19,6 +19,7 @@ use vltava_streams::{Pipeline, PipelineWatch, Runtime, RuntimeConfig, TaskBudget
 
 use self::statements::StatementStates;
 use crate::controller::follower::Follower;
+use crate::resources::{Resources, Use};
 
 pub mod crash_file;
 mod statements;
@@ -60,10 +61,10 @@ impl State {
 impl Pipelines {
     /// Creates an empty registry, and removes the files of earlier queries. The threads start with the first
     /// pipeline.
-    pub fn new(config: &BrokerConfig) -> Self {
+    pub fn new(config: &BrokerConfig, resources: &Resources) -> Self {
         let queries = config.flags.data_dir.join(QUERY_DIR);
         Self {
-            config: runtime_config(config),
+            config: runtime_config(config, resources),
             state: Mutex::default(),
             changed: Notify::new(),
             query_disk: QueryDisk::new(queries, config.sql_query_disk_bytes.unsigned_abs()),
@@ -82,6 +83,11 @@ impl Pipelines {
         let runtime = Arc::new(Runtime::start(self.config.clone())?);
         state.runtime = Some(runtime.clone());
         Ok(runtime)
+    }
+
+    /// The memory that the rows of all state stores use now.
+    pub(crate) fn state_memory_bytes(&self) -> usize {
+        self.state.lock().runtime.as_deref().map_or(0, Runtime::state_memory_bytes)
     }
 
     /// Deletes the checkpoints of the changelogs of which this node has no replica, even if their pipelines
@@ -219,7 +225,7 @@ const STATE_DIR: &str = "streams";
 const QUERY_DIR: &str = "query-state";
 
 /// The runtime's configuration, from the keys `streams.*`.
-fn runtime_config(config: &BrokerConfig) -> RuntimeConfig {
+fn runtime_config(config: &BrokerConfig, resources: &Resources) -> RuntimeConfig {
     // The bounds of these keys exclude negative numbers.
     let size = |value: i32| usize::try_from(value).unwrap_or(1);
     RuntimeConfig {
@@ -230,8 +236,7 @@ fn runtime_config(config: &BrokerConfig) -> RuntimeConfig {
             pinned_bytes: size(config.streams_task_pinned_bytes),
             uncommitted_bytes: size(config.streams_task_uncommitted_bytes),
         },
-        state_memory_bytes: usize::try_from(config.streams_state_memory_bytes)
-            .unwrap_or(usize::MAX),
+        state_memory_bytes: resources.pool(Use::PipelineState).total(),
         state_directory: Some(config.flags.data_dir.join(STATE_DIR)),
     }
 }
@@ -263,15 +268,18 @@ mod tests {
             cluster: ClusterFlags::default(),
         };
         let settings = Settings::collect(None, [], &sets).unwrap().settings;
-        runtime_config(&BrokerConfig::new(flags, settings).unwrap())
+        let config = BrokerConfig::new(flags, settings).unwrap();
+        runtime_config(&config, &Resources::new(&config))
     }
 
     #[test]
     fn threads_and_budgets_are_configured() {
         let state_directory = Some("data/streams".into());
         let default = RuntimeConfig { state_directory, ..RuntimeConfig::default() };
-        assert_eq!(config(&[]), default, "the defaults are the runtime's own");
+        assert_eq!(config(&["memory.bytes=8589934592"]), default, "the runtime's own defaults");
+        assert_eq!(config(&["memory.bytes=536870912"]).state_memory_bytes, 80 << 20);
         let set = config(&[
+            "memory.bytes=536870912",
             "streams.threads=3",
             "streams.niceness=0",
             "streams.cpu.percent=25",

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::Mutex;
 use vltava_coordinator::registry::{
     Basis, Change, Decision, NewSchema, Prepared, Purpose, Query, Registry, RegistryError,
     Response, Source,
@@ -40,6 +40,7 @@ use crate::controller::Controller;
 use crate::partitions::Partitions;
 use crate::peers::request::PeerRequest;
 use crate::peers::{Peers, hello};
+use crate::resources::{Pool, Resources, Use};
 use crate::tasks;
 
 mod cache;
@@ -79,7 +80,7 @@ pub struct RegistryRuntime {
     live_config: Arc<LiveConfig>,
     pub(crate) copy: Arc<LocalCopy>,
     pub(crate) cache: Arc<Cache>,
-    parsers: Arc<Semaphore>,
+    parsers: Pool,
     /// Without these, concurrent registrations would invalidate each other's comparisons.
     subjects: (RandomState, [Mutex<()>; SUBJECT_LOCKS]),
     /// Locked during a write. It has the last leadership for which the metadata was known to be new enough.
@@ -103,6 +104,7 @@ impl RegistryRuntime {
         peers: &Arc<Peers>,
         clock: &Arc<Clock>,
         live_config: &Arc<LiveConfig>,
+        resources: &Resources,
     ) -> Self {
         Self {
             controller: controller.clone(),
@@ -110,8 +112,8 @@ impl RegistryRuntime {
             clock: clock.clone(),
             live_config: live_config.clone(),
             copy: Arc::new(LocalCopy::new(partitions.clone())),
-            cache: Arc::default(),
-            parsers: Arc::new(Semaphore::new(PARSERS)),
+            cache: Arc::new(Cache::new(resources.pool(Use::SchemaCache).total())),
+            parsers: Pool::new(PARSERS),
             subjects: (RandomState::new(), std::array::from_fn(|_| Mutex::default())),
             writing: Mutex::default(),
         }
@@ -297,7 +299,7 @@ impl RegistryRuntime {
         &self,
         work: impl FnOnce(&Cache) -> Result<T, RegistryError> + Send + 'static,
     ) -> Result<T, RegistryError> {
-        let permit = self.parsers.clone().acquire_owned().await.expect("it is never closed");
+        let permit = self.parsers.acquire(1).await;
         let cache = self.cache.clone();
         let result = tasks::spawn_blocking(move || (work(&cache), permit).0).await;
         result.map_err(|error| RegistryError::Unavailable(error.to_string()))?

@@ -1,39 +1,191 @@
-//! The owner of a node's memory and cores.
+//! The owner of a node's memory and cores. It divides `memory.bytes` among the [uses](Use) of memory.
+//!
+//! **Invariant:** the pools are separate, and none lends to another. So a request that holds memory of one
+//! pool can wait for that of another without a deadlock. `docs/operate/sizing.md` lists the memory that is in
+//! no pool.
+
+use vltava_metadata::config::BrokerConfig;
 
 pub use self::cpu::{CpuPool, cores, pause, run_holding};
 pub use self::pool::{Exhausted, Held, Pool, PoolLimits};
 
 mod cpu;
+mod machine;
 mod pool;
+
+const MIB: usize = 1 << 20;
+/// A smaller `memory.bytes` counts as this.
+const BYTES_MIN: usize = 256 * MIB;
+/// With this much, no pool is smaller than its fixed size in release 1.0.
+const BYTES_AMPLE: usize = 8192 * MIB;
+/// The memory is divided into this many parts. Those that no use gets are for the memory outside the pools.
+const PARTS: usize = 64;
 
 /// What memory is used for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Use {
+    /// Large requests of Kafka clients.
+    KafkaRequests,
+    /// Large frames from other nodes.
+    PeerRequests,
+    /// Batches on their way to a leader on another node. Each node counts as a user.
+    PeerAppends,
     /// The bodies of HTTP requests.
     HttpBodies,
-    /// HTTP responses, and what is read and decoded for them.
+    /// The responses of the REST API and the schema registry.
     HttpResponses,
+    /// Batches that must be decompressed as a whole before they are appended.
+    Decompression,
+    /// The responses of workers. Each worker counts as a user.
+    WorkerResponses,
+    /// SQL queries.
+    Queries,
+    /// The state stores of pipelines. The stream runtime takes only the size, and counts for itself.
+    PipelineState,
+    /// The comparison of a table with its rebuild.
+    Rebuilds,
+    /// The keys of the log that is being compacted.
+    Compaction,
+    /// Parsed schemas. The cache takes only the size, and counts for itself.
+    SchemaCache,
 }
+
+/// Each use in the order of the enum, with its name, its parts of the memory, and its maximum in bytes.
+const USES: [(Use, &str, usize, usize); 12] = [
+    (Use::KafkaRequests, "kafka_requests", 4, 256 * MIB),
+    (Use::PeerRequests, "peer_requests", 2, 128 * MIB),
+    (Use::PeerAppends, "peer_appends", 4, usize::MAX),
+    (Use::HttpBodies, "http_bodies", 4, 256 * MIB),
+    (Use::HttpResponses, "http_responses", 4, 256 * MIB),
+    (Use::Decompression, "decompression", 4, usize::MAX),
+    (Use::WorkerResponses, "worker_responses", 2, 256 * MIB),
+    (Use::Queries, "queries", 12, 1024 * MIB),
+    (Use::PipelineState, "pipeline_state", 10, 1024 * MIB),
+    (Use::Rebuilds, "rebuilds", 2, 128 * MIB),
+    (Use::Compaction, "compaction", 2, 128 * MIB),
+    (Use::SchemaCache, "schema_cache", 1, 64 * MIB),
+];
 
 /// The memory and the cores of a node.
 #[derive(Debug)]
 pub struct Resources {
     pub cpu: CpuPool,
-    pools: [Pool; 2],
+    bytes: usize,
+    pools: [Pool; USES.len()],
 }
 
 impl Default for Resources {
+    /// Those of a large machine.
     fn default() -> Self {
-        let pools = [256 << 20, 256 << 20].map(|total: usize| {
-            Pool::with_limits(PoolLimits { total, per_user: total / 2, reserve: total / 8 })
-        });
-        Self { cpu: CpuPool::new(cores()), pools }
+        Self::divide(BYTES_AMPLE, |_| None)
     }
 }
 
 impl Resources {
+    /// Divides `memory.bytes`. Its default leaves a quarter of the available memory to the page cache.
+    pub fn new(config: &BrokerConfig) -> Self {
+        let set = config.memory_bytes.map(|bytes| bytes as usize);
+        let bytes = set.or_else(|| machine::memory_bytes().map(|bytes| bytes / 4 * 3));
+        let bytes = bytes.unwrap_or(BYTES_AMPLE).max(BYTES_MIN);
+        let resources = Self::divide(bytes, |of| of.own_setting(config));
+        let pools = resources.pools.iter().map(Pool::total).fold(0, usize::saturating_add);
+        if pools > bytes {
+            tracing::warn!(pools, bytes, "the settings of single pools exceed memory.bytes");
+        }
+        resources
+    }
+
+    fn divide(bytes: usize, own_setting: impl Fn(Use) -> Option<usize>) -> Self {
+        let pools = USES.map(|(of, _, parts, bytes_max)| {
+            let total = own_setting(of).unwrap_or((bytes / PARTS * parts).min(bytes_max));
+            Pool::with_limits(of.limits(total))
+        });
+        Self { cpu: CpuPool::new(cores()), bytes, pools }
+    }
+
+    /// The effective value of `memory.bytes`.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// The memory for one use, in bytes.
     pub fn pool(&self, of: Use) -> &Pool {
         &self.pools[of as usize]
+    }
+
+    /// The memory of one SQL query, in bytes. A small node runs fewer queries instead of tiny ones, but has
+    /// room for those of two users and a super user.
+    pub fn query_bytes(&self) -> usize {
+        let total = self.pool(Use::Queries).total();
+        (total / 8).max(32 * MIB).min(total / 3)
+    }
+}
+
+impl Use {
+    /// All uses, each with its name in the metrics.
+    pub(crate) fn all() -> impl Iterator<Item = (Self, &'static str)> {
+        USES.into_iter().map(|(of, name, ..)| (of, name))
+    }
+
+    /// The limits of its pool, if that has `total` bytes.
+    pub(crate) fn limits(self, total: usize) -> PoolLimits {
+        let whole = PoolLimits { total, per_user: total, reserve: 0 };
+        match self {
+            Self::HttpBodies | Self::HttpResponses | Self::Queries => {
+                PoolLimits { total, per_user: total / 2, reserve: total / 8 }
+            }
+            // Small requests get one half, and large requests the other.
+            Self::KafkaRequests | Self::PeerRequests => {
+                PoolLimits { total: total.max(2), per_user: total / 2, reserve: 0 }
+            }
+            Self::PeerAppends => PoolLimits { per_user: (total / 2).min(256 * MIB), ..whole },
+            // The largest response must count in full.
+            Self::WorkerResponses => PoolLimits { per_user: (total / 4).max(16 * MIB), ..whole },
+            _ => whole,
+        }
+    }
+
+    /// The size of its pool, if that has a setting of its own which the operator has set.
+    fn own_setting(self, config: &BrokerConfig) -> Option<usize> {
+        let (key, bytes) = match self {
+            Self::KafkaRequests if config.queued_max_request_bytes > 0 => {
+                ("queued.max.request.bytes", config.queued_max_request_bytes)
+            }
+            Self::PipelineState => {
+                ("streams.state.memory.bytes", config.streams_state_memory_bytes)
+            }
+            Self::Compaction => {
+                ("log.cleaner.dedupe.buffer.size", config.log_cleaner_dedupe_buffer_size)
+            }
+            _ => return None,
+        };
+        config.settings.get(key).map(|_| bytes as usize)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizing_page_has_the_size_of_each_pool() {
+        let page = include_str!("../../../docs/operate/sizing.md");
+        for (of, name, parts, _) in USES {
+            let [small, medium, large] = [512, 2048, 8192]
+                .map(|mib| Resources::divide(mib * MIB, |_| None).pool(of).total() / MIB);
+            let row = format!("| `{name}` | {parts}/{PARTS} | {small} | {medium} | {large} |");
+            assert!(page.contains(&row), "{row}");
+        }
+    }
+
+    #[test]
+    fn smallest_node_runs_queries_of_two_users_and_a_super_user() {
+        let resources = Resources::divide(BYTES_MIN, |_| None);
+        let start = |user: Option<&str>| {
+            resources.pool(Use::Queries).of(user).try_reserve(resources.query_bytes())
+        };
+        let queries = [Some("ada"), Some("ada"), Some("bob"), Some("eve"), None].map(start);
+        assert_eq!(queries.each_ref().map(Result::is_ok), [true, false, true, false, true]);
+        assert_eq!(Resources::default().query_bytes(), 128 * MIB);
     }
 }

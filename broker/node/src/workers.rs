@@ -33,10 +33,10 @@ use vltava_streams::log_access::calls::{CallError, CallRequest, CallTicket};
 use self::caller::{Caller, Turn};
 use self::client::{Answer, Client, Error};
 use self::guard::Guard;
-use self::memory::{AnswerMemory, Held};
 use self::secrets::SecretFile;
 pub use self::stats::{Problem, WorkerStats};
 use crate::clock::Clock;
+use crate::resources::{Held, Pool, Resources, Use};
 use crate::security::outbound;
 use crate::tasks::{self, Task};
 use crate::telemetry::metrics::Histogram;
@@ -46,7 +46,6 @@ mod client;
 mod connection;
 mod gate;
 mod guard;
-mod memory;
 mod secrets;
 mod stats;
 
@@ -62,7 +61,8 @@ pub struct Workers {
     guard: Arc<Guard>,
     tls: TlsConnector,
     secrets_dir: Option<PathBuf>,
-    memory: AnswerMemory,
+    /// One worker gets only a part of it, so that a slow one does not stop the others.
+    memory: Pool,
     clock: Arc<Clock>,
     runtime: Handle,
     callers: Mutex<BTreeMap<String, Arc<Caller>>>,
@@ -77,6 +77,7 @@ impl Workers {
         config: &BrokerConfig,
         listeners: Vec<SocketAddr>,
         clock: Arc<Clock>,
+        resources: &Resources,
     ) -> Result<Self, String> {
         let allowed = config.worker_allow_list().expect("it was checked with the other keys");
         let is_proxied = !config.console_url.is_empty();
@@ -84,7 +85,7 @@ impl Workers {
             guard: Arc::new(Guard::new(config.flags.node_id, allowed, listeners, is_proxied)),
             tls: outbound::tls(config.workers_truststore_location.as_ref().map(Path::new))?,
             secrets_dir: config.workers_secrets_dir.as_ref().map(PathBuf::from),
-            memory: AnswerMemory::default(),
+            memory: resources.pool(Use::WorkerResponses).clone(),
             clock,
             runtime: Handle::current(),
             callers: Mutex::default(),
@@ -121,7 +122,7 @@ impl Workers {
             let secrets = SecretFile::of_worker(self.secrets_dir.as_deref(), name, &url);
             let timeout = Duration::from_millis(worker.timeout_ms.into());
             Client::new(url, timeout, self.tls.clone(), secrets, self.clock.clone())
-                .of_node(self.guard.clone(), &self.memory)
+                .of_node(self.guard.clone(), self.memory.of(Some(name)))
         });
         Caller::new(name, worker.clone(), client, self.runtime.clone())
     }

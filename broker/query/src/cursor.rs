@@ -20,8 +20,9 @@ use super::session::{Session, Stop};
 
 /// How long a partition may be unavailable. An election is much shorter.
 const UNAVAILABLE_MAX: Duration = Duration::from_secs(10);
-/// The bytes of one read from each partition of a topic, together. A read has at least one batch.
-const READS_BYTES: usize = 16 << 20;
+/// One read from each partition of a topic takes, together, one part in this many of the query's memory. A
+/// read has at least one batch.
+const READS_PART: usize = 8;
 
 /// The positions in all partitions of a topic.
 #[derive(Debug)]
@@ -136,7 +137,7 @@ impl Cursor {
                 return Ok(None);
             }
             let read = self.read(session, partition)?;
-            if let Some(batches) = self.consume(partition, &read)? {
+            if let Some(batches) = self.consume(session, partition, &read)? {
                 return Ok(Some(batches));
             }
         }
@@ -151,7 +152,7 @@ impl Cursor {
         let read = self.read(session, partition)?;
         let range = &mut self.ranges[partition as usize];
         (range.end, range.has_read) = (range.end.max(Offset(read.high_watermark)), true);
-        self.consume(partition, &read)
+        self.consume(session, partition, &read)
     }
 
     fn read(&self, session: &Session, partition: i32) -> Result<RecordsRead, Stop> {
@@ -164,8 +165,13 @@ impl Cursor {
         })
     }
 
-    fn consume(&mut self, partition: i32, read: &RecordsRead) -> Result<Option<Batches>, Stop> {
-        let bytes_max = READS_BYTES / self.ranges.len();
+    fn consume(
+        &mut self,
+        session: &Session,
+        partition: i32,
+        read: &RecordsRead,
+    ) -> Result<Option<Batches>, Stop> {
+        let bytes_max = session.query_bytes() / READS_PART / self.ranges.len();
         self.ranges[partition as usize].consume(read, bytes_max).map_err(|problem| {
             Stop::failed(
                 format!("cannot read {}-{partition}: {problem}", self.name),

@@ -9,13 +9,10 @@ use vltava_sql::Plan;
 use vltava_sql::answer::{Line, Summary};
 use vltava_sql::run::{Answer, Limits, Mode, Run, RunError, Step};
 
-use super::capacity::Permit;
 use super::cursor::{Batches, Cursor};
 use super::dry_run::Topics;
-use super::session::{Session, Stop};
+use super::session::{Place, Session, Stop};
 
-/// The most memory of a query: its state, its rows, and the records that it has not processed yet.
-const BYTES_MAX: usize = 128 << 20;
 /// `EMIT CHANGES` polls, because a read that waits would hold one of the few connections to another node. It
 /// pauses this many times as long as a poll without records takes, within these bounds.
 const POLL_PAUSE_FACTOR: u32 = 10;
@@ -34,7 +31,7 @@ pub(super) struct Query {
     rejected: u64,
     /// The rows that it has sent.
     changes: u64,
-    place: Permit,
+    place: Place,
 }
 
 enum Input {
@@ -50,7 +47,7 @@ pub(super) struct Finished {
     /// The rows that were sent before.
     changes: u64,
     /// The answer is a part of the query's memory.
-    _place: Permit,
+    _place: Place,
 }
 
 impl Query {
@@ -66,7 +63,7 @@ impl Query {
     ) -> Result<Self, Stop> {
         let is_stream = matches!(mode, Mode::Changes);
         let place = session.admit(is_stream)?;
-        let limits = Limits { rows_max, bytes_max: BYTES_MAX };
+        let limits = Limits { rows_max, bytes_max: session.query_bytes() };
         let mut run = session.prepare(|| Run::new(plan, topics, mode, limits))??;
         // Unsealed values must not reach the disk.
         run.set_spill(session.access().query_spill().filter(|_| plan.secrets.is_empty()));

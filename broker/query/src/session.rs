@@ -19,13 +19,14 @@ use vltava_monitor::collect::Collector;
 use vltava_monitor::collect::visible::{RECORDS_HIDDEN, shows_records};
 use vltava_node::access::Access;
 use vltava_node::limits::quotas::Account;
+use vltava_node::resources::{Exhausted, Held, Use};
 use vltava_schemas::wire::SchemaKey;
 use vltava_sql::answer::Line;
 use vltava_sql::run::RunError;
 use vltava_sql::{Span, SqlError};
 use vltava_streams::log_access::schemas::{NoSchema, Registered, SchemaRequest};
 
-use super::capacity::{Activity, Capacity, Permit, Share};
+use super::capacity::{Activity, Capacity};
 use crate::FrontEnd;
 
 /// How long a further query waits, for example for one whose client has just left.
@@ -64,12 +65,18 @@ impl From<RunError> for Stop {
     }
 }
 
+/// Allows a query to run until it is dropped.
+pub(super) struct Place {
+    _permit: Held,
+    _memory: Held,
+}
+
 /// A request in progress. Its methods block.
 pub(super) struct Session {
     /// Has the rights of the caller.
     pub(super) collector: Collector,
     runtime: Handle,
-    share: Share,
+    capacity: Capacity,
     front_end: FrontEnd,
     sender: mpsc::Sender<Bytes>,
     unsent: Vec<u8>,
@@ -91,14 +98,14 @@ impl Session {
         sender: mpsc::Sender<Bytes>,
     ) -> Self {
         let access = collector.access();
-        let share = capacity.share(access.refuses().then(|| access.caller().principal.to_string()));
+        let capacity = capacity.of(access.refuses().then(|| access.caller().principal.name()));
         let (runtime, worked) = (Handle::current(), Duration::ZERO);
         Self {
             account: access.account(front_end.client_id),
             has_reported_quota: false,
             collector,
             runtime,
-            share,
+            capacity,
             front_end,
             sender,
             unsent: Vec::new(),
@@ -168,7 +175,7 @@ impl Session {
     /// Pauses for as long as it has worked, so that a permit stands for half a core.
     fn compute<T>(&mut self, activity: Activity, work: impl FnOnce() -> T) -> Result<T, Stop> {
         self.await_quota(QuotaKey::RequestPercentage)?;
-        let _permit = self.wait(self.share.acquire(activity))?;
+        let _permit = self.wait(self.capacity.pool(activity).acquire(1))?;
         let started = Instant::now();
         let done = work();
         let took = started.elapsed();
@@ -204,21 +211,33 @@ impl Session {
     }
 
     /// Reserves the place of a query, and so its memory.
-    pub(super) fn admit(&self, is_stream: bool) -> Result<Permit, Stop> {
+    pub(super) fn admit(&self, is_stream: bool) -> Result<Place, Stop> {
         let (activity, kind) = if is_stream {
             (Activity::Stream, "queries with EMIT CHANGES")
         } else {
             (Activity::Query, "queries")
         };
-        self.wait(tokio::time::timeout(ADMISSION_WAIT, self.share.acquire(activity)))?.map_err(
-            |_| {
-                let (who, most) = self.share.limit(activity);
-                Stop::failed(
-                    format!("{who} already runs {most} {kind}"),
-                    "try again, or use another node",
-                )
-            },
-        )
+        let deadline = tokio::time::Instant::now() + ADMISSION_WAIT;
+        let permit = self.wait(self.capacity.pool(activity).reserve(1, deadline))?;
+        let permit = permit.map_err(|exhausted| {
+            let message = match exhausted {
+                Exhausted::User(most) => format!("this user already runs {most} {kind}"),
+                Exhausted::Node(most) => format!("this node already runs {most} {kind}"),
+            };
+            Stop::failed(message, "try again, or use another node")
+        })?;
+        let pool = self.access().memory(Use::Queries);
+        let memory =
+            self.wait(pool.reserve(self.query_bytes(), deadline))?.map_err(|exhausted| {
+                let help = "try again, use another node, or raise memory.bytes";
+                Stop::failed(format!("{exhausted} bytes of memory for queries"), help)
+            })?;
+        Ok(Place { _permit: permit, _memory: memory })
+    }
+
+    /// The most memory of a query: its state, its rows, and the records that it has not processed yet.
+    pub(super) fn query_bytes(&self) -> usize {
+        self.access().resources().query_bytes()
     }
 
     /// Fails unless the caller may read a topic. From now on, the session ends with that right.

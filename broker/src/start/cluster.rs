@@ -30,6 +30,7 @@ use vltava_node::peers::identity::NodeIdentity;
 use vltava_node::peers::listener::PeerListener;
 use vltava_node::peers::tls::NodeTls;
 use vltava_node::pipelines::crash_file;
+use vltava_node::resources::Resources;
 use vltava_node::tasks;
 use vltava_protocol::ids::{METADATA_TOPIC, NodeId, PartitionIndex, TopicId, TopicPartition};
 use vltava_storage::ids::ReplicaId;
@@ -135,6 +136,7 @@ pub(super) fn peers(
     log_dir: &LogDir,
     config: &BrokerConfig,
     clock: &Arc<Clock>,
+    resources: &Arc<Resources>,
 ) -> Result<Arc<Peers>, StartError> {
     let tls = node_tls(config)?;
     let (node, crashes) = (log_dir.node(), crash_file::open(&config.flags.data_dir));
@@ -149,6 +151,7 @@ pub(super) fn peers(
         key: tls.as_ref().map(NodeTls::public_key),
     };
     let peers = Peers::new(own, clock.clone(), crashes, tls);
+    peers.set_resources(resources.clone());
     peers.set_timeout_ms(config.cluster_node_timeout_ms.unsigned_abs());
     peers.learn_keys(&node.controllers);
     peers.configure_addresses(config.flags.cluster.peers.clone());

@@ -24,6 +24,7 @@ use vltava_node::Node;
 use vltava_node::access::Access;
 use vltava_node::access::handshakes::Handshakes;
 use vltava_node::limits::request_memory::RequestMemory;
+use vltava_node::resources::Use;
 
 use super::{Faults, StartError, cluster};
 
@@ -117,12 +118,11 @@ pub(super) fn serve(
     let at_most = |most: i32| usize::try_from(most).unwrap_or(0);
     // A negative value means no limit.
     let millis = |ms: i64| u64::try_from(ms).ok().map(Duration::from_millis);
-    let memory = usize::try_from(settings.queued_max_request_bytes).ok().filter(|&most| most > 0);
     let connection = ConnectionConfig {
         request_bytes_max: at_most(settings.socket_request_max_bytes),
         idle_max: millis(settings.connections_max_idle_ms),
         receive_max: millis(settings.socket_request_receive_timeout_ms),
-        memory: RequestMemory::new(memory),
+        memory: RequestMemory::of(node.resources.pool(Use::KafkaRequests)),
         metrics: node.metrics.connections.clone(),
     };
     let (seed, _) = uuid::Uuid::new_v4().as_u64_pair();

@@ -14,10 +14,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
-use std::thread::available_parallelism;
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::Body;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
@@ -32,10 +32,10 @@ use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::{Operation, Principal, Resource};
 use vltava_node::access::Access;
 use vltava_node::access::handshakes::Handshakes;
-use vltava_node::tasks::spawn_blocking;
+use vltava_node::resources::{Pool, Use};
 use vltava_streams::Keys;
 
-use self::body::{BODY_BYTES_MAX, BodyMemory, announced};
+use self::body::{BODY_BYTES_MAX, Incoming, announced};
 pub(crate) use self::error::RestError;
 pub(crate) use self::produce::Draft;
 pub(crate) use self::single::{Encoded, RecordWriter, SchemaChoice};
@@ -78,10 +78,8 @@ const OPENAPI: &str = include_str!("rest/openapi.json");
 struct Api {
     access: Access,
     cluster_id: Arc<str>,
-    memory: BodyMemory,
-    responses: ResponseMemory,
-    /// One permit per core, for [`Api::compute`].
-    cores: Arc<Semaphore>,
+    /// The express permit for bodies.
+    express: Pool,
     /// Held while all schemas of the registry are read for a response.
     listing: Arc<Semaphore>,
     /// Topics whose values are encrypted.
@@ -152,26 +150,19 @@ pub fn start(
         urgent: &[],
         error_response: |status, reason| RestError::new(status, reason).into_response(),
         tls: tls.map(HttpTls::Running),
-        responses: ResponseMemory::default(),
+        responses: ResponseMemory::of(&access),
         failures: access.failures(),
         shutdown: HttpShutdown::default(),
     };
-    let api = Api::new(access, sealed, config.responses.clone(), config.shutdown.clone());
+    let api = Api::new(access, sealed, config.shutdown.clone());
     HttpServer::start(listener, router(routes, api), config)
 }
 
 impl Api {
-    fn new(
-        access: Access,
-        sealed: SealedTopics,
-        responses: ResponseMemory,
-        shutdown: HttpShutdown,
-    ) -> Self {
+    fn new(access: Access, sealed: SealedTopics, shutdown: HttpShutdown) -> Self {
         Self {
             cluster_id: access.metadata().cluster_id().into(),
-            memory: BodyMemory::default(),
-            responses,
-            cores: Arc::new(Semaphore::new(available_parallelism().map_or(1, usize::from))),
+            express: Pool::new(1),
             listing: Arc::new(Semaphore::new(1)),
             sealed: Arc::new(sealed),
             round_robin: Arc::default(),
@@ -189,27 +180,27 @@ impl Api {
         topic.ok_or_else(RestError::topic_not_found)
     }
 
+    /// Prepares to receive a body within the caller's memory.
+    fn incoming(&self, body: Body) -> Incoming {
+        Incoming::new(body, &self.access.memory(Use::HttpBodies), self.express.clone())
+    }
+
     /// Reserves memory for a response.
     async fn reserve(&self, bytes: usize) -> Result<Reservation, RestError> {
-        self.responses.reserve(bytes).await.ok_or_else(RestError::busy)
+        ResponseMemory::of(&self.access).reserve(bytes).await.ok_or_else(RestError::busy)
     }
 
     /// Runs work that may take long on the blocking pool, once a core is free.
     async fn compute<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        let permit = self.cores.clone().acquire_owned().await;
-        let done = spawn_blocking(move || {
-            // The work holds the permit, because it may outlast its request.
-            let _permit = permit;
-            work()
-        });
-        done.await.expect("converting JSON does not panic")
+        self.access.compute(work).await
     }
 
     /// Refuses a request that would write, before its body is read, if there is no quota or memory for it.
     async fn admit(&self, headers: &HeaderMap) -> Result<(), RestError> {
         self.usage.admit(&self.access, QuotaKey::ProducerByteRate).await?;
         let bytes = announced(headers).unwrap_or(0).min(BODY_BYTES_MAX);
-        let has_memory = self.memory.has(bytes) && self.access.has_append_capacity(bytes);
+        let has_memory = self.access.memory(Use::HttpBodies).has(bytes)
+            && self.access.has_append_capacity(bytes);
         if has_memory { Ok(()) } else { Err(RestError::busy()) }
     }
 }

@@ -39,7 +39,7 @@ use vltava_protocol::messages::FetchRequest;
 use vltava_protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
 
 use self::read::{Budget, Isolation, PartitionRead, Reader};
-use super::{INLINE_BYTES_MAX, blocking, decode_partitions, run_cpu_bound};
+use super::{INLINE_BYTES_MAX, blocking, decode_partitions};
 use crate::connection::{Reply, Stage};
 use crate::context::RequestContext;
 use crate::sessions::fetch::{
@@ -113,11 +113,11 @@ async fn begin(cx: RequestContext, body: Bytes) -> Result<Begun, Reply> {
         let turn = turn_of(&cx, &request).await;
         return read_once(cx, &request, turn);
     }
-    let shared = Arc::clone(&cx.shared);
+    let access = cx.access.clone();
     let decoding = move || decode_partitions(&cx, body).map(|request: FetchRequest| (cx, request));
-    let (cx, request) = run_cpu_bound(&shared.cores, decoding).await?;
+    let (cx, request) = access.compute(decoding).await?;
     let turn = turn_of(&cx, &request).await;
-    run_cpu_bound(&shared.cores, move || read_once(cx, &request, turn)).await
+    access.compute(move || read_once(cx, &request, turn)).await
 }
 
 /// Waits until earlier session requests of the connection are answered. `None` for a request without a

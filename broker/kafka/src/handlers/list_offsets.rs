@@ -34,7 +34,7 @@ use vltava_protocol::record::BatchHeader;
 use vltava_storage::log::ReadError;
 use vltava_storage::read_view::ReadView;
 
-use super::{blocking, run_cpu_bound};
+use super::blocking;
 use crate::context::RequestContext;
 
 /// Key and versions. Version 11 has the same body as version 10.
@@ -241,7 +241,7 @@ async fn run(
         searches.into_iter().map(answer).collect()
     };
     if inflates {
-        run_cpu_bound(&cx.shared.cores, answer_all).await
+        cx.compute(answer_all).await
     } else if needs_disk {
         blocking(answer_all).await
     } else {

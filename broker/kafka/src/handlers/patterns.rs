@@ -5,14 +5,15 @@
 use std::ops::Deref;
 
 use vltava_coordinator::patterns::{self, Matcher, PatternError};
+use vltava_node::resources::run_holding;
 
-use super::run_cpu_bound;
 use crate::context::RequestContext;
 
 pub(super) async fn compile(cx: &RequestContext, pattern: &str) -> Result<Matcher, PatternError> {
     patterns::check_length(pattern)?;
     let pattern = pattern.to_owned();
-    run_cpu_bound(&cx.shared.patterns, move || patterns::for_names(&pattern)).await
+    let permit = cx.portion(&cx.shared.patterns).acquire(1).await;
+    run_holding(permit, move || patterns::for_names(&pattern)).await
 }
 
 /// The entries whose names match, in their order.
@@ -34,5 +35,6 @@ where
         }
         Ok(matched)
     };
-    run_cpu_bound(&cx.shared.patterns, work).await
+    let permit = cx.portion(&cx.shared.patterns).acquire(1).await;
+    run_holding(permit, work).await
 }

@@ -40,7 +40,7 @@ use vltava_protocol::messages::produce_request::{PartitionProduceData, TopicProd
 use vltava_protocol::record::BatchHeader;
 use vltava_protocol::record::validate::Rejected;
 
-use super::{decode_partitions, run_cpu_bound, run_on_blocking_pool, unshared};
+use super::{decode_partitions, run_on_blocking_pool, unshared};
 use crate::connection::{Alarm, CloseCause, Reply, Stage};
 use crate::context::RequestContext;
 
@@ -310,7 +310,7 @@ async fn append_mirrored(
     let ready = cx.alarm.before(deadline, partition.wait_for_capacity(records.len())).await;
     ready.ok_or(ErrorCode::RequestTimedOut)?;
     let validated = move || admission.validate_mirrored(&records);
-    let batches = run_cpu_bound(&cx.shared.cores, validated).await?;
+    let batches = cx.compute(validated).await?;
     let mut last = Err(ErrorCode::InvalidRecord.into());
     for batch in &batches {
         let appended = partition.append(&admission, batch, cx.clock().steady());

@@ -10,7 +10,6 @@ use vltava_protocol::messages::{PushTelemetryRequest, PushTelemetryResponse};
 use vltava_protocol::record::compression::{Codec, decompress};
 
 use super::get_telemetry_subscriptions::METRICS_BYTES_MAX;
-use super::run_cpu_bound;
 use super::telemetry::Subscription;
 use crate::context::RequestContext;
 
@@ -55,7 +54,7 @@ async fn push(cx: &RequestContext, request: PushTelemetryRequest) -> Result<(), 
     let client_id = cx.client_id.as_deref().unwrap_or("").to_owned();
     let principal = cx.caller().principal.clone();
     // A small request may become a large tree.
-    let taken = run_cpu_bound(&cx.shared.cores, move || {
+    let taken = cx.compute(move || {
         let mut data = Vec::new();
         decompress(codec, &request.metrics, INFLATED_BYTES_MAX, &mut data).ok()?;
         let until = Timestamp(now.0 + INTERVALS_KEPT * interval_ms);

@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use vltava_node::access::PasswordTurn;
+use vltava_node::resources::run_holding;
 use vltava_node::security::login::{
     Bearer, INVALID_TOKEN, LoggedIn, Login, LoginError, Session, Step,
 };
@@ -23,7 +24,6 @@ use vltava_protocol::messages::{
     ResponseFrame, SaslAuthenticateRequest, SaslAuthenticateResponse, StrBytes,
 };
 
-use super::run_cpu_bound;
 use crate::connection::{CloseCause, Reply, Stage};
 use crate::context::RequestContext;
 
@@ -102,7 +102,8 @@ async fn authenticate(cx: &RequestContext, message: &[u8]) -> Result<Accepted, L
         Ok(Step::Challenge(challenge)) => return Ok((challenge, None)),
         Ok(Step::Proved(user, answer)) => Ok((user, answer)),
         Ok(Step::Check(check)) => {
-            let checked = run_cpu_bound(&cx.shared.password_checks, move || check.run()).await;
+            let permit = cx.shared.password_checks.acquire(1).await;
+            let checked = run_holding(permit, move || check.run()).await;
             checked.map(|user| (user, Vec::new())).ok_or(LoginError::Password)
         }
         Ok(Step::Verify(bearer)) => verify(cx, &bearer).await.map(|user| (user, Vec::new())),

@@ -274,7 +274,7 @@ config_table! {
     listeners: Vec<String> = key("listeners", "PLAINTEXT://127.0.0.1:9092");
     /// How long the log cleaner waits before it looks for the next logs to compact.
     log_cleaner_backoff_ms: i64 = key("log.cleaner.backoff.ms", "15000").at_least(0);
-    /// The memory for the keys of the log that is being compacted.
+    /// The memory for the keys of the log that is being compacted. If not set, memory.bytes may lower it.
     log_cleaner_dedupe_buffer_size: i64 =
         key("log.cleaner.dedupe.buffer.size", "134217728").at_least(1 << 20);
     /// How long the cleaner keeps tombstones, after all replicas have compacted the records before them.
@@ -405,6 +405,10 @@ config_table! {
     /// The maximum number of partitions that one response of DescribeTopicPartitions lists.
     max_request_partition_size_limit: i32 =
         key("max.request.partition.size.limit", "2000").at_least(1);
+    /// The memory that a node divides among its pools, caches, queries and state stores. By default, three
+    /// quarters of the cgroup's limit or of the machine's memory. A value below 256 MiB counts as 256 MiB.
+    /// Not a Kafka setting.
+    memory_bytes: Option<i64> = unset("memory.bytes").at_least(1).since(ClusterVersion::V6);
     /// The maximum size in bytes of a record batch, after compression.
     _: i32 = key("message.max.bytes", "1048588").at_least(0).cluster_wide();
     /// The minimum number of in-sync replicas for acks=all. A write also needs a majority of the replicas.
@@ -450,7 +454,7 @@ config_table! {
     producer_id_expiration_ms: i32 =
         key("producer.id.expiration.ms", "86400000").at_least(1).cluster_wide();
     /// The memory for requests of all connections together. Each connection may use another 64 KiB. -1 is
-    /// 256 MiB.
+    /// a sixteenth of memory.bytes, and at most 256 MiB.
     queued_max_request_bytes: i64 = key("queued.max.request.bytes", "-1");
     /// How many requests may wait for threads.
     _: i32 = key("queued.max.requests", "500").no_effect(BUFFERS);
@@ -580,7 +584,7 @@ config_table! {
     /// The niceness of pipeline threads. Higher values give the broker more priority. Not a Kafka setting.
     streams_niceness: i32 = key("streams.niceness", "5").between(0, 19);
     /// The memory for the state of all pipelines. Beyond that, the tasks with the most state move it to disk.
-    /// Not a Kafka setting.
+    /// If not set, memory.bytes may lower it. Not a Kafka setting.
     streams_state_memory_bytes: i64 =
         key("streams.state.memory.bytes", "1073741824").at_least(0);
     /// The maximum number of bytes that a pipeline task reads from the log at a time, but at least one batch.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::{Instant, sleep_until, timeout_at};
+use vltava_metadata::security::Caller;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex, ProducerId};
 use vltava_protocol::record::BatchHeader;
@@ -83,7 +84,7 @@ impl Topic<'_> {
         topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
         let local = self.node.partitions.get_by_id(topic.id, index);
         if let Some(local) = local.filter(|local| local.leadership().is_leader) {
-            return append_here(self.node, &local, batch, deadline).await;
+            return append_here(self.node, self.caller, &local, batch, deadline).await;
         }
         let peers = &self.node.peers;
         let leader = peers.leader_elsewhere(topic.id, index);
@@ -113,12 +114,15 @@ pub fn append_request(node: Arc<Node>, append: Append) -> Appending {
         let local = node.partitions.get_by_id(topic, partition);
         let local = local.ok_or_else(|| on_the_wire(ErrorCode::NotLeaderOrFollower.into()))?;
         let deadline = Instant::now() + COMMIT_MAX;
-        append_here(&node, &local, &batch, deadline).await.map_err(on_the_wire)
+        append_here(&node, &Caller::system("peer"), &local, &batch, deadline)
+            .await
+            .map_err(on_the_wire)
     })
 }
 
 async fn append_here(
     node: &Arc<Node>,
+    caller: &Caller,
     partition: &Partition,
     batch: &Bytes,
     deadline: Instant,
@@ -130,7 +134,8 @@ async fn append_here(
     let begun = Instant::now();
     let admission = partition.admit(Writer::Http)?;
     let now = node.clock.now();
-    let validated = validation::validate(node, partition, &admission, batch, now, deadline).await;
+    let validated =
+        validation::validate(node, caller, partition, &admission, batch, now, deadline).await;
     let validated = validated.map_err(|rejected| NotCommitted {
         reason: rejected.reason().to_owned(),
         ..rejected.code.into()

@@ -12,17 +12,15 @@
 //! ago, at another node.
 //!
 //! A batch that is large and compressed, or whose payloads are decoded, is validated on the blocking pool,
-//! with no more at a time than there are cores.
+//! when it is the turn of its user.
 
 use std::collections::HashMap;
-use std::num::NonZero;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use vltava_metadata::config::topic::TopicConfig;
 use vltava_metadata::config::value::SchemaValidation;
@@ -37,6 +35,7 @@ use super::Access;
 use super::schemas::{RegistryError, Schemas};
 use crate::partition::Partition;
 use crate::partition::admission::Admission;
+use crate::resources::Use;
 use crate::{Node, tasks};
 
 mod check;
@@ -57,9 +56,8 @@ const DEFERRALS_MAX: usize = 20;
 const DEFERRAL_MS: i64 = 15_000;
 
 /// The state of validation on one node.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Validator {
-    cores: Arc<Semaphore>,
     /// The answers for batches of pipelines, which cannot wait for them; `None` while they are requested.
     parked: Mutex<HashMap<BatchName, (Instant, Option<Answers>)>>,
     deferrals: Mutex<Vec<Deferral>>,
@@ -77,17 +75,6 @@ pub struct Deferral {
     /// When the first and the last one were deferred, by the steady clock.
     pub first: Timestamp,
     pub last: Timestamp,
-}
-
-impl Default for Validator {
-    fn default() -> Self {
-        let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
-        Self {
-            cores: Arc::new(Semaphore::new(cores)),
-            parked: Mutex::default(),
-            deferrals: Mutex::default(),
-        }
-    }
 }
 
 impl Validator {
@@ -121,13 +108,14 @@ impl Access {
         now: Timestamp,
         deadline: Instant,
     ) -> impl Future<Output = Result<Validated, Rejected>> {
-        validate(&self.node, partition, admission, records, now, deadline)
+        validate(&self.node, &self.caller, partition, admission, records, now, deadline)
     }
 }
 
 /// See [`Access::validate`].
 pub(super) async fn validate(
     node: &Arc<Node>,
+    caller: &Caller,
     partition: &Partition,
     admission: &Admission,
     records: &Bytes,
@@ -140,7 +128,7 @@ pub(super) async fn validate(
         let pass = Pass { node, topic: &partition.tp().topic, admission, answers: &answers };
         let outcome = match pass.run(|visitor| admission.validate_inline(records, now, visitor)) {
             Some(outcome) => outcome,
-            None => Box::pin(pass.run_on_pool(records, now)).await,
+            None => Box::pin(pass.run_on_pool(caller.principal.name(), records, now)).await,
         };
         match conclude(node, partition, outcome) {
             Ok(result) => return result,
@@ -236,13 +224,16 @@ impl Pass<'_> {
         outcome.expect("this validation always has a result")
     }
 
-    async fn run_on_pool(self, records: &Bytes, now: Timestamp) -> Outcome {
-        let permit = Arc::clone(&self.node.validator.cores).acquire_owned().await;
+    async fn run_on_pool(self, user: &str, records: &Bytes, now: Timestamp) -> Outcome {
+        let resources = &self.node.resources;
+        let pool = resources.pool(Use::Decompression).of(Some(user));
+        let memory = pool.acquire(self.admission.inflated_bytes_max(records)).await;
+        let permit = resources.cpu.permit(user).await;
         let (node, topic, admission) = (Arc::clone(self.node), self.topic.clone(), *self.admission);
         let (records, answers) = (records.clone(), self.answers.clone());
         let outcome = tasks::spawn_blocking(move || {
             // The work holds the permit, not its caller: the work continues if the caller is dropped.
-            let _permit = permit;
+            let _held = (memory, permit);
             let pass =
                 Pass { node: &node, topic: &topic, admission: &admission, answers: &answers };
             pass.run_here(&records, now)

@@ -16,6 +16,7 @@ use vltava_storage::log::{CompactionState, ReadError};
 
 use crate::partition::Partition;
 use crate::peers::messages::ReportCompaction;
+use crate::resources::Use;
 use crate::{Node, tasks};
 
 /// The background task that compacts this node's logs. Dropping this ends the current compaction.
@@ -128,9 +129,11 @@ impl Cleaning {
     async fn compact(&self, partition: Arc<Partition>) {
         let (node, is_ended) = (self.node.clone(), self.is_ended.clone());
         let compacted = partition.clone();
+        let pool = self.node.resources.pool(Use::Compaction);
+        let keys_max = pool.total() / KEY_BYTES;
+        let _memory = pool.acquire(pool.total()).await;
         let work = tasks::spawn_blocking(move || {
             let (now, steady) = (compaction_time(&node), node.clock.steady());
-            let keys_max = node.config.log_cleaner_dedupe_buffer_size as usize / KEY_BYTES;
             let bytes_per_second = node.config.log_cleaner_io_max_bytes_per_second;
             let mut pace = Throttle { bytes_per_second, is_ended, begun: Instant::now(), bytes: 0 };
             let began = Instant::now();

@@ -20,15 +20,12 @@
 //!
 //! Waiting is first come, first served, and cancel-safe: memory is released when the [`Held`] is dropped.
 
-use std::sync::Arc;
-
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use crate::resources::{self, Pool, Use};
 
 /// How much of a request each connection may hold without being counted.
 pub const UNCOUNTED_BYTES: usize = 64 << 10;
-/// The limit if `queued.max.request.bytes` is -1: enough for 2,500 requests of 100 KiB, or
-/// for two of the largest.
-pub const LIMIT_BYTES_DEFAULT: usize = 256 << 20;
+/// The limit of [`RequestMemory::new`] if it is given none.
+const LIMIT_BYTES_DEFAULT: usize = 256 << 20;
 /// How many bytes are counted at a time.
 const STEP_BYTES: usize = 256 << 10;
 
@@ -36,12 +33,10 @@ const STEP_BYTES: usize = 256 << 10;
 #[derive(Clone, Debug)]
 pub struct RequestMemory {
     /// For requests of one step.
-    small: Arc<Semaphore>,
+    small: Pool,
     /// For all others.
-    large: Arc<Semaphore>,
-    express: Arc<Semaphore>,
-    /// The size of each of the two halves.
-    half_bytes: usize,
+    large: Pool,
+    express: Pool,
 }
 
 /// The memory that a request holds.
@@ -50,37 +45,30 @@ pub struct Held {
     bytes: usize,
     /// Whether it covers a complete request of one step.
     is_small: bool,
-    permit: Option<OwnedSemaphorePermit>,
-    express: Option<OwnedSemaphorePermit>,
+    permit: Option<resources::Held>,
+    express: Option<resources::Held>,
 }
 
 impl RequestMemory {
-    /// Creates a limit of `bytes`. `None` is the default.
-    pub fn new(bytes: Option<usize>) -> Self {
-        let half_bytes =
-            bytes.unwrap_or(LIMIT_BYTES_DEFAULT).div_ceil(2).clamp(1, Semaphore::MAX_PERMITS);
-        let permit = |permits| Arc::new(Semaphore::new(permits));
-        Self {
-            small: permit(half_bytes),
-            large: permit(half_bytes),
-            express: permit(1),
-            half_bytes,
-        }
+    /// Uses a pool of the node. Its two halves are the limits of two users of that pool.
+    pub fn of(pool: &Pool) -> Self {
+        Self { small: pool.of(Some("small")), large: pool.of(Some("large")), express: Pool::new(1) }
     }
 
-    /// The number of bytes that are currently held, for metrics.
+    /// Uses a pool of its own, of `bytes`. `None` is the default.
+    pub fn new(bytes: Option<usize>) -> Self {
+        let limits = Use::KafkaRequests.limits(bytes.unwrap_or(LIMIT_BYTES_DEFAULT));
+        Self::of(&Pool::with_limits(limits))
+    }
+
+    /// The number of bytes that are currently held in both halves, for metrics.
     pub fn held_bytes(&self) -> usize {
-        let left = self.small.available_permits() + self.large.available_permits();
-        2 * self.half_bytes - left
+        self.small.used()
     }
 
     /// Whether other requests wait for the memory that `held` holds.
     pub fn is_contended(&self, held: &Held) -> bool {
-        if held.is_small {
-            self.small.available_permits() < STEP_BYTES.min(self.half_bytes)
-        } else {
-            self.express.available_permits() == 0
-        }
+        if held.is_small { !self.small.has(STEP_BYTES) } else { !self.express.has(1) }
     }
 
     /// Adds the next step towards the `total` bytes of a request. Waits until there is memory for it.
@@ -90,25 +78,22 @@ impl RequestMemory {
             return held;
         }
         let step = (total - held.bytes.min(total)).min(STEP_BYTES);
-        let permits = u32::try_from(step.min(self.half_bytes)).expect("a step is small");
-        let closed = "the semaphore is never closed";
         if total <= STEP_BYTES {
-            let permit = Arc::clone(&self.small).acquire_many_owned(permits).await.expect(closed);
+            let permit = self.small.acquire(step).await;
             return Held { bytes: total, is_small: true, permit: Some(permit), express: None };
         }
         tokio::select! {
             biased;
-            permit = Arc::clone(&self.large).acquire_many_owned(permits) => {
+            permit = self.large.acquire(step) => {
                 held.bytes += step;
-                let permit = permit.expect(closed);
                 match &mut held.permit {
                     Some(before) => before.merge(permit),
                     none => *none = Some(permit),
                 }
             }
-            express = Arc::clone(&self.express).acquire_owned() => {
+            express = self.express.acquire(1) => {
                 held.bytes = total;
-                held.express = Some(express.expect(closed));
+                held.express = Some(express);
             }
         }
         held
@@ -217,11 +202,5 @@ mod tests {
         assert!(poll_once(&mut grow(&memory, Held::default(), STEP_BYTES + 1)).is_some());
         drop(two);
         assert!(poll_once(&mut third).is_some());
-    }
-
-    #[test]
-    fn the_default_is_bounded() {
-        assert_eq!(2 * RequestMemory::new(None).half_bytes, LIMIT_BYTES_DEFAULT);
-        assert!(RequestMemory::new(Some(usize::MAX)).half_bytes <= Semaphore::MAX_PERMITS);
     }
 }

@@ -257,6 +257,16 @@ impl Admission {
         self.check_producer(checked(records, now, &self.rules, visitor)?)
     }
 
+    /// The memory to reserve for the validation of a batch. It is 0 unless the batch is compressed, and is
+    /// checked against schemas or gets another codec: other batches are decompressed in small parts.
+    pub(crate) fn inflated_bytes_max(&self, records: &Bytes) -> usize {
+        let Ok(header) = BatchHeader::parse(records) else { return 0 };
+        let codec = header.attributes.codec();
+        let is_converted = self.rules.compression.is_some_and(|(target, _)| codec != Some(target));
+        let is_whole = is_converted || !self.schemas.is_off();
+        if is_whole && codec != Some(Codec::None) { self.rules.inflated_bytes_max } else { 0 }
+    }
+
     /// Accepts a batch of a task on this node by its header. Returns `None` if a rule needs the records, or
     /// would change or reject the batch. The caller then validates it.
     pub(crate) fn accept_own(&self, batch: &Bytes, now: Timestamp) -> Option<Validated> {

@@ -29,7 +29,7 @@ use std::time::{Duration, Instant};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 use uuid::Uuid;
@@ -40,6 +40,7 @@ use vltava_replication::leaders::{LeaderTable, NOBODY};
 use super::hello::Purpose;
 use super::intake::Intake;
 use super::{Expected, Peers};
+use crate::resources::{Held, Pool, Use};
 use crate::tasks;
 
 /// The size of an append's header, without the length.
@@ -52,9 +53,7 @@ const COMMITTED: u8 = 0;
 const ALONE: u64 = 0;
 /// The id of an answer that only shows that the node is alive.
 const PING: u64 = u64::MAX;
-/// The maximum size of all appends to one node that are queued or pending. Further ones are refused.
-const WAITING_BYTES_MAX: usize = 256 << 20;
-/// Each append takes at least this much of the limit, which also bounds their number.
+/// Each append takes at least this much of the memory, which also bounds their number.
 const APPEND_BYTES_MIN: usize = 4 << 10;
 /// The maximum number of appends per connection that wait to be committed. Beyond it, no more are read.
 const COMMITS_MAX: usize = 1 << 16;
@@ -115,7 +114,7 @@ struct Outgoing {
     append: Append,
     answer: Answer,
     /// Reserves capacity for its bytes until it is answered.
-    capacity: OwnedSemaphorePermit,
+    capacity: Held,
 }
 
 /// The connections for appends to other nodes.
@@ -127,9 +126,10 @@ pub(super) struct Appends {
 
 #[derive(Debug)]
 struct Sender {
-    /// Never full, because its capacity matches the number of permits in `capacity`.
+    /// Never full, because it has room for as many appends as `capacity`.
     appends: mpsc::Sender<Outgoing>,
-    capacity: Arc<Semaphore>,
+    /// The memory for the appends to this node that are queued or pending. Further ones are rejected.
+    capacity: Pool,
 }
 
 impl Peers {
@@ -168,13 +168,14 @@ impl Peers {
         let append = Append { topic, partition, epoch, batch, is_alone };
         let mut to = self.appends.to.lock();
         let sender = to.entry(session.node).or_insert_with(|| {
-            let (sender, appends) = mpsc::channel(WAITING_BYTES_MAX / APPEND_BYTES_MIN);
+            let name = session.node.to_string();
+            let capacity = self.resources.read().pool(Use::PeerAppends).of(Some(&name));
+            let (sender, appends) = mpsc::channel(capacity.total() / APPEND_BYTES_MIN);
             tasks::spawn_on(&self.runtime, send(Arc::downgrade(self), session.node, appends));
-            Sender { appends: sender, capacity: Arc::new(Semaphore::new(WAITING_BYTES_MAX)) }
+            Sender { appends: sender, capacity }
         });
-        let bytes = (HEAD_BYTES + append.batch.len()).clamp(APPEND_BYTES_MIN, WAITING_BYTES_MAX);
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        let Ok(capacity) = sender.capacity.clone().try_acquire_many_owned(bytes) else {
+        let bytes = (HEAD_BYTES + append.batch.len()).max(APPEND_BYTES_MIN);
+        let Ok(capacity) = sender.capacity.try_reserve(bytes) else {
             session.end();
             let _ = answer.send(Err(BEHIND));
             return answered;
@@ -210,7 +211,7 @@ async fn send(peers: Weak<Peers>, node: NodeId, mut appends: mpsc::Receiver<Outg
 
 /// The pending appends of one connection.
 struct Waiting {
-    answers: HashMap<u64, (AppendSession, Answer, OwnedSemaphorePermit)>,
+    answers: HashMap<u64, (AppendSession, Answer, Held)>,
     next_id: u64,
     /// When the last answer arrived, or the first append began to wait.
     heard: Instant,

@@ -27,6 +27,7 @@ use super::reads::{self, Opened, Read};
 use super::{Peers, hello, tls};
 use crate::limits::connections::{ActiveRequest, ConnectionLimit, Slot, SlotGuard};
 use crate::limits::request_memory::RequestMemory;
+use crate::resources::Use;
 use crate::telemetry::failures::Failures;
 use crate::{tasks, wakeups};
 
@@ -40,8 +41,6 @@ pub(super) const READS_MAX: usize = 1024;
 const UNAUTHENTICATED_MAX: usize = 64;
 /// How long it may take to receive a request, and to send the response. After that, the caller has timed out.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(20);
-/// The memory that all connections share for incoming data.
-const MEMORY_BYTES: usize = 128 << 20;
 /// The pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -129,9 +128,10 @@ impl PeerListener {
         service: Arc<impl PeerService>,
         failures: Arc<Failures>,
     ) -> Self {
+        let memory = RequestMemory::of(peers.resources.read().pool(Use::PeerRequests));
         let shared = Arc::new(Shared {
             connections: ConnectionLimit::default(),
-            memory: RequestMemory::new(Some(MEMORY_BYTES)),
+            memory,
             peers,
             service,
             heard: Mutex::default(),

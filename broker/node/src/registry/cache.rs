@@ -16,9 +16,6 @@ use vltava_schemas::wire::Guid;
 /// the background, and from the second age on it is only used if the registry is not available.
 const RENEW_AFTER: Duration = Duration::from_secs(2);
 const STALE_AFTER: Duration = Duration::from_secs(10);
-/// The most bytes of texts and [weights](Schema::weight) in each of the two maps. Their memory is a multiple
-/// of that.
-const TEXT_BYTES_MAX: usize = 32 << 20;
 /// What an entry, and each of its usages, counts in addition to its texts.
 const ENTRY_BYTES: usize = 256;
 
@@ -42,6 +39,9 @@ impl Resolved {
 
 #[derive(Debug, Default)]
 pub(crate) struct Cache {
+    /// The most bytes of texts and [weights](Schema::weight) in each of the two maps. Their memory is a
+    /// multiple of that.
+    map_bytes_max: usize,
     parsed: RwLock<Bounded<Guid, (Source, Arc<Schema>)>>,
     /// By the subject that has selected the context.
     resolved: RwLock<Bounded<String, Answers>>,
@@ -73,8 +73,8 @@ impl<K, V> Default for Bounded<K, V> {
 }
 
 impl<K, V> Bounded<K, V> {
-    fn reserve(&mut self, bytes: usize) -> &mut HashMap<K, V> {
-        if self.bytes + bytes > TEXT_BYTES_MAX {
+    fn reserve(&mut self, bytes: usize, bytes_max: usize) -> &mut HashMap<K, V> {
+        if self.bytes + bytes > bytes_max {
             *self = Self::default();
         }
         self.bytes += bytes;
@@ -83,6 +83,16 @@ impl<K, V> Bounded<K, V> {
 }
 
 impl Cache {
+    pub(super) fn new(bytes_max: usize) -> Self {
+        Self { map_bytes_max: bytes_max / 2, ..Self::default() }
+    }
+
+    /// The size of the texts and weights in the cache.
+    pub(crate) fn bytes(&self) -> usize {
+        let parsed = self.parsed.read().bytes;
+        parsed + self.resolved.read().bytes
+    }
+
     /// May take long: call it on a thread that may block.
     pub(super) fn parse(&self, source: &Source) -> Result<Arc<Schema>, RegistryError> {
         let guid = source.definition.guid();
@@ -93,7 +103,7 @@ impl Cache {
         let schema = source.parse()?;
         let entry = (source.clone(), schema.clone());
         let bytes = source.bytes() + schema.weight() + ENTRY_BYTES;
-        self.parsed.write().reserve(bytes).insert(guid, entry);
+        self.parsed.write().reserve(bytes, self.map_bytes_max).insert(guid, entry);
         Ok(schema)
     }
 
@@ -129,7 +139,10 @@ impl Cache {
             resolved.bytes -= size(&old.resolved);
         }
         if let Some(answer) = answer {
-            let answers = resolved.reserve(size(&answer)).entry(subject.to_owned()).or_default();
+            let answers = resolved
+                .reserve(size(&answer), self.map_bytes_max)
+                .entry(subject.to_owned())
+                .or_default();
             let (since, is_due) = (Instant::now(), AtomicBool::new(false));
             answers.insert(key, Answer { resolved: answer, since, is_due });
         }

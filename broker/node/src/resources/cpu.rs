@@ -21,6 +21,11 @@ impl CpuPool {
         Self(Pool::with_limits(PoolLimits { total: cores + 1, per_user: cores, reserve: 0 }))
     }
 
+    /// Waits for the turn of `user`, for work that the caller starts itself.
+    pub(crate) async fn permit(&self, user: &str) -> Held {
+        self.0.of(Some(user)).acquire(1).await
+    }
+
     /// Runs `work` on the blocking pool when it is the turn of `user`, and propagates its panics. The work
     /// must not wait for other work of this pool.
     pub fn run<T, F>(&self, user: &str, work: F) -> impl Future<Output = T> + Send + use<T, F>

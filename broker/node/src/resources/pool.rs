@@ -212,6 +212,10 @@ impl Held {
     /// Adds another reservation of the same pool and user.
     pub(crate) fn merge(&mut self, mut other: Self) {
         assert!(Arc::ptr_eq(&self.pool.common, &other.pool.common));
+        assert_eq!(
+            self.pool.user.as_ref().map(Arc::as_ptr),
+            other.pool.user.as_ref().map(Arc::as_ptr)
+        );
         self.amount += std::mem::take(&mut other.amount);
     }
 

@@ -19,9 +19,8 @@ use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header, Record};
 
 use crate::access::Access;
+use crate::resources::Use;
 
-/// About how much memory one part may take.
-const PART_BYTES_MAX: usize = 128 << 20;
 /// What a row takes besides its bytes, in memory and at most in a batch.
 const ROW_OVERHEAD: usize = 192;
 /// The most bytes of a batch, unless the table accepts less.
@@ -52,7 +51,9 @@ impl TableUpdate<'_> {
             let mut parts = vec![Part::ALL];
             while let Some(part) = parts.pop() {
                 let place = Place { index, count };
-                let mut differences = Differences::new(place, part, PART_BYTES_MAX);
+                let pool = self.access.resources().pool(Use::Rebuilds);
+                let _memory = pool.acquire(pool.total()).await;
+                let mut differences = Differences::new(place, part, pool.total());
                 self.read(self.table, index, old_end, Side::Old, &mut differences).await?;
                 self.read(self.rows, index, new_end, Side::New, &mut differences).await?;
                 if differences.is_full() {

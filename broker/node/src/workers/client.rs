@@ -16,10 +16,15 @@ use vltava_streams::log_access::calls::{CallError, CallRequest};
 use super::CLUSTER_HEADER;
 use super::connection::{Connection, Pool};
 use super::guard::Guard;
-use super::memory::{ANSWER_BYTES_MAX, AnswerMemory, Held, Share, UNCOUNTED_BYTES};
 use super::secrets::{SecretFile, Secrets};
 use crate::clock::Clock;
+use crate::resources::{self, Held};
 
+/// The largest response.
+pub(super) const ANSWER_BYTES_MAX: usize = 16 << 20;
+/// A response of up to this size never waits for memory. A larger one reserves all that it may still need in
+/// one step, so that no two responses each hold a part and wait for more.
+const UNCOUNTED_BYTES: usize = 64 << 10;
 /// How much of the body of an error is quoted, and how long that may take to arrive.
 const QUOTED_CHARS_MAX: usize = 200;
 const QUOTE_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -34,7 +39,7 @@ pub(super) struct Client {
     clock: Arc<Clock>,
     /// `None` outside a node.
     guard: Option<Arc<Guard>>,
-    memory: Share,
+    memory: resources::Pool,
 }
 
 /// The body of an answer with a status of 2xx, and its memory.
@@ -63,13 +68,13 @@ impl Client {
         secrets: SecretFile,
         clock: Arc<Clock>,
     ) -> Self {
-        let (pool, memory) = (Pool::new(url, tls), AnswerMemory::default().share());
+        let (pool, memory) = (Pool::new(url, tls), resources::Pool::new(usize::MAX));
         Self { pool, timeout, secrets, clock, guard: None, memory }
     }
 
     /// The same client, within the rules and the memory of a node.
-    pub(super) fn of_node(self, guard: Arc<Guard>, memory: &AnswerMemory) -> Self {
-        Self { guard: Some(guard), memory: memory.share(), ..self }
+    pub(super) fn of_node(self, guard: Arc<Guard>, memory: resources::Pool) -> Self {
+        Self { guard: Some(guard), memory, ..self }
     }
 
     /// Dropping the future closes its connection.
@@ -169,7 +174,7 @@ impl Client {
             if length > UNCOUNTED_BYTES && held.is_none() {
                 // Neither this wait nor its failure is the fault of an event.
                 let began = Instant::now();
-                let reserved = timeout(self.timeout, self.memory.reserve(bytes_max)).await;
+                let reserved = timeout(self.timeout, self.memory.acquire(bytes_max)).await;
                 let full =
                     |_| Error::outage("other large responses are using all memory for responses");
                 held = Some(reserved.map_err(full)?);

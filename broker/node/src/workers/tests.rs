@@ -13,7 +13,7 @@ use vltava_metadata::config::settings::Settings;
 use vltava_metadata::records::MetadataRecord;
 use vltava_protocol::ids::NodeId;
 
-use super::memory::ANSWER_BYTES_MAX;
+use super::client::ANSWER_BYTES_MAX;
 use super::*;
 use crate::security::tls::{ListenerTls, TlsFiles};
 use crate::tasks::Tasks;
@@ -156,7 +156,8 @@ impl TestNode {
         let (listeners, sets) = (vec![flags.listen], settings.iter().map(ToString::to_string));
         let settings = Settings::collect(None, [], &sets.collect::<Vec<_>>()).unwrap().settings;
         let config = BrokerConfig::new(flags, settings).unwrap();
-        let workers = Workers::new(&config, listeners, Arc::default()).unwrap();
+        let workers =
+            Workers::new(&config, listeners, Arc::default(), &Resources::default()).unwrap();
         let mut node = Self { workers, image: MetadataImage::default() };
         node.apply(MetadataRecord::Cluster { id: "own".into() });
         node.add_node(1, "127.0.0.1", 9092);
@@ -210,7 +211,7 @@ impl TestNode {
         let client =
             Client::new(url, Duration::from_mins(1), tls, SecretFile::at(None), Arc::default());
         resolve(&client, addresses).await;
-        client.of_node(self.workers.guard.clone(), &self.workers.memory)
+        client.of_node(self.workers.guard.clone(), self.workers.memory.clone())
     }
 }
 
@@ -455,17 +456,17 @@ async fn large_answer_waits_for_memory_and_a_small_one_does_not() {
     let node = TestNode::with(Worker::at(server.url()));
     let mut held = Vec::new();
     for _ in 0..16 {
-        held.push(node.workers.memory.share().reserve(ANSWER_BYTES_MAX).await);
+        held.push(node.workers.memory.acquire(ANSWER_BYTES_MAX).await);
     }
     assert_eq!(node.call().await, "ok");
     let (mut ticket, wait) = (node.start().await, Duration::from_millis(100));
     assert!(timeout(wait, poll_fn(|cx| ticket.poll(cx.waker()))).await.is_err());
     held.pop();
     assert_eq!(shown(poll_fn(|cx| ticket.poll(cx.waker())).await), "100000 bytes");
-    let other = node.workers.memory.share();
-    assert!(timeout(wait, other.reserve(ANSWER_BYTES_MAX)).await.is_err(), "the ticket holds it");
+    let other = node.workers.memory.clone();
+    assert!(timeout(wait, other.acquire(ANSWER_BYTES_MAX)).await.is_err(), "the ticket holds it");
     drop(ticket);
-    other.reserve(ANSWER_BYTES_MAX).await;
+    other.acquire(ANSWER_BYTES_MAX).await;
 }
 
 #[tokio::test]

@@ -48,6 +48,7 @@ onePodPer: kubernetes.io/hostname
 
 clusterDomain: cluster.local
 
+# A broker sizes its pools by the memory limit, or by the request if there is no limit (docs/operate/sizing.md).
 resources:
   requests:
     cpu: 1

@@ -9,7 +9,9 @@ use vltava_findings::stats::NodeStats;
 use vltava_metadata::config::broker::host_and_port;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_monitor::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
+use vltava_node::access::memory::MemoryUsage;
 use vltava_node::peer_request;
+use vltava_protocol::format::Since;
 use vltava_protocol::ids::NodeId;
 
 use super::actions::drain_action;
@@ -28,6 +30,8 @@ pub struct Process {
     /// The release of Vltava.
     version: String,
     uptime_ms: u64,
+    #[serde(default, skip_serializing_if = "Since::is_absent")]
+    memory: Since<6, MemoryUsage>,
 }
 
 peer_request!(42, ProcessQuery -> Process, QUERY_TIMEOUT);
@@ -85,10 +89,13 @@ struct Load {
 
 impl ClusterQuery for ProcessQuery {
     fn run(&self, collector: &Collector, _: &Cancellation) -> Process {
+        let version = collector.access().metadata().version();
+        let memory = collector.access().memory_usage();
         Process {
             node: collector.access().node_id().0,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             uptime_ms: collector.access().clock().uptime().as_millis() as u64,
+            memory: version.map_or_else(Since::default, |(version, _)| Since::new(version, memory)),
         }
     }
 }

@@ -29,6 +29,7 @@ use vltava_node::partition::Partition;
 use vltava_node::partition::committed::{hidden, open_transactions};
 use vltava_node::peers::hello::Purpose;
 use vltava_node::peers::request::PeerRequest;
+use vltava_node::resources::pause;
 use vltava_protocol::ids::{Offset, ProducerId, Timestamp};
 use vltava_protocol::record::Records;
 use vltava_protocol::record::batch::BatchHeader;
@@ -258,7 +259,7 @@ impl<'a> Searcher<'a> {
             if self.step(&mut cursor, cancellation) {
                 cursors.push(cursor);
             }
-            std::thread::sleep(started.elapsed().min(deadline.saturating_duration_since(started)));
+            pause(started, deadline);
         }
     }
 

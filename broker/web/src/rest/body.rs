@@ -1,50 +1,35 @@
 //! Receives request bodies, within limits of size and time, and of memory for all of them together. Memory
 //! counts from the arrival of bytes, not from the announced length.
+//!
+//! So several bodies may each hold a part of the memory and wait for more. As for Kafka's requests, one of
+//! them gets the listener's *express* permit, and is read to its end without being counted.
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
 use axum::http::{HeaderMap, header};
 use bytes::{Bytes, BytesMut};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
+use vltava_node::resources::{Held, Pool};
 
 use super::error::RestError;
 
 /// The longest body of one request, and the longest object of a stream.
 pub(super) const BODY_BYTES_MAX: usize = 16 << 20;
-/// The memory of all bodies together.
-pub(super) const BODIES_BYTES_MAX: usize = 128 << 20;
 /// How long a body may take to arrive.
 pub(super) const BODY_TIME_MAX: Duration = Duration::from_mins(1);
-const _: () = assert!(BODY_BYTES_MAX * 4 < BODIES_BYTES_MAX);
-const _: () = assert!(BODIES_BYTES_MAX < u32::MAX as usize);
-
-/// The memory that all bodies share.
-#[derive(Clone, Debug)]
-pub(super) struct BodyMemory(Arc<Semaphore>);
 
 /// A body, and the memory that its bytes hold.
 #[derive(Debug)]
 pub(super) struct Incoming {
     body: Body,
-    memory: BodyMemory,
-    held: Option<OwnedSemaphorePermit>,
-}
-
-impl Default for BodyMemory {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(BODIES_BYTES_MAX)))
-    }
-}
-
-impl BodyMemory {
-    pub(super) fn has(&self, bytes: usize) -> bool {
-        self.0.available_permits() >= bytes
-    }
+    /// The bytes that have arrived and are still needed.
+    bytes: usize,
+    held: Held,
+    express: Pool,
+    express_permit: Option<Held>,
 }
 
 /// The length from the headers of a request.
@@ -53,8 +38,8 @@ pub(super) fn announced(headers: &HeaderMap) -> Option<usize> {
 }
 
 impl Incoming {
-    pub(super) fn new(body: Body, memory: &BodyMemory) -> Self {
-        Self { body, memory: memory.clone(), held: None }
+    pub(super) fn new(body: Body, memory: &Pool, express: Pool) -> Self {
+        Self { body, bytes: 0, held: memory.nothing(), express, express_permit: None }
     }
 
     /// The next bytes; none at the end. Waits for memory, which slows the client down.
@@ -66,13 +51,16 @@ impl Incoming {
             let frame = frame.map_err(RestError::malformed)?;
             // Trailers are ignored.
             let Ok(bytes) = frame.into_data() else { continue };
-            let permits = u32::try_from(bytes.len().min(BODIES_BYTES_MAX)).expect("it is bounded");
-            let permit = Arc::clone(&self.memory.0).acquire_many_owned(permits);
-            let permit = timeout_at(deadline, permit).await.map_err(|_| RestError::busy())?;
-            let permit = permit.expect("it is never closed");
-            match &mut self.held {
-                Some(held) => held.merge(permit),
-                none => *none = Some(permit),
+            self.bytes += bytes.len();
+            if self.express_permit.is_none() {
+                self.express_permit = tokio::select! {
+                    biased;
+                    grown = self.held.grow_to(self.bytes, deadline) => {
+                        grown.map_err(|_| RestError::busy())?;
+                        None
+                    }
+                    permit = self.express.acquire(1) => Some(permit),
+                };
             }
             return Ok(Some(bytes));
         }
@@ -80,8 +68,10 @@ impl Incoming {
 
     /// Releases the memory of all but `bytes`.
     pub(super) fn keep(&mut self, bytes: usize) {
-        if let Some(held) = &mut self.held {
-            drop(held.split(held.num_permits().saturating_sub(bytes)));
+        self.bytes = self.bytes.min(bytes);
+        self.held.shrink_to(self.bytes);
+        if self.held.amount() == self.bytes {
+            self.express_permit = None;
         }
     }
 
@@ -100,5 +90,24 @@ impl Incoming {
             whole.extend_from_slice(&bytes);
         }
         Ok(whole.freeze())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn one_body_at_a_time_completes_when_memory_is_exhausted() {
+        let (memory, express) = (Pool::new(10), Pool::new(1));
+        let incoming = || Incoming::new(Body::from("8 bytes."), &memory, express.clone());
+        let (mut counted, mut uncounted) = (incoming(), incoming());
+        assert!(counted.whole().await.is_ok());
+        assert!(uncounted.whole().await.is_ok());
+        uncounted.keep(1);
+        assert!(incoming().whole().await.is_err());
+        uncounted.keep(0);
+        assert!(incoming().whole().await.is_ok());
+        assert_eq!(memory.used(), 8);
     }
 }

@@ -17,7 +17,6 @@ use bytes::Bytes;
 use percent_encoding::percent_decode_str;
 
 use self::call::Call;
-use super::body::Incoming;
 use super::error::RestError;
 use super::{Api, content_type};
 use crate::http::admission::Turn;
@@ -122,7 +121,7 @@ async fn respond(api: &Api, request: Request, is_accepted: bool) -> Result<Respo
         return Err(RestError::new(StatusCode::NOT_ACCEPTABLE, "HTTP 406 Not Acceptable"));
     }
     let api = Api::from_request_parts(&mut parts, api).await?;
-    let mut incoming = Incoming::new(body, &api.memory);
+    let mut incoming = api.incoming(body);
     let body = if has_body { incoming.whole().await? } else { Bytes::new() };
     api.usage.keep_turn(&api.access, Turn::Page).await?;
     let call = Call::new(api, &parts, context.as_deref(), segments, body)?;

@@ -16,7 +16,7 @@ use super::json::Format;
 use super::produce::{Draft, Outcome, produce};
 use super::strict::Number;
 use super::{Api, SealedTopics};
-use crate::http::{HttpShutdown, ResponseMemory};
+use crate::http::HttpShutdown;
 
 /// Encodes and writes records. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -36,7 +36,7 @@ pub(crate) type Encoded = (Vec<u8>, Option<Arc<SubjectVersion>>);
 
 impl RecordWriter {
     pub(crate) fn new(access: Access, sealed: SealedTopics) -> Self {
-        Self(Api::new(access, sealed, ResponseMemory::default(), HttpShutdown::default()))
+        Self(Api::new(access, sealed, HttpShutdown::default()))
     }
 
     /// The same writer for one request, with the rights and the quotas of its caller.

@@ -31,7 +31,6 @@ use vltava_metadata::security::{Operation, Resource, TopicKey};
 use vltava_node::access::schema_decoder::Side;
 use vltava_protocol::ids::PartitionIndex;
 
-use super::body::Incoming;
 use super::encoding::{Choice, Encoding, Source, Unencoded, encode, slice};
 use super::error::RestError;
 use super::idempotency::IdempotencyKey;
@@ -168,7 +167,7 @@ async fn produce_all(
     }
     let key = IdempotencyKey::of(headers, &api.access.caller().principal)?;
     api.admit(headers).await?;
-    let mut incoming = Incoming::new(body, &api.memory);
+    let mut incoming = api.incoming(body);
     let body = incoming.whole().await?;
     let (choices, records) = parse(&body, format, partition)?;
     let identity = key.map(|key| key.with_body(content_type, &body));

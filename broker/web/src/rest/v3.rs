@@ -93,7 +93,7 @@ pub(super) async fn records(
     let key = IdempotencyKey::of(&headers, &api.access.caller().principal)?;
     api.admit(&headers).await?;
     let is_whole = body.size_hint().exact().is_some();
-    let incoming = Incoming::new(body, &api.memory);
+    let incoming = api.incoming(body);
     let mut stream = Stream {
         api,
         topic,

@@ -102,6 +102,15 @@ export async function page({ query }) {
   };
 }
 
+function memory({ limit_bytes, pools }) {
+  const usage = (pool) => {
+    const waiting = pool.waiting > 0 ? `, ${count(pool.waiting)} waiting` : "";
+    return `${bytes(pool.used_bytes)} of ${bytes(pool.limit_bytes)}${waiting}`;
+  };
+  const rows = pools.map((pool) => [code(pool.name), usage(pool)]);
+  return section("Memory", facts([[code("memory.bytes"), bytes(limit_bytes)], ...rows]));
+}
+
 async function overview(node, cluster, query) {
   const { load, process } = node;
   const share = usedShare(load);
@@ -137,6 +146,7 @@ async function overview(node, cluster, query) {
         ]),
       ),
     ),
+    process?.memory != null && memory(process.memory),
   ];
 }
 

@@ -58,6 +58,10 @@ impl StateBudget {
         self.disk.as_ref()
     }
 
+    pub(crate) fn used(&self) -> usize {
+        self.used.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn sizes(&self) -> Sizes {
         self.sizes
     }

@@ -480,7 +480,9 @@ fn malformed_requests_are_rejected(broker: &Broker) -> Tested {
 /// Endless bodies use all memory for requests: new clients get an error before they send theirs.
 fn status_is_429_before_the_body_if_memory_is_full() -> Tested {
     const BODY_BYTES: usize = 16_000_000;
-    let broker = Broker::start(listening(BrokerOptions::new(BINARY)))?;
+    // The bodies get 128 MiB of this.
+    let options = BrokerOptions::new(BINARY).set("memory.bytes", "2147483648");
+    let broker = Broker::start(listening(options))?;
     let topic = topic(broker.bootstrap(), 1)?;
     let line = format!("POST /topics/{topic}");
     let length = (BODY_BYTES + 1).to_string();

@@ -12,7 +12,7 @@ use std::task::Wake;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufWriter};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{Notify, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
 use vltava_metadata::security::Caller;
 use vltava_streams::log_access::PartitionAccess;
@@ -21,6 +21,7 @@ use vltava_streams::log_access::remote::{ReadError, ReadState};
 use super::frames::{PING, REQUEST_BYTES_MAX, Read, Request, encode_response};
 use super::{Opened, READS_MAX};
 use crate::peers::intake::Intake;
+use crate::resources::{Held, Pool};
 use crate::tasks;
 
 /// The limit for the records that are being read or sent to one node. It is not shared, so that a node that
@@ -36,13 +37,13 @@ const SLOW: Duration = Duration::from_millis(50);
 const PINGS: u32 = 2;
 
 /// A response, and the share of the limit that it holds until it is sent.
-type Queued = (u64, ReadState, Option<OwnedSemaphorePermit>);
+type Queued = (u64, ReadState, Option<Held>);
 
 /// What the reads of one connection share.
 #[derive(Clone)]
 struct Responder {
     queue: mpsc::Sender<Queued>,
-    capacity: Arc<Semaphore>,
+    capacity: Pool,
 }
 
 /// Is woken when a partition changes.
@@ -65,7 +66,7 @@ pub(in crate::peers) async fn serve(
 ) -> io::Result<()> {
     let (mut reader, writer) = tokio::io::split(stream);
     let (queue, queued) = mpsc::channel(QUEUED_MAX);
-    let responder = Responder { queue, capacity: Arc::new(Semaphore::new(TRANSIT_BYTES_MAX)) };
+    let responder = Responder { queue, capacity: Pool::new(TRANSIT_BYTES_MAX) };
     let receiving = async {
         // Aborted when the connection ends.
         let mut tasks = JoinSet::new();
@@ -165,12 +166,11 @@ impl Responder {
         &self,
         log: &Arc<dyn PartitionAccess>,
         Read { from, bytes_max, .. }: Read,
-    ) -> (ReadState, Option<OwnedSemaphorePermit>) {
+    ) -> (ReadState, Option<Held>) {
         if let Some(state) = ReadState::without_records(log.as_ref(), from, bytes_max) {
             return (state, None);
         }
-        let bytes = bytes_max.max(TRANSIT_BYTES_MIN) as u32;
-        let capacity = self.capacity.clone().acquire_many_owned(bytes).await.ok();
+        let capacity = Some(self.capacity.acquire(bytes_max.max(TRANSIT_BYTES_MIN)).await);
         let log = log.clone();
         // The thread holds the capacity, because it continues if the read is canceled.
         let read =

@@ -72,6 +72,17 @@ spec:
                 configMapKeyRef:
                   name: {{ $name }}-peers
                   key: peers
+            {{- $resources := default (dict) .Values.resources }}
+            {{- $hasRequest := hasKey (default (dict) $resources.requests) "memory" }}
+            {{- $hasLimit := hasKey (default (dict) $resources.limits) "memory" }}
+            {{- $hasSetting := hasKey (default (dict) .Values.settings) "memory.bytes" }}
+            {{- if and $hasRequest (not $hasLimit) (not $hasSetting) }}
+            # Without a limit, the broker would size its pools for the whole machine.
+            - name: VLTAVA_MEMORY_BYTES
+              valueFrom:
+                resourceFieldRef:
+                  resource: requests.memory
+            {{- end }}
             # The rest is for commands in `kubectl exec`.
             - name: VLTAVA_BOOTSTRAP
               value: {{ $host }}:9092

@@ -17,6 +17,7 @@ use vltava_node::partition::Partition;
 use vltava_node::partition::committed::{hidden, open_transactions};
 use vltava_node::peers::hello::Purpose;
 use vltava_node::peers::request::PeerRequest;
+use vltava_node::resources::pause;
 use vltava_protocol::ids::{Offset, PartitionIndex, ProducerId, Timestamp, TopicId};
 use vltava_protocol::record::Records;
 use vltava_protocol::record::batch::BatchHeader;
@@ -271,7 +272,7 @@ impl Scan<'_> {
             *lane = Lane::new(lane.partition, self.query.reading.direction(), 0, 0);
         }
         source.step_bytes = STEP_BYTES_MAX.min(2 * source.step_bytes);
-        std::thread::sleep(begun.elapsed().min(BUDGET.saturating_sub(self.started.elapsed())));
+        pause(begun, self.started + BUDGET);
         true
     }
 

@@ -1,0 +1,18 @@
+//! Metrics of the memory pools, gathered at each scrape.
+
+use std::fmt;
+
+use vltava_node::Node;
+use vltava_node::access::memory::MemoryUsage;
+use vltava_node::telemetry::metrics::Page;
+
+pub(super) fn write(node: &Node, page: &mut Page<'_>) -> fmt::Result {
+    let MemoryUsage { limit_bytes, pools } = MemoryUsage::of(node);
+    page.gauge("memory_limit_bytes", "Effective value of memory.bytes", limit_bytes)?;
+    let limits = pools.iter().map(|pool| ([("pool", pool.name.as_str())], pool.limit_bytes));
+    page.gauges("memory_pool_limit_bytes", "Size of a memory pool", limits)?;
+    let used = pools.iter().map(|pool| ([("pool", pool.name.as_str())], pool.used_bytes));
+    page.gauges("memory_pool_used_bytes", "Memory that is reserved in a pool", used)?;
+    let waiting = pools.iter().map(|pool| ([("pool", pool.name.as_str())], pool.waiting));
+    page.gauges("memory_pool_waiting", "Reservations that wait for the memory of a pool", waiting)
+}
