@@ -50,6 +50,11 @@ impl ResponseMemory {
 impl Reservation {
     /// Grows the reservation to `bytes` or more; `None` if other responses hold the memory for too long.
     pub(crate) async fn grow(mut self, bytes: usize) -> Option<Self> {
+        if bytes > self.0.amount() {
+            // Responses that each hold a part would wait for each other. `Turn::Decode` limits how many
+            // of them wait here without being counted.
+            self.0.shrink_to(0);
+        }
         self.0.grow_to(bytes, Instant::now() + RESERVE_WAIT_MAX).await.ok()?;
         Some(self)
     }
@@ -81,6 +86,14 @@ impl AsRef<[u8]> for Unsent {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn growing_responses_do_not_wait_for_each_other() {
+        let memory = ResponseMemory::default();
+        let (first, second) = (memory.reserve(1).await.unwrap(), memory.reserve(1).await.unwrap());
+        let send = async |small: Reservation| small.grow(usize::MAX).await.is_some();
+        assert_eq!(tokio::join!(send(first), send(second)), (true, true));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn unsent_responses_hold_their_memory() {
