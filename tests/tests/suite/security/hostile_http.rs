@@ -22,7 +22,10 @@ use super::pages::{basic, covers};
 use super::permissions::{ALTER, CLUSTER, DESCRIBE, GROUP, READ, Rules, TOPIC, WRITE};
 use super::{PASSWORD, new_user, secured_broker, text};
 
+mod load;
+
 pub(super) fn add(suite: &mut Suite) {
+    suite.add(load::http_floods_stay_within_memory_and_block_no_other_user).takes(15, 150);
     suite.add(every_http_route_has_hostile_requests).takes(10, 80);
     suite.add(hostile_http_requests_get_small_responses_without_secrets).takes(10, 80);
     suite.add(every_http_route_rejects_foreign_web_pages).takes(10, 80);
@@ -299,7 +302,11 @@ struct Scene {
 
 impl Scene {
     fn new() -> Tested<Self> {
-        let (broker, group) = (secured_broker()?, requests::unique("billing"));
+        Self::on(secured_broker()?)
+    }
+
+    fn on(broker: Broker) -> Tested<Self> {
+        let group = requests::unique("billing");
         let client = &mut RawClient::connect(broker.bootstrap())?;
         let topic = requests::create_topic(client, "orders", 1, &[])?;
         requests::produce(client, &topic, RawBatch::of(1, now_ms()).encode())?;

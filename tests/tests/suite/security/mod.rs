@@ -6,6 +6,7 @@ mod certificate_names;
 mod certificates;
 mod client_certificates;
 mod commands;
+mod floods;
 mod hostile_http;
 mod indirect;
 mod login;

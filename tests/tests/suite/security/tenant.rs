@@ -1,12 +1,13 @@
 //! A hostile tenant takes all that it can get of everything, while another one writes 1,000 records a second.
 //!
 //! By default the limits are low, and the test ends once each has been reached. These variables turn it into
-//! a measurement with the default limits, which also checks the other tenant's rate and the node's memory:
+//! a measurement with the default limits, which also checks the other tenant's rate:
 //!
 //! | variable | meaning |
 //! | --- | --- |
 //! | `VLTAVA_TEST_TENANT_SECONDS` | how long the attack lasts |
 //! | `VLTAVA_TEST_TENANT_BROKER` | the absolute path of the binary, such as a release build |
+//! | `VLTAVA_TEST_TENANT_MIB` | `memory.bytes` in MiB, the bound on `RssAnon`; 512 by default |
 //! | `VLTAVA_TEST_TENANT_QUOTA` | a quota for the hostile tenant, such as `request_percentage=5` |
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,14 +21,19 @@ use vltava_tests::harness::{
 };
 
 use self::attacks::{ATTACKS, Attack, ORDERED, Tenant};
+use self::http_attacks::HttpAttacks;
+use super::floods::watch_memory;
 use super::permissions::{ALL, GROUP, Rules, TOPIC, TRANSACTIONAL_ID};
 use super::{connect_as, new_user, set_config, text};
 use crate::suite::{BINARY, vltava};
 
 mod attacks;
+mod http_attacks;
 
 const RECORDS_PER_S: u32 = 1_000;
-const GROWTH_BYTES_MAX: u64 = 512 << 20;
+const MEMORY_MIB: u64 = 512;
+/// How long the HTTP floods of a measurement last before others replace them.
+const FLOOD_TIME: Duration = Duration::from_secs(2);
 /// The pause of an attack after a refusal. How often a user may ask is a matter of quotas, not of limits.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long the short test waits until every limit is reached.
@@ -49,7 +55,9 @@ pub(super) fn hostile_tenant_is_limited_and_disturbs_no_other() -> Tested {
     let seconds =
         std::env::var("VLTAVA_TEST_TENANT_SECONDS").ok().map(|it| it.parse()).transpose()?;
     let duration = seconds.map(Duration::from_secs);
-    let mut broker = start(duration.is_some())?;
+    let mib =
+        std::env::var("VLTAVA_TEST_TENANT_MIB").map_or(Ok(MEMORY_MIB), |it| it.parse::<u64>())?;
+    let mut broker = start(duration.is_some(), mib << 20)?;
     let (hostile, honest) = (new_tenant(&broker)?, new_tenant(&broker)?);
     if let Ok(quota) = std::env::var("VLTAVA_TEST_TENANT_QUOTA") {
         let mut set = vltava();
@@ -60,12 +68,9 @@ pub(super) fn hostile_tenant_is_limited_and_disturbs_no_other() -> Tested {
     let end = Instant::now() + alone;
     println!("alone: {}", write_steadily(&broker, &honest, || Instant::now() >= end)?);
 
-    broker.take_peak_bytes()?;
-    let before = broker.resident_bytes()?.unwrap_or(0);
-    let attacked = attack(&broker, &hostile, &honest, duration)?;
-    let growth = broker.take_peak_bytes()?.unwrap_or(0).saturating_sub(before);
-    println!("under attack: {attacked}\nthe node's memory grew by at most {} MiB", growth >> 20);
-    assert!(growth <= GROWTH_BYTES_MAX);
+    let (attacked, peak) = watch_memory(&broker, || attack(&broker, &hostile, &honest, duration))?;
+    println!("under attack: {attacked}\nthe node's RssAnon was at most {} MiB", peak >> 20);
+    assert!(peak <= mib << 20);
     if duration.is_some() {
         assert!(attacked.per_s() >= 0.99 * f64::from(RECORDS_PER_S));
         return Ok(());
@@ -76,10 +81,13 @@ pub(super) fn hostile_tenant_is_limited_and_disturbs_no_other() -> Tested {
     check_after_restart(&broker, &hostile)
 }
 
-fn start(has_default_limits: bool) -> Tested<Broker> {
+fn start(has_default_limits: bool, memory_bytes: u64) -> Tested<Broker> {
     let binary = std::env::var("VLTAVA_TEST_TENANT_BROKER").unwrap_or_else(|_| BINARY.to_owned());
     let mut options =
         BrokerOptions::new(&binary).secured().set("group.initial.rebalance.delay.ms", "0");
+    let ports = ["--http", "127.0.0.1:0", "--registry", "127.0.0.1:0"];
+    options = ports.into_iter().fold(options, BrokerOptions::argument);
+    options = options.set("memory.bytes", &memory_bytes.to_string());
     if has_default_limits {
         // Each idle login is a file in this process, too.
         let files = getrlimit(Resource::Nofile);
@@ -117,6 +125,7 @@ fn attack(
     honest: &Tenant,
     duration: Option<Duration>,
 ) -> Tested<Written> {
+    let over_http = HttpAttacks::new(broker, hostile, honest)?;
     let clients = ATTACKS.iter().map(|_| connect_as(broker, &hostile.user));
     let clients = clients.collect::<Tested<Vec<_>>>()?;
     let refused: Vec<_> = (0..=ATTACKS.len()).map(|_| AtomicBool::new(false)).collect();
@@ -139,15 +148,20 @@ fn attack(
             }));
         }
         let watch = || -> Tested {
-            let mut slowest = Duration::ZERO;
+            let (mut slowest, mut reads_bombs) = (Duration::ZERO, false);
             let is_each_refused = || refused.iter().all(|it| it.load(Ordering::Relaxed));
             while duration.map_or(!is_each_refused(), |duration| begun.elapsed() < duration) {
                 let is_late = duration.is_none() && begun.elapsed() > DEADLINE;
                 if is_late || threads.iter().any(thread::ScopedJoinHandle::is_finished) {
                     return Err(format!("not every attack was refused: {refused:?}").into());
                 }
+                reads_bombs = !reads_bombs;
+                let floods = duration.map(|_| over_http.flood(reads_bombs)).transpose()?;
                 slowest = slowest.max(log_in_as_administrator(broker)?);
-                thread::sleep(PAUSE);
+                thread::sleep(if floods.is_some() { FLOOD_TIME } else { PAUSE });
+            }
+            if duration.is_none() {
+                over_http.reach_limits()?;
             }
             slowest = slowest.max(log_in_as_administrator(broker)?);
             println!(
