@@ -13,7 +13,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::{Body, to_bytes};
+use axum::body::{Body, HttpBody, to_bytes};
 use axum::extract::Request;
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
@@ -59,6 +59,8 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 const BODY_BYTES_MAX: usize = 128 << 10;
 /// How long a client may read nothing of its response.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A smaller response is not counted: the limit on connections bounds the memory of those.
+const COUNTED_BYTES_MIN: usize = 64 << 10;
 /// The threads of `/metrics`, and those of `/health`.
 const MONITORING_THREADS: usize = 2;
 
@@ -89,6 +91,7 @@ pub fn start(
     let proxied = proxied_url(access.config());
     let guard = from_fn_with_state(Guard { access, login }, guard::authorize);
     let pages = pages(metrics, problems).merge(pipelines).layer(guard).merge(console);
+    let pages = pages.layer(from_fn(reserve_response));
     let pages = pages.layer(from_fn_with_state(Turns::default(), usage::measure));
     let (tls, failures) = (tls.map(HttpTls::Running), collector.access().failures());
     serve(listener, pages.merge(ready), cluster_id, exposure, proxied, tls, failures)
@@ -176,6 +179,24 @@ async fn receive_json(request: Request, next: Next) -> Response {
         Ok(Err(_)) => refuse(StatusCode::PAYLOAD_TOO_LARGE, "the body is too large or incomplete"),
         Err(_) => refuse(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time"),
     }
+}
+
+/// Counts a large page for its user's memory until it is sent. The request keeps its turn while it waits for
+/// that memory. The response to a change is never rejected, because the change is already applied.
+async fn reserve_response(request: Request, next: Next) -> Response {
+    let usage = Arc::clone(usage::Usage::of(request.extensions()));
+    let is_page = *request.method() == Method::GET;
+    let response = next.run(request).await;
+    let bytes = response.body().size_hint().exact().unwrap_or(0) as usize;
+    let is_counted = is_page && bytes >= COUNTED_BYTES_MIN;
+    let Some(memory) = usage.responses.get().filter(|_| is_counted) else { return response };
+    let Some(reservation) = memory.reserve(bytes).await else {
+        let reason = "unsent responses use all memory: try again later";
+        return refuse(StatusCode::TOO_MANY_REQUESTS, reason);
+    };
+    let (head, body) = response.into_parts();
+    let body = to_bytes(body, bytes).await.expect("a body of a known size is in memory");
+    Response::from_parts(head, reservation.body(body))
 }
 
 fn is_json(headers: &HeaderMap) -> bool {

@@ -14,6 +14,7 @@ use vltava_node::limits::quotas::Account;
 use vltava_node::resources::Held;
 use vltava_node::tasks::WorkTime;
 
+use super::ResponseMemory;
 use super::admission::{Turn, Turns};
 use super::quota::{self, OverQuota};
 
@@ -24,6 +25,8 @@ pub(crate) struct Usage {
     account: OnceLock<Arc<Account>>,
     work: WorkTime,
     turns: Turns,
+    /// The memory for responses to the caller. It is set with the first turn.
+    pub(crate) responses: OnceLock<ResponseMemory>,
 }
 
 /// Measures a request, and adds its [`Usage`] to it.
@@ -32,7 +35,12 @@ pub(crate) async fn measure(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let usage = Arc::new(Usage { account: OnceLock::new(), work: WorkTime::default(), turns });
+    let usage = Arc::new(Usage {
+        account: OnceLock::new(),
+        work: WorkTime::default(),
+        turns,
+        responses: OnceLock::new(),
+    });
     request.extensions_mut().insert(usage.clone());
     usage.metered(next.run(request)).await
 }
@@ -57,6 +65,7 @@ impl Usage {
     /// Waits for a turn of the caller, unless that takes long.
     pub(crate) async fn turn(&self, access: &Access, turn: Turn) -> Result<Held, OverQuota> {
         self.account(access);
+        self.responses.get_or_init(|| ResponseMemory::of(access));
         self.turns.take(access, turn).await
     }
 
