@@ -35,7 +35,7 @@ use super::Access;
 use super::schemas::{RegistryError, Schemas};
 use crate::partition::Partition;
 use crate::partition::admission::Admission;
-use crate::resources::Use;
+use crate::resources::{Held, Use};
 use crate::{Node, tasks};
 
 mod check;
@@ -224,11 +224,30 @@ impl Pass<'_> {
         outcome.expect("this validation always has a result")
     }
 
+    /// Only a batch that is too large for its first attempt waits for memory.
     async fn run_on_pool(self, user: &str, records: &Bytes, now: Timestamp) -> Outcome {
-        let resources = &self.node.resources;
-        let pool = resources.pool(Use::Decompression).of(Some(user));
-        let memory = pool.acquire(self.admission.inflated_bytes_max(records)).await;
-        let permit = resources.cpu.permit(user).await;
+        let (mut attempt, mut memory) = (self.admission.first_attempt(records), None);
+        loop {
+            let pass = Pass { admission: &attempt, ..self };
+            let outcome = pass.run_attempt(user, memory, records, now).await;
+            let Ok(Err(rejected)) = &outcome else { return outcome };
+            let Some(next) = self.admission.next_attempt(&attempt, rejected) else {
+                return outcome;
+            };
+            attempt = next;
+            let pool = self.node.resources.pool(Use::Decompression).of(Some(user));
+            memory = Some(pool.acquire(attempt.rules.inflated_bytes_max).await);
+        }
+    }
+
+    async fn run_attempt(
+        self,
+        user: &str,
+        memory: Option<Held>,
+        records: &Bytes,
+        now: Timestamp,
+    ) -> Outcome {
+        let permit = self.node.resources.cpu.permit(user).await;
         let (node, topic, admission) = (Arc::clone(self.node), self.topic.clone(), *self.admission);
         let (records, answers) = (records.clone(), self.answers.clone());
         let outcome = tasks::spawn_blocking(move || {

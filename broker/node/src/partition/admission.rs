@@ -22,7 +22,8 @@ use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use vltava_protocol::record::batch::{split_batches, verify_crc};
 use vltava_protocol::record::plain::validate_plain;
 use vltava_protocol::record::validate::{
-    Rejected, Scratch, Validated, ValidationRules, Visitor, validate_visiting,
+    Rejected, SCRATCH_BYTES_KEPT_MAX, Scratch, Validated, ValidationRules, Visitor,
+    validate_visiting,
 };
 use vltava_protocol::record::{BatchHeader, Codec, TimestampType};
 use vltava_replication::replica::{AppendRefused, Conditions};
@@ -35,6 +36,8 @@ const INLINE_BYTES_MAX: usize = 64 << 10;
 /// The same limit for the decompressed size. The length of a batch does not reveal it: a small one may
 /// contain a hundred megabytes of zeros. About a millisecond with the slowest codec.
 const INLINE_INFLATED_BYTES_MAX: usize = 512 << 10;
+/// Each attempt on the blocking pool may decompress this many times as much as the previous one.
+const ATTEMPT_FACTOR: usize = 6;
 /// The highest zstd level that compresses a small batch in well under a millisecond; also its default.
 const INLINE_ZSTD_LEVEL_MAX: i32 = 3;
 /// The Produce version whose rules apply to the broker's own writers: the newest.
@@ -257,14 +260,28 @@ impl Admission {
         self.check_producer(checked(records, now, &self.rules, visitor)?)
     }
 
-    /// The memory to reserve for the validation of a batch. It is 0 unless the batch is compressed, and is
-    /// checked against schemas or gets another codec: other batches are decompressed in small parts.
-    pub(crate) fn inflated_bytes_max(&self, records: &Bytes) -> usize {
-        let Ok(header) = BatchHeader::parse(records) else { return 0 };
+    /// The first attempt to validate a batch on the blocking pool, which needs no reserved memory.
+    ///
+    /// The memory of a validation grows with the decompressed size if the batch is checked against schemas or
+    /// gets another codec. That size is unknown, so such a batch starts with a low limit.
+    pub(crate) fn first_attempt(&self, records: &Bytes) -> Self {
+        let Ok(header) = BatchHeader::parse(records) else { return *self };
         let codec = header.attributes.codec();
         let is_converted = self.rules.compression.is_some_and(|(target, _)| codec != Some(target));
-        let is_whole = is_converted || !self.schemas.is_off();
-        if is_whole && codec != Some(Codec::None) { self.rules.inflated_bytes_max } else { 0 }
+        let is_growing = codec != Some(Codec::None) && (is_converted || !self.schemas.is_off());
+        if is_growing { self.limited_to(SCRATCH_BYTES_KEPT_MAX) } else { *self }
+    }
+
+    /// An attempt with a higher limit, if the limit of `last` may have caused its rejection.
+    pub(crate) fn next_attempt(&self, last: &Self, rejected: &Rejected) -> Option<Self> {
+        let limit = last.rules.inflated_bytes_max;
+        (rejected.code == ErrorCode::MessageTooLarge && limit < self.rules.inflated_bytes_max)
+            .then(|| self.limited_to(limit * ATTEMPT_FACTOR))
+    }
+
+    fn limited_to(&self, bytes: usize) -> Self {
+        let inflated_bytes_max = self.rules.inflated_bytes_max.min(bytes);
+        Self { rules: ValidationRules { inflated_bytes_max, ..self.rules }, ..*self }
     }
 
     /// Accepts a batch of a task on this node by its header. Returns `None` if a rule needs the records, or

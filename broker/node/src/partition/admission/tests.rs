@@ -27,6 +27,30 @@ fn zeros(codec: Codec, length: usize) -> Bytes {
     builder.build(&BatchFields::default()).unwrap()
 }
 
+fn admission_with(rules: ValidationRules) -> Admission {
+    Admission {
+        writer: Writer::Task(None),
+        kind: TopicKind::Data,
+        rules,
+        schemas: SchemaRules::default(),
+        transaction: None,
+        at: None,
+        min_insync_replicas: 1,
+    }
+}
+
+#[test]
+fn only_a_batch_that_inflates_a_lot_needs_another_attempt() {
+    let admission = admission_with(rules(Some((Codec::Lz4, None))));
+    let [small, large] = [1 << 20, 5 << 20].map(|length| zeros(Codec::Zstd, length));
+    assert!(admission.first_attempt(&small).validate(&small, NOW, None).is_ok());
+    let first = admission.first_attempt(&large);
+    let rejected = first.validate(&large, NOW, None).unwrap_err();
+    let second = admission.next_attempt(&first, &rejected).unwrap();
+    assert!(second.validate(&large, NOW, None).is_ok());
+    assert!(admission.next_attempt(&second, &rejected).is_none(), "the topic's limit is final");
+}
+
 #[test]
 fn own_batch_is_accepted_only_if_validation_would_keep_it() {
     let (batch, open) = (zeros(Codec::None, 100), rules(None));
@@ -46,15 +70,7 @@ fn own_batch_is_accepted_only_if_validation_would_keep_it() {
         (&batch, 0, ValidationRules { max_message_bytes: size - 1, ..open }),
         (&batch, 0, ValidationRules { segment_bytes: size - 1, ..open }),
     ] {
-        let admission = Admission {
-            writer: Writer::Task(None),
-            kind: TopicKind::Data,
-            rules,
-            schemas: SchemaRules::default(),
-            transaction: None,
-            at: None,
-            min_insync_replicas: 1,
-        };
+        let admission = admission_with(rules);
         let now = Timestamp(NOW.0 + age);
         let is_kept = admission.validate(batch, now, None).is_ok_and(|it| it.batch == *batch);
         assert_eq!(admission.accept_own(batch, now).is_some(), is_kept, "{rules:?}");
