@@ -55,6 +55,8 @@ const ALONE: u64 = 0;
 const PING: u64 = u64::MAX;
 /// Each append takes at least this much of the memory, which also bounds their number.
 const APPEND_BYTES_MIN: usize = 4 << 10;
+/// The memory that each node has in addition to the shared pool, so that slow nodes cannot stop the others.
+const OWN_BYTES: usize = 32 << 20;
 /// The maximum number of appends per connection that wait to be committed. Beyond it, no more are read.
 const COMMITS_MAX: usize = 1 << 16;
 /// How often to check whether the node is still alive, and still the leader.
@@ -128,8 +130,28 @@ pub(super) struct Appends {
 struct Sender {
     /// Never full, because it has room for as many appends as `capacity`.
     appends: mpsc::Sender<Outgoing>,
-    /// The memory for the appends to this node that are queued or pending. Further ones are rejected.
-    capacity: Pool,
+    capacity: Capacity,
+}
+
+/// The memory for the appends to one node that are queued or pending. Further ones are rejected.
+#[derive(Debug)]
+struct Capacity {
+    shared: Pool,
+    own: Pool,
+}
+
+impl Capacity {
+    fn new(pool: &Pool, node: NodeId) -> Self {
+        Self { shared: pool.of(Some(&node.to_string())), own: Pool::new(OWN_BYTES) }
+    }
+
+    fn appends_max(&self) -> usize {
+        (self.shared.total() + self.own.total()) / APPEND_BYTES_MIN
+    }
+
+    fn try_reserve(&self, bytes: usize) -> Option<Held> {
+        self.shared.try_reserve(bytes).or_else(|_| self.own.try_reserve(bytes)).ok()
+    }
 }
 
 impl Peers {
@@ -168,14 +190,14 @@ impl Peers {
         let append = Append { topic, partition, epoch, batch, is_alone };
         let mut to = self.appends.to.lock();
         let sender = to.entry(session.node).or_insert_with(|| {
-            let name = session.node.to_string();
-            let capacity = self.resources.read().pool(Use::PeerAppends).of(Some(&name));
-            let (sender, appends) = mpsc::channel(capacity.total() / APPEND_BYTES_MIN);
+            let capacity =
+                Capacity::new(self.resources.read().pool(Use::PeerAppends), session.node);
+            let (sender, appends) = mpsc::channel(capacity.appends_max());
             tasks::spawn_on(&self.runtime, send(Arc::downgrade(self), session.node, appends));
             Sender { appends: sender, capacity }
         });
         let bytes = (HEAD_BYTES + append.batch.len()).max(APPEND_BYTES_MIN);
-        let Ok(capacity) = sender.capacity.try_reserve(bytes) else {
+        let Some(capacity) = sender.capacity.try_reserve(bytes) else {
             session.end();
             let _ = answer.send(Err(BEHIND));
             return answered;
@@ -443,6 +465,16 @@ mod tests {
         let (topic, partition) = (TopicId(Uuid::from_u128(7)), PartitionIndex(3));
         let (epoch, batch) = (epoch.map(LeaderEpoch), Bytes::from_static(batch));
         Append { topic, partition, epoch, batch, is_alone: false }
+    }
+
+    #[test]
+    fn slow_nodes_leave_memory_for_another_node() {
+        let pool = Pool::with_limits(Use::PeerAppends.limits(4 * OWN_BYTES));
+        let held = [1, 2, 3].map(|node| {
+            let capacity = Capacity::new(&pool, NodeId(node));
+            std::iter::from_fn(|| capacity.try_reserve(OWN_BYTES)).collect::<Vec<_>>()
+        });
+        assert_eq!(held.each_ref().map(Vec::len), [3, 3, 1]);
     }
 
     #[test]
