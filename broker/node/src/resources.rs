@@ -1,8 +1,8 @@
 //! The owner of a node's memory and cores. It divides `memory.bytes` among the [uses](Use) of memory.
 //!
-//! **Invariant:** the pools are separate, and none lends to another. So a request that holds memory of one
-//! pool can wait for that of another without a deadlock. `docs/operate/sizing.md` lists the memory that is in
-//! no pool.
+//! **Invariant:** the pools are separate, and none lends to another. A request that holds memory of one pool
+//! may wait for that of another, if no request takes the two in the opposite order. A core is taken last:
+//! work that holds one never waits for memory. `docs/operate/sizing.md` lists the memory that is in no pool.
 
 use vltava_metadata::config::BrokerConfig;
 

@@ -166,7 +166,8 @@ impl Pool {
 
     /// The limits that apply, in the order in which they are acquired.
     fn semaphores(&self) -> [Option<&Semaphore>; 3] {
-        let unreserved = self.user.is_some().then_some(&self.common.unreserved);
+        let has_reserve = self.common.limits.reserve > 0;
+        let unreserved = (has_reserve && self.user.is_some()).then_some(&self.common.unreserved);
         [self.user.as_deref(), unreserved, Some(&self.common.total)]
     }
 
