@@ -6,7 +6,9 @@ use vltava_tests::harness::{Broker, BrokerOptions, RawBatch, Tested, now_ms, req
 use crate::suite::BINARY;
 
 pub(super) fn files_are_limited_and_removed_also_after_a_crash() -> Tested {
-    let mut broker = Broker::start(BrokerOptions::new(BINARY).set("sql.query.disk.bytes", "1000"))?;
+    // A query gets 128 MiB of this, on any machine.
+    let options = BrokerOptions::new(BINARY).set("memory.bytes", "8589934592");
+    let mut broker = Broker::start(options.set("sql.query.disk.bytes", "1000"))?;
     super::create_topic(broker.bootstrap(), "t")?;
     let request = requests::produce_request("t", 0, -1, RawBatch::of(1000, now_ms()).encode());
     let response = requests::leader(broker.bootstrap(), "t", 0)?.call(9, &request)?;
