@@ -18,15 +18,16 @@ use vltava_metadata::security::Caller;
 use vltava_streams::log_access::PartitionAccess;
 use vltava_streams::log_access::remote::{ReadError, ReadState};
 
-use super::frames::{PING, REQUEST_BYTES_MAX, Read, Request, encode_response};
+use super::frames::{PING, RECORDS_BYTES_MAX, REQUEST_BYTES_MAX, Read, Request, encode_response};
 use super::{Opened, READS_MAX};
 use crate::peers::intake::Intake;
-use crate::resources::{Held, Pool};
+use crate::resources::{Held, Pool, PoolLimits};
 use crate::tasks;
 
 /// The limit for the records that are being read or sent to one node. It is not shared, so that a node that
-/// stalls holds up no other.
-const TRANSIT_BYTES_MAX: usize = 16 << 20;
+/// stalls holds up no other. Clients cannot take the reserve, which fits the largest read of a pipeline.
+const TRANSIT_BYTES: PoolLimits =
+    PoolLimits { total: 16 << 20, per_user: 4 << 20, reserve: RECORDS_BYTES_MAX };
 /// Each read of the disk takes at least this much of the limit, which also bounds their threads.
 const TRANSIT_BYTES_MIN: usize = 1 << 20;
 /// Responses that wait to be sent. Beyond this, reads wait.
@@ -39,8 +40,7 @@ const PINGS: u32 = 2;
 /// A response, and the share of the limit that it holds until it is sent.
 type Queued = (u64, ReadState, Option<Held>);
 
-/// What the reads of one connection share.
-#[derive(Clone)]
+/// Responds to one read, within its caller's part of the connection's limit.
 struct Responder {
     queue: mpsc::Sender<Queued>,
     capacity: Pool,
@@ -66,7 +66,7 @@ pub(in crate::peers) async fn serve(
 ) -> io::Result<()> {
     let (mut reader, writer) = tokio::io::split(stream);
     let (queue, queued) = mpsc::channel(QUEUED_MAX);
-    let responder = Responder { queue, capacity: Pool::new(TRANSIT_BYTES_MAX) };
+    let transit = Pool::with_limits(TRANSIT_BYTES);
     let receiving = async {
         // Aborted when the connection ends.
         let mut tasks = JoinSet::new();
@@ -82,8 +82,10 @@ pub(in crate::peers) async fn serve(
                         if reads.len() >= 2 * READS_MAX || reads.contains_key(&id) {
                             return Err(io::Error::other("too many reads, or two with one id"));
                         }
+                        let capacity = transit.of(by.as_ref().map(|by| by.principal.name()));
+                        let responder = Responder { queue: queue.clone(), capacity };
                         let log = open(&read, by);
-                        reads.insert(id, tasks.spawn(responder.clone().run(id, read, log)));
+                        reads.insert(id, tasks.spawn(responder.run(id, read, log)));
                     }
                 },
                 Some(ended) = tasks.join_next() => match ended {
@@ -93,7 +95,7 @@ pub(in crate::peers) async fn serve(
                 },
                 // If the queue is full, other bytes are on their way.
                 _ = ping.tick(), if !reads.is_empty() => {
-                    drop(responder.queue.try_send((PING, ReadState::Pending, None)));
+                    drop(queue.try_send((PING, ReadState::Pending, None)));
                 }
             }
         }

@@ -4,6 +4,7 @@ use bytes::{BufMut, Bytes};
 use tokio::io::DuplexStream;
 use tokio::sync::Semaphore;
 use uuid::Uuid;
+use vltava_metadata::security::Principal;
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId};
 use vltava_streams::log_access::remote::{Continuity, Fetched};
@@ -88,9 +89,9 @@ fn serve(log: &Arc<Log>) -> (DuplexStream, JoinHandle<io::Result<()>>) {
     let ((client, stream), log) = (tokio::io::duplex(1 << 16), log.clone());
     let open = move |read: &Read, by: Option<Caller>| -> Opened {
         match by {
-            Some(_) => Err(ReadError::Denied),
-            None if read.topic == TOPIC => Ok(log.clone() as Arc<dyn PartitionAccess>),
-            None => Err(ReadError::NoLeader),
+            Some(by) if by.principal == Principal::Anonymous => Err(ReadError::Denied),
+            _ if read.topic == TOPIC => Ok(log.clone() as Arc<dyn PartitionAccess>),
+            _ => Err(ReadError::NoLeader),
         }
     };
     let intake = Intake::new(RequestMemory::new(None));
@@ -236,6 +237,25 @@ async fn denied_read_fails_alone() {
         ReadState::Done(Err(ReadError::Denied))
     );
     assert_eq!(next(&mut other, &ReadState::Pending).await, ReadState::Waiting(LEADER));
+}
+
+#[tokio::test]
+async fn one_user_blocks_no_other_and_all_users_block_no_pipeline() {
+    let user = |number: usize| Caller::from_setting(&format!("User:{number} ::1")).unwrap();
+    for (users, other) in [(1, Some(user(1))), (32, None)] {
+        let log = Log::new();
+        log.set(View { high_watermark: Offset(3), ..LEADER });
+        let _busy = log.disk.acquire().await;
+        let (link, _server) = connect(&log);
+        let _flood: Vec<_> =
+            (0..32).map(|at| link.begin(read(10), Some(user(at % users)))).collect();
+        // A read of zero bytes needs a part of the limit, but not this log's disk.
+        let mut reading = link.begin(read(0), other);
+        let state =
+            tokio::time::timeout(Duration::from_mins(1), next(&mut reading, &ReadState::Pending))
+                .await;
+        assert!(matches!(state, Ok(ReadState::Done(Ok(_)))), "{users} users: {state:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
