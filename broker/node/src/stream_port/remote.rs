@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use vltava_metadata::security::{Caller, Operation};
+use vltava_protocol::ErrorCode;
 use vltava_replication::leaders::NOBODY;
 use vltava_streams::log_access::remote::{ReadError, RemoteRead};
 
@@ -27,7 +28,11 @@ pub fn open_for(node: &Arc<Node>, read: &Read, by: Option<Caller>) -> Opened {
         ClusterPartition::new(Arc::downgrade(node), read.topic, local.tp().clone(), None);
     if let Some(by) = by {
         let access = Access::new(node.clone(), by);
-        access.topic(Operation::Read, read.topic).map_err(|_| ReadError::Denied)?;
+        access.topic(Operation::Read, read.topic).map_err(|code| match code {
+            // The topic is being created or deleted.
+            ErrorCode::UnknownTopicId => ReadError::NoLeader,
+            _ => ReadError::Denied,
+        })?;
         partition.is_for_client = true;
     }
     Ok(Arc::new(partition))

@@ -153,9 +153,9 @@ fn read_error(code: ErrorCode) -> RestError {
             let code = 40_404;
             RestError { code, ..RestError::new(StatusCode::NOT_FOUND, "Leader not available.") }
         }
-        ErrorCode::UnknownTopicId | ErrorCode::UnknownTopicOrPartition => {
-            RestError::topic_not_found()
-        }
+        ErrorCode::UnknownTopicId
+        | ErrorCode::UnknownTopicOrPartition
+        | ErrorCode::TopicAuthorizationFailed => RestError::topic_not_found(),
         ErrorCode::KafkaStorageError => RestError::of_kafka(code, "cannot read the log"),
         code => RestError::of_kafka(code, &format!("cannot read the partition ({code})")),
     }

@@ -13,6 +13,7 @@ use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::message::{Headers, Message};
 use rdkafka::producer::{BaseRecord, Producer, ThreadedProducer};
 use serde_json::{Value, json};
+use vltava_metadata::security::AUTHORIZER;
 use vltava_tests::harness::http::{Response, Stream, request};
 use vltava_tests::harness::{
     Broker, BrokerOptions, Cluster, Need, RawClient, Shared, Suite, Tested, eventually, process,
@@ -292,7 +293,8 @@ fn readers_wait_for_records(broker: &Broker) -> Tested {
     Ok(())
 }
 
-/// Every node can read a partition whose only replica is on another node, and wait for records there.
+/// Every node can read a partition whose only replica is on another node, and wait for records there. That
+/// node also checks the client's permission.
 fn records_of_other_nodes_are_read() -> Tested {
     const NODES: usize = 3;
     let mut cluster = Cluster::start_with(BINARY, NODES, |options, _| listening(options))?;
@@ -318,6 +320,16 @@ fn records_of_other_nodes_are_read() -> Tested {
         assert_eq!(get(node, &format!("{path}?offset=latest"))?.json()?["next_offset"], 2);
         assert_eq!(get(node, &format!("{path}?offset=3"))?.status, 416);
     }
+    // Only the leader gets an authorizer, so no other node can deny the read.
+    let leader = cluster.leader(&topic, 0)?;
+    cluster.node(leader).next_options(|options| {
+        options.set("authorizer.class.name", AUTHORIZER).set("audit.enable", "false")
+    });
+    cluster.node(leader).restart()?;
+    let other = cluster.node(leader % NODES + 1);
+    let denied = get(other, &format!("{path}?offset=0&wait_ms=30000"))?;
+    let unknown = get(other, "/topics/unknown/partitions/0/records")?;
+    assert_eq!((denied.status, denied.body), (404, unknown.body));
     Ok(())
 }
 
