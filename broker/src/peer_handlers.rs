@@ -380,6 +380,7 @@ impl PeerContext<'_> {
 }
 
 /// A newer node may send a request that this version cannot decode.
+#[allow(clippy::needless_pass_by_value)] // It is an argument of `map_err`.
 fn unsupported(error: serde_json::Error) -> PeerRefusal {
     PeerRefusal::new(ErrorCode::UnsupportedVersion, newer("request", &error).to_string())
 }
