@@ -7,13 +7,14 @@ use vltava_findings::stats::PipelineStats;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_monitor::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT, queries};
 use vltava_node::peer_request;
+use vltava_protocol::format::Since;
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicName, TopicPartition};
 use vltava_streams::{InputRecord, ORIGIN_HEADER, Outcome};
 
 pub use self::effects::OutputQuery;
 use self::effects::{PipelineTrace, WORK_MAX, follow};
 use super::error::ApiError;
-use super::search::{Decoding, RecordView, Search, SearchResult};
+use super::search::{Decoding, NoRecord, RecordView, Search, SearchResult};
 
 mod effects;
 
@@ -43,6 +44,9 @@ pub struct RecordPart {
     is_leader: bool,
     /// From the leader.
     record: Option<RecordView>,
+    /// Whether this node is the leader, and has failed to read the record.
+    #[serde(default, skip_serializing_if = "Since::is_absent")]
+    is_unreadable: Since<6, bool>,
     /// The next offset of each group that reads the partition.
     readers: Vec<(String, i64)>,
     /// Pipelines that read the partition here, and what they have done with the record.
@@ -96,10 +100,14 @@ impl ClusterQuery for RecordQuery {
             .may(Operation::Read, Resource::Topic(self.topic.as_str().into()));
         let pipelines = collector.pipeline_offsets(&self.topic, partition).into_iter();
         let mut decoding = Decoding::new(collector.access());
+        let read = led.map(|partition| decoding.record_at(&partition, offset, VALUE_BYTES_MAX));
+        let is_unreadable = matches!(read, Some(Err(NoRecord::Unreadable)));
+        let version = collector.access().metadata().version();
         RecordPart {
-            is_leader: led.is_some(),
-            record: led
-                .and_then(|partition| decoding.record_at(&partition, offset, VALUE_BYTES_MAX)),
+            is_leader: read.is_some(),
+            record: read.and_then(Result::ok),
+            is_unreadable: version
+                .map_or_else(Since::default, |(version, _)| Since::new(version, is_unreadable)),
             readers: readers.collect(),
             pipelines: pipelines.filter(|_| may_read).map(outcome).collect(),
         }
@@ -111,12 +119,6 @@ pub(super) async fn trace(
     collector: &Collector,
     query: RecordQuery,
 ) -> Result<RecordTrace, ApiError> {
-    let not_found = || {
-        ApiError::NotFound(
-            "This record is damaged, or it does not exist: it was deleted or never written."
-                .to_owned(),
-        )
-    };
     let topic =
         collector.access().topic(Operation::Read, query.topic.as_str()).and_then(|it| it.image());
     if !topic.is_ok_and(|topic| topic.partition(PartitionIndex(query.partition)).is_some()) {
@@ -128,7 +130,8 @@ pub(super) async fn trace(
         let error = "This record cannot be read now, because its partition has no leader.";
         return Err(ApiError::Unavailable(error.to_owned()));
     }
-    let record = parts.iter().find_map(|part| part.record.clone()).ok_or_else(not_found)?;
+    let record = parts.iter().find_map(|part| part.record.clone());
+    let record = record.ok_or_else(|| why_missing(&parts))?;
     let nodes = collector.query_all(queries::Stats).await.parts;
     let stats: Vec<_> = nodes.iter().flat_map(|node| &node.pipelines).collect();
     let is_reader = |it: &&&PipelineStats| {
@@ -163,6 +166,23 @@ pub(super) async fn trace(
     });
     let readers = readers.collect();
     Ok(RecordTrace { record, readers, pipelines, dead_letters, unanswered })
+}
+
+fn not_found() -> ApiError {
+    ApiError::NotFound("This record does not exist: it was deleted or never written.".to_owned())
+}
+
+/// The error for a record that the leader has not returned.
+fn why_missing(parts: &[RecordPart]) -> ApiError {
+    if parts.iter().any(|part| part.is_unreadable.get() == Some(&true)) {
+        let error = "This record cannot be read, because its log is damaged or unreadable.";
+        ApiError::Unavailable(error.to_owned())
+    } else if parts.iter().any(|part| part.is_unreadable.is_absent()) {
+        // Before cluster version 6, the leader does not send the reason.
+        ApiError::NotFound("This record is damaged, or it does not exist.".to_owned())
+    } else {
+        not_found()
+    }
 }
 
 /// The copies of a record that pipelines have set aside. They name their original, and outlast what a task

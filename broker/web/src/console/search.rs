@@ -40,7 +40,7 @@ use vltava_storage::read_view::ReadView;
 pub(super) use self::filter::Filter;
 pub(super) use self::pattern::Pattern;
 use self::view::time_of;
-pub(super) use self::view::{Decoding, RecordView};
+pub(super) use self::view::{Decoding, NoRecord, RecordView};
 
 /// The longest duration of a search.
 pub(super) const BUDGET_MS_MAX: u64 = 10_000;

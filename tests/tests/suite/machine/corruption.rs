@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use vltava_protocol::record::batch::BATCH_HEADER_BYTES;
 use vltava_tests::harness::{
-    Broker, BrokerOptions, RawClient, Tested, batch, eventually, process, requests,
+    Broker, BrokerOptions, RawClient, Tested, batch, eventually, http, process, requests,
 };
 
 use super::{STORAGE_ERROR, TIMEOUT, health};
@@ -82,6 +82,11 @@ pub(super) fn corrupt_record_is_reported_and_never_passed_on() -> Tested {
     }
     let found = admin(&["find", "SECOND"])?;
     assert!(!found.status.success() && !found.stdout.contains("SECOND"), "{found:?}");
+    for (offset, expected) in [(0, 200), (1, 503), (2, 200), (3, 404), (4, 404)] {
+        let line = format!("GET /console/api/record?topic=t&partition=0&offset={offset}");
+        let response = http::request(broker.admin(), &line, &[], "")?;
+        assert_eq!(response.status, expected, "{line}: {}", response.body);
+    }
     Ok(())
 }
 

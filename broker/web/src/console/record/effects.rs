@@ -91,7 +91,7 @@ impl ClusterQuery for OutputQuery {
                 access.topic(Operation::Read, topic.as_str()).ok()?.partition(partition).ok()?;
             let offset = local.leadership().is_leader.then(|| offset_of(&local, id))??;
             Some(Followed {
-                record: decoding.record_at(&local, offset, OUTPUT_BYTES_MAX),
+                record: decoding.record_at(&local, offset, OUTPUT_BYTES_MAX).ok(),
                 effects: Vec::new(),
             })
         };

@@ -1,6 +1,7 @@
 //! A record as the console shows it: shortened, and as JSON if it has a schema.
 
 use std::collections::HashMap;
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -13,6 +14,8 @@ use vltava_node::partition::committed::{hidden, open_transactions};
 use vltava_protocol::ids::{Offset, TopicName};
 use vltava_protocol::record::batch::BatchHeader;
 use vltava_protocol::record::{Codec, Record, Records};
+use vltava_storage::log::ReadError;
+use vltava_storage::scan::PageCache;
 
 /// The most bytes of a key or a header that are shown.
 const SHORT_BYTES_MAX: usize = 1 << 10;
@@ -189,20 +192,49 @@ impl Decoding {
         partition: &Partition,
         offset: Offset,
         value_bytes: usize,
-    ) -> Option<RecordView> {
+    ) -> Result<RecordView, NoRecord> {
         let view = partition.view();
-        let batch = partition.scan(&view, offset..offset.checked_add(1)?).next()?.ok()?;
+        // A larger read would also fail if only the header of the next batch were damaged.
+        let chunk = view.chunk(offset..view.high_watermark, 1, PageCache::Bypass);
+        let chunk = chunk.inspect_err(|error| partition.on_read_error(error))?;
+        let batch = chunk.batches().pop().ok_or(NoRecord::Absent)?;
         let header = batch.header;
         if header.attributes.is_control() {
-            return None;
+            return Err(NoRecord::Absent);
         }
         let transaction = hidden(&batch, &open_transactions(partition, &view));
         let mut inflated = Vec::new();
-        let mut records = header.records(&batch.bytes, &mut inflated).ok()?.flatten();
-        let record = records.find(|it| header.offset_of(it.offset_delta) == offset)?;
-        let shown =
-            self.view(partition, &header, &record, |value| &value[..value.len().min(value_bytes)]);
-        Some(RecordView { transaction: transaction.map(str::to_owned), ..shown })
+        let records = header.records(&batch.bytes, &mut inflated);
+        for record in records.map_err(|_| NoRecord::Unreadable)? {
+            let record = record.map_err(|_| NoRecord::Unreadable)?;
+            if header.offset_of(record.offset_delta) == offset {
+                let shown = self.view(partition, &header, &record, |value| {
+                    &value[..value.len().min(value_bytes)]
+                });
+                return Ok(RecordView { transaction: transaction.map(str::to_owned), ..shown });
+            }
+        }
+        Err(NoRecord::Absent)
+    }
+}
+
+/// Why the record at an offset cannot be shown.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::console) enum NoRecord {
+    /// The record was deleted or never written.
+    Absent,
+    /// Its batch is damaged, or the disk has returned an error.
+    Unreadable,
+}
+
+impl From<ReadError> for NoRecord {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::OffsetOutOfRange { .. } => Self::Absent,
+            // The segment was deleted during the read.
+            ReadError::Io(error) if error.kind() == ErrorKind::NotFound => Self::Absent,
+            _ => Self::Unreadable,
+        }
     }
 }
 
