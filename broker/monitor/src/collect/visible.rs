@@ -10,8 +10,8 @@
 //! | a statement, and the reason why it has stopped | see [`Metadata::visible_statement`] |
 //! | a worker | see [`workers`] |
 //!
-//! The patterns for the statistics of nodes, groups and pipelines have no `..`, so a new field does not
-//! compile until its visibility is decided here.
+//! The patterns for the statistics of nodes, groups and pipelines, for group reports and for events have no
+//! `..`, so a new field does not compile until its visibility is decided here.
 
 use vltava_findings::audit::AuditStats;
 use vltava_findings::group_report::GroupReport;
@@ -271,9 +271,31 @@ pub(super) fn hide_topics(report: &mut GroupReport, metadata: &Metadata<'_>) {
         return;
     }
     let sees_topic = |name: &str| metadata.may(Operation::Describe, Resource::Topic(name.into()));
-    report.offsets.retain(|offset| sees_topic(&offset.topic));
-    report.shared.retain(|partition| sees_topic(&partition.topic));
-    for member in &mut report.members {
+    let GroupReport {
+        // These fields require only the Describe permission on the group.
+        group: _,
+        state: _,
+        kind: _,
+        is_pipeline: _,
+        protocol_type: _,
+        protocol: _,
+        generation: _,
+        leader: _,
+        coordinator: _,
+        rebalancing_ms: _,
+        rebalances: _,
+        lag_records: _,
+        undecided_records: _,
+        missed_records: _,
+        lag_ms: _,
+        // These fields are filtered by topic.
+        offsets,
+        shared,
+        members,
+    } = report;
+    offsets.retain(|offset| sees_topic(&offset.topic));
+    shared.retain(|partition| sees_topic(&partition.topic));
+    for member in members {
         member.assignment.retain(|assigned| sees_topic(&assigned.topic));
     }
 }
@@ -308,7 +330,19 @@ pub fn event(event: Event, metadata: &Metadata<'_>) -> Option<Event> {
         _ => ![Rule::QueueFull, Rule::PipelineFieldChanged, Rule::PipelineJoinDrops]
             .contains(&event.rule),
     };
-    is_title_visible.then(|| Event { cause: String::new(), command: None, ..event })
+    let Event { at_ms, kind, since_ms, level, rule, title, about, cause: _, command: _ } = event;
+    let (cause, command) = (String::new(), None);
+    is_title_visible.then_some(Event {
+        at_ms,
+        kind,
+        since_ms,
+        level,
+        rule,
+        title,
+        cause,
+        command,
+        about,
+    })
 }
 
 #[cfg(test)]

@@ -1,12 +1,15 @@
 //! Removes the data that a caller is not authorized to see from the status of a pipeline. The crate
 //! `vltava-monitor` applies the same rules to statistics, and lists the required permissions.
+//!
+//! The patterns for a pipeline, its operators and its tasks have no `..`, so a new field does not compile
+//! until its visibility is decided here.
 
 use vltava_metadata::image::TopicKind;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::statements::{base_name, namespace_of};
 use vltava_protocol::format::Since;
 use vltava_protocol::ids::CHANGELOG_PREFIX;
-use vltava_streams::{PipelineStatus, StatementInfo, Wait, WaitReason};
+use vltava_streams::{NodeStatus, PipelineStatus, StatementInfo, TaskInfo, Wait, WaitReason};
 
 use super::{Access, Metadata};
 
@@ -86,19 +89,106 @@ pub fn hide_in_status(status: &mut PipelineStatus, access: &Access) {
 
 /// Replaces the names of the topics that the caller may not see in the status of a pipeline.
 fn hide_pipeline_topics(status: &mut PipelineStatus, metadata: &Metadata<'_>) {
-    for node in &mut status.nodes {
-        node.fields.retain(|it| sees_pipeline_topic(&it.field.topic, metadata));
+    let PipelineStatus {
+        // These fields require only the Describe permission on the pipeline.
+        name: _,
+        state: _,
+        latency_us: _,
+        turnaround_us: _,
+        busy_seconds: _,
+        group_taken: _,
+        // This field is not serialized.
+        unread: _,
+        // `hide_in_status` has already filtered these fields.
+        reason: _,
+        statement: _,
+        // These fields are filtered by topic.
+        nodes,
+        tasks,
+        outputs,
+        named_outputs,
+    } = status;
+    for node in nodes {
+        hide_operator_topics(node, metadata);
     }
-    let topics = status.nodes.iter_mut().filter_map(|node| node.topic.as_mut());
-    let task_topics = status.tasks.iter_mut().flat_map(|task| {
-        let waits = task.waits.iter_mut().filter(|wait| !is_for_worker(wait));
-        waits.map(|wait| &mut wait.topic).chain([&mut task.topic])
-    });
-    let topics = topics.chain(task_topics);
-    for topic in topics.chain(&mut status.outputs).chain(&mut status.named_outputs) {
-        if !sees_pipeline_topic(topic, metadata) {
-            TOPIC_HIDDEN.clone_into(topic);
-        }
+    for task in tasks {
+        hide_task_topics(task, metadata);
+    }
+    for topic in outputs.iter_mut().chain(named_outputs) {
+        hide_topic(topic, metadata);
+    }
+}
+
+fn hide_operator_topics(node: &mut NodeStatus, metadata: &Metadata<'_>) {
+    let NodeStatus {
+        // These fields are visible unless the statement is hidden.
+        name: _,
+        operator: _,
+        input: _,
+        worker: _,
+        records: _,
+        bytes: _,
+        rejects: _,
+        late: _,
+        faults: _,
+        dropped: _,
+        dropped_jump: _,
+        join: _,
+        scattered: _,
+        out_of_order: _,
+        micros: _,
+        // These fields are filtered by topic.
+        topic,
+        fields,
+    } = node;
+    fields.retain(|it| sees_pipeline_topic(&it.field.topic, metadata));
+    if let Some(topic) = topic {
+        hide_topic(topic, metadata);
+    }
+}
+
+fn hide_task_topics(task: &mut TaskInfo, metadata: &Metadata<'_>) {
+    let TaskInfo {
+        // These fields require only the Describe permission on the pipeline.
+        partition: _,
+        position: _,
+        committable_offset: _,
+        lag: _,
+        is_lag_unknown: _,
+        remote: _,
+        lag_ms: _,
+        working_ms: _,
+        kept_bytes: _,
+        failing_rows: _,
+        event_time: _,
+        node: _,
+        standby: _,
+        after_checkpoint: _,
+        restoring: _,
+        sink: _,
+        needs_decision: _,
+        failed_offset: _,
+        deleted_unread: _,
+        lost_after_reading: _,
+        recreated_ago_ms: _,
+        // `hide_in_status` has already filtered these fields.
+        inboxes: _,
+        stores: _,
+        error: _,
+        stopped: _,
+        // These fields are filtered by topic.
+        topic,
+        waits,
+    } = task;
+    hide_topic(topic, metadata);
+    if let Some(wait) = waits.as_mut().filter(|wait| !is_for_worker(wait)) {
+        hide_topic(&mut wait.topic, metadata);
+    }
+}
+
+fn hide_topic(topic: &mut String, metadata: &Metadata<'_>) {
+    if !sees_pipeline_topic(topic, metadata) {
+        TOPIC_HIDDEN.clone_into(topic);
     }
 }
 
