@@ -54,9 +54,6 @@ pub enum ReplayError {
     /// The log cannot serve the read.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// A file of the log cannot be read.
-    #[error(transparent)]
-    Io(#[from] std::io::Error),
     /// A batch has no readable header.
     #[error(transparent)]
     Batch(#[from] BatchError),
