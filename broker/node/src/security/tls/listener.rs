@@ -32,7 +32,7 @@ use super::summary::{client_of, expiry};
 use super::truststore::Truststore;
 use super::watched::Watched;
 use crate::clock::Clock;
-use crate::security::login::{LoggedIn, Proof};
+use crate::security::logged_in::{LoggedIn, Proof};
 
 /// How often a connection compares the time with the expiry of its certificate: the clock may jump.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_mins(1);
