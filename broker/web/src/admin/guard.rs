@@ -23,7 +23,7 @@ use axum::response::{IntoResponse, Response};
 use vltava_findings::text;
 use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::acl::{ResourceType, command};
-use vltava_metadata::security::{Caller, Operation, Principal, Resource, TopicKey};
+use vltava_metadata::security::{Caller, Operation, Principal, Resource};
 use vltava_monitor::collect::visible::{RECORDS_HIDDEN, is_protected, shows_records};
 use vltava_node::access::Access;
 
@@ -163,7 +163,6 @@ fn without_reasons(status: StatusCode) -> &'static str {
 pub(super) fn missing_right(operation: Operation, resource: Resource<'_>) -> String {
     let (kind, name) = match resource {
         Resource::Group(name) => (ResourceType::Group, name),
-        Resource::Topic(TopicKey::Name(name)) => (ResourceType::Topic, name),
         _ => (ResourceType::Cluster, ""),
     };
     format!(
