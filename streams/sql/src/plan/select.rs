@@ -143,11 +143,9 @@ impl<'a> Binder<'a> {
             || expressions(select).map(|(expr, _)| expr).any(has_aggregate)
             || order_by.iter().any(|key| has_aggregate(&key.expr));
         if is_grouped {
-            // Each key may search all columns, and the whole expression of one.
-            let largest = expressions(select).map(|(expr, _)| node_count(expr)).max().unwrap_or(0);
-            names
-                .binder
-                .charge(select.span, select.group_by.len() * (select.items.len() + largest))?;
+            for key in &select.group_by {
+                names.binder.charge(key.span, search_work(select, key))?;
+            }
             let by: Vec<_> = select
                 .group_by
                 .iter()
@@ -523,6 +521,16 @@ fn expressions(select: &Select) -> impl Iterator<Item = (&Expr, Option<&str>)> {
         SelectItem::Fields(expr) => Some((expr, None)),
         SelectItem::All { .. } => None,
     })
+}
+
+/// The [work](Binder::charge) of [`selected_as`], which compares the key with each alias, and visits the
+/// expressions of those that match.
+fn search_work(select: &Select, key: &Expr) -> usize {
+    const COMPARISONS_PER_WORK: usize = 16;
+    let comparisons = select.items.len() / COMPARISONS_PER_WORK;
+    let ExprKind::Path(path) = &key.kind else { return comparisons };
+    let named = expressions(select).filter(|(_, alias)| *alias == Some(path[0].text.as_str()));
+    comparisons + named.map(|(expr, _)| node_count(expr)).sum::<usize>()
 }
 
 fn node_count(expr: &Expr) -> usize {

@@ -289,7 +289,7 @@ fn repeated_expressions_exceed_the_work_of_planning_unless_the_statement_is_stor
     let large = format!("coalesce({}n)", "n, ".repeat(1000));
     let (long, aliases) = ("a".repeat(40_000), "x, ".repeat(1100));
     let texts = [
-        format!("SELECT {large} AS x FROM t GROUP BY {}n", "n, ".repeat(1100)),
+        format!("SELECT {large} + count(*) AS n FROM t GROUP BY {}n", "n, ".repeat(1100)),
         format!("SELECT n || '{long}' AS x FROM t GROUP BY {aliases}x"),
         format!(
             "SELECT {large} AS x FROM TABLE(t) QUALIFY rank() OVER (ORDER BY n) = length(concat({aliases}x))"
@@ -301,4 +301,11 @@ fn repeated_expressions_exceed_the_work_of_planning_unless_the_statement_is_stor
     }
     cluster.is_stored = true;
     plan(&cluster, &texts[0]);
+}
+
+#[test]
+fn wide_statement_stays_within_the_work_of_planning() {
+    let columns: Vec<_> = (0..1600).map(|number| format!("c{number}")).collect();
+    let columns = columns.join(", ");
+    plan(&numbers(1), &format!("SELECT {columns}, count(*) AS n FROM t GROUP BY {columns}"));
 }
