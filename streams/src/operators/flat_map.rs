@@ -173,15 +173,20 @@ where
         }
         emitter.clear();
         let room = cx.task.failures.emitter_memory_max;
-        emitter.memory_max = room;
+        if room.is_some() {
+            emitter.memory_max = room;
+        }
         write(record, &cx.origin, &mut next.meter.fields, &cx.task.schemas, emitter);
-        // The later steps run while this one holds its records.
-        cx.task.failures.emitter_memory_max =
-            room.map(|room| room.saturating_sub(emitter.memory_bytes()));
+        if let Some(room) = room {
+            // The later steps run while this one holds its records.
+            cx.task.failures.emitter_memory_max = Some(room.saturating_sub(emitter.memory_bytes()));
+        }
         let done = next.process_all(*formats, emitter, record.raw(), cx);
-        cx.task.failures.emitter_memory_max = room;
-        if room.is_some() && emitter.memory_bytes() > QUERY_BYTES_KEPT_MAX {
-            *emitter = Emitter::default();
+        if room.is_some() {
+            cx.task.failures.emitter_memory_max = room;
+            if emitter.memory_bytes() > QUERY_BYTES_KEPT_MAX {
+                *emitter = Emitter::default();
+            }
         }
         done
     }
