@@ -43,6 +43,11 @@ pub struct Statement {
     pub uses: Uses,
     /// The name that its internal topics have: its own, or that of the rebuild whose state it has taken.
     pub namespace: String,
+    /// Whether it counts against the quotas of its owner, as all statements do that are defined from cluster
+    /// version 6 on. The quotas were not chosen for older ones, which could fall behind the retention of
+    /// their inputs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_charged: bool,
 }
 
 /// How far a statement is in its life.

@@ -48,10 +48,6 @@ pub(crate) mod statement;
 /// The caller on whose behalf pipelines read and write.
 const PIPELINES: Caller = Caller::system("pipelines");
 
-/// Statements in the dialect of release 1.0 have no quotas. The quotas of their owners were not chosen for
-/// them, so they could fall behind the retention of their inputs. Later dialects need cluster version 6.
-const CHARGED_DIALECT_MIN: u16 = 2;
-
 /// The configuration of changelogs, besides what the controller fixes for internal topics. An entry contains
 /// everything that a step has produced, and must fit into a segment. `vltava topic delete` recognizes the
 /// changelogs that pipelines have created by their limit for timestamps.
@@ -326,7 +322,7 @@ impl LogAccess for NodeLogs {
 
     fn quota(&self) -> Option<Box<dyn TaskQuota>> {
         let statement = &self.statement.as_ref()?.statement;
-        if statement.dialect < CHARGED_DIALECT_MIN {
+        if !statement.is_charged {
             return None;
         }
         let node = self.node.upgrade()?;

@@ -120,6 +120,7 @@ pub fn define(image: &MetadataImage, new: &NewStatement) -> Decision<Fence> {
         owner: new.owner.clone(),
         uses: new.uses.clone(),
         namespace,
+        is_charged: image.version >= ClusterVersion::V6,
     };
     Ok(store(name, statement))
 }
