@@ -53,6 +53,7 @@ mod disks;
 mod guarantees;
 mod moves;
 mod programs;
+mod quotas;
 mod reads;
 mod replica;
 mod service;
@@ -342,6 +343,7 @@ impl World {
     fn turns(&mut self, most: usize) -> Result<bool, String> {
         self.connect_nodes();
         self.spread_metadata();
+        quotas::wake_due(&self.cluster);
         let mut is_idle = true;
         for (node, process) in self.processes.iter().enumerate() {
             let Some(process) = process else { continue };

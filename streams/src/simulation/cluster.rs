@@ -19,10 +19,12 @@ use vltava_protocol::record::batch::BatchHeader;
 
 use super::changes::Changes;
 use super::checker::Checker;
+use super::quotas::{self, Quotas};
 use super::reads::Read;
 use super::replica::{Answer, Partition, Run};
 use super::service::Service;
 use crate::log_access::calls::{CallRequest, CallTicket};
+use crate::log_access::quota::TaskQuota;
 use crate::log_access::remote::RemoteRead;
 use crate::log_access::{
     AppendError, Committed, LogAccess, PartitionAccess, Pending, Position, Role, Ticket, Topic,
@@ -60,6 +62,7 @@ pub(super) struct State {
     pub(super) is_reassigned: bool,
     pub(super) checker: Checker,
     pub(super) service: Service,
+    pub(super) quotas: Quotas,
 }
 
 #[derive(Clone, Default)]
@@ -107,6 +110,7 @@ impl Cluster {
             is_reassigned: false,
             checker: Checker::default(),
             service: Service::new(seed),
+            quotas: Quotas::default(),
         };
         for topic in topics {
             state.create(topic, partitions);
@@ -247,6 +251,10 @@ impl LogAccess for NodeLogs {
         let ticket = service.call((self.node, worker), *now, waker, request);
         service.violation.take().into_iter().for_each(|wrong| checker.fail(wrong));
         ticket
+    }
+
+    fn quota(&self) -> Option<Box<dyn TaskQuota>> {
+        quotas::of_task(&self.cluster)
     }
 
     fn outage(&self, _: &str) -> Option<String> {
