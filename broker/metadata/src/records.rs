@@ -231,7 +231,8 @@ impl MetadataRecord {
     pub fn since(&self) -> ClusterVersion {
         let of_fields = match self {
             Self::Statement { name: _, state: Some(state) }
-                if !(state.uses.tables.is_empty() && state.uses.samples.is_empty()) =>
+                if state.is_charged
+                    || !(state.uses.tables.is_empty() && state.uses.samples.is_empty()) =>
             {
                 ClusterVersion::V6
             }

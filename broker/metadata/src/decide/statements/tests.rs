@@ -285,3 +285,14 @@ fn user_above_its_limits_can_replace_and_rebuild_but_not_grow() {
         assert_eq!(exceeded, expected, "{user}: {statement:?}");
     }
 }
+
+#[test]
+fn replacement_in_the_first_dialect_is_charged_from_version_6_on() {
+    let mut image = MetadataImage::default();
+    let first = new("first", &["a"], "b");
+    let fence = create(&mut image, &first).unwrap();
+    image.version = ClusterVersion::V6;
+    assert!(!image.statements["first"].is_charged);
+    create(&mut image, &NewStatement { mode: Mode::Replace(fence), ..first }).unwrap();
+    assert!(image.statements["first"].is_charged);
+}
