@@ -305,7 +305,10 @@ fn repeated_expressions_exceed_the_work_of_planning_unless_the_statement_is_stor
 
 #[test]
 fn wide_statement_stays_within_the_work_of_planning() {
-    let columns: Vec<_> = (0..1600).map(|number| format!("c{number}")).collect();
+    let columns: Vec<_> = (0..900).map(|number| format!("c{number}")).collect();
     let columns = columns.join(", ");
-    plan(&numbers(1), &format!("SELECT {columns}, count(*) AS n FROM t GROUP BY {columns}"));
+    plan(
+        &numbers(1),
+        &format!("SELECT {columns}, c0 IN ({columns}) AS n FROM t GROUP BY {columns}"),
+    );
 }
