@@ -11,7 +11,6 @@
 //!
 //! The outbox survives every crash. The tally and the queue are in memory: a crash loses them.
 
-use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,6 +23,8 @@ use vltava_metadata::audit::{Event, Kind};
 use vltava_metadata::config::BrokerConfig;
 use vltava_protocol::ids::{NodeId, Timestamp};
 
+pub(crate) use self::budgets::Budget;
+use self::budgets::Budgets;
 use self::queue::Queue;
 pub(crate) use self::tally::Limits;
 use self::tally::{Counted, Tally};
@@ -32,13 +33,11 @@ use crate::clock::Clock;
 use crate::peers::request::THIS_NODE;
 use crate::telemetry::metrics::AuditMetrics;
 
+mod budgets;
 pub(crate) mod details;
 mod queue;
 mod tally;
 pub mod topic;
-
-/// The bytes of individual events that the changes of one user may add in an interval.
-const DETAILED_BYTES_MAX: usize = 1 << 20;
 
 /// Collects the events of this node.
 #[derive(Debug)]
@@ -51,9 +50,7 @@ pub struct Audit {
     run: u64,
     next_id: AtomicU64,
     tally: Tally,
-    /// What each user has used of [`DETAILED_BYTES_MAX`]. Routine changes (`true`) are counted separately,
-    /// so that a user's consumers do not displace the details of that user's other changes.
-    detailed_bytes: Mutex<HashMap<(String, bool), usize>>,
+    pub(crate) budgets: Budgets,
     queue: Mutex<Queue>,
     /// Notified when the queue gets an event.
     pub(crate) queued: Notify,
@@ -80,7 +77,7 @@ impl Audit {
             run: u64::from_le_bytes(random()),
             next_id: AtomicU64::new(0),
             tally: Tally::new(),
-            detailed_bytes: Mutex::default(),
+            budgets: Budgets::default(),
             queue: Mutex::default(),
             queued: Notify::new(),
             appender: Appender::default(),
@@ -141,25 +138,9 @@ impl Audit {
         }
     }
 
-    /// The bytes of individual events that a user's changes may still add in this interval.
-    pub(crate) fn room(&self, user: &str, is_routine: bool) -> usize {
-        let used = self.detailed_bytes.lock().get(&(user.to_owned(), is_routine)).copied();
-        DETAILED_BYTES_MAX.saturating_sub(used.unwrap_or(0))
-    }
-
-    /// Takes bytes from the [room](Self::room) of a user, and logs when that is used up.
-    pub(crate) fn charge(&self, user: &str, is_routine: bool, bytes: usize) {
-        let mut by_user = self.detailed_bytes.lock();
-        let used = by_user.entry((user.to_owned(), is_routine)).or_default();
-        if *used < DETAILED_BYTES_MAX && *used + bytes >= DETAILED_BYTES_MAX {
-            tracing::info!(user, "summarizing the audit events of a user until the interval ends");
-        }
-        *used += bytes;
-    }
-
     /// Moves the counts to the queue, and starts to count again.
     pub(crate) fn end_interval(&self) {
-        self.detailed_bytes.lock().clear();
+        self.budgets.reset();
         for event in self.tally.take() {
             self.enqueue(Event { id: self.new_id(), ..event });
         }

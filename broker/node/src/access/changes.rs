@@ -15,15 +15,15 @@ use vltava_protocol::error_code::ErrorCode;
 
 use super::Access;
 use super::actions::Action;
-use crate::audit::{Limits, details};
+use crate::audit::{Budget, Limits, details};
 use crate::controller::Controller;
 
 /// For changes that are not in the metadata log.
 const MADE: Limits = Limits { individual_events: 100, keys: 10_000, per_user: usize::MAX };
 /// For those that some clients make all the time.
 const ROUTINE: Limits = Limits { individual_events: 10, ..MADE };
-/// For those of a user who has no room for more individual events in this interval.
-const SUMMARIZED: Limits = Limits { individual_events: 0, keys: 1_000, ..MADE };
+/// For those of a user who has used up the [`Budget`] of the action.
+const SUMMARIZED: Limits = Limits { individual_events: 0, ..MADE };
 /// For attempts that anybody can make.
 const REFUSED: Limits = Limits { individual_events: 10, keys: 200, per_user: 300 };
 /// The most rules in an event.
@@ -37,6 +37,8 @@ pub struct Change {
     /// `None` if it is not audited, or no longer.
     event: Option<Box<Event>>,
     is_routine: bool,
+    /// The bytes that were charged to [`Budget::Metadata`].
+    reserved_bytes: usize,
 }
 
 /// The rules that have decided the checks of a change.
@@ -75,7 +77,12 @@ impl Access {
     pub fn begin_if(&self, is_change: bool, describe: impl FnOnce() -> Action) -> Change {
         let audit = &self.node.audit;
         if !is_change || !self.is_audited() {
-            return Change { access: self.clone(), event: None, is_routine: false };
+            return Change {
+                access: self.clone(),
+                event: None,
+                is_routine: false,
+                reserved_bytes: 0,
+            };
         }
         let Action { name, resource, details, is_routine } = describe();
         let event = Event {
@@ -85,7 +92,7 @@ impl Access {
             ..audit.event(Kind::Change, name, resource)
         };
         let access = Self { trail: Some(Arc::default()), ..self.clone() };
-        Change { access, event: Some(Box::new(event)), is_routine }
+        Change { access, event: Some(Box::new(event)), is_routine, reserved_bytes: 0 }
     }
 
     /// Makes the changes of the metadata that `may` allows, and audits all unless `validate_only`. `change`
@@ -116,20 +123,21 @@ impl Access {
         }
         let (mut verdicts, mut allowed, mut begun) = (Vec::new(), Vec::new(), Vec::new());
         for item in items {
-            let attempt = self.begin_if(!validate_only, || describe(&item));
-            let verdict = may(&attempt, &item);
-            verdicts.push(verdict);
-            if verdict.is_ok() {
+            let mut attempt = self.begin_if(!validate_only, || describe(&item));
+            let verdict = may(&attempt, &item).map_err(ControlError::Denied);
+            let verdict = verdict.and_then(|()| attempt.reserve());
+            if let Err(error) = &verdict {
+                attempt.finish(Err(error.code()));
+            } else {
                 allowed.push(item);
                 begun.push(attempt);
-            } else {
-                attempt.finish(verdict);
             }
+            verdicts.push(verdict);
         }
         let (controller, is_in_metadata) = self.controller_for(&begun);
         let mut results = change(controller, allowed).await.into_iter().zip(begun);
-        let result = |verdict: Result<(), ErrorCode>| {
-            verdict.map_err(ControlError::Denied)?;
+        let result = |verdict: Result<(), ControlError>| {
+            verdict?;
             let (result, attempt) = results.next().expect("each change has a result");
             attempt.finish_commit(&result, is_in_metadata);
             result
@@ -138,25 +146,17 @@ impl Access {
     }
 
     /// The controller that commits the events of these changes, and whether it does: while the outbox is
-    /// full, or if they exceed the caller's limit, they take the way of all other events.
+    /// full, they take the way of all other events.
     fn controller_for(&self, changes: &[Change]) -> (Controller, bool) {
         let has_room = !self.node.follower.image().audit.is_full();
         let events = changes.iter().filter(|_| has_room).filter_map(|change| {
             Some(change.completed(Event::clone(change.event.as_ref()?), Outcome::Ok, None))
         });
-        let events: Vec<Event> = events.collect();
-        if let Some(user) = self.user_with_audit_limit().filter(|_| !events.is_empty()) {
-            let bytes: usize = events.iter().map(|event| event.encode().len()).sum();
-            if bytes > self.node.audit.room(user, false) {
-                return (self.controller().auditing(Vec::new()), false);
-            }
-            self.node.audit.charge(user, false, bytes);
-        }
-        (self.controller().auditing(events), has_room)
+        (self.controller().auditing(events.collect()), has_room)
     }
 
-    /// The caller's name, if its changes are summarized beyond a limit. Those of an administrator never are:
-    /// a flood must not hide which ACLs or settings of the cluster were changed.
+    /// The caller's name, if its events are charged to a [`Budget`]. Those of an administrator are not, so
+    /// that it can always change the ACLs and the settings of the cluster.
     fn user_with_audit_limit(&self) -> Option<&str> {
         let (user, metadata) = (self.limited()?.user, self.metadata());
         let is_administrator = metadata.may(Operation::Alter, Resource::Cluster)
@@ -219,12 +219,35 @@ impl Change {
         &mut self,
         change: impl AsyncFnOnce(Controller) -> Result<R, ControlError>,
     ) -> Result<R, ControlError> {
+        if let Err(error) = self.reserve() {
+            self.report(Outcome::Failed, Some(error.code().name()));
+            return Err(error);
+        }
         let (controller, is_in_metadata) = self.controller_for(std::slice::from_ref(self));
         let result = change(controller).await;
-        let finished =
-            Self { access: self.access.clone(), event: self.event.take(), is_routine: false };
+        let finished = Self {
+            access: self.access.clone(),
+            event: self.event.take(),
+            is_routine: false,
+            reserved_bytes: self.reserved_bytes,
+        };
         finished.finish_commit(&result, is_in_metadata);
         result
+    }
+
+    /// Charges the event of a change of the metadata before that is made. Beyond the budget, the change is
+    /// rejected: a summary would let a user hide a statement or a setting behind a flood.
+    fn reserve(&mut self) -> Result<(), ControlError> {
+        let Some(event) = &self.event else { return Ok(()) };
+        let Some(user) = self.access.user_with_audit_limit() else { return Ok(()) };
+        let bytes = self.completed(Event::clone(event), Outcome::Ok, None).encode().len();
+        if !self.access.node.audit.budgets.charge(user, &Budget::Metadata, bytes) {
+            let message = "The user has made too many changes for the audit log. Try again after \
+                audit.interval.ms, which is one minute by default.";
+            return Err(ControlError::User(ErrorCode::PolicyViolation, message.to_owned()));
+        }
+        self.reserved_bytes = bytes;
+        Ok(())
     }
 
     fn finish_commit<R>(mut self, result: &Result<R, ControlError>, is_in_metadata: bool) {
@@ -258,8 +281,13 @@ impl Change {
         // The metadata log may have an event with the first id.
         let event = self.completed(Event { id: audit.new_id(), ..*event }, result, error);
         let is_made = matches!(result, Outcome::Ok | Outcome::Unknown);
-        let charged = self.access.user_with_audit_limit().filter(|_| is_made);
-        let is_summarized = charged.is_some_and(|user| audit.room(user, self.is_routine) == 0);
+        let user = self.access.user_with_audit_limit();
+        if let Some(user) = user.filter(|_| !is_made) {
+            audit.budgets.refund(user, self.reserved_bytes);
+        }
+        let charged = user.filter(|_| is_made && self.reserved_bytes == 0);
+        let budget = Budget::Action(event.action.clone());
+        let is_summarized = charged.is_some_and(|user| audit.budgets.is_used_up(user, &budget));
         let limits = match result {
             Outcome::Denied | Outcome::Failed => REFUSED,
             _ if is_summarized => SUMMARIZED,
@@ -270,7 +298,7 @@ impl Change {
         let key = (category, event.address, &event.resource, error);
         audit.report(&key, &category, limits, || {
             if let Some(user) = charged.filter(|_| !is_summarized) {
-                audit.charge(user, self.is_routine, event.encode().len());
+                audit.budgets.charge(user, &budget, event.encode().len());
             }
             Some(event.clone())
         });
