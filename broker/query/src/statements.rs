@@ -170,7 +170,7 @@ impl Runner<'_> {
                 let reason =
                     "calls need a login, or an admin listener on 127.0.0.1 without console.url";
                 (reason.to_owned(), "")
-            } else if let Err(cause) = access.metadata().check_worker(name) {
+            } else if let Err(cause) = access.metadata().check_call(name) {
                 (cause, "`vltava worker list` shows the workers")
             } else {
                 continue;

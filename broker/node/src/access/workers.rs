@@ -45,6 +45,18 @@ impl Metadata<'_> {
             None => Err(format!("worker {name} does not exist")),
         }
     }
+
+    /// Like [`Metadata::check_worker`], for a query. A rejection is audited, unless the caller is told that
+    /// the worker does not exist.
+    pub fn check_call(&self, name: &str) -> Result<(), String> {
+        self.check_worker(name).inspect_err(|_| {
+            if self.workers().contains_key(name)
+                || !self.may(Operation::Describe, Resource::Cluster)
+            {
+                self.report_denied_call(name);
+            }
+        })
+    }
 }
 
 impl Access {
@@ -58,7 +70,7 @@ impl Access {
     /// Calls a worker once, for a query. The call waits for its turn like that of a pipeline, but fails at
     /// once during an outage. Dropping the future cancels it.
     pub async fn call_worker(&self, name: &str, request: CallRequest) -> Result<Bytes, CallError> {
-        self.metadata().check_worker(name).map_err(CallError::Outage)?;
+        self.metadata().check_call(name).map_err(CallError::Outage)?;
         self.node.workers.call_once(name, request).await
     }
 }

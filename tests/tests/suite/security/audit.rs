@@ -164,7 +164,10 @@ fn audit_log_has_the_changes_over_http_without_secrets(broker: &Broker) -> Teste
 
 fn audit_log_has_hidden_names_and_the_use_of_tokens(broker: &Broker) -> Tested {
     let user = new_user(broker)?;
-    Rules::of(broker, &user)?.allow_on(GROUP, "own", ALL)?;
+    let topic = requests::create_topic(&mut RawClient::connect(broker.bootstrap())?, "t", 1, &[])?;
+    let mut rules = Rules::of(broker, &user)?;
+    rules.allow_on(GROUP, "own", ALL)?;
+    rules.allow_on(TOPIC, &topic, READ)?;
     let login = json!({ "user": user, "password": PASSWORD }).to_string();
     let login = Sql::at(broker.admin()).request("POST /console/api/login", &login)?.json()?;
     let sql = Sql::at(broker.admin()).with_token(login["token"].as_str().ok_or("a token")?);
@@ -177,13 +180,17 @@ fn audit_log_has_hidden_names_and_the_use_of_tokens(broker: &Broker) -> Tested {
     ];
     attempts.iter().try_for_each(|(statement, _)| sql.refuse(statement, "no "))?;
     assert_eq!(sql.request("GET /console/api/pipelines/g", "")?.status, 404);
+    let call = format!("SELECT WORKER.h(n) FROM \"{topic}\"");
+    let call = json!({ "sql": call, "call_workers": true }).to_string();
+    let rejected = sql.request("POST /sql", &call)?.body;
+    assert!(rejected.contains("is not among its users"), "{rejected}");
     await_events(broker, &format!("--result denied --user {user}"), |events| {
         let has = |resource: &str| events.iter().any(|event| event.resource == resource);
-        has("group:g") && attempts.iter().all(|(_, resource)| has(resource))
+        has("group:g") && has("worker:h") && attempts.iter().all(|(_, resource)| has(resource))
     })?;
-    // The password was used once, and the token six times.
+    // The password was used once, and the token seven times.
     await_events(broker, &format!("--kind login --user {user}"), |events| {
-        events.iter().map(|event| event.count).sum::<u64>() >= 7
+        events.iter().map(|event| event.count).sum::<u64>() >= 8
     })?;
     Ok(())
 }

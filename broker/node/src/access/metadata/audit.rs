@@ -30,6 +30,22 @@ impl Metadata<'_> {
         }
     }
 
+    /// Counts a denied call of a worker. Its list of users decides that, and not an ACL.
+    pub(crate) fn report_denied_call(&self, worker: &str) {
+        let Some((audit, _)) = self.audit else { return };
+        let describe = || {
+            Some(Event {
+                user: Some(self.caller.principal.to_string()),
+                address: Some(self.caller.host.to_canonical()),
+                result: Outcome::Denied,
+                rules: vec!["not a user of the worker".to_owned()],
+                ..audit.event(Kind::Access, "call", format!("worker:{}", shortened(worker)))
+            })
+        };
+        let category = (self.caller.principal.name(), "call");
+        audit.report(&(category, worker), &category, DENIED, describe);
+    }
+
     /// After the first check of an interval, this neither allocates nor takes a contended lock.
     fn count(&self, audit: &Audit, operation: Operation, resource: Resource<'_>, is_allowed: bool) {
         let Some((kind, name)) = self.name_of(resource) else { return };
