@@ -192,7 +192,8 @@ async fn reserve_response(request: Request, next: Next) -> Response {
     let Some(memory) = usage.responses.get().filter(|_| is_counted) else { return response };
     let Some(reservation) = memory.reserve(bytes).await else {
         let reason = "unsent responses use all memory: try again later";
-        return refuse(StatusCode::TOO_MANY_REQUESTS, reason);
+        let rejection = refuse(StatusCode::TOO_MANY_REQUESTS, reason);
+        return ([(header::RETRY_AFTER, "1")], rejection).into_response();
     };
     let (head, body) = response.into_parts();
     let body = to_bytes(body, bytes).await.expect("a body of a known size is in memory");
