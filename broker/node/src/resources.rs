@@ -4,7 +4,9 @@
 //! may wait for that of another, if no request takes the two in the opposite order. A core is taken last:
 //! work that holds one never waits for memory. `docs/operate/sizing.md` lists the memory that is in no pool.
 
+use tokio::runtime::Handle;
 use vltava_metadata::config::BrokerConfig;
+use vltava_protocol::record::memory::BatchMemory;
 
 pub use self::cpu::{CpuPool, cores, pause, run_holding};
 pub use self::pool::{Exhausted, Held, Pool, PoolLimits};
@@ -34,7 +36,7 @@ pub enum Use {
     HttpBodies,
     /// The responses of the REST API and the schema registry.
     HttpResponses,
-    /// Batches that must be decompressed as a whole before they are appended.
+    /// Batches that must be decompressed as a whole, to be appended or read.
     Decompression,
     /// The responses of workers. Each worker counts as a user.
     WorkerResponses,
@@ -111,6 +113,12 @@ impl Resources {
     /// The memory for one use, in bytes.
     pub fn pool(&self, of: Use) -> &Pool {
         &self.pools[of as usize]
+    }
+
+    /// The memory for the batches that `user` reads. Users take turns.
+    pub(crate) fn batch_memory(&self, user: &str, runtime: Handle) -> BatchMemory {
+        let pool = self.pool(Use::Decompression).of(Some(user));
+        BatchMemory::new(move |bytes| runtime.block_on(pool.acquire(bytes)))
     }
 
     /// The memory of one SQL query, in bytes. A small node runs fewer queries instead of tiny ones, but has

@@ -23,6 +23,7 @@ pub mod compression;
 pub mod control;
 pub mod inflating;
 pub mod legacy;
+pub mod memory;
 pub mod partitioner;
 pub mod plain;
 #[allow(clippy::module_inception)] // `record::record` is one record of `record`s.

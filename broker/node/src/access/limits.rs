@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tokio::runtime::Handle;
 use vltava_coordinator::shard::Sender;
 use vltava_metadata::decide::limits::Limited;
 use vltava_metadata::limits::{Limit, Usage, UserLimits};
 use vltava_metadata::security::Caller;
+use vltava_protocol::record::memory::BatchMemory;
 
 use super::Access;
 use super::statements::EXTERNAL;
@@ -39,6 +41,12 @@ impl Access {
     /// The caller's [portion](Self::portion) of the node's memory for one use, in bytes.
     pub fn memory(&self, of: Use) -> Pool {
         self.portion(self.node.resources.pool(of))
+    }
+
+    /// The caller's memory for the batches that it reads on a thread that may block. The work of
+    /// [`Self::compute`] must not use it, because producers hold this memory while they wait for a core.
+    pub fn batch_memory(&self) -> BatchMemory {
+        self.node.resources.batch_memory(self.caller.principal.name(), Handle::current())
     }
 
     /// Runs CPU-bound work on the blocking pool when it is the caller's turn, and propagates its panics.

@@ -48,8 +48,6 @@ pub(super) const BUDGET_MS_MAX: u64 = 10_000;
 pub(super) const MATCHES_MAX: usize = 500;
 /// How much of a partition is read in one step.
 const STEP_BYTES: u64 = 4 << 20;
-/// A larger buffer is freed after use.
-const KEPT_BYTES_MAX: usize = 4 << 20;
 /// How long a step may continue after the budget is used up. Highly compressed batches would take minutes.
 const OVERRUN_MAX: Duration = Duration::from_secs(2);
 /// How far timestamps in a partition may be out of order.
@@ -349,18 +347,16 @@ impl<'a> Searcher<'a> {
             return;
         }
         let mut inflated = std::mem::take(&mut self.inflated);
-        if let Ok(payload) = header.payload(batch, &mut inflated) {
+        if let Ok(payload) = self.decoding.memory.payload(header, batch, &mut inflated) {
             self.found.scanned_records += u64::from(header.record_count.unsigned_abs());
             self.found.scanned_bytes += payload.len() as u64;
-            if self.filter.may_match(header, payload, &self.decoding) {
-                self.search_records(cursor, from, header, payload, transaction);
+            if self.filter.may_match(header, &payload, &self.decoding) {
+                self.search_records(cursor, from, header, &payload, transaction);
             }
         } else {
             self.found.has_damage = true;
         }
-        if inflated.capacity() <= KEPT_BYTES_MAX {
-            self.inflated = inflated;
-        }
+        self.inflated = inflated;
     }
 
     fn search_records(

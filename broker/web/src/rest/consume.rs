@@ -20,6 +20,7 @@ use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::Operation;
 use vltava_node::access::read::RecordsRead;
 use vltava_node::access::schema_decoder::Decoder;
+use vltava_node::tasks::spawn_blocking;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{Offset, PartitionIndex};
 
@@ -75,11 +76,13 @@ pub(super) async fn records(
     let schemas = api.access.schemas();
     let decoder =
         (!query.is_raw && schemas.exists()).then(|| Decoder::new(&topic.name, Vec::new()));
-    let mut page = Page::new(found, query.limit, decoder);
+    let mut page = Page::new(found, query.limit, decoder, api.access.batch_memory());
     let mut inflated_bytes = 0;
     let written = loop {
+        // It may wait for memory, so it must not hold a core. `Turn::Decode` limits these threads.
+        let done = spawn_blocking(move || (page.write(), page)).await;
         let missing;
-        (missing, page) = api.compute(move || (page.write(), page)).await;
+        (missing, page) = done.unwrap_or_else(|it| std::panic::resume_unwind(it.into_panic()));
         let bytes = std::mem::take(&mut page.inflated_bytes);
         api.usage.charge(QuotaKey::ConsumerByteRate, bytes);
         inflated_bytes += bytes;

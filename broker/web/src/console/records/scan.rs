@@ -294,8 +294,9 @@ impl Scan<'_> {
             let is_hidden =
                 header.attributes.is_control() || self.query.is_committed && batch.is_aborted;
             if !is_hidden {
-                let payload = header.payload(&batch.bytes, &mut inflated).ok()?;
-                if !self.examine(source, lane, header, payload)? {
+                let payload =
+                    self.decoding.memory.payload(header, &batch.bytes, &mut inflated).ok()?;
+                if !self.examine(source, lane, header, &payload)? {
                     return Some(());
                 }
             }
@@ -364,7 +365,8 @@ impl Scan<'_> {
             let batch = source.chunk(next, next + 1, 1)?.batches().pop()?;
             let (header, before) = (&batch.header, shown.len());
             let transaction = hidden(&batch, &source.open);
-            for record in header.records(&batch.bytes, &mut inflated).ok()? {
+            let payload = self.decoding.memory.payload(header, &batch.bytes, &mut inflated).ok()?;
+            for record in Records::new(&payload, header.record_count) {
                 let (record, Some(&next)) = (record.ok()?, offsets.get(shown.len())) else { break };
                 if header.offset_of(record.offset_delta).0 != next {
                     continue;

@@ -13,6 +13,7 @@ use vltava_node::partition::Partition;
 use vltava_node::partition::committed::{hidden, open_transactions};
 use vltava_protocol::ids::{Offset, TopicName};
 use vltava_protocol::record::batch::BatchHeader;
+use vltava_protocol::record::memory::BatchMemory;
 use vltava_protocol::record::{Codec, Record, Records};
 use vltava_storage::log::ReadError;
 use vltava_storage::scan::PageCache;
@@ -69,13 +70,15 @@ pub(in crate::console) struct Decoding {
     /// `None` if the cluster has no schemas.
     registry: Option<Schemas>,
     decoders: HashMap<TopicName, Decoder>,
+    pub(in crate::console) memory: BatchMemory,
     /// Whether the registry has not answered.
     pub(in crate::console) is_unavailable: bool,
 }
 
 impl Decoding {
     pub(in crate::console) fn new(access: &Access) -> Self {
-        Self { registry: Some(access.schemas()).filter(Schemas::exists), ..Self::default() }
+        let registry = Some(access.schemas()).filter(Schemas::exists);
+        Self { registry, memory: access.batch_memory(), ..Self::default() }
     }
 
     /// Whether a record has named a schema so far.
@@ -204,8 +207,9 @@ impl Decoding {
         }
         let transaction = hidden(&batch, &open_transactions(partition, &view));
         let mut inflated = Vec::new();
-        let records = header.records(&batch.bytes, &mut inflated);
-        for record in records.map_err(|_| NoRecord::Unreadable)? {
+        let payload = self.memory.payload(&header, &batch.bytes, &mut inflated);
+        let payload = payload.map_err(|_| NoRecord::Unreadable)?;
+        for record in Records::new(&payload, header.record_count) {
             let record = record.map_err(|_| NoRecord::Unreadable)?;
             if header.offset_of(record.offset_delta) == offset {
                 let shown = self.view(partition, &header, &record, |value| {

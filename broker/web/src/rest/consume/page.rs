@@ -13,6 +13,7 @@ use vltava_node::access::schema_decoder::{Decoder, Encoded, Side};
 use vltava_node::access::schemas::SchemaKey;
 use vltava_protocol::ids::Offset;
 use vltava_protocol::record::batch::{BatchHeader, split_batches};
+use vltava_protocol::record::memory::BatchMemory;
 use vltava_protocol::record::record::{Headers, PayloadError};
 use vltava_protocol::record::{Codec, Record, Records};
 
@@ -32,6 +33,7 @@ pub(super) struct Page {
     pub(super) decoder: Option<Decoder>,
     /// The size of the batches that were decompressed for it.
     pub(super) inflated_bytes: usize,
+    memory: BatchMemory,
     text: Text,
     /// The records before it are written.
     next: Offset,
@@ -75,9 +77,14 @@ struct HeaderJson<'a> {
 
 impl Page {
     /// A page for the first records of a read, at most `limit`. Without a decoder, schemas are ignored.
-    pub(super) fn new(found: RecordsRead, limit: usize, decoder: Option<Decoder>) -> Self {
+    pub(super) fn new(
+        found: RecordsRead,
+        limit: usize,
+        decoder: Option<Decoder>,
+        memory: BatchMemory,
+    ) -> Self {
         let (text, next) = (Text(br#"{"records":["#.to_vec()), Offset(found.from));
-        Self { found, limit, decoder, inflated_bytes: 0, text, next, count: 0, lookups: 0 }
+        Self { found, limit, decoder, inflated_bytes: 0, memory, text, next, count: 0, lookups: 0 }
     }
 
     /// Writes records until the page is complete. If it returns a schema instead, call it again once the
@@ -88,11 +95,12 @@ impl Page {
         for (header, batch) in batches.iter().flat_map(|it| split_batches(it).map_while(Result::ok))
         {
             if !header.attributes.is_control() && header.end_offset() > self.next {
-                let payload = header.payload(&batch, &mut inflated).map_err(PayloadError::from)?;
+                let payload = self.memory.payload(&header, &batch, &mut inflated);
+                let payload = payload.map_err(PayloadError::from)?;
                 if header.attributes.codec() != Some(Codec::None) {
                     self.inflated_bytes += payload.len();
                 }
-                for record in Records::new(payload, header.record_count) {
+                for record in Records::new(&payload, header.record_count) {
                     let record = record.map_err(PayloadError::from)?;
                     let (offset, length) =
                         (header.offset_of(record.offset_delta), self.text.0.len());
@@ -230,7 +238,8 @@ mod tests {
 
     /// The page, if the registry has no schema.
     fn write(found: &RecordsRead, limit: usize) -> Result<Vec<u8>, PageError> {
-        let mut page = Page::new(found.clone(), limit, Some(Decoder::new("t", Vec::new())));
+        let decoder = Some(Decoder::new("t", Vec::new()));
+        let mut page = Page::new(found.clone(), limit, decoder, BatchMemory::default());
         while let Some((key, _)) = page.write()? {
             let unknown = RegistryError::IdNotFound(key.to_string());
             page.decoder.as_mut().unwrap().insert(key, Err(unknown));
