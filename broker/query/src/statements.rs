@@ -128,6 +128,7 @@ impl Runner<'_> {
     fn sample(&mut self, topic: &str) -> Result<(), Stop> {
         let table = self.topics.declaration(topic).ok().flatten();
         let mut sampler = Sampler::new(table.is_some_and(|it| it.has_envelope()));
+        sampler.memory = self.session.access().batch_memory();
         let _place = self.session.admit(false)?;
         if let Some(records) = self.topics.records(topic)? {
             self.session.work(|| sampler.push(Offset::ZERO, &records))??;
@@ -244,6 +245,7 @@ impl Runner<'_> {
         }
         let _place = self.session.admit(false)?;
         let mut describer = table.as_ref().map(Describer::of_table).unwrap_or_default();
+        describer.memory = self.session.access().batch_memory();
         let (mut is_sample, subject) = (false, format!("{}-value", topic.text));
         if let Some(records) = self.topics.records(&topic.text)? {
             self.session.work(|| describer.push(Offset::ZERO, &records))??;
@@ -431,6 +433,7 @@ impl Runner<'_> {
     /// once.
     fn check_fields(&mut self, plan: &Plan) -> Result<Vec<String>, Stop> {
         let mut check = self.session.prepare(|| FieldCheck::new(plan))?;
+        check.memory = self.session.access().batch_memory();
         for Input { topic, span, .. } in &plan.reads {
             if !check.needs(topic) {
                 continue;

@@ -220,7 +220,7 @@ impl Run {
             return Ok(Step::Schema(key));
         }
         if !self.is_working {
-            match (self.inputs.next()?, &mut self.stepper) {
+            match (self.inputs.next(self.bytes_max)?, &mut self.stepper) {
                 (Next::Read { source, partition }, _) => {
                     return Ok(Step::Read { source, partition });
                 }

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use vltava_protocol::ids::Offset;
 use vltava_protocol::record::batch::split_batches;
-use vltava_protocol::record::record::Record;
+use vltava_protocol::record::memory::BatchMemory;
+use vltava_protocol::record::record::{Record, Records};
 use vltava_schemas::wire::SchemaKey;
 use vltava_schemas::{Column, MessageId, Schema, Type};
 use vltava_streams::{Encoded, Side};
@@ -105,6 +106,8 @@ fn split_value<'a>(record: &Record<'a>, scratch: &'a mut Vec<u8>) -> Option<(Sch
 /// Collects a [`Description`] from records.
 #[derive(Debug, Default)]
 pub struct Describer {
+    /// The memory for the large batches that it examines.
+    pub memory: BatchMemory,
     description: Description,
     indexes: HashMap<String, usize>,
     /// For each field: the index of the field that contains it, and how often it was an object.
@@ -125,7 +128,8 @@ impl Describer {
     /// Examines whole batches, as they are in the log, without the records before `from`.
     pub fn push(&mut self, from: Offset, batches: &Bytes) -> Result<(), RunError> {
         let (mut scratch, mut json) = (Vec::new(), Vec::new());
-        each_record(from, batches, &mut |record| {
+        let memory = self.memory.clone();
+        each_record(&memory, from, batches, &mut |record| {
             self.description.keyless += u64::from(record.key.is_none());
             json.clear();
             let schema = split_value(record, &mut scratch).and_then(|(key, payload)| {
@@ -150,7 +154,7 @@ impl Describer {
         batches: &Bytes,
     ) -> Result<BTreeSet<SchemaKey>, RunError> {
         let (mut wanted, mut scratch) = (BTreeSet::new(), Vec::new());
-        each_record(from, batches, &mut |record| {
+        each_record(&self.memory, from, batches, &mut |record| {
             let key = split_value(record, &mut scratch).map(|(key, _)| key);
             let has_room = self.schemas.len() + wanted.len() < SCHEMAS_MAX;
             wanted.extend(key.filter(|key| has_room && !self.schemas.contains_key(key)));
@@ -254,6 +258,7 @@ type Each<'a> = dyn FnMut(&Record<'_>) + 'a;
 
 /// Passes on each record of whole batches, from an offset on.
 pub(super) fn each_record(
+    memory: &BatchMemory,
     from: Offset,
     batches: &Bytes,
     each: &mut Each<'_>,
@@ -264,7 +269,8 @@ pub(super) fn each_record(
         if header.attributes.is_control() {
             continue;
         }
-        for record in header.records(&batch, &mut buffer).map_err(RunError::batch)? {
+        let payload = memory.payload(&header, &batch, &mut buffer).map_err(RunError::batch)?;
+        for record in Records::new(&payload, header.record_count) {
             let record = record.map_err(RunError::batch)?;
             if header.offset_of(record.offset_delta) >= from {
                 each(&record);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use vltava_protocol::ids::Offset;
+use vltava_protocol::record::memory::BatchMemory;
 
 use super::describe::each_record;
 use super::error::RunError;
@@ -29,6 +30,8 @@ pub const SECONDS_AS_MILLIS: std::ops::Range<i64> = 631_152_000..31_536_000_000;
 /// Compares the fields that a statement names with records. It does not know those of an `UNNEST`'s elements.
 #[derive(Debug)]
 pub struct FieldCheck {
+    /// The memory for the large batches that it examines.
+    pub memory: BatchMemory,
     named: NamedFields,
     of_plan: Vec<String>,
     topics: BTreeMap<String, Topic>,
@@ -76,7 +79,7 @@ impl FieldCheck {
         for table in plan.tables().values().filter(|it| it.has_envelope() && is_table(&it.topic)) {
             all.entry(table.topic.clone()).or_default().events = Some(Events::default());
         }
-        Self { named, of_plan: plan.warnings(), topics: all }
+        Self { memory: BatchMemory::default(), named, of_plan: plan.warnings(), topics: all }
     }
 
     /// Whether more records of a topic can change the warnings.
@@ -88,7 +91,7 @@ impl FieldCheck {
     pub fn push(&mut self, topic: &str, from: Offset, batches: &Bytes) -> Result<(), RunError> {
         let topic = self.topics.get_mut(topic).filter(|it| !it.root.is_complete());
         let Some(Topic { records, others, root, events }) = topic else { return Ok(()) };
-        each_record(from, batches, &mut |record| {
+        each_record(&self.memory, from, batches, &mut |record| {
             with_arena(|arena| {
                 let row = row_of(record.value, events.as_mut(), arena);
                 *records += u64::from(row.is_some_and(|row| root.add(row, others, arena).is_ok()));
@@ -199,6 +202,8 @@ fn row_of<'a>(
 /// Collects a [`Sample`] from records.
 #[derive(Debug)]
 pub struct Sampler {
+    /// The memory for the large batches that it examines.
+    pub memory: BatchMemory,
     sample: Sample,
     /// With an envelope, the readers of keys and of values.
     events: Option<[Events; 2]>,
@@ -210,12 +215,18 @@ impl Sampler {
     /// With `has_envelope`, the records are Debezium's events.
     pub fn new(has_envelope: bool) -> Self {
         let events = has_envelope.then(Default::default);
-        Self { sample: Sample::default(), events, is_cut_off: false }
+        Self {
+            memory: BatchMemory::default(),
+            sample: Sample::default(),
+            events,
+            is_cut_off: false,
+        }
     }
 
     /// Examines whole batches, as they are in the log, without the records before `from`.
     pub fn push(&mut self, from: Offset, batches: &Bytes) -> Result<(), RunError> {
-        each_record(from, batches, &mut |record| {
+        let memory = self.memory.clone();
+        each_record(&memory, from, batches, &mut |record| {
             with_arena(|arena| self.add(record.key, record.value, arena));
         })
     }

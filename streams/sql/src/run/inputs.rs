@@ -5,9 +5,11 @@ use std::collections::{BTreeSet, BinaryHeap, VecDeque};
 
 use bytes::Bytes;
 use vltava_protocol::ids::{Offset, Timestamp};
-use vltava_protocol::record::batch::{BatchHeader, split_batches};
+use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader, split_batches};
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
-use vltava_protocol::record::compression::Codec;
+use vltava_protocol::record::compression::{
+    Codec, CompressionError, INFLATED_BYTES_MAX, decompress,
+};
 use vltava_protocol::record::record::Records;
 
 use super::error::RunError;
@@ -51,6 +53,8 @@ pub(super) struct Inputs {
     reads_tables: bool,
     /// The bytes of all batches.
     pub(super) bytes: usize,
+    /// The sum of [`Partition::inflated_bytes`].
+    inflated_bytes: usize,
     /// The number of records that were returned.
     pub(super) records: u64,
 }
@@ -66,6 +70,8 @@ struct Partition {
     from: i64,
     /// The rest of the current batch: its header with the number of records left, and their bytes.
     current: Option<(BatchHeader, Bytes)>,
+    /// The whole size of the current batch, if it was decompressed. Its rest keeps all of it in memory.
+    inflated_bytes: usize,
     batches: VecDeque<(BatchHeader, Offset, Bytes)>,
 }
 
@@ -91,7 +97,17 @@ impl Inputs {
         }
         let (unknown, ready) = ((0..partitions.len()).collect(), BinaryHeap::new());
         let reads_tables = reads.iter().any(|it| it.is_read_first);
-        Self { partitions, firsts, unknown, ready, is_ordered, reads_tables, bytes: 0, records: 0 }
+        Self {
+            partitions,
+            firsts,
+            unknown,
+            ready,
+            is_ordered,
+            reads_tables,
+            bytes: 0,
+            inflated_bytes: 0,
+            records: 0,
+        }
     }
 
     pub(super) fn push(
@@ -121,14 +137,19 @@ impl Inputs {
         self.partitions[self.firsts[source] + index as usize].has_ended = true;
     }
 
-    pub(super) fn next(&mut self) -> Result<Next, RunError> {
+    /// Fails instead of decompressing more than `bytes_max`, the memory that is reserved for the run.
+    pub(super) fn next(&mut self, bytes_max: usize) -> Result<Next, RunError> {
         while let Some(&at) = self.unknown.first() {
             let partition = &mut self.partitions[at];
             let waits = !partition.is_read_first;
             if waits && self.ready.peek().is_some_and(|Reverse((waits, ..))| !waits) {
                 break;
             }
-            if let Some(timestamp) = partition.peek(&mut self.bytes)? {
+            let others = self.inflated_bytes - partition.inflated_bytes;
+            let too_large = RunError::Memory { bytes_max, records: self.records };
+            let next = partition.peek(&mut self.bytes, bytes_max - others, too_large)?;
+            self.inflated_bytes = others + partition.inflated_bytes;
+            if let Some(timestamp) = next {
                 partition.is_ready = true;
                 self.ready.push(Reverse((waits, timestamp, at)));
             } else if !partition.has_ended {
@@ -152,8 +173,14 @@ impl Inputs {
 }
 
 impl Partition {
-    /// Skips to the next record, and returns its timestamp. `bytes` counts what is held.
-    fn peek(&mut self, bytes: &mut usize) -> Result<Option<Timestamp>, RunError> {
+    /// Skips to the next record, and returns its timestamp. `bytes` counts what is held. The error is
+    /// `too_large` if a batch decompresses to more than `room` bytes.
+    fn peek(
+        &mut self,
+        bytes: &mut usize,
+        room: usize,
+        too_large: RunError,
+    ) -> Result<Option<Timestamp>, RunError> {
         loop {
             if let Some((header, payload)) = &self.current {
                 let mut records = Records::new(payload, header.record_count);
@@ -167,15 +194,22 @@ impl Partition {
                     continue;
                 }
                 *bytes -= payload.len();
-                self.current = None;
+                (self.current, self.inflated_bytes) = (None, 0);
             }
             let Some((header, from, batch)) = self.batches.pop_front() else { return Ok(None) };
-            let mut buffer = Vec::new();
-            let length = header.payload(&batch, &mut buffer).map_err(RunError::batch)?.len();
-            let is_plain = header.attributes.codec() == Some(Codec::None);
-            let payload =
-                if is_plain { batch.slice(batch.len() - length..) } else { buffer.into() };
-            *bytes = *bytes + length - batch.len();
+            let codec = header.attributes.codec().ok_or(CompressionError::UnknownCodec);
+            let codec = codec.map_err(RunError::batch)?;
+            let mut payload = batch.slice(BATCH_HEADER_BYTES..);
+            if codec != Codec::None {
+                let mut buffer = Vec::new();
+                match decompress(codec, &payload, room.min(INFLATED_BYTES_MAX), &mut buffer) {
+                    Err(CompressionError::TooLarge(_)) => return Err(too_large),
+                    other => other.map_err(RunError::batch)?,
+                }
+                self.inflated_bytes = buffer.len();
+                payload = buffer.into();
+            }
+            *bytes = *bytes + payload.len() - batch.len();
             (self.from, self.current) = (self.from.max(from.0), Some((header, payload)));
         }
     }

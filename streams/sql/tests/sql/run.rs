@@ -78,6 +78,16 @@ fn state_beyond_the_limit_is_an_error() {
 }
 
 #[test]
+fn batch_is_not_decompressed_beyond_the_limit() {
+    let (cluster, limits) = (numbers(1), Limits { rows_max: 10, bytes_max: 20_000 });
+    let plan = plan(&cluster, "SELECT n FROM t");
+    let mut run = Run::new(&plan, &cluster, Mode::Answer, limits).unwrap();
+    let record = TestRecord::keyless("x".repeat(limits.bytes_max)).at(START);
+    run.push(0, 0, Offset::ZERO, &batch(0, Codec::Lz4, &[record])).unwrap();
+    assert!(matches!(run.step(), Err(RunError::Memory { records: 0, .. })));
+}
+
+#[test]
 fn batches_of_whole_partitions_are_merged_by_time_and_keep_their_offsets() {
     let cluster = numbers(900);
     let text = "CREATE PIPELINE p AS INSERT INTO u SELECT min(_offset) AS first, count(*) AS n \
