@@ -16,6 +16,7 @@ use vltava_protocol::ids::{
     LeaderEpoch, NodeId, Offset, PartitionIndex, Sequence, Timestamp, TopicId, TopicName,
     TopicPartition,
 };
+use vltava_protocol::record::memory::BatchMemory;
 use vltava_protocol::version::ClusterVersion;
 
 use self::calls::{CallRequest, CallTicket};
@@ -127,6 +128,11 @@ pub trait LogAccess: Send + Sync {
     /// Why a worker cannot be called at the moment, if it cannot. For display only.
     fn outage(&self, _worker: &str) -> Option<String> {
         Some("this host calls no workers".to_owned())
+    }
+
+    /// The memory for the large batches that a task reads. The task's thread blocks while it waits for that.
+    fn batch_memory(&self) -> BatchMemory {
+        BatchMemory::default()
     }
 
     /// The quotas for a new task, or `None` if the pipeline is charged to nobody. Tasks without a changelog

@@ -14,7 +14,7 @@ use vltava_protocol::ids::{
     LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicName, TopicPartition,
 };
 use vltava_protocol::record::batch::{BatchHeader, split_batches};
-use vltava_protocol::record::compression::Codec;
+use vltava_protocol::record::memory::BatchMemory;
 use vltava_protocol::record::record::{Headers, RecordError, Records};
 
 use crate::bugs::{Bug, planted};
@@ -37,6 +37,7 @@ use crate::task::resources::outputs::traced::NextId;
 use crate::task::time::{InputTime, TaskTime};
 
 mod answers;
+mod batches;
 pub(crate) mod chain;
 pub(crate) mod clocks;
 pub(crate) mod fields;
@@ -51,9 +52,6 @@ pub(crate) mod time;
 mod trace;
 pub(crate) mod work;
 
-/// The size to which the buffer for decompressed records shrinks after each batch.
-const SCRATCH_BYTES_KEPT_MAX: usize = 4 << 20;
-
 /// The most timers per call of [`StreamTask::fire`].
 const FIRED_MAX: usize = 1000;
 
@@ -65,6 +63,7 @@ pub struct StreamTask {
     step_bytes_max: usize,
     /// One per input, while the task has a turn: notes what is being processed, in case the process crashes.
     notes: Vec<TaskNotes>,
+    batch_memory: BatchMemory,
 }
 
 /// An input partition of a task.
@@ -79,8 +78,9 @@ pub(crate) struct Input {
     tables: usize,
     time: InputTime,
     decoded: DecodedParts,
-    /// The rest of a partly processed batch, by its first offset.
-    rest: Option<(Offset, Rest)>,
+    /// The rest of a partly processed batch: a header for these records, and their length. They are at the end
+    /// of the batch, or of `scratch` if the batch is compressed.
+    rest: Option<(BatchHeader, usize)>,
     /// A buffer for the decompressed records of one batch.
     scratch: Vec<u8>,
 }
@@ -101,7 +101,8 @@ impl Input {
 impl StreamTask {
     pub(crate) fn new(inputs: Vec<Input>, resources: Resources) -> Self {
         let (stop, step_bytes_max, notes) = (None, usize::MAX, Vec::new());
-        Self { inputs, resources, stop, step_bytes_max, notes }
+        let batch_memory = BatchMemory::default();
+        Self { inputs, resources, stop, step_bytes_max, notes, batch_memory }
     }
 
     /// Does some work with crash notes: see [`crate::crash_notes`].
@@ -212,69 +213,6 @@ impl StreamTask {
         None
     }
 
-    fn take(
-        &mut self,
-        input: usize,
-        header: &BatchHeader,
-        batch: &[u8],
-        until: Timestamp,
-    ) -> Option<Timestamp> {
-        let this = &mut self.inputs[input];
-        if header.end_offset() <= this.position {
-            return None;
-        }
-        this.leader_epoch = header.leader_epoch;
-        // A control batch marks the end of a transaction and contains no user records.
-        if header.attributes.is_control() {
-            this.position = header.end_offset();
-            return None;
-        }
-        if is_repartition(&this.source.topic) {
-            self.resources.trace.note_batch(input, header);
-        }
-        let known = this.rest.take().filter(|(batch, _)| *batch == header.base_offset);
-        if known.is_none() {
-            self.resources.usage.read_bytes += batch.len();
-        }
-        let mut scratch = std::mem::take(&mut this.scratch);
-        let is_plain = header.attributes.codec() == Some(Codec::None);
-        let payload = match known {
-            Some(_) if !is_plain => Ok(&scratch[..]),
-            _ => header.payload(batch, &mut scratch),
-        };
-        let mut next = None;
-        match payload {
-            Ok(payload) => {
-                let mut part = BatchHeader { ..*header };
-                let mut bytes = payload.len();
-                if let Some((_, rest)) = known {
-                    (part.record_count, bytes) = (rest.records, rest.bytes);
-                }
-                while let Some(rest) =
-                    self.run(input, &part, &payload[payload.len() - bytes..], until)
-                {
-                    if rest.is_due && !self.is_full() {
-                        self.fire();
-                    }
-                    if !rest.is_due || self.is_full() || self.stop.is_some() {
-                        self.inputs[input].rest = Some((header.base_offset, rest));
-                        next = Some(rest.next);
-                        break;
-                    }
-                    (part.record_count, bytes) = (rest.records, rest.bytes);
-                }
-            }
-            Err(error) => self.stop = Some(Stop::Compressed(error.to_string())),
-        }
-        if next.is_none() {
-            // Few batches need more.
-            scratch.clear();
-            scratch.shrink_to(SCRATCH_BYTES_KEPT_MAX);
-        }
-        self.inputs[input].scratch = scratch;
-        next
-    }
-
     /// Processes a part of a batch, and returns what is left of it.
     fn run(
         &mut self,
@@ -283,7 +221,7 @@ impl StreamTask {
         payload: &[u8],
         until: Timestamp,
     ) -> Option<Rest> {
-        let Self { inputs, resources, stop, step_bytes_max, notes } = self;
+        let Self { inputs, resources, stop, step_bytes_max, notes, .. } = self;
         let Input { source, position, stages, tables, time, decoded, .. } = &mut inputs[input];
         let streams_from = Offset(resources.sending.generation.streams_from);
         // Weighted rows are only copied here, and none may be skipped.

@@ -21,6 +21,7 @@ use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::{
     NodeId, Offset, PartitionIndex, Timestamp, TopicId, TopicName, TopicPartition,
 };
+use vltava_protocol::record::memory::BatchMemory;
 use vltava_protocol::version::ClusterVersion;
 use vltava_streams::CrashNotes;
 use vltava_streams::log_access::calls::{CallRequest, CallTicket};
@@ -318,6 +319,14 @@ impl LogAccess for NodeLogs {
     fn outage(&self, worker: &str) -> Option<String> {
         let node = self.node.upgrade()?;
         self.check_worker(&node, worker).err().or_else(|| node.workers.outage(worker))
+    }
+
+    fn batch_memory(&self) -> BatchMemory {
+        // The code of a pipeline in Rust could block while it holds a reservation.
+        let Some(node) = self.node.upgrade().filter(|_| self.statement.is_some()) else {
+            return BatchMemory::default();
+        };
+        node.resources.batch_memory("pipelines", self.tasks.clone())
     }
 
     fn quota(&self) -> Option<Box<dyn TaskQuota>> {

@@ -130,6 +130,7 @@ impl Inputs {
         let partitions = fewest_partitions(pipeline, topics.iter().map(|(topic, _)| topic));
         task.set_place(first.partition, partitions.unwrap_or(0));
         task.set_step_bytes_max(STEP_BYTES_MAX);
+        task.set_batch_memory(pipeline.access().batch_memory());
         task.enable_search_threads();
         self.count_writers(pipeline, &mut task);
         task

@@ -13,7 +13,9 @@ use std::hash::{BuildHasher, RandomState};
 
 use bytes::Bytes;
 use vltava_protocol::ids::{Offset, TopicPartition};
+use vltava_protocol::record::Records;
 use vltava_protocol::record::batch::split_batches;
+use vltava_protocol::record::memory::BatchMemory;
 
 use crate::log_access::Position;
 use crate::log_access::remote::Fetched;
@@ -57,13 +59,19 @@ impl TableRepair {
         task: &mut StreamTask,
     ) -> Option<bool> {
         match self.next {
-            Some(next) => self.read_keys(reader, next, cx)?,
+            Some(next) => self.read_keys(reader, next, cx, task.batch_memory())?,
             None => self.remove_rows(source, task),
         }
         Some(self.tables.is_empty())
     }
 
-    fn read_keys(&mut self, reader: &mut Reader, next: Offset, cx: &ReadContext) -> Option<()> {
+    fn read_keys(
+        &mut self,
+        reader: &mut Reader,
+        next: Offset,
+        cx: &ReadContext,
+        memory: &BatchMemory,
+    ) -> Option<()> {
         let Fetched { view, batches, .. } =
             reader.read(Position::at(next), READ_BYTES, cx).ok()??;
         let end = view.high_watermark.max(self.dropped);
@@ -71,18 +79,19 @@ impl TableRepair {
             return None;
         }
         self.next = Some(next.max(view.log_start_offset));
-        batches.iter().try_for_each(|batches| self.add_keys(batches))?;
+        batches.iter().try_for_each(|batches| self.add_keys(batches, memory))?;
         // Until the end as of this read: a key whose record was compacted away before has a later one.
         self.next.take_if(|next| *next >= end);
         Some(())
     }
 
-    fn add_keys(&mut self, batches: &Bytes) -> Option<()> {
+    fn add_keys(&mut self, batches: &Bytes, memory: &BatchMemory) -> Option<()> {
         let mut scratch = Vec::new();
         for batch in split_batches(batches) {
             let (header, bytes) = batch.ok()?;
             if !header.attributes.is_control() {
-                for record in header.records(&bytes, &mut scratch).ok()? {
+                let payload = memory.payload(&header, &bytes, &mut scratch).ok()?;
+                for record in Records::new(&payload, header.record_count) {
                     self.keys.extend(record.ok()?.key.map(|key| self.hasher.hash_one(key)));
                 }
             }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use vltava_protocol::ids::{LeaderEpoch, Offset, TopicPartition};
 use vltava_protocol::record::Codec;
 use vltava_protocol::record::batch::{BatchHeader, split_batches};
+use vltava_protocol::record::memory::UNRESERVED_BYTES_MAX;
 
 use super::SinkError;
 use crate::log_access::{PartitionAccess, Position};
@@ -32,7 +33,7 @@ impl Chunk {
     ) -> Result<Self, SinkError> {
         let unread = |code| SinkError::Transient(format!("cannot read the log: {code:?}"));
         let leader_epoch = log.view().leader_epoch;
-        let mut batches = Vec::new();
+        let (mut batches, mut copied_bytes) = (Vec::new(), 0_usize);
         for batch in log.read(from, bytes_max).map_err(unread)?.iter().flat_map(split_batches) {
             let broken = |reason: &str| SinkError::Stop(format!("cannot read a batch: {reason}"));
             let (header, bytes) = batch.map_err(|error| broken(&error.to_string()))?;
@@ -42,7 +43,12 @@ impl Chunk {
             // Copy it: borrowed data keeps its log file, and the sink may be down for long.
             let is_borrowed = header.attributes.codec() == Some(Codec::None);
             let copy = if is_borrowed { Bytes::copy_from_slice(payload) } else { scratch.into() };
+            copied_bytes += copy.len();
             batches.push((header, copy));
+            // The size in the log does not bound the decompressed size.
+            if copied_bytes >= bytes_max.max(UNRESERVED_BYTES_MAX) {
+                break;
+            }
         }
         Ok(Self { leader_epoch, batches })
     }

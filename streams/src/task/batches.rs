@@ -1,0 +1,154 @@
+//! Takes the records of one batch, in as many steps as the task needs.
+//!
+//! A task can pause inside a batch for any length of time, so it cannot keep a reservation of memory. Of a
+//! large batch it keeps only the next records, and decompresses the batch again when it has processed them.
+
+use vltava_protocol::ids::Timestamp;
+use vltava_protocol::record::batch::BatchHeader;
+use vltava_protocol::record::compression::Codec;
+use vltava_protocol::record::memory::{BatchMemory, UNRESERVED_BYTES_MAX};
+use vltava_protocol::record::record::Records;
+
+use super::StreamTask;
+use crate::repartition::is_repartition;
+use crate::task::processor::{Rest, Stop};
+
+impl StreamTask {
+    pub(crate) fn set_batch_memory(&mut self, memory: BatchMemory) {
+        self.batch_memory = memory;
+    }
+
+    pub(crate) fn batch_memory(&self) -> &BatchMemory {
+        &self.batch_memory
+    }
+
+    /// Processes a batch from the input's position on. Returns the timestamp of the next record, if one is
+    /// left.
+    pub(super) fn take(
+        &mut self,
+        input: usize,
+        header: &BatchHeader,
+        batch: &[u8],
+        until: Timestamp,
+    ) -> Option<Timestamp> {
+        let this = &mut self.inputs[input];
+        if header.end_offset() <= this.position {
+            return None;
+        }
+        this.leader_epoch = header.leader_epoch;
+        // A control batch marks the end of a transaction and contains no user records.
+        if header.attributes.is_control() {
+            this.position = header.end_offset();
+            return None;
+        }
+        if is_repartition(&this.source.topic) {
+            self.resources.trace.note_batch(input, header);
+        }
+        let known = this.rest.take().filter(|(part, _)| part.base_offset == header.base_offset);
+        let mut scratch = std::mem::take(&mut this.scratch);
+        let mut rest = None;
+        if let Some((part, bytes)) = known {
+            let is_plain = header.attributes.codec() == Some(Codec::None);
+            let kept = if is_plain { batch } else { scratch.as_slice() };
+            rest = self.run_until_pause(input, part, &kept[kept.len() - bytes..], until);
+        } else {
+            self.resources.usage.read_bytes += batch.len();
+        }
+        let has_more = known.is_none_or(|(part, _)| part.end_offset() < header.end_offset());
+        if has_more && rest.is_none() && self.stop.is_none() {
+            let mut copy = None;
+            match self.batch_memory.payload(header, batch, &mut scratch) {
+                Ok(payload) => {
+                    rest = self.run_until_pause(input, *header, &payload, until);
+                    if payload.is_reserved() {
+                        copy = self.shorten_rest(input, &payload);
+                    }
+                }
+                Err(error) => self.stop = Some(Stop::Compressed(error.to_string())),
+            }
+            scratch = copy.unwrap_or(scratch);
+        }
+        if rest.is_none() {
+            // Few batches need more.
+            scratch.clear();
+            scratch.shrink_to(UNRESERVED_BYTES_MAX);
+        }
+        self.inputs[input].scratch = scratch;
+        rest.map(|rest| rest.next)
+    }
+
+    /// Processes records and the timers between them. If it has to pause, it notes the rest in the input.
+    fn run_until_pause(
+        &mut self,
+        input: usize,
+        mut part: BatchHeader,
+        mut payload: &[u8],
+        until: Timestamp,
+    ) -> Option<Rest> {
+        loop {
+            let rest = self.run(input, &part, payload, until)?;
+            part.record_count = rest.records;
+            payload = &payload[payload.len() - rest.bytes..];
+            if rest.is_due && !self.is_full() {
+                self.fire();
+            }
+            if !rest.is_due || self.is_full() || self.stop.is_some() {
+                self.inputs[input].rest = Some((part, rest.bytes));
+                return Some(rest);
+            }
+        }
+    }
+
+    /// Shortens the input's rest of `payload` to the records that need no reservation, and copies them.
+    fn shorten_rest(&mut self, input: usize, payload: &[u8]) -> Option<Vec<u8>> {
+        let rest = &mut self.inputs[input].rest;
+        let (mut part, bytes) = rest.take()?;
+        let next = &payload[payload.len() - bytes..][..bytes.min(UNRESERVED_BYTES_MAX)];
+        let mut records = Records::new(next, std::mem::take(&mut part.record_count));
+        // The record that is cut off is an error.
+        while let Some(Ok(record)) = records.next() {
+            part.record_count += 1;
+            part.last_offset_delta = record.offset_delta;
+            *rest = Some((part, next.len() - records.rest().0.len()));
+        }
+        rest.map(|(_, bytes)| next[..bytes].to_vec())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use parking_lot::Mutex;
+    use vltava_protocol::ids::{Offset, PartitionIndex, TopicName};
+    use vltava_protocol::record::{BatchBuilder, BatchFields};
+
+    use super::*;
+    use crate::{Topology, utf8};
+
+    #[test]
+    fn paused_task_keeps_a_part_of_a_large_batch_and_processes_each_record_once() {
+        let lengths = [1_usize, 2, 3 << 20, 2 << 20, 5 << 20, 3, 4];
+        let mut builder = BatchBuilder::new(Codec::Zstd, None);
+        for (time, length) in (0_i64..).zip(lengths) {
+            builder.append(Timestamp(time), Some(b"k"), Some("x".repeat(length).as_bytes()), &[]);
+        }
+        let batch = builder.build(&BatchFields::default()).unwrap();
+        let (app, seen) = (Topology::new("app"), Arc::new(Mutex::new(Vec::<usize>::new())));
+        let noted = Arc::clone(&seen);
+        let records = app.stream("in", (utf8(), utf8()));
+        records.peek(move |record| noted.lock().push(record.value.len())).to("out");
+        let program = app.build().unwrap();
+        let mut task = program.task(PartitionIndex(0), &[(TopicName::new("in"), Offset(0))]);
+        task.know_topic(&TopicName::new("out"), 1, 16 << 20);
+        task.set_batch_memory(BatchMemory::new(|_| ()));
+        for next in 0..7 {
+            assert_eq!(task.feed_until(0, &batch, Timestamp(next - 1)), Some(Timestamp(next)));
+            assert_eq!(task.position(0), Offset(next));
+            assert!(task.inputs[0].scratch.capacity() <= UNRESERVED_BYTES_MAX);
+        }
+        task.feed(0, &batch);
+        assert_eq!(task.position(0), Offset(7));
+        assert_eq!(*seen.lock(), lengths);
+    }
+}
