@@ -76,7 +76,7 @@ pub(super) fn slow_sql() -> String {
 }
 
 /// Appends a record whose Avro key expands when it is decoded, one whose value expands as JSON, and then
-/// batches that are a thousand times larger when they are decompressed.
+/// batches that are a thousand times larger when they are decompressed: 18 MB, or 99 MB in a scaled run.
 pub(super) fn store_bombs(broker: &Broker, topic: &str) -> Tested {
     let schema = json!({ "schema": r#"{"type":"array","items":"null"}"# }).to_string();
     let line = format!("POST /subjects/{topic}-key/versions");
@@ -88,12 +88,13 @@ pub(super) fn store_bombs(broker: &Broker, topic: &str) -> Tested {
     let mut expanding = RawBatch::of(2, now_ms());
     expanding.records[0].key = Some(key);
     expanding.records[1].value = Some(vec![1; 900_000]);
-    let mut bomb = RawBatch::of(20, now_ms());
+    let (records, bombs) = if rounds(1) == 1 { (20, 2) } else { (110, 4) };
+    let mut bomb = RawBatch::of(records, now_ms());
     for record in &mut bomb.records {
         record.value = Some(vec![b'x'; 900_000]);
     }
     let mut client = RawClient::connect(broker.bootstrap())?;
-    for (mut batch, copies) in [(expanding, 1), (bomb, rounds(2))] {
+    for (mut batch, copies) in [(expanding, 1), (bomb, bombs)] {
         batch.attributes = codec::ZSTD;
         batch.payload = Some(zstd::encode_all(&batch.encoded_records()[..], 1)?);
         let bytes = batch.encode();

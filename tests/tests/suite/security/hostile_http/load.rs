@@ -2,7 +2,7 @@
 //! `memory.bytes`, and serves another tenant and the administrator from the same address.
 //!
 //! By default, the costly requests and a seeded sample of the routes are sent as floods.
-//! `VLTAVA_TEST_SCALE=16` floods every route, waits for all responses, and stores 16 times the data.
+//! `VLTAVA_TEST_SCALE=16` floods every route, waits for all responses, and stores larger data.
 
 use vltava_tests::harness::sql::Sql;
 use vltava_tests::harness::{
@@ -30,6 +30,7 @@ const COSTLY: &[Route] = &[
     (Admin, "GET /console/api/topics/{topic}/records", "limit=2", ""),
     (Admin, "GET /console/api/record", "topic={topic}&partition=0&offset=3", ""),
     (Admin, "POST /sql", "", r#"{"sql":"SELECT count(*) FROM \"{topic}\""}"#),
+    (Admin, "POST /sql", "", r#"{"sql":"DESCRIBE \"{topic}\""}"#),
     (Rest, "GET /topics/{topic}/partitions/0/records", "offset=1", ""),
     (Rest, "GET /topics/{topic}/partitions/0/records", "offset=3&limit=1", ""),
 ];
@@ -88,6 +89,23 @@ fn attack(scene: &Scene) -> Tested {
         check_served(broker, &honest, &topic, &line)?;
         let statuses = flood.await_responses(AT_ONCE * scale / FULL_SCALE)?;
         assert!(!statuses.contains(&500), "{line:.200}: {statuses:?}");
+    }
+    Rules::of(broker, &honest)?.allow_on(TOPIC, &scene.topic, READ)?;
+    read_together(scene, [hostile.as_str(), honest.as_str()])
+}
+
+/// Sends all costly requests at once. In a scaled run, the batches that they read exceed the node's memory.
+fn read_together(scene: &Scene, users: [&str; 2]) -> Tested {
+    let mut floods = Vec::new();
+    for route in COSTLY {
+        let address = if route.0 == Admin { scene.broker.admin() } else { scene.broker.http()? };
+        let (line, body) = scene.requests(route).swap_remove(0);
+        for user in users {
+            floods.push(Flood::start(address, user, &line, &body, 1)?);
+        }
+    }
+    for mut flood in floods {
+        assert!(!flood.await_responses(1)?.contains(&500));
     }
     Ok(())
 }
