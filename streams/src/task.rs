@@ -78,8 +78,8 @@ pub(crate) struct Input {
     tables: usize,
     time: InputTime,
     decoded: DecodedParts,
-    /// The rest of a partly processed batch: a header for these records, and their length. They are at the end
-    /// of the batch, or of `scratch` if the batch is compressed.
+    /// The rest of a partly processed batch: a header for these records, and their length. They are
+    /// at the end of the batch, or of `scratch` if the batch is compressed.
     rest: Option<(BatchHeader, usize)>,
     /// A buffer for the decompressed records of one batch.
     scratch: Vec<u8>,
