@@ -3,6 +3,7 @@
 //! A write adds sorted files and then replaces the tree's manifest, so it needs no write-ahead log. Every
 //! block has a checksum, which is checked when the block is read.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::ops::{Bound, RangeBounds};
@@ -18,7 +19,7 @@ use lsm_tree::checksum::ChecksummedWriter;
 use lsm_tree::compaction::Leveled;
 use lsm_tree::config::PinningPolicy;
 use lsm_tree::table::filter::standard_bloom::Builder;
-use lsm_tree::table::{Block, BlockHandle, DataBlock, IndexBlock};
+use lsm_tree::table::{Block, DataBlock};
 use lsm_tree::{
     AbstractTree, AnyTree, Cache, CompressionType, Config, DescriptorTable, Guard, InternalValue,
     SeqNo, SequenceNumberCounter, Table, TableId,
@@ -30,9 +31,11 @@ use super::{
     Change, CheckpointError, Disk, LogId, MARK, PREFETCHED_ROWS, Tree, TreeRange, prefetch,
 };
 
+mod block_index;
 mod block_size;
 mod long_keys;
 
+use block_index::{BlockIndex, FreeBytes};
 use long_keys::{KEY_BYTES_MAX, bucket_key};
 
 /// The prefix of the trees' directories.
@@ -45,13 +48,12 @@ const OPEN_FILES_MAX: usize = 256;
 const UNMERGED_MAX: usize = 48;
 /// After this many writes, a merge is not put off.
 const UNMERGED_DUE: usize = 32;
-const CACHE_LINE_BYTES: usize = 64;
 /// A range is searched in the files of each unmerged write. After this many ranges, a merge is not put off.
 const RANGES_MAX: usize = 1000;
 /// A large tree allows more, because a range costs about as much as merging this many bytes.
 const RANGE_BYTES: usize = 16 << 10;
-/// The cache may reject a block that exceeds one part in this many, because it is divided among the cores.
-const CACHED_PART: u64 = 512;
+/// One part in this many of the cache is for [`BlockIndex`]es.
+const INDEX_PART: usize = 4;
 /// The size of the files that a merge writes.
 const FILE_BYTES: u64 = 64 << 20;
 /// Reads the newest version.
@@ -65,6 +67,7 @@ pub(crate) struct LsmDisk {
     directory: PathBuf,
     cache: Arc<Cache>,
     files: Arc<DescriptorTable>,
+    index_bytes: FreeBytes,
 }
 
 /// The exclusive use of a tree's directory.
@@ -76,9 +79,10 @@ struct LsmTree {
     /// Only a change of the block size takes the write lock, and it never waits for it.
     tree: RwLock<AnyTree>,
     files: Arc<DescriptorTable>,
+    index_bytes: FreeBytes,
     /// Numbers the writes and the merges.
     sequence: SequenceNumberCounter,
-    filters: Mutex<Filters>,
+    summaries: Mutex<Summaries>,
     /// Whether the last lookup has found its key.
     has_found: AtomicBool,
     /// The ranges that were read since there was last nothing to merge.
@@ -87,9 +91,12 @@ struct LsmTree {
     _claim: Claim,
 }
 
-/// The keys of the unmerged files that were written since the tree was opened.
+/// What is kept in memory about the files of a tree, to speed up lookups.
 #[derive(Default)]
-struct Filters {
+struct Summaries {
+    /// The files that lookups have read. `None` if the index has not fit into memory in this `version`.
+    indexes: BTreeMap<TableId, Option<BlockIndex>>,
+    /// The keys of the unmerged files that were written since the tree was opened.
     by_file: BTreeMap<TableId, Filter>,
     /// For each run in one `version` of the tree, the filter that all its files share.
     by_run: Vec<Option<Filter>>,
@@ -126,9 +133,11 @@ impl Filter {
 impl LsmDisk {
     /// All its trees share one cache of `cache_bytes`. The directory is created with the first tree.
     pub(crate) fn new(directory: &Path, cache_bytes: usize) -> Self {
+        let index_bytes = cache_bytes / INDEX_PART;
         Self {
             directory: directory.to_owned(),
-            cache: Arc::new(Cache::with_capacity_bytes(cache_bytes as u64)),
+            cache: Arc::new(Cache::with_capacity_bytes((cache_bytes - index_bytes) as u64)),
+            index_bytes: Arc::new(index_bytes.into()),
             files: Arc::new(DescriptorTable::new(OPEN_FILES_MAX)),
         }
     }
@@ -160,9 +169,16 @@ impl LsmDisk {
         block_size::set(&mut tree, block_bytes);
         // Otherwise, old versions of a row would hide new ones.
         sequence.set(tree.get_highest_persisted_seqno().map_or(0, |highest| highest + 1));
-        let tree = RwLock::new(tree);
-        let (files, (filters, has_found, ranges)) = (self.files.clone(), Default::default());
-        Ok(Arc::new(LsmTree { tree, files, sequence, filters, has_found, ranges, _claim: claim }))
+        Ok(Arc::new(LsmTree {
+            tree: RwLock::new(tree),
+            files: self.files.clone(),
+            index_bytes: self.index_bytes.clone(),
+            sequence,
+            summaries: Mutex::default(),
+            has_found: AtomicBool::new(false),
+            ranges: AtomicUsize::new(0),
+            _claim: claim,
+        }))
     }
 }
 
@@ -221,62 +237,63 @@ impl Drop for Claim {
 
 impl LsmTree {
     /// Like [`Table::get`], for a file that probably has the key. It skips the file's filter, which costs as
-    /// much to read as the row. It does not cache the row's block either, which would displace the indexes.
+    /// much to read as the row. It does not cache the row's block either, which would displace the filters.
     fn read_row(
         &self,
+        indexes: &mut BTreeMap<TableId, Option<BlockIndex>>,
         file: &Table,
         key: &[u8],
         hash: u64,
     ) -> lsm_tree::Result<Option<InternalValue>> {
         let id = (self.tree.read().id(), file.id()).into();
-        let is_cacheable =
-            u64::from(file.regions.tli.size()) <= file.cache.capacity() / CACHED_PART;
-        let open = self.files.access_for_table(&id).filter(|_| is_cacheable);
-        let (Some(open), Some(_)) = (open, file.regions.index) else {
-            // The file is closed, its index does not have two levels, or long keys have made the top level
-            // so large that each lookup would read it again. The library keeps it in memory.
+        let Some(open) = self.files.access_for_table(&id) else {
+            // The library opens the file.
             return file.get(key, NOW, hash);
         };
-        let read = |place| Block::from_file(&open, place, CompressionType::None);
-        let mut place = file.regions.tli;
-        for is_top in [true, false] {
-            let keep = |block: &Block| file.cache.insert_block(id, place.offset(), block.clone());
-            let cached = file.cache.get_block(id, place.offset());
-            let index = IndexBlock::new(cached.map_or_else(|| read(place).inspect(keep), Ok)?);
-            if !is_top {
-                prefetch(index.as_slice().iter().step_by(CACHE_LINE_BYTES));
+        let index = match indexes.entry(file.id()) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(BlockIndex::read(file, &open, &self.index_bytes)?),
+        };
+        let Some(index) = index else { return file.get(key, NOW, hash) };
+        for place in index.candidates(key) {
+            let block = DataBlock::new(Block::from_file(&open, place, CompressionType::None)?);
+            if let Some(row) = block.point_read(key, NOW) {
+                return Ok(Some(row));
             }
-            let mut entries = index.iter();
-            let entry = entries.seek(key, NOW).then(|| entries.next());
-            let Some(entry) = entry.flatten() else { return Ok(None) };
-            place = BlockHandle::new(entry.offset, entry.size);
         }
-        Ok(DataBlock::new(read(place)?).point_read(key, NOW))
+        Ok(None)
     }
 
     fn stored(&self, key: &[u8]) -> Result<Option<Bytes>, CheckpointError> {
         // All rows are in files, and the runs of files are ordered from the newest to the oldest.
         let (version, hash) = (self.tree.read().current_version(), Builder::get_hash(key));
         let runs = || version.iter_levels().flat_map(|level| level.iter());
-        let (mut filters, mut found) = (self.filters.lock(), None);
-        if filters.version != Some(version.id()) {
+        let (mut summaries, mut found) = (self.summaries.lock(), None);
+        let Summaries { indexes, by_file, by_run, version: known } = &mut *summaries;
+        if *known != Some(version.id()) {
+            let files: BTreeSet<_> = version.iter_tables().map(Table::id).collect();
+            indexes.retain(|file, index| index.is_some() && files.contains(file));
             let shared = runs().map(|run| {
-                let mut all = run.iter().map(|file| filters.by_file.get(&file.id()));
+                let mut all = run.iter().map(|file| by_file.get(&file.id()));
                 let first = all.next()??;
                 all.all(|it| it.is_some_and(|it| Arc::ptr_eq(&it.0, &first.0)))
                     .then(|| first.clone())
             });
-            (filters.by_run, filters.version) = (shared.collect(), Some(version.id()));
+            (*by_run, *known) = (shared.collect(), Some(version.id()));
         }
-        for (at, filter) in filters.by_run.iter().enumerate() {
+        for (at, filter) in by_run.iter().enumerate() {
             let is_likely = match filter {
                 Some(filter) if !filter.may_contain(hash) => continue,
                 Some(_) => true,
-                None => at + 1 == filters.by_run.len() && self.has_found.load(Relaxed),
+                None => at + 1 == by_run.len() && self.has_found.load(Relaxed),
             };
             let Some(file) = runs().nth(at).and_then(|run| run.get_for_key(key)) else { continue };
-            found =
-                if is_likely { self.read_row(file, key, hash)? } else { file.get(key, NOW, hash)? };
+            // Each write reads the mark, also in a tree that needs no indexes because its task is in memory.
+            found = if is_likely && key != MARK {
+                self.read_row(indexes, file, key, hash)?
+            } else {
+                file.get(key, NOW, hash)?
+            };
             if found.is_some() {
                 break;
             }
@@ -366,11 +383,11 @@ impl Tree for LsmTree {
             files.finish()?;
             // A merge adds no file to the first level, so the new ones are from this write.
             let (filter, unmerged) = (Filter::new(&hashes), tree.current_version().l0().list_ids());
-            let mut filters = self.filters.lock();
-            let mut by_file = std::mem::take(&mut *filters).by_file;
+            let Summaries { by_file, by_run, version, .. } = &mut *self.summaries.lock();
+            by_run.clear();
+            *version = None;
             by_file.retain(|file, _| unmerged.contains(file));
             by_file.extend(unmerged.difference(&earlier).map(|file| (*file, filter.clone())));
-            filters.by_file = by_file;
             Ok(())
         })
     }

@@ -99,6 +99,21 @@ fn lsm_tree_behaves_like_a_map() {
 }
 
 #[test]
+fn rows_are_found_with_and_without_memory_for_an_index() {
+    let keys: Vec<_> = (1..5_000_u32).map(u32::to_be_bytes).collect();
+    let changes = keys.iter().step_by(2).map(|key| (&key[..], Some(&key[..])));
+    let changes: Vec<_> = changes.collect();
+    for cache_bytes in [0, 1 << 20] {
+        let directory = tempfile::tempdir().unwrap();
+        let tree = LsmDisk::new(directory.path(), cache_bytes).create(log()).unwrap();
+        tree.ingest(&changes).unwrap();
+        for key in &keys {
+            assert_eq!(tree.get(key).unwrap().as_deref(), (key[3] % 2 == 1).then_some(&key[..]));
+        }
+    }
+}
+
+#[test]
 fn tree_is_compact_until_it_has_old_versions_many_files_or_many_scans() {
     let (directory, value) = (tempfile::tempdir().unwrap(), vec![7; 100_000]);
     let tree = LsmDisk::new(directory.path(), 1 << 20).create(log()).unwrap();
