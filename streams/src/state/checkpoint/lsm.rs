@@ -5,7 +5,7 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write;
+use std::io::{Read, Seek, SeekFrom, Write};
 use std::ops::{Bound, RangeBounds};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -56,6 +56,8 @@ const RANGE_BYTES: usize = 16 << 10;
 const INDEX_PART: usize = 4;
 /// The size of the files that a merge writes.
 const FILE_BYTES: u64 = 64 << 20;
+/// A file has far fewer sections than this.
+const SECTIONS_MAX: u32 = 1000;
 /// Reads the newest version.
 const NOW: SeqNo = SeqNo::MAX;
 
@@ -194,6 +196,7 @@ impl Disk for LsmDisk {
             return Ok(None);
         }
         check_manifest(&claim.path)?;
+        check_section_counts(&claim.path)?;
         self.open_claimed(claim).map(Some)
     }
 
@@ -474,4 +477,31 @@ fn check_manifest(tree: &Path) -> Result<(), CheckpointError> {
     found.write_all(&fs::read(manifest)?)?;
     let is_intact = rest.starts_with(&found.checksum().into_u128().to_le_bytes());
     is_intact.then_some(()).ok_or_else(damaged)
+}
+
+/// The library allocates memory for the sections of a file before it verifies their count, and a failed
+/// allocation aborts the process. Other errors are left to the library, which skips unfinished files.
+fn check_section_counts(tree: &Path) -> Result<(), CheckpointError> {
+    let Ok(files) = fs::read_dir(tree.join("tables")) else { return Ok(()) };
+    for file in files {
+        if section_count(&file?.path()).is_some_and(|count| count > SECTIONS_MAX) {
+            return Err(CheckpointError::Damaged("a table of contents is too long".into()));
+        }
+    }
+    Ok(())
+}
+
+/// The number of sections in a file's table of contents, if that can be read.
+///
+/// ```text
+/// ... | "TOC!" | count u32 | ... | position of "TOC!" u64 | length u64    (little-endian)
+/// ```
+fn section_count(path: &Path) -> Option<u32> {
+    let mut file = fs::File::open(path).ok()?;
+    let mut word = [0_u8; 8];
+    file.seek(SeekFrom::End(-16)).ok()?;
+    file.read_exact(&mut word).ok()?;
+    file.seek(SeekFrom::Start(u64::from_le_bytes(word))).ok()?;
+    file.read_exact(&mut word).ok()?;
+    word.starts_with(b"TOC!").then_some((u64::from_le_bytes(word) >> 32) as u32)
 }

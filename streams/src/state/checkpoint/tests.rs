@@ -172,6 +172,22 @@ fn damaged_file_gives_an_error_or_the_right_rows() {
 }
 
 #[test]
+fn huge_count_of_sections_is_damage_but_an_unfinished_file_is_not() {
+    let directory = tempfile::tempdir().unwrap();
+    let tree = LsmDisk::new(directory.path(), 1 << 20).create(log()).unwrap();
+    Checkpoint::write(tree, Vec::new(), mark(1)).unwrap();
+    let files = files_in(directory.path());
+    let path = files.iter().find(|it| it.parent().unwrap().ends_with("tables")).unwrap();
+    let mut bytes = fs::read(path).unwrap();
+    fs::write(path.with_file_name("99"), &bytes[..bytes.len() / 2]).unwrap();
+    assert_eq!(open(directory.path()).unwrap().mark, mark(1));
+    let contents = bytes.windows(4).rposition(|it| it == b"TOC!").unwrap();
+    bytes[contents + 7] ^= 0x80;
+    fs::write(path, bytes).unwrap();
+    assert!(matches!(open(directory.path()), Err(CheckpointError::Damaged(_))));
+}
+
+#[test]
 fn tree_without_a_known_mark_is_refused() {
     let tree = Arc::new(memory::MemoryTree::default());
     assert!(matches!(Checkpoint::open(tree.clone()), Err(CheckpointError::Damaged(_))));
