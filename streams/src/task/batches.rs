@@ -44,7 +44,11 @@ impl StreamTask {
         if is_repartition(&this.source.topic) {
             self.resources.trace.note_batch(input, header);
         }
-        let known = this.rest.take().filter(|(part, _)| part.base_offset == header.base_offset);
+        // A task without a changelog reads the batch again after a pause, possibly compacted.
+        let known = this
+            .rest
+            .take()
+            .filter(|(part, _)| part.base_offset == header.base_offset && part.crc == header.crc);
         let mut scratch = std::mem::take(&mut this.scratch);
         let mut rest = None;
         if let Some((part, bytes)) = known {
@@ -150,5 +154,25 @@ mod tests {
         task.feed(0, &batch);
         assert_eq!(task.position(0), Offset(7));
         assert_eq!(*seen.lock(), lengths);
+    }
+
+    #[test]
+    fn batch_that_is_compacted_during_a_pause_continues_at_the_position() {
+        let batch = |records: i64| {
+            let mut builder = BatchBuilder::new(Codec::None, None);
+            for time in 0..records {
+                builder.append(Timestamp(time), Some(b"k"), Some(b"v"), &[]);
+            }
+            builder.build_spanning(&BatchFields::default(), 99).unwrap()
+        };
+        let app = Topology::new("app");
+        app.stream("in", (utf8(), utf8())).to("out");
+        let program = app.build().unwrap();
+        let mut task = program.task(PartitionIndex(0), &[(TopicName::new("in"), Offset(0))]);
+        task.know_topic(&TopicName::new("out"), 1, 16 << 20);
+        assert_eq!(task.feed_until(0, &batch(100), Timestamp(0)), Some(Timestamp(1)));
+        assert_eq!(task.feed_until(0, &batch(3), Timestamp(1)), Some(Timestamp(2)));
+        task.feed(0, &batch(3));
+        assert_eq!(task.position(0), Offset(100));
     }
 }
