@@ -323,10 +323,10 @@ impl LogAccess for NodeLogs {
 
     fn batch_memory(&self) -> BatchMemory {
         // The code of a pipeline in Rust could block while it holds a reservation.
-        let Some(node) = self.node.upgrade().filter(|_| self.statement.is_some()) else {
+        let (Some(node), Some(running)) = (self.node.upgrade(), self.statement.as_ref()) else {
             return BatchMemory::default();
         };
-        node.resources.batch_memory("pipelines", self.tasks.clone())
+        node.resources.batch_memory(&running.statement.owner, self.tasks.clone())
     }
 
     fn quota(&self) -> Option<Box<dyn TaskQuota>> {
