@@ -52,6 +52,8 @@ pub(crate) mod time;
 mod trace;
 pub(crate) mod work;
 
+/// The most that an input keeps of its buffer between two reads. A node can have thousands of idle tasks.
+const IDLE_SCRATCH_BYTES_MAX: usize = 64 << 10;
 /// The most timers per call of [`StreamTask::fire`].
 const FIRED_MAX: usize = 1000;
 
@@ -210,6 +212,7 @@ impl StreamTask {
                 Err(_) => self.stop = Some(Stop::Batch(RecordError::Truncated)),
             }
         }
+        self.inputs[input].scratch.shrink_to(IDLE_SCRATCH_BYTES_MAX);
         None
     }
 

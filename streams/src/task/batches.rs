@@ -128,6 +128,7 @@ mod tests {
     use vltava_protocol::record::{BatchBuilder, BatchFields};
 
     use super::*;
+    use crate::task::IDLE_SCRATCH_BYTES_MAX;
     use crate::{Topology, utf8};
 
     #[test]
@@ -154,6 +155,21 @@ mod tests {
         task.feed(0, &batch);
         assert_eq!(task.position(0), Offset(7));
         assert_eq!(*seen.lock(), lengths);
+    }
+
+    #[test]
+    fn idle_task_does_not_keep_the_memory_of_its_last_batch() {
+        let mut builder = BatchBuilder::new(Codec::Zstd, None);
+        builder.append(Timestamp(0), Some(b"k"), Some("x".repeat(1 << 20).as_bytes()), &[]);
+        let batch = builder.build(&BatchFields::default()).unwrap();
+        let app = Topology::new("app");
+        app.stream("in", (utf8(), utf8())).to("out");
+        let program = app.build().unwrap();
+        let mut task = program.task(PartitionIndex(0), &[(TopicName::new("in"), Offset(0))]);
+        task.know_topic(&TopicName::new("out"), 1, 16 << 20);
+        task.feed(0, &batch);
+        assert_eq!(task.position(0), Offset(1));
+        assert!(task.inputs[0].scratch.capacity() <= IDLE_SCRATCH_BYTES_MAX);
     }
 
     #[test]
