@@ -12,6 +12,8 @@ use crate::topology::stream::Stream;
 
 /// In a query, a larger emitter returns its memory at once, because each partition has its own.
 const QUERY_BYTES_KEPT_MAX: usize = 16 << 10;
+/// The same in a pipeline, whose next record may never come.
+const PIPELINE_BYTES_KEPT_MAX: usize = 1 << 20;
 
 impl<C: Chain> Stream<C> {
     /// Writes any number of records for each record. They are emitted in order, with the timestamp and the
@@ -187,6 +189,8 @@ where
             if emitter.memory_bytes() > QUERY_BYTES_KEPT_MAX {
                 *emitter = Emitter::default();
             }
+        } else if emitter.added_bytes() > PIPELINE_BYTES_KEPT_MAX {
+            *emitter = Emitter::default();
         }
         done
     }

@@ -295,10 +295,14 @@ impl Outputs {
                 return Err(FaultCause::TooMuch);
             }
             let builder = self.builder(id, at, timestamp, content);
+            if content > most {
+                // The builder would keep the memory of a copy after the rollback.
+                return Err(FaultCause::TooLarge);
+            }
             builder.append_record(builder.record_count(), timestamp, record);
             if builder.bytes() > most {
                 // The batch has other records only if an earlier output of this record is one of them.
-                let is_alone = builder.record_count() == 1 || content > most;
+                let is_alone = builder.record_count() == 1;
                 return Err(if is_alone {
                     FaultCause::TooLarge
                 } else {

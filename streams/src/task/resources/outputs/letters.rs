@@ -62,20 +62,23 @@ impl Resources {
         ];
         let added =
             added.map(|(key, value)| Header { key: key.as_bytes(), value: Some(value.as_bytes()) });
-        let headers: Vec<_> = record.headers.iter().chain(added).collect();
         let most = self.outputs.topics[id.0].batch_bytes_max;
         let lengths = added.map(|header| header.key.len() + header.value.map_or(0, <[u8]>::len));
-        let content = record.key.map_or(0, <[u8]>::len)
+        let record_bytes = record.key.map_or(0, <[u8]>::len)
             + record.value.map_or(0, <[u8]>::len)
-            + record.headers.bytes()
-            + lengths.iter().sum::<usize>()
-            + RECORD_HEADER_BYTES;
+            + record.headers.bytes();
+        let content = record_bytes + lengths.iter().sum::<usize>() + RECORD_HEADER_BYTES;
         self.outputs.bytes += content;
         let at = self.outputs.topics[id.0].slots_of(record.key).start;
         let builder = self.outputs.builder(id, at, record.timestamp, content);
         let before = builder.mark();
-        builder.append(record.timestamp, record.key, record.value, &headers);
-        if builder.bytes() > most {
+        // A record that cannot fit is not copied: it may have millions of headers.
+        let may_fit = record_bytes <= most;
+        if may_fit {
+            let headers: Vec<_> = record.headers.iter().chain(added).collect();
+            builder.append(record.timestamp, record.key, record.value, &headers);
+        }
+        if !may_fit || builder.bytes() > most {
             // The topic would reject it every time. Write only the headers, which name its origin.
             builder.truncate(before);
             builder.append(record.timestamp, spare_key, None, &added);
