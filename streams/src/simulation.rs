@@ -57,6 +57,7 @@ mod quotas;
 mod reads;
 mod replica;
 mod service;
+mod throttled;
 mod timed;
 mod traffic;
 mod waits;

@@ -1,4 +1,4 @@
-//! Histories in which a quota throttles the tasks at random. All other histories have no quotas.
+//! A quota that makes tasks wait at random.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -6,20 +6,17 @@ use std::task::Waker;
 use rand::RngExt;
 
 use super::cluster::Cluster;
-use super::{World, number_in, programs, seeds_from};
 use crate::log_access::quota::{Admission, TaskQuota, Usage};
 
-/// Every test run tries the seeds below this.
-const SEEDS: u64 = 15;
 const WAIT_MS_MAX: u64 = 300;
 
 /// The waits of all tasks.
 #[derive(Default)]
 pub(super) struct Quotas {
-    is_on: bool,
+    pub(super) is_on: bool,
     /// The end of each current wait, and the waker of its task.
     waits: Vec<(u64, Waker)>,
-    completed_waits: usize,
+    pub(super) completed_waits: usize,
 }
 
 struct RandomQuota {
@@ -64,25 +61,4 @@ impl TaskQuota for RandomQuota {
     }
 
     fn charge(&mut self, _: Usage) {}
-}
-
-#[test]
-fn throttled_tasks_process_each_record_exactly_once() {
-    let seeds = match (number_in("VLTAVA_SIM_SEED"), number_in("VLTAVA_SIM_SEEDS")) {
-        // A long run spends most of its time on the histories without quotas.
-        (first, Some(count)) => seeds_from(first, count.div_ceil(4)),
-        (Some(seed), None) => vec![seed],
-        (None, None) => (0..SEEDS).collect(),
-    };
-    let mut waits = 0;
-    for seed in seeds {
-        println!("VLTAVA_SIM_SEED={seed}");
-        programs::begin();
-        let mut world = World::new(seed);
-        world.cluster.0.lock().quotas.is_on = true;
-        let result = world.run();
-        assert_eq!(result, Ok(()), "seed {seed}: {:?}", world.program);
-        waits += world.cluster.0.lock().quotas.completed_waits;
-    }
-    assert!(waits > 0, "no task was throttled");
 }

@@ -1,8 +1,8 @@
 //! A compact index of the blocks of a file, in memory.
 //!
 //! The index in a file has two levels of full keys. With a large state, a search in it misses the processor's
-//! cache so often that it costs as much as reading the row. This one has 16 bytes per block. Consecutive blocks
-//! form a *group*, and each block keeps the 8 bytes of its last key that follow the group's common prefix.
+//! cache so often that it costs as much as reading the row. This one has 16 bytes per block. Consecutive
+//! blocks form a *group*, and each keeps the 8 bytes of its last key that follow the group's common prefix.
 
 use std::fs::File;
 use std::sync::Arc;

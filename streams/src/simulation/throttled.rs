@@ -1,0 +1,27 @@
+//! Histories in which a quota throttles the tasks at random. All other histories have no quotas.
+
+use super::{World, number_in, programs, seeds_from};
+
+/// Every test run tries the seeds below this.
+const SEEDS: u64 = 15;
+
+#[test]
+fn throttled_tasks_process_each_record_exactly_once() {
+    let seeds = match (number_in("VLTAVA_SIM_SEED"), number_in("VLTAVA_SIM_SEEDS")) {
+        // A long run spends most of its time on the histories without quotas.
+        (first, Some(count)) => seeds_from(first, count.div_ceil(4)),
+        (Some(seed), None) => vec![seed],
+        (None, None) => (0..SEEDS).collect(),
+    };
+    let mut waits = 0;
+    for seed in seeds {
+        println!("VLTAVA_SIM_SEED={seed}");
+        programs::begin();
+        let mut world = World::new(seed);
+        world.cluster.0.lock().quotas.is_on = true;
+        let result = world.run();
+        assert_eq!(result, Ok(()), "seed {seed}: {:?}", world.program);
+        waits += world.cluster.0.lock().quotas.completed_waits;
+    }
+    assert!(waits > 0, "no task was throttled");
+}
