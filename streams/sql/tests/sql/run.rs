@@ -280,18 +280,24 @@ fn small_rows_count_with_their_memory() {
     let mut cluster = Cluster::default();
     let numbers: Vec<i32> = (0..250).collect();
     cluster.send("t", TestRecord::new("k", format!(r#"{{"l":{numbers:?},"m":{:?}}}"#, [0; 7])));
-    let from = "HOP(t, _time, INTERVAL '1 second', INTERVAL '1000 seconds'), UNNEST(l) AS u";
-    let windows = format!("SELECT count(*) AS n FROM {from} GROUP BY window_start, u");
-    // Only groups by the key alone need no repartition, so that one record creates all their state.
-    let state =
-        format!("SELECT count(DISTINCT u || 'x') AS n FROM {from} GROUP BY window_start, _key");
+    let hop = "_time, INTERVAL '1 second', INTERVAL '1000 seconds'";
+    let windows = format!(
+        "SELECT count(*) AS n FROM HOP(t, {hop}), UNNEST(l) AS u WHERE u < 10 GROUP BY window_start, u"
+    );
+    // A query repartitions its input. `DISTINCT ON` does that before the expansion, so that one
+    // record creates the state of 120,000 windows, each about 180 bytes without overhead.
+    let state = format!(
+        "WITH d AS (SELECT DISTINCT ON (_key) _key AS k, l FROM t) \
+        SELECT count(*) AS n FROM HOP(d, {hop}), UNNEST(l) AS u WHERE u < 120 \
+        GROUP BY window_start, u, k"
+    );
     // Without the overhead of their rows, each of these stays within its limit.
     let rows = "SELECT u FROM t, UNNEST(m) AS u, UNNEST(l) AS v, UNNEST(l) AS w".to_owned();
     for (text, reason) in [(rows, "too much work"), (state, "exceed 32 MiB")] {
         let rejected = answer(&cluster, &text, Mode::Answer, 1).rejected;
         assert!(rejected.iter().any(|it| it.reason.contains(reason)), "{text}: {rejected:?}");
     }
-    let limits = Limits { rows_max: 1, bytes_max: 16 << 20 };
+    let limits = Limits { rows_max: 1, bytes_max: 2 << 20 };
     let repartitioned = cluster.run(&plan(&cluster, &windows), Mode::Answer, limits);
     assert!(matches!(repartitioned, Err(RunError::Memory { .. })));
 }
