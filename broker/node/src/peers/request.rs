@@ -296,7 +296,7 @@ pub(super) mod caller {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
     use vltava_metadata::security::{Caller, Principal};
 
-    /// The parts of a node that send requests to other nodes.
+    /// The parts of a node that release 1.0 accepts. Others are sent as `node`, with the same permissions.
     const PARTS: [&str; 3] = ["node", "pipelines", "console"];
 
     /// A caller, with its principal in Kafka's text format.
@@ -307,7 +307,13 @@ pub(super) mod caller {
     }
 
     pub(crate) fn serialize<S: Serializer>(by: &Caller, to: S) -> Result<S::Ok, S::Error> {
-        Serialized { principal: by.principal.to_string(), host: by.host }.serialize(to)
+        let principal = match &by.principal {
+            Principal::System(part) if !PARTS.contains(part) => {
+                super::THIS_NODE.principal.to_string()
+            }
+            principal => principal.to_string(),
+        };
+        Serialized { principal, host: by.host }.serialize(to)
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Caller, D::Error> {
@@ -350,6 +356,9 @@ mod tests {
                     .unwrap();
             assert_eq!(serde_json::from_slice::<Call>(&call).unwrap().by, by);
         }
+        let call = Call { by: Caller::system("validation"), request: to_raw_value(&()).unwrap() };
+        let call = serde_json::to_vec(&call).unwrap();
+        assert_eq!(serde_json::from_slice::<Call>(&call).unwrap().by, THIS_NODE);
         let forged = br#"{"by":{"principal":"System:x","host":"::1"},"request":null}"#;
         assert!(serde_json::from_slice::<Call>(forged).is_err());
     }
