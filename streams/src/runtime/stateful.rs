@@ -221,7 +221,7 @@ impl StatefulExecutor {
             self.write(waker)?;
             return Ok(true);
         }
-        if !is_held {
+        if !is_blocked {
             self.find_topics(waker)?;
         }
         if self.calls.advance(&mut self.cx, is_held, waker) {
