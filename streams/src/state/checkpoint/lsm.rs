@@ -496,6 +496,7 @@ fn check_section_counts(tree: &Path) -> Result<(), CheckpointError> {
 /// ```text
 /// ... | "TOC!" | count u32 | ... | position of "TOC!" u64 | length u64    (little-endian)
 /// ```
+#[allow(clippy::disallowed_methods, reason = "this file may be lost, unlike those of a log")]
 fn section_count(path: &Path) -> Option<u32> {
     let mut file = fs::File::open(path).ok()?;
     let mut word = [0_u8; 8];
