@@ -107,10 +107,10 @@ fn describe(group: &ClassicGroup, metadata: &MetadataImage) -> GroupReport {
 /// How many records a report lists that a share group has set aside. They are the newest of each partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum SetAsideList {
-    /// [`SET_ASIDE_SHORT`] of each partition.
+    /// `SET_ASIDE_SHORT` of each partition.
     #[default]
     Short,
-    /// [`SET_ASIDE_LONG`], divided among the partitions that have any.
+    /// `SET_ASIDE_LONG`, divided among the partitions that have any.
     Long,
 }
 

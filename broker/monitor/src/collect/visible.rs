@@ -8,7 +8,7 @@
 //! | a throttled client | Describe on the cluster, unless the caller is the client's user |
 //! | text that may quote a record | Read on its topic, and permission to use the secrets of its pipeline |
 //! | a statement, and the reason why it has stopped | see [`Metadata::visible_statement`] |
-//! | a worker | see [`workers`] |
+//! | a worker | see `workers` |
 //!
 //! The patterns for the statistics of nodes, groups and pipelines, for group reports and for events have no
 //! `..`, so a new field does not compile until its visibility is decided here.
