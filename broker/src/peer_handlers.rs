@@ -12,10 +12,15 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use serde_json::value::{RawValue, to_raw_value};
 use vltava_metadata::security::{Caller, Operation};
+use vltava_monitor::browse::Browse;
 use vltava_monitor::collect::log_bounds::LogBounds;
+use vltava_monitor::collect::process::ProcessQuery;
+use vltava_monitor::collect::settings::SettingsQuery;
 use vltava_monitor::collect::{
     AnnounceStop, Collector, ExchangeAlerts, coordinated, queries, series,
 };
+use vltava_monitor::search::Search;
+use vltava_monitor::trace::{OutputQuery, RecordQuery};
 use vltava_node::access::Access;
 use vltava_node::access::append::append_request;
 use vltava_node::access::find_offset::FindOffset;
@@ -60,7 +65,6 @@ use vltava_replication::replica::message::PeerMessage;
 use vltava_storage::log::Durability;
 use vltava_streams::Pipeline;
 use vltava_streams::log_access::remote::ReadError;
-use vltava_web::console::{Browse, OutputQuery, ProcessQuery, RecordQuery, Search, SettingsQuery};
 
 mod members;
 

@@ -56,6 +56,7 @@ mod metrics;
 mod mirror;
 mod pipelines;
 mod placement;
+pub mod process;
 pub(crate) mod progress;
 pub mod queries;
 mod queues;
@@ -65,6 +66,7 @@ mod samples;
 mod schemas;
 mod security_files;
 pub mod series;
+pub mod settings;
 mod space;
 mod statements;
 mod time_lags;
@@ -260,13 +262,13 @@ impl Collector {
 
     /// The groups coordinated here that have committed offsets for a topic, as far as the caller may
     /// describe them, and how many of those are left out. Reads files.
-    pub fn readers(&self, topic: &str) -> (Vec<Reader>, usize) {
+    pub(crate) fn readers(&self, topic: &str) -> (Vec<Reader>, usize) {
         topics::readers(&self.shared.node, topic, |group| self.may_describe_group(group))
     }
 
     /// The pipelines that process a partition on this node, as far as the caller may describe them. Each
     /// has the offset before which it has processed all records.
-    pub fn pipeline_offsets(
+    pub(crate) fn pipeline_offsets(
         &self,
         topic: &str,
         partition: PartitionIndex,
@@ -277,7 +279,7 @@ impl Collector {
     }
 
     /// What a pipeline has done with a record, if its task runs here and the caller may describe it. Blocks.
-    pub fn why(
+    pub(crate) fn why(
         &self,
         pipeline: &str,
         source: &TopicPartition,

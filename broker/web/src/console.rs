@@ -18,11 +18,6 @@ use axum::Router;
 use vltava_monitor::collect::Collector;
 
 use self::context::ConsoleState;
-pub use self::nodes::ProcessQuery;
-pub use self::record::{OutputQuery, RecordQuery};
-pub use self::records::Browse;
-pub use self::search::Search;
-pub use self::settings::SettingsQuery;
 use crate::http::login::HttpLogin;
 use crate::rest::{RecordWriter, SealedTopics};
 
@@ -45,10 +40,8 @@ mod overview;
 mod pipelines;
 mod quota;
 mod range;
-mod record;
 mod records;
 mod schemas;
-mod search;
 mod security;
 mod settings;
 mod sql;

@@ -5,12 +5,12 @@ use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
 use serde::Deserialize;
 use vltava_metadata::security::Operation;
+use vltava_monitor::search::{BUDGET_MS_MAX, Ended, MATCHES_MAX, Pattern, Search, SearchResult};
+use vltava_monitor::trace::{RecordQuery, TraceError, trace};
 
 use super::context::{ConsoleState, RequestContext};
 use super::error::ApiError;
 use super::quota::{SearchCharge, charged};
-use super::record::{RecordQuery, trace};
-use super::search::{BUDGET_MS_MAX, Ended, MATCHES_MAX, Pattern, Search, SearchResult};
 use crate::http::routing::get;
 
 /// Defaults of a search.
@@ -105,5 +105,9 @@ async fn record(
 ) -> Result<Response, ApiError> {
     cx.check_records()?;
     let account = cx.admit_reading().await?;
-    Ok(charged(&account, Json(trace(&cx.collector, query).await?).into_response()))
+    let traced = trace(&cx.collector, query).await.map_err(|error| match error {
+        TraceError::NotFound(text) => ApiError::NotFound(text.to_owned()),
+        TraceError::Unavailable(text) => ApiError::Unavailable(text.to_owned()),
+    })?;
+    Ok(charged(&account, Json(traced).into_response()))
 }

@@ -1,40 +1,19 @@
 //! The pages of the nodes. They need the right to describe the cluster.
 
 use axum::{Json, Router};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use vltava_findings::action::Action;
 use vltava_findings::overview::{Cluster, ShownFinding};
 use vltava_findings::rules::About;
 use vltava_findings::stats::NodeStats;
 use vltava_metadata::config::broker::host_and_port;
 use vltava_metadata::security::{Operation, Resource};
-use vltava_monitor::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
-use vltava_node::access::memory::MemoryUsage;
-use vltava_node::peer_request;
-use vltava_protocol::format::Since;
+use vltava_monitor::collect::process::{Process, ProcessQuery};
 use vltava_protocol::ids::NodeId;
 
 use super::actions::drain_action;
 use super::context::{ConsoleState, RequestContext};
 use crate::http::routing::get;
-
-/// Asks a node about its process. The node that started the query checks the rights of its caller.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ProcessQuery;
-
-/// The process of a node.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Process {
-    node: i32,
-    /// The release of Vltava.
-    version: String,
-    uptime_ms: u64,
-    #[serde(default, skip_serializing_if = "Since::is_absent")]
-    memory: Since<6, MemoryUsage>,
-}
-
-peer_request!(42, ProcessQuery -> Process, QUERY_TIMEOUT);
 
 /// `GET /console/api/cluster`. Commands read the id to verify that they have reached the right cluster.
 #[derive(Debug, Default, Serialize)]
@@ -85,19 +64,6 @@ struct Load {
     log_bytes: u64,
     free_bytes: Option<u64>,
     total_bytes: Option<u64>,
-}
-
-impl ClusterQuery for ProcessQuery {
-    fn run(&self, collector: &Collector, _: &Cancellation) -> Process {
-        let version = collector.access().metadata().version();
-        let memory = collector.access().memory_usage();
-        Process {
-            node: collector.access().node_id().0,
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            uptime_ms: collector.access().clock().uptime().as_millis() as u64,
-            memory: version.map_or_else(Since::default, |(version, _)| Since::new(version, memory)),
-        }
-    }
 }
 
 pub(super) fn routes() -> Router<ConsoleState> {

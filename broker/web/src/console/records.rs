@@ -1,10 +1,5 @@
 //! The records of a topic: pages in both directions, following the newest ones, and writing one.
 //!
-//! ```text
-//! GET topics/NAME/records ─> cursor ─> page ──> scan, on each leader ─> merge ─> shown
-//!                                        └────> merge again
-//! ```
-//!
 //! A page lies between two cursors, and the next one begins at either of them. To follow, the browser asks
 //! again and again for the last records after its cursor; `gaps` lists what it does not get. The broker keeps
 //! no state between requests, and checks the rights for each. Reading counts against the quotas of a search.
@@ -18,25 +13,19 @@ use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 use vltava_metadata::image::{TopicImage, TopicKind};
 use vltava_metadata::security::{Operation, Resource};
+use vltava_monitor::browse::{
+    Browse, Cursor, PARTITIONS_MAX, Page, Position, Reading, ask_leaders,
+};
+use vltava_monitor::search::Pattern;
 
-use self::cursor::{Cursor, PARTITIONS_MAX, Position};
-use self::page::{Page, ask_leaders};
 use self::produce::ProduceRecord;
-pub use self::scan::Browse;
-use self::scan::Reading;
 use super::change;
 use super::context::{ConsoleState, RequestContext};
 use super::error::ApiError;
 use super::quota::{SearchCharge, charged};
-use super::search::Pattern;
 use crate::http::routing::get;
 
-mod cursor;
-mod merge;
-mod page;
 mod produce;
-mod scan;
-mod shown;
 
 /// Records of a page, by default and at most.
 const LIMIT_DEFAULT: usize = 50;

@@ -5,52 +5,19 @@ use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 use vltava_findings::text::{name, sentence};
 use vltava_metadata::config::ConfigError;
-use vltava_metadata::config::describe::{Entry, broker_entries, resource_entries, topic_entries};
 use vltava_metadata::config::layers::ConfigSource;
 use vltava_metadata::config::resource::ResourceKind;
 use vltava_metadata::decide::ControlError;
 use vltava_metadata::decide::configs::{ConfigChange, ConfigOperation, ConfigTarget};
-use vltava_metadata::security::{Operation, Resource};
+use vltava_metadata::security::Operation;
 use vltava_metadata::shell::{argument, option};
-use vltava_monitor::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
-use vltava_node::peer_request;
+use vltava_monitor::collect::settings::{Kind, Setting, SettingsQuery};
 use vltava_protocol::ids::NodeId;
 
 use super::change::{self, Change, Effect, Preview};
 use super::context::{ConsoleState, RequestContext};
 use super::error::ApiError;
 use crate::http::routing::get;
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum Kind {
-    Topic,
-    Group,
-    Node,
-}
-
-/// The settings of a resource, as the node that runs the query applies them. The response is `None` if the
-/// resource does not exist, or if the caller may not see its settings.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct SettingsQuery {
-    kind: Kind,
-    name: String,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub struct Setting {
-    key: String,
-    /// The effective value.
-    value: Option<String>,
-    source: String,
-    /// The values that are set for this key itself or that it inherits, in order of precedence. The last one
-    /// is its default, if it has one.
-    values: Vec<(String, String)>,
-    description: String,
-    allowed: String,
-    /// Whether a change needs a restart.
-    is_read_only: bool,
-}
 
 /// `GET /settings/KIND/NAME`.
 #[derive(Serialize)]
@@ -73,8 +40,6 @@ struct ChangeSetting {
     for_all_nodes: bool,
 }
 
-peer_request!(18, SettingsQuery -> Option<Vec<Setting>>, QUERY_TIMEOUT);
-
 pub(super) fn routes() -> Router<ConsoleState> {
     Router::new()
         .route("/settings/{kind}/{name}", get(settings))
@@ -87,75 +52,30 @@ async fn settings(
 ) -> Result<Json<SettingsPage>, ApiError> {
     // Not `require`: a page that refreshes would fill the audit log with refusals.
     let may_see = cx.access().metadata().may(Operation::DescribeConfigs, query.resource());
-    let settings = if may_see { Some(query.fetch(&cx).await?) } else { None };
+    let settings = if may_see { Some(fetch(&query, &cx).await?) } else { None };
     let may_change = cx.may_change(Operation::AlterConfigs, query.resource());
     Ok(Json(SettingsPage { settings, may_change }))
 }
 
-impl ClusterQuery for SettingsQuery {
-    fn run(&self, collector: &Collector, _: &Cancellation) -> Option<Vec<Setting>> {
-        let (access, metadata) = (collector.access(), collector.access().metadata());
-        let image = metadata.image(Operation::DescribeConfigs, self.resource()).ok()?;
-        let layers = image.layers(access.node_id(), &access.config().settings);
-        let entries = match self.kind {
-            Kind::Topic => topic_entries(&image.topic(&self.name)?.config, &layers).collect(),
-            Kind::Group => {
-                let own = image.resource_configs.get(&(ResourceKind::Group, self.name.clone()));
-                resource_entries(ResourceKind::Group, own, &layers)
-            }
-            Kind::Node => broker_entries(&layers),
-        };
-        Some(entries.into_iter().map(Setting::new).collect())
+/// The node that knows the settings: only a node itself knows those that it was started with.
+fn node_of(query: &SettingsQuery, cx: &RequestContext) -> Result<NodeId, ApiError> {
+    if query.kind != Kind::Node {
+        return Ok(cx.access().node_id());
     }
+    let node = query.name.parse().ok().map(NodeId);
+    let node = node.filter(|node| cx.access().metadata().brokers().contains_key(node));
+    node.ok_or_else(|| ApiError::missing("node", &query.name))
 }
 
-impl SettingsQuery {
-    fn resource(&self) -> Resource<'_> {
-        match self.kind {
-            Kind::Topic => Resource::Topic(self.name.as_str().into()),
-            Kind::Group => Resource::Group(&self.name),
-            Kind::Node => Resource::Cluster,
-        }
-    }
-
-    /// The node that knows the settings: only a node itself knows those that it was started with.
-    fn node(&self, cx: &RequestContext) -> Result<NodeId, ApiError> {
-        if self.kind != Kind::Node {
-            return Ok(cx.access().node_id());
-        }
-        let node = self.name.parse().ok().map(NodeId);
-        let node = node.filter(|node| cx.access().metadata().brokers().contains_key(node));
-        node.ok_or_else(|| ApiError::missing("node", &self.name))
-    }
-
-    async fn fetch(&self, cx: &RequestContext) -> Result<Vec<Setting>, ApiError> {
-        let node = self.node(cx)?;
-        let response = if node == cx.access().node_id() {
-            cx.collector.query_local(self.clone()).await.ok()
-        } else {
-            cx.collector.query_node(node, self).await
-        };
-        let unanswered = || ApiError::Unavailable(format!("Node {node} did not respond."));
-        response.ok_or_else(unanswered)?.ok_or_else(|| ApiError::missing("topic", &self.name))
-    }
-}
-
-impl Setting {
-    fn new(Entry { key, value, source, given, read_only }: Entry) -> Self {
-        let given = given.iter().map(|it| (it.source, it.unit.convert(&it.value)));
-        let default = key.default.map(|value| (ConfigSource::Default, value.to_owned()));
-        let values: Vec<_> =
-            given.chain(default).map(|(source, value)| (source.name().to_owned(), value)).collect();
-        Self {
-            key: key.name.to_owned(),
-            value: value.or_else(|| Some(values.first()?.1.clone())),
-            source: source.name().to_owned(),
-            values,
-            description: key.text(),
-            allowed: key.allowed(),
-            is_read_only: read_only,
-        }
-    }
+async fn fetch(query: &SettingsQuery, cx: &RequestContext) -> Result<Vec<Setting>, ApiError> {
+    let node = node_of(query, cx)?;
+    let response = if node == cx.access().node_id() {
+        cx.collector.query_local(query.clone()).await.ok()
+    } else {
+        cx.collector.query_node(node, query).await
+    };
+    let unanswered = || ApiError::Unavailable(format!("Node {node} did not respond."));
+    response.ok_or_else(unanswered)?.ok_or_else(|| ApiError::missing("topic", &query.name))
 }
 
 impl ChangeSetting {
@@ -164,7 +84,7 @@ impl ChangeSetting {
             Kind::Topic => ConfigTarget::Topic(self.of.name.clone()),
             Kind::Group => ConfigTarget::Resource(ResourceKind::Group, self.of.name.clone()),
             Kind::Node => {
-                ConfigTarget::Broker(Some(self.of.node(cx)?).filter(|_| !self.for_all_nodes))
+                ConfigTarget::Broker(Some(node_of(&self.of, cx)?).filter(|_| !self.for_all_nodes))
             }
         };
         let operation = self.value.clone().map_or(ConfigOperation::Delete, ConfigOperation::Set);
@@ -213,7 +133,7 @@ impl ChangeSetting {
 impl Change for ChangeSetting {
     async fn preview(&self, cx: &RequestContext) -> Result<Preview, ApiError> {
         cx.require(Operation::AlterConfigs, self.of.resource())?;
-        let setting = self.of.fetch(cx).await?.into_iter().find(|it| it.key == self.key);
+        let setting = fetch(&self.of, cx).await?.into_iter().find(|it| it.key == self.key);
         // A node accepts unknown keys, as Kafka does for its plugins.
         if setting.is_none() && self.of.kind == Kind::Node {
             return Err(ApiError::field("key", "A node has no such setting."));

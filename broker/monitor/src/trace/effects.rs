@@ -8,15 +8,15 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use vltava_findings::stats::PipelineStats;
 use vltava_metadata::security::{Operation, Resource};
-use vltava_monitor::collect::visible::sees_pipeline_topic;
-use vltava_monitor::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
 use vltava_node::partition::Partition;
 use vltava_node::peer_request;
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicName, TopicPartition};
 use vltava_streams::{Effect, EffectKind, InputRecord, Outcome, OutputRecord, RecordId};
 
 use super::OUTPUT_BYTES_MAX;
-use crate::console::search::{Decoding, RecordView};
+use crate::collect::visible::sees_pipeline_topic;
+use crate::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
+use crate::search::{Decoding, RecordView};
 
 /// The most outputs of one record that are followed, in all pipelines.
 const FOLLOWED_MAX: usize = 64;

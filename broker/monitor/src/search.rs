@@ -1,7 +1,7 @@
 //! Searches the partitions that this node leads, for a text in any field, a key or a header, the newest
 //! records first.
 //!
-//! Each step searches the last [`STEP_BYTES`] of the partition whose unsearched part has the newest
+//! Each step searches the last `STEP_BYTES` of the partition whose unsearched part has the newest
 //! records. A batch is searched as a whole, and only parsed if it contains the text, or records with a
 //! schema. These are also searched as JSON, because their numbers and symbols are no texts in the log.
 //! Searching a terabyte takes many short requests, and each response says how far back it reached. For a key,
@@ -23,7 +23,6 @@ use serde::{Deserialize, Serialize};
 use vltava_coordinator::patterns::PatternError;
 use vltava_metadata::image::{SCHEMAS_TOPIC, TopicKind};
 use vltava_metadata::security::Operation;
-use vltava_monitor::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
 use vltava_node::access::Access;
 use vltava_node::partition::Partition;
 use vltava_node::partition::committed::{hidden, open_transactions};
@@ -37,15 +36,17 @@ use vltava_protocol::record::partitioner::partition_of_key;
 use vltava_storage::log::ReadError;
 use vltava_storage::read_view::ReadView;
 
-pub(super) use self::filter::Filter;
-pub(super) use self::pattern::Pattern;
+pub(crate) use self::filter::Filter;
+pub use self::pattern::Pattern;
 use self::view::time_of;
-pub(super) use self::view::{Decoding, NoRecord, RecordView};
+pub(crate) use self::view::{Decoding, NoRecord};
+pub use self::view::{RecordView, SchemaView};
+use crate::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
 
 /// The longest duration of a search.
-pub(super) const BUDGET_MS_MAX: u64 = 10_000;
+pub const BUDGET_MS_MAX: u64 = 10_000;
 /// The most records in a response.
-pub(super) const MATCHES_MAX: usize = 500;
+pub const MATCHES_MAX: usize = 500;
 /// How much of a partition is read in one step.
 const STEP_BYTES: u64 = 4 << 20;
 /// How long a step may continue after the budget is used up. Highly compressed batches would take minutes.
@@ -58,46 +59,46 @@ const DISORDER_MS: i64 = 5_000;
 #[serde(default)]
 pub struct Search {
     /// A [`Pattern`] in the key, the value or a header.
-    pub(super) text: Option<String>,
+    pub text: Option<String>,
     /// The whole key.
-    pub(super) key: Option<String>,
+    pub key: Option<String>,
     /// The name of a header, or `name=value`.
-    pub(super) header: Option<String>,
+    pub header: Option<String>,
     /// If empty, all topics except the internal ones and that of the schemas.
-    pub(super) topics: Vec<String>,
+    pub topics: Vec<String>,
     /// The range of timestamps, inclusive.
-    pub(super) from_ms: Option<i64>,
-    pub(super) to_ms: Option<i64>,
-    pub(super) limit: usize,
-    pub(super) budget_ms: u64,
+    pub from_ms: Option<i64>,
+    pub to_ms: Option<i64>,
+    pub limit: usize,
+    pub budget_ms: u64,
     /// The most bytes of a value that are shown.
-    pub(super) value_bytes: usize,
+    pub value_bytes: usize,
 }
 
 /// The result of a search, the newest records first.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SearchResult {
-    pub(super) matches: Vec<RecordView>,
-    pub(super) scanned_records: u64,
+    pub matches: Vec<RecordView>,
+    pub scanned_records: u64,
     /// Uncompressed.
-    pub(super) scanned_bytes: u64,
-    pub(super) took_us: u64,
+    pub scanned_bytes: u64,
+    pub took_us: u64,
     /// Everything newer than this was searched. To continue, use it as `to`.
-    pub(super) reached_ms: Option<i64>,
-    pub(super) ended: Ended,
+    pub reached_ms: Option<i64>,
+    pub ended: Ended,
     /// Partitions that were not searched, because they have no leader that responds.
-    pub(super) leaderless: u64,
+    pub leaderless: u64,
     /// Whether records were searched only as bytes, because the registry did not answer.
-    pub(super) lacks_schemas: bool,
+    pub lacks_schemas: bool,
     /// Whether records were not searched, because they are damaged or cannot be read.
-    pub(super) has_damage: bool,
+    pub has_damage: bool,
 }
 
 /// Why a search ended.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Ended {
+pub enum Ended {
     /// Everything was searched.
     #[default]
     All,
@@ -420,7 +421,7 @@ impl<'a> Searcher<'a> {
 }
 
 impl SearchResult {
-    pub(super) fn keep_newest(&mut self, limit: usize) {
+    fn keep_newest(&mut self, limit: usize) {
         self.matches.sort_unstable_by(|a, b| {
             (b.time_ms, &a.topic, a.partition, a.offset).cmp(&(
                 a.time_ms,
@@ -433,7 +434,7 @@ impl SearchResult {
     }
 
     /// Combines the results of several nodes.
-    pub(super) fn merge(parts: Vec<Self>, limit: usize) -> Self {
+    pub fn merge(parts: Vec<Self>, limit: usize) -> Self {
         let mut all = Self::default();
         for part in parts {
             all.matches.extend(part.matches);

@@ -10,7 +10,7 @@ use super::pattern::Pattern;
 use super::view::Decoding;
 
 /// The conditions of a search, compiled.
-pub(in crate::console) struct Filter<'a> {
+pub(crate) struct Filter<'a> {
     text: Option<Pattern>,
     key: Option<Finder<'a>>,
     /// The key as a string in JSON, which is how a decoded one looks.
@@ -27,7 +27,7 @@ struct WantedHeader<'a> {
 impl<'a> Filter<'a> {
     /// `text` is a [`Pattern`] in the key, the value or a header; `key` is the whole key; `header` is a name,
     /// or `name=value`. Must run on a thread that may block.
-    pub(in crate::console) fn new(
+    pub(crate) fn new(
         text: Option<&str>,
         key: Option<&'a str>,
         header: Option<&'a str>,
@@ -46,12 +46,12 @@ impl<'a> Filter<'a> {
     }
 
     /// Whether matching the text has reached its limit. Nothing matches from then on.
-    pub(in crate::console) fn is_too_costly(&self) -> bool {
+    pub(crate) fn is_too_costly(&self) -> bool {
         self.text.as_ref().is_some_and(Pattern::is_too_costly)
     }
 
     /// Whether a record in the payload of a batch may match.
-    pub(in crate::console) fn may_match(
+    pub(crate) fn may_match(
         &self,
         header: &BatchHeader,
         payload: &[u8],
@@ -64,7 +64,7 @@ impl<'a> Filter<'a> {
     }
 
     /// Whether a record matches as it is stored, or as JSON. `json` are buffers.
-    pub(in crate::console) fn matches(
+    pub(crate) fn matches(
         &self,
         topic: &TopicName,
         record: &Record<'_>,
@@ -101,7 +101,7 @@ impl<'a> Filter<'a> {
     }
 
     /// The part of a value that is shown: its beginning, or the part around the match.
-    pub(in crate::console) fn excerpt<'v>(&self, value: &'v [u8], bytes_max: usize) -> &'v [u8] {
+    pub(crate) fn excerpt<'v>(&self, value: &'v [u8], bytes_max: usize) -> &'v [u8] {
         let most = bytes_max.max(1);
         if value.len() <= most {
             return value;

@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use vltava_metadata::security::Operation;
-use vltava_monitor::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
 use vltava_node::access::Access;
 use vltava_node::partition::Partition;
 use vltava_node::partition::committed::{hidden, open_transactions};
@@ -27,7 +26,8 @@ use vltava_storage::scan::{Chunk, PageCache};
 use super::cursor::Position;
 use super::merge::{Direction, Lane, Mark, by_lane, merge};
 use super::shown::ShownRecord;
-use crate::console::search::{Decoding, Filter};
+use crate::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT};
+use crate::search::{Decoding, Filter};
 
 /// How long a node searches for the records of a page.
 const BUDGET: Duration = Duration::from_secs(1);
@@ -42,23 +42,23 @@ const WINDOW_RECORDS_MAX: usize = 16 << 10;
 /// Reads a page from the partitions of a topic that the receiver leads.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Browse {
-    pub(super) topic: TopicId,
-    pub(super) positions: Vec<(i32, Position)>,
-    pub(super) reading: Reading,
-    /// The conditions of a [`Filter`].
-    pub(super) text: Option<String>,
-    pub(super) key: Option<String>,
-    pub(super) header: Option<String>,
+    pub topic: TopicId,
+    pub positions: Vec<(i32, Position)>,
+    pub reading: Reading,
+    /// The conditions, as in a [`Search`](crate::search::Search).
+    pub text: Option<String>,
+    pub key: Option<String>,
+    pub header: Option<String>,
     /// Whether it reads like a consumer with `read_committed`.
-    pub(super) is_committed: bool,
-    pub(super) limit: usize,
+    pub is_committed: bool,
+    pub limit: usize,
     /// The most bytes of a value that are shown.
-    pub(super) value_bytes: usize,
+    pub value_bytes: usize,
 }
 
 /// Which records a page has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) enum Reading {
+pub enum Reading {
     /// The last ones before the positions.
     Older,
     /// The first ones after the positions.
@@ -74,9 +74,9 @@ pub struct BrowsePart {
     /// A partition whose log ends at damage is both here and in `partitions`.
     pub(super) unread: Vec<Unread>,
     pub(super) scanned_records: u64,
-    pub(super) took_us: u64,
+    pub took_us: u64,
     pub(super) is_out_of_time: bool,
-    pub(super) is_too_costly: bool,
+    pub is_too_costly: bool,
     pub(super) lacks_schemas: bool,
 }
 
@@ -118,7 +118,7 @@ pub(super) enum GapReason {
 
 /// A partition that is missing from a page. Its position does not move.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct Unread {
+pub struct Unread {
     pub(super) partition: i32,
     pub(super) reason: UnreadReason,
 }

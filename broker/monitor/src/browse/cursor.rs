@@ -13,11 +13,11 @@ use serde::{Deserialize, Serialize};
 use vltava_protocol::ids::TopicId;
 
 /// The most partitions of a page. Their positions must fit into a link.
-pub(super) const PARTITIONS_MAX: usize = 1_000;
+pub const PARTITIONS_MAX: usize = 1_000;
 
 /// A place between two records of a partition. Its leader turns the others into [`Position::Before`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) enum Position {
+pub enum Position {
     Start,
     End,
     /// Before the first record with at least this timestamp. As in `ListOffsets`, a marker counts.
@@ -27,17 +27,17 @@ pub(super) enum Position {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Cursor {
+pub struct Cursor {
     /// Offsets mean nothing in a topic that was created again.
-    pub(super) topic: TopicId,
+    pub topic: TopicId,
     /// The partition of the first position.
-    pub(super) first: i32,
-    pub(super) positions: Vec<Position>,
+    pub first: i32,
+    pub positions: Vec<Position>,
 }
 
 /// A text is not a cursor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct InvalidCursor;
+pub struct InvalidCursor;
 
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

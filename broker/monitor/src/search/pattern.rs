@@ -12,7 +12,7 @@ use vltava_node::tasks::spawn_blocking;
 static CHECKING: Semaphore = Semaphore::const_new(1);
 
 /// A text that matches in any case, or a regular expression.
-pub(in crate::console) struct Pattern {
+pub struct Pattern {
     /// `None` once it has become too costly. Then nothing matches.
     matcher: RefCell<Option<Matcher>>,
     is_expression: bool,
@@ -31,7 +31,7 @@ impl Pattern {
     }
 
     /// Checks that a text is a valid pattern, on the blocking pool.
-    pub(in crate::console) async fn check(text: String) -> Result<(), PatternError> {
+    pub async fn check(text: String) -> Result<(), PatternError> {
         let permit = CHECKING.acquire().await.expect("it is never closed");
         let checked = spawn_blocking(move || {
             // The work holds the permit, because it continues if the client disconnects.

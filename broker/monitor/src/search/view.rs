@@ -29,7 +29,7 @@ const REGISTRY_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// A record for display.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::console) struct RecordView {
+pub struct RecordView {
     pub topic: String,
     pub partition: i32,
     pub offset: i64,
@@ -57,7 +57,7 @@ pub(in crate::console) struct RecordView {
 
 /// A version of a subject.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(in crate::console) struct SchemaView {
+pub struct SchemaView {
     subject: String,
     version: i32,
     id: u32,
@@ -66,17 +66,17 @@ pub(in crate::console) struct SchemaView {
 /// Decodes the records of one query, with the schemas that its caller may read. It waits for the registry, so
 /// it must be used on a thread that may block.
 #[derive(Default)]
-pub(in crate::console) struct Decoding {
+pub(crate) struct Decoding {
     /// `None` if the cluster has no schemas.
     registry: Option<Schemas>,
     decoders: HashMap<TopicName, Decoder>,
-    pub(in crate::console) memory: BatchMemory,
+    pub(crate) memory: BatchMemory,
     /// Whether the registry has not answered.
-    pub(in crate::console) is_unavailable: bool,
+    pub(crate) is_unavailable: bool,
 }
 
 impl Decoding {
-    pub(in crate::console) fn new(access: &Access) -> Self {
+    pub(crate) fn new(access: &Access) -> Self {
         let registry = Some(access.schemas()).filter(Schemas::exists);
         Self { registry, memory: access.batch_memory(), ..Self::default() }
     }
@@ -133,7 +133,7 @@ impl Decoding {
     }
 
     /// The view of a record. `excerpt` selects the part of the value that is shown.
-    pub(in crate::console) fn view(
+    pub(crate) fn view(
         &mut self,
         partition: &Partition,
         header: &BatchHeader,
@@ -190,7 +190,7 @@ impl Decoding {
     }
 
     /// The record at an offset, with all of its value up to `value_bytes`.
-    pub(in crate::console) fn record_at(
+    pub(crate) fn record_at(
         &mut self,
         partition: &Partition,
         offset: Offset,
@@ -224,7 +224,7 @@ impl Decoding {
 
 /// Why the record at an offset cannot be shown.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::console) enum NoRecord {
+pub(crate) enum NoRecord {
     /// The record was deleted or never written.
     Absent,
     /// Its batch is damaged, or the disk has returned an error.

@@ -5,7 +5,6 @@ use std::time::Instant;
 use serde::{Deserialize, Serialize};
 use vltava_findings::stats::PipelineStats;
 use vltava_metadata::security::{Operation, Resource};
-use vltava_monitor::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT, queries};
 use vltava_node::peer_request;
 use vltava_protocol::format::Since;
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicName, TopicPartition};
@@ -13,8 +12,8 @@ use vltava_streams::{InputRecord, ORIGIN_HEADER, Outcome};
 
 pub use self::effects::OutputQuery;
 use self::effects::{PipelineTrace, WORK_MAX, follow};
-use super::error::ApiError;
-use super::search::{Decoding, NoRecord, RecordView, Search, SearchResult};
+use crate::collect::{Cancellation, ClusterQuery, Collector, QUERY_TIMEOUT, queries};
+use crate::search::{Decoding, NoRecord, RecordView, Search, SearchResult};
 
 mod effects;
 
@@ -26,7 +25,7 @@ const OUTPUT_BYTES_MAX: usize = 400;
 const DEAD_LETTERS_MAX: usize = 10;
 const DEAD_LETTERS_BUDGET_MS: u64 = 1_000;
 
-/// The position of a record: `record?topic=&partition=&offset=`, and the query that each node runs for it.
+/// The position of a record, and the query that each node runs for it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RecordQuery {
     topic: String,
@@ -55,7 +54,7 @@ pub struct RecordPart {
 
 /// A record, and what happened to it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub(super) struct RecordTrace {
+pub struct RecordTrace {
     record: RecordView,
     readers: Vec<GroupTrace>,
     pipelines: Vec<PipelineTrace>,
@@ -63,6 +62,15 @@ pub(super) struct RecordTrace {
     dead_letters: Vec<RecordView>,
     /// The nodes whose groups and pipelines are missing.
     unanswered: Vec<i32>,
+}
+
+/// Why a record cannot be traced. Each variant has a sentence for the user.
+#[derive(Clone, Copy, Debug)]
+pub enum TraceError {
+    /// The record does not exist, or the caller may not read it.
+    NotFound(&'static str),
+    /// Its partition has no leader, or its log is unreadable.
+    Unavailable(&'static str),
 }
 
 /// Whether a group has read a record.
@@ -115,10 +123,7 @@ impl ClusterQuery for RecordQuery {
 }
 
 /// Combines the data of all nodes about a record.
-pub(super) async fn trace(
-    collector: &Collector,
-    query: RecordQuery,
-) -> Result<RecordTrace, ApiError> {
+pub async fn trace(collector: &Collector, query: RecordQuery) -> Result<RecordTrace, TraceError> {
     let topic =
         collector.access().topic(Operation::Read, query.topic.as_str()).and_then(|it| it.image());
     if !topic.is_ok_and(|topic| topic.partition(PartitionIndex(query.partition)).is_some()) {
@@ -128,7 +133,7 @@ pub(super) async fn trace(
     let (unanswered, parts) = (responses.missing(), responses.parts);
     if !parts.iter().any(|part| part.is_leader) {
         let error = "This record cannot be read now, because its partition has no leader.";
-        return Err(ApiError::Unavailable(error.to_owned()));
+        return Err(TraceError::Unavailable(error));
     }
     let record = parts.iter().find_map(|part| part.record.clone());
     let record = record.ok_or_else(|| why_missing(&parts))?;
@@ -168,18 +173,18 @@ pub(super) async fn trace(
     Ok(RecordTrace { record, readers, pipelines, dead_letters, unanswered })
 }
 
-fn not_found() -> ApiError {
-    ApiError::NotFound("This record does not exist: it was deleted or never written.".to_owned())
+fn not_found() -> TraceError {
+    TraceError::NotFound("This record does not exist: it was deleted or never written.")
 }
 
 /// The error for a record that the leader has not returned.
-fn why_missing(parts: &[RecordPart]) -> ApiError {
+fn why_missing(parts: &[RecordPart]) -> TraceError {
     if parts.iter().any(|part| part.is_unreadable.get() == Some(&true)) {
         let error = "This record cannot be read, because its log is damaged or unreadable.";
-        ApiError::Unavailable(error.to_owned())
+        TraceError::Unavailable(error)
     } else if parts.iter().any(|part| part.is_unreadable.is_absent()) {
         // Before cluster version 6, the leader does not send the reason.
-        ApiError::NotFound("This record is damaged, or it does not exist.".to_owned())
+        TraceError::NotFound("This record is damaged, or it does not exist.")
     } else {
         not_found()
     }

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde::Serialize;
 use vltava_metadata::image::TopicImage;
-use vltava_monitor::collect::Collector;
 use vltava_node::tasks::Tasks;
 use vltava_protocol::ids::{NodeId, PartitionIndex};
 
@@ -14,20 +13,21 @@ use super::scan::{
     Browse, BrowsePart, Gap, GapReason, PartitionPart, Reading, Unread, UnreadReason,
 };
 use super::shown::ShownRecord;
+use crate::collect::Collector;
 
 /// The records between two cursors.
 #[derive(Debug, Default, Serialize)]
 #[allow(clippy::struct_excessive_bools, reason = "independent facts of a response")]
-pub(super) struct Page {
+pub struct Page {
     /// The newest first.
-    pub(super) records: Vec<ShownRecord>,
+    pub records: Vec<ShownRecord>,
     /// The cursors before and after the records.
     older: String,
     newer: String,
     /// Whether a partition that was read has offsets beyond that cursor.
     has_older: bool,
     has_newer: bool,
-    pub(super) unread: Vec<Unread>,
+    pub unread: Vec<Unread>,
     /// The partitions that were read, but whose logs end at a damaged batch.
     damaged: Vec<i32>,
     gaps: Vec<Gap>,
@@ -40,18 +40,14 @@ pub(super) struct Page {
 }
 
 /// The responses of the leaders.
-pub(super) struct Parts {
-    pub(super) parts: Vec<BrowsePart>,
+pub struct Parts {
+    pub parts: Vec<BrowsePart>,
     /// The nodes that did not respond, each with the partitions that it leads.
     unanswered: Vec<(NodeId, Vec<i32>)>,
 }
 
 /// Sends each leader the positions of its partitions, concurrently. No partition goes to two nodes.
-pub(super) async fn ask_leaders(
-    collector: &Collector,
-    topic: &TopicImage,
-    query: &Browse,
-) -> Parts {
+pub async fn ask_leaders(collector: &Collector, topic: &TopicImage, query: &Browse) -> Parts {
     let mut by_leader: BTreeMap<NodeId, Vec<(i32, Position)>> = BTreeMap::new();
     for &(index, position) in &query.positions {
         if let Some(leader) = collector.access().leadership(topic, PartitionIndex(index)).leader {
@@ -83,7 +79,7 @@ pub(super) async fn ask_leaders(
 
 impl Page {
     /// `query` has the positions of consecutive partitions.
-    pub(super) fn new(query: &Browse, Parts { parts, unanswered }: Parts) -> Self {
+    pub fn new(query: &Browse, Parts { parts, unanswered }: Parts) -> Self {
         let (mut page, mut partitions, mut reasons) =
             (Self::default(), Vec::new(), BTreeMap::new());
         for (node, led) in unanswered {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use vltava_protocol::record::batch::BatchHeader;
 use vltava_protocol::record::{Record, TimestampType};
 
-use crate::console::search::RecordView;
+use crate::search::RecordView;
 
 /// The most bytes that are shown in hexadecimal: of a key or a header, and of a value.
 const SHORT_HEX_BYTES_MAX: usize = 64;
@@ -14,9 +14,9 @@ const VALUE_HEX_BYTES_MAX: usize = 16 << 10;
 
 /// The view of a search, and what its texts cannot show.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct ShownRecord {
+pub struct ShownRecord {
     #[serde(flatten)]
-    pub(super) view: RecordView,
+    pub view: RecordView,
     /// Whether the broker has set the timestamp.
     is_append_time: bool,
     /// `None` if it is null.
