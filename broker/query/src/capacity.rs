@@ -9,7 +9,10 @@ pub(super) enum Activity {
     Query,
     /// The same with `EMIT CHANGES`.
     Stream,
-    /// To process records.
+    /// To examine the newest records of a topic, as `DESCRIBE` does. That may wait for memory to decompress
+    /// a batch, so it takes none of the permits that running queries need.
+    Sample,
+    /// To process the records of a query. Its holder never waits for memory.
     Process,
     /// To parse and bind. It has its own permits, so that no query delays a `DROP PIPELINE`.
     Prepare,
@@ -17,12 +20,12 @@ pub(super) enum Activity {
 
 /// The permits of each [`Activity`]. Queries and streams together are fewer than the connections of one
 /// address, so that they cannot block other requests. One user never has all permits.
-const NODE_PERMITS: [usize; 4] = [4, 3, 2, 2];
-const USER_PERMITS: [usize; 4] = [2, 2, 1, 1];
+const NODE_PERMITS: [usize; 5] = [4, 3, 4, 2, 2];
+const USER_PERMITS: [usize; 5] = [2, 2, 1, 1, 1];
 
 /// The permits of a node. Clones share them.
 #[derive(Clone, Debug)]
-pub struct Capacity([Pool; 4]);
+pub struct Capacity([Pool; 5]);
 
 impl Default for Capacity {
     fn default() -> Self {
@@ -53,7 +56,13 @@ mod tests {
     fn user_with_all_own_permits_blocks_no_other_user_or_activity() {
         let capacity = Capacity::default();
         let mut held = Vec::new();
-        for activity in [Activity::Query, Activity::Stream, Activity::Process, Activity::Prepare] {
+        for activity in [
+            Activity::Query,
+            Activity::Stream,
+            Activity::Sample,
+            Activity::Process,
+            Activity::Prepare,
+        ] {
             let permit = |user: &str| capacity.of(Some(user)).pool(activity).try_reserve(1);
             for _ in 0..USER_PERMITS[activity as usize] {
                 held.push(permit("ada").unwrap());

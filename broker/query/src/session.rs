@@ -1,15 +1,16 @@
 //! The thread of one request, and its limits.
 //!
-//! **Invariant:** it computes only in [`Session::work`] and [`Session::prepare`], which limit its share of
-//! the processor. It waits only in [`Session::wait`], which ends it when its connection closes or a right is
-//! removed. Only a change of a pipeline outlasts the connection.
+//! **Invariant:** it computes only in [`Session::compute`], which limits its CPU time. It waits only in
+//! [`Session::wait`], which ends it when its connection closes or a permission is removed. Only a change of a
+//! pipeline, and a sample that waits for memory, outlast the connection.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
+use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use vltava_metadata::quotas::QuotaKey;
@@ -31,6 +32,8 @@ use crate::FrontEnd;
 
 /// How long a further query waits, for example for one whose client has just left.
 const ADMISSION_WAIT: Duration = Duration::from_secs(2);
+/// A sample has no state and no rows, so it reserves the memory of a query divided by this.
+const SAMPLES_PER_QUERY: usize = 4;
 /// Shorter pauses are added up, and longer ones are split.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -65,7 +68,7 @@ impl From<RunError> for Stop {
     }
 }
 
-/// Allows a query to run until it is dropped.
+/// Allows a query or a sample to run until it is dropped.
 pub(super) struct Place {
     _permit: Held,
     _memory: Held,
@@ -164,21 +167,34 @@ impl Session {
 
     /// Processes records, in its turn.
     pub(super) fn work<T>(&mut self, work: impl FnOnce() -> T) -> Result<T, Stop> {
-        self.compute(Activity::Process, work)
+        self.compute(Some(Activity::Process), work)
+    }
+
+    /// Processes the records of a sample, which may wait for memory. The caller holds the permit from
+    /// [`Session::admit_sample`].
+    pub(super) fn examine<T>(&mut self, work: impl FnOnce() -> T) -> Result<T, Stop> {
+        self.compute(None, work)
     }
 
     /// Computes something whose cost does not depend on records, in its turn.
     pub(super) fn prepare<T>(&mut self, work: impl FnOnce() -> T) -> Result<T, Stop> {
-        self.compute(Activity::Prepare, work)
+        self.compute(Some(Activity::Prepare), work)
     }
 
     /// Pauses for as long as it has worked, so that a permit stands for half a core.
-    fn compute<T>(&mut self, activity: Activity, work: impl FnOnce() -> T) -> Result<T, Stop> {
+    fn compute<T>(
+        &mut self,
+        activity: Option<Activity>,
+        work: impl FnOnce() -> T,
+    ) -> Result<T, Stop> {
         self.await_quota(QuotaKey::RequestPercentage)?;
-        let _permit = self.wait(self.capacity.pool(activity).acquire(1))?;
-        let started = Instant::now();
+        let _permit = match activity {
+            Some(activity) => Some(self.wait(self.capacity.pool(activity).acquire(1))?),
+            None => None,
+        };
+        let started = cpu_time();
         let done = work();
-        let took = started.elapsed();
+        let took = cpu_time().saturating_sub(started);
         self.account.charge_time(took);
         self.worked += took;
         if self.worked >= PAUSE_MIN {
@@ -212,11 +228,20 @@ impl Session {
 
     /// Reserves the place of a query, and so its memory.
     pub(super) fn admit(&self, is_stream: bool) -> Result<Place, Stop> {
-        let (activity, kind) = if is_stream {
-            (Activity::Stream, "queries with EMIT CHANGES")
+        if is_stream {
+            self.reserve(Activity::Stream, "queries with EMIT CHANGES", self.query_bytes())
         } else {
-            (Activity::Query, "queries")
-        };
+            self.reserve(Activity::Query, "queries", self.query_bytes())
+        }
+    }
+
+    /// Reserves the place of a sample. On the smallest node, it still fits beside a query of the same user.
+    pub(super) fn admit_sample(&self) -> Result<Place, Stop> {
+        let bytes = self.query_bytes() / SAMPLES_PER_QUERY;
+        self.reserve(Activity::Sample, "of the statements that sample a topic", bytes)
+    }
+
+    fn reserve(&self, activity: Activity, kind: &str, bytes: usize) -> Result<Place, Stop> {
         let deadline = tokio::time::Instant::now() + ADMISSION_WAIT;
         let permit = self.wait(self.capacity.pool(activity).reserve(1, deadline))?;
         let permit = permit.map_err(|exhausted| {
@@ -227,11 +252,10 @@ impl Session {
             Stop::failed(message, "try again, or use another node")
         })?;
         let pool = self.access().memory(Use::Queries);
-        let memory =
-            self.wait(pool.reserve(self.query_bytes(), deadline))?.map_err(|exhausted| {
-                let help = "try again, use another node, or raise memory.bytes";
-                Stop::failed(format!("{exhausted} bytes of memory for queries"), help)
-            })?;
+        let memory = self.wait(pool.reserve(bytes, deadline))?.map_err(|exhausted| {
+            let help = "try again, use another node, or raise memory.bytes";
+            Stop::failed(format!("{exhausted} bytes of memory for queries"), help)
+        })?;
         Ok(Place { _permit: permit, _memory: memory })
     }
 
@@ -302,4 +326,9 @@ impl Session {
     fn append(&mut self, line: &Line) {
         (self.front_end.encode)(line, &mut self.unsent);
     }
+}
+
+/// The CPU time that this thread has used. A wait for memory must not count as work.
+fn cpu_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }

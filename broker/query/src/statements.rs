@@ -129,9 +129,9 @@ impl Runner<'_> {
         let table = self.topics.declaration(topic).ok().flatten();
         let mut sampler = Sampler::new(table.is_some_and(|it| it.has_envelope()));
         sampler.memory = self.session.access().batch_memory();
-        let _place = self.session.admit(false)?;
+        let _place = self.session.admit_sample()?;
         if let Some(records) = self.topics.records(topic)? {
-            self.session.work(|| sampler.push(Offset::ZERO, &records))??;
+            self.session.examine(|| sampler.push(Offset::ZERO, &records))??;
         } else {
             match self.session.begin_reading(topic, Span::default()) {
                 Err(Stop::Failed(SqlError { message, .. })) => {
@@ -143,7 +143,7 @@ impl Runner<'_> {
             let mut cursor = Cursor::open(self.session, topic, Some(DESCRIBED_RECORDS))?;
             for partition in 0..cursor.partitions() {
                 while let Some(batches) = cursor.next(self.session, partition)? {
-                    self.session.work(|| sampler.push(batches.from, &batches.bytes))??;
+                    self.session.examine(|| sampler.push(batches.from, &batches.bytes))??;
                 }
             }
         }
@@ -243,12 +243,12 @@ impl Runner<'_> {
             self.topics.report_missing(&topic.text);
             return Err(missing("topic", topic, "SHOW TOPICS"));
         }
-        let _place = self.session.admit(false)?;
+        let _place = self.session.admit_sample()?;
         let mut describer = table.as_ref().map(Describer::of_table).unwrap_or_default();
         describer.memory = self.session.access().batch_memory();
         let (mut is_sample, subject) = (false, format!("{}-value", topic.text));
         if let Some(records) = self.topics.records(&topic.text)? {
-            self.session.work(|| describer.push(Offset::ZERO, &records))??;
+            self.session.examine(|| describer.push(Offset::ZERO, &records))??;
         } else {
             self.session.begin_reading(&topic.text, topic.span)?;
             let last = self.request.last.unwrap_or(DESCRIBED_RECORDS);
@@ -256,11 +256,11 @@ impl Runner<'_> {
             for partition in 0..cursor.partitions() {
                 while let Some(batches) = cursor.next(self.session, partition)? {
                     let (from, bytes) = (batches.from, &batches.bytes);
-                    for key in self.session.work(|| describer.wanted_schemas(from, bytes))?? {
+                    for key in self.session.examine(|| describer.wanted_schemas(from, bytes))?? {
                         let found = self.session.schema(key, subject.clone())?;
                         describer.provide_schema(key, found.ok().map(|it| it.schema));
                     }
-                    self.session.work(|| describer.push(from, bytes))??;
+                    self.session.examine(|| describer.push(from, bytes))??;
                 }
             }
             is_sample = cursor.is_sample;
@@ -438,14 +438,19 @@ impl Runner<'_> {
             if !check.needs(topic) {
                 continue;
             }
-            let _place = self.session.admit(false)?;
+            let _place = match self.session.admit_sample() {
+                Err(Stop::Failed(SqlError { message, .. })) => {
+                    return Ok(vec![format!("the fields were not checked: {message}")]);
+                }
+                admitted => admitted?,
+            };
             self.session.begin_reading(topic, *span)?;
             let mut cursor = Cursor::open_at_once(self.session, topic, DESCRIBED_RECORDS)?;
             for partition in 0..cursor.partitions() {
                 while check.needs(topic)
                     && let Some(batches) = cursor.next(self.session, partition)?
                 {
-                    self.session.work(|| check.push(topic, batches.from, &batches.bytes))??;
+                    self.session.examine(|| check.push(topic, batches.from, &batches.bytes))??;
                 }
             }
         }
