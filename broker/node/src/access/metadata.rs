@@ -51,7 +51,7 @@ impl<'a> Metadata<'a> {
         checked
     }
 
-    /// Logs and audits a missing permission, for a request that names a resource and is told that it does not
+    /// Logs and audits a missing permission, for a request that names a resource and fails as if it did not
     /// exist. Otherwise, names could be tried without a trace.
     pub fn report_if_denied(&self, operation: Operation, resource: Resource<'_>) {
         if !self.may(operation, resource) {

@@ -46,7 +46,7 @@ impl Metadata<'_> {
         }
     }
 
-    /// Like [`Metadata::check_worker`], for a query. A rejection is audited, unless the caller is told that
+    /// Like [`Metadata::check_worker`], for a query. A rejection is audited, unless the error says that
     /// the worker does not exist.
     pub fn check_call(&self, name: &str) -> Result<(), String> {
         self.check_worker(name).inspect_err(|_| {

@@ -51,7 +51,7 @@ pub(crate) enum LoginFailure {
         "the login has failed: the user or the password is wrong, or the token is invalid or has expired"
     )]
     Invalid,
-    /// They may be valid. A client that is told otherwise gives up, or discards its token.
+    /// The credentials may be valid. If they were rejected, the client would give up or discard its token.
     #[error("the login cannot be checked now: try again later")]
     Unavailable,
 }
