@@ -9,6 +9,6 @@
 //! permissions. This crate never uses the `Node` itself.
 
 pub mod admin;
-pub mod console;
+mod console;
 pub mod http;
 pub mod rest;
