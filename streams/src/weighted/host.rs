@@ -8,7 +8,7 @@ use vltava_protocol::record::partitioner::partition_of_key;
 
 use super::backlog::{Backlog, EMITTED, Page, STARTED, timer_payload};
 use super::changes::{Change, Changes, Halt, latest, read_number, sum, take_page, write_number};
-use super::operator::{Call, Out, Progress, State, WeightedOperator};
+use super::operator::{Call, Out, Progress, State, Watermarks, WeightedOperator};
 use super::stateless::{Route, take_record};
 use crate::bugs::named::planted;
 use crate::format::Raw;
@@ -166,6 +166,7 @@ impl<O: WeightedOperator> Operator<Raw, Raw> for Host<O> {
             backlog: &mut self.backlog,
             next: &mut *next.processor,
             out: Out { rows_max: cx.task.paged.page_rows, ..Out::default() },
+            watermarks: Watermarks { newest: cx.task.time.upstream.0, complete_before: None },
             cx: TaskContext { origin: cx.origin, task: cx.task },
             budget: Budget::default(),
             has_emitted_left: false,
@@ -193,6 +194,7 @@ struct Flush<'a> {
     stores: &'a [StoreId],
     backlog: &'a mut Backlog,
     next: &'a mut dyn Processor<Raw, Raw>,
+    watermarks: Watermarks,
     cx: TaskContext<'a>,
     out: Out,
     budget: Budget,
@@ -208,15 +210,15 @@ impl Flush<'_> {
         let mut later = self.cx.task.paged.operators.iter().filter(|it| it.node > self.node.0);
         let must_wait = later.any(|it| it.is_congested);
         self.has_emitted_left = has_backlog && self.cx.task.state.get(store, EMITTED).is_some();
+        let changes = sum(&queue)?;
         if !must_wait && self.has_emitted_left {
             let row = self.cx.task.state.take(store, EMITTED).unwrap_or_default();
             let mut records = &row[..];
             self.out.timestamp = Timestamp(read_number(&mut records)?);
             self.pass_on(records)?;
         } else if !must_wait && !has_backlog {
-            self.run_timers()?;
+            self.run_timers(!changes.is_empty())?;
         }
-        let changes = sum(&queue)?;
         self.renew_budget();
         for changes in changes.chunk_by(|one, next| one.key == next.key) {
             self.apply_new(changes, has_backlog)?;
@@ -319,13 +321,14 @@ impl Flush<'_> {
     }
 
     /// Runs the timers that are due now, but not those that they set.
-    fn run_timers(&mut self) -> Result<(), Halt> {
+    fn run_timers(&mut self, has_changes: bool) -> Result<(), Halt> {
         let Unfinished { due: first, store, .. } = *self.unfinished();
         let now = self.cx.task.paged.now;
         if first > now {
             return Ok(());
         }
         self.renew_budget();
+        self.watermarks.complete_before = Some(self.cx.task.complete_before(has_changes));
         let mut bytes = 0;
         let timers = self.backlog.timers(&self.cx.task.state, first).take_while(|(key, _)| {
             let has_room = bytes < PAGE_BYTES;
@@ -365,7 +368,8 @@ impl Flush<'_> {
         let (now, topics) = (paged.now, &mut paged.topics);
         let unfinished = &mut paged.operators[self.at];
         let timers = (unfinished.store, &mut unfinished.due);
-        let mut state = State { rows, stores: self.stores, outputs, timers, now, topics };
+        let (stores, watermarks) = (self.stores, self.watermarks);
+        let mut state = State { rows, stores, outputs, timers, now, watermarks, topics };
         work(&mut *self.operator, &mut state, &mut self.out)
     }
 

@@ -78,7 +78,17 @@ pub struct State<'a> {
     /// The store of the timers, and a time before which none is due.
     pub(super) timers: (StoreId, &'a mut Timestamp),
     pub(super) now: Timestamp,
+    pub(super) watermarks: Watermarks,
     pub(super) topics: &'a mut TableTopics,
+}
+
+/// How far the tasks that write to an operator's task have come.
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct Watermarks {
+    /// The time of the fastest writer.
+    pub(super) newest: Timestamp,
+    /// All changes before this time have been applied. It is computed only for timers.
+    pub(super) complete_before: Option<Timestamp>,
 }
 
 impl State<'_> {
@@ -165,6 +175,17 @@ impl State<'_> {
     /// The wall clock. It does not change during a step.
     pub fn now(&self) -> Timestamp {
         self.now
+    }
+
+    /// The newest time that a task before this one has reported.
+    pub fn newest_watermark(&self) -> Timestamp {
+        self.watermarks.newest
+    }
+
+    /// For a timer: whether the tasks before this one are idle or have passed `time`, and their changes up to
+    /// then have been applied.
+    pub fn is_complete_through(&self, time: Timestamp) -> bool {
+        self.watermarks.complete_before.is_some_and(|end| time < end || end.0 == i64::MAX)
     }
 
     /// Sets a timer on the wall clock. One in the past runs as soon as possible.

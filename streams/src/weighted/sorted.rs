@@ -11,6 +11,7 @@
 use vltava_protocol::ids::Timestamp;
 
 use super::changes::read_part;
+use super::operator::Watermarks;
 use super::{Halt, Out, Records, State};
 use crate::fail_record;
 use crate::format::Raw;
@@ -109,8 +110,9 @@ impl<O> Sorted<O> {
     ) -> Option<T> {
         let (rows, now, topics) = (&mut task.state, task.paged.now, &mut task.paged.topics);
         let timers = (self.waiting, &mut Timestamp(0));
+        let (outputs, watermarks) = (&task.outputs, Watermarks::default());
         let mut state =
-            State { rows, stores: &self.stores, outputs: &task.outputs, timers, now, topics };
+            State { rows, stores: &self.stores, outputs, timers, now, watermarks, topics };
         self.bytes.clear();
         work(&mut self.operator, &mut state, &mut self.bytes)
             .map_err(|it| fail_record(it.reason))

@@ -310,3 +310,22 @@ fn lookup_continues_unless_its_table_changes() {
         assert_eq!(checked.is_ok(), continues, "{to}: {checked:?}");
     }
 }
+
+#[test]
+fn second_row_of_a_key_is_reported_once_and_not_by_the_timer_of_an_earlier_conflict() {
+    let select = "SELECT a.n AS _key, b.n FROM TABLE(t) a JOIN TABLE(t) b ON a._key = b._key";
+    let mut pipeline = Pipeline::new(select);
+    let letters = ["a=1,b=1", "b,c=1", "x=2", "y=3", "z=4"].map(|changes| {
+        for change in changes.split(',') {
+            pipeline.send(change);
+        }
+        pipeline.stepper.advance(Duration::from_secs(6));
+        let mut letters = 0;
+        let mut written = |_: &str, _, record: TestRecord| {
+            letters += usize::from(record.header_text("vltava.reason").is_some());
+        };
+        while pipeline.stepper.step(&mut written).unwrap() {}
+        letters
+    });
+    assert_eq!(letters, [0, 0, 1, 0, 0]);
+}

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use vltava_protocol::ids::{Offset, Timestamp};
 
+use crate::repartition::is_weighted;
 use crate::state::changelog::{self, STEP_BYTES_MAX, store_prefix, times_prefix};
 use crate::state::store::StoreId;
 use crate::task::StreamTask;
@@ -178,6 +179,21 @@ impl Resources {
         self.inboxes.hold().into_iter().chain(settled).min()
     }
 
+    /// The time before which all weighted rows from other tasks have been applied. It has no limit if all
+    /// writers are idle. `has_changes` says whether the calling operator has yet to apply changes of this step.
+    pub(crate) fn complete_before(&self, has_changes: bool) -> Timestamp {
+        let inputs = self.time.repartition_inputs.iter();
+        let inputs = inputs.filter(|input| is_weighted(input.source.topic.as_str()));
+        let limits = inputs.filter_map(|input| match input.watermark(&self.state) {
+            Some(all) => (!all.is_idle).then_some(all.limit),
+            None => Some(NEVER),
+        });
+        // A watermark is stored at once, while the rows before it may still wait.
+        let is_behind = has_changes || self.paged.operators.iter().any(|it| it.has_backlog);
+        let settled = is_behind.then_some(self.paged.settled_time);
+        limits.chain(settled).min().unwrap_or(Timestamp(i64::MAX))
+    }
+
     /// The [work](crate::count_work) of this step, without the current record.
     pub(crate) fn step_work(&self) -> usize {
         self.work
@@ -227,5 +243,31 @@ impl StreamTask {
     pub(crate) fn failing_rows(&self) -> u64 {
         let Resources { paged, state, .. } = &self.resources;
         paged.failing.map_or(0, |store| changelog::number(state, store, b"").unsigned_abs())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use vltava_protocol::ids::{PartitionIndex, ProducerId, TopicPartition};
+
+    use super::*;
+    use crate::repartition::{Idle, Progress, RepartitionInput, store_watermark};
+
+    #[test]
+    fn rows_are_incomplete_while_a_writer_is_behind_or_changes_wait() {
+        let mut task = Resources::new(Vec::new().into());
+        let source = TopicPartition::new("__repartition.p.result.__rows", PartitionIndex(0));
+        let input = RepartitionInput { source: source.clone(), writers: 2, ends: Vec::new() };
+        task.time.repartition_inputs.push(input);
+        let end = Timestamp(i64::MAX);
+        for (writer, read, expected) in
+            [(0, 1, NEVER), (1, 1, end), (0, 2, Timestamp(1)), (1, 2, end)]
+        {
+            let (time, idle) = (Timestamp(read), Some(Idle { due: end, positions: Vec::new() }));
+            let progress = Progress { upstream: (time, read), read, idle }.encode();
+            store_watermark(&mut task.state, &source, ProducerId(writer), time, &progress);
+            assert_eq!(task.complete_before(false), expected);
+        }
+        assert_eq!(task.complete_before(true), NEVER);
     }
 }

@@ -7,6 +7,7 @@
 //! record    value | time i64, or -1 | for each header: part with its name, part with its value
 //!           | length of the value u32
 //! least     number of further records i64 | whether it is written u8 | record
+//! check     when its timer is due i64 | the time that the writers must pass i64
 //! ```
 
 use std::ops::Bound;
@@ -30,10 +31,9 @@ use crate::plan::tree::{Key, KeyForm, Node, Slots, Source, Store};
 use crate::value::{Arena, Failure, Value};
 
 const LEAST: usize = 0;
+/// The further records of each key, and before them its [`Check`].
 const FURTHER: usize = 1;
-/// The new version of a row can overtake the retraction of the old one. Where that is common, a further row
-/// gets its dead letter only if it is still there after this time.
-const OVERTAKEN_MS: i64 = 10_000;
+const CHECK_INTERVAL_MS: i64 = 10_000;
 const SAME_KEY: &str = "another row has the same key, and only one of them is in the result: choose a \
     unique _key, or cast values such as 1 and '1' to one type, as in id::text";
 
@@ -188,10 +188,44 @@ struct Least {
     target: String,
     /// How far `_time` may be after the timestamp of its change.
     ahead: Duration,
-    /// See [`OVERTAKEN_MS`].
+    /// See [`Check`].
     delays_letters: bool,
     stored: Vec<u8>,
     buffer: Vec<u8>,
+}
+
+/// A dead letter that waits, because the new version of a row can overtake the retraction of the old one. A
+/// timer checks the watermarks until no such retraction can be on its way.
+struct Check {
+    due: Timestamp,
+    /// The time that the tasks before this one must pass, unless they are idle.
+    awaited: Timestamp,
+}
+
+impl Check {
+    fn schedule(key: &[u8], awaited: Timestamp, state: &mut State<'_>) {
+        let due = Timestamp(state.now().0.saturating_add(CHECK_INTERVAL_MS));
+        let row = [due.0.to_be_bytes(), awaited.0.to_be_bytes()];
+        state.put(FURTHER, &prefix_of(key), Some(row.as_flattened()));
+        state.set_timer(due, key);
+    }
+
+    /// Removes the check of a key, and its timer.
+    fn take(key: &[u8], state: &mut State<'_>) -> Option<Self> {
+        let prefix = prefix_of(key);
+        let row = state.get(FURTHER, &prefix)?;
+        let time = |bytes: &[u8; 8]| Timestamp(i64::from_be_bytes(*bytes));
+        let check = Self { due: time(row.first_chunk()?), awaited: time(row.last_chunk()?) };
+        state.put(FURTHER, &prefix, None);
+        state.drop_timer(check.due, key);
+        Some(check)
+    }
+}
+
+fn prefix_of(key: &[u8]) -> Vec<u8> {
+    let mut prefix = Vec::new();
+    push_key(key, &mut prefix);
+    prefix
 }
 
 /// Adds to the weight of a further record of a key. Returns `weight`.
@@ -202,8 +236,7 @@ fn add_further(
     state: &mut State<'_>,
 ) -> Result<Weight, Halt> {
     if weight != 0 {
-        let mut row = Vec::new();
-        push_key(key, &mut row);
+        let mut row = prefix_of(key);
         row.extend_from_slice(record);
         state.add(FURTHER, &row, weight)?;
     }
@@ -211,9 +244,8 @@ fn add_further(
 }
 
 fn first_further(key: &[u8], state: &State<'_>) -> Option<Vec<u8>> {
-    let mut prefix = Vec::new();
-    push_key(key, &mut prefix);
-    let (row, _) = state.scan(FURTHER, &prefix, Bound::Unbounded).next()?;
+    let prefix = prefix_of(key);
+    let (row, _) = state.scan(FURTHER, &prefix, Bound::Excluded(&prefix[..])).next()?;
     Some(row[prefix.len()..].to_vec())
 }
 
@@ -293,8 +325,14 @@ impl WeightedOperator for Least {
             further += least.replace(first).map_or(Ok(0), |it| add_further(key, it, 1, state))?;
         }
         out.count_failing(further - counted);
-        if further > counted && self.delays_letters {
-            state.set_timer(Timestamp(state.now().0.saturating_add(OVERTAKEN_MS)), key);
+        if self.delays_letters {
+            // Each change may have overtaken another one, so the wait starts again.
+            let was_waiting = counted > 0 && Check::take(key, state).is_some();
+            if further > counted || was_waiting && further > 0 {
+                // A source may have read records that are newer than its change, up to the present.
+                let awaited = out.timestamp().max(state.newest_watermark()).max(state.now());
+                Check::schedule(key, awaited, state);
+            }
         } else if further > counted {
             report_further(key, state, out)?;
         }
@@ -314,6 +352,12 @@ impl WeightedOperator for Least {
     }
 
     fn on_timer(&mut self, key: &[u8], state: &mut State<'_>, out: &mut Out) -> Result<(), Halt> {
-        report_further(key, state, out)
+        match Check::take(key, state) {
+            Some(Check { awaited, .. }) if !state.is_complete_through(awaited) => {
+                Check::schedule(key, awaited, state);
+                Ok(())
+            }
+            _ => report_further(key, state, out),
+        }
     }
 }
