@@ -5,7 +5,6 @@ use std::io;
 use std::ops::Range;
 
 use serde::Serialize;
-use smallvec::SmallVec;
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::record::record::{Header, Headers};
 
@@ -260,8 +259,7 @@ impl Emitter {
                 value: part(bytes, value.as_ref()),
             });
             let kept = inherited.iter().filter(|old| own.clone().all(|new| new.key != old.key));
-            let all: SmallVec<[Header<'_>; 8]> = kept.chain(own.clone()).collect();
-            Headers::write(&all, encoded)
+            Headers::write_all(kept.chain(own.clone()), encoded)
         };
         let (key, value) = (part(bytes, record.key.as_ref()), part(bytes, record.value.as_ref()));
         let timestamp = record.timestamp.unwrap_or(original.timestamp);

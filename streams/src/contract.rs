@@ -280,8 +280,9 @@ fn write_number(number: Option<i64>, out: &mut Vec<u8>) {
 
 /// Writes the fields of an object. Of several headers with one name, the last one counts.
 fn write_headers(headers: Headers<'_>, out: &mut Vec<u8>) {
-    let named = headers.iter().map(|header| (String::from_utf8_lossy(header.key), header.value));
-    let named: std::collections::BTreeMap<_, _> = named.collect();
+    // `collect` would first make a list of all headers.
+    let mut named = std::collections::BTreeMap::new();
+    named.extend(headers.iter().map(|header| (String::from_utf8_lossy(header.key), header.value)));
     for (at, (name, value)) in named.into_iter().enumerate() {
         if at > 0 {
             out.push(b',');

@@ -38,6 +38,9 @@ const TURN_WORK_MAX: usize = 32 << 20;
 /// The size of a topic with weighted rows at which its writers wait.
 const UNREAD_BYTES_MAX: usize = 1 << 20;
 const UNREAD_BATCHES_MAX: usize = 256;
+/// The most headers of a record that a [`Stepper`] passes to its caller. It takes the last ones, which include
+/// those that operators have added. Its tasks get all headers.
+const HEADERS_MAX: usize = 10_000;
 
 /// A task's first topic, and its partition.
 type TaskKey = (TopicName, PartitionIndex);
@@ -166,10 +169,12 @@ impl InMemoryRunner {
         let (mut header, payload) = split(batch).expect("a builder has built it");
         for record in Records::new(payload, header.record_count) {
             let record = record.expect("a builder has built it");
+            let excess = record.headers.len().saturating_sub(HEADERS_MAX);
+            let headers = record.headers.iter().skip(if self.is_bounded { excess } else { 0 });
             topic.unread.push(OwnedRecord {
                 key: record.key.map(<[u8]>::to_vec),
                 value: record.value.map(<[u8]>::to_vec),
-                headers: record.headers.iter().map(owned_header).collect(),
+                headers: headers.map(owned_header).collect(),
                 timestamp: Some(header.timestamp_of(record.timestamp_delta)),
                 partition: Some(partition),
             });

@@ -45,9 +45,8 @@ impl<'a> RawRecord<'a> {
 
     /// The record as a batch of one, to store it until its turn.
     pub(crate) fn to_batch(self) -> Bytes {
-        let headers: Vec<_> = self.headers.iter().collect();
         let mut batch = BatchBuilder::new(Codec::None, None);
-        batch.append(self.timestamp, self.key, self.value, &headers);
+        batch.append_encoded(self.timestamp, self.key, self.value, self.headers);
         batch.build(&BatchFields::default()).expect("nothing is compressed")
     }
 

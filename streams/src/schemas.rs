@@ -145,6 +145,5 @@ fn without<'a>(
     if headers.iter().all(|header| is_kept(&header)) {
         return headers;
     }
-    let kept: smallvec::SmallVec<[_; 8]> = headers.iter().filter(is_kept).collect();
-    Headers::write(&kept, out)
+    Headers::write_all(headers.iter().filter(is_kept), out)
 }

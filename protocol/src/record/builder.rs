@@ -9,7 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::batch::{Attributes, BATCH_HEADER_BYTES, BatchHeader, MAGIC};
 use super::compression::{self, Codec, CompressionError};
-use super::record::{Header, Record};
+use super::record::{Header, Headers, Record};
 use super::varint::{put_varint, put_varlong, varint_bytes, varlong_bytes};
 use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
@@ -178,6 +178,17 @@ impl BatchBuilder {
         let offset_delta = self.last_offset_delta + 1;
         self.append_parts(offset_delta, timestamp, key, value, headers.iter().copied());
         offset_delta
+    }
+
+    /// Like [`BatchBuilder::append`], with headers that are encoded already.
+    pub fn append_encoded(
+        &mut self,
+        timestamp: Timestamp,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+        headers: Headers<'_>,
+    ) {
+        self.append_parts(self.last_offset_delta + 1, timestamp, key, value, headers.iter());
     }
 
     /// Adds a record of another batch at a given offset delta, which must be greater than the last one.

@@ -186,12 +186,20 @@ fn read_header<'a>(rest: &mut &'a [u8]) -> Option<Header<'a>> {
 impl<'a> Headers<'a> {
     /// Encodes headers into `out`, replacing its content.
     pub fn write(headers: &[Header<'_>], out: &'a mut Vec<u8>) -> Self {
+        Self::write_all(headers.iter().copied(), out)
+    }
+
+    /// Like [`Self::write`], without a list. A header of two bytes takes 32 in a list, and a record can have
+    /// millions.
+    pub fn write_all<'h>(headers: impl Iterator<Item = Header<'h>>, out: &'a mut Vec<u8>) -> Self {
         out.clear();
+        let mut count = 0;
         for Header { key, value } in headers {
             put_nullable(out, Some(key));
-            put_nullable(out, *value);
+            put_nullable(out, value);
+            count += 1;
         }
-        Self { rest: out, count: headers.len() as u32 }
+        Self { rest: out, count }
     }
 
     /// Number of headers.

@@ -15,6 +15,8 @@ use crate::value::{Arena, Failure, Fields, RowWriter, Value};
 
 /// The work of one row of an `UNNEST` or a join, in the unit of [`Arena::charge`].
 const ROW_WORK: usize = 64;
+/// The most fields of `_headers`. Each takes many times the memory of its header.
+const HEADER_NAMES_MAX: usize = 100_000;
 
 /// What one operator does with a record before it writes.
 #[derive(Clone)]
@@ -461,10 +463,14 @@ fn json_type(value: Value<'_>) -> JsonType {
 
 /// The headers as an object. Of several with one name, it has the last.
 fn headers<'a>(record: &RawRecord<'a>, arena: &'a Arena) -> Result<Value<'a>, Failure> {
-    let all = record.headers.iter();
-    let all =
-        all.map(|header| (String::from_utf8_lossy(header.key), value_of(header.value, arena)));
-    let all: std::collections::BTreeMap<_, _> = all.collect();
-    let values: Vec<_> = all.values().copied().collect();
+    let mut all = std::collections::BTreeMap::new();
+    for header in record.headers {
+        all.insert(String::from_utf8_lossy(header.key), header.value);
+        if all.len() > HEADER_NAMES_MAX {
+            let reason = format!("its headers have more than {HEADER_NAMES_MAX} different names");
+            return Err(Failure::new(reason));
+        }
+    }
+    let values: Vec<_> = all.values().map(|value| value_of(*value, arena)).collect();
     RowWriter::new(all.keys().map(|name| Some(&**name))).write(&values, arena).map(Value::Json)
 }

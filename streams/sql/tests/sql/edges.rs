@@ -329,3 +329,15 @@ fn second_row_of_a_key_is_reported_once_and_not_by_the_timer_of_an_earlier_confl
     });
     assert_eq!(letters, [0, 0, 1, 0, 0]);
 }
+
+#[test]
+fn record_with_too_many_header_names_fails_and_only_its_last_headers_are_copied() {
+    let mut stepper = Pipeline::new("SELECT _headers['1'] AS n FROM t").stepper;
+    let headers = (0..=100_000).map(|name: u32| (name.to_string(), None)).collect();
+    let batch = batch(0, Codec::None, &[TestRecord { headers, ..record(0, "a=1") }]);
+    stepper.feed(&TopicName::new("t"), PartitionIndex(0), batch);
+    let mut written: Vec<TestRecord> = Vec::new();
+    while stepper.step(&mut |_, _, record| written.push(record)).unwrap() {}
+    assert!(written[0].header_text("vltava.reason").unwrap().contains("100000 different names"));
+    assert!(written[0].headers.len() <= 10_000);
+}

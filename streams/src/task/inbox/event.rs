@@ -6,7 +6,6 @@
 //! part     length i32, or -1 for a null | bytes
 //! ```
 
-use smallvec::SmallVec;
 use vltava_protocol::ids::{Offset, Timestamp};
 use vltava_protocol::record::record::{Header, Headers};
 
@@ -85,8 +84,7 @@ impl<'r> Event<'r> {
     pub(crate) fn headers<'b>(&self, buffer: &'b mut Vec<u8>) -> Headers<'b> {
         let mut rest = self.headers;
         let next = || Some(Header { key: part(&mut rest)??, value: part(&mut rest)? });
-        let all: SmallVec<[Header<'_>; 8]> = std::iter::from_fn(next).collect();
-        Headers::write(&all, buffer)
+        Headers::write_all(std::iter::from_fn(next), buffer)
     }
 
     /// The greatest watermark that may come before its results. `delay_ms` is how far the records of its step

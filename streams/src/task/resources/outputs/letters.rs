@@ -1,6 +1,6 @@
 //! Writes dead letters and rejected records, and counts them at their outlets.
 
-use vltava_protocol::record::record::Header;
+use vltava_protocol::record::record::{Header, Headers};
 
 use super::{OutputId, RECORD_HEADER_BYTES};
 use crate::buffer::Buffer;
@@ -75,8 +75,9 @@ impl Resources {
         // A record that cannot fit is not copied: it may have millions of headers.
         let may_fit = record_bytes <= most;
         if may_fit {
-            let headers: Vec<_> = record.headers.iter().chain(added).collect();
-            builder.append(record.timestamp, record.key, record.value, &headers);
+            let mut encoded = Vec::new();
+            let headers = Headers::write_all(record.headers.iter().chain(added), &mut encoded);
+            builder.append_encoded(record.timestamp, record.key, record.value, headers);
         }
         if !may_fit || builder.bytes() > most {
             // The topic would reject it every time. Write only the headers, which name its origin.
