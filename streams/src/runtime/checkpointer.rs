@@ -93,7 +93,7 @@ impl Checkpointer {
         let (pipeline, disk) = (pipeline.clone(), threads.state().disk()?.clone());
         let (tp, log, state) = (tp.clone(), log.clone(), Mutex::default());
         let common = Arc::new(Common { pipeline, tp, log, disk, state });
-        let bytes_max = threads.state().sizes().write_max();
+        let bytes_max = threads.state().sizes().write_max;
         let writer = Writer { common: common.clone(), bytes_max };
         let jobs: [Box<dyn Job>; 2] = [Box::new(writer), Box::new(Merger(common.clone()))];
         let jobs = jobs.map(|job| threads.spawn_on_disk(job));

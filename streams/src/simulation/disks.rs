@@ -69,7 +69,8 @@ impl Disks {
     pub(super) fn new(seed: u64, nodes: usize) -> Self {
         let mut random = ChaCha8Rng::seed_from_u64(seed + 2);
         let nodes = if random.random_ratio(1, 4) { 0 } else { nodes };
-        let sizes = Sizes { state_min: [128, 512, 4096][random.random_range(0..3)] };
+        let state_min: usize = [128, 512, 4096][random.random_range(0..3)];
+        let sizes = Sizes { state_min, write_max: state_min * 4 };
         let faults =
             std::array::from_fn(|_| if random.random() { random.random_range(50..500) } else { 0 });
         let nodes = (0..nodes).map(|_| Arc::default()).collect();

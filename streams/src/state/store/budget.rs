@@ -14,6 +14,9 @@ const CACHE_BYTES_MIN: usize = 1 << 20;
 const BUFFER_BYTES_MAX: usize = 160 << 20;
 /// A smaller state is replayed so fast that it needs no checkpoint, unless it must spill.
 const CHECKPOINTED_BYTES_MIN: usize = 16 << 20;
+/// One write to a checkpoint covers a quarter of the budget, within these bounds.
+const WRITE_BYTES_MIN: usize = 8 << 20;
+const WRITE_BYTES_MAX: usize = 64 << 20;
 
 /// The memory limit that all state stores of a node share.
 pub(crate) struct StateBudget {
@@ -27,12 +30,13 @@ pub(crate) struct StateBudget {
     tasks: AtomicUsize,
 }
 
-/// The sizes that decide when checkpoints are written, in bytes. They all follow from the first one, so that
-/// the simulator can scale them down.
+/// The sizes that decide when checkpoints are written, in bytes. The simulator scales them down.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sizes {
     /// The smallest state that gets a checkpoint without having to spill: 16 MiB.
     pub(crate) state_min: usize,
+    /// How much of the changelog one write to a checkpoint covers at most, and so holds in memory.
+    pub(crate) write_max: usize,
 }
 
 /// A task's share of the budget.
@@ -46,7 +50,8 @@ impl StateBudget {
         let cache_bytes = (bytes / CACHE_PART).max(CACHE_BYTES_MIN);
         let disk = directory.map(|it| Arc::new(LsmDisk::new(it, cache_bytes)) as Arc<dyn Disk>);
         let row_bytes = bytes - bytes / CACHE_PART - (bytes / 8 * 5).min(BUFFER_BYTES_MAX);
-        Self::with_disk(row_bytes, disk, Sizes { state_min: CHECKPOINTED_BYTES_MIN })
+        let write_max = (bytes / 4).clamp(WRITE_BYTES_MIN, WRITE_BYTES_MAX);
+        Self::with_disk(row_bytes, disk, Sizes { state_min: CHECKPOINTED_BYTES_MIN, write_max })
     }
 
     pub(crate) fn with_disk(bytes: usize, disk: Option<Arc<dyn Disk>>, sizes: Sizes) -> Arc<Self> {
@@ -68,11 +73,6 @@ impl StateBudget {
 }
 
 impl Sizes {
-    /// How much of the changelog one write to a checkpoint covers at most: 64 MiB.
-    pub(crate) fn write_max(self) -> usize {
-        self.state_min * 4
-    }
-
     /// Whether a task in memory should start a checkpoint: at 64 MiB of state, or at 16 MiB if a restart
     /// would replay 256 MiB. A state that is large only during a burst thus often needs none.
     pub(crate) fn needs_checkpoint(self, state_bytes: usize, log_bytes: usize) -> bool {
@@ -81,7 +81,7 @@ impl Sizes {
 
     /// How many bytes of new entries make a checkpoint due: a quarter of the state, 16 to 64 MiB.
     pub(crate) fn interval(self, state_bytes: usize) -> usize {
-        (state_bytes / 4).clamp(self.state_min, self.write_max())
+        (state_bytes / 4).clamp(self.state_min, self.state_min * 4)
     }
 
     /// How much memory a task fills from its checkpoint in one turn: 1 MiB.
@@ -145,11 +145,15 @@ mod tests {
     fn rows_leave_room_for_the_cache_and_the_buffers() {
         let rows = [0, 64, 1024].map(|mib| StateBudget::new(mib << 20, None).bytes >> 20);
         assert_eq!(rows, [0, 16, 736]);
+        let writes =
+            [0, 64, 1024].map(|mib| StateBudget::new(mib << 20, None).sizes.write_max >> 20);
+        assert_eq!(writes, [8, 16, 64]);
     }
 
     #[test]
     fn only_tasks_above_their_share_spill() {
-        let budget = StateBudget::with_disk(100 << 20, None, Sizes { state_min: 16 << 20 });
+        let sizes = Sizes { state_min: 16 << 20, write_max: 64 << 20 };
+        let budget = StateBudget::with_disk(100 << 20, None, sizes);
         let [mut small, mut large] = [(); 2].map(|()| Share::new(&budget));
         large.set_used(90 << 20);
         assert!(!large.is_exceeded(), "the budget has room");
