@@ -38,7 +38,7 @@ const TURN_WORK_MAX: usize = 32 << 20;
 /// The size of a topic with weighted rows at which its writers wait.
 const UNREAD_BYTES_MAX: usize = 1 << 20;
 const UNREAD_BATCHES_MAX: usize = 256;
-/// The most headers of a record that a [`Stepper`] passes to its caller. It takes the last ones, which include
+/// The most headers of a record that a [`Stepper`] passes to its caller. It takes the last ones, with
 /// those that operators have added. Its tasks get all headers.
 const HEADERS_MAX: usize = 10_000;
 

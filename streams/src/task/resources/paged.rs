@@ -180,7 +180,7 @@ impl Resources {
     }
 
     /// The time before which all weighted rows from other tasks have been applied. It has no limit if all
-    /// writers are idle. `has_changes` says whether the calling operator has yet to apply changes of this step.
+    /// writers are idle. `has_changes` says whether the caller has yet to apply changes of this step.
     pub(crate) fn complete_before(&self, has_changes: bool) -> Timestamp {
         let inputs = self.time.repartition_inputs.iter();
         let inputs = inputs.filter(|input| is_weighted(input.source.topic.as_str()));
