@@ -5,12 +5,14 @@
 //! each value of a test must be among them. `VLTAVA_BLESS=1` adds missing lines to the directory of this
 //! build's newest version, and never changes or removes one.
 
+use std::collections::BTreeSet;
 use std::fmt::{Display, Write as _};
 use std::io::Write as _;
 use std::path::PathBuf;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use vltava_protocol::format::from_json;
 use vltava_protocol::version::ClusterVersion;
 
@@ -101,6 +103,29 @@ impl Samples {
         let missing = self.lines.iter().map(|line| format!("no release has this sample: {line}"));
         self.failures.extend(missing);
         assert!(self.failures.is_empty(), "{}:\n{}", self.file, self.failures.join("\n"));
+    }
+}
+
+/// The paths of all fields in the JSON of `T`, at any depth and in any variant, such as `root.groups.name`.
+pub fn field_paths<T: Serialize + DeserializeOwned>(root: &str) -> BTreeSet<String> {
+    let values = generate::values(&|generator| serde_json::to_string(&T::deserialize(generator)?));
+    let mut paths = BTreeSet::new();
+    for (_, json) in values {
+        let json = json.expect("a value of the type can be generated");
+        let value: Value = serde_json::from_str(&json).expect("it was written as JSON");
+        add_paths(root, &value, &mut paths);
+    }
+    paths
+}
+
+fn add_paths(path: &str, value: &Value, paths: &mut BTreeSet<String>) {
+    for element in value.as_array().into_iter().flatten() {
+        add_paths(path, element, paths);
+    }
+    for (name, field) in value.as_object().into_iter().flatten() {
+        let path = format!("{path}.{name}");
+        add_paths(&path, field, paths);
+        paths.insert(path);
     }
 }
 

@@ -10,8 +10,8 @@
 //! | a statement, and the reason why it has stopped | see [`Metadata::visible_statement`] |
 //! | a worker | see `workers` |
 //!
-//! The patterns for the statistics of nodes, groups and pipelines, for group reports and for events have no
-//! `..`, so a new field does not compile until its visibility is decided here.
+//! A test fails for a new serialized field, however deeply it is nested, until `visible/reviewed.txt` lists
+//! it. The patterns for `NodeStats` and `Event` have no `..`, which also covers their other fields.
 
 use vltava_findings::audit::AuditStats;
 use vltava_findings::group_report::GroupReport;
@@ -165,30 +165,7 @@ fn hide_retention(group: &mut GroupStats, metadata: &Metadata<'_>) {
 
 /// Removes the topics for which `sees_topic` is false from the statistics of a group.
 fn hide_in_group(group: &mut GroupStats, sees_topic: &dyn Fn(&str) -> bool) {
-    let GroupStats {
-        // These fields name no topic.
-        name: _,
-        kind: _,
-        state: _,
-        members: _,
-        partitions: _,
-        lag_records: _,
-        lag_ms: _,
-        is_lag_unknown: _,
-        measured_ms: _,
-        records_per_s: _,
-        produced_per_s: _,
-        idle_ms: _,
-        missed_ago_ms: _,
-        services: _,
-        set_aside: _,
-        // These fields are filtered by topic.
-        topics,
-        missed,
-        at_risk,
-        queue,
-        diagnosis,
-    } = group;
+    let GroupStats { topics, missed, at_risk, queue, diagnosis, .. } = group;
     topics.retain(|topic| sees_topic(topic));
     missed.take_if(|loss| !sees_topic(&loss.topic));
     at_risk.take_if(|loss| !sees_topic(&loss.topic));
@@ -206,33 +183,6 @@ fn hide_in_group(group: &mut GroupStats, sees_topic: &dyn Fn(&str) -> bool) {
 /// Removes or replaces the topics for which `sees_topic` is false in the statistics of a pipeline.
 fn hide_in_pipeline(pipeline: &mut PipelineStats, sees_topic: &dyn Fn(&str) -> bool) {
     let PipelineStats {
-        // These fields name no topic.
-        name: _,
-        state: _,
-        needs_decision: _,
-        cannot_start: _,
-        group_taken: _,
-        lag_records: _,
-        lag_ms: _,
-        is_lag_unknown: _,
-        other_leaders: _,
-        records_per_s: _,
-        rejects_per_s: _,
-        keeps_rejects: _,
-        p50_us: _,
-        p99_us: _,
-        busy_share: _,
-        state_bytes: _,
-        deleted_unread: _,
-        lost_after_reading: _,
-        recreated: _,
-        out_of_order: _,
-        // Other functions filter these fields.
-        stopped: _,
-        reasons: _,
-        workers: _,
-        scattered: _,
-        // These fields are filtered by topic.
         reads,
         writes,
         waits,
@@ -241,6 +191,7 @@ fn hide_in_pipeline(pipeline: &mut PipelineStats, sees_topic: &dyn Fn(&str) -> b
         jumps,
         dead_letter_topic,
         nodes,
+        ..
     } = pipeline;
     reads.retain(|topic| sees_topic(topic));
     writes.retain(|topic| sees_topic(topic));
@@ -271,28 +222,7 @@ pub(super) fn hide_topics(report: &mut GroupReport, metadata: &Metadata<'_>) {
         return;
     }
     let sees_topic = |name: &str| metadata.may(Operation::Describe, Resource::Topic(name.into()));
-    let GroupReport {
-        // These fields require only the Describe permission on the group.
-        group: _,
-        state: _,
-        kind: _,
-        is_pipeline: _,
-        protocol_type: _,
-        protocol: _,
-        generation: _,
-        leader: _,
-        coordinator: _,
-        rebalancing_ms: _,
-        rebalances: _,
-        lag_records: _,
-        undecided_records: _,
-        missed_records: _,
-        lag_ms: _,
-        // These fields are filtered by topic.
-        offsets,
-        shared,
-        members,
-    } = report;
+    let GroupReport { offsets, shared, members, .. } = report;
     offsets.retain(|offset| sees_topic(&offset.topic));
     shared.retain(|partition| sees_topic(&partition.topic));
     for member in members {
@@ -360,6 +290,8 @@ mod tests {
     use vltava_metadata::security::acl::{AclBinding, PatternType, Permission, ResourceType};
     use vltava_metadata::security::{Caller, Policy};
     use vltava_protocol::ids::Offset;
+    use vltava_samples::field_paths;
+    use vltava_streams::PipelineStatus;
 
     use super::*;
 
@@ -419,6 +351,21 @@ mod tests {
             transactions: vec![TransactionStats { topics: vec![topic()], ..Default::default() }],
             ..NodeStats::default()
         }
+    }
+
+    #[test]
+    fn visibility_of_every_nested_field_is_reviewed() {
+        let mut paths = field_paths::<NodeStats>("stats");
+        paths.extend(field_paths::<GroupReport>("report"));
+        paths.extend(field_paths::<PipelineStatus>("status"));
+        assert!(paths.contains("stats.groups.diagnosis.stall.positions.topic"));
+        let lines = include_str!("visible/reviewed.txt").lines();
+        for (object, fields) in lines.filter_map(|line| line.split_once(": ")) {
+            for field in fields.split(' ') {
+                paths.remove(&format!("{object}.{field}"));
+            }
+        }
+        assert!(paths.is_empty(), "visible/reviewed.txt lacks these fields: {paths:?}");
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! Removes the data that a caller is not authorized to see from the status of a pipeline. The crate
 //! `vltava-monitor` applies the same rules to statistics, and lists the required permissions.
 //!
-//! The patterns for a pipeline, its operators and its tasks have no `..`, so a new field does not compile
-//! until its visibility is decided here.
+//! A test of that crate fails for each new serialized field until its visibility is reviewed. The pattern for
+//! `PipelineStatus` has no `..`, which also covers its other fields.
 
 use vltava_metadata::image::TopicKind;
 use vltava_metadata::security::{Operation, Resource};
@@ -120,27 +120,7 @@ fn hide_pipeline_topics(status: &mut PipelineStatus, metadata: &Metadata<'_>) {
 }
 
 fn hide_operator_topics(node: &mut NodeStatus, metadata: &Metadata<'_>) {
-    let NodeStatus {
-        // These fields are visible unless the statement is hidden.
-        name: _,
-        operator: _,
-        input: _,
-        worker: _,
-        records: _,
-        bytes: _,
-        rejects: _,
-        late: _,
-        faults: _,
-        dropped: _,
-        dropped_jump: _,
-        join: _,
-        scattered: _,
-        out_of_order: _,
-        micros: _,
-        // These fields are filtered by topic.
-        topic,
-        fields,
-    } = node;
+    let NodeStatus { topic, fields, .. } = node;
     fields.retain(|it| sees_pipeline_topic(&it.field.topic, metadata));
     if let Some(topic) = topic {
         hide_topic(topic, metadata);
@@ -148,38 +128,7 @@ fn hide_operator_topics(node: &mut NodeStatus, metadata: &Metadata<'_>) {
 }
 
 fn hide_task_topics(task: &mut TaskInfo, metadata: &Metadata<'_>) {
-    let TaskInfo {
-        // These fields require only the Describe permission on the pipeline.
-        partition: _,
-        position: _,
-        committable_offset: _,
-        lag: _,
-        is_lag_unknown: _,
-        remote: _,
-        lag_ms: _,
-        working_ms: _,
-        kept_bytes: _,
-        failing_rows: _,
-        event_time: _,
-        node: _,
-        standby: _,
-        after_checkpoint: _,
-        restoring: _,
-        sink: _,
-        needs_decision: _,
-        failed_offset: _,
-        deleted_unread: _,
-        lost_after_reading: _,
-        recreated_ago_ms: _,
-        // `hide_in_status` has already filtered these fields.
-        inboxes: _,
-        stores: _,
-        error: _,
-        stopped: _,
-        // These fields are filtered by topic.
-        topic,
-        waits,
-    } = task;
+    let TaskInfo { topic, waits, .. } = task;
     hide_topic(topic, metadata);
     if let Some(wait) = waits.as_mut().filter(|wait| !is_for_worker(wait)) {
         hide_topic(&mut wait.topic, metadata);
