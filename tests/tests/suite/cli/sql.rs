@@ -29,6 +29,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add(dry_run_chains_pipelines_and_changes_nothing).takes(2, 30);
     suite.add(workers::query_calls_workers_only_if_asked_and_never_pushes).takes(2, 30);
     suite.add(streams_are_limited_and_end_with_their_client_topic_or_node).takes(2, 30);
+    suite.add(sample_needs_less_memory_than_a_query_and_warns_without_it).takes(4, 20);
     suite.add(node_behind_a_proxy_hides_records_without_logins).takes(2, 30);
 }
 
@@ -321,6 +322,24 @@ fn dry_run_chains_pipelines_and_changes_nothing() -> Tested {
     );
     let all = succeed(&broker, &["--json"], "SHOW TOPICS; SHOW PIPELINES")?;
     assert_eq!(all, "{\"topic\":\"orders\",\"partitions\":1,\"kind\":\"stream\"}\n");
+    Ok(())
+}
+
+fn sample_needs_less_memory_than_a_query_and_warns_without_it() -> Tested {
+    // Three queries leave 24 MiB of the first node's pool, and nothing of the second one's.
+    for (mib, expected) in [(640_u64, "contry"), (256, "the fields were not checked")] {
+        let options = BrokerOptions::new(BINARY).set("memory.bytes", &(mib << 20).to_string());
+        let broker = Broker::start(options)?;
+        produce(&broker, "orders", ORDERS)?;
+        let follow = || Lines::post(broker.admin(), &[], "SELECT id FROM orders EMIT CHANGES");
+        let mut queries = [follow()?, follow()?, follow()?];
+        for query in &mut queries {
+            assert_eq!(query.read()?, json!({ "following": {} }));
+        }
+        let create = "CREATE PIPELINE copy AS INSERT INTO copied SELECT contry FROM orders";
+        let created = sql(&broker, &[], create)?;
+        assert!(created.status.success() && created.stderr.contains(expected), "{created:?}");
+    }
     Ok(())
 }
 
