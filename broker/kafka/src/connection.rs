@@ -14,6 +14,8 @@
 //! * Memory is bounded. Frames stay in the buffer until their requests may start, so the connection stops
 //!   reading from a client that does not read its responses. Large frames use memory that all connections
 //!   share ([`vltava_node::limits::request_memory`]).
+//! * While the [backlog](crate::backlog) of its user is full, no request starts, and the connection closes if
+//!   its client leaves large responses unread.
 //! * While its service mutes it, no request starts, and it reads only what needs no shared memory.
 //! * A connection whose requests are always ready yields its worker after a time slice.
 //! * A request must arrive completely within a time limit after its first byte, or the connection closes.
@@ -34,6 +36,7 @@ use std::future::{Future, poll_fn};
 use std::io::{self, IoSlice};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -51,6 +54,7 @@ pub use self::outgoing::{OUTGOING_BYTES_MAX, Part};
 pub use self::socket::Socket;
 use self::timers::{Expired, Timers};
 pub(crate) use self::unix::do_not_pace;
+use crate::backlog::{Backlog, Charged};
 
 mod alarm;
 mod incoming;
@@ -69,6 +73,15 @@ const SLICE: Duration = Duration::from_micros(500);
 const WRITE_SLICES_MAX: usize = 64;
 /// How long a connection may take to answer the started requests at shutdown.
 pub const DRAIN_MS_MAX: u64 = 5_000;
+/// So many waiting requests are not part of the backlog. It is the most that an idempotent producer sends.
+const UNCOUNTED_REQUESTS: usize = 5;
+/// What each further one counts. Handlers add to that for a request with many partitions.
+const REQUEST_BYTES: usize = 4 << 10;
+/// How often a request checks whether its user's backlog is still full.
+const BACKLOG_RETRY: Duration = Duration::from_millis(100);
+/// While the backlog is full, a client with more unsent bytes in it must read within [`UNREAD_TIMEOUT`].
+const UNREAD_BYTES_MAX: usize = 64 << 10;
+const UNREAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A boxed future of a connection's task.
 pub type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -82,6 +95,11 @@ pub trait Service: Send + 'static {
 
     /// Called before the first request, if the client's certificate names its user.
     fn certified(&mut self, _user: LoggedIn) {}
+
+    /// The backlog of the client's user, if that has limits. Once there is one, it does not change.
+    fn backlog(&self) -> Option<&Arc<Backlog>> {
+        None
+    }
 
     /// The maximum size of a request with this API key, if it is lower than the connection's own limit.
     fn request_bytes_max(&self, _api_key: i16) -> usize {
@@ -203,6 +221,11 @@ pub struct Connection<S, V> {
     /// Bytes of the responses in `waiting`.
     waiting_bytes: usize,
     outgoing: Outgoing,
+    /// This connection's part of its user's backlog.
+    charged: Option<Charged>,
+    /// When the client will have left large responses unread for too long.
+    unread_until: Option<tokio::time::Instant>,
+    unread_timer: Timer,
     /// Whether the socket has sent all data that it accepted. With TLS, it may hold some back.
     is_flushed: bool,
     queue_time: Histogram,
@@ -247,6 +270,9 @@ where
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             outgoing: Outgoing::new(config.metrics.unread_bytes.clone()),
+            charged: None,
+            unread_until: None,
+            unread_timer: Timer::default(),
             is_flushed: true,
             queue_time: config.metrics.queue_time.clone(),
             arrived: Instant::now(),
@@ -287,9 +313,10 @@ where
             let mut moved = self.poll_begin(cx, slice);
             moved |= self.poll_waiting(cx);
             moved |= self.poll_write(cx).unwrap_or_else(|error| {
-                self.lose(error);
+                self.lose(Ended::Failed(error));
                 true
             });
+            moved |= self.poll_backlog(cx);
             moved |= self.poll_read(cx);
             if !moved {
                 break;
@@ -308,7 +335,7 @@ where
         }
         // There was no progress, so the buffer contains no frame whose request could start. One that is
         // muted is still served: a producer without acks may have sent its last requests, and left.
-        let is_held_back = self.muted.is_some() && self.incoming.is_ready();
+        let is_held_back = self.muted.is_some() && self.has_frame();
         if self.is_quiet()
             && !is_held_back
             && let Some(ended) = self.ending.take()
@@ -316,6 +343,42 @@ where
             return Poll::Ready(ended);
         }
         self.poll_timers(cx)
+    }
+
+    /// Whether a complete frame waits for its request to start.
+    fn has_frame(&self) -> bool {
+        self.parked.is_some() || self.incoming.is_ready()
+    }
+
+    /// Charges the connection's memory to its user. Closes the connection if its unread responses stop the
+    /// user's other clients.
+    fn poll_backlog(&mut self, cx: &mut Context<'_>) -> bool {
+        let Some(backlog) = self.service.backlog() else { return false };
+        self.incoming.limit_to(&backlog.user);
+        let mut bytes = self.outgoing.heap_bytes
+            + self.waiting.len().saturating_sub(UNCOUNTED_REQUESTS) * REQUEST_BYTES;
+        if self.waiting_bytes > 0 {
+            bytes += self.waiting.iter().map(Waiting::heap_bytes).sum::<usize>();
+        }
+        if bytes != self.charged.as_ref().map_or(0, |it| it.bytes) {
+            // Release it first, so that other connections never see it twice.
+            drop(self.charged.take());
+            self.charged = (bytes > 0).then(|| backlog.charge(bytes));
+        }
+        if bytes <= UNREAD_BYTES_MAX || self.outgoing.bytes == 0 {
+            return false;
+        }
+        let from_now = || tokio::time::Instant::now() + UNREAD_TIMEOUT;
+        let until = *self.unread_until.get_or_insert_with(from_now);
+        if self.unread_timer.poll_until(cx, until).is_pending() {
+            return false;
+        }
+        self.unread_until = None;
+        if backlog.is_full() {
+            let cause = "the client reads no responses, and its user's request backlog is full";
+            self.lose(Ended::Closed(CloseCause::Limit(cause.to_owned())));
+        }
+        true
     }
 
     /// Whether no request is in progress and all responses are sent.
@@ -385,6 +448,14 @@ where
         self.muted = None;
         if !self.accepting {
             return None;
+        }
+        if self.service.backlog().is_some_and(|it| it.is_full()) {
+            // A complete oversized frame is not held back, because other users wait for its permit.
+            let can_wait = self.has_frame() && !self.incoming.is_oversized();
+            if can_wait || self.incoming.deferrable().is_some() {
+                self.muted = Some(tokio::time::Instant::now() + BACKLOG_RETRY);
+                return None;
+            }
         }
         if let Some(frame) = self.parked.take() {
             return Some(frame);
@@ -477,12 +548,12 @@ where
         self.ending = Some(ended);
     }
 
-    /// Handles a failed socket: discards all responses, since they can no longer be sent.
-    fn lose(&mut self, error: io::Error) {
+    /// Ends the connection and discards all responses, since they cannot be sent.
+    fn lose(&mut self, ended: Ended) {
         self.outgoing.clear();
         self.is_flushed = true;
         self.service.client_ended();
-        self.abandon(Ended::Failed(error));
+        self.abandon(ended);
     }
 
     /// Writes pending responses: many with one system call, and large sequences of batches directly
@@ -501,6 +572,7 @@ where
                 Poll::Ready(written) => written,
             };
             self.outgoing.advance(written);
+            self.unread_until = None;
             self.is_flushed = false;
             self.timers.touch();
             moved = true;
@@ -523,7 +595,9 @@ where
             && self.ending.is_none()
             && self.accepting
             && self.parked.is_none()
-            && !self.is_full();
+            && !self.is_full()
+            // Behind a long poll, an oversized frame could keep its permit for as long as the client likes.
+            && (self.waiting.is_empty() || !self.incoming.is_oversized());
         if !wanted {
             self.timers.receiving(false);
             return false;
@@ -544,7 +618,7 @@ where
                 self.arrived = Instant::now();
                 self.timers.touch();
             }
-            Poll::Ready(Err(error)) => self.lose(error),
+            Poll::Ready(Err(error)) => self.lose(Ended::Failed(error)),
         }
         true
     }

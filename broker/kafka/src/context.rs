@@ -17,7 +17,7 @@ use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::limits::UserLimits;
 use vltava_node::access::{Access, Endpoint};
 use vltava_node::controller::producer_ids::ProducerIds;
-use vltava_node::resources::{Pool, cores};
+use vltava_node::resources::{Pool, PoolLimits, cores};
 use vltava_node::security::login::Login;
 use vltava_node::telemetry::metrics::ApiMetrics;
 use vltava_node::telemetry::metrics::clients::ClientTraffic;
@@ -40,6 +40,7 @@ use vltava_protocol::record::validate::Validated;
 
 use self::response_budget::ResponseBudget;
 use self::response_cache::ResponseCache;
+use crate::backlog::{Backlogs, Charged};
 use crate::connection::{Alarm, CloseCause, Part, Reply};
 use crate::handlers::faults::RequestFaults;
 use crate::server::{ClientConnection, Shutdown};
@@ -54,6 +55,12 @@ pub mod shared_metrics;
 
 /// Greater than one, because some of these requests wait for others.
 const LONG_REQUESTS_PER_CORE: usize = 4;
+/// A user with limits runs one long request at a time for each so many bytes of `memory.bytes`.
+const MEMORY_PER_LONG_REQUEST: usize = 512 << 20;
+/// The estimated memory for a topic or a partition of a waiting request.
+pub(crate) const ENTRY_BYTES: usize = 256;
+/// Up to so many of them are not counted.
+const UNCOUNTED_ENTRIES: usize = 16;
 
 /// State that all connections of a node share, in addition to the node itself.
 #[derive(Debug)]
@@ -71,6 +78,7 @@ pub struct Shared {
     /// Held while a client's regular expression is compiled or matched.
     pub patterns: Pool,
     pub sessions: Sessions,
+    pub backlogs: Backlogs,
     /// The latest Metadata response with all topics. It depends on the version and on the address at which
     /// the client reaches this node.
     pub all_topics: ResponseCache<(i16, Option<Endpoint>)>,
@@ -84,18 +92,26 @@ pub struct Shared {
 
 impl Shared {
     /// Creates the state at the start of the node. `seed` is for the ids of fetch sessions.
-    pub fn new(config: &BrokerConfig, limits: Arc<UserLimits>, seed: u64) -> Self {
+    pub fn new(
+        config: &BrokerConfig,
+        limits: Arc<UserLimits>,
+        memory_bytes: usize,
+        seed: u64,
+    ) -> Self {
         let slots = config.max_incremental_fetch_session_cache_slots;
         let cores = cores();
+        let total = LONG_REQUESTS_PER_CORE * cores;
+        let per_user = (memory_bytes / MEMORY_PER_LONG_REQUEST).min(total / 2);
         Self {
             fetch_sessions: FetchSessions::new(usize::try_from(slots).unwrap_or(0), seed)
                 .reporting_to(limits.clone()),
             share_sessions: ShareSessions::new(limits),
             producer_ids: ProducerIds::default(),
-            long_requests: Pool::new(LONG_REQUESTS_PER_CORE * cores),
+            long_requests: Pool::with_limits(PoolLimits { total, per_user, reserve: 1 }),
             password_checks: Pool::new(cores.div_ceil(2)),
             patterns: Pool::new(cores.div_ceil(2)),
             sessions: Sessions::default(),
+            backlogs: Backlogs::default(),
             all_topics: ResponseCache::default(),
             awaited_coordinators: Default::default(),
             faults: None,
@@ -201,6 +217,14 @@ impl RequestContext {
     /// How long after its start the request may wait for records: `wanted`, but not beyond its session.
     pub fn wait_max(&self, wanted: Duration) -> Duration {
         self.session_end.map_or(wanted, |end| wanted.min(end.saturating_duration_since(self.begun)))
+    }
+
+    /// Adds the topics and partitions that the request keeps while it waits to its user's backlog.
+    pub(crate) fn charge_entries(&self, entries: usize) -> Option<Charged> {
+        if entries <= UNCOUNTED_ENTRIES {
+            return None;
+        }
+        Some(self.shared.backlogs.of(&self.access)?.charge(entries * ENTRY_BYTES))
     }
 
     /// The counters of this API.

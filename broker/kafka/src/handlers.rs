@@ -8,17 +8,15 @@
 // All handlers have the same signature, though some never wait and some only borrow the request.
 #![allow(clippy::unused_async, clippy::needless_pass_by_value)]
 
-use std::sync::Arc;
-
 use bytes::Bytes;
-use vltava_node::resources::run_holding;
+use vltava_node::resources::{Pool, run_holding};
 use vltava_node::tasks;
 use vltava_protocol::api::Api;
 use vltava_protocol::messages::{RequestBody, StrBytes, decode_request};
 
 use self::limits::{ListsPartitions, check_partitions};
 use crate::connection::{Boxed, CloseCause, Reply, Stage};
-use crate::context::{Answer, FallibleAnswer, RequestContext, Shared};
+use crate::context::{Answer, FallibleAnswer, RequestContext};
 
 mod acls;
 pub mod add_offsets_to_txn;
@@ -286,8 +284,8 @@ fn schedule(cx: RequestContext, body: Bytes, begin: Begin) -> Boxed<Stage> {
     if body.len() <= INLINE_BYTES_MAX {
         return begin(cx, body);
     }
-    let shared = Arc::clone(&cx.shared);
-    Box::pin(run_on_blocking_pool(shared, begin(cx.into_long(), body)))
+    let permits = cx.portion(&cx.shared.long_requests);
+    Box::pin(run_on_blocking_pool(permits, begin(cx.into_long(), body)))
 }
 
 /// Runs `work` on the blocking pool and propagates its panics.
@@ -300,8 +298,8 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 
 /// Runs a request that takes long to process on the blocking pool, so that it does not delay other
 /// connections. The number of such requests at a time is limited.
-async fn run_on_blocking_pool(shared: Arc<Shared>, work: Boxed<Stage>) -> Stage {
-    let permit = shared.long_requests.acquire(1).await;
+async fn run_on_blocking_pool(permits: Pool, work: Boxed<Stage>) -> Stage {
+    let permit = permits.acquire(1).await;
     let runtime = tokio::runtime::Handle::current();
     run_holding(permit, move || runtime.block_on(work)).await
 }

@@ -7,6 +7,7 @@
 //! **Invariant:** handlers reach the node only through `Access`, which checks every right.
 
 pub mod advertised;
+pub mod backlog;
 pub mod connection;
 pub mod context;
 pub mod handlers;

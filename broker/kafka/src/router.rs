@@ -22,6 +22,7 @@ use vltava_protocol::api::ApiKey;
 use vltava_protocol::frame::{HeadError, RequestHead, parse_head};
 
 use crate::advertised::advertised;
+use crate::backlog::Backlog;
 use crate::connection::{Alarm, Boxed, CloseCause, Reply, Service, Stage};
 use crate::context::{RequestContext, Shared};
 use crate::handlers::{
@@ -44,6 +45,12 @@ pub fn router(
         ),
         login: listener.needs_login.then(|| Arc::new(Login::new(mechanisms.clone()))),
         user: None,
+        // Clients that are logging in must not be able to delay each other.
+        backlog: if listener.needs_login {
+            None
+        } else {
+            shared.backlogs.of(&access.acting_as(Caller::anonymous(peer.addr.ip())))
+        },
         is_logging_in: listener.needs_login,
         session_end: None,
         shared: Arc::clone(&shared),
@@ -88,6 +95,7 @@ pub struct Router {
     login: Option<Arc<Login>>,
     /// Who has done it.
     user: Option<LoggedIn>,
+    backlog: Option<Arc<Backlog>>,
     /// Whether the login may have changed since `user` and `session_end` were taken from it.
     is_logging_in: bool,
     session_end: Option<Instant>,
@@ -115,6 +123,10 @@ enum Gate {
 impl Service for Router {
     fn certified(&mut self, user: LoggedIn) {
         self.act_as(user);
+    }
+
+    fn backlog(&self) -> Option<&Arc<Backlog>> {
+        self.backlog.as_ref()
     }
 
     fn request_bytes_max(&self, api_key: i16) -> usize {
@@ -259,6 +271,7 @@ impl Router {
             let principal = Principal::User(logged_in.name.clone());
             let host = self.access.caller().host;
             self.access = self.access.acting_as(Caller { principal, host });
+            self.backlog = self.shared.backlogs.of(&self.access);
             self.traffic = None;
         }
         self.user = Some(logged_in);

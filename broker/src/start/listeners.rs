@@ -130,7 +130,7 @@ pub(super) fn serve(
         faults: faults.requests.clone(),
         #[cfg(feature = "otlp")]
         otlp: node.otlp.clone(),
-        ..Shared::new(settings, node.limits.clone(), seed)
+        ..Shared::new(settings, node.limits.clone(), node.resources.bytes(), seed)
     };
     let shared = Arc::new(shared);
     let memory = connection.memory.clone();

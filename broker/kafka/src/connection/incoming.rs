@@ -113,6 +113,17 @@ impl Incoming {
         self.buffer.len() < UNCOUNTED_BYTES
     }
 
+    /// Charges large frames to a user with limits.
+    pub(super) fn limit_to(&mut self, user: &str) {
+        self.memory.limit_to(user);
+    }
+
+    /// Whether the current frame has or needs the permit that the oversized frames of all users wait for.
+    pub(super) fn is_oversized(&self) -> bool {
+        !self.is_uncounted()
+            && self.memory.is_oversized(self.buffer.len() + self.decoder.missing(&self.buffer))
+    }
+
     /// Whether part of a frame has arrived, and only the client keeps it from being completed.
     pub(super) fn awaits_client(&self) -> bool {
         !self.buffer.is_empty() && self.growing.is_none()

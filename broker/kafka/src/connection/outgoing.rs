@@ -25,10 +25,18 @@ pub(super) enum Waiting {
 /// A piece of a response.
 #[derive(Clone, Debug)]
 pub enum Part {
-    /// Bytes in memory, perhaps in that of a mapped file.
+    /// Bytes in memory.
     Memory(Bytes),
+    /// Batches in a mapped file. They do not count as the node's memory.
+    Mapped(Bytes),
     /// Batches to send directly from their file.
     File(LogSlice),
+}
+
+impl Part {
+    fn heap_bytes(&self) -> usize {
+        size_of::<Self>() + if let Self::Memory(bytes) = self { bytes.len() } else { 0 }
+    }
 }
 
 impl From<Bytes> for Part {
@@ -40,14 +48,14 @@ impl From<Bytes> for Part {
 impl ResponsePart for Part {
     fn bytes(&self) -> usize {
         match self {
-            Self::Memory(bytes) => bytes.len(),
+            Self::Memory(bytes) | Self::Mapped(bytes) => bytes.len(),
             Self::File(slice) => slice.len(),
         }
     }
 
     fn in_memory(&self) -> Option<&Bytes> {
         match self {
-            Self::Memory(bytes) => Some(bytes),
+            Self::Memory(bytes) | Self::Mapped(bytes) => Some(bytes),
             Self::File(_) => None,
         }
     }
@@ -67,6 +75,8 @@ pub(super) struct Outgoing {
     /// How many bytes of the first part the socket has accepted.
     sent: usize,
     pub(super) bytes: usize,
+    /// The memory that the parts take.
+    pub(super) heap_bytes: usize,
     /// The metric of all connections.
     unread_bytes: Gauge,
 }
@@ -79,7 +89,7 @@ impl Drop for Outgoing {
 
 impl Outgoing {
     pub(super) fn new(unread_bytes: Gauge) -> Self {
-        Self { parts: VecDeque::new(), sent: 0, bytes: 0, unread_bytes }
+        Self { parts: VecDeque::new(), sent: 0, bytes: 0, heap_bytes: 0, unread_bytes }
     }
 
     /// Discards everything that is not sent yet.
@@ -88,6 +98,7 @@ impl Outgoing {
         self.sent = 0;
         self.unread_bytes.dec_by(self.bytes as i64);
         self.bytes = 0;
+        self.heap_bytes = 0;
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -99,6 +110,7 @@ impl Outgoing {
         for part in frame.into_parts() {
             if part.bytes() > 0 {
                 self.bytes += part.bytes();
+                self.heap_bytes += part.heap_bytes();
                 self.parts.push_back(part);
             }
         }
@@ -110,7 +122,9 @@ impl Outgoing {
         let mut count = 0;
         for (slice, part) in slices.iter_mut().zip(&self.parts) {
             match part {
-                Part::Memory(bytes) => *slice = IoSlice::new(&bytes[skipped..]),
+                Part::Memory(bytes) | Part::Mapped(bytes) => {
+                    *slice = IoSlice::new(&bytes[skipped..]);
+                }
                 Part::File(batches) if count == 0 => return Next::File(batches, skipped),
                 Part::File(_) => return Next::Memory(count, true),
             }
@@ -133,6 +147,7 @@ impl Outgoing {
                 return;
             }
             written -= left;
+            self.heap_bytes -= head.heap_bytes();
             self.sent = 0;
             self.parts.pop_front();
         }
@@ -140,6 +155,12 @@ impl Outgoing {
 }
 
 impl Waiting {
+    /// The memory that the response takes, if it is complete.
+    pub(super) fn heap_bytes(&self) -> usize {
+        let Self::Ready(Reply::Frame(frame)) = self else { return 0 };
+        frame.parts().iter().map(Part::heap_bytes).sum()
+    }
+
     /// The size of the response, if it is complete.
     pub(super) fn bytes(&self) -> usize {
         match self {

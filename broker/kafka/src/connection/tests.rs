@@ -25,6 +25,7 @@ struct Script {
     changed: Arc<Notify>,
     answered: Arc<AtomicUsize>,
     muted_until: Arc<Mutex<Option<Instant>>>,
+    backlog: Option<Arc<Backlog>>,
 }
 
 impl Script {
@@ -74,6 +75,10 @@ fn reply(id: u8, bytes: usize) -> Reply {
 impl Socket for DuplexStream {}
 
 impl Service for Script {
+    fn backlog(&self) -> Option<&Arc<Backlog>> {
+        self.backlog.as_ref()
+    }
+
     fn muted_until(&mut self, _: &[u8]) -> Option<Instant> {
         self.muted_until.lock().filter(|until| *until > Instant::now())
     }
@@ -146,7 +151,10 @@ fn config(idle_max: Option<Duration>, receive_max: Option<Duration>) -> Connecti
 }
 
 fn fixture_with(pipe_bytes: usize, config: &ConnectionConfig) -> Fixture {
-    let script = Script::default();
+    fixture_of(Script::default(), pipe_bytes, config)
+}
+
+fn fixture_of(script: Script, pipe_bytes: usize, config: &ConnectionConfig) -> Fixture {
     let (client, socket) = tokio::io::duplex(pipe_bytes);
     let (shutdown, signal) = oneshot::channel::<()>();
     let signal = async move {
@@ -460,6 +468,23 @@ async fn responses_queued_behind_a_pending_one_are_bounded() {
     fixture.script.begun(&(1..=most).collect::<Vec<_>>()).await;
     gate.send(()).unwrap();
     fixture.receive_all(&(1..40).collect::<Vec<_>>()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_backlog_delays_its_user_until_the_client_that_does_not_read_is_closed() {
+    let backlog = Backlog::new("eve", 1 << 19);
+    let [mut stalled, mut other] = [(); 2].map(|()| {
+        let script = Script { backlog: Some(Arc::clone(&backlog)), ..Script::default() };
+        fixture_of(script, 64, &config(None, None))
+    });
+    let began = Instant::now();
+    stalled.send(&[(b'b', 1)]).await;
+    stalled.script.begun(&[1]).await;
+    other.send(&[(b'b', 2)]).await;
+    assert_eq!(other.receive().await, 2, "a response above the limit passes");
+    assert!(began.elapsed() >= UNREAD_TIMEOUT);
+    assert!(matches!(stalled.server.await.unwrap(), Ended::Closed(CloseCause::Limit(_))));
+    assert!(!backlog.is_full());
 }
 
 #[tokio::test]

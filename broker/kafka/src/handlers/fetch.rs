@@ -40,8 +40,9 @@ use vltava_protocol::messages::fetch_request::{FetchPartition, FetchTopic, Forgo
 
 use self::read::{Budget, Isolation, PartitionRead, Reader};
 use super::{INLINE_BYTES_MAX, blocking, decode_partitions};
+use crate::backlog::Charged;
 use crate::connection::{Reply, Stage};
-use crate::context::RequestContext;
+use crate::context::{ENTRY_BYTES, RequestContext};
 use crate::sessions::fetch::{
     EPOCH_INITIAL, FetchContext, PartitionFetch, PartitionKey, SESSION_NONE, TopicKey,
 };
@@ -65,13 +66,14 @@ const REPLICA_STATE_FROM: i16 = 15;
 pub async fn start(cx: RequestContext, body: Bytes) -> Stage {
     match begin(cx, body).await {
         Err(reply) => Stage::Done(reply),
-        Ok(Begun { fetch, reads, is_enough }) => Stage::Ordered(Box::pin(async move {
+        Ok(Begun { fetch, reads, is_enough, charged }) => Stage::Ordered(Box::pin(async move {
             let reads = if is_enough {
                 reads
             } else {
                 fetch.permitted(fetch.wait_within_session(reads).await)
             };
             let reads = warmed(&fetch.targets, reads).await;
+            drop(charged);
             fetch.answer(reads)
         })),
     }
@@ -103,6 +105,7 @@ struct Begun {
     fetch: Fetch,
     reads: Vec<PartitionRead>,
     is_enough: bool,
+    charged: Option<Charged>,
 }
 
 /// Decodes the request and reads its partitions. Returns the reply as `Err` if the request can be answered at
@@ -144,7 +147,8 @@ fn read_once(
     if is_enough && reads.iter().all(PartitionRead::is_in_memory) {
         return Err(fetch.answer(reads));
     }
-    Ok(Begun { fetch, reads, is_enough })
+    let charged = fetch.cx.charge_entries(reads.len() + request.rack_id.len() / ENTRY_BYTES);
+    Ok(Begun { fetch, reads, is_enough, charged })
 }
 
 /// A request in progress.

@@ -25,7 +25,7 @@ use vltava_protocol::messages::{OffsetCommitResponse, TopicName};
 
 use super::groups::{Outcomes, any_succeeded, copied, failure, listed, park, text};
 use crate::connection::Stage;
-use crate::context::RequestContext;
+use crate::context::{ENTRY_BYTES, RequestContext};
 
 /// Key and versions.
 pub const API: Api = Api::new(ApiKey::OffsetCommit, 2..=10);
@@ -84,7 +84,10 @@ pub async fn start(cx: RequestContext, request: AnyOffsetCommit) -> Stage {
     }
     let timeout = u64::try_from(cx.config().offsets_commit_timeout_ms).unwrap_or(0);
     let timeout = Duration::from_millis(timeout);
+    let names: usize = asked.iter().map(|it| 1 + it.name.len() / ENTRY_BYTES).sum();
+    let charged = cx.charge_entries(names + partitions);
     park(cx, response, timeout, move |cx, response| {
+        drop(charged);
         let codes = match response {
             GroupResponse::OffsetCommit(answered) => outcomes.merge(answered),
             other => outcomes.fail(failure(&other)),

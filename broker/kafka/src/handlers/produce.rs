@@ -100,7 +100,8 @@ pub async fn start(cx: RequestContext, body: Bytes) -> Stage {
         let cause = format!("Produce of more than {ENTRIES_MAX} topics and partitions");
         return Stage::Done(Reply::Close(CloseCause::Malformed(cause)));
     }
-    let (shared, is_long) = (Arc::clone(&cx.shared), entries > INLINE_ENTRIES_MAX);
+    let is_long = entries > INLINE_ENTRIES_MAX;
+    let permits = is_long.then(|| cx.portion(&cx.shared.long_requests));
     let cx = if is_long { cx.into_long() } else { cx };
     let is_small = body.len() <= COALESCED_BYTES_MAX;
     let work = async move {
@@ -109,8 +110,8 @@ pub async fn start(cx: RequestContext, body: Bytes) -> Stage {
             Err(close) => Stage::Done(close),
         }
     };
-    if is_long {
-        return run_on_blocking_pool(shared, Box::pin(work)).await;
+    if let Some(permits) = permits {
+        return run_on_blocking_pool(permits, Box::pin(work)).await;
     }
     let work = pin!(work);
     if is_small { wakeups::coalesce_polls(work).await } else { work.await }
@@ -121,7 +122,7 @@ async fn append_all(cx: RequestContext, request: ProduceRequest) -> Stage {
     let deadline = cx.begun + wait;
     let acks = Acks::try_from(request.acks).map_err(|_| ErrorCode::InvalidRequiredAcks);
     let verification = Verification::of(&cx, &request).await;
-    let mut topics = Vec::with_capacity(request.topic_data.len());
+    let mut topics: Topics = Vec::with_capacity(request.topic_data.len());
     let mut record_errors_left = RECORD_ERRORS_MAX;
     for topic in request.topic_data {
         let mut entries = Vec::with_capacity(topic.partition_data.len());
@@ -138,26 +139,25 @@ async fn append_all(cx: RequestContext, request: ProduceRequest) -> Stage {
             }
             entries.push(Entry { index, partition, outcome });
         }
-        topics.push((topic.name, topic.topic_id, entries));
+        // The name is copied, so that the frame can be freed while the commits are awaited.
+        topics.push((unshared(&topic.name).into(), topic.topic_id, entries));
     }
+    let kept: usize = topics.iter().map(|(_, _, entries)| 1 + entries.len()).sum();
+    let charged = cx.charge_entries(kept + RECORD_ERRORS_MAX - record_errors_left);
     match acks {
         Ok(Acks::None) => match refusal_of(&cx, &topics) {
             Some(close) => Stage::Done(close),
             None => Stage::Ordered(Box::pin(async move {
                 await_commits(&mut topics, &cx.alarm, cx.begun, deadline).await;
+                drop(charged);
                 cx.silence()
             })),
         },
-        Ok(Acks::Leader | Acks::All) => {
-            // The batches are appended, so the frame can be freed while the commits are awaited.
-            for (name, _, _) in &mut topics {
-                *name = unshared(name).into();
-            }
-            Stage::Ordered(Box::pin(async move {
-                await_commits(&mut topics, &cx.alarm, cx.begun, deadline).await;
-                respond::reply(&cx, topics)
-            }))
-        }
+        Ok(Acks::Leader | Acks::All) => Stage::Ordered(Box::pin(async move {
+            await_commits(&mut topics, &cx.alarm, cx.begun, deadline).await;
+            drop(charged);
+            respond::reply(&cx, topics)
+        })),
         Err(_) => Stage::Done(respond::reply(&cx, topics)),
     }
 }

@@ -15,12 +15,16 @@
 //! than the limit, and memory use stays below the limit plus one request. Requests of a single step never
 //! hold a part: half of the memory is reserved for them, so that they do not wait for large ones.
 //!
+//! A user with limits gets half of each half, and all such users leave an eighth. Their requests reserve the
+//! announced length at once, so they never need the express permit, which another user may hold. Only an
+//! *oversized* request does, which exceeds the user's limit. Users take turns at it.
+//!
 //! While requests wait for memory, it is *contended*, and the connections of slow senders are closed. So a
 //! client cannot hold memory without sending anything.
 //!
 //! Waiting is first come, first served, and cancel-safe: memory is released when the [`Held`] is dropped.
 
-use crate::resources::{self, Pool, Use};
+use crate::resources::{self, Pool, PoolLimits, Use};
 
 /// How much of a request each connection may hold without being counted.
 pub const UNCOUNTED_BYTES: usize = 64 << 10;
@@ -37,6 +41,10 @@ pub struct RequestMemory {
     /// For all others.
     large: Pool,
     express: Pool,
+    /// What users with limits may take of `small`, and of `large`.
+    small_allowance: Pool,
+    large_allowance: Pool,
+    is_limited: bool,
 }
 
 /// The memory that a request holds.
@@ -47,12 +55,45 @@ pub struct Held {
     is_small: bool,
     permit: Option<resources::Held>,
     express: Option<resources::Held>,
+    allowance: Option<resources::Held>,
 }
 
 impl RequestMemory {
     /// Uses a pool of the node. Its two halves are the limits of two users of that pool.
     pub fn of(pool: &Pool) -> Self {
-        Self { small: pool.of(Some("small")), large: pool.of(Some("large")), express: Pool::new(1) }
+        let total = pool.total() / 2;
+        let limits = PoolLimits { total, per_user: total / 2, reserve: total / 8 };
+        Self {
+            small: pool.of(Some("small")),
+            large: pool.of(Some("large")),
+            express: Pool::new(1),
+            small_allowance: Pool::with_limits(limits),
+            large_allowance: Pool::with_limits(limits),
+            is_limited: false,
+        }
+    }
+
+    /// Applies the limits of `user` from now on. Only the first call has an effect.
+    pub fn limit_to(&mut self, user: &str) {
+        if !std::mem::replace(&mut self.is_limited, true) {
+            for pool in [&mut self.express, &mut self.small_allowance, &mut self.large_allowance] {
+                *pool = pool.of(Some(user));
+            }
+        }
+    }
+
+    /// Whether a request of `total` bytes exceeds the user's limit, and so needs the express permit.
+    pub fn is_oversized(&self, total: usize) -> bool {
+        self.is_limited && total > STEP_BYTES.max(self.large_allowance.total() / 2)
+    }
+
+    /// The user's allowance for a request of `total` bytes, and the half that it belongs to.
+    fn pools_for(&self, total: usize) -> [&Pool; 2] {
+        if total <= STEP_BYTES {
+            [&self.small_allowance, &self.small]
+        } else {
+            [&self.large_allowance, &self.large]
+        }
     }
 
     /// Uses a pool of its own, of `bytes`. `None` is the default.
@@ -68,6 +109,9 @@ impl RequestMemory {
 
     /// Whether other requests wait for the memory that `held` holds.
     pub fn is_contended(&self, held: &Held) -> bool {
+        if held.allowance.is_some() {
+            return self.pools_for(held.bytes).iter().any(|pool| !pool.has(1));
+        }
         if held.is_small { !self.small.has(STEP_BYTES) } else { !self.express.has(1) }
     }
 
@@ -77,10 +121,20 @@ impl RequestMemory {
             held.bytes = total;
             return held;
         }
+        if self.is_oversized(total) {
+            let express = Some(self.express.acquire(1).await);
+            return Held { bytes: total, express, ..Held::default() };
+        }
+        if self.is_limited {
+            let [allowance, half] = self.pools_for(total);
+            let allowance = Some(allowance.acquire(total).await);
+            let permit = Some(half.acquire(total).await);
+            return Held { bytes: total, permit, allowance, ..Held::default() };
+        }
         let step = (total - held.bytes.min(total)).min(STEP_BYTES);
         if total <= STEP_BYTES {
             let permit = self.small.acquire(step).await;
-            return Held { bytes: total, is_small: true, permit: Some(permit), express: None };
+            return Held { bytes: total, is_small: true, permit: Some(permit), ..Held::default() };
         }
         tokio::select! {
             biased;
@@ -188,6 +242,23 @@ mod tests {
         assert!(poll_once(&mut grow(&memory, Held::default(), 10 * STEP_BYTES)).is_none());
         drop(held);
         assert!(poll_once(&mut grow(&memory, Held::default(), 10 * STEP_BYTES)).is_some());
+    }
+
+    #[test]
+    fn users_leave_memory_for_each_other_and_for_super_users() {
+        let memory = RequestMemory::new(Some(32 * STEP_BYTES));
+        let fill = |user: &str, total: usize| -> Vec<Held> {
+            let mut memory = memory.clone();
+            memory.limit_to(user);
+            std::iter::from_fn(|| poll_once(&mut grow(&memory, Held::default(), total))).collect()
+        };
+        let oversized = fill("eve", 100 * STEP_BYTES);
+        assert_eq!((oversized.len(), memory.held_bytes()), (1, 0));
+        for (total, expected) in [(STEP_BYTES, [8, 6, 0]), (2 * STEP_BYTES, [4, 3, 0])] {
+            let held = ["eve", "ada", "bob"].map(|user| fill(user, total));
+            assert_eq!(held.each_ref().map(Vec::len), expected);
+            assert!(poll_once(&mut grow(&memory, Held::default(), total)).is_some());
+        }
     }
 
     #[test]

@@ -138,7 +138,7 @@ impl PartitionRead {
     pub(super) fn take_runs(&mut self) -> Vec<Part> {
         let part = |slice: LogSlice| match slice.len() {
             FILE_BYTES_MIN.. => Ok(Part::File(slice)),
-            _ => slice.bytes().map(Part::Memory),
+            _ => slice.bytes().map(Part::Mapped),
         };
         let runs: Result<Vec<Part>, _> =
             std::mem::take(&mut self.slices).into_iter().map(part).collect();

@@ -1,0 +1,90 @@
+//! The *request backlog* of a user with limits: the memory of its waiting requests and its unsent responses.
+//!
+//! The size of a response is known only once it is built, so it cannot be reserved in a pool. It is counted
+//! afterwards, and while a backlog is above its limit, no further request of that user starts. Records that
+//! a Fetch sends from the log are in the page cache, and do not count.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use vltava_node::access::Access;
+
+/// One user's backlog may take this part of `memory.bytes`.
+const MEMORY_DIVISOR: usize = 16;
+/// How often the log says that a user's requests wait.
+const LOG_INTERVAL: Duration = Duration::from_mins(1);
+
+/// The backlogs of all connected users.
+#[derive(Debug, Default)]
+pub struct Backlogs(Mutex<BTreeMap<String, Weak<Backlog>>>);
+
+/// The backlog of one user, on all connections to this node.
+#[derive(Debug)]
+pub struct Backlog {
+    pub(crate) user: String,
+    bytes: AtomicUsize,
+    bytes_max: usize,
+    logged: Mutex<Option<Instant>>,
+}
+
+/// A part of a backlog. Dropping it removes that part.
+#[derive(Debug)]
+pub(crate) struct Charged {
+    backlog: Arc<Backlog>,
+    pub(crate) bytes: usize,
+}
+
+impl Backlogs {
+    /// The caller's backlog, if the limits per user apply to it.
+    pub(crate) fn of(&self, access: &Access) -> Option<Arc<Backlog>> {
+        let sender = access.sender();
+        if !sender.is_limited {
+            return None;
+        }
+        let mut users = self.0.lock();
+        if let Some(known) = users.get(sender.user).and_then(Weak::upgrade) {
+            return Some(known);
+        }
+        users.retain(|_, backlog| backlog.strong_count() > 0);
+        let backlog = Backlog::new(sender.user, access.resources().bytes() / MEMORY_DIVISOR);
+        users.insert(sender.user.to_owned(), Arc::downgrade(&backlog));
+        Some(backlog)
+    }
+}
+
+impl Backlog {
+    pub(crate) fn new(user: &str, bytes_max: usize) -> Arc<Self> {
+        let (bytes, logged) = (AtomicUsize::new(0), Mutex::new(None));
+        Arc::new(Self { user: user.to_owned(), bytes, bytes_max, logged })
+    }
+
+    /// Adds `bytes`, even beyond the limit.
+    pub(crate) fn charge(self: &Arc<Self>, bytes: usize) -> Charged {
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        Charged { backlog: Arc::clone(self), bytes }
+    }
+
+    /// Whether the backlog is above its limit. If it is, this also logs a warning from time to time.
+    pub(crate) fn is_full(&self) -> bool {
+        let bytes = self.bytes.load(Ordering::Relaxed);
+        if bytes <= self.bytes_max {
+            return false;
+        }
+        let mut logged = self.logged.lock();
+        if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            *logged = Some(Instant::now());
+            let (user, limit) = (self.user.as_str(), self.bytes_max);
+            tracing::warn!(user, bytes, limit, "request backlog is full; new requests wait");
+        }
+        true
+    }
+}
+
+impl Drop for Charged {
+    fn drop(&mut self) {
+        self.backlog.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
