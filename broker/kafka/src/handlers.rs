@@ -11,7 +11,7 @@
 use bytes::Bytes;
 use vltava_node::resources::{Pool, run_holding};
 use vltava_node::tasks;
-use vltava_protocol::api::Api;
+use vltava_protocol::api::{Api, ApiKey};
 use vltava_protocol::messages::{RequestBody, StrBytes, decode_request};
 
 use self::limits::{ListsPartitions, check_partitions};
@@ -279,8 +279,33 @@ fn decode_partitions<R: RequestBody + ListsPartitions>(
     Ok(request)
 }
 
+/// Starts a request. A change of the metadata first waits for its user's quota of audit events, because it
+/// would later wait on a thread of the blocking pool, or in a task that outlives its connection.
+fn schedule(mut cx: RequestContext, body: Bytes, begin: Begin) -> Boxed<Stage> {
+    let waits_first = match cx.api {
+        ApiKey::CreateTopics
+        | ApiKey::DeleteTopics
+        | ApiKey::CreatePartitions
+        | ApiKey::AlterConfigs
+        | ApiKey::IncrementalAlterConfigs
+        | ApiKey::AlterClientQuotas
+        | ApiKey::AlterPartitionReassignments
+        | ApiKey::AlterUserScramCredentials => true,
+        // A short one waits only if it creates topics.
+        ApiKey::Metadata => body.len() > INLINE_BYTES_MAX,
+        _ => false,
+    };
+    if !waits_first {
+        return dispatch(cx, body, begin);
+    }
+    Box::pin(async move {
+        cx.access.admit_changes().await;
+        dispatch(cx, body, begin).await
+    })
+}
+
 /// Handles a short request on this worker thread, and a long one on the blocking pool.
-fn schedule(cx: RequestContext, body: Bytes, begin: Begin) -> Boxed<Stage> {
+fn dispatch(cx: RequestContext, body: Bytes, begin: Begin) -> Boxed<Stage> {
     if body.len() <= INLINE_BYTES_MAX {
         return begin(cx, body);
     }
@@ -312,8 +337,6 @@ pub(crate) fn unshared(slice: &StrBytes) -> StrBytes {
 
 #[cfg(test)]
 mod tests {
-    use vltava_protocol::api::ApiKey;
-
     use super::*;
 
     #[test]

@@ -86,6 +86,8 @@ pub struct Access {
     listener: Option<Arc<str>>,
     /// Where the checks of a [`Change`] are noted.
     trail: Option<Arc<Trail>>,
+    /// Whether this request has passed [`Access::admit_changes`].
+    is_admitted: bool,
 }
 
 /// A topic on which the caller may perform the operation that it named. The topic need not exist.
@@ -128,7 +130,7 @@ pub struct Endpoint {
 
 impl Access {
     pub fn new(node: Arc<Node>, caller: Caller) -> Self {
-        Self { node, caller, advertised: None, listener: None, trail: None }
+        Self { node, caller, advertised: None, listener: None, trail: None, is_admitted: false }
     }
 
     /// The same access, for a client that reaches this node at `address`,

@@ -14,6 +14,7 @@
 use std::hash::Hash;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -23,13 +24,13 @@ use vltava_metadata::audit::{Event, Kind};
 use vltava_metadata::config::BrokerConfig;
 use vltava_protocol::ids::{NodeId, Timestamp};
 
-pub(crate) use self::budgets::Budget;
 use self::budgets::Budgets;
 use self::queue::Queue;
 pub(crate) use self::tally::Limits;
 use self::tally::{Counted, Tally};
 use self::topic::Appender;
 use crate::clock::Clock;
+use crate::limits::quotas::AuditQuota;
 use crate::peers::request::THIS_NODE;
 use crate::telemetry::metrics::AuditMetrics;
 
@@ -51,6 +52,7 @@ pub struct Audit {
     next_id: AtomicU64,
     tally: Tally,
     pub(crate) budgets: Budgets,
+    pub(crate) quota: AuditQuota,
     queue: Mutex<Queue>,
     /// Notified when the queue gets an event.
     pub(crate) queued: Notify,
@@ -69,6 +71,7 @@ pub struct AuditStatus {
 
 impl Audit {
     pub fn new(config: &BrokerConfig, clock: Arc<Clock>, metrics: AuditMetrics) -> Self {
+        let interval = Duration::from_millis(config.audit_interval_ms.unsigned_abs().into());
         Self {
             is_enabled: config.audit_enable.unwrap_or(!config.authorizer_class_name.is_empty()),
             node: config.flags.node_id,
@@ -78,6 +81,7 @@ impl Audit {
             next_id: AtomicU64::new(0),
             tally: Tally::new(),
             budgets: Budgets::default(),
+            quota: AuditQuota::new(interval),
             queue: Mutex::default(),
             queued: Notify::new(),
             appender: Appender::default(),
@@ -141,12 +145,14 @@ impl Audit {
     /// Moves the counts to the queue, and starts to count again.
     pub(crate) fn end_interval(&self) {
         self.budgets.reset();
+        self.quota.sweep();
         for event in self.tally.take() {
             self.enqueue(Event { id: self.new_id(), ..event });
         }
     }
 
-    fn enqueue(&self, event: Event) {
+    /// Reports an event that is never summarized.
+    pub(crate) fn enqueue(&self, event: Event) {
         let bytes = event.encode().len();
         let mut queue = self.queue.lock();
         if queue.has_room(&event, bytes) {

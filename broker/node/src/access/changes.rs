@@ -15,14 +15,14 @@ use vltava_protocol::error_code::ErrorCode;
 
 use super::Access;
 use super::actions::Action;
-use crate::audit::{Budget, Limits, details};
+use crate::audit::{Limits, details};
 use crate::controller::Controller;
 
 /// For changes that are not in the metadata log.
 const MADE: Limits = Limits { individual_events: 100, keys: 10_000, per_user: usize::MAX };
 /// For those that some clients make all the time.
 const ROUTINE: Limits = Limits { individual_events: 10, ..MADE };
-/// For those of a user who has used up the [`Budget`] of the action.
+/// For those of a user who has used up the budget of the action.
 const SUMMARIZED: Limits = Limits { individual_events: 0, ..MADE };
 /// For attempts that anybody can make.
 const REFUSED: Limits = Limits { individual_events: 10, keys: 200, per_user: 300 };
@@ -37,8 +37,8 @@ pub struct Change {
     /// `None` if it is not audited, or no longer.
     event: Option<Box<Event>>,
     is_routine: bool,
-    /// The bytes that were charged to [`Budget::Metadata`].
-    reserved_bytes: usize,
+    /// The size of its event, once a change of the metadata is submitted to the controller.
+    submitted_bytes: Option<usize>,
 }
 
 /// The rules that have decided the checks of a change.
@@ -81,7 +81,7 @@ impl Access {
                 access: self.clone(),
                 event: None,
                 is_routine: false,
-                reserved_bytes: 0,
+                submitted_bytes: None,
             };
         }
         let Action { name, resource, details, is_routine } = describe();
@@ -92,7 +92,24 @@ impl Access {
             ..audit.event(Kind::Change, name, resource)
         };
         let access = Self { trail: Some(Arc::default()), ..self.clone() };
-        Change { access, event: Some(Box::new(event)), is_routine, reserved_bytes: 0 }
+        Change { access, event: Some(Box::new(event)), is_routine, submitted_bytes: None }
+    }
+
+    /// Waits until the caller is within its quota of audit events. Changes through this value then wait no
+    /// more, so a request can call this before it takes a thread or starts a task. Cancel-safe.
+    pub async fn admit_changes(&mut self) {
+        self.wait_for_audit_quota().await;
+        self.is_admitted = true;
+    }
+
+    /// Call this before the permissions for a change of the metadata are checked: they may be revoked during
+    /// the wait.
+    pub(crate) async fn wait_for_audit_quota(&self) {
+        if !self.is_admitted
+            && let Some(user) = self.user_with_audit_limit()
+        {
+            self.node.audit.quota.wait(user).await;
+        }
     }
 
     /// Makes the changes of the metadata that `may` allows, and audits all unless `validate_only`. `change`
@@ -121,23 +138,26 @@ impl Access {
             };
             return items.into_iter().map(refuse).collect();
         }
+        if !validate_only && !items.is_empty() {
+            self.wait_for_audit_quota().await;
+        }
         let (mut verdicts, mut allowed, mut begun) = (Vec::new(), Vec::new(), Vec::new());
         for item in items {
-            let mut attempt = self.begin_if(!validate_only, || describe(&item));
-            let verdict = may(&attempt, &item).map_err(ControlError::Denied);
-            let verdict = verdict.and_then(|()| attempt.reserve());
-            if let Err(error) = &verdict {
-                attempt.finish(Err(error.code()));
-            } else {
+            let attempt = self.begin_if(!validate_only, || describe(&item));
+            let verdict = may(&attempt, &item);
+            verdicts.push(verdict);
+            if verdict.is_ok() {
                 allowed.push(item);
                 begun.push(attempt);
+            } else {
+                attempt.finish(verdict);
             }
-            verdicts.push(verdict);
         }
-        let (controller, is_in_metadata) = self.controller_for(&begun);
+        let events = begun.iter_mut().filter_map(Change::submit).collect();
+        let (controller, is_in_metadata) = self.controller_for(events);
         let mut results = change(controller, allowed).await.into_iter().zip(begun);
-        let result = |verdict: Result<(), ControlError>| {
-            verdict?;
+        let result = |verdict: Result<(), ErrorCode>| {
+            verdict.map_err(ControlError::Denied)?;
             let (result, attempt) = results.next().expect("each change has a result");
             attempt.finish_commit(&result, is_in_metadata);
             result
@@ -145,18 +165,15 @@ impl Access {
         verdicts.into_iter().map(result).collect()
     }
 
-    /// The controller that commits the events of these changes, and whether it does: while the outbox is
-    /// full, they take the way of all other events.
-    fn controller_for(&self, changes: &[Change]) -> (Controller, bool) {
+    /// The controller that commits these events, and whether it does: while the outbox is full, they go
+    /// through the queue of this node.
+    fn controller_for(&self, events: Vec<Event>) -> (Controller, bool) {
         let has_room = !self.node.follower.image().audit.is_full();
-        let events = changes.iter().filter(|_| has_room).filter_map(|change| {
-            Some(change.completed(Event::clone(change.event.as_ref()?), Outcome::Ok, None))
-        });
-        (self.controller().auditing(events.collect()), has_room)
+        (self.controller().auditing(if has_room { events } else { Vec::new() }), has_room)
     }
 
-    /// The caller's name, if its events are charged to a [`Budget`]. Those of an administrator are not, so
-    /// that it can always change the ACLs and the settings of the cluster.
+    /// The caller's name, if its events are limited. Those of an administrator are not, so that it can always
+    /// change the ACLs and the settings of the cluster.
     fn user_with_audit_limit(&self) -> Option<&str> {
         let (user, metadata) = (self.limited()?.user, self.metadata());
         let is_administrator = metadata.may(Operation::Alter, Resource::Cluster)
@@ -219,35 +236,28 @@ impl Change {
         &mut self,
         change: impl AsyncFnOnce(Controller) -> Result<R, ControlError>,
     ) -> Result<R, ControlError> {
-        if let Err(error) = self.reserve() {
-            self.report(Outcome::Failed, Some(error.code().name()));
-            return Err(error);
-        }
-        let (controller, is_in_metadata) = self.controller_for(std::slice::from_ref(self));
+        let events = self.submit().into_iter().collect();
+        let (controller, is_in_metadata) = self.controller_for(events);
         let result = change(controller).await;
         let finished = Self {
             access: self.access.clone(),
             event: self.event.take(),
             is_routine: false,
-            reserved_bytes: self.reserved_bytes,
+            submitted_bytes: self.submitted_bytes,
         };
         finished.finish_commit(&result, is_in_metadata);
         result
     }
 
-    /// Charges the event of a change of the metadata before that is made. Beyond the budget, the change is
-    /// rejected: a summary would let a user hide a statement or a setting behind a flood.
-    fn reserve(&mut self) -> Result<(), ControlError> {
-        let Some(event) = &self.event else { return Ok(()) };
-        let Some(user) = self.access.user_with_audit_limit() else { return Ok(()) };
-        let bytes = self.completed(Event::clone(event), Outcome::Ok, None).encode().len();
-        if !self.access.node.audit.budgets.charge(user, &Budget::Metadata, bytes) {
-            let message = "The user has made too many changes for the audit log. Try again after \
-                audit.interval.ms, which is one minute by default.";
-            return Err(ControlError::User(ErrorCode::PolicyViolation, message.to_owned()));
+    /// Returns the event for the success of a change of the metadata, and charges it to the caller's quota.
+    fn submit(&mut self) -> Option<Event> {
+        let event = self.completed(Event::clone(self.event.as_ref()?), Outcome::Ok, None);
+        let bytes = event.encode().len();
+        self.submitted_bytes = Some(bytes);
+        if let Some(user) = self.access.user_with_audit_limit() {
+            self.access.node.audit.quota.charge(user, bytes as f64);
         }
-        self.reserved_bytes = bytes;
-        Ok(())
+        Some(event)
     }
 
     fn finish_commit<R>(mut self, result: &Result<R, ControlError>, is_in_metadata: bool) {
@@ -282,12 +292,17 @@ impl Change {
         let event = self.completed(Event { id: audit.new_id(), ..*event }, result, error);
         let is_made = matches!(result, Outcome::Ok | Outcome::Unknown);
         let user = self.access.user_with_audit_limit();
-        if let Some(user) = user.filter(|_| !is_made) {
-            audit.budgets.refund(user, self.reserved_bytes);
+        if is_made && self.submitted_bytes.is_some() {
+            // A summary would let a user hide a statement or a setting behind a flood.
+            audit.enqueue(event);
+            return;
         }
-        let charged = user.filter(|_| is_made && self.reserved_bytes == 0);
-        let budget = Budget::Action(event.action.clone());
-        let is_summarized = charged.is_some_and(|user| audit.budgets.is_used_up(user, &budget));
+        if let Some((user, bytes)) = user.zip(self.submitted_bytes) {
+            audit.quota.charge(user, -(bytes as f64));
+        }
+        let charged = user.filter(|_| is_made);
+        let is_summarized =
+            charged.is_some_and(|user| audit.budgets.is_used_up(user, &event.action));
         let limits = match result {
             Outcome::Denied | Outcome::Failed => REFUSED,
             _ if is_summarized => SUMMARIZED,
@@ -298,7 +313,7 @@ impl Change {
         let key = (category, event.address, &event.resource, error);
         audit.report(&key, &category, limits, || {
             if let Some(user) = charged.filter(|_| !is_summarized) {
-                audit.budgets.charge(user, &budget, event.encode().len());
+                audit.budgets.charge(user, &event.action, event.encode().len());
             }
             Some(event.clone())
         });

@@ -23,11 +23,13 @@ use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::quotas::{NAME_BYTES_MAX, Name, Quota, QuotaEntity, QuotaKey, Quotas};
 
 pub use self::account::Account;
+pub(crate) use self::audit::AuditQuota;
 use self::bucket::{Bucket, Shape};
 pub use self::bucket::{Throttled, ThrottledName};
 pub(crate) use self::pipelines::PipelineQuota;
 
 mod account;
+mod audit;
 mod bucket;
 mod pipelines;
 

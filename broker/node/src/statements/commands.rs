@@ -100,6 +100,7 @@ impl Access {
         samples: &Samples,
         confirmed: Option<&str>,
     ) -> Result<Created, StatementError> {
+        self.wait_for_audit_quota().await;
         let mut change = self.begin(|| {
             let action = Action::new("pipeline.create", "pipeline", &create.name.text);
             action.and("statement", create.text.as_str())
@@ -233,6 +234,7 @@ impl Access {
         name: &Name,
         if_exists: bool,
     ) -> Result<bool, StatementError> {
+        self.wait_for_audit_quota().await;
         let mut change = self.begin(|| Action::new("pipeline.drop", "pipeline", &name.text));
         if let Err(denied) = change.require(Operation::Delete, name) {
             finish(change, Some(&denied));

@@ -37,7 +37,7 @@ pub(super) fn add(suite: &mut Suite) {
     suite.add_with(&broker, audit_log_is_read_only_with_a_rule_that_names_it).takes(1, 30);
     suite.add_with(&broker, audit_log_has_hidden_names_and_the_use_of_tokens).takes(1, 30);
     suite.add(history::audit_log_equals_a_model_also_after_crashes).takes(3, 50);
-    suite.add(user_cannot_hide_a_change_behind_a_flood).takes(1, 30);
+    suite.add(user_cannot_hide_a_change_behind_a_flood).takes(3, 30);
     suite.add(guessing_is_slowed_by_address_and_audited).takes(1, 30);
 }
 
@@ -258,25 +258,28 @@ fn ledger_of_a_mirror_is_changed_only_with_a_permission_on_the_cluster(broker: &
     Ok(())
 }
 
-/// The interval only ends when the node stops.
 fn user_cannot_hide_a_change_behind_a_flood() -> Tested {
-    let broker = Broker::start(options().set("audit.interval.ms", "3600000"))?;
+    let broker = Broker::start(options())?;
     let user = new_user(&broker)?;
     let topic = requests::create_topic(&mut RawClient::connect(broker.bootstrap())?, "t", 1, &[])?;
     Rules::of(&broker, &user)?.allow(TOPIC, ALL)?;
     let mut client = connect_as(&broker, &user)?;
     let mut set =
         |value: &str| set_config(&mut client, (TOPIC, topic.as_str()), "retention.ms", value);
-    // The 70th event with this value reaches 4 MiB. A change that fails does not count.
+    // About 70 events with this value exhaust the quota. Each further one costs a second.
     let value = "0".repeat(60_000) + "3600000";
-    assert_eq!(set(&format!("{value}x"))?, ErrorCode::InvalidConfig.code());
-    for _ in 0..70 {
+    let mut changes = 0;
+    while !broker.stderr()?.contains("delaying the changes of a user") {
+        assert!(changes < 200, "the user is not delayed");
         assert_eq!(set(&value)?, 0);
+        changes += 1;
     }
-    assert_eq!(set("1")?, ErrorCode::PolicyViolation.code());
-    let filter = format!("--kind change --user {user} --result failed");
-    let events = await_events(&broker, &filter, |events| events.len() == 2)?;
-    assert_eq!(events[1].details["set"], json!({ "retention.ms": "1" }));
+    assert!(changes >= 70, "the user is delayed after {changes} changes");
+    assert_eq!(set("1")?, 0);
+    let last = json!({ "retention.ms": "1" });
+    await_events(&broker, &format!("--kind change --user {user}"), |events| {
+        events.iter().any(|event| event.details.get("set") == Some(&last))
+    })?;
     Ok(())
 }
 
