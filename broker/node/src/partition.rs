@@ -4,7 +4,7 @@
 //! Appends, ticks and completions take the partition's single lock, which is held only briefly and never
 //! across an await. Readers use the published view.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
@@ -13,6 +13,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::oneshot;
 use vltava_metadata::config::topic::TopicConfig;
 use vltava_metadata::image::{PartitionImage, TopicKind};
+use vltava_metadata::limits::Charge;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{
     LeaderEpoch, NodeId, Offset, ProducerId, Timestamp, TopicId, TopicPartition,
@@ -39,6 +40,7 @@ pub mod compaction;
 pub mod damage;
 mod leadership;
 mod peers;
+mod producers;
 pub mod progress;
 pub mod successors;
 mod transactions;
@@ -81,6 +83,7 @@ pub struct Partition {
     view: Arc<ViewCell>,
     append_quota: Arc<AppendQuota>,
     replica: Mutex<Replica<Sender>>,
+    producer_charges: Mutex<HashMap<ProducerId, Charge>>,
     leadership: RwLock<Leadership>,
     config: RwLock<Arc<TopicConfig>>,
     watchers: Mutex<Vec<Weak<Waiter>>>,
@@ -133,6 +136,7 @@ impl Partition {
             view,
             append_quota,
             replica: Mutex::new(replica),
+            producer_charges: Mutex::default(),
             leadership: RwLock::new(leadership),
             config: RwLock::new(config),
             watchers: Mutex::default(),
@@ -295,14 +299,6 @@ impl Partition {
     pub fn producers(&self) -> Vec<ProducerState> {
         let replica = self.replica.lock();
         replica.log().map_or_else(Vec::new, |log| log.producers().collect())
-    }
-
-    /// Removes expired producers. Those of `tasks` do not expire.
-    pub fn expire_producers(&self, now: Timestamp, tasks: &HashSet<ProducerId>) {
-        self.replica.lock().with_log(|log| {
-            log.expire_producers(now);
-            log.expire_tasks(now, &|task| tasks.contains(&task));
-        });
     }
 
     /// Applies the assignment and the topic's configuration from the metadata.

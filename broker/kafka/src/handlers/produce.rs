@@ -278,6 +278,10 @@ async fn append(
     // Nothing is appended yet, so a client that times out can retry safely.
     let ready = cx.alarm.before(deadline, partition.wait_for_capacity(validated.batch.len())).await;
     ready.ok_or(ErrorCode::RequestTimedOut)?;
+    cx.charge_producer(partition, &validated.header).map_err(|exceeded| Refusal {
+        message: Some(exceeded.to_string().into()),
+        ..Refusal::from(ErrorCode::PolicyViolation)
+    })?;
     let appended = partition.append(&admission, &validated, cx.clock().steady());
     let appended = appended.map_err(|refused| {
         debug!(partition = %partition.tp(), code = refused.code().name(), "append rejected");

@@ -1,17 +1,23 @@
 //! Applies the limits of a user to decisions that create partitions or add settings.
 //!
 //! A topic counts for the user who created it. One that has no owner, because a super user created it, counts
-//! for the first user who adds partitions. The settings of a group count for the first user who adds any.
+//! for the first user who adds partitions or large settings. The settings of a group count for the first user
+//! who adds any.
 
 use std::collections::BTreeMap;
 
 use vltava_protocol::ids::TopicId;
 
 use super::Decision;
+use crate::ClusterVersion;
 use crate::config::resource::ResourceKind;
 use crate::image::MetadataImage;
 use crate::limits::{Exceeded, Limit, UserLimits};
 use crate::records::MetadataRecord;
+
+/// The settings that a user may give a topic without becoming its owner. An ordinary change must not fail
+/// because the topic has more partitions than the user may own.
+const UNOWNED_CONFIG_BYTES_MAX: usize = 4 << 10;
 
 /// A user to whom limits apply.
 #[derive(Clone, Copy, Debug)]
@@ -81,9 +87,15 @@ impl<'a> Tally<'a> {
                 self.topics.push(*id);
             }
             MetadataRecord::TopicConfig { id, config } => {
-                if let Some((owner, topic)) = image.topic_owner(*id).zip(image.topic_by_id(*id)) {
-                    let [had, bytes] = [&topic.config, config].map(MetadataImage::config_bytes);
-                    self.grow(owner, 0, (0, bytes.saturating_sub(had)))?;
+                let Some(topic) = image.topic_by_id(*id) else { return Ok(()) };
+                let [had, bytes] = [&topic.config, config].map(MetadataImage::config_bytes);
+                if let Some(owner) = image.topic_owner(*id) {
+                    return self.grow(owner, 0, (0, bytes.saturating_sub(had)));
+                }
+                if bytes > had.max(UNOWNED_CONFIG_BYTES_MAX) && image.version >= ClusterVersion::V6
+                {
+                    self.grow(user, 0, (topic.partitions.len(), bytes))?;
+                    self.topics.push(*id);
                 }
             }
             MetadataRecord::ResourceConfig { kind: ResourceKind::Group, name, config } => {
@@ -233,6 +245,25 @@ mod tests {
             }
         }
         assert!(MAXIMA.iter().all(|(limit, _)| limits.refusal_count(*limit) > 10));
+    }
+
+    #[test]
+    fn large_settings_make_a_user_the_owner_of_a_topic() {
+        let limits = UserLimits::new(Maxima::unlimited().with(Limit::ConfigBytes, 6_000));
+        let by = Some(Limited { user: "a", limits: &limits });
+        let (mut image, id) = (MetadataImage::default(), TopicId::from_bits(1));
+        let (partitions, config) = (vec![vec![(1, 1)]], Overrides::new());
+        let topic = MetadataRecord::Topic { name: "t".to_owned(), id, partitions, config };
+        image.apply(image.applied, topic).unwrap();
+        // The second record names the owner.
+        for (version, bytes, records) in [(5, 7_000, 1), (6, 100, 1), (6, 5_000, 2), (6, 7_000, 0)]
+        {
+            image.version = ClusterVersion(version);
+            let config = [("k".to_owned(), "v".repeat(bytes))].into_iter().collect();
+            let record = MetadataRecord::TopicConfig { id, config };
+            let decisions = apply(&image, by, vec![Ok((Some(record), ()))]);
+            assert_eq!(decisions.iter().flatten().count(), records, "{version}, {bytes}");
+        }
     }
 
     #[test]

@@ -5,14 +5,17 @@ use std::sync::Arc;
 
 use tokio::runtime::Handle;
 use vltava_coordinator::shard::Sender;
+use vltava_metadata::ClusterVersion;
 use vltava_metadata::decide::limits::Limited;
-use vltava_metadata::limits::{Limit, Usage, UserLimits};
+use vltava_metadata::limits::{Exceeded, Limit, Usage, UserLimits};
 use vltava_metadata::security::Caller;
+use vltava_protocol::record::BatchHeader;
 use vltava_protocol::record::memory::BatchMemory;
 
 use super::Access;
 use super::statements::EXTERNAL;
 use crate::Node;
+use crate::partition::Partition;
 use crate::resources::{Pool, Resources, Use};
 
 impl Access {
@@ -56,6 +59,23 @@ impl Access {
         F: FnOnce() -> T + Send + 'static,
     {
         self.node.resources.cpu.run(self.caller.principal.name(), work)
+    }
+
+    /// Charges the producer of a batch to the caller, from cluster version 6 on. Fails if the producer is new
+    /// to the partition, and the caller has reached `user.max.producers`.
+    pub fn charge_producer(
+        &self,
+        partition: &Partition,
+        header: &BatchHeader,
+    ) -> Result<(), Exceeded> {
+        let Sender { user, is_limited } = self.sender();
+        if is_limited
+            && header.has_producer()
+            && self.node.follower.image().version >= ClusterVersion::V6
+        {
+            partition.charge_producer(header.producer_id, &self.node.limits, user)?;
+        }
+        Ok(())
     }
 
     /// The caller, if the limits per user apply to it.

@@ -1,16 +1,21 @@
 //! Teams with the permissions that the documentation gives them: what they can store, and what they learn.
 
 use serde_json::json;
+use vltava_protocol::ErrorCode;
 use vltava_tests::harness::sql::Sql;
-use vltava_tests::harness::{Broker, BrokerOptions, Suite, Tested, http, paths, until};
+use vltava_tests::harness::{
+    Broker, BrokerOptions, RawBatch, Suite, Tested, eventually, http, now_ms, paths, requests,
+    until,
+};
 
 use super::commands::run_as_admin;
 use super::pages::basic;
-use super::{PASSWORD, new_user};
+use super::{PASSWORD, connect_as, new_user};
 use crate::suite::BINARY;
 
 pub(super) fn add(suite: &mut Suite) {
     suite.add(team_stores_pipelines_and_schemas_up_to_its_limits).takes(2, 40);
+    suite.add(team_at_its_limit_keeps_its_producers_until_they_expire).takes(2, 40);
     suite.add(pipeline_with_the_prefix_of_a_team_warns_and_stays_hidden).takes(2, 40);
 }
 
@@ -23,6 +28,26 @@ fn add_team(broker: &Broker) -> Tested<String> {
     }
     run_as_admin(broker, "topic create shop_in")?;
     Ok(user)
+}
+
+fn team_at_its_limit_keeps_its_producers_until_they_expire() -> Tested {
+    let options = BrokerOptions::new(BINARY).secured().set("user.max.producers", "2");
+    let mut broker = Broker::start(options.set("producer.id.expiration.check.interval.ms", "100"))?;
+    let user = add_team(&broker)?;
+    let produce = |broker: &Broker, producer: i64, sequence: i32| {
+        let batch = RawBatch::of(1, now_ms()).producer(producer, 0, sequence).encode();
+        Tested::Ok(requests::produce(&mut connect_as(broker, &user)?, "shop_in", batch)?.error_code)
+    };
+    eventually("the partition has a leader", || Ok(produce(&broker, 1, 0)? == 0))?;
+    broker.restart()?;
+    eventually("the partition has a leader again", || Ok(produce(&broker, 2, 0)? == 0))?;
+    // The log knows producer 1, so it passes although the producers 2 and 3 have used up the limit.
+    for (producer, sequence) in [(3, 0), (2, 1), (1, 1)] {
+        assert_eq!(produce(&broker, producer, sequence)?, 0, "producer {producer}");
+    }
+    assert_eq!(produce(&broker, 4, 0)?, ErrorCode::PolicyViolation.code());
+    run_as_admin(&broker, "config alter cluster --set producer.id.expiration.ms=1")?;
+    eventually("the producers have expired", || Ok(produce(&broker, 4, 0)? == 0))
 }
 
 fn team_stores_pipelines_and_schemas_up_to_its_limits() -> Tested {
