@@ -17,6 +17,9 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout_at};
 
+#[cfg(test)]
+mod random_tests;
+
 /// The limits of a [`Pool`], all in the same unit.
 #[derive(Clone, Copy, Debug)]
 pub struct PoolLimits {
