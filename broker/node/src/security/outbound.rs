@@ -118,8 +118,11 @@ pub(crate) fn tls(truststore: Option<&Path>) -> Result<TlsConnector, String> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::{BufRead, BufReader, Write};
+    use std::io::{BufRead, BufReader, Read, Write};
     use std::net::TcpListener;
+
+    use rustls::pki_types::PrivateKeyDer;
+    use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
     use super::*;
 
@@ -147,6 +150,49 @@ mod tests {
         }
     }
 
+    /// Responds to one request, and returns its head.
+    fn respond(stream: &mut (impl Read + Write), response: &str) -> io::Result<String> {
+        let lines = BufReader::new(&mut *stream).lines();
+        let head = lines.take_while(|line| !line.as_ref().is_ok_and(String::is_empty));
+        let head = head.collect::<io::Result<Vec<String>>>()?;
+        stream.write_all(response.as_bytes())?;
+        stream.flush()?;
+        Ok(head.join("\n"))
+    }
+
+    #[test]
+    fn certificate_behind_a_proxy_must_name_the_server() {
+        for (name, expected) in [("hook.invalid", "202"), ("127.0.0.1", "not valid for name")] {
+            let made = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
+            let mut truststore = tempfile::NamedTempFile::new().unwrap();
+            truststore.write_all(made.cert.pem().as_bytes()).unwrap();
+            let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
+            let config = ServerConfig::builder_with_provider(provider())
+                .with_safe_default_protocol_versions()
+                .unwrap()
+                .with_no_client_auth()
+                .with_single_cert(vec![made.cert.der().clone()], key)
+                .unwrap();
+            let (listener, url) =
+                (TcpListener::bind("127.0.0.1:0").unwrap(), "https://hook.invalid");
+            let proxy = select(url, &format!("http://{}", listener.local_addr().unwrap()), "");
+            let server = std::thread::spawn(move || {
+                let (mut socket, _) = listener.accept().unwrap();
+                let connect = respond(&mut socket, "HTTP/1.1 200 OK\r\n\r\n").unwrap();
+                assert!(connect.starts_with("CONNECT hook.invalid:443 "), "{connect}");
+                let session = ServerConnection::new(Arc::new(config)).unwrap();
+                let response = "HTTP/1.1 202 Accepted\r\ncontent-length: 0\r\n\r\n";
+                respond(&mut StreamOwned::new(session, socket), response)
+            });
+            let request = Request::get(url).body(Full::new(Bytes::new())).unwrap();
+            let result = send(request, &tls(Some(truststore.path())).unwrap(), proxy, 0);
+            let shown = result.map_or_else(|error| error.to_string(), |it| it.0.to_string());
+            assert!(shown.contains(expected), "{shown}");
+            let has_arrived = server.join().unwrap().is_ok_and(|head| head.starts_with("GET / "));
+            assert_eq!(has_arrived, expected == "202");
+        }
+    }
+
     #[test]
     fn proxy_and_server_each_get_their_own_credentials() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -154,12 +200,8 @@ mod tests {
         let proxy = select(url, &format!("http://c:d@{}", listener.local_addr().unwrap()), "");
         let server = std::thread::spawn(move || {
             let (mut socket, _) = listener.accept().unwrap();
-            ["HTTP/1.1 200 OK\r\n\r\n", "HTTP/1.0 202 Accepted\r\n\r\nok"].map(|response| {
-                let lines = BufReader::new(&socket).lines().map(Result::unwrap);
-                let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
-                socket.write_all(response.as_bytes()).unwrap();
-                head.join("\n")
-            })
+            ["HTTP/1.1 200 OK\r\n\r\n", "HTTP/1.0 202 Accepted\r\n\r\nok"]
+                .map(|response| respond(&mut socket, response).unwrap())
         });
         let request = Request::get(url).body(Full::new(Bytes::new())).unwrap();
         let response = send(request, &tls(None).unwrap(), proxy, 100).unwrap();
