@@ -12,7 +12,8 @@
 //! | [`disasters`] | other rounds, with more faults than replication tolerates |
 //!
 //! After each step, every workload must continue on every partition, every group must have a coordinator,
-//! and every checker must accept the history so far. A round fails if a node exits by itself.
+//! and every checker must accept the history so far. A round fails if a node exits by itself, or if
+//! its memory pools do not drain at the end.
 #![allow(clippy::disallowed_methods, reason = "tests of real processes use real files and clocks")]
 
 pub mod disasters;
@@ -85,7 +86,8 @@ fn run_on(
     println!("{:4} s  the workloads finish", begun.elapsed().as_secs());
     Arc::into_inner(workloads).expect("the watchdog has ended").finish(site)?;
     site.webhook.finish()?;
-    nodes.check_running()
+    nodes.check_running()?;
+    nodes.await_pools_drained()
 }
 
 struct Round<'a> {

@@ -11,11 +11,14 @@ use super::schedule::{Fault, Layout, REPLICAS};
 use super::site::{LOGIN_LIFETIME, PARTITIONS, Site};
 use super::{operator, watchdog};
 use crate::harness::{
-    BrokerOptions, Cluster, Failed, PeerProxy, RawClient, Release, Tested, paths, requests,
+    BrokerOptions, Cluster, Failed, PeerProxy, RawClient, Release, Tested, http, paths, requests,
 };
 
 /// Long enough for the watchdog to ask `vltava doctor`, and for its answer.
 const OUTAGE: Duration = watchdog::STALL.saturating_add(Duration::from_secs(15));
+
+/// The `memory.bytes` of every second node: the smallest value.
+const SMALL_MEMORY_BYTES: usize = 256 << 20;
 
 /// Mostly shorter times than the defaults, so that a lost member or a compaction takes less than a stall.
 const SETTINGS: [(&str, &str); 11] = [
@@ -226,6 +229,26 @@ impl Nodes {
         self.cluster.await_coordinators()
     }
 
+    /// Waits until each node has released the memory of its pools, except for state and cached schemas.
+    pub(super) fn await_pools_drained(&self) -> Tested {
+        for node in &self.members {
+            let admin = &self.site.addresses[node - 1].admin;
+            self.cluster.await_that(|_| {
+                let metrics = http::request(admin, "GET /metrics", &[], "")?.body;
+                let pools: Vec<&str> = metrics
+                    .lines()
+                    .filter_map(|line| line.strip_prefix("vltava_memory_pool_used_bytes"))
+                    .filter(|it| !it.contains("pipeline_state") && !it.contains("schema_cache"))
+                    .collect();
+                if pools.is_empty() || pools.iter().any(|pool| !pool.ends_with(" 0")) {
+                    return Err(format!("the pools of node {node} do not drain: {pools:?}").into());
+                }
+                Ok(Some(()))
+            })?;
+        }
+        Ok(())
+    }
+
     /// Waits until all replicas of all partitions are in sync.
     pub(super) fn await_in_sync(&self) -> Tested {
         self.await_partitions(|it| it.isr_nodes.len() == it.replica_nodes.len())
@@ -281,6 +304,9 @@ fn options(site: &Site, options: BrokerOptions, node: usize) -> BrokerOptions {
     let mut options = site.webhook.configure(options);
     if site.has_rust_pipelines {
         options = options.argument("--counts").argument("--parts");
+    }
+    if node.is_multiple_of(2) {
+        options = options.set("memory.bytes", &SMALL_MEMORY_BYTES.to_string());
     }
     let options = options.set("num.partitions", &PARTITIONS.to_string());
     let options = options.set("connections.max.reauth.ms", &LOGIN_LIFETIME.as_millis().to_string());

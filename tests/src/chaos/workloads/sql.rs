@@ -20,6 +20,8 @@ use crate::harness::sql::Sql;
 use crate::harness::{Tested, Worker, eventually};
 
 const COPY: &str = "CREATE PIPELINE sql_copy AS INSERT INTO sql_copies SELECT * FROM sql";
+/// The quotas of the pipelines. Only a rebuild of a long history reaches them.
+const QUOTAS: &str = "consumer_byte_rate=50000 producer_byte_rate=100000";
 
 /// Each number gives another text with the same result. Every second one omits interim rows.
 fn sums(number: u32) -> String {
@@ -47,6 +49,7 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
     let user = site.add_user(name)?;
     site.run(&format!("acl allow User:{name} create --topic {name}*"))?;
     site.run(&format!("acl allow User:{name} alter-configs,delete --group {name}*"))?;
+    site.run(&format!("quota set --user {name} --client-id pipelines {QUOTAS}"))?;
     let topic = site.create_topic(name, &[], Change::AddPartitions)?;
     for text in [COPY, &sums(0)] {
         any_node(site, name)?.run(text)?;
