@@ -1,7 +1,7 @@
 //! A hostile tenant takes all that it can get of everything, while another one writes 1,000 records a second.
 //!
 //! By default the limits are low, and the test ends once each has been reached. These variables turn it into
-//! a measurement with the default limits, which also checks the other tenant's rate:
+//! a measurement with the default limits, which adds a pipeline of each tenant, and checks the rate:
 //!
 //! | variable | meaning |
 //! | --- | --- |
@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::FindCoordinatorRequest;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use vltava_tests::harness::sql::Sql;
 use vltava_tests::harness::{
     Broker, BrokerOptions, RawBatch, RawClient, Tested, eventually, http, now_ms, process, requests,
 };
@@ -29,6 +30,7 @@ use crate::suite::{BINARY, vltava};
 
 mod attacks;
 mod http_attacks;
+mod pipelines;
 
 const RECORDS_PER_S: u32 = 1_000;
 const MEMORY_MIB: u64 = 512;
@@ -59,26 +61,58 @@ pub(super) fn hostile_tenant_is_limited_and_disturbs_no_other() -> Tested {
         std::env::var("VLTAVA_TEST_TENANT_MIB").map_or(Ok(MEMORY_MIB), |it| it.parse::<u64>())?;
     let mut broker = start(duration.is_some(), mib << 20)?;
     let (hostile, honest) = (new_tenant(&broker)?, new_tenant(&broker)?);
+    if let Some(duration) = duration {
+        return measure(&broker, &hostile, &honest, duration, mib << 20);
+    }
+    attack_within(&broker, mib << 20, || attack(&broker, &hostile, &honest, None))?;
+    check_reports(&broker, &hostile.user)?;
+    broker.kill9()?;
+    broker.restart()?;
+    check_after_restart(&broker, &hostile)
+}
+
+/// Prints the latencies of the honest tenant's writes and pipeline, alone and under attack.
+fn measure(
+    broker: &Broker,
+    hostile: &Tenant,
+    honest: &Tenant,
+    duration: Duration,
+    memory_bytes: u64,
+) -> Tested {
+    pipelines::start(broker, hostile, honest)?;
     if let Ok(quota) = std::env::var("VLTAVA_TEST_TENANT_QUOTA") {
         let mut set = vltava();
         set.args(["quota", "set", "--user", &hostile.user, &quota]);
         process::run(set.env("VLTAVA_BOOTSTRAP", broker.bootstrap()), b"", DEADLINE)?;
     }
-    let alone = duration.map_or(Duration::from_millis(200), |it| it / 10);
-    let end = Instant::now() + alone;
-    println!("alone: {}", write_steadily(&broker, &honest, || Instant::now() >= end)?);
+    let end = Instant::now() + duration / 10;
+    let write = || write_steadily(broker, honest, || Instant::now() >= end);
+    let (writes, pipeline) = pipelines::probe(broker, honest, write)?;
+    println!("writes alone: {writes}\npipeline alone: {pipeline}");
+    let writes = attack_within(broker, memory_bytes, || {
+        let (writes, pipeline) = pipelines::probe(broker, honest, || {
+            pipelines::feed_bombs(broker, duration)?;
+            attack(broker, hostile, honest, Some(duration))
+        })?;
+        println!("writes under attack: {writes}\npipeline under attack: {pipeline}");
+        println!("the hostile pipeline is {}", Sql::at(broker.admin()).report("hostile")?["state"]);
+        Ok(writes)
+    })?;
+    assert!(writes.per_s() >= 0.99 * f64::from(RECORDS_PER_S));
+    Ok(())
+}
 
-    let (attacked, peak) = watch_memory(&broker, || attack(&broker, &hostile, &honest, duration))?;
-    println!("under attack: {attacked}\nthe node's RssAnon was at most {} MiB", peak >> 20);
-    assert!(peak <= mib << 20);
-    if duration.is_some() {
-        assert!(attacked.per_s() >= 0.99 * f64::from(RECORDS_PER_S));
-        return Ok(());
-    }
-    check_reports(&broker, &hostile.user)?;
-    broker.kill9()?;
-    broker.restart()?;
-    check_after_restart(&broker, &hostile)
+/// Runs an attack, and checks the peak of the node's memory. The peak is printed even after an error.
+fn attack_within(
+    broker: &Broker,
+    memory_bytes: u64,
+    run: impl FnOnce() -> Tested<Written>,
+) -> Tested<Written> {
+    let (written, peak) = watch_memory(broker, || Ok(run()))?;
+    println!("the node's RssAnon was at most {} MiB", peak >> 20);
+    let written = written?;
+    assert!(peak <= memory_bytes);
+    Ok(written)
 }
 
 fn start(has_default_limits: bool, memory_bytes: u64) -> Tested<Broker> {
@@ -125,6 +159,8 @@ fn attack(
     honest: &Tenant,
     duration: Option<Duration>,
 ) -> Tested<Written> {
+    // The checks of the HTTP ports read a record of the honest tenant.
+    write_steadily(broker, honest, || true)?;
     let over_http = HttpAttacks::new(broker, hostile, honest)?;
     let clients = ATTACKS.iter().map(|_| connect_as(broker, &hostile.user));
     let clients = clients.collect::<Tested<Vec<_>>>()?;
@@ -148,15 +184,15 @@ fn attack(
             }));
         }
         let watch = || -> Tested {
-            let (mut slowest, mut reads_bombs) = (Duration::ZERO, false);
+            let (mut slowest, mut round) = (Duration::ZERO, 0_usize);
             let is_each_refused = || refused.iter().all(|it| it.load(Ordering::Relaxed));
             while duration.map_or(!is_each_refused(), |duration| begun.elapsed() < duration) {
                 let is_late = duration.is_none() && begun.elapsed() > DEADLINE;
                 if is_late || threads.iter().any(thread::ScopedJoinHandle::is_finished) {
                     return Err(format!("not every attack was refused: {refused:?}").into());
                 }
-                reads_bombs = !reads_bombs;
-                let floods = duration.map(|_| over_http.flood(reads_bombs)).transpose()?;
+                round += 1;
+                let floods = duration.map(|_| over_http.flood(round)).transpose()?;
                 slowest = slowest.max(log_in_as_administrator(broker)?);
                 thread::sleep(if floods.is_some() { FLOOD_TIME } else { PAUSE });
             }
@@ -243,6 +279,14 @@ struct Written {
 }
 
 impl Written {
+    fn new(mut latencies: Vec<Duration>, took: Duration) -> Self {
+        let tenth = latencies.len().div_ceil(10);
+        let p99 = |part: &mut [Duration]| *part.select_nth_unstable((part.len() - 1) * 99 / 100).1;
+        let p99s = latencies.chunks_mut(tenth).map(p99).collect();
+        latencies.sort_unstable();
+        Self { latencies, took, p99s }
+    }
+
     fn per_s(&self) -> f64 {
         self.latencies.len() as f64 / self.took.as_secs_f64()
     }
@@ -275,12 +319,7 @@ fn write_steadily(
         assert_eq!(requests::produce(&mut client, &tenant.topic, batch)?.error_code, 0);
         latencies.extend((first..first + count).map(|record| due(record).elapsed()));
     }
-    let took = begun.elapsed();
-    let tenth = latencies.len().div_ceil(10);
-    let p99 = |part: &mut [Duration]| *part.select_nth_unstable((part.len() - 1) * 99 / 100).1;
-    let p99s = latencies.chunks_mut(tenth).map(p99).collect();
-    latencies.sort_unstable();
-    Ok(Written { latencies, took, p99s })
+    Ok(Written::new(latencies, begun.elapsed()))
 }
 
 /// Each limit that was reached is in the log and in the metrics, and the user has a finding.

@@ -27,27 +27,28 @@ impl<'a> HttpAttacks<'a> {
 
     /// Tries to occupy all connections of a node with few file descriptors.
     pub(super) fn reach_limits(&self) -> Tested {
-        let [_admin, mut rest, _registry] = self.start(false, FEW_CONNECTIONS)?;
+        let [_admin, mut rest, _registry] = self.start(0, FEW_CONNECTIONS)?;
         let statuses = rest.await_responses(1)?;
         assert!(statuses.contains(&429), "{statuses:?}");
         self.check_served()
     }
 
     /// Starts full floods, which last until they are dropped.
-    pub(super) fn flood(&self, reads_bombs: bool) -> Tested<[Flood; 3]> {
-        let floods = self.start(reads_bombs, [AT_ONCE; 3])?;
+    pub(super) fn flood(&self, round: usize) -> Tested<[Flood; 3]> {
+        let floods = self.start(round, [AT_ONCE; 3])?;
         self.check_served()?;
         Ok(floods)
     }
 
-    /// Starts requests that read the bombs, or else requests that last long.
-    fn start(&self, reads_bombs: bool, counts: [usize; 3]) -> Tested<[Flood; 3]> {
+    /// Starts requests that last long, that search the bombs, or that query them, depending on the round.
+    fn start(&self, round: usize, counts: [usize; 3]) -> Tested<[Flood; 3]> {
         let (broker, user, topic) = (self.broker, &self.hostile.user, &self.bombs);
-        let (page, body, offset) = if reads_bombs {
-            let search = format!("GET /console/api/search?topic={topic}&text=zzz&budget=10000");
-            (search, String::new(), "earliest")
-        } else {
-            ("POST /sql".to_owned(), slow_sql(), "latest")
+        let search = format!("GET /console/api/search?topic={topic}&text=zzz&budget=10000");
+        let query = json!({ "sql": format!("SELECT count(*) FROM \"{topic}\"") }).to_string();
+        let (page, body, offset) = match round % 3 {
+            0 => ("POST /sql", slow_sql(), "latest"),
+            1 => (search.as_str(), String::new(), "earliest"),
+            _ => ("POST /sql", query, "2"),
         };
         let read =
             format!("GET /topics/{topic}/partitions/0/records?offset={offset}&wait_ms=60000");
@@ -56,7 +57,7 @@ impl<'a> HttpAttacks<'a> {
         let schema = json!({ "type": "enum", "name": "e", "symbols": symbols }).to_string();
         let schema = json!({ "schema": schema }).to_string();
         Ok([
-            Flood::start(broker.admin(), user, &page, &body, counts[0])?,
+            Flood::start(broker.admin(), user, page, &body, counts[0])?,
             Flood::start(broker.http()?, user, &read, "", counts[1])?,
             Flood::start(broker.listener("registry")?, user, &check, &schema, counts[2])?,
         ])

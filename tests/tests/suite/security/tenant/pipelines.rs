@@ -1,0 +1,92 @@
+//! A tenant's pipeline with many slow tasks over compression bombs, and another tenant's pipeline beside it.
+
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+use vltava_tests::harness::batch::codec;
+use vltava_tests::harness::sql::Sql;
+use vltava_tests::harness::{Broker, RawBatch, RawClient, Tested, eventually, now_ms, requests};
+
+use super::super::{PASSWORD, connect_as};
+use super::Written;
+use super::attacks::Tenant;
+
+/// More tasks than a node has threads for pipelines.
+const PARTITIONS: i32 = 100;
+const PROBE_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Starts both pipelines, over empty topics.
+pub(super) fn start(broker: &Broker, hostile: &Tenant, honest: &Tenant) -> Tested {
+    let mut client = RawClient::connect(broker.bootstrap())?;
+    for (name, owner, partitions, filter) in [
+        ("hostile", hostile, PARTITIONS, " WHERE md5(repeat(s, 900000)) = 'x'"),
+        ("honest", honest, 1, ""),
+    ] {
+        for (topic, count) in [(format!("{name}_in"), partitions), (format!("{name}_out"), 1)] {
+            client.call(7, &requests::create_topic_request(&topic, count, &[]))?;
+            requests::await_elected(&mut client, &topic)?;
+        }
+        let text = format!(
+            "CREATE PIPELINE {name} AS INSERT INTO {name}_out SELECT s FROM {name}_in{filter}"
+        );
+        let sql = Sql::at(broker.admin()).logged_in(&owner.user, PASSWORD);
+        sql.run(&text)?;
+        eventually("the pipeline runs", || sql.runs(name, &text))?;
+    }
+    Ok(())
+}
+
+/// Gives each hostile task a batch that decompresses to 5 MB, and another one for each minute of the attack.
+pub(super) fn feed_bombs(broker: &Broker, duration: Duration) -> Tested {
+    let value = json!({ "s": "x", "padding": "x".repeat(5_000) }).to_string().into_bytes();
+    let mut bomb = RawBatch::of(1_000, now_ms());
+    for record in &mut bomb.records {
+        record.value = Some(value.clone());
+    }
+    bomb.attributes = codec::ZSTD;
+    bomb.payload = Some(zstd::encode_all(&bomb.encoded_records()[..], 1)?);
+    let (mut client, bomb) = (RawClient::connect(broker.bootstrap())?, bomb.encode());
+    for _ in 0..=duration.as_secs() / 60 {
+        for partition in 0..PARTITIONS {
+            let request = requests::produce_request("hostile_in", partition, -1, bomb.clone());
+            let response = client.call(requests::PRODUCE_VERSION, &request)?;
+            assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
+        }
+    }
+    Ok(())
+}
+
+/// Runs `work`, and meanwhile measures how long one record at a time takes through the honest pipeline.
+pub(super) fn probe<T>(
+    broker: &Broker,
+    honest: &Tenant,
+    work: impl FnOnce() -> Tested<T>,
+) -> Tested<(T, Written)> {
+    let mut client = connect_as(broker, &honest.user)?;
+    std::thread::scope(|scope| {
+        let (working, ended) = channel::<()>();
+        let prober = scope.spawn(move || -> Tested<Written> {
+            let (begun, mut latencies) = (Instant::now(), vec![pass_record(&mut client)?]);
+            while ended.recv_timeout(PROBE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                latencies.push(pass_record(&mut client)?);
+            }
+            Ok(Written::new(latencies, begun.elapsed()))
+        });
+        let done = work()?;
+        drop(working);
+        Ok((done, prober.join().map_err(|_| "the prober has panicked")??))
+    })
+}
+
+fn pass_record(client: &mut RawClient) -> Tested<Duration> {
+    let end = requests::list_offsets(client, 7, "honest_out", -1)?.offset;
+    let fetch =
+        requests::fetch_request("honest_out", end).with_min_bytes(1).with_max_wait_ms(5_000);
+    let (begun, batch) = (Instant::now(), RawBatch::of_value(r#"{"s":"x"}"#, now_ms()));
+    assert_eq!(requests::produce(client, "honest_in", batch.encode())?.error_code, 0);
+    eventually("the honest pipeline writes the record", || {
+        Ok(requests::fetch_with(client, &fetch)?.high_watermark > end)
+    })?;
+    Ok(begun.elapsed())
+}
