@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use vltava_metadata::limits::{OVERRIDES, USER_PREFIX};
+use vltava_metadata::limits::{Limit, OVERRIDES, USER_PREFIX};
 
 use super::{About, Commands, Finding, Level, Rule, step};
 use crate::limits::LimitStats;
@@ -59,15 +59,23 @@ fn user(limits: &[(i32, &LimitStats)], commands: &Commands) -> Option<Finding> {
         None if setting == "max.connections" => format!("raise {setting} and `ulimit -Hn`"),
         None => format!("raise {setting}"),
     };
+    let remedy = if worst.setting == Limit::HttpRequests.setting() {
+        step(
+            "This limit is not a setting. Send fewer requests at a time, or spread them over the nodes:",
+            commands.plain("cluster status"),
+        )
+    } else {
+        step(
+            format!("If the user needs that much, {advice}. To see the current values:"),
+            commands.plain(&format!("config describe broker {node}")),
+        )
+    };
     Some(Finding {
         level,
         rule: Rule::UserAtLimit,
         title,
         cause,
-        steps: vec![step(
-            format!("If the user needs that much, {advice}. To see the current values:"),
-            commands.plain(&format!("config describe broker {node}")),
-        )],
+        steps: vec![remedy],
         about: About::User(user.clone()),
     })
 }

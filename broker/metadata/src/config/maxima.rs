@@ -20,7 +20,7 @@ macro_rules! limits {
         impl Limit {
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
-            /// The key that sets it.
+            /// The key that sets it. `HttpRequests` has only a name, because the listeners fix its values.
             pub fn setting(self) -> &'static str {
                 match self {
                     $(Self::$name => $setting,)*
@@ -71,6 +71,7 @@ limits! {
         config.group_share_max_share_sessions;
     FetchSessions: "max.incremental.fetch.session.cache.slots", "fetch sessions",
         config.max_incremental_fetch_session_cache_slots;
+    HttpRequests: "http.requests", "concurrent HTTP requests of one kind", i64::MAX;
 }
 
 /// The value of each limit.
@@ -136,7 +137,7 @@ mod tests {
 
     #[test]
     fn every_limit_has_a_key() {
-        for limit in Limit::ALL {
+        for limit in Limit::ALL.iter().filter(|it| **it != Limit::HttpRequests) {
             assert!(broker_key(limit.setting()).is_some(), "{limit:?}");
         }
     }

@@ -106,7 +106,9 @@ impl Turns {
     pub(super) async fn take(&self, access: &Access, turn: Turn) -> Result<Held, OverQuota> {
         let pool = access.portion(&self.0[turn as usize]);
         let held = pool.reserve(1, Instant::now() + TURN_WAIT_MAX).await;
-        held.map_err(|limit| OverQuota::limit(access.sender().user, limit, turn.unit()))
+        held.map_err(|limit| {
+            OverQuota::limit(access.sender().user, limit, turn.unit()).counted(access)
+        })
     }
 }
 

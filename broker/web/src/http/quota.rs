@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use vltava_metadata::limits::{Exceeded, Limit};
 use vltava_metadata::quotas::QuotaKey;
 use vltava_node::access::Access;
 use vltava_node::limits::quotas::{Account, HTTP_CLIENT_ID};
@@ -34,6 +35,16 @@ impl OverQuota {
         let cause = Cause::Limit { limit, unit };
         tracing::warn!(user, reason = %cause, "HTTP request rejected");
         Self { cause, seconds: 1 }
+    }
+
+    /// Counts a rejection by a limit for the metrics and the findings. Quotas have their own.
+    pub(super) fn counted(self, access: &Access) -> Self {
+        if let Cause::Limit { limit: Exhausted::User(max) | Exhausted::Node(max), .. } = self.cause
+        {
+            let (limit, user) = (Limit::HttpRequests, access.sender().user.to_owned());
+            access.limits().refuse(Exceeded { limit, user, wanted: max + 1, max });
+        }
+        self
     }
 }
 

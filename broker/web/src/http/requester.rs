@@ -83,7 +83,8 @@ impl Requester {
     pub(crate) fn admit(&self, access: &Access) -> Result<(), OverQuota> {
         let sender = access.sender();
         if sender.is_limited && self.0.held.get().is_none() {
-            let held = self.0.in_progress.admit(sender.user, self.ip())?;
+            let held = self.0.in_progress.admit(sender.user, self.ip());
+            let held = held.map_err(|over| over.counted(access))?;
             self.0.held.get_or_init(|| held);
         }
         self.activate();

@@ -325,8 +325,8 @@ fn write_steadily(
 /// Each limit that was reached is in the log and in the metrics, and the user has a finding.
 fn check_reports(broker: &Broker, user: &str) -> Tested {
     let metrics = http::request(broker.admin(), "GET /metrics", &[], "")?.body;
-    let settings = ATTACKS.iter().filter_map(|attack| attack.setting).chain(["max.connections"]);
-    for setting in settings {
+    let settings = ATTACKS.iter().filter_map(|attack| attack.setting);
+    for setting in settings.chain(["max.connections", "http.requests"]) {
         let series = format!("vltava_limit_refusals_total{{setting=\"{setting}\"}} ");
         let count = metrics.lines().find_map(|line| line.strip_prefix(&series));
         assert!(count.is_some_and(|count| count != "0"), "{series}{count:?}");
