@@ -17,7 +17,7 @@ pub use self::pipelines::restart_step;
 pub use self::rule::Rule;
 pub use self::statements::statement_warnings;
 use crate::action::Action;
-use crate::health::{DELETED_LINE_END, HealthProblem, ProblemKind};
+use crate::health::{DELETED_LINE_END, HealthProblem, MEMORY_LINE_START, ProblemKind};
 use crate::overview::all_pipelines;
 use crate::stats::{GroupKind, NodeStats, all_clients};
 use crate::text::sentence;
@@ -369,10 +369,7 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
         ProblemKind::CertificateInvalid
         | ProblemKind::CertificateExpiring
         | ProblemKind::CertificateNotReloaded => return certificates::finding(id, problem),
-        ProblemKind::WorkFailing => (
-            format!("Background work on node {id} keeps failing"),
-            step("For the cause, see its log:", "journalctl -u vltava".to_owned()),
-        ),
+        ProblemKind::WorkFailing => work_failing(id, &problem.line, commands),
         ProblemKind::CleanupPaused => cleanup_paused(commands),
         ProblemKind::ReplicasAbandoned | ProblemKind::Other => {
             (format!("Node {id} has a problem"), step("For details, see its log:", log))
@@ -380,6 +377,16 @@ fn health(node: &NodeStats, problem: &HealthProblem, commands: &Commands) -> Opt
     };
     let level = if problem.kind.is_warning() { Level::Warning } else { Level::Critical };
     Some(Finding { level, rule, title, cause: sentence(&problem.line), steps: vec![step], about })
+}
+
+fn work_failing(id: i32, line: &str, commands: &Commands) -> (String, Step) {
+    if !line.starts_with(MEMORY_LINE_START) {
+        let log = step("For the cause, see its log:", "journalctl -u vltava".to_owned());
+        return (format!("Background work on node {id} keeps failing"), log);
+    }
+    let advice = "Reduce its load, or raise memory.bytes and restart it. To see its settings:";
+    let settings = commands.plain(&format!("config describe broker {id}"));
+    (format!("Node {id} is short of memory"), step(advice, settings))
 }
 
 #[cfg(test)]

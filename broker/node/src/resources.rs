@@ -131,7 +131,7 @@ impl Resources {
 
 impl Use {
     /// All uses, each with its name in the metrics.
-    pub(crate) fn all() -> impl Iterator<Item = (Self, &'static str)> {
+    pub fn all() -> impl Iterator<Item = (Self, &'static str)> {
         USES.into_iter().map(|(of, name, ..)| (of, name))
     }
 

@@ -199,7 +199,7 @@ impl Api {
     async fn admit(&self, headers: &HeaderMap) -> Result<(), RestError> {
         self.usage.admit(&self.access, QuotaKey::ProducerByteRate).await?;
         let bytes = announced(headers).unwrap_or(0).min(BODY_BYTES_MAX);
-        let has_memory = self.access.memory(Use::HttpBodies).has(bytes)
+        let has_memory = self.access.memory(Use::HttpBodies).admit(bytes).is_ok()
             && self.access.has_append_capacity(bytes);
         if has_memory { Ok(()) } else { Err(RestError::busy()) }
     }

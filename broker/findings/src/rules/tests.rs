@@ -38,10 +38,14 @@ fn only_a_single_replica_gets_the_advice_to_truncate_it() {
 
 #[test]
 fn failing_work_is_a_warning_with_its_own_title() {
-    let line = "this node cannot compact partition t-0".to_owned();
-    let problems = vec![HealthProblem { kind: ProblemKind::WorkFailing, line }];
-    let found = of_node(NodeStats { node: 2, problems, ..NodeStats::default() });
-    assert_eq!(titles(&found), ["W Background work on node 2 keeps failing"]);
+    for (line, title) in [
+        ("this node cannot compact partition t-0", "W Background work on node 2 keeps failing"),
+        (crate::health::MEMORY_LINE_START, "W Node 2 is short of memory"),
+    ] {
+        let problems = vec![HealthProblem { kind: ProblemKind::WorkFailing, line: line.into() }];
+        let found = of_node(NodeStats { node: 2, problems, ..NodeStats::default() });
+        assert_eq!(titles(&found), [title]);
+    }
 }
 
 #[test]

@@ -4,16 +4,21 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use vltava_findings::health::{
-    ABANDONED_LINE_START, HealthProblem, METADATA_LINE_START, ProblemKind, REPLICATED_LINE_END,
+    ABANDONED_LINE_START, HealthProblem, MEMORY_LINE_START, METADATA_LINE_START, ProblemKind,
+    REPLICATED_LINE_END,
 };
 use vltava_findings::text::{bytes, plural};
 use vltava_metadata::{ClusterVersion, MetadataImage};
 use vltava_node::Node;
 use vltava_node::partition::{Leadership, Partition, PartitionStatus};
 use vltava_node::partitions::Unopened;
+use vltava_node::resources::Use;
 use vltava_protocol::ids::{NodeId, PartitionIndex, TopicId};
 
 use super::certificates;
+
+/// A wait for memory is reported once it is as long as the default request timeout of Kafka's clients.
+const MEMORY_WAIT_SECONDS: u64 = 30;
 
 /// All problems of the node.
 pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
@@ -96,6 +101,7 @@ pub fn health_problems(node: &Node) -> Vec<HealthProblem> {
     problems.extend(suspects(node));
     problems.extend(damaged_records(&others));
     problems.extend(failing_work(node, &others));
+    problems.extend(memory_waits(node));
     problems.extend(lost_producers(node));
     problems.extend(abandoned_replicas(node));
     problems.extend(paused_cleanup(&node.follower.image()));
@@ -193,6 +199,22 @@ fn failing_work(node: &Node, partitions: &[Arc<Partition>]) -> Option<HealthProb
     failed.extend(log_dir.failures.lasting(Instant::now()).into_iter().map(str::to_owned));
     let line = format!("this node cannot {}", failed.join(", and cannot "));
     (!failed.is_empty()).then_some(HealthProblem { kind: ProblemKind::WorkFailing, line })
+}
+
+/// The memory pools with a long wait. Rebuilds and compactions always take turns, so they are left out.
+fn memory_waits(node: &Node) -> Option<HealthProblem> {
+    let pools: Vec<&str> = Use::all()
+        .filter(|(of, _)| !matches!(of, Use::Rebuilds | Use::Compaction))
+        .filter(|(of, _)| node.resources.pool(*of).longest_wait().as_secs() >= MEMORY_WAIT_SECONDS)
+        .map(|(_, name)| name)
+        .collect();
+    if pools.is_empty() || node.follower.image().version < ClusterVersion::V6 {
+        return None;
+    }
+    let pools = pools.join(", ");
+    let line =
+        format!("{MEMORY_LINE_START} for over {MEMORY_WAIT_SECONDS} s, in these pools: {pools}");
+    Some(HealthProblem { kind: ProblemKind::WorkFailing, line })
 }
 
 /// Partitions that have lost the state of producers whose records were deleted.

@@ -4,6 +4,7 @@ use std::fmt;
 
 use vltava_node::Node;
 use vltava_node::access::memory::MemoryUsage;
+use vltava_node::resources::Use;
 use vltava_node::telemetry::metrics::Page;
 
 pub(super) fn write(node: &Node, page: &mut Page<'_>) -> fmt::Result {
@@ -13,6 +14,11 @@ pub(super) fn write(node: &Node, page: &mut Page<'_>) -> fmt::Result {
     page.gauges("memory_pool_limit_bytes", "Size of a memory pool", limits)?;
     let used = pools.iter().map(|pool| ([("pool", pool.name.as_str())], pool.used_bytes));
     page.gauges("memory_pool_used_bytes", "Memory that is reserved in a pool", used)?;
+    let labeled = || Use::all().map(|(of, name)| ([("pool", name)], node.resources.pool(of)));
+    let rejections = labeled().map(|(label, pool)| (label, pool.rejections()));
+    page.counters("memory_pool_rejections", "Requests that got no memory of a pool", rejections)?;
+    let waits = labeled().map(|(label, pool)| (label, pool.longest_wait().as_secs_f64()));
+    page.gauges("memory_pool_wait_seconds", "Longest current wait for a memory pool", waits)?;
     let waiting = pools.iter().map(|pool| ([("pool", pool.name.as_str())], pool.waiting));
     page.gauges("memory_pool_waiting", "Reservations that wait for the memory of a pool", waiting)
 }

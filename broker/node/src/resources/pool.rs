@@ -10,8 +10,9 @@
 //! All waiting is cancel-safe.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -45,7 +46,9 @@ struct Common {
     unreserved: Semaphore,
     users: Mutex<BTreeMap<String, Weak<Semaphore>>>,
     used: AtomicUsize,
-    waiting: AtomicUsize,
+    /// When each reservation that waits began to wait, in that order.
+    waiting: Mutex<BTreeMap<u64, Instant>>,
+    rejections: AtomicU64,
 }
 
 /// A part of a pool. Dropping it releases that part.
@@ -81,7 +84,8 @@ impl Pool {
             unreserved: Semaphore::new(total - reserve),
             users: Mutex::default(),
             used: AtomicUsize::new(0),
-            waiting: AtomicUsize::new(0),
+            waiting: Mutex::default(),
+            rejections: AtomicU64::new(0),
         };
         Self { common: Arc::new(common), user: None }
     }
@@ -114,7 +118,22 @@ impl Pool {
 
     /// The number of reservations that wait, of all users.
     pub fn waiting(&self) -> usize {
-        self.common.waiting.load(Ordering::Relaxed)
+        self.common.waiting.lock().len()
+    }
+
+    /// How long the oldest of them has waited.
+    pub fn longest_wait(&self) -> Duration {
+        self.common.waiting.lock().values().next().map_or(Duration::ZERO, Instant::elapsed)
+    }
+
+    /// The number of reservations that have missed their deadline, or were not [admitted](Self::admit).
+    pub fn rejections(&self) -> u64 {
+        self.common.rejections.load(Ordering::Relaxed)
+    }
+
+    /// Checks that the pool [has](Self::has) `amount`, and counts a rejection otherwise.
+    pub fn admit(&self, amount: usize) -> Result<(), Exhausted> {
+        if self.has(amount) { Ok(()) } else { Err(self.reject(amount)) }
     }
 
     /// Whether `amount` could be reserved without waiting.
@@ -149,7 +168,7 @@ impl Pool {
     /// Reserves `amount`, and waits for it at most until `deadline`.
     pub async fn reserve(&self, amount: usize, deadline: Instant) -> Result<Held, Exhausted> {
         let held = timeout_at(deadline, self.acquire(amount)).await;
-        held.map_err(|_| self.exhausted(self.counted(amount)))
+        held.map_err(|_| self.reject(amount))
     }
 
     /// Reserves `amount`, however long that takes. Callers that already hold a part of this pool could wait
@@ -187,6 +206,11 @@ impl Pool {
         }
         self.common.used.fetch_add(amount, Ordering::Relaxed);
         Held { pool: self.clone(), amount }
+    }
+
+    fn reject(&self, amount: usize) -> Exhausted {
+        self.common.rejections.fetch_add(1, Ordering::Relaxed);
+        self.exhausted(self.counted(amount))
     }
 
     fn exhausted(&self, amount: usize) -> Exhausted {
@@ -241,18 +265,23 @@ impl Drop for Held {
 }
 
 /// Counts a reservation while it waits.
-struct Waiting<'a>(&'a AtomicUsize);
+struct Waiting<'a> {
+    all: &'a Mutex<BTreeMap<u64, Instant>>,
+    number: u64,
+}
 
 impl<'a> Waiting<'a> {
-    fn begin(count: &'a AtomicUsize) -> Self {
-        count.fetch_add(1, Ordering::Relaxed);
-        Self(count)
+    fn begin(all: &'a Mutex<BTreeMap<u64, Instant>>) -> Self {
+        let mut waiting = all.lock();
+        let number = waiting.last_key_value().map_or(0, |(last, _)| last + 1);
+        waiting.insert(number, Instant::now());
+        Self { all, number }
     }
 }
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
+        self.all.lock().remove(&self.number);
     }
 }
 
@@ -262,8 +291,6 @@ async fn wait_for(semaphore: Option<&Semaphore>, amount: usize) -> Option<Semaph
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     fn pool() -> Pool {
@@ -293,11 +320,11 @@ mod tests {
         let mut held = ada.acquire(5).await;
         let mut waiting = Box::pin(ada.acquire(2));
         assert!(timeout_at(soon(), &mut waiting).await.is_err());
-        assert_eq!(ada.waiting(), 1);
+        assert_eq!((ada.waiting(), ada.longest_wait().as_secs()), (1, 1));
         assert!(ada.of(Some("bob")).try_reserve(3).is_ok());
         held.shrink_to(3);
         assert_eq!(timeout_at(soon(), waiting).await.unwrap().amount(), 2);
-        assert_eq!((ada.used(), ada.waiting()), (3, 0));
+        assert_eq!((ada.used(), ada.waiting(), ada.longest_wait()), (3, 0, Duration::ZERO));
     }
 
     #[tokio::test(start_paused = true)]
@@ -308,6 +335,6 @@ mod tests {
         drop(other);
         assert_eq!(large.grow_to(100, soon()).await, Ok(()));
         assert_eq!(large.grow_to(200, soon()).await, Ok(()));
-        assert_eq!(ada.used(), 5);
+        assert_eq!((ada.used(), ada.rejections()), (5, 1));
     }
 }
