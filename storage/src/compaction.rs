@@ -31,7 +31,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use vltava_protocol::ids::{LeaderEpoch, Offset, ProducerId};
 use vltava_protocol::record::batch::{BatchHeader, verify_crc};
-use vltava_protocol::record::record::Record;
+use vltava_protocol::record::memory::BatchMemory;
+use vltava_protocol::record::record::{Record, Records};
 
 use self::key_map::KeyMap;
 use self::rewriter::Rewriter;
@@ -88,6 +89,11 @@ pub struct Compacted {
 pub trait Pace {
     /// Called after each `bytes` of reading or writing. May sleep. Returns `false` to end the run.
     fn spend(&mut self, bytes: u64) -> bool;
+
+    /// The memory for large batches. A run holds none of it while it calls [`Self::spend`].
+    fn memory(&self) -> BatchMemory {
+        BatchMemory::default()
+    }
 }
 
 /// Runs at full speed.
@@ -170,7 +176,7 @@ impl Compaction {
         let start = self.view.compacted_end.max(self.view.log_start_offset);
         let mut dirty = Dirty { keys: KeyMap::new(start, keys_max), end: start };
         let mut is_full = false;
-        let mut inflated = Vec::new();
+        let (memory, mut inflated) = (pace.memory(), Vec::new());
         self.visit(
             start,
             |_| true,
@@ -183,7 +189,8 @@ impl Compaction {
                 *read_bytes += batch.len() as u64;
                 let counts = !aborted.has(header) || planted(Bug::AbortedKeyCounts);
                 if counts && !header.attributes.is_control() {
-                    for_each(header, batch, &mut inflated, |offset, record| {
+                    let payload = memory.payload(header, batch, &mut inflated).map_err(invalid)?;
+                    for_each(header, &payload, |offset, record| {
                         // The log may start in the middle of a batch.
                         if let Some(key) = record.key.filter(|_| offset >= start) {
                             dirty.keys.insert(key, offset);
@@ -210,7 +217,7 @@ impl Compaction {
     ) -> Result<(), CompactionError> {
         let (start, log_end) = (self.view.log_start_offset, self.view.high_watermark);
         let dropped = if planted(Bug::TombstoneRemovedAlone) { dirty.end } else { self.dropped };
-        let mut inflated = Vec::new();
+        let (memory, mut inflated) = (pace.memory(), Vec::new());
         let has_last = |header: &BatchHeader| {
             let replaced = dirty.keys.replaced_in(header.base_offset, header.end_offset());
             let is_data = !aborted.has(header) && !header.attributes.is_control();
@@ -237,19 +244,20 @@ impl Compaction {
                         && (record.value.is_some() || offset >= dropped)
             };
             let mut kept = 0;
-            for_each(header, batch, &mut inflated, |offset, record| {
+            let payload = memory.payload(header, batch, &mut inflated).map_err(invalid)?;
+            for_each(header, &payload, |offset, record| {
                 kept += i32::from(is_kept(offset, record));
             })?;
             if kept == header.record_count && rewriter.takes_whole(header) {
                 let mut tombstones = Vec::new();
-                for_each(header, batch, &mut inflated, |offset, record| {
+                for_each(header, &payload, |offset, record| {
                     if record.value.is_none() {
                         tombstones.push(offset);
                     }
                 })?;
                 rewriter.add_whole(header, batch, &tombstones)?;
             } else if kept > 0 {
-                for record in header.records(batch, &mut inflated).map_err(invalid)? {
+                for record in Records::new(&payload, header.record_count) {
                     let record = record.map_err(invalid)?;
                     let offset = header.offset_of(record.offset_delta);
                     if is_kept(offset, &record) {
@@ -327,11 +335,10 @@ impl Aborted {
 /// Calls `visit` with each record of a batch and its offset.
 fn for_each(
     header: &BatchHeader,
-    batch: &Bytes,
-    inflated: &mut Vec<u8>,
+    payload: &[u8],
     mut visit: impl FnMut(Offset, &Record<'_>),
 ) -> Result<(), CompactionError> {
-    for record in header.records(batch, inflated).map_err(invalid)? {
+    for record in Records::new(payload, header.record_count) {
         let record = record.map_err(invalid)?;
         visit(header.offset_of(record.offset_delta), &record);
     }

@@ -6,15 +6,21 @@
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use vltava_protocol::record::TimestampType;
 use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, BatchHeader};
 use vltava_protocol::record::compression::INFLATED_BYTES_MAX;
 use vltava_protocol::record::inflating::{Inflating, RecordHeads};
+use vltava_protocol::record::memory::has_large_window;
 
 use crate::error::{ReadError, damaged};
 use crate::read_view::ReadView;
 use crate::segment::Segment;
+
+/// Lookups decompress one batch with a large window at a time. They cannot wait for a reservation instead,
+/// because they may hold a core for which the holder of that memory waits.
+static LARGE_WINDOW: Mutex<()> = Mutex::new(());
 
 /// A record found by time: its offset, its timestamp, and the epoch of its batch.
 pub type TimedOffset = (Offset, Timestamp, LeaderEpoch);
@@ -132,6 +138,7 @@ fn first_record(
         return Ok(Some((header.base_offset.max(from), header.max_timestamp)));
     }
     let codec = header.attributes.codec().ok_or("an unknown codec")?;
+    let _alone = has_large_window(header, batch).then(|| LARGE_WINDOW.lock());
     let inflating = Inflating::new(codec, &batch[BATCH_HEADER_BYTES..], INFLATED_BYTES_MAX);
     let inflating = inflating.map_err(|error| error.to_string())?;
     for record in RecordHeads::new(inflating, header.record_count) {

@@ -26,6 +26,7 @@ use self::schemas::{NoSchema, SchemaRequest, SchemaTicket};
 use crate::crash_notes::CrashNotes;
 
 pub mod calls;
+pub mod capacity;
 pub mod quota;
 pub mod remote;
 pub mod schemas;
@@ -130,7 +131,12 @@ pub trait LogAccess: Send + Sync {
         Some("this host calls no workers".to_owned())
     }
 
-    /// The memory for the large batches that a task reads. The task's thread blocks while it waits for that.
+    /// The threads and the memory for a task with a changelog; `None` if they are not limited.
+    fn capacity(&self) -> Option<Box<dyn capacity::TaskCapacity>> {
+        None
+    }
+
+    /// The memory for the large batches that a sink reads. The sink's thread blocks while it waits for that.
     fn batch_memory(&self) -> BatchMemory {
         BatchMemory::default()
     }

@@ -14,12 +14,12 @@ use vltava_protocol::ids::{
     LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicName, TopicPartition,
 };
 use vltava_protocol::record::batch::{BatchHeader, split_batches};
-use vltava_protocol::record::memory::BatchMemory;
 use vltava_protocol::record::record::{Headers, RecordError, Records};
 
 use crate::bugs::{Bug, planted};
 use crate::crash_notes::TaskNotes;
 use crate::log_access::Position;
+use crate::log_access::capacity::Permits;
 use crate::record::RawRecord;
 use crate::repartition::{Idle, Progress, RepartitionInput, is_repartition, is_weighted};
 use crate::schemas::decoder::DecodedParts;
@@ -65,7 +65,7 @@ pub struct StreamTask {
     step_bytes_max: usize,
     /// One per input, while the task has a turn: notes what is being processed, in case the process crashes.
     notes: Vec<TaskNotes>,
-    batch_memory: BatchMemory,
+    pub(crate) permits: Permits,
 }
 
 /// An input partition of a task.
@@ -103,8 +103,7 @@ impl Input {
 impl StreamTask {
     pub(crate) fn new(inputs: Vec<Input>, resources: Resources) -> Self {
         let (stop, step_bytes_max, notes) = (None, usize::MAX, Vec::new());
-        let batch_memory = BatchMemory::default();
-        Self { inputs, resources, stop, step_bytes_max, notes, batch_memory }
+        Self { inputs, resources, stop, step_bytes_max, notes, permits: Permits::new(None) }
     }
 
     /// Does some work with crash notes: see [`crate::crash_notes`].

@@ -14,6 +14,7 @@ pub use self::pool::{Exhausted, Held, Pool, PoolLimits};
 mod cpu;
 mod machine;
 mod pool;
+mod task_capacity;
 
 const MIB: usize = 1 << 20;
 /// A smaller `memory.bytes` counts as this.
@@ -22,6 +23,10 @@ const BYTES_MIN: usize = 256 * MIB;
 const BYTES_AMPLE: usize = 8192 * MIB;
 /// The memory is divided into this many parts. Those that no use gets are for the memory outside the pools.
 const PARTS: usize = 64;
+/// The SQL pipelines of one owner process records on one thread per core, or on this many if that is more.
+const OWNER_THREADS_MIN: usize = 8;
+/// Readers that wait for memory must not fill the blocking pool: a producer needs it to release that memory.
+const READERS: PoolLimits = PoolLimits { total: 128, per_user: 32, reserve: 0 };
 
 /// What memory is used for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -44,6 +49,8 @@ pub enum Use {
     Queries,
     /// The state stores of pipelines. The stream runtime takes only the size, and counts for itself.
     PipelineState,
+    /// The decompressed records that the tasks of SQL pipelines keep between their turns.
+    PipelineInputs,
     /// The comparison of a table with its rebuild.
     Rebuilds,
     /// The keys of the log that is being compacted.
@@ -53,7 +60,7 @@ pub enum Use {
 }
 
 /// Each use in the order of the enum, with its name, its parts of the memory, and its maximum in bytes.
-const USES: [(Use, &str, usize, usize); 12] = [
+const USES: [(Use, &str, usize, usize); 13] = [
     (Use::KafkaRequests, "kafka_requests", 4, 256 * MIB),
     (Use::PeerRequests, "peer_requests", 2, 128 * MIB),
     (Use::PeerAppends, "peer_appends", 4, usize::MAX),
@@ -63,6 +70,7 @@ const USES: [(Use, &str, usize, usize); 12] = [
     (Use::WorkerResponses, "worker_responses", 2, 256 * MIB),
     (Use::Queries, "queries", 12, 1024 * MIB),
     (Use::PipelineState, "pipeline_state", 10, 1024 * MIB),
+    (Use::PipelineInputs, "pipeline_inputs", 2, 256 * MIB),
     (Use::Rebuilds, "rebuilds", 2, 128 * MIB),
     (Use::Compaction, "compaction", 2, 128 * MIB),
     (Use::SchemaCache, "schema_cache", 1, 64 * MIB),
@@ -74,6 +82,8 @@ pub struct Resources {
     pub cpu: CpuPool,
     bytes: usize,
     pools: [Pool; USES.len()],
+    task_threads: Pool,
+    readers: Pool,
 }
 
 impl Default for Resources {
@@ -102,7 +112,16 @@ impl Resources {
             let total = own_setting(of).unwrap_or((bytes / PARTS * parts).min(bytes_max));
             Pool::with_limits(of.limits(total))
         });
-        Self { cpu: CpuPool::new(cores()), bytes, pools }
+        let per_user = cores().max(OWNER_THREADS_MIN);
+        let task_threads =
+            Pool::with_limits(PoolLimits { total: usize::MAX, per_user, reserve: 0 });
+        Self {
+            cpu: CpuPool::new(cores()),
+            bytes,
+            pools,
+            task_threads,
+            readers: Pool::with_limits(READERS),
+        }
     }
 
     /// The effective value of `memory.bytes`.
@@ -119,6 +138,17 @@ impl Resources {
     pub(crate) fn batch_memory(&self, user: &str, runtime: Handle) -> BatchMemory {
         let pool = self.pool(Use::Decompression).of(Some(user));
         BatchMemory::new(move |bytes| runtime.block_on(pool.acquire(bytes)))
+    }
+
+    /// Waits until `user` may start another reader. It counts until its memory is dropped.
+    pub(crate) async fn admit_reader(&self, user: &str) -> BatchMemory {
+        let place = self.readers.of(Some(user)).acquire(1).await;
+        let (pool, runtime) = (self.pool(Use::Decompression).of(Some(user)), Handle::current());
+        BatchMemory::new(move |bytes| {
+            // This moves the place into the closure.
+            let _ = &place;
+            runtime.block_on(pool.acquire(bytes))
+        })
     }
 
     /// The memory of one SQL query, in bytes. A small node runs fewer queries instead of tiny ones, but has
@@ -146,7 +176,9 @@ impl Use {
             Self::KafkaRequests | Self::PeerRequests => {
                 PoolLimits { total: total.max(2), per_user: total / 2, reserve: 0 }
             }
-            Self::PeerAppends => PoolLimits { per_user: (total / 2).min(256 * MIB), ..whole },
+            Self::PeerAppends | Self::PipelineInputs => {
+                PoolLimits { per_user: (total / 2).min(256 * MIB), ..whole }
+            }
             // The largest response must count in full.
             Self::WorkerResponses => PoolLimits { per_user: (total / 4).max(16 * MIB), ..whole },
             _ => whole,

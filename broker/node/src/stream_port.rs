@@ -25,6 +25,7 @@ use vltava_protocol::record::memory::BatchMemory;
 use vltava_protocol::version::ClusterVersion;
 use vltava_streams::CrashNotes;
 use vltava_streams::log_access::calls::{CallRequest, CallTicket};
+use vltava_streams::log_access::capacity::TaskCapacity;
 use vltava_streams::log_access::quota::TaskQuota;
 use vltava_streams::log_access::schemas::{NoSchema, SchemaRequest, SchemaTicket};
 use vltava_streams::log_access::{
@@ -322,11 +323,16 @@ impl LogAccess for NodeLogs {
     }
 
     fn batch_memory(&self) -> BatchMemory {
-        // The code of a pipeline in Rust could block while it holds a reservation.
         let (Some(node), Some(running)) = (self.node.upgrade(), self.statement.as_ref()) else {
             return BatchMemory::default();
         };
-        node.resources.batch_memory(&running.statement.owner, self.tasks.clone())
+        node.resources.batch_memory(&running.user(), self.tasks.clone())
+    }
+
+    fn capacity(&self) -> Option<Box<dyn TaskCapacity>> {
+        // The code of a pipeline in Rust could block while it holds a permit.
+        let user = self.statement.as_ref()?.user();
+        Some(self.node.upgrade()?.resources.task_capacity(&user))
     }
 
     fn quota(&self) -> Option<Box<dyn TaskQuota>> {

@@ -13,6 +13,8 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
+use zstd::zstd_safe::{find_frame_compressed_size, get_frame_content_size};
+
 use super::batch::{BATCH_HEADER_BYTES, BatchHeader};
 use super::compression::{Codec, CompressionError, INFLATED_BYTES_MAX, decompress};
 
@@ -48,25 +50,11 @@ impl BatchMemory {
         batch: &'a [u8],
         buffer: &'a mut Vec<u8>,
     ) -> Result<Payload<'a>, CompressionError> {
-        let unreserved =
-            |bytes: &'a [u8]| Payload { bytes: Cow::Borrowed(bytes), reservation: None };
-        let codec = header.attributes.codec().filter(|codec| *codec != Codec::None);
-        let (Some(reserve), Some(codec)) = (&self.0, codec) else {
-            return header.payload(batch, buffer).map(unreserved);
-        };
-        let compressed = &batch[BATCH_HEADER_BYTES..];
-        buffer.clear();
-        match decompress(codec, compressed, UNRESERVED_BYTES_MAX, buffer) {
-            Ok(()) => Ok(unreserved(buffer.as_slice())),
-            Err(CompressionError::TooLarge(_)) => {
-                *buffer = Vec::new();
-                let reservation = Some(reserve(INFLATED_BYTES_MAX));
-                // A growing buffer would leave copies behind. Pages that are not written take no memory.
-                let mut bytes = Vec::with_capacity(INFLATED_BYTES_MAX);
-                decompress(codec, compressed, INFLATED_BYTES_MAX, &mut bytes)?;
-                Ok(Payload { bytes: Cow::Owned(bytes), reservation })
+        match &self.0 {
+            Some(reserve) => {
+                Payload::read(header, batch, buffer, || Some(reserve(INFLATED_BYTES_MAX)))
             }
-            Err(error) => Err(error),
+            None => header.payload(batch, buffer).map(Payload::unreserved),
         }
     }
 }
@@ -77,7 +65,37 @@ impl fmt::Debug for BatchMemory {
     }
 }
 
-impl Payload<'_> {
+impl<'a> Payload<'a> {
+    /// Records that are uncompressed already.
+    pub fn unreserved(bytes: &'a [u8]) -> Self {
+        Self { bytes: Cow::Borrowed(bytes), reservation: None }
+    }
+
+    /// Like [`BatchMemory::payload`], but calls `reserve` for a reservation of [`INFLATED_BYTES_MAX`]. Fails
+    /// with [`CompressionError::TooLarge`] if that returns `None`.
+    pub fn read<T: 'static>(
+        header: &BatchHeader,
+        batch: &'a [u8],
+        buffer: &'a mut Vec<u8>,
+        reserve: impl FnOnce() -> Option<T>,
+    ) -> Result<Self, CompressionError> {
+        let Some(codec) = header.attributes.codec().filter(|codec| *codec != Codec::None) else {
+            return header.payload(batch, buffer).map(Self::unreserved);
+        };
+        let compressed = &batch[BATCH_HEADER_BYTES..];
+        buffer.clear();
+        match decompress(codec, compressed, UNRESERVED_BYTES_MAX, buffer) {
+            Ok(()) => Ok(Self::unreserved(buffer.as_slice())),
+            Err(error @ CompressionError::TooLarge(_)) => {
+                *buffer = Vec::new();
+                let Some(reserved) = reserve() else { return Err(error) };
+                let bytes = Cow::Owned(decompress_large(codec, compressed)?);
+                Ok(Self { bytes, reservation: Some(Box::new(reserved)) })
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     /// Whether the bytes are in reserved memory, instead of the batch or the reader's buffer.
     pub fn is_reserved(&self) -> bool {
         self.reservation.is_some()
@@ -92,11 +110,61 @@ impl Deref for Payload<'_> {
     }
 }
 
+fn decompress_large(codec: Codec, compressed: &[u8]) -> Result<Vec<u8>, CompressionError> {
+    if codec == Codec::Zstd {
+        // In a single call, zstd uses the output as its window.
+        let bytes = zstd::bulk::decompress(compressed, INFLATED_BYTES_MAX);
+        return bytes.map_err(|error| CompressionError::Codec(codec, error));
+    }
+    // A growing buffer would leave copies behind. Pages that are not written take no memory.
+    let mut bytes = Vec::with_capacity(INFLATED_BYTES_MAX);
+    decompress(codec, compressed, INFLATED_BYTES_MAX, &mut bytes)?;
+    Ok(bytes)
+}
+
+/// Whether decompressing a batch in parts can take more than 8 MiB, because a zstd frame declares such a
+/// window (RFC 8878, section 3.1.1.1). A window takes memory only as far as it is filled.
+pub fn has_large_window(header: &BatchHeader, batch: &[u8]) -> bool {
+    header.attributes.codec() == Some(Codec::Zstd)
+        && batch.get(BATCH_HEADER_BYTES..).is_some_and(has_large_frame)
+}
+
+fn has_large_frame(mut frames: &[u8]) -> bool {
+    /// The flag of a frame whose window is its whole content.
+    const SINGLE_SEGMENT: u8 = 0x20;
+    /// The window descriptor of 8 MiB.
+    const WINDOW_MAX: u8 = 0x68;
+    loop {
+        let is_large = match *frames {
+            [0x28, 0xb5, 0x2f, 0xfd, flags, window, ..] if flags & SINGLE_SEGMENT == 0 => {
+                window > WINDOW_MAX
+            }
+            _ => get_frame_content_size(frames).is_ok_and(|bytes| bytes > Some(8 << 20)),
+        };
+        match find_frame_compressed_size(frames) {
+            Ok(bytes) if !is_large && bytes < frames.len() => frames = &frames[bytes..],
+            _ => return is_large,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::ids::Timestamp;
     use crate::record::{BatchBuilder, BatchFields};
+
+    #[test]
+    fn large_window_is_found_in_any_frame() {
+        // Each frame has one empty block.
+        let frame = |head: &[u8]| [&[0x28_u8, 0xb5, 0x2f, 0xfd][..], head, &[1, 0, 0][..]].concat();
+        let small = frame(&[0, 0x68]);
+        assert!(!has_large_frame(&small.repeat(2)));
+        for large in [frame(&[0, 0x69]), frame(&[0xa0, 0, 0, 0, 1])] {
+            assert!(has_large_frame(&large));
+            assert!(has_large_frame(&[small.clone(), large].concat()));
+        }
+    }
 
     #[test]
     fn only_a_large_decompressed_batch_holds_a_reservation() {

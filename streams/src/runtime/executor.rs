@@ -464,7 +464,6 @@ fn new_task(pipeline: &Shared, status: &TaskStatus) -> StreamTask {
     let input = (status.tp.topic.clone(), from.offset);
     let mut task = pipeline.program().task(status.tp.partition, &[input]);
     task.go_to(INPUT, from);
-    task.set_batch_memory(pipeline.access().batch_memory());
     task
 }
 

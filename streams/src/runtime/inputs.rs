@@ -10,6 +10,7 @@ use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp, TopicName, TopicParti
 use vltava_protocol::record::batch::{BatchHeader, split_batches};
 
 use crate::bugs::{Bug, planted};
+use crate::log_access::capacity::Permits;
 use crate::log_access::remote::{Continuity, Fetched};
 use crate::log_access::{Position, View, Watch};
 use crate::repartition::{is_repartition, is_weighted};
@@ -130,7 +131,7 @@ impl Inputs {
         let partitions = fewest_partitions(pipeline, topics.iter().map(|(topic, _)| topic));
         task.set_place(first.partition, partitions.unwrap_or(0));
         task.set_step_bytes_max(STEP_BYTES_MAX);
-        task.set_batch_memory(pipeline.access().batch_memory());
+        task.permits = Permits::new(pipeline.access().capacity());
         task.enable_search_threads();
         self.count_writers(pipeline, &mut task);
         task
@@ -182,6 +183,9 @@ impl Inputs {
     pub(crate) fn repair_tables(&mut self, task: &mut StreamTask) -> Result<bool, Unreadable> {
         for Input { status, reader, read_at, repair, .. } in &mut self.all {
             let Some(running) = repair else { continue };
+            if task.permits.is_waiting() {
+                return Err(Unreadable::Now);
+            }
             let is_complete = running.advance(&status.tp, reader, &self.cx, task);
             *read_at = Some((self.cx.now, is_complete.is_none()));
             if is_complete.ok_or(Unreadable::Now)? {
@@ -299,6 +303,7 @@ impl Inputs {
         }
         while task.stopped().is_none()
             && !task.is_full()
+            && !task.permits.is_waiting()
             && task.resources().schemas.wanted().is_none()
         {
             let waiting = self.all.iter().enumerate().filter(|(_, input)| !input.ahead.is_empty());

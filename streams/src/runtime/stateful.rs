@@ -212,7 +212,7 @@ impl StatefulExecutor {
             || failure.is_some() && self.outbox.is_output_removed(&self.cx)
             || self.log.checkpoints().must_wait()
             || self.outbox.delivery().bytes() > self.budget.uncommitted_bytes;
-        let is_held = is_blocked || self.quota.is_waiting();
+        let is_held = is_blocked || self.is_queued();
         if self.stores.is_clearing() && !is_held {
             self.stores.clear_some(&mut self.cx);
             if self.calls.awaits_clearing && !self.stores.is_clearing() {
@@ -236,8 +236,8 @@ impl StatefulExecutor {
         let (step, before) =
             (open.unwrap_or_else(|| OpenStep::begin(&self.cx)), self.cx.positions());
         let is_congested = self.cx.task.resources().paged.is_congested();
-        // A task that waits for its quota reads ahead, to be in contact with other nodes when its turn comes.
-        let reads_ahead = self.quota.is_waiting() && !is_blocked && !self.stores.is_clearing();
+        // A task that waits in a queue reads ahead, to be in contact with other nodes when its turn comes.
+        let reads_ahead = self.is_queued() && !is_blocked && !self.stores.is_clearing();
         let more = (!is_held || reads_ahead) && !is_congested && self.read(is_step_open, waker)?;
         let step_bytes = self.cx.task.step_bytes();
         let (more, due) = if is_held { (false, None) } else { self.time.pass(&mut self.cx, more) };
@@ -258,6 +258,11 @@ impl StatefulExecutor {
             (_, Some(due)) if !more => Err(Pause::Until(due)),
             _ => Ok(more),
         }
+    }
+
+    /// Whether the task waits for its owner's quota, for a thread or for memory.
+    fn is_queued(&self) -> bool {
+        self.quota.is_waiting() || self.cx.task.permits.is_waiting()
     }
 
     /// Stops the task if a delivery has failed for good.
@@ -459,7 +464,7 @@ impl StatefulExecutor {
         self.partitions.check(&mut self.cx)?;
         self.topics.refresh(&self.cx.pipeline, &mut self.cx.task);
         match read {
-            Ok(true) if !self.quota.is_waiting() => {}
+            Ok(true) if !self.is_queued() => {}
             Ok(_) => return Ok(false),
             Err(Unreadable::Now) => return Err(Pause::Retry),
             Err(Unreadable::Lost(reason)) => {
@@ -470,7 +475,9 @@ impl StatefulExecutor {
             }
         }
         self.since = Instant::now();
-        if !self.cx.pipeline.begin_work(self.cx.inputs.first(), self.since) {
+        if !self.cx.task.permits.admit()
+            || !self.cx.pipeline.begin_work(self.cx.inputs.first(), self.since)
+        {
             return Ok(true);
         }
         self.cx.update_clocks();
@@ -624,7 +631,9 @@ impl Job for StatefulExecutor {
         let begun = self.cx.pipeline.cpu.begin().filter(|_| is_limited);
         self.quota.begin(!self.log.is_replaying(), waker);
         self.cx.task.resources_mut().begin_turn(self.quota.work_max());
+        self.cx.task.permits.begin_turn(waker);
         let advanced = self.advance(waker);
+        self.cx.task.release_permits();
         let usage = std::mem::take(&mut self.cx.task.resources_mut().usage);
         self.quota.end(usage, matches!(advanced, Ok(true)));
         self.rests_until = self.rests_until.or(self.cx.pipeline.cpu.end(begun, now));

@@ -15,9 +15,9 @@ use bytes::Bytes;
 use vltava_protocol::ids::{Offset, TopicPartition};
 use vltava_protocol::record::Records;
 use vltava_protocol::record::batch::split_batches;
-use vltava_protocol::record::memory::BatchMemory;
 
 use crate::log_access::Position;
+use crate::log_access::capacity::Permits;
 use crate::log_access::remote::Fetched;
 use crate::operators::table::key_of_version;
 use crate::runtime::reader::{ReadContext, Reader};
@@ -59,7 +59,7 @@ impl TableRepair {
         task: &mut StreamTask,
     ) -> Option<bool> {
         match self.next {
-            Some(next) => self.read_keys(reader, next, cx, task.batch_memory())?,
+            Some(next) => self.read_keys(reader, next, cx, &mut task.permits)?,
             None => self.remove_rows(source, task),
         }
         Some(self.tables.is_empty())
@@ -70,7 +70,7 @@ impl TableRepair {
         reader: &mut Reader,
         next: Offset,
         cx: &ReadContext,
-        memory: &BatchMemory,
+        permits: &mut Permits,
     ) -> Option<()> {
         let Fetched { view, batches, .. } =
             reader.read(Position::at(next), READ_BYTES, cx).ok()??;
@@ -79,18 +79,18 @@ impl TableRepair {
             return None;
         }
         self.next = Some(next.max(view.log_start_offset));
-        batches.iter().try_for_each(|batches| self.add_keys(batches, memory))?;
+        batches.iter().try_for_each(|batches| self.add_keys(batches, permits))?;
         // Until the end as of this read: a key whose record was compacted away before has a later one.
         self.next.take_if(|next| *next >= end);
         Some(())
     }
 
-    fn add_keys(&mut self, batches: &Bytes, memory: &BatchMemory) -> Option<()> {
+    fn add_keys(&mut self, batches: &Bytes, permits: &mut Permits) -> Option<()> {
         let mut scratch = Vec::new();
         for batch in split_batches(batches) {
             let (header, bytes) = batch.ok()?;
             if !header.attributes.is_control() {
-                let payload = memory.payload(&header, &bytes, &mut scratch).ok()?;
+                let payload = permits.payload(&header, &bytes, &mut scratch).ok()?;
                 for record in Records::new(&payload, header.record_count) {
                     self.keys.extend(record.ok()?.key.map(|key| self.hasher.hash_one(key)));
                 }

@@ -71,6 +71,8 @@ pub enum WaitReason {
     CpuLimit,
     /// The task reads it, and a quota of the pipeline's owner is used up. It needs cluster version 6.
     Quota,
+    /// The task reads it, and waits for a thread or for memory. It needs cluster version 6.
+    Capacity,
     /// It is a worker that fails an event, or all of them: see [`InboxStatus`](crate::InboxStatus).
     Event,
     /// It is a worker that is down, busy or slow.
@@ -81,7 +83,7 @@ pub enum WaitReason {
 
 impl WaitReason {
     /// All reasons.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 21] = [
         Self::NoLeader,
         Self::Unreachable,
         Self::Unreadable,
@@ -99,6 +101,7 @@ impl WaitReason {
         Self::Restore,
         Self::CpuLimit,
         Self::Quota,
+        Self::Capacity,
         Self::Event,
         Self::Worker,
         Self::Writer,
@@ -124,6 +127,7 @@ impl WaitReason {
             Self::Restore => "restore",
             Self::CpuLimit => "cpu_limit",
             Self::Quota => "quota",
+            Self::Capacity => "capacity",
             Self::Event => "event",
             Self::Worker => "worker",
             Self::Writer => "writer",
@@ -192,6 +196,9 @@ impl fmt::Display for Wait {
             }
             WaitReason::Quota => {
                 write!(f, "a quota of the pipeline's owner throttles the reading of {tp}")
+            }
+            WaitReason::Capacity => {
+                write!(f, "no thread or no memory for decompression is free to read {tp}")
             }
             WaitReason::Event => write!(f, "worker {topic} keeps failing at an event"),
             WaitReason::Worker => write!(f, "worker {topic} does not respond"),

@@ -6,24 +6,29 @@
 use vltava_protocol::ids::Timestamp;
 use vltava_protocol::record::batch::BatchHeader;
 use vltava_protocol::record::compression::Codec;
-use vltava_protocol::record::memory::{BatchMemory, UNRESERVED_BYTES_MAX};
+use vltava_protocol::record::memory::UNRESERVED_BYTES_MAX;
 use vltava_protocol::record::record::Records;
 
-use super::StreamTask;
+use super::{IDLE_SCRATCH_BYTES_MAX, StreamTask};
 use crate::repartition::is_repartition;
 use crate::task::processor::{Rest, Stop};
 
 impl StreamTask {
-    pub(crate) fn set_batch_memory(&mut self, memory: BatchMemory) {
-        self.batch_memory = memory;
-    }
-
-    pub(crate) fn batch_memory(&self) -> &BatchMemory {
-        &self.batch_memory
+    /// Ends a turn. If there is no memory to keep its decompressed records, it decompresses them again later.
+    pub(crate) fn release_permits(&mut self) {
+        let sizes = self.inputs.iter().map(|input| input.scratch.capacity());
+        if self.permits.end_turn(sizes.filter(|bytes| *bytes > IDLE_SCRATCH_BYTES_MAX).sum()) {
+            return;
+        }
+        for input in &mut self.inputs {
+            if input.scratch.capacity() > IDLE_SCRATCH_BYTES_MAX {
+                (input.rest, input.scratch) = (None, Vec::new());
+            }
+        }
     }
 
     /// Processes a batch from the input's position on. Returns the timestamp of the next record, if one is
-    /// left.
+    /// left. That is [`Timestamp::NONE`] if the task must wait for memory.
     pub(super) fn take(
         &mut self,
         input: usize,
@@ -61,13 +66,14 @@ impl StreamTask {
         let has_more = known.is_none_or(|(part, _)| part.end_offset() < header.end_offset());
         if has_more && rest.is_none() && self.stop.is_none() {
             let mut copy = None;
-            match self.batch_memory.payload(header, batch, &mut scratch) {
+            match self.permits.payload(header, batch, &mut scratch) {
                 Ok(payload) => {
                     rest = self.run_until_pause(input, *header, &payload, until);
                     if payload.is_reserved() {
                         copy = self.shorten_rest(input, &payload);
                     }
                 }
+                Err(_) if self.permits.is_waiting() => return Some(Timestamp::NONE),
                 Err(error) => self.stop = Some(Stop::Compressed(error.to_string())),
             }
             scratch = copy.unwrap_or(scratch);
@@ -122,14 +128,66 @@ impl StreamTask {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
+    use std::task::{Poll, Waker};
 
     use parking_lot::Mutex;
     use vltava_protocol::ids::{Offset, PartitionIndex, TopicName};
     use vltava_protocol::record::{BatchBuilder, BatchFields};
 
     use super::*;
-    use crate::task::IDLE_SCRATCH_BYTES_MAX;
+    use crate::log_access::capacity::{Need, Permit, PermitRequest, Permits, TaskCapacity};
     use crate::{Topology, utf8};
+
+    /// Lets a task keep nothing between its turns. Each permit is a reference to `exhausted`.
+    #[derive(Clone, Default)]
+    struct Host {
+        exhausted: Arc<Mutex<Option<Need>>>,
+    }
+
+    impl TaskCapacity for Host {
+        fn request(&self, need: Need) -> PermitRequest {
+            let exhausted = Arc::clone(&self.exhausted);
+            Box::pin(std::future::poll_fn(move |_| {
+                let permit: Permit = Box::new(Arc::clone(&exhausted));
+                if *exhausted.lock() == Some(need) { Poll::Pending } else { Poll::Ready(permit) }
+            }))
+        }
+
+        fn keep(&self, _bytes: usize) -> Option<Permit> {
+            None
+        }
+    }
+
+    #[test]
+    fn task_waits_for_permits_without_blocking_and_holds_nothing_between_turns() {
+        let mut builder = BatchBuilder::new(Codec::Zstd, None);
+        for time in 0..2 {
+            builder.append(Timestamp(time), Some(b"k"), Some("x".repeat(3 << 20).as_bytes()), &[]);
+        }
+        let batch = builder.build(&BatchFields::default()).unwrap();
+        let (app, host) = (Topology::new("app"), Host::default());
+        app.stream("in", (utf8(), utf8())).to("out");
+        let program = app.build().unwrap();
+        let mut task = program.task(PartitionIndex(0), &[(TopicName::new("in"), Offset(0))]);
+        task.know_topic(&TopicName::new("out"), 1, 16 << 20);
+        task.permits = Permits::new(Some(Box::new(host.clone())));
+        let (thread, memory) = (Some(Need::Thread), Some(Need::Memory));
+        for (exhausted, until, position) in
+            [(thread, 0, 0), (memory, 0, 0), (thread, 0, 1), (None, 1, 2)]
+        {
+            *host.exhausted.lock() = exhausted;
+            task.permits.begin_turn(Waker::noop());
+            if task.permits.admit() {
+                task.feed_until(0, &batch, Timestamp(until));
+            }
+            task.release_permits();
+            assert_eq!(task.position(0), Offset(position));
+            assert_eq!(task.permits.is_waiting(), position == 0);
+            // A request is a reference, too.
+            assert_eq!(Arc::strong_count(&host.exhausted), 2 + usize::from(position == 0));
+            assert!(task.inputs[0].scratch.capacity() <= IDLE_SCRATCH_BYTES_MAX);
+        }
+    }
 
     #[test]
     fn paused_task_keeps_a_part_of_a_large_batch_and_processes_each_record_once() {
@@ -146,7 +204,7 @@ mod tests {
         let program = app.build().unwrap();
         let mut task = program.task(PartitionIndex(0), &[(TopicName::new("in"), Offset(0))]);
         task.know_topic(&TopicName::new("out"), 1, 16 << 20);
-        task.set_batch_memory(BatchMemory::new(|_| ()));
+        task.permits = Permits::new(Some(Box::new(Host::default())));
         for next in 0..7 {
             assert_eq!(task.feed_until(0, &batch, Timestamp(next - 1)), Some(Timestamp(next)));
             assert_eq!(task.position(0), Offset(next));

@@ -274,7 +274,8 @@ async fn read_records(cx: &RequestContext, targets: &mut [Target]) {
     for target in targets.iter_mut().filter(|target| !target.acquired.is_empty()) {
         let Ok(partition) = target.partition.clone() else { continue };
         let acquired = target.acquired.clone();
-        match blocking(move || Batches::read(&partition, acquired, bytes_left)).await {
+        let memory = cx.access.admit_reader().await;
+        match blocking(move || Batches::read(&partition, acquired, bytes_left, &memory)).await {
             Ok(_) if cx.client.has_ended() => {}
             Ok(batches) => {
                 bytes_left = bytes_left.saturating_sub(batches.records.len());

@@ -52,6 +52,12 @@ impl Access {
         self.node.resources.batch_memory(self.caller.principal.name(), Handle::current())
     }
 
+    /// Like [`Self::batch_memory`], for readers whose number has no other limit. It waits while there are too
+    /// many, so drop the result after one read.
+    pub async fn admit_reader(&self) -> BatchMemory {
+        self.node.resources.admit_reader(self.caller.principal.name()).await
+    }
+
     /// Runs CPU-bound work on the blocking pool when it is the caller's turn, and propagates its panics.
     pub fn compute<T, F>(&self, work: F) -> impl Future<Output = T> + Send + use<T, F>
     where

@@ -20,7 +20,7 @@ use super::{Access, Metadata};
 
 /// Follows the address of an owner who has only tokens or certificates. The metadata does not list such a
 /// user, so only the loss of a right ends its work.
-pub(super) const EXTERNAL: &str = "/external";
+pub(crate) const EXTERNAL: &str = "/external";
 
 /// A right that a user lacks.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -9,7 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use tokio::runtime::Handle;
 use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, Timestamp};
+use vltava_protocol::record::memory::BatchMemory;
 use vltava_storage::compaction::{CompactionError, KEY_BYTES, Pace};
 use vltava_storage::ids::ReplicaId;
 use vltava_storage::log::{CompactionState, ReadError};
@@ -132,10 +134,12 @@ impl Cleaning {
         let pool = self.node.resources.pool(Use::Compaction);
         let keys_max = pool.total() / KEY_BYTES;
         let _memory = pool.acquire(pool.total()).await;
+        let memory = self.node.resources.batch_memory("node", Handle::current());
         let work = tasks::spawn_blocking(move || {
             let (now, steady) = (compaction_time(&node), node.clock.steady());
             let bytes_per_second = node.config.log_cleaner_io_max_bytes_per_second;
-            let mut pace = Throttle { bytes_per_second, is_ended, begun: Instant::now(), bytes: 0 };
+            let mut pace =
+                Throttle { bytes_per_second, is_ended, begun: Instant::now(), bytes: 0, memory };
             let began = Instant::now();
             let result = partition.compact(now, steady, keys_max, &mut pace);
             partition.set_compaction_needs(match &result {
@@ -209,9 +213,14 @@ struct Throttle {
     is_ended: Arc<AtomicBool>,
     begun: Instant,
     bytes: u64,
+    memory: BatchMemory,
 }
 
 impl Pace for Throttle {
+    fn memory(&self) -> BatchMemory {
+        self.memory.clone()
+    }
+
     fn spend(&mut self, bytes: u64) -> bool {
         self.bytes += bytes;
         let due = Duration::try_from_secs_f64(self.bytes as f64 / self.bytes_per_second);

@@ -20,6 +20,7 @@ use vltava_metadata::image::TopicKind;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use vltava_protocol::record::batch::{split_batches, verify_crc};
+use vltava_protocol::record::memory::has_large_window;
 use vltava_protocol::record::plain::validate_plain;
 use vltava_protocol::record::validate::{
     Rejected, SCRATCH_BYTES_KEPT_MAX, Scratch, Validated, ValidationRules, Visitor,
@@ -262,13 +263,14 @@ impl Admission {
 
     /// The first attempt to validate a batch on the blocking pool, which needs no reserved memory.
     ///
-    /// The memory of a validation grows with the decompressed size if the batch is checked against schemas or
-    /// gets another codec. That size is unknown, so such a batch starts with a low limit.
+    /// The memory of a validation grows with the decompressed size if the batch is checked against schemas,
+    /// gets another codec, or has a large window. That size is unknown, so it starts with a low limit.
     pub(crate) fn first_attempt(&self, records: &Bytes) -> Self {
         let Ok(header) = BatchHeader::parse(records) else { return *self };
         let codec = header.attributes.codec();
         let is_converted = self.rules.compression.is_some_and(|(target, _)| codec != Some(target));
-        let is_growing = codec != Some(Codec::None) && (is_converted || !self.schemas.is_off());
+        let is_growing = codec != Some(Codec::None)
+            && (is_converted || !self.schemas.is_off() || has_large_window(&header, records));
         if is_growing { self.limited_to(SCRATCH_BYTES_KEPT_MAX) } else { *self }
     }
 

@@ -15,11 +15,13 @@ use vltava_metadata::security::Operation;
 use vltava_metadata::statements::{Fence, Statement};
 use vltava_protocol::ids::{Offset, PartitionIndex, Timestamp};
 use vltava_protocol::record::batch::{TimestampType, split_batches};
+use vltava_protocol::record::memory::BatchMemory;
 use vltava_protocol::record::partitioner::partition_of_key;
-use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header, Record};
+use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header, Record, Records};
 
 use crate::access::Access;
 use crate::resources::Use;
+use crate::tasks;
 
 /// What a row takes besides its bytes, in memory and at most in a batch.
 const ROW_OVERHEAD: usize = 192;
@@ -53,9 +55,11 @@ impl TableUpdate<'_> {
                 let place = Place { index, count };
                 let pool = self.access.resources().pool(Use::Rebuilds);
                 let _memory = pool.acquire(pool.total()).await;
-                let mut differences = Differences::new(place, part, pool.total());
-                self.read(self.table, index, old_end, Side::Old, &mut differences).await?;
-                self.read(self.rows, index, new_end, Side::New, &mut differences).await?;
+                let differences = Differences::new(place, part, pool.total());
+                let differences =
+                    self.read(self.table, index, old_end, Side::Old, differences).await?;
+                let differences =
+                    self.read(self.rows, index, new_end, Side::New, differences).await?;
                 if differences.is_full() {
                     parts.extend(part.halves());
                 } else {
@@ -79,8 +83,8 @@ impl TableUpdate<'_> {
         index: PartitionIndex,
         end: Offset,
         side: Side,
-        differences: &mut Differences,
-    ) -> Result<(), String> {
+        mut differences: Differences,
+    ) -> Result<Differences, String> {
         let failed =
             |error: &dyn std::fmt::Display| format!("cannot read {}-{index}: {error}", topic.name);
         let topic = self.access.topic(Operation::Read, topic.id).map_err(|code| failed(&code))?;
@@ -89,14 +93,20 @@ impl TableUpdate<'_> {
         while from < end && !differences.is_full() {
             let read = topic.read(index, StartOffset::At(from), WAIT).await;
             let batches = read.map_err(|code| failed(&code))?.batches;
-            let next =
-                differences.add_batches(side, &batches, from..end).map_err(|it| failed(&it))?;
+            let memory = self.access.batch_memory();
+            let work = tasks::spawn_blocking(move || {
+                let next = differences.add_batches(side, &batches, from..end, &memory);
+                (differences, next)
+            });
+            let (added, next) = work.await.map_err(|it| failed(&it))?;
+            differences = added;
+            let next = next.map_err(|it| failed(&it))?;
             if next <= from {
                 return Err(failed(&format!("offset {from} is not available")));
             }
             from = next;
         }
-        Ok(())
+        Ok(differences)
     }
 
     async fn write(&self, index: PartitionIndex, differences: Differences) -> Result<(), String> {
@@ -216,6 +226,7 @@ impl Differences {
         side: Side,
         batches: &[Bytes],
         offsets: std::ops::Range<Offset>,
+        memory: &BatchMemory,
     ) -> Result<Offset, String> {
         let (mut next, mut buffer) = (offsets.start, Vec::new());
         for batch in batches.iter().flat_map(split_batches) {
@@ -224,7 +235,9 @@ impl Differences {
             if header.attributes.is_control() {
                 continue;
             }
-            for record in header.records(&batch, &mut buffer).map_err(|error| error.to_string())? {
+            let payload =
+                memory.payload(&header, &batch, &mut buffer).map_err(|error| error.to_string())?;
+            for record in Records::new(&payload, header.record_count) {
                 let record = record.map_err(|error| error.to_string())?;
                 if offsets.contains(&header.offset_of(record.offset_delta)) && !self.is_full() {
                     self.add(side, header.timestamp_of(record.timestamp_delta), &record);
@@ -324,7 +337,9 @@ mod tests {
         let place = Place { index: PartitionIndex(1 - partition_of_key(b"k", 2).0), count: 2 };
         let correct = |log: &[Bytes]| {
             let mut differences = Differences::new(place, Part::ALL, 1 << 20);
-            differences.add_batches(Side::Old, log, Offset::ZERO..Offset(1)).unwrap();
+            differences
+                .add_batches(Side::Old, log, Offset::ZERO..Offset(1), &BatchMemory::default())
+                .unwrap();
             differences.into_batches(300, Timestamp(9)).collect::<Vec<_>>()
         };
         let log = |timestamp, value: Option<&[u8]>| {
@@ -350,7 +365,12 @@ mod tests {
                 let mut differences = Differences::new(place, part, memory);
                 for (side, log, end) in [(Side::Old, &old, 100), (Side::New, &new, end as i64)] {
                     differences
-                        .add_batches(side, &[batch(log)], Offset::ZERO..Offset(end))
+                        .add_batches(
+                            side,
+                            &[batch(log)],
+                            Offset::ZERO..Offset(end),
+                            &BatchMemory::default(),
+                        )
                         .unwrap();
                 }
                 if differences.is_full() {

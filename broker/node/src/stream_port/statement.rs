@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use vltava_metadata::config::topic::{ROWS, ROWS_TABLE};
 use vltava_metadata::decide::{ControlError, NewTopic};
+use vltava_metadata::security::Caller;
 use vltava_metadata::statements::{Fence, Statement, Uses, namespace_of};
 use vltava_protocol::ErrorCode;
 use vltava_protocol::ids::TopicName;
@@ -14,6 +15,7 @@ use vltava_protocol::ids::TopicName;
 use super::{CHANGELOG_CONFIG, access, create, new_topic};
 use crate::Node;
 use crate::access::Access;
+use crate::access::statements::EXTERNAL;
 
 const REBUILT_ROWS: &[(&str, &str)] = &[("cleanup.policy", "delete")];
 /// A database needs only the newest row of a key. Deletions wait a year for one that is down, or restored.
@@ -28,6 +30,12 @@ pub(super) struct Running {
 }
 
 impl Running {
+    /// The name under which its owner's requests count in the pools.
+    pub(super) fn user(&self) -> String {
+        let owner = Caller::from_setting(self.statement.owner.trim_end_matches(EXTERNAL));
+        owner.map(|owner| owner.principal.name().to_owned()).unwrap_or_default()
+    }
+
     /// The access of its owner, if that may still run it.
     pub(super) fn owner(&self, node: Arc<Node>) -> Result<Access, ErrorCode> {
         let owner = access(node).authorize_statement(&self.fence.name, &self.statement);

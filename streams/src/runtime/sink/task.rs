@@ -236,7 +236,8 @@ impl SinkTask {
         if from >= view.high_watermark {
             self.chunk = Chunk::empty();
         } else if !self.chunk.holds(from, view.leader_epoch) {
-            self.chunk = Chunk::read(log.as_ref(), from, READ_BYTES)?;
+            let memory = self.pipeline.access().batch_memory();
+            self.chunk = Chunk::read(log.as_ref(), from, READ_BYTES, &memory)?;
             self.usage.read_bytes += self.chunk.log_bytes();
         }
         match position.continuity(log.as_ref(), self.chunk.epoch_at(from)) {

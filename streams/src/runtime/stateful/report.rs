@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use vltava_protocol::ids::TopicPartition;
+use vltava_protocol::version::ClusterVersion;
 
 use super::StatefulExecutor;
 use crate::runtime::task_status::StoreSize;
@@ -77,6 +78,12 @@ impl StatefulExecutor {
             causes.extend(self.rests_until.map(|_| Cause::new(WaitReason::CpuLimit, &first.tp, 0)));
             if self.quota.is_throttled() {
                 causes.push(Cause::new(WaitReason::Quota, &first.tp, 0));
+            }
+            if self.cx.task.permits.is_waiting() {
+                // Nodes of release 1.0 cannot decode the exact reason.
+                let is_known = self.cx.pipeline.access().cluster_version() >= ClusterVersion::V6;
+                let reason = if is_known { WaitReason::Capacity } else { WaitReason::Unreadable };
+                causes.push(Cause::new(reason, &first.tp, 0));
             }
             causes.extend(self.time.writers.slowest(&mut self.cx));
         }

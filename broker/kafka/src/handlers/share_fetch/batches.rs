@@ -12,6 +12,7 @@ use vltava_node::partition::Partition;
 use vltava_node::partition::committed::read_verified;
 use vltava_protocol::ids::Offset;
 use vltava_protocol::record::batch::{BATCH_HEADER_BYTES, split_batches};
+use vltava_protocol::record::memory::BatchMemory;
 use vltava_protocol::record::varint::read_varint;
 use vltava_protocol::record::{BatchHeader, Codec, Records};
 
@@ -48,6 +49,7 @@ impl Batches {
         partition: &Partition,
         acquired: Vec<Acquired>,
         bytes_max: usize,
+        memory: &BatchMemory,
     ) -> Result<Self, ReplayError> {
         let view = &partition.view();
         let mut batches = Self { pending: acquired.into(), ..Self::default() };
@@ -65,7 +67,7 @@ impl Batches {
                     if batches.pending.is_empty() || batches.records.len() >= bytes_max {
                         break;
                     }
-                    batches.add(position, &header, &batch)?;
+                    batches.add(position, &header, &batch, memory)?;
                     position = position.max(header.end_offset());
                 }
             }
@@ -82,6 +84,7 @@ impl Batches {
         mut position: Offset,
         header: &BatchHeader,
         batch: &Bytes,
+        memory: &BatchMemory,
     ) -> Result<(), ReplayError> {
         let end = header.end_offset();
         if self.pending.front().is_none_or(|next| next.first >= end) {
@@ -89,7 +92,9 @@ impl Batches {
         }
         let (sent_before, unsent_before) = (self.sent.len(), self.unsent.len());
         // The empty range at the end closes the last gap.
-        for (first, last) in offsets_of(header, batch)?.into_iter().chain([(end, end.previous())]) {
+        for (first, last) in
+            offsets_of(header, batch, memory)?.into_iter().chain([(end, end.previous())])
+        {
             self.skip_before(first);
             if position < first && self.unsent.len() > unsent_before && self.gaps.len() < GAPS_MAX {
                 self.gaps.push((position, first.previous()));
@@ -143,12 +148,16 @@ impl Batches {
 }
 
 /// The offsets at which a batch has records for consumers.
-fn offsets_of(header: &BatchHeader, batch: &[u8]) -> Result<Vec<Offsets>, ReplayError> {
+fn offsets_of(
+    header: &BatchHeader,
+    batch: &[u8],
+    memory: &BatchMemory,
+) -> Result<Vec<Offsets>, ReplayError> {
     let mut offsets: Vec<Offsets> = Vec::new();
     if has_records(header) && has_all_offsets(header) {
         offsets.push((header.base_offset, header.last_offset()));
     } else if has_records(header) {
-        for_each_record(header, batch, |offset, _| {
+        for_each_record(header, batch, memory, |offset, _| {
             match offsets.last_mut() {
                 Some((_, last)) if last.next() == offset => *last = offset,
                 _ => offsets.push((offset, offset)),
@@ -222,7 +231,13 @@ mod tests {
             }
             true
         };
-        for_each_record(&BatchHeader::parse(&single).unwrap(), &single, &mut append).unwrap();
+        for_each_record(
+            &BatchHeader::parse(&single).unwrap(),
+            &single,
+            &BatchMemory::default(),
+            &mut append,
+        )
+        .unwrap();
         let fields = BatchFields { base_offset: Offset(base), ..BatchFields::default() };
         builder.build_spanning(&fields, (last - base) as i32).unwrap()
     }
@@ -235,7 +250,7 @@ mod tests {
         let mut position = Offset(acquired[0].0);
         for batch in log {
             let header = BatchHeader::parse(batch).unwrap();
-            batches.add(position, &header, batch).unwrap();
+            batches.add(position, &header, batch, &BatchMemory::default()).unwrap();
             position = position.max(header.end_offset());
         }
         batches.finish()
@@ -268,7 +283,7 @@ mod tests {
         let trimmed = read(&log, &[(7, 8), (500, 500)]).records;
         assert!(trimmed.len() < 500 && verify_crc(&trimmed));
         let (header, mut records) = (BatchHeader::parse(&trimmed).unwrap(), Vec::new());
-        for_each_record(&header, &trimmed, |offset, record| {
+        for_each_record(&header, &trimmed, &BatchMemory::default(), |offset, record| {
             records.push((offset.0, header.timestamp_of(record.timestamp_delta).0));
             true
         })

@@ -27,7 +27,8 @@ use vltava_node::tasks;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, ProducerEpoch, ProducerId, Sequence};
 use vltava_protocol::record::batch::split_batches;
-use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header, Record};
+use vltava_protocol::record::memory::BatchMemory;
+use vltava_protocol::record::{BatchBuilder, BatchFields, Codec, Header, Record, Records};
 use vltava_storage::read_view::ReadView;
 
 use crate::context::RequestContext;
@@ -133,7 +134,8 @@ impl Copier {
         let mut with_content = None;
         if permit.has_content {
             let (copier, view) = (Arc::clone(self), view.clone());
-            with_content = blocking(move || copier.read(&view, &aside)).await.map_err(|error| {
+            let memory = permit.owner.admit_reader().await;
+            with_content = blocking(move || copier.read(&view, &aside, &memory)).await.map_err(|error| {
                 tracing::warn!(%error, offset = %aside.offset, "cannot read record for the dead letter topic");
                 ErrorCode::KafkaStorageError
             })?;
@@ -156,7 +158,12 @@ impl Copier {
     }
 
     /// A dead letter with the content of the record. `None` if that is not in the log any more.
-    fn read(&self, view: &ReadView, aside: &SetAside) -> Result<Option<Bytes>, ReplayError> {
+    fn read(
+        &self,
+        view: &ReadView,
+        aside: &SetAside,
+        memory: &BatchMemory,
+    ) -> Result<Option<Bytes>, ReplayError> {
         if aside.offset < view.log_start_offset {
             return Ok(None);
         }
@@ -164,10 +171,10 @@ impl Copier {
         for slice in read_verified(&self.from, view, aside.offset, 1)? {
             for batch in split_batches(&slice) {
                 let (header, batch) = batch?;
-                let records = header
-                    .records(&batch, &mut inflated)
+                let payload = memory
+                    .payload(&header, &batch, &mut inflated)
                     .map_err(|error| ReplayError::Inflate(header.base_offset, error))?;
-                for record in records.map_while(Result::ok) {
+                for record in Records::new(&payload, header.record_count).map_while(Result::ok) {
                     if header.offset_of(record.offset_delta) == aside.offset {
                         let codec = header.attributes.codec().unwrap_or(Codec::None);
                         return Ok(self.batch(aside, codec, Some(&record)));

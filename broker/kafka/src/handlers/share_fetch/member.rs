@@ -275,8 +275,17 @@ impl<'a> ShareMember<'a> {
             None => request.initial_offset = Some(self.initial_offset(partition).await?),
             Some(end) if may_read && end < view.last_stable_offset => {
                 let (source, settings) = (Arc::clone(partition), self.settings.clone());
+                let memory = self.cx.access.admit_reader().await;
                 let read = move || {
-                    read::candidates(&source, &view, end, records_max, ranges_max, &settings)
+                    read::candidates(
+                        &source,
+                        &view,
+                        end,
+                        records_max,
+                        ranges_max,
+                        &settings,
+                        &memory,
+                    )
                 };
                 let candidates = blocking(read).await.inspect_err(|error| {
                     tracing::warn!(partition = %partition.tp(), %error, "cannot read records for share group");

@@ -12,7 +12,8 @@ use vltava_node::partition::committed::read_verified;
 use vltava_protocol::format::stable_hash;
 use vltava_protocol::ids::{Offset, Timestamp};
 use vltava_protocol::record::batch::split_batches;
-use vltava_protocol::record::{BatchHeader, Headers, Record};
+use vltava_protocol::record::memory::BatchMemory;
+use vltava_protocol::record::{BatchHeader, Headers, Record, Records};
 use vltava_storage::read_view::ReadView;
 
 /// How much is read at once.
@@ -32,6 +33,7 @@ pub(super) fn candidates(
     records_max: u64,
     ranges_max: usize,
     settings: &ShareSettings,
+    memory: &BatchMemory,
 ) -> Result<Candidates, ReplayError> {
     let wanted = records_max.max(if settings.needs_records() { LOOK_AHEAD_RECORDS } else { 0 });
     let from = from.max(view.log_start_offset);
@@ -55,7 +57,7 @@ pub(super) fn candidates(
                 count += (until - first) as u64;
                 continue;
             }
-            for_each_record(&header, &batch, |offset, record| {
+            for_each_record(&header, &batch, memory, |offset, record| {
                 // The coordinator keeps all parsed records, so the rest of the batch is not parsed again.
                 if records.len() >= ranges_max || count >= wanted && !settings.needs_records() {
                     until = offset;
@@ -89,11 +91,14 @@ pub(super) fn has_all_offsets(header: &BatchHeader) -> bool {
 pub(super) fn for_each_record(
     header: &BatchHeader,
     batch: &[u8],
+    memory: &BatchMemory,
     mut visit: impl FnMut(Offset, &Record<'_>) -> bool,
 ) -> Result<(), ReplayError> {
     let mut inflated = Vec::new();
-    let records = header.records(batch, &mut inflated);
-    for record in records.map_err(|error| ReplayError::Inflate(header.base_offset, error))? {
+    let payload = memory
+        .payload(header, batch, &mut inflated)
+        .map_err(|error| ReplayError::Inflate(header.base_offset, error))?;
+    for record in Records::new(&payload, header.record_count) {
         let record = record.map_err(|error| ReplayError::Record(header.base_offset, error))?;
         if !visit(header.offset_of(record.offset_delta), &record) {
             break;

@@ -1,0 +1,42 @@
+//! The pools from which the tasks of SQL pipelines take their permits.
+
+use vltava_protocol::record::compression::INFLATED_BYTES_MAX;
+use vltava_streams::log_access::capacity::{Need, Permit, PermitRequest, TaskCapacity};
+
+use super::{Pool, Resources, Use};
+
+struct OwnerPools {
+    threads: Pool,
+    decompression: Pool,
+    kept: Pool,
+}
+
+impl Resources {
+    /// The threads and the memory for a task that `user` owns.
+    pub(crate) fn task_capacity(&self, user: &str) -> Box<dyn TaskCapacity> {
+        Box::new(OwnerPools {
+            threads: self.task_threads.of(Some(user)),
+            decompression: self.pool(Use::Decompression).of(Some(user)),
+            kept: self.pool(Use::PipelineInputs).of(Some(user)),
+        })
+    }
+}
+
+impl TaskCapacity for OwnerPools {
+    fn request(&self, need: Need) -> PermitRequest {
+        let (pool, amount) = match need {
+            Need::Thread => (self.threads.clone(), 1),
+            Need::Memory => (self.decompression.clone(), INFLATED_BYTES_MAX),
+        };
+        Box::pin(async move {
+            let held = pool.acquire(amount).await;
+            let permit: Permit = Box::new(held);
+            permit
+        })
+    }
+
+    fn keep(&self, bytes: usize) -> Option<Permit> {
+        let held = self.kept.try_reserve(bytes).ok()?;
+        Some(Box::new(held))
+    }
+}

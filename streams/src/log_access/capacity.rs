@@ -1,0 +1,115 @@
+//! The threads and the memory for which the tasks of different owners compete.
+//!
+//! **Invariant:** a task never blocks its thread for them. It ends its turn, and is woken with a permit. It
+//! releases that permit in its next turn, even if it cannot use it, so no task waits while it holds one.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
+
+use vltava_protocol::record::batch::BatchHeader;
+use vltava_protocol::record::compression::CompressionError;
+use vltava_protocol::record::memory::Payload;
+
+/// A part of a node's capacity. Dropping it releases that part.
+pub type Permit = Box<dyn Send>;
+/// A place in the queue for a permit. It is polled on a stream thread.
+pub type PermitRequest = Pin<Box<dyn Future<Output = Permit> + Send>>;
+
+/// What a task needs for one turn.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Need {
+    /// One of the threads on which its owner may process records.
+    Thread,
+    /// The memory to decompress one batch of the maximum size.
+    Memory,
+}
+
+/// The capacity of a node, as the owner of a task may use it.
+pub trait TaskCapacity: Send {
+    /// Requests a permit for one turn.
+    fn request(&self, need: Need) -> PermitRequest;
+
+    /// Reserves bytes that a task keeps between its turns, if they are free. No request may wait for these.
+    fn keep(&self, bytes: usize) -> Option<Permit>;
+}
+
+/// The permits of one task.
+pub(crate) struct Permits {
+    /// `None` if the task has no limits.
+    capacity: Option<Box<dyn TaskCapacity>>,
+    waker: Waker,
+    request: Option<(Need, PermitRequest)>,
+    thread: Option<Permit>,
+    memory: Option<Permit>,
+    kept: Option<Permit>,
+}
+
+impl Permits {
+    pub(crate) fn new(capacity: Option<Box<dyn TaskCapacity>>) -> Self {
+        let waker = Waker::noop().clone();
+        Self { capacity, waker, request: None, thread: None, memory: None, kept: None }
+    }
+
+    pub(crate) fn begin_turn(&mut self, waker: &Waker) {
+        self.waker.clone_from(waker);
+        self.poll();
+    }
+
+    /// Releases the permits of this turn. Returns whether the task may keep `bytes` until its next one.
+    pub(crate) fn end_turn(&mut self, bytes: usize) -> bool {
+        (self.thread, self.memory, self.kept) = (None, None, None);
+        let Some(capacity) = self.capacity.as_ref().filter(|_| bytes > 0) else { return true };
+        self.kept = capacity.keep(bytes);
+        self.kept.is_some()
+    }
+
+    /// Whether the task must not process records until it is woken.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.request.is_some()
+    }
+
+    /// Returns whether the task may process records in this turn. A task that has waited for memory needs no
+    /// other permit: it might never get both at once.
+    pub(crate) fn admit(&mut self) -> bool {
+        if self.thread.is_none() && self.memory.is_none() {
+            self.ask(Need::Thread);
+        }
+        !self.is_waiting()
+    }
+
+    /// The uncompressed records of a batch. If it fails and the task [waits](Self::is_waiting), try again.
+    pub(crate) fn payload<'a>(
+        &mut self,
+        header: &BatchHeader,
+        batch: &'a [u8],
+        buffer: &'a mut Vec<u8>,
+    ) -> Result<Payload<'a>, CompressionError> {
+        if self.capacity.is_none() {
+            return header.payload(batch, buffer).map(Payload::unreserved);
+        }
+        Payload::read(header, batch, buffer, || {
+            if self.memory.is_none() {
+                self.ask(Need::Memory);
+            }
+            self.memory.take()
+        })
+    }
+
+    fn ask(&mut self, need: Need) {
+        if self.request.is_none() {
+            self.request = self.capacity.as_ref().map(|capacity| (need, capacity.request(need)));
+            self.poll();
+        }
+    }
+
+    fn poll(&mut self) {
+        let Some((need, request)) = &mut self.request else { return };
+        let polled = request.as_mut().poll(&mut Context::from_waker(&self.waker));
+        let Poll::Ready(permit) = polled else { return };
+        match need {
+            Need::Thread => self.thread = Some(permit),
+            Need::Memory => self.memory = Some(permit),
+        }
+        self.request = None;
+    }
+}
