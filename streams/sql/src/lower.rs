@@ -212,7 +212,7 @@ impl Lowering<'_> {
         needed: &Slots,
     ) -> Branch {
         let (columns, is_table) = (&self.tree.columns, matches!(reading, Reading::Table { .. }));
-        let mut parts = Parts::new(Some(topic), record, columns, needed);
+        let mut parts = Parts::new(Some(topic), record, self.tree, needed);
         let decodes_keys = columns[record].key_schema.is_some()
             || parts.decoding.as_ref().is_some_and(|it| it.key_bytes.is_none());
         // The types of a key are not known after an operator that holds records back or makes its own.

@@ -123,7 +123,7 @@ impl Lowering<'_> {
             return None;
         };
         let is_plain = prune(self.tree, &right.node.ops, &mut needed).is_empty();
-        let mut parts = Parts::new(Some(topic), *record, &self.tree.columns, &needed);
+        let mut parts = Parts::new(Some(topic), *record, self.tree, &needed);
         let is_in_place = right.repartition.is_none() && right.rows.is_none();
         // A union that is copied needs its branches. An older statement keeps its store.
         let is_open = |slot: Slot| self.tree.columns[slot].ty.as_deref().is_none_or(has_open_type);

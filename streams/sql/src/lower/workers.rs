@@ -98,7 +98,7 @@ impl Lowering<'_> {
         let records = outputs.version(self.keep(store, &[])).flat_map((raw(), raw()), |it, out| {
             out.emit(it.raw().key, it.raw().value);
         });
-        let parts = Parts::new(None, plan.record, &self.tree.columns, needed);
+        let parts = Parts::new(None, plan.record, self.tree, needed);
         let branch = self.branch(records.boxed(), Layout::Json { parts, skips_nulls: true });
         Branch { is_after_worker: true, ..branch }
     }
