@@ -315,7 +315,8 @@ fn lookup_continues_unless_its_table_changes() {
 fn second_row_of_a_key_is_reported_once_and_not_by_the_timer_of_an_earlier_conflict() {
     let select = "SELECT a.n AS _key, b.n FROM TABLE(t) a JOIN TABLE(t) b ON a._key = b._key";
     let mut pipeline = Pipeline::new(select);
-    let letters = ["a=1,b=1", "b,c=1", "x=2", "y=3", "z=4"].map(|changes| {
+    // The retraction of `b` starts the wait again, and the third row `d` does not.
+    let letters = ["a=1,b=1", "b,c=1", "d=1", "y=3", "z=4"].map(|changes| {
         for change in changes.split(',') {
             pipeline.send(change);
         }

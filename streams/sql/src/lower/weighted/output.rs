@@ -210,6 +210,10 @@ impl Check {
         state.set_timer(due, key);
     }
 
+    fn exists(key: &[u8], state: &State<'_>) -> bool {
+        state.get(FURTHER, &prefix_of(key)).is_some()
+    }
+
     /// Removes the check of a key, and its timer.
     fn take(key: &[u8], state: &mut State<'_>) -> Option<Self> {
         let prefix = prefix_of(key);
@@ -326,9 +330,10 @@ impl WeightedOperator for Least {
         }
         out.count_failing(further - counted);
         if self.delays_letters {
-            // Each change may have overtaken another one, so the wait starts again.
-            let was_waiting = counted > 0 && Check::take(key, state).is_some();
-            if further > counted || was_waiting && further > 0 {
+            // After a retraction, the remaining conflict may be a newer one, so the wait starts again.
+            let has_retraction = counted > 0 && changes.iter().any(|(_, weight)| weight < 0);
+            let restarts = has_retraction && Check::take(key, state).is_some() && further > 0;
+            if restarts || further > counted && !Check::exists(key, state) {
                 // A source may have read records that are newer than its change, up to the present.
                 let awaited = out.timestamp().max(state.newest_watermark()).max(state.now());
                 Check::schedule(key, awaited, state);
