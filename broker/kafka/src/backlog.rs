@@ -2,7 +2,8 @@
 //!
 //! The size of a response is known only once it is built, so it cannot be reserved in a pool. It is counted
 //! afterwards, and while a backlog is above its limit, no further request of that user starts. Records that
-//! a Fetch sends from the log are in the page cache, and do not count.
+//! a Fetch sends from the log are in the page cache, and do not count. Neither does a member's waiting
+//! JoinGroup or SyncGroup, which would otherwise delay the requests that it waits for.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,11 +12,21 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use vltava_node::access::Access;
+use vltava_protocol::api::ApiKey;
 
 /// One user's backlog may take this part of `memory.bytes`.
 const MEMORY_DIVISOR: usize = 16;
 /// How often the log says that a user's requests wait.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
+/// The APIs that keep a member in its group. Commits use the same connection, ahead of the heartbeats.
+const EXEMPT_APIS: [ApiKey; 4] = [
+    ApiKey::Heartbeat,
+    ApiKey::ConsumerGroupHeartbeat,
+    ApiKey::ShareGroupHeartbeat,
+    ApiKey::OffsetCommit,
+];
+/// The maximum size of an exempt request.
+const EXEMPT_BYTES_MAX: usize = 4 << 10;
 
 /// The backlogs of all connected users.
 #[derive(Debug, Default)]
@@ -87,4 +98,10 @@ impl Drop for Charged {
     fn drop(&mut self) {
         self.backlog.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
+}
+
+/// Whether the request in `frame` may start on a quiet connection although the backlog is full.
+pub(crate) fn is_exempt(frame: &[u8]) -> bool {
+    let api_key = frame.first_chunk().map_or(-1, |key| i16::from_be_bytes(*key));
+    frame.len() <= EXEMPT_BYTES_MAX && EXEMPT_APIS.into_iter().any(|api| api as i16 == api_key)
 }

@@ -14,8 +14,8 @@
 //! * Memory is bounded. Frames stay in the buffer until their requests may start, so the connection stops
 //!   reading from a client that does not read its responses. Large frames use memory that all connections
 //!   share ([`vltava_node::limits::request_memory`]).
-//! * While the [backlog](crate::backlog) of its user is full, no request starts, and the connection closes if
-//!   its client leaves large responses unread.
+//! * While the [backlog](crate::backlog) of its user is full, only heartbeats and commits start, and the
+//!   connection closes if its client leaves large responses unread.
 //! * While its service mutes it, no request starts, and it reads only what needs no shared memory.
 //! * A connection whose requests are always ready yields its worker after a time slice.
 //! * A request must arrive completely within a time limit after its first byte, or the connection closes.
@@ -54,7 +54,7 @@ pub use self::outgoing::{OUTGOING_BYTES_MAX, Part};
 pub use self::socket::Socket;
 use self::timers::{Expired, Timers};
 pub(crate) use self::unix::do_not_pace;
-use crate::backlog::{Backlog, Charged};
+use crate::backlog::{Backlog, Charged, is_exempt};
 
 mod alarm;
 mod incoming;
@@ -73,9 +73,9 @@ const SLICE: Duration = Duration::from_micros(500);
 const WRITE_SLICES_MAX: usize = 64;
 /// How long a connection may take to answer the started requests at shutdown.
 pub const DRAIN_MS_MAX: u64 = 5_000;
-/// So many waiting requests are not part of the backlog. It is the most that an idempotent producer sends.
+/// The number of waiting requests that are not part of the backlog. An idempotent producer sends no more.
 const UNCOUNTED_REQUESTS: usize = 5;
-/// What each further one counts. Handlers add to that for a request with many partitions.
+/// The estimated memory of each further request. Handlers add to it for a request with many partitions.
 const REQUEST_BYTES: usize = 4 << 10;
 /// How often a request checks whether its user's backlog is still full.
 const BACKLOG_RETRY: Duration = Duration::from_millis(100);
@@ -350,6 +350,17 @@ where
         self.parked.is_some() || self.incoming.is_ready()
     }
 
+    /// Whether a full backlog delays the next request.
+    fn waits_for_backlog(&self) -> bool {
+        let parked = self.parked.as_ref().map(|frame| &frame.bytes[..]);
+        match parked.or_else(|| self.incoming.peek()) {
+            Some(frame) if is_exempt(frame) => !self.is_quiet(),
+            // A complete oversized frame is not held back, because other users wait for its permit.
+            Some(_) => !self.incoming.is_oversized(),
+            None => self.incoming.deferrable().is_some(),
+        }
+    }
+
     /// Charges the connection's memory to its user. Closes the connection if its unread responses stop the
     /// user's other clients.
     fn poll_backlog(&mut self, cx: &mut Context<'_>) -> bool {
@@ -449,13 +460,9 @@ where
         if !self.accepting {
             return None;
         }
-        if self.service.backlog().is_some_and(|it| it.is_full()) {
-            // A complete oversized frame is not held back, because other users wait for its permit.
-            let can_wait = self.has_frame() && !self.incoming.is_oversized();
-            if can_wait || self.incoming.deferrable().is_some() {
-                self.muted = Some(tokio::time::Instant::now() + BACKLOG_RETRY);
-                return None;
-            }
+        if self.service.backlog().is_some_and(|it| it.is_full()) && self.waits_for_backlog() {
+            self.muted = Some(tokio::time::Instant::now() + BACKLOG_RETRY);
+            return None;
         }
         if let Some(frame) = self.parked.take() {
             return Some(frame);

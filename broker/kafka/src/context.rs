@@ -55,11 +55,11 @@ pub mod shared_metrics;
 
 /// Greater than one, because some of these requests wait for others.
 const LONG_REQUESTS_PER_CORE: usize = 4;
-/// A user with limits runs one long request at a time for each so many bytes of `memory.bytes`.
+/// `memory.bytes` divided by this is the number of long requests that a user with limits runs at a time.
 const MEMORY_PER_LONG_REQUEST: usize = 512 << 20;
 /// The estimated memory for a topic or a partition of a waiting request.
 pub(crate) const ENTRY_BYTES: usize = 256;
-/// Up to so many of them are not counted.
+/// A request with at most this many topics and partitions is not counted.
 const UNCOUNTED_ENTRIES: usize = 16;
 
 /// State that all connections of a node share, in addition to the node itself.

@@ -96,6 +96,12 @@ impl Incoming {
         Ok(frame.map(|bytes| Frame { bytes, held: std::mem::take(&mut self.held) }))
     }
 
+    /// The next frame without its length, if it is complete. It stays in the buffer.
+    pub(super) fn peek(&self) -> Option<&[u8]> {
+        let (length, rest) = self.buffer.split_first_chunk::<FRAME_LENGTH_BYTES>()?;
+        rest.get(..u32::from_be_bytes(*length) as usize)
+    }
+
     /// Whether [`Incoming::next`] would return a frame or an error.
     pub(super) fn is_ready(&self) -> bool {
         self.decoder.missing(&self.buffer) == 0

@@ -102,7 +102,8 @@ impl Service for Script {
             reply(id, bytes)
         };
         Some(match kind {
-            b'n' => Box::pin(async move { Stage::Done(done(0)) }),
+            // A request that begins with 0 has a real API key.
+            b'n' | 0 => Box::pin(async move { Stage::Done(done(0)) }),
             b'b' => Box::pin(async move { Stage::Done(done(1 << 20)) }),
             b'w' => Box::pin(async move {
                 let end = std::time::Instant::now() + SLICE;
@@ -480,7 +481,9 @@ async fn full_backlog_delays_its_user_until_the_client_that_does_not_read_is_clo
     let began = Instant::now();
     stalled.send(&[(b'b', 1)]).await;
     stalled.script.begun(&[1]).await;
-    other.send(&[(b'b', 2)]).await;
+    let heartbeat = ApiKey::Heartbeat as u8;
+    other.send(&[(0, heartbeat), (b'b', 2)]).await;
+    assert_eq!((other.receive().await, began.elapsed()), (heartbeat, Duration::ZERO));
     assert_eq!(other.receive().await, 2, "a response above the limit passes");
     assert!(began.elapsed() >= UNREAD_TIMEOUT);
     assert!(matches!(stalled.server.await.unwrap(), Ended::Closed(CloseCause::Limit(_))));
