@@ -1,7 +1,8 @@
 //! Receives data from the client: the read buffer, its size, and the memory for large requests.
 //!
 //! The size of the buffer adapts to the client. Thousands of quiet connections cost only one page each,
-//! while one system call can receive many requests of a client that pipelines.
+//! while one system call can receive many requests of a client that pipelines. The buffer of a user with
+//! limits is not kept for the next request, because no limit would count it.
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -92,6 +93,10 @@ impl Incoming {
         if let Some(frame) = &frame {
             self.seen = 0;
             self.frame_bytes = (FRAME_LENGTH_BYTES + frame.len()).min(FRAME_AT_ONCE_BYTES_MAX);
+            if frame.len() > FRAME_AT_ONCE_BYTES_MAX {
+                // The buffer shares the frame's allocation, and would keep all of it.
+                self.release_buffer();
+            }
         }
         Ok(frame.map(|bytes| Frame { bytes, held: std::mem::take(&mut self.held) }))
     }
@@ -179,9 +184,20 @@ impl Incoming {
         };
         let capacity = limit.min(self.buffer.capacity() - self.buffer.len());
         let mut limited = (&mut self.buffer).limit(limit);
-        let read = ready!(pin!(socket.read_buf(&mut limited)).poll(cx))?;
+        let polled = pin!(socket.read_buf(&mut limited)).poll(cx);
+        if polled.is_pending() {
+            self.release_buffer();
+        }
+        let read = ready!(polled)?;
         self.adapt(read, capacity);
         Poll::Ready(Ok(if read == 0 { Read::End } else { Read::Some }))
+    }
+
+    /// Frees the buffer if it is empty and its user has limits.
+    fn release_buffer(&mut self) {
+        if self.memory.is_limited() && self.buffer.is_empty() {
+            self.buffer = BytesMut::new();
+        }
     }
 
     fn poll_grow(&mut self, total: usize, cx: &mut Context<'_>) -> Poll<()> {
@@ -256,6 +272,18 @@ mod tests {
         }
         assert_eq!(incoming.buffer_bytes, BUFFER_BYTES_MIN);
         assert!(incoming.buffer.capacity() <= 2 * BUFFER_BYTES_MIN);
+    }
+
+    #[test]
+    fn user_with_limits_keeps_no_buffer_between_requests() {
+        let mut incoming = Incoming::new(1 << 30, RequestMemory::new(None));
+        incoming.limit_to("eve");
+        assert_eq!(receive(&mut incoming, &frame(1 << 20)), [1 << 20]);
+        assert!(incoming.buffer.capacity() <= FRAME_AT_ONCE_BYTES_MAX);
+        let (_client, mut idle) = tokio::io::duplex(1);
+        let mut cx = Context::from_waker(Waker::noop());
+        assert!(incoming.poll_read(&mut idle, &mut cx).is_pending());
+        assert_eq!(incoming.buffer.capacity(), 0);
     }
 
     #[test]

@@ -82,6 +82,11 @@ impl RequestMemory {
         }
     }
 
+    /// Whether the limits of a user apply.
+    pub fn is_limited(&self) -> bool {
+        self.is_limited
+    }
+
     /// Whether a request of `total` bytes exceeds the user's limit, and so needs the express permit.
     pub fn is_oversized(&self, total: usize) -> bool {
         self.is_limited && total > STEP_BYTES.max(self.large_allowance.total() / 2)
