@@ -282,19 +282,17 @@ fn decode_partitions<R: RequestBody + ListsPartitions>(
 /// Starts a request. A change of the metadata first waits for its user's quota of audit events, because it
 /// would later wait on a thread of the blocking pool, or in a task that outlives its connection.
 fn schedule(mut cx: RequestContext, body: Bytes, begin: Begin) -> Boxed<Stage> {
-    let waits_first = match cx.api {
+    let waits_first = matches!(
+        cx.api,
         ApiKey::CreateTopics
-        | ApiKey::DeleteTopics
-        | ApiKey::CreatePartitions
-        | ApiKey::AlterConfigs
-        | ApiKey::IncrementalAlterConfigs
-        | ApiKey::AlterClientQuotas
-        | ApiKey::AlterPartitionReassignments
-        | ApiKey::AlterUserScramCredentials => true,
-        // A short one waits only if it creates topics.
-        ApiKey::Metadata => body.len() > INLINE_BYTES_MAX,
-        _ => false,
-    };
+            | ApiKey::DeleteTopics
+            | ApiKey::CreatePartitions
+            | ApiKey::AlterConfigs
+            | ApiKey::IncrementalAlterConfigs
+            | ApiKey::AlterClientQuotas
+            | ApiKey::AlterPartitionReassignments
+            | ApiKey::AlterUserScramCredentials
+    );
     if !waits_first {
         return dispatch(cx, body, begin);
     }

@@ -38,7 +38,8 @@ pub(super) fn incomplete(node: &NodeStats, commands: &Commands) -> impl Iterator
     let stalled = (audit.stalled_ms >= STALLED_MS_MIN).then(|| {
         let cause = format!(
             "The node has been trying for {}: {}. Requests continue, and their events wait until \
-             the queue is full.",
+             the queue is full. Once 16 MiB of events of metadata changes wait, only \
+             administrators can change topics, settings and pipelines.",
             duration(audit.stalled_ms),
             printable(&audit.reason)
         );

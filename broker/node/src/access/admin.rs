@@ -50,14 +50,20 @@ impl Access {
         self.change_each(topics, validate_only, actions::create_topic, may, create).await
     }
 
-    /// Creates topics automatically. It is not an error if a topic already exists.
+    /// Creates topics automatically. It is not an error if a topic already exists. Instead of waiting for the
+    /// audit log, it fails with `THROTTLING_QUOTA_EXCEEDED`, because the connection also carries records.
     pub async fn auto_create_topics(&self, names: Vec<String>) -> Vec<Result<(), ControlError>> {
         let describe =
             |name: &String| Action::new("topic.create", "topic", name).and("automatic", true);
-        let may = |access: &Self, name: &String| access.check_creation(name);
+        let is_delayed = self.is_delayed_by_audit();
+        let may = |access: &Self, name: &String| {
+            access.check_creation(name)?;
+            if is_delayed { Err(ErrorCode::ThrottlingQuotaExceeded) } else { Ok(()) }
+        };
         let create =
             async |it: Controller, names: Vec<String>| it.auto_create(self.limited(), &names).await;
-        self.change_each(names, false, describe, may, create).await
+        let admitted = Self { is_admitted: true, ..self.clone() };
+        admitted.change_each(names, false, describe, may, create).await
     }
 
     /// Checks the permission to create this topic, or any topic of the cluster. Only a node may create the

@@ -5,6 +5,7 @@
 
 use std::ops::Deref;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -17,6 +18,9 @@ use super::Access;
 use super::actions::Action;
 use crate::audit::{Limits, details};
 use crate::controller::Controller;
+
+/// Delayed requests poll. If they slept until the end of a debt, all of them would start at the same time.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// For changes that are not in the metadata log.
 const MADE: Limits = Limits { individual_events: 100, keys: 10_000, per_user: usize::MAX };
@@ -105,11 +109,22 @@ impl Access {
     /// Call this before the permissions for a change of the metadata are checked: they may be revoked during
     /// the wait.
     pub(crate) async fn wait_for_audit_quota(&self) {
-        if !self.is_admitted
-            && let Some(user) = self.user_with_audit_limit()
-        {
-            self.node.audit.quota.wait(user).await;
+        while self.is_delayed_by_audit() {
+            tokio::time::sleep(RECHECK_INTERVAL).await;
         }
+    }
+
+    /// Whether the caller's changes of the metadata must wait for its quota, or for room in the outbox.
+    pub(super) fn is_delayed_by_audit(&self) -> bool {
+        if self.is_admitted || !self.is_audited() {
+            return false;
+        }
+        let Some(user) = self.user_with_audit_limit() else { return false };
+        if self.node.follower.image().audit.is_full() {
+            tracing::warn!(user, "delaying changes until the audit log has caught up");
+            return true;
+        }
+        self.node.audit.quota.must_wait(user)
     }
 
     /// Makes the changes of the metadata that `may` allows, and audits all unless `validate_only`. `change`
@@ -165,10 +180,11 @@ impl Access {
         verdicts.into_iter().map(result).collect()
     }
 
-    /// The controller that commits these events, and whether it does: while the outbox is full, they go
-    /// through the queue of this node.
+    /// The controller that commits these events, and whether it does. While the outbox is full, an
+    /// administrator's events go through the queue of this node. Other users have already waited for room.
     fn controller_for(&self, events: Vec<Event>) -> (Controller, bool) {
-        let has_room = !self.node.follower.image().audit.is_full();
+        let has_room =
+            !self.node.follower.image().audit.is_full() || self.user_with_audit_limit().is_some();
         (self.controller().auditing(if has_room { events } else { Vec::new() }), has_room)
     }
 

@@ -4,14 +4,12 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::bucket::{Bucket, Shape, ThrottledName};
 
 /// The bytes of events that a user may add in an interval, and also in a burst.
 const BYTES_PER_INTERVAL: f64 = 4.0 * 1024.0 * 1024.0;
-/// Requests do not sleep until the end of the debt, because all of them would then start at the same time.
-const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A token bucket for each user who has recently made changes on this node.
 #[derive(Debug)]
@@ -34,15 +32,8 @@ impl AuditQuota {
         self.buckets.lock().entry(user.to_owned()).or_insert_with(full).charge(bytes, now);
     }
 
-    /// Returns when the user has no debt. Cancel-safe.
-    pub(crate) async fn wait(&self, user: &str) {
-        while self.must_wait(user) {
-            sleep(RECHECK_INTERVAL).await;
-        }
-    }
-
     /// Whether the user has a debt. Logs the first delay after a minute without any.
-    fn must_wait(&self, user: &str) -> bool {
+    pub(crate) fn must_wait(&self, user: &str) -> bool {
         let (buckets, now) = (self.buckets.lock(), self.started.elapsed());
         let Some(bucket) = buckets.get(user) else { return false };
         let delay = bucket.debt(now);
@@ -71,9 +62,10 @@ mod tests {
         quota.charge("ada", -BYTES_PER_INTERVAL);
         quota.charge("bob", BYTES_PER_INTERVAL / 2.0);
         quota.sweep();
-        for (user, seconds) in [("bob", 0), ("ada", 10)] {
-            quota.wait(user).await;
-            assert_eq!(quota.started.elapsed().as_secs(), seconds, "{user}");
-        }
+        assert!(!quota.must_wait("bob"));
+        tokio::time::advance(Duration::from_secs(9)).await;
+        assert!(quota.must_wait("ada"));
+        tokio::time::advance(Duration::from_secs(2)).await;
+        assert!(!quota.must_wait("ada"));
     }
 }
