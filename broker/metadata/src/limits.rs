@@ -24,6 +24,9 @@ const LOG_INTERVAL: Duration = Duration::from_mins(1);
 const RECENT: Duration = Duration::from_mins(2);
 /// The most pairs of a user and a limit whose refusals are remembered and logged. All are counted.
 const REFUSED_MAX: usize = 1_000;
+/// By default, a user may have one producer for this many bytes of `memory.bytes`. The structures of a
+/// producer add up to about a tenth of that, on each replica.
+const MEMORY_PER_PRODUCER: usize = 4 << 10;
 
 type Key = (Limit, Arc<str>);
 
@@ -113,12 +116,16 @@ impl UserLimits {
         Self { maxima: RwLock::new(maxima), accounts: Mutex::default(), refusals: Mutex::default() }
     }
 
-    /// Limits that change with the configuration.
-    pub fn following(config: &LiveConfig) -> Arc<Self> {
+    /// Limits that change with the configuration. `memory_bytes` is the effective value of `memory.bytes`.
+    pub fn following(config: &LiveConfig, memory_bytes: usize) -> Arc<Self> {
         let limits = Arc::new(Self::default());
         let changed = Arc::clone(&limits);
         config.subscribe(move |config| {
-            changed.configure(Maxima::of(config).expect("it was checked with the other keys"));
+            let mut maxima = Maxima::of(config).expect("it was checked with the other keys");
+            if config.user_max_producers.is_none() {
+                maxima = maxima.with(Limit::Producers, memory_bytes / MEMORY_PER_PRODUCER);
+            }
+            changed.configure(maxima);
         });
         limits
     }

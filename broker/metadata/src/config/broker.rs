@@ -654,9 +654,10 @@ config_table! {
     /// The maximum number of SQL pipelines of one user. Not a Kafka setting.
     user_max_pipelines: i64 =
         key("user.max.pipelines", "500").at_least(0).cluster_wide().since(ClusterVersion::V6);
-    /// The maximum number of one user's producer ids, summed over a node's partitions. Not a Kafka setting.
-    user_max_producers: i64 =
-        key("user.max.producers", "500000").at_least(0).cluster_wide().since(ClusterVersion::V6);
+    /// The maximum number of one user's producer ids, summed over a node's partitions. By default, one for
+    /// each 4 KiB of memory.bytes. Not a Kafka setting.
+    user_max_producers: Option<i64> =
+        unset("user.max.producers").at_least(0).cluster_wide().since(ClusterVersion::V6);
     /// The maximum memory that one user's entries in the schema registry may take. Not a Kafka setting.
     user_max_schema_bytes: i64 =
         key("user.max.schema.bytes", "67108864").at_least(0).cluster_wide().since(ClusterVersion::V6);

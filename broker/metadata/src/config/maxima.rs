@@ -53,7 +53,8 @@ limits! {
     Partitions: "user.max.partitions", "partitions", config.user_max_partitions;
     PipelineBytes: "user.max.pipeline.bytes", "bytes of SQL pipelines", config.user_max_pipeline_bytes;
     Pipelines: "user.max.pipelines", "SQL pipelines", config.user_max_pipelines;
-    Producers: "user.max.producers", "producers in partitions", config.user_max_producers;
+    Producers: "user.max.producers", "producers in partitions",
+        config.user_max_producers.unwrap_or(i64::MAX);
     SchemaBytes: "user.max.schema.bytes", "bytes in the schema registry", config.user_max_schema_bytes;
     SharePartitions: "user.max.share.partitions", "partitions in share sessions",
         config.user_max_share_partitions;

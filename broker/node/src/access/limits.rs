@@ -67,19 +67,17 @@ impl Access {
         self.node.resources.cpu.run(self.caller.principal.name(), work)
     }
 
-    /// Charges the producer of a batch to the caller, from cluster version 6 on. Fails if the producer is new
-    /// to the partition, and the caller has reached `user.max.producers`.
+    /// Charges the producer of a batch to the caller. From cluster version 6 on, it fails if the producer is
+    /// new to the partition, and the caller has reached `user.max.producers`.
     pub fn charge_producer(
         &self,
         partition: &Partition,
         header: &BatchHeader,
     ) -> Result<(), Exceeded> {
         let Sender { user, is_limited } = self.sender();
-        if is_limited
-            && header.has_producer()
-            && self.node.follower.image().version >= ClusterVersion::V6
-        {
-            partition.charge_producer(header.producer_id, &self.node.limits, user)?;
+        if is_limited && header.has_producer() {
+            let is_enforced = || self.node.follower.image().version >= ClusterVersion::V6;
+            partition.charge_producer(header.producer_id, &self.node.limits, user, is_enforced)?;
         }
         Ok(())
     }

@@ -14,18 +14,19 @@ use super::Partition;
 
 impl Partition {
     /// Charges a producer to `user`, unless it is charged already. Fails at the user's limit, but never for a
-    /// producer that the log knows.
+    /// producer that the log knows. `is_enforced` is only called for a new producer.
     pub(crate) fn charge_producer(
         &self,
         producer: ProducerId,
         limits: &Arc<UserLimits>,
         user: &str,
+        is_enforced: impl FnOnce() -> bool,
     ) -> Result<(), Exceeded> {
         let mut charges = self.producer_charges.lock();
         let Entry::Vacant(entry) = charges.entry(producer) else { return Ok(()) };
         let mut charge = limits.charge(Limit::Producers, user);
         let epoch = self.replica.lock().log().and_then(|log| log.producer_epoch(producer));
-        if epoch.is_none() {
+        if epoch.is_none() && is_enforced() {
             charge.check(1)?;
         }
         charge.set(1);
