@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::fmt;
 
 use vltava_findings::limits::LimitStats;
+use vltava_metadata::ClusterVersion;
 use vltava_metadata::limits::{Exceeded, Limit, Usage};
 use vltava_node::Node;
 use vltava_node::telemetry::metrics::Page;
@@ -12,6 +13,14 @@ use vltava_node::telemetry::metrics::Page;
 const NEAR: f64 = 0.8;
 /// The most pairs of a user and a limit in the statistics, and in the metrics.
 const LISTED_MAX: usize = 100;
+/// Nodes of release 1.0 do not know these limits, and would give wrong advice about them.
+const SINCE_V6: [Limit; 5] = [
+    Limit::HttpRequests,
+    Limit::PipelineBytes,
+    Limit::Pipelines,
+    Limit::Producers,
+    Limit::SchemaBytes,
+];
 
 /// The highest usages, each with its part of the limit.
 fn usage(node: &Node) -> Vec<(Usage, f64)> {
@@ -36,14 +45,16 @@ pub(super) fn stats(node: &Node) -> Vec<LimitStats> {
         max: max as u64,
         refusals,
     };
+    let version = node.follower.image().version;
+    let is_known = |limit: Limit| version >= ClusterVersion::V6 || !SINCE_V6.contains(&limit);
     let mut refused = node.limits.recent_refusals();
     // A consumer without a fetch session only sends larger requests.
-    refused.retain(|(exceeded, _)| exceeded.limit != Limit::FetchSessions);
+    refused.retain(|(it, _)| it.limit != Limit::FetchSessions && is_known(it.limit));
     refused.sort_by_key(|(_, times)| Reverse(*times));
     let refused = refused.iter().map(|(Exceeded { limit, user, wanted, max }, times)| {
         stats(*limit, user, *wanted, *max, *times)
     });
-    let near = usage(node).into_iter().filter(|(_, part)| *part >= NEAR);
+    let near = usage(node).into_iter().filter(|(it, part)| *part >= NEAR && is_known(it.limit));
     let near = near.map(|(Usage { limit, user, used }, _)| {
         stats(limit, &user, used, node.limits.max(limit, &user), 0)
     });
