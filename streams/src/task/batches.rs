@@ -60,14 +60,15 @@ impl StreamTask {
             let is_plain = header.attributes.codec() == Some(Codec::None);
             let kept = if is_plain { batch } else { scratch.as_slice() };
             rest = self.run_until_pause(input, part, &kept[kept.len() - bytes..], until);
-        } else {
-            self.resources.usage.read_bytes += batch.len();
         }
         let has_more = known.is_none_or(|(part, _)| part.end_offset() < header.end_offset());
         if has_more && rest.is_none() && self.stop.is_none() {
             let mut copy = None;
             match self.permits.payload(header, batch, &mut scratch) {
                 Ok(payload) => {
+                    if known.is_none() {
+                        self.resources.usage.read_bytes += batch.len();
+                    }
                     rest = self.run_until_pause(input, *header, &payload, until);
                     if payload.is_reserved() {
                         copy = self.shorten_rest(input, &payload);
