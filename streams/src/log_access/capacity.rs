@@ -42,16 +42,27 @@ pub(crate) struct Permits {
     thread: Option<Permit>,
     memory: Option<Permit>,
     kept: Option<Permit>,
+    /// Whether it has received memory in this turn.
+    has_received_memory: bool,
 }
 
 impl Permits {
     pub(crate) fn new(capacity: Option<Box<dyn TaskCapacity>>) -> Self {
         let waker = Waker::noop().clone();
-        Self { capacity, waker, request: None, thread: None, memory: None, kept: None }
+        Self {
+            capacity,
+            waker,
+            request: None,
+            thread: None,
+            memory: None,
+            kept: None,
+            has_received_memory: false,
+        }
     }
 
     pub(crate) fn begin_turn(&mut self, waker: &Waker) {
         self.waker.clone_from(waker);
+        self.has_received_memory = false;
         self.poll();
     }
 
@@ -66,6 +77,11 @@ impl Permits {
     /// Whether the task must not process records until it is woken.
     pub(crate) fn is_waiting(&self) -> bool {
         self.request.is_some()
+    }
+
+    /// Whether it waits for a thread, or for its first large batch of this turn.
+    pub(crate) fn is_waiting_to_start(&self) -> bool {
+        self.is_waiting() && !self.has_received_memory
     }
 
     /// Returns whether the task may process records in this turn. A task that has waited for memory needs no
@@ -106,6 +122,7 @@ impl Permits {
         let Some((need, request)) = &mut self.request else { return };
         let polled = request.as_mut().poll(&mut Context::from_waker(&self.waker));
         let Poll::Ready(permit) = polled else { return };
+        self.has_received_memory |= *need == Need::Memory;
         match need {
             Need::Thread => self.thread = Some(permit),
             Need::Memory => self.memory = Some(permit),

@@ -634,8 +634,10 @@ impl Job for StatefulExecutor {
         self.cx.task.permits.begin_turn(waker);
         let advanced = self.advance(waker);
         self.cx.task.release_permits();
-        let usage = std::mem::take(&mut self.cx.task.resources_mut().usage);
-        self.quota.end(usage, matches!(advanced, Ok(true)));
+        if !(self.cx.task.permits.is_waiting_to_start() && self.quota.extend()) {
+            let usage = std::mem::take(&mut self.cx.task.resources_mut().usage);
+            self.quota.end(usage, matches!(advanced, Ok(true)));
+        }
         self.rests_until = self.rests_until.or(self.cx.pipeline.cpu.end(begun, now));
         let advanced = self.check_rows().and(advanced);
         let undelivered = self.outbox.delivery().oldest_entry();

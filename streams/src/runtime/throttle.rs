@@ -54,17 +54,20 @@ pub(crate) struct QuotaGate {
     admission: Admission,
     /// The CPU time of the thread at the start of the turn, if a quota applies.
     begun: Option<Duration>,
+    /// The CPU time of the turns that were [extended](Self::extend), and are not charged yet.
+    extended: Option<Duration>,
 }
 
 impl QuotaGate {
     pub(crate) fn new(quota: Option<Box<dyn TaskQuota>>) -> Self {
-        Self { quota, admission: Admission::Unlimited, begun: None }
+        Self { quota, admission: Admission::Unlimited, begun: None, extended: None }
     }
 
     /// Starts a turn. A task that is no longer active still completes its wait, since others wait behind it.
     pub(crate) fn begin(&mut self, is_active: bool, waker: &Waker) {
         let must_ask = is_active || self.is_waiting();
         self.admission = match &mut self.quota {
+            Some(_) if self.extended.is_some() => Admission::GrantedAfterWait,
             Some(quota) if must_ask => quota.admit(waker),
             _ => Admission::Unlimited,
         };
@@ -78,10 +81,22 @@ impl QuotaGate {
         }
     }
 
+    /// Keeps an admission for the next turn if the task has waited for it, and returns whether it has. Then
+    /// do not call [`Self::end`]. A task that also waits for a permit might otherwise never have both at once.
+    pub(crate) fn extend(&mut self) -> bool {
+        let (Admission::GrantedAfterWait, Some(begun)) = (self.admission, self.begun) else {
+            return false;
+        };
+        *self.extended.get_or_insert_default() += thread_time().saturating_sub(begun);
+        true
+    }
+
     /// Ends a turn, and charges the bytes in `usage` and the CPU time since its start.
     pub(crate) fn end(&mut self, usage: Usage, has_more: bool) {
         if let (Some(quota), Some(begun)) = (&mut self.quota, self.begun) {
-            quota.charge(Usage { cpu_time: thread_time().saturating_sub(begun), ..usage });
+            let earlier = self.extended.take().unwrap_or_default();
+            quota
+                .charge(Usage { cpu_time: earlier + thread_time().saturating_sub(begun), ..usage });
         }
         if self.admission == Admission::GrantedAfterWait && !has_more {
             self.admission = Admission::Granted;
@@ -107,6 +122,30 @@ impl QuotaGate {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Admits a task once, after a wait.
+    struct OneTurn(Admission);
+
+    impl TaskQuota for OneTurn {
+        fn admit(&mut self, _: &Waker) -> Admission {
+            std::mem::replace(&mut self.0, Admission::Waiting)
+        }
+
+        fn charge(&mut self, _: Usage) {}
+    }
+
+    #[test]
+    fn extended_admission_lasts_until_it_is_charged() {
+        let mut gate = QuotaGate::new(Some(Box::new(OneTurn(Admission::GrantedAfterWait))));
+        gate.begin(true, Waker::noop());
+        assert!(gate.extend());
+        gate.begin(true, Waker::noop());
+        assert!(!gate.is_waiting());
+        gate.end(Usage::default(), true);
+        gate.begin(true, Waker::noop());
+        assert!(gate.is_waiting());
+        assert!(!gate.extend());
+    }
 
     #[test]
     fn busy_tasks_divide_the_share_equally() {
