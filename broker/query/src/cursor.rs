@@ -20,6 +20,8 @@ use super::session::{Session, Stop};
 
 /// How long a partition may be unavailable. An election is much shorter.
 const UNAVAILABLE_MAX: Duration = Duration::from_secs(10);
+/// The same for a read that only results in warnings. The previous statement may have just created the topic.
+const ADVICE_UNAVAILABLE_MAX: Duration = Duration::from_secs(1);
 /// One read from each partition of a topic takes, together, one part in this many of the query's memory. A
 /// read has at least one batch.
 const READS_PART: usize = 8;
@@ -59,9 +61,9 @@ impl Cursor {
         Self::new(session, name, last, UNAVAILABLE_MAX)
     }
 
-    /// Like [`Self::open`], for a cursor that fails instead of waiting for an unavailable partition.
-    pub(super) fn open_at_once(session: &Session, name: &str, last: u64) -> Result<Self, Stop> {
-        Self::new(session, name, Some(last), Duration::ZERO)
+    /// Like [`Self::open`], but waits only briefly for an unavailable partition.
+    pub(super) fn open_for_advice(session: &Session, name: &str, last: u64) -> Result<Self, Stop> {
+        Self::new(session, name, Some(last), ADVICE_UNAVAILABLE_MAX)
     }
 
     fn new(

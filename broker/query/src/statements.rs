@@ -384,7 +384,13 @@ impl Runner<'_> {
         let created = self.session.complete(command)??;
         // A replacement has had its warnings with its preview. The check is only advice, and may fail.
         if let (Ok(plan), None) = (&plan, token) {
-            for warning in self.check_fields(plan).unwrap_or_default() {
+            let warnings = match self.check_fields(plan) {
+                Err(Stop::Failed(SqlError { message, .. })) => {
+                    vec![format!("the fields were not checked: {message}")]
+                }
+                checked => checked?,
+            };
+            for warning in warnings {
                 self.session.send(&Line::Warning(warning))?;
             }
             self.session.flush()?;
@@ -416,12 +422,13 @@ impl Runner<'_> {
         self.topics.topic(table)?;
         let may_read =
             self.session.access().metadata().may(Operation::Read, Resource::Topic(table.into()));
-        let has =
-            match may_read.then(|| Cursor::open_at_once(self.session, table, DESCRIBED_RECORDS)) {
-                Some(Ok(cursor)) if cursor.is_empty() => return None,
-                Some(Ok(_)) => "has",
-                _ => "may have",
-            };
+        let has = match may_read
+            .then(|| Cursor::open_for_advice(self.session, table, DESCRIBED_RECORDS))
+        {
+            Some(Ok(cursor)) if cursor.is_empty() => return None,
+            Some(Ok(_)) => "has",
+            _ => "may have",
+        };
         Some(format!(
             "{table} {has} rows that this pipeline has not written, and they stay; to remove them, run the \
              statement again as `CREATE OR REPLACE PIPELINE {} REBUILD`",
@@ -429,8 +436,7 @@ impl Runner<'_> {
         ))
     }
 
-    /// The warnings about the fields of a pipeline, by the newest records. Fails if these cannot be read at
-    /// once.
+    /// The warnings about the fields of a pipeline, by the newest records. Fails if these cannot be read soon.
     fn check_fields(&mut self, plan: &Plan) -> Result<Vec<String>, Stop> {
         let mut check = self.session.prepare(|| FieldCheck::new(plan))?;
         check.memory = self.session.access().batch_memory();
@@ -438,14 +444,9 @@ impl Runner<'_> {
             if !check.needs(topic) {
                 continue;
             }
-            let _place = match self.session.admit_sample() {
-                Err(Stop::Failed(SqlError { message, .. })) => {
-                    return Ok(vec![format!("the fields were not checked: {message}")]);
-                }
-                admitted => admitted?,
-            };
+            let _place = self.session.admit_sample()?;
             self.session.begin_reading(topic, *span)?;
-            let mut cursor = Cursor::open_at_once(self.session, topic, DESCRIBED_RECORDS)?;
+            let mut cursor = Cursor::open_for_advice(self.session, topic, DESCRIBED_RECORDS)?;
             for partition in 0..cursor.partitions() {
                 while check.needs(topic)
                     && let Some(batches) = cursor.next(self.session, partition)?
