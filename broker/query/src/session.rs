@@ -30,8 +30,10 @@ use vltava_streams::log_access::schemas::{NoSchema, Registered, SchemaRequest};
 use super::capacity::{Activity, Capacity};
 use crate::FrontEnd;
 
-/// How long a further query waits, for example for one whose client has just left.
-const ADMISSION_WAIT: Duration = Duration::from_secs(2);
+/// How long a query or a sample waits for earlier ones to end.
+const ADMISSION_WAIT: Duration = Duration::from_secs(20);
+/// The same for an optional check, and for `EMIT CHANGES`, which waits only for a client that has just left.
+const SHORT_ADMISSION_WAIT: Duration = Duration::from_secs(2);
 /// A sample has no state and no rows, so it reserves the memory of a query divided by this.
 const SAMPLES_PER_QUERY: usize = 4;
 /// Shorter pauses are added up, and longer ones are split.
@@ -228,21 +230,37 @@ impl Session {
 
     /// Reserves the place of a query, and so its memory.
     pub(super) fn admit(&self, is_stream: bool) -> Result<Place, Stop> {
+        let bytes = self.query_bytes();
         if is_stream {
-            self.reserve(Activity::Stream, "queries with EMIT CHANGES", self.query_bytes())
+            self.reserve(Activity::Stream, "queries with EMIT CHANGES", bytes, SHORT_ADMISSION_WAIT)
         } else {
-            self.reserve(Activity::Query, "queries", self.query_bytes())
+            self.reserve(Activity::Query, "queries", bytes, ADMISSION_WAIT)
         }
     }
 
     /// Reserves the place of a sample. On the smallest node, it still fits beside a query of the same user.
     pub(super) fn admit_sample(&self) -> Result<Place, Stop> {
-        let bytes = self.query_bytes() / SAMPLES_PER_QUERY;
-        self.reserve(Activity::Sample, "of the statements that sample a topic", bytes)
+        self.reserve_sample(ADMISSION_WAIT)
     }
 
-    fn reserve(&self, activity: Activity, kind: &str, bytes: usize) -> Result<Place, Stop> {
-        let deadline = tokio::time::Instant::now() + ADMISSION_WAIT;
+    /// Like [`Session::admit_sample`], for a check without which the statement still succeeds.
+    pub(super) fn admit_check(&self) -> Result<Place, Stop> {
+        self.reserve_sample(SHORT_ADMISSION_WAIT)
+    }
+
+    fn reserve_sample(&self, timeout: Duration) -> Result<Place, Stop> {
+        let bytes = self.query_bytes() / SAMPLES_PER_QUERY;
+        self.reserve(Activity::Sample, "of the statements that sample a topic", bytes, timeout)
+    }
+
+    fn reserve(
+        &self,
+        activity: Activity,
+        kind: &str,
+        bytes: usize,
+        timeout: Duration,
+    ) -> Result<Place, Stop> {
+        let deadline = tokio::time::Instant::now() + timeout;
         let permit = self.wait(self.capacity.pool(activity).reserve(1, deadline))?;
         let permit = permit.map_err(|exhausted| {
             let message = match exhausted {

@@ -444,7 +444,7 @@ impl Runner<'_> {
             if !check.needs(topic) {
                 continue;
             }
-            let _place = self.session.admit_sample()?;
+            let _place = self.session.admit_check()?;
             self.session.begin_reading(topic, *span)?;
             let mut cursor = Cursor::open_for_advice(self.session, topic, DESCRIBED_RECORDS)?;
             for partition in 0..cursor.partitions() {
