@@ -20,7 +20,9 @@ use vltava_findings::schemas::SchemaStats;
 use vltava_findings::stats::{DiskStats, GroupStats, NodeStats, Observed, PipelineStats, WaitKind};
 use vltava_metadata::security::{Operation, Resource};
 use vltava_node::access::Metadata;
-use vltava_node::access::visible::{STATEMENT_HIDDEN, TOPIC_HIDDEN, hide_stop_reason};
+use vltava_node::access::visible::{
+    STATEMENT_HIDDEN, TOPIC_HIDDEN, hide_stop_reason, names_hidden_topic, replace,
+};
 pub use vltava_node::access::visible::{
     hide_in_status, is_protected, sees_pipeline_topic, shows_records, sources,
 };
@@ -125,8 +127,14 @@ fn restrict_to_own_resources(stats: &mut NodeStats, metadata: &Metadata<'_>) {
     }
     pipelines.retain(|pipeline| may_describe(Resource::Group(&pipeline.name)));
     for pipeline in pipelines {
+        if !pipeline.cannot_start
+            && names_hidden_topic(pipeline.stopped.as_deref(), &pipeline.writes, metadata)
+        {
+            replace(&mut pipeline.stopped, STATEMENT_HIDDEN);
+        }
         hide_in_pipeline(pipeline, &sees_topic);
         if metadata.hides_statement(&pipeline.name) {
+            replace(&mut pipeline.stopped, STATEMENT_HIDDEN);
             pipeline.nodes.clear();
             pipeline.jumps.clear();
             pipeline.statement = Since::default();
@@ -381,6 +389,7 @@ mod tests {
     fn visible_group_does_not_reveal_its_topics() {
         as_tenant(|metadata| {
             let mut stats = stats();
+            stats.pipelines[0].stopped = Some("hidden-0 rejects a batch".to_owned());
             hide_names(&mut stats, metadata);
             let counts = (stats.groups.len(), stats.pipelines.len(), stats.transactions.len());
             assert_eq!(counts, (1, 1, 1));

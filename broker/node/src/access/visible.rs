@@ -82,7 +82,10 @@ pub fn hide_in_status(status: &mut PipelineStatus, access: &Access) {
     }
     if metadata.hides_statement(&status.name) {
         status.nodes.clear();
-        status.tasks.iter_mut().for_each(|task| task.stores = Since::default());
+        for task in &mut status.tasks {
+            task.stores = Since::default();
+            replace(&mut task.stopped, STATEMENT_HIDDEN);
+        }
     }
     hide_pipeline_topics(status, &metadata);
 }
@@ -113,10 +116,27 @@ fn hide_pipeline_topics(status: &mut PipelineStatus, metadata: &Metadata<'_>) {
     }
     for task in tasks {
         hide_task_topics(task, metadata);
+        if names_hidden_topic(task.stopped.as_deref(), outputs, metadata)
+            || names_hidden_topic(task.stopped.as_deref(), named_outputs, metadata)
+        {
+            replace(&mut task.stopped, STATEMENT_HIDDEN);
+        }
     }
     for topic in outputs.iter_mut().chain(named_outputs) {
         hide_topic(topic, metadata);
     }
+}
+
+/// Whether the reason why a task has stopped names one of `topics` that the caller may not see.
+pub fn names_hidden_topic(
+    reason: Option<&str>,
+    topics: &[String],
+    metadata: &Metadata<'_>,
+) -> bool {
+    let Some(reason) = reason else { return false };
+    topics
+        .iter()
+        .any(|topic| reason.contains(topic.as_str()) && !sees_pipeline_topic(topic, metadata))
 }
 
 fn hide_operator_topics(node: &mut NodeStatus, metadata: &Metadata<'_>) {
@@ -228,6 +248,7 @@ mod tests {
             "tasks": [{
                 "topic": "secret", "partition": 0, "position": 0, "committable_offset": 0,
                 "lag": 0, "lag_ms": 0, "working_ms": 0, "kept_bytes": 0,
+                "stopped": "secret-0 rejects a batch",
                 "waits": { "reason": "changelog", "topic": "__streams.shop.secret", "partition": 0, "ms": 0 },
             }],
         });
