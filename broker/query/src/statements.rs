@@ -436,7 +436,7 @@ impl Runner<'_> {
         ))
     }
 
-    /// The warnings about the fields of a pipeline, by the newest records. Fails if these cannot be read soon.
+    /// The warnings about the fields of a pipeline, by the newest records. Fails if it cannot read them.
     fn check_fields(&mut self, plan: &Plan) -> Result<Vec<String>, Stop> {
         let mut check = self.session.prepare(|| FieldCheck::new(plan))?;
         check.memory = self.session.access().batch_memory();

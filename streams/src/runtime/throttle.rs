@@ -82,7 +82,7 @@ impl QuotaGate {
     }
 
     /// Keeps an admission for the next turn if the task has waited for it, and returns whether it has. Then
-    /// do not call [`Self::end`]. A task that also waits for a permit might otherwise never have both at once.
+    /// do not call [`Self::end`]. A task that also waits for a permit might otherwise never have both.
     pub(crate) fn extend(&mut self) -> bool {
         let (Admission::GrantedAfterWait, Some(begun)) = (self.admission, self.begun) else {
             return false;

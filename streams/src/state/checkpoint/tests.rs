@@ -172,6 +172,7 @@ fn damaged_file_gives_an_error_or_the_right_rows() {
 }
 
 #[test]
+#[allow(clippy::disallowed_methods, reason = "the test damages these files")]
 fn huge_count_of_sections_is_damage_but_an_unfinished_file_is_not() {
     let directory = tempfile::tempdir().unwrap();
     let tree = LsmDisk::new(directory.path(), 1 << 20).create(log()).unwrap();
