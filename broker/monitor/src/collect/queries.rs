@@ -9,6 +9,8 @@ use vltava_findings::mirror;
 use vltava_findings::stats::NodeStats;
 use vltava_metadata::image::OFFSETS_TOPIC;
 use vltava_metadata::security::{Operation, Resource, TopicKey};
+use vltava_node::access::Access;
+use vltava_node::access::pipeline_control::{Command, PipelineResult};
 use vltava_node::peer_request;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_streams::{PipelineReport, PipelineStatus};
@@ -170,6 +172,18 @@ impl Collector {
             }
         }
         (reports, unanswered)
+    }
+
+    /// Executes [`Command::Skip`] through `access`, with the errors of [`Access::control_pipeline`]. Then it
+    /// restarts stopped tasks, because the event may also have stopped its task on the former leaders.
+    pub async fn skip_event(&self, access: &Access, name: &str, id: String) -> PipelineResult {
+        let reply = access.control_pipeline(name, Command::Skip(id)).await?;
+        let (reports, _) = self.pipeline_reports(Some(name.to_owned())).await;
+        // Without this condition, each skip would restart the standby tasks of a healthy pipeline.
+        if reports.iter().any(|report| report.status.state == "stopped") {
+            access.restart_pipeline(name).await?;
+        }
+        Ok(reply)
     }
 
     /// The report on a group from its coordinator, whichever node that is. Errors: `GROUP_ID_NOT_FOUND`,

@@ -119,17 +119,7 @@ async fn skip(
     Extension(access): Extension<Access>,
     Path((name, id)): Path<(String, String)>,
 ) -> Response {
-    let response = respond(access.control_pipeline(&name, Command::Skip(id)).await);
-    if response.status().is_success() {
-        // The task may also have stopped at this event on the nodes that ran it before.
-        let (reports, _) = collector.pipeline_reports(Some(name.clone())).await;
-        if reports.iter().any(|report| report.status.state == "stopped")
-            && let Err(error) = access.restart_pipeline(&name).await
-        {
-            return failed(StatusCode::CONFLICT, &error.to_string());
-        }
-    }
-    response
+    respond(collector.skip_event(&access, &name, id).await)
 }
 
 async fn pause(Extension(access): Extension<Access>, Path(name): Path<String>) -> Response {
