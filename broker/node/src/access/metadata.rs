@@ -258,11 +258,6 @@ impl<'a> Metadata<'a> {
             && self.may(Operation::Describe, Resource::Topic(name.into()))
     }
 
-    /// Whether the caller has a right to every topic.
-    pub fn may_all_topics(&self, operation: Operation) -> bool {
-        self.topics(operation).count() == self.image.topics().count()
-    }
-
     /// All topics that the principal has the right to, in an order that depends on their names alone.
     pub fn topics(&self, operation: Operation) -> impl Iterator<Item = &Arc<TopicImage>> {
         let may = move |topic: &&Arc<TopicImage>| {

@@ -16,7 +16,6 @@ use vltava_metadata::workers::Worker;
 use vltava_streams::log_access::calls::{CallError, CallRequest};
 
 use super::{Access, Metadata};
-use crate::workers::WorkerStats;
 
 impl Metadata<'_> {
     /// The workers that the caller may see, by name.
@@ -60,13 +59,6 @@ impl Metadata<'_> {
 }
 
 impl Access {
-    /// This node's statistics of the workers that the caller may see, by name.
-    pub fn worker_stats(&self) -> Vec<WorkerStats> {
-        let (mut stats, metadata) = (self.node.workers.stats(), self.metadata());
-        stats.retain(|worker| metadata.visible_worker(&worker.name).is_some());
-        stats
-    }
-
     /// Calls a worker once, for a query. The call waits for its turn like that of a pipeline, but fails at
     /// once during an outage. Dropping the future cancels it.
     pub async fn call_worker(&self, name: &str, request: CallRequest) -> Result<Bytes, CallError> {

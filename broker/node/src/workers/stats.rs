@@ -3,14 +3,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 /// The number of calls over which the percentiles of the latency are taken.
 const RECENT_CALLS: usize = 256;
 
 /// One node's calls to one worker. The counters restart with the node, and when the worker is replaced.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct WorkerStats {
     pub name: String,
     /// Calls that were answered with a status of 2xx.
@@ -36,7 +33,7 @@ pub struct WorkerStats {
 }
 
 /// Why calls do not succeed.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Problem {
     /// How long it has lasted.
     pub duration_ms: u64,
