@@ -1,7 +1,6 @@
 //! Reads the counters that the partitions and the pipelines of this node have anyway.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::atomic::Ordering;
 
 use vltava_metadata::image::TopicKind;
 use vltava_node::Node;
@@ -13,6 +12,7 @@ use vltava_streams::{Pipeline, PipelineStatus, TaskInfo};
 use super::groups::GroupMeter;
 use super::point::Key;
 use super::reading::{Counts, Reading, Slices, TaskLag};
+use crate::collect::samples::TrafficCounts;
 use crate::collect::visible::sources;
 
 /// Requests within this time get the same counts. The recorders of all nodes ask at about the same time.
@@ -58,13 +58,12 @@ impl Meter {
         let cluster = Key::cluster();
         // Followers count, too: they have led earlier in the interval, or serve fetches.
         for partition in node.partitions.all() {
-            let traffic = partition.traffic();
-            let counters = [&traffic.records_in, &traffic.bytes_in, &traffic.bytes_out];
-            let counters = counters.map(|it| it.load(Ordering::Relaxed));
+            let TrafficCounts { records_in, bytes_in, bytes_out } = TrafficCounts::of(&partition);
+            let counters = [records_in, bytes_in, bytes_out];
             if counters != [0; 3] && partition.topic_id() != TopicId::ZERO {
                 let id = (Key::topic(partition.topic_id()), partition.replica_id().0);
                 let is_internal = TopicKind::of(&partition.tp().topic).is_internal();
-                let total = Counts(counters, traffic.write_latency.counts());
+                let total = Counts(counters, partition.traffic().write_latency.counts());
                 note(id, total, (!is_internal).then_some(cluster));
             }
         }
