@@ -1,4 +1,4 @@
-//! Finds records at which the process crashes, and makes them fail like any other bad record.
+//! Finds records at which the process crashes, so that they cannot crash it forever.
 //!
 //! A stack overflow, or an abort in a library, cannot be caught. So before a task processes records, it notes
 //! which ones in a file that the next process reads:
@@ -9,6 +9,9 @@
 //! after two crashes      nothing: the record fails, and `on_fault` applies
 //! ```
 //!
+//! A note shows where a process ended, but not why: a kill leaves the same note. SQL runs no user code in the
+//! process, so a kill is the likely cause there. Its task stops instead, and rejects nothing.
+//!
 //! Nodes exchange their crashes when they connect, so one record usually ends two processes of a cluster. A
 //! task that takes over from a dead node does not know why that node died, so it also starts with one record
 //! at a time. A record with a known crash waits for a while until all other nodes are connected, because they
@@ -16,7 +19,7 @@
 //!
 //! Timers run user code as well. After a crash, they are noted by a hash, which is below all offsets, and
 //! with their due time. The due time is the same on all nodes, so a note expires whichever node runs the
-//! timer.
+//! timer. Only crashes with its own hash count against a timer, so it usually ends three processes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,10 +33,13 @@ use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, Timestamp, TopicId};
 
 /// The size of a note in the file, including the newline.
 pub const NOTE_BYTES: usize = 1024;
+/// Why a task of a SQL statement stops at work that is not admitted.
+pub(crate) const STOP_REASON: &str = "the process has crashed or was killed twice while processing it; nothing \
+    was rejected, and `vltava pipeline resume` tries again";
 /// The number of crashes after which a record fails.
 const CRASHES_MAX: u32 = 2;
-/// What is noted for the answers of workers until one has crashed: below all offsets, and above all hashes.
-const ANY_ANSWER: (i64, i64) = (-2, -1);
+/// What is noted for timers and answers of workers until a crash: below all offsets, and above all hashes.
+const ANY_EVENT: (i64, i64) = (-2, -1);
 /// The time that one note should cover: long enough to make its cost negligible, and short enough to process
 /// its records one by one after a crash.
 const RANGE_TIME: Duration = Duration::from_millis(1);
@@ -85,23 +91,14 @@ impl Crash {
     fn is_at(&self, at: i64) -> bool {
         (self.from..self.until).contains(&at)
     }
-
-    /// How often processes have crashed at this record or timer. A single crash at a record may have been
-    /// caused by a timer that was due before it.
-    fn times_at(&self, at: i64) -> u32 {
-        let is_unclear = at < 0 && self.from >= 0 && self.times < CRASHES_MAX;
-        if self.is_at(at) { self.times } else { is_unclear.into() }
-    }
 }
 
 /// How often processes have crashed at a record or timer. All ranges together count once, because they do not
 /// identify a record.
 fn times<'a>(crashes: impl Iterator<Item = &'a Crash> + Clone, at: i64) -> u32 {
-    let mut here = crashes.clone().filter(|it| it.is_at(at));
+    let mut here = crashes.filter(|it| it.is_at(at));
     let alone: u32 = here.clone().filter(|it| !it.is_range()).map(|it| it.times).sum();
-    let known = alone + u32::from(here.any(Crash::is_range));
-    let guessed = crashes.filter(|it| !it.is_at(at)).map(|it| it.times_at(at)).max();
-    known + guessed.unwrap_or(0)
+    alone + u32::from(here.any(Crash::is_range))
 }
 
 /// The notes of a node. By default, it takes none.
@@ -239,7 +236,7 @@ impl CrashNote {
         let Some((from, until)) = self.at_work.take() else { return false };
         let times = 1 + times(self.crashes.iter(), from);
         // This crash is more precise than earlier ones that include the same records.
-        self.crashes.retain(|it| it.times_at(from) == 0);
+        self.crashes.retain(|it| !it.is_at(from));
         self.crashes.insert(0, Crash { from, until, times, due: self.due.take() });
         self.crashes.truncate(KNOWN_MAX);
         true
@@ -310,7 +307,8 @@ impl TaskNotes {
     /// Call this before a timer runs, with the offset of the next record. Returns whether it may run. The
     /// note expires once the task's committed time is past `due`.
     pub(crate) fn admit_timer(&mut self, offset: Offset, due: Timestamp, timer: &[u8]) -> bool {
-        if self.is_usual() { self.admit(offset) } else { self.admit_alone(due, timer) }
+        // An open range saves a write. A new one would blame records that may not even exist yet.
+        self.is_usual() && offset < self.until || self.admit_answer(due, timer)
     }
 
     /// Like [`Self::admit_timer`], before the result of a worker's event is processed. The task's offsets
@@ -319,9 +317,9 @@ impl TaskNotes {
         if !self.is_usual() {
             return self.admit_alone(due, event);
         }
-        if self.notes.write.is_some() && self.note.at_work != Some(ANY_ANSWER) {
+        if self.notes.write.is_some() && self.note.at_work != Some(ANY_EVENT) {
             self.until = Offset(i64::MIN);
-            self.write(ANY_ANSWER, Some(due.0));
+            self.write(ANY_EVENT, Some(due.0));
         }
         true
     }
@@ -361,9 +359,14 @@ impl TaskNotes {
         }
         let is_left = |crash: &Crash| match crash.due {
             Some(due) => due >= fired.0,
-            None => crash.until > committed.0,
+            // A range may reach beyond the end of the log, so it expires with its first record. If a later
+            // one is fatal, the next crash notes it again.
+            None => crash.from >= committed.0,
         };
-        self.note.crashes.retain(is_left);
+        if !self.note.crashes.iter().all(is_left) {
+            self.note.crashes.retain(is_left);
+            self.save();
+        }
         self.others.retain(is_left);
         let is_open = |crash: &Crash| {
             let next = crash.from.max(position.0).min(crash.until - 1);
@@ -459,222 +462,4 @@ impl std::fmt::Debug for CrashNotes {
 }
 
 #[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-    use vltava_protocol::ids::TopicName;
-    use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
-    use vltava_protocol::record::compression::Codec;
-
-    use super::*;
-    use crate::task::StreamTask;
-    use crate::{OnFault, Topology, tumbling, utf8};
-
-    /// The notes file, which survives the processes.
-    #[derive(Clone, Default)]
-    struct File(Arc<Mutex<Vec<u8>>>);
-
-    impl File {
-        fn process(&self) -> Arc<CrashNotes> {
-            let (former, file) = (self.0.lock().clone(), self.0.clone());
-            Arc::new(CrashNotes::new(&former, move |line, note| {
-                let mut file = file.lock();
-                let end = (line + 1) * NOTE_BYTES;
-                let length = file.len().max(end);
-                file.resize(length, b' ');
-                file[end - NOTE_BYTES..end].copy_from_slice(note);
-            }))
-        }
-
-        /// A copy of the file, as a process would leave it if it crashed now.
-        fn crash(&self) -> Self {
-            Self(Arc::new(Mutex::new(self.0.lock().clone())))
-        }
-    }
-
-    /// No timer has run.
-    const NEVER: Timestamp = Timestamp(i64::MIN);
-
-    fn notes(process: &Arc<CrashNotes>, partition: i32) -> TaskNotes {
-        process.clone().open("app", (TopicId::ZERO, PartitionIndex(partition)))
-    }
-
-    /// Processes records. Returns those that were refused.
-    fn work(notes: &mut TaskNotes, records: std::ops::Range<i64>) -> Vec<i64> {
-        let failed = records.filter(|offset| !notes.admit(Offset(*offset)));
-        failed.collect()
-    }
-
-    #[test]
-    fn record_fails_after_two_crashes() {
-        let file = File::default();
-        let first = file.process();
-        let mut other = notes(&first, 1);
-        let mut task = notes(&first, 0);
-        assert_eq!(work(&mut other, 0..3), [0; 0]);
-        assert_eq!(work(&mut task, 0..1000), [0; 0]);
-
-        let file = file.crash();
-        let second = file.process();
-        assert_eq!(second.own().len(), 2);
-        let (mut other, mut task) = (notes(&second, 1), notes(&second, 0));
-        assert_eq!(work(&mut other, 0..10), [0; 0]);
-        other.clear();
-        assert_eq!(work(&mut task, 0..1000), [0; 0], "it crashes at the last one");
-
-        let file = file.crash();
-        let third = file.process();
-        let mut task = notes(&third, 0);
-        assert_eq!(task.note.crashes, [Crash { from: 999, until: 1000, times: 2, due: None }]);
-        assert_eq!(work(&mut task, 0..2000), [999]);
-
-        // It is killed for another reason, before this is committed.
-        let file = file.crash();
-        let fourth = file.process();
-        let mut task = notes(&fourth, 0);
-        assert_eq!(work(&mut task, 0..2000), [999]);
-        task.clear();
-        assert!(!task.must_wait(Offset(3000), Offset(3000), NEVER, || true));
-        assert_eq!(work(&mut task, 0..2000), [0; 0], "it was committed, and somebody went back");
-    }
-
-    #[test]
-    fn clean_shutdown_leaves_no_notes() {
-        let file = File::default();
-        let first = file.process();
-        let mut task = notes(&first, 0);
-        work(&mut task, 0..50);
-        task.clear();
-        assert_eq!(file.crash().process().own(), []);
-    }
-
-    /// The task continues elsewhere, and may return.
-    #[test]
-    fn a_crash_at_a_timer_is_forgotten_when_another_node_has_run_it() {
-        let file = File::default();
-        let first = file.process();
-        let mut task = notes(&first, 0);
-        task.single_step_until = Some(Instant::now() + Duration::from_mins(1));
-        assert!(task.admit_timer(Offset(7), Timestamp(50), b"timer"));
-        task.leave();
-
-        let second = file.crash().process();
-        let other = File::default().process();
-        other.hear(NodeId(7), &second.own());
-        for process in [second, other] {
-            let mut task = notes(&process, 0);
-            let mut must_wait = |fired| task.must_wait(Offset(7), Offset(7), fired, || false);
-            assert!(must_wait(Timestamp(50)), "it is still to be done");
-            assert!(!must_wait(Timestamp(51)));
-            assert!(!must_wait(Timestamp(50)), "it is forgotten");
-            assert_eq!(task.suspected().count(), 0);
-        }
-    }
-
-    #[test]
-    fn answer_that_crashes_fails_although_the_offsets_have_passed_it() {
-        let mut file = File::default();
-        for may_run in [true, true, true, false] {
-            let mut task = notes(&file.process(), 0);
-            task.must_wait(Offset(900), Offset(900), Timestamp(50), || true);
-            assert!(task.admit_answer(Timestamp(50), b"another event"));
-            assert_eq!(task.admit_answer(Timestamp(50), b"event"), may_run);
-            file = file.crash();
-        }
-    }
-
-    #[test]
-    fn crashes_on_different_nodes_add_up() {
-        let (first, second) = (File::default(), File::default());
-        work(&mut notes(&first.process(), 0), 0..100);
-        // It takes over from a dead node, so it processes records one by one.
-        let process = second.process();
-        let mut task = notes(&process, 0);
-        task.single_step_until = Some(Instant::now() + Duration::from_mins(1));
-        work(&mut task, 0..100);
-        task.leave();
-
-        let (first, second) = (first.crash().process(), second.crash().process());
-        for (here, said) in [(&first, second.own()), (&second, first.own())] {
-            here.hear(NodeId(7), &said);
-            let mut task = notes(here, 0);
-            // This is when it receives the crashes of the other node.
-            let _ = task.must_wait(Offset(0), Offset(0), NEVER, || true);
-            assert_eq!(work(&mut task, 0..200), [99]);
-        }
-    }
-
-    #[test]
-    fn overlapping_ranges_of_two_nodes_reject_no_record() {
-        let [first, second] = [(0, 100), (50, 150)].map(|range| {
-            let file = File::default();
-            notes(&file.process(), 0).write(range, None);
-            file.crash().process()
-        });
-        first.hear(NodeId(7), &second.own());
-        let mut task = notes(&first, 0);
-        assert!(task.must_wait(Offset(0), Offset(0), NEVER, || true));
-        assert_eq!(work(&mut task, 0..200), [0; 0]);
-    }
-
-    /// Runs a program that crashes at one value. Returns the file that it leaves, and its outputs.
-    fn run(file: &File, at: &'static str, behind: &str) -> (Option<File>, StreamTask, u32) {
-        let left = Arc::new(Mutex::new(None));
-        let crash = {
-            let (left, file) = (left.clone(), file.clone());
-            move |value: &str| {
-                if value == at {
-                    left.lock().get_or_insert_with(|| file.crash());
-                }
-            }
-        };
-        let app = Topology::new("app").on_fault(OnFault::Skip);
-        let records = app.stream("in", (utf8(), utf8()));
-        if behind == "suppress" {
-            let last = records.suppress("last", Duration::from_millis(10));
-            last.peek(move |record| crash(record.value)).to("out");
-        } else if behind == "window" {
-            let windows = records.window(tumbling(Duration::from_millis(10)));
-            let last = windows.aggregate("last", utf8(), |_, record, out| out.text(record.value));
-            last.map_values(utf8(), move |last, out| {
-                crash(last.value);
-                out.text(last.value);
-            })
-            .to("out");
-        } else {
-            records.peek(move |record| crash(record.value)).to("out");
-        }
-        let program = app.build().unwrap();
-        let inputs = [(TopicName::new("in"), Offset(0))];
-        let mut task = program.task(PartitionIndex(0), &inputs);
-        let mut builder = BatchBuilder::new(Codec::None, None);
-        for number in 0..100_i64 {
-            let value = number.to_string();
-            builder.append(Timestamp(number), Some(b"k"), Some(value.as_bytes()), &[]);
-        }
-        let batch: Bytes = builder.build(&BatchFields::default()).unwrap();
-        let process = file.process();
-        let mut notes = vec![notes(&process, 0)];
-        task.know_topic(&TopicName::new("out"), 1, 1 << 20);
-        task.noted(&mut notes, |task| task.feed(0, &batch));
-        let mut outputs = Vec::new();
-        task.take_outputs(&mut outputs);
-        let left = left.lock().take();
-        (left, task, outputs.iter().map(|batch| batch.records).sum())
-    }
-
-    #[test]
-    fn crashing_record_fails_in_the_third_process() {
-        for (at, behind) in
-            [("57", ""), ("0", ""), ("99", ""), ("59", "window"), ("59", "suppress")]
-        {
-            let (file, _, all) = run(&File::default(), at, behind);
-            let (file, _, _) = run(&file.unwrap(), at, behind);
-            let (crashed, mut task, others) = run(&file.unwrap(), at, behind);
-            assert!(crashed.is_none(), "{at} was processed a third time");
-            let mut meters = vec![crate::Meter::default(); 10];
-            task.report(&mut meters);
-            assert_eq!(meters.iter().map(|meter| meter.faults).sum::<u64>(), 1, "{at}");
-            assert_eq!(others, all - 1, "those behind {at} are there");
-        }
-    }
-}
+mod tests;

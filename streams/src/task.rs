@@ -17,7 +17,7 @@ use vltava_protocol::record::batch::{BatchHeader, split_batches};
 use vltava_protocol::record::record::{Headers, RecordError, Records};
 
 use crate::bugs::{Bug, planted};
-use crate::crash_notes::TaskNotes;
+use crate::crash_notes::{STOP_REASON, TaskNotes};
 use crate::log_access::Position;
 use crate::log_access::capacity::Permits;
 use crate::record::RawRecord;
@@ -331,8 +331,6 @@ impl StreamTask {
         while fired < FIRED_MAX && self.stop.is_none() && !self.is_full() {
             self.resources.begin_record();
             let Some(row) = self.resources.state.take_due(now) else { break };
-            // The timer stays removed, even if it fails.
-            self.resources.savepoint();
             let timer = self.resources.state.timer(&row);
             self.resources.time.now = timer.due;
             let position = self.inputs.first().map_or(Offset::ZERO, |input| input.position);
@@ -341,6 +339,14 @@ impl StreamTask {
             let passed_at = Timestamp(now.0.saturating_add(1));
             let may_run =
                 notes.as_mut().is_none_or(|notes| notes.admit_timer(position, passed_at, &row));
+            if !may_run && self.resources.is_sql() {
+                // The step is still committed, so the timer must be put back.
+                self.resources.roll_back();
+                self.stop = Some(Stop::Timer(STOP_REASON.to_owned()));
+                break;
+            }
+            // The timer stays removed, even if it fails.
+            self.resources.savepoint();
             if !self.on_timer(timer, may_run) {
                 self.resources.state.park(&row);
             }

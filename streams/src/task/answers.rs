@@ -9,6 +9,7 @@ use vltava_protocol::ids::{Timestamp, TopicName, TopicPartition};
 
 use super::{StreamTask, panic_reason};
 use crate::contract::{EventResult, ItemAnswer, Output};
+use crate::crash_notes::STOP_REASON;
 use crate::record::RawRecord;
 use crate::state::store::StateStore;
 use crate::state::timers::Timer;
@@ -117,6 +118,13 @@ impl StreamTask {
             self.resources.time.now = event.task_time;
             let passed_at = Timestamp(now.0.saturating_add(1));
             let may_run = self.notes.first_mut().is_none_or(|it| it.admit_answer(passed_at, row));
+            if !may_run && self.resources.is_sql() {
+                // The item's earlier events cannot be rolled back, so the step must not be committed.
+                self.resources.paged.halt.get_or_insert_with(|| STOP_REASON.to_owned());
+                let id = self.resources.inboxes.id(sequence);
+                let node = ProcessorId(self.resources.inboxes.all[at].step.node);
+                return Err(Stop::Event { id, node, reason: STOP_REASON.to_owned() });
+            }
             let result = result.unwrap_or_else(|| Ok(Vec::new()));
             if let Err(fault) = self.emit(at, record, result, may_run) {
                 let reason = self.resources.failures.reason_of(fault.cause, &record);

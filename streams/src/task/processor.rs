@@ -15,7 +15,7 @@ use vltava_protocol::ids::{Offset, Timestamp, TopicPartition};
 use vltava_protocol::record::batch::BatchHeader;
 use vltava_protocol::record::record::{Record as WireRecord, RecordError, Records};
 
-use crate::crash_notes::TaskNotes;
+use crate::crash_notes::{STOP_REASON, TaskNotes};
 use crate::format::{Format, Malformed};
 use crate::record::{RawRecord, Record};
 use crate::repartition::{is_newer, is_weighted, read_watermark, store_watermark};
@@ -376,6 +376,10 @@ pub trait Processor<K: Format, V: Format>: Send {
             run.task.records += u64::from(run.is_first && run.time != InputTime::LookedUp);
             let is_admitted = run.notes.as_mut().is_none_or(|notes| notes.admit(raw.offset));
             let record = match (is_admitted, decoder.applies_to(&raw)) {
+                (false, _) if run.task.is_sql() => {
+                    run.stop_at_crash(&raw, entry.node);
+                    return;
+                }
                 (false, _) => Err(FaultCause::Crashed),
                 (true, false) => Ok(raw),
                 (true, true) => decoder
@@ -510,7 +514,7 @@ pub enum OnFault {
 /// Why a task has stopped.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Stop {
-    /// A record failed, and [`OnFault::Stop`] applies.
+    /// A record failed, and [`OnFault::Stop`] applies. In SQL, two processes have ended at it.
     #[error("record at offset {offset} of {partition} failed: {reason}")]
     Record {
         /// The input that has the record.
@@ -622,6 +626,13 @@ impl<'r> Run<'r> {
     fn has_schemas(&mut self, record: &RawRecord<'_>, batch: &BatchHeader) -> bool {
         !self.decoded.may_name_schema(record)
             || self.decoded.are_ready(record, batch.base_offset, &mut self.task.schemas)
+    }
+
+    /// Stops before a record at which processes have ended, whatever the policy is.
+    #[cold]
+    fn stop_at_crash(&mut self, record: &RawRecord<'_>, node: ProcessorId) {
+        let (partition, reason) = (record.source.clone(), STOP_REASON.to_owned());
+        self.stop = Some(Stop::Record { partition, offset: record.offset, node, reason });
     }
 
     /// Rolls back what was written for the record, then applies the policy.

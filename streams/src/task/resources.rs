@@ -103,6 +103,12 @@ impl Resources {
         }
     }
 
+    /// Whether the topology is that of a SQL statement.
+    #[cold]
+    pub(crate) fn is_sql(&self) -> bool {
+        self.nodes.iter().any(|node| node.site.file().is_none())
+    }
+
     /// Starts a turn in which the task is full after this much [work].
     pub(crate) fn begin_turn(&mut self, work_max: usize) {
         // What this thread has counted so far may be the work of another task.
