@@ -10,7 +10,8 @@
 //! ```
 //!
 //! A note shows where a process ended, but not why: a kill leaves the same note. SQL runs no user code in the
-//! process, so a kill is the likely cause there. Its task stops instead, and rejects nothing.
+//! process, so a kill is the likely cause there. Its task stops instead, and rejects nothing. It does not
+//! retry by itself, because a statement that does crash the process could then do so forever.
 //!
 //! Nodes exchange their crashes when they connect, so one record usually ends two processes of a cluster. A
 //! task that takes over from a dead node does not know why that node died, so it also starts with one record
@@ -34,8 +35,8 @@ use vltava_protocol::ids::{NodeId, Offset, PartitionIndex, Timestamp, TopicId};
 /// The size of a note in the file, including the newline.
 pub const NOTE_BYTES: usize = 1024;
 /// Why a task of a SQL statement stops at work that is not admitted.
-pub(crate) const STOP_REASON: &str = "the process has crashed or was killed twice while processing it; nothing \
-    was rejected, and `vltava pipeline resume` tries again";
+pub(crate) const STOP_REASON: &str = "the process has crashed or was killed twice while processing \
+    it; nothing was rejected, and `vltava pipeline resume` tries again";
 /// The number of crashes after which a record fails.
 const CRASHES_MAX: u32 = 2;
 /// What is noted for timers and answers of workers until a crash: below all offsets, and above all hashes.
@@ -201,6 +202,7 @@ impl CrashNotes {
             line,
             note,
             others: Vec::new(),
+            retried: Vec::new(),
             heard: 0,
             length: 1,
             noted: None,
@@ -262,6 +264,8 @@ pub(crate) struct TaskNotes {
     until: Offset,
     /// The crashes of other nodes.
     others: Vec<Crash>,
+    /// The crashes of other nodes that were known at the last retry. They no longer count.
+    retried: Vec<Crash>,
     /// [`CrashNotes::heard`] when `others` was copied.
     heard: u64,
     /// The number of records per note, and when the last one was written in this turn.
@@ -353,9 +357,8 @@ impl TaskNotes {
     ) -> bool {
         let heard = self.notes.heard.load(Ordering::Acquire);
         if heard != self.heard {
-            let known = self.notes.known.lock();
-            let others = known.others.values().flatten().filter(|note| note.is_of(&self.note));
-            (self.heard, self.others) = (heard, others.flat_map(|it| it.crashes.clone()).collect());
+            (self.heard, self.others) = (heard, self.heard_crashes());
+            self.others.retain(|crash| !self.retried.contains(crash));
         }
         let is_left = |crash: &Crash| match crash.due {
             Some(due) => due >= fired.0,
@@ -404,10 +407,18 @@ impl TaskNotes {
 
     /// Allows one more attempt at the records, at an operator's request.
     pub(crate) fn allow_retry(&mut self) {
+        self.retried = self.heard_crashes();
         self.others.clear();
         for crash in &mut self.note.crashes {
             crash.times = crash.times.min(CRASHES_MAX - 1);
         }
+    }
+
+    /// The crashes in this partition that other nodes have reported.
+    fn heard_crashes(&self) -> Vec<Crash> {
+        let known = self.notes.known.lock();
+        let others = known.others.values().flatten().filter(|note| note.is_of(&self.note));
+        others.flat_map(|note| note.crashes.clone()).collect()
     }
 
     fn suspected(&self) -> impl Iterator<Item = &Crash> + Clone {

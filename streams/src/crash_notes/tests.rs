@@ -144,6 +144,31 @@ fn crashes_on_different_nodes_add_up() {
 }
 
 #[test]
+fn retry_ignores_known_crashes_of_other_nodes_but_not_new_ones() {
+    let crash = |file: &File| {
+        notes(&file.process(), 0).write((7, 8), None);
+        file.process()
+    };
+    let is_admitted = |task: &mut TaskNotes| {
+        task.clear();
+        task.must_wait(Offset(7), Offset(7), NEVER, || true);
+        task.admit(Offset(7))
+    };
+    let (here, other) = (crash(&File::default()), File::default());
+    let mut task = notes(&here, 0);
+    here.hear(NodeId(2), &crash(&other).own());
+    assert!(!is_admitted(&mut task));
+
+    // Another node connects while the task is stopped.
+    here.hear(NodeId(3), &[CrashNote::default()]);
+    task.allow_retry();
+    assert!(is_admitted(&mut task));
+
+    here.hear(NodeId(2), &crash(&other).own());
+    assert!(!is_admitted(&mut task));
+}
+
+#[test]
 fn overlapping_ranges_of_two_nodes_reject_no_record() {
     let [first, second] = [(0, 100), (50, 150)].map(|range| {
         let file = File::default();

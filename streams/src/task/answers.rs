@@ -118,7 +118,11 @@ impl StreamTask {
             self.resources.time.now = event.task_time;
             let passed_at = Timestamp(now.0.saturating_add(1));
             let may_run = self.notes.first_mut().is_none_or(|it| it.admit_answer(passed_at, row));
-            if !may_run && self.resources.is_sql() {
+            // No operator runs for the response to a push, so it cannot be the cause of a crash.
+            if !may_run
+                && self.resources.is_sql()
+                && self.resources.inboxes.all[at].step.usage != Usage::Push
+            {
                 // The item's earlier events cannot be rolled back, so the step must not be committed.
                 self.resources.paged.halt.get_or_insert_with(|| STOP_REASON.to_owned());
                 let id = self.resources.inboxes.id(sequence);
