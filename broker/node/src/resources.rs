@@ -49,8 +49,8 @@ pub enum Use {
     Queries,
     /// The state stores of pipelines. The stream runtime takes only the size, and counts for itself.
     PipelineState,
-    /// The decompressed records that the tasks of SQL pipelines keep between their turns.
-    PipelineInputs,
+    /// The decompressed inputs and the outputs that the tasks of SQL pipelines keep between their turns.
+    PipelineRecords,
     /// The comparison of a table with its rebuild.
     Rebuilds,
     /// The keys of the log that is being compacted.
@@ -70,7 +70,7 @@ const USES: [(Use, &str, usize, usize); 13] = [
     (Use::WorkerResponses, "worker_responses", 2, 256 * MIB),
     (Use::Queries, "queries", 12, 1024 * MIB),
     (Use::PipelineState, "pipeline_state", 10, 1024 * MIB),
-    (Use::PipelineInputs, "pipeline_inputs", 2, 256 * MIB),
+    (Use::PipelineRecords, "pipeline_records", 2, 256 * MIB),
     (Use::Rebuilds, "rebuilds", 2, 128 * MIB),
     (Use::Compaction, "compaction", 2, 128 * MIB),
     (Use::SchemaCache, "schema_cache", 1, 64 * MIB),
@@ -176,7 +176,7 @@ impl Use {
             Self::KafkaRequests | Self::PeerRequests => {
                 PoolLimits { total: total.max(2), per_user: total / 2, reserve: 0 }
             }
-            Self::PeerAppends | Self::PipelineInputs => {
+            Self::PeerAppends | Self::PipelineRecords => {
                 PoolLimits { per_user: (total / 2).min(256 * MIB), ..whole }
             }
             // The largest response must count in full.

@@ -2,6 +2,7 @@
 //!
 //! **Invariant:** a task never blocks its thread for them. It ends its turn, and is woken with a permit. It
 //! releases that permit in its next turn, even if it cannot use it, so no task waits while it holds one.
+//! The exception is an entry that waits for the local disk, which depends on no other task.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
@@ -69,9 +70,27 @@ impl Permits {
     /// Releases the permits of this turn. Returns whether the task may keep `bytes` until its next one.
     pub(crate) fn end_turn(&mut self, bytes: usize) -> bool {
         (self.thread, self.memory, self.kept) = (None, None, None);
-        let Some(capacity) = self.capacity.as_ref().filter(|_| bytes > 0) else { return true };
-        self.kept = capacity.keep(bytes);
+        self.kept = self.keep(bytes);
         self.kept.is_some()
+    }
+
+    /// Reserves bytes beyond this turn, if they are free.
+    pub(crate) fn keep(&self, bytes: usize) -> Option<Permit> {
+        match &self.capacity {
+            Some(capacity) if bytes > 0 => capacity.keep(bytes),
+            _ => Some(Box::new(())),
+        }
+    }
+
+    /// Reserves bytes that the task cannot drop. If they are not free, returns the permit for its thread
+    /// instead, so that only a few tasks of an owner get into this state.
+    pub(crate) fn keep_or_take_thread(&mut self, bytes: usize) -> Option<Permit> {
+        self.keep(bytes).or_else(|| self.thread.take())
+    }
+
+    /// Whether the memory of the task is limited.
+    pub(crate) fn is_limited(&self) -> bool {
+        self.capacity.is_some()
     }
 
     /// Whether the task must not process records until it is woken.

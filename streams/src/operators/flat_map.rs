@@ -10,10 +10,8 @@ use crate::task::fields::{InputField, TypeCounts};
 use crate::task::processor::{Fault, Processor, TaskContext};
 use crate::topology::stream::Stream;
 
-/// In a query, a larger emitter returns its memory at once, because each partition has its own.
-const QUERY_BYTES_KEPT_MAX: usize = 16 << 10;
-/// The same in a pipeline, whose next record may never come.
-const PIPELINE_BYTES_KEPT_MAX: usize = 1 << 20;
+/// In SQL, a larger emitter returns its memory at once, because each partition has its own.
+const BYTES_KEPT_MAX: usize = 16 << 10;
 
 impl<C: Chain> Stream<C> {
     /// Writes any number of records for each record. They are emitted in order, with the timestamp and the
@@ -186,10 +184,10 @@ where
         let done = next.process_all(*formats, emitter, record.raw(), cx);
         if room.is_some() {
             cx.task.failures.emitter_memory_max = room;
-            if emitter.memory_bytes() > QUERY_BYTES_KEPT_MAX {
+            if emitter.memory_bytes() > BYTES_KEPT_MAX {
                 *emitter = Emitter::default();
             }
-        } else if emitter.added_bytes() > PIPELINE_BYTES_KEPT_MAX {
+        } else if emitter.added_bytes() > BYTES_KEPT_MAX {
             *emitter = Emitter::default();
         }
         done

@@ -233,7 +233,7 @@ impl StatefulExecutor {
         let is_held = is_held
             || !self.schemas.fetch(&self.cx.pipeline, &mut self.cx.task, self.cx.now, waker);
         let is_step_open = open.is_some();
-        let (step, before) =
+        let (mut step, before) =
             (open.unwrap_or_else(|| OpenStep::begin(&self.cx)), self.cx.positions());
         let is_congested = self.cx.task.resources().paged.is_congested();
         // A task that waits in a queue reads ahead, to be in contact with other nodes when its turn comes.
@@ -242,7 +242,7 @@ impl StatefulExecutor {
         let step_bytes = self.cx.task.step_bytes();
         let (more, due) = if is_held { (false, None) } else { self.time.pass(&mut self.cx, more) };
         let has_advanced = self.cx.positions() != before || self.cx.task.step_bytes() > step_bytes;
-        if failure.is_none() && has_advanced && step.continues(&self.cx, open_bytes_max) {
+        if failure.is_none() && has_advanced && step.keep_open(&self.cx, open_bytes_max) {
             self.open = Some(step);
             return Ok(true);
         }
@@ -416,7 +416,7 @@ impl StatefulExecutor {
     /// Queues the outputs of committed entries for delivery.
     fn drain_committed(&mut self, waker: &Waker) -> Result<(), Pause> {
         loop {
-            match self.steps.next_committed(waker) {
+            match self.steps.next_committed(self.log.access(), waker) {
                 Ok(None) => return Ok(()),
                 Ok(Some(step)) => {
                     self.log.on_committed(&step);
@@ -561,7 +561,7 @@ impl StatefulExecutor {
                 Ok(())
             }
             Err(AppendError::Full) => {
-                self.steps.on_refused(step);
+                self.steps.on_refused(step, &mut self.cx.task.permits);
                 Err(Pause::Retry)
             }
             Err(AppendError::Elsewhere(_) | AppendError::Fenced) => {

@@ -17,7 +17,7 @@ impl Resources {
         Box::new(OwnerPools {
             threads: self.task_threads.of(Some(user)),
             decompression: self.pool(Use::Decompression).of(Some(user)),
-            kept: self.pool(Use::PipelineInputs).of(Some(user)),
+            kept: self.pool(Use::PipelineRecords).of(Some(user)),
         })
     }
 }

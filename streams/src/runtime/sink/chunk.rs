@@ -61,6 +61,11 @@ impl Chunk {
         Ok(Self { leader_epoch, from, batches })
     }
 
+    /// The size of its decompressed records.
+    pub(super) fn bytes(&self) -> usize {
+        self.batches.iter().map(|(_, records)| records.len()).sum()
+    }
+
     /// The size of its batches in the log.
     pub(super) fn log_bytes(&self) -> usize {
         self.batches.iter().map(|(header, _)| header.size()).sum()

@@ -14,6 +14,7 @@ use super::chunk::Chunk;
 use super::dead_letter::identified;
 use super::narrowing::Narrowing;
 use super::{Sink, SinkConnection, SinkError, SinkNode, SinkSource};
+use crate::log_access::capacity::Permits;
 use crate::log_access::quota::Usage;
 use crate::log_access::truncation::Continuity;
 use crate::log_access::{Position, Role, Watch};
@@ -107,6 +108,7 @@ impl SinkTask {
         let waker = Waker::from(signal.clone());
         self.pipeline.wakers.lock().push(waker.clone());
         let mut watch: Option<(u64, Watch)> = None;
+        let permits = Permits::new(self.pipeline.access().capacity());
         while !self.is_over() {
             // There may be another replica here since the last change.
             let changes = self.pipeline.changes();
@@ -118,6 +120,11 @@ impl SinkTask {
             let pause = self.turn();
             self.quota.end(std::mem::take(&mut self.usage), pause.is_none());
             if let Some(pause) = pause {
+                let memory = permits.keep(self.chunk.bytes());
+                if memory.is_none() {
+                    // The next transaction reads the records again.
+                    self.chunk = Chunk::empty();
+                }
                 signal.wait(Instant::now() + pause);
             }
         }

@@ -9,6 +9,7 @@ use vltava_protocol::ids::{Offset, ProducerEpoch};
 
 use super::execution::Execution;
 use super::steps::{Reached, Step};
+use crate::log_access::capacity::Permit;
 use crate::repartition::is_repartition;
 use crate::runtime::delivery::{Delivery, DeliveryError};
 use crate::state::output::Output;
@@ -27,6 +28,8 @@ const UNDELIVERED_MAX: usize = 10_000;
 #[derive(Default)]
 pub(super) struct Outbox {
     delivery: Delivery,
+    /// The memory of the undelivered outputs of each step, with the end of its entry.
+    memory: VecDeque<(Offset, Permit)>,
     /// A weighted partition has rejected outputs, and no others wait. It may be full until its reader
     /// continues, so a pause or the end of the pipeline leaves these outputs in the changelog.
     is_held_back: bool,
@@ -64,6 +67,8 @@ impl Outbox {
     ) -> Option<DeliveryError> {
         let access = cx.pipeline.access().as_ref();
         let (delivered, failure) = self.delivery.advance(access, waker);
+        let oldest = self.delivery.oldest_entry().unwrap_or(Offset(i64::MAX));
+        while self.memory.pop_front_if(|(end, _)| *end <= oldest).is_some() {}
         self.is_held_back = failure.is_some() && self.delivery.has_only_weighted();
         // Otherwise they are sent again after a restart, even to a topic that was created again meanwhile.
         if delivered.iter().any(|output| !is_repartition(&output.tp.topic)) {
@@ -89,12 +94,14 @@ impl Outbox {
         (self.last_entry, self.due) = (Some(now), None);
     }
 
-    pub(super) fn on_committed(&mut self, Step { end, outputs, reached, .. }: Step) {
+    pub(super) fn on_committed(&mut self, step: Step) {
+        let Step { end, outputs, output_memory, reached, .. } = step;
         let previous = self.committed.back().or(self.committable.as_ref());
         assert!(previous.is_none_or(|it| it.0 <= end.offset), "steps are committed out of order");
         // Otherwise the step would be committable before its outputs are delivered.
         assert!(outputs.iter().all(|it| it.entry < end.offset), "an output is not in its entry");
         self.add(outputs);
+        self.memory.extend(output_memory.map(|permit| (end.offset, permit)));
         self.committed.push_back((end.offset, reached));
     }
 

@@ -9,8 +9,10 @@ use bytes::Bytes;
 use vltava_protocol::ids::{Offset, Timestamp};
 
 use super::execution::Execution;
-use crate::log_access::{AppendError, Pending, Position};
+use crate::log_access::capacity::{Permit, Permits};
+use crate::log_access::{AppendError, PartitionAccess, Pending, Position};
 use crate::runtime::store_request::StoreReply;
+use crate::state::changelog;
 use crate::state::output::Output;
 
 /// The most uncommitted entries.
@@ -24,12 +26,22 @@ pub(super) struct OpenStep {
     begun: Instant,
     /// The ends of the inputs at that time.
     ends: Vec<Option<Offset>>,
+    memory: Option<Permit>,
 }
 
 impl OpenStep {
     pub(super) fn begin(cx: &Execution) -> Self {
         let ends = (0..cx.inputs.statuses().count()).map(|at| cx.inputs.current_end(at));
-        Self { begun: cx.now, ends: ends.collect() }
+        Self { begun: cx.now, ends: ends.collect(), memory: None }
+    }
+
+    /// Reserves the memory of a step that [continues](Self::continues). Returns whether it stays open.
+    pub(super) fn keep_open(&mut self, cx: &Execution, bytes_max: usize) -> bool {
+        self.memory = None;
+        if self.continues(cx, bytes_max) {
+            self.memory = cx.task.permits.keep(cx.task.step_bytes());
+        }
+        self.memory.is_some()
     }
 
     /// Whether the step should take another turn before it is written. Requests and workers wait for that.
@@ -52,7 +64,25 @@ pub(super) struct Step {
     /// The position in the changelog after the entry.
     pub(super) end: Position,
     pub(super) outputs: Vec<Output>,
+    /// The memory of the outputs. Without it, they are dropped, and read from the committed entry.
+    pub(super) output_memory: Option<Permit>,
+    /// Held while the changelog does not accept the entry.
+    pub(super) entry_permit: Option<Permit>,
     pub(super) reached: Reached,
+}
+
+impl Step {
+    /// Reads the outputs from the committed entry. They are slices of the log, which is in the page cache.
+    fn read_outputs(&mut self, log: &dyn PartitionAccess) -> Option<()> {
+        let found = log.read(Offset(self.end.offset.0 - 1), 1).ok()?;
+        let (entry, end) = changelog::entries(&found).next().flatten()?;
+        changelog::outputs(&entry, &mut self.outputs)?;
+        for output in &mut self.outputs {
+            output.is_replayed = false;
+        }
+        // Another leader may have replaced the entry.
+        (end == self.end).then_some(())
+    }
 }
 
 /// How far a task has come with a step.
@@ -76,7 +106,8 @@ pub(super) struct Steps {
     last: u64,
     /// A step that the changelog has not accepted yet.
     refused: Option<Step>,
-    appended: VecDeque<(Step, Pending<AppendError>)>,
+    /// Each step has its ticket until that is ready.
+    appended: VecDeque<(Step, Option<Pending<AppendError>>)>,
     /// Replies to queries, each with the step that must be committed before it is sent.
     replies: VecDeque<(u64, SyncSender<StoreReply>, StoreReply)>,
 }
@@ -111,11 +142,15 @@ impl Steps {
 
     pub(super) fn on_appended(&mut self, step: Step, ticket: Pending<AppendError>) {
         assert!(self.refused.is_none(), "a step is appended before an earlier one");
-        self.appended.push_back((Step { entry: Bytes::new(), ..step }, ticket));
+        let step = Step { entry: Bytes::new(), entry_permit: None, ..step };
+        self.appended.push_back((step, Some(ticket)));
     }
 
     /// Keeps a step that the changelog could not accept now. It must be appended again before any other.
-    pub(super) fn on_refused(&mut self, step: Step) {
+    pub(super) fn on_refused(&mut self, mut step: Step, permits: &mut Permits) {
+        if step.entry_permit.is_none() {
+            step.entry_permit = permits.keep_or_take_thread(step.entry_bytes);
+        }
         assert!(self.refused.replace(step).is_none(), "a later step was appended first");
     }
 
@@ -123,12 +158,27 @@ impl Steps {
         self.refused.take()
     }
 
-    /// The next committed step. After an error, it is not known whether the entry is lost.
-    pub(super) fn next_committed(&mut self, waker: &Waker) -> Result<Option<Step>, AppendError> {
-        let Some((_, ticket)) = self.appended.front_mut() else { return Ok(None) };
-        let Poll::Ready(result) = ticket.poll(waker) else { return Ok(None) };
-        let step = self.appended.pop_front().map(|(step, _)| step);
-        result.map(|()| step)
+    /// The next committed step. After an error, the entry may be lost, and the steps must be abandoned.
+    pub(super) fn next_committed(
+        &mut self,
+        log: &dyn PartitionAccess,
+        waker: &Waker,
+    ) -> Result<Option<Step>, AppendError> {
+        let Some((step, ticket)) = self.appended.front_mut() else { return Ok(None) };
+        if let Some(pending) = ticket {
+            let Poll::Ready(result) = pending.poll(waker) else { return Ok(None) };
+            *ticket = None;
+            result?;
+        }
+        if step.output_memory.is_none() {
+            if log.view().high_watermark < step.end.offset {
+                // The task watches its changelog, so it is woken when readers can see the entry.
+                return Ok(None);
+            }
+            let unreadable = || AppendError::Invalid("its outputs cannot be read".to_owned());
+            step.read_outputs(log).ok_or_else(unreadable)?;
+        }
+        Ok(self.appended.pop_front().map(|(step, _)| step))
     }
 
     /// Holds a reply until the current state is committed. If the task `has_changes`, they will be part of
@@ -155,6 +205,6 @@ impl Steps {
     pub(super) fn abandon(&mut self) -> impl Iterator<Item = Pending<AppendError>> {
         self.refused = None;
         self.replies.clear();
-        self.appended.drain(..).map(|(_, ticket)| ticket)
+        self.appended.drain(..).filter_map(|(_, ticket)| ticket)
     }
 }

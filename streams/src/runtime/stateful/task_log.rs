@@ -113,6 +113,9 @@ impl TaskLog {
         let positions = cx.positions();
         assert!(cx.task.unknown_topics().next().is_none(), "an output is missing from its entry");
         let batches: Vec<_> = cx.task.resources_mut().close().collect();
+        if cx.task.permits.is_limited() {
+            cx.task.resources_mut().outputs.free_buffers();
+        }
         let fired_before = cx.task.fired_before();
         cx.task.save_time();
         let rows = cx.task.state();
@@ -140,7 +143,10 @@ impl TaskLog {
         cx.task.resources_mut().usage.written_bytes += entry.len() + output_bytes;
         let (unanswered, events) = (cx.task.first_unfinished(), cx.task.unfinished_count());
         let reached = Reached { positions, fired_before, events, unanswered };
-        Step { entry_bytes: entry.len(), entry, end, outputs, reached }
+        let output_memory = cx.task.permits.keep(output_bytes);
+        let outputs = if output_memory.is_some() { outputs } else { Vec::new() };
+        let entry_bytes = entry.len();
+        Step { entry, entry_bytes, end, outputs, output_memory, entry_permit: None, reached }
     }
 
     pub(super) fn on_appended(&mut self, step: &Step) {

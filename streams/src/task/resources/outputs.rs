@@ -365,6 +365,14 @@ impl Outputs {
         }
         self.closed.drain(..)
     }
+
+    /// Frees the buffers of empty builders, so that the memory of a closed batch is freed with that batch.
+    pub(crate) fn free_buffers(&mut self) {
+        let slots = self.topics.iter_mut().flat_map(|topic| &mut topic.slots);
+        for slot in slots.filter(|slot| slot.builder.is_empty()) {
+            slot.builder = BatchBuilder::new(Codec::None, None);
+        }
+    }
 }
 
 impl Topic {
