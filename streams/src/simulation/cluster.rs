@@ -24,6 +24,7 @@ use super::reads::Read;
 use super::replica::{Answer, Partition, Run};
 use super::service::Service;
 use crate::log_access::calls::{CallRequest, CallTicket};
+use crate::log_access::capacity::TaskCapacity;
 use crate::log_access::quota::TaskQuota;
 use crate::log_access::remote::RemoteRead;
 use crate::log_access::{
@@ -251,6 +252,10 @@ impl LogAccess for NodeLogs {
         let ticket = service.call((self.node, worker), *now, waker, request);
         service.violation.take().into_iter().for_each(|wrong| checker.fail(wrong));
         ticket
+    }
+
+    fn capacity(&self) -> Option<Box<dyn TaskCapacity>> {
+        quotas::capacity_of_task(&self.cluster)
     }
 
     fn quota(&self) -> Option<Box<dyn TaskQuota>> {

@@ -1,4 +1,4 @@
-//! A quota that makes tasks wait at random.
+//! A quota that makes tasks wait at random, and a pool of memory that is often full.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -6,6 +6,7 @@ use std::task::Waker;
 use rand::RngExt;
 
 use super::cluster::Cluster;
+use crate::log_access::capacity::{Need, Permit, PermitRequest, TaskCapacity};
 use crate::log_access::quota::{Admission, TaskQuota, Usage};
 
 const WAIT_MS_MAX: u64 = 300;
@@ -30,6 +31,29 @@ pub(super) fn of_task(cluster: &Arc<Cluster>) -> Option<Box<dyn TaskQuota>> {
         return None;
     }
     Some(Box::new(RandomQuota { cluster: cluster.clone(), waits_until: None }))
+}
+
+/// Rejects each reservation of an odd size.
+struct ScarceMemory;
+
+/// The capacity for a new task, if this history has quotas.
+pub(super) fn capacity_of_task(cluster: &Cluster) -> Option<Box<dyn TaskCapacity>> {
+    if !cluster.0.lock().quotas.is_on {
+        return None;
+    }
+    Some(Box::new(ScarceMemory))
+}
+
+impl TaskCapacity for ScarceMemory {
+    fn request(&self, _: Need) -> PermitRequest {
+        let permit: Permit = Box::new(());
+        Box::pin(std::future::ready(permit))
+    }
+
+    fn keep(&self, bytes: usize) -> Option<Permit> {
+        let permit: Permit = Box::new(());
+        bytes.is_multiple_of(2).then_some(permit)
+    }
 }
 
 /// Wakes the tasks whose wait is over.
