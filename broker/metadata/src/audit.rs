@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 /// From this size on, the outbox takes no more events. The last change before that may exceed it.
-const OUTBOX_BYTES_MAX: usize = 16 << 20;
+pub const OUTBOX_BYTES_MAX: usize = 16 << 20;
 
 /// One record of the audit topic. `docs/operate/audit.md` describes the fields.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -93,6 +93,11 @@ impl Outbox {
 
     pub fn is_empty(&self) -> bool {
         self.events.is_empty()
+    }
+
+    /// The encoded size of all events.
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 
     pub fn is_full(&self) -> bool {

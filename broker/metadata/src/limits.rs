@@ -97,6 +97,9 @@ impl fmt::Display for Exceeded {
             Limit::ListenerConnections => {
                 write!(f, "{setting} and `ulimit -Hn` leave {max} for it")
             }
+            Limit::AuditRate | Limit::AuditBacklog => {
+                write!(f, "{setting} allows {max}, so its changes are delayed")
+            }
             _ => write!(f, "{setting} allows {max}"),
         }
     }

@@ -26,13 +26,16 @@ fn user(limits: &[(i32, &LimitStats)], commands: &Commands) -> Option<Finding> {
     let LimitStats { user, setting, unit, amount, max, refusals } = worst;
     let [amount, max] = [amount, max].map(|it| count(i64::try_from(*it).unwrap_or(i64::MAX)));
     let (shown, setting) = (name(user), excerpt(setting));
+    let is = |limit: Limit| worst.setting == limit.setting();
     let (level, title, mut cause) = if *refusals > 0 {
         let refused = plural(*refusals, "request");
+        let verb =
+            if is(Limit::AuditRate) || is(Limit::AuditBacklog) { "delayed" } else { "rejected" };
         (
             Level::Warning,
             format!("The user {shown} has reached {setting}"),
             format!(
-                "Node {node} has rejected {refused}. The last one would have raised the total to \
+                "Node {node} has {verb} {refused}. The last one would have raised the total to \
                  {amount} {}, and {max} are allowed.",
                 excerpt(unit)
             ),
@@ -59,7 +62,17 @@ fn user(limits: &[(i32, &LimitStats)], commands: &Commands) -> Option<Finding> {
         None if setting == "max.connections" => format!("raise {setting} and `ulimit -Hn`"),
         None => format!("raise {setting}"),
     };
-    let remedy = if worst.setting == Limit::HttpRequests.setting() {
+    let remedy = if is(Limit::AuditBacklog) {
+        step(
+            "The user's changes wait until the audit log has caught up. Check the nodes and their disks:",
+            commands.plain("cluster status"),
+        )
+    } else if is(Limit::AuditRate) {
+        step(
+            "This limit is not a setting. Make fewer or smaller changes. To see the recent ones:",
+            commands.plain("audit --kind change"),
+        )
+    } else if is(Limit::HttpRequests) {
         step(
             "This limit is not a setting. Send fewer requests at a time, or spread them over the nodes:",
             commands.plain("cluster status"),
@@ -101,6 +114,8 @@ mod tests {
              groups, and 1,000 are allowed. The user is also at or near user.max.partitions."
         );
         assert_eq!(all(&nodes[..1], &Commands::default())[0].level, Level::Info);
+        let delayed = all(&[node(1, "audit.backlog", 2)], &Commands::default());
+        assert!(delayed[0].cause.starts_with("Node 1 has delayed 2 requests."));
         assert_eq!(all(&[NodeStats::default()], &Commands::default()), []);
     }
 }

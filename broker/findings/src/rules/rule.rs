@@ -194,8 +194,8 @@ rules! {
     PipelineRecordsLate [Info]:
         "Records arrive too late for a pipeline's windows, so they are missing from the results.",
     UserAtLimit [Warning, Info]:
-        "A limit has rejected requests of a user within the last two minutes, or the user has \
-         reached 80 % of a limit.",
+        "A limit has rejected or delayed requests of a user within the last two minutes, or the \
+         user has reached 80 % of a limit.",
     QueueFull [Warning]:
         "So many records wait in a share group that it delivers no new ones.",
     DeadLettersBlocked [Warning]:

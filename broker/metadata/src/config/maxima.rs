@@ -20,7 +20,7 @@ macro_rules! limits {
         impl Limit {
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
-            /// The key that sets it. `HttpRequests` has only a name, because the listeners fix its values.
+            /// The key that sets it. The limits on HTTP requests and audit events have only a name.
             pub fn setting(self) -> &'static str {
                 match self {
                     $(Self::$name => $setting,)*
@@ -73,6 +73,8 @@ limits! {
     FetchSessions: "max.incremental.fetch.session.cache.slots", "fetch sessions",
         config.max_incremental_fetch_session_cache_slots;
     HttpRequests: "http.requests", "concurrent HTTP requests of one kind", i64::MAX;
+    AuditRate: "audit.rate", "bytes of audit events in an interval", i64::MAX;
+    AuditBacklog: "audit.backlog", "bytes of unwritten audit events", i64::MAX;
 }
 
 /// The value of each limit.
@@ -138,7 +140,8 @@ mod tests {
 
     #[test]
     fn every_limit_has_a_key() {
-        for limit in Limit::ALL.iter().filter(|it| **it != Limit::HttpRequests) {
+        let fixed = [Limit::HttpRequests, Limit::AuditRate, Limit::AuditBacklog];
+        for limit in Limit::ALL.iter().filter(|it| !fixed.contains(it)) {
             assert!(broker_key(limit.setting()).is_some(), "{limit:?}");
         }
     }

@@ -5,7 +5,7 @@ use std::fmt;
 
 use vltava_findings::limits::LimitStats;
 use vltava_metadata::ClusterVersion;
-use vltava_metadata::limits::{Exceeded, Limit, Usage};
+use vltava_metadata::limits::{Exceeded, Limit, Usage, UserLimits};
 use vltava_node::Node;
 use vltava_node::telemetry::metrics::Page;
 
@@ -14,7 +14,9 @@ const NEAR: f64 = 0.8;
 /// The most pairs of a user and a limit in the statistics, and in the metrics.
 const LISTED_MAX: usize = 100;
 /// Nodes of release 1.0 do not know these limits, and would give wrong advice about them.
-const SINCE_V6: [Limit; 5] = [
+const SINCE_V6: [Limit; 7] = [
+    Limit::AuditBacklog,
+    Limit::AuditRate,
     Limit::HttpRequests,
     Limit::PipelineBytes,
     Limit::Pipelines,
@@ -37,6 +39,15 @@ fn usage(node: &Node) -> Vec<(Usage, f64)> {
 
 /// The users whose requests were refused, and those that are near a limit.
 pub(super) fn stats(node: &Node) -> Vec<LimitStats> {
+    let version = node.follower.image().version;
+    stats_at(version, &node.limits, usage(node))
+}
+
+fn stats_at(
+    version: ClusterVersion,
+    limits: &UserLimits,
+    usages: Vec<(Usage, f64)>,
+) -> Vec<LimitStats> {
     let stats = |limit: Limit, user: &str, amount: usize, max: usize, refusals| LimitStats {
         user: user.to_owned(),
         setting: limit.setting().to_owned(),
@@ -45,25 +56,24 @@ pub(super) fn stats(node: &Node) -> Vec<LimitStats> {
         max: max as u64,
         refusals,
     };
-    let version = node.follower.image().version;
     let is_known = |limit: Limit| version >= ClusterVersion::V6 || !SINCE_V6.contains(&limit);
-    let mut refused = node.limits.recent_refusals();
+    let mut refused = limits.recent_refusals();
     // A consumer without a fetch session only sends larger requests.
     refused.retain(|(it, _)| it.limit != Limit::FetchSessions && is_known(it.limit));
     refused.sort_by_key(|(_, times)| Reverse(*times));
     let refused = refused.iter().map(|(Exceeded { limit, user, wanted, max }, times)| {
         stats(*limit, user, *wanted, *max, *times)
     });
-    let near = usage(node).into_iter().filter(|(it, part)| *part >= NEAR && is_known(it.limit));
+    let near = usages.into_iter().filter(|(it, part)| *part >= NEAR && is_known(it.limit));
     let near = near.map(|(Usage { limit, user, used }, _)| {
-        stats(limit, &user, used, node.limits.max(limit, &user), 0)
+        stats(limit, &user, used, limits.max(limit, &user), 0)
     });
     refused.chain(near).take(LISTED_MAX).collect()
 }
 
 pub(super) fn write_metrics(node: &Node, page: &mut Page<'_>) -> fmt::Result {
     let count = |limit: &Limit| ([("setting", limit.setting())], node.limits.refusal_count(*limit));
-    let help = "Requests and connections that a limit has rejected";
+    let help = "Requests and connections that a limit has rejected or delayed";
     page.counters("limit_refusals", help, Limit::ALL.iter().map(count))?;
     let usages = usage(node);
     let ratios = usages
@@ -71,4 +81,24 @@ pub(super) fn write_metrics(node: &Node, page: &mut Page<'_>) -> fmt::Result {
         .map(|(usage, part)| ([("user", &*usage.user), ("setting", usage.limit.setting())], *part));
     let help = "Fraction of a limit that a user has used, for the 100 highest fractions";
     page.gauges("user_limit_ratio", help, ratios)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_that_release_1_0_lacks_are_sent_from_version_6_on() {
+        let limits = UserLimits::default();
+        for limit in [Limit::Groups, Limit::HttpRequests, Limit::AuditRate, Limit::AuditBacklog] {
+            limits.refuse(Exceeded { limit, user: "ada".to_owned(), wanted: 2, max: 1 });
+        }
+        let settings = |version| -> Vec<String> {
+            let near = [Limit::Partitions, Limit::Producers]
+                .map(|limit| (Usage { limit, user: "ada".into(), used: 1 }, NEAR));
+            stats_at(version, &limits, near.to_vec()).into_iter().map(|it| it.setting).collect()
+        };
+        assert_eq!(settings(ClusterVersion::FIRST), ["user.max.groups", "user.max.partitions"]);
+        assert_eq!(settings(ClusterVersion::V6).len(), 6);
+    }
 }

@@ -55,10 +55,12 @@ impl Access {
     pub async fn auto_create_topics(&self, names: Vec<String>) -> Vec<Result<(), ControlError>> {
         let describe =
             |name: &String| Action::new("topic.create", "topic", name).and("automatic", true);
-        let is_delayed = self.is_delayed_by_audit();
+        let exceeded = self.exceeded_audit_limit();
         let may = |access: &Self, name: &String| {
             access.check_creation(name)?;
-            if is_delayed { Err(ErrorCode::ThrottlingQuotaExceeded) } else { Ok(()) }
+            let Some(exceeded) = &exceeded else { return Ok(()) };
+            access.node.limits.refuse(exceeded.clone());
+            Err(ErrorCode::ThrottlingQuotaExceeded)
         };
         let create =
             async |it: Controller, names: Vec<String>| it.auto_create(self.limited(), &names).await;

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use vltava_metadata::audit::{Event, Kind, Outcome};
 use vltava_metadata::decide::{ControlError, RESOURCES_PER_REQUEST_MAX};
+use vltava_metadata::limits::Exceeded;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_protocol::error_code::ErrorCode;
 
@@ -21,6 +22,8 @@ use crate::controller::Controller;
 
 /// Delayed requests poll. If they slept until the end of a debt, all of them would start at the same time.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// A delayed request is reported again each minute, because the statistics forget older reports.
+const CHECKS_PER_REPORT: u64 = 300;
 
 /// For changes that are not in the metadata log.
 const MADE: Limits = Limits { individual_events: 100, keys: 10_000, per_user: usize::MAX };
@@ -109,22 +112,23 @@ impl Access {
     /// Call this before the permissions for a change of the metadata are checked: they may be revoked during
     /// the wait.
     pub(crate) async fn wait_for_audit_quota(&self) {
-        while self.is_delayed_by_audit() {
+        let mut checks = 0_u64;
+        while let Some(exceeded) = self.exceeded_audit_limit() {
+            if checks.is_multiple_of(CHECKS_PER_REPORT) {
+                self.node.limits.refuse(exceeded);
+            }
+            checks += 1;
             tokio::time::sleep(RECHECK_INTERVAL).await;
         }
     }
 
-    /// Whether the caller's changes of the metadata must wait for its quota, or for room in the outbox.
-    pub(super) fn is_delayed_by_audit(&self) -> bool {
+    /// The limit of the audit log for which the caller's changes of the metadata must wait.
+    pub(super) fn exceeded_audit_limit(&self) -> Option<Exceeded> {
         if self.is_admitted || !self.is_audited() {
-            return false;
+            return None;
         }
-        let Some(user) = self.user_with_audit_limit() else { return false };
-        if self.node.follower.image().audit.is_full() {
-            tracing::warn!(user, "delaying changes until the audit log has caught up");
-            return true;
-        }
-        self.node.audit.quota.must_wait(user)
+        let user = self.user_with_audit_limit()?;
+        self.node.audit.quota.exceeded(user, &self.node.follower.image().audit)
     }
 
     /// Makes the changes of the metadata that `may` allows, and audits all unless `validate_only`. `change`

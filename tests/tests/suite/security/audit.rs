@@ -269,7 +269,7 @@ fn user_cannot_hide_a_change_behind_a_flood() -> Tested {
     // About 70 events with this value exhaust the quota. Each further one costs a second.
     let value = "0".repeat(60_000) + "3600000";
     let mut changes = 0;
-    while !broker.stderr()?.contains("delaying the changes of a user") {
+    while !broker.stderr()?.contains("audit.rate allows 4194304, so its changes are delayed") {
         assert!(changes < 200, "the user is not delayed");
         assert_eq!(set(&value)?, 0);
         changes += 1;

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use vltava_metadata::audit::{OUTBOX_BYTES_MAX, Outbox};
+use vltava_metadata::limits::{Exceeded, Limit};
 
-use super::bucket::{Bucket, Shape, ThrottledName};
+use super::bucket::{Bucket, Shape};
 
 /// The bytes of events that a user may add in an interval, and also in a burst.
 const BYTES_PER_INTERVAL: f64 = 4.0 * 1024.0 * 1024.0;
@@ -32,16 +34,18 @@ impl AuditQuota {
         self.buckets.lock().entry(user.to_owned()).or_insert_with(full).charge(bytes, now);
     }
 
-    /// Whether the user has a debt. Logs the first delay after a minute without any.
-    pub(crate) fn must_wait(&self, user: &str) -> bool {
-        let (buckets, now) = (self.buckets.lock(), self.started.elapsed());
-        let Some(bucket) = buckets.get(user) else { return false };
-        let delay = bucket.debt(now);
-        let name = || ThrottledName::Client { user: user.into(), client_id: "".into() };
-        if !delay.is_zero() && bucket.note(delay, now, name).is_some() {
-            tracing::info!(user, ?delay, "delaying the changes of a user for the audit log");
+    /// The limit for which the user's changes must wait, if the outbox is full or the user has a debt.
+    pub(crate) fn exceeded(&self, user: &str, outbox: &Outbox) -> Option<Exceeded> {
+        let exceeded = |limit, wanted, max| Exceeded { limit, user: user.to_owned(), wanted, max };
+        if outbox.is_full() {
+            return Some(exceeded(Limit::AuditBacklog, outbox.bytes(), OUTBOX_BYTES_MAX));
         }
-        !delay.is_zero()
+        let debt = self.buckets.lock().get(user)?.debt(self.started.elapsed());
+        if debt.is_zero() {
+            return None;
+        }
+        let bytes = BYTES_PER_INTERVAL * (1.0 + debt.div_duration_f64(self.interval));
+        Some(exceeded(Limit::AuditRate, bytes as usize, BYTES_PER_INTERVAL as usize))
     }
 
     /// Drops the buckets that are full again.
@@ -53,6 +57,10 @@ impl AuditQuota {
 
 #[cfg(test)]
 mod tests {
+    use vltava_metadata::MetadataImage;
+    use vltava_metadata::audit::Event;
+    use vltava_metadata::records::MetadataRecord;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
@@ -62,10 +70,29 @@ mod tests {
         quota.charge("ada", -BYTES_PER_INTERVAL);
         quota.charge("bob", BYTES_PER_INTERVAL / 2.0);
         quota.sweep();
-        assert!(!quota.must_wait("bob"));
+        let limit = |user: &str| quota.exceeded(user, &Outbox::default()).map(|it| it.limit);
+        assert_eq!(limit("bob"), None);
         tokio::time::advance(Duration::from_secs(9)).await;
-        assert!(quota.must_wait("ada"));
+        assert_eq!(limit("ada"), Some(Limit::AuditRate));
         tokio::time::advance(Duration::from_secs(2)).await;
-        assert!(!quota.must_wait("ada"));
+        assert_eq!(limit("ada"), None);
+    }
+
+    #[test]
+    fn full_outbox_delays_a_user_without_debt_until_events_are_copied() {
+        let quota = AuditQuota::new(Duration::from_secs(10));
+        let mut image = MetadataImage::default();
+        let mut limit_after = |record: MetadataRecord| {
+            let offset = image.applied;
+            image.apply(offset, record).unwrap();
+            quota.exceeded("ada", &image.audit).map(|it| it.limit)
+        };
+        let half = |number| {
+            let event = Event { resource: "x".repeat(OUTBOX_BYTES_MAX / 2), ..Event::default() };
+            MetadataRecord::Audit { number, event: Box::new(event) }
+        };
+        assert_eq!(limit_after(half(0)), None);
+        assert_eq!(limit_after(half(1)), Some(Limit::AuditBacklog));
+        assert_eq!(limit_after(MetadataRecord::AuditCopied { through: 0 }), None);
     }
 }
