@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use vltava_metadata::config::BrokerConfig;
-use vltava_metadata::limits::UserLimits;
+use vltava_metadata::limits::{UserLimits, scaled};
 use vltava_node::access::{Access, Endpoint};
 use vltava_node::controller::producer_ids::ProducerIds;
 use vltava_node::resources::{Pool, PoolLimits, cores};
@@ -44,7 +44,7 @@ use crate::backlog::{Backlogs, Charged};
 use crate::connection::{Alarm, CloseCause, Part, Reply};
 use crate::handlers::faults::RequestFaults;
 use crate::server::{ClientConnection, Shutdown};
-use crate::sessions::fetch::FetchSessions;
+use crate::sessions::fetch::{FetchSessions, PARTITIONS_MAX};
 use crate::sessions::logins::Sessions;
 use crate::sessions::share::ShareSessions;
 use crate::throttle::Throttle;
@@ -98,12 +98,13 @@ impl Shared {
         memory_bytes: usize,
         seed: u64,
     ) -> Self {
-        let slots = config.max_incremental_fetch_session_cache_slots;
+        let slots = usize::try_from(config.max_incremental_fetch_session_cache_slots).unwrap_or(0);
+        let partitions_max = scaled(PARTITIONS_MAX as i64, memory_bytes) as usize;
         let cores = cores();
         let total = LONG_REQUESTS_PER_CORE * cores;
         let per_user = (memory_bytes / MEMORY_PER_LONG_REQUEST).min(total / 2);
         Self {
-            fetch_sessions: FetchSessions::new(usize::try_from(slots).unwrap_or(0), seed)
+            fetch_sessions: FetchSessions::new(slots, partitions_max, seed)
                 .reporting_to(limits.clone()),
             share_sessions: ShareSessions::new(limits),
             producer_ids: ProducerIds::default(),

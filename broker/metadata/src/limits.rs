@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 
-pub use crate::config::maxima::{Limit, Maxima, OVERRIDES, USER_PREFIX};
+pub use crate::config::maxima::{Limit, Maxima, OVERRIDES, USER_PREFIX, scaled};
 use crate::live_config::LiveConfig;
 
 /// The time between two log lines about the same user and limit.
@@ -24,9 +24,6 @@ const LOG_INTERVAL: Duration = Duration::from_mins(1);
 const RECENT: Duration = Duration::from_mins(2);
 /// The most pairs of a user and a limit whose refusals are remembered and logged. All are counted.
 const REFUSED_MAX: usize = 1_000;
-/// By default, a user may have one producer for this many bytes of `memory.bytes`. The structures of a
-/// producer add up to about a tenth of that, on each replica.
-const MEMORY_PER_PRODUCER: usize = 4 << 10;
 
 type Key = (Limit, Arc<str>);
 
@@ -124,11 +121,8 @@ impl UserLimits {
         let limits = Arc::new(Self::default());
         let changed = Arc::clone(&limits);
         config.subscribe(move |config| {
-            let mut maxima = Maxima::of(config).expect("it was checked with the other keys");
-            if config.user_max_producers.is_none() {
-                maxima = maxima.with(Limit::Producers, memory_bytes / MEMORY_PER_PRODUCER);
-            }
-            changed.configure(maxima);
+            let maxima = Maxima::of(config, memory_bytes);
+            changed.configure(maxima.expect("it was checked with the other keys"));
         });
         limits
     }

@@ -37,7 +37,7 @@ use vltava_protocol::ids::{
 /// this for a larger new one (Kafka's fixed eviction time).
 pub const EVICTION_MS: i64 = 120_000;
 
-/// The maximum number of partitions in all sessions of a broker together, at about 300 bytes each. Kafka
+/// The maximum number of partitions in all sessions of a large node together, at about 300 bytes each. Kafka
 /// only limits the number of sessions, which a client can fill with partitions that do not exist.
 pub const PARTITIONS_MAX: usize = 200_000;
 
@@ -186,11 +186,8 @@ pub struct FetchAnswer {
 impl FetchSessions {
     /// Creates a cache for `slots` sessions (`max.incremental.fetch.session.cache.slots`). `seed` is for
     /// random session ids, so that clients of an earlier process do not hit the sessions of others.
-    pub fn new(slots: usize, seed: u64) -> Self {
-        Self::bounded(slots, PARTITIONS_MAX, seed)
-    }
-
-    fn bounded(slots: usize, partitions_max: usize, seed: u64) -> Self {
+    /// All sessions together have at most `partitions_max` partitions.
+    pub fn new(slots: usize, partitions_max: usize, seed: u64) -> Self {
         let ids = ChaCha8Rng::seed_from_u64(seed);
         let table = Table { slots: HashMap::new(), partitions: 0, ids };
         Self { slots, partitions_max, table: Mutex::new(table), limits: Arc::default() }

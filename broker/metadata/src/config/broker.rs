@@ -636,8 +636,8 @@ config_table! {
     /// Not a Kafka setting.
     user_max_connections: i64 = key("user.max.connections", "10000").at_least(0).cluster_wide();
     /// The maximum memory that the groups of one user may take on the node that coordinates them, with their
-    /// members and offsets. Not a Kafka setting.
-    user_max_group_bytes: i64 = key("user.max.group.bytes", "100663296").at_least(0).cluster_wide();
+    /// members and offsets. By default, 96 MiB, or less on a small node. Not a Kafka setting.
+    user_max_group_bytes: Option<i64> = unset("user.max.group.bytes").at_least(0).cluster_wide();
     /// The maximum number of groups of one user that a node coordinates. Not a Kafka setting.
     user_max_groups: i64 = key("user.max.groups", "20000").at_least(0).cluster_wide();
     /// The maximum length of a name that a user may give to a new group, a member or a transactional id. Not
@@ -646,34 +646,38 @@ config_table! {
     /// Overrides of the `user.max.*` keys for some users, separated by semicolons, such as
     /// `shop:connections=20000;ci:partitions=100`. Not a Kafka setting.
     user_max_overrides: String = key("user.max.overrides", "").cluster_wide();
-    /// The maximum number of partitions in the topics of one user. Not a Kafka setting.
-    user_max_partitions: i64 = key("user.max.partitions", "5000").at_least(0).cluster_wide();
-    /// The maximum size of the texts and declarations of one user's SQL pipelines. Not a Kafka setting.
-    user_max_pipeline_bytes: i64 =
-        key("user.max.pipeline.bytes", "2097152").at_least(0).cluster_wide().since(ClusterVersion::V6);
-    /// The maximum number of SQL pipelines of one user. Not a Kafka setting.
-    user_max_pipelines: i64 =
-        key("user.max.pipelines", "500").at_least(0).cluster_wide().since(ClusterVersion::V6);
+    /// The maximum number of partitions in the topics of one user. By default, 5,000, or less on a small
+    /// node. Not a Kafka setting.
+    user_max_partitions: Option<i64> = unset("user.max.partitions").at_least(0).cluster_wide();
+    /// The maximum size of the texts and declarations of one user's SQL pipelines. By default, 2 MiB, or less
+    /// on a small node. Not a Kafka setting.
+    user_max_pipeline_bytes: Option<i64> =
+        unset("user.max.pipeline.bytes").at_least(0).cluster_wide().since(ClusterVersion::V6);
+    /// The maximum number of SQL pipelines of one user. By default, 500, or less on a small node. Not a Kafka
+    /// setting.
+    user_max_pipelines: Option<i64> =
+        unset("user.max.pipelines").at_least(0).cluster_wide().since(ClusterVersion::V6);
     /// The maximum number of one user's producer ids, summed over a node's partitions. By default, one for
-    /// each 4 KiB of memory.bytes. Not a Kafka setting.
+    /// each 4 KiB of memory.bytes, or less on a small node. Not a Kafka setting.
     user_max_producers: Option<i64> =
         unset("user.max.producers").at_least(0).cluster_wide().since(ClusterVersion::V6);
-    /// The maximum memory that one user's entries in the schema registry may take. Not a Kafka setting.
-    user_max_schema_bytes: i64 =
-        key("user.max.schema.bytes", "67108864").at_least(0).cluster_wide().since(ClusterVersion::V6);
-    /// The maximum number of partitions in all share sessions of one user with a node. Not a Kafka setting.
-    user_max_share_partitions: i64 =
-        key("user.max.share.partitions", "200000").at_least(0).cluster_wide();
+    /// The maximum memory that one user's entries in the schema registry may take. By default, 64 MiB, or
+    /// less on a small node. Not a Kafka setting.
+    user_max_schema_bytes: Option<i64> =
+        unset("user.max.schema.bytes").at_least(0).cluster_wide().since(ClusterVersion::V6);
+    /// The maximum number of partitions in all share sessions of one user with a node. By default, 200,000,
+    /// or less on a small node. Not a Kafka setting.
+    user_max_share_partitions: Option<i64> = unset("user.max.share.partitions").at_least(0).cluster_wide();
     /// The maximum number of share sessions of one user with a node. Not a Kafka setting.
     user_max_share_sessions: i64 =
         key("user.max.share.sessions", "1500").at_least(0).cluster_wide();
-    /// The maximum number of partitions in the open transactions of one user that a node coordinates. Not a
-    /// Kafka setting.
-    user_max_transaction_partitions: i64 =
-        key("user.max.transaction.partitions", "200000").at_least(0).cluster_wide();
-    /// The maximum number of transactional ids of one user that a node coordinates. Not a Kafka setting.
-    user_max_transactional_ids: i64 =
-        key("user.max.transactional.ids", "100000").at_least(0).cluster_wide();
+    /// The maximum number of partitions in the open transactions of one user that a node coordinates. By
+    /// default, 200,000, or less on a small node. Not a Kafka setting.
+    user_max_transaction_partitions: Option<i64> =
+        unset("user.max.transaction.partitions").at_least(0).cluster_wide();
+    /// The maximum number of transactional ids of one user that a node coordinates. By default, 100,000, or
+    /// less on a small node. Not a Kafka setting.
+    user_max_transactional_ids: Option<i64> = unset("user.max.transactional.ids").at_least(0).cluster_wide();
     /// The URLs at which this node may call workers, such as `https://*.workers.example:8443`, and the
     /// private ranges to which their names may resolve, such as `10.1.0.0/16`. Not a Kafka setting.
     workers_allow: Vec<String> = key("workers.allow", "");

@@ -8,9 +8,14 @@ use super::{BrokerConfig, ConfigError};
 pub const USER_PREFIX: &str = "user.max.";
 /// The key with the values for single users.
 pub const OVERRIDES: &str = "user.max.overrides";
+/// From this `memory.bytes` on, the limits have their full defaults.
+const FULL_MEMORY_BYTES: usize = 2 << 30;
+/// By default, a user may have one producer for this many bytes of `memory.bytes`. The structures of a
+/// producer add up to about a tenth of that, on each replica.
+const MEMORY_PER_PRODUCER: usize = 4 << 10;
 
 macro_rules! limits {
-    ($config:ident; $($name:ident: $setting:literal, $unit:literal, $value:expr;)*) => {
+    ($config:ident, $memory:ident; $($name:ident: $setting:literal, $unit:literal, $value:expr;)*) => {
         /// Something that clients can have too much of. The table of broker keys describes each.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum Limit {
@@ -34,7 +39,7 @@ macro_rules! limits {
                 }
             }
 
-            fn value_in(self, $config: &BrokerConfig) -> i64 {
+            fn value_in(self, $config: &BrokerConfig, $memory: usize) -> i64 {
                 match self {
                     $(Self::$name => $value.into(),)*
                 }
@@ -44,25 +49,30 @@ macro_rules! limits {
 }
 
 limits! {
-    config;
+    config, memory;
     ConfigBytes: "user.max.config.bytes", "bytes of settings", config.user_max_config_bytes;
     Connections: "user.max.connections", "connections", config.user_max_connections;
-    GroupBytes: "user.max.group.bytes", "bytes in groups", config.user_max_group_bytes;
+    GroupBytes: "user.max.group.bytes", "bytes in groups",
+        config.user_max_group_bytes.unwrap_or(scaled(96 << 20, memory));
     Groups: "user.max.groups", "groups", config.user_max_groups;
     NameBytes: "user.max.name.bytes", "bytes in a name", config.user_max_name_bytes;
-    Partitions: "user.max.partitions", "partitions", config.user_max_partitions;
-    PipelineBytes: "user.max.pipeline.bytes", "bytes of SQL pipelines", config.user_max_pipeline_bytes;
-    Pipelines: "user.max.pipelines", "SQL pipelines", config.user_max_pipelines;
+    Partitions: "user.max.partitions", "partitions",
+        config.user_max_partitions.unwrap_or(scaled(5_000, memory).max(1_250));
+    PipelineBytes: "user.max.pipeline.bytes", "bytes of SQL pipelines",
+        config.user_max_pipeline_bytes.unwrap_or(scaled(2 << 20, memory));
+    Pipelines: "user.max.pipelines", "SQL pipelines",
+        config.user_max_pipelines.unwrap_or(scaled(500, memory));
     Producers: "user.max.producers", "producers in partitions",
-        config.user_max_producers.unwrap_or(i64::MAX);
-    SchemaBytes: "user.max.schema.bytes", "bytes in the schema registry", config.user_max_schema_bytes;
+        config.user_max_producers.unwrap_or(default_producers(memory));
+    SchemaBytes: "user.max.schema.bytes", "bytes in the schema registry",
+        config.user_max_schema_bytes.unwrap_or(scaled(64 << 20, memory));
     SharePartitions: "user.max.share.partitions", "partitions in share sessions",
-        config.user_max_share_partitions;
+        config.user_max_share_partitions.unwrap_or(scaled(200_000, memory));
     ShareSessions: "user.max.share.sessions", "share sessions", config.user_max_share_sessions;
     TransactionPartitions: "user.max.transaction.partitions", "partitions in transactions",
-        config.user_max_transaction_partitions;
+        config.user_max_transaction_partitions.unwrap_or(scaled(200_000, memory));
     TransactionalIds: "user.max.transactional.ids", "transactional ids",
-        config.user_max_transactional_ids;
+        config.user_max_transactional_ids.unwrap_or(scaled(100_000, memory));
     ClusterPartitions: "max.partitions", "partitions in the cluster", config.max_partitions;
     ListenerConnections: "max.connections", "connections to a listener", config.max_connections;
     BytesOfGroup: "group.max.bytes", "bytes in the members of a group", config.group_max_bytes;
@@ -86,9 +96,11 @@ pub struct Maxima {
 }
 
 impl Maxima {
-    /// Errors: `user.max.overrides` is malformed.
-    pub fn of(config: &BrokerConfig) -> Result<Self, ConfigError> {
-        let value = |limit: &Limit| usize::try_from(limit.value_in(config)).unwrap_or(usize::MAX);
+    /// `memory_bytes` is the effective value of `memory.bytes`. Errors: `user.max.overrides` is malformed.
+    pub fn of(config: &BrokerConfig, memory_bytes: usize) -> Result<Self, ConfigError> {
+        let value = |limit: &Limit| {
+            usize::try_from(limit.value_in(config, memory_bytes)).unwrap_or(usize::MAX)
+        };
         let overrides = parse_overrides(&config.user_max_overrides)?;
         Ok(Self { defaults: Limit::ALL.iter().map(value).collect(), overrides })
     }
@@ -110,6 +122,23 @@ impl Maxima {
         let own = self.overrides.get(user).and_then(|own| own.get(&limit));
         own.copied().unwrap_or(self.defaults[limit as usize])
     }
+}
+
+/// The default of a limit on a node with this `memory.bytes`, if it is `full` on a large node.
+pub fn scaled(full: i64, memory_bytes: usize) -> i64 {
+    if memory_bytes >= FULL_MEMORY_BYTES {
+        full
+    } else if memory_bytes >= FULL_MEMORY_BYTES / 2 {
+        full / 2
+    } else {
+        full / 8
+    }
+}
+
+/// Release 1.0 has no limit on producers, so this default keeps growing on large nodes.
+fn default_producers(memory_bytes: usize) -> i64 {
+    let full = memory_bytes.max(FULL_MEMORY_BYTES) / MEMORY_PER_PRODUCER;
+    scaled(full as i64, memory_bytes)
 }
 
 /// Reads `USER:KEY=VALUE;…` from the right, since the name of a certificate has `=` and may have `:`.
@@ -137,6 +166,22 @@ fn parse_overrides(text: &str) -> Result<BTreeMap<String, BTreeMap<Limit, usize>
 mod tests {
     use super::*;
     use crate::config::broker::broker_key;
+    use crate::config::broker::tests::flags;
+    use crate::config::settings::Settings;
+
+    #[test]
+    fn small_node_lowers_only_the_limits_that_are_not_set() {
+        let sets = ["user.max.transactional.ids=100000".to_owned()];
+        let settings = Settings::collect(None, [], &sets).unwrap().settings;
+        let config = BrokerConfig::new(flags(), settings).unwrap();
+        let nodes =
+            [512_usize, 1024, 2048, 8192].map(|mib| Maxima::of(&config, mib << 20).unwrap());
+        let values = |limit| nodes.each_ref().map(|maxima| maxima.get(limit, "shop"));
+        assert_eq!(values(Limit::GroupBytes), [12 << 20, 48 << 20, 96 << 20, 96 << 20]);
+        assert_eq!(values(Limit::Partitions), [1_250, 2_500, 5_000, 5_000]);
+        assert_eq!(values(Limit::Producers), [65_536, 262_144, 524_288, 2_097_152]);
+        assert_eq!(values(Limit::TransactionalIds), [100_000; 4]);
+    }
 
     #[test]
     fn every_limit_has_a_key() {

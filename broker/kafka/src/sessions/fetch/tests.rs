@@ -61,7 +61,7 @@ fn round(sessions: &FetchSessions, id: i32, epoch: i32, outcomes: &[Outcome]) ->
 
 #[test]
 fn sessionless_requests_leave_nothing_behind() {
-    let sessions = FetchSessions::new(10, 1);
+    let sessions = FetchSessions::new(10, PARTITIONS_MAX, 1);
     let context = sessions.open(NOW, &OWNER, (0, -1), true, fetches(0..2), &[]).unwrap();
     assert_eq!(context.partitions().len(), 2);
     let answer = context.answer(&sessions, NOW, &[quiet(1), quiet(1)]).unwrap();
@@ -71,7 +71,7 @@ fn sessionless_requests_leave_nothing_behind() {
 
 #[test]
 fn an_incremental_response_names_only_what_is_new() {
-    let sessions = FetchSessions::new(10, 1);
+    let sessions = FetchSessions::new(10, PARTITIONS_MAX, 1);
     let id = create(&sessions, NOW, 3);
     assert!(id > 0);
     assert_eq!(round(&sessions, id, 1, &[quiet(10); 3]).reported, [false, false, false]);
@@ -87,7 +87,7 @@ fn an_incremental_response_names_only_what_is_new() {
 
 #[test]
 fn error_is_reported_until_and_when_it_clears() {
-    let sessions = FetchSessions::new(10, 1);
+    let sessions = FetchSessions::new(10, PARTITIONS_MAX, 1);
     let id = create(&sessions, NOW, 1);
     assert_eq!(round(&sessions, id, 1, &[failed()]).reported, [true]);
     assert_eq!(round(&sessions, id, 2, &[failed()]).reported, [true]);
@@ -97,7 +97,7 @@ fn error_is_reported_until_and_when_it_clears() {
 
 #[test]
 fn partitions_with_records_move_to_the_end() {
-    let sessions = FetchSessions::new(10, 1);
+    let sessions = FetchSessions::new(10, PARTITIONS_MAX, 1);
     let id = create(&sessions, NOW, 3);
     round(&sessions, id, 1, &[with_records(20), quiet(10), quiet(10)]);
     let context = sessions.open(NOW, &OWNER, (id, 2), true, vec![], &[]).unwrap();
@@ -107,7 +107,7 @@ fn partitions_with_records_move_to_the_end() {
 
 #[test]
 fn requests_add_update_and_forget_partitions() {
-    let sessions = FetchSessions::new(10, 1);
+    let sessions = FetchSessions::new(10, PARTITIONS_MAX, 1);
     let id = create(&sessions, NOW, 2);
     let named = vec![fetch(0, 55), fetch(9, 1)];
     let context =
@@ -119,7 +119,7 @@ fn requests_add_update_and_forget_partitions() {
 
 #[test]
 fn a_session_emptied_by_its_client_ends() {
-    let sessions = FetchSessions::new(10, 1);
+    let sessions = FetchSessions::new(10, PARTITIONS_MAX, 1);
     let id = create(&sessions, NOW, 1);
     let context = sessions.open(NOW, &OWNER, (id, 1), true, vec![], &[key(7, 0)]).unwrap();
     assert_eq!(context.answer(&sessions, NOW, &[]).unwrap().session_id, 0);
@@ -131,7 +131,7 @@ fn a_session_emptied_by_its_client_ends() {
 
 #[test]
 fn epochs_are_followed_exactly() {
-    let sessions = FetchSessions::new(10, 1);
+    let sessions = FetchSessions::new(10, PARTITIONS_MAX, 1);
     let id = create(&sessions, NOW, 1);
     let refusal = |session, ids| sessions.open(NOW, &OWNER, session, ids, vec![], &[]).unwrap_err();
     assert_eq!(refusal((id, 2), true), ErrorCode::InvalidFetchSessionEpoch);
@@ -151,7 +151,7 @@ fn epochs_are_followed_exactly() {
 
 #[test]
 fn a_full_request_closes_the_session_it_names() {
-    let sessions = FetchSessions::new(10, 1);
+    let sessions = FetchSessions::new(10, PARTITIONS_MAX, 1);
     for epoch in [EPOCH_INITIAL, EPOCH_FINAL] {
         let id = create(&sessions, NOW, 1);
         let before = sessions.len();
@@ -162,7 +162,7 @@ fn a_full_request_closes_the_session_it_names() {
 
 #[test]
 fn a_full_cache_answers_without_a_session() {
-    let sessions = FetchSessions::new(2, 1);
+    let sessions = FetchSessions::new(2, PARTITIONS_MAX, 1);
     create(&sessions, NOW, 1);
     create(&sessions, NOW, 1);
     assert_eq!(create(&sessions, NOW, 5), 0);
@@ -171,7 +171,7 @@ fn a_full_cache_answers_without_a_session() {
 
 #[test]
 fn stale_and_old_small_sessions_are_evicted() {
-    let sessions = FetchSessions::new(2, 1);
+    let sessions = FetchSessions::new(2, PARTITIONS_MAX, 1);
     let small = create(&sessions, NOW, 1);
     let large = create(&sessions, NOW, 9);
     let later = Timestamp(NOW.0 + EVICTION_MS + 1);
@@ -190,7 +190,7 @@ fn stale_and_old_small_sessions_are_evicted() {
 
 #[test]
 fn duplicate_partition_uses_its_last_entry() {
-    let sessions = FetchSessions::new(2, 1);
+    let sessions = FetchSessions::new(2, PARTITIONS_MAX, 1);
     let named = vec![fetch(0, 1), fetch(1, 2), fetch(0, 3)];
     let context = sessions.open(NOW, &OWNER, (0, -1), true, named, &[]).unwrap();
     assert_eq!(context.partitions(), [fetch(0, 3), fetch(1, 2)]);
@@ -199,7 +199,7 @@ fn duplicate_partition_uses_its_last_entry() {
 #[test]
 fn the_partitions_of_all_sessions_together_are_bounded() {
     let most = 10;
-    let sessions = FetchSessions::bounded(10, 10, 1);
+    let sessions = FetchSessions::new(10, 10, 1);
     let (half, late) = (most / 2, Timestamp(NOW.0 + EVICTION_MS + 1));
     let first = create(&sessions, NOW, half);
     let second = create(&sessions, NOW, half);
@@ -223,7 +223,7 @@ fn the_partitions_of_all_sessions_together_are_bounded() {
 
 #[test]
 fn invalid_topic_name_is_not_cached() {
-    let sessions = FetchSessions::new(10, 1);
+    let sessions = FetchSessions::new(10, PARTITIONS_MAX, 1);
     let topic = TopicKey::Name(TopicName::new(&"x".repeat(TOPIC_NAME_BYTES_MAX + 1)));
     let long = PartitionFetch { key: PartitionKey { topic, ..key(1, 0) }, ..fetch(0, 0) };
     let context = sessions.open(NOW, &OWNER, (0, 0), false, vec![long.clone()], &[]).unwrap();
@@ -236,7 +236,7 @@ fn invalid_topic_name_is_not_cached() {
 
 #[test]
 fn a_session_belongs_to_a_principal() {
-    let sessions = FetchSessions::new(10, 1);
+    let sessions = FetchSessions::new(10, PARTITIONS_MAX, 1);
     let id = create(&sessions, NOW, 1);
     let other = Principal::User("eve".into());
     for epoch in [1, EPOCH_INITIAL, EPOCH_FINAL] {
@@ -250,7 +250,7 @@ fn a_session_belongs_to_a_principal() {
 fn full_cache_is_shared_equally_between_users() {
     // Sessions of one partition run out of slots, and those of ten out of partitions.
     for (partitions, each) in [(1, 5), (10, 3)] {
-        let sessions = FetchSessions::bounded(10, 60, 1);
+        let sessions = FetchSessions::new(10, 60, 1);
         let granted = |user: &str| {
             let (owner, outcomes) = (Principal::User(user.into()), vec![quiet(0); partitions]);
             let asks = (0..20).map(|_| {

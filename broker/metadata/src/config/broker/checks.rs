@@ -71,7 +71,8 @@ impl BrokerConfig {
             }
         }
         let config = Self::read(flags, settings, lookup);
-        Maxima::of(&config)?;
+        // Only the overrides can be invalid, so the memory does not matter.
+        Maxima::of(&config, 0)?;
         Ok(config)
     }
 
