@@ -39,7 +39,7 @@ const MAX_RETAINED_PAYLOAD_BYTES: usize = 64 << 10;
 pub(crate) struct JsonSchema {
     text: String,
     graph: Graph,
-    /// The steps that compiling took.
+    /// The steps that compiling took, plus the bytes of the graph.
     pub(crate) steps: usize,
     row: OnceLock<Option<Row>>,
 }
@@ -47,6 +47,7 @@ pub(crate) struct JsonSchema {
 impl JsonSchema {
     pub(crate) fn parse(text: &str, imports: &[Import<'_>]) -> Result<Self, SchemaError> {
         let (graph, steps) = compile::compile(text, imports)?;
+        let steps = steps + graph.bytes();
         Ok(Self { text: canonical::text(graph.root_json()), graph, steps, row: OnceLock::new() })
     }
 

@@ -57,6 +57,12 @@ struct Child {
 }
 
 impl Document {
+    /// Its memory without the text.
+    pub(super) fn index_bytes(&self) -> usize {
+        let children = self.children.capacity() + self.open.capacity();
+        self.tokens.capacity() * size_of::<Token>() + children * size_of::<Child>()
+    }
+
     /// Replaces the content. After an error there is no [`root`](Self::root).
     pub(super) fn read(&mut self, text: &[u8], max_depth: usize) -> Result<(), SyntaxError> {
         self.text.clear();

@@ -68,6 +68,12 @@ pub(super) struct NodeId(pub(super) u32);
 impl Graph {
     pub(super) const ROOT: NodeId = NodeId(0);
 
+    /// The memory of the nodes and the documents, without that of the nodes' rules.
+    pub(super) fn bytes(&self) -> usize {
+        let documents: usize = self.sources.iter().map(|it| it.document.index_bytes()).sum();
+        documents + self.nodes.capacity() * size_of::<Node>()
+    }
+
     pub(super) fn root_json(&self) -> Element<'_> {
         self.sources[0].document.root()
     }

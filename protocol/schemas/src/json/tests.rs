@@ -104,3 +104,10 @@ fn change_in_an_import_is_reported_with_its_name() {
     let verdict = version("{'maximum':5}").can_read(&version("{'maximum':9}")).unwrap();
     assert_eq!(verdict.problems[0].path, "money.json#/maximum");
 }
+
+#[test]
+fn weight_counts_subschemas_and_values() {
+    let properties: Vec<_> = (0..100).map(|number| format!("'{number}':{{}}")).collect();
+    assert!(schema(&format!("{{'properties':{{{}}}}}", properties.join(","))).steps > 20_000);
+    assert!(schema(&format!("{{'const':[{}]}}", ["0"; 1_000].join(","))).steps > 20_000);
+}
