@@ -4,12 +4,8 @@ use std::cell::RefCell;
 use std::fmt::Write as _;
 
 use regex_syntax::escape;
-use tokio::sync::Semaphore;
 use vltava_coordinator::patterns::{self, Matcher, PatternError};
-use vltava_node::tasks::spawn_blocking;
-
-/// Held while the text of a new search is checked. Any user can ask for that, so it gets one core at most.
-static CHECKING: Semaphore = Semaphore::const_new(1);
+use vltava_node::access::Access;
 
 /// A text that matches in any case, or a regular expression.
 pub struct Pattern {
@@ -30,15 +26,9 @@ impl Pattern {
         Ok(Self { matcher: RefCell::new(Some(matcher)), is_expression: expression.is_some() })
     }
 
-    /// Checks that a text is a valid pattern, on the blocking pool.
-    pub async fn check(text: String) -> Result<(), PatternError> {
-        let permit = CHECKING.acquire().await.expect("it is never closed");
-        let checked = spawn_blocking(move || {
-            // The work holds the permit, because it continues if the client disconnects.
-            let _permit = permit;
-            Self::new(&text).map(drop)
-        });
-        checked.await.unwrap_or_else(|failed| Err(PatternError::Invalid(failed.to_string())))
+    /// Checks that a text is a valid pattern, when it is the caller's turn at a core.
+    pub async fn check(access: &Access, text: String) -> Result<(), PatternError> {
+        access.compute(move || Self::new(&text).map(drop)).await
     }
 
     /// Where the first match begins.
@@ -121,11 +111,12 @@ mod tests {
         assert!(Pattern::new("/a{9999}{9999}/").is_err(), "too large");
     }
 
-    #[tokio::test]
-    async fn costly_text_is_refused_before_it_is_compiled() {
+    #[test]
+    fn costly_text_is_refused_before_it_is_compiled() {
+        let check = |text: &str| Pattern::new(text).map(drop);
         let folded = format!("/(?i){}/", r"[\s\S]".repeat(100));
-        assert_eq!(Pattern::check(folded).await, Err(PatternError::TooManyClasses));
-        assert_eq!(Pattern::check("x".repeat(5_000)).await, Err(PatternError::TooLong(5_000)));
-        assert_eq!(Pattern::check("[ř]".repeat(100)).await, Ok(()), "a text has no classes");
+        assert_eq!(check(&folded), Err(PatternError::TooManyClasses));
+        assert_eq!(check(&"x".repeat(5_000)), Err(PatternError::TooLong(5_000)));
+        assert_eq!(check(&"[ř]".repeat(100)), Ok(()), "a text has no classes");
     }
 }

@@ -56,7 +56,7 @@ async fn search(
     let account = cx.admit_reading().await?;
     let text = given(query.text);
     if let Some(text) = &text
-        && let Err(error) = Pattern::check(text.clone()).await
+        && let Err(error) = Pattern::check(cx.access(), text.clone()).await
     {
         return Err(ApiError::BadRequest(format!(
             "This regular expression is not valid: {error}."

@@ -130,7 +130,7 @@ async fn records(
     let query = params.query(&topic, partitions.clone())?;
     let account = cx.admit_reading().await?;
     if let Some(text) = &query.text
-        && let Err(error) = Pattern::check(text.clone()).await
+        && let Err(error) = Pattern::check(cx.access(), text.clone()).await
     {
         let error = format!("This regular expression is not valid: {error}.");
         return Err(ApiError::field("text", error));

@@ -2,18 +2,14 @@
 //!
 //! The browser compares the two texts. The broker says whether each version reads the records of the other.
 
-use std::sync::Arc;
-
 use axum::Json;
 use axum::extract::Query;
 use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
-use tokio::sync::Semaphore;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_node::access::schemas::{
     Deleted, Level, Listed, Mode, Reference, RegistryError, Schemas, SubjectVersion, Version, names,
 };
-use vltava_node::tasks::spawn_blocking;
 use vltava_schemas::Schema;
 
 use super::error::optional;
@@ -24,9 +20,6 @@ use crate::console::quota::charged;
 
 /// The most versions that are listed: the newest ones. A link can still name any other.
 const VERSIONS_MAX: usize = 1_000;
-
-/// Held while two schemas are compared. Any reader can ask for that, so it gets one core at most.
-static COMPARING: Semaphore = Semaphore::const_new(1);
 
 /// `schema?subject=&version=&against=`.
 #[derive(Debug, Default, Deserialize)]
@@ -116,7 +109,7 @@ pub(super) async fn subject(
         None
     } else {
         let against = registry.version(&subject, params.against.parse()?, Deleted::Include).await?;
-        Some(compare(&registry, &shown, &against).await?)
+        Some(compare(&cx, &registry, &shown, &against).await?)
     };
     let number = Version::Number(shown.version);
     let mut referenced_by =
@@ -168,27 +161,21 @@ pub(super) fn topic_of(cx: &RequestContext, subject: &str) -> Option<String> {
 }
 
 async fn compare(
+    cx: &RequestContext,
     registry: &Schemas,
     shown: &SubjectVersion,
     against: &SubjectVersion,
 ) -> Result<Comparison, RegistryError> {
     let [reads, is_read] = match (registry.parse(shown).await, registry.parse(against).await) {
-        (Ok(shown), Ok(against)) => readings(shown, against).await,
+        (Ok(shown), Ok(against)) => {
+            let work = move || [Reading::of(&shown, &against), Reading::of(&against, &shown)];
+            cx.access().compute(work).await
+        }
         (Err(error), _) | (_, Err(error)) if error.is_retriable() => return Err(error),
         // The texts can still be compared.
         (Err(error), _) | (_, Err(error)) => [(); 2].map(|()| Reading::unknown(&error)),
     };
     Ok(Comparison { against: VersionText::of(against), reads, is_read })
-}
-
-async fn readings(shown: Arc<Schema>, against: Arc<Schema>) -> [Reading; 2] {
-    let permit = COMPARING.acquire().await.expect("it is never closed");
-    let compared = spawn_blocking(move || {
-        // The work holds the permit, because it continues if the client disconnects.
-        let _permit = permit;
-        [Reading::of(&shown, &against), Reading::of(&against, &shown)]
-    });
-    compared.await.unwrap_or_else(|failed| [(); 2].map(|()| Reading::unknown(&failed)))
 }
 
 impl Reading {
