@@ -26,7 +26,6 @@ use axum::response::IntoResponse;
 use axum::routing::MethodRouter;
 use rustix::process::{Resource as Limit, getrlimit};
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
 use vltava_metadata::image::TopicImage;
 use vltava_metadata::quotas::QuotaKey;
 use vltava_metadata::security::{Operation, Principal, Resource};
@@ -80,8 +79,6 @@ struct Api {
     cluster_id: Arc<str>,
     /// The express permit for bodies.
     express: Pool,
-    /// Held while all schemas of the registry are read for a response.
-    listing: Arc<Semaphore>,
     /// Topics whose values are encrypted.
     sealed: Arc<SealedTopics>,
     /// Counts requests: their records without a key go to the partitions in turn.
@@ -163,7 +160,6 @@ impl Api {
         Self {
             cluster_id: access.metadata().cluster_id().into(),
             express: Pool::new(1),
-            listing: Arc::new(Semaphore::new(1)),
             sealed: Arc::new(sealed),
             round_robin: Arc::default(),
             shutdown,

@@ -68,10 +68,12 @@ pub(crate) enum Turn {
     Sql,
     /// Converting records to JSON for the REST API, until the size of the response is known and reserved.
     Decode,
+    /// Listing all schemas of the registry, until the size of the response is known and reserved.
+    List,
 }
 
 impl Turn {
-    const ALL: [Self; 4] = [Self::Page, Self::Read, Self::Sql, Self::Decode];
+    const ALL: [Self; 5] = [Self::Page, Self::Read, Self::Sql, Self::Decode, Self::List];
 
     fn limits(self) -> PoolLimits {
         match self {
@@ -80,6 +82,7 @@ impl Turn {
             // More than a user's queries, so that these do not block other statements.
             Self::Sql => PoolLimits { total: 32, per_user: 6, reserve: 8 },
             Self::Decode => PoolLimits { total: cores() + 2, per_user: cores(), reserve: 1 },
+            Self::List => PoolLimits { total: 2, per_user: 1, reserve: 1 },
         }
     }
 
@@ -88,6 +91,7 @@ impl Turn {
             Self::Page => "running requests",
             Self::Read | Self::Decode => "running reads",
             Self::Sql => "running SQL requests",
+            Self::List => "running listings of schemas",
         }
     }
 }

@@ -1,7 +1,5 @@
 //! What a request to the registry says: in its path, its query and its body.
 
-use std::sync::OnceLock;
-
 use axum::extract::Query;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
@@ -10,7 +8,6 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 use serde_json::value::RawValue;
-use tokio::sync::OwnedSemaphorePermit;
 use vltava_node::access::schemas::{
     Definition, Deleted, NewSchema, Reference, RegistryError, Schemas, Version,
 };
@@ -33,8 +30,6 @@ pub(in crate::rest) struct Call {
     /// Whether the client accepts fields that it does not know. Old ones fail on them, and all of
     /// Confluent's newer ones send a header that begins with `Confluent-`.
     pub(super) is_lenient: bool,
-    /// Held until the response has its memory.
-    pub(super) permit: OnceLock<OwnedSemaphorePermit>,
     /// The context of the path, as the prefix of a subject: `:.eu:`.
     context: Option<String>,
     segments: Vec<(&'static str, String)>,
@@ -73,7 +68,6 @@ impl Call {
             schemas: api.access.schemas(),
             api,
             is_lenient: parts.headers.keys().any(|name| name.as_str().starts_with("confluent-")),
-            permit: OnceLock::new(),
             context: context.map(prefix_of_context),
             segments,
             query,

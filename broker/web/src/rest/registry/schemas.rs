@@ -7,14 +7,13 @@ use vltava_schemas::SchemaType;
 use super::Answer;
 use super::call::Call;
 use super::shown::{Shown, json, page};
+use crate::http::admission::Turn;
 use crate::rest::error::RestError;
 
 /// The versions of all subjects with a prefix.
 pub(super) async fn all(call: &Call) -> Answer {
     let (prefix, (offset, limit)) = (call.prefix(""), call.range()?);
-    // One at a time, because the size of the response is not known before it is built.
-    let permit = call.api.listing.clone().acquire_owned().await.expect("it is never closed");
-    call.permit.get_or_init(|| permit);
+    call.api.usage.keep_turn(&call.api.access, Turn::List).await?;
     let (is_latest_only, is_lenient) = (call.flag("latestOnly"), call.is_lenient);
     let all = call.schemas.all(&prefix, call.deleted(), is_latest_only, offset, limit).await?;
     let write = move || {
