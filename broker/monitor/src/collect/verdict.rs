@@ -4,7 +4,6 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use tokio::sync::Semaphore;
 use vltava_findings::mutes::mute_of;
 use vltava_findings::overview::{Cluster, Overview, ShownFinding};
 use vltava_findings::rules::{Commands, Finding, Level};
@@ -14,6 +13,7 @@ use vltava_metadata::image::TopicKind;
 use vltava_metadata::security::{Operation, Resource};
 use vltava_node::access::Access;
 use vltava_node::access::verdict::PendingVerdict;
+use vltava_node::resources::{Pool, PoolLimits};
 use vltava_protocol::ids::NodeId;
 
 use super::history::{Event, EventKind};
@@ -21,7 +21,7 @@ use super::queries::Stats;
 use super::{Collector, Responses, visible};
 
 /// Verdicts that a node computes at a time. Each holds the statistics of all nodes. Further ones wait.
-const VERDICTS_MAX: usize = 4;
+const VERDICTS: PoolLimits = PoolLimits { total: 4, per_user: 2, reserve: 1 };
 
 impl Collector {
     /// The statistics of all nodes, with what this node has observed. They are not filtered.
@@ -92,12 +92,12 @@ impl Collector {
     /// Lets the node respond to `vltava cluster status`, as long as a clone of this collector exists.
     pub(super) fn serve_verdicts(&self) {
         let shared = Arc::downgrade(&self.shared);
-        let permits = Arc::new(Semaphore::new(VERDICTS_MAX));
+        let permits = Pool::with_limits(VERDICTS);
         self.shared.node.verdict.set(move |access: Access| -> PendingVerdict {
+            let permits = access.portion(&permits);
             let collector = shared.upgrade().map(|shared| Self { access, shared });
-            let permits = Arc::clone(&permits);
             Box::pin(async move {
-                let _permit = permits.acquire_owned().await.ok()?;
+                let _permit = permits.acquire(1).await;
                 let collector = collector?;
                 let (cluster, unresponsive) = collector.cluster(&Commands::default()).await;
                 let obstacles = obstacles(&cluster);

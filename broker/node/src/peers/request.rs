@@ -205,7 +205,7 @@ impl Peers {
             _ => peer.requests.clone(),
         });
         let pool = pool.ok_or_else(|| io::Error::other(format!("node {node} is unknown")))?;
-        let _permit = pool.permit().await;
+        let _permit = pool.permit(&request.call.by.principal).await;
         // A handshake shows within seconds whether a node is reachable, and an old connection does not.
         if !self.is_alive(node) {
             pool.clear();

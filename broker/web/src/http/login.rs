@@ -15,13 +15,13 @@ use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use parking_lot::Mutex;
 use ring::hmac;
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use vltava_client::security::random;
 use vltava_metadata::MetadataImage;
 use vltava_metadata::security::credentials::User;
 use vltava_metadata::security::{Caller, Principal};
 use vltava_node::access::Access;
+use vltava_node::resources::Pool;
 use vltava_node::security::login::{LoggedIn, LoginError, Proof, check_of};
 use vltava_node::security::oauth::TokenError;
 use vltava_node::tasks::spawn_blocking;
@@ -75,10 +75,10 @@ struct Shared {
     cache: Mutex<HashMap<Vec<u8>, Instant>>,
     /// The key for these digests. It is random, so that nobody else can compute them.
     key: hmac::Key,
-    /// Held while a password is checked.
-    checks: Arc<Semaphore>,
+    /// Held while a password is checked. Addresses take turns, because the user is not known yet.
+    checks: Pool,
     /// Held by the only urgent request that may wait for a password check.
-    urgent: Semaphore,
+    urgent: Pool,
 }
 
 impl Default for HttpLogin {
@@ -86,8 +86,8 @@ impl Default for HttpLogin {
         Self(Arc::new(Shared {
             cache: Mutex::default(),
             key: hmac::Key::new(hmac::HMAC_SHA256, &random::<32>()),
-            checks: Arc::new(Semaphore::new(CHECKS_MAX)),
-            urgent: Semaphore::new(1),
+            checks: Pool::new(CHECKS_MAX),
+            urgent: Pool::new(1),
         }))
     }
 }
@@ -120,7 +120,7 @@ impl HttpLogin {
     ) -> Caller {
         let awaits_first_user = access.config().cluster_first_user_file.is_some()
             && access.login_metadata().users.is_empty();
-        let known = match self.0.urgent.try_acquire() {
+        let known = match self.0.urgent.try_reserve(1) {
             Ok(_permit) if !awaits_first_user => {
                 timeout(URGENT_WAIT, self.caller(access, headers, from))
                     .await
@@ -189,7 +189,8 @@ impl HttpLogin {
             .map_err(|_| LoginFailure::Unavailable)?;
         // Before the cache: a fast response would reveal a right guess.
         let turn = access.password_turn(address, name).await;
-        let Some(user) = self.user_with(&access.login_metadata(), name, password).await else {
+        let Some(user) = self.user_with(&access.login_metadata(), address, name, password).await
+        else {
             turn.finish(method, Err(&LoginError::Password));
             access.delay_failed_login().await;
             return Err(LoginFailure::Invalid);
@@ -202,6 +203,7 @@ impl HttpLogin {
     async fn user_with(
         &self,
         image: &MetadataImage,
+        address: IpAddr,
         name: &str,
         password: &str,
     ) -> Option<Arc<User>> {
@@ -212,7 +214,7 @@ impl HttpLogin {
                 return image.users.get(name).cloned();
             }
         }
-        let permit = self.0.checks.clone().acquire_owned().await.expect("it is never closed");
+        let permit = self.0.checks.of(Some(address.to_string().as_str())).acquire(1).await;
         let check = check_of(name, password, image);
         let work = move || {
             let checked = check.run();

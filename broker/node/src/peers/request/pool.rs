@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, ReadBuf};
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 use vltava_client::stream::Stream;
+use vltava_metadata::security::Principal;
 
 use crate::peers::identity::NodeIdentity;
 use crate::peers::listener::REQUESTS_MAX;
+use crate::resources::{self, Held};
 
 /// How long after its handshake a connection may start a request. So the checks of the handshake are recent,
 /// and the listener does not close the connection as idle while a request is under way.
@@ -51,19 +52,20 @@ impl Connection {
 /// Limits the connections of one purpose to one node, and keeps the idle ones.
 #[derive(Debug)]
 pub(in crate::peers) struct Pool {
-    permits: Semaphore,
+    permits: resources::Pool,
     /// The most recently used one last.
     idle: Mutex<Vec<Connection>>,
 }
 
 impl Pool {
     pub(in crate::peers) fn new(connections_max: usize) -> Self {
-        Self { permits: Semaphore::new(connections_max), idle: Mutex::default() }
+        Self { permits: resources::Pool::new(connections_max), idle: Mutex::default() }
     }
 
-    /// Waits until fewer than the maximum number of requests are under way.
-    pub(super) async fn permit(&self) -> SemaphorePermit<'_> {
-        self.permits.acquire().await.expect("the semaphore is never closed")
+    /// Waits until fewer than the maximum number of requests are under way. Principals take turns, so the
+    /// backlog of one user is not ahead of the requests of other users, or of the node itself.
+    pub(super) async fn permit(&self, principal: &Principal) -> Held {
+        self.permits.of(Some(principal.to_string().as_str())).acquire(1).await
     }
 
     /// Takes a usable connection between these ends, and closes those that are not.
