@@ -87,13 +87,6 @@ pub fn to_json(value: &impl Serialize) -> Value {
     serde_json::to_value(value).expect("the keys of all maps are strings")
 }
 
-/// A partition in JSON.
-#[derive(Debug, Serialize)]
-pub struct PartitionJson {
-    pub topic: String,
-    pub partition: i32,
-}
-
 /// Joins ids with commas; `-` if there are none.
 pub fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
     let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();

@@ -8,9 +8,8 @@ use serde_json::json;
 use vltava_client::transaction::{TransactionDescription, TransactionListing};
 use vltava_client::{Client, ClientError};
 use vltava_metadata::time;
-use vltava_protocol::ids::Timestamp;
+use vltava_protocol::ids::{Timestamp, TopicPartition};
 
-use super::output::PartitionJson;
 use super::{ClientArgs, CommandError, output, split_results};
 
 /// `vltava txn`.
@@ -72,7 +71,7 @@ struct ListedJson<'a> {
 struct DescribedJson<'a> {
     #[serde(flatten)]
     description: &'a TransactionDescription,
-    partitions: Vec<PartitionJson>,
+    partitions: Vec<TopicPartition>,
 }
 
 async fn list(args: ListArgs) -> Result<(), CommandError> {
@@ -128,7 +127,7 @@ async fn describe(args: NamedArgs) -> Result<(), CommandError> {
 
 fn as_json(one: &TransactionDescription) -> DescribedJson<'_> {
     let partitions = one.partitions.iter().flat_map(|(topic, indexes)| {
-        indexes.iter().map(|index| PartitionJson { topic: topic.clone(), partition: index.0 })
+        indexes.iter().map(|index| TopicPartition::new(topic.as_str(), *index))
     });
     DescribedJson { description: one, partitions: partitions.collect() }
 }

@@ -16,12 +16,11 @@ use vltava_metadata::recovery::{
     Condition, PartitionPlan, Plan, RecoveryCall, Remedy, ReplicaFacts,
 };
 use vltava_protocol::ErrorCode;
-use vltava_protocol::ids::{METADATA_TOPIC, Offset};
+use vltava_protocol::ids::{METADATA_TOPIC, Offset, PartitionIndex, TopicPartition};
 
 use super::status::verdict;
 use super::{ClientArgs, CommandError, output};
 use crate::accept_loss::{self, AcceptLoss};
-use crate::output::PartitionJson;
 
 const NO_CONTROLLER: &str = "the cluster's metadata has no leader, because most of its voters are \
                              down, or have damaged metadata. Start them with their disks. If they log \
@@ -82,8 +81,8 @@ impl RecoverArgs {
 /// The JSON of `vltava cluster recover`.
 #[derive(Serialize)]
 struct RecoveryJson<'a> {
-    recovered: Vec<PartitionJson>,
-    leaderless: Vec<PartitionJson>,
+    recovered: Vec<TopicPartition>,
+    leaderless: Vec<TopicPartition>,
     plan_id: String,
     plan: &'a [PartitionPlan],
     /// Why a recovery may still be needed, although the plan is empty.
@@ -131,7 +130,7 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), CommandError> {
         doubts = doubts_about(verdict(&mut client, &[]).await, left.len());
     }
     if args.client.json {
-        let as_json = |topic: &String, partition| PartitionJson { topic: topic.clone(), partition };
+        let as_json = |topic: &str, index| TopicPartition::new(topic, PartitionIndex(index));
         let of_topics = recovered.iter().filter(|_| !args.metadata);
         output::json(&RecoveryJson {
             recovered: of_topics.map(|it| as_json(&it.topic, it.partition.0)).collect(),
