@@ -75,6 +75,7 @@ mod trackers;
 mod transactions;
 mod verdict;
 pub mod visible;
+pub mod worker_deletion;
 mod workers;
 
 /// How long other nodes may take to respond, so that one that hangs does not block a page.

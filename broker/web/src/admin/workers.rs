@@ -18,6 +18,7 @@ use vltava_metadata::security::{Operation, Resource};
 use vltava_metadata::workers::{CONCURRENCY, TIMEOUT_MS, Worker};
 use vltava_monitor::collect::Collector;
 use vltava_monitor::collect::visible::is_protected;
+use vltava_monitor::collect::worker_deletion::DeleteWorkerError;
 use vltava_node::access::Access;
 
 use super::guard::missing_right;
@@ -77,24 +78,6 @@ async fn reports(
     (WorkerReport::of_all(&mut workers, &stats.parts, &unanswered), unanswered)
 }
 
-/// The pipelines that name a worker now, and whether all nodes have responded. Returns `None` unless the
-/// caller may describe the cluster, and so see the names of all pipelines.
-async fn pipelines_of(
-    collector: &Collector,
-    access: &Access,
-    worker: &str,
-) -> Option<(BTreeSet<String>, bool)> {
-    let (reports, unanswered) = collector.pipeline_reports(None).await;
-    let running = reports.into_iter().map(|report| report.status);
-    let running =
-        running.filter(|status| status.nodes.iter().any(|it| it.worker.as_deref() == Some(worker)));
-    let metadata = access.metadata();
-    let image = metadata.image(Operation::Describe, Resource::Cluster).ok()?;
-    let declared = image.statements.iter().filter(|(_, it)| it.uses.workers.contains(worker));
-    let names = running.map(|status| status.name).chain(declared.map(|(name, _)| name.clone()));
-    Some((names.collect(), unanswered.is_empty()))
-}
-
 async fn list(
     State(collector): State<Collector>,
     Extension(access): Extension<Access>,
@@ -151,30 +134,15 @@ async fn delete(
     let Ok(Query(DeleteQuery { force })) = query else {
         return failed(StatusCode::BAD_REQUEST, "`force` must be true or false");
     };
-    let Some((pipelines, is_complete)) = pipelines_of(&collector, &access, &name).await else {
-        return failed(
-            StatusCode::FORBIDDEN,
-            &missing_right(Operation::Describe, Resource::Cluster),
-        );
-    };
-    let pipelines = Vec::from_iter(pipelines);
-    let obstacle = match (pipelines.is_empty(), is_complete) {
-        (false, _) => {
-            Some(format!("is used by {}, which would wait for it", text::plain_list(&pipelines)))
+    match collector.delete_worker(&access, &name, force).await {
+        Ok(pipelines) => Json(json!({ "pipelines": pipelines })).into_response(),
+        Err(DeleteWorkerError::DescribeDenied) => {
+            failed(StatusCode::FORBIDDEN, &missing_right(Operation::Describe, Resource::Cluster))
         }
-        (true, false) => {
-            Some("may be used by a pipeline on a node that did not respond".to_owned())
+        Err(DeleteWorkerError::InUse(reason)) => {
+            failed(StatusCode::CONFLICT, &format!("{reason}; --force deletes it anyway"))
         }
-        (true, true) => None,
-    };
-    let exists = access.metadata().visible_worker(&name).is_some();
-    if let Some(obstacle) = obstacle.filter(|_| exists && !force) {
-        let error = format!("worker {name} {obstacle}; --force deletes it anyway");
-        return failed(StatusCode::CONFLICT, &error);
-    }
-    match access.delete_worker(&name).await {
-        Ok(()) => Json(json!({ "pipelines": pipelines })).into_response(),
-        Err(error) => refused(&error),
+        Err(DeleteWorkerError::Control(error)) => refused(&error),
     }
 }
 
