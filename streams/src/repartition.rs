@@ -6,8 +6,9 @@
 //!
 //! A writer without input reports itself as idle, and readers do not wait for it. **Invariant:** time does
 //! not pass anything that an idle writer will still emit, such as a window: its watermark says when that is
-//! due. It counts as idle only until it receives a record, or until another writer has seen an input that it
-//! has not. A reader that cannot check this, because the writer's input has no leader, waits.
+//! due. It counts as idle only until a user topic before it, at any distance, has a record that it has not
+//! reported, or until another writer has seen an input that it has not. A reader that cannot check this,
+//! because such a topic has no leader, waits.
 //!
 //! ```text
 //! watermark    time: the task's
@@ -132,6 +133,9 @@ pub(crate) struct RepartitionInput {
     pub(crate) writers: i32,
     /// For each writer: the ends of the user partitions that it reads, as far as known.
     pub(crate) ends: Vec<Vec<Offset>>,
+    /// The sum in [`Progress::upstream`] when the tasks before the writers have read everything. It is `None`
+    /// if the end of one of their partitions is not known.
+    pub(crate) upstream_end: Option<i64>,
 }
 
 /// The watermark of an input, from all its writers.
@@ -150,6 +154,10 @@ pub(crate) struct InputWatermark {
 }
 
 impl RepartitionInput {
+    pub(crate) fn new(source: TopicPartition, writers: i32) -> Self {
+        Self { source, writers, ends: Vec::new(), upstream_end: Some(0) }
+    }
+
     /// The last watermark of a writer: its time and progress; `None` before the first one.
     pub(crate) fn progress_of(
         &self,
@@ -170,7 +178,8 @@ impl RepartitionInput {
         let (newest, limit) = (Timestamp::NONE, Timestamp(i64::MAX));
         let mut all = InputWatermark { newest, read: 0, limit, is_idle: true, slowest: None };
         for (task, (time, Progress { upstream, read, idle })) in writers {
-            let is_current = Some(upstream) == newest_upstream;
+            let is_current = Some(upstream) == newest_upstream
+                && self.upstream_end.is_some_and(|end| upstream.1.wrapping_sub(end) >= 0);
             let ends = self.ends.get(task as usize).map_or(&[][..], Vec::as_slice);
             let has_read = |it: &Idle| ends.iter().zip(&it.positions).all(|(end, at)| at >= end);
             let idle = idle.filter(|idle| is_current && has_read(idle));
@@ -285,7 +294,8 @@ mod tests {
     fn time_follows_the_slowest_writer() {
         let mut rows = StateStore::default();
         let source = TopicPartition::new("t", PartitionIndex(1));
-        let mut input = RepartitionInput { source, writers: 3, ends: vec![vec![Offset(7)]; 3] };
+        let mut input = RepartitionInput::new(source, 3);
+        input.ends = vec![vec![Offset(7)]; 3];
         let mut after = |input: &RepartitionInput,
                          task: i64,
                          time,
@@ -323,10 +333,7 @@ mod tests {
     #[test]
     fn idle_writer_becomes_active_without_advancing_time() {
         let source = TopicPartition::new("t", PartitionIndex(0));
-        let (mut rows, input) = (
-            StateStore::default(),
-            RepartitionInput { source: source.clone(), writers: 2, ends: Vec::new() },
-        );
+        let (mut rows, input) = (StateStore::default(), RepartitionInput::new(source.clone(), 2));
         let mut is_idle_after = |task: i64, read_before| {
             let idle = Some(Idle { due: Timestamp(i64::MAX), positions: Vec::new() });
             let progress =

@@ -430,9 +430,7 @@ impl StreamTask {
             (&self.inputs[input].source, &mut self.resources.time.repartition_inputs);
         match known.iter_mut().find(|input| input.source == *source) {
             Some(input) => input.writers = writers,
-            None => {
-                known.push(RepartitionInput { source: source.clone(), writers, ends: Vec::new() });
-            }
+            None => known.push(RepartitionInput::new(source.clone(), writers)),
         }
     }
 

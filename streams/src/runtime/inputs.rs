@@ -137,21 +137,11 @@ impl Inputs {
         task
     }
 
-    /// Counts the tasks that write to each input, which can grow. A task without a changelog does not run, so
-    /// there is no need to wait for it.
+    /// Counts the tasks that write to each input, which can grow.
     pub(crate) fn count_writers(&self, pipeline: &Shared, task: &mut StreamTask) {
-        let program = pipeline.program();
         let topics = self.statuses().map(|status| &status.tp.topic).enumerate();
         for (at, topic) in topics.filter(|(_, topic)| is_repartition(topic)) {
-            let from = program.written_from(topic).filter(|_| !program.waits_for_itself(topic));
-            let read = from.map_or(&[][..], |from| program.read_with(&from));
-            let log = read.first().map(|first| name_of(&program.namespace, first));
-            let logs =
-                log.and_then(|log| pipeline.access().topic(&log)).map_or(0, |it| it.partitions);
-            // A topic may have been created again with fewer partitions, while the old changelogs still
-            // exist.
-            let partitions = fewest_partitions(pipeline, read.iter());
-            task.set_writers(at, partitions.map_or(logs, |partitions| partitions.min(logs)));
+            task.set_writers(at, writer_count(pipeline, topic));
         }
     }
 
@@ -343,6 +333,18 @@ fn drop_processed(batches: &mut Bytes, position: Offset) {
     {
         batches.advance(header.size());
     }
+}
+
+/// The number of tasks whose watermarks the readers of a repartition topic wait for, which is 0 in a loop. A
+/// task without a changelog does not run, so it does not count.
+pub(crate) fn writer_count(pipeline: &Shared, topic: &TopicName) -> i32 {
+    let program = pipeline.program();
+    let from = program.written_from(topic).filter(|_| !program.waits_for_itself(topic));
+    let read = from.map_or(&[][..], |from| program.read_with(&from));
+    let log = read.first().map(|first| name_of(&program.namespace, first));
+    let logs = log.and_then(|log| pipeline.access().topic(&log)).map_or(0, |it| it.partitions);
+    // A topic may have been created again with fewer partitions, while the old changelogs still exist.
+    fewest_partitions(pipeline, read.iter()).map_or(logs, |partitions| partitions.min(logs))
 }
 
 /// The smallest number of partitions among these topics, if any of them exists.

@@ -39,6 +39,8 @@ pub(super) enum Program {
     Windows,
     /// Counts by another key and window, then combines these windows in larger ones without grace.
     Nested,
+    /// Counts by window, behind a task that has no timers. Only a scenario uses it.
+    Relayed,
     /// Counts by another key and window in event time. It takes half of the seeds of `Nested`.
     Timed,
     /// Joins two topics.
@@ -228,6 +230,12 @@ impl Program {
                     });
                 sums.map_values(utf8(), |it, out| out.text(&it.value.to_string())).to("out");
             }
+            Self::Relayed => {
+                let size = Duration::from_millis(LARGE_MS as u64);
+                let all = grouped(records()).group_by("all", utf8(), |_, key| key.text("all"));
+                let counts = all.window(tumbling(size).grace(GRACE)).count("windows");
+                counts.map_values(utf8(), |it, out| out.text(&it.value.to_string())).to("out");
+            }
             Self::Workers => workers::call(records()),
             Self::Timed => timed::count(records()),
             Self::Joined => {
@@ -299,8 +307,8 @@ impl Program {
                 check_seen(&found.news)?;
                 count(all.len())
             }
-            Self::Windows | Self::Nested => {
-                let is_nested = self == Self::Nested;
+            Self::Windows | Self::Nested | Self::Relayed => {
+                let is_nested = self != Self::Windows;
                 let size = if is_nested { LARGE_MS } else { WINDOW_MS };
                 let mut windows = BTreeMap::new();
                 for record in &all {

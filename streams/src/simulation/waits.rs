@@ -20,7 +20,9 @@ fn started(program: Program) -> World {
     let is_wanted = |world: &World| {
         (world.program, world.processes.len(), world.partitions) == (program, moves::NODES, 1)
     };
-    let mut world = (0..1000).map(World::new).find(is_wanted).expect("some seed has it");
+    let chosen = (program == Program::Relayed).then_some(program);
+    let mut world =
+        (0..1000).map(|seed| World::with(seed, chosen)).find(is_wanted).expect("some seed has it");
     world.batch_max = 1;
     world.disks = Disks::none();
     {
@@ -128,10 +130,10 @@ fn only_active_tasks_read_from_other_nodes() {
 
 /// An idle writer cannot read its input for longer than the grace period, while the reader has no replica of
 /// that input. Random histories rarely have this.
-fn cut_idle_writer() -> Result<(), String> {
-    let mut world = started(Program::Nested);
+fn cut_idle_writer(program: Program, from_step: usize) -> Result<(), String> {
+    let mut world = started(program);
     for step in 0..20 * 120 {
-        let is_cut = step < 20 * 30;
+        let is_cut = (from_step..20 * 30).contains(&step);
         world.cluster.0.lock().nodes[2].reads_cut = if is_cut { u64::MAX } else { 0 };
         if is_cut && step % 20 == 0 {
             world.produce();
@@ -145,9 +147,15 @@ fn cut_idle_writer() -> Result<(), String> {
 
 #[test]
 fn time_waits_for_an_idle_writer_whose_remote_input_has_grown() {
-    assert_eq!(cut_idle_writer(), Ok(()));
+    assert_eq!(cut_idle_writer(Program::Nested, 0), Ok(()));
     plant(Some(Bug::RemoteWriterNotSeen));
-    let planted = cut_idle_writer();
+    let planted = cut_idle_writer(Program::Nested, 0);
     plant(None);
     assert!(planted.is_err(), "the planted bug is not caught");
+}
+
+#[test]
+fn time_waits_for_a_delayed_task_before_an_idle_writer() {
+    // All tasks become idle before the cut.
+    assert_eq!(cut_idle_writer(Program::Relayed, 20 * 3), Ok(()));
 }

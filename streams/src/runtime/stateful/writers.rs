@@ -1,11 +1,15 @@
 //! The tasks that write to a task's inputs: checks whether idle writers are still idle. A writer that has
 //! reported itself as idle may have new input since, and be slow or without a leader. Then time waits for it.
+//! The same holds if that input is still in an earlier task.
+
+use std::collections::BTreeMap;
 
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicName, TopicPartition};
 
 use super::execution::Execution;
 use crate::bugs::{Bug, planted};
 use crate::repartition::{RepartitionInput, is_repartition};
+use crate::runtime::inputs::writer_count;
 use crate::runtime::reader::{ReadContext, Reader};
 use crate::runtime::shared::Shared;
 use crate::runtime::waits::{Cause, WaitReason};
@@ -18,6 +22,8 @@ const UNSURE: Offset = Offset(i64::MAX);
 pub(super) struct Writers {
     /// For each repartition input and each of its writers: the user partitions that the writer reads.
     sources: Vec<Vec<Vec<Source>>>,
+    /// For each repartition input: its [`upstream_partitions`].
+    upstream: Vec<Vec<(Source, i64)>>,
     /// Topics have not changed since these were opened.
     is_valid: bool,
 }
@@ -29,9 +35,42 @@ struct Source {
 }
 
 /// The topics that the writers of a repartition topic read.
-fn topics_before<'p>(pipeline: &'p Shared, input: &RepartitionInput) -> &'p [TopicName] {
+fn topics_before<'p>(pipeline: &'p Shared, topic: &TopicName) -> &'p [TopicName] {
     let program = pipeline.program();
-    program.written_from(&input.source.topic).map_or(&[], |from| program.read_with(&from))
+    program.written_from(topic).map_or(&[], |from| program.read_with(&from))
+}
+
+/// Like [`topics_before`], without the tables that are only looked up.
+fn streams_before(pipeline: &Shared, topic: &TopicName) -> Vec<TopicName> {
+    let topics = topics_before(pipeline, topic).iter();
+    topics.filter(|topic| !pipeline.program().is_looked_up(topic)).cloned().collect()
+}
+
+/// The user partitions that reach a writer of `input` through other tasks, each with the number of its paths.
+/// The sum of offsets in the writer's watermarks includes a partition once for each path.
+fn upstream_partitions(
+    pipeline: &Shared,
+    input: &RepartitionInput,
+) -> BTreeMap<TopicPartition, i64> {
+    let mut partitions = BTreeMap::<TopicPartition, i64>::new();
+    let topics = streams_before(pipeline, &input.source.topic).into_iter().filter(is_repartition);
+    let mut level: BTreeMap<TopicName, i64> = topics.map(|topic| (topic, 1)).collect();
+    while !level.is_empty() {
+        for (topic, paths) in std::mem::take(&mut level) {
+            let writers = writer_count(pipeline, &topic);
+            for before in streams_before(pipeline, &topic) {
+                for task in (0..writers).map(PartitionIndex) {
+                    let sum = if is_repartition(&before) {
+                        level.entry(before.clone()).or_default()
+                    } else {
+                        partitions.entry(TopicPartition::new(before.clone(), task)).or_default()
+                    };
+                    *sum = sum.wrapping_add(paths);
+                }
+            }
+        }
+    }
+    partitions
 }
 
 impl Writers {
@@ -50,20 +89,21 @@ impl Writers {
     fn open(&mut self, pipeline: &Shared, inputs: &[RepartitionInput]) {
         self.sources.resize_with(inputs.len(), Vec::new);
         for (input, tasks) in inputs.iter().zip(&mut self.sources) {
+            let topics = streams_before(pipeline, &input.source.topic);
             tasks.resize_with(input.writers as usize, Vec::new);
             for (sources, task) in tasks.iter_mut().zip(0..) {
                 let mut known = std::mem::take(sources).into_iter();
-                let topics = topics_before(pipeline, input).iter();
-                let topics = topics.filter(|topic| !pipeline.program().is_looked_up(topic));
-                for topic in topics.filter(|topic| !is_repartition(topic)) {
+                for topic in topics.iter().filter(|topic| !is_repartition(topic)) {
                     let tp = TopicPartition::new(topic.clone(), PartitionIndex(task));
-                    let known = known.next().and_then(|source| source.reader);
-                    let reader = pipeline.access().open(&tp).map(|access| {
-                        let is_same = |it: &Reader| it.access().topic_id() == access.topic_id();
-                        known.filter(is_same).unwrap_or_else(|| Reader::new(access))
-                    });
-                    sources.push(Source { tp, reader });
+                    sources.push(Source::open(pipeline, tp, known.next()));
                 }
+            }
+        }
+        self.upstream.resize_with(inputs.len(), Vec::new);
+        for (input, sources) in inputs.iter().zip(&mut self.upstream) {
+            let mut known = std::mem::take(sources).into_iter().map(|(source, _)| source);
+            for (tp, paths) in upstream_partitions(pipeline, input) {
+                sources.push((Source::open(pipeline, tp, known.next()), paths));
             }
         }
         self.is_valid = true;
@@ -92,6 +132,18 @@ impl Writers {
             };
             input.ends = tasks.iter_mut().zip(0..).map(ends).collect();
         }
+        for (input, sources) in inputs.iter_mut().zip(&mut self.upstream) {
+            let is_idle =
+                |task: i32| input.progress_of(rows, task).is_some_and(|it| it.1.idle.is_some());
+            let is_needed = !sources.is_empty() && (0..input.writers).any(is_idle);
+            let (mut sum, mut is_known) = (0_i64, true);
+            for (source, paths) in sources {
+                let end = source.follow_end(is_needed, reads);
+                is_known &= end != UNSURE;
+                sum = sum.wrapping_add(end.0.wrapping_mul(*paths));
+            }
+            input.upstream_end = is_known.then_some(sum);
+        }
         cx.task.apply_watermarks();
     }
 
@@ -103,7 +155,7 @@ impl Writers {
         let (inputs, rows) = cx.task.repartition_inputs();
         inputs.iter().zip(&self.sources).find_map(|(input, tasks)| {
             let (task, read) = input.slowest_writer(rows)?;
-            let topic = topics_before(&cx.pipeline, input).first()?;
+            let topic = topics_before(&cx.pipeline, &input.source.topic).first()?;
             let tp = TopicPartition::new(topic.clone(), PartitionIndex(task));
             let cause = tasks.get(task as usize)?.iter().find_map(Source::cause);
             Some(cause.unwrap_or_else(|| Cause::new(WaitReason::Writer, &tp, read)))
@@ -111,13 +163,39 @@ impl Writers {
     }
 }
 
-/// Whether to check again later, because no waker is called when the contact to a leader returns.
+/// Whether to check again later, because no waker is called when the contact to a leader returns, or when the
+/// end of an upstream partition changes.
 pub(super) fn is_unsure_of_writers(cx: &mut Execution) -> bool {
-    let inputs = cx.task.repartition_inputs().0.iter();
-    inputs.flat_map(|input| &input.ends).flatten().any(|end| *end == UNSURE)
+    cx.task.repartition_inputs().0.iter().any(|input| {
+        input.upstream_end != Some(0) || input.ends.iter().flatten().any(|end| *end == UNSURE)
+    })
 }
 
 impl Source {
+    /// Keeps the reader of `known` if that is the same partition.
+    fn open(pipeline: &Shared, tp: TopicPartition, known: Option<Self>) -> Self {
+        let known = known.filter(|source| source.tp == tp).and_then(|source| source.reader);
+        let reader = pipeline.access().open(&tp).map(|access| {
+            let is_same = |it: &Reader| it.access().topic_id() == access.topic_id();
+            known.filter(is_same).unwrap_or_else(|| Reader::new(access))
+        });
+        Self { tp, reader }
+    }
+
+    /// Like [`Self::end`], without a position of a writer. If `is_needed`, a leader on another node is asked
+    /// to confirm the end that it has last reported.
+    fn follow_end(&mut self, is_needed: bool, cx: &ReadContext) -> Offset {
+        let asked = self.reported_end();
+        let end = self.end(|| is_needed.then_some(asked), cx);
+        let reported = self.reported_end();
+        if reported == asked { end } else { self.end(|| is_needed.then_some(reported), cx) }
+    }
+
+    fn reported_end(&self) -> Offset {
+        let response = self.reader.as_ref().and_then(Reader::response).and_then(Result::ok);
+        response.map_or(Offset::ZERO, |response| response.view.high_watermark)
+    }
+
     /// The end of the partition, as far as this node knows. A leader on another node is asked only whether
     /// there is anything after the position at which the writer has reported itself as idle.
     fn end(&mut self, idle_at: impl FnOnce() -> Option<Offset>, cx: &ReadContext) -> Offset {

@@ -257,7 +257,7 @@ mod tests {
     fn rows_are_incomplete_while_a_writer_is_behind_or_changes_wait() {
         let mut task = Resources::new(Vec::new().into());
         let source = TopicPartition::new("__repartition.p.result.__rows", PartitionIndex(0));
-        let input = RepartitionInput { source: source.clone(), writers: 2, ends: Vec::new() };
+        let input = RepartitionInput::new(source.clone(), 2);
         task.time.repartition_inputs.push(input);
         let end = Timestamp(i64::MAX);
         for (writer, read, expected) in
