@@ -630,8 +630,9 @@ impl Job for StatefulExecutor {
         let is_limited = !self.log.is_replaying() && self.rests_until.is_none();
         let begun = self.cx.pipeline.cpu.begin().filter(|_| is_limited);
         self.quota.begin(!self.log.is_replaying(), waker);
-        self.cx.task.resources_mut().begin_turn(self.quota.work_max());
         self.cx.task.permits.begin_turn(waker);
+        let work_max = self.quota.work_max(self.cx.task.permits.holds_memory());
+        self.cx.task.resources_mut().begin_turn(work_max);
         let advanced = self.advance(waker);
         self.cx.task.release_permits();
         if !(self.cx.task.permits.is_waiting_to_start() && self.quota.extend()) {

@@ -103,9 +103,13 @@ impl QuotaGate {
         }
     }
 
-    /// The most work in this turn.
-    pub(crate) fn work_max(&self) -> usize {
-        if self.admission == Admission::Unlimited { usize::MAX } else { TURN_WORK_MAX }
+    /// The most work in this turn. It is also limited if the task holds memory that others may wait for.
+    pub(crate) fn work_max(&self, holds_memory: bool) -> usize {
+        if self.admission == Admission::Unlimited && !holds_memory {
+            usize::MAX
+        } else {
+            TURN_WORK_MAX
+        }
     }
 
     /// Whether the task must not process records in this turn.

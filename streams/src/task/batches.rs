@@ -1,13 +1,14 @@
 //! Takes the records of one batch, in as many steps as the task needs.
 //!
-//! A task can pause inside a batch for any length of time, so it cannot keep a reservation of memory. Of a
-//! large batch it keeps only the next records, and decompresses the batch again when it has processed them.
+//! A task can be slow, or pause inside a batch for any length of time, so it cannot keep a reservation of
+//! memory. Of a large batch it copies only the next records, and decompresses the batch again when it has
+//! processed them. Only a single record that is too large to copy is processed in reserved memory.
 
-use vltava_protocol::ids::Timestamp;
+use vltava_protocol::ids::{Offset, Timestamp};
 use vltava_protocol::record::batch::BatchHeader;
 use vltava_protocol::record::compression::Codec;
 use vltava_protocol::record::memory::UNRESERVED_BYTES_MAX;
-use vltava_protocol::record::record::Records;
+use vltava_protocol::record::record::{RecordError, Records};
 
 use super::{IDLE_SCRATCH_BYTES_MAX, StreamTask};
 use crate::repartition::is_repartition;
@@ -50,34 +51,49 @@ impl StreamTask {
             self.resources.trace.note_batch(input, header);
         }
         // A task without a changelog reads the batch again after a pause, possibly compacted.
-        let known = this
+        let mut known = this
             .rest
             .take()
             .filter(|(part, _)| part.base_offset == header.base_offset && part.crc == header.crc);
         let mut scratch = std::mem::take(&mut this.scratch);
         let mut rest = None;
-        if let Some((part, bytes)) = known {
-            let is_plain = header.attributes.codec() == Some(Codec::None);
-            let kept = if is_plain { batch } else { scratch.as_slice() };
-            rest = self.run_until_pause(input, part, &kept[kept.len() - bytes..], until);
-        }
-        let has_more = known.is_none_or(|(part, _)| part.end_offset() < header.end_offset());
-        if has_more && rest.is_none() && self.stop.is_none() {
-            let mut copy = None;
-            match self.permits.payload(header, batch, &mut scratch) {
-                Ok(payload) => {
-                    if known.is_none() {
-                        self.resources.usage.read_bytes += batch.len();
-                    }
-                    rest = self.run_until_pause(input, *header, &payload, until);
-                    if payload.is_reserved() {
-                        copy = self.shorten_rest(input, &payload);
-                    }
-                }
-                Err(_) if self.permits.is_waiting() => return Some(Timestamp::NONE),
-                Err(error) => self.stop = Some(Stop::Compressed(error.to_string())),
+        let mut is_charged = known.is_some();
+        while rest.is_none() && self.stop.is_none() && self.position(input) < header.end_offset() {
+            if let Some((part, bytes)) = known.take() {
+                let is_plain = header.attributes.codec() == Some(Codec::None);
+                let kept = if is_plain { batch } else { scratch.as_slice() };
+                rest = self.run_until_pause(input, part, &kept[kept.len() - bytes..], until);
+                continue;
             }
-            scratch = copy.unwrap_or(scratch);
+            let payload = match self.permits.payload(header, batch, &mut scratch) {
+                Ok(payload) => payload,
+                Err(_) if self.permits.is_waiting() => return Some(Timestamp::NONE),
+                Err(error) => {
+                    self.stop = Some(Stop::Compressed(error.to_string()));
+                    break;
+                }
+            };
+            if !std::mem::replace(&mut is_charged, true) {
+                self.resources.usage.read_bytes += batch.len();
+            }
+            if !payload.is_reserved() {
+                rest = self.run_until_pause(input, *header, &payload, until);
+                break;
+            }
+            let mut copy = Vec::new();
+            match next_part(header, &payload, self.position(input)) {
+                Ok((part, record)) if record.len() > UNRESERVED_BYTES_MAX => {
+                    rest = self.run_until_pause(input, part, record, until);
+                    self.inputs[input].rest = None;
+                }
+                Ok((part, records)) => {
+                    known = Some((part, records.len()));
+                    copy = records.to_vec();
+                }
+                Err(error) => self.stop = Some(Stop::Batch(error)),
+            }
+            drop(payload);
+            scratch = copy;
         }
         if rest.is_none() {
             // Few batches need more.
@@ -109,21 +125,31 @@ impl StreamTask {
             }
         }
     }
+}
 
-    /// Shortens the input's rest of `payload` to the records that need no reservation, and copies them.
-    fn shorten_rest(&mut self, input: usize, payload: &[u8]) -> Option<Vec<u8>> {
-        let rest = &mut self.inputs[input].rest;
-        let (mut part, bytes) = rest.take()?;
-        let next = &payload[payload.len() - bytes..][..bytes.min(UNRESERVED_BYTES_MAX)];
-        let mut records = Records::new(next, std::mem::take(&mut part.record_count));
-        // The record that is cut off is an error.
-        while let Some(Ok(record)) = records.next() {
+/// The records from an offset on that need no reservation, but at least one, and a header that ends there.
+fn next_part<'a>(
+    header: &BatchHeader,
+    payload: &'a [u8],
+    from: Offset,
+) -> Result<(BatchHeader, &'a [u8]), RecordError> {
+    let mut part = BatchHeader { record_count: 0, ..*header };
+    let mut records = Records::new(payload, header.record_count);
+    let (mut start, mut end) = (0_usize, 0_usize);
+    while let Some(record) = records.next() {
+        let offset_delta = record?.offset_delta;
+        let record_end = payload.len() - records.rest().0.len();
+        if header.offset_of(offset_delta) < from {
+            start = record_end;
+        } else if part.record_count > 0 && record_end - start > UNRESERVED_BYTES_MAX {
+            part.last_offset_delta = offset_delta - 1;
+            break;
+        } else {
             part.record_count += 1;
-            part.last_offset_delta = record.offset_delta;
-            *rest = Some((part, next.len() - records.rest().0.len()));
         }
-        rest.map(|(_, bytes)| next[..bytes].to_vec())
+        end = record_end;
     }
+    Ok((part, &payload[start..end]))
 }
 
 #[cfg(test)]
@@ -132,7 +158,7 @@ mod tests {
     use std::task::{Poll, Waker};
 
     use parking_lot::Mutex;
-    use vltava_protocol::ids::{Offset, PartitionIndex, TopicName};
+    use vltava_protocol::ids::{PartitionIndex, TopicName};
     use vltava_protocol::record::{BatchBuilder, BatchFields};
 
     use super::*;
@@ -198,14 +224,17 @@ mod tests {
             builder.append(Timestamp(time), Some(b"k"), Some("x".repeat(length).as_bytes()), &[]);
         }
         let batch = builder.build(&BatchFields::default()).unwrap();
-        let (app, seen) = (Topology::new("app"), Arc::new(Mutex::new(Vec::<usize>::new())));
-        let noted = Arc::clone(&seen);
+        let (app, seen) = (Topology::new("app"), Arc::new(Mutex::new(Vec::<(usize, bool)>::new())));
+        let (noted, host) = (Arc::clone(&seen), Host::default());
+        let permits = Arc::downgrade(&host.exhausted);
         let records = app.stream("in", (utf8(), utf8()));
-        records.peek(move |record| noted.lock().push(record.value.len())).to("out");
+        records
+            .peek(move |record| noted.lock().push((record.value.len(), permits.strong_count() > 1)))
+            .to("out");
         let program = app.build().unwrap();
         let mut task = program.task(PartitionIndex(0), &[(TopicName::new("in"), Offset(0))]);
         task.know_topic(&TopicName::new("out"), 1, 16 << 20);
-        task.permits = Permits::new(Some(Box::new(Host::default())));
+        task.permits = Permits::new(Some(Box::new(host)));
         for next in 0..7 {
             assert_eq!(task.feed_until(0, &batch, Timestamp(next - 1)), Some(Timestamp(next)));
             assert_eq!(task.position(0), Offset(next));
@@ -213,7 +242,8 @@ mod tests {
         }
         task.feed(0, &batch);
         assert_eq!(task.position(0), Offset(7));
-        assert_eq!(*seen.lock(), lengths);
+        // Only the record that is too large to copy is processed with a permit.
+        assert_eq!(*seen.lock(), lengths.map(|length| (length, length > UNRESERVED_BYTES_MAX)));
     }
 
     #[test]
