@@ -1,11 +1,12 @@
-//! A quota that makes tasks wait at random, and a pool of memory that is often full.
+//! Quotas and permits that make tasks wait at random, and a pool of memory that is often full.
 
 use std::sync::Arc;
-use std::task::Waker;
+use std::task::{Poll, Waker};
 
 use rand::RngExt;
 
 use super::cluster::Cluster;
+use crate::log_access::capacity::{Need, Permit, PermitRequest, TaskCapacity};
 use crate::log_access::capacity::{Need, Permit, PermitRequest, TaskCapacity};
 use crate::log_access::quota::{Admission, TaskQuota, Usage};
 
@@ -15,6 +16,7 @@ const WAIT_MS_MAX: u64 = 300;
 #[derive(Default)]
 pub(super) struct Quotas {
     pub(super) is_on: bool,
+    pub(super) delays_permits: bool,
     /// The end of each current wait, and the waker of its task.
     waits: Vec<(u64, Waker)>,
     pub(super) completed_waits: usize,
@@ -56,6 +58,16 @@ impl TaskCapacity for ScarceMemory {
     }
 }
 
+struct RandomCapacity(Arc<Cluster>);
+
+/// The source of permits for a new task, if this history delays them.
+pub(super) fn capacity(cluster: &Arc<Cluster>) -> Option<Box<dyn TaskCapacity>> {
+    if !cluster.0.lock().quotas.delays_permits {
+        return None;
+    }
+    Some(Box::new(RandomCapacity(cluster.clone())))
+}
+
 /// Wakes the tasks whose wait is over.
 pub(super) fn wake_due(cluster: &Cluster) {
     let mut state = cluster.0.lock();
@@ -85,4 +97,19 @@ impl TaskQuota for RandomQuota {
     }
 
     fn charge(&mut self, _: Usage) {}
+}
+
+impl TaskCapacity for RandomCapacity {
+    fn request(&self, _: Need) -> PermitRequest {
+        let mut queue = RandomQuota { cluster: self.0.clone(), waits_until: None };
+        Box::pin(std::future::poll_fn(move |cx| {
+            let permit: Permit = Box::new(());
+            let is_waiting = queue.admit(cx.waker()) == Admission::Waiting;
+            if is_waiting { Poll::Pending } else { Poll::Ready(permit) }
+        }))
+    }
+
+    fn keep(&self, _: usize) -> Option<Permit> {
+        None
+    }
 }
