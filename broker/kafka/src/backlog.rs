@@ -8,16 +8,14 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use vltava_metadata::limits::{Exceeded, Limit, UserLimits};
 use vltava_node::access::Access;
 use vltava_protocol::api::ApiKey;
 
 /// One user's backlog may take this part of `memory.bytes`.
 const MEMORY_DIVISOR: usize = 16;
-/// How often the log says that a user's requests wait.
-const LOG_INTERVAL: Duration = Duration::from_mins(1);
 /// The APIs that keep a member in its group. Commits use the same connection, ahead of the heartbeats.
 const EXEMPT_APIS: [ApiKey; 4] = [
     ApiKey::Heartbeat,
@@ -38,7 +36,7 @@ pub struct Backlog {
     pub(crate) user: String,
     bytes: AtomicUsize,
     bytes_max: usize,
-    logged: Mutex<Option<Instant>>,
+    limits: Arc<UserLimits>,
 }
 
 /// A part of a backlog. Dropping it removes that part.
@@ -60,16 +58,16 @@ impl Backlogs {
             return Some(known);
         }
         users.retain(|_, backlog| backlog.strong_count() > 0);
-        let backlog = Backlog::new(sender.user, access.resources().bytes() / MEMORY_DIVISOR);
+        let bytes_max = access.resources().bytes() / MEMORY_DIVISOR;
+        let backlog = Backlog::new(sender.user, bytes_max, Arc::clone(access.limits()));
         users.insert(sender.user.to_owned(), Arc::downgrade(&backlog));
         Some(backlog)
     }
 }
 
 impl Backlog {
-    pub(crate) fn new(user: &str, bytes_max: usize) -> Arc<Self> {
-        let (bytes, logged) = (AtomicUsize::new(0), Mutex::new(None));
-        Arc::new(Self { user: user.to_owned(), bytes, bytes_max, logged })
+    pub(crate) fn new(user: &str, bytes_max: usize, limits: Arc<UserLimits>) -> Arc<Self> {
+        Arc::new(Self { user: user.to_owned(), bytes: AtomicUsize::new(0), bytes_max, limits })
     }
 
     /// Adds `bytes`, even beyond the limit.
@@ -78,19 +76,16 @@ impl Backlog {
         Charged { backlog: Arc::clone(self), bytes }
     }
 
-    /// Whether the backlog is above its limit. If it is, this also logs a warning from time to time.
+    /// Whether the backlog is above its limit.
     pub(crate) fn is_full(&self) -> bool {
-        let bytes = self.bytes.load(Ordering::Relaxed);
-        if bytes <= self.bytes_max {
-            return false;
-        }
-        let mut logged = self.logged.lock();
-        if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
-            *logged = Some(Instant::now());
-            let (user, limit) = (self.user.as_str(), self.bytes_max);
-            tracing::warn!(user, bytes, limit, "request backlog is full; new requests wait");
-        }
-        true
+        self.bytes.load(Ordering::Relaxed) > self.bytes_max
+    }
+
+    /// Counts a delayed request for the log, the metrics and the findings.
+    pub(crate) fn count_delay(&self) {
+        let (limit, user) = (Limit::RequestBacklog, self.user.clone());
+        let wanted = self.bytes.load(Ordering::Relaxed);
+        self.limits.refuse(Exceeded { limit, user, wanted, max: self.bytes_max });
     }
 }
 

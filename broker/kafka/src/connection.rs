@@ -207,6 +207,7 @@ pub struct ConnectionConfig {
 }
 
 /// One connection over a stream `S`: a socket, or a pipe in tests.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent of each other")]
 pub struct Connection<S, V> {
     socket: S,
     service: V,
@@ -223,6 +224,8 @@ pub struct Connection<S, V> {
     outgoing: Outgoing,
     /// This connection's part of its user's backlog.
     charged: Option<Charged>,
+    /// Whether the next request was counted as delayed by that backlog.
+    is_delayed: bool,
     /// When the client will have left large responses unread for too long.
     unread_until: Option<tokio::time::Instant>,
     unread_timer: Timer,
@@ -271,6 +274,7 @@ where
             waiting_bytes: 0,
             outgoing: Outgoing::new(config.metrics.unread_bytes.clone()),
             charged: None,
+            is_delayed: false,
             unread_until: None,
             unread_timer: Timer::default(),
             is_flushed: true,
@@ -460,10 +464,17 @@ where
         if !self.accepting {
             return None;
         }
-        if self.service.backlog().is_some_and(|it| it.is_full()) && self.waits_for_backlog() {
+        if let Some(backlog) = self.service.backlog()
+            && backlog.is_full()
+            && self.waits_for_backlog()
+        {
+            if !std::mem::replace(&mut self.is_delayed, true) {
+                backlog.count_delay();
+            }
             self.muted = Some(tokio::time::Instant::now() + BACKLOG_RETRY);
             return None;
         }
+        self.is_delayed = false;
         if let Some(frame) = self.parked.take() {
             return Some(frame);
         }

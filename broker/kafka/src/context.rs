@@ -57,6 +57,10 @@ pub mod shared_metrics;
 const LONG_REQUESTS_PER_CORE: usize = 4;
 /// `memory.bytes` divided by this is the number of long requests that a user with limits runs at a time.
 const MEMORY_PER_LONG_REQUEST: usize = 512 << 20;
+/// By default, one request of a user with limits may take this part of `memory.bytes`.
+const REQUEST_DIVISOR: usize = 16;
+/// The same for a response, which takes a multiple of its size until it is encoded.
+const RESPONSE_DIVISOR: usize = 32;
 /// The estimated memory for a topic or a partition of a waiting request.
 pub(crate) const ENTRY_BYTES: usize = 256;
 /// A request with at most this many topics and partitions is not counted.
@@ -79,6 +83,10 @@ pub struct Shared {
     pub patterns: Pool,
     pub sessions: Sessions,
     pub backlogs: Backlogs,
+    /// The largest request that the node's memory allows a user with limits, in bytes.
+    pub user_request_bytes_max: usize,
+    /// The same for a response.
+    pub user_response_bytes_max: usize,
     /// The latest Metadata response with all topics. It depends on the version and on the address at which
     /// the client reaches this node.
     pub all_topics: ResponseCache<(i16, Option<Endpoint>)>,
@@ -103,6 +111,9 @@ impl Shared {
         let cores = cores();
         let total = LONG_REQUESTS_PER_CORE * cores;
         let per_user = (memory_bytes / MEMORY_PER_LONG_REQUEST).min(total / 2);
+        let unless_set = |key: &'static str, divisor: usize| {
+            if config.settings.get(key).is_some() { usize::MAX } else { memory_bytes / divisor }
+        };
         Self {
             fetch_sessions: FetchSessions::new(slots, partitions_max, seed)
                 .reporting_to(limits.clone()),
@@ -113,6 +124,8 @@ impl Shared {
             patterns: Pool::new(cores.div_ceil(2)),
             sessions: Sessions::default(),
             backlogs: Backlogs::default(),
+            user_request_bytes_max: unless_set("socket.request.max.bytes", REQUEST_DIVISOR),
+            user_response_bytes_max: unless_set("socket.response.max.bytes", RESPONSE_DIVISOR),
             all_topics: ResponseCache::default(),
             awaited_coordinators: Default::default(),
             faults: None,
@@ -256,7 +269,10 @@ impl RequestContext {
 
     /// The whole budget for the response to this request.
     pub fn response_budget(&self) -> ResponseBudget {
-        let bytes_max = self.config().socket_response_max_bytes.unsigned_abs() as usize;
+        let mut bytes_max = self.config().socket_response_max_bytes.unsigned_abs() as usize;
+        if bytes_max > self.shared.user_response_bytes_max && self.access.sender().is_limited {
+            bytes_max = self.shared.user_response_bytes_max;
+        }
         ResponseBudget::new(self.api, self.response_version(), bytes_max)
     }
 

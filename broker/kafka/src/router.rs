@@ -134,7 +134,9 @@ impl Service for Router {
             let is_token = api_key == ApiKey::SaslAuthenticate as i16;
             return if is_token { TOKEN_BYTES_MAX } else { UNAUTHENTICATED_BYTES_MAX };
         }
-        handlers::request_bytes_max(api_key)
+        let of_api = handlers::request_bytes_max(api_key);
+        let is_limited = self.backlog.is_some();
+        if is_limited { of_api.min(self.shared.user_request_bytes_max) } else { of_api }
     }
 
     fn begin(&mut self, frame: &Bytes, idle: bool) -> Option<Boxed<Stage>> {

@@ -40,6 +40,8 @@ const ACCEPT_PAUSE_MS: u64 = 100;
 const DRAIN_GRACE: Duration = Duration::from_millis(100);
 /// The maximum number of clients that are logging in at the same time.
 const UNAUTHENTICATED_MAX: usize = 10_000;
+/// One such client is allowed for this many bytes of `memory.bytes`.
+const MEMORY_PER_UNAUTHENTICATED: usize = 1 << 20;
 /// The maximum length of a client id in log lines, in characters.
 const CLIENT_ID_CHARS_MAX: usize = 100;
 
@@ -96,6 +98,8 @@ pub struct ListenerSecurity {
     pub needs_login: bool,
     /// How long a client may take for the TLS handshake and the login.
     pub login_timeout: Duration,
+    /// The effective value of `memory.bytes`, which limits the number of clients that are logging in.
+    pub memory_bytes: usize,
     /// Limits the rate of new connections (KIP-612).
     pub quotas: Option<Arc<ClientQuotas>>,
     /// Where the listener notes that it cannot accept connections.
@@ -443,7 +447,9 @@ impl Acceptor {
         }
         let all = self.limits.borrow().connections_max;
         let others = self.connections.len().saturating_sub(self.unauthenticated_limit.count());
-        let most = (all / 4).min(all.saturating_sub(others) / 2).clamp(2, UNAUTHENTICATED_MAX);
+        let most = (all / 4).min(all.saturating_sub(others) / 2);
+        let by_memory = self.security.memory_bytes / MEMORY_PER_UNAUTHENTICATED;
+        let most = most.min(by_memory).clamp(2, UNAUTHENTICATED_MAX);
         let is_same: &dyn Fn(&IpAddr) -> bool = &|other| *other == ip;
         let admitted =
             self.unauthenticated_limit.admit(ip, &[(is_same, most / 2), (&|_| true, most)]);

@@ -97,6 +97,7 @@ impl fmt::Display for Exceeded {
             Limit::AuditRate | Limit::AuditBacklog => {
                 write!(f, "{setting} allows {max}, so its changes are delayed")
             }
+            Limit::RequestBacklog => write!(f, "{setting} delays its requests above {max}"),
             _ => write!(f, "{setting} allows {max}"),
         }
     }

@@ -170,6 +170,7 @@ pub(super) fn serve(
             tls,
             needs_login: listener.needs_login,
             login_timeout,
+            memory_bytes: node.resources.bytes(),
             quotas: Some(node.quotas.clone()),
             failures: node.partitions.log_dir().failures.clone(),
         };

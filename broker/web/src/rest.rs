@@ -63,6 +63,8 @@ mod v3;
 
 /// Connections at a time, if there are descriptors for them.
 const CONNECTIONS_MAX: usize = 1024;
+/// One connection is allowed for this many bytes of `memory.bytes`.
+const MEMORY_PER_CONNECTION: usize = 1 << 20;
 /// How long a request may take to send its headers, and how long a connection may be idle.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a client may read nothing of its response, if no other request needs the memory.
@@ -136,6 +138,7 @@ pub fn start(
         Served::Registry => (32, Vec::new(), SealedTopics::new()),
     };
     let most = usize::try_from(descriptors / share).unwrap_or(usize::MAX);
+    let most = most.min(access.resources().bytes() / MEMORY_PER_CONNECTION);
     let config = HttpConfig {
         connections_max: most.clamp(1, CONNECTIONS_MAX),
         header_timeout: HEADER_TIMEOUT,

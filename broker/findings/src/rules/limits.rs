@@ -29,8 +29,8 @@ fn user(limits: &[(i32, &LimitStats)], commands: &Commands) -> Option<Finding> {
     let is = |limit: Limit| worst.setting == limit.setting();
     let (level, title, mut cause) = if *refusals > 0 {
         let refused = plural(*refusals, "request");
-        let verb =
-            if is(Limit::AuditRate) || is(Limit::AuditBacklog) { "delayed" } else { "rejected" };
+        let delaying = [Limit::AuditRate, Limit::AuditBacklog, Limit::RequestBacklog];
+        let verb = if delaying.into_iter().any(is) { "delayed" } else { "rejected" };
         (
             Level::Warning,
             format!("The user {shown} has reached {setting}"),
@@ -72,7 +72,7 @@ fn user(limits: &[(i32, &LimitStats)], commands: &Commands) -> Option<Finding> {
             "This limit is not a setting. Make fewer or smaller changes. To see the recent ones:",
             commands.plain("audit --kind change"),
         )
-    } else if is(Limit::HttpRequests) {
+    } else if is(Limit::HttpRequests) || is(Limit::RequestBacklog) {
         step(
             "This limit is not a setting. Send fewer requests at a time, or spread them over the nodes:",
             commands.plain("cluster status"),

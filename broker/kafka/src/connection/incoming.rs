@@ -2,7 +2,8 @@
 //!
 //! The size of the buffer adapts to the client. Thousands of quiet connections cost only one page each,
 //! while one system call can receive many requests of a client that pipelines. The buffer of a user with
-//! limits is not kept for the next request, because no limit would count it.
+//! limits is not kept for the next request, because no limit would count it. Other connections keep a large
+//! buffer only if [`RequestMemory::keep`] allows it.
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -12,6 +13,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use vltava_node::limits::request_memory::{Held, RequestMemory, UNCOUNTED_BYTES};
+use vltava_node::resources;
 use vltava_protocol::frame::{FRAME_LENGTH_BYTES, FrameDecoder, FrameError};
 
 /// The size of the read buffer of a new or quiet connection.
@@ -47,6 +49,8 @@ pub(super) struct Incoming {
     decoder: FrameDecoder,
     memory: RequestMemory,
     buffer: BytesMut,
+    /// The memory reserved for keeping a large buffer.
+    kept: Option<resources::Held>,
     /// The size of the next buffer.
     buffer_bytes: usize,
     small_reads: u32,
@@ -73,6 +77,7 @@ impl Incoming {
             decoder: FrameDecoder::new(frame_bytes_max),
             memory,
             buffer: BytesMut::new(),
+            kept: None,
             buffer_bytes: BUFFER_BYTES_MIN,
             small_reads: 0,
             frame_bytes: 0,
@@ -94,8 +99,7 @@ impl Incoming {
             self.seen = 0;
             self.frame_bytes = (FRAME_LENGTH_BYTES + frame.len()).min(FRAME_AT_ONCE_BYTES_MAX);
             if frame.len() > FRAME_AT_ONCE_BYTES_MAX {
-                // The buffer shares the frame's allocation, and would keep all of it.
-                self.release_buffer();
+                self.keep_or_free(frame.len());
             }
         }
         Ok(frame.map(|bytes| Frame { bytes, held: std::mem::take(&mut self.held) }))
@@ -185,7 +189,7 @@ impl Incoming {
         let capacity = limit.min(self.buffer.capacity() - self.buffer.len());
         let mut limited = (&mut self.buffer).limit(limit);
         let polled = pin!(socket.read_buf(&mut limited)).poll(cx);
-        if polled.is_pending() {
+        if polled.is_pending() && self.memory.is_limited() {
             self.release_buffer();
         }
         let read = ready!(polled)?;
@@ -193,9 +197,21 @@ impl Incoming {
         Poll::Ready(Ok(if read == 0 { Read::End } else { Read::Some }))
     }
 
-    /// Frees the buffer if it is empty and its user has limits.
+    /// Frees the buffer after a frame of `bytes`, whose allocation it shares, unless it may be kept.
+    fn keep_or_free(&mut self, bytes: usize) {
+        self.kept = self
+            .kept
+            .take()
+            .filter(|kept| kept.amount() >= bytes)
+            .or_else(|| self.memory.keep(bytes));
+        if self.kept.is_none() {
+            self.release_buffer();
+        }
+    }
+
+    /// Frees the buffer if it is empty.
     fn release_buffer(&mut self) {
-        if self.memory.is_limited() && self.buffer.is_empty() {
+        if self.buffer.is_empty() {
             self.buffer = BytesMut::new();
         }
     }
@@ -233,6 +249,7 @@ impl Incoming {
             let small = BytesMut::with_capacity(self.buffer.len().max(self.buffer_bytes));
             let large = std::mem::replace(&mut self.buffer, small);
             self.buffer.extend_from_slice(&large);
+            self.kept = None;
         }
     }
 }
@@ -284,6 +301,17 @@ mod tests {
         let mut cx = Context::from_waker(Waker::noop());
         assert!(incoming.poll_read(&mut idle, &mut cx).is_pending());
         assert_eq!(incoming.buffer.capacity(), 0);
+    }
+
+    #[test]
+    fn connections_keep_large_buffers_only_up_to_a_common_limit() {
+        let memory = RequestMemory::new(Some(4 << 20));
+        let mut connections = [(); 3].map(|()| Incoming::new(1 << 30, memory.clone()));
+        let has_kept = connections.each_mut().map(|incoming| {
+            receive(incoming, &frame(1 << 20));
+            incoming.buffer.try_reclaim(1 << 20)
+        });
+        assert_eq!(has_kept, [true, true, false]);
     }
 
     #[test]

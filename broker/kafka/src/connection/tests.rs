@@ -6,6 +6,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
+use vltava_metadata::limits::{Limit, UserLimits};
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{PartitionIndex, TopicId, TopicName};
 use vltava_protocol::messages::fetch::{FetchPartitionResponse, FetchTopicResponse};
@@ -473,7 +474,8 @@ async fn responses_queued_behind_a_pending_one_are_bounded() {
 
 #[tokio::test(start_paused = true)]
 async fn full_backlog_delays_its_user_until_the_client_that_does_not_read_is_closed() {
-    let backlog = Backlog::new("eve", 1 << 19);
+    let limits = Arc::new(UserLimits::default());
+    let backlog = Backlog::new("eve", 1 << 19, Arc::clone(&limits));
     let [mut stalled, mut other] = [(); 2].map(|()| {
         let script = Script { backlog: Some(Arc::clone(&backlog)), ..Script::default() };
         fixture_of(script, 64, &config(None, None))
@@ -488,6 +490,7 @@ async fn full_backlog_delays_its_user_until_the_client_that_does_not_read_is_clo
     assert!(began.elapsed() >= UNREAD_TIMEOUT);
     assert!(matches!(stalled.server.await.unwrap(), Ended::Closed(CloseCause::Limit(_))));
     assert!(!backlog.is_full());
+    assert_eq!(limits.refusal_count(Limit::RequestBacklog), 1);
 }
 
 #[tokio::test]

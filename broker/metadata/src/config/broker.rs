@@ -537,14 +537,14 @@ config_table! {
     _: i32 = key("socket.listen.backlog.size", "50").at_least(1).no_effect(FIXED);
     /// The receive buffer of connections.
     _: i32 = key("socket.receive.buffer.bytes", "102400").no_effect(BUFFERS);
-    /// The maximum size in bytes of a request.
+    /// The maximum size in bytes of a request. If not set, memory.bytes may lower it.
     socket_request_max_bytes: i32 = key("socket.request.max.bytes", "104857600").at_least(1);
     /// How long a client may take to send a request before its connection is closed. Time in which the broker
     /// does not read does not count. -1 is no limit. Not a Kafka setting.
     socket_request_receive_timeout_ms: i64 =
         key("socket.request.receive.timeout.ms", "60000").at_least(-1);
     /// The maximum size in bytes of a response, except to requests that fetch records. A request that needs
-    /// more closes its connection. Not a Kafka setting.
+    /// more closes its connection. If not set, memory.bytes may lower it. Not a Kafka setting.
     socket_response_max_bytes: i32 = key("socket.response.max.bytes", "67108864").at_least(1 << 20);
     /// The send buffer of connections.
     _: i32 = key("socket.send.buffer.bytes", "102400").no_effect(BUFFERS);
@@ -633,8 +633,8 @@ config_table! {
     /// metadata. Not a Kafka setting.
     user_max_config_bytes: i64 = key("user.max.config.bytes", "4194304").at_least(0).cluster_wide();
     /// The maximum number of connections of one user to a node. Further ones are closed after their login.
-    /// Not a Kafka setting.
-    user_max_connections: i64 = key("user.max.connections", "10000").at_least(0).cluster_wide();
+    /// By default, it is 10,000, or less if memory.bytes is below 2 GiB. Not a Kafka setting.
+    user_max_connections: Option<i64> = unset("user.max.connections").at_least(0).cluster_wide();
     /// The maximum memory that the groups of one user may take on the node that coordinates them, with their
     /// members and offsets. By default, 96 MiB, or less on a small node. Not a Kafka setting.
     user_max_group_bytes: Option<i64> = unset("user.max.group.bytes").at_least(0).cluster_wide();

@@ -25,7 +25,7 @@ macro_rules! limits {
         impl Limit {
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
-            /// The key that sets it. The limits on HTTP requests and audit events have only a name.
+            /// The key that sets it. The limits on requests and audit events have only a name.
             pub fn setting(self) -> &'static str {
                 match self {
                     $(Self::$name => $setting,)*
@@ -51,7 +51,8 @@ macro_rules! limits {
 limits! {
     config, memory;
     ConfigBytes: "user.max.config.bytes", "bytes of settings", config.user_max_config_bytes;
-    Connections: "user.max.connections", "connections", config.user_max_connections;
+    Connections: "user.max.connections", "connections",
+        config.user_max_connections.unwrap_or(default_connections(memory));
     GroupBytes: "user.max.group.bytes", "bytes in groups",
         config.user_max_group_bytes.unwrap_or(scaled(96 << 20, memory));
     Groups: "user.max.groups", "groups", config.user_max_groups;
@@ -83,6 +84,7 @@ limits! {
     FetchSessions: "max.incremental.fetch.session.cache.slots", "fetch sessions",
         config.max_incremental_fetch_session_cache_slots;
     HttpRequests: "http.requests", "concurrent HTTP requests of one kind", i64::MAX;
+    RequestBacklog: "request.backlog", "bytes of waiting requests and unsent responses", i64::MAX;
     AuditRate: "audit.rate", "bytes of audit events in an interval", i64::MAX;
     AuditBacklog: "audit.backlog", "bytes of unwritten audit events", i64::MAX;
 }
@@ -122,6 +124,11 @@ impl Maxima {
         let own = self.overrides.get(user).and_then(|own| own.get(&limit));
         own.copied().unwrap_or(self.defaults[limit as usize])
     }
+}
+
+/// The default of `user.max.connections`. Each connection can have an incomplete request and buffers of TLS.
+fn default_connections(memory_bytes: usize) -> i64 {
+    if memory_bytes >= FULL_MEMORY_BYTES { 10_000 } else { scaled(4_000, memory_bytes) }
 }
 
 /// The default of a limit on a node with this `memory.bytes`, if it is `full` on a large node.
@@ -177,6 +184,7 @@ mod tests {
         let nodes =
             [512_usize, 1024, 2048, 8192].map(|mib| Maxima::of(&config, mib << 20).unwrap());
         let values = |limit| nodes.each_ref().map(|maxima| maxima.get(limit, "shop"));
+        assert_eq!(values(Limit::Connections), [500, 2_000, 10_000, 10_000]);
         assert_eq!(values(Limit::GroupBytes), [12 << 20, 48 << 20, 96 << 20, 96 << 20]);
         assert_eq!(values(Limit::Partitions), [1_250, 2_500, 5_000, 5_000]);
         assert_eq!(values(Limit::Producers), [65_536, 262_144, 524_288, 2_097_152]);
@@ -185,7 +193,8 @@ mod tests {
 
     #[test]
     fn every_limit_has_a_key() {
-        let fixed = [Limit::HttpRequests, Limit::AuditRate, Limit::AuditBacklog];
+        let fixed =
+            [Limit::HttpRequests, Limit::RequestBacklog, Limit::AuditRate, Limit::AuditBacklog];
         for limit in Limit::ALL.iter().filter(|it| !fixed.contains(it)) {
             assert!(broker_key(limit.setting()).is_some(), "{limit:?}");
         }

@@ -44,6 +44,8 @@ pub struct RequestMemory {
     /// What users with limits may take of `small`, and of `large`.
     small_allowance: Pool,
     large_allowance: Pool,
+    /// For the large buffers that connections keep between their requests.
+    kept: Pool,
     is_limited: bool,
 }
 
@@ -69,6 +71,7 @@ impl RequestMemory {
             express: Pool::new(1),
             small_allowance: Pool::with_limits(limits),
             large_allowance: Pool::with_limits(limits),
+            kept: Pool::new(total),
             is_limited: false,
         }
     }
@@ -85,6 +88,15 @@ impl RequestMemory {
     /// Whether the limits of a user apply.
     pub fn is_limited(&self) -> bool {
         self.is_limited
+    }
+
+    /// Allows a connection to keep the buffer of a request of `bytes`, if there is memory for that. Users
+    /// with limits keep none.
+    pub fn keep(&self, bytes: usize) -> Option<resources::Held> {
+        if self.is_limited || bytes > self.kept.total() {
+            return None;
+        }
+        self.kept.try_reserve(bytes).ok()
     }
 
     /// Whether a request of `total` bytes exceeds the user's limit, and so needs the express permit.

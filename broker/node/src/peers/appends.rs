@@ -55,8 +55,9 @@ const ALONE: u64 = 0;
 const PING: u64 = u64::MAX;
 /// Each append takes at least this much of the memory, which also bounds their number.
 const APPEND_BYTES_MIN: usize = 4 << 10;
-/// The memory that each node has in addition to the shared pool, so that slow nodes cannot stop the others.
-const OWN_BYTES: usize = 32 << 20;
+/// Each node has a quarter of the shared pool's size in addition, so that slow nodes cannot stop the others.
+/// This is the maximum of that.
+const OWN_BYTES_MAX: usize = 32 << 20;
 /// The maximum number of appends per connection that wait to be committed. Beyond it, no more are read.
 const COMMITS_MAX: usize = 1 << 16;
 /// How often to check whether the node is still alive, and still the leader.
@@ -142,7 +143,8 @@ struct Capacity {
 
 impl Capacity {
     fn new(pool: &Pool, node: NodeId) -> Self {
-        Self { shared: pool.of(Some(&node.to_string())), own: Pool::new(OWN_BYTES) }
+        let own = Pool::new((pool.total() / 4).min(OWN_BYTES_MAX));
+        Self { shared: pool.of(Some(&node.to_string())), own }
     }
 
     fn appends_max(&self) -> usize {
@@ -469,10 +471,10 @@ mod tests {
 
     #[test]
     fn slow_nodes_leave_memory_for_another_node() {
-        let pool = Pool::with_limits(Use::PeerAppends.limits(4 * OWN_BYTES));
+        let pool = Pool::with_limits(Use::PeerAppends.limits(4 << 20));
         let held = [1, 2, 3].map(|node| {
             let capacity = Capacity::new(&pool, NodeId(node));
-            std::iter::from_fn(|| capacity.try_reserve(OWN_BYTES)).collect::<Vec<_>>()
+            std::iter::from_fn(|| capacity.try_reserve(1 << 20)).collect::<Vec<_>>()
         });
         assert_eq!(held.each_ref().map(Vec::len), [3, 3, 1]);
     }

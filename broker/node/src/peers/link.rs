@@ -110,7 +110,9 @@ impl Link {
         let (reader, writer) = tokio::io::split(stream);
         let writer = Arc::new(Mutex::new(FrameWriter::new(writer, broker_epoch, clock)));
         // Only this task sends chunks, because it throttles them.
-        self.outbox.open(if lane == Lane::Chunks { Weak::new() } else { Arc::downgrade(&writer) });
+        let inline = if lane == Lane::Chunks { Weak::new() } else { Arc::downgrade(&writer) };
+        let memory_bytes = self.peers.upgrade().map_or(0, |peers| peers.resources.read().bytes());
+        self.outbox.open(inline, lane.bytes_max(memory_bytes));
         self.on_connected(identity, address, reached_at);
         let begun = Instant::now();
         let failure = tokio::select! {

@@ -28,6 +28,8 @@ use crate::wakeups::{self, Consumer};
 
 /// The maximum number of queued bytes. An empty queue accepts a message of any size.
 const WAITING_BYTES_MAX: usize = 32 << 20;
+/// A queue whose messages are on the heap may take this part of `memory.bytes`.
+const MEMORY_DIVISOR: usize = 32;
 /// Once a frame has this many bytes, no further message is added to it.
 const FRAME_BYTES_FULL: usize = 1 << 20;
 /// The maximum number of leader changes in one frame.
@@ -49,6 +51,15 @@ pub enum Lane {
 }
 
 impl Lane {
+    /// The maximum number of queued bytes on a node with this `memory.bytes`.
+    pub(super) fn bytes_max(self, memory_bytes: usize) -> usize {
+        match self {
+            // Its batches are slices of mapped files, which are page cache.
+            Self::Data => WAITING_BYTES_MAX,
+            Self::Control | Self::Chunks => (memory_bytes / MEMORY_DIVISOR).min(WAITING_BYTES_MAX),
+        }
+    }
+
     /// The lane of a message.
     pub fn of(body: &PeerBody) -> Self {
         match body {
@@ -78,6 +89,7 @@ pub struct Outbox {
 struct Waiting {
     messages: VecDeque<PeerMessage>,
     bytes: usize,
+    bytes_max: usize,
     leaders: Vec<Leader>,
     /// Whether something must be sent now.
     is_due: bool,
@@ -160,7 +172,7 @@ impl Outbox {
             waiting.drop_chunk(&message);
         }
         let bytes = message_bytes(&message);
-        if waiting.bytes > 0 && waiting.bytes + bytes > WAITING_BYTES_MAX {
+        if waiting.bytes > 0 && waiting.bytes + bytes > waiting.bytes_max {
             return false;
         }
         waiting.bytes += bytes;
@@ -186,10 +198,11 @@ impl Outbox {
 
     /// Starts empty with a new connection: messages for an earlier process of the other node are dropped.
     /// While `writer` exists, other threads than that of the link's task may use it.
-    pub(super) fn open(&self, writer: Weak<tokio::sync::Mutex<FrameWriter>>) {
+    pub(super) fn open(&self, writer: Weak<tokio::sync::Mutex<FrameWriter>>, bytes_max: usize) {
         *self.waiting.lock() = Some(Waiting {
             messages: VecDeque::new(),
             bytes: 0,
+            bytes_max,
             leaders: Vec::new(),
             is_due: false,
             has_urgent: false,

@@ -19,19 +19,19 @@ fn chunk(to: u64, bytes: usize) -> PeerMessage {
 async fn outbox_rejects_messages_when_closed_or_full() {
     let outbox = Arc::<Outbox>::default();
     assert!(!outbox.push(chunk(2, 1), Urgency::Urgent));
-    outbox.open(Weak::new());
+    outbox.open(Weak::new(), WAITING_BYTES_MAX);
     assert!(outbox.push(chunk(2, WAITING_BYTES_MAX), Urgency::Urgent), "one is taken in any case");
     assert!(!outbox.push(chunk(3, 1), Urgency::Urgent));
     assert_eq!(outbox.take().messages.len(), 1);
     assert!(outbox.push(chunk(3, 1), Urgency::Urgent));
-    outbox.open(Weak::new());
+    outbox.open(Weak::new(), WAITING_BYTES_MAX);
     assert!(outbox.take().messages.is_empty(), "that was for an earlier connection");
 }
 
 #[tokio::test]
 async fn frame_size_is_bounded() {
     let outbox = Arc::<Outbox>::default();
-    outbox.open(Weak::new());
+    outbox.open(Weak::new(), WAITING_BYTES_MAX);
     (0..5).for_each(|to| assert!(outbox.push(chunk(to, FRAME_BYTES_FULL / 2), Urgency::Urgent)));
     let taken: Vec<_> = (0..4).map(|_| outbox.take().messages.len()).collect();
     assert_eq!(taken, [2, 2, 1, 0]);
@@ -40,7 +40,7 @@ async fn frame_size_is_bounded() {
 #[tokio::test]
 async fn chunk_requested_twice_is_sent_once() {
     let outbox = Arc::<Outbox>::default();
-    outbox.open(Weak::new());
+    outbox.open(Weak::new(), WAITING_BYTES_MAX);
     for (to, bytes) in [(2, 7), (3, 7), (2, 9)] {
         assert!(outbox.push(chunk(to, bytes), Urgency::Urgent));
     }
@@ -53,7 +53,7 @@ fn connect(capacity: usize) -> (Arc<Outbox>, Receiver) {
     let (near, stream) = tokio::io::duplex(capacity);
     let writer = FrameWriter::new(near, 1, Arc::new(Clock::default()));
     let (outbox, writer) = (Arc::<Outbox>::default(), Arc::new(tokio::sync::Mutex::new(writer)));
-    outbox.open(Arc::downgrade(&writer));
+    outbox.open(Arc::downgrade(&writer), WAITING_BYTES_MAX);
     let link = outbox.clone();
     drop(tokio::spawn(async move {
         loop {
