@@ -25,7 +25,6 @@ use super::replica::{Answer, Partition, Run};
 use super::service::Service;
 use crate::log_access::calls::{CallRequest, CallTicket};
 use crate::log_access::capacity::TaskCapacity;
-use crate::log_access::capacity::TaskCapacity;
 use crate::log_access::quota::TaskQuota;
 use crate::log_access::remote::RemoteRead;
 use crate::log_access::{
@@ -257,10 +256,6 @@ impl LogAccess for NodeLogs {
 
     fn capacity(&self) -> Option<Box<dyn TaskCapacity>> {
         quotas::capacity_of_task(&self.cluster)
-    }
-
-    fn capacity(&self) -> Option<Box<dyn TaskCapacity>> {
-        quotas::capacity(&self.cluster)
     }
 
     fn quota(&self) -> Option<Box<dyn TaskQuota>> {

@@ -7,7 +7,6 @@ use rand::RngExt;
 
 use super::cluster::Cluster;
 use crate::log_access::capacity::{Need, Permit, PermitRequest, TaskCapacity};
-use crate::log_access::capacity::{Need, Permit, PermitRequest, TaskCapacity};
 use crate::log_access::quota::{Admission, TaskQuota, Usage};
 
 const WAIT_MS_MAX: u64 = 300;
@@ -35,34 +34,13 @@ pub(super) fn of_task(cluster: &Arc<Cluster>) -> Option<Box<dyn TaskQuota>> {
     Some(Box::new(RandomQuota { cluster: cluster.clone(), waits_until: None }))
 }
 
-/// Rejects each reservation of an odd size.
-struct ScarceMemory;
-
-/// The capacity for a new task, if this history has quotas.
-pub(super) fn capacity_of_task(cluster: &Cluster) -> Option<Box<dyn TaskCapacity>> {
-    if !cluster.0.lock().quotas.is_on {
-        return None;
-    }
-    Some(Box::new(ScarceMemory))
-}
-
-impl TaskCapacity for ScarceMemory {
-    fn request(&self, _: Need) -> PermitRequest {
-        let permit: Permit = Box::new(());
-        Box::pin(std::future::ready(permit))
-    }
-
-    fn keep(&self, bytes: usize) -> Option<Permit> {
-        let permit: Permit = Box::new(());
-        bytes.is_multiple_of(2).then_some(permit)
-    }
-}
-
+/// Rejects each reservation of an odd size, and delays permits if the history does so.
 struct RandomCapacity(Arc<Cluster>);
 
-/// The source of permits for a new task, if this history delays them.
-pub(super) fn capacity(cluster: &Arc<Cluster>) -> Option<Box<dyn TaskCapacity>> {
-    if !cluster.0.lock().quotas.delays_permits {
+/// The capacity for a new task, if this history has quotas or delays permits.
+pub(super) fn capacity_of_task(cluster: &Arc<Cluster>) -> Option<Box<dyn TaskCapacity>> {
+    let state = cluster.0.lock();
+    if !state.quotas.is_on && !state.quotas.delays_permits {
         return None;
     }
     Some(Box::new(RandomCapacity(cluster.clone())))
@@ -101,15 +79,17 @@ impl TaskQuota for RandomQuota {
 
 impl TaskCapacity for RandomCapacity {
     fn request(&self, _: Need) -> PermitRequest {
+        let may_wait = self.0.0.lock().quotas.delays_permits;
         let mut queue = RandomQuota { cluster: self.0.clone(), waits_until: None };
         Box::pin(std::future::poll_fn(move |cx| {
             let permit: Permit = Box::new(());
-            let is_waiting = queue.admit(cx.waker()) == Admission::Waiting;
+            let is_waiting = may_wait && queue.admit(cx.waker()) == Admission::Waiting;
             if is_waiting { Poll::Pending } else { Poll::Ready(permit) }
         }))
     }
 
-    fn keep(&self, _: usize) -> Option<Permit> {
-        None
+    fn keep(&self, bytes: usize) -> Option<Permit> {
+        let permit: Permit = Box::new(());
+        bytes.is_multiple_of(2).then_some(permit)
     }
 }
