@@ -1,8 +1,8 @@
 //! The threads and the memory for which the tasks of different owners compete.
 //!
 //! **Invariant:** a task never blocks its thread for them. It ends its turn, and is woken with a permit. It
-//! releases that permit in its next turn, even if it cannot use it, so no task waits while it holds one.
-//! The exception is an entry that waits for the local disk, which depends on no other task.
+//! releases that permit in its next turn, even if it cannot use it. It keeps the permit for a thread only
+//! while it waits for memory or for the local disk. No task waits while it holds the permit for memory.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
@@ -69,7 +69,11 @@ impl Permits {
 
     /// Releases the permits of this turn. Returns whether the task may keep `bytes` until its next one.
     pub(crate) fn end_turn(&mut self, bytes: usize) -> bool {
-        (self.thread, self.memory, self.kept) = (None, None, None);
+        // Otherwise it might never get both permits at once.
+        if !matches!(self.request, Some((Need::Memory, _))) {
+            self.thread = None;
+        }
+        (self.memory, self.kept) = (None, None);
         self.kept = self.keep(bytes);
         self.kept.is_some()
     }
@@ -108,10 +112,9 @@ impl Permits {
         self.is_waiting() && !self.has_received_memory
     }
 
-    /// Returns whether the task may process records in this turn. A task that has waited for memory needs no
-    /// other permit: it might never get both at once.
+    /// Returns whether the task may process records in this turn.
     pub(crate) fn admit(&mut self) -> bool {
-        if self.thread.is_none() && self.memory.is_none() {
+        if self.thread.is_none() {
             self.ask(Need::Thread);
         }
         !self.is_waiting()

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn task_waits_for_permits_without_blocking_and_holds_nothing_between_turns() {
+    fn task_waits_for_permits_without_blocking_and_holds_no_memory_between_turns() {
         let mut builder = BatchBuilder::new(Codec::Zstd, None);
         for time in 0..2 {
             builder.append(Timestamp(time), Some(b"k"), Some("x".repeat(3 << 20).as_bytes()), &[]);
@@ -199,8 +199,8 @@ mod tests {
         task.know_topic(&TopicName::new("out"), 1, 16 << 20);
         task.permits = Permits::new(Some(Box::new(host.clone())));
         let (thread, memory) = (Some(Need::Thread), Some(Need::Memory));
-        for (exhausted, until, position) in
-            [(thread, 0, 0), (memory, 0, 0), (thread, 0, 1), (None, 1, 2)]
+        for (exhausted, until, position, references) in
+            [(thread, 0, 0, 1), (memory, 0, 0, 2), (thread, 0, 1, 0), (None, 1, 2, 0)]
         {
             *host.exhausted.lock() = exhausted;
             task.permits.begin_turn(Waker::noop());
@@ -210,8 +210,8 @@ mod tests {
             task.release_permits();
             assert_eq!(task.position(0), Offset(position));
             assert_eq!(task.permits.is_waiting(), position == 0);
-            // A request is a reference, too.
-            assert_eq!(Arc::strong_count(&host.exhausted), 2 + usize::from(position == 0));
+            // A request is a reference, too. While it waits for memory, it keeps the permit for a thread.
+            assert_eq!(Arc::strong_count(&host.exhausted), 2_usize + references);
             assert!(task.inputs[0].scratch.capacity() <= IDLE_SCRATCH_BYTES_MAX);
         }
     }
