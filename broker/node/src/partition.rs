@@ -18,7 +18,7 @@ use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{
     LeaderEpoch, NodeId, Offset, ProducerId, Timestamp, TopicId, TopicPartition,
 };
-use vltava_replication::in_sync::{InSync, PATIENCE_TICKS};
+use vltava_replication::in_sync::{InSync, PATIENCE_TICKS, RaftProgress};
 use vltava_replication::replica::compaction::CompactedReplicas;
 use vltava_replication::replica::message::PeerMessage;
 use vltava_replication::replica::raft_node::{MessageRefused, RaftNode, Role};
@@ -401,11 +401,7 @@ impl Partition {
             }
             (0..ticks).for_each(|_| replica.tick(is_away, output));
             let leading = replica.group().filter(|group| group.role() == Role::Leader);
-            let progress = leading.map(|group| {
-                let voters = group.membership().voters.clone();
-                (voters, group.matched(), group.log().committed())
-            });
-            (replica.role(), progress)
+            (replica.role(), leading.map(RaftProgress::of))
         });
         if self.leadership().leader.is_some() {
             self.leaderless_ticks.store(0, Ordering::Relaxed);
@@ -415,11 +411,11 @@ impl Partition {
         if role == Role::Candidate {
             self.peers.resign(self.topic_id(), self.identity.tp.partition);
         }
-        if let Some((voters, matched, committed)) = progress
+        if let Some(progress) = progress
             && let Some(in_sync) = &mut *self.in_sync.lock()
         {
             let is_alive = |node| self.peers.is_alive(node);
-            if in_sync.tick(&self.assignment.read(), &voters, &matched, committed, is_alive) {
+            if in_sync.tick(&self.assignment.read(), &progress, is_alive) {
                 self.announce(in_sync);
             }
         }

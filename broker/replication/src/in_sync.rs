@@ -4,12 +4,16 @@
 //! that is committed within a time limit. A replica that is always slightly behind keeps up, one that
 //! makes no progress does not. Raft commits by majority and does not need the ISR; clients, tools and
 //! `min.insync.replicas` do.
+//!
+//! The ISR does not grow during a membership change, because elections may still need the former voters.
+//! New voters only take the places of replicas that leave it, so that a move does not shrink it.
 
 use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId};
 use vltava_storage::bugs::{Bug, planted};
 use vltava_storage::ids::{LogIndex, ReplicaId};
 
 use crate::leaders::Leader;
+use crate::replica::raft_node::RaftNode;
 
 /// Ticks of 100 ms within which a replica must receive what was committed. Kafka's
 /// `replica.lag.time.max.ms` is 30 s, but there the high watermark waits for the lagging replica.
@@ -32,6 +36,27 @@ pub struct InSync {
     /// The commit index at the last tick.
     committed: LogIndex,
     behind: Vec<Behind>,
+}
+
+/// What a leader knows about its group at a tick.
+#[derive(Debug)]
+pub struct RaftProgress {
+    voters: Vec<ReplicaId>,
+    matched: Vec<(ReplicaId, LogIndex)>,
+    committed: LogIndex,
+    is_membership_settled: bool,
+}
+
+impl RaftProgress {
+    /// Reads the progress from a leader.
+    pub fn of(leader: &RaftNode) -> Self {
+        Self {
+            voters: leader.membership().voters.clone(),
+            matched: leader.matched(),
+            committed: leader.log().committed(),
+            is_membership_settled: leader.is_membership_settled(),
+        }
+    }
 }
 
 /// A replica that lacks entries that were already committed at the previous tick.
@@ -86,11 +111,10 @@ impl InSync {
     pub fn tick(
         &mut self,
         assignment: &[(ReplicaId, NodeId)],
-        voters: &[ReplicaId],
-        matched: &[(ReplicaId, LogIndex)],
-        committed: LogIndex,
+        progress: &RaftProgress,
         is_alive: impl Fn(NodeId) -> bool,
     ) -> bool {
+        let RaftProgress { voters, matched, .. } = progress;
         let behind: Vec<_> =
             assignment.iter().filter_map(|(replica, _)| self.behind(*replica, matched)).collect();
         let keeps_up = |replica: ReplicaId| match behind.iter().find(|it| it.replica == replica) {
@@ -101,8 +125,14 @@ impl InSync {
         let is_in_sync = |(replica, node): &&(ReplicaId, NodeId)| {
             voters.contains(replica) && is_alive(*node) && keeps_up(*replica)
         };
-        let (replicas, nodes): (Vec<_>, Vec<_>) =
-            assignment.iter().filter(is_in_sync).copied().unzip();
+        let mut members: Vec<_> = assignment.iter().filter(is_in_sync).copied().collect();
+        while !progress.is_membership_settled
+            && members.len() > self.replicas.len()
+            && let Some(new) = members.iter().rposition(|(id, _)| !self.replicas.contains(id))
+        {
+            members.remove(new);
+        }
+        let (replicas, nodes): (Vec<_>, Vec<_>) = members.into_iter().unzip();
         self.caught_up.retain(|replica| replicas.contains(replica));
         // At the first tick there is no commit index to compare with.
         for replica in replicas.iter().filter(|_| self.committed > LogIndex(0)) {
@@ -111,7 +141,7 @@ impl InSync {
                 self.caught_up.push(*replica);
             }
         }
-        (self.committed, self.behind) = (committed, behind);
+        (self.committed, self.behind) = (progress.committed, behind);
         let has_changed = nodes != self.nodes;
         self.replicas = replicas;
         if has_changed {
@@ -142,32 +172,48 @@ impl InSync {
 mod tests {
     use super::*;
 
+    /// The progress of a settled group whose voters are all in `matched`.
+    fn progress(matched: &[(ReplicaId, LogIndex)], committed: u64) -> RaftProgress {
+        RaftProgress {
+            voters: matched.iter().map(|(replica, _)| *replica).collect(),
+            matched: matched.to_vec(),
+            committed: LogIndex(committed),
+            is_membership_settled: true,
+        }
+    }
+
+    #[test]
+    fn isr_keeps_its_size_during_a_move() {
+        let assignment = [1_u8, 2, 3, 4].map(|id| (ReplicaId(id.into()), NodeId(id.into())));
+        let voters = [ReplicaId(3), ReplicaId(4)];
+        let mut in_sync = InSync::new(LeaderEpoch(2), 50, &assignment, &voters, |_| true);
+        let matched = [1, 2, 4].map(|id| (ReplicaId(id), LogIndex(9)));
+        let moving = RaftProgress { is_membership_settled: false, ..progress(&matched, 9) };
+        in_sync.tick(&assignment, &moving, |_| true);
+        assert_eq!(in_sync.nodes, [NodeId(1), NodeId(4)]);
+    }
+
     #[test]
     fn lagging_or_absent_replica_leaves_the_isr() {
         let assignment = [(ReplicaId(1), NodeId(1)), (ReplicaId(2), NodeId(2))];
         let voters = [ReplicaId(1), ReplicaId(2)];
         let matched = |second| [(ReplicaId(1), LogIndex(9)), (ReplicaId(2), LogIndex(second))];
         let mut in_sync = InSync::new(LeaderEpoch(2), 50, &assignment, &voters, |_| true);
-        assert!(!in_sync.tick(&assignment, &voters, &matched(5), LogIndex(9), |_| true));
+        assert!(!in_sync.tick(&assignment, &progress(&matched(5), 9), |_| true));
         for _ in 0..50 {
-            assert!(!in_sync.tick(&assignment, &voters, &matched(5), LogIndex(9), |_| true));
+            assert!(!in_sync.tick(&assignment, &progress(&matched(5), 9), |_| true));
         }
-        assert!(in_sync.tick(&assignment, &voters, &matched(5), LogIndex(9), |_| true));
+        assert!(in_sync.tick(&assignment, &progress(&matched(5), 9), |_| true));
         assert_eq!((&in_sync.nodes[..], in_sync.version), (&[NodeId(1)][..], 1));
         assert!(
-            !in_sync.tick(&assignment, &voters, &matched(8), LogIndex(9), |_| true),
+            !in_sync.tick(&assignment, &progress(&matched(8), 9), |_| true),
             "nearly is not enough"
         );
-        assert!(in_sync.tick(&assignment, &voters, &matched(9), LogIndex(9), |_| true));
-        assert!(
-            in_sync.tick(&assignment, &voters, &matched(9), LogIndex(9), |node| node == NodeId(1))
-        );
-        assert!(in_sync.tick(&assignment, &voters, &matched(9), LogIndex(9), |_| true));
+        assert!(in_sync.tick(&assignment, &progress(&matched(9), 9), |_| true));
+        assert!(in_sync.tick(&assignment, &progress(&matched(9), 9), |node| node == NodeId(1)));
+        assert!(in_sync.tick(&assignment, &progress(&matched(9), 9), |_| true));
         let replaced = [(ReplicaId(1), NodeId(1)), (ReplicaId(3), NodeId(2))];
-        assert!(
-            in_sync.tick(&replaced, &voters, &matched(9), LogIndex(9), |_| true),
-            "an empty disk"
-        );
+        assert!(in_sync.tick(&replaced, &progress(&matched(9), 9), |_| true), "an empty disk");
     }
 
     #[test]
@@ -183,7 +229,7 @@ mod tests {
             (14, 14, false, false),
         ] {
             let matched = [(ReplicaId(1), LogIndex(committed)), (ReplicaId(2), LogIndex(has))];
-            in_sync.tick(&assignment, &voters, &matched, LogIndex(committed), |_| is_alive);
+            in_sync.tick(&assignment, &progress(&matched, committed), |_| is_alive);
             assert_eq!(in_sync.replicas().contains(&ReplicaId(2)), is_alive);
             assert_eq!(in_sync.caught_up().contains(&ReplicaId(2)), expected, "{has}");
         }
@@ -197,7 +243,7 @@ mod tests {
         for committed in 3..100 {
             let matched =
                 [(ReplicaId(1), LogIndex(committed)), (ReplicaId(2), LogIndex(committed - 3))];
-            assert!(!in_sync.tick(&assignment, &voters, &matched, LogIndex(committed), |_| true));
+            assert!(!in_sync.tick(&assignment, &progress(&matched, committed), |_| true));
         }
     }
 }

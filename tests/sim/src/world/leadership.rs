@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use vltava_protocol::ids::{self, LeaderEpoch, PartitionIndex, TopicId};
-use vltava_replication::in_sync::InSync;
+use vltava_replication::in_sync::{InSync, RaftProgress};
 use vltava_replication::leaders::{Leader, LeaderTable};
 use vltava_storage::ids::{LogIndex, ReplicaId};
 
@@ -115,7 +115,7 @@ impl World {
             let (voters, committed) = (&group.membership().voters, group.log().committed());
             let is_news = match &mut live.led {
                 Some(led) if led.in_sync.epoch == epoch => {
-                    led.in_sync.tick(&assignment, voters, &group.matched(), committed, is_alive)
+                    led.in_sync.tick(&assignment, &RaftProgress::of(group), is_alive)
                 }
                 led => {
                     let in_sync = InSync::new(epoch, PATIENCE_TICKS, &assignment, voters, is_alive);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use vltava_protocol::ids::{LeaderEpoch, Offset};
+use vltava_protocol::ids::{LeaderEpoch, NodeId, Offset};
 use vltava_protocol::record::Codec;
 use vltava_protocol::record::builder::{BatchBuilder, BatchFields};
 use vltava_protocol::record::control::{InternalBatch, InternalKind};
@@ -18,6 +18,7 @@ use vltava_storage::state::{LogStart, Membership, ReplicaState, VoteState};
 use vltava_storage::wal::{self, WalConfig};
 
 use super::*;
+use crate::in_sync::{InSync, PATIENCE_TICKS, RaftProgress};
 use crate::replica::message::{Payload, PeerEntry, PeerMessage};
 use crate::replica::raft_node::GroupConfig;
 use crate::replica::unclean_recovery::continue_alone;
@@ -206,6 +207,47 @@ fn idle_leader_does_not_promote_a_former_member_that_lacks_skipped_offsets() {
     assert_eq!(log.end_offset(), Offset(1_000_000_000));
     let kinds = (FIRST_INDEX.0..=log.last_index().0).filter_map(|it| log.internal_at(LogIndex(it)));
     assert_eq!(kinds.filter(|kind| *kind == InternalKind::LogStart).count(), 1);
+}
+
+#[test]
+fn grown_group_survives_its_leader_as_soon_as_all_replicas_are_in_sync() {
+    let [leader, followers @ ..] = REPLICAS;
+    let assignment: Vec<_> = REPLICAS.into_iter().zip([1, 2, 3].map(NodeId)).collect();
+    for seed in 0..20 {
+        let (mut group, mut rng) = (Group::new(), ChaCha8Rng::seed_from_u64(seed));
+        group.due.retain(|event| matches!(event, Event::Open(_)));
+        for id in REPLICAS {
+            let alone = Membership::alone(leader);
+            let replica = group.create(id, |log| log.set_membership(LogIndex(1), alone));
+            group.replicas.insert(id, replica);
+            group.drive(id, |replica, _| replica.start());
+        }
+        group.settle();
+        group.drive(leader, |it, _| it.set_target(&REPLICAS, &[], LogConfig::default()));
+        let mut in_sync =
+            InSync::new(LeaderEpoch(2), PATIENCE_TICKS, &assignment, &[leader], |_| true);
+        let is_full = (0..1000).any(|_| {
+            if group.due.is_empty() {
+                group.drive(leader, |replica, output| replica.tick(|_| false, output));
+            } else {
+                let at = rng.random_range(0..group.due.len());
+                let event = group.due.remove(at);
+                group.handle(&event);
+            }
+            let progress = RaftProgress::of(group.replicas[&leader].group().unwrap());
+            in_sync.tick(&assignment, &progress, |_| true);
+            in_sync.replicas() == REPLICAS
+        });
+        assert!(is_full, "seed {seed}");
+
+        group.replicas.remove(&leader);
+        group.due.retain(|event| !matches!(event, Event::Deliver(link) if link.from == leader));
+        for id in followers.repeat(100) {
+            group.drive(id, |replica, output| replica.tick(|_| false, output));
+            group.settle();
+        }
+        assert!(group.replicas.values().any(|it| it.role() == Role::Leader), "seed {seed}");
+    }
 }
 
 #[test]

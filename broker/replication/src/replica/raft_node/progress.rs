@@ -83,6 +83,19 @@ impl RaftNode {
         Some(change.max(office.first_index))
     }
 
+    /// Whether this leader's membership is not joint, and a majority of its voters know that it is
+    /// committed. Until then, an election after a failure may need a majority of the former voters.
+    pub fn is_membership_settled(&self) -> bool {
+        let since = self.log().state().memberships.last().map_or(0, |(since, _)| since.0);
+        let knows = |voter: &&ReplicaId| {
+            let progress = self.node.raft.prs().get(voter.0);
+            **voter == self.id || progress.is_some_and(|it| it.committed_index >= since)
+        };
+        let voters = &self.membership.voters;
+        self.membership.outgoing.is_empty()
+            && 2 * voters.iter().filter(knows).count() > voters.len()
+    }
+
     /// Sends a heartbeat to all followers, if this replica leads.
     pub fn ping(&mut self) {
         self.node.ping();
