@@ -367,6 +367,7 @@ impl Outputs {
     }
 
     /// Frees the buffers of empty builders, so that the memory of a closed batch is freed with that batch.
+    /// Each slot keeps its expected size, so its next batch is still allocated at once.
     pub(crate) fn free_buffers(&mut self) {
         let slots = self.topics.iter_mut().flat_map(|topic| &mut topic.slots);
         for slot in slots.filter(|slot| slot.builder.is_empty()) {
