@@ -16,6 +16,7 @@ use crate::value::{Arena, Failure, Fields, RowWriter, Value};
 /// The work of one row of an `UNNEST` or a join, in the unit of [`Arena::charge`].
 const ROW_WORK: usize = 64;
 /// The most fields of `_headers`. Each takes many times the memory of its header.
+/// Pipelines of dialect 1 have no such limit, because they must process the same records as in release 1.0.
 const HEADER_NAMES_MAX: usize = 100_000;
 
 /// What one operator does with a record before it writes.
@@ -82,6 +83,7 @@ pub(super) struct Parts {
     /// See [`Column::loses_branches`].
     pub(super) loses_branches: bool,
     pub(super) others: Vec<(Member, Slot)>,
+    header_names_max: usize,
 }
 
 /// The result of a join operator: a left row and what it has matched.
@@ -318,6 +320,7 @@ pub(super) fn needed_fields(object: &Column, needed: &Slots) -> Option<Fields> {
 impl Parts {
     pub(super) fn new(topic: Option<&str>, record: Slot, tree: &Tree, needed: &Slots) -> Self {
         let columns = &tree.columns;
+        let is_limited = !tree.has_first_dialect || tree.output.is_query || tree.output.is_dry;
         let fields = needed_fields(&columns[record], needed);
         let fields = fields.or_else(|| needed.contains(&record).then(Fields::default));
         let is_other = |(member, slot): &&(Member, Slot)| {
@@ -364,6 +367,7 @@ impl Parts {
             lost: columns[record].lost.clone(),
             loses_branches: columns[record].loses_branches,
             others,
+            header_names_max: if is_limited { HEADER_NAMES_MAX } else { usize::MAX },
         }
     }
 
@@ -424,7 +428,7 @@ impl Parts {
             slots[*slot] = match (member, record.value) {
                 (Member::Key, _) => value_of(record.key, arena),
                 (Member::Value, Some(value)) => Value::parse_json(value, arena)?,
-                (Member::Headers, _) => headers(record, arena)?,
+                (Member::Headers, _) => headers(record, self.header_names_max, arena)?,
                 (Member::Topic, _) => Value::Text(record.source.topic.as_str()),
                 (Member::Partition, _) => Value::integer(record.source.partition.0.into()),
                 (Member::Offset, _) => Value::integer(record.offset.0),
@@ -458,12 +462,16 @@ fn json_type(value: Value<'_>) -> JsonType {
 }
 
 /// The headers as an object. Of several with one name, it has the last.
-fn headers<'a>(record: &RawRecord<'a>, arena: &'a Arena) -> Result<Value<'a>, Failure> {
+fn headers<'a>(
+    record: &RawRecord<'a>,
+    names_max: usize,
+    arena: &'a Arena,
+) -> Result<Value<'a>, Failure> {
     let mut all = std::collections::BTreeMap::new();
     for header in record.headers {
         all.insert(String::from_utf8_lossy(header.key), header.value);
-        if all.len() > HEADER_NAMES_MAX {
-            let reason = format!("its headers have more than {HEADER_NAMES_MAX} different names");
+        if all.len() > names_max {
+            let reason = format!("its headers have more than {names_max} different names");
             return Err(Failure::new(reason));
         }
     }

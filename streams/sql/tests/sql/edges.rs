@@ -332,12 +332,15 @@ fn second_row_of_a_key_is_reported_once_and_not_by_the_timer_of_an_earlier_confl
 }
 
 #[test]
-fn record_with_many_header_names_fails_in_a_query_and_in_a_pipeline() {
+fn record_with_many_header_names_fails_except_in_a_pipeline_of_the_first_dialect() {
     let mut cluster = Cluster::default();
     cluster.create("t");
     let headers = (0..=100_000).map(|name: u32| (name.to_string(), None)).collect();
     let batch = batch(0, Codec::None, &[TestRecord { headers, ..record(0, "a=1") }]);
-    for start in ["", "CREATE PIPELINE p AS INSERT INTO out "] {
+    let create = "CREATE PIPELINE p AS INSERT INTO out ";
+    let cases = [("", false, Some(true)), (create, false, Some(true)), (create, true, None)];
+    for (start, has_first_dialect, expected) in cases {
+        cluster.has_first_dialect = has_first_dialect;
         let text = format!("{start}SELECT _headers['1'] AS n FROM t");
         let plan = cluster.plan(&parse(&text).unwrap()[0]).unwrap().unwrap();
         let program = plan.topology("p", None).build().unwrap();
@@ -346,7 +349,7 @@ fn record_with_many_header_names_fails_in_a_query_and_in_a_pipeline() {
         let mut written: Vec<TestRecord> = Vec::new();
         while stepper.step(&mut |_, _, record| written.push(record)).unwrap() {}
         let reason = written[0].header_text("vltava.reason");
-        assert_eq!(reason.map(|it| it.contains("100000 different names")), Some(true), "{text}");
+        assert_eq!(reason.map(|it| it.contains("100000 different names")), expected, "{text}");
         assert!(written[0].headers.len() <= 10_000);
     }
 }
