@@ -128,14 +128,9 @@ impl Partition {
         let _ = self.drive(Replica::propose_next_kind);
     }
 
-    /// The replicas whose votes count, as known to this one. During joint consensus, decisions also need a
-    /// majority of the outgoing voters, so a new voter does not protect against a failure yet and is left
-    /// out.
+    /// The [established voters](RaftNode::established_voters), as known to this replica.
     pub fn voters(&self) -> Vec<ReplicaId> {
-        let replica = self.replica.lock();
-        let Some(members) = replica.group().map(RaftNode::membership) else { return Vec::new() };
-        let counts = |id: &&ReplicaId| members.outgoing.is_empty() || members.outgoing.contains(id);
-        members.voters.iter().filter(counts).copied().collect()
+        self.replica.lock().group().map_or_else(Vec::new, RaftNode::established_voters)
     }
 
     /// Whether this replica votes, and so is neither being filled nor has lost the end of its log.

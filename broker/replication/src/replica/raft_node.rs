@@ -163,6 +163,8 @@ pub struct RaftNode {
     last_seen: (u64, StateRole),
     /// Raft's membership in our own type, cached because every tick of every group needs it.
     membership: Membership,
+    /// The term of the last membership change, and the outgoing voters before it.
+    former_voters: (u64, Vec<ReplicaId>),
 }
 
 impl RaftNode {
@@ -205,6 +207,7 @@ impl RaftNode {
             durability,
             last_seen,
             membership: Membership::default(),
+            former_voters: (0, Vec::new()),
         };
         group.learn_membership();
         group.draw_election_timeout();
@@ -654,10 +657,6 @@ impl RaftNode {
         let state = change.expect("a change that does not fit was rejected when it was proposed");
         self.learn_membership();
         Some(Applied::Membership(index, membership(&state)))
-    }
-
-    fn learn_membership(&mut self) {
-        self.membership = membership(&self.node.raft.prs().conf().to_conf_state());
     }
 
     fn outgoing(&self, messages: Vec<Message>) -> Vec<PeerMessage> {

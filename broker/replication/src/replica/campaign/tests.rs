@@ -234,9 +234,9 @@ fn grown_group_survives_its_leader_as_soon_as_all_replicas_are_in_sync() {
                 let event = group.due.remove(at);
                 group.handle(&event);
             }
-            let progress = RaftProgress::of(group.replicas[&leader].group().unwrap());
-            in_sync.tick(&assignment, &progress, |_| true);
-            in_sync.replicas() == REPLICAS
+            let raft = group.replicas[&leader].group().unwrap();
+            in_sync.tick(&assignment, &RaftProgress::of(raft), |_| true);
+            in_sync.replicas() == REPLICAS || raft.established_voters().len() == REPLICAS.len()
         });
         assert!(is_full, "seed {seed}");
 

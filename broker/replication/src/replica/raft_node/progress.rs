@@ -11,7 +11,7 @@
 use vltava_storage::ids::{LogIndex, ReplicaId};
 
 use super::{RaftNode, Role};
-use crate::replica::log_store::term_of;
+use crate::replica::log_store::{membership, term_of};
 use crate::replica::message::{Known, PeerBody};
 
 impl RaftNode {
@@ -94,6 +94,25 @@ impl RaftNode {
         let voters = &self.membership.voters;
         self.membership.outgoing.is_empty()
             && 2 * voters.iter().filter(knows).count() > voters.len()
+    }
+
+    /// The voters, without new ones that do not protect against a failure yet. Elections need a majority of
+    /// the former voters during joint consensus, and afterwards until the membership is settled. Only the
+    /// leader that has ended joint consensus waits for the latter.
+    pub fn established_voters(&self) -> Vec<ReplicaId> {
+        let (term, former) = &self.former_voters;
+        let is_settling = self.role() == Role::Leader
+            && *term == self.term()
+            && !former.is_empty()
+            && !self.is_membership_settled();
+        let needed = if is_settling { former } else { &self.membership.outgoing };
+        let counts = |id: &ReplicaId| needed.is_empty() || needed.contains(id);
+        self.membership.voters.iter().copied().filter(counts).collect()
+    }
+
+    pub(super) fn learn_membership(&mut self) {
+        self.former_voters = (self.term(), std::mem::take(&mut self.membership.outgoing));
+        self.membership = membership(&self.node.raft.prs().conf().to_conf_state());
     }
 
     /// Sends a heartbeat to all followers, if this replica leads.
