@@ -1,6 +1,6 @@
 //! Two SQL pipelines, with the rights of an ordinary user: one copies a topic, and one sums it into a table,
 //! which every audit rebuilds. Each record is copied once, and every row that the table ever has is the sum
-//! of a beginning of its partition.
+//! of a beginning of its partition. Every third audit also lets the pipelines exhaust their quotas.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,8 +20,10 @@ use crate::harness::sql::Sql;
 use crate::harness::{Tested, Worker, eventually};
 
 const COPY: &str = "CREATE PIPELINE sql_copy AS INSERT INTO sql_copies SELECT * FROM sql";
-/// The quotas of the pipelines. Only a rebuild of a long history reaches them.
+/// The usual quotas of the pipelines. Only a rebuild of a long history reaches them.
 const QUOTAS: &str = "consumer_byte_rate=50000 producer_byte_rate=100000";
+/// A single record exhausts these. They never apply during a fault, where they would hide a stall.
+const TINY_QUOTAS: &str = "consumer_byte_rate=1 producer_byte_rate=1";
 
 /// Each number gives another text with the same result. Every second one omits interim rows.
 fn sums(number: u32) -> String {
@@ -49,7 +51,7 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
     let user = site.add_user(name)?;
     site.run(&format!("acl allow User:{name} create --topic {name}*"))?;
     site.run(&format!("acl allow User:{name} alter-configs,delete --group {name}*"))?;
-    site.run(&format!("quota set --user {name} --client-id pipelines {QUOTAS}"))?;
+    set_quotas(site, QUOTAS)?;
     let topic = site.create_topic(name, &[], Change::AddPartitions)?;
     for text in [COPY, &sums(0)] {
         any_node(site, name)?.run(text)?;
@@ -61,6 +63,21 @@ pub(super) fn start(site: &Site, name: &str) -> Started {
     let (config, input, counts) = (user.config(producer_config), topic.clone(), written.clone());
     let writer = Worker::spawn(move |stop| write(&config, &input, &counts, stop));
     Ok(Box::new(Statements { topic, written, writer, copies, sums, rebuilds: AtomicU32::new(0) }))
+}
+
+fn set_quotas(site: &Site, quotas: &str) -> Tested {
+    site.run(&format!("quota set --user sql --client-id pipelines {quotas}")).map(drop)
+}
+
+/// Lowers the quotas until a task reports that it waits for them.
+fn exhaust_quotas(site: &Site, sql: &Sql) -> Tested {
+    set_quotas(site, TINY_QUOTAS)?;
+    eventually("a task waits for its quota", || {
+        let report = sql.report("sql_copy")?;
+        let mut tasks = report["tasks"].as_array().into_iter().flatten();
+        Ok(tasks.any(|task| task["waits"]["reason"] == "quota"))
+    })?;
+    set_quotas(site, QUOTAS)
 }
 
 /// The first node that knows the user. Others may not have joined yet, or were removed.
@@ -103,9 +120,12 @@ impl Workload for Statements {
     }
 
     fn audit(&self, site: &Site) -> Tested {
-        let (sql, text) =
-            (any_node(site, "sql")?, sums(self.rebuilds.fetch_add(1, Ordering::Relaxed) + 1));
+        let number = self.rebuilds.fetch_add(1, Ordering::Relaxed) + 1;
+        let (sql, text) = (any_node(site, "sql")?, sums(number));
         sql.run(&text)?;
+        if number.is_multiple_of(3) {
+            exhaust_quotas(site, &sql)?;
+        }
         eventually("the rebuild is complete", || sql.runs("sql_sum", &text))?;
         self.progress().map(drop)
     }
