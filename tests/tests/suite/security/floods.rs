@@ -118,11 +118,15 @@ pub(super) fn check_served(broker: &Broker, user: &str, topic: &str, during: &st
     ] {
         for response in [send(address, user, line, body)?, Sql::at(address).request(line, body)?] {
             let is_served = response.status == 200 && response.body.contains(expected);
-            assert!(is_served, "{line} during {during:.200}: {response:?}");
+            if !is_served {
+                return Err(format!("{line} during {during:.200}: {response:?}").into());
+            }
         }
     }
-    assert_eq!(request(admin, "GET /metrics", &[], "")?.status, 200, "during {during:.200}");
-    Ok(())
+    match request(admin, "GET /metrics", &[], "")?.status {
+        200 => Ok(()),
+        status => Err(format!("GET /metrics during {during:.200}: {status}").into()),
+    }
 }
 
 /// Runs `work`, and also returns the highest sample of the node's `RssAnon`, in bytes. The kernel keeps only

@@ -10,6 +10,8 @@
 //! | `VLTAVA_TEST_TENANT_MIB` | `memory.bytes` in MiB, the bound on `RssAnon`; 512 by default |
 //! | `VLTAVA_TEST_TENANT_QUOTA` | a quota for the hostile tenant, such as `request_percentage=5` |
 
+use std::io::Write as _;
+use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -23,7 +25,7 @@ use vltava_tests::harness::{
 
 use self::attacks::{ATTACKS, Attack, ORDERED, Tenant};
 use self::http_attacks::HttpAttacks;
-use super::floods::watch_memory;
+use super::floods::{AT_ONCE, watch_memory};
 use super::permissions::{ALL, GROUP, Rules, TOPIC, TRANSACTIONAL_ID};
 use super::{connect_as, new_user, set_config, text};
 use crate::suite::{BINARY, vltava};
@@ -38,7 +40,7 @@ const MEMORY_MIB: u64 = 512;
 const FLOOD_TIME: Duration = Duration::from_secs(2);
 /// The pause of an attack after a refusal. How often a user may ask is a matter of quotas, not of limits.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long the short test waits until every limit is reached.
+/// How long the short test waits until every limit is reached, and the hostile tenant for a response.
 const DEADLINE: Duration = Duration::from_mins(2);
 /// `ConfigResource.Type`.
 const BROKER: i8 = 4;
@@ -79,22 +81,22 @@ fn measure(
     duration: Duration,
     memory_bytes: u64,
 ) -> Tested {
+    println!("the idle node's RssAnon is {} MiB", broker.process()?.own_bytes()? >> 20);
     pipelines::start(broker, hostile, honest)?;
     if let Ok(quota) = std::env::var("VLTAVA_TEST_TENANT_QUOTA") {
         let mut set = vltava();
         set.args(["quota", "set", "--user", &hostile.user, &quota]);
-        process::run(set.env("VLTAVA_BOOTSTRAP", broker.bootstrap()), b"", DEADLINE)?;
+        process::succeed(set.env("VLTAVA_BOOTSTRAP", broker.bootstrap()), b"", DEADLINE)?;
     }
     let end = Instant::now() + duration / 10;
     let write = || write_steadily(broker, honest, || Instant::now() >= end);
-    let (writes, pipeline) = pipelines::probe(broker, honest, write)?;
-    println!("writes alone: {writes}\npipeline alone: {pipeline}");
+    println!("writes alone: {}", pipelines::probe(broker, honest, "alone", write)?);
+    println!("before the attack, RssAnon is {} MiB", broker.process()?.own_bytes()? >> 20);
     let writes = attack_within(broker, memory_bytes, || {
-        let (writes, pipeline) = pipelines::probe(broker, honest, || {
+        let writes = pipelines::probe(broker, honest, "under attack", || {
             pipelines::feed_bombs(broker, duration)?;
             attack(broker, hostile, honest, Some(duration))
         })?;
-        println!("writes under attack: {writes}\npipeline under attack: {pipeline}");
         println!("the hostile pipeline is {}", Sql::at(broker.admin()).report("hostile")?["state"]);
         Ok(writes)
     })?;
@@ -167,6 +169,8 @@ fn attack(
     let refused: Vec<_> = (0..=ATTACKS.len()).map(|_| AtomicBool::new(false)).collect();
     let is_over = AtomicBool::new(false);
     let (begun, has_ended) = (Instant::now(), || is_over.load(Ordering::Relaxed));
+    // On a slow machine, the first attacks could take the whole measurement.
+    let head_start = duration.map_or(Duration::MAX, |duration| duration.min(DEADLINE) / 2);
     thread::scope(|scope| {
         let writer = scope.spawn(|| write_steadily(broker, honest, has_ended));
         let mut threads = vec![scope.spawn(|| {
@@ -178,31 +182,28 @@ fn attack(
             threads.push(scope.spawn(move || {
                 eventually("the first attacks are refused", || {
                     let mut earlier = refused[..at.min(ORDERED)].iter();
-                    Ok(earlier.all(|it| it.load(Ordering::Relaxed)) || has_ended())
+                    let is_due = begun.elapsed() > head_start || has_ended();
+                    Ok(is_due || earlier.all(|it| it.load(Ordering::Relaxed)))
                 })?;
                 repeat(attack, &mut client, hostile, &refused[at], has_ended)
+                    .inspect_err(|failed| println!("{} ended early: {failed:?}", attack.name))
             }));
         }
         let watch = || -> Tested {
-            let (mut slowest, mut round) = (Duration::ZERO, 0_usize);
-            let is_each_refused = || refused.iter().all(|it| it.load(Ordering::Relaxed));
-            while duration.map_or(!is_each_refused(), |duration| begun.elapsed() < duration) {
-                let is_late = duration.is_none() && begun.elapsed() > DEADLINE;
-                if is_late || threads.iter().any(thread::ScopedJoinHandle::is_finished) {
-                    return Err(format!("not every attack was refused: {refused:?}").into());
+            if let Some(duration) = duration {
+                flood(broker, &over_http, duration)?;
+            } else {
+                while !refused.iter().all(|it| it.load(Ordering::Relaxed)) {
+                    let is_late = begun.elapsed() > DEADLINE;
+                    if is_late || threads.iter().any(thread::ScopedJoinHandle::is_finished) {
+                        return Err(format!("not every attack was refused: {refused:?}").into());
+                    }
+                    log_in_as_administrator(broker)?;
+                    thread::sleep(PAUSE);
                 }
-                round += 1;
-                let floods = duration.map(|_| over_http.flood(round)).transpose()?;
-                slowest = slowest.max(log_in_as_administrator(broker)?);
-                thread::sleep(if floods.is_some() { FLOOD_TIME } else { PAUSE });
-            }
-            if duration.is_none() {
                 over_http.reach_limits()?;
             }
-            slowest = slowest.max(log_in_as_administrator(broker)?);
-            println!(
-                "the administrator always logged in and got /health, in at most {slowest:.1?}"
-            );
+            log_in_as_administrator(broker)?;
             let mut client = connect_as(broker, &honest.user)?;
             for attack in ATTACKS.iter().filter(|attack| attack.is_ordinary) {
                 assert_eq!(attack.answer(&mut client, honest, 0)?, 0, "{}", attack.name);
@@ -211,12 +212,54 @@ fn attack(
         };
         let watched = std::panic::catch_unwind(std::panic::AssertUnwindSafe(watch));
         is_over.store(true, Ordering::Relaxed);
+        let written = writer.join().map_err(|_| "the writer has panicked")?;
+        if let Ok(written) = &written {
+            println!("writes under attack: {written}");
+        }
         for thread in threads {
             thread.join().map_err(|_| "an attack has panicked")??;
         }
         watched.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-        writer.join().map_err(|_| "the writer has panicked")?
+        written
     })
+}
+
+/// Floods the ports for HTTP and TLS in rounds, and checks in each that others are served. It continues after
+/// a failed round, so that the measurement is complete, and then returns the first failure.
+fn flood(broker: &Broker, over_http: &HttpAttacks<'_>, duration: Duration) -> Tested {
+    let (begun, mut slowest, mut round) = (Instant::now(), Duration::ZERO, 0_usize);
+    let (mut outcome, mut mib): (Tested, Vec<u64>) = (Ok(()), Vec::new());
+    while begun.elapsed() < duration {
+        round += 1;
+        let started = over_http.flood(round).and_then(|floods| {
+            let handshakes = begin_handshakes(broker)?;
+            slowest = slowest.max(log_in_as_administrator(broker)?);
+            Ok((floods, handshakes))
+        });
+        thread::sleep(FLOOD_TIME);
+        mib.push(broker.process()?.own_bytes()? >> 20);
+        if let Err(failed) = started {
+            println!("round {round} failed after {:.0?}: {failed:?}", begun.elapsed());
+            outcome = outcome.and(Err(failed));
+        }
+    }
+    println!("RssAnon in MiB after each round: {mib:?}");
+    println!("the administrator logged in and got /health in at most {slowest:.1?}");
+    outcome
+}
+
+/// Opens connections that send most of a TLS record of 16 KiB, and never complete their handshake.
+fn begin_handshakes(broker: &Broker) -> Tested<Vec<TcpStream>> {
+    let mut record = vec![0x16_u8, 3, 1, 0x40, 0];
+    record.resize(16_000, 0);
+    let mut sockets = Vec::new();
+    for _ in 0..AT_ONCE {
+        let mut socket = TcpStream::connect(broker.listener("SASL_SSL")?)?;
+        // The node may have evicted the connection.
+        let _ = socket.write_all(&record);
+        sockets.push(socket);
+    }
+    Ok(sockets)
 }
 
 fn repeat(
@@ -226,6 +269,8 @@ fn repeat(
     is_refused: &AtomicBool,
     has_ended: impl Fn() -> bool,
 ) -> Tested {
+    client.stream().set_read_timeout(Some(DEADLINE))?;
+    client.stream().set_write_timeout(Some(DEADLINE))?;
     let (mut granted, mut refusals) = (0, 0);
     while !has_ended() {
         match attack.answer(client, tenant, granted + refusals)? {

@@ -57,12 +57,13 @@ pub(super) fn feed_bombs(broker: &Broker, duration: Duration) -> Tested {
     Ok(())
 }
 
-/// Runs `work`, and meanwhile measures how long one record at a time takes through the honest pipeline.
+/// Runs `work`, and prints how long one record at a time has meanwhile taken through the honest pipeline.
 pub(super) fn probe<T>(
     broker: &Broker,
     honest: &Tenant,
+    phase: &str,
     work: impl FnOnce() -> Tested<T>,
-) -> Tested<(T, Written)> {
+) -> Tested<T> {
     let mut client = connect_as(broker, &honest.user)?;
     std::thread::scope(|scope| {
         let (working, ended) = channel::<()>();
@@ -73,9 +74,13 @@ pub(super) fn probe<T>(
             }
             Ok(Written::new(latencies, begun.elapsed()))
         });
-        let done = work()?;
+        let done = work();
         drop(working);
-        Ok((done, prober.join().map_err(|_| "the prober has panicked")??))
+        let probed = prober.join().map_err(|_| "the prober has panicked")?;
+        if let Ok(latencies) = &probed {
+            println!("pipeline {phase}: {latencies}");
+        }
+        done.and_then(|done| probed.map(|_| done))
     })
 }
 
