@@ -44,6 +44,9 @@ pub fn start(
 ) -> mpsc::Receiver<Bytes> {
     let (sender, lines) = mpsc::channel(1);
     let session = Session::new(collector, capacity, front_end, sender);
-    drop(spawn_blocking(move || session.serve(|session| statements::run(session, &request))));
+    drop(spawn_blocking(move || {
+        session.serve(|session| statements::run(session, &request));
+        vltava_sql::free_thread_buffers();
+    }));
     lines
 }

@@ -50,3 +50,4 @@ pub use expr::{Expression, FunctionInfo, functions};
 pub use lower::{SORT_HEADER, StoreShape};
 pub use plan::Input;
 pub use syntax::{KEYWORDS, TEXT_BYTES_MAX, is_complete, parse};
+pub use value::free_thread_buffers;

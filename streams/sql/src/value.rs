@@ -21,6 +21,7 @@ use std::sync::Arc;
 
 use vltava_streams::Reject;
 
+pub use arena::free_thread_buffers;
 pub(crate) use arena::{Arena, Writer, with_arena};
 pub(crate) use decimal::{DIGITS_MAX, Decimal, Rounding, Wide};
 pub(crate) use encoding::{

@@ -37,6 +37,12 @@ pub(crate) fn with_arena<T>(work: impl FnOnce(&Arena) -> T) -> T {
     result
 }
 
+/// Frees the buffers that this thread keeps for expressions, which can take several MiB. A thread of a large
+/// pool calls this before it does other work.
+pub fn free_thread_buffers() {
+    IDLE.with_borrow_mut(Vec::clear);
+}
+
 /// Holds the values that are computed for one record, and counts the work.
 #[derive(Default)]
 pub(crate) struct Arena {
