@@ -9,6 +9,7 @@ mod accept_loss;
 pub mod acl;
 pub mod admin;
 pub mod alert;
+mod allocator;
 pub mod audit;
 pub mod cluster;
 pub mod completion;

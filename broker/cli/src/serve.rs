@@ -19,6 +19,7 @@ use vltava_metadata::config::broker::{ClusterFlags, Flags, HostPort, address, ho
 use vltava_metadata::config::settings::Settings;
 use vltava_metadata::config::sources::{Collected, SettingsFile};
 use vltava_metadata::time::short_duration_ms;
+use vltava_node::resources::Resources;
 use vltava_node::security::setup;
 use vltava_node::security::setup::Setup;
 use vltava_node::telemetry::logging;
@@ -26,10 +27,15 @@ use vltava_node::telemetry::logging::LogFormat;
 use vltava_protocol::ids::NodeId;
 use vltava_streams::Keys;
 
-use super::{CommandError, output};
+use super::{CommandError, allocator, output};
 
 /// The highest limit of open files on macOS when the hard limit is unlimited (`OPEN_MAX`).
 const DESCRIPTORS_OF_MACOS: u64 = 10_240;
+/// With a lower `memory.bytes`, a node spends CPU time to return unused memory to the system early.
+const SMALL_NODE_BYTES: usize = 4 << 30;
+/// How long such a node keeps an idle thread of the blocking pool, with its buffers. Idle threads get work in
+/// turn, so with Tokio's ten seconds, a little work keeps all threads of a burst.
+const SMALL_NODE_KEEP_ALIVE: Duration = Duration::from_millis(100);
 
 /// What the container image sets for `--advertise-external`.
 const EXTERNAL_OF_IMAGE: (&str, u16) = ("localhost", 9092);
@@ -160,6 +166,11 @@ pub fn run(args: &ServeArgs, test: TestSetup) -> Result<(), CommandError> {
     let begun = Instant::now();
     let setup = secure(args)?;
     let Configured { config, ignored, overridden } = configuration(args, setup.as_ref())?;
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    if Resources::memory_bytes(&config) < SMALL_NODE_BYTES {
+        allocator::purge_without_delay();
+        builder.thread_keep_alive(SMALL_NODE_KEEP_ALIVE);
+    }
     let sealed = sealed_topics(args)?;
     let format = if args.log_json { LogFormat::Json } else { LogFormat::Text };
     let _lines = logging::init(&args.log_level, format).map_err(CommandError::failed)?;
@@ -170,7 +181,7 @@ pub fn run(args: &ServeArgs, test: TestSetup) -> Result<(), CommandError> {
         tracing::info!(key, "a configured value replaces the default of --secure");
     }
     raise_open_files_limit();
-    let runtime = tokio::runtime::Builder::new_multi_thread()
+    let runtime = builder
         .enable_all()
         .build()
         .map_err(|error| CommandError::Io { what: "runtime".to_owned(), error })?;

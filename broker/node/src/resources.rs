@@ -94,11 +94,16 @@ impl Default for Resources {
 }
 
 impl Resources {
-    /// Divides `memory.bytes`. Its default leaves a quarter of the available memory to the page cache.
-    pub fn new(config: &BrokerConfig) -> Self {
+    /// The effective `memory.bytes`. Its default leaves a quarter of the available memory to the page cache.
+    pub fn memory_bytes(config: &BrokerConfig) -> usize {
         let set = config.memory_bytes.map(|bytes| bytes as usize);
         let bytes = set.or_else(|| machine::memory_bytes().map(|bytes| bytes / 4 * 3));
-        let bytes = bytes.unwrap_or(BYTES_AMPLE).max(BYTES_MIN);
+        bytes.unwrap_or(BYTES_AMPLE).max(BYTES_MIN)
+    }
+
+    /// Divides `memory.bytes`.
+    pub fn new(config: &BrokerConfig) -> Self {
+        let bytes = Self::memory_bytes(config);
         let resources = Self::divide(bytes, |of| of.own_setting(config));
         let pools = resources.pools.iter().map(Pool::total).fold(0, usize::saturating_add);
         if pools > bytes {
