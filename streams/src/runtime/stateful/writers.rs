@@ -73,6 +73,27 @@ fn upstream_partitions(
     partitions
 }
 
+/// See [`RepartitionInput::upstream_end`]. `read` is the greatest such sum that an idle writer has reported.
+fn upstream_end(sources: &mut [(Source, i64)], read: Option<i64>, cx: &ReadContext) -> Option<i64> {
+    let known = sources.iter().map(|(source, paths)| source.known_end().0.wrapping_mul(*paths));
+    let is_behind = |read: i64| read.wrapping_sub(known.fold(0, i64::wrapping_add)) < 0;
+    let mut readers = sources.iter().filter_map(|(source, _)| source.reader.as_ref());
+    if readers.any(Reader::is_remote) && read.is_some_and(is_behind) {
+        // The writers may stay behind for a long time, and following the ends costs a request per append.
+        for (source, _) in sources {
+            source.sample(cx);
+        }
+        return None;
+    }
+    let (mut sum, mut is_known) = (0_i64, true);
+    for (source, paths) in sources {
+        let end = source.follow_end(read.is_some(), cx);
+        is_known &= end != UNSURE;
+        sum = sum.wrapping_add(end.0.wrapping_mul(*paths));
+    }
+    is_known.then_some(sum)
+}
+
 impl Writers {
     /// Call this when topics have changed.
     pub(super) fn invalidate(&mut self) {
@@ -133,16 +154,11 @@ impl Writers {
             input.ends = tasks.iter_mut().zip(0..).map(ends).collect();
         }
         for (input, sources) in inputs.iter_mut().zip(&mut self.upstream) {
-            let is_idle =
-                |task: i32| input.progress_of(rows, task).is_some_and(|it| it.1.idle.is_some());
-            let is_needed = !sources.is_empty() && (0..input.writers).any(is_idle);
-            let (mut sum, mut is_known) = (0_i64, true);
-            for (source, paths) in sources {
-                let end = source.follow_end(is_needed, reads);
-                is_known &= end != UNSURE;
-                sum = sum.wrapping_add(end.0.wrapping_mul(*paths));
-            }
-            input.upstream_end = is_known.then_some(sum);
+            let writers = (0..input.writers).filter_map(|task| input.progress_of(rows, task));
+            let idle = writers.filter(|(_, progress)| progress.idle.is_some());
+            let read = idle.map(|(_, progress)| progress.upstream.1);
+            let read = if sources.is_empty() { None } else { read.max() };
+            input.upstream_end = upstream_end(sources, read, reads);
         }
         cx.task.apply_watermarks();
     }
@@ -153,11 +169,13 @@ impl Writers {
             return None;
         }
         let (inputs, rows) = cx.task.repartition_inputs();
-        inputs.iter().zip(&self.sources).find_map(|(input, tasks)| {
+        let mut inputs = inputs.iter().zip(&self.sources).zip(&self.upstream);
+        inputs.find_map(|((input, tasks), upstream)| {
             let (task, read) = input.slowest_writer(rows)?;
             let topic = topics_before(&cx.pipeline, &input.source.topic).first()?;
             let tp = TopicPartition::new(topic.clone(), PartitionIndex(task));
-            let cause = tasks.get(task as usize)?.iter().find_map(Source::cause);
+            let upstream = upstream.iter().map(|(source, _)| source);
+            let cause = tasks.get(task as usize)?.iter().chain(upstream).find_map(Source::cause);
             Some(cause.unwrap_or_else(|| Cause::new(WaitReason::Writer, &tp, read)))
         })
     }
@@ -185,15 +203,28 @@ impl Source {
     /// Like [`Self::end`], without a position of a writer. If `is_needed`, a leader on another node is asked
     /// to confirm the end that it has last reported.
     fn follow_end(&mut self, is_needed: bool, cx: &ReadContext) -> Offset {
-        let asked = self.reported_end();
-        let end = self.end(|| is_needed.then_some(asked), cx);
-        let reported = self.reported_end();
-        if reported == asked { end } else { self.end(|| is_needed.then_some(reported), cx) }
+        if !is_needed {
+            return self.end(|| None, cx);
+        }
+        let asked = self.known_end();
+        let end = self.end(|| Some(asked), cx);
+        let reported = self.known_end();
+        if reported == asked { end } else { self.end(|| Some(reported), cx) }
     }
 
-    fn reported_end(&self) -> Offset {
-        let response = self.reader.as_ref().and_then(Reader::response).and_then(Result::ok);
-        response.map_or(Offset::ZERO, |response| response.view.high_watermark)
+    /// Asks a leader on another node for the end, about once a second at most.
+    fn sample(&mut self, cx: &ReadContext) {
+        let end = self.known_end();
+        if let Some(reader) = &mut self.reader
+            && reader.local_view(cx).is_none()
+        {
+            reader.sample(end, cx);
+        }
+    }
+
+    /// The last end that this node has learned, which may be out of date.
+    fn known_end(&self) -> Offset {
+        self.reader.as_ref().map_or(Offset::ZERO, |reader| reader.view().high_watermark)
     }
 
     /// The end of the partition, as far as this node knows. A leader on another node is asked only whether
