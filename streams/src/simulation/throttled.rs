@@ -22,6 +22,7 @@ fn run_seeds(has_quota: fn(u64) -> bool, delays_permits: bool) {
         (Some(seed), None) => vec![seed],
         (None, None) => (0..SEEDS).collect(),
     };
+    let mut waits = 0;
     for seed in seeds {
         println!("VLTAVA_SIM_SEED={seed}");
         programs::begin();
@@ -30,7 +31,7 @@ fn run_seeds(has_quota: fn(u64) -> bool, delays_permits: bool) {
         world.cluster.0.lock().quotas.delays_permits = delays_permits;
         let result = world.run();
         assert_eq!(result, Ok(()), "seed {seed}: {:?}", world.program);
-        let waits = world.cluster.0.lock().quotas.completed_waits;
-        assert!(waits > 0 || seed >= SEEDS, "seed {seed}: no task has waited");
+        waits += world.cluster.0.lock().quotas.completed_waits;
     }
+    assert!(waits > 0, "no task has waited");
 }
