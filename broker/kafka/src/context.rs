@@ -107,12 +107,13 @@ impl Shared {
         seed: u64,
     ) -> Self {
         let slots = usize::try_from(config.max_incremental_fetch_session_cache_slots).unwrap_or(0);
-        let partitions_max = scaled(PARTITIONS_MAX as i64, memory_bytes) as usize;
+        let basis_bytes = limits.memory_bytes();
+        let partitions_max = scaled(PARTITIONS_MAX as i64, basis_bytes) as usize;
         let cores = cores();
         let total = LONG_REQUESTS_PER_CORE * cores;
         let per_user = (memory_bytes / MEMORY_PER_LONG_REQUEST).min(total / 2);
         let unless_set = |key: &'static str, divisor: usize| {
-            if config.settings.get(key).is_some() { usize::MAX } else { memory_bytes / divisor }
+            if config.settings.get(key).is_some() { usize::MAX } else { basis_bytes / divisor }
         };
         Self {
             fetch_sessions: FetchSessions::new(slots, partitions_max, seed)

@@ -98,7 +98,7 @@ pub struct ListenerSecurity {
     pub needs_login: bool,
     /// How long a client may take for the TLS handshake and the login.
     pub login_timeout: Duration,
-    /// The effective value of `memory.bytes`, which limits the number of clients that are logging in.
+    /// The memory from which default limits are derived. It limits the number of clients that are logging in.
     pub memory_bytes: usize,
     /// Limits the rate of new connections (KIP-612).
     pub quotas: Option<Arc<ClientQuotas>>,

@@ -310,6 +310,8 @@ pub struct MetadataImage {
     pub cluster_id: String,
     /// The version whose formats may be written.
     pub version: ClusterVersion,
+    /// Whether the cluster had version 6 before its first node. If not, it keeps the limits of 1.0.
+    pub has_scaled_limits: bool,
     pub brokers: Arc<BTreeMap<NodeId, BrokerInfo>>,
     pub controllers: Arc<Controllers>,
     /// The next free replica id of group 0.
@@ -355,6 +357,7 @@ impl Default for MetadataImage {
         Self {
             cluster_id: String::new(),
             version: ClusterVersion::FIRST,
+            has_scaled_limits: false,
             brokers: Arc::default(),
             controllers: Arc::default(),
             next_controller_id: 1,
@@ -470,13 +473,7 @@ impl MetadataImage {
         self.reach(offset);
         match record {
             MetadataRecord::Cluster { id } => self.name_cluster(id)?,
-            MetadataRecord::Version { version } => {
-                let had = self.version;
-                if version < had {
-                    return Err(Contradiction::Version { had, got: version });
-                }
-                self.version = version;
-            }
+            MetadataRecord::Version { version } => self.set_version(version)?,
             MetadataRecord::Broker { node, host, port, rack, version, listeners, external } => {
                 let info = BrokerInfo { host, port, rack, version, listeners, external };
                 Arc::make_mut(&mut self.brokers).insert(NodeId(node), info);
@@ -646,6 +643,15 @@ impl MetadataImage {
                 self.replace_replicas(NodeId(member.node));
             }
         }
+    }
+
+    fn set_version(&mut self, version: ClusterVersion) -> Result<(), Contradiction> {
+        if version < self.version {
+            return Err(Contradiction::Version { had: self.version, got: version });
+        }
+        self.has_scaled_limits |= version >= ClusterVersion::V6 && self.brokers.is_empty();
+        self.version = version;
+        Ok(())
     }
 
     fn name_cluster(&mut self, id: String) -> Result<(), Contradiction> {

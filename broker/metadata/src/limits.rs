@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 
+use crate::config::maxima::FULL_MEMORY_BYTES;
 pub use crate::config::maxima::{Limit, Maxima, OVERRIDES, USER_PREFIX, scaled};
 use crate::live_config::LiveConfig;
 
@@ -31,6 +32,7 @@ type Key = (Limit, Arc<str>);
 #[derive(Debug)]
 pub struct UserLimits {
     maxima: RwLock<Maxima>,
+    memory_bytes: AtomicUsize,
     accounts: Mutex<BTreeMap<Key, Weak<Account>>>,
     refusals: Mutex<Refusals>,
 }
@@ -114,18 +116,33 @@ impl Default for UserLimits {
 
 impl UserLimits {
     pub fn new(maxima: Maxima) -> Self {
-        Self { maxima: RwLock::new(maxima), accounts: Mutex::default(), refusals: Mutex::default() }
+        Self {
+            maxima: RwLock::new(maxima),
+            memory_bytes: AtomicUsize::new(usize::MAX),
+            accounts: Mutex::default(),
+            refusals: Mutex::default(),
+        }
     }
 
     /// Limits that change with the configuration. `memory_bytes` is the effective value of `memory.bytes`.
     pub fn following(config: &LiveConfig, memory_bytes: usize) -> Arc<Self> {
         let limits = Arc::new(Self::default());
         let changed = Arc::clone(&limits);
+        let is_scaled = Arc::clone(&config.has_scaled_limits);
         config.subscribe(move |config| {
+            let least = if is_scaled.load(Ordering::Relaxed) { 0 } else { FULL_MEMORY_BYTES };
+            let memory_bytes = memory_bytes.max(least);
+            changed.memory_bytes.store(memory_bytes, Ordering::Relaxed);
             let maxima = Maxima::of(config, memory_bytes);
             changed.configure(maxima.expect("it was checked with the other keys"));
         });
         limits
+    }
+
+    /// The memory from which default limits are derived. In a cluster that release 1.0 has founded, every
+    /// node counts as large, so that an upgrade rejects nothing that worked before.
+    pub fn memory_bytes(&self) -> usize {
+        self.memory_bytes.load(Ordering::Relaxed)
     }
 
     pub fn configure(&self, maxima: Maxima) {

@@ -2,6 +2,7 @@
 //! settings.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 
@@ -17,11 +18,18 @@ pub struct LiveConfig {
     started: Arc<BrokerConfig>,
     current: RwLock<Arc<BrokerConfig>>,
     subscribers: Mutex<Vec<Subscriber>>,
+    /// A copy of [`MetadataImage::has_scaled_limits`]. Subscribers are called when it changes.
+    pub(crate) has_scaled_limits: Arc<AtomicBool>,
 }
 
 impl LiveConfig {
     pub fn new(started: Arc<BrokerConfig>) -> Self {
-        Self { current: RwLock::new(started.clone()), started, subscribers: Mutex::default() }
+        Self {
+            current: RwLock::new(started.clone()),
+            started,
+            subscribers: Mutex::default(),
+            has_scaled_limits: Arc::default(),
+        }
     }
 
     pub fn get(&self) -> Arc<BrokerConfig> {
@@ -38,7 +46,9 @@ impl LiveConfig {
 
     /// Applies a change of the cluster's metadata.
     pub fn follow(&self, before: &MetadataImage, image: &MetadataImage) {
-        if Arc::ptr_eq(&image.cluster_config, &before.cluster_config)
+        let was_scaled = self.has_scaled_limits.swap(image.has_scaled_limits, Ordering::Relaxed);
+        if was_scaled == image.has_scaled_limits
+            && Arc::ptr_eq(&image.cluster_config, &before.cluster_config)
             && Arc::ptr_eq(&image.broker_configs, &before.broker_configs)
         {
             return;

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use vltava_protocol::ids::NodeId;
 use vltava_storage::ids::ReplicaId;
 
-use super::MetadataImage;
 use super::image::{Contradiction, PartitionImage, TopicImage};
 use super::records::{Counters, MetadataRecord, PartitionState};
 use super::statements::Statement;
 use super::workers::Worker;
+use super::{ClusterVersion, MetadataImage};
 
 /// The maximum number of ACL rules in one record of a snapshot.
 const ACLS_PER_RECORD_MAX: usize = 1_000;
@@ -38,8 +38,11 @@ impl MetadataImage {
                 unknown_replicas: self.unknown_ids.iter().map(|ids| (ids.start, ids.end)).collect(),
             }),
             MetadataRecord::Cluster { id: self.cluster_id.clone() },
-            MetadataRecord::Version { version: self.version },
         ];
+        // As in the original log, the version of an upgraded cluster comes after its nodes.
+        let is_upgraded = self.version >= ClusterVersion::V6 && !self.has_scaled_limits;
+        let version = Some(MetadataRecord::Version { version: self.version });
+        let (founded, upgraded) = if is_upgraded { (None, version) } else { (version, None) };
         let brokers = self.brokers.iter().map(|(node, info)| MetadataRecord::Broker {
             node: node.0,
             host: info.host.clone(),
@@ -97,7 +100,8 @@ impl MetadataImage {
         let schema_ids = (highest > 0).then_some(MetadataRecord::SchemaIds { highest });
         let last = topics.chain(configs).chain(resources).chain(access).chain(statements);
         let last = schema_ids.into_iter().chain(last).chain(self.owner_records()).chain(audit);
-        first.into_iter().chain(brokers).chain([controllers]).chain(last)
+        let first = first.into_iter().chain(founded).chain(brokers).chain(upgraded);
+        first.chain([controllers]).chain(last)
     }
 
     pub(super) fn set_counters(&mut self, counters: Counters) {
@@ -185,7 +189,6 @@ mod tests {
     use vltava_storage::log::next_after_loss;
 
     use super::*;
-    use crate::ClusterVersion;
     use crate::config::resource::ResourceKind;
     use crate::security::Operation;
     use crate::security::acl::{AclBinding, PatternType, Permission, ResourceType};
@@ -282,14 +285,17 @@ mod tests {
 
     #[test]
     fn snapshot_rebuilds_the_same_image() {
-        let image = image();
-        let mut again = MetadataImage::default();
-        for (offset, record) in (image.applied.0..).zip(image.snapshot()) {
-            let written = MetadataRecord::decode(&record.encode()).unwrap();
-            again.apply(Offset(offset), written).unwrap();
+        for has_scaled_limits in [false, true] {
+            let mut image = image();
+            image.has_scaled_limits = has_scaled_limits;
+            let mut again = MetadataImage::default();
+            for (offset, record) in (image.applied.0..).zip(image.snapshot()) {
+                let written = MetadataRecord::decode(&record.encode()).unwrap();
+                again.apply(Offset(offset), written).unwrap();
+            }
+            again.applied = image.applied;
+            assert_eq!(again, image);
         }
-        again.applied = image.applied;
-        assert_eq!(again, image);
     }
 
     #[test]

@@ -170,7 +170,7 @@ pub(super) fn serve(
             tls,
             needs_login: listener.needs_login,
             login_timeout,
-            memory_bytes: node.resources.bytes(),
+            memory_bytes: node.limits.memory_bytes(),
             quotas: Some(node.quotas.clone()),
             failures: node.partitions.log_dir().failures.clone(),
         };

@@ -138,7 +138,7 @@ pub fn start(
         Served::Registry => (32, Vec::new(), SealedTopics::new()),
     };
     let most = usize::try_from(descriptors / share).unwrap_or(usize::MAX);
-    let most = most.min(access.resources().bytes() / MEMORY_PER_CONNECTION);
+    let most = most.min(access.limits().memory_bytes() / MEMORY_PER_CONNECTION);
     let config = HttpConfig {
         connections_max: most.clamp(1, CONNECTIONS_MAX),
         header_timeout: HEADER_TIMEOUT,

@@ -9,7 +9,7 @@ pub const USER_PREFIX: &str = "user.max.";
 /// The key with the values for single users.
 pub const OVERRIDES: &str = "user.max.overrides";
 /// From this `memory.bytes` on, the limits have their full defaults.
-const FULL_MEMORY_BYTES: usize = 2 << 30;
+pub(crate) const FULL_MEMORY_BYTES: usize = 2 << 30;
 /// By default, a user may have one producer for this many bytes of `memory.bytes`. The structures of a
 /// producer add up to about a tenth of that, on each replica.
 const MEMORY_PER_PRODUCER: usize = 4 << 10;
@@ -171,10 +171,30 @@ fn parse_overrides(text: &str) -> Result<BTreeMap<String, BTreeMap<Limit, usize>
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
     use crate::config::broker::broker_key;
     use crate::config::broker::tests::flags;
     use crate::config::settings::Settings;
+    use crate::limits::UserLimits;
+    use crate::live_config::LiveConfig;
+    use crate::records::MetadataRecord;
+    use crate::{ClusterVersion, MetadataImage};
+
+    #[test]
+    fn small_node_has_lower_defaults_only_in_a_cluster_founded_with_version_6() {
+        for (version, expected) in [(ClusterVersion::FIRST, 10_000), (ClusterVersion::V6, 500)] {
+            let settings = Settings::collect(None, [], &[]).unwrap().settings;
+            let config = LiveConfig::new(Arc::new(BrokerConfig::new(flags(), settings).unwrap()));
+            let limits = UserLimits::following(&config, 512 << 20);
+            let before = MetadataImage::default();
+            let mut image = before.clone();
+            image.apply(image.applied, MetadataRecord::Version { version }).unwrap();
+            config.follow(&before, &image);
+            assert_eq!(limits.max(Limit::Connections, "shop"), expected);
+        }
+    }
 
     #[test]
     fn small_node_lowers_only_the_limits_that_are_not_set() {
