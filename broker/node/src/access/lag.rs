@@ -2,6 +2,9 @@
 //!
 //! A node measures the partitions of which it has a replica, and asks the leaders of the others. This reads
 //! files and waits for other nodes, so it must run on a thread that may block.
+//!
+//! All positions of a call have one budget for decompression, so that one user's compressed batches cannot
+//! delay the node's statistics. Beyond it, a record counts as being as old as the newest one of its batch.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,13 +49,14 @@ pub fn lags(
     let mut elsewhere: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
     let mut lags = Vec::with_capacity(positions.len());
     let image = node.follower.image();
+    let mut inflater = Inflater::default();
     for (at, (tp, offset)) in positions.iter().enumerate() {
         let leader =
             image.topic(&tp.topic).and_then(|it| node.peers.leaders.get(it.id, tp.partition));
         let leader = leader.map(|leader| leader.node);
         let other = leader.filter(|it| *it != node.node_id && node.peers.is_alive(*it));
         // Only the leader has the arrival times of records.
-        let lag = lag_here(node, tp, *offset, with_times && other.is_none());
+        let lag = lag_here(node, tp, *offset, with_times && other.is_none(), &mut inflater);
         if let Some(other) = other.filter(|_| with_times || lag.is_none()) {
             elsewhere.entry(other).or_default().push(at);
         }
@@ -84,12 +88,20 @@ pub fn lags(
 
 /// Returns the lags that another node has requested, in the order of the request.
 pub fn lags_here(node: &Node, request: &Lags) -> Vec<Option<Lag>> {
-    let lag = |(tp, offset): &(_, _)| lag_here(node, tp, *offset, request.with_times);
+    let mut inflater = Inflater::default();
+    let lag =
+        |(tp, offset): &(_, _)| lag_here(node, tp, *offset, request.with_times, &mut inflater);
     request.of.iter().take(POSITIONS_MAX).map(lag).collect()
 }
 
 /// The lag of a position; `None` without a local replica.
-fn lag_here(node: &Node, tp: &TopicPartition, offset: Offset, with_time: bool) -> Option<Lag> {
+fn lag_here(
+    node: &Node,
+    tp: &TopicPartition,
+    offset: Offset,
+    with_time: bool,
+    inflater: &mut Inflater,
+) -> Option<Lag> {
     let partition = node.partitions.get(&tp.topic, tp.partition)?;
     let (view, now) = (partition.view(), node.clock.now());
     // A client can commit any number.
@@ -102,7 +114,7 @@ fn lag_here(node: &Node, tp: &TopicPartition, offset: Offset, with_time: bool) -
         let oldest = if lag.lost > 0 { Some(offset) } else { lag.next_record };
         lag.ms = oldest.and_then(|oldest| {
             let stay = partition.stay(oldest).filter(|_| oldest < lag.end_offset);
-            let age = age(&view, oldest, now).inspect_err(report).ok()??;
+            let age = age(&view, oldest, now, inflater).inspect_err(report).ok()??;
             Some(stay.map_or(age, |stay| stay.waited(age)))
         });
     }
@@ -147,16 +159,26 @@ fn next_record(view: &ReadView, offset: Offset) -> Result<Option<Offset>, ReadEr
 }
 
 /// The age of the record at `offset`.
-fn age(view: &ReadView, offset: Offset, now: Timestamp) -> Result<Option<i64>, ReadError> {
+fn age(
+    view: &ReadView,
+    offset: Offset,
+    now: Timestamp,
+    inflater: &mut Inflater,
+) -> Result<Option<i64>, ReadError> {
     if offset >= view.high_watermark {
         return Ok(Some(0));
     }
-    let timestamp = timestamp_at(view, offset)?.filter(|&timestamp| timestamp != Timestamp::NONE);
+    let timestamp =
+        timestamp_at(view, offset, inflater)?.filter(|&timestamp| timestamp != Timestamp::NONE);
     Ok(timestamp.map(|timestamp| now.0.saturating_sub(timestamp.0).max(0)))
 }
 
 /// The time of the first record at or after `offset`.
-fn timestamp_at(view: &ReadView, offset: Offset) -> Result<Option<Timestamp>, ReadError> {
+fn timestamp_at(
+    view: &ReadView,
+    offset: Offset,
+    inflater: &mut Inflater,
+) -> Result<Option<Timestamp>, ReadError> {
     let from = offset.max(view.log_start_offset);
     let first = view.scan(from..view.high_watermark, 1, PageCache::Fill).next();
     let Some(batch) = first.transpose()? else { return Ok(None) };
@@ -164,9 +186,8 @@ fn timestamp_at(view: &ReadView, offset: Offset) -> Result<Option<Timestamp>, Re
     if header.attributes.timestamp_type() == TimestampType::LogAppendTime {
         return Ok(Some(header.max_timestamp));
     }
-    let mut inflater = Inflater::default();
     let Ok(records) = inflater.records(&batch) else {
-        // The batch is too large to decompress for a statistic.
+        // The batch exceeds what is left of the budget.
         return Ok(Some(header.max_timestamp));
     };
     let mut records = records.map_while(Result::ok);

@@ -229,9 +229,12 @@ fn attack(
 fn flood(broker: &Broker, over_http: &HttpAttacks<'_>, duration: Duration) -> Tested {
     let (begun, mut slowest, mut round) = (Instant::now(), Duration::ZERO, 0_usize);
     let (mut outcome, mut mib): (Tested, Vec<u64>) = (Ok(()), Vec::new());
+    let mut slowest_http = Duration::ZERO;
     while begun.elapsed() < duration {
         round += 1;
+        let round_begun = Instant::now();
         let started = over_http.flood(round).and_then(|floods| {
+            slowest_http = slowest_http.max(round_begun.elapsed());
             let handshakes = begin_handshakes(broker)?;
             slowest = slowest.max(log_in_as_administrator(broker)?);
             Ok((floods, handshakes))
@@ -243,6 +246,9 @@ fn flood(broker: &Broker, over_http: &HttpAttacks<'_>, duration: Duration) -> Te
             outcome = outcome.and(Err(failed));
         }
     }
+    println!(
+        "starting the floods and serving the others over HTTP took at most {slowest_http:.1?}"
+    );
     println!("RssAnon in MiB after each round: {mib:?}");
     println!("the administrator logged in and got /health in at most {slowest:.1?}");
     outcome
