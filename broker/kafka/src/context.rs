@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use vltava_metadata::config::BrokerConfig;
-use vltava_metadata::limits::{UserLimits, scaled};
+use vltava_metadata::limits::UserLimits;
 use vltava_node::access::{Access, Endpoint};
 use vltava_node::controller::producer_ids::ProducerIds;
 use vltava_node::resources::{Pool, PoolLimits, cores};
@@ -83,10 +83,10 @@ pub struct Shared {
     pub patterns: Pool,
     pub sessions: Sessions,
     pub backlogs: Backlogs,
-    /// The largest request that the node's memory allows a user with limits, in bytes.
-    pub user_request_bytes_max: usize,
+    /// The limit for one request of a user with limits.
+    pub user_request: SizeLimit,
     /// The same for a response.
-    pub user_response_bytes_max: usize,
+    pub user_response: SizeLimit,
     /// The latest Metadata response with all topics. It depends on the version and on the address at which
     /// the client reaches this node.
     pub all_topics: ResponseCache<(i16, Option<Endpoint>)>,
@@ -98,6 +98,18 @@ pub struct Shared {
     pub otlp: Otlp,
 }
 
+/// A size that is a part of the node's memory, unless the operator has set it.
+#[derive(Debug)]
+pub struct SizeLimit {
+    divisor: Option<usize>,
+}
+
+impl SizeLimit {
+    pub(crate) fn bytes(&self, limits: &UserLimits) -> usize {
+        self.divisor.map_or(usize::MAX, |divisor| limits.memory_bytes() / divisor)
+    }
+}
+
 impl Shared {
     /// Creates the state at the start of the node. `seed` is for the ids of fetch sessions.
     pub fn new(
@@ -107,16 +119,14 @@ impl Shared {
         seed: u64,
     ) -> Self {
         let slots = usize::try_from(config.max_incremental_fetch_session_cache_slots).unwrap_or(0);
-        let basis_bytes = limits.memory_bytes();
-        let partitions_max = scaled(PARTITIONS_MAX as i64, basis_bytes) as usize;
         let cores = cores();
         let total = LONG_REQUESTS_PER_CORE * cores;
         let per_user = (memory_bytes / MEMORY_PER_LONG_REQUEST).min(total / 2);
-        let unless_set = |key: &'static str, divisor: usize| {
-            if config.settings.get(key).is_some() { usize::MAX } else { basis_bytes / divisor }
+        let unless_set = |key: &'static str, divisor: usize| SizeLimit {
+            divisor: config.settings.get(key).is_none().then_some(divisor),
         };
         Self {
-            fetch_sessions: FetchSessions::new(slots, partitions_max, seed)
+            fetch_sessions: FetchSessions::new(slots, PARTITIONS_MAX, seed)
                 .reporting_to(limits.clone()),
             share_sessions: ShareSessions::new(limits),
             producer_ids: ProducerIds::default(),
@@ -125,8 +135,8 @@ impl Shared {
             patterns: Pool::new(cores.div_ceil(2)),
             sessions: Sessions::default(),
             backlogs: Backlogs::default(),
-            user_request_bytes_max: unless_set("socket.request.max.bytes", REQUEST_DIVISOR),
-            user_response_bytes_max: unless_set("socket.response.max.bytes", RESPONSE_DIVISOR),
+            user_request: unless_set("socket.request.max.bytes", REQUEST_DIVISOR),
+            user_response: unless_set("socket.response.max.bytes", RESPONSE_DIVISOR),
             all_topics: ResponseCache::default(),
             awaited_coordinators: Default::default(),
             faults: None,
@@ -271,8 +281,9 @@ impl RequestContext {
     /// The whole budget for the response to this request.
     pub fn response_budget(&self) -> ResponseBudget {
         let mut bytes_max = self.config().socket_response_max_bytes.unsigned_abs() as usize;
-        if bytes_max > self.shared.user_response_bytes_max && self.access.sender().is_limited {
-            bytes_max = self.shared.user_response_bytes_max;
+        let of_user = self.shared.user_response.bytes(self.access.limits());
+        if bytes_max > of_user && self.access.sender().is_limited {
+            bytes_max = of_user;
         }
         ResponseBudget::new(self.api, self.response_version(), bytes_max)
     }

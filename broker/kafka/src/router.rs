@@ -136,7 +136,11 @@ impl Service for Router {
         }
         let of_api = handlers::request_bytes_max(api_key);
         let is_limited = self.backlog.is_some();
-        if is_limited { of_api.min(self.shared.user_request_bytes_max) } else { of_api }
+        if is_limited {
+            of_api.min(self.shared.user_request.bytes(self.access.limits()))
+        } else {
+            of_api
+        }
     }
 
     fn begin(&mut self, frame: &Bytes, idle: bool) -> Option<Boxed<Stage>> {

@@ -16,6 +16,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::{Id, JoinHandle, JoinSet};
 use tracing::{debug, error, info, warn};
 use vltava_metadata::config::value::ConnectionsPerIp;
+use vltava_metadata::limits::UserLimits;
 use vltava_metadata::security::{Caller, Principal};
 use vltava_node::access::Access;
 use vltava_node::access::handshakes::Handshakes;
@@ -98,8 +99,8 @@ pub struct ListenerSecurity {
     pub needs_login: bool,
     /// How long a client may take for the TLS handshake and the login.
     pub login_timeout: Duration,
-    /// The memory from which default limits are derived. It limits the number of clients that are logging in.
-    pub memory_bytes: usize,
+    /// The number of clients that are logging in is derived from [`UserLimits::memory_bytes`].
+    pub limits: Arc<UserLimits>,
     /// Limits the rate of new connections (KIP-612).
     pub quotas: Option<Arc<ClientQuotas>>,
     /// Where the listener notes that it cannot accept connections.
@@ -448,7 +449,7 @@ impl Acceptor {
         let all = self.limits.borrow().connections_max;
         let others = self.connections.len().saturating_sub(self.unauthenticated_limit.count());
         let most = (all / 4).min(all.saturating_sub(others) / 2);
-        let by_memory = self.security.memory_bytes / MEMORY_PER_UNAUTHENTICATED;
+        let by_memory = self.security.limits.memory_bytes() / MEMORY_PER_UNAUTHENTICATED;
         let most = most.min(by_memory).clamp(2, UNAUTHENTICATED_MAX);
         let is_same: &dyn Fn(&IpAddr) -> bool = &|other| *other == ip;
         let admitted =

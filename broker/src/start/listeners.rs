@@ -170,7 +170,7 @@ pub(super) fn serve(
             tls,
             needs_login: listener.needs_login,
             login_timeout,
-            memory_bytes: node.limits.memory_bytes(),
+            limits: node.limits.clone(),
             quotas: Some(node.quotas.clone()),
             failures: node.partitions.log_dir().failures.clone(),
         };

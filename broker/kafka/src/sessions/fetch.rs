@@ -27,7 +27,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
-use vltava_metadata::limits::{Exceeded, Limit, UserLimits};
+use vltava_metadata::limits::{Exceeded, Limit, UserLimits, scaled};
 use vltava_metadata::security::Principal;
 use vltava_protocol::error_code::ErrorCode;
 use vltava_protocol::ids::{
@@ -186,11 +186,15 @@ pub struct FetchAnswer {
 impl FetchSessions {
     /// Creates a cache for `slots` sessions (`max.incremental.fetch.session.cache.slots`). `seed` is for
     /// random session ids, so that clients of an earlier process do not hit the sessions of others.
-    /// All sessions together have at most `partitions_max` partitions.
+    /// All sessions together have at most `partitions_max` partitions, or fewer on a small node.
     pub fn new(slots: usize, partitions_max: usize, seed: u64) -> Self {
         let ids = ChaCha8Rng::seed_from_u64(seed);
         let table = Table { slots: HashMap::new(), partitions: 0, ids };
         Self { slots, partitions_max, table: Mutex::new(table), limits: Arc::default() }
+    }
+
+    fn partitions_max(&self) -> usize {
+        scaled(self.partitions_max as i64, self.limits.memory_bytes()) as usize
     }
 
     /// The same cache, which notes there when it has no room for a session.
@@ -251,7 +255,7 @@ impl FetchSessions {
             session.order.values().map(|cached| cached.fetch.clone()).collect();
         drop(session);
         // A session that has not grown stays within the limit.
-        let most = if size > before { self.partitions_max } else { usize::MAX };
+        let most = if size > before { self.partitions_max() } else { usize::MAX };
         if !can_be_kept || !self.table.lock().used(session_id, &shared, now, (size, most)) {
             let ended = self.table.lock().remove(session_id);
             drop(ended);
@@ -289,7 +293,7 @@ impl FetchSessions {
         let size = session.order.len();
         let mut table = self.table.lock();
         // Dropped after unlocking, because the sessions may be large.
-        let most = (self.slots, self.partitions_max);
+        let most = (self.slots, self.partitions_max());
         let evicted = table.evict_for(now, size, most);
         let Some(evicted) = evicted.or_else(|| table.evict_fairly(&owner, size, most)) else {
             let (limit, user, max) = (Limit::FetchSessions, owner.name().to_owned(), self.slots);
@@ -304,7 +308,7 @@ impl FetchSessions {
         table.slots.insert(id, slot);
         table.partitions += size;
         assert!(table.slots.len() <= self.slots, "sessions stay within their slots");
-        assert!(table.partitions <= self.partitions_max, "and their partitions within theirs");
+        assert!(table.partitions <= most.1, "and their partitions within theirs");
         drop(table);
         drop(evicted);
         Some(id)
