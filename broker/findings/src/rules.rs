@@ -384,8 +384,8 @@ fn work_failing(id: i32, line: &str, commands: &Commands) -> (String, Step) {
         let log = step("For the cause, see its log:", "journalctl -u vltava".to_owned());
         return (format!("Background work on node {id} keeps failing"), log);
     }
-    let advice = "Reduce its load, or raise memory.bytes and restart it. To see its settings:";
-    let settings = commands.plain(&format!("config describe broker {id}"));
+    let advice = "Reduce its load, or raise memory.bytes and restart it. To see the current value:";
+    let settings = commands.plain(&format!("config describe broker {id} --key memory.bytes"));
     (format!("Node {id} is short of memory"), step(advice, settings))
 }
 

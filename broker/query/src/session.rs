@@ -271,8 +271,9 @@ impl Session {
         })?;
         let pool = self.access().memory(Use::Queries);
         let memory = self.wait(pool.reserve(bytes, deadline))?.map_err(|exhausted| {
-            let help = "try again, use another node, or raise memory.bytes";
-            Stop::failed(format!("{exhausted} bytes of memory for queries"), help)
+            let help = "end another query, use another node, or raise memory.bytes";
+            let cause = "other open queries hold the memory that this one needs";
+            Stop::failed(format!("{cause}: {exhausted} bytes"), help)
         })?;
         Ok(Place { _permit: permit, _memory: memory })
     }

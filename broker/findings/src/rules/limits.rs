@@ -80,7 +80,8 @@ fn user(limits: &[(i32, &LimitStats)], commands: &Commands) -> Option<Finding> {
     } else {
         step(
             format!("If the user needs that much, {advice}. To see the current values:"),
-            commands.plain(&format!("config describe broker {node}")),
+            commands
+                .plain(&format!("config describe broker {node} --key {setting} --key {OVERRIDES}")),
         )
     };
     Some(Finding {

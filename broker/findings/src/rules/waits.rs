@@ -1,4 +1,4 @@
-//! Pipelines whose tasks have not stopped, but cannot continue.
+//! Pipelines whose tasks have not stopped, but are blocked or throttled.
 
 use super::{About, Commands, Finding, Level, OUTAGE_MS, Rule, step};
 use crate::stats::{NodeStats, PipelineState, PipelineStats, PipelineWait, WaitKind};
@@ -43,7 +43,7 @@ pub(super) fn waiting(pipeline: &PipelineStats, commands: &Commands) -> Option<F
     Some(Finding {
         level: if waits.iter().any(is_outage) { Level::Warning } else { Level::Info },
         rule: Rule::PipelineWaits,
-        title: format!("Pipeline {} cannot continue", name(&pipeline.name)),
+        title: format!("Pipeline {} is waiting", name(&pipeline.name)),
         cause: format!("Its tasks have waited for up to {longest}: {causes}."),
         steps,
         about: About::Pipeline(pipeline.name.clone()),

@@ -53,6 +53,12 @@ pub async fn handle(
     request: DescribeConfigsRequest,
 ) -> Result<DescribeConfigsResponse, CloseCause> {
     let metadata = cx.metadata();
+    let encode = |mut described: Described| {
+        if let Described::Key(entry) = &mut described {
+            cx.resolve_default(entry);
+        }
+        on_the_wire(described, &request)
+    };
     let answer = |resource: &DescribeConfigsResource| {
         let answer = DescribeConfigsResult::default()
             .with_resource_type(resource.resource_type)
@@ -66,9 +72,9 @@ pub async fn handle(
         let image = metadata.image(Operation::DescribeConfigs, target);
         let image = image.map_err(|code| (code, String::new()));
         match image.and_then(|image| entries(image, cx.config(), resource)) {
-            Ok(entries) => answer.with_error_message(Some(StrBytes::default())).with_configs(
-                entries.into_iter().map(|entry| on_the_wire(entry, &request)).collect(),
-            ),
+            Ok(entries) => answer
+                .with_error_message(Some(StrBytes::default()))
+                .with_configs(entries.into_iter().map(encode).collect()),
             Err((code, message)) => {
                 cx.count(code);
                 answer

@@ -49,7 +49,7 @@ impl ClusterQuery for SettingsQuery {
         let (access, metadata) = (collector.access(), collector.access().metadata());
         let image = metadata.image(Operation::DescribeConfigs, self.resource()).ok()?;
         let layers = image.layers(access.node_id(), &access.config().settings);
-        let entries = match self.kind {
+        let mut entries: Vec<Entry> = match self.kind {
             Kind::Topic => topic_entries(&image.topic(&self.name)?.config, &layers).collect(),
             Kind::Group => {
                 let own = image.resource_configs.get(&(ResourceKind::Group, self.name.clone()));
@@ -57,6 +57,9 @@ impl ClusterQuery for SettingsQuery {
             }
             Kind::Node => broker_entries(&layers),
         };
+        for entry in &mut entries {
+            access.resolve_default(entry);
+        }
         Some(entries.into_iter().map(Setting::new).collect())
     }
 }

@@ -133,6 +133,7 @@ fn restrict_to_own_resources(stats: &mut NodeStats, metadata: &Metadata<'_>) {
             replace(&mut pipeline.stopped, STATEMENT_HIDDEN);
         }
         hide_in_pipeline(pipeline, &sees_topic);
+        hide_waits(pipeline, metadata);
         if metadata.hides_statement(&pipeline.name) {
             replace(&mut pipeline.stopped, STATEMENT_HIDDEN);
             pipeline.nodes.clear();
@@ -191,22 +192,10 @@ fn hide_in_group(group: &mut GroupStats, sees_topic: &dyn Fn(&str) -> bool) {
 /// Removes or replaces the topics for which `sees_topic` is false in the statistics of a pipeline.
 fn hide_in_pipeline(pipeline: &mut PipelineStats, sees_topic: &dyn Fn(&str) -> bool) {
     let PipelineStats {
-        reads,
-        writes,
-        waits,
-        statement,
-        fails_at,
-        jumps,
-        dead_letter_topic,
-        nodes,
-        ..
+        reads, writes, statement, fails_at, jumps, dead_letter_topic, nodes, ..
     } = pipeline;
     reads.retain(|topic| sees_topic(topic));
     writes.retain(|topic| sees_topic(topic));
-    let waits = waits.iter_mut().filter(|wait| wait.kind != WaitKind::Worker);
-    for wait in waits.filter(|wait| !sees_topic(&wait.topic)) {
-        (wait.topic, wait.cause) = (TOPIC_HIDDEN.to_owned(), WAIT_HIDDEN.to_owned());
-    }
     let empty = statement.get_mut().and_then(|it| it.empty_partition.as_mut());
     if let Some((topic, _)) = empty.filter(|(topic, _)| !sees_topic(topic)) {
         TOPIC_HIDDEN.clone_into(topic);
@@ -216,6 +205,14 @@ fn hide_in_pipeline(pipeline: &mut PipelineStats, sees_topic: &dyn Fn(&str) -> b
     dead_letter_topic.take_if(|topic| !sees_topic(topic));
     for node in nodes {
         node.topic.take_if(|topic| !sees_topic(topic));
+    }
+}
+
+/// Replaces the cause of each wait whose topic is also hidden in the status of the pipeline.
+fn hide_waits(pipeline: &mut PipelineStats, metadata: &Metadata<'_>) {
+    let waits = pipeline.waits.iter_mut().filter(|wait| wait.kind != WaitKind::Worker);
+    for wait in waits.filter(|wait| !sees_pipeline_topic(&wait.topic, metadata)) {
+        (wait.topic, wait.cause) = (TOPIC_HIDDEN.to_owned(), WAIT_HIDDEN.to_owned());
     }
 }
 
@@ -290,8 +287,8 @@ mod tests {
 
     use vltava_findings::rules::{Commands, findings};
     use vltava_findings::stats::{
-        Diagnosis, FailingKey, FieldType, PipelineJump, PipelineNode, QueueStats, RecordLoss,
-        RecordPosition, Stall, TransactionStats, UnevenTopic,
+        Diagnosis, FailingKey, FieldType, PipelineJump, PipelineNode, PipelineWait, QueueStats,
+        RecordLoss, RecordPosition, Stall, TransactionStats, UnevenTopic,
     };
     use vltava_metadata::MetadataImage;
     use vltava_metadata::records::MetadataRecord;
@@ -395,6 +392,18 @@ mod tests {
             assert_eq!(counts, (1, 1, 1));
             assert!(!format!("{stats:?}").contains("hidden"), "{stats:?}");
         });
+    }
+
+    #[test]
+    fn wait_names_an_internal_topic_unless_that_reveals_a_hidden_one() {
+        for (topic, is_hidden) in
+            [("in", true), ("__streams.shop.in", true), ("__repartition.shop.by-key", false)]
+        {
+            let waits = vec![PipelineWait { topic: topic.to_owned(), ..PipelineWait::default() }];
+            let mut pipeline = PipelineStats { waits, ..PipelineStats::default() };
+            as_tenant(|metadata| hide_waits(&mut pipeline, metadata));
+            assert_eq!(pipeline.waits[0].cause == WAIT_HIDDEN, is_hidden, "{topic}");
+        }
     }
 
     #[test]

@@ -1,6 +1,10 @@
-//! Reports the use of a node's memory, for the metrics and the console.
+//! Reports the use of a node's memory, and the defaults that depend on it.
 
 use serde::{Deserialize, Serialize};
+use vltava_metadata::config::describe::Entry;
+use vltava_metadata::config::key::Unit;
+use vltava_metadata::config::layers::{ConfigSource, Given};
+use vltava_metadata::limits::Limit;
 
 use super::Access;
 use crate::Node;
@@ -50,5 +54,29 @@ impl Access {
     /// The use of this node's memory. It needs no permission, because it names no user and no resource.
     pub fn memory_usage(&self) -> MemoryUsage {
         MemoryUsage::of(&self.node)
+    }
+
+    /// If the key of `entry` is not set and its default depends on memory, fills in this node's value.
+    pub fn resolve_default(&self, entry: &mut Entry) {
+        if entry.source != ConfigSource::Default {
+            return;
+        }
+        let (name, resources) = (entry.key.name, &self.node.resources);
+        let default = match name {
+            "memory.bytes" => Some(resources.bytes()),
+            "streams.state.memory.bytes" => Some(resources.pool(Use::PipelineState).total()),
+            "log.cleaner.dedupe.buffer.size" => Some(resources.pool(Use::Compaction).total()),
+            _ if entry.value.is_some() => None,
+            _ => {
+                let limit = Limit::ALL.iter().find(|limit| limit.setting() == name);
+                // No override has an empty user name.
+                limit.map(|limit| self.node.limits.max(*limit, ""))
+            }
+        };
+        if let Some(default) = default {
+            let value = default.to_string();
+            entry.value = Some(value.clone());
+            entry.given = vec![Given { name, value, source: entry.source, unit: Unit::Same }];
+        }
     }
 }

@@ -145,6 +145,10 @@ fn broker_configuration_is_changed_and_described() -> Tested {
     ] {
         assert!(all.contains(key), "{key}: {all}");
     }
+    if !broker.is_external() {
+        assert!(all.contains("default: memory.bytes = "), "{all}");
+        assert!(all.contains("default: user.max.partitions = "), "{all}");
+    }
     let of_cluster = |change: &[&str]| {
         let alter = [&["config", "alter", "cluster"], change].concat();
         on(&broker, &alter, "")

@@ -62,7 +62,7 @@ pub(crate) fn join_reads_from_other_nodes() -> Tested {
     await_output(
         &cluster,
         &["doctor", "--all", "--admin", &admin],
-        &["`pairs` cannot continue", cause],
+        &["`pairs` is waiting", cause],
     )?;
     transactional.commit_transaction(DEADLINE)?;
     await_pairs(&cluster, 600)?;
