@@ -25,6 +25,8 @@ const BYTES_AMPLE: usize = 8192 * MIB;
 const PARTS: usize = 64;
 /// The SQL pipelines of one owner process records on one thread per core, or on this many if that is more.
 const OWNER_THREADS_MIN: usize = 8;
+/// A node without this much memory for each of those threads has fewer. One record can take over 64 MiB.
+const MEMORY_PER_OWNER_THREAD: usize = 256 * MIB;
 /// Readers that wait for memory must not fill the blocking pool: a producer needs it to release that memory.
 const READERS: PoolLimits = PoolLimits { total: 128, per_user: 32, reserve: 0 };
 
@@ -117,7 +119,9 @@ impl Resources {
             let total = own_setting(of).unwrap_or((bytes / PARTS * parts).min(bytes_max));
             Pool::with_limits(of.limits(total))
         });
-        let per_user = cores().max(OWNER_THREADS_MIN);
+        let by_memory = (bytes / MEMORY_PER_OWNER_THREAD).max(2);
+        let per_user =
+            if by_memory < OWNER_THREADS_MIN { by_memory } else { cores().max(OWNER_THREADS_MIN) };
         let task_threads =
             Pool::with_limits(PoolLimits { total: usize::MAX, per_user, reserve: 0 });
         Self {
@@ -232,5 +236,14 @@ mod tests {
         let queries = [Some("ada"), Some("ada"), Some("bob"), Some("eve"), None].map(start);
         assert_eq!(queries.each_ref().map(Result::is_ok), [true, false, true, false, true]);
         assert_eq!(Resources::default().query_bytes(), 128 * MIB);
+    }
+
+    #[test]
+    fn small_node_gives_an_owner_fewer_threads() {
+        for (mib, expected) in [(256_usize, 2_usize), (512, 2), (1024, 4), (2048, 8)] {
+            let threads = Resources::divide(mib * MIB, |_| None).task_threads.of(Some("ada"));
+            let held = [(); 8].map(|()| threads.try_reserve(1));
+            assert_eq!(held.iter().flatten().count(), expected);
+        }
     }
 }
