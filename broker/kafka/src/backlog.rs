@@ -8,8 +8,10 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use vltava_metadata::limits::{Exceeded, Limit, UserLimits};
 use vltava_node::access::Access;
 use vltava_protocol::api::ApiKey;
@@ -25,6 +27,10 @@ const EXEMPT_APIS: [ApiKey; 4] = [
 ];
 /// The maximum size of an exempt request.
 const EXEMPT_BYTES_MAX: usize = 4 << 10;
+/// How often a request checks whether its user's backlog is still full.
+pub(crate) const BACKLOG_RETRY: Duration = Duration::from_millis(100);
+/// A user builds one listing at a time for this many bytes of its limit, and at least two.
+const LISTING_BYTES: usize = 8 << 20;
 
 /// The backlogs of all connected users.
 #[derive(Debug, Default)]
@@ -37,6 +43,7 @@ pub struct Backlog {
     bytes: AtomicUsize,
     bytes_max: usize,
     limits: Arc<UserLimits>,
+    listings: Arc<Semaphore>,
 }
 
 /// A part of a backlog. Dropping it removes that part.
@@ -67,7 +74,14 @@ impl Backlogs {
 
 impl Backlog {
     pub(crate) fn new(user: &str, bytes_max: usize, limits: Arc<UserLimits>) -> Arc<Self> {
-        Arc::new(Self { user: user.to_owned(), bytes: AtomicUsize::new(0), bytes_max, limits })
+        let listings = Arc::new(Semaphore::new((bytes_max / LISTING_BYTES).max(2)));
+        Arc::new(Self {
+            user: user.to_owned(),
+            bytes: AtomicUsize::new(0),
+            bytes_max,
+            limits,
+            listings,
+        })
     }
 
     /// Adds `bytes`, even beyond the limit.
@@ -79,6 +93,18 @@ impl Backlog {
     /// Whether the backlog is above its limit.
     pub(crate) fn is_full(&self) -> bool {
         self.bytes.load(Ordering::Relaxed) > self.bytes_max
+    }
+
+    /// Waits until the user may build another listing, and the backlog has room for it.
+    pub(crate) async fn admit_listing(&self) -> OwnedSemaphorePermit {
+        let permit = Arc::clone(&self.listings).acquire_owned().await.expect("it is never closed");
+        if self.is_full() {
+            self.count_delay();
+        }
+        while self.is_full() {
+            tokio::time::sleep(BACKLOG_RETRY).await;
+        }
+        permit
     }
 
     /// Counts a delayed request for the log, the metrics and the findings.
@@ -99,4 +125,24 @@ impl Drop for Charged {
 pub(crate) fn is_exempt(frame: &[u8]) -> bool {
     let api_key = frame.first_chunk().map_or(-1, |key| i16::from_be_bytes(*key));
     frame.len() <= EXEMPT_BYTES_MAX && EXEMPT_APIS.into_iter().any(|api| api as i16 == api_key)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn listing_waits_for_other_listings_and_for_a_full_backlog() {
+        let backlog = Backlog::new("eve", 100, Arc::new(UserLimits::default()));
+        let wait = Duration::from_secs(1);
+        let permits = [backlog.admit_listing().await, backlog.admit_listing().await];
+        assert!(timeout(wait, backlog.admit_listing()).await.is_err());
+        let unsent = backlog.charge(101);
+        drop(permits);
+        assert!(timeout(wait, backlog.admit_listing()).await.is_err());
+        drop(unsent);
+        assert!(timeout(wait, backlog.admit_listing()).await.is_ok());
+    }
 }

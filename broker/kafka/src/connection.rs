@@ -54,7 +54,7 @@ pub use self::outgoing::{OUTGOING_BYTES_MAX, Part};
 pub use self::socket::Socket;
 use self::timers::{Expired, Timers};
 pub(crate) use self::unix::do_not_pace;
-use crate::backlog::{Backlog, Charged, is_exempt};
+use crate::backlog::{BACKLOG_RETRY, Backlog, Charged, is_exempt};
 
 mod alarm;
 mod incoming;
@@ -77,8 +77,6 @@ pub const DRAIN_MS_MAX: u64 = 5_000;
 const UNCOUNTED_REQUESTS: usize = 5;
 /// The estimated memory of each further request. Handlers add to it for a request with many partitions.
 const REQUEST_BYTES: usize = 4 << 10;
-/// How often a request checks whether its user's backlog is still full.
-const BACKLOG_RETRY: Duration = Duration::from_millis(100);
 /// While the backlog is full, a client with more unsent bytes in it must read within [`UNREAD_TIMEOUT`].
 const UNREAD_BYTES_MAX: usize = 64 << 10;
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(5);

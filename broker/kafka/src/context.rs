@@ -5,13 +5,11 @@
 
 use std::net::SocketAddr;
 use std::ops::Deref;
-use std::sync::Arc;
-#[cfg(feature = "otlp")]
-use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use vltava_metadata::config::BrokerConfig;
 use vltava_metadata::limits::UserLimits;
@@ -218,6 +216,8 @@ pub struct RequestContext {
     /// Whether the handler holds one of the few permits in [`Shared::long_requests`]. Then it must not wait
     /// for as long as its client likes.
     pub is_long: bool,
+    /// The permit to build a listing, once the request has one.
+    pub listing: OnceLock<Arc<OwnedSemaphorePermit>>,
     /// The trace that the request belongs to.
     #[cfg(feature = "otlp")]
     pub trace_parent: OnceLock<TraceParent>,
@@ -250,6 +250,18 @@ impl RequestContext {
             return None;
         }
         Some(self.shared.backlogs.of(&self.access)?.charge(entries * ENTRY_BYTES))
+    }
+
+    /// Call this before building a *listing*: a response that can be far larger than its request, in a handler
+    /// that waits. Otherwise, all connections of a user could build one before the first is in the backlog.
+    /// The number of long requests is already limited.
+    pub(crate) async fn admit_listing(&self) {
+        if self.is_long || self.listing.get().is_some() {
+            return;
+        }
+        let Some(backlog) = self.shared.backlogs.of(&self.access) else { return };
+        let permit = backlog.admit_listing().await;
+        self.listing.get_or_init(|| Arc::new(permit));
     }
 
     /// The counters of this API.

@@ -323,6 +323,7 @@ impl Router {
             throttle: self.throttle.clone(),
             begun: Instant::now(),
             is_long: false,
+            listing: std::sync::OnceLock::new(),
             #[cfg(feature = "otlp")]
             trace_parent: std::sync::OnceLock::new(),
         }

@@ -44,6 +44,7 @@ async fn describe(cx: &RequestContext, group_id: &GroupId) -> DescribedGroup {
     let group = cx.group(Operation::Describe, group_id);
     match await_response(group.and_then(|group| group.submit(request))).await {
         GroupResponse::Describe(group) => {
+            cx.admit_listing().await;
             cx.count(group.error);
             encode(group, cx.api_version)
         }

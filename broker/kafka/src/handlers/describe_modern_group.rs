@@ -37,6 +37,7 @@ pub(super) async fn describe(
     let request = GroupRequest::DescribeModern(kind);
     let response = cx.group(Operation::Describe, group_id).and_then(|group| group.submit(request));
     let response = await_response(response).await;
+    cx.admit_listing().await;
     let metadata = cx.metadata();
     let described = match response {
         GroupResponse::DescribeModern(group) => {

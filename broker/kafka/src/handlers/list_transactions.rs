@@ -34,6 +34,7 @@ async fn list(
     cx: &RequestContext,
     request: &ListTransactionsRequest,
 ) -> Result<ListTransactionsResponse, ErrorCode> {
+    cx.admit_listing().await;
     let pattern = match request.transactional_id_pattern.as_deref() {
         None | Some("") => None,
         Some(pattern) => {

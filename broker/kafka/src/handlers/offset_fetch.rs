@@ -129,6 +129,7 @@ async fn fetch(
         GroupResponse::OffsetFetch(fetched) => fetched,
         other => return Ok(refuse(cx, group, failure(&other))),
     };
+    cx.admit_listing().await;
     let mut topics = Vec::with_capacity(fetched.len());
     match &group.topics {
         Some(asked) => {
