@@ -27,6 +27,11 @@ pub(crate) trait Scope {
         Ok(None)
     }
 
+    /// Counts the memory of a compiled regular expression, and fails if the statement has too much.
+    fn charge_bytes(&mut self, _span: Span, _bytes: usize) -> Result<(), SqlError> {
+        Ok(())
+    }
+
     /// What a path starts with, and how many of its names that takes. The rest are fields of that value.
     fn column(&mut self, path: &[Name]) -> Result<(Binding, usize), SqlError>;
 }
@@ -69,6 +74,8 @@ struct Code {
     span: Span,
     /// A text in quotes has no type yet: it is JSON where a function wants that.
     is_literal: bool,
+    /// The memory of the regular expression of this node, without those of its children.
+    regex_bytes: usize,
 }
 
 impl Code {
@@ -79,7 +86,14 @@ impl Code {
             label.push('…');
         }
         let is_literal = matches!(expr.kind, ExprKind::Text(_));
-        Self { steps: Vec::new(), depth: 1, label: label.into(), span: expr.span, is_literal }
+        Self {
+            steps: Vec::new(),
+            depth: 1,
+            label: label.into(),
+            span: expr.span,
+            is_literal,
+            regex_bytes: 0,
+        }
     }
 
     /// No steps, for the same expression.
@@ -168,7 +182,7 @@ impl Code {
     }
 
     /// Calls a function of the table.
-    fn function(self, function: &Function, mut args: Vec<Self>) -> Result<Self, SqlError> {
+    fn function(mut self, function: &Function, mut args: Vec<Self>) -> Result<Self, SqlError> {
         let mut params = Vec::new();
         for (index, arg) in args.iter_mut().enumerate() {
             params.push(arg.convert(function.param(index))?);
@@ -177,9 +191,11 @@ impl Code {
             Body::Plain(run) => Arc::new(move |values, arena| run(Args { values, arena })),
             Body::Prepared(prepare) => {
                 let constants: Vec<_> = args.iter().map(Self::as_constant).collect();
-                prepare(&constants).map_err(|(index, message, help)| {
+                let (run, bytes) = prepare(&constants).map_err(|(index, message, help)| {
                     SqlError::new(args.get(index).map_or(self.span, |arg| arg.span), message, help)
-                })?
+                })?;
+                self.regex_bytes = bytes;
+                run
             }
             Body::Special => unreachable!("the compiler has its own steps for it"),
         };
@@ -366,7 +382,18 @@ impl Compiler<'_> {
         for child in children(expr) {
             args.push(self.expr(child)?);
         }
-        combine(expr, function, args)
+        self.combine_charged(expr, function, args)
+    }
+
+    fn combine_charged(
+        &mut self,
+        expr: &Expr,
+        function: Option<&Function>,
+        args: Vec<Code>,
+    ) -> Result<Code, SqlError> {
+        let code = combine(expr, function, args)?;
+        self.scope.charge_bytes(expr.span, code.regex_bytes)?;
+        Ok(code)
     }
 
     fn path(&mut self, expr: &Expr, path: &[Name]) -> Result<Code, SqlError> {

@@ -129,10 +129,13 @@ pub(super) type Refusal = (usize, String, &'static str);
 pub(super) enum Body {
     Plain(Plain),
     /// Makes the function from those of its arguments that are constant.
-    Prepared(fn(&[Option<Value<'_>>]) -> Result<Run, Refusal>),
+    Prepared(fn(&[Option<Value<'_>>]) -> Result<Prepared, Refusal>),
     /// The compiler or the scope knows it by name.
     Special,
 }
+
+/// A function, and the bytes of its compiled regular expression.
+pub(super) type Prepared = (Run, usize);
 
 impl Function {
     pub(super) const fn new(names: &'static str, params: &'static [Param], run: Plain) -> Self {

@@ -11,7 +11,7 @@ use regex_syntax::hir::{Hir, HirKind};
 
 use super::functions::Param::{self, Text};
 use super::functions::text::to_case;
-use super::functions::{Args, Body, Function, Refusal};
+use super::functions::{Args, Body, Function, Prepared, Refusal};
 use super::{Outcome, Run};
 use crate::value::json::write_string;
 use crate::value::{Arena, Failure, Value};
@@ -46,7 +46,7 @@ type Constants<'s, 'a> = &'s [Option<Value<'a>>];
 const fn regex(
     name: &'static str,
     params: &'static [Param],
-    prepare: fn(Constants<'_, '_>) -> Result<Run, Refusal>,
+    prepare: fn(Constants<'_, '_>) -> Result<Prepared, Refusal>,
 ) -> Function {
     Function::with_body(name, params, Body::Prepared(prepare)).optional(1)
 }
@@ -117,7 +117,7 @@ fn prepare(
     flags_at: usize,
     known: &str,
     apply: Apply,
-) -> Result<Run, Refusal> {
+) -> Result<Prepared, Refusal> {
     let flags = constant(args, flags_at)?.unwrap_or_default();
     if let Some(flag) = flags.chars().find(|flag| !known.contains(*flag)) {
         let help = "i ignores case, and g replaces all matches";
@@ -126,7 +126,7 @@ fn prepare(
     build(constant(args, 1)?.unwrap_or_default(), flags, apply)
 }
 
-fn build(text: &str, flags: &str, apply: Apply) -> Result<Run, Refusal> {
+fn build(text: &str, flags: &str, apply: Apply) -> Result<Prepared, Refusal> {
     let invalid = |reason: &dyn std::fmt::Display| {
         // The last line has the reason; those before it repeat the expression.
         let reason = reason.to_string();
@@ -152,12 +152,14 @@ fn build(text: &str, flags: &str, apply: Apply) -> Result<Run, Refusal> {
         return Err(invalid(&"it has more than 9 groups: start the others with (?:"));
     }
     let (positions, length_max) = (positions(&hir), hir.properties().maximum_len());
+    let bytes = regex.memory_usage();
     let pattern = Pattern { regex, positions, length_max, is_global: flags.contains('g') };
-    Ok(Arc::new(move |values, arena| {
+    let run: Run = Arc::new(move |values, arena| {
         let args = Args { values, arena };
         arena.charge(args.text(0).len().saturating_mul(pattern.positions) / 2)?;
         apply(&pattern, args)
-    }))
+    });
+    Ok((run, bytes))
 }
 
 fn positions(hir: &Hir) -> usize {
@@ -236,7 +238,7 @@ fn translate(text: &str, ignores_case: bool) -> Result<String, String> {
     Ok(out)
 }
 
-fn similar_to(args: Constants<'_, '_>) -> Result<Run, Refusal> {
+fn similar_to(args: Constants<'_, '_>) -> Result<Prepared, Refusal> {
     let escape = constant(args, 2)?.unwrap_or("\\").chars().next();
     let mut symbols = constant(args, 1)?.unwrap_or_default().chars();
     let (mut regex, mut is_in_bracket) = ("^(?:".to_owned(), false);

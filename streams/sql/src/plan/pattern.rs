@@ -333,6 +333,10 @@ impl Match<'_, '_> {
 }
 
 impl Scope for Match<'_, '_> {
+    fn charge_bytes(&mut self, span: Span, bytes: usize) -> Result<(), SqlError> {
+        self.names.charge_bytes(span, bytes)
+    }
+
     fn substitute(&mut self, expr: &Expr) -> Result<Option<Binding>, SqlError> {
         reject_type_test(expr)?;
         let call = match &expr.kind {
@@ -367,6 +371,10 @@ impl Scope for Match<'_, '_> {
 }
 
 impl Scope for Argument<'_, '_, '_> {
+    fn charge_bytes(&mut self, span: Span, bytes: usize) -> Result<(), SqlError> {
+        self.outer.charge_bytes(span, bytes)
+    }
+
     fn substitute(&mut self, expr: &Expr) -> Result<Option<Binding>, SqlError> {
         reject_type_test(expr)?;
         self.outer.names.substitute(expr)

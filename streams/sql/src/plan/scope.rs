@@ -19,7 +19,7 @@ const DAY_MS: i64 = 86_400_000;
 const LISTED_MAX: usize = 30;
 /// The [work](Binder::charge) for a call, which may compute a constant or compile a pattern.
 const CALL_WORK: usize = 32;
-/// The bytes of an expression's text that count as one unit of work.
+/// The bytes of an expression's text, or of a compiled regular expression, that count as one unit of work.
 const BYTES_PER_WORK: usize = 16;
 
 /// The names that one clause of a `SELECT` can use.
@@ -231,6 +231,10 @@ impl<'s, 'a> Names<'s, 'a> {
 }
 
 impl Scope for Names<'_, '_> {
+    fn charge_bytes(&mut self, span: Span, bytes: usize) -> Result<(), SqlError> {
+        self.binder.charge(span, bytes / BYTES_PER_WORK)
+    }
+
     fn substitute(&mut self, expr: &Expr) -> Result<Option<Binding>, SqlError> {
         self.binder.charge(expr.span, 1)?;
         if let ExprKind::Path(path) = &expr.kind

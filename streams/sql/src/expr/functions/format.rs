@@ -9,7 +9,7 @@ use crate::value::time::{self, Civil, Cursor, DAY, HOUR, MINUTE, SECOND};
 use crate::value::{Decimal, Failure, Rounding, Value, Writer};
 
 pub(super) const FUNCTIONS: &[Function] = &[
-    Function::with_body("to_char", &[Any, Text], Body::Prepared(|args| Ok(prepare(args[1]))))
+    Function::with_body("to_char", &[Any, Text], Body::Prepared(|args| Ok((prepare(args[1]), 0))))
         .folded(),
     Function::new("to_timestamp", &[Text, Text], |args| match parse(args)? {
         (local, Some(offset)) => time::checked(local - offset).map(Value::Instant),
