@@ -10,6 +10,17 @@ use vltava_protocol::record::record::{Header, Headers};
 
 use crate::record::RawRecord;
 
+/// The largest buffer that [`free_if_large`] keeps.
+const BUFFER_BYTES_KEPT_MAX: usize = 64 << 10;
+
+/// Frees a buffer that one record has made large. Each task has its own, and may get no further record.
+#[inline]
+pub(crate) fn free_if_large(bytes: &mut Vec<u8>) {
+    if bytes.capacity() > BUFFER_BYTES_KEPT_MAX {
+        *bytes = Vec::new();
+    }
+}
+
 /// A key or value that is being written. It is null until something is written to it.
 ///
 /// The methods return nothing, so that a closure can end with one: `|order, key| key.text(order.value)`. To
@@ -25,6 +36,12 @@ impl Buffer {
     pub(crate) fn clear(&mut self) {
         self.bytes.clear();
         self.is_present = false;
+    }
+
+    /// See [`free_if_large`]. Clear the buffer before its next use.
+    #[inline]
+    pub(crate) fn free_if_large(&mut self) {
+        free_if_large(&mut self.bytes);
     }
 
     /// The bytes that were written; `None` is a null.
@@ -313,5 +330,15 @@ mod tests {
         );
         emitter.clear();
         assert_eq!(emitter.records().count(), 0);
+    }
+
+    #[test]
+    fn only_a_large_buffer_is_freed() {
+        for (length, is_kept) in [(100_usize, true), (1 << 20, false)] {
+            let mut buffer = Buffer::default();
+            buffer.text(&"x".repeat(length));
+            buffer.free_if_large();
+            assert_eq!(buffer.bytes.capacity() > 0, is_kept);
+        }
     }
 }

@@ -65,11 +65,14 @@ where
     ) -> Result<(), Fault> {
         self.value.clear();
         if let Err(reject) = (self.write)(record, &mut self.value) {
+            self.value.free_if_large();
             self.rejects.reject(&reject, next, cx);
             return Ok(());
         }
         let bytes = self.value.get();
         let value = self.format.view(bytes).map_err(|malformed| next.fault(malformed))?;
-        next.process(record.shorten().with_value(value, bytes), cx)
+        let done = next.process(record.shorten().with_value(value, bytes), cx);
+        self.value.free_if_large();
+        done
     }
 }

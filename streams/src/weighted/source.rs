@@ -24,6 +24,7 @@ use vltava_protocol::record::record::Headers;
 use super::changes::{Halt, read_number, read_part, write_change, write_number, write_part};
 use super::operator::{Call, Out, Progress, State, WeightedOperator};
 use super::stateless::ROW_BYTES_MAX;
+use crate::buffer::free_if_large;
 use crate::bugs::named::planted;
 use crate::format::Raw;
 use crate::record::{RawRecord, Record};
@@ -193,7 +194,10 @@ impl Operator<Raw, Raw> for SendRows {
         };
         self.entry.clear();
         entry.write(&mut self.entry);
-        self.send(&[&[0], key], raw, next, cx)
+        let sent = self.send(&[&[0], key], raw, next, cx);
+        free_if_large(&mut self.entry);
+        free_if_large(&mut self.bytes);
+        sent
     }
 
     /// A [`Notice`] arrives like a timer of the task itself.
