@@ -380,7 +380,13 @@ impl TaskNotes {
             return false;
         }
         let since = *self.suspected_since.get_or_insert_with(Instant::now);
-        since.elapsed() < SUSPECT_WAIT_MIN || since.elapsed() < SUSPECT_WAIT_MAX && !are_all_here()
+        since.elapsed() < SUSPECT_WAIT_MIN || self.awaits_nodes(are_all_here)
+    }
+
+    /// Whether [`Self::must_wait`] holds the task back because a node is missing.
+    pub(crate) fn awaits_nodes(&self, are_all_here: impl FnOnce() -> bool) -> bool {
+        self.suspected_since.is_some_and(|since| since.elapsed() < SUSPECT_WAIT_MAX)
+            && !are_all_here()
     }
 
     /// Clears the note, because its work is done.

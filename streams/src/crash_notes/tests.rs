@@ -295,6 +295,18 @@ fn kill_at_a_timer_blames_no_record_and_expires() {
 }
 
 #[test]
+fn task_knows_that_it_waits_for_a_missing_node() {
+    let file = File::default();
+    notes(&file.process(), 0).write((7, 8), None);
+    let mut task = notes(&file.process(), 0);
+    assert!(task.must_wait(Offset(7), Offset(7), NEVER, || false));
+    assert!(task.awaits_nodes(|| false));
+    assert!(!task.awaits_nodes(|| true));
+    assert!(!task.must_wait(Offset(8), Offset(8), NEVER, || false));
+    assert!(!task.awaits_nodes(|| false));
+}
+
+#[test]
 fn range_beyond_the_end_of_the_log_expires() {
     let file = File::default();
     notes(&file.process(), 0).write((7, 263), None);

@@ -420,6 +420,7 @@ impl TaskExecutor {
             self.task.unknown_topics().next().map(Cause::missing_output),
             is_unreadable.then(|| Cause::new(WaitReason::Unreadable, source, position.0)),
             self.rests_until.map(|_| Cause::new(WaitReason::CpuLimit, source, 0)),
+            Cause::crash(source, &self.notes, self.pipeline.access().as_ref()),
             self.schemas.cause(&self.task).filter(|_| !self.pipeline.is_paused()),
             Cause::transaction(source, &view, position).filter(|_| !self.pipeline.is_paused()),
         ];

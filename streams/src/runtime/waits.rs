@@ -9,9 +9,11 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use vltava_protocol::ids::{Offset, PartitionIndex, TopicName, TopicPartition};
+use vltava_protocol::version::ClusterVersion;
 
-use crate::log_access::View;
+use crate::crash_notes::TaskNotes;
 use crate::log_access::remote::ReadError;
+use crate::log_access::{LogAccess, View};
 
 /// Shorter waits are not reported.
 const REPORTED_MIN: Duration = Duration::from_secs(1);
@@ -67,6 +69,9 @@ pub enum WaitReason {
     SchemaRefused,
     /// It is the changelog from which the task restores its state.
     Restore,
+    /// A process has ended while the task read it, and a missing node may have crashed there, too. It needs
+    /// cluster version 6.
+    Crash,
     /// The task reads it, and is throttled: see [`Limits::cpu_share`](crate::Limits::cpu_share).
     CpuLimit,
     /// The task reads it, and a quota of the pipeline's owner is used up. It needs cluster version 6.
@@ -83,7 +88,7 @@ pub enum WaitReason {
 
 impl WaitReason {
     /// All reasons.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 22] = [
         Self::NoLeader,
         Self::Unreachable,
         Self::Unreadable,
@@ -99,6 +104,7 @@ impl WaitReason {
         Self::Registry,
         Self::SchemaRefused,
         Self::Restore,
+        Self::Crash,
         Self::CpuLimit,
         Self::Quota,
         Self::Capacity,
@@ -125,6 +131,7 @@ impl WaitReason {
             Self::Registry => "registry",
             Self::SchemaRefused => "schema_refused",
             Self::Restore => "restore",
+            Self::Crash => "crash",
             Self::CpuLimit => "cpu_limit",
             Self::Quota => "quota",
             Self::Capacity => "capacity",
@@ -191,6 +198,9 @@ impl fmt::Display for Wait {
                 )
             }
             WaitReason::Restore => write!(f, "state is being restored from {tp}"),
+            WaitReason::Crash => {
+                write!(f, "after a crash or kill, {tp} waits up to a minute for a missing node")
+            }
             WaitReason::CpuLimit => {
                 write!(f, "the pipeline's CPU limit throttles the reading of {tp}")
             }
@@ -224,6 +234,17 @@ impl Cause {
     pub(crate) fn missing_output(topic: &TopicName) -> Self {
         let tp = TopicPartition::new(topic.clone(), PartitionIndex(-1));
         Self { reason: WaitReason::MissingOutput, tp, progress: 0 }
+    }
+
+    /// The wait for missing nodes after a crash, if there is one. Nodes of release 1.0 cannot decode it.
+    pub(crate) fn crash(
+        tp: &TopicPartition,
+        notes: &[TaskNotes],
+        access: &dyn LogAccess,
+    ) -> Option<Self> {
+        let is_reported = notes.iter().any(|it| it.awaits_nodes(|| access.are_all_here()))
+            && access.cluster_version() >= ClusterVersion::V6;
+        is_reported.then(|| Self::new(WaitReason::Crash, tp, 0))
     }
 
     /// The open transaction at which a reader at `position` waits, if there is one.
