@@ -21,6 +21,7 @@ use crate::log_access::{Committed, Pending, Position};
 use crate::repartition::is_weighted;
 use crate::runtime::Pause;
 use crate::state::changelog;
+use crate::topology::timing;
 
 /// How far the start of a task has come. It counts as a standby until the end, so that the pipeline does not
 /// commit its offsets.
@@ -98,7 +99,11 @@ impl Start {
             let stale = planted(Bug::StaleStartOffset).then(|| status.committable());
             // The changes of a table must be neither skipped nor repeated.
             let reset = reset[at].filter(|_| !is_weighted(status.tp.topic.as_str()));
-            let position = reset.or(known[at]).or(stale).or(committed[at]);
+            // A topic that was created again has no offsets, so a restart has committed its end once more.
+            let is_start_repeated = cx.pipeline.program().start() == timing::Start::End
+                && changelog::is_recreated(cx.task.known(), &status.tp, status.access().topic_id());
+            let committed = committed[at].filter(|_| !is_start_repeated);
+            let position = reset.or(known[at]).or(stale).or(committed);
             let log_start = || Position::at(status.access().view().log_start_offset);
             let position = position.unwrap_or_else(log_start);
             let is_back = known[at].is_some_and(|known| position.offset < known.offset);

@@ -223,8 +223,14 @@ fn start_at_the_end_applies_only_once() {
     add(&log, &[1]);
     drop(start(naming(), &log, &runtime));
     add(&log, &[2]);
-    let _pipeline = start(naming(), &log, &runtime);
+    let pipeline = start(naming(), &log, &runtime);
     until("the second record", || log.values("out") == ["2 name"]);
+    drop(pipeline);
+    log.delete("in");
+    log.grow("in", 1);
+    add(&log, &[3]);
+    let _pipeline = start(naming(), &log, &runtime);
+    until("the record of the new topic", || log.values("out") == ["2 name", "3 name"]);
 }
 
 #[test]
