@@ -3,7 +3,7 @@
 //! The start is looked up once and committed as the pipeline's offsets. So tasks know only one way to start,
 //! and a restart does not ask for the end again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
@@ -16,6 +16,7 @@ use crate::runtime::blocking::{repeat, retry, wait};
 use crate::runtime::pipeline::{Pipeline, RunError};
 use crate::runtime::query::{self, QueryError};
 use crate::runtime::store_request::StoreRequest;
+use crate::state::changelog;
 use crate::task::clocks::NEVER;
 use crate::topology::Program;
 use crate::topology::sink::SinkNode;
@@ -224,7 +225,7 @@ impl Ticket<Option<View>> for LeaderView {
 }
 
 /// Commits the program's start for each topic that has no committed offset at all, and adds it to
-/// `committed`.
+/// `committed`. A topic that was created again has no offsets either, but does not start at its end.
 pub(super) fn commit_start(
     program: &Program,
     access: &dyn LogAccess,
@@ -235,7 +236,7 @@ pub(super) fn commit_start(
     let known: BTreeSet<_> = known.map(|(partition, _)| &partition.tp.topic).collect();
     let (deadline, mut starts) = (Instant::now() + START_TIMEOUT, Vec::new());
     let failed = |code| RunError::Start { application: program.name().to_owned(), code };
-    for (partition, position) in partitions.iter().zip(committed) {
+    for partition in partitions {
         let time = match program.start_of(&partition.tp.topic) {
             _ if known.contains(&partition.tp.topic) => continue,
             Start::Beginning => continue,
@@ -244,8 +245,20 @@ pub(super) fn commit_start(
         };
         let offset: Offset =
             retry(deadline, || access.find_offset(&partition.tp, time)).map_err(failed)?;
-        *position = Some(Position::at(offset));
         starts.push((partition.clone(), Position::at(offset)));
+    }
+    // The ends are looked up first, because a new changelog may have to elect its leaders.
+    if program.start() == Start::End {
+        let topics: BTreeSet<_> = starts.iter().map(|(it, _)| it.tp.topic.clone()).collect();
+        for topic in topics {
+            if was_read(program, access, &topic, deadline).map_err(failed)? {
+                starts.retain(|(it, _)| it.tp.topic != topic);
+            }
+        }
+    }
+    let by_partition: BTreeMap<_, _> = starts.iter().map(|(it, start)| (&it.tp, *start)).collect();
+    for (partition, position) in partitions.iter().zip(committed) {
+        *position = by_partition.get(&partition.tp).copied().or(*position);
     }
     if !starts.is_empty() {
         retry(deadline, || access.commit(program.name(), &starts)).map_err(failed)?;
@@ -253,6 +266,24 @@ pub(super) fn commit_start(
         tracing::info!(pipeline, ?start, "the first start skips the earlier records");
     }
     Ok(())
+}
+
+/// Whether a changelog that is named after this topic has an entry. Tasks write one only after the start was
+/// committed.
+fn was_read(
+    program: &Program,
+    access: &dyn LogAccess,
+    topic: &TopicName,
+    deadline: Instant,
+) -> Result<bool, ErrorCode> {
+    let name = changelog::name_of(&program.namespace, topic);
+    let Some(log) = access.topic(&name) else { return Ok(false) };
+    for TopicIdPartition { tp, .. } in log.partitions_from(&name, 0) {
+        if retry(deadline, || access.find_offset(&tp, None))? > Offset::ZERO {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The first number from `low` on for which `holds` is true, as it must be for all greater ones.

@@ -99,7 +99,7 @@ impl Start {
             let stale = planted(Bug::StaleStartOffset).then(|| status.committable());
             // The changes of a table must be neither skipped nor repeated.
             let reset = reset[at].filter(|_| !is_weighted(status.tp.topic.as_str()));
-            // A topic that was created again has no offsets, so a restart has committed its end once more.
+            // If the changelog is named after another input, a restart commits the end of a recreated topic.
             let is_start_repeated = cx.pipeline.program().start() == timing::Start::End
                 && changelog::is_recreated(cx.task.known(), &status.tp, status.access().topic_id());
             let committed = committed[at].filter(|_| !is_start_repeated);

@@ -234,6 +234,29 @@ fn start_at_the_end_applies_only_once() {
 }
 
 #[test]
+fn start_at_the_end_skips_nothing_in_new_partitions() {
+    for is_recreated in [false, true] {
+        let (log, runtime) = (MemoryLog::new(&[("in", 1), ("out", 1)]), runtime());
+        let copying = || {
+            let t = Topology::new("copying").start_at(Start::End);
+            t.stream("in", (utf8(), utf8())).to("out");
+            t
+        };
+        let pipeline = start(copying(), &log, &runtime);
+        add(&log, &[1]);
+        until("the first record", || log.values("out") == ["1"]);
+        drop(pipeline);
+        if is_recreated {
+            log.delete("in");
+        }
+        log.grow("in", 2);
+        log.append_batch(Timestamp(2), "in", 1, &[(Some("k"), Some("2"))]);
+        let _pipeline = start(copying(), &log, &runtime);
+        until("the record of the new partition", || log.values("out") == ["1", "2"]);
+    }
+}
+
+#[test]
 fn busy_table_does_not_keep_windows_open() {
     let (log, runtime) = (log_with(&[5]), runtime());
     let t = Topology::new("counting");
