@@ -171,6 +171,21 @@ impl RepartitionInput {
 
     /// `None` until every writer has sent a watermark.
     pub(crate) fn watermark(&self, rows: &StateStore) -> Option<InputWatermark> {
+        self.combine(rows, |read| self.upstream_end.is_some_and(|end| read.wrapping_sub(end) >= 0))
+    }
+
+    /// Whether the writers have passed `time`, or have caught up. A writer reports itself as idle only after
+    /// all tasks before it have caught up, so records that these have received since do not count.
+    pub(crate) fn has_passed(&self, rows: &StateStore, time: Timestamp) -> bool {
+        self.combine(rows, |_| true).is_some_and(|all| all.is_idle || all.limit >= time)
+    }
+
+    /// Combines the watermarks of all writers. `is_at_end` checks the sum in [`Progress::upstream`].
+    fn combine(
+        &self,
+        rows: &StateStore,
+        is_at_end: impl Fn(i64) -> bool,
+    ) -> Option<InputWatermark> {
         let writers = (0..self.writers).map(|task| Some((task, self.progress_of(rows, task)?)));
         let writers = writers.collect::<Option<Vec<_>>>()?;
         // A writer that has not seen what another one has may still receive records as old as its own time.
@@ -178,8 +193,7 @@ impl RepartitionInput {
         let (newest, limit) = (Timestamp::NONE, Timestamp(i64::MAX));
         let mut all = InputWatermark { newest, read: 0, limit, is_idle: true, slowest: None };
         for (task, (time, Progress { upstream, read, idle })) in writers {
-            let is_current = Some(upstream) == newest_upstream
-                && self.upstream_end.is_some_and(|end| upstream.1.wrapping_sub(end) >= 0);
+            let is_current = Some(upstream) == newest_upstream && is_at_end(upstream.1);
             let ends = self.ends.get(task as usize).map_or(&[][..], Vec::as_slice);
             let has_read = |it: &Idle| ends.iter().zip(&it.positions).all(|(end, at)| at >= end);
             let idle = idle.filter(|idle| is_current && has_read(idle));
@@ -345,6 +359,21 @@ mod tests {
         assert!(is_idle_after(1, 5));
         assert!(!is_idle_after(0, 6), "the other one may still get what came of it");
         assert!(is_idle_after(1, 6));
+    }
+
+    #[test]
+    fn new_upstream_records_hold_back_time_but_not_the_start() {
+        let source = TopicPartition::new("t", PartitionIndex(0));
+        let (mut rows, mut input) =
+            (StateStore::default(), RepartitionInput::new(source.clone(), 1));
+        input.upstream_end = Some(6);
+        for is_idle in [false, true] {
+            let idle = is_idle.then(|| Idle { due: Timestamp(i64::MAX), positions: Vec::new() });
+            let progress = Progress { upstream: (Timestamp(9), 5), read: 5, idle };
+            store_watermark(&mut rows, &source, ProducerId(0), Timestamp(9), &progress.encode());
+            assert_eq!(input.watermark(&rows).unwrap().limit, Timestamp(9));
+            assert_eq!(input.has_passed(&rows, Timestamp(100)), is_idle);
+        }
     }
 
     #[test]

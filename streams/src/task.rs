@@ -473,8 +473,7 @@ impl StreamTask {
     pub(crate) fn have_writers_passed(&self, source: &TopicPartition, began: Timestamp) -> bool {
         let input =
             self.resources.time.repartition_inputs.iter().find(|input| input.source == *source);
-        let all = input.and_then(|input| input.watermark(&self.resources.state));
-        all.is_some_and(|all| all.is_idle || all.limit >= began)
+        input.is_some_and(|input| input.has_passed(&self.resources.state, began))
     }
 
     /// The number of records read, without watermarks and without tables that are only looked up.
