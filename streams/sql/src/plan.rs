@@ -389,7 +389,8 @@ impl<'a> Binder<'a> {
     fn charge(&mut self, span: Span, work: usize) -> Result<(), SqlError> {
         self.work += work;
         if self.work > WORK_MAX && !self.catalog.is_stored() {
-            let help = "repeat large expressions less often, or split it into several pipelines";
+            let help = "repeat large expressions less often, use fewer regular expressions, \
+                        or split it into several pipelines";
             return Err(SqlError::new(span, "the statement takes too much work to plan", help));
         }
         Ok(())

@@ -19,8 +19,10 @@ const DAY_MS: i64 = 86_400_000;
 const LISTED_MAX: usize = 30;
 /// The [work](Binder::charge) for a call, which may compute a constant or compile a pattern.
 const CALL_WORK: usize = 32;
-/// The bytes of an expression's text, or of a compiled regular expression, that count as one unit of work.
+/// The bytes of an expression's text that count as one unit of work.
 const BYTES_PER_WORK: usize = 16;
+/// The same for a compiled regular expression, which stays in memory as long as the plan.
+const REGEX_BYTES_PER_WORK: usize = 2;
 
 /// The names that one clause of a `SELECT` can use.
 pub(super) struct Names<'s, 'a> {
@@ -232,7 +234,7 @@ impl<'s, 'a> Names<'s, 'a> {
 
 impl Scope for Names<'_, '_> {
     fn charge_bytes(&mut self, span: Span, bytes: usize) -> Result<(), SqlError> {
-        self.binder.charge(span, bytes / BYTES_PER_WORK)
+        self.binder.charge(span, bytes / REGEX_BYTES_PER_WORK)
     }
 
     fn substitute(&mut self, expr: &Expr) -> Result<Option<Binding>, SqlError> {

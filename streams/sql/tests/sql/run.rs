@@ -313,7 +313,7 @@ fn repeated_expressions_exceed_the_work_of_planning_unless_the_statement_is_stor
         format!(
             "SELECT {large} AS x FROM TABLE(t) QUALIFY rank() OVER (ORDER BY n) = length(concat({aliases}x))"
         ),
-        format!("SELECT coalesce({}true) AS x FROM t", "regexp_like(s, '.{99}x'), ".repeat(900)),
+        format!("SELECT coalesce({}true) AS x FROM t", "regexp_like(s, '.{99}x'), ".repeat(200)),
     ];
     for text in &texts {
         let error = cluster.plan(&parse(text).unwrap()[0]).map(drop).unwrap_err();
