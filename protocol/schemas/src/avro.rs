@@ -59,6 +59,12 @@ impl AvroSchema {
         self.nodes.iter().map(Node::full_name).collect()
     }
 
+    /// The bytes of the full names of all types, and of their aliases.
+    pub(crate) fn name_bytes(&self) -> usize {
+        let types = self.nodes.iter().filter_map(|node| node.named.as_ref());
+        types.flat_map(|it| it.aliases.iter().chain([&it.name])).map(|name| name.0.len()).sum()
+    }
+
     pub(crate) fn validate_new(&self) -> Result<(), SchemaError> {
         self.flaw.clone().map_or(Ok(()), Err)
     }

@@ -15,6 +15,10 @@ pub const MAX_DEPTH: usize = 64;
 /// a buffer that grows to this size takes about three times as much memory.
 pub const MAX_JSON_BYTES: usize = 32 << 20;
 
+/// The bytes of full names that any new schema may have, and how many more each byte of its texts allows.
+pub(crate) const NAME_BYTES: usize = 64 << 10;
+pub(crate) const NAME_BYTES_PER_BYTE: usize = 16;
+
 /// The steps that the comparison of two schemas may take.
 const COMPARISON_STEPS: usize = 4_000_000;
 

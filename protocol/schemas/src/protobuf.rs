@@ -56,6 +56,8 @@ pub(crate) struct ProtobufSchema {
     model: Model,
     /// The steps that resolving its names took.
     pub(crate) steps: usize,
+    /// The bytes of the full names that it declares and uses.
+    pub(crate) name_bytes: usize,
 }
 
 impl ProtobufSchema {
@@ -87,8 +89,8 @@ impl ProtobufSchema {
             files.swap(0, target + 1);
         }
         let (model, missing_imports) = (Model::new(&files)?, missing.into_iter().collect());
-        let steps = resolver.budget.spent();
-        Ok(Self { text: text.to_owned(), file, missing_imports, model, steps })
+        let (steps, name_bytes) = (resolver.budget.spent(), resolver.name_bytes);
+        Ok(Self { text: text.to_owned(), file, missing_imports, model, steps, name_bytes })
     }
 
     pub(crate) fn has_extended_groups(&self) -> bool {

@@ -9,7 +9,7 @@ use crate::avro::AvroSchema;
 use crate::branches::SOLE;
 use crate::error::excerpt;
 use crate::json::JsonSchema;
-use crate::limits::{MAX_IMPORTED_BYTES, MAX_SCHEMA_BYTES};
+use crate::limits::{MAX_IMPORTED_BYTES, MAX_SCHEMA_BYTES, NAME_BYTES, NAME_BYTES_PER_BYTE};
 use crate::protobuf::ProtobufSchema;
 use crate::versions::{FieldChange, VisitField};
 use crate::{
@@ -131,6 +131,24 @@ impl Schema {
             Format::Avro(schema) => schema.validate_new(),
             Format::Json(_) | Format::Protobuf(_) => Ok(()),
         }
+    }
+
+    /// Fails if the full names, which repeat their namespace or package, are far larger than the canonical
+    /// text and the `imported_bytes` of its imports. A stored schema may be older than this limit.
+    pub fn check_name_bytes(&self, imported_bytes: usize) -> Result<(), SchemaError> {
+        let bytes = match &self.0 {
+            Format::Avro(schema) => schema.name_bytes(),
+            Format::Json(_) => 0,
+            Format::Protobuf(schema) => schema.name_bytes,
+        };
+        let limit = NAME_BYTES + NAME_BYTES_PER_BYTE * (self.text().len() + imported_bytes);
+        if bytes > limit {
+            return Err(SchemaError::invalid(format!(
+                "the full names in the schema take {bytes} bytes, and the limit for its size is \
+                 {limit}; use a shorter namespace or package"
+            )));
+        }
+        Ok(())
     }
 
     /// Whether a Protobuf group has other statements than fields. Release 1.0 cannot parse such a schema.

@@ -247,3 +247,20 @@ fn mutated_schemas_and_payloads_of_protobuf() {
 fn mutated_schemas_and_payloads_of_json_schema() {
     fuzz(&JSON);
 }
+
+#[test]
+fn long_namespace_of_many_types_is_parsed_but_exceeds_the_limit_of_names() {
+    let field =
+        |i| format!(r#"{{"name":"f{i}","type":{{"type":"fixed","name":"T{i}","size":1}}}}"#);
+    let fields = (0..250).map(field).collect::<Vec<_>>().join(",");
+    let messages = (0..250).map(|i| format!("message M{i} {{}}")).collect::<Vec<_>>().join(" ");
+    for (length, is_accepted) in [(100, true), (5000, false)] {
+        let namespace = "n".repeat(length);
+        let avro = format!(r#"{{"type":"record","name":"{namespace}.R","fields":[{fields}]}}"#);
+        let protobuf = format!("package {namespace}; {messages}");
+        for (format, text) in [(SchemaType::Avro, avro), (SchemaType::Protobuf, protobuf)] {
+            let schema = Schema::parse(format, &text, &[]).unwrap();
+            assert_eq!(schema.check_name_bytes(0).is_ok(), is_accepted, "{format}, {length}");
+        }
+    }
+}

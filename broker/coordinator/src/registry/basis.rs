@@ -245,6 +245,9 @@ impl Basis {
     /// unit or scale is a problem.
     pub fn check(&self, parse: Parse<'_>, is_strict: bool) -> Result<Compatibility, RegistryError> {
         let new = parse(&self.source)?;
+        // This bounds memory, so neither the mode nor the configuration of a subject turns it off.
+        let imported = self.source.imports.iter().map(|it| it.definition.schema.len());
+        new.check_name_bytes(imported.sum())?;
         // Older registries have accepted more, and an import keeps that.
         if self.id.is_none() && self.config.validates_new_schemas() {
             new.validate_new().map_err(|error| self.invalid(error, parse))?;

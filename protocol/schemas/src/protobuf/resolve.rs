@@ -23,13 +23,20 @@ pub(super) struct Resolver {
     /// An import that is neither given nor built in: the likely cause of an unknown type.
     missing_import: Option<String>,
     pub(super) budget: Budget,
+    /// The bytes of the full names so far, without those that a lookup has only tried.
+    pub(super) name_bytes: usize,
 }
 
 impl Resolver {
     pub(super) fn new(files: &[File], missing_import: Option<String>) -> Parsed<Self> {
         let (types, extensions) = (HashSet::new(), HashSet::new());
-        let mut resolver =
-            Self { types, extensions, missing_import, budget: Budget::for_schemas() };
+        let mut resolver = Self {
+            types,
+            extensions,
+            missing_import,
+            budget: Budget::for_schemas(),
+            name_bytes: 0,
+        };
         for file in files {
             resolver.declare(&file.package, &file.scope)?;
         }
@@ -152,6 +159,7 @@ impl Resolver {
             return Ok(());
         }
         if let Some(full) = find(&self.types, at, name, &mut self.budget)? {
+            self.name_bytes += full.len();
             *name = format!(".{full}");
             return Ok(());
         }
@@ -168,6 +176,7 @@ impl Resolver {
             if option.custom
                 && let Some(name) = find(&self.extensions, at, &option.name, &mut self.budget)?
             {
+                self.name_bytes += name.len();
                 let value = option.nested_value();
                 *option = Assignment { name, custom: true, path: Vec::new(), value };
             }
@@ -184,6 +193,7 @@ impl Resolver {
                     let name = &key[1..key.len() - 1];
                     let full = find(&self.extensions, at, name, &mut self.budget)?;
                     *key = format!("[{}]", full.as_deref().unwrap_or(name));
+                    self.name_bytes += key.len();
                 }
                 self.value(at, value)
             }),
@@ -192,6 +202,7 @@ impl Resolver {
     }
 
     fn join(&mut self, at: &str, name: &str) -> Parsed<String> {
+        self.name_bytes += at.len() + name.len();
         counted_join(at, name, &mut self.budget)
     }
 }
