@@ -23,6 +23,9 @@ use crate::plan::hash;
 use crate::plan::tree::{Column, Key, KeyForm, Slot};
 use crate::value::{self, Arena, Failure, RowWriter, Value, read_value, with_arena, write_value};
 
+/// The most bytes of a key with state. Each task keeps several buffers for its largest key.
+const KEY_BYTES_MAX: usize = 512 << 10;
+
 const ROW: u8 = 0xf8;
 pub(super) const PAIR: u8 = 0xf9;
 pub(super) const STATE: u8 = 0xfa;
@@ -254,6 +257,18 @@ pub(super) fn key_of<'a>(
         KeyForm::Topic => topic_key(values, arena),
         KeyForm::Written => Ok(topic_key(values, arena)?.or(Some(NULL_GROUP))),
     }
+}
+
+/// Fails if a key exceeds [`KEY_BYTES_MAX`]. So does its retraction or tombstone, which has the same key.
+#[inline]
+pub(super) fn limit_key(key: &[u8]) -> Result<&[u8], Failure> {
+    if key.len() <= KEY_BYTES_MAX {
+        return Ok(key);
+    }
+    Err(Failure::new(format_args!(
+        "its key or group has {} bytes, and the limit is {KEY_BYTES_MAX}; use a hash of it",
+        key.len()
+    )))
 }
 
 /// The key that values have in a user's topic.

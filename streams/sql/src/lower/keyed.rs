@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use vltava_streams::{Emitter, fail_record, raw};
 
-use super::bytes::{RowFormat, key_of, pair, read_pair, write_pair};
+use super::bytes::{RowFormat, key_of, limit_key, pair, read_pair, write_pair};
 use super::{Branch, Lowering, Records, Row, StoreShape, Write, checked};
 use crate::plan::tree::{Key, Keyed, Slot, Slots, Store};
 use crate::value::{Arena, Failure, Value};
@@ -35,6 +35,7 @@ struct KeyWriter {
     key: Key,
     nulls: NullKeys,
     placed_by: Option<Slot>,
+    is_limited: bool,
 }
 
 impl KeyWriter {
@@ -48,6 +49,7 @@ impl KeyWriter {
             _ if self.placed_by.as_ref().is_some_and(is_null) => Err(Failure::new(
                 "it has no key, so it could be in any partition: set the option repartition = true",
             )),
+            _ if self.is_limited => key_of(&self.key, slots, arena)?.map(limit_key).transpose(),
             _ => key_of(&self.key, slots, arena),
         }
     }
@@ -112,7 +114,9 @@ impl Lowering<'_> {
         nulls: NullKeys,
         encode: &Encode,
     ) -> Records {
-        let key = KeyWriter { key: input.key.clone(), nulls, placed_by: input.placed_by };
+        let is_limited = self.tree.is_limited();
+        let key =
+            KeyWriter { key: input.key.clone(), nulls, placed_by: input.placed_by, is_limited };
         let mut all: Option<Records> = None;
         for (at, branch) in branches.into_iter().enumerate() {
             let (key, encode) = (key.clone(), encode.clone());
@@ -196,7 +200,8 @@ impl Lowering<'_> {
     ) -> Records {
         let needed = format.slots().iter().chain(&reference.slots).copied().collect();
         let branch = self.node(&input.node, needed).pop().expect("a table has one branch");
-        let key = KeyWriter { key: reference, nulls: NullKeys::Keep, placed_by: None };
+        let is_limited = self.tree.is_limited();
+        let key = KeyWriter { key: reference, nulls: NullKeys::Keep, placed_by: None, is_limited };
         self.step(branch, with_reference(key, plain(format.clone())))
     }
 }

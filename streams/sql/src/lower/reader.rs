@@ -320,7 +320,6 @@ pub(super) fn needed_fields(object: &Column, needed: &Slots) -> Option<Fields> {
 impl Parts {
     pub(super) fn new(topic: Option<&str>, record: Slot, tree: &Tree, needed: &Slots) -> Self {
         let columns = &tree.columns;
-        let is_limited = !tree.has_first_dialect || tree.output.is_query || tree.output.is_dry;
         let fields = needed_fields(&columns[record], needed);
         let fields = fields.or_else(|| needed.contains(&record).then(Fields::default));
         let is_other = |(member, slot): &&(Member, Slot)| {
@@ -367,7 +366,7 @@ impl Parts {
             lost: columns[record].lost.clone(),
             loses_branches: columns[record].loses_branches,
             others,
-            header_names_max: if is_limited { HEADER_NAMES_MAX } else { usize::MAX },
+            header_names_max: if tree.is_limited() { HEADER_NAMES_MAX } else { usize::MAX },
         }
     }
 

@@ -43,6 +43,13 @@ pub(crate) struct Tree {
     pub(crate) shared: Vec<Shared>,
 }
 
+impl Tree {
+    /// Whether the limits on records apply that release 1.0 did not have.
+    pub(crate) fn is_limited(&self) -> bool {
+        !self.has_first_dialect || self.output.is_query || self.output.is_dry
+    }
+}
+
 /// A source that occurs several times, and is computed once.
 #[derive(Clone)]
 pub(crate) struct Shared {

@@ -353,3 +353,40 @@ fn record_with_many_header_names_fails_except_in_a_pipeline_of_the_first_dialect
         assert!(written[0].headers.len() <= 10_000);
     }
 }
+
+#[test]
+fn long_key_fails_except_in_a_pipeline_of_the_first_dialect() {
+    let mut cluster = Cluster::default();
+    cluster.create("t");
+    let window = "count(*) AS n FROM TUMBLE(t, _time, INTERVAL '1 s') GROUP BY window_start, _key";
+    let (table, limit) = ("n FROM TABLE(t)", 512 << 10);
+    for (select, change, bytes, has_first_dialect, expected) in [
+        (window, "a=1", limit + 1, false, 1),
+        (window, "a=1", limit + 1, true, 0),
+        (table, "a=1", limit, false, 0),
+        (table, "a=1", limit + 1, false, 1),
+        (table, "a", limit + 1, false, 1),
+    ] {
+        cluster.has_first_dialect = has_first_dialect;
+        let text = format!("CREATE PIPELINE p AS INSERT INTO out SELECT {select}");
+        let plan = cluster.plan(&parse(&text).unwrap()[0]).unwrap().unwrap();
+        let program = plan.topology("p", None).build().unwrap();
+        let mut stepper = Stepper::new(program, &BTreeMap::from([("t".to_owned(), 1)]), 1).unwrap();
+        stepper.set_clock(START);
+        let long = TestRecord { key: Some(vec![b'k'; bytes]), ..record(0, change) };
+        stepper.feed(&TopicName::new("t"), PartitionIndex(0), batch(0, Codec::None, &[long]));
+        let mut written: Vec<TestRecord> = Vec::new();
+        while stepper.step(&mut |_, _, record| written.push(record)).unwrap() {}
+        let reasons = written.iter().filter_map(|it| it.header_text("vltava.reason"));
+        let letters = reasons.filter(|it| it.contains("the limit is 524288")).count();
+        assert_eq!(letters, expected, "{select}: {change} with {bytes} bytes");
+    }
+}
+
+#[test]
+fn row_with_a_long_group_fails_until_it_is_retracted() {
+    let mut pipeline =
+        Pipeline::new("SELECT count(*) AS n FROM TABLE(t) GROUP BY repeat('x', t.n)");
+    let changes = ["a=1", "a=600000", "a=2", "a=600000", "a"];
+    assert_eq!(changes.map(|it| pipeline.send(it)), ["x=1", "x!", "xx=1", "xx!", ""]);
+}

@@ -12,7 +12,7 @@ use super::bag::{Aggregator, Bag, COMPUTED, emit, intact, invalid_sum};
 use super::{Table, WriteRow};
 use crate::error::Span;
 use crate::lower::Lowering;
-use crate::lower::bytes::{NULL_GROUP, gather};
+use crate::lower::bytes::{NULL_GROUP, gather, limit_key};
 use crate::plan::tree::weighted::{TableGroup, Weighted};
 use crate::plan::tree::{Key, KeyForm, Slots, Source};
 use crate::value::encoding::{read_integer, write_integer};
@@ -63,7 +63,7 @@ impl Lowering<'_> {
             for (aggregator, slot) in &inputs {
                 write_value(aggregator.input(values[*slot], arena)?, &mut row);
             }
-            out.emit(value::key(gather(&slots, values, arena), arena)?, &row);
+            out.emit(limit_key(value::key(gather(&slots, values, arena), arena)?)?, &row);
             Ok(())
         });
         let key = Key { slots: plan.key.clone(), form: KeyForm::Typed };

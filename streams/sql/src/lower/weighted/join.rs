@@ -22,7 +22,7 @@ use super::{Table, WriteRow, pack, unpack};
 use crate::error::Span;
 use crate::expr::Program;
 use crate::lower::Lowering;
-use crate::lower::bytes::{DROPPED_ROWS, NULL_GROUP, key_of};
+use crate::lower::bytes::{DROPPED_ROWS, NULL_GROUP, key_of, limit_key};
 use crate::plan::tree::weighted::{Inequality, TableJoin, TableJoinKind};
 use crate::plan::tree::{KeyForm, Slot, Slots};
 use crate::value::encoding::{read_integer, write_integer};
@@ -141,7 +141,7 @@ impl Lowering<'_> {
             if not_null.iter().all(|slot| !slots[*slot].is_null()) {
                 let mut row = arena.buffer();
                 pack(&columns, slots, &mut row);
-                out.emit(key_of(&key, slots, arena)?.unwrap_or(NULL_GROUP), &row);
+                out.emit(limit_key(key_of(&key, slots, arena)?.unwrap_or(NULL_GROUP))?, &row);
             } else {
                 out.emit(DROPPED_ROWS, &[]);
             }

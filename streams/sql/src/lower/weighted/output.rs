@@ -20,7 +20,9 @@ use vltava_streams::weighted::{
 use vltava_streams::{RawRecord, Timestamp};
 
 use super::{WriteRow, route_text};
-use crate::lower::bytes::{NULL_GROUP, damaged, gather, key_of, length_of, read_part, topic_key};
+use crate::lower::bytes::{
+    NULL_GROUP, damaged, gather, key_of, length_of, limit_key, read_part, topic_key,
+};
 use crate::lower::keys::encode_key;
 use crate::lower::output::{SORT_HEADER, Writer, check_ahead, headers, timestamp};
 use crate::lower::reader::Layout;
@@ -70,7 +72,7 @@ impl Lowering<'_> {
             };
             let mut record = arena.buffer();
             write_record(&writer, slots, None, arena, &mut record)?;
-            out.emit(key.unwrap_or(NULL_GROUP), &record);
+            out.emit(limit_key(key.unwrap_or(NULL_GROUP))?, &record);
             Ok(())
         });
         if tree.output.key_encoder.is_some() {
@@ -118,7 +120,7 @@ impl Lowering<'_> {
             written.write(slots, &mut record);
             let length = length_of(Some(&record));
             record.extend(Timestamp::NONE.0.to_be_bytes().into_iter().chain(length));
-            out.emit(key_of(&own, slots, arena)?.unwrap_or(NULL_GROUP), &record);
+            out.emit(limit_key(key_of(&own, slots, arena)?.unwrap_or(NULL_GROUP))?, &record);
             Ok(())
         });
         let rows = self.arrange_with(table, key, &store.name, &write);

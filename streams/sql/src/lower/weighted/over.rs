@@ -17,7 +17,7 @@ use super::bag::{Place, emit, intact, joined};
 use super::{Table, WriteRow};
 use crate::error::Span;
 use crate::lower::Lowering;
-use crate::lower::bytes::gather;
+use crate::lower::bytes::{gather, limit_key};
 use crate::plan::tree::weighted::{Edge, OverCall, OverFunction, TableOver};
 use crate::plan::tree::{Key, KeyForm, Slots};
 use crate::value::encoding::{read_integer, write_integer};
@@ -76,7 +76,7 @@ impl Lowering<'_> {
                 write_sort_key(values[*slot], false, false, &mut bytes);
             }
             let item = functions.item(values, &bytes, &carried, arena)?;
-            out.emit(value::key(gather(&slots, values, arena), arena)?, item);
+            out.emit(limit_key(value::key(gather(&slots, values, arena), arena)?)?, item);
             Ok(())
         });
         let key = Key { slots: plan.partition.clone(), form: KeyForm::Typed };

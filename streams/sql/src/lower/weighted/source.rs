@@ -7,6 +7,7 @@ use vltava_streams::weighted::{self, Weighted};
 
 use super::{Table, pack, route_text};
 use crate::error::Span;
+use crate::lower::bytes::limit_key;
 use crate::lower::{Lowering, Records, Row, Write, prune};
 use crate::plan::tree::weighted::TableSource;
 use crate::plan::tree::{Reading, Slot, Slots, Source, Store};
@@ -40,7 +41,11 @@ impl Lowering<'_> {
         self.at(span);
         let mut branch = self.scan(topic, (Reading::Table { keep: None }, true), *record, &needed);
         branch.reader.ops.extend(ops);
-        let records = self.step(branch, write);
+        let limited: Write = Arc::new(move |row, out| {
+            limit_key(row.record.key.unwrap_or_default())?;
+            write(row, out)
+        });
+        let records = self.step(branch, limited);
         self.current_rows(records, store, *keep, columns)
     }
 
