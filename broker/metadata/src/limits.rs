@@ -15,8 +15,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
 
-use crate::config::maxima::FULL_MEMORY_BYTES;
-pub use crate::config::maxima::{Limit, Maxima, OVERRIDES, USER_PREFIX, scaled};
+pub use crate::config::maxima::{FULL_MEMORY_BYTES, Limit, Maxima, OVERRIDES, USER_PREFIX, scaled};
 use crate::live_config::LiveConfig;
 
 /// The time between two log lines about the same user and limit.

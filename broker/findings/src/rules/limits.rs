@@ -72,6 +72,11 @@ fn user(limits: &[(i32, &LimitStats)], commands: &Commands) -> Option<Finding> {
             "This limit is not a setting. Make fewer or smaller changes. To see the recent ones:",
             commands.plain("audit --kind change"),
         )
+    } else if is(Limit::IdempotencyKeys) {
+        step(
+            "This limit is not a setting. Send fewer and larger requests, or raise memory.bytes:",
+            commands.plain(&format!("config describe broker {node} --key memory.bytes")),
+        )
     } else if is(Limit::HttpRequests) || is(Limit::RequestBacklog) {
         step(
             "This limit is not a setting. Send fewer requests at a time, or spread them over the nodes:",

@@ -9,7 +9,7 @@ pub const USER_PREFIX: &str = "user.max.";
 /// The key with the values for single users.
 pub const OVERRIDES: &str = "user.max.overrides";
 /// From this `memory.bytes` on, the limits have their full defaults.
-pub(crate) const FULL_MEMORY_BYTES: usize = 2 << 30;
+pub const FULL_MEMORY_BYTES: usize = 2 << 30;
 /// By default, a user may have one producer for this many bytes of `memory.bytes`. The structures of a
 /// producer add up to about a tenth of that, on each replica.
 const MEMORY_PER_PRODUCER: usize = 4 << 10;
@@ -84,6 +84,8 @@ limits! {
     FetchSessions: "max.incremental.fetch.session.cache.slots", "fetch sessions",
         config.max_incremental_fetch_session_cache_slots;
     HttpRequests: "http.requests", "concurrent HTTP requests of one kind", i64::MAX;
+    IdempotencyKeys: "http.idempotency.keys", "batches with an idempotency key in ten minutes",
+        idempotency_keys(memory);
     RequestBacklog: "request.backlog", "bytes of waiting requests and unsent responses", i64::MAX;
     AuditRate: "audit.rate", "bytes of audit events in an interval", i64::MAX;
     AuditBacklog: "audit.backlog", "bytes of unwritten audit events", i64::MAX;
@@ -148,6 +150,11 @@ fn default_producers(memory_bytes: usize) -> i64 {
     scaled(full as i64, memory_bytes)
 }
 
+/// No setting can raise this limit, so large nodes do not have it.
+fn idempotency_keys(memory_bytes: usize) -> i64 {
+    if memory_bytes >= FULL_MEMORY_BYTES { i64::MAX } else { default_producers(memory_bytes) }
+}
+
 /// Reads `USER:KEY=VALUE;…` from the right, since the name of a certificate has `=` and may have `:`.
 fn parse_overrides(text: &str) -> Result<BTreeMap<String, BTreeMap<Limit, usize>>, ConfigError> {
     let short = |limit: &Limit| limit.setting().strip_prefix(USER_PREFIX);
@@ -208,13 +215,20 @@ mod tests {
         assert_eq!(values(Limit::GroupBytes), [12 << 20, 48 << 20, 96 << 20, 96 << 20]);
         assert_eq!(values(Limit::Partitions), [1_250, 2_500, 5_000, 5_000]);
         assert_eq!(values(Limit::Producers), [65_536, 262_144, 524_288, 2_097_152]);
+        let unlimited = values(Limit::HttpRequests)[0];
+        assert_eq!(values(Limit::IdempotencyKeys), [65_536, 262_144, unlimited, unlimited]);
         assert_eq!(values(Limit::TransactionalIds), [100_000; 4]);
     }
 
     #[test]
     fn every_limit_has_a_key() {
-        let fixed =
-            [Limit::HttpRequests, Limit::RequestBacklog, Limit::AuditRate, Limit::AuditBacklog];
+        let fixed = [
+            Limit::HttpRequests,
+            Limit::IdempotencyKeys,
+            Limit::RequestBacklog,
+            Limit::AuditRate,
+            Limit::AuditBacklog,
+        ];
         for limit in Limit::ALL.iter().filter(|it| !fixed.contains(it)) {
             assert!(broker_key(limit.setting()).is_some(), "{limit:?}");
         }

@@ -14,10 +14,11 @@ const NEAR: f64 = 0.8;
 /// The most pairs of a user and a limit in the statistics, and in the metrics.
 const LISTED_MAX: usize = 100;
 /// Nodes of release 1.0 do not know these limits, and would give wrong advice about them.
-const SINCE_V6: [Limit; 8] = [
+const SINCE_V6: [Limit; 9] = [
     Limit::AuditBacklog,
     Limit::AuditRate,
     Limit::HttpRequests,
+    Limit::IdempotencyKeys,
     Limit::PipelineBytes,
     Limit::Pipelines,
     Limit::Producers,

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::runtime::Handle;
 use vltava_coordinator::shard::Sender;
 use vltava_metadata::ClusterVersion;
 use vltava_metadata::decide::limits::Limited;
-use vltava_metadata::limits::{Exceeded, Limit, Usage, UserLimits};
+use vltava_metadata::limits::{Exceeded, FULL_MEMORY_BYTES, Limit, Usage, UserLimits};
 use vltava_metadata::security::Caller;
 use vltava_protocol::record::BatchHeader;
 use vltava_protocol::record::memory::BatchMemory;
@@ -78,6 +79,16 @@ impl Access {
         if is_limited && header.has_producer() {
             let is_enforced = || self.node.follower.image().version >= ClusterVersion::V6;
             partition.charge_producer(header.producer_id, &self.node.limits, user, is_enforced)?;
+        }
+        Ok(())
+    }
+
+    /// Charges batches that have an idempotency key to the caller. On a small node, it fails if the caller
+    /// has sent too many, with the time after which it may retry.
+    pub fn charge_idempotency_keys(&self, batches: usize) -> Result<(), Duration> {
+        let Sender { user, is_limited } = self.sender();
+        if is_limited && batches > 0 && self.node.limits.memory_bytes() < FULL_MEMORY_BYTES {
+            self.node.quotas.charge_idempotency_keys(&self.node.limits, user, batches)?;
         }
         Ok(())
     }

@@ -31,6 +31,7 @@ pub(crate) use self::pipelines::PipelineQuota;
 mod account;
 mod audit;
 mod bucket;
+mod idempotency;
 mod pipelines;
 
 /// The client id of all requests over HTTP.
@@ -65,6 +66,8 @@ pub struct ClientQuotas {
     all_connections: Mutex<Option<Bucket>>,
     /// The users whose SQL pipelines have tasks on this node.
     pipeline_owners: Mutex<HashMap<String, Weak<pipelines::Owner>>>,
+    /// The users who have recently sent idempotency keys to this node.
+    idempotency_keys: Mutex<HashMap<String, Bucket>>,
     /// By [`QuotaKey`].
     totals: [Totals; QuotaKey::ALL.len()],
 }
@@ -130,6 +133,7 @@ impl ClientQuotas {
             table: Mutex::default(),
             all_connections: Mutex::default(),
             pipeline_owners: Mutex::default(),
+            idempotency_keys: Mutex::default(),
             totals: Default::default(),
         }
     }

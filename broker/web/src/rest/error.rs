@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 use std::fmt::Display;
+use std::time::Duration;
 
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
@@ -121,6 +122,13 @@ impl RestError {
     /// The node is overloaded.
     pub(super) fn busy() -> Self {
         Self::new(StatusCode::TOO_MANY_REQUESTS, "the broker is overloaded: try again later")
+    }
+
+    /// The user must wait before it sends more idempotency keys.
+    pub(super) fn too_many_keys(wait: Duration) -> Self {
+        let message = "the user has reached the limit http.idempotency.keys: try again later";
+        let error = Self::new(StatusCode::TOO_MANY_REQUESTS, message);
+        Self { retry_seconds: Some(wait.as_secs() + 1), ..error }
     }
 
     pub(super) fn timed_out() -> Self {

@@ -104,10 +104,17 @@ pub(super) async fn produce(
             Err(error) => outcomes[position] = Err(error),
         }
     }
+    let rows: Vec<(PartitionIndex, Batches)> =
+        rows.into_iter().map(|(partition, row)| (partition, row.finish())).collect();
+    if identity.is_some()
+        && let Err(wait) =
+            api.access.charge_idempotency_keys(rows.iter().map(|it| it.1.len()).sum())
+    {
+        return vec![Err(RestError::too_many_keys(wait)); outcomes.len()];
+    }
     // Aborted if the client disconnects.
     let mut writing = JoinSet::new();
-    for (partition, row) in rows {
-        let batches = row.finish();
+    for (partition, batches) in rows {
         api.usage.charge(QuotaKey::ProducerByteRate, batches.iter().map(|it| it.1.len()).sum());
         writing.spawn(append(api.access.clone(), topic.id, partition, batches));
     }
