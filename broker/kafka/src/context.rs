@@ -252,9 +252,9 @@ impl RequestContext {
         Some(self.shared.backlogs.of(&self.access)?.charge(entries * ENTRY_BYTES))
     }
 
-    /// Call this before building a *listing*: a response that can be far larger than its request, in a handler
-    /// that waits. Otherwise, all connections of a user could build one before the first is in the backlog.
-    /// The number of long requests is already limited.
+    /// Call this before building a *listing*: a response that can be far larger than its request, in a
+    /// handler that waits. Otherwise, all connections of a user could build one before the first is in the
+    /// backlog. The number of long requests is already limited.
     pub(crate) async fn admit_listing(&self) {
         if self.is_long || self.listing.get().is_some() {
             return;
